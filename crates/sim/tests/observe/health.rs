@@ -21,6 +21,7 @@ const SECONDS_MAX: u64 = 30;
 /// The sectors of a disk of 64 MiB.
 const FILES: Range<u64> = 2048..18_432;
 const LOGS: Range<u64> = 18_432..34_816;
+const STORE_LOG: Range<u64> = 26_624..30_720;
 const POOL: Range<u64> = 34_816..129_024;
 const WRITE: VolumeOperation = VolumeOperation::Write { is_synced: true };
 
@@ -554,4 +555,30 @@ fn a_node_that_replays_its_log_does_not_say_that_it_has_no_data() {
         false
     });
     assert_contains(&reason, "LOADING the store is loading its log");
+}
+
+#[test]
+fn a_client_that_connects_during_the_replay_gets_loading_and_stays_connected() {
+    let site = &mut Site::single();
+    site.send(&["SET", "a", "1"]);
+    site.lab.wait_ms(100);
+    site.lab.world.power_cycle(0);
+    site.slow_down(0, STORE_LOG, 1);
+    site.lab.wait_ms(1500);
+    let database: &Database = site.lab.world.kernel(0).cx().get();
+    assert_contains(
+        &database.check_running().unwrap_err().text,
+        "loading its log",
+    );
+    let client = site
+        .lab
+        .request(0, 6379, "GET a\r\nSELECT 0\r\nWATCH a\r\nPING\r\n");
+    let loading = "-LOADING Redis is loading the dataset in memory\r\n";
+    let replies = String::from_utf8(site.lab.receive(client)).unwrap();
+    assert_eq!(replies, format!("{loading}+OK\r\n{loading}{loading}"));
+    site.slow_down(0, STORE_LOG, 0);
+    site.lab.wait_ms(2000);
+    site.lab.send(client, "GET a\r\n");
+    site.lab.wait_ms(100);
+    assert_eq!(site.lab.receive(client), b"$1\r\n1\r\n");
 }

@@ -2,13 +2,17 @@
 //!
 //! Requests wait for a short load, as they do for an election. After a longer time they get `LOADING` at once.
 
+use super::NodeInfo;
 use super::replica::Replica;
-use super::running::RunningStore;
+use super::running::{ReplyContext, RunningStore};
+use super::server::ServeContext;
 use super::writes::TIMEOUT;
 use core::fmt;
 use rayos_base::time::Instant;
 use rayos_raft::Index;
 use rayos_redis::clients::LoadProgress;
+use rayos_redis::state::StoreState;
+use rayos_socket::stream::Streams;
 
 /// What the store is loading.
 #[derive(Clone, Copy)]
@@ -33,6 +37,30 @@ impl fmt::Display for StoreLoad {
             }
         }
     }
+}
+
+/// Serves clients before there is a store. As in Redis, they stay connected, and their commands get `LOADING`.
+pub(super) fn serve_during_replay(
+    info: &NodeInfo,
+    cx: ReplyContext<'_>,
+    streams: &mut dyn Streams,
+) {
+    cx.clients.loading = Some(LoadProgress {
+        refuses_commands: true,
+        ..LoadProgress::default()
+    });
+    let denied = info.denial_for(cx.clients);
+    cx.server.poll_events(info.now, denied, streams, cx.clients);
+    let empty = StoreState::default();
+    let mut node = info.session_context(&empty);
+    node.now_ms = info.wall_ms.unwrap_or(0);
+    let mut serving = ServeContext {
+        node: &node,
+        clients: cx.clients,
+        queues: None,
+        spans: cx.spans,
+    };
+    cx.server.step(streams, &mut serving);
 }
 
 /// The load of the first shard, without which no request can be served.

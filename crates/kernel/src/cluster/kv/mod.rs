@@ -342,6 +342,11 @@ struct NodeInfo {
 }
 
 impl NodeInfo {
+    /// The error for new connections, unless there are users who can log in.
+    fn denial_for(&self, clients: &RedisClients) -> Option<&str> {
+        self.denial.as_deref().filter(|_| clients.users.is_empty())
+    }
+
     fn session_context<'a>(&'a self, state: &'a StoreState) -> SessionContext<'a> {
         SessionContext {
             state,

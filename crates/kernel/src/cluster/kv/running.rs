@@ -11,7 +11,7 @@ use super::message::{KvMessage, PROPOSAL_ID_BYTES};
 use super::progress::ProgressReport;
 use super::reads::ReadQueue;
 use super::replica::{ApplyOutcome, Replica};
-use super::server::{RedisServer, ServeContext};
+use super::server::{RedisServer, RequestQueues, ServeContext};
 use super::sharding::Sharding;
 use super::shards::{RecoveredReplicas, ShardTick, ShardsConfig, SharedLog};
 use super::system::SystemQueue;
@@ -178,9 +178,11 @@ impl RunningStore {
             let mut serving = ServeContext {
                 node: &node,
                 clients: cx.clients,
-                reads: &mut self.reads,
-                writes: &mut self.writes,
-                sharding: &mut self.sharding,
+                queues: Some(RequestQueues {
+                    reads: &mut self.reads,
+                    writes: &mut self.writes,
+                    sharding: &mut self.sharding,
+                }),
                 spans: cx.spans,
             };
             cx.server.step(streams, &mut serving);

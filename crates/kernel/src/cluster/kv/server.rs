@@ -36,10 +36,15 @@ const UNAUTHENTICATED_MAX: usize = 256;
 pub(super) struct ServeContext<'a> {
     pub node: &'a SessionContext<'a>,
     pub clients: &'a mut RedisClients,
+    /// `None` while the log is being replayed.
+    pub queues: Option<RequestQueues<'a>>,
+    pub spans: &'a mut SpanRecorder,
+}
+
+pub(super) struct RequestQueues<'a> {
     pub reads: &'a mut ReadQueue,
     pub writes: &'a mut WriteQueue,
     pub sharding: &'a mut Sharding,
-    pub spans: &'a mut SpanRecorder,
 }
 
 #[derive(Default)]
@@ -53,6 +58,8 @@ pub(super) struct RedisServer {
     /// The source address and login deadline of each unauthenticated connection.
     unauthenticated: SortedMap<ClientId, (IpAddr, Instant)>,
     local_commands: u64,
+    /// Whether clients may be waiting in the queues of a store. They must be closed when that store is gone.
+    pub has_used_queues: bool,
     /// Time from parsing a command to executing it.
     pub latency: Histogram,
     /// The latest error of a request that waited in vain, until the store's health takes it.
@@ -192,6 +199,7 @@ impl RedisServer {
 
     /// Runs the ready clients until the work slice is used up.
     pub(super) fn step(&mut self, streams: &mut dyn Streams, serving: &mut ServeContext<'_>) {
+        self.has_used_queues |= serving.queues.is_some();
         self.advance_script_gate(serving);
         let slice_end = serving.clients.work_slice_end();
         for _ in 0..self.ready.len() {
@@ -216,7 +224,9 @@ impl RedisServer {
                 .then_some(id)
                 .or_else(|| self.evict(serving.clients))
             {
-                if let Some(shards) = &mut serving.sharding.shards {
+                if let Some(queues) = &mut serving.queues
+                    && let Some(shards) = &mut queues.sharding.shards
+                {
                     shards.on_client_disconnected(id);
                 }
                 let now = serving.node.now;
@@ -299,6 +309,7 @@ impl RedisServer {
         }
         // No `step` follows that would take them, so the node would never sleep again.
         self.ready.clear();
+        self.has_used_queues = false;
     }
 
     /// Delivers published messages, and wakes blocked clients.
@@ -369,52 +380,64 @@ impl Connection {
     ) -> bool {
         loop {
             let taken = self.read(streams, serving);
-            let mut is_refused = false;
-            let (now, (command, count)) = (serving.node.now, self.session.batch_summary());
-            let gate = &mut serving.clients.script_gate;
-            if !gate.admits(id, || self.session.script_account()) {
-                // The gate wakes the client when it is its turn.
-            } else if let Some(request) = self
-                .session
-                .take_routed_batch(serving.node, serving.clients)
-            {
-                self.pending = Some(serving.spans.begin_child_or_root(now, command, self.cause));
-                serving.sharding.get_or_start().submit(id, request);
-            } else if let Some(action) = self.session.take_action() {
-                let open = serving.spans.begin_child_or_root(now, command, self.cause);
-                serving.spans.set_attribute(&open, "commands", count as u64);
-                let error = match action {
-                    SessionAction::Read => {
-                        serving.reads.add(id);
-                        None
-                    }
-                    SessionAction::Write(entry) => {
-                        let cause = Some(open.context());
-                        let result = serving.writes.add(now, id, entry, cause);
-                        if result.is_ok() && self.session.is_in_blocking_command() {
-                            serving.writes.mark_as_pop();
-                        }
-                        result.err()
-                    }
-                };
-                match error {
-                    None => self.pending = Some(open),
-                    Some(failure) => {
-                        let reason = format_args!("{}", failure.text());
-                        serving.spans.fail(now, open, reason);
-                        self.session.fail_batch(failure);
-                        is_refused = true;
-                    }
-                }
+            let refusal = self.submit(id, serving).err();
+            if let Some(failure) = refusal {
+                self.session.fail_batch(failure);
             }
             let sent = self.write(streams);
-            if taken == 0 && sent == 0 && !is_refused {
+            if taken == 0 && sent == 0 && refusal.is_none() {
                 return self.is_finished(streams);
             }
             if serving.clients.work >= slice_end {
                 return false;
             }
         }
+    }
+
+    /// Queues the session's batch, if one is ready.
+    fn submit(&mut self, id: ClientId, serving: &mut ServeContext<'_>) -> Result<(), BatchFailure> {
+        let Some(queues) = &mut serving.queues else {
+            return self
+                .session
+                .take_action()
+                .map_or(Ok(()), |_| Err(BatchFailure::Loading));
+        };
+        let now = serving.node.now;
+        let (command, count) = self.session.batch_summary();
+        let gate = &mut serving.clients.script_gate;
+        if !gate.admits(id, || self.session.script_account()) {
+            // The gate wakes the client when it is its turn.
+            return Ok(());
+        }
+        if let Some(request) = self
+            .session
+            .take_routed_batch(serving.node, serving.clients)
+        {
+            self.pending = Some(serving.spans.begin_child_or_root(now, command, self.cause));
+            queues.sharding.get_or_start().submit(id, request);
+            return Ok(());
+        }
+        let Some(action) = self.session.take_action() else {
+            return Ok(());
+        };
+        let open = serving.spans.begin_child_or_root(now, command, self.cause);
+        serving.spans.set_attribute(&open, "commands", count as u64);
+        match action {
+            SessionAction::Read => queues.reads.add(id),
+            SessionAction::Write(entry) => {
+                if let Err(failure) = queues.writes.add(now, id, entry, Some(open.context())) {
+                    serving
+                        .spans
+                        .fail(now, open, format_args!("{}", failure.text()));
+                    return Err(failure);
+                }
+                if self.session.is_in_blocking_command() {
+                    queues.writes.mark_as_pop();
+                }
+            }
+        }
+        self.pending = Some(open);
+        Ok(())
     }
 
     fn read(&mut self, streams: &mut dyn Streams, serving: &mut ServeContext<'_>) -> usize {

@@ -2,6 +2,7 @@
 
 use super::capacity::Capacity;
 use super::join::ClusterCredential;
+use super::loading::serve_during_replay;
 use super::running::{ReplyContext, RunningStore};
 use super::server::{REDIS_PORT, REDIS_TLS_PORT, RedisServer};
 use super::shards::{self, RecoveredReplicas};
@@ -64,7 +65,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 const CLIENT_MEMORY_DIVISOR: usize = 8;
 
 const NO_DISK: &str = "-LOADING this node has no data: see storage logs there\r\n";
-const REPLAYING: &str = "-LOADING Redis is loading the dataset in memory\r\n";
 
 impl Database {
     fn new(cx: &mut KernelContext) -> Self {
@@ -289,11 +289,22 @@ impl Database {
             let ports = (&mut cx.machine as _, &mut *cx.handlers);
             network.with_sockets(now, ports, &self.ports, |streams, _| {
                 let (Stage::Running(running), Some(log)) = (&mut self.stage, log) else {
-                    self.server
-                        .close_all(now, streams, &mut self.clients, &mut cx.spans);
-                    let error = self.replayed_bytes.map_or(NO_DISK, |_| REPLAYING);
-                    self.server
-                        .poll_events(now, Some(error), streams, &mut self.clients);
+                    let is_replaying = self.replayed_bytes.is_some();
+                    if !is_replaying || self.server.has_used_queues {
+                        self.server
+                            .close_all(now, streams, &mut self.clients, &mut cx.spans);
+                    }
+                    if is_replaying {
+                        let replies = ReplyContext {
+                            server: &mut self.server,
+                            clients: &mut self.clients,
+                            spans: &mut cx.spans,
+                        };
+                        serve_during_replay(&self.info, replies, streams);
+                    } else {
+                        self.server
+                            .poll_events(now, Some(NO_DISK), streams, &mut self.clients);
+                    }
                     return;
                 };
                 let voters = running.replica.raft.membership().voters().count() as u32;
@@ -309,8 +320,7 @@ impl Database {
                     let _ = running.replica.raft.transfer_leadership(now, None);
                 }
                 running.receive(&mut self.info, cluster, &mut cx.spans);
-                let denied = self.info.denial.as_deref();
-                let denied = denied.filter(|_| self.clients.users.is_empty());
+                let denied = self.info.denial_for(&self.clients);
                 self.server
                     .poll_events(now, denied, streams, &mut self.clients);
                 let mut replies = ReplyContext {
