@@ -4,6 +4,9 @@
 //! script, or used up its time, sends scripts one at a time and with pauses in which other requests run.
 //!
 //! The gate is local to a node, but charges for all scripts that the node applies, whichever node proposed them.
+//!
+//! The penalties in `state::scripts` are needed as well: only they can refuse scripts that are in the log already. They
+//! cannot replace the gate, because replicas must decide alike, so they can neither measure time nor make a script wait.
 
 use crate::acl::StoreUser;
 use crate::clients::ClientId;

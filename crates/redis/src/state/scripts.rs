@@ -23,6 +23,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::task::Poll;
+use rayos_base::digest::sha256;
 use rayos_base::prng::Prng;
 use rayos_lua::{COMPILE_FUEL_PER_BYTE, RunLimits, Step};
 
@@ -83,6 +84,15 @@ pub(super) struct RunningScript {
     has_margin: bool,
     /// The error of the latest command. If the script fails now, its session counts that error instead.
     uncounted_error: Option<Vec<u8>>,
+}
+
+/// `key_hash` can be inverted, and users choose their services' prefixes. So it does only for users without limits.
+fn script_identity(name: &[u8], user: Option<&StoreUser>) -> u64 {
+    let Some(user) = user else {
+        return key_hash(name);
+    };
+    let digest = sha256(&[&user.rights(), name]);
+    digest.first_chunk().map_or(0, |it| u64::from_le_bytes(*it))
 }
 
 /// A key's slot, or `None` for the keys that never leave the first shard.
@@ -338,8 +348,7 @@ impl WriteContext<'_> {
             seed: prng.next_u64(),
             limits,
         });
-        let rights = caller.user.iter().map(StoreUser::rights);
-        let identity = rights.fold(key_hash(name), |hash, it| hash ^ key_hash(&it));
+        let identity = script_identity(name, caller.user.as_ref());
         scripts.penalties.retain(|it| it.1 > self.now);
         if scripts.penalty_end(identity).is_some() {
             return Err(RedisError::Other(
@@ -580,5 +589,30 @@ impl WriteContext<'_> {
             )),
             false => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::Rig;
+
+    #[test]
+    fn no_penalty_of_an_account_refuses_the_scripts_of_users_without_limits() {
+        let (mut rig, admin) = Rig::connected();
+        let account = ScriptAccount::of(None);
+        rig.state
+            .scripts
+            .penalize(account.0, rig.now_ms, PENALTY_MS);
+        assert_eq!(rig.ask(admin, "EVAL 'return 1' 0"), ":1");
+    }
+
+    #[test]
+    fn a_user_cannot_choose_a_script_that_shares_the_penalty_of_an_admins() {
+        let user = StoreUser::from_rights(&[1, 1, 1, 1, b'a']).unwrap();
+        let difference =
+            |name: &[u8]| script_identity(name, Some(&user)) ^ script_identity(name, None);
+        // With a constant difference, the user could solve for the rights that make it zero.
+        assert_ne!(difference(b"one"), difference(b"other"));
     }
 }

@@ -269,6 +269,38 @@ fn snapshot_index(world: &mut World) -> Option<u64> {
 }
 
 #[test]
+fn entries_wait_for_a_snapshot_once_they_have_abandoned_two() {
+    let mut world = cluster_with(1, |_, it| {
+        it.memory_bytes = 2 << 30;
+        it.disks = vec![DiskSettings::ssd(64)];
+    });
+    for key in 0..6 {
+        let line = format!("SETRANGE key{key} 262140 text");
+        assert_eq!(redis(&mut world, 0, &line), ":262144");
+        world.run_for(Duration::from_millis(200));
+    }
+    // The second round shows that a complete snapshot resets the count.
+    for _ in 0..2 {
+        let before = snapshot_index(&mut world);
+        let mut abandoned = 0;
+        while snapshot_index(&mut world) == before {
+            let now = world.now();
+            replica(&mut world, 0, 0).advance_snapshot(now, true, 0);
+            assert_eq!(redis(&mut world, 0, "SET a 1"), "+OK");
+            // Any entry that runs beside a snapshot could have changed too much.
+            let state = &mut replica(&mut world, 0, 0).state;
+            if state.has_running_snapshot() {
+                state.abort_snapshot();
+                abandoned += 1;
+            }
+            assert!(abandoned <= 2);
+            world.run_for(Duration::from_millis(100));
+        }
+        assert_eq!(abandoned, 2);
+    }
+}
+
+#[test]
 fn replicas_that_are_killed_during_snapshots_end_up_equal_for_any_seed() {
     for seed in seeds(0..1) {
         let mut world = cluster_with(3, |node, it| {
