@@ -22,6 +22,11 @@ impl Failure {
         Self::with_verdict(Verdict::Malformed, text)
     }
 
+    /// Creates the error for a command that may succeed if it is repeated later.
+    pub fn unavailable(text: fmt::Arguments<'_>) -> Self {
+        Self::with_verdict(Verdict::Unavailable, text)
+    }
+
     /// The error for an invalid limit value; `unit` names the expected unit.
     pub fn invalid_limit(word: &str, unit: &str) -> Self {
         let word = excerpt(word);

@@ -15,16 +15,19 @@ pub enum Verdict {
     Malformed,
     /// The command changes state, but the request is read-only.
     NotReadOnly,
+    /// The command cannot run now, but may succeed if it is repeated later.
+    Unavailable,
 }
 
 impl Verdict {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::Succeeded,
         Self::Failed,
         Self::Forbidden,
         Self::Unknown,
         Self::Malformed,
         Self::NotReadOnly,
+        Self::Unavailable,
     ];
 
     /// Returns the digit that encodes this status. It is sent after the command's output.

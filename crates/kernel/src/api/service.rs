@@ -598,6 +598,13 @@ fn head(end: WorkerOutcome, content_type: &'static str, would_token_help: bool) 
             );
             StatusCode::METHOD_NOT_ALLOWED
         }
+        WorkerOutcome::Verdict(Verdict::Unavailable) => {
+            headers = concat!(
+                "Retry-After: 1\r\n",
+                "Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n"
+            );
+            StatusCode::UNAVAILABLE
+        }
     };
     JobResponseHead {
         status,

@@ -3,6 +3,7 @@
 use crate::api::lab::Lab;
 use crate::assert_contains;
 use crate::cluster::s3::{Key, signed_head_for};
+use crate::security::ways::{create_user, http};
 use rayos_base::disk::{Disk, SECTOR_BYTES};
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::Duration;
@@ -511,6 +512,7 @@ fn clients_and_a_paused_host_raise_no_warning() {
 fn a_node_that_loads_its_data_says_so_in_every_protocol() {
     let site = &mut Site::large_store();
     site.start_s3("diststore start --replicas 1");
+    let token = create_user(&mut site.lab, "al", "--role admin", 1);
     site.lab.wait_ms(1000);
     site.lab.world.power_cycle(0);
     let is_loading = site.lab.world.run_until(Duration::from_secs(5), |world| {
@@ -528,6 +530,11 @@ fn a_node_that_loads_its_data_says_so_in_every_protocol() {
     }
     assert_contains(&site.request(6379, "INFO persistence\r\n"), "loading:1");
     assert_contains(&site.s3("GET", "/notes/a", ""), "503");
+    let request = http("POST /api/v1/kv/get/key0", &token, "Content-Length: 0\r\n");
+    let response = site.request(80, &request);
+    for part in ["HTTP/1.1 503 ", "\r\nRetry-After: 1\r\n", "LOADING"] {
+        assert_contains(&response, part);
+    }
     for command in ["status", "raft status"] {
         assert_contains(&site.lab.run(command), "loading its data: ");
     }

@@ -11,5 +11,5 @@ mod roles;
 mod tenants;
 mod tpm;
 mod users;
-mod ways;
+pub mod ways;
 mod workload_quota;

@@ -680,7 +680,7 @@ pub(super) fn refuse_session(pipe: &SharedPipe, reason: &str) {
 const fn exit_status(verdict: Verdict) -> u32 {
     match verdict {
         Verdict::Succeeded => 0,
-        Verdict::Failed => 1,
+        Verdict::Failed | Verdict::Unavailable => 1,
         Verdict::Malformed => 2,
         Verdict::Forbidden | Verdict::NotReadOnly => 126,
         Verdict::Unknown => 127,

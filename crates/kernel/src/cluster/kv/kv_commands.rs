@@ -53,7 +53,12 @@ pub(super) async fn execute(cx: &mut TaskContext, request: Vec<u8>) -> Result<Re
         let cause = kernel.spans.current_context();
         kernel.get_mut::<Database>().execute(request, cause, reply)
     });
-    Ok(RespValue::decode(&answer.await?).ok_or("malformed reply")?)
+    match RespValue::decode(&answer.await?).ok_or("malformed reply")? {
+        RespValue::Error { code, message } if code == "LOADING" => {
+            Err(Failure::unavailable(format_args!("{code} {message}")))
+        }
+        reply => Ok(reply),
+    }
 }
 
 /// Prints one line for each value in `reply`.

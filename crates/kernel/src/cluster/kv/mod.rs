@@ -43,6 +43,7 @@ pub use rayos_redis::state::system::{FieldCondition, SystemError, SystemResult, 
 pub use replica::{ApplyError, Replica};
 pub(crate) use server::REDIS_PORT;
 pub use subsystem::ENTRY;
+pub(crate) use system::to_failure;
 pub use system::update;
 
 use crate::subsystem::RequestHealth;
@@ -296,7 +297,7 @@ impl Database {
 impl Stage {
     fn reason(&self, load: Option<StoreLoad>) -> Failure {
         if let Some(load) = load {
-            return Failure::new(format_args!("LOADING the store is {load}"));
+            return Failure::unavailable(format_args!("LOADING the store is {load}"));
         }
         match self {
             Self::Undecodable(error) => {

@@ -76,7 +76,15 @@ pub async fn update(cx: &mut TaskContext, update: TableUpdate) -> Result<bool, F
         .await;
     cx.with(|kernel, _| kernel.get::<Database>().check_running())?;
     let receiver = cx.with(|kernel, _| kernel.get_mut::<Database>().update_table(update));
-    Ok(receiver.await??)
+    receiver.await?.map_err(to_failure)
+}
+
+/// Converts the error of an update to that of a command.
+pub(crate) fn to_failure(error: SystemError) -> Failure {
+    if error == SystemError::Unavailable(session::BatchFailure::Loading) {
+        return Failure::unavailable(format_args!("{error}"));
+    }
+    error.into()
 }
 
 #[derive(Default)]

@@ -1,6 +1,6 @@
 //! Exchanges revisions with the table `config` of the store.
 
-use crate::cluster::kv::{Database, FieldCondition, SystemResult, TableUpdate};
+use crate::cluster::kv::{self, Database, FieldCondition, SystemResult, TableUpdate};
 use crate::subsystem::{CommitRequest, ConfigChange, ConfigDisk, Failure, KernelContext};
 use alloc::vec::Vec;
 use rayos_base::log::Level;
@@ -51,7 +51,7 @@ impl Replication {
                 }
                 Some(Ok(result)) => {
                     self.read_table(cx, result.is_ok());
-                    flight.request.reply.send(result.map_err(Failure::from));
+                    flight.request.reply.send(result.map_err(kv::to_failure));
                 }
                 Some(Err(_)) => flight.request.reply.send(Err(
                     "the store is not running on this node; see raft status".into(),

@@ -267,7 +267,7 @@ impl CommandExecution {
 
 /// Notifies subsystems that an authorised command failed. Malformed commands are not reported.
 pub(super) fn notify_failure(cx: &mut KernelContext, permit: &Permit, failure: &Failure) {
-    if failure.verdict == Verdict::Failed {
+    if matches!(failure.verdict, Verdict::Failed | Verdict::Unavailable) {
         cx.for_each_subsystem(|subsystem, cx| subsystem.on_refused(cx, permit, &failure.text));
     }
 }
