@@ -111,6 +111,25 @@ impl ShareUsage {
     }
 }
 
+/// Whether `user` may take another entry of a table. `holders` has the holder of each entry that is in use.
+pub fn has_share_left<T: PartialEq>(
+    capacity: usize,
+    holders: impl Iterator<Item = T>,
+    user: &T,
+) -> bool {
+    let mut usage = ShareUsage {
+        what: "entries",
+        capacity: capacity as u64,
+        total: 0,
+        own: 0,
+    };
+    for holder in holders {
+        usage.total += 1;
+        usage.own += u64::from(holder == *user);
+    }
+    usage.plus(1).check().is_ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,8 +3,8 @@
 use rayos_base::limits::FILE_WORK_BYTES;
 
 limits! {
-    /// The maximum number of concurrent file commands, including downloads. Allows one per console.
-    FILE_WORKS_MAX = 5;
+    /// The maximum number of concurrent file commands, including downloads. Users and SFTP cannot take all of them.
+    FILE_WORKS_MAX = 11;
     /// The size of one line in the file system's cache.
     FILE_LINE_BYTES = 4096;
     /// The number of lines in the file system's cache. The largest transaction needs ten.

@@ -1,6 +1,6 @@
 //! The API service: checks requests and dispatches commands to workers.
 //!
-//! Limits: `API_WORKERS_MAX` commands at a time; more requests wait for a worker.
+//! Limits: `API_WORKERS_MAX` commands at a time, of which a user gets a share; more requests wait for a worker.
 
 use super::credentials::{ApiAccess, ApiAuthError, Credentials};
 use super::line::{self, ApiCommandLine, ApiQuery};
@@ -322,12 +322,31 @@ impl Api {
         })
     }
 
+    /// Returns a free worker, unless the subject already has its share of them.
+    fn free_worker(&self, subject: Subject) -> Option<usize> {
+        let busy = self.workers.iter().filter(|it| it.is_busy());
+        let holders = busy.map(|it| it.caller().subject);
+        let users = &self.credentials.authenticator.users;
+        if !users.may_take(subject, API_WORKERS_MAX, holders) {
+            return None;
+        }
+        self.workers.iter().position(ApiWorker::is_free)
+    }
+
+    /// Uploads can take arbitrarily long, so they leave a worker for commands. Those of users hold up none of an admin.
+    fn may_upload(&self, subject: Subject) -> bool {
+        let users = &self.credentials.authenticator.users;
+        let uploads = self.workers.iter().filter(|it| it.is_receiving());
+        let rivals =
+            uploads.filter(|it| users.has_quota(subject) || !users.has_quota(it.caller().subject));
+        rivals.count() + 1 < self.workers.len()
+    }
+
     fn serve_openapi(&mut self, now: Instant, request: &HttpRequest<'_>) -> ApiResult {
-        self.caller_of(now, request)?;
-        let free = self.workers.iter().position(ApiWorker::is_free);
-        let index = free.ok_or(HttpAction::Wait)?;
+        let caller = self.caller_of(now, request)?;
+        let index = self.free_worker(caller.subject).ok_or(HttpAction::Wait)?;
         let commands = self.catalog.map_or_else(Vec::new, |it| (it.commands)());
-        self.workers[index].start_document(now, Box::new(openapi::document(commands)));
+        self.workers[index].start_document(now, caller, Box::new(openapi::document(commands)));
         Ok(HttpAction::Job(index))
     }
 
@@ -354,7 +373,7 @@ impl Api {
         caller: Caller,
         content_type: &'static str,
     ) -> HttpAction {
-        let Some(index) = self.workers.iter().position(ApiWorker::is_free) else {
+        let Some(index) = self.free_worker(caller.subject) else {
             return HttpAction::Wait;
         };
         self.workers[index].start_command(now, line, caller, content_type);
@@ -461,10 +480,8 @@ impl Api {
         if length > bytes_max {
             return Err(reject(StatusCode::CONTENT_TOO_LARGE, too_long));
         }
-        // Uploads can take arbitrarily long, so one worker is reserved for commands.
-        let uploads = self.workers.iter().filter(|it| it.is_receiving()).count();
-        let free = self.workers.iter().position(ApiWorker::is_free);
-        let Some(index) = free.filter(|_| uploads + 1 < self.workers.len()) else {
+        let free = self.free_worker(caller.subject);
+        let Some(index) = free.filter(|_| self.may_upload(caller.subject)) else {
             return Err(HttpAction::Wait);
         };
         let line = line::build(&path, self.query(&path, request), &[])?;

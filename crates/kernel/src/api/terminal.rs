@@ -14,6 +14,7 @@ use alloc::vec::Vec;
 use rayos_base::caller::Caller;
 use rayos_base::limits::LINE_MAX;
 use rayos_base::metric::Usage;
+use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_http::websocket::{self, CloseCode, WebSocketFrame, WebSocketHandshake, emit};
 use rayos_http::{
@@ -112,7 +113,7 @@ impl Api {
             ..*request
         };
         let caller = self.check_credentials(now, &request, ApiAccess::Write)?;
-        let Some(index) = self.terminals.slots.iter().position(Option::is_none) else {
+        let Some(index) = self.free_terminal(caller.subject) else {
             self.terminals.refused += 1;
             let message = "all terminals are in use; send commands to /api/v1/";
             return Err(reject(StatusCode::UNAVAILABLE, message));
@@ -129,6 +130,17 @@ impl Api {
             last_progress: now,
         }));
         Ok(HttpAction::Upgrade(FIRST_TERMINAL_JOB + index))
+    }
+
+    /// Returns a free slot, unless the subject already has its share of them.
+    fn free_terminal(&self, subject: Subject) -> Option<usize> {
+        let slots = &self.terminals.slots;
+        let holders = slots.iter().flatten().map(|it| it.caller.subject);
+        let users = &self.credentials.authenticator.users;
+        if !users.may_take(subject, TERMINALS_MAX, holders) {
+            return None;
+        }
+        slots.iter().position(Option::is_none)
     }
 
     pub fn step_terminals(&mut self, now: Instant, streams: &mut dyn Streams) {

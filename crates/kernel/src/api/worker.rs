@@ -188,6 +188,7 @@ impl ApiWorker {
         path: &str,
         content_type: &'static str,
     ) {
+        self.caller = Caller::read_only(Subject::Anonymous);
         (self.public_path, self.content_type, self.end) = (Some(path.into()), content_type, None);
         self.busy_until = Some(now + COMMAND_TIMEOUT);
     }
@@ -204,7 +205,13 @@ impl ApiWorker {
         ));
     }
 
-    pub(super) fn start_document(&mut self, now: Instant, document: Box<dyn Iterator<Item = u8>>) {
+    pub(super) fn start_document(
+        &mut self,
+        now: Instant,
+        caller: Caller,
+        document: Box<dyn Iterator<Item = u8>>,
+    ) {
+        self.caller = caller;
         (self.document, self.content_type, self.end) = (Some(document), JSON_CONTENT_TYPE, None);
         self.busy_until = Some(now + COMMAND_TIMEOUT);
     }

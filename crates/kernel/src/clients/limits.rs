@@ -2,5 +2,5 @@
 
 limits! {
     /// Concurrent HTTP downloads.
-    HTTP_FETCHES_MAX = 4;
+    HTTP_FETCHES_MAX = 8;
 }

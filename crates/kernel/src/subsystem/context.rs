@@ -9,6 +9,7 @@ use super::measurements::CollectionStats;
 use super::sampling::SamplingGate;
 use super::shares::ShareRefusals;
 use super::tick::TickView;
+use super::user_commands::UserCommands;
 use super::wake_set::WakeSet;
 use super::{CommandRoute, ConfigState, Login, SavedSettings, Subsystem, SubsystemEntry, Task};
 use crate::config::BootView;
@@ -47,6 +48,7 @@ const CORE_LIMITS: &[&[Limit]] = &[
     rayos_editor::limits::LIMITS,
     crate::config::limits::LIMITS,
     crate::handlers::limits::LIMITS,
+    super::user_commands::LIMITS,
 ];
 
 /// The maximum time that a power-off or reboot waits for pending disk writes.
@@ -75,6 +77,7 @@ pub struct KernelContext {
     /// The span recorder for request tracing.
     pub spans: SpanRecorder,
     pub jobs: Jobs,
+    pub(crate) user_commands: UserCommands,
     /// Evidence of possible attacks; the threat monitor consumes it in the same tick.
     pub evidence: EvidenceQueue,
     /// Whether the settings listed by `Subsystem::save` have changed.
@@ -125,6 +128,7 @@ impl KernelContext {
             snapshot: Box::default(),
             spans: SpanRecorder::new(1),
             jobs: Jobs::default(),
+            user_commands: UserCommands::default(),
             evidence: EvidenceQueue::default(),
             is_unsaved: false,
             polls_at: None,

@@ -1,5 +1,6 @@
 //! Runs work that takes longer than a tick on another core.
 
+use super::CommandSlot;
 use super::context::KernelContext;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -29,6 +30,8 @@ struct PendingJob {
     /// The index of the call site in `sites`.
     site: usize,
     deliver: Box<dyn FnOnce(JobResult)>,
+    /// A job cannot be cancelled, so it counts towards its user's share even after Ctrl-C.
+    _command: Option<CommandSlot>,
 }
 
 /// Statistics of the jobs started from one call site.
@@ -97,6 +100,7 @@ impl KernelContext {
             at,
             site: self.jobs.site(Location::caller()),
             deliver: Box::new(deliver),
+            _command: self.user_commands.current.clone(),
         };
         self.jobs.pending.push(job);
         self.jobs.high_water = self.jobs.high_water.max(self.jobs.pending.len());

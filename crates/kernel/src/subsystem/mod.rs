@@ -19,6 +19,7 @@ mod shares;
 mod task;
 mod tick;
 mod usages;
+mod user_commands;
 mod wake_set;
 
 pub use command::Call;
@@ -47,6 +48,7 @@ pub use task::{
     TerminalOutput,
 };
 pub use tick::{PhaseView, TickView};
+pub(crate) use user_commands::{CommandSlot, USER_COMMANDS_MAX};
 
 use alloc::boxed::Box;
 use core::any::Any;

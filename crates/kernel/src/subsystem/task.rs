@@ -7,8 +7,8 @@
 //!
 //! Limits: callers must bound the number of their background tasks, whose reports are discarded.
 
-use super::SharedPipe;
 use super::context::KernelContext;
+use super::{CommandSlot, SharedPipe};
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::sync::Arc;
@@ -82,6 +82,8 @@ pub enum TaskPurpose {
 /// A running asynchronous handler.
 pub struct Task {
     pub purpose: TaskPurpose,
+    /// Set if the task counts towards a user's share.
+    pub(crate) slot: Option<CommandSlot>,
     timeout: Duration,
     /// When the task times out. This is set on the first poll.
     deadline: Option<Instant>,
@@ -135,6 +137,7 @@ impl Task {
         let cx = TaskContext(shared.clone());
         Self {
             purpose,
+            slot: None,
             timeout,
             deadline: None,
             pause_cursor: PauseCursor::default(),
@@ -171,10 +174,12 @@ impl Task {
             None => *self.deadline.get_or_insert(now + self.timeout),
         };
         if self.wake_flag.0.swap(false, Relaxed) || polls_until.is_some() {
+            cx.user_commands.current.clone_from(&self.slot);
             self.swap(cx, report);
             let waker = self.wake_flag.clone().into();
             let polled = self.work.as_mut().poll(&mut Context::from_waker(&waker));
             self.swap(cx, report);
+            cx.user_commands.current = None;
             if let Poll::Ready(result) = polled {
                 return Some(result);
             }

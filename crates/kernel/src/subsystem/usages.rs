@@ -36,6 +36,7 @@ impl KernelContext {
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         self.snapshot.usages.iter().for_each(&mut *visit);
         visit(&self.jobs.usage());
+        visit(&self.user_commands.usage());
         for subsystem in self.subsystems() {
             subsystem.visit_usages(self, visit);
         }

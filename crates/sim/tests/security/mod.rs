@@ -8,6 +8,7 @@ mod measured;
 mod owners;
 mod pool_quota;
 mod roles;
+mod session_shares;
 mod tenants;
 mod tpm;
 mod users;

@@ -38,10 +38,14 @@ pub fn http(start: &str, token: &str, headers: &str) -> String {
     format!("{start} HTTP/1.1\r\nHost: 10.77.0.1\r\nAuthorization: Bearer {token}\r\n{headers}\r\n")
 }
 
-pub fn open_terminal(lab: &mut Lab, token: &str) -> Stream {
+pub fn request_terminal(lab: &mut Lab, token: &str) -> Stream {
     let headers = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
         Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
-    let stream = lab.request(0, 80, &http("GET /terminal", token, headers));
+    lab.request(0, 80, &http("GET /terminal", token, headers))
+}
+
+pub fn open_terminal(lab: &mut Lab, token: &str) -> Stream {
+    let stream = request_terminal(lab, token);
     lab.expect_status(stream, 101);
     stream
 }

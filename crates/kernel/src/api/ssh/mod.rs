@@ -47,7 +47,9 @@ limits! {
     /// Files open over SFTP at a time. The limit leaves file operation slots free for shell commands.
     SSH_OPEN_FILES_MAX = 3;
 }
-const _: () = assert!(SSH_OPEN_FILES_MAX < rayos_fat::limits::FILE_WORKS_MAX);
+const _: () = assert!(
+    SSH_OPEN_FILES_MAX + crate::subsystem::USER_COMMANDS_MAX <= rayos_fat::limits::FILE_WORKS_MAX
+);
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Storage", "Network", "Cluster"],

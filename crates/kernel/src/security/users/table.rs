@@ -13,6 +13,7 @@ use alloc::vec::Vec;
 use rayos_base::caller::Caller;
 use rayos_base::limits::{SUBJECTS_MAX, USERS_MAX};
 use rayos_base::metric::Usage;
+use rayos_base::share::has_share_left;
 use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedMap;
 use rayos_base::subject::{Subject, UserId};
@@ -127,6 +128,22 @@ impl UserTable {
 
     pub fn user(&self, subject: Subject) -> Option<&User> {
         self.users.get(&subject)
+    }
+
+    /// Whether the subject is limited to a share of a node's commands and sessions. Only readers and operators are.
+    pub fn has_quota(&self, subject: Subject) -> bool {
+        self.user(subject).is_some_and(|it| it.role != Role::Admin)
+    }
+
+    /// Whether the subject may take another entry of a table. The entries of those without a quota do not count.
+    pub fn may_take(
+        &self,
+        subject: Subject,
+        capacity: usize,
+        holders: impl Iterator<Item = Subject>,
+    ) -> bool {
+        let users = holders.filter(|it| self.has_quota(*it));
+        !self.has_quota(subject) || has_share_left(capacity, users, &subject)
     }
 
     /// Gives a parsed subject its slot. Returns `None` for a user who does not exist.

@@ -4,12 +4,14 @@
 //! Invariants: each line is announced and authorised like a typed one; a user's script stops at the first failure.
 
 use super::{Progress, ShellSession, State};
+use crate::security::Security;
 use crate::security::users::Authenticator;
 use crate::shell::commands::session;
 use crate::shell::invocation;
 use crate::subsystem::{
-    ActionHandler, CommandOutcome, CommandRequest, CommandResult, DeferredAction, FullCommandName,
-    KernelContext, Permit, SessionAction, Task, TaskPurpose, Terminal,
+    ActionHandler, CommandOutcome, CommandRequest, CommandResult, CommandSlot, DeferredAction,
+    FullCommandName, KernelContext, Permit, SessionAction, Task, TaskPurpose, Terminal,
+    USER_COMMANDS_MAX,
 };
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -25,6 +27,12 @@ use rayos_editor::filter::{self, OutputFormat};
 use rayos_editor::history::History;
 use rayos_editor::limits::SCRIPT_DEPTH_MAX;
 use rayos_editor::parse::{ParsedCommand, ParsedLine, TokenBuffer};
+
+// The commands of users fill none of the tables that they reach.
+const _: () = assert!(USER_COMMANDS_MAX <= crate::net::limits::PINGS_MAX);
+const _: () = assert!(USER_COMMANDS_MAX <= crate::clients::limits::HTTP_FETCHES_MAX);
+const _: () = assert!(USER_COMMANDS_MAX <= rayos_dns::limits::DNS_LOOKUPS_MAX);
+const _: () = assert!(USER_COMMANDS_MAX <= rayos_volumes::limits::VOLUME_COMMANDS_MAX);
 
 /// A command to run, together with its caller and the features that the session supports.
 pub(super) struct CommandInvocation<'a> {
@@ -175,6 +183,9 @@ impl CommandInvocation<'_> {
             arguments: call.arguments,
             line: command.source,
         })?;
+        let slot = self
+            .admit(action.run, cx)
+            .inspect_err(|failure| notify_failure(cx, &permit, failure))?;
         cx.refresh_snapshot();
         let mut execution = CommandExecution::default();
         let outcome = match action.run {
@@ -204,7 +215,8 @@ impl CommandInvocation<'_> {
         let is_change = action.run.is_mutating();
         match outcome {
             CommandOutcome::Done => {}
-            CommandOutcome::Wait(task) => {
+            CommandOutcome::Wait(mut task) => {
+                task.slot = slot;
                 execution.task = Some(task);
                 execution.permit = is_change.then_some(permit);
             }
@@ -212,6 +224,23 @@ impl CommandInvocation<'_> {
             CommandOutcome::Attach(terminal) => execution.terminal = Some(terminal),
         }
         Ok(execution)
+    }
+
+    /// Charges a command that may wait to its user's share. The handler has not run yet, so a refusal changes nothing.
+    fn admit(
+        &self,
+        handler: ActionHandler,
+        cx: &mut KernelContext,
+    ) -> Result<Option<CommandSlot>, Failure> {
+        let subject = self.caller.subject;
+        let may_wait = matches!(
+            handler,
+            ActionHandler::Change(_) | ActionHandler::ReadOnlyAsync(_)
+        );
+        if !may_wait || !cx.get::<Security>().users.has_quota(subject) {
+            return Ok(None);
+        }
+        cx.user_commands.admit(subject).map(Some)
     }
 
     /// Checks that this session supports the outcome.

@@ -1,0 +1,162 @@
+//! One operator takes all that they can, while another and the admin go on.
+
+use super::ways::*;
+use crate::api::lab::Lab;
+use crate::api::ssh_logins::log_in;
+use crate::assert_contains;
+use rayos_base::job::JobOptions;
+use rayos_base::time::Duration;
+use rayos_sim::{DiskMode, Settings};
+
+const REFUSAL: &str = "quota exceeded";
+
+struct User {
+    token: String,
+    ssh_key: u8,
+}
+
+struct Site {
+    lab: Lab,
+    greedy: User,
+    other: User,
+    admin: User,
+}
+
+impl User {
+    fn create(lab: &mut Lab, name: &str, role: &str, ssh_key: u8) -> Self {
+        let token = create_user(lab, name, &format!("--role {role}"), ssh_key);
+        Self { token, ssh_key }
+    }
+
+    /// Returns what a command answers soon. It goes on running unless it came by SSH.
+    fn run(&self, lab: &mut Lab, way: Way, line: &str) -> String {
+        let mut session = Session::open(lab, way, &self.token, self.ssh_key);
+        String::from_utf8_lossy(&session.send(lab, line)).into()
+    }
+}
+
+impl Site {
+    fn boot() -> Self {
+        let mut lab = Lab::boot_with(&[""], |it| Settings {
+            memory_bytes: 256 << 20,
+            ..it
+        });
+        Self {
+            greedy: User::create(&mut lab, "greedy", "operator", 1),
+            other: User::create(&mut lab, "other", "operator", 2),
+            admin: User::create(&mut lab, "root", "admin", 3),
+            lab,
+        }
+    }
+}
+
+/// The use of a limit.
+fn used(lab: &mut Lab, limit: &str) -> u64 {
+    let usages = lab.world.kernel(0).cx().usages();
+    usages.iter().find(|it| it.name == limit).unwrap().peak()
+}
+
+#[test]
+fn a_users_commands_fill_no_table() {
+    let Site {
+        mut lab,
+        greedy,
+        other,
+        admin,
+    } = Site::boot();
+    let lab = &mut lab;
+    lab.run("mkdir apps; put apps/a text; storage create data block 1M; storage write data 0 text");
+    // The host accepts no connection, answers no ping, and the disk is silent.
+    lab.world.machine(0).disks[0].set_mode(DiskMode::Silent);
+    for (limit, line) in [
+        ("PINGS_MAX", "net ping 10.77.0.9 --count 100"),
+        ("HTTP_FETCHES_MAX", "net fetch http://10.77.0.9/"),
+        ("FILE_WORKS_MAX", "put apps/a more"),
+        ("VOLUME_COMMANDS_MAX", "storage write data 0 more"),
+    ] {
+        let mut client = log_in(lab, greedy.ssh_key, 0);
+        for channel in 0..6 {
+            client.open(lab, channel, b"exec", &[line.as_bytes()]);
+        }
+        assert_eq!(used(lab, limit), 5, "{limit}");
+        let refusal = greedy.run(lab, Way::Http, line);
+        assert_contains(&refusal, "HTTP/1.1 503 ");
+        assert_contains(&refusal, REFUSAL);
+        assert_contains(&greedy.run(lab, Way::Http, "uptime"), "200 OK");
+        let sessions = [&other, &admin].map(|user| {
+            let mut client = log_in(lab, user.ssh_key, 0);
+            client.open(lab, 0, b"exec", &[line.as_bytes()]);
+            client.stream
+        });
+        assert_eq!(used(lab, limit), 7, "{limit}");
+        for stream in sessions.into_iter().chain([client.stream]) {
+            lab.socket(stream).abort();
+        }
+        lab.wait_ms(50);
+    }
+}
+
+#[test]
+fn a_job_counts_towards_the_share_after_its_command_was_interrupted() {
+    let Site {
+        mut lab,
+        greedy,
+        other,
+        ..
+    } = Site::boot();
+    let lab = &mut lab;
+    // While all workers are busy, new jobs stay in the queue.
+    for _ in 0..8 {
+        let options = JobOptions::normal(Duration::from_secs(60));
+        lab.world.kernel(0).cx().start_job(options, || ()).unwrap();
+    }
+    let request = http("PUT /images/a", &greedy.token, "Content-Length: 1\r\n") + "x";
+    for _ in 0..5 {
+        let stream = lab.request(0, 80, &request);
+        lab.socket(stream).abort();
+        lab.wait_ms(20);
+    }
+    let refused = lab.request(0, 80, &request);
+    lab.expect_status(refused, 503);
+    assert_contains(&other.run(lab, Way::Http, "ls"), "200 OK");
+}
+
+#[test]
+fn uploads_of_users_leave_workers_for_the_next_user_and_the_admin() {
+    let Site {
+        mut lab,
+        greedy,
+        other,
+        admin,
+    } = Site::boot();
+    let lab = &mut lab;
+    let upload = |user: &User| http("PUT /secrets/a", &user.token, "Content-Length: 1\r\n");
+    for _ in 0..3 {
+        lab.request(0, 80, &upload(&greedy));
+    }
+    greedy.run(lab, Way::Http, "net ping 10.77.0.9 --count 100");
+    let stream = lab.request(0, 80, &(upload(&other) + "x"));
+    lab.expect_status(stream, 200);
+    for _ in 0..2 {
+        lab.request(0, 80, &upload(&other));
+    }
+    let stream = lab.request(0, 80, &(upload(&admin) + "x"));
+    lab.expect_status(stream, 200);
+}
+
+#[test]
+fn terminals_of_users_leave_some_for_the_next_user_and_the_admin() {
+    let Site {
+        mut lab,
+        greedy,
+        other,
+        admin,
+    } = Site::boot();
+    for (user, count) in [(greedy, 5), (other, 1), (admin, 2)] {
+        for _ in 0..count {
+            open_terminal(&mut lab, &user.token);
+        }
+        let refused = request_terminal(&mut lab, &user.token);
+        lab.expect_status(refused, 503);
+    }
+}
