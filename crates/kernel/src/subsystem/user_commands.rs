@@ -42,6 +42,14 @@ impl UserCommands {
         Ok(slot)
     }
 
+    /// The name of the user whose task is being polled, if they have a quota.
+    pub(crate) fn current_user(&self) -> Option<&str> {
+        match self.current.as_deref()? {
+            Subject::User(user) => Some(user.name()),
+            _ => None,
+        }
+    }
+
     pub(super) fn usage(&self) -> Usage {
         let running = self.slots.iter().filter(|it| it.strong_count() > 0);
         usage!(USER_COMMANDS_MAX, used: running.count(), refused: self.refused)

@@ -8,6 +8,7 @@ use crate::error::RedisResult;
 use crate::resp::RespReplies;
 use crate::sharding::is_for_first_shard;
 use crate::state::EntryOutcome;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 pub(crate) const COMMANDS: &[RedisCommand] = &[
@@ -25,6 +26,8 @@ pub struct RoutedBatch {
     pub entry: Vec<u8>,
     /// Whether the batch came from a network client rather than from the kernel or its shell.
     pub is_remote: bool,
+    /// For `BatchKind::Router`, the named user whose share a new transaction counts towards.
+    pub user: Option<String>,
     pub reply_bytes_max: usize,
 }
 
@@ -62,10 +65,15 @@ impl RedisSession {
             return None;
         }
         self.phase = Phase::Submitted;
+        let user = self
+            .user
+            .as_ref()
+            .filter(|_| batch.kind == BatchKind::Router);
         Some(RoutedBatch {
             kind: batch.kind,
             entry: batch.builder.as_bytes().into(),
             is_remote: self.peer.is_some(),
+            user: user.map(|it| it.name.clone()),
             reply_bytes_max: self.reply_bytes_max(clients),
         })
     }

@@ -160,3 +160,28 @@ fn terminals_of_users_leave_some_for_the_next_user_and_the_admin() {
         lab.expect_status(refused, 503);
     }
 }
+
+#[test]
+fn a_users_transactions_in_the_shell_and_by_redis_have_one_share() {
+    let Site {
+        mut lab,
+        greedy,
+        other,
+        admin,
+    } = Site::boot();
+    let lab = &mut lab;
+    let answer = lab.run("user store-password greedy");
+    let password = answer.split_whitespace().last().unwrap();
+    assert_contains(&greedy.run(lab, Way::Http, "dtxn begin"), "200 OK");
+    let requests = format!("AUTH greedy {password}\r\n") + &"DTXN BEGIN\r\n".repeat(128);
+    let stream = lab.request(0, 6379, &requests);
+    let replies = String::from_utf8(drain(lab, stream)).unwrap();
+    assert_eq!(replies.matches("\n:").count(), 83, "{replies}");
+    assert_contains(
+        &greedy.run(lab, Way::Http, "dtxn begin"),
+        "too many transactions",
+    );
+    for user in [other, admin] {
+        assert_contains(&user.run(lab, Way::Http, "dtxn begin"), "200 OK");
+    }
+}

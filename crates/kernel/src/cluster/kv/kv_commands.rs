@@ -51,7 +51,10 @@ pub(super) async fn execute(cx: &mut TaskContext, request: Vec<u8>) -> Result<Re
         .await;
     let answer = cx.request(|kernel, reply| {
         let cause = kernel.spans.current_context();
-        kernel.get_mut::<Database>().execute(request, cause, reply)
+        let user = kernel.user_commands.current_user().map(String::from);
+        kernel
+            .get_mut::<Database>()
+            .execute_for(user, request, cause, reply)
     });
     match RespValue::decode(&answer.await?).ok_or("malformed reply")? {
         RespValue::Error { code, message } if code == "LOADING" => {

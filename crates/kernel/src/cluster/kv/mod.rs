@@ -127,9 +127,20 @@ impl Database {
         cause: Option<TraceContext>,
         reply: Sender<Vec<u8>>,
     ) -> Result<(), Failure> {
+        self.execute_for(None, request, cause, reply)
+    }
+
+    /// Like `execute`. A transaction that the command begins counts towards the share of `user`.
+    fn execute_for(
+        &mut self,
+        user: Option<String>,
+        request: Vec<u8>,
+        cause: Option<TraceContext>,
+        reply: Sender<Vec<u8>>,
+    ) -> Result<(), Failure> {
         self.running_mut()?;
         self.server
-            .execute_local(request, cause, reply, &mut self.clients);
+            .execute_local(request, user, cause, reply, &mut self.clients);
         Ok(())
     }
 

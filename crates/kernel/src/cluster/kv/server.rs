@@ -8,6 +8,7 @@ use super::sharding::Sharding;
 use super::writes::{TIMEOUT, WriteQueue};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::net::{IpAddr, SocketAddr};
@@ -74,6 +75,8 @@ struct Connection {
     pending: Option<OpenSpan>,
     /// Parent trace context of a local command.
     cause: Option<TraceContext>,
+    /// The user of a local command, if they have a quota.
+    user: Option<String>,
     deadline: Option<Instant>,
 }
 
@@ -137,6 +140,7 @@ impl RedisServer {
     pub(super) fn execute_local(
         &mut self,
         request: Vec<u8>,
+        user: Option<String>,
         cause: Option<TraceContext>,
         reply: Sender<Vec<u8>>,
         clients: &mut RedisClients,
@@ -144,6 +148,9 @@ impl RedisServer {
         self.local_commands += 1;
         let id = FIRST_LOCAL_ID + self.local_commands;
         self.add_connection(id, None, Link::Local(request, reply), cause, clients);
+        if let Some(connection) = self.connections.get_mut(&id) {
+            connection.user = user;
+        }
         // Clients must not see or kill local commands.
         clients.connections.remove(&id);
     }
@@ -166,6 +173,7 @@ impl RedisServer {
             is_ready: false,
             pending: None,
             cause,
+            user: None,
             deadline: None,
         };
         self.connections.insert(id, Box::new(connection));
@@ -409,11 +417,12 @@ impl Connection {
             // The gate wakes the client when it is its turn.
             return Ok(());
         }
-        if let Some(request) = self
+        if let Some(mut request) = self
             .session
             .take_routed_batch(serving.node, serving.clients)
         {
             self.pending = Some(serving.spans.begin_child_or_root(now, command, self.cause));
+            request.user = request.user.or_else(|| self.user.clone());
             queues.sharding.get_or_start().submit(id, request);
             return Ok(());
         }

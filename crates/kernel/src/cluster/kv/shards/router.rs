@@ -50,7 +50,8 @@ impl SharedShardHub {
                 self.view().serve_cluster(args, entry.protocol)
             }
             BatchKind::Router => {
-                Box::pin(self.serve_dtxn(request.is_remote.then_some(client), entry, args)).await
+                let client = request.is_remote.then_some(client);
+                Box::pin(self.serve_dtxn(client, request.user.as_deref(), entry, args)).await
             }
             BatchKind::Watch => {
                 return Box::pin(self.versions(entry, args))

@@ -16,7 +16,9 @@ use super::router::{error_reply, reply};
 use super::{DTXN_BYTES_MAX, DTXN_LOG_MAX, DTXN_MAX, ShardHub};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
+use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::share::has_share_left;
 use rayos_base::time::{Duration, Instant};
 use rayos_redis::arguments::Arguments;
 use rayos_redis::clients::ClientId;
@@ -79,6 +81,8 @@ pub(super) struct TransactionBuffer {
     /// The client that owns the transaction, or `None` if it was opened in a shell. All shell sessions share their
     /// transactions.
     pub client: Option<ClientId>,
+    /// The user whose share the transaction counts towards. `None` may use the reserve.
+    pub user: Option<String>,
     pub database: u8,
     pub last_used: Instant,
     pub bytes: usize,
@@ -104,6 +108,12 @@ pub(super) struct TransactionTable {
 }
 
 impl TransactionTable {
+    fn has_room_for(&self, user: &str) -> bool {
+        let buffers = self.open.values().filter_map(|it| it.buffer.as_ref());
+        let holders = buffers.map(|it| it.user.as_deref());
+        has_share_left(DTXN_MAX, holders, &Some(user))
+    }
+
     pub(super) fn on_finished(&mut self, primary: ShardId, id: TransactionId) {
         if self.finished.len() == 2 * DTXN_MAX {
             self.finished.remove(0);
@@ -146,7 +156,9 @@ impl ShardHub {
             .open
             .values()
             .filter(|it| it.buffer.is_some() == buffer.is_some());
-        if table.open.len() >= DTXN_MAX && alike.count() >= DTXN_MAX {
+        let is_full = table.open.len() >= DTXN_MAX && alike.count() >= DTXN_MAX;
+        let user = buffer.as_ref().and_then(|it| it.user.as_deref());
+        if is_full || user.is_some_and(|it| !table.has_room_for(it)) {
             table.refused += u64::from(buffer.is_some());
             return None;
         }
@@ -408,6 +420,7 @@ impl SharedShardHub {
     pub(super) async fn serve_dtxn(
         &self,
         client: Option<ClientId>,
+        user: Option<&str>,
         entry: &StoreEntry<'_>,
         args: Arguments<'_>,
     ) -> Vec<u8> {
@@ -417,8 +430,8 @@ impl SharedShardHub {
         let (handle, key) = ((number.unwrap_or(0), client), args.at(3));
         let ok = |()| reply(entry.protocol, |reply| reply.ok());
         let result = match (&*args.at(1).to_ascii_lowercase(), args.len()) {
-            (b"begin", 2) => self.open(client, entry, b"serializable"),
-            (b"begin", 3) => self.open(client, entry, args.at(2)),
+            (b"begin", 2) => self.open(client, user, entry, b"serializable"),
+            (b"begin", 3) => self.open(client, user, entry, args.at(2)),
             (b"get", 4) => self.get(handle, entry.protocol, key).await,
             (b"put", 5) => self.put(handle, key, Some(args.at(4))).map(ok),
             (b"del", 4) => self.put(handle, key, None).map(ok),
@@ -443,6 +456,7 @@ impl SharedShardHub {
     fn open(
         &self,
         client: Option<ClientId>,
+        user: Option<&str>,
         entry: &StoreEntry<'_>,
         level: &[u8],
     ) -> Result<Vec<u8>, RedisError> {
@@ -451,6 +465,7 @@ impl SharedShardHub {
             .find(|it| level.eq_ignore_ascii_case(it.name().as_bytes()));
         let buffer = TransactionBuffer {
             client,
+            user: user.map(String::from),
             database: entry.database,
             last_used: self.now(),
             ..TransactionBuffer::default()
