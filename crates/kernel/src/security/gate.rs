@@ -94,6 +94,15 @@ impl Security {
         result.map(drop)
     }
 
+    /// Whether `authorize_command` would add an entry to the audit trail.
+    pub(super) fn would_record(&self, request: &GateRequest<'_>) -> bool {
+        if !request.needs.is_empty() {
+            return true;
+        }
+        let decision = self.check_policy(request);
+        !decision.is_allowed() || decision.effect == Effect::Audit
+    }
+
     /// A renamed command keeps the strictest decision of its former names, unless an earlier rule denies its present
     /// name or names it exactly. Otherwise an old `allow diststore.keys*` would extend to `diststore keys create`.
     fn check_policy(&self, request: &GateRequest<'_>) -> Decision {

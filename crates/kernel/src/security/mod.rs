@@ -2,6 +2,7 @@
 
 pub mod accounts;
 pub mod audit;
+mod audit_share;
 mod commands;
 mod facts;
 pub(crate) mod gate;
@@ -26,6 +27,7 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::pause::PauseCursor;
 use rayos_base::sorted::SortedSet;
 use rayos_base::tenant::Tenant;
+use rayos_base::time::Duration;
 use rayos_policy::Policy;
 pub use subsystem::{ENTRY, request_tpm};
 
@@ -35,6 +37,8 @@ pub struct Security {
     pub(crate) accounts: accounts::DataAccounts,
     pub users: Rc<users::UserTable>,
     pub audit: Box<AuditTrail>,
+    /// A test that needs more commands than a user's share allows sets this to zero.
+    pub audit_share_window: Duration,
     pub compliance: ComplianceMonitor,
     pub measured: Box<MeasuredBoot>,
     gate: GateCounts,
@@ -79,6 +83,7 @@ impl Security {
             accounts: accounts::DataAccounts::default(),
             users: Rc::default(),
             audit,
+            audit_share_window: audit_share::AUDIT_SHARE_WINDOW,
             compliance: ComplianceMonitor::new(),
             measured: MeasuredBoot::new(setup.inputs, setup.path, seed, setup.heap_bytes),
             gate: GateCounts::default(),

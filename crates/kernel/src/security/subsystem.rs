@@ -339,6 +339,11 @@ impl Subsystem for Security {
                 .user(request.subject)
                 .is_some_and(|it| it.may_run(request)),
         };
+        if self.would_record(&gate_request) && !self.admit_to_trail(cx.now(), request.subject) {
+            return Err(Failure::unavailable(format_args!(
+                "quota exceeded: you have your share of the audit trail; try again later"
+            )));
+        }
         let result = self.authorize_command(cx.now(), cx.handlers.grants_mut(), &gate_request);
         result.map_err(|denial| {
             let deed = SuspectAction::DeniedCommand(fingerprint(&[full_name.as_bytes()]));
@@ -358,7 +363,9 @@ impl Subsystem for Security {
 
     fn on_line(&mut self, cx: &mut KernelContext, console: Subject, by: Subject, line: &str) {
         let now = cx.now();
-        self.audit.append(now, TrailEvent::line_entered(by, line));
+        if self.admit_to_trail(now, by) {
+            self.audit.append(now, TrailEvent::line_entered(by, line));
+        }
         if AUDITED.contains(&Some(console)) {
             cx.handlers.on_console_line(now, Tenant::KERNEL, line);
         }

@@ -10,6 +10,7 @@ use rayos_base::oneshot::channel;
 use rayos_base::seeds::short_or_long;
 use rayos_base::time::Duration;
 use rayos_kernel::cluster::kv::{Database, TableUpdate};
+use rayos_kernel::security::Security;
 use rayos_kernel::storage::Storage;
 use rayos_kernel::subsystem::{Argument, ArgumentKind, FullCommandName};
 use rayos_kernel::workloads::containers::Containers;
@@ -619,6 +620,9 @@ impl Attack {
 #[test]
 fn no_command_by_any_way_in_shows_or_changes_what_the_kernel_owns() {
     let mut lab = boot();
+    // Otherwise most commands would be refused before they reach their handlers.
+    let security = lab.world.kernel(0).cx().get_mut::<Security>();
+    security.audit_share_window = Duration::ZERO;
     plant(&mut lab);
     let admin = User::create(&mut lab, "admin", 1);
     let reader = User::create(&mut lab, "reader", 2);

@@ -7,6 +7,7 @@ use super::gate::{actions, sample};
 use super::ways::*;
 use crate::api::lab::Lab;
 use crate::api::ssh_logins::strings;
+use rayos_base::time::Duration;
 use rayos_kernel::security::Security;
 use rayos_kernel::subsystem::*;
 
@@ -114,6 +115,9 @@ fn boot(user: &str) -> (Lab, String) {
     let token = create_user(&mut lab, user, &format!("--role {role}"), 2);
     lab.run("storage create data object 1M");
     lab.run("user console-login on");
+    // All commands by all ways come close to a user's share of the audit trail.
+    let security = lab.world.kernel(0).cx().get_mut::<Security>();
+    security.audit_share_window = Duration::ZERO;
     lab.world
         .kernel(0)
         .cx()

@@ -5,7 +5,10 @@ use crate::api::lab::Lab;
 use crate::api::ssh_logins::log_in;
 use crate::assert_contains;
 use rayos_base::job::JobOptions;
+use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
+use rayos_kernel::security::Security;
+use rayos_kernel::security::audit::TrailEvent;
 use rayos_sim::{DiskMode, Settings};
 
 const REFUSAL: &str = "quota exceeded";
@@ -184,4 +187,55 @@ fn a_users_transactions_in_the_shell_and_by_redis_have_one_share() {
     for user in [other, admin] {
         assert_contains(&user.run(lab, Way::Http, "dtxn begin"), "200 OK");
     }
+}
+
+fn security(lab: &mut Lab) -> &mut Security {
+    lab.world.kernel(0).cx().get_mut()
+}
+
+#[test]
+fn a_user_who_floods_the_audit_trail_is_refused_and_adds_nothing() {
+    let Site {
+        mut lab,
+        greedy,
+        other,
+        admin,
+    } = Site::boot();
+    let lab = &mut lab;
+    let subject = Subject::parse("user-greedy").unwrap();
+    let entries = |lab: &mut Lab| {
+        let chain = security(lab).audit.chain();
+        chain
+            .iter()
+            .filter(|it| it.entry.subject == subject)
+            .count()
+    };
+    let mut ssh = Session::open(lab, Way::Ssh, &greedy.token, greedy.ssh_key);
+    // Most of the flood is planted, which is faster.
+    let now = lab.world.kernel(0).cx().now();
+    for _ in 0..5380 {
+        security(lab)
+            .audit
+            .append(now, TrailEvent::line_entered(subject, "df"));
+    }
+    assert_contains(&greedy.run(lab, Way::Http, "df"), "200 OK");
+    for _ in 0..4 {
+        ssh.send(lab, "df");
+    }
+    let before = entries(lab);
+    assert_contains(&String::from_utf8_lossy(&ssh.send(lab, "df")), REFUSAL);
+    for line in ["df", "reboot"] {
+        assert_contains(&greedy.run(lab, Way::Http, line), "HTTP/1.1 503 ");
+    }
+    assert_contains(&greedy.run(lab, Way::Http, "uptime"), "200 OK");
+    let login = log_in(lab, greedy.ssh_key, 0).stream;
+    drain(lab, login);
+    assert!(!lab.socket(login).may_recv());
+    assert_eq!(entries(lab), before);
+    assert_contains(&lab.run("audit filter --verb shut-out"), "user-greedy");
+    for user in [other, admin] {
+        assert_contains(&user.run(lab, Way::Http, "df"), "200 OK");
+    }
+    security(lab).audit_share_window = Duration::from_millis(500);
+    assert_contains(&greedy.run(lab, Way::Http, "df"), "200 OK");
 }

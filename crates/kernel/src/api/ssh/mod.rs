@@ -243,8 +243,14 @@ impl Ssh {
     fn on_notice(&mut self, notice: SshNotice, cx: &mut KernelContext) {
         let now = cx.now();
         let event = match notice {
-            SshNotice::LoggedIn(from, key, subject) => {
+            SshNotice::LoggedIn(from, key, subject, client) => {
                 report(cx, from, SuspectAction::ValidKey(tag(key)));
+                if !cx.get_mut::<Security>().admit_to_trail(now, subject) {
+                    if let State::Listening(server) = &mut self.state {
+                        server.refuse_login(client);
+                    }
+                    return;
+                }
                 TrailEvent::new(Kind::Security, Verb::LogIn, &from.to_string())
                     .with_subject(subject)
                     .with_level(audit::Level::Notice)
@@ -261,6 +267,9 @@ impl Ssh {
                 TrailEvent::login_denied(from, "ssh key not accepted")
             }
             SshNotice::Line(key, subject, line) => {
+                if !cx.get_mut::<Security>().admit_to_trail(now, subject) {
+                    return;
+                }
                 let key = Text::<20>::format(format_args!("{key}"));
                 TrailEvent::session_line_entered(subject, &key, &line)
             }

@@ -190,6 +190,13 @@ impl SshServer {
         }
     }
 
+    /// Disconnects a client whose login cannot be recorded.
+    pub(super) fn refuse_login(&mut self, number: u64) {
+        if let Some(client) = self.clients.iter_mut().find(|it| it.number == number) {
+            client.close_reason = Some(SshCloseReason::Full);
+        }
+    }
+
     /// Admits a new session, or returns `None` if it must be refused. When memory is low, each key is limited to one
     /// session.
     pub(super) fn admit_session(
@@ -284,7 +291,8 @@ impl SshStepContext<'_> {
 }
 
 pub(super) enum SshNotice {
-    LoggedIn(IpAddr, Fingerprint, Subject),
+    /// The last field is the client's number.
+    LoggedIn(IpAddr, Fingerprint, Subject, u64),
     Refused(IpAddr),
     /// The client left without logging in. The fingerprint is that of its first rejected key.
     LoginAbandoned(IpAddr, Fingerprint),
@@ -496,8 +504,12 @@ impl SshClient {
                 self.key = Some(key);
                 self.caller = cx.caller_of(&key).unwrap_or(self.caller);
                 cx.counters.logins += 1;
-                cx.notices
-                    .push(SshNotice::LoggedIn(self.peer, key, self.caller.subject));
+                cx.notices.push(SshNotice::LoggedIn(
+                    self.peer,
+                    key,
+                    self.caller.subject,
+                    self.number,
+                ));
             }
             Event::Refused(key) => {
                 self.first_refused.get_or_insert(key);

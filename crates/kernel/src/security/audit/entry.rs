@@ -159,7 +159,7 @@ words! {
         Perform = "perform",
         /// A client presented a token, or omitted a required one.
         LogIn = "log-in",
-        /// An address was temporarily blocked.
+        /// An address or a user was temporarily blocked.
         ShutOut = "shut-out",
         /// An operation on a device.
         Use = "use",
