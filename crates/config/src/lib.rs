@@ -32,6 +32,7 @@ extern crate rayos_base;
 
 mod configuration;
 mod fields;
+mod history;
 mod parse;
 mod print;
 mod replica;

@@ -7,7 +7,7 @@
 //! revision never overwrites a cluster resource that has changed in the meantime.
 
 use crate::configuration::Resources;
-use crate::{CONFIG_REVISIONS_MAX, Configuration, ResourceChange, ResourceKey, Schema, Visibility};
+use crate::{Configuration, ResourceChange, ResourceKey, Schema, Visibility, history};
 use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::{String, ToString};
@@ -15,8 +15,6 @@ use alloc::vec::Vec;
 use rayos_base::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
-/// Older revisions are dropped from the history beyond this size.
-const HISTORY_BYTES: usize = 96 * 1024;
 /// Pending revisions are merged beyond this size.
 const PENDING_BYTES: usize = 16 * 1024;
 /// The committed resources, and the old and new values of a few pending revisions.
@@ -119,16 +117,31 @@ impl ConfigReplica {
     }
 
     /// Returns the configuration with its public resources as they were after a revision, if the history reaches that far.
+    /// The changes of the revisions that [`Self::missing_after`] counts are not undone.
     pub fn at_revision(&self, number: u64) -> Option<Configuration> {
-        let (mut config, mut history) = (self.current.clone(), self.history());
-        for _ in 0..(self.revision + self.pending.len() as u64).checked_sub(number)? {
-            for (key, old) in history.pop()?.1.undo {
+        let history = self.history();
+        let latest = self.revision + self.pending.len() as u64;
+        let earliest = history.first().map_or(latest, |it| it.0.saturating_sub(1));
+        if !(earliest..=latest).contains(&number) {
+            return None;
+        }
+        let mut config = self.current.clone();
+        for (_, revision) in history.into_iter().rev().take_while(|it| it.0 > number) {
+            for (key, old) in revision.undo {
                 if key.visibility(&self.schemas) == Visibility::Public {
                     config.set_raw(key, old);
                 }
             }
         }
         Some(config)
+    }
+
+    /// The number of later revisions that the history has dropped.
+    pub fn missing_after(&self, number: u64) -> u64 {
+        let kept = self.history.keys().filter(|it| **it > number).count();
+        self.revision
+            .saturating_sub(number)
+            .saturating_sub(kept as u64)
     }
 
     /// Puts a revision in force on this node, ahead of the cluster.
@@ -169,13 +182,12 @@ impl ConfigReplica {
             format!("history/{number}"),
             postcard::to_allocvec(&record).ok(),
         ));
-        let mut bytes = encoded_bytes(&record);
-        for (age, (number, older)) in self.history.iter().rev().enumerate() {
-            bytes += encoded_bytes(older);
-            if !keeps_history || bytes > HISTORY_BYTES || age + 1 >= CONFIG_REVISIONS_MAX {
-                writes.push((format!("history/{number}"), None));
-            }
-        }
+        let dropped = if keeps_history {
+            history::evict(&self.history, &record)
+        } else {
+            self.history.keys().copied().collect()
+        };
+        writes.extend(dropped.iter().map(|it| (format!("history/{it}"), None)));
         ConfigProposal {
             expected: (self.revision > 0).then(|| self.revision.to_string()),
             writes,
@@ -320,7 +332,7 @@ impl PendingRevision {
     }
 }
 
-fn encoded_bytes(value: &impl Serialize) -> usize {
+pub(crate) fn encoded_bytes(value: &impl Serialize) -> usize {
     postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default())
         .unwrap_or_default()
 }

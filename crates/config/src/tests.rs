@@ -179,3 +179,32 @@ fn history_and_pending_revisions_are_bounded() {
     assert_eq!(port(&replica.at_revision(oldest).unwrap()), 900);
     assert!(replica.at_revision(oldest - 1).is_none());
 }
+
+#[test]
+fn large_revisions_of_a_user_push_out_only_that_users() {
+    let mut table = Table::default();
+    let mut replica = ConfigReplica::new(1, SCHEMAS.into());
+    let rule = "x".repeat(200 << 10);
+    for port in 1..=6 {
+        let (name, author, rule) = match port {
+            ..=2 => ("a", "serial", ""),
+            _ => ("b", "user-al", rule.as_str()),
+        };
+        let mut draft = replica.current().clone();
+        draft.put(name, &server(port, &[rule]));
+        let info = RevisionInfo {
+            id: port.into(),
+            author: author.into(),
+            ..RevisionInfo::default()
+        };
+        replica.push_pending(PendingRevision {
+            info,
+            changes: replica.current().changes_to(&draft),
+            is_atomic: false,
+        });
+        table.publish(&replica);
+        table.deliver(&mut replica);
+    }
+    assert_eq!(port(&replica.at_revision(1).unwrap()), 1);
+    assert_eq!(replica.missing_after(1), 3);
+}

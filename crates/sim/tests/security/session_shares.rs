@@ -239,3 +239,31 @@ fn a_user_who_floods_the_audit_trail_is_refused_and_adds_nothing() {
     security(lab).audit_share_window = Duration::from_millis(500);
     assert_contains(&greedy.run(lab, Way::Http, "df"), "200 OK");
 }
+
+#[test]
+fn an_admin_can_roll_back_after_a_user_has_flooded_the_history() {
+    let Site {
+        mut lab,
+        greedy,
+        other,
+        ..
+    } = Site::boot();
+    let lab = &mut lab;
+    let status = lab.run("config status");
+    let revision = status
+        .lines()
+        .find_map(|it| it.strip_prefix("revision"))
+        .unwrap()
+        .trim();
+    lab.run("firewall add deny tcp from any to any port 2323");
+    assert_contains(&other.run(lab, Way::Http, "lb create kept 8081"), "200 OK");
+    let mut session = Session::open(lab, Way::Http, &greedy.token, greedy.ssh_key);
+    for line in ["lb create flood 8082", "lb delete flood"].repeat(55) {
+        assert_contains(&String::from_utf8_lossy(&session.send(lab, line)), "200 OK");
+    }
+    assert_contains(&lab.run("config history"), "user-other");
+    assert_contains(&lab.run("config export"), "port 2323");
+    let answer = lab.run(&format!("config rollback {revision}"));
+    assert_contains(&answer, "later revisions have left the history");
+    assert!(!lab.run("config export").contains("port 2323"));
+}

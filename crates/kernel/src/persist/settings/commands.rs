@@ -21,6 +21,8 @@ const CONFIRM_RANGE: core::ops::RangeInclusive<Duration> =
 /// The number of resources that a row of the history names.
 const NAMES_PER_ROW: usize = 3;
 
+const NO_REVISION: &str = "no such revision; see config history";
+
 const FILE: Argument = required("FILE", ArgumentKind::File);
 const OPTION: Argument = options_of!(OPTIONS);
 
@@ -227,6 +229,9 @@ fn history(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
 
 fn show(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let number = call.number(0).unwrap_or(1);
+    if !cx.config.replica.history().iter().any(|it| it.0 == number) {
+        return Err(NO_REVISION.into());
+    }
     print(
         report,
         &differences(cx, &at_revision(cx, number - 1)?, &at_revision(cx, number)?),
@@ -242,6 +247,7 @@ fn rollback(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
         CONFIGURE_TIMEOUT,
         async move |mut task| {
             let mut edit = |draft: &mut Configuration, cx: &KernelContext| {
+                let mut missing = 0;
                 if number.is_some() || !confirmation::undo(draft) {
                     let is_public = |revision: &Revision| {
                         revision
@@ -260,15 +266,19 @@ fn rollback(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
                                 - 1,
                         )
                     };
-                    *draft = at_revision(
-                        cx,
-                        number
-                            .or_else(previous)
-                            .ok_or("the history has no change to undo")?,
-                    )?;
+                    let target = number
+                        .or_else(previous)
+                        .ok_or("the history has no change to undo")?;
+                    *draft = at_revision(cx, target)?;
+                    missing = cx.config.replica.missing_after(target);
                     draft.remove::<Unconfirmed>("");
                 }
-                let answer = replacement.finish(cx, draft)?;
+                let mut answer = replacement.finish(cx, draft)?;
+                if missing > 0 {
+                    answer += &format!(
+                        "warning: {missing} later revisions have left the history; their changes stay\n"
+                    );
+                }
                 Ok(answer + &describe_revived(cx.config.current(), draft))
             };
             Ok(replacement.change.commit(&mut task, &mut edit).await?)
@@ -329,11 +339,7 @@ impl Replacement {
 }
 
 fn at_revision(cx: &KernelContext, number: u64) -> Result<Configuration, Failure> {
-    Ok(cx
-        .config
-        .replica
-        .at_revision(number)
-        .ok_or("no such revision; see config history")?)
+    Ok(cx.config.replica.at_revision(number).ok_or(NO_REVISION)?)
 }
 
 fn differences(cx: &KernelContext, old: &Configuration, new: &Configuration) -> String {
