@@ -30,6 +30,26 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(60);
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time for a dropped client's slot to become free, so that no more are dropped than necessary.
 const SHED_INTERVAL: Duration = Duration::from_millis(10);
+/// How long the queue is served newest first after a client was dropped for not reading. Those that came with it
+/// probably do not read either, and each would hold an instance until that shows.
+const NEWEST_FIRST_TIME: Duration = Duration::from_secs(2);
+
+/// The order in which waiting requests get an instance of a component.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum QueueOrder {
+    OldestFirst,
+    NewestFirst,
+}
+
+impl QueueOrder {
+    /// Whether the request with this deadline is the next of those that are queued.
+    pub fn is_next(self, deadline: Instant, mut queued: impl Iterator<Item = Instant>) -> bool {
+        match self {
+            Self::OldestFirst => queued.all(|it| it >= deadline),
+            Self::NewestFirst => queued.all(|it| it <= deadline),
+        }
+    }
+}
 
 pub struct WasiConnections {
     /// The number under which the program knows each port.
@@ -45,7 +65,7 @@ pub struct WasiConnections {
     pub(crate) slots: Vec<Option<Box<WasiConnection>>>,
     clients_max: usize,
     /// When a stalled client was last dropped.
-    pub(crate) shed_at: Option<Instant>,
+    shed_at: Option<Instant>,
 }
 
 /// The state of the program's host name lookup.
@@ -204,6 +224,22 @@ impl WasiConnections {
             // A FIN would look like the end of a body without a length.
             client.reset_at = Some(now);
             self.shed_at = Some(now);
+        }
+    }
+
+    /// Whether a client of a component lacks an instance, or would find no slot.
+    pub fn is_contended(&self, has_queue: bool) -> bool {
+        has_queue || !self.has_free_slot()
+    }
+
+    /// Drops a component's client that does not read, if others need what it holds. Returns how to serve the queue.
+    pub fn make_way(&mut self, now: Instant, has_queue: bool) -> QueueOrder {
+        if self.is_contended(has_queue) {
+            self.shed_stalled_client(now);
+        }
+        match self.shed_at {
+            Some(at) if now < at + NEWEST_FIRST_TIME => QueueOrder::NewestFirst,
+            _ => QueueOrder::OldestFirst,
         }
     }
 

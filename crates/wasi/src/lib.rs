@@ -55,7 +55,7 @@ pub mod transit;
 mod tree;
 pub mod volume;
 
-pub use connections::{DialState, HostLookup, WasiConnection, WasiConnections};
+pub use connections::{DialState, HostLookup, QueueOrder, WasiConnection, WasiConnections};
 pub use context::{SavedWasiContext, StoreAccess};
 pub use context::{SliceOutcome, WasiConfig, WasiContext, WasiResult, WasiStop};
 pub use descriptor::DescriptorTable;

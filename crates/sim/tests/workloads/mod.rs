@@ -1,5 +1,6 @@
 //! Containers, virtual machines and their scheduler.
 
+mod component_queue;
 mod core_suite;
 mod footprint;
 mod handler;

@@ -8,7 +8,7 @@ use super::messages::{IncomingRequest, Response};
 use super::{ErrorCode, Shared, share, types};
 use crate::preview2::host::{Host, OwnedFd};
 use crate::preview2::task::{Runtime, Task};
-use crate::{Errno, SliceOutcome, WasiConnection, WasiContext};
+use crate::{Errno, QueueOrder, SliceOutcome, WasiConnection, WasiContext};
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
@@ -38,9 +38,6 @@ const BYTE_MS: u64 = 4;
 const CROWDED_KEEP_ALIVE: Duration = Duration::from_millis(250);
 /// While all connection slots are taken, a client has this long to send a head.
 const CROWDED_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the queue is served newest first after a client was dropped for not reading. Those that came with it
-/// probably do not read either, and each would hold an instance until that shows.
-const NEWEST_FIRST_TIME: Duration = Duration::from_secs(2);
 /// How long one large instance limits the concurrency of those that follow.
 const PEAK_LIFETIME: Duration = Duration::from_secs(10);
 const WASM_PAGE_BYTES: usize = 64 << 10;
@@ -67,7 +64,7 @@ pub struct ProxyServer {
     /// Served round-robin.
     jobs: VecDeque<Job>,
     /// The order of the queue. It is fixed during a slice, so that some client is always the next.
-    is_newest_first: bool,
+    order: QueueOrder,
     estimate: MemoryEstimate,
     date: DateHeader,
 }
@@ -197,7 +194,7 @@ impl ProxyServer {
         Self {
             handle,
             jobs: VecDeque::new(),
-            is_newest_first: false,
+            order: QueueOrder::OldestFirst,
             estimate: MemoryEstimate {
                 initial_bytes,
                 ..Default::default()
@@ -235,7 +232,9 @@ impl ProxyServer {
 
     fn run_rounds(&mut self, round: &mut Round, slice: Duration) -> SliceOutcome {
         let end = round.now + slice;
-        self.make_way(round);
+        let has_queue = self.queued().next().is_some();
+        let connections = &mut round.runtime.wasi_mut().connections;
+        self.order = connections.make_way(round.now, has_queue);
         while take(&mut round.has_progress) {
             round.wake_at = None;
             for _ in 0..self.jobs.len() {
@@ -260,19 +259,8 @@ impl ProxyServer {
 
     /// Whether a client lacks an instance, or would find no connection slot.
     fn is_contended(&self, round: &mut Round) -> bool {
-        round.is_crowded() || self.queued().next().is_some()
-    }
-
-    /// Drops a client that does not read, if others need what it holds.
-    fn make_way(&mut self, round: &mut Round) {
-        let now = round.now;
-        let is_contended = self.is_contended(round);
-        let connections = &mut round.runtime.wasi_mut().connections;
-        if is_contended {
-            connections.shed_stalled_client(now);
-        }
-        let shed_at = connections.shed_at;
-        self.is_newest_first = shed_at.is_some_and(|at| now < at + NEWEST_FIRST_TIME);
+        let has_queue = self.queued().next().is_some();
+        round.runtime.wasi_mut().connections.is_contended(has_queue)
     }
 
     fn step(&mut self, job: Job, round: &mut Round) -> Option<Job> {
@@ -384,11 +372,8 @@ impl ProxyServer {
 
     /// Whether it is this client's turn to get an instance. The queue is ordered by deadline.
     fn is_next(&self, client: &Client) -> bool {
-        if self.is_newest_first {
-            self.queued().all(|it| it.deadline <= client.deadline)
-        } else {
-            self.queued().all(|it| it.deadline >= client.deadline)
-        }
+        let queued = self.queued().map(|it| it.deadline);
+        self.order.is_next(client.deadline, queued)
     }
 
     /// Whether another instance fits, even if those that run grow as expected.
