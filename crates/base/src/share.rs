@@ -46,27 +46,6 @@ pub fn refused_share(error: &str) -> Option<&str> {
     OVER_SHARE.find(error).or_else(|| IN_RESERVE.find(error))
 }
 
-/// How much of each capacity a subject may take.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ShareLimit {
-    /// A user's share.
-    Share,
-    /// All but the reserve, for a user whom an admin has exempted from shares.
-    AllButReserve,
-    /// All, for admins and the kernel.
-    All,
-}
-
-impl ShareLimit {
-    pub fn check(self, usage: ShareUsage) -> Result<(), Failure> {
-        match self {
-            Self::Share => usage.check(),
-            Self::AllButReserve => ShareUsage { own: 0, ..usage }.check(),
-            Self::All => Ok(()),
-        }
-    }
-}
-
 /// The use of one capacity.
 #[derive(Clone, Copy, Debug)]
 pub struct ShareUsage {

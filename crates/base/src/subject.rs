@@ -102,6 +102,14 @@ impl Subject {
         }
     }
 
+    /// The named user, without a slot, if the subject is one.
+    pub const fn user(self) -> Option<UserId> {
+        match self.without_slot() {
+            Self::User(user) => Some(user),
+            _ => None,
+        }
+    }
+
     /// All subjects except users.
     pub fn all() -> impl Iterator<Item = Self> {
         let consoles = (0..CONSOLES_MAX).filter_map(Self::console);

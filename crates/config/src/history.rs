@@ -19,7 +19,7 @@ struct Entry<'a> {
 }
 
 fn is_user(author: &str) -> bool {
-    matches!(Subject::parse(author), Some(Subject::User(_)))
+    Subject::parse(author).and_then(Subject::user).is_some()
 }
 
 /// Returns the numbers of the revisions that must go to make room for `new`.

@@ -9,8 +9,9 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
-use rayos_base::share::{ShareLimit, ShareUsage};
+use rayos_base::share::ShareUsage;
 use rayos_base::sorted::SortedMap;
+use rayos_base::subject::{Subject, UserId};
 use serde::{Deserialize, Serialize};
 
 /// The kind of the records, whose names are `KIND/NAME`. It has no schema, so it is internal.
@@ -92,13 +93,12 @@ impl ResourceKey {
 
 impl Configuration {
     /// Charges `user` for the resources that are new or larger than in `old`. Fails if they take more of a table than
-    /// `limit` allows. The caller checks the size, because that also depends on its disk.
+    /// the user's share. The caller checks the size, because that also depends on its disk.
     ///
     /// `machine_claims` returns the claims that depend on machines, and not only on a resource.
     pub fn charge_to(
         &mut self,
         user: &str,
-        limit: ShareLimit,
         old: &Self,
         schemas: &[Schema],
         machine_claims: &dyn Fn(&Self) -> Claims,
@@ -142,7 +142,7 @@ impl Configuration {
                 own: table.sum(own.iter().filter_map(|key| after.get(*key))),
             };
             if usage.total > table.sum(before.values()) {
-                limit.check(usage)?;
+                usage.check()?;
             }
         }
         Ok(())
@@ -160,6 +160,11 @@ impl Configuration {
     pub fn owner(&self, key: &ResourceKey) -> Option<String> {
         let owner: Owner = serde_json::from_str(self.raw(&key.owner_record())?).ok()?;
         Some(owner.user)
+    }
+
+    /// Like `owner`, if that is a named user. The space that the resource takes on disks is charged to them too.
+    pub fn owning_user(&self, key: &ResourceKey) -> Option<UserId> {
+        Subject::parse(&self.owner(key)?)?.user()
     }
 
     pub fn set_owner(&mut self, key: &ResourceKey, user: &str) {

@@ -41,9 +41,7 @@ pub enum FatError {
     #[error("no space left; see df")]
     Full,
     /// A user has their share of the volume, or has reached the reserve.
-    #[error(
-        "quota exceeded: the remaining space for files is left to others; remove something first"
-    )]
+    #[error("quota exceeded: you have your share of the space for files; remove something first")]
     QuotaExceeded,
     /// The directory can have no more entries.
     #[error("the directory is full; use another one")]

@@ -78,7 +78,7 @@ impl ClusterCharges {
         Ok(())
     }
 
-    /// Refunds the chain that starts at `first`, whoever frees it.
+    /// Refunds the chain that starts at `first` to the users who paid for it.
     pub(crate) fn refund(&mut self, first: u32) {
         for account in &mut self.accounts {
             let clusters = account.chains.remove(&first).unwrap_or(0);

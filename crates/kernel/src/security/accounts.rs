@@ -77,7 +77,7 @@ impl S3Key {
                 .get::<User>(user)
                 .filter(|it| it.s3_keys.contains(&key.name))?;
             key.can_write = user.role != Role::Reader;
-            key.has_quota = user.role != Role::Admin;
+            key.has_quota = user.has_quota();
             key.buckets = user.is_limited().then_some(user.buckets);
         }
         Some(key)

@@ -11,7 +11,6 @@ pub mod limits;
 pub(crate) mod pool;
 mod queue_config;
 pub(crate) mod raw_runner;
-pub(crate) mod share;
 mod state;
 mod subsystem;
 mod system_disk;

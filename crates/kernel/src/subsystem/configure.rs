@@ -15,7 +15,7 @@ use rayos_base::failure::Failure;
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Sender, channel};
 use rayos_base::report::ByteCount;
-use rayos_base::share::{ShareLimit, ShareUsage};
+use rayos_base::share::ShareUsage;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Duration;
 use rayos_config::{
@@ -181,7 +181,7 @@ impl ConfigState {
     }
 
     /// A revision that adds no bytes always fits.
-    fn check_size(&self, revision: &PendingRevision, limit: ShareLimit) -> Result<(), Failure> {
+    fn check_size(&self, revision: &PendingRevision, has_quota: bool) -> Result<(), Failure> {
         let mut next = self.replica.clone();
         next.push_pending(revision.clone());
         let bytes = next.current().size_bytes();
@@ -189,7 +189,7 @@ impl ConfigState {
             return Ok(());
         }
         let saved_bytes = (self.disk == ConfigDisk::Loaded).then(|| next.encode().len());
-        if limit != ShareLimit::All {
+        if has_quota {
             let sizes = next.current().bytes_by_owner();
             let in_store = ShareUsage {
                 what: "bytes of the configuration",
@@ -197,14 +197,14 @@ impl ConfigState {
                 total: bytes as u64,
                 own: sizes.get(&revision.info.author).copied().unwrap_or(0) as u64,
             };
-            limit.check(in_store)?;
+            in_store.check()?;
             if let Some(total) = saved_bytes {
                 let on_disk = ShareUsage {
                     capacity: self.capacity_bytes as u64,
                     total: total as u64,
                     ..in_store
                 };
-                limit.check(on_disk)?;
+                on_disk.check()?;
             }
         }
         if bytes > CONFIG_BYTES_MAX {
@@ -399,7 +399,8 @@ fn check_unconfirmed(current: &Configuration, draft: &Configuration) -> Result<(
 pub struct ConfigChange {
     author: String,
     command: String,
-    limit: ShareLimit,
+    /// Whether the author is charged for resources, and limited to a share.
+    pub(crate) has_quota: bool,
     /// Whether the change takes effect on this node without waiting for the cluster.
     pub(crate) is_local: bool,
     keeps_errors: bool,
@@ -414,7 +415,7 @@ impl ConfigChange {
         Self {
             author: call.subject.to_string(),
             command: command.to_string(),
-            limit: cx.share_limit(call.subject),
+            has_quota: cx.has_quota(call.subject),
             is_local: false,
             keeps_errors: false,
         }
@@ -424,15 +425,10 @@ impl ConfigChange {
         Self {
             author: "kernel".into(),
             command: reason.into(),
-            limit: ShareLimit::All,
+            has_quota: false,
             is_local: false,
             keeps_errors: false,
         }
-    }
-
-    /// Whether the author is charged for resources. Admins and the kernel are not.
-    pub fn is_charged(&self) -> bool {
-        self.limit != ShareLimit::All
     }
 
     /// Keeps the change even if this node cannot put all of it in force; `status` then shows what is missing.
@@ -540,7 +536,7 @@ impl ConfigChange {
             claims
         })?;
         let revision = self.revision(cx, &draft);
-        cx.config.check_size(&revision, self.limit)?;
+        cx.config.check_size(&revision, self.has_quota)?;
         Ok(revision)
     }
 
@@ -550,17 +546,11 @@ impl ConfigChange {
         draft: &mut Configuration,
         machine_claims: &dyn Fn(&Configuration) -> Claims,
     ) -> Result<(), Failure> {
-        if !self.is_charged() {
+        if !self.has_quota {
             return Ok(());
         }
         let old = cx.config.current();
-        draft.charge_to(
-            &self.author,
-            self.limit,
-            old,
-            cx.config.schemas(),
-            machine_claims,
-        )
+        draft.charge_to(&self.author, old, cx.config.schemas(), machine_claims)
     }
 
     pub(crate) fn revision(

@@ -6,8 +6,8 @@ use core::fmt;
 use rayos_base::capability::Capability;
 use rayos_base::failure::Failure;
 use rayos_base::fixed::Text;
-use rayos_base::share::{SHARE_WARNING_TIME, ShareLimit, refused_share};
-use rayos_base::subject::Subject;
+use rayos_base::share::{SHARE_WARNING_TIME, refused_share};
+use rayos_base::subject::{Subject, UserId};
 use rayos_base::time::Instant;
 
 /// How many users `status` names.
@@ -25,16 +25,17 @@ struct ShareRefusal {
 pub(super) struct ShareRefusals(Vec<ShareRefusal>);
 
 impl KernelContext {
-    /// How much of each shared capacity a subject may take.
-    pub fn share_limit(&self, subject: Subject) -> ShareLimit {
+    /// Whether a subject is limited to shares. The kernel, the admins and the users whom they exempt are not.
+    pub fn has_quota(&self, subject: Subject) -> bool {
         let standing = self.handlers.grants().standing_capabilities(subject);
-        if subject == Subject::KERNEL || standing.contains(Capability::Administer) {
-            ShareLimit::All
-        } else if self.subsystems().any(|it| it.has_unlimited_share(subject)) {
-            ShareLimit::AllButReserve
-        } else {
-            ShareLimit::Share
-        }
+        subject != Subject::KERNEL
+            && !standing.contains(Capability::Administer)
+            && !self.subsystems().any(|it| it.has_unlimited_share(subject))
+    }
+
+    /// The user to charge for the space that a command takes.
+    pub fn charged_user(&self, caller: Subject) -> Option<UserId> {
+        caller.user().filter(|_| self.has_quota(caller))
     }
 
     /// Remembers a failed request for `status`, if a share has refused it. The shell reports all commands.

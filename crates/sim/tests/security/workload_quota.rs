@@ -135,19 +135,20 @@ fn an_operator_leaves_memory_for_the_options_of_other_services() {
 }
 
 #[test]
-fn an_unlimited_share_is_all_but_the_reserve() {
+fn an_admin_can_lift_the_shares_of_a_user() {
     let site = &mut Site::boot();
     let large = "containers run sleep --name large --memory 14M";
     site.refuse(large, HEAP);
     site.lab.run("user set greedy --share unlimited");
     site.allow(large);
-    let small = "containers run sleep --name small --memory 1M";
-    site.refuse(small, "reserved for admins");
-    site.lab.run(small);
+    for number in 0..30 {
+        site.allow(&format!("storage create v{number} block 1M"));
+    }
 
-    site.lab.run("containers delete large small --force");
+    site.lab.run("containers delete large --force");
     site.lab.run("user set greedy --share default");
     site.refuse(large, HEAP);
+    site.refuse("storage create more block 1M", "reserved for admins");
 }
 
 #[test]

@@ -7,7 +7,6 @@ use crate::cluster::kv;
 use crate::security::Security;
 use crate::security::accounts::{S3Key, S3KeysImported, generate_secret};
 use crate::security::users::{User, record_revocations};
-use crate::storage::share::charged_user;
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::String;
@@ -223,7 +222,7 @@ fn object(call: &Call) -> Result<ObjectName, &'static str> {
 
 fn put(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (name, text) = (object(call)?, argument(call, 1));
-    let has_quota = charged_user(cx, call.subject).is_some();
+    let has_quota = cx.has_quota(call.subject);
     run(cx, async move |node| {
         let reservation = has_quota.then(|| node.reserve(&name.bucket, text.len() as u64));
         let _held = reservation.transpose()?;

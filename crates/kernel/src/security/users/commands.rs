@@ -65,7 +65,7 @@ const OPTIONS: &[OptionSpec<UserOptions>] = choices! { it, word;
         "a service" => it.limits.get_or_insert_default().services.push(word.into());
     "--no-limits" "remove all limits",
         "" => it.limits = Some(User::default());
-    "--share default|unlimited" "unlimited leaves only the admins' reserve to others",
+    "--share default|unlimited" "unlimited lets the user take as much as an admin",
         "default or unlimited" => it.unlimited_share = Some(match word {
         "default" => false,
         "unlimited" => true,

@@ -130,9 +130,9 @@ impl UserTable {
         self.users.get(&subject)
     }
 
-    /// Whether the subject is limited to a share of a node's commands and sessions. Only readers and operators are.
+    /// Whether the subject is a named user who is limited to shares.
     pub fn has_quota(&self, subject: Subject) -> bool {
-        self.user(subject).is_some_and(|it| it.role != Role::Admin)
+        self.user(subject).is_some_and(User::has_quota)
     }
 
     /// Whether the subject may take another entry of a table. The entries of those without a quota do not count.

@@ -67,7 +67,7 @@ pub struct User {
     pub key_prefixes: Vec<String>,
     pub buckets: Vec<String>,
     pub services: Vec<String>,
-    /// Whether the user may take all of each capacity but the admins' reserve.
+    /// Whether the user may take all of each capacity, as an admin may.
     pub unlimited_share: bool,
     pub store_password: Option<SecretHash>,
     /// The names of the S3 keys, whose secrets are resources of their own.
@@ -79,6 +79,10 @@ impl Resource for User {
 }
 
 impl User {
+    pub fn has_quota(&self) -> bool {
+        self.role != Role::Admin && !self.unlimited_share
+    }
+
     pub fn find(config: &Configuration, name: &str) -> Result<Self, Failure> {
         config
             .get(name)

@@ -4,7 +4,6 @@
 //! Invariants: each line is announced and authorised like a typed one; a user's script stops at the first failure.
 
 use super::{Progress, ShellSession, State};
-use crate::security::Security;
 use crate::security::users::Authenticator;
 use crate::shell::commands::session;
 use crate::shell::invocation;
@@ -237,7 +236,7 @@ impl CommandInvocation<'_> {
             handler,
             ActionHandler::Change(_) | ActionHandler::ReadOnlyAsync(_)
         );
-        if !may_wait || !cx.get::<Security>().users.has_quota(subject) {
+        if !may_wait || cx.charged_user(subject).is_none() {
             return Ok(None);
         }
         cx.user_commands.admit(subject).map(Some)

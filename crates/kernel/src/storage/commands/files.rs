@@ -168,19 +168,15 @@ fn run(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 
 /// A subject's rights to files. Those of the consoles and of the boot settings are limited only by the gate.
 pub(crate) fn owner_for(cx: &KernelContext, subject: Subject) -> FileOwner {
-    let grants = cx.handlers.grants();
-    let standing = grants.standing_capabilities(subject);
-    let payer = match subject {
-        Subject::User(user) if !standing.contains(Capability::Administer) => Some(user),
-        Subject::User(_) | Subject::Anonymous => None,
-        _ => return FileOwner::KERNEL,
-    };
-    let held = grants.held_capabilities(subject);
+    if !matches!(subject, Subject::User(_) | Subject::Anonymous) {
+        return FileOwner::KERNEL;
+    }
+    let held = cx.handlers.grants().held_capabilities(subject);
     let may_write_all = held.contains(Capability::DiskWrite);
     FileOwner {
         may_read_all: may_write_all || held.contains(Capability::DiskRead),
         may_write_all,
-        payer,
+        payer: cx.charged_user(subject),
     }
 }
 

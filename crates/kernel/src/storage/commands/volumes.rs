@@ -2,7 +2,6 @@
 
 use super::pool::PoolProblem;
 use crate::storage::Storage;
-use crate::storage::share::charged_user;
 use crate::subsystem::*;
 use alloc::boxed::Box;
 use rayos_base::quantity::Quantity;
@@ -190,7 +189,7 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     let word = call.text(2).unwrap_or_default();
     let bytes = parse_size(word).ok_or_else(|| not_a_size(word))?;
     let name = name_argument(call, 0)?;
-    let user = charged_user(cx, call.subject);
+    let user = cx.charged_user(call.subject);
     // The only other type is `distributed`.
     let Some(kind) = VolumeKind::parse(call.text(1).unwrap_or("block")) else {
         cx.get::<Storage>()
@@ -223,7 +222,7 @@ fn snapshot(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
     submit_change(VolumeChange::Snapshot {
         volume: name_argument(call, 0)?,
         name: name_argument(call, 1)?,
-        user: charged_user(cx, call.subject),
+        user: cx.charged_user(call.subject),
     })
 }
 
@@ -238,7 +237,7 @@ fn clone(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit_change(VolumeChange::Clone {
         snapshot: name_argument(call, 0)?,
         name: name_argument(call, 1)?,
-        user: charged_user(cx, call.subject),
+        user: cx.charged_user(call.subject),
     })
 }
 

@@ -187,7 +187,7 @@ pub(crate) async fn resolve_image(
     let resource =
         cx.with(|kernel, _| images::image_with_digest(kernel.config.current(), image.digest));
     let resource = resource.unwrap_or_default();
-    if settings.memory_bytes == 0 && change.is_charged() {
+    if settings.memory_bytes == 0 && change.has_quota {
         settings.memory_bytes = cx.with(|kernel, _| default_memory_of_user(kernel, &resource));
     }
     let directory = |path: &str| format!("{}/", path.trim_end_matches('/'));

@@ -139,11 +139,7 @@ pub(crate) fn image_with_digest(config: &Configuration, digest: Digest) -> Optio
 /// Returns the user who is charged for the first image of a program, if any.
 pub(super) fn owner(config: &Configuration, digest: &Digest) -> Option<UserId> {
     let image = all(config).find(|it| it.digest == *digest)?;
-    let owner = config.owner(&config.key(ImageResource::KIND, &image.name))?;
-    match Subject::parse(&owner)? {
-        Subject::User(user) => Some(user),
-        _ => None,
-    }
+    config.owning_user(&config.key(ImageResource::KIND, &image.name))
 }
 
 /// Parses the name for a new image. The runtime sees all Linux containers, so only administrators may replace it.

@@ -13,7 +13,6 @@ use crate::clients::commands::{check_capability, fetch_url};
 use crate::clients::download::{check_fetch, stream_url};
 use crate::clients::report;
 use crate::storage::commands::files::{STDIN, access_file};
-use crate::storage::share::charged_user;
 use crate::subsystem::*;
 use alloc::boxed::Box;
 use alloc::format;
@@ -265,7 +264,7 @@ impl RegistryClient {
                 if file.len() as u64 > LinuxImage::FILE_BYTES_MAX {
                     return Err("the image's command and environment are too long".into());
                 }
-                let user = cx.with(|kernel, _| charged_user(kernel, self.subject));
+                let user = cx.with(|kernel, _| kernel.charged_user(self.subject));
                 linux.unpack(cx, user).await?;
                 images::commit_image(cx, change, image, &file, resource).await
             }

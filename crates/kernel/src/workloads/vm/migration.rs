@@ -18,7 +18,7 @@ use super::machine::{STATE_DAMAGED, VmParts};
 use super::records::{
     EMPTY_PAGE, PAGES_PER_TICK, VmManifest, VmRecord, VmRecordBuffer, VmRecordKind,
 };
-use super::resources::{VmConfig, user_of_machine};
+use super::resources::VmConfig;
 use super::settings::VmSettings;
 use super::vcpu::SLICE;
 use super::zones::parse_rules;
@@ -556,7 +556,8 @@ impl IncomingMigration {
         let parts = guests.new_parts(cx, &settings)?;
         if !settings.volume.is_empty() {
             let bytes = manifest.disk_blocks.saturating_mul(BLOCK_BYTES as u64);
-            let user = user_of_machine(cx.config.current(), &settings.name);
+            let owner = manifest.owner.as_deref().and_then(Subject::parse);
+            let user = owner.and_then(Subject::user);
             let creation = volume_client::creation(&settings.volume, bytes, user);
             self.volume = Some(VolumeName::truncated(&settings.volume));
             self.creation = Some(guests.volume_client.submit_change(

@@ -6,7 +6,6 @@
 use super::settings::{OPTIONS, VmSettings};
 use super::zones::{ZONES_MAX, parse_rules};
 use super::{GUESTS_MAX, Guests, legacy};
-use crate::storage::share::user_of_resource;
 use crate::subsystem::{Controller, Failure, KernelContext};
 use crate::workloads::demand::{Demand, is_uncharged};
 use alloc::boxed::Box;
@@ -15,7 +14,6 @@ use alloc::vec::Vec;
 use rayos_base::digest::Hasher;
 use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedMap;
-use rayos_base::subject::UserId;
 use rayos_base::time::Instant;
 use rayos_config::{Configuration, Kind, OptionMap, Resource, ResourceError, ResourceKey, Schema};
 use serde::{Deserialize, Serialize};
@@ -51,13 +49,6 @@ pub(super) struct VmConfig {
 
 impl Resource for VmConfig {
     const KIND: Kind = Kind::named("vm").per_node();
-}
-
-/// The user to whom a machine of this name is charged, on whichever node it is.
-pub(super) fn user_of_machine(config: &Configuration, name: &str) -> Option<UserId> {
-    let keys = config.iter().map(|(key, _)| key);
-    let mut machines = keys.filter(|key| key.kind == VmConfig::KIND.name && key.name == name);
-    machines.find_map(|key| user_of_resource(config, key))
 }
 
 impl VmConfig {

@@ -12,7 +12,6 @@ use super::records::{
 use super::resources::VmConfig;
 use super::settings::{VmSettings, parse_name};
 use crate::storage::commands::files::is_storage_ready;
-use crate::storage::share::charged_user;
 use crate::storage::volume_client::{self, CHUNK_BYTES, VolumeTransfer, WRITE};
 use crate::subsystem::{
     Call, CommandOutcome, CommandResult, ConfigChange, KernelContext, TaskContext,
@@ -87,7 +86,7 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
     let planned = VmConfig::new(&settings.options, Vec::new())?;
     change.check_quota(kernel, |config| config.put(&name, &planned))?;
     let claim = VmClaim::new(kernel, &original.name)?;
-    let user = charged_user(kernel, call.subject);
+    let user = kernel.charged_user(call.subject);
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
         let mut parts = with_guests(&mut cx, |guests, kernel| {
             guests.new_parts(kernel, &settings)
@@ -164,7 +163,7 @@ impl Guests {
 pub(super) fn snapshot(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let claim = VmClaim::new(kernel, name_argument(call))?;
     let name = parse_name(call.text(1).unwrap_or_default())?;
-    let user = charged_user(kernel, call.subject);
+    let user = kernel.charged_user(call.subject);
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
         // Size the volume for the worst case: only written blocks take up space in the pool.
         let bytes = (claim.settings.memory_bytes / 64 * 65 + RECORD_BYTES_MAX + CHUNK_BYTES)

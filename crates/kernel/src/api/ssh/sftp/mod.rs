@@ -13,7 +13,6 @@ mod transfer;
 mod volumes;
 
 use super::SSH_OPEN_FILES_MAX;
-use crate::storage::commands::files::task_owner;
 use crate::subsystem::{KernelContext, SharedPipe, TaskContext};
 use alloc::format;
 use alloc::rc::Rc;
@@ -25,7 +24,7 @@ use location::{SftpAccess, SftpLocation};
 use rayos_base::console::Console;
 use rayos_base::failure::Failure;
 use rayos_base::oneshot::{Receiver, channel};
-use rayos_base::share::ShareUsage;
+use rayos_base::share::has_share_left;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::verdict::Verdict;
@@ -121,17 +120,12 @@ impl FileLock {
         pipe: &SharedPipe,
     ) -> Result<Self, Failure> {
         let subject = cx.caller();
-        let has_share = task_owner(cx).payer.is_some();
+        let has_quota = cx.with(|kernel, _| kernel.has_quota(subject));
         let is_free = || {
             let open = open.borrow();
-            let usage = ShareUsage {
-                what: "open files",
-                capacity: SSH_OPEN_FILES_MAX as u64,
-                total: open.len() as u64,
-                own: open.iter().filter(|it| it.subject == subject).count() as u64,
-            };
-            let has_room = if has_share {
-                usage.plus(1).check().is_ok()
+            let has_room = if has_quota {
+                let holders = open.iter().map(|it| it.subject);
+                has_share_left(SSH_OPEN_FILES_MAX, holders, &subject)
             } else {
                 open.len() < SSH_OPEN_FILES_MAX
             };

@@ -4,7 +4,6 @@ use super::SharedVolume;
 use super::copy::TreeAccess;
 use crate::storage::Storage;
 use crate::storage::commands::files::is_storage_ready;
-use crate::storage::share::user_of_resource;
 use crate::storage::volume_client::{self, SizedVolume, VolumeTransfer};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::resource::ContainerResource;
@@ -78,7 +77,7 @@ pub(crate) fn user_of(cx: &KernelContext, settings: &ContainerSettings) -> Optio
     } else {
         config.key(ContainerResource::KIND, &settings.name)
     };
-    user_of_resource(config, &key)
+    config.owning_user(&key)
 }
 
 pub(super) fn start(

@@ -9,7 +9,6 @@ use crate::clients::commands::{check_capability, invalid_argument};
 use crate::clients::download::{check_fetch, stream_url};
 use crate::storage::Storage;
 use crate::storage::commands::files::{is_storage_ready, stream_chunks};
-use crate::storage::share::charged_user;
 use crate::storage::volume_client::{
     self, CHUNK_BLOCKS, CHUNK_BYTES, SizedVolume, VolumeTransfer, VolumeTransferResult, WRITE,
 };
@@ -99,7 +98,7 @@ pub(crate) fn import(call: &Call, kernel: &mut KernelContext, _: &mut Report) ->
         cx.print_line(format_args!("wrote {bytes} bytes to volume {name}"));
         Ok(())
     };
-    let user = charged_user(kernel, call.subject);
+    let user = kernel.charged_user(call.subject);
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
         ImportRollback::run(&mut cx, user, work).await
     }))

@@ -16,7 +16,6 @@ use super::settings::{VmSettings, parse_size};
 use crate::clients::NetClients;
 use crate::security::users::{is_public_key, is_url};
 use crate::storage::commands::files::read_file;
-use crate::storage::share::charged_user;
 use crate::storage::volume_client;
 use crate::subsystem::{
     Call, CommandOutcome, CommandResult, ConfigChange, Failure, KernelContext, TaskContext,
@@ -118,7 +117,7 @@ pub(super) fn create(call: &Call, kernel: &mut KernelContext) -> CommandResult {
             false => wait_for_ssh(cx, &name, address).await,
         }
     };
-    let user = charged_user(kernel, call.subject);
+    let user = kernel.charged_user(call.subject);
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
         ImportRollback::run(&mut cx, user, work).await
     }))
