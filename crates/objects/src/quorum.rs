@@ -13,8 +13,7 @@ use crate::node::{ObjectNode, REQUEST_TIMEOUT};
 use crate::peer::{
     ChunkContents, ChunkError, ChunkOperation, ChunkRequest, ChunkResponse, ReplicaMessage,
 };
-use alloc::collections::VecDeque;
-use alloc::rc::Rc;
+use alloc::rc::{Rc, Weak};
 use alloc::vec::Vec;
 use core::mem::take;
 use rayos_base::oneshot::{Receiver, channel};
@@ -285,14 +284,22 @@ pub(crate) struct Transfers {
 #[derive(Default)]
 struct TransferQueue {
     slots: LocalSemaphore<DISTSTORE_TRANSFERS_MAX>,
-    /// The IDs of the tasks that wait.
-    waiting: VecDeque<u64>,
+    waiting: Vec<Weak<()>>,
 }
 
 impl TransferQueue {
-    fn try_acquire(&self, task: u64, window: usize) -> Option<SemaphorePermit> {
+    /// Returns a ticket. Dropping it leaves the queue.
+    fn join(&mut self) -> Rc<()> {
+        let ticket = Rc::new(());
+        self.waiting.retain(|it| it.strong_count() > 0);
+        self.waiting.push(Rc::downgrade(&ticket));
+        ticket
+    }
+
+    fn try_acquire(&self, ticket: &Rc<()>, window: usize) -> Option<SemaphorePermit> {
         let free = window.saturating_sub(self.slots.used_permits());
-        self.waiting.iter().take(free).find(|it| **it == task)?;
+        let tickets = self.waiting.iter().filter_map(Weak::upgrade);
+        tickets.take(free).find(|it| Rc::ptr_eq(it, ticket))?;
         self.slots.try_acquire()
     }
 }
@@ -327,27 +334,14 @@ impl QuorumClient<'_> {
     }
 
     pub(crate) async fn transfer_slot(&self, is_write: bool) -> ObjectStoreResult<TransferSlot> {
-        let task = self.node.tasks.current_id();
-        self.node
-            .state()
-            .transfers
-            .queue(is_write)
-            .waiting
-            .push_back(task);
+        let ticket = self.node.state().transfers.queue(is_write).join();
         let permit = self.node.tasks.timeout(REQUEST_TIMEOUT, || {
             let (window, transfers) = (self.window(), &mut self.node.state().transfers);
             transfers.used_at = self.node.now();
-            transfers.queue(is_write).try_acquire(task, window)
+            transfers.queue(is_write).try_acquire(&ticket, window)
         });
-        let permit = permit.await;
-        let mut state = self.node.state();
-        state
-            .transfers
-            .queue(is_write)
-            .waiting
-            .retain(|it| *it != task);
         Ok(TransferSlot {
-            _permit: permit.ok_or(ObjectStoreError::NoQuorum)?,
+            _permit: permit.await.ok_or(ObjectStoreError::NoQuorum)?,
             started_at: self.node.now(),
         })
     }
