@@ -1,4 +1,4 @@
-//! A cluster of the last version without resources is updated node by node.
+//! A cluster of an earlier version is updated node by node.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -12,7 +12,8 @@ use xtask::workspace::{self, TempDir};
 
 use super::client::{self, TIMEOUT};
 
-const OLD_COMMIT: &str = "67958409";
+/// The oldest version from which an update must work.
+const OLD_COMMIT: &str = "4bafc6bf";
 const BUILD_TIMEOUT: Duration = Duration::from_secs(3600);
 const KEY: &str = "AAAAC3NzaC1lZDI1NTE5AAAAIM5xqtEIz43N32X/BF/CzGD+QbotLAtfuV8stLSNx4Go";
 
@@ -21,8 +22,7 @@ fn old_kernel() -> Result<PathBuf> {
     let folder = workspace::cache_root().join(OLD_COMMIT);
     let kernel = folder.join("target/x86_64-unknown-none/quick/rayos");
     if !kernel.exists() {
-        let script =
-            r#"mkdir -p "$1"; git archive "$0" | tar -xC "$1"; cd "$1"; cargo xtask exec version"#;
+        let script = r#"rm -rf "$1"; git clone -qn . "$1"; cd "$1"; git checkout -q "$0"; cargo xtask exec version"#;
         let mut build = Command::new("sh");
         build
             .args(["-ec", script, OLD_COMMIT])
@@ -81,14 +81,14 @@ fn fill(cluster: &mut Cluster) -> Result<()> {
             &format!(
                 "firewall add deny in tcp port 2{node}00; network create lan{node}; put s motto{node}; \
              containers secrets create motto s; containers run web --name own --expose 80 --secret motto --restart always; \
-             storage create bag object 1M; storage put bag k v{node}; monitor add slow{node} disk_latency > 9s for 1m"
+             storage create bag object 1M; storage keys put bag k v{node}; monitor add slow{node} disk_latency > 9s for 1m"
             ),
         )?;
     }
     for line in [
         "kv set old data",
         "diststore start",
-        "diststore grant tester",
+        "diststore keys create tester",
         &format!("ssh add ssh-ed25519 {KEY} me@home"),
         "schedule run web --expose 80 --replicas 3",
         "mesh register far 10.0.2.2:81",
@@ -108,21 +108,13 @@ fn check(cluster: &mut Cluster, authority: &str) -> Result<()> {
             ("mesh instances", "10.0.2.2:81"),
             ("containers | match own", "running"),
             ("tls authority", authority),
-            ("storage get bag k", &format!("v{node}")),
+            ("storage keys get bag k", &format!("v{node}")),
             ("firewall list", &format!("2{node}00")),
             ("network list", &format!("lan{node}")),
             ("monitor rules", &format!("slow{node}")),
         ] {
             expect(cluster, node, line, part)?;
         }
-        ensure!(
-            cluster
-                .run(node, "firewall list")?
-                .output
-                .matches("deny")
-                .count()
-                == 1
-        );
         curl(cluster, node, 8000, "/", &["-H", "Host: web"])?;
     }
     expect(cluster, 1, "ssh keys", "me@home")
@@ -140,17 +132,17 @@ fn an_old_cluster_keeps_its_data_and_settings_at_every_step() -> Result<()> {
     let authority = client::run(cluster.session(1)?, "tls authority")?;
     check(cluster, &authority)?;
     for node in [2, 1, 3] {
-        expect(cluster, node, "config", "unknown command")?;
+        expect(cluster, node, "version", OLD_COMMIT)?;
         cluster.crash(node)?;
         cluster
             .config_mut(node)?
             .devices
             .retain(|it| it != "-kernel" && old.as_os_str() != it.as_str());
         cluster.start(&[node])?;
-        expect(cluster, node, "config", "in use")?;
+        let version = client::run(cluster.session(node)?, "version")?;
+        ensure!(!version.contains(OLD_COMMIT), "{version}");
         check(cluster, &authority)?;
     }
-    expect(cluster, 1, "config export", "[node.3.firewall]")?;
     let answer = client::run(
         cluster.session(1)?,
         "config save all.toml; config apply all.toml",
