@@ -250,6 +250,9 @@ impl Raft {
         if let Some(timeout_now) = self.next_timeout_now() {
             return Some(timeout_now);
         }
+        // A snapshot that this node would not load itself must not spread to others.
+        let suspect_through = self.requested_after();
+        let snapshot = self.snapshots.latest.as_ref();
         let Role::Leader(leader) = &mut self.role else {
             return None;
         };
@@ -258,7 +261,7 @@ impl Raft {
             commit: self.commit,
             stamp: leader.stamp,
             active_since: leader.active_since(self.timing),
-            snapshot: self.snapshots.latest.as_ref(),
+            snapshot: snapshot.filter(|it| suspect_through.is_none_or(|index| it.at.index > index)),
         };
         for _ in 0..leader.peers.len() {
             leader.cursor = (leader.cursor + 1) % leader.peers.len();

@@ -27,6 +27,8 @@ pub struct StoreUser {
     pub can_write: bool,
     /// Keys and channels must start with one of these. `None` allows all.
     pub prefixes: Option<Vec<String>>,
+    /// Writers with the same account have one share of the buffers.
+    pub account: String,
 }
 
 /// All that a pattern matches starts with the bytes before its first special character.
@@ -64,6 +66,7 @@ impl StoreUser {
             password_sha256: Digest::default(),
             can_write,
             prefixes,
+            account: String::new(),
         })
     }
 

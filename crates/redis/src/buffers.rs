@@ -10,15 +10,19 @@ use rayos_base::share::ShareUsage;
 /// What an account may hold however much the others do, so that it can log in and send short commands.
 const ACCOUNT_BYTES_MIN: usize = 64 << 10;
 
-/// A reader, or all writers with the same prefixes, such as the replicas of a service.
+/// A reader, or all writers with the same `StoreUser::account`, such as a user and their services.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BufferAccount([u8; 8]);
 
 impl BufferAccount {
     pub(crate) fn of(user: Option<&StoreUser>) -> Option<Self> {
         let user = user.filter(|user| !user.is_admin())?;
-        let name = if user.can_write { "" } else { &user.name };
-        let digest = sha256(&[&user.rights(), name.as_bytes()]);
+        let name = if user.can_write {
+            &user.account
+        } else {
+            &user.name
+        };
+        let digest = sha256(&[&[user.can_write.into()], name.as_bytes()]);
         digest.first_chunk().copied().map(Self)
     }
 }

@@ -104,11 +104,15 @@ pub(crate) struct DataAccounts {
 
 impl DataAccounts {
     fn follow(&mut self, config: &Configuration) {
+        let writers = config.all::<User>().map(|(_, user)| user);
+        let writers = writers.filter(|user| user.role != Role::Reader);
+        self.user_prefixes = writers.flat_map(|user| user.key_prefixes).collect();
         let users = config.all::<User>().filter_map(|(name, user)| {
             let user = StoreUser {
                 name: name.into(),
                 password_sha256: user.store_password?.0,
                 can_write: user.role != Role::Reader,
+                account: account_of(&user.key_prefixes, &self.user_prefixes),
                 prefixes: user.is_limited().then_some(user.key_prefixes),
             };
             Some((name.into(), Arc::new(user)))
@@ -116,9 +120,6 @@ impl DataAccounts {
         let keys = config
             .all::<S3Key>()
             .filter_map(|(name, key)| key.resolve(name, config));
-        let writers = config.all::<User>().map(|(_, user)| user);
-        let writers = writers.filter(|user| user.role != Role::Reader);
-        self.user_prefixes = writers.flat_map(|user| user.key_prefixes).collect();
         self.store = Arc::new(users.collect());
         self.s3 = Rc::new(keys.map(|it| (it.name.clone(), Rc::new(it))).collect());
         for credential in core::mem::take(&mut self.workloads) {
@@ -139,6 +140,7 @@ impl DataAccounts {
                 password_sha256: sha256(&[secret.as_bytes()]),
                 can_write: true,
                 prefixes: Some(key_prefixes.clone()),
+                account: account_of(key_prefixes, &self.user_prefixes),
             };
             Arc::make_mut(&mut self.store).insert(name.clone(), user.into());
         }
@@ -173,6 +175,14 @@ impl DataAccounts {
     }
 }
 
+/// Names an account after the outermost prefix that contains one of `prefixes`. Users choose the prefixes of their
+/// services, and must not get a share for each.
+fn account_of(prefixes: &[String], user_prefixes: &[String]) -> String {
+    let contains_one = |outer: &&String| prefixes.iter().any(|it| it.starts_with(outer.as_str()));
+    let outer = user_prefixes.iter().filter(contains_one);
+    outer.chain(prefixes).min().cloned().unwrap_or_default()
+}
+
 /// Generates a password or a secret key. It has 40 characters, like those of AWS.
 pub(crate) fn generate_secret(cx: &mut KernelContext) -> String {
     Hex(&cx.random_bytes::<20>()).to_string()
@@ -201,4 +211,19 @@ fn store_password(call: &Call, cx: &mut KernelContext, _: &mut Report) -> Comman
                 format!("password = {it}")
             }))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_services_of_a_user_have_that_users_account() {
+        let users = ["ann:", "bob:"].map(String::from);
+        let account = |prefix: &str| account_of(&[prefix.into()], &users);
+        assert_eq!(account("bob:1"), account("bob:"));
+        assert_eq!(account("bob:1"), account("bob:2"));
+        assert_ne!(account("bob:1"), account("ann:1"));
+        assert_ne!(account("web:"), account("db:"));
+    }
 }

@@ -12,6 +12,7 @@ pub(super) fn log_in(rig: &mut Rig, can_write: bool, prefix: Option<&str>) -> Cl
         name: "ann".into(),
         password_sha256: sha256(&[b"pw"]),
         can_write,
+        account: "ann".into(),
         prefixes: prefix.map(|it| vec![it.into()]),
     };
     rig.clients.users = Arc::new([("ann".into(), user.into())].into());

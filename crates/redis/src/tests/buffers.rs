@@ -24,6 +24,7 @@ fn store() -> (Rig, ClientId) {
             name: name.into(),
             password_sha256: sha256(&[b"pw"]),
             can_write,
+            account: name.into(),
             prefixes: can_write.then(|| vec![name.into()]),
         };
         (name.to_string(), Arc::new(user))

@@ -133,12 +133,14 @@ impl Replica {
         entry: &[u8],
         clients: &mut RedisClients,
     ) -> Result<(), ApplyError> {
-        let (_, cursor): (u8, DigestCursor) =
-            postcard::from_bytes(entry).or(Err(DecodeError::Malformed))?;
         let index = self.raft.applied_index();
         if index != self.checks.newest {
             return Ok(());
         }
+        // A check changes no state, so one of another version can be left out.
+        let Ok((_, cursor)) = postcard::from_bytes::<(u8, DigestCursor)>(entry) else {
+            return Ok(());
+        };
         let Some(slice) = self.guarded((index, false), entry, |it| {
             it.state.digest_slice(cursor.clone())
         }) else {

@@ -149,9 +149,14 @@ impl Database {
         self.running().map(drop)
     }
 
-    /// Whether the store is running and has loaded its data.
+    /// Whether the store is running and has loaded its data. The tables of a replica that waits for its repair may be
+    /// wrong, or empty after a reboot, so nothing must act on them.
     pub fn is_running(&self) -> bool {
-        matches!(&self.stage, Stage::Running(it) if !it.replica.raft.is_loading_file())
+        let Stage::Running(running) = &self.stage else {
+            return false;
+        };
+        let raft = &running.replica.raft;
+        !raft.is_loading_file() && raft.requested_after().is_none()
     }
 
     /// The time on the store's clock, in milliseconds since 1970.
