@@ -5,6 +5,7 @@
 
 use crate::failure::Failure;
 use crate::time::Duration;
+use crate::verdict::Verdict;
 use alloc::format;
 
 /// One part in this many of each capacity is left to the admins and the kernel.
@@ -18,6 +19,10 @@ pub const SHARE_WARNING_TIME: Duration = Duration::from_secs(300);
 const OVER_SHARE: Refusal = Refusal {
     before: "quota exceeded: you have your share of the ",
     after: "; remove something first",
+};
+const BUSY: Refusal = Refusal {
+    after: "; try again later",
+    ..OVER_SHARE
 };
 const IN_RESERVE: Refusal = Refusal {
     before: "quota exceeded: the remaining ",
@@ -37,13 +42,23 @@ impl Refusal {
 
     fn find<'a>(&self, error: &'a str) -> Option<&'a str> {
         let (_, rest) = error.split_once(self.before)?;
-        Some(rest.split_once(self.after)?.0)
+        let (what, _) = rest.split_once(self.after)?;
+        Some(what)
     }
 }
 
 /// Returns what is counted, if `error` contains the refusal of a share. Only its text passes all layers above a check.
 pub fn refused_share(error: &str) -> Option<&str> {
-    OVER_SHARE.find(error).or_else(|| IN_RESERVE.find(error))
+    let mut refusals = [OVER_SHARE, BUSY, IN_RESERVE].into_iter();
+    refusals.find_map(|it| it.find(error))
+}
+
+/// The refusal of a share that becomes free by itself.
+pub fn share_is_busy(what: &str) -> Failure {
+    Failure {
+        verdict: Verdict::Unavailable,
+        ..BUSY.of(what)
+    }
 }
 
 /// The use of one capacity.

@@ -5,7 +5,7 @@
 //! or else a slow or incomplete connection. If nothing can be evicted, the new client gets a 503. A busy server polls
 //! stalled clients only once per round, so that they do not slow the others down.
 
-use crate::connection::{Connection, ConnectionContext, ConnectionPoll};
+use crate::connection::{Connection, ConnectionContext, ConnectionPoll, SLOW_TIME};
 use crate::head::{HttpRequest, Method};
 use crate::limits::{HTTP_CONNECTIONS_MAX, HTTP_PATH_SHOWN, HTTP_REQUESTS_SHOWN};
 use crate::response::{
@@ -139,7 +139,9 @@ impl Slots {
         }
         self.has_more = self.accept(cx);
         if let Some(index) = self.next_waiting() {
-            if !cx.service.has_capacity() {
+            // A request can also wait beside a free worker, if its user has their share of them.
+            let is_overdue = now.since(self.connections[index].since()) >= SLOW_TIME;
+            if is_overdue || !cx.service.has_capacity() {
                 self.interrupt_slow_reader(index, cx);
             }
             self.step_one(index, cx);
@@ -251,7 +253,7 @@ impl Slots {
     }
 
     /// Takes a worker away from a client that is not reading its response, so that the request at index `waiting` can
-    /// run. Called when all workers are busy.
+    /// run.
     fn interrupt_slow_reader(&mut self, waiting: usize, cx: &mut ConnectionContext<'_>) {
         let incoming = self.connections[waiting].client();
         let with_job = self.connections.iter().filter(|it| it.has_job());

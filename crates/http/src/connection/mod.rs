@@ -38,7 +38,7 @@ const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client may go without reading any of its response.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// A client without progress for this long is evicted if others are waiting.
-const SLOW_TIME: Duration = Duration::from_secs(2);
+pub(crate) const SLOW_TIME: Duration = Duration::from_secs(2);
 /// A shorter `SLOW_TIME` for a greedy client, meaning one that holds more connections than the waiting clients.
 const GREEDY_TIME: Duration = Duration::from_millis(250);
 /// How long input is drained before closing. Closing with unread input would reset the connection, and the client could

@@ -3,7 +3,7 @@
 //! A hash chain can lose only its oldest entries, so the trail cannot evict those of a user who floods it. Instead, a
 //! user has a share of the recent entries, and beyond it can do nothing that would have to be recorded.
 //!
-//! Invariant: readers and operators alone push no entry out of memory before it is `AUDIT_SHARE_WINDOW` old.
+//! Invariant: the commands of readers and operators alone push no entry out of memory before it is `AUDIT_SHARE_WINDOW` old.
 
 use super::Security;
 use super::audit::{Kind, Level, Outcome, TrailEvent, Verb};

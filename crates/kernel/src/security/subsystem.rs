@@ -24,6 +24,7 @@ use rayos_base::log::Level;
 use rayos_base::measurement::{MeasurementVisitor, Value, emit, emit_counters};
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
+use rayos_base::share::share_is_busy;
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
@@ -340,9 +341,7 @@ impl Subsystem for Security {
                 .is_some_and(|it| it.may_run(request)),
         };
         if self.would_record(&gate_request) && !self.admit_to_trail(cx.now(), request.subject) {
-            return Err(Failure::unavailable(format_args!(
-                "quota exceeded: you have your share of the audit trail; try again later"
-            )));
+            return Err(share_is_busy("audit trail"));
         }
         let result = self.authorize_command(cx.now(), cx.handlers.grants_mut(), &gate_request);
         result.map_err(|denial| {

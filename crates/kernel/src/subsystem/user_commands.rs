@@ -7,7 +7,7 @@ use alloc::rc::{Rc, Weak};
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_base::metric::Usage;
-use rayos_base::share::has_share_left;
+use rayos_base::share::{has_share_left, share_is_busy};
 use rayos_base::subject::Subject;
 
 limits! {
@@ -34,9 +34,7 @@ impl UserCommands {
         let holders = self.slots.iter().filter_map(Weak::upgrade);
         if !has_share_left(USER_COMMANDS_MAX, holders, &slot) {
             self.refused += 1;
-            return Err(Failure::unavailable(format_args!(
-                "quota exceeded: too many commands are running; try again later"
-            )));
+            return Err(share_is_busy("running commands"));
         }
         self.slots.push(Rc::downgrade(&slot));
         Ok(slot)

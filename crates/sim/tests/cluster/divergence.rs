@@ -148,7 +148,7 @@ fn a_replica_that_differs_serves_no_read_after_a_reboot_either() {
         &world.exec(node, "status all").text,
         "differs from the majority",
     );
-    assert!(!world.kernel(node).cx().get::<Database>().is_running());
+    assert!(!database(&mut world, node).is_running());
     wait(&mut world, 4);
     assert_eq!(redis(&mut world, node, "GET a"), "$5\r\nright");
     assert_equal(&mut world, 0);

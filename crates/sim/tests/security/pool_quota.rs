@@ -76,6 +76,10 @@ fn the_volumes_of_an_operators_workloads_are_charged_to_the_operator() {
         "containers run apps/web.wasm --name late -d --volume late:/data",
     );
     assert_contains(&late.unwrap_err(), "share of the volumes");
+    let create = "containers create apps/web.wasm --name idle --volume idle:/data";
+    greedy.run(lab, create).unwrap();
+    let exec = greedy.run(lab, "containers exec idle");
+    assert_contains(&exec.unwrap_err(), "share of the volumes");
     other.run(lab, "storage create other block 1M").unwrap();
     assert_contains(
         &repeat(lab, &mut greedy, "storage create d# distributed 2M"),

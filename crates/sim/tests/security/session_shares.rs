@@ -232,6 +232,10 @@ fn a_user_who_floods_the_audit_trail_is_refused_and_adds_nothing() {
     drain(lab, login);
     assert!(!lab.socket(login).may_recv());
     assert_eq!(entries(lab), before);
+    assert_contains(
+        &lab.run("status problems"),
+        "no share left of the audit trail",
+    );
     assert_contains(&lab.run("audit filter --verb shut-out"), "user-greedy");
     for user in [other, admin] {
         assert_contains(&user.run(lab, Way::Http, "df"), "200 OK");

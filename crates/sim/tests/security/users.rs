@@ -145,6 +145,13 @@ fn an_operator_works_but_reaches_no_file_of_the_system() {
     lab.run("containers create a.wasm -m 128K -v one:/x");
     lab.run("mkdir apps; put apps/c.yml \"services: {b: {image: a, mem_limit: 128K, volumes: ['two:/x']}}\"");
     lab.run("containers apply apps/c.yml; storage create fs.three block 1G");
+    lab.run("schedule set served --env A=1");
+    let config = lab.world.kernel(0).cx().config.current();
+    assert!(
+        !config
+            .iter()
+            .any(|(_, json)| json.contains("open:/x:noimport"))
+    );
     lab.run("schedule set served --volume four:/x");
     lab.wait_ms(15_000);
     // The containers' configuration remembers what they may import.

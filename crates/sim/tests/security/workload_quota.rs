@@ -97,6 +97,15 @@ fn a_lower_limit_frees_no_memory_while_the_old_one_is_in_use() {
 }
 
 #[test]
+fn an_operator_who_enlarges_an_admins_container_is_charged() {
+    let site = &mut Site::boot();
+    site.lab
+        .run("containers run sleep --name admins --memory 1M");
+    site.allow("containers stop admins");
+    site.refuse("containers set admins --memory 13M", HEAP);
+}
+
+#[test]
 fn an_operator_leaves_processor_time_to_the_others() {
     let command = "schedule run sleep --name s# --memory 64K --cpu 12%";
     Site::boot().take_all(command, "your share of the CPU reservations");

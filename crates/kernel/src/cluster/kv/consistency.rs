@@ -10,7 +10,6 @@
 
 use super::replica::{ApplyError, Replica};
 use alloc::vec::Vec;
-use rayos_base::codec::DecodeError;
 use rayos_base::crc32c;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
@@ -127,24 +126,19 @@ impl Replica {
         checks.probes.insert(node, probe);
     }
 
-    pub(super) fn apply_check(
-        &mut self,
-        now: Instant,
-        entry: &[u8],
-        clients: &mut RedisClients,
-    ) -> Result<(), ApplyError> {
+    pub(super) fn apply_check(&mut self, now: Instant, entry: &[u8], clients: &mut RedisClients) {
         let index = self.raft.applied_index();
         if index != self.checks.newest {
-            return Ok(());
+            return;
         }
         // A check changes no state, so one of another version can be left out.
         let Ok((_, cursor)) = postcard::from_bytes::<(u8, DigestCursor)>(entry) else {
-            return Ok(());
+            return;
         };
         let Some(slice) = self.guarded((index, false), entry, |it| {
             it.state.digest_slice(cursor.clone())
         }) else {
-            return Ok(());
+            return;
         };
         clients.work += slice.work;
         let mut dedup = Vec::new();
@@ -170,7 +164,6 @@ impl Replica {
         checks.cursor = cursor;
         checks.due = Some(now + RETRY_PAUSE);
         self.on_digest(now, me.node, own);
-        Ok(())
     }
 
     /// Records a member's report, and decides the latest check once a majority has the same digest.

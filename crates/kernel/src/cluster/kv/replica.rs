@@ -183,9 +183,10 @@ impl Replica {
         let committed = self.raft.next_committed()?;
         let (index, work) = (self.raft.applied_index(), clients.work);
         let outcome = match committed {
-            Committed::Entry(_, EntryPayload::Data(data)) if is_check(&data) => self
-                .apply_check(now, &data, clients)
-                .map(|()| ApplyOutcome::Nothing),
+            Committed::Entry(_, EntryPayload::Data(data)) if is_check(&data) => {
+                self.apply_check(now, &data, clients);
+                Ok(ApplyOutcome::Nothing)
+            }
             Committed::Entry(_, EntryPayload::Data(data)) => match skip_target(&data) {
                 Some(target) if self.skips.remove(&target) => Ok(ApplyOutcome::Nothing),
                 Some(target) => Err(ApplyError::Diverged(target)),

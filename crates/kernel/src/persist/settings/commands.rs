@@ -236,6 +236,12 @@ fn show(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
         report,
         &differences(cx, &at_revision(cx, number - 1)?, &at_revision(cx, number)?),
     );
+    if cx.config.replica.missing_after(number) > 0 {
+        print(
+            report,
+            "warning: this may include changes of later revisions that have left the history",
+        );
+    }
     Ok(())
 }
 
@@ -271,6 +277,9 @@ fn rollback(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
                         .ok_or("the history has no change to undo")?;
                     *draft = at_revision(cx, target)?;
                     missing = cx.config.replica.missing_after(target);
+                    if number.is_none() && missing > 0 {
+                        return Err("later revisions have left the history; name a revision".into());
+                    }
                     draft.remove::<Unconfirmed>("");
                 }
                 let mut answer = replacement.finish(cx, draft)?;

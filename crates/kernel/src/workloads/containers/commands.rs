@@ -23,7 +23,7 @@ use rayos_config::Configuration;
 use rayos_fat::files::is_program_file;
 
 /// The default memory limit of a user's small module. It suits a Rust program with its 1 MiB stack.
-const USER_MEMORY_BYTES: usize = 6 << 20;
+const USER_MEMORY_BYTES: usize = 3 << 20;
 
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 
@@ -181,7 +181,8 @@ pub(crate) async fn resolve_image(
     change: &ConfigChange,
     settings: &mut ContainerSettings,
 ) -> Result<(), Failure> {
-    settings.restrict_imports(cx.with(|kernel, _| files::owner_for(kernel, subject)));
+    let author = cx.with(|kernel, _| files::owner_for(kernel, subject));
+    settings.restrict_imports(author, None);
     let image = image_of(cx, subject, change, &settings.image, &settings.name).await?;
     (settings.image, settings.digest) = (image.name.as_str().into(), image.digest);
     let resource =
@@ -209,7 +210,13 @@ pub(crate) async fn resolve_image(
 /// A user's container needs a fixed limit, because its memory is charged before its program is loaded.
 fn default_memory_of_user(cx: &KernelContext, image: &ImageResource) -> usize {
     let is_compiled = image.is_linux || cx.boot_view().config.has_compiler();
-    let budget = cx.get::<Containers>().budget_bytes(is_compiled);
+    // Not `budget_bytes`, which follows the open volumes: the same Compose file must give the same limit again.
+    let memory = &cx.get::<Containers>().memory;
+    let budget = if is_compiled {
+        memory.compiled_bytes
+    } else {
+        memory.interpreted_bytes
+    };
     let of_image = image.memory_mib.map(|mib| (mib.get() as usize) << 20);
     of_image.unwrap_or(USER_MEMORY_BYTES).min(budget / 2)
 }

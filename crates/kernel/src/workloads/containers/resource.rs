@@ -209,7 +209,13 @@ impl Containers {
                 demand.ports += settings.listening_ports().count();
             }
             let is_off = container.is_some_and(|it| !it.state.is_alive());
-            if is_off && is_uncharged(cx.config.current(), &key) {
+            let current = cx.config.current();
+            let keeps_limit =
+                container.is_some_and(|it| it.settings.memory_bytes == settings.memory_bytes);
+            // A user who starts or enlarges an admin's container is charged for it.
+            let stays_off =
+                config.raw(&key) == current.raw(&key) || (resource.stopped && keeps_limit);
+            if is_off && stays_off && is_uncharged(current, &key) {
                 demand = Demand::of_container(cx, 0, false);
             }
             demands.insert(key, demand);

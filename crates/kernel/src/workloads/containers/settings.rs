@@ -297,11 +297,13 @@ impl ContainerSettings {
         Ok(self)
     }
 
-    /// Keeps the volumes from importing directories that the author of these settings may not read.
-    pub(crate) fn restrict_imports(&mut self, author: FileOwner) {
+    /// Keeps the volumes from importing directories that the author of these settings may not read, unless `previous`
+    /// settings did so.
+    pub(crate) fn restrict_imports(&mut self, author: FileOwner, previous: Option<&Self>) {
+        let imported = Vec::from_iter(previous.into_iter().flat_map(Self::imported_volumes));
+        let may_import = |name: &Name| author.may_read(name) || imported.contains(&name);
         let names = self.volumes.iter().map(|it| it.0.clone());
-        let unimported =
-            names.filter(|it| self.unimported_volumes.contains(it) || !author.may_read(it));
+        let unimported = names.filter(|it| self.unimported_volumes.contains(it) || !may_import(it));
         self.unimported_volumes = unimported.collect();
     }
 

@@ -104,7 +104,8 @@ fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
     }
     // The image's name may meanwhile stand for another program.
     spec.settings.digest = old.settings.digest;
-    spec.settings.restrict_imports(owner_for(cx, subject));
+    spec.settings
+        .restrict_imports(owner_for(cx, subject), Some(&old.settings));
     let warning = rollback_warning(call.arguments[0], cx);
     command_task(async move |mut cx| {
         warning.inspect(|it| cx.print_line(format_args!("{it}")));

@@ -150,7 +150,8 @@ impl Guests {
             };
             let key = config.key(VmConfig::KIND, name);
             let is_off = self.get(name).is_ok_and(|it| it.check_off().is_ok());
-            if is_off && is_uncharged(cx.config.current(), &key) {
+            let current = cx.config.current();
+            if is_off && config.raw(&key) == current.raw(&key) && is_uncharged(current, &key) {
                 settings.memory_bytes = 0;
             }
             demands.insert(key, Demand::of_machine(settings.memory_bytes));

@@ -112,13 +112,16 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
                 },
             )
             .await;
-            with_guests(&mut cx, |guests, kernel| {
-                guests.volume_client.submit_change(
-                    kernel,
-                    VolumeOwner::Users,
-                    VolumeChange::Delete { name: snapshot },
-                )
-            });
+            // A user keeps the snapshot. Without it, each of the two disks would be charged for all shared blocks.
+            if user.is_none() || cloned.is_err() {
+                with_guests(&mut cx, |guests, kernel| {
+                    guests.volume_client.submit_change(
+                        kernel,
+                        VolumeOwner::Users,
+                        VolumeChange::Delete { name: snapshot },
+                    )
+                });
+            }
             cloned?;
             settings.set_volume(&name);
         }

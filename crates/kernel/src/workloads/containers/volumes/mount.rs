@@ -72,11 +72,12 @@ impl VolumeLocation {
 /// The user to whom a container's new volumes and its root disk are charged.
 pub(crate) fn user_of(cx: &KernelContext, settings: &ContainerSettings) -> Option<UserId> {
     let config = cx.config.current();
-    let key = if settings.is_scheduled {
-        service_key(config, &settings.name)?
-    } else {
-        config.key(ContainerResource::KIND, &settings.name)
-    };
+    // An `exec` has no resource of its own.
+    let name = settings.owner();
+    let mut key = config.key(ContainerResource::KIND, name);
+    if settings.is_scheduled || config.raw(&key).is_none() {
+        key = service_key(config, name)?;
+    }
     config.owning_user(&key)
 }
 
