@@ -12,10 +12,10 @@ const ACCOUNT_BYTES_MIN: usize = 64 << 10;
 
 /// A reader, or all writers with the same `StoreUser::account`, such as a user and their services.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct BufferAccount([u8; 8]);
+pub struct BufferAccount([u8; 8]);
 
 impl BufferAccount {
-    pub(crate) fn of(user: Option<&StoreUser>) -> Option<Self> {
+    pub fn of(user: Option<&StoreUser>) -> Option<Self> {
         let user = user.filter(|user| !user.is_admin())?;
         let name = if user.can_write {
             &user.account

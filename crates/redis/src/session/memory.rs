@@ -30,6 +30,11 @@ pub(crate) const NO_MEMORY: RedisError =
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl RedisSession {
+    /// Who pays for this connection. `None` for a user without limits.
+    pub const fn buffer_account(&self) -> Option<BufferAccount> {
+        self.buffer_account
+    }
+
     /// What one more reply or transaction may take.
     pub(super) fn available_bytes(&self, clients: &RedisClients) -> usize {
         let mut bytes = clients.buffers.room_bytes(self.buffer_account);

@@ -426,6 +426,7 @@ impl Connection {
             queues.sharding.get_or_start().submit(id, request);
             return Ok(());
         }
+        let account = self.session.buffer_account();
         let Some(action) = self.session.take_action() else {
             return Ok(());
         };
@@ -434,7 +435,8 @@ impl Connection {
         match action {
             SessionAction::Read => queues.reads.add(id),
             SessionAction::Write(entry) => {
-                if let Err(failure) = queues.writes.add(now, id, entry, Some(open.context())) {
+                let cause = Some(open.context());
+                if let Err(failure) = queues.writes.add_for(account, now, id, entry, cause) {
                     serving
                         .spans
                         .fail(now, open, format_args!("{}", failure.text()));

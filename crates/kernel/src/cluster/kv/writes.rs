@@ -10,9 +10,12 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::metric::Usage;
 use rayos_base::pause::Pause;
+use rayos_base::share::ShareUsage;
+use rayos_base::sorted::SortedMap;
 use rayos_base::span::TraceContext;
 use rayos_base::time::{Duration, Instant};
 use rayos_raft::{Member, NodeId, Term};
+use rayos_redis::buffers::BufferAccount;
 use rayos_redis::clients::ClientId;
 use rayos_redis::session::BatchFailure;
 
@@ -35,6 +38,7 @@ pub(super) struct LeaderTerm {
 
 struct PendingWrite {
     client: ClientId,
+    account: Option<BufferAccount>,
     /// The `ProposalId` and the entry. On the leader, Raft's log shares this buffer.
     proposal: Arc<[u8]>,
     since: Instant,
@@ -60,6 +64,8 @@ pub(super) struct WriteQueue {
     entry_bytes_max: usize,
     waiting: BTreeMap<u64, PendingWrite>,
     bytes: usize,
+    /// The part of `bytes` that each account has.
+    account_bytes: SortedMap<BufferAccount, usize>,
     high_water: usize,
     refused: u64,
     /// The last proposal number assigned. `sent_through` is the last one sent to the current leader.
@@ -85,15 +91,43 @@ impl WriteQueue {
         entry: &[u8],
         cause: Option<TraceContext>,
     ) -> Result<(), BatchFailure> {
+        self.add_for(None, now, client, entry, cause)
+    }
+
+    fn has_room(&self, account: Option<BufferAccount>, bytes: usize) -> bool {
+        let Some(account) = account else {
+            return self.bytes + bytes <= DATABASE_WRITE_BYTES_MAX;
+        };
+        let usage = ShareUsage {
+            what: "bytes of pending writes",
+            capacity: DATABASE_WRITE_BYTES_MAX as u64,
+            total: self.bytes as u64,
+            own: self.account_bytes.get(&account).copied().unwrap_or(0) as u64,
+        };
+        bytes as u64 <= usage.room()
+    }
+
+    /// Like `add`, within the share of an account.
+    pub(super) fn add_for(
+        &mut self,
+        account: Option<BufferAccount>,
+        now: Instant,
+        client: ClientId,
+        entry: &[u8],
+        cause: Option<TraceContext>,
+    ) -> Result<(), BatchFailure> {
         if entry.len() > self.entry_bytes_max {
             return Err(BatchFailure::TooLarge);
         }
-        if self.bytes + entry.len() > DATABASE_WRITE_BYTES_MAX {
+        if !self.has_room(account, entry.len()) {
             self.refused += 1;
             return Err(BatchFailure::Overloaded);
         }
         self.last_number += 1;
         self.bytes += entry.len();
+        if let Some(account) = account {
+            *self.account_bytes.entry(account).or_default() += entry.len();
+        }
         self.high_water = self.high_water.max(self.bytes);
         let mut proposal: Arc<[u8]> =
             core::iter::repeat_n(0, PROPOSAL_ID_BYTES + entry.len()).collect();
@@ -102,6 +136,7 @@ impl WriteQueue {
             self.last_number,
             PendingWrite {
                 client,
+                account,
                 proposal,
                 since: now,
                 sent: None,
@@ -184,7 +219,14 @@ impl WriteQueue {
 
     fn remove(&mut self, number: u64) -> Option<PendingWrite> {
         let write = self.waiting.remove(&number)?;
-        self.bytes -= write.proposal.len() - PROPOSAL_ID_BYTES;
+        let bytes = write.proposal.len() - PROPOSAL_ID_BYTES;
+        self.bytes -= bytes;
+        if let Some(account) = write.account
+            && let Some(held) = self.account_bytes.remove(&account)
+            && held > bytes
+        {
+            self.account_bytes.insert(account, held - bytes);
+        }
         Some(write)
     }
 
@@ -253,6 +295,30 @@ mod tests {
         let entry = alloc::vec![0; DATABASE_WRITE_BYTES_MAX / 8];
         let error = (0..9).find_map(|it| writes.add(Instant::ZERO, it, &entry, None).err());
         assert_eq!(error, Some(BatchFailure::Overloaded));
+    }
+
+    #[test]
+    fn an_account_that_fills_the_queue_leaves_room_for_another_and_the_admin() {
+        let account = |name: &str| {
+            BufferAccount::of(Some(&rayos_redis::acl::StoreUser {
+                name: name.into(),
+                password_sha256: Default::default(),
+                can_write: true,
+                prefixes: Some([name.into()].into()),
+                account: name.into(),
+            }))
+        };
+        let entry = alloc::vec![0; DATABASE_WRITE_BYTES_MAX / 32];
+        let fill = |writes: &mut WriteQueue, account| {
+            let results = (0..).map(|it| writes.add_for(account, Instant::ZERO, it, &entry, None));
+            results.take_while(Result::is_ok).count()
+        };
+        let writes = &mut WriteQueue::new(ORIGIN, usize::MAX);
+        assert_eq!(fill(writes, account("ann")), 21);
+        writes.remove(1);
+        assert_eq!(fill(writes, account("ann")), 1);
+        assert_eq!(fill(writes, account("bob")), 5);
+        assert_eq!(fill(writes, None), 6);
     }
 
     #[test]
