@@ -535,6 +535,8 @@ fn a_node_that_loads_its_data_says_so_in_every_protocol() {
     for part in ["HTTP/1.1 503 ", "\r\nRetry-After: 1\r\n", "LOADING"] {
         assert_contains(&response, part);
     }
+    let answer = site.lab.world.exec(0, "diststore get notes/a");
+    assert_contains(&answer.text, "LOADING");
     for command in ["status", "raft status"] {
         assert_contains(&site.lab.run(command), "loading its data: ");
     }

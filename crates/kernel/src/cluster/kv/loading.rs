@@ -8,6 +8,7 @@ use super::running::{ReplyContext, RunningStore};
 use super::server::ServeContext;
 use super::writes::TIMEOUT;
 use core::fmt;
+use rayos_base::failure::Failure;
 use rayos_base::time::Instant;
 use rayos_raft::Index;
 use rayos_redis::clients::LoadProgress;
@@ -22,6 +23,13 @@ pub(crate) enum StoreLoad {
         read_bytes: u64,
     },
     Snapshots(LoadProgress),
+}
+
+impl StoreLoad {
+    /// The error of a command that needs the data.
+    pub(crate) fn to_failure(self) -> Failure {
+        Failure::unavailable(format_args!("LOADING the store is {self}"))
+    }
 }
 
 impl fmt::Display for StoreLoad {

@@ -313,7 +313,7 @@ impl Database {
 impl Stage {
     fn reason(&self, load: Option<StoreLoad>) -> Failure {
         if let Some(load) = load {
-            return Failure::unavailable(format_args!("LOADING the store is {load}"));
+            return load.to_failure();
         }
         match self {
             Self::Undecodable(error) => {

@@ -4,6 +4,7 @@ use super::ObjectStore;
 use super::legacy::import_keys;
 use crate::cluster::Cluster;
 use crate::cluster::kv;
+use crate::cluster::kv::Database;
 use crate::security::Security;
 use crate::security::accounts::{S3Key, S3KeysImported, generate_secret};
 use crate::security::users::{User, record_revocations};
@@ -61,8 +62,12 @@ pub(super) const COMMANDS: CommandTable = &[command(
     },
 ).with_examples(&["diststore start --replicas 3", "diststore keys create backup", "diststore put photos/note.txt hello", "diststore list photos/"])];
 
-fn node(cx: &KernelContext) -> Result<&ObjectNode, &'static str> {
-    cx.get::<ObjectStore>().node().ok_or(OFF)
+fn node(cx: &KernelContext) -> Result<&ObjectNode, Failure> {
+    let reason = || match cx.get::<Database>().load() {
+        Some(load) => load.to_failure(),
+        None => OFF.into(),
+    };
+    cx.get::<ObjectStore>().node().ok_or_else(reason)
 }
 
 fn argument(call: &Call, index: usize) -> String {
