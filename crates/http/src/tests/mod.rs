@@ -24,6 +24,8 @@ pub(crate) struct Echo {
     pub jobs: Vec<Option<Vec<u8>>>,
     /// Maximum number of concurrent jobs.
     pub jobs_max: usize,
+    /// The number of these that is kept for other users than those of the test.
+    pub reserved_jobs: usize,
     /// The number of output bytes that a job makes available at a time.
     pub chunk_size: usize,
     /// The number of bytes that a job must hold before it responds.
@@ -66,7 +68,7 @@ impl HttpService for Echo {
                 });
             }
         };
-        if !self.has_capacity() {
+        if self.jobs.iter().flatten().count() + self.reserved_jobs >= self.jobs_max {
             return HttpAction::Wait;
         }
         self.requests.push(path.into());

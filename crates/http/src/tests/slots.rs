@@ -142,6 +142,18 @@ fn disconnected_client_holds_no_worker() {
 }
 
 #[test]
+fn a_user_gets_back_the_workers_of_abandoned_requests() {
+    let mut rig = Rig::new();
+    rig.service.respond_after = 1000;
+    rig.service.reserved_jobs = rig.service.jobs_max - 1;
+    let abandoned = hold(&mut rig, 1, 1, b"GET /job/9 HTTP/1.1\r\nHost: x\r\n\r\n")[0];
+    rig.streams.finish(abandoned);
+    hold(&mut rig, 1, 1, b"GET /job/8 HTTP/1.1\r\nHost: x\r\n\r\n");
+    rig.wait(4);
+    assert_eq!(rig.service.requests, ["/job/9", "/job/8"]);
+}
+
+#[test]
 fn slow_head_gets_408() {
     let mut rig = Rig::new();
     let client = rig.dial();

@@ -235,6 +235,32 @@ fn a_request_for_a_snapshot_survives_truncation_and_images_until_a_newer_snapsho
 }
 
 #[test]
+fn a_leader_does_not_send_a_snapshot_that_it_would_not_load() {
+    for is_corrupt in [false, true] {
+        let mut leader = Node::leader();
+        let mut new = Node::new(2);
+        leader.snapshot(0);
+        leader.snapshot(CHUNKS);
+        let change = [MembershipChange::Add(member(2))];
+        leader.raft.change_membership(&change).unwrap();
+        if is_corrupt {
+            leader.raft.request_snapshot();
+        }
+        let mut chunks = 0;
+        for millis in 1..200 {
+            let now = Instant::ZERO + Duration::from_millis(millis);
+            leader.serve_files();
+            leader.step(now);
+            chunks += leader.send(now, &mut new);
+            new.serve_files();
+            new.step(now);
+            new.send(now, &mut leader);
+        }
+        assert_eq!(chunks == 0, is_corrupt);
+    }
+}
+
+#[test]
 fn a_file_is_sent_in_a_window_and_no_faster_than_the_follower_writes_it() {
     let (mut leader, mut new) = (Node::leader(), Node::new(2));
     leader.snapshot(0);
