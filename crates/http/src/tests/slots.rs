@@ -149,7 +149,8 @@ fn a_user_gets_back_the_workers_of_abandoned_requests() {
     let abandoned = hold(&mut rig, 1, 1, b"GET /job/9 HTTP/1.1\r\nHost: x\r\n\r\n")[0];
     rig.streams.finish(abandoned);
     hold(&mut rig, 1, 1, b"GET /job/8 HTTP/1.1\r\nHost: x\r\n\r\n");
-    rig.wait(4);
+    rig.wait(2);
+    rig.wait(1);
     assert_eq!(rig.service.requests, ["/job/9", "/job/8"]);
 }
 

@@ -14,6 +14,9 @@ pub(super) struct Demand {
     pub containers: usize,
     pub machines: usize,
     pub ports: usize,
+    /// What the planner sets aside for a replica.
+    pub disk_bytes: usize,
+    pub network_bytes_per_s: usize,
 }
 
 impl Demand {
@@ -49,6 +52,8 @@ impl Demand {
             containers: operation(self.containers, other.containers),
             machines: operation(self.machines, other.machines),
             ports: operation(self.ports, other.ports),
+            disk_bytes: operation(self.disk_bytes, other.disk_bytes),
+            network_bytes_per_s: operation(self.network_bytes_per_s, other.network_bytes_per_s),
         }
     }
 
@@ -69,6 +74,8 @@ impl Demand {
             claim("containers", |it| it.containers),
             claim("virtual machines", |it| it.machines),
             claim("ports", |it| it.ports),
+            claim("reservations of disk space", |it| it.disk_bytes),
+            claim("reservations of bandwidth", |it| it.network_bytes_per_s),
         ];
         claims.into_iter().flatten()
     }

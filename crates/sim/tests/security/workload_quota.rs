@@ -111,6 +111,12 @@ fn an_operator_leaves_processor_time_to_the_others() {
     Site::boot().take_all(command, "your share of the CPU reservations");
 }
 
+#[test]
+fn an_operator_cannot_reserve_all_disk_space() {
+    let line = "schedule run sleep --name s --memory 64K --node 1 --volume data:/data --disk 40M";
+    Site::boot().refuse(line, "your share of the reservations of disk space");
+}
+
 /// Each container takes a tenant, too.
 #[test]
 fn replicas_leave_places_for_the_containers_of_others() {

@@ -80,13 +80,16 @@ impl Scheduler {
         own_node: NodeNumber,
     ) -> SortedMap<NodeNumber, Demand> {
         let containers = cx.get::<Containers>();
+        let hardware = agent::hardware(cx);
         let own = Demand {
             heap_bytes: containers.budget_bytes(false),
             memory_bytes: containers.budget_bytes(true),
-            cpu_percent: agent::hardware(cx).cpu_percent as usize,
+            cpu_percent: hardware.cpu_percent as usize,
             containers: CONTAINERS_MAX,
             machines: GUESTS_MAX,
             ports: WORKLOAD_PORTS_MAX,
+            disk_bytes: hardware.disk_bytes as usize,
+            network_bytes_per_s: hardware.network_bytes_per_s as usize,
         };
         let members = cx.get::<Database>().member_roles();
         let mut numbers = Vec::from_iter(members.map(|(node, _)| node));
@@ -110,6 +113,8 @@ fn reported_capacity(cx: &KernelContext, report: &NodeReport, own: Demand) -> De
     let mut capacity = Demand {
         cpu_percent: report.capacity.cpu_percent as usize,
         containers: report.capacity.containers as usize,
+        disk_bytes: report.capacity.disk_bytes as usize,
+        network_bytes_per_s: report.capacity.network_bytes_per_s as usize,
         ..own
     };
     if cx.boot_view().config.has_compiler() {
@@ -132,6 +137,8 @@ fn replica_demand(cx: &KernelContext, template: &ServiceTemplate, is_linux: bool
     Demand {
         cpu_percent: resources.cpu_percent as usize,
         ports: template.is_served.into(),
+        disk_bytes: resources.disk_bytes as usize,
+        network_bytes_per_s: resources.network_bytes_per_s as usize,
         ..Demand::of_container(cx, bytes, is_linux)
     }
 }
