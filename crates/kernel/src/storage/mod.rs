@@ -20,3 +20,4 @@ pub use state::Storage;
 pub use subsystem::ENTRY;
 pub use system_disk::SubsystemLogs;
 pub use system_disk::SystemDisk;
+pub use volume_client::{VolumeClient, VolumeTransfer};

@@ -68,10 +68,10 @@ impl VolumeTransfer {
     }
 }
 
-pub(crate) type VolumeTransferResult = Result<VolumeChunk, VolumeError>;
+pub type VolumeTransferResult = Result<VolumeChunk, VolumeError>;
 
 /// The data of a request; dropping it returns the buffer to the pool.
-pub(crate) struct VolumeChunk {
+pub struct VolumeChunk {
     request: VolumeRequest,
     free: Rc<RefCell<Vec<Buffer>>>,
 }
@@ -91,7 +91,7 @@ impl Drop for VolumeChunk {
 }
 
 #[derive(Default)]
-pub(crate) struct VolumeClient {
+pub struct VolumeClient {
     /// `Kernel` or `Files`. There is one client for each.
     caller: VolumeCaller,
     free: Rc<RefCell<Vec<Buffer>>>,
@@ -127,13 +127,13 @@ impl VolumeClient {
         !free.is_empty() && cx.get::<Storage>().volumes.available_request_slots() > 0
     }
 
-    pub(crate) fn has_capacity_for(&mut self, cx: &mut KernelContext, volume: VolumeId) -> bool {
+    pub fn has_capacity_for(&mut self, cx: &mut KernelContext, volume: VolumeId) -> bool {
         (!volume.is_distributed() || self.distributed_count < DISTRIBUTED_BUFFERS_MAX)
             && self.has_capacity(cx)
     }
 
     /// Submits a transfer. `fill` provides the data for a write. Fails if there is no capacity for the request.
-    pub(crate) fn submit(
+    pub fn submit(
         &mut self,
         cx: &mut KernelContext,
         transfer: VolumeTransfer,
@@ -209,7 +209,7 @@ impl VolumeClient {
     }
 
     /// Collects completions.
-    pub(crate) fn step(&mut self, cx: &mut KernelContext) {
+    pub fn step(&mut self, cx: &mut KernelContext) {
         self.has_submitted = false;
         if self.is_idle() {
             return;

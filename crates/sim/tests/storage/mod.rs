@@ -7,4 +7,5 @@ pub mod log;
 mod power_cut;
 mod replicas;
 mod schedulers;
+mod volume_client;
 mod waits;

@@ -1,0 +1,65 @@
+//! The buffers that the disks of all guests share. The simulator runs no guest, so the test acts as their disks.
+
+use rayos_kernel::storage::{Storage, VolumeClient, VolumeTransfer};
+use rayos_kernel::subsystem::KernelContext;
+use rayos_volumes::{VolumeCompletion, VolumeId, VolumeOperation, VolumeOwner, VolumeRequest};
+
+use crate::api::lab::Lab;
+
+fn find(cx: &KernelContext, name: &str) -> VolumeId {
+    let volumes = &cx.get::<Storage>().volumes;
+    volumes.volume_named(VolumeOwner::Users, name).unwrap()
+}
+
+fn read_of(volume: VolumeId) -> VolumeTransfer {
+    VolumeTransfer::new(volume, VolumeOperation::Read, &(0..1))
+}
+
+/// Submits as many reads of a distributed volume as the client accepts, and withholds them from the cluster.
+fn stall_reads(
+    client: &mut VolumeClient,
+    cx: &mut KernelContext,
+    volume: VolumeId,
+) -> Vec<VolumeRequest> {
+    while client.has_capacity_for(cx, volume) {
+        let completion = client.submit(cx, read_of(volume), |_| {});
+        assert!(!completion.is_ready(), "the read was refused");
+    }
+    let volumes = &mut cx.get_mut::<Storage>().volumes;
+    std::mem::take(&mut volumes.distributed.requests)
+}
+
+#[test]
+fn a_local_disk_is_served_while_distributed_volumes_hang() {
+    let mut lab = Lab::boot(&[""]);
+    lab.run("diststore start 1");
+    lab.run("storage create shared distributed 1M");
+    lab.run("storage create own block 1M");
+    lab.wait_ms(500);
+    let mut client = VolumeClient::default();
+    let cx = lab.world.kernel(0).cx();
+    let distributed = find(cx, "shared");
+    let local = find(cx, "own");
+
+    let stalled = stall_reads(&mut client, cx, distributed);
+    let stalled_count = stalled.len();
+    assert!(stalled_count > 0);
+    assert!(client.has_capacity_for(cx, local));
+    let completion = client.submit(cx, read_of(local), |_| {});
+    lab.world.wake(0);
+    lab.wait_ms(500);
+    let cx = lab.world.kernel(0).cx();
+    client.step(cx);
+    assert!(matches!(completion.try_recv(), Some(Ok(Ok(_)))));
+    assert!(!client.has_capacity_for(cx, distributed));
+
+    // Once the cluster answers, distributed volumes get their whole share back.
+    let volumes = &mut cx.get_mut::<Storage>().volumes;
+    for request in stalled {
+        let result = Ok(());
+        volumes.on_distributed_done(VolumeCompletion { request, result });
+    }
+    client.step(cx);
+    let stalled_again = stall_reads(&mut client, cx, distributed);
+    assert_eq!(stalled_again.len(), stalled_count);
+}
