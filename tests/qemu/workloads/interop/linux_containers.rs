@@ -57,6 +57,12 @@ $ssh containers exec busybox seq 9999 2>&1 | grep 'error: .* only the last'
 $ssh -tt containers exec -it busybox tty | grep /dev/pts/0
 "#;
 
+/// Erases the group descriptors of the mounted volume, so that ext4 finds no inode table for the next change.
+const DAMAGE_VOLUME: &str = "set -e; \
+    mknod /dev/volume b $(tr : \" \" < /sys/block/vdb/dev); \
+    dd if=/dev/zero of=/dev/volume bs=4096 seek=1 count=1 conv=notrunc; \
+    touch /srv/rounds";
+
 /// `front` reaches `api` at a port that is not declared, but not at one that listens on loopback.
 const PEERS: &str = "services:
   api:
@@ -324,7 +330,7 @@ fn a_service_outlasts_hostile_clients_and_neighbours() -> Result<()> {
 }
 
 #[test]
-fn a_volume_keeps_what_was_synced_before_a_power_cut() -> Result<()> {
+fn a_volume_survives_a_power_cut_and_its_errors_end_the_container() -> Result<()> {
     let cuts = if form::is_long_run() { 5 } else { 1 };
     let mut site = RegistrySite::boot(1, 512)?;
     site.run("containers run busybox:1 -v data:/srv --restart always -- sh -c 'while :; do seq 9999 > busy; sync; done'")?;
@@ -338,7 +344,9 @@ fn a_volume_keeps_what_was_synced_before_a_power_cut() -> Result<()> {
         site.nodes.cluster.start(&[1])?;
         site.wait_for("containers list", "running")?;
     }
-    site.expect("containers exec busybox cat rounds", true, &synced)
+    site.expect("containers exec busybox cat rounds", true, &synced)?;
+    let damage = format!("containers exec -u root busybox sh -c '{DAMAGE_VOLUME}'");
+    site.expect(&damage, false, "has ended")
 }
 
 /// A pause makes QEMU repeat an injected interrupt, which deadlocks Linux.
