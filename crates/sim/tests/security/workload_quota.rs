@@ -154,16 +154,18 @@ fn an_admin_can_lift_the_shares_of_a_user() {
     let site = &mut Site::boot();
     let large = "containers run sleep --name large --memory 14M";
     site.refuse(large, HEAP);
+    let mut volumes = (0..).map(|number| format!("storage create v{number} block 1M"));
+    let volume = volumes
+        .find(|line| site.greedy.run(&mut site.lab, line).is_err())
+        .unwrap();
+    site.refuse(&volume, "your share of the volumes");
     site.lab.run("user set greedy --share unlimited");
     site.allow(large);
-    for number in 0..30 {
-        site.allow(&format!("storage create v{number} block 1M"));
-    }
+    site.allow(&volume);
 
     site.lab.run("containers delete large --force");
     site.lab.run("user set greedy --share default");
     site.refuse(large, HEAP);
-    site.refuse("storage create more block 1M", "reserved for admins");
 }
 
 #[test]

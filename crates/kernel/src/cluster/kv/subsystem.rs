@@ -139,10 +139,8 @@ impl Database {
             return;
         }
         let usage = running.usage();
-        let (pool, clients) = (
-            self.volume.space(storage),
-            self.clients.buffers.free_bytes() as u64,
-        );
+        let pool = self.volume.space(storage);
+        let clients = self.clients.buffers.free_bytes() as u64;
         let capacity = &mut running.capacity;
         let available = cx.machine.heap_free_bytes() + capacity.reserved_bytes;
         let quota = capacity.update(now, &usage, available, pool);

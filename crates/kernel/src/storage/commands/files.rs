@@ -300,15 +300,16 @@ pub(crate) async fn access_file(
         let (mut ready, mut operation) = task.with(|cx, _| {
             let bytes_max = cx.spare_heap_bytes();
             let files = &mut cx.get_mut::<Storage>().files;
-            let operation = match is_read {
-                true => FileTask::read(files, owner, path, action.clone(), bytes_max),
-                false => FileTask::write(
+            let operation = if is_read {
+                FileTask::read(files, owner, path, action.clone(), bytes_max)
+            } else {
+                FileTask::write(
                     files,
                     owner,
                     path,
                     action.clone(),
                     core::mem::take(&mut input),
-                ),
+                )
             };
             operation.map(|it| (it.subscribe(files), it))
         })?;

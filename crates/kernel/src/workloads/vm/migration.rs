@@ -592,7 +592,8 @@ impl IncomingMigration {
             return Err(STATE_DAMAGED.into());
         };
         let (manifest, settings, mut parts) = *machine;
-        let (name, digest) = (manifest.name.clone(), manifest.digest);
+        let name = manifest.name.clone();
+        let digest = manifest.digest;
         let rules = parse_rules(&manifest.rules).map_err(|it| it.1)?;
         let vm = VmConfig::new(&settings.options, manifest.rules.clone())?;
         guests.check_expected(&settings)?;

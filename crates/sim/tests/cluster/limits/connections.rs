@@ -26,10 +26,8 @@ fn all_state_of_connections_is_counted_and_limited() {
             let client = store.connect();
             store.send(client, &encode(&lines.replace('@', &client.to_string())));
         }
-        let (used, counted) = (
-            store.heap.used_bytes() - data,
-            store.clients.buffers.used_bytes(),
-        );
+        let used = store.heap.used_bytes() - data;
+        let counted = store.clients.buffers.used_bytes();
         assert!(
             used <= counted && counted < QUOTA * 5 / 3,
             "{lines:.20}: {used} used, {counted} counted"
