@@ -9,11 +9,30 @@ use xtask::deadline::Deadline;
 
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
+const RARE_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Calls `probe` until it returns a value or an error.
 pub fn until<T>(
     what: &str,
     within: Duration,
+    probe: impl FnMut() -> anyhow::Result<Option<T>>,
+) -> anyhow::Result<T> {
+    with_back_off(what, within, PAUSE_MAX, probe)
+}
+
+/// Like `until`, for a probe that takes processor time from the work that it waits for.
+pub fn rarely_until<T>(
+    what: &str,
+    within: Duration,
+    probe: impl FnMut() -> anyhow::Result<Option<T>>,
+) -> anyhow::Result<T> {
+    with_back_off(what, within, RARE_PAUSE_MAX, probe)
+}
+
+fn with_back_off<T>(
+    what: &str,
+    within: Duration,
+    pause_max: Duration,
     mut probe: impl FnMut() -> anyhow::Result<Option<T>>,
 ) -> anyhow::Result<T> {
     let deadline = Deadline::after(within);
@@ -29,7 +48,7 @@ pub fn until<T>(
             bail!("{what}: not within {:.1} s", within.as_secs_f64());
         }
         std::thread::sleep(pause);
-        pause = (pause * 2).min(PAUSE_MAX);
+        pause = (pause * 2).min(pause_max);
     }
 }
 

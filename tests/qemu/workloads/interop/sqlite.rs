@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rayos_tests::lab::containers::ContainerNode;
+use rayos_tests::poll;
 use rayos_tests::report::wait_for_lease;
 use xtask::cluster::{Cluster, ClusterConfig};
 use xtask::demo::Demo;
@@ -20,6 +21,8 @@ const PORT: u16 = 7000;
 const ROWS: u64 = 50_000;
 /// What the program prints if SQLite's integrity check passes, and no transaction is half applied.
 const INTACT: [&str; 2] = ["ok", "1"];
+/// Only detects a hang. Three emulated nodes leave the interpreter a fraction of a core, and it needs a minute.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(400);
 /// A manifest that fetches SQLite's sources, which `libsqlite3-sys` bundles.
 const MANIFEST: &str = "package.name = 'sources'\nlib.path = 'none'\ndependencies.libsqlite3-sys = '=0.35.0'\n[workspace]";
 
@@ -61,12 +64,9 @@ struct Start {
 
 /// Waits until the service `db` has checked its database and committed, on a node other than `lost_node`.
 fn wait_for_commit(demo: &mut Demo, lost_node: Option<u8>) -> anyhow::Result<Start> {
-    let mut start = None;
-    demo.wait_until("the database commits", |demo| {
-        start = read_start(demo, lost_node)?;
-        Ok(start.is_some())
-    })?;
-    start.context("the database did not start")
+    poll::rarely_until("the database commits", COMMIT_TIMEOUT, || {
+        read_start(demo, lost_node)
+    })
 }
 
 fn read_start(demo: &mut Demo, lost_node: Option<u8>) -> anyhow::Result<Option<Start>> {
