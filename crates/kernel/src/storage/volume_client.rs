@@ -68,7 +68,7 @@ impl VolumeTransfer {
     }
 }
 
-pub type VolumeTransferResult = Result<VolumeChunk, VolumeError>;
+pub(crate) type VolumeTransferResult = Result<VolumeChunk, VolumeError>;
 
 /// The data of a request; dropping it returns the buffer to the pool.
 pub struct VolumeChunk {
