@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 /// How long a refused bucket counts as full.
 const REFUSAL_TIME: Duration = Duration::from_secs(60);
 
-/// The record `q/VOLUME`. The volumes of admins have none.
+/// Records which user pays for a distributed volume, under the key `q/VOLUME`. Admins' volumes have no record.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct VolumeCharge {
     user: String,

@@ -112,7 +112,7 @@ pub enum JournalRow {
     VolumeDeleted(usize),
     Snapshot(usize, SnapshotRow),
     SnapshotDeleted(usize),
-    /// The charge of the volume or snapshot with this id. Kernels without shares reject this row.
+    /// The charge of the volume or snapshot with this id.
     Charge(u32, Charge),
     /// The new number of blocks in the charge of the volume with this id.
     ChargedBlocks(u32, u32),

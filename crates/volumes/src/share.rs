@@ -18,7 +18,7 @@ use rayos_base::share::ShareUsage;
 use rayos_base::sorted::SortedMap;
 use rayos_base::subject::UserId;
 
-/// What a volume or snapshot takes of a user's share. Those of admins and of the kernel have none.
+/// The blocks of a volume or snapshot that count towards a user's share. Admins and the kernel are not charged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Charge {
     pub user: UserId,

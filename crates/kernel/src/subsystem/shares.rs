@@ -10,7 +10,7 @@ use rayos_base::share::{SHARE_WARNING_TIME, refused_share};
 use rayos_base::subject::{Subject, UserId};
 use rayos_base::time::Instant;
 
-/// How many users `status` names.
+/// The maximum number of refused users that `status` lists.
 const REFUSALS_MAX: usize = 16;
 
 /// The latest refusal of a user.

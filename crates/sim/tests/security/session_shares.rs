@@ -1,4 +1,4 @@
-//! One operator takes all that they can, while another and the admin go on.
+//! Tests of a user's share of commands, sessions and the audit trail.
 
 use super::ways::*;
 use crate::api::lab::Lab;

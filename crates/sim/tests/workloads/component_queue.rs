@@ -1,4 +1,4 @@
-//! Whom the server of a component drops, and whom it serves next.
+//! Tests of load shedding and queue order in a component's HTTP server.
 //!
 //! Wasmtime runs only on bare metal, so a list stands in for the instances.
 

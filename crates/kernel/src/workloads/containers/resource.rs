@@ -191,7 +191,8 @@ impl Containers {
         config: &Configuration,
     ) -> SortedMap<ResourceKey, Demand> {
         let images = config.all::<ImageResource>().map(|(_, image)| image);
-        let linux = SortedSet::from_iter(images.filter(|it| it.is_linux).map(|it| it.sha256));
+        let linux_images = images.filter(|image| image.is_linux);
+        let linux_digests = SortedSet::from_iter(linux_images.map(|image| image.sha256));
         let mut demands = SortedMap::new();
         for (name, resource) in config.all::<ContainerResource>() {
             let Ok(settings) = resource.settings(name, config) else {
@@ -199,7 +200,7 @@ impl Containers {
             };
             let key = config.key(ContainerResource::KIND, name);
             let container = self.table.get(name);
-            let is_linux = linux.contains(&format!("{}", Hex(&settings.digest)));
+            let is_linux = linux_digests.contains(&format!("{}", Hex(&settings.digest)));
             // A running container keeps its memory when its limit is lowered.
             let reserved_bytes = container.map_or(0, |it| it.reserved_bytes);
             let bytes = settings.memory_bytes.max(reserved_bytes);
