@@ -3,8 +3,10 @@
 //! Each rule is a function that takes a source tree and returns findings, so a test can run the rule on a made-up tree.
 
 mod clippy;
+mod cycles;
 mod finding;
 mod first_line;
+mod folds;
 mod format;
 mod habits;
 mod layers;
@@ -47,12 +49,14 @@ type Rule = (
 );
 
 /// Fast rules first, rules that compile last.
-const RULES: [Rule; 11] = [
+const RULES: [Rule; 13] = [
     (layers::NAME, layers::check),
+    (cycles::NAME, cycles::check),
     (unsafe_code::NAME, unsafe_code::check),
     (shortcuts::NAME, shortcuts::check),
     (habits::NAME, habits::check),
     (skips::NAME, skips::check),
+    (folds::NAME, folds::check),
     (length::NAME, length::check),
     (first_line::NAME, first_line::check),
     (names::NAME, names::check),
