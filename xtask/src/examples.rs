@@ -108,8 +108,8 @@ fn build_crate(directory: &Path, output: &Path) -> anyhow::Result<()> {
         .stdout
         .lines()
         .filter_map(|line| serde_json::from_str::<Value>(line).ok())
-        .filter(|it| {
-            it["manifest_path"]
+        .filter(|message| {
+            message["manifest_path"]
                 .as_str()
                 .is_some_and(|it| Path::new(it).starts_with(directory))
         })

@@ -170,13 +170,13 @@ async fn restore_volume(
     bytes: u64,
     archive: &mut ArchiveReader<'_, impl Backend>,
 ) -> Result {
-    let create = async move |it: ObjectNode| {
-        if it.map().volumes.contains_key(&name) {
-            it.volumes().attach(name.clone()).await?;
-            it.volumes().delete(name.clone()).await?;
+    let create = async move |node: ObjectNode| {
+        if node.map().volumes.contains_key(&name) {
+            node.volumes().attach(name.clone()).await?;
+            node.volumes().delete(name.clone()).await?;
         }
-        it.volumes().create(name.clone(), bytes, None).await?;
-        let id = it.map().volumes.get(&name).map(|it| it.id);
+        node.volumes().create(name.clone(), bytes, None).await?;
+        let id = node.map().volumes.get(&name).map(|it| it.id);
         id.ok_or(ObjectStoreError::NoVolume)
     };
     let id = run(node, create).await?;

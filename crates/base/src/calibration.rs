@@ -22,7 +22,8 @@ pub fn measure_rate(
         let (mut end, mut longest_step) = (start, 0);
         let counted = (0..POLLS_MAX).find_map(|_| {
             let (count, now) = read_together(&ticks, &timer)?;
-            (end, longest_step) = (now, now.wrapping_sub(end).max(longest_step));
+            longest_step = now.wrapping_sub(end).max(longest_step);
+            end = now;
             Some(count.wrapping_sub(first) & mask).filter(|it| *it > timer_hz / WINDOWS_PER_SECOND)
         })?;
         let elapsed = end.wrapping_sub(start);

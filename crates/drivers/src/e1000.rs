@@ -12,7 +12,9 @@ use rayos_platform::memory::SharedMemory;
 
 pub(crate) const KIND: ControllerKind = ControllerKind {
     name: "e1000",
-    matches: |it| it.vendor == 0x8086 && Chip::of(it.device).is_some_and(|it| !it.is_advanced()),
+    matches: |function| {
+        function.vendor == 0x8086 && Chip::of(function.device).is_some_and(|it| !it.is_advanced())
+    },
     bars: &[0],
     uses_msix: false,
     run: |host| Box::pin(run(host)),

@@ -57,7 +57,8 @@ fn measure_rate(ticks: &dyn Fn() -> u64, register: &dyn Fn(u8) -> u8) -> Option<
         let start = seen_at;
         while seen_at.wrapping_sub(start) < TICKS_MAX {
             let (before_at, before) = (seen_at, seen);
-            (seen_at, seen) = (ticks(), second()?);
+            seen_at = ticks();
+            seen = second()?;
             if seen != before {
                 let now = ticks();
                 return Some((now, now.wrapping_sub(before_at)));

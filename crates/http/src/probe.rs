@@ -147,7 +147,11 @@ impl ServerHealth {
         };
         let is_decisive =
             is_first || self.successes >= thresholds.rise || self.failures >= thresholds.fall;
-        is_decisive && core::mem::replace(&mut self.is_healthy, has_passed) != has_passed
+        let has_changed = is_decisive && self.is_healthy != has_passed;
+        if has_changed {
+            self.is_healthy = has_passed;
+        }
+        has_changed
     }
 }
 

@@ -299,7 +299,7 @@ impl Repairer {
                 .map()
                 .nodes
                 .keys()
-                .any(|it| self.node.heartbeat_of(*it).is_some_and(|it| it.has_users))
+                .any(|node| self.node.heartbeat_of(*node).is_some_and(|it| it.has_users))
             {
                 let elapsed = self.node.now().since(started_at);
                 self.node.tasks.sleep(elapsed).await;

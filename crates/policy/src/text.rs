@@ -25,16 +25,17 @@ pub struct PolicyLineError {
 impl Policy {
     pub fn to_text(&self) -> PolicyText {
         let name = |id| self.context(id).map_or("", |it| &it.name);
-        let contexts = self.contexts().skip(builtin::CONTEXTS).map(|(_, it)| {
+        let contexts = self.contexts().skip(builtin::CONTEXTS).map(|(_, context)| {
             let held = String::from_iter(
-                it.capabilities
+                context
+                    .capabilities
                     .to_set()
                     .iter()
                     .flat_map(|it| [" ", it.name()]),
             );
             format!(
                 "{} {} {} {}{held}",
-                it.name, it.level, it.owner.uid, it.owner.gid
+                context.name, context.level, context.owner.uid, context.owner.gid
             )
         });
         let labels = self.labels().iter();

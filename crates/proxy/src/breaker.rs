@@ -58,7 +58,10 @@ impl CircuitBreaker {
         self.failures = self.failures.saturating_add(1);
         let was_closed = self.until.is_none();
         // Ignore attempts that began before the breaker opened.
-        let counts = was_closed || core::mem::take(&mut self.is_trying);
+        let counts = was_closed || self.is_trying;
+        if !was_closed {
+            self.is_trying = false;
+        }
         if self.failures < FAILURES_MAX || !counts {
             return false;
         }

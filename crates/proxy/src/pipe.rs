@@ -55,10 +55,12 @@ impl Pipe {
     ) -> PipeProgress {
         let (up, has_client_ended) = relay(client, self.is_down_finished, server, streams);
         let (down, has_server_ended) = relay(server, self.is_up_finished, client, streams);
-        if has_client_ended && !core::mem::replace(&mut self.is_up_finished, true) {
+        if has_client_ended && !self.is_up_finished {
+            self.is_up_finished = true;
             streams.finish(server);
         }
-        if has_server_ended && !core::mem::replace(&mut self.is_down_finished, true) {
+        if has_server_ended && !self.is_down_finished {
+            self.is_down_finished = true;
             streams.finish(client);
         }
         let state = self.state(now, client, server, streams);

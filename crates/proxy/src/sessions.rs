@@ -78,8 +78,9 @@ impl<S: Session> ProxySessions<S> {
 
     fn wake(&mut self, client: StreamId) {
         if let Some(slot) = self.all.get_mut(&client)
-            && !core::mem::replace(&mut slot.is_ready, true)
+            && !slot.is_ready
         {
+            slot.is_ready = true;
             self.ready.push_back(client);
         }
     }

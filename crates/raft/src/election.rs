@@ -137,8 +137,9 @@ impl Raft {
             // Delay this node's own campaign to avoid a split vote. Do so only once, so that a candidate that cannot
             // receive responses does not block the others for ever.
             if let Role::Follower(follower) = &mut self.role
-                && !core::mem::replace(&mut follower.has_yielded, true)
+                && !follower.has_yielded
             {
+                follower.has_yielded = true;
                 let retry = now + self.timing.retry_delay(&mut self.prng);
                 self.election_deadline = self.election_deadline.max(retry);
             }

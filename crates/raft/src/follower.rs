@@ -272,8 +272,8 @@ impl Raft {
         let snapshot = &receiving.builder.snapshot;
         let (index, next) = (snapshot.at.index, snapshot.chunks);
         let is_complete = next == receiving.count;
-        if (is_complete || receiving.builder.is_ready()) && core::mem::take(&mut receiving.owes_ack)
-        {
+        if (is_complete || receiving.builder.is_ready()) && receiving.owes_ack {
+            receiving.owes_ack = false;
             self.reply(receiving.leader, RaftMessageBody::ChunkAck { index, next });
         }
         match is_complete {

@@ -401,7 +401,7 @@ impl Raft {
         // Nothing can be compacted until a new leader has committed an entry, so there must be room for that one.
         let is_follower = matches!(self.role, Role::Follower(_));
         let is_new_term = is_follower && self.log.term_at(self.commit) != Some(self.term());
-        let limit = |max: usize| max + usize::from(is_new_term) * (max / 2);
+        let limit = |max: usize| if is_new_term { max + max / 2 } else { max };
         let limits = LogLimits {
             compactable: self.compactable_index(),
             target_bytes: self.log_target_bytes(),

@@ -281,7 +281,12 @@ impl Raft {
         let files = &self.snapshots.files;
         let others = files.inline_bytes() - self.inline_snapshot_bytes();
         let room = (self.settings.inline_bytes_max as u64).saturating_sub(others);
-        let data = match bytes <= room && !core::mem::take(&mut self.snapshots.needs_file) {
+        let fits = bytes <= room;
+        let is_inline = fits && !self.snapshots.needs_file;
+        if fits {
+            self.snapshots.needs_file = false;
+        }
+        let data = match is_inline {
             true => SnapshotData::Inline(Vec::new(), files.charge(bytes)),
             false => SnapshotData::File(files.create(self.prng.next_u64())?),
         };

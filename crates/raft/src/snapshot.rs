@@ -137,7 +137,8 @@ impl FileWrites {
 
     /// Flushes the file once all chunks are written. Returns whether it is durable.
     pub(crate) fn sync(&mut self, file: &Rc<SnapshotFile>) -> Result<bool, SnapshotError> {
-        if self.poll()? == 0 && !core::mem::replace(&mut self.has_requested_flush, true) {
+        if self.poll()? == 0 && !self.has_requested_flush {
+            self.has_requested_flush = true;
             self.requests.push_back(file.submit(FileOperation::Flush));
         }
         Ok(self.requests.is_empty())

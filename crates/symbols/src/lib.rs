@@ -249,7 +249,7 @@ impl<'a> Symbols<'a> {
             match way {
                 ROW_SAME_FILE => here.move_by(record.zigzag()?)?,
                 ROW_PREVIOUS_FILE => {
-                    (here, before) = (before, here);
+                    core::mem::swap(&mut here, &mut before);
                     here.move_by(record.zigzag()?)?;
                 }
                 ROW_OTHER_FILE => {

@@ -214,8 +214,9 @@ impl Scrub {
             run.last_volume = run.last_volume.min(id - 1);
         }
         if let Some(run) = &mut self.run
-            && core::mem::take(&mut run.is_pin_requested)
+            && run.is_pin_requested
         {
+            run.is_pin_requested = false;
             run.pin_root(pool);
         }
     }

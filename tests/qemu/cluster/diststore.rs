@@ -371,8 +371,9 @@ echo load is over
         site.ask(1, "vm type one 'touch /stop'")?;
         site.expect(1, "vm logs one", "load is over")?;
         let logs = site.cluster.run(1, "vm logs one 200")?.output;
-        let rounds = logs.split("fio ").skip(1).map(|it| {
-            it.split([' ', '"'])
+        let rounds = logs.split("fio ").skip(1).map(|round| {
+            round
+                .split([' ', '"'])
                 .map_while(|it| it.parse().ok())
                 .collect()
         });

@@ -181,7 +181,7 @@ fn others(disk: &std::path::Path) -> Vec<Device> {
 fn reset_device(guest: &mut Guest) -> anyhow::Result<()> {
     let report = guest.run("device list")?;
     let mut drivers = report.column("devices", "driver")?.into_iter();
-    let driver = drivers.find_map(|it| it.as_str().filter(|it| it.starts_with("virtio")));
+    let driver = drivers.find_map(|cell| cell.as_str().filter(|it| it.starts_with("virtio")));
     let driver = driver.context("no virtio device is driven")?;
     let address = find_bus_address(guest, "driver", driver)?;
     guest.run(&format!("device reset {address}"))?;

@@ -616,7 +616,9 @@ impl Counts {
             DiskOperation::Flush => self.flush_latency.add(latency),
             _ => {
                 self.writes += 1;
-                self.written_bytes += bytes * u64::from(operation == DiskOperation::Write);
+                if operation == DiskOperation::Write {
+                    self.written_bytes += bytes;
+                }
                 self.write_latency.add(latency);
             }
         }

@@ -100,8 +100,8 @@ fn vsock(input: &[u8]) -> Option<()> {
         vsock.on_packet(packet)?;
         streams.extend(vsock.accept());
         streams.retain(|stream| {
-            stream.read(|it| {
-                rayos_oci::decode::<Event>(it)
+            stream.read(|bytes| {
+                rayos_oci::decode::<Event>(bytes)
                     .iter()
                     .flatten()
                     .map(|it| it.1)

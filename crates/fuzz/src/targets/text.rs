@@ -36,8 +36,8 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("firewall", |it| {
         accepted(rayos_firewall::parser::PortableRule::parse(&words(it)?))
     }),
-    ("policy", |it| {
-        let (policy, words) = (rayos_policy::Policy::builtin(), words(it)?);
+    ("policy", |input| {
+        let (policy, words) = (rayos_policy::Policy::builtin(), words(input)?);
         let [rule, ..] = rayos_policy::PolicyTable::ALL.map(|it| policy.parse_addition(it, &words));
         accepted(rule)
     }),

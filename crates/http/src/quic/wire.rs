@@ -123,7 +123,8 @@ impl<'a> QuicHeader<'a> {
             return (first & FIXED != 0).then_some(header);
         }
         let version = rest.u32().ok()?;
-        (header.destination, header.source) = (rest.u8_prefixed().ok()?, rest.u8_prefixed().ok()?);
+        header.destination = rest.u8_prefixed().ok()?;
+        header.source = rest.u8_prefixed().ok()?;
         (header.kind, header.token) = match (version, first >> 4 & 7) {
             (0, _) => (QuicPacketKind::VersionNegotiation, rest.0),
             (VERSION, 4) => (

@@ -351,7 +351,13 @@ fn request_records_omit_queries_and_secrets() {
     let shown: std::vec::Vec<_> = rig
         .server
         .recent_requests()
-        .map(|it| (it.method.map(|it| it.name()), &*it.path, it.status.code()))
+        .map(|request| {
+            (
+                request.method.map(|it| it.name()),
+                &*request.path,
+                request.status.code(),
+            )
+        })
         .collect();
     assert_eq!(
         shown,

@@ -27,14 +27,14 @@ pub(super) fn list(cx: &KernelContext) -> Vec<LocalVolume> {
     let mut found = Vec::new();
     cx.get::<Storage>()
         .volumes
-        .visit_volumes(VolumeOwner::Users, &mut |it| {
-            found.extend(it.kind.map(|kind| LocalVolume {
-                name: it.name.as_str().into(),
+        .visit_volumes(VolumeOwner::Users, &mut |volume| {
+            found.extend(volume.kind.map(|kind| LocalVolume {
+                name: volume.name.as_str().into(),
                 kind: kind.name().into(),
-                bytes: it.size_bytes,
-                tenant: it.tenant.map(|it| it.index()),
-                requests_per_s: it.limits.requests_per_s,
-                bytes_per_s: it.limits.bytes_per_s,
+                bytes: volume.size_bytes,
+                tenant: volume.tenant.map(|it| it.index()),
+                requests_per_s: volume.limits.requests_per_s,
+                bytes_per_s: volume.limits.bytes_per_s,
             }));
         });
     found

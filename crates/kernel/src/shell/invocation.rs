@@ -83,9 +83,9 @@ pub(super) fn candidates(words: &[&str]) -> Vec<Candidate> {
         return named;
     };
     let mut defaults = aliases::candidates(&[noun]);
-    defaults.retain_mut(|it| {
-        it.argument_count = words.len() - 1;
-        let kind = it.action.arguments.first().map(|it| it.kind);
+    defaults.retain_mut(|candidate| {
+        candidate.argument_count = words.len() - 1;
+        let kind = candidate.action.arguments.first().map(|it| it.kind);
         matches!(kind, Some(ArgumentKind::Keyword(known)) if known.contains(keyword))
     });
     defaults

@@ -481,7 +481,8 @@ impl ConfigChange {
         for _ in 0..ATTEMPTS_MAX {
             let prepared = task.with(|cx, _| self.prepare(cx, edit));
             let is_own = matches!(&prepared, Ok((_, it)) if !it.changes.is_empty() && it.changes.iter().all(|change| change.key.node == Some(it.info.node)));
-            if !is_own && !core::mem::replace(&mut is_up_to_date, true) {
+            if !is_own && !is_up_to_date {
+                is_up_to_date = true;
                 // This node may not have heard of the change that the edit builds on.
                 match request(task, None).await {
                     Ok(_) => continue,

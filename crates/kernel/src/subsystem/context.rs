@@ -372,7 +372,7 @@ impl KernelContext {
     /// The registry index and port of the restartable service `name`.
     pub fn find_service(&self, name: &str) -> Option<(usize, u16)> {
         let mut entries = self.registry.iter().enumerate();
-        entries.find_map(|(index, it)| Some((index, it.service.filter(|it| it.0 == name)?.1)))
+        entries.find_map(|(index, entry)| Some((index, entry.service.filter(|it| it.0 == name)?.1)))
     }
 
     pub fn retire_subsystem(&mut self, index: usize) {

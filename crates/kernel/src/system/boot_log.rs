@@ -63,7 +63,7 @@ fn writable_volume(kernel: &KernelContext) -> Option<DiskRegion> {
     let Storage {
         layouts, queues, ..
     } = kernel.get::<Storage>();
-    layouts.find_boot_volume(|it| queues.facts(it.disk).is_some_and(|it| !it.is_read_only))
+    layouts.find_boot_volume(|volume| queues.facts(volume.disk).is_some_and(|it| !it.is_read_only))
 }
 
 fn is_settled(kernel: &KernelContext) -> bool {

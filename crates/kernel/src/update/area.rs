@@ -48,7 +48,11 @@ impl UpdateArea {
 
     /// The first sector of the slot that does not hold the confirmed kernel.
     pub(super) fn spare_slot_sector(self, state: &BootState) -> u64 {
-        self.0.first + UPDATE_SLOT_SECTORS * u64::from(state.good.sector == self.0.first)
+        if state.good.sector == self.0.first {
+            self.0.first + UPDATE_SLOT_SECTORS
+        } else {
+            self.0.first
+        }
     }
 
     pub(super) async fn read_boot_state(self, cx: &mut TaskContext) -> Result<BootState, Failure> {

@@ -158,7 +158,8 @@ impl Checksum {
             }
             product
         };
-        let number = |it: &Self| (it.digest.iter()).fold(0, |sum, it| sum << 8 | u64::from(*it));
+        let number =
+            |checksum: &Self| (checksum.digest.iter()).fold(0, |sum, it| sum << 8 | u64::from(*it));
         // Multiply by x^(8 * bytes), by repeated squaring.
         let (mut value, mut power) = (number(self), one >> 8);
         for bit in 0..u64::BITS - bytes.leading_zeros() {

@@ -276,8 +276,8 @@ pub(crate) fn compare_replicas(sim: &mut Simulation) -> Result<(), String> {
     let objects = sim.extents().map_err(|it| it.to_string())?.into_iter();
     for extent in objects.chain(map.volumes.values().map(|it| it.extent)) {
         for chunk in extent.chunks() {
-            let stamps = map.shards[shard_of(chunk)].members.iter().map(|it| {
-                let header = sim.hosts[usize::from(it.node)]
+            let stamps = map.shards[shard_of(chunk)].members.iter().map(|member| {
+                let header = sim.hosts[usize::from(member.node)]
                     .blocks
                     .get(&(chunk * STORED_CHUNK_BLOCKS));
                 let stamps = header

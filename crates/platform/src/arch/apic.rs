@@ -249,7 +249,11 @@ pub fn on_timer() {
 /// Sets whether device interrupts are deferred on the running core. The timer and IPIs are not affected.
 #[inline]
 pub fn defer_device_interrupts(is_deferred: bool) {
-    let class = u64::from(is_deferred) * u64::from(DEVICE_LAST >> 4);
+    let class = if is_deferred {
+        u64::from(DEVICE_LAST >> 4)
+    } else {
+        0
+    };
     // SAFETY: CR8 holds the task priority, which only delays interrupts. `class` fits in the register's four bits.
     unsafe { core::arch::asm!("mov cr8, {}", in(reg) class, options(nostack)) };
 }

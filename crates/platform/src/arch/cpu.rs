@@ -79,7 +79,11 @@ pub fn enable_hwp() {
             && let Some(levels) = msr::read(HWP_CAPABILITIES)
         {
             let (highest, lowest) = (levels & 0xff, levels >> 24 & 0xff);
-            let preference = BALANCED * u64::from(features.has_hwp_energy_performance_preference());
+            let preference = if features.has_hwp_energy_performance_preference() {
+                BALANCED
+            } else {
+                0
+            };
             msr::write(HWP_REQUEST, preference | highest << 8 | lowest);
         }
     }

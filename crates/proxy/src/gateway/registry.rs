@@ -311,7 +311,8 @@ impl MeshRegistry {
 /// Parses a server's `ADDRESS:PORT`.
 pub fn parse_endpoint(word: &str) -> Option<Endpoint> {
     let address = word.parse::<SocketAddr>().ok()?;
-    let (address, port) = (address.ip(), address.port());
+    let port = address.port();
+    let address = address.ip();
     Some(Endpoint { address, port }).filter(is_specified)
 }
 

@@ -175,10 +175,8 @@ fn register_function(lua: &mut Lua, args: Args) -> Result<usize> {
     let (mut name, mut callback, mut flags) =
         (lua.arg(args, 1), lua.arg(args, 2), ScriptFlags::default());
     if let Value::Table(named) = name {
-        (name, callback) = (
-            lua.get_field(named, "function_name")?,
-            lua.get_field(named, "callback")?,
-        );
+        name = lua.get_field(named, "function_name")?;
+        callback = lua.get_field(named, "callback")?;
         if let Value::Table(names) = lua.get_field(named, "flags")? {
             for index in 1..=lua.length(names)? {
                 if !matches!(lua.get(names, index)?, Value::Str(flag) if flags.set(lua.bytes(flag)).is_some())

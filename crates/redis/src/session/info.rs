@@ -252,7 +252,8 @@ fn cluster(node: &SessionContext<'_>, _: &RedisClients) -> String {
 fn keyspace(node: &SessionContext<'_>, _: &RedisClients) -> String {
     String::from_iter((0..STORE_DATABASES as u8).filter_map(|number| {
         let keys = node.state.database(number).filter(|it| !it.is_empty())?;
-        let (keys, expiring) = (keys.len(), keys.expiring());
+        let expiring = keys.expiring();
+        let keys = keys.len();
         Some(format!("db{number}:keys={keys},expires={expiring}\r\n"))
     }))
 }

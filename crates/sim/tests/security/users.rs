@@ -208,7 +208,7 @@ fn a_terminal_shows_neither_the_token_nor_the_previous_history() {
     let shown = type_line("user create root --role admin; user token create root --expires never");
     let token = shown
         .split_whitespace()
-        .find(|it| it.len() == 32 && it.bytes().all(|it| it.is_ascii_hexdigit()))
+        .find(|word| word.len() == 32 && word.bytes().all(|it| it.is_ascii_hexdigit()))
         .unwrap();
     assert!(type_line("user console-login on").ends_with("token: "));
     assert!(!type_line("guess\t").contains("guess"));

@@ -180,7 +180,7 @@ fn a_wrong_key_or_a_flipped_bit_is_detected_before_data_is_replaced() {
     let files = sectors(world, 0).filter(|it| (2048..18432).contains(&it.0) && it.1[0] == 1);
     let sector = files
         .filter(|it| !it.1[..8].contains(&0))
-        .max_by_key(|it| it.1.iter().rposition(|it| *it != 0));
+        .max_by_key(|file| file.1.iter().rposition(|it| *it != 0));
     let sector = sector.unwrap().0 as u64;
     world.machine(0).disks[0].tamper(sector, |it| it[50] ^= 1);
     world.power_cycle(0);

@@ -254,7 +254,7 @@ impl VolumeMount {
         for orphan in tree
             .nodes
             .iter_mut()
-            .filter_map(|it| it.take_if(|it| it.link_count == 0))
+            .filter_map(|slot| slot.take_if(|it| it.link_count == 0))
         {
             tree.used -= memory_bytes(&orphan);
         }

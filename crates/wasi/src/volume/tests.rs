@@ -18,7 +18,8 @@ struct Rig {
 }
 
 fn read(disk: &Disk, blocks: Range<u64>) -> Vec<u8> {
-    Vec::from_iter(blocks.map(|it| disk.get(&it).map_or(&[0; PAGE_BYTES][..], |it| &**it))).concat()
+    Vec::from_iter(blocks.map(|block| disk.get(&block).map_or(&[0; PAGE_BYTES][..], |it| &**it)))
+        .concat()
 }
 
 impl Rig {

@@ -207,7 +207,7 @@ fn job_queues_lose_no_acknowledged_job_while_leaders_are_killed() -> anyhow::Res
             println!("killed node {leader} with {left} of {jobs} jobs left");
             queue.wait_until_done()?;
             cluster.start(&[leader])?;
-            (leader, successor) = (successor, leader);
+            std::mem::swap(&mut leader, &mut successor);
         }
     }
     Ok(())

@@ -150,8 +150,8 @@ fn float<T>(pattern: &NanPattern<T>, bits: fn(&T) -> u64, nan: u64) -> (u64, u64
 
 /// Instructions that pop a result and push whether it equals `wanted`.
 fn comparison(wanted: &WastRet<'_>) -> Option<String> {
-    let single = |it: &NanPattern<F32>| float(it, |it| it.bits.into(), 0x7fc << 20);
-    let double = |it: &NanPattern<F64>| float(it, |it| it.bits, 0x7ff8 << 48);
+    let single = |pattern: &NanPattern<F32>| float(pattern, |it| it.bits.into(), 0x7fc << 20);
+    let double = |pattern: &NanPattern<F64>| float(pattern, |it| it.bits, 0x7ff8 << 48);
     let WastRet::Core(wanted) = wanted else {
         return None;
     };

@@ -45,8 +45,9 @@ fn stripped(module: &[u8]) -> Vec<u8> {
 fn volume(node: &mut ContainerNode, root: &Path, name: &str) -> anyhow::Result<String> {
     let mut paths = walk(root)?;
     // Skip hidden files such as `.keep`, which only git needs.
-    paths.retain(|it| {
-        !it.file_name()
+    paths.retain(|path| {
+        !path
+            .file_name()
             .is_some_and(|it| it.as_encoded_bytes().starts_with(b"."))
     });
     node.guest.run(&format!("mkdir {name}"))?;
@@ -89,8 +90,8 @@ fn run_test(node: &mut ContainerNode, test: &Path, name: &str) -> anyhow::Result
 fn run(engine: &'static str) -> anyhow::Result<()> {
     let folder = public_suite::WASI.fetch()?.join("tests");
     let mut tests = walk(&folder)?;
-    tests.retain(|it| {
-        it.extension() == Some("wasm".as_ref()) && it.iter().any(|it| it == "wasm32-wasip1")
+    tests.retain(|path| {
+        path.extension() == Some("wasm".as_ref()) && path.iter().any(|it| it == "wasm32-wasip1")
     });
     ensure!(!tests.is_empty(), "no tests below {}", folder.display());
     let (scratch, mut passed, mut failures) = (TempDir::new()?, 0, Vec::new());

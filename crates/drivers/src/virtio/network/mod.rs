@@ -22,7 +22,6 @@ use crate::virtio::transport::{StartError, Transport};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::mem::take;
 use frames::{BufferPlan, FramePools, LARGE_BYTES};
 use queues::{VirtioRxQueue, VirtioTxQueue};
 use rayos_base::limits::NETWORK_RECEIVE_FRAMES_MAX;
@@ -166,7 +165,8 @@ impl ExtraQueuePairs {
             // The device rejected the command; all frames still arrive on the first pair.
             self.steered = 0;
         }
-        if queue.in_flight() == 0 && take(&mut self.is_changed) {
+        if queue.in_flight() == 0 && self.is_changed {
+            self.is_changed = false;
             let wanted = self.all.iter().take(self.wanted);
             let ready = wanted.take_while(|it| it.with(NetworkCard::fill)).count();
             if ready != core::mem::replace(&mut self.steered, ready) {
@@ -177,7 +177,7 @@ impl ExtraQueuePairs {
         }
         // If another core has locked a pair, check that pair in a later tick.
         let mut used = self.all.iter().take(self.steered);
-        let error = used.find_map(|it| it.try_with(|it| it.session.as_ref()?.error)?);
+        let error = used.find_map(|pair| pair.try_with(|it| it.session.as_ref()?.error)?);
         error.map_or(Ok(()), Err)
     }
 }
@@ -505,7 +505,7 @@ fn steering_command(settings: &VirtioNetConfig, extra_pairs: u16) -> Vec<u8> {
         return [[CLASS_PAIRS, SET_PAIRS], (extra_pairs + 1).to_le_bytes()].concat();
     };
     let entries: u16 = 1 << rss.table_entries.clamp(1, TABLE_ENTRIES_MAX).ilog2();
-    let table = (0..entries).map(|it| it.checked_rem(extra_pairs).map_or(0, |it| it + 1));
+    let table = (0..entries).map(|entry| entry.checked_rem(extra_pairs).map_or(0, |it| it + 1));
     let words = [entries - 1, 0]
         .into_iter()
         .chain(table)

@@ -373,7 +373,10 @@ impl FileOperation {
                 cx.charges.refund(freeing.first());
                 *cx.free = cx.free.map(|free| free.saturating_add(freed));
                 let is_done = left.is_done();
-                let restarts = is_done && core::mem::take(&mut self.restarts);
+                let restarts = is_done && self.restarts;
+                if restarts {
+                    self.restarts = false;
+                }
                 self.phase = match (is_done, restarts && self.id.is_some()) {
                     (false, _) => Phase::Freeing(left),
                     (true, true) => Phase::Locating(Box::default()),

@@ -205,6 +205,12 @@ fn server<'a>(
         .get::<Balancers>()
         .list()
         .find(|it| it.name.as_str() == name);
-    let backend = balancer.and_then(|it| it.group.backends().iter().find(|it| it.address == end));
+    let backend = balancer.and_then(|balancer| {
+        balancer
+            .group
+            .backends()
+            .iter()
+            .find(|it| it.address == end)
+    });
     Ok((end.to_string(), backend))
 }

@@ -170,7 +170,8 @@ impl SettingsStore {
         if self.save_deadline(cx).is_none_or(|due| due > cx.now()) {
             return;
         }
-        (cx.is_unsaved, self.not_before) = (false, cx.now() + WRITE_EVERY);
+        cx.is_unsaved = false;
+        self.not_before = cx.now() + WRITE_EVERY;
         self.collected_generation = cx.config.generation;
         let mut saved = self.log.saved.clone();
         cx.subsystems().for_each(|it| it.save(&mut saved));

@@ -133,7 +133,16 @@ impl SnapshotLog {
             return true;
         }
         let last = bytes.len().saturating_sub(1) / PART_BYTES;
-        let flags = |index| [NAMED + u8::from(index == 0) * FIRST + u8::from(index == last) * LAST];
+        let flags = |index| {
+            let mut flags = NAMED;
+            if index == 0 {
+                flags += FIRST;
+            }
+            if index == last {
+                flags += LAST;
+            }
+            [flags]
+        };
         let parts = bytes.chunks(PART_BYTES).enumerate();
         self.unwritten = parts
             .map(|(index, part)| [&flags(index), part].concat())

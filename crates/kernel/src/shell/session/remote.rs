@@ -85,7 +85,8 @@ impl RemoteSession {
             return;
         }
         let pipe = &mut *self.pipe.borrow_mut();
-        if pipe.has_input_ended && !core::mem::replace(&mut self.is_last_line_ended, true) {
+        if pipe.has_input_ended && !self.is_last_line_ended {
+            self.is_last_line_ended = true;
             pipe.input.push_back(b'\n');
         }
         self.session.receive(pipe);

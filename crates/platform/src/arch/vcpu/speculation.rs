@@ -46,7 +46,11 @@ impl SpeculationBarriers {
         let has_spec_ctrl =
             [26, 27, 31].into_iter().any(intel) || [14, 15, 24].into_iter().any(amd);
         // Only enhanced IBRS is cheap enough to stay on.
-        let ibrs = IBRS * u64::from(capabilities & IBRS_ALL != 0);
+        let ibrs = if capabilities & IBRS_ALL != 0 {
+            IBRS
+        } else {
+            0
+        };
         let bhi = BHI_DIS_S * u64::from(host_cpuid(7, 2)[3] >> 4 & 1);
         Self {
             spec_ctrl: (has_spec_ctrl && msr::read(SPEC_CTRL).is_some()).then_some(ibrs | bhi),

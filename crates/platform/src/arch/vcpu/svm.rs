@@ -226,8 +226,16 @@ impl SvmVcpu {
         } else {
             (event, 0)
         };
-        let request = (vector << 32 | V_IRQ | V_IGN_TPR) * u64::from(is_virtual || wants_window);
-        let intercepts = INTERCEPT_MASK | (INTERCEPT_VINTR * u64::from(wants_window));
+        let request = if is_virtual || wants_window {
+            vector << 32 | V_IRQ | V_IGN_TPR
+        } else {
+            0
+        };
+        let intercepts = if wants_window {
+            INTERCEPT_MASK | INTERCEPT_VINTR
+        } else {
+            INTERCEPT_MASK
+        };
         let priority = self.get(INTERRUPT_CONTROL) & V_TPR;
         self.set(EVENT_INJECTION, injected);
         self.set(INTERCEPTS, intercepts << 32 | INTERCEPTED_EXCEPTIONS);

@@ -257,9 +257,17 @@ impl VmxExtraState {
     }
 
     fn load_state(&self, vmcs: &CurrentVmcs, controls: &VmxControls, state: &VcpuState) {
-        let interrupt_window = INTERRUPT_WINDOW * u64::from(state.wants_interrupt_window);
-        let nmi_window = NMI_WINDOW * u64::from(self.has_pending_nmi);
-        let mode = IA32E_MODE_GUEST * u64::from(state.efer & EFER_LMA != 0);
+        let interrupt_window = if state.wants_interrupt_window {
+            INTERRUPT_WINDOW
+        } else {
+            0
+        };
+        let nmi_window = if self.has_pending_nmi { NMI_WINDOW } else { 0 };
+        let mode = if state.efer & EFER_LMA != 0 {
+            IA32E_MODE_GUEST
+        } else {
+            0
+        };
         vmcs.set(
             PRIMARY_CONTROLS,
             controls.primary | interrupt_window | nmi_window,

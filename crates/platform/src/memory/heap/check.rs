@@ -214,7 +214,7 @@ pub fn inject_errors() -> Option<()> {
             *slot = heap.alloc(LAYOUT);
         }
         let [over, under, twice, late, _leaked] =
-            Some(blocks).filter(|it| it.iter().all(|it| !it.is_null()))?;
+            Some(blocks).filter(|blocks| blocks.iter().all(|it| !it.is_null()))?;
         over.add(LAYOUT.size()).write_volatile(0);
         under.sub(1).write_volatile(0);
         for block in [over, under, twice, twice, late] {

@@ -268,7 +268,7 @@ pub(super) fn shrink() {
 pub(super) fn usage() -> (u64, u64, u64) {
     let local: isize = LOCALS
         .iter()
-        .map(|it| it.with(|it| core::mem::take(&mut it.used_bytes)))
+        .map(|local| local.with(|it| core::mem::take(&mut it.used_bytes)))
         .sum();
     let both = with_shared(|shared| {
         shared.used_bytes += local;

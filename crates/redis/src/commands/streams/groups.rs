@@ -268,7 +268,11 @@ impl Claim {
                 }
             }
         };
-        let added = usize::from(self.is_forced) * self.claimed.len();
+        let added = if self.is_forced {
+            self.claimed.len()
+        } else {
+            0
+        };
         match self.claimed.is_empty() {
             true => change_group(to, key, name, change),
             false => change_as_consumer(to, [key, name, consumer], added, change),

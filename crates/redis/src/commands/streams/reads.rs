@@ -45,7 +45,8 @@ impl<'a> ReadOptions<'a> {
                 let ms = u64::try_from(integer(value()?).or(Err(invalid))?);
                 options.timeout_ms = Some(ms.or(Err(Other("ERR timeout is negative")))?);
             } else if is_group && is(option, "group") {
-                (options.group, options.consumer) = (Some(value()?), value()?);
+                options.group = Some(value()?);
+                options.consumer = value()?;
             } else if is_group && is(option, "noack") {
                 options.is_no_ack = true;
             } else {

@@ -87,7 +87,8 @@ pub(super) fn read_metadata(
     stream.last_id = last_id;
     if version >= 2 {
         let _first_id = read_id(input)?;
-        (stream.max_deleted_id, stream.entries_added) = (read_id(input)?, input.length()?);
+        stream.max_deleted_id = read_id(input)?;
+        stream.entries_added = input.length()?;
     }
     let (mut groups, mut bytes) = (BTreeMap::new(), stream.size_bytes());
     let mut reserve = |input: &RdbReader, more| {

@@ -140,27 +140,32 @@ impl World {
     /// Runs until a client receives output or `end` is reached. Returns `true` if a client received output.
     pub fn advance(&mut self, end: Instant) -> bool {
         loop {
-            let due = self.machines.iter().enumerate().filter_map(|(index, it)| {
-                let own = Instant::from_nanos(
-                    it.node
-                        .as_ref()?
-                        .due
-                        .as_nanos()
-                        .saturating_sub(it.ahead.as_nanos()),
-                );
-                let others = [
-                    it.disk.flush.map(|it| it.0),
-                    it.inbox.keys().next().map(|it| it.0),
-                ];
-                Some((
-                    others
-                        .into_iter()
-                        .flatten()
-                        .fold(own, Instant::min)
-                        .max(it.paused_until),
-                    index,
-                ))
-            });
+            let due = self
+                .machines
+                .iter()
+                .enumerate()
+                .filter_map(|(index, machine)| {
+                    let own = Instant::from_nanos(
+                        machine
+                            .node
+                            .as_ref()?
+                            .due
+                            .as_nanos()
+                            .saturating_sub(machine.ahead.as_nanos()),
+                    );
+                    let others = [
+                        machine.disk.flush.map(|it| it.0),
+                        machine.inbox.keys().next().map(|it| it.0),
+                    ];
+                    Some((
+                        others
+                            .into_iter()
+                            .flatten()
+                            .fold(own, Instant::min)
+                            .max(machine.paused_until),
+                        index,
+                    ))
+                });
             let Some((at, index)) = due.min().filter(|it| it.0.max(self.now) < end) else {
                 self.now = self.now.max(end);
                 return false;
