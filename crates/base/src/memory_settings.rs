@@ -1,5 +1,7 @@
 //! The settings of the heap and of memory compression.
 
+use crate::quantity::parse_size;
+
 pub const OVERCOMMIT_PERCENT_MAX: u64 = 1000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,12 +52,7 @@ impl MemorySettings {
 }
 
 pub fn parse_heap_size(value: &str) -> Result<u64, &'static str> {
-    let mebibytes = value
-        .strip_suffix('M')
-        .and_then(|it| it.parse::<u32>().ok());
-    let bytes = mebibytes
-        .filter(|it| *it >= 20)
-        .map(|it| u64::from(it) << 20);
+    let bytes = parse_size(value).filter(|bytes| *bytes >= 20 << 20);
     bytes.ok_or("must be a size of at least 20M")
 }
 

@@ -93,6 +93,11 @@ impl Quantity {
     }
 }
 
+/// Parses a size such as `4096`, `32m` or `1.5GiB`, rounded down to whole bytes.
+pub fn parse_size(text: &str) -> Option<u64> {
+    Quantity::parse(text, Unit::Bytes)?.integer_part()
+}
+
 /// Parses a duration with a unit, such as `30s` or `2h`.
 pub fn parse_duration(text: &str) -> Option<Duration> {
     let number = text.trim_end_matches(|character: char| character.is_ascii_alphabetic());
@@ -135,6 +140,20 @@ fn factor_of(name: &str, unit: Unit) -> Option<(u64, u64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_size_is_a_whole_number_of_bytes() {
+        for (text, expected) in [
+            ("4096", Some(4096)),
+            ("32m", Some(32 << 20)),
+            ("32MB", Some(32_000_000)),
+            ("0.1K", Some(102)),
+            ("-1K", None),
+            ("16777216T", None),
+        ] {
+            assert_eq!(parse_size(text), expected, "{text}");
+        }
+    }
 
     #[test]
     fn a_number_is_read_in_the_unit_of_its_column() {

@@ -6,8 +6,7 @@
 use super::limits::{ROUTED_CONNECTIONS_MAX, TLS_BYTES_MAX};
 use core::ops::RangeInclusive;
 use rayos_base::limits::TCP_CONNECTIONS_MAX;
-use rayos_base::quantity::Quantity;
-use rayos_base::unit::Unit;
+use rayos_base::quantity::parse_size;
 use rayos_firewall::FlowLimits;
 use rayos_firewall::limits::{FLOWS_MAX, FLOWS_TENANT_MAX};
 use rayos_objects::S3_REQUESTS_MAX;
@@ -86,7 +85,9 @@ impl CapacitySettings {
         let (name, value) = text.split_once(':').ok_or("must be NAME:VALUE")?;
         let capacity =
             Capacity::parse(name).ok_or("no such limit, or it cannot be set; see limits")?;
-        let value = parse_amount(value).filter(|it| capacity.range().contains(it));
+        let value = parse_size(value)
+            .map(|amount| amount as usize)
+            .filter(|it| capacity.range().contains(it));
         self.0[capacity as usize] = Some(value.ok_or(capacity.range_error())?);
         Ok(())
     }
@@ -97,10 +98,6 @@ impl CapacitySettings {
         let affordable = capacity.affordable(memory).max(default);
         self.0[capacity as usize].map_or(default, |it| it.min(affordable))
     }
-}
-
-fn parse_amount(text: &str) -> Option<usize> {
-    Some(Quantity::parse(text, Unit::Bytes)?.integer_part()? as usize)
 }
 
 #[cfg(test)]
@@ -114,7 +111,10 @@ mod tests {
             let error = result.expect_err("no limit can be 0");
             let (min, max) = capacity.range().into_inner();
             assert!(
-                error.split(' ').filter_map(parse_amount).eq([min, max]),
+                error
+                    .split(' ')
+                    .filter_map(parse_size)
+                    .eq([min as u64, max as u64]),
                 "{error}"
             );
         }

@@ -337,7 +337,7 @@ impl Config {
                 self.cluster.bootstrap_nodes = Some(membership::parse_bootstrap_nodes(value)?)
             }
             "store" => self.is_store_open = parse_store(value)?,
-            "store-memory" => self.store_bytes = Some(parse_size(value)?),
+            "store-memory" => self.store_bytes = Some(parse_store_memory(value)?),
             "store-password" => {
                 let password = Secret::parse(value);
                 self.store_password = Some(password.clone());

@@ -4,6 +4,7 @@ use super::*;
 use core::fmt;
 use rayos_base::digest::parse_hex;
 use rayos_base::machine::DebugAction;
+use rayos_base::quantity::parse_size;
 use rayos_base::token::REDACTED;
 
 pub(super) fn parse_switch(value: &str) -> Result<bool, &'static str> {
@@ -89,14 +90,9 @@ pub(super) fn parse_store(value: &str) -> Result<bool, &'static str> {
     }
 }
 
-pub(super) fn parse_size(value: &str) -> Result<u64, &'static str> {
-    let size = |(unit, shift): (char, u32)| {
-        let count: u32 = value.strip_suffix(unit)?.parse().ok()?;
-        (count > 0).then_some(u64::from(count) << shift)
-    };
-    let mut units = [('M', 20), ('G', 30)].into_iter();
-    units
-        .find_map(size)
+pub(super) fn parse_store_memory(value: &str) -> Result<u64, &'static str> {
+    parse_size(value)
+        .filter(|bytes| *bytes >= 1 << 20)
         .ok_or("must be a size such as 64M or 2G")
 }
 

@@ -12,11 +12,10 @@ use rayos_base::capability::{
 };
 use rayos_base::fixed::Text;
 use rayos_base::options::{self, OptionSpec};
-use rayos_base::quantity::{Quantity, parse_duration};
+use rayos_base::quantity::{parse_duration, parse_size};
 use rayos_base::report::{Report, Value};
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
-use rayos_base::unit::Unit;
 use rayos_policy::Policy;
 
 const COUNT: ArgumentKind = ArgumentKind::Number {
@@ -339,7 +338,7 @@ const CONSTRAINTS: &[OptionSpec<Constraints>] = choices! { it, word;
         "PORT or FIRST-LAST" => it.ports = Some(parse_ports(word)?);
     "--bandwidth SIZE" as "bandwidth=" "at most these bytes per second",
         "bytes per second above 0, such as 1MiB" =>
-        it.bandwidth_bytes_per_s = Some(NonZeroU64::new(Quantity::parse(word, Unit::Bytes)?.integer_part()?)?);
+        it.bandwidth_bytes_per_s = Some(NonZeroU64::new(parse_size(word)?)?);
     "--concurrency COUNT" as "concurrency=" "at most this many operations in flight",
         "a number above 0" => it.concurrency = Some(word.parse().ok()?);
 };

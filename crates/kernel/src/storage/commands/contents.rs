@@ -1,8 +1,9 @@
 //! `storage read`, `storage keys put` and other commands on volume contents.
 
 use super::disk::text_too_long;
-use super::volumes::{VOLUME, name_argument, not_a_size, parse_size, submit};
+use super::volumes::{VOLUME, name_argument, not_a_size, submit};
 use crate::subsystem::*;
+use rayos_base::quantity::parse_size;
 use rayos_base::report::Report;
 use rayos_volumes::limits::VOLUME_KEY_MAX;
 use rayos_volumes::{BLOCK_BYTES, KeyOperation, VolumeCommand, VolumeError, VolumeKey};

@@ -4,7 +4,7 @@ use super::pool::PoolProblem;
 use crate::storage::Storage;
 use crate::subsystem::*;
 use alloc::boxed::Box;
-use rayos_base::quantity::Quantity;
+use rayos_base::quantity::{Quantity, parse_size};
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_base::unit::Unit;
@@ -343,10 +343,6 @@ pub(super) fn name_argument(call: &Call, index: usize) -> Result<VolumeName, Fai
         true => Ok(VolumeName::truncated(word)),
         false => Err(VolumeError::BadName.into()),
     }
-}
-
-pub(super) fn parse_size(word: &str) -> Option<u64> {
-    to_integer(Quantity::parse(word, Unit::Bytes)?)
 }
 
 fn to_integer(quantity: Quantity) -> Option<u64> {

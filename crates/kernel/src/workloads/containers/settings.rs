@@ -12,10 +12,9 @@ use rayos_base::digest::Digest;
 use rayos_base::failure::Failure;
 use rayos_base::fixed::Text;
 use rayos_base::options::{OptionSpec, parse_options};
-use rayos_base::quantity::Quantity;
+use rayos_base::quantity::parse_size;
 use rayos_base::sort::IndirectSort;
 use rayos_base::tenant::Tenant;
-use rayos_base::unit::Unit;
 use rayos_fat::files::FileOwner;
 use rayos_objects::objects::check_name;
 
@@ -95,18 +94,18 @@ const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
 /// Options that can be changed after creation.
 const CHANGEABLE: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     "--memory SIZE" "limit its memory, such as 16M",
-        SIZE => it.memory_bytes = usize::try_from(parse_size(word)?).ok()?;
+        SIZE => it.memory_bytes = usize::try_from(positive_size(word)?).ok()?;
     "--cpu SHARE" "limit its share of a core, such as 50%",
         CPU_SHARE => it.cpu_percent = cpu_share(word.strip_suffix('%').unwrap_or(word).parse().ok()?)?;
     "--disk SIZE" "limit the size of its files",
         SIZE => it.disk_bytes = match word {
         "none" => None,
         "0" => Some(0),
-        _ => Some(parse_size(word)?),
+        _ => Some(positive_size(word)?),
     };
     "--bandwidth SIZE" "limit its bytes per second",
         "bytes per second, such as 1M" =>
-        it.network_bytes_per_s = if word == "none" { None } else { Some(parse_size(word)?) };
+        it.network_bytes_per_s = if word == "none" { None } else { Some(positive_size(word)?) };
     "--restart never|on-failure|always" "when to run it again",
         "never, on-failure or always" => it.restart = match word {
         "no" | "false" => RestartPolicy::Never,
@@ -564,13 +563,8 @@ fn parse_port(text: &str) -> Option<u16> {
     text.parse().ok().filter(|port| *port != 0)
 }
 
-fn parse_size(text: &str) -> Option<u64> {
-    let parse = |text: &str| Quantity::parse(text, Unit::Bytes);
-    // Also accept Docker's notation for sizes, such as `32m`.
-    let bytes = parse(text)
-        .or_else(|| parse(&text.to_ascii_uppercase()))?
-        .integer_part();
-    bytes.filter(|bytes| *bytes > 0)
+fn positive_size(text: &str) -> Option<u64> {
+    parse_size(text).filter(|bytes| *bytes > 0)
 }
 
 #[cfg(test)]

@@ -7,13 +7,12 @@ use crate::workloads::load::SECONDS_MAX;
 use crate::workloads::load::{LoadKind, LoadSpec, LoadView, Loads, RATE_MAX};
 use alloc::vec::Vec;
 use core::net::SocketAddr;
-use rayos_base::quantity::Quantity;
+use rayos_base::quantity::parse_size;
 use rayos_base::report::Report;
 use rayos_base::sorted::SortedSet;
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
-use rayos_base::unit::Unit;
 use rayos_config::{Configuration, Kind, Resource, ResourceError, Schema};
 use rayos_policy::{LOAD_PROGRAM, Object, ObjectClass};
 use rayos_socket::packet::Endpoint;
@@ -164,10 +163,7 @@ fn launch(loads: &mut Loads, spec: LoadSpec, cx: &mut KernelContext) -> Result<(
 }
 
 fn amount(word: &str) -> Result<u64, Failure> {
-    let quantity = Quantity::parse(word, Unit::Bytes);
-    let amount = quantity.map(|own| own.numerator / i128::from(own.denominator));
-    let amount = amount.and_then(|amount| u64::try_from(amount).ok());
-    amount
+    parse_size(word)
         .filter(|amount| (1..=RATE_MAX).contains(amount))
         .ok_or_else(|| {
             Failure::new(format_args!(

@@ -5,7 +5,7 @@ use super::guest::{
     Guest, GuestPhase, SHUTDOWN_TIMEOUT, SLOW_POLL, VmClaim, VmLaunch, poll_guests,
 };
 use super::resources::VmConfig;
-use super::settings::{OPTIONS, VmSettings, parse_size};
+use super::settings::{OPTIONS, VmSettings, size_or_mib};
 use super::vcpu::EXIT_REASONS;
 use super::zones::NAME_TAKEN;
 use super::{Guests, image, migration, snapshots};
@@ -293,7 +293,7 @@ fn balloon(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
     let claim = VmClaim::new(kernel, name_argument(call))?;
     let surplus = call
         .text(1)
-        .and_then(parse_size)
+        .and_then(size_or_mib)
         .and_then(|bytes| claim.settings.memory_bytes.checked_sub(bytes));
     let surplus =
         surplus.ok_or("invalid SIZE; expected a size such as 64M, at most the machine's memory")?;

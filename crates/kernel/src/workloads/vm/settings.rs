@@ -12,9 +12,8 @@ use core::fmt::Display;
 use rayos_base::digest::{Hex, parse_hex};
 use rayos_base::failure::{Failure, excerpt};
 use rayos_base::options::{self, OptionSpec};
-use rayos_base::quantity::Quantity;
+use rayos_base::quantity::parse_size;
 use rayos_base::sort::IndirectSort;
-use rayos_base::unit::Unit;
 use rayos_platform::memory::guest::{BYTES_MAX, PAGE_BYTES};
 use rayos_volumes::{BLOCK_BYTES, VolumeOwner};
 
@@ -95,19 +94,17 @@ pub fn parse_name(word: &str) -> Result<Name, Failure> {
 }
 
 /// Parses a size. A number without a unit is in MiB.
-pub fn parse_size(word: &str) -> Option<usize> {
+pub fn size_or_mib(word: &str) -> Option<usize> {
     let unit = if word.bytes().all(|byte| byte.is_ascii_digit()) {
         1 << 20
     } else {
         1
     };
-    usize::try_from(Quantity::parse(word, Unit::Bytes)?.integer_part()?)
-        .ok()?
-        .checked_mul(unit)
+    usize::try_from(parse_size(word)?).ok()?.checked_mul(unit)
 }
 
 fn parse_memory(word: &str) -> Option<usize> {
-    let bytes = parse_size(word)? / PAGE_BYTES * PAGE_BYTES;
+    let bytes = size_or_mib(word)? / PAGE_BYTES * PAGE_BYTES;
     (MEMORY_MIN..=BYTES_MAX).contains(&bytes).then_some(bytes)
 }
 

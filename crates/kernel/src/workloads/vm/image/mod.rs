@@ -12,7 +12,7 @@ use super::Guests;
 use super::commands::{add_machine, launch, new_settings};
 use super::guest::{COPY_TIMEOUT, poll_guests};
 use super::machine::VmParts;
-use super::settings::{VmSettings, parse_size};
+use super::settings::{VmSettings, size_or_mib};
 use crate::clients::NetClients;
 use crate::security::users::{is_public_key, is_url};
 use crate::storage::commands::files::read_file;
@@ -46,7 +46,7 @@ pub(super) const OPTIONS: &[OptionSpec<CloudImageOptions>] = choices! { it, word
     "--sha256 DIGEST" as "sha256=" "the digest that the image must have",
         "64 hexadecimal digits" => it.digest = Some(parse_hex(word, &mut Digest::default())?.try_into().ok()?);
     "--size SIZE" as "size=" "the size of the image's disk; by default at least 8G",
-        "a size up to 1024G" => it.disk_bytes = Some(parse_size(word).filter(|it| *it as u64 <= format::IMAGE_BYTES_MAX)? as u64);
+        "a size up to 1024G" => it.disk_bytes = Some(size_or_mib(word).filter(|it| *it as u64 <= format::IMAGE_BYTES_MAX)? as u64);
     "--ssh-key KEY|FILE" as "ssh-key=" "who may log in as the image's default user",
         "a public key or a file" => it.keys = word.into();
     "--user-data FILE" as "user-data=" "further configuration for cloud-init",
