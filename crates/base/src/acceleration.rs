@@ -46,7 +46,7 @@ crate::named_enum! {
         Used => "used",
         NotOffered => "not offered",
         Slower => "unused (software is faster)",
-        Wrong => "wrong answers",
+        Wrong => "failed self-test",
     }
 }
 

@@ -33,9 +33,6 @@ impl Unit {
         if key == "at_ns" || key.ends_with("_at_ns") {
             return Self::Instant;
         }
-        if key == "mtu_bytes" {
-            return Self::Plain;
-        }
         if key.ends_with("bytes_per_s") {
             return Self::BytesPerSecond;
         }

@@ -238,7 +238,7 @@ named_enum! {
         /// The message type is missing, or is not one that servers send.
         MessageType => "message_type",
         /// Addressed to another client.
-        OtherClient => "for_others",
+        OtherClient => "other_client",
         /// The message has our transaction id, but another client's hardware address.
         HardwareAddress => "hardware_address",
         /// Addressed to us, but not part of the current transaction.

@@ -82,7 +82,7 @@ impl Resolver {
             self.refused += 1;
             return Err(DnsError::Full);
         };
-        self.counters.asked += 1;
+        self.counters.lookups += 1;
         let lookup = &mut self.lookups[slot];
         lookup.name = name.clone();
         lookup.kind = kind;

@@ -84,7 +84,7 @@ counters! {
     #[derive(Copy)]
     pub struct DnsCounters: "dns" {
         /// Names that were looked up.
-        asked,
+        lookups,
         /// Lookups that the cache answered.
         cache_hits,
         /// Lookups that a server answered.

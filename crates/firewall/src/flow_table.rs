@@ -65,13 +65,13 @@ counters! {
     #[derive(Copy)]
     pub struct FlowCounts: "flows" {
         /// The number of flows created.
-        begun,
+        created,
         /// The number of flows removed after their idle timeout.
         expired,
         /// The number of flows evicted because the table was full.
-        pushed_out,
+        evicted,
         /// The number of flows evicted because their tenant reached its quota.
-        pushed_out_for_tenant,
+        evicted_for_tenant,
         /// The number of flows removed by a rule, an operator, or a new connection with the same endpoints.
         ended,
     }
@@ -140,7 +140,7 @@ impl FlowTable {
         }
         self.ensure_slot(now, &flow);
         let slot = invariant!(some self.free.first(), "a slot was just freed");
-        self.counts.begun += 1;
+        self.counts.created += 1;
         self.order.remove(&mut self.free, slot);
         self.order
             .append(&mut self.by_state[flow.state() as usize], slot);
@@ -155,7 +155,7 @@ impl FlowTable {
         let has_quota = flow.origin == Direction::Out && tenant != Tenant::KERNEL;
         let (oldest, count) = self.shares.of_tenant(tenant);
         if let Some(oldest) = oldest.filter(|_| has_quota && count >= self.tenant_quota) {
-            self.counts.pushed_out_for_tenant += 1;
+            self.counts.evicted_for_tenant += 1;
             self.remove(oldest);
         }
         if self.free.count() == 0 && self.slots.len() < self.capacity {
@@ -172,7 +172,7 @@ impl FlowTable {
             };
             // If all flows are outbound, evict from the tenant that has the most flows.
             if let Some(slot) = self.shares.eviction_candidate().or_else(of_tenant) {
-                self.counts.pushed_out += 1;
+                self.counts.evicted += 1;
                 self.remove(slot);
             }
         }
@@ -258,7 +258,7 @@ impl FlowTable {
             &Usage::of("FLOWS_MAX", self.capacity())
                 .used(self.flow_count() as u64)
                 .high_water(self.high_water as u64)
-                .refused(self.counts.pushed_out)
+                .refused(self.counts.evicted)
                 .evicting(),
         );
         let tenants = Tenant::all().filter(|tenant| *tenant != Tenant::KERNEL);
@@ -266,7 +266,7 @@ impl FlowTable {
         visit(
             &Usage::of("FLOWS_TENANT_MAX", self.tenant_quota)
                 .used(shares.max().unwrap_or(0) as u64)
-                .refused(self.counts.pushed_out_for_tenant)
+                .refused(self.counts.evicted_for_tenant)
                 .evicting(),
         );
     }

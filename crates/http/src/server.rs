@@ -126,7 +126,7 @@ impl HttpServer {
     pub fn usage(&self) -> Usage {
         usage!(
             HTTP_CONNECTIONS_MAX, used: self.slots.connections.len(), high_water: self.slots.high_water,
-            refused: self.counters.connections_refused + self.counters.made_room
+            refused: self.counters.connections_refused + self.counters.evicted
         )
     }
 }
@@ -199,7 +199,7 @@ impl Slots {
             if self.spare.is_empty()
                 && let Some(index) = self.pick_victim(cx.now, ClientKey::of(remote.address))
             {
-                cx.counters.made_room += 1;
+                cx.counters.evicted += 1;
                 self.evict(index, cx);
             }
             let Some(mut connection) = self.spare.pop() else {
@@ -383,7 +383,7 @@ counters! {
         /// The number of connections refused because all connection slots were in use.
         connections_refused,
         /// The number of connections evicted to make room for new ones.
-        made_room,
+        evicted,
         /// The number of HTTP requests.
         requests,
         /// The number of responses with a 2xx status.
@@ -405,9 +405,9 @@ counters! {
         /// The number of connections closed because the client stopped reading its response.
         stalled,
         /// The number of connections that ended in the middle of a request or response.
-        broken_off,
+        aborted_by_client,
         /// The number of requests that timed out waiting for a worker.
-        no_worker_in_time,
+        worker_timeouts,
         /// The number of bytes received in requests.
         received_bytes,
         /// The number of bytes sent in responses.
@@ -429,9 +429,9 @@ counters! {
         /// The number of requests with a wrong token.
         wrong_token,
         /// The number of requests denied because their source address had sent too many wrong tokens.
-        shut_out,
+        rate_limited,
         /// The number of cross-site requests that were rejected.
-        of_foreign_pages,
+        cross_origin,
         /// The number of live views closed because their client was too slow.
         slow_watchers,
     }

@@ -60,7 +60,7 @@ impl DiskState {
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Absent => "absent",
-            Self::Probing => "looking",
+            Self::Probing => "probing",
             Self::Formatting => "formatting",
             Self::Known(DiskContents::Blank) => "blank",
             Self::Known(DiskContents::Unpartitioned { .. }) => "unpartitioned",

@@ -659,7 +659,7 @@ impl FormatOutcome {
                     content => DiskState::Known(*content).name(),
                 };
                 let mut fields = report.fields("");
-                fields.text("disk", name).text("holds_now", now);
+                fields.text("disk", name).text("contents", now);
                 if let Some(image) = image {
                     fields
                         .count("size_bytes", sectors * SECTOR_BYTES as u64)

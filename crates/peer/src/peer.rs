@@ -216,7 +216,7 @@ named_enum! {
         /// The peer has stopped responding.
         Gone => "gone",
         /// The peer is discovered, but has no session yet.
-        Handshaking => "greeting",
+        Handshaking => "handshaking",
     }
 }
 

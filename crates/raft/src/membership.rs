@@ -22,7 +22,7 @@ use rayos_base::time::Instant;
 named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     pub enum MemberRole {
-        Absent => "leaves",
+        Absent => "leaving",
         /// Receives all entries but does not vote.
         Learner => "learner",
         Voter => "voter",

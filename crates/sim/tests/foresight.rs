@@ -169,7 +169,7 @@ fn a_replayed_series_is_scored_against_both_baselines() {
     };
     assert!(
         field("error_ratio")
-            .total_cmp(&field("error_as_now_ratio"))
+            .total_cmp(&field("naive_error_ratio"))
             .is_lt()
     );
     assert!(field("known_found").total_cmp(&field("known")).is_eq());

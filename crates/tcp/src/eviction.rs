@@ -67,8 +67,8 @@ impl Tcp {
 
     fn evict(&mut self, index: u16) {
         match self.table.get(index).map(|it| it.kind) {
-            Some(ConnectionKind::Orphan) => self.counters.orphans_displaced += 1,
-            _ => self.counters.guests_displaced += 1,
+            Some(ConnectionKind::Orphan) => self.counters.orphans_evicted += 1,
+            _ => self.counters.inbound_evicted += 1,
         }
         self.abort_at(index);
     }

@@ -181,12 +181,12 @@ impl Tcp {
             connections: Usage::of("TCP_CONNECTIONS_MAX", self.table.capacity())
                 .used(self.table.used() as u64)
                 .high_water(self.table.high_water() as u64)
-                .refused(counters.connections_refused + counters.guests_displaced),
+                .refused(counters.connections_refused + counters.inbound_evicted),
             half_open: self.half_opens.usage().refused(0),
             orphans: Usage::of("TCP_ORPHANS_MAX", self.orphans_max)
                 .used(self.orphans.count() as u64)
                 .high_water(self.orphans.high_water() as u64)
-                .refused(counters.orphans_displaced)
+                .refused(counters.orphans_evicted)
                 .evicting(),
             time_wait: self.time_waits.usage().refused(counters.time_wait_dropped),
             listeners: self.listeners.usage(),

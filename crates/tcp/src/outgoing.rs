@@ -335,7 +335,7 @@ impl Connection {
         let now = context.now;
         let segments = range.bytes.div_ceil(mss).max(1) as u64;
         let counters = &mut *context.counters;
-        counters.departures += 1;
+        counters.transmissions += 1;
         counters.segments_sent += segments;
         counters.bytes_sent += range.bytes as u64;
         let end = range.start + range.bytes + usize::from(range.has_fin);
@@ -429,7 +429,7 @@ pub(crate) fn send_control(
     let result = send_to_sink(flow, sink, header, payload, 1).map(drop);
     match result {
         Ok(()) => {
-            counters.departures += 1;
+            counters.transmissions += 1;
             counters.segments_sent += 1;
             counters.resets_sent += u64::from(header.has(flags::RST));
         }

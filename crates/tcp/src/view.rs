@@ -15,7 +15,7 @@ counters! {
         /// Payload bytes received.
         bytes_received,
         /// Transmissions handed to the IP layer. Each may contain several segments.
-        departures,
+        transmissions,
         /// Segments sent.
         segments_sent,
         /// Payload bytes sent.
@@ -63,9 +63,9 @@ counters! {
         /// New connections refused because the table was full and no connection could be evicted.
         connections_refused,
         /// Inbound connections evicted to make room for a new connection.
-        guests_displaced,
+        inbound_evicted,
         /// Orphaned connections (released but not yet closed) evicted to make room for newer ones.
-        orphans_displaced,
+        orphans_evicted,
         /// Orphaned connections (released but not yet closed) aborted because the peer stalled.
         orphans_abandoned,
         /// Connections forcibly closed, for example by an operator or the threat monitor.

@@ -686,7 +686,7 @@ impl Log {
         let (first, next) = (self.first_lsn().0, self.next_lsn().0);
         let count = (next - first).div_ceil(EVICTION_DIVISOR);
         self.checkpoint(Lsn(first + count))?;
-        self.counters.given_up += count;
+        self.counters.evicted += count;
         Err(LogError::Busy)
     }
 

@@ -80,7 +80,7 @@ impl Log {
     pub(crate) fn begin_repair(&mut self, recovery: &mut LogRecovery, broken: ChainBreak) {
         recovery.repairs.end(self.superblock.synced, &self.area);
         let batches = recovery.repairs.damaged;
-        self.counters.batches_mended += batches;
+        self.counters.batches_repaired += batches;
         if batches > 0 {
             self.event = Some(WalEvent::Repaired { batches });
         }

@@ -148,7 +148,7 @@ impl Log {
             return;
         };
         self.truncation = None;
-        self.counters.cuts += 1;
+        self.counters.truncations += 1;
         if self.truncate_after == Some(keep) && self.state == LogState::Open {
             self.truncate_after = None;
         }

@@ -23,13 +23,13 @@ counters! {
         /// Superblock updates, each of which writes both copies.
         superblocks,
         /// Truncations that deleted the newest records of a log.
-        cuts,
+        truncations,
         /// Appends rejected because the log was full.
         full,
         /// Appends rejected because the log was waiting for a buffer or for free space.
         busy,
         /// Records evicted to make room for newer ones.
-        given_up,
+        evicted,
         /// Records that were read when a log was opened.
         records_recovered,
         /// Unacknowledged batches dropped by recovery because they were in flight at a power cut.
@@ -39,7 +39,7 @@ counters! {
         /// Superblocks that could not be read.
         superblocks_bad,
         /// Batches that were damaged in one copy and repaired from the other.
-        batches_mended,
+        batches_repaired,
         /// Sectors of a log that could not be read.
         unreadable_sectors,
         /// Times that an operator accepted the loss of records.

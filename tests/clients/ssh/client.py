@@ -251,7 +251,7 @@ def hostile():
     crowd = [socket.create_connection((ADDRESS, 22), WITHIN) for _ in range(150)]
     for number, each in enumerate(crowd[-30:]):
         each.sendall([b"SSH-2.0-slow", b"SSH-2.0-x\r\n\0\0\1\4", b"SSH-2.0-x\r\n" + rng.randbytes(500)][number % 3])
-    assert counter("displaced") > 100 and counter("protocol_errors") > 0
+    assert counter("evicted") > 100 and counter("protocol_errors") > 0
     stalled.kill()
     assert ssh("cat kept")[0] == "old\n"
     paths = [b"", b"..", b"f", b"f/g", b"kept/x", b"\xff", b"x" * 3000, b"con", b"/volumes/db", b"/volumes/bag/k"]

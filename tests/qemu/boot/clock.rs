@@ -20,7 +20,7 @@ fn boot(platform: Platform, options: &str, shift: u32) -> Result<Session> {
 
 /// The names of what `status all` lists as missing.
 pub fn missing(session: &mut Session) -> Result<Vec<String>> {
-    Report::query(session, "status all")?.text_column("missing", "what")
+    Report::query(session, "status all")?.text_column("missing", "name")
 }
 
 #[test]

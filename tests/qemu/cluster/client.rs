@@ -60,7 +60,7 @@ pub fn wait_for_leader(cluster: &mut Cluster) -> anyhow::Result<u8> {
 /// Returns the ID of the latest `SET` trace on `node`.
 pub fn latest_set_trace_id(cluster: &mut Cluster, node: u8) -> anyhow::Result<String> {
     let report = Report::parse(&run(cluster.session(node)?, "trace spans | json")?)?;
-    let subcommands = report.column("requests", "about")?;
+    let subcommands = report.column("requests", "summary")?;
     let row = subcommands.iter().rposition(|it| *it == "set");
     let row = row.with_context(|| format!("no trace of a SET: {report:?}"))?;
     let id = report.column("requests", "trace")?[row].as_str();

@@ -12,7 +12,7 @@ use super::client::{self, wait_for_leader};
 
 const SEEN_WITHIN: Duration = Duration::from_secs(120);
 
-/// The state of peer `of` as seen by node `at`: `joined`, `gone` or `greeting`.
+/// The state of peer `of` as seen by node `at`: `joined`, `gone` or `handshaking`.
 fn state(cluster: &mut Cluster, at: u8, of: u8) -> anyhow::Result<Option<String>> {
     let answer = cluster.run(at, "cluster peers | json")?;
     let report = Report::parse(&answer.output)?;

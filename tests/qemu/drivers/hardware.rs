@@ -32,7 +32,10 @@ fn disk(scratch: &TempDir, model: HardwareModel) -> Result<(PathBuf, Device)> {
 fn has_no_errors(guest: &mut Guest) -> Result<()> {
     let stats = guest.run("device stats")?;
     ensure!(
-        stats.column("devices", "lies")?.iter().all(|it| **it == 0),
+        stats
+            .column("devices", "protocol_errors")?
+            .iter()
+            .all(|it| **it == 0),
         "{:?}",
         guest.try_run("log warn")
     );

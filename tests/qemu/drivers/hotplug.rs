@@ -191,7 +191,7 @@ fn reset_device(guest: &mut Guest) -> anyhow::Result<()> {
         let is_reported = cell("reason")?
             .as_str()
             .is_some_and(|it| it.contains("reset"));
-        Ok((is_reported && cell("state")? == "driven").then_some(()))
+        Ok((is_reported && cell("state")? == "active").then_some(()))
     })
 }
 

@@ -38,7 +38,7 @@ fn checked(node: &mut ContainerNode, number: u64) -> Result<u64> {
             .try_run(&format!("containers logs p{number} --tail 1"))?
             .1,
     )?;
-    let ending = node.container_field(&format!("p{number}"), "ending")?;
+    let ending = node.container_field(&format!("p{number}"), "exit_reason")?;
     ensure!(
         ending == "",
         "p{number}: {ending}, {}",

@@ -95,7 +95,7 @@ fn transfers_both_ways(lab: &Lab, guest: &mut Guest, bytes: u64) -> anyhow::Resu
     poll::until("the machine's own sum", CONFIGURED_WITHIN, || {
         Ok((guest.service_field("discard", "last_bytes")? == bytes).then_some(()))
     })?;
-    let reported = guest.service_field("discard", "last_sum")?;
+    let reported = guest.service_field("discard", "last_checksum")?;
     ensure!(
         reported == format!("{sum:016x}"),
         "the host sent {sum:016x}, the machine read {reported}"

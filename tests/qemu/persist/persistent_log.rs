@@ -26,7 +26,7 @@ fn wait_until_durable(guest: &mut Guest) -> anyhow::Result<()> {
     let mut appended = None;
     poll::until("a trail that is safe", WITHIN, || {
         let report = guest.run("storage logs")?;
-        let columns = ["log", "next", "safe"].map(|name| report.column("logs", name));
+        let columns = ["log", "next", "durable"].map(|name| report.column("logs", name));
         let [Ok(names), Ok(next), Ok(durable)] = columns else {
             return Ok(None);
         };

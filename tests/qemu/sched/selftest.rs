@@ -150,8 +150,8 @@ fn a_profile_names_what_kept_the_cores_busy(session: &mut Session) -> anyhow::Re
     ensure!(share.is_some_and(|share| share > 0.5), "{calls:?}");
 
     let waits = Report::query(session, "profile waits")?;
-    let title = "jobs between their order and their beginning";
-    let locations = waits.column(title, "ordered_at")?;
+    let title = "job queue latency";
+    let locations = waits.column(title, "submitted_from")?;
     let waited = waits.column(title, "waited_ns")?;
     let planted = locations.iter().zip(waited).find(|(location, _)| {
         let location = location.as_str().unwrap_or_default();
@@ -182,7 +182,7 @@ fn no_tick_of_an_idle_machine_is_over_its_budget() -> anyhow::Result<()> {
     })?;
     let report = Report::query(&mut session, "status all")?;
     let budgets = report.number_column("tick", "budget_ns")?;
-    let longest = report.number_column("tick", "longest_ns")?;
+    let longest = report.number_column("tick", "max_ns")?;
     ensure!(!longest.is_empty());
     for (longest_ns, budget_ns) in longest.iter().zip(&budgets) {
         ensure!(

@@ -141,7 +141,7 @@ fn check_integrity(guest: &mut Guest) -> anyhow::Result<()> {
     ensure!(
         guest
             .run("storage status")?
-            .number("pool", "contradictions")?
+            .number("pool", "refcount_underflows")?
             == 0,
         "the map contradicts itself"
     );

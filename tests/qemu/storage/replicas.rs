@@ -44,7 +44,7 @@ fn scrub_until_clean(guest: &mut Guest) -> anyhow::Result<()> {
         // May fail if a scrub is still running.
         guest.try_run("storage scrub")?;
         let status = guest.run("storage status")?;
-        let what = status.column("scrub", "what")?;
+        let what = status.column("scrub", "name")?;
         let states = status.column("scrub", "state")?;
         let at = (0..what.len()).find(|at| *what[*at] == "check" && *states[*at] == "ended");
         let Some(at) = at else { return Ok(None) };
@@ -119,7 +119,7 @@ fn a_pool_over_two_disks_outlives_either() -> anyhow::Result<()> {
     );
 
     let mut guest = boot(&[&first])?;
-    wait_for(&mut guest, "waits").context("without the second disk")?;
+    wait_for(&mut guest, "waiting").context("without the second disk")?;
     ensure!(
         !guest.try_run("storage keys get bag old")?.0,
         "it did not wait"
@@ -142,7 +142,7 @@ fn a_pool_over_two_disks_outlives_either() -> anyhow::Result<()> {
     drop(guest);
 
     let mut guest = boot(&[&second])?;
-    wait_for(&mut guest, "waits").context("with the second disk alone")?;
+    wait_for(&mut guest, "waiting").context("with the second disk alone")?;
     guest.run("storage degraded")?;
     wait_for(&mut guest, "degraded")?;
     guest.expect_output("storage keys get bag old", OLD)?;

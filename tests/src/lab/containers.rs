@@ -155,7 +155,7 @@ impl ContainerNode {
     /// Waits for a container to exit and returns how it ended.
     pub fn wait_for_exit(&mut self, name: &str) -> anyhow::Result<String> {
         poll::until(&format!("the end of {name}"), TIMEOUT, || {
-            let ending = self.container_field(name, "ending")?;
+            let ending = self.container_field(name, "exit_reason")?;
             Ok(ending
                 .as_str()
                 .filter(|it| !it.is_empty())

@@ -228,7 +228,7 @@ impl Node {
         if self.is_local
             && self.run("ls", &[]).is_err()
             && let Ok(plan) = self.run(COMMAND, &[])
-            && items(&plan.0).any(|it| it["fields"]["holds_now"] == "blank")
+            && items(&plan.0).any(|it| it["fields"]["contents"] == "blank")
             && let Some(code) = plan.text().split_whitespace().last()
         {
             eprintln!("{}", self.run(COMMAND, &[code])?.text());

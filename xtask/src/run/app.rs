@@ -81,7 +81,7 @@ pub fn run(
     })?;
     let state = ask(&mut session, &format!("containers show {NAME} | json"))?;
     let state: Value = serde_json::from_str(&state)?;
-    match state["report"][0]["fields"]["ending"].as_str() {
+    match state["report"][0]["fields"]["exit_reason"].as_str() {
         Some("exited") => Ok(Outcome::Success),
         ending => {
             eprintln!(

@@ -40,7 +40,7 @@ named_enum! {
         #[default]
         Idle => "idle",
         Starting => "starting",
-        Driven => "driven",
+        Driven => "active",
         Failed => "failed",
         Gone => "gone",
     }

@@ -16,48 +16,6 @@ const GAP: usize = 2;
 /// Minimum width for wrapping text beside its key or in a table's last column.
 const WRAP_WIDTH_MIN: usize = 20;
 
-/// Replacement headings for text output, by key. The keys themselves cannot change, because JSON clients use them.
-const HEADINGS: &[(&str, &str)] = &[
-    ("acts_in_ns", "next_action_in"),
-    ("anchors_that_fit", "anchors_verified"),
-    ("anchors_that_left", "anchors_expired"),
-    ("at_once", "per_sample"),
-    ("average_ns", "avg"),
-    ("because", "reason"),
-    ("begun", "created"),
-    ("body_bytes_per_s", "speed"),
-    ("broken_off", "aborted_by_client"),
-    ("demand", "description"),
-    ("deviation_ns", "mdev"),
-    ("ended_with_it", "also_revoked"),
-    ("ends_in_ns", "expires_in"),
-    ("entries_behind", "entries_not_anchored"),
-    ("fits", "log_matches_pcrs"),
-    ("fitting", "matching"),
-    ("for_a_time", "temporary"),
-    ("forgotten", "dropped"),
-    ("holds_now", "contents"),
-    ("is_allowed", "allowed"),
-    ("last_lie", "last_error"),
-    ("left_without_one", "dropped_unanchored"),
-    ("lies", "protocol_errors"),
-    ("lock_outs_refused", "lockouts_refused"),
-    ("longest_ns", "max"),
-    ("mtu_bytes", "mtu"),
-    ("of_foreign_pages", "cross-origin"),
-    ("on_its_way", "pending"),
-    ("pushed_out", "evicted"),
-    ("pushed_out_for_tenant", "evicted_for_tenant"),
-    ("records_that_made_room", "records_dropped"),
-    ("refused_for_room", "dropped_(table_full)"),
-    ("rejected_without_a_word", "rejected,_no_reply_(rate_limit)"),
-    ("says", "result"),
-    ("shortest_ns", "min"),
-    ("shut_out", "rate_limited"),
-    ("still_kept", "in_memory"),
-    ("with_findings", "failed"),
-];
-
 #[derive(Clone, Copy, Default)]
 struct Column {
     width: usize,
@@ -380,11 +338,8 @@ fn fitting_prefix(text: &str, max_cells: usize) -> &str {
     text
 }
 
-/// The key's entry in `HEADINGS`, or else the key without its unit suffix.
+/// The key without its unit suffix.
 pub(crate) fn name_of_key(key: &str) -> &str {
-    if let Some((_, heading)) = HEADINGS.iter().find(|(shipped, _)| *shipped == key) {
-        return heading;
-    }
     let mut suffixes = ["_bytes_per_s"]
         .into_iter()
         .chain(UNIT_SUFFIXES.iter().map(|it| it.0));
@@ -643,15 +598,15 @@ missing:
             ("total_bytes", 133_169_152, "127.0 MiB"),
             ("total_bytes", 1_048_575, "1.0 MiB"),
             ("total_bytes", u64::MAX, "16.0 EiB"),
-            ("longest_ns", 1_500, "1.5 us"),
+            ("max_ns", 1_500, "1.5 us"),
             ("wait_us", 2_500, "2.5 ms"),
             ("wait_ms", 1_500, "1.5 s"),
             ("at_ns", 1_234_567_890, "1.234567 s"),
             ("clock_hz", 2_450_000_000, "2.45 GHz"),
             ("clock_hz", 999, "999 Hz"),
             ("packets_per_s", 12, "12 /s"),
-            ("body_bytes_per_s", 3 << 20, "3.0 MiB/s"),
-            ("mtu_bytes", 1500, "1500"),
+            ("speed_bytes_per_s", 3 << 20, "3.0 MiB/s"),
+            ("mtu", 1500, "1500"),
             ("start_address", 0x20_0000, "0x200000"),
             ("used", 7, "7"),
         ];
@@ -682,19 +637,9 @@ missing:
     }
 
     #[test]
-    fn the_page_has_the_same_headings() {
-        let page = include_str!("../../../kernel/src/api/page/reports.js");
-        for (key, heading) in HEADINGS {
-            let entry = std::format!("{key}: \"{}\",", heading.replace('_', " "));
-            assert!(page.contains(&entry), "{entry}");
-        }
-    }
-
-    #[test]
     fn a_heading_has_no_unit_and_no_underscores() {
         assert_eq!(std::format!("{}", Heading("heap_used_bytes")), "heap used");
         assert_eq!(std::format!("{}", Heading("packets_per_s")), "packets");
         assert_eq!(std::format!("{}", Heading("rate_bytes_per_s")), "rate");
-        assert_eq!(std::format!("{}", Heading("last_lie")), "last error");
     }
 }

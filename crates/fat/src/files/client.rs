@@ -84,11 +84,11 @@ impl Files {
         let mut slots = self.operations[..FILE_WORKS_MAX].iter_mut();
         let free = slots.find(|slot| slot.is_none());
         let Some((slot, buffer)) = free.and_then(|slot| Some((slot, self.spare.pop()?))) else {
-            self.counts.works_refused += 1;
+            self.counts.operations_refused += 1;
             return Err(FileError::Busy);
         };
-        self.counts.works += 1;
-        let id = FileId(self.counts.works);
+        self.counts.operations += 1;
+        let id = FileId(self.counts.operations);
         let mut operation = Box::new(FileOperation::new(Some(id), request, buffer, generation));
         operation.notifier = notifier;
         operation.payer = owner.payer;
@@ -97,7 +97,7 @@ impl Files {
         }
         *slot = Some(operation);
         let used = self.operations[..FILE_WORKS_MAX].iter().flatten().count();
-        self.counts.works_high_water = self.counts.works_high_water.max(used);
+        self.counts.operations_high_water = self.counts.operations_high_water.max(used);
         self.has_more = true;
         Ok(id)
     }

@@ -113,11 +113,11 @@ counters! {
     #[derive(Copy)]
     struct Counts: "files" {
         /// The number of file operations started.
-        works,
+        operations,
         /// The peak number of concurrent file operations.
-        works_high_water: usize,
+        operations_high_water: usize,
         /// The number of file operations refused because too many were in progress.
-        works_refused,
+        operations_refused,
         /// The peak number of write buffers in use by the file system.
         writes_high_water: usize,
         /// The number of transactions that the file system has committed.
@@ -594,8 +594,8 @@ impl Files {
         let counts = &self.counts;
         let operations = self.operations[..FILE_WORKS_MAX].iter().flatten().count();
         visit(&usage!(
-            FILE_WORKS_MAX, used: operations, high_water: counts.works_high_water,
-            refused: counts.works_refused
+            FILE_WORKS_MAX, used: operations, high_water: counts.operations_high_water,
+            refused: counts.operations_refused
         ));
         visit(&usage!(FILE_LINES_MAX, used: self.cache.used()).evicting());
         visit(&self.overlay.usage());

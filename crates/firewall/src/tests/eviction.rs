@@ -133,8 +133,8 @@ fn a_tenant_is_limited_to_its_flow_quota() {
         firewall.flows().flow_count(),
         1 + FlowLimits::MIN.per_tenant
     );
-    let pushed_out = firewall.flows().counts().pushed_out_for_tenant;
-    assert_eq!(pushed_out, 5_000 - FlowLimits::MIN.per_tenant as u64);
+    let evicted = firewall.flows().counts().evicted_for_tenant;
+    assert_eq!(evicted, 5_000 - FlowLimits::MIN.per_tenant as u64);
     // Inbound flows do not count towards a tenant's quota.
     firewall.open_port(tenant, protocol::UDP, 9).unwrap();
     for number in 0..500 {

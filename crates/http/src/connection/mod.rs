@@ -323,7 +323,7 @@ impl Connection {
                 Phase::Head => !self.request.is_empty(),
                 _ => true,
             };
-            cx.counters.broken_off += u64::from(is_mid_request);
+            cx.counters.aborted_by_client += u64::from(is_mid_request);
             return Transition::Closed;
         }
         let transition = match self.phase {
@@ -366,7 +366,7 @@ impl Connection {
                 return self.reject(receive::BODY_TOO_SLOW, cx);
             }
             Phase::Waiting => {
-                cx.counters.no_worker_in_time += 1;
+                cx.counters.worker_timeouts += 1;
                 return self.reject_busy(cx);
             }
             Phase::Unread | Phase::Working(..) | Phase::Opening(_) | Phase::Sending => {
@@ -478,7 +478,7 @@ impl Connection {
             let is_truncated = cx.streams.readable(self.stream).is_empty()
                 && cx.streams.state(self.stream) == StreamState::Ended;
             if self.exchange.upload_left > 0 && is_truncated {
-                cx.counters.broken_off += 1;
+                cx.counters.aborted_by_client += 1;
                 return Transition::Closed;
             }
         }
@@ -497,7 +497,7 @@ impl Connection {
             && !is_server_error(self.exchange.status)
         {
             // The status can no longer change. Closing early marks the response as incomplete (RFC 9112, 8).
-            cx.counters.broken_off += 1;
+            cx.counters.aborted_by_client += 1;
             return Transition::Closed;
         }
         if !self.send_header(cx) {

@@ -246,7 +246,7 @@ impl Connection {
         if cx.streams.state(self.stream) != StreamState::Ended {
             return Transition::Pending;
         }
-        cx.counters.broken_off += u64::from(!self.request.is_empty());
+        cx.counters.aborted_by_client += u64::from(!self.request.is_empty());
         Transition::Closed
     }
 

@@ -58,7 +58,7 @@ fn client_with_the_most_slots_is_evicted_first() {
     let other = hold(&mut rig, 2, 1, GET)[0];
     assert!(is_served(&mut rig, other));
     assert_eq!(count_closed(&rig, &greedy), 1);
-    assert_eq!(rig.server.view().counters.made_room, 1);
+    assert_eq!(rig.server.view().counters.evicted, 1);
     // A new request evicts an incomplete request, even one from the same address. Complete requests are not evicted.
     rig.service.respond_after = usize::MAX;
     hold(&mut rig, 1, HTTP_CONNECTIONS_MAX, LONG);

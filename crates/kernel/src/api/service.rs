@@ -215,7 +215,7 @@ impl Api {
 
     fn check_origin(&mut self, request: &HttpRequest<'_>) -> Result<(), HttpResponse> {
         origin::check(request, &self.hosts, self.local_name.as_deref()).map_err(|foreign| {
-            self.counters.of_foreign_pages += 1;
+            self.counters.cross_origin += 1;
             match foreign {
                 OriginError::Host => HttpResponse::error(StatusCode::MISDIRECTED, FOREIGN_HOST),
                 OriginError::Origin => HttpResponse::error(StatusCode::FORBIDDEN, FOREIGN_ORIGIN),
@@ -257,7 +257,7 @@ impl Api {
         let counter = match denied {
             ApiAuthError::NoToken | ApiAuthError::Missing => &mut self.counters.without_token,
             ApiAuthError::Wrong => &mut self.counters.wrong_token,
-            ApiAuthError::RateLimited => &mut self.counters.shut_out,
+            ApiAuthError::RateLimited => &mut self.counters.rate_limited,
         };
         *counter += 1;
         match denied {

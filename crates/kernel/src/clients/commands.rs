@@ -200,9 +200,9 @@ fn names(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     report
         .fields("lookups")
         .value("running", resolver.active_lookup_count())
-        .value("remembered", resolver.cached_count(now))
+        .value("cached", resolver.cached_count(now))
         .counters(&resolver.counters);
-    let mut table = report.table("remembered", columns![name kind address ttl_ns]);
+    let mut table = report.table("cache", columns![name kind address ttl_ns]);
     resolver.visit_cache(now, &mut |entry| {
         let address = entry.address.map(|it| alloc::format!("{it}"));
         table.row(cells! { entry.name.as_str(), entry.kind.name(), address.as_deref(), entry.ttl });

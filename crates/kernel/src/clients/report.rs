@@ -52,11 +52,11 @@ pub(crate) fn fetch(fetch: &Fetch, report: &mut Report) {
         .value("content_type", fetched.content_type.as_deref())
         .count("head_bytes", fetched.head_bytes)
         .count("body_bytes", fetched.body_bytes)
-        .value("looked_up_ns", fetched.looked_up)
+        .value("resolved_ns", fetched.looked_up)
         .value("connected_ns", fetched.connected)
         .value("first_byte_ns", fetched.first_byte)
         .value("total_ns", fetched.total)
-        .value("body_bytes_per_s", rate(fetched));
+        .value("speed_bytes_per_s", rate(fetched));
     if fetch.is_download() {
         // The whole body was saved, or the fetch would have failed.
         fields.count("saved_bytes", fetched.body_bytes);

@@ -58,7 +58,10 @@ pub(super) fn breakers<G: BackendGroups>(
     cx: &KernelContext,
     report: &mut Report,
 ) -> Result<(), Failure> {
-    let mut table = report.table("breakers", columns![name server breaker failures_in_a_row]);
+    let mut table = report.table(
+        "breakers",
+        columns![name server breaker consecutive_failures],
+    );
     for (name, address, _, it) in rows::<G>(cx) {
         let state = it.breaker.state(cx.now()).name();
         table.row(cells! { name, address.as_str(), state, u64::from(it.breaker.failures) });

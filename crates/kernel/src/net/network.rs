@@ -304,7 +304,7 @@ impl Network {
                     Value::Counter(dropped),
                 ),
                 (
-                    "interface_dropped_for_room",
+                    "interface_overruns",
                     "Those of them that found a queue or a table full.",
                     Value::Counter(overflows),
                 ),

@@ -28,10 +28,10 @@ pub fn report(view: &PingView, report: &mut Report) {
                 to: u64::from(view.sent),
             },
         )
-        .value("shortest_ns", view.rtt_min)
-        .value("average_ns", view.average)
-        .value("longest_ns", view.rtt_max)
-        .value("deviation_ns", view.deviation);
+        .value("min_ns", view.rtt_min)
+        .value("avg_ns", view.average)
+        .value("max_ns", view.rtt_max)
+        .value("mdev_ns", view.deviation);
     report
         .fields("remarks")
         .value("duplicates", view.duplicates)

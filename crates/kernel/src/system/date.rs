@@ -21,7 +21,7 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
     let mut fields = report.fields("date");
     fields
         .value("time", text.as_deref())
-        .value("seconds_since_1970", time.map(WallTime::as_secs));
+        .value("unix_time", time.map(WallTime::as_secs));
     match keeper.clock.last_adjustment() {
         Some(setting) => fields
             .value("source", format_args!("{}", setting.source))

@@ -55,7 +55,7 @@ fn stats(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     let view = cx.devices();
     let mut table = report.table(
         "devices",
-        columns![address driver name interrupts resets lies last_lie],
+        columns![address driver name interrupts resets protocol_errors last_error],
     );
     let has_driver = |device: &&DeviceView| !device.driver.is_empty() || device.resets > 0;
     for device in view.devices.iter().filter(has_driver) {

@@ -16,7 +16,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
 fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let undelivered = cx.interrupts().undelivered;
     report
-        .fields("messages between cores")
+        .fields("inter-processor interrupts")
         .count("undelivered", undelivered);
     let mut table = report.table("interrupts", columns![vector source line core count]);
     for source in &cx.interrupts().sources {

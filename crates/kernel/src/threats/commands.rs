@@ -50,11 +50,11 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .text("mode", ThreatMode::NAMES[threats.mode as usize])
         .counters(&threats.counters)
         .count(
-            "packets_kept_out",
+            "packets_blocked",
             cx.get::<Network>().firewall().guard.dropped,
         )
         .value("slowest_response_ns", threats.slowest);
-    let mut table = report.table("categories", columns![category detected signs]);
+    let mut table = report.table("categories", columns![category detected indicators]);
     for (category, signs) in THREAT_CATEGORIES {
         let detected = signs.iter().map(|it| threats.by_sign[*it as usize]);
         let names = signs
@@ -64,7 +64,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
             .join(" ");
         table.row(cells! { category, detected.sum::<u64>(), names.as_str() });
     }
-    let mut table = report.table("in force", columns![number response target ends]);
+    let mut table = report.table("active responses", columns![number response target ends]);
     for action in &threats.actions {
         let response = match (action.response, &action.suspect) {
             (ThreatResponse::Throttle, Suspect::Address(_)) => {
@@ -84,7 +84,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 }
 
 fn events(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let columns = columns![number at_ns sign target evidence response took_ns withheld];
+    let columns = columns![number at_ns indicator target evidence response took_ns suppressed];
     let mut table = report.table("events", columns);
     for event in cx.get::<ThreatMonitor>().events() {
         let evidence = event
@@ -110,7 +110,7 @@ fn events(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 fn baselines(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "baselines",
-        columns![target sign now usual limit unit state],
+        columns![target indicator now baseline limit unit state],
     );
     for watch in &cx.get::<ThreatMonitor>().watches {
         if let DetectionMethod::Baseline(allowance) = watch.sign.detection_method() {

@@ -63,7 +63,7 @@ counters! {
         /// Responses that affect the suspect, such as a block.
         actions,
         /// Automatic responses suppressed by a safety limit.
-        withheld,
+        suppressed,
         /// Port scans not reported because of rate limiting.
         unreported,
     }
@@ -259,7 +259,7 @@ impl ThreatMonitor {
         let withheld = allowed.and_then(|()| self.apply(cx, &request)).err();
         if withheld.is_some() {
             request.response = ThreatResponse::Alert;
-            self.counters.withheld += u64::from(self.mode == ThreatMode::Respond);
+            self.counters.suppressed += u64::from(self.mode == ThreatMode::Respond);
         }
         self.counters.detected += 1;
         self.by_sign[sign as usize] += 1;

@@ -151,7 +151,7 @@ pub fn explain_route(
     let query = RouteQuery::new(&host, &url.path, &header);
     let registry = &gateway.registry;
     let mut taken = None;
-    let mut table = report.table("routes", columns![route takes_it to]);
+    let mut table = report.table("routes", columns![route matches to]);
     for route in &registry.routes {
         let mismatch = route.mismatch(&query);
         let verdict = match (mismatch, taken.is_some()) {

@@ -58,7 +58,7 @@ pub fn replay(text: &str, per_day: usize, windows: &str) -> Result<Report, Strin
     fields
         .value("samples", values.len())
         .value("error_ratio", own)
-        .value("error_as_now_ratio", now)
+        .value("naive_error_ratio", now)
         .value("error_as_a_day_ago_ratio", day)
         .value("covered_ratio", Value::Ratio { of, to })
         .value("anomalies", alarms.len());

@@ -88,7 +88,7 @@ fn keys_and_the_host_key_survive_a_power_cut() {
     let (mut world, _) = boot("", 1);
     world.exec_ok(0, &format!("ssh add {KEY} me@home"));
     let first = field(&mut world, "fingerprint");
-    assert!(field(&mut world, "host key kept").starts_with("until the reboot"));
+    assert!(field(&mut world, "host key stored").starts_with("until the reboot"));
     world.format_disk(0, "disk0");
     reboot(&mut world);
     assert_eq!(field(&mut world, "fingerprint"), first);
@@ -109,7 +109,7 @@ fn a_node_without_a_disk_derives_its_host_key() {
         );
         let first = field(&mut world, "fingerprint");
         assert_eq!(
-            field(&mut world, "host key kept"),
+            field(&mut world, "host key stored"),
             "derived from the cluster key"
         );
         reboot(&mut world);
@@ -127,7 +127,7 @@ fn a_flood_evicts_only_its_own_connections_and_silent_clients_time_out() {
     for _ in 0..50 {
         dial(&mut world, &mut flood);
     }
-    assert_eq!(field(&mut world, "displaced"), "19");
+    assert_eq!(field(&mut world, "evicted"), "19");
     world.run_with_host(&mut honest, SECOND, |_, _| false);
     assert_eq!(
         honest.socket(oldest).state(),

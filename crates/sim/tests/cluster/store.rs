@@ -32,7 +32,7 @@ fn a_watch_shows_what_the_clients_of_other_nodes_change() {
         .lines()
         .map(|line| line.split_whitespace().collect::<Vec<_>>());
     let expected = [
-        ["key", "holds"],
+        ["key", "type"],
         ["greeting", "string"],
         ["greeting", "deleted"],
         ["garden", "string"],

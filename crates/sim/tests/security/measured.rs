@@ -273,7 +273,7 @@ fn thousands_of_programs_are_measured_and_only_a_full_log_blocks_launches() {
     }
     assert_eq!(rig.number("tpm status", "refused"), before + 1);
     assert!(!rig.is_attested());
-    assert_contains(&rig.ask("tpm nv load | match force").text, "no");
+    assert_contains(&rig.ask("tpm nv load | match active").text, "no");
 }
 
 #[test]

@@ -147,7 +147,7 @@ fn each_disk_alone_holds_what_was_acknowledged_while_both_were_whole_for_any_see
             disks
         });
         // The pool must not start by itself: the missing disk was in sync when last seen, so it may hold newer data.
-        rig.until("waits");
+        rig.until("waiting");
         assert!(!rig.0.exec(0, "storage keys get bag first").has_succeeded);
         rig.ask_ok("storage degraded");
         rig.until("degraded");
@@ -181,7 +181,7 @@ fn each_disk_alone_holds_what_was_acknowledged_while_both_were_whole_for_any_see
         // The resynchronised disk now holds everything too.
         let keeps = if seed % 3 == 0 { 0 } else { 1 };
         rig.boot_with(|mut disks| vec![disks.remove(keeps)]);
-        rig.until("waits");
+        rig.until("waiting");
         rig.ask_ok("storage degraded");
         rig.until("degraded");
         rig.check(&expected, None);
@@ -203,7 +203,7 @@ fn diverged_disks_are_never_mixed() {
         others.append(&mut disks);
         vec![others.remove(0)]
     });
-    rig.until("waits");
+    rig.until("waiting");
     rig.ask_ok("storage degraded");
     rig.until("degraded");
     rig.ask_ok("storage keys put bag first \"of disk1\"");
@@ -211,7 +211,7 @@ fn diverged_disks_are_never_mixed() {
         disks.append(&mut others);
         disks
     });
-    rig.until("waits");
+    rig.until("waiting");
     let status = rig.ask_ok("storage status");
     assert!(status.contains("have diverged"), "{status}");
     assert!(!rig.0.exec(0, "storage degraded").has_succeeded);
@@ -261,7 +261,7 @@ fn a_disk_that_dies_costs_nothing_that_was_acknowledged_for_any_seed() {
             disks[dies].set_faults(DiskFaults::default());
             vec![disks.remove(1 - dies)]
         });
-        if rig.pool_state() == "waits" {
+        if rig.pool_state() == "waiting" {
             rig.ask_ok("storage degraded");
         }
         rig.until("degraded");

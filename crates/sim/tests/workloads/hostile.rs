@@ -42,7 +42,9 @@ impl Node {
         world.exec(0, &format!("containers stop {name}"));
         let state = world.exec_ok(0, &format!("containers show {name} | json"));
         let state: serde_json::Value = serde_json::from_str(&state).unwrap();
-        let ending = state["report"][0]["fields"]["ending"].as_str().unwrap();
+        let ending = state["report"][0]["fields"]["exit_reason"]
+            .as_str()
+            .unwrap();
         assert!(!ending.contains("bug in RayOS"), "{name}: {module:02x?}");
         let beginning: String = ending.chars().take(20).collect();
         let log = world.exec_ok(0, "log tail 5");

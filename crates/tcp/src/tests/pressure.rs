@@ -210,7 +210,7 @@ fn a_full_table_evicts_the_idlest_connection_of_the_top_address() {
     assert!(server.open(peer(1, 21)) && server.was_reset(peer(1, 2)));
     assert!(server.is_open(peer(1, 1)));
     let view = server.tcp.view();
-    assert_eq!(view.counters.guests_displaced, 2);
+    assert_eq!(view.counters.inbound_evicted, 2);
     assert_eq!(view.counters.connections_refused, 1);
     assert_eq!(view.connections.refused, Some(3));
 }
@@ -270,7 +270,7 @@ fn orphans_are_limited_evicted_first_and_time_out_on_a_zero_window() {
         assert!(server.open(peer(3, port)));
     }
     assert_eq!(server.used(), [32, 3, 3]);
-    assert_eq!(server.tcp.view().counters.guests_displaced, 0);
+    assert_eq!(server.tcp.view().counters.inbound_evicted, 0);
     // The peers answer every probe, but their windows stay closed.
     for _ in 0..16 {
         server.wait(Duration::from_secs(1));

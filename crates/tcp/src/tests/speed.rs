@@ -29,8 +29,8 @@ fn measures_throughput() {
     let counters = sim.sides[0].view().counters;
     std::println!(
         "{rate:.2} GB/s here, {} departures, {} confirmations, {} simulated",
-        counters.departures,
-        sim.sides[1].view().counters.departures,
+        counters.transmissions,
+        sim.sides[1].view().counters.transmissions,
         sim.now,
     );
     assert_eq!(counters.segments_retransmitted, 0);

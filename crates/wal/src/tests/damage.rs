@@ -316,7 +316,7 @@ fn no_single_flipped_bit_loses_anything() {
         flipped[at + at / STRIDE % STRIDE] ^= 1 << (at / 16 % 8);
         let bench = Bench::opened(flipped, Vec::new(), SECTORS);
         assert_intact(&bench, format_args!("byte {at}"));
-        repaired += bench.log.view().counters.batches_mended;
+        repaired += bench.log.view().counters.batches_repaired;
     }
     assert!(repaired > 100, "only {repaired} batches were mended");
 }

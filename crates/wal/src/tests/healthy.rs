@@ -164,7 +164,7 @@ fn records_that_were_not_sent_are_truncated_in_memory() {
     bench.log.truncate(Lsn(3)).expect("it is in the batch");
     assert_eq!(bench.append(b"another 4"), 4);
     bench.run_until_idle();
-    assert_eq!(bench.log.view().counters.cuts, 0);
+    assert_eq!(bench.log.view().counters.truncations, 0);
     let bench = bench.reopened();
     assert_eq!(bench.recovered.len(), 4);
     assert_eq!(bench.recovered[3].1, b"another 4");
@@ -398,7 +398,7 @@ fn an_evicting_log_never_stays_full() {
         }
         bench.run_until_idle();
     }
-    assert!(bench.log.view().counters.given_up > 400);
+    assert!(bench.log.view().counters.evicted > 400);
     let bench = bench.reopened();
     let (first, _) = bench.recovered[0];
     assert!(first > 400 && first < 500);

@@ -58,7 +58,7 @@ fn a_compiled_program_that_fails_harms_nobody() -> anyhow::Result<()> {
     for (name, end) in ENDS {
         guest.run(&format!("containers run {name}.native"))?;
         let ended = poll::until(&format!("the end of {name}"), WITHIN, || {
-            let ending = column(&mut guest, name, "ending")?;
+            let ending = column(&mut guest, name, "exit_reason")?;
             Ok((!ending.is_empty()).then_some(ending))
         })?;
         ensure!(ended == end, "{name}: {ended}");

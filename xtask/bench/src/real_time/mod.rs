@@ -206,7 +206,7 @@ impl RealTimeGuest {
         ask("device load stop 0")?;
         let field = |key: &str| table(&latency, "latency")?["fields"][key].as_f64();
         let reads = || cell(table(&loads, "loads")?, ("device", "block"), "done")?.as_f64();
-        let figures = || Some([field("max_ns")?, field("average_ns")?, reads()?]);
+        let figures = || Some([field("max_ns")?, field("avg_ns")?, reads()?]);
         figures().with_context(|| format!("unexpected answers: {latency} {loads}"))
     }
 

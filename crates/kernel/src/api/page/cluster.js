@@ -42,7 +42,7 @@ function nodes() {
     return {
       node, isOwn, isDown, peer, plan, load: isDown ? null : load,
       state: isDown ? "down" : plan?.state ?? "up",
-      role: !isDown && latest("raft_leader") === node ? "leader" : member?.part,
+      role: !isDown && latest("raft_leader") === node ? "leader" : member?.membership,
     };
   });
 }

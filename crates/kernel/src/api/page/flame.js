@@ -200,7 +200,7 @@ function draw(element, lines) {
     spotsNode(sumsOf(root, (name) => name), root.total, pick));
 }
 
-const titleOf = (it) => `${it.number}: ${it.kept_because}, ${duration(it.lasted_ns)}, ${it.samples} samples`;
+const titleOf = (it) => `${it.number}: ${it.trigger}, ${duration(it.duration_ns)}, ${it.samples} samples`;
 
 // `isWanted` says whether anybody still looks at the page.
 export async function showFlame(number, isWanted) {

@@ -8,7 +8,7 @@ const ROWS_STEP = 100;
 const NARROW_COLUMNS_MAX = 3;
 
 const TONES = {
-  good: ["up", "bound", "driven", "running", "allow", "online", "ok", "established", "preferred", "reachable", "ready", "yes",
+  good: ["up", "bound", "active", "running", "allow", "online", "ok", "established", "preferred", "reachable", "ready", "yes",
     "healthy", "attested", "joined", "leads", "follows", "tpm", "met", "measured", "allowed", "passes", "the chain is intact",
     "resolved"],
   warn: ["warn", "stale", "deprecated", "tentative", "idle", "selecting", "requesting", "renewing", "rebinding", "probing", "refused",

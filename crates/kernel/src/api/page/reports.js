@@ -5,7 +5,6 @@ import { card, chip, code, empty, table } from "./layout.js";
 import { report } from "./view.js";
 
 const UNITS = [
-  ["mtu_bytes", String],
   ["_bytes_per_s", (value) => scaled(value, ["B/s", "KiB/s", "MiB/s", "GiB/s"], 1024)],
   ["_bits_per_s", (value) => scaled(value, ["bit/s", "kbit/s", "Mbit/s", "Gbit/s"], 1000)],
   ["_bytes", (value) => scaled(value, ["B", "KiB", "MiB", "GiB", "TiB"], 1024)],
@@ -20,25 +19,9 @@ const UNITS = [
 
 const unitOf = (key) => UNITS.find(([suffix]) => key.endsWith(suffix) || key === suffix.slice(1));
 
-// Headings of keys that JSON has to keep, though their names read badly; as in `crates/editor/src/render/text.rs`.
-const HEADINGS = {
-  acts_in_ns: "next action in", anchors_that_fit: "anchors verified", anchors_that_left: "anchors expired",
-  at_once: "per sample", average_ns: "avg", because: "reason", begun: "created", body_bytes_per_s: "speed",
-  bytes_per_s: "bytes", rate_per_s: "rate",
-  broken_off: "aborted by client", demand: "description", deviation_ns: "mdev", ended_with_it: "also revoked",
-  ends_in_ns: "expires in", entries_behind: "entries not anchored", fits: "log matches pcrs", fitting: "matching",
-  for_a_time: "temporary", forgotten: "dropped", highest_bytes_per_s: "highest", holds_now: "contents", is_allowed: "allowed", last_lie: "last error",
-  left_without_one: "dropped unanchored", lies: "protocol errors", lock_outs_refused: "lockouts refused",
-  longest_ns: "max", lowest_bytes_per_s: "lowest", mtu_bytes: "mtu", now_bytes_per_s: "now", of_foreign_pages: "cross-origin", on_its_way: "pending", pushed_out: "evicted",
-  pushed_out_for_tenant: "evicted for tenant", records_that_made_room: "records dropped",
-  refused_for_room: "dropped (table full)", rejected_without_a_word: "rejected, no reply (rate limit)",
-  says: "result", shortest_ns: "min", shut_out: "rate limited", still_kept: "in memory", value_bytes_per_s: "value", with_findings: "failed",
-};
-
 function nameOf(key) {
-  if (HEADINGS[key]) return HEADINGS[key];
-  const unit = unitOf(key);
-  const name = unit && unit[0] !== "_per_s" && key.endsWith(unit[0]) ? key.slice(0, -unit[0].length) : key;
+  const unit = UNITS.find(([suffix]) => key.endsWith(suffix));
+  const name = unit ? key.slice(0, -unit[0].length) : key;
   return name.replaceAll("_", " ");
 }
 
@@ -53,7 +36,7 @@ function shown(key, value) {
 }
 
 const CHIP_COLUMNS = ["state", "level", "action", "link", "default",
-  "measured_boot", "registers", "kept_by", "outcome", "effect", "says", "result", "in", "newest_in"];
+  "measured_boot", "registers", "root_of_trust", "outcome", "effect", "result", "stored_in", "newest_in"];
 
 function valueNode(key, value) {
   const text = shown(key, value);

@@ -16,7 +16,7 @@ function requestsTable(order) {
   if (order === "Slowest") requests.sort((a, b) => b.duration_ns - a.duration_ns);
   const longest = Math.max(...requests.map((it) => it.duration_ns));
   return table("requests", requests, [
-    ["request", (it) => [link("traces", it.trace, `${it.name} ${it.about}`), it.error && [" ", chip("failed"), " ", it.error]], "long"],
+    ["request", (it) => [link("traces", it.trace, `${it.name} ${it.summary}`), it.error && [" ", chip("failed"), " ", it.error]], "long"],
     ["took", (it) => gauge(it.duration_ns / longest, time(it.duration_ns))],
     ["at", (it) => it.time && new Date(it.time).toLocaleTimeString(), "number"],
   ], answer.error);
@@ -32,7 +32,7 @@ export function tracesPage() {
       ["span", (it) => it.span],
       ["50 %", (it) => time(it.p50_ns), "number"],
       ["99 %", (it) => time(it.p99_ns), "number"],
-      ["slowest", (it) => (it.slowest_kept ? link("traces", it.slowest_kept, time(it.longest_ns)) : time(it.longest_ns)), "number"],
+      ["slowest", (it) => (it.slowest_trace ? link("traces", it.slowest_trace, time(it.max_ns)) : time(it.max_ns)), "number"],
       ["count", (it) => count(it.count), "number"],
     ])),
   ];

@@ -100,7 +100,7 @@ export const instancesTable = (page, rows, whenEmpty) => table(page, rows, [
   ["state", (it) => chip(it.state)],
   ["for", (it) => duration(it.for_ns), "number"],
   ["memory", (it) => it.memory_bytes != null && bytes(it.memory_bytes), "number"],
-  ["last exit", (it) => it.ending, "long"],
+  ["last exit", (it) => it.exit_reason, "long"],
 ], whenEmpty);
 
 const usageCharts = (answer, busyNs, memoryBytes) => sampledCharts(answer, [
@@ -128,12 +128,12 @@ function containerActions({ name, state }) {
 export function containerPage(name) {
   const container = containers().find((it) => it.name === name);
   if (!container) return notFound(name, report("containers list"));
-  const { image, engine, restarts, ports, ending } = container;
+  const { image, engine, restarts, ports } = container;
   const service = serviceOf(name);
   return [
     // The scheduler would undo changes to a replica.
     heading(name, container.state, mayOperate() && !service && containerActions(container)),
-    facts({ service: service && link("services", service), image, engine, restarts, ports, "last exit": ending }),
+    facts({ service: service && link("services", service), image, engine, restarts, ports, "last exit": container.exit_reason }),
     logCard("Logs", `containers logs ${name} --tail 200`, mayReadLogs()),
     usageCharts(report("containers list"), container.busy_ns, container.memory_bytes),
   ];
@@ -163,7 +163,7 @@ export function machinePage(name) {
     heading(name, machine.state, mayOperate() && !service && machineActions(machine)),
     facts({
       service: service && link("services", service), memory: bytes(machine.memory_bytes),
-      [machine.state + " for"]: duration(machine.for_ns), options: field(stats, "options"), "last exit": machine.ending,
+      [machine.state + " for"]: duration(machine.for_ns), options: field(stats, "options"), "last exit": machine.exit_reason,
     }),
     logCard("Console", `vm logs ${name} --tail 200`, mayOperate(), machine.state === "running" && consolePrompt(name)),
     usageCharts(stats, field(stats, "busy_ns"), field(stats, "used_bytes")),

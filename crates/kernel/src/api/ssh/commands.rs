@@ -52,7 +52,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         fields
             .text("fingerprint", &server.host.fingerprint().to_string())
             .text("host_key", &server.host.to_openssh())
-            .text("host_key_kept", persistence);
+            .text("host_key_stored", persistence);
     }
     report.fields("clients").counters(&ssh.counters);
     Ok(())

@@ -81,7 +81,7 @@ counters! {
         /// Connections and transfers that timed out waiting for the client.
         timed_out,
         /// Clients evicted to make room for a new connection or session.
-        displaced,
+        evicted,
         /// Sessions that were started.
         sessions,
         /// Connections and sessions refused for lack of a free slot or memory.

@@ -570,7 +570,7 @@ impl SshClient {
                 self.connection.disconnect("timed out");
             }
             SshCloseReason::Displaced => {
-                counters.displaced += 1;
+                counters.evicted += 1;
                 self.connection
                     .disconnect("too many clients are logging in");
             }
@@ -580,7 +580,7 @@ impl SshClient {
                     .disconnect("too many connections; try again later");
             }
             SshCloseReason::Evicted => {
-                counters.displaced += 1;
+                counters.evicted += 1;
                 self.connection.disconnect(
                     "disconnected to free a session for another key; yours had the most sessions",
                 );

@@ -192,7 +192,7 @@ fn guessing_is_slow_and_the_right_token_works_all_the_while() {
         rig.step();
         waited += 1;
     }
-    let guessed = rig.api.counters().shut_out;
+    let guessed = rig.api.counters().rate_limited;
     assert!((50..=101).contains(&guessed), "{guessed}");
     let received: String = guessers.iter().map(|guesser| rig.read(*guesser)).collect();
     assert!(received.contains("HTTP/1.1 429") && !received.contains("HTTP/1.1 200"));
@@ -248,7 +248,7 @@ fn cross_site_requests_are_rejected() {
         "GET /api/v1/mem HTTP/1.1\r\nHost: evil.example:8080\r\n\r\n",
     );
     assert_eq!(status(&rig.read(rebound)), 421);
-    assert_eq!(rig.api.counters().of_foreign_pages, 4);
+    assert_eq!(rig.api.counters().cross_origin, 4);
 }
 
 #[test]

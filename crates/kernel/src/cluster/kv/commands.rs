@@ -81,7 +81,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     }
     let mut fields = report.fields("snapshot");
     if let Some(snapshot) = view.snapshot {
-        fields.value("through", snapshot.at.index);
+        fields.value("last_index", snapshot.at.index);
         fields.value("size_bytes", snapshot.bytes);
     }
     if let Some((done, all)) = view.snapshot_progress {
@@ -106,7 +106,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     Ok(())
 }
 
-const COLUMNS: &[&str] = columns![node part state has next in_flight_bytes round_trip_ns heard_ns];
+const COLUMNS: &[&str] = columns![node membership state match_index next_index in_flight_bytes round_trip_ns last_seen_ns];
 
 fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("members", COLUMNS);
@@ -172,7 +172,7 @@ fn snapshots(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
         let (at, took) = snapshot.finished.unzip();
         let ago = at.map(|at| now.since(at));
         fields
-            .value("through", snapshot.at.index)
+            .value("last_index", snapshot.at.index)
             .value("size_bytes", snapshot.bytes)
             .value("ago_ns", ago)
             .value("took_ns", took);

@@ -113,7 +113,7 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     let Some(hub) = shards(cx).map(Shards::hub) else {
         return report_unsplit(report);
     };
-    let mut table = report.table("nodes", columns![node replicas limit leads free_bytes]);
+    let mut table = report.table("nodes", columns![node replicas limit leaders free_bytes]);
     for node in hub.nodes() {
         let replicas = hub
             .directory

@@ -103,7 +103,7 @@ fn watch(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
         });
         let changes = changes.await?;
         cx.with_report(|report| {
-            let mut table = report.table("changes", columns![key holds]);
+            let mut table = report.table("changes", columns![key type]);
             for (key, kind) in &changes {
                 table.row(cells! { key.as_str(), *kind });
             }

@@ -110,8 +110,8 @@ fn status(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(),
         .value("name", format_args!("{}", running.founders().ledger_name()))
         .value("era", running.consensus.bft.state().epoch)
         .value("members", view.sizes.members)
-        .value("may_lie", view.sizes.faulty)
-        .value("must_sign", view.sizes.quorum)
+        .value("faults_tolerated", view.sizes.faulty)
+        .value("quorum", view.sizes.quorum)
         .value("entries", view.entries)
         .value("head", format_args!("{}", Hex(&view.head)));
     let mut fields = report.fields("this node");
@@ -140,7 +140,7 @@ fn status(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(),
         fields.text("problem", "too few members answer; see bft views");
     }
     if running.consensus.is_byzantine() {
-        fields.text("lies", "yes; see bft inject");
+        fields.text("byzantine", "yes; see bft inject");
     }
     report.fields("messages").counters(&view.counters);
     Ok(())
@@ -233,7 +233,7 @@ fn views(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(), 
     let view = running.consensus.bft.status();
     let mut table = report.table(
         "members",
-        columns![node answers has_written leads wants_view was_caught_lying],
+        columns![node reachable entries leader requested_view equivocated],
     );
     for member in running.consensus.bft.members() {
         let wants = member
@@ -250,7 +250,7 @@ fn views(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(), 
 
 fn consensus(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let running = cx.get::<Notary>().running()?;
-    let columns = columns![batch entries prepared committed executed of];
+    let columns = columns![batch entries prepared committed executed members];
     let mut table = report.table("batches", columns);
     for slot in running.consensus.bft.open_slots() {
         table.row(cells! {
@@ -335,6 +335,6 @@ fn audit(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(), 
     report
         .fields("heads in the ledger")
         .count("matching", comparison.matching)
-        .count("older_than_the_trail", comparison.evicted);
+        .count("expired", comparison.evicted);
     Ok(())
 }

@@ -28,7 +28,7 @@ fn members(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<()
     for member in running.members().list() {
         table.row(cells! { member.node, format_args!("{}", Hex(&member.key)) });
     }
-    let mut table = report.table("open changes", columns![node agrees_to]);
+    let mut table = report.table("open changes", columns![node approves]);
     for it in running.consensus.bft.members() {
         if let Some(change) = it.agrees_to {
             table.row(cells! { it.member.node, format_args!("{change}") });

@@ -95,7 +95,7 @@ fn signals(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
 
 fn predict(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let health = &Foresight::of(cx)?.health;
-    let columns = columns![signal subject failure severity confidence_ratio left_ns because];
+    let columns = columns![signal subject failure severity confidence_ratio time_left_ns reason];
     let mut table = report.table("predictions", columns);
     for (it, severity) in health
         .watches
@@ -115,7 +115,7 @@ fn history(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
     let health = &Foresight::of(cx)?.health;
     let mut table = report.table(
         "warnings",
-        columns![at_ns signal subject worst state lasted_ns],
+        columns![at_ns signal subject worst state duration_ns],
     );
     for it in &health.history {
         table.row(cells! {
@@ -136,7 +136,7 @@ fn inject(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
         Some("memory") => foresight.injection.fill_memory(cx, seconds),
         _ => foresight.injection.fill_files(cx, seconds),
     })?;
-    report.fields("injection").count("taken_bytes_per_s", rate);
+    report.fields("injection").count("leak_bytes_per_s", rate);
     Ok(CommandOutcome::Done)
 }
 

@@ -81,7 +81,7 @@ fn selected_series<'a>(
 fn forecast(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let predictor = &Foresight::of(cx)?.predictor;
     let columns =
-        columns![resource ahead now forecast low high model error error_as_now covered_ratio];
+        columns![resource horizon now forecast low high model error naive_error covered_ratio];
     let mut table = report.table("forecasts", columns);
     for (name, scale, forecaster) in selected_series(call, predictor) {
         let (Some(forecast), (of, to)) = (forecaster.forecast(), forecaster.covered) else {
@@ -99,7 +99,7 @@ fn forecast(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), 
 fn accuracy(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let predictor = &Foresight::of(cx)?.predictor;
     let columns =
-        columns![resource ahead used now smoothed linear holt_winters seasonal seasonal_change];
+        columns![resource horizon used now smoothed linear holt_winters seasonal seasonal_change];
     let mut table = report.table("errors", columns);
     for (name, scale, forecaster) in selected_series(call, predictor) {
         let [now, smoothed, linear, holt_winters, seasonal, change] =
@@ -115,7 +115,7 @@ fn anomalies(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     let predictor = &Foresight::of(cx)?.predictor;
     let mut table = report.table(
         "anomalies",
-        columns![at_ns resource ahead value forecast score],
+        columns![at_ns resource horizon value forecast score],
     );
     for it in &predictor.anomalies {
         table.row(cells! {

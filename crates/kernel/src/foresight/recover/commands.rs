@@ -59,7 +59,10 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         )
         .value("degraded", containers.throttle.is_closed)
         .value("containers_shed", containers.table.shed_count());
-    let mut table = report.table("troubles", columns![signal subject state attempts remedies]);
+    let mut table = report.table(
+        "incidents",
+        columns![signal subject state attempts strategies],
+    );
     for it in &recovery.incidents {
         let state = match health.warnings().any(|watch| watch.key == it.key) {
             false => "cleared",

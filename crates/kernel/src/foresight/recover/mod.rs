@@ -49,7 +49,7 @@ counters! {
         /// Warnings that cleared after a recovery action.
         cleared,
         /// Incidents escalated to an operator.
-        given_up,
+        escalated,
     }
 }
 
@@ -217,7 +217,7 @@ impl Recovery {
         let Some((position, target)) = choice else {
             let should_escalate = incident.attempts >= ATTEMPTS_MAX && !incident.is_escalated;
             incident.is_escalated |= should_escalate;
-            self.counters.given_up += u64::from(should_escalate);
+            self.counters.escalated += u64::from(should_escalate);
             return should_escalate.then(|| RecoveryDecision::Escalate(watch.key.clone()));
         };
         let strategy = all[position];

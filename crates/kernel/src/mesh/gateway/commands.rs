@@ -89,7 +89,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 fn services(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "services",
-        columns![service canary mirror copies_answered copies_dropped],
+        columns![service canary mirror mirrored mirrors_dropped],
     );
     for service in &cx.get::<Mesh>().gateway.registry.services {
         let [canary, mirror] = [&service.canary, &service.mirror].map(|it| match it {

@@ -45,7 +45,7 @@ fn status(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
         let [a, b, c, d, e, f, g, h] = DhcpMessageType::ALL.map(of);
         table.row(cells! { view.name, a, b, c, d, e, f, g, h, client.ignored });
     }
-    let mut table = report.table("flaws", columns![interface flaw times]);
+    let mut table = report.table("invalid replies", columns![interface error times]);
     for view in &clients {
         for (flaw, times) in view.client.errors.nonzero() {
             table.row(cells! { view.name, flaw.name(), times });
@@ -179,7 +179,7 @@ fn show(view: &DhcpInterfaceView<'_>, now: Instant, report: &mut Report) {
         }
     }
     fields
-        .value("acts_in_ns", until(client.next_at, now))
+        .value("next_action_in_ns", until(client.next_at, now))
         .text("transaction", &hex(client.transaction))
         .text(
             "hardware_address",

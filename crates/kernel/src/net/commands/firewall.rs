@@ -59,7 +59,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .count("allowed", counts.allowed)
         .count("denied", counts.denied)
         .count("rejected", counts.rejected)
-        .count("rejected_without_a_word", counts.rejects_suppressed);
+        .count("rejects_suppressed", counts.rejects_suppressed);
     report
         .fields("fast path")
         .value("fast_path_hit_ratio", Value::Ratio { of, to })
@@ -81,14 +81,10 @@ fn report_flows(firewall: &Firewall, report: &mut Report) {
     let (flows, counts) = (firewall.flows(), firewall.flows().counts());
     report
         .fields("flows")
-        .value("followed", flows.flow_count())
+        .value("tracked", flows.flow_count())
         .value("capacity", flows.capacity())
-        .counters(&counts)
-        // These counts are always zero, because a full table evicts old flows. They are kept for programs that expect
-        // them in the output.
-        .count("refused_for_room", 0)
-        .count("refused_for_tenant", 0);
-    let mut stages = report.table("flows by stage", columns![stage flows time_out_ns]);
+        .counters(&counts);
+    let mut stages = report.table("flows by stage", columns![stage flows timeout_ns]);
     for stage in FlowState::ALL {
         stages.row(cells! { stage.name(), flows.count_in_state(stage), stage.idle_timeout() });
     }
@@ -111,7 +107,7 @@ fn flows(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
             table.row(cells! { format_args!("{address}"), count });
         }
     }
-    let columns = columns![protocol began local remote stage silent_ns packets bytes tenant];
+    let columns = columns![protocol direction local remote stage idle_ns packets bytes tenant];
     let mut table = report.table("longest idle flows", columns);
     let flows = firewall.flows().iter().map(|(_, flow)| flow);
     for flow in flows.filter(|flow| is_wanted(flow)).take(FLOWS_SHOWN) {
@@ -129,7 +125,7 @@ fn forget(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
     let remote = parse_remote(call.text(0).unwrap_or_default())?;
     let flows = cx.get::<Network>().firewall().flows().iter();
     let count = flows.filter(|(_, flow)| remote.contains(&flow.key.remote));
-    report.fields("").value("forgotten_flows", count.count());
+    report.fields("").value("deleted_flows", count.count());
     cx.get_mut::<Network>().firewall_mut().remove_flows(&remote);
     Ok(CommandOutcome::Done)
 }

@@ -35,7 +35,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .count("received_bytes", outside.received_bytes)
         .count("sent_frames", outside.sent_frames)
         .count("sent_bytes", outside.sent_bytes)
-        .count("errors_withheld", network.icmp_errors_withheld);
+        .count("errors_suppressed", network.icmp_errors_withheld);
     let mut table = report.table("protocols", columns![protocol received sent errors]);
     for (name, counters) in network.protocols.by_protocol() {
         table.row(cells! { name, counters.received, counters.sent, counters.errors });
@@ -56,7 +56,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 fn interfaces(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let network = cx.get::<Network>().stack();
     let columns = columns![
-        name state tenant hardware mtu_bytes received_frames received_bytes sent_frames
+        name state tenant hardware mtu received_frames received_bytes sent_frames
         sent_bytes received_drops sent_drops
     ];
     let mut table = report.table("interfaces", columns);
@@ -111,7 +111,7 @@ fn routes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 fn neighbours(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let now = cx.now();
     let network = cx.get::<Network>().stack();
-    let columns = columns![address hardware interface state heard_ns];
+    let columns = columns![address hardware interface state last_seen_ns];
     let mut table = report.table("neighbours", columns);
     for neighbour in network.neighbours.iter() {
         let address = format_args!("{}", neighbour.address);

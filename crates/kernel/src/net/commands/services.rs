@@ -20,7 +20,7 @@ pub(crate) const SERVICE_KEYWORDS: &[&str] = &["echo", "discard", "chargen", "of
 
 const COLUMNS: &[&str] = columns![
     service port offered connections open refused received_bytes sent_bytes datagrams
-    ignored last_bytes last_sum
+    ignored last_bytes last_checksum
 ];
 
 /// Starts an additional service, or stops all services.

@@ -180,7 +180,7 @@ pub(super) fn run(
         report
             .fields("per packet")
             .value("parse_ns", parse)
-            .value("look_up_ns", look_up)
+            .value("lookup_ns", look_up)
             .value("queue_ns", queue)
             .value("port_to_port_ns", whole.filter(|_| forwarded > 0))
             .value(

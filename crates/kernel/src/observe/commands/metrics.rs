@@ -62,7 +62,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .count("measurements", collecting.measurements)
         .count("collected", collecting.collections)
         .value("last_took_ns", collecting.last)
-        .value("longest_ns", collecting.longest)
+        .value("max_ns", collecting.longest)
         .value("spent_ns", collecting.spent)
         .value(
             "spent_ratio",
@@ -78,7 +78,8 @@ fn metrics(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     let samples = MetricsSnapshot::collect(cx, call.text(0).unwrap_or_default());
     for sample in &samples.all {
         if let SampleValue::Counter(value) | SampleValue::Gauge(value) = sample.value {
-            let mut table = report.continue_table("counts and levels", columns![name labels value]);
+            let mut table =
+                report.continue_table("counters and gauges", columns![name labels value]);
             table.row(cells! { sample.name, samples.labels_of(sample), value });
         }
     }
@@ -90,7 +91,7 @@ fn metrics(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     }
     for sample in &samples.all {
         if let SampleValue::Histogram(times) = &sample.value {
-            let columns = columns![name labels count p50_ns p99_ns longest_ns];
+            let columns = columns![name labels count p50_ns p99_ns max_ns];
             let (p50, p99) = (times.quantile_per_mille(500), times.quantile_per_mille(990));
             report.continue_table("latencies", columns).row(cells! {
                 sample.name, samples.labels_of(sample), times.count(), p50, p99, times.longest()

@@ -54,7 +54,7 @@ fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
             "heap_used_bytes",
             "disk_latency",
             "disk_errors",
-            "interface_dropped_for_room",
+            "interface_overruns",
             "raft_leader",
             "limit_refused",
         ],
@@ -96,7 +96,7 @@ fn status(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
 }
 
 fn alerts(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let columns = columns![alert about state severity value rule for_ns acknowledged summary];
+    let columns = columns![alert subject state severity value rule for_ns acknowledged summary];
     let mut table = report.table("alerts", columns);
     for (watch, series) in cx.get::<Monitor>().watcher.alerts() {
         let rule = &watch.rule;
@@ -120,7 +120,7 @@ fn format_reading(reading: Option<AlertReading>) -> Option<Text<24>> {
 }
 
 fn rules(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let mut table = report.table("rules", columns![name rule from silent_for_ns]);
+    let mut table = report.table("rules", columns![name rule from silenced_for_ns]);
     for watch in cx.get::<Monitor>().watcher.rules() {
         let now = cx.now();
         let silent_for = watch.silent_until.filter(|until| *until > now);
@@ -141,7 +141,7 @@ fn history(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     let count = call.number(0).unwrap_or(EVENTS_SHOWN) as usize;
     let mut table = report.table(
         "history",
-        columns![time at_ns alert about state severity value],
+        columns![time at_ns alert subject state severity value],
     );
     let events = cx.get::<Monitor>().sinks.history.iter().rev();
     for event in events.take(count) {
@@ -255,7 +255,7 @@ fn webhook(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
 /// Adds the firing alerts to `status all`, if there are any.
 pub(crate) fn add_firing_alerts(cx: &KernelContext, report: &mut Report) {
     let alerts = cx.get::<Monitor>().watcher.alerts();
-    let columns = columns![alert about severity value for_ns];
+    let columns = columns![alert subject severity value for_ns];
     for (watch, series, firing) in alerts.filter_map(|(watch, it)| Some((watch, it, it.firing()?)))
     {
         let mut table = report.continue_table("alerts", columns);

@@ -13,7 +13,7 @@ const RULES: [(&str, &str, &str); 20] = [
         "a disk responds slowly", "io"),
     ("disk-errors disk_errors > 0/s quiet 10m",
         "a disk reports errors and may need replacing", "log warn"),
-    ("packets-dropped interface_dropped_for_room > 1/s for 30s",
+    ("packets-dropped interface_overruns > 1/s for 30s",
         "packets arrive faster than this node reads them", "net interfaces"),
     ("ticks-slow ticks_slow > 1/s for 1m",
         "this node is overloaded and responds slowly", "threads"),

@@ -187,7 +187,7 @@ impl BenchResults {
     }
 
     pub fn write_report(&self, report: &mut Report) {
-        let columns = columns![operation samples at_once p50_ns p90_ns p99_ns longest_ns];
+        let columns = columns![operation samples per_sample p50_ns p90_ns p99_ns max_ns];
         let mut table = report.table("operations", columns);
         for Percentiles { series, picos } in &self.percentiles {
             let [p50, p90, p99, max] = picos.map(|of| Value::Ratio { of, to: 1_000 });
@@ -199,7 +199,7 @@ impl BenchResults {
             .fields("firewall, packets of a busy node")
             .value("rules", workload::RULE_COUNT)
             .value("packets", to)
-            .value("without_search_ratio", Value::Ratio { of, to });
+            .value("fast_path_ratio", Value::Ratio { of, to });
     }
 }
 

@@ -34,7 +34,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let current = cx.get::<Optimizer>().level;
-    let mut levels = report.table("levels", columns![level in_force effect]);
+    let mut levels = report.table("levels", columns![level active effect]);
     for level in OptimizeLevel::ALL {
         levels.row(cells! { level.number(), level == current, level.description() });
     }
@@ -71,7 +71,7 @@ fn bench(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 fn profile(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let columns = columns![operation times p50_ns p90_ns p99_ns longest_ns];
+    let columns = columns![operation times p50_ns p90_ns p99_ns max_ns];
     let mut table = report.table("latest", columns);
     let mut add = |name, recent: &mut dyn Iterator<Item = &u32>| {
         let mut recent: Vec<u64> = recent.map(|took| (*took).into()).collect();
@@ -109,13 +109,13 @@ fn stats(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
             fast_checks + looked_up.iter().sum::<u64>(),
         ),
     ];
-    let mut table = report.table("fast paths", columns![checks_of checks fast_path hit_ratio]);
+    let mut table = report.table("fast paths", columns![subsystem checks fast_path hit_ratio]);
     for (name, of, to) in paths {
         table.row(cells! { name, to, of, Value::Ratio { of, to } });
     }
     report
         .fields("control loop")
         .count("rounds", cx.tick.ticks)
-        .count("without_sleep", cx.get::<Optimizer>().ticks_awake);
+        .count("busy_polls", cx.get::<Optimizer>().ticks_awake);
     Ok(())
 }

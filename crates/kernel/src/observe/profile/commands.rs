@@ -109,7 +109,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     let Some(profiler) = cx.machine.profiler() else {
         fields
             .text("state", "not sampled here")
-            .text("keeps", keeps);
+            .text("trigger", keeps);
         return Ok(());
     };
     let stats = profiler.stats();
@@ -121,16 +121,16 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     };
     fields
         .text("state", state)
-        .text("keeps", keeps)
+        .text("trigger", keeps)
         .count("samples", stats.samples)
         .count("lost", stats.lost)
         .value("sample_took_ns", mean)
-        .value("longest_ns", (stats.samples > 0).then_some(stats.longest))
+        .value("max_ns", (stats.samples > 0).then_some(stats.longest))
         .count("profiles_bytes", profiles.bytes())
         .count("profiles_max_bytes", profiles.bytes_max);
     let mut table = report.table(
         "profiles",
-        columns![number kept_because started_ns lasted_ns rate_per_s samples busy_ratio],
+        columns![number trigger started_ns duration_ns rate_per_s samples busy_ratio],
     );
     let running = profiles.running.iter().map(|it| (&it.profile, "running"));
     let kept = profiles.retained.iter().rev().map(|it| (&**it, it.reason));
@@ -266,7 +266,7 @@ fn show_profile(profile: &Profile, report: &mut Report) {
     let mut fields = report.fields("profile");
     fields
         .count("number", profile.number)
-        .value("lasted_ns", profile.end.since(profile.start))
+        .value("duration_ns", profile.end.since(profile.start))
         .value("samples", profile.tree.samples)
         .value("busy_ratio", profile.busy_ratio())
         .count("lost", profile.lost);
@@ -376,7 +376,7 @@ pub(super) fn locks(_: &Call, cx: &KernelContext, report: &mut Report) -> Result
     let mut sites = Vec::new();
     profiler(cx)?.visit_locks(&mut |site| sites.push(*site));
     sites.sort_indirect_by_key(|site| Reverse(site.waited));
-    let mut table = report.table("locks", columns![place waits waited_ns longest_ns]);
+    let mut table = report.table("locks", columns![location waits waited_ns max_ns]);
     for site in sites {
         let (file, line) = site.location.map_or(("others", 0), file_and_line);
         table.row(cells! {
@@ -404,8 +404,8 @@ pub(super) fn threads_and_jobs(
     threads
         .threads
         .sort_indirect_by_key(|thread| Reverse(thread.waited));
-    let columns = columns![thread waited_ns longest_ns ran_ns];
-    let mut table = report.table("threads that were ready and had no core", columns);
+    let columns = columns![thread waited_ns max_ns ran_ns];
+    let mut table = report.table("run queue latency", columns);
     let waited = threads.threads.iter();
     for thread in waited.filter(|thread| thread.waited > Duration::ZERO) {
         table.row(cells! {
@@ -414,8 +414,8 @@ pub(super) fn threads_and_jobs(
     }
     let mut sites: Vec<_> = cx.jobs.sites.iter().collect();
     sites.sort_indirect_by_key(|site| Reverse(site.waits.sum()));
-    let columns = columns![ordered_at jobs waited_ns p99_ns longest_ns];
-    let mut table = report.table("jobs between their order and their beginning", columns);
+    let columns = columns![submitted_from jobs waited_ns p99_ns max_ns];
+    let mut table = report.table("job queue latency", columns);
     for JobSiteStats { location, waits } in sites {
         let (file, line) = file_and_line(location);
         table.row(cells! {
@@ -448,7 +448,7 @@ pub(super) fn memory(_: &Call, cx: &KernelContext, report: &mut Report) -> Resul
     report
         .fields("heap")
         .count("heap_used_bytes", view.heap_used_bytes)
-        .count("seen_in_samples_bytes", known)
+        .count("sampled_bytes", known)
         .count("profiles_bytes", cx.get::<Profiles>().bytes());
     let mut spots = tree.hotspots();
     spots.sort_indirect_by_key(|spot| Reverse(spot.self_samples));

@@ -68,7 +68,7 @@ fn requests(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), 
     let count = call.number(0).unwrap_or(REQUESTS_DEFAULT) as usize;
     let ended = || cx.spans.ended_spans().1.filter(|span| span.is_request);
     let skipped = ended().count().saturating_sub(count);
-    let columns = columns![time trace name about duration_ns kept error];
+    let columns = columns![time trace name summary duration_ns kept error];
     let mut table = report.table("requests", columns);
     for span in ended().skip(skipped) {
         let time = cx.clock.at(span.start).map(WallTime::text);
@@ -88,7 +88,7 @@ fn requests(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), 
 }
 
 fn latency(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let columns = columns![span count p50_ns p90_ns p99_ns p999_ns longest_ns slowest_kept];
+    let columns = columns![span count p50_ns p90_ns p99_ns p999_ns max_ns slowest_trace];
     let mut table = report.table("latency", columns);
     for latency in cx.spans.latencies() {
         let times = &latency.times;

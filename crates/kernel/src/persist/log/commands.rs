@@ -52,7 +52,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .count("kept", retained)
         .count("first", head.entries - retained)
         .value("head", format_args!("{}", Hex(&head.hash)))
-        .text("kept_in", stored_in(cx))
+        .text("stored_in", stored_in(cx))
         .count("operations_denied", trail.operations_denied(&cx.handlers))
         .count("device_records_missed", trail.device_records_missed());
     report_persisted(cx, report);
@@ -96,7 +96,7 @@ fn report_persisted(cx: &KernelContext, report: &mut Report) {
         .count("earlier_boots", writer.past.boots)
         .count("entries_of_this_boot", writer.persisted)
         .count("entries_missed", writer.missed)
-        .count("records_that_made_room", log.counters.given_up)
+        .count("records_dropped", log.counters.evicted)
         .count("records_unreadable", writer.past.malformed);
 }
 
@@ -141,7 +141,7 @@ fn report_verification(trail: &AuditTrail, report: &mut Report) {
     fields
         .value("entries", verified.map(|verified| verified.entries))
         .value("slices", last.map(|last| last.slices))
-        .count("with_findings", verification.failure_count());
+        .count("failed", verification.failure_count());
 }
 
 fn report_anchors(trail: &AuditTrail, report: &mut Report) {
@@ -153,10 +153,13 @@ fn report_anchors(trail: &AuditTrail, report: &mut Report) {
         .value("newest_at_ns", newest.map(|record| record.at))
         .value("newest_in", location.map(|location| location.name()))
         .count("entries_anchored", anchors.entries_anchored())
-        .count("entries_behind", anchors.entries_unanchored(&trail.head()))
-        .value("on_its_way", anchors.is_pending())
+        .count(
+            "entries_not_anchored",
+            anchors.entries_unanchored(&trail.head()),
+        )
+        .value("pending", anchors.is_pending())
         .count("refused", anchors.failure_count())
-        .count("left_without_one", trail.evicted_unanchored());
+        .count("dropped_unanchored", trail.evicted_unanchored());
 }
 
 fn report_counts<'n>(

@@ -548,8 +548,8 @@ impl VerificationResult {
                     .count("first", intact.first)
                     .count("next", intact.next)
                     .value("head", format_args!("{}", Hex(&intact.head)))
-                    .value("anchors_that_fit", intact.anchors)
-                    .value("anchors_that_left", intact.anchors_evicted)
+                    .value("anchors_verified", intact.anchors)
+                    .value("anchors_expired", intact.anchors_evicted)
                     .value("slices", self.slices);
             }
             Err(finding) => report.fail(format_args!("the audit trail is broken: {finding}")),

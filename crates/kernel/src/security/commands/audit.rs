@@ -60,7 +60,7 @@ fn filter(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     let skipped = fitting.saturating_sub(SHOWN_MAX);
     report
         .fields("")
-        .value("fitting", fitting)
+        .value("matching", fitting)
         .value("shown", fitting - skipped);
     report_entries(matching().skip(skipped).map(|sealed| &sealed.entry), report);
     Ok(())
@@ -98,7 +98,7 @@ fn anchor(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResul
 
 fn anchors(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let trail = &cx.get::<Security>().audit;
-    let columns = columns![number at_ns entries in still_kept head];
+    let columns = columns![number at_ns entries stored_in in_memory head];
     let mut table = report.table("anchors in PCR 12", columns);
     for record in trail.anchors().records() {
         let bank = match record.result {

@@ -90,7 +90,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
         .count("grants", (rights().count() - delegations) as u64)
         .count("delegations", delegations as u64)
         .count("changes_refused", grants.refused_count());
-    let columns = columns![subject standing for_a_time policy];
+    let columns = columns![subject standing temporary policy];
     let mut table = report.table("subjects", columns);
     for &subject in grants.subjects() {
         let own = rights().filter(|right| right.to == subject);
@@ -104,7 +104,8 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
             &*set_text(policy, Policy::MASKED)
         });
     }
-    let columns = columns![number from to capabilities constraints running ends_in_ns by version];
+    let columns =
+        columns![number from to capabilities constraints running expires_in_ns by version];
     let mut table = report.table("rights", columns);
     for right in rights() {
         table.row(&[
@@ -160,7 +161,7 @@ fn report_request(request: &GrantRequest, cx: &KernelContext, report: &mut Repor
         .value("number", cx.handlers.grants().next_right_number())
         .value("to", format_args!("{}", request.to))
         .value("capabilities", format_args!("{}", request.capabilities))
-        .value("ends_in_ns", request.time_to_live)
+        .value("expires_in_ns", request.time_to_live)
         .value("constraints", format_args!("{}", request.constraints))
         .text("temporary", "on this node, and not beyond a reboot");
 }
@@ -171,7 +172,7 @@ fn revoke(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
     report
         .fields("")
         .value("revoked", number)
-        .count("ended_with_it", grants.descendant_count(number) as u64);
+        .count("also_revoked", grants.descendant_count(number) as u64);
     apply(call, cx, &GrantChange::Revoke { number })
 }
 
@@ -229,7 +230,7 @@ fn check(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     if let Some(port) = port {
         fields.count("port", port.into());
     }
-    fields.value("is_allowed", found.is_ok());
+    fields.value("allowed", found.is_ok());
     match found {
         Ok(AccessBasis::Standing) => fields.text("why", "standing capability"),
         Ok(AccessBasis::Right(number)) => {
@@ -249,7 +250,7 @@ fn audit(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     report
         .fields("events")
         .count("kept", retained as u64)
-        .count("forgotten", grants.events_dropped());
+        .count("dropped", grants.events_dropped());
     let mut table = report.table("totals since boot", columns![event times]);
     for kind in CapabilityEventKind::ALL {
         table.row(cells! { kind.name(), grants.event_count(kind) });

@@ -119,7 +119,7 @@ impl CheckedAccess<'_> {
         } = self.explanation;
         let effect = rule.and_then(|index| self.policy.rules().get(index));
         let is_allowed = effect.is_some_and(|entry| entry.rule.effect.allows());
-        let mut table = report.table("why", columns![stage says because]);
+        let mut table = report.table("why", columns![stage result reason]);
         let mut row = |stage: &'static str, passes: bool, reason: StageReason| {
             let verdict = if passes { "passes" } else { "denies" };
             table.row(cells! { stage, verdict, Value::Text(&reason) });

@@ -32,7 +32,7 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
             count(|status| *status == ComplianceStatus::Unknown),
         );
     report_requirements(rows, report);
-    let columns = columns![began_at_ns ended_at_ns requirement reason];
+    let columns = columns![started_at_ns ended_at_ns requirement reason];
     let mut table = report.table("violations", columns);
     for violation in compliance.violations() {
         let ended = violation.ended.map(Value::from);
@@ -45,7 +45,7 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
 }
 
 fn report_requirements(rows: &[RequirementState], report: &mut Report) {
-    let columns = columns![requirement state since_at_ns violations last_at_ns demand];
+    let columns = columns![requirement state since_at_ns violations last_at_ns description];
     let mut table = report.table("requirements", columns);
     for row in rows {
         let last = row.last_violation.map(Value::from);

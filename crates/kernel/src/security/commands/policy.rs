@@ -38,7 +38,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .count("allowed", decided(Effect::Allow))
         .count("audited", decided(Effect::Audit))
         .count("denied", decided(Effect::Deny))
-        .count("lock_outs_refused", counts.refused_lock_outs);
+        .count("lockouts_refused", counts.refused_lock_outs);
     let mut denials = report.table("denials", columns![stage denied]);
     for (stage, denied) in PolicyStage::ALL.iter().zip(counts.denied_by_stage) {
         denials.row(cells! { stage.name(), denied });

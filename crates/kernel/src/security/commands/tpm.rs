@@ -66,7 +66,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .value("vendor", known(Some(&tpm.identity.vendor)))
         .value("firmware_version", tpm.identity.firmware_version)
         .counters(&tpm.counters)
-        .value("longest_ns", tpm.counters.latency.longest());
+        .value("max_ns", tpm.counters.latency.longest());
     report
         .fields("event log")
         .count("events", log.len() as u64)
@@ -95,7 +95,7 @@ fn known(text: Option<&str>) -> Value<'_> {
 
 fn log(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let log = cx.get::<Security>().measured.event_log();
-    let mut table = report.table("events", columns![event pcr type sha256 what]);
+    let mut table = report.table("events", columns![event pcr type sha256 description]);
     let newest = log.len().saturating_sub(EVENTS_SHOWN);
     let first = call.number(0).map_or(newest, |first| first as usize);
     for (index, event) in log.events().enumerate().skip(first).take(EVENTS_SHOWN) {

@@ -302,7 +302,7 @@ impl MeasuredBoot {
         }
         report
             .fields("registers")
-            .text("kept_by", self.root_of_trust_name())
+            .text("root_of_trust", self.root_of_trust_name())
             .text("bank", "sha256");
         add_pcrs(pcrs, report);
     }
@@ -312,7 +312,7 @@ impl MeasuredBoot {
             Ok(()) => {
                 report
                     .fields("verified")
-                    .value("fits", true)
+                    .value("log_matches_pcrs", true)
                     .text("registers", self.root_of_trust_name())
                     .count("events", self.event_log().len() as u64)
                     .count(
@@ -370,14 +370,14 @@ impl PolicyRecord {
             .count("times", self.stored)
             .count("policy_version", self.policy_version)
             .value("policy", format_args!("{}", Hex(&self.policy_digest)))
-            .value("is_in_force", is_in_force)
+            .value("active", is_in_force)
             .value("audit_head", format_args!("{}", Hex(&self.audit_head)))
             .count("audit_entries", self.audit_entries);
     }
 }
 
 fn add_pcrs(pcrs: &[Digest; PCRS_SHOWN], report: &mut Report) {
-    let mut table = report.table("pcrs", columns![pcr sha256 what]);
+    let mut table = report.table("pcrs", columns![pcr sha256 description]);
     for (pcr, value) in pcrs.iter().enumerate() {
         table.row(cells! { pcr, format_args!("{}", Hex(value)), pcr_purpose(pcr) });
     }

@@ -101,7 +101,7 @@ fn list(report: &mut Report) {
 
 fn list_group(group: Group, report: &mut Report) {
     for command in commands().filter(|command| command.group == group) {
-        let mut table = report.continue_table(group.name(), columns![command what]);
+        let mut table = report.continue_table(group.name(), columns![command description]);
         table.row(cells! { command.name, command.summary });
     }
 }
@@ -118,7 +118,7 @@ fn search(words: &[&str], report: &mut Report) -> Result<(), Failure> {
         let text = text.to_lowercase();
         words.iter().all(|word| text.contains(&word.to_lowercase()))
     };
-    let mut table = report.table("commands", columns![command what]);
+    let mut table = report.table("commands", columns![command description]);
     for command in commands() {
         let mut is_found = false;
         for (name, action) in subcommands(command) {
@@ -223,7 +223,7 @@ fn list_subcommands(
     shows_options: bool,
     report: &mut Report,
 ) {
-    let mut table = report.table("", columns![subcommand what]);
+    let mut table = report.table("", columns![subcommand description]);
     let mut example = None;
     for (name, action) in selected {
         let is_default = command.has_default && *name == command.actions[0].name;
@@ -248,7 +248,7 @@ fn list_subcommands(
 fn list_options(action: &Action, report: &mut Report) {
     let mut add = |option: &str, what: &str| {
         report
-            .continue_table("", columns![argument what])
+            .continue_table("", columns![argument description])
             .row(cells! { option, what });
     };
     for argument in action.arguments {

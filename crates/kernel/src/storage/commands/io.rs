@@ -55,7 +55,7 @@ const DEFAULT_LOAD: &str = "randread-4k";
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![
-        disk scheduler waiting held_back in_flight depth requests merged_ratio failed
+        disk scheduler waiting throttled in_flight depth requests merged_ratio failed
     ];
     let mut table = report.table("queues", columns);
     visit(cx, &mut |name, policy, view| {
@@ -90,7 +90,7 @@ fn policy(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 
 fn queues(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![
-        disk waiting held_back to_flush in_flight depth in_flight_high_water high_water
+        disk waiting throttled to_flush in_flight depth in_flight_high_water high_water
         capacity refused
     ];
     let mut table = report.table("queues", columns);
@@ -108,7 +108,7 @@ fn queues(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         let [urgent, real_time, best_effort, idle] = view.waiting_by_class.map(Value::from);
         table.row(cells! { name, urgent, real_time, best_effort, idle });
     });
-    let columns = columns![disk requests_max pieces_max transfer_max_bytes write_cache starts];
+    let columns = columns![disk requests_max segments_max transfer_max_bytes write_cache starts];
     let mut table = report.table("device limits", columns);
     for DiskSummary { info, .. } in &cx.snapshot.disks {
         table.row(cells! {
@@ -131,7 +131,7 @@ fn stats(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
             counts.retried, counts.overdue, counts.refused, counts.answers_ignored
         });
     });
-    let columns = columns![disk kind count p50_us p99_us longest_us];
+    let columns = columns![disk kind count p50_us p99_us max_us];
     let mut table = report.table("latency", columns);
     visit(cx, &mut |name, _, view| {
         let kinds = [

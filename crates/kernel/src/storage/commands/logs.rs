@@ -26,8 +26,8 @@ const VOLUMES: &str = LogArea::VOLUMES.name;
 
 fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![
-        log disk state first next safe used_bytes size_bytes batches flushes dropped
-        repaired made_room reopened note
+        log disk state first next durable used_bytes size_bytes batches flushes dropped
+        repaired evicted reopened note
     ];
     let storage = cx.get::<Storage>();
     if storage.system_disk.logs().is_none() && storage.pool.logs().next().is_none() {
@@ -51,7 +51,7 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
                 name, view.region.disk as u64, view.state.name(), known(view.first.0),
                 known(view.next.0), known(view.durable.0), known(bytes(view.used_sectors)),
                 bytes(view.area_sectors), counters.batches, counters.flushes,
-                counters.batches_dropped, counters.batches_mended, counters.given_up,
+                counters.batches_dropped, counters.batches_repaired, counters.evicted,
                 counters.reopened, note
             });
         };

@@ -56,7 +56,7 @@ impl PoolProblem {
     const fn state(self) -> &'static str {
         match self {
             Self::Damaged { .. } => "damaged",
-            Self::MissingDisks { .. } | Self::AllStale | Self::Diverged => "waits",
+            Self::MissingDisks { .. } | Self::AllStale | Self::Diverged => "waiting",
         }
     }
 }

@@ -73,14 +73,14 @@ pub(crate) fn report_mounted_pool(volumes: &Volumes, report: &mut Report) {
         .count("lost_pages", view.lost_pages)
         .count("rebuilds", view.rebuilds)
         .count("transactions", view.transactions)
-        .value("transaction_longest_ns", view.commit_latency_max.as_nanos())
-        .count("journal_renewals", view.checkpoints)
+        .value("transaction_max_ns", view.commit_latency_max.as_nanos())
+        .count("checkpoints", view.checkpoints)
         .count("page_misses", view.page_misses)
-        .count("contradictions", view.underflows)
+        .count("refcount_underflows", view.underflows)
         .count("answers_ignored", view.stray_completions);
     members(volumes, report);
     let walks = [view.running, view.scrubbed];
-    let mut table = report.table("scrub", columns![what state checked of repaired lost]);
+    let mut table = report.table("scrub", columns![name state checked total repaired lost]);
     for progress in walks.iter().flatten() {
         let what = match progress.mode {
             ScrubMode::Count => "count",
@@ -94,7 +94,7 @@ pub(crate) fn report_mounted_pool(volumes: &Volumes, report: &mut Report) {
         };
         table.row(cells! { what, state, progress.checked, of, progress.repaired, progress.lost });
     }
-    let mut table = report.table("lost", columns![of where]);
+    let mut table = report.table("lost", columns![owner location]);
     volumes.visit_lost_blocks(&mut |found| {
         let location = format_args!("{}", found.damage);
         table.row(cells! { found.name.as_str(), location });
@@ -128,7 +128,7 @@ fn volumes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
     }
     let volumes = &storage.volumes;
     let columns = columns![
-        name owner type state size_bytes referenced_bytes own_bytes tenant newest_snapshot
+        name owner type state size_bytes referenced_bytes exclusive_bytes tenant newest_snapshot
         requests_limit_per_s bytes_limit_per_s
     ];
     let mut table = report.table("volumes", columns);
@@ -170,7 +170,7 @@ fn volumes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
 }
 
 fn snapshots(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let columns = columns![name owner volume before size_bytes referenced_bytes own_bytes];
+    let columns = columns![name owner volume parent size_bytes referenced_bytes exclusive_bytes];
     let mut table = report.table("snapshots", columns);
     let volumes = &cx.get::<Storage>().volumes;
     for owner in VolumeOwner::ALL {

@@ -53,7 +53,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
 
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![
-        name image state engine for_ns busy_ns memory_bytes restarts ports ending
+        name image state engine for_ns busy_ns memory_bytes restarts ports exit_reason
     ];
     let now = cx.now();
     let mut table = report.table("containers", columns);
@@ -285,7 +285,7 @@ fn inspect(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     fields
         .text("name", &settings.name)
         .text("state", container.state.name())
-        .text("ending", &container.exit_reason)
+        .text("exit_reason", &container.exit_reason)
         .text("image", &settings.image)
         .value("sha256", Value::Format(format_args!("{digest}")));
     match container.reserved_bytes {

@@ -97,7 +97,7 @@ fn add_interface(call: &Call, cx: &mut KernelContext, _: &mut Report) -> Command
 
 fn show(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let columns = columns![
-        tenant device state asked_per_s elapsed_ns done bytes denied failed
+        tenant device state target_per_s elapsed_ns done bytes denied failed
         operations_per_s throughput_bytes_per_s
     ];
     let mut table = report.table("loads", columns);

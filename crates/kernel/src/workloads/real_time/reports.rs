@@ -125,7 +125,7 @@ pub(super) fn analyze(call: &Call, cx: &KernelContext, report: &mut Report) -> R
     };
     let mut table = report.table(
         "tests",
-        columns![core test of blocking_ns needs_ns has_ns result steps],
+        columns![core test subject blocking_ns demand_ns available_ns result steps],
     );
     let is_shown = |core: &usize| {
         new.map_or(real_time.on(*core).next().is_some(), |(id, _)| {
@@ -170,10 +170,7 @@ pub(super) fn latency(statistics: &RealTimeStatistics, report: &mut Report) {
         .fields("latency")
         .count("samples", times.count())
         .count("missed", statistics.misses)
-        .value(
-            "average_ns",
-            times.sum().as_nanos().checked_div(times.count()),
-        )
+        .value("avg_ns", times.sum().as_nanos().checked_div(times.count()))
         .value("p50_ns", times.quantile_per_mille(500))
         .value("p99_ns", times.quantile_per_mille(990))
         .value("max_ns", times.longest());

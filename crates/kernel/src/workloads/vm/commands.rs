@@ -74,7 +74,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
 ).with_examples(&["vm create linux --kernel vmlinuz --memory 256M", "vm create web --image debian.qcow2 --ssh-key key.pub", "vm list", "vm delete linux"])];
 
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let columns = columns![name state for_ns busy_ns memory_bytes exits ending];
+    let columns = columns![name state for_ns busy_ns memory_bytes exits exit_reason];
     let now = cx.now();
     let mut table = report.table("virtual machines", columns);
     for guest in &cx.get::<Guests>().all {

@@ -128,7 +128,7 @@ fn a_hundred_thousand_mutated_frames_at_each_kind_of_port_do_no_harm() {
         "malformed",
         "stacked VLAN tags",
         "VLAN not allowed",
-        "false source",
+        "spoofed source",
         "too large",
         "unknown peer",
     ] {

@@ -76,7 +76,7 @@ fn vlans_keep_their_frames_and_a_port_can_set_the_class() {
         assert!(site.exchange(Wire(wire), &hopping, machine).is_empty());
     }
     assert_eq!(
-        ["VLAN not allowed", "stacked VLAN tags", "false source"].map(|it| site.count(0, it)),
+        ["VLAN not allowed", "stacked VLAN tags", "spoofed source"].map(|it| site.count(0, it)),
         [2, 1, 1]
     );
     let mut marked = with_vlan_tag(

@@ -113,7 +113,7 @@ fn verdict_of(fabric: &Fabric, flow: &CachedFlow) -> String {
 fn flows(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "flows",
-        columns![port pair protocol from to class verdict packets total_bytes latency_ns longest_ns],
+        columns![port pair protocol from to class verdict packets total_bytes latency_ns max_ns],
     );
     let Some(fabric) = fabric(cx) else {
         return Ok(());
@@ -180,7 +180,7 @@ fn queues(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 }
 
 fn offloads(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let mut table = report.table("offloads", columns![card offload offered used why_not]);
+    let mut table = report.table("offloads", columns![card offload offered used reason]);
     for index in 0..NIC_COUNT {
         if let Some(nic) = cx.machine.port(index) {
             nic.visit_offloads(&mut |it| {

@@ -167,7 +167,7 @@ pub(super) fn trees(_: &Call, cx: &KernelContext, report: &mut Report) -> Result
 
 pub(super) fn routes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let name = |index| cx.get::<Network>().stack.interface_name(index);
-    let mut table = report.table("routes", columns![from to how]);
+    let mut table = report.table("routes", columns![from to type]);
     for (one, other) in fabric(cx).into_iter().flat_map(|it| &it.routes) {
         table.row(cells![name(*one), name(*other), "both ways"]);
     }
@@ -194,7 +194,7 @@ pub(super) fn translations(
     }
     let mut table = report.table(
         "connections",
-        columns![protocol from to new_from new_to expires_in_ns],
+        columns![protocol from to translated_from translated_to expires_in_ns],
     );
     let all = fabric(cx)
         .into_iter()

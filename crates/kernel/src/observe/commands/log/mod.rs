@@ -128,8 +128,8 @@ fn status(_: &Call, cx: &KernelContext, out: &mut Report) -> Result<(), Failure>
         .count("written", view.written)
         .count("kept", view.retained)
         .count("below_level", view.filtered)
-        .count("repeats_left_out", view.suppressed);
-    let mut table = out.table("repeating now", columns![place source left_out]);
+        .count("repeats_suppressed", view.suppressed);
+    let mut table = out.table("rate limited", columns![location source suppressed]);
     log.visit_rate_limited(|site| {
         let location = Text::<96>::format(format_args!(
             "{}:{}",

@@ -99,7 +99,7 @@ fn address(network: &Stack) -> Text<24> {
 
 /// Adds the table of rejections, unless it is empty.
 fn add_rejections(cx: &KernelContext, report: &mut Report) {
-    let columns = columns![what limit refused first_at_ns last_at_ns see];
+    let columns = columns![name limit refused first_at_ns last_at_ns see];
     for rejection in cx.get::<Observer>().rejections.iter() {
         let mut table = report.continue_table("refused because a limit was reached", columns);
         table.row(cells! {
@@ -151,7 +151,7 @@ pub(super) fn visit_warnings(cx: &KernelContext, visit: &mut Visitor<'_>) {
 }
 
 fn add_missing(cx: &KernelContext, report: &mut Report) {
-    let mut table = report.table("missing", columns![what reason]);
+    let mut table = report.table("missing", columns![name reason]);
     let devices = cx.devices();
     for (what, reason) in cx
         .boot_view()
@@ -225,7 +225,7 @@ fn add_problems(cx: &KernelContext, report: &mut Report) {
 }
 
 fn add_phases(cx: &KernelContext, report: &mut Report) {
-    let mut table = report.table("tick", columns![phase budget_ns longest_ns overruns]);
+    let mut table = report.table("tick", columns![phase budget_ns max_ns overruns]);
     for phase in &cx.tick.phases {
         table.row(cells! { phase.name, phase.budget, phase.longest, phase.overruns });
     }

@@ -57,7 +57,7 @@ fn machines(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     let guests = cx.get::<Guests>();
     let mut table = report.table(
         "machines",
-        columns![name parent zone depth tenant behind missed holds],
+        columns![name parent zone depth tenant behind missed capabilities],
     );
     for guest in &guests.all {
         let (name, running) = (guest.settings.name.as_str(), guest.running());
@@ -94,7 +94,7 @@ fn policies(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), 
     let guests = cx.get::<Guests>();
     call.text(0)
         .map_or(Ok(()), |name| guests.check_known(name))?;
-    let mut table = report.table("rules", columns![of number rule]);
+    let mut table = report.table("rules", columns![owner number rule]);
     let show = |(of, number, rule): (&str, usize, &ZoneRule)| {
         table.row(cells! { of, number, format_args!("{rule}") });
     };
