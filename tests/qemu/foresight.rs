@@ -38,7 +38,7 @@ fn a_busy_container_is_throttled_shed_and_resumed() -> Result<()> {
     ensure!(node.container_field("spin", "state")? == "running");
     node.guest.run("recover run restart-container spin")?;
     // The benchmark leaves the heap oversized for a second.
-    node.guest.run("mem bench 64")?;
+    node.guest.run("mem bench --size 64")?;
     let (has_gained, output) = node.guest.try_run("recover run defragment")?;
     ensure!(
         has_gained || output.contains("no memory was gained"),

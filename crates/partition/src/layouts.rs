@@ -698,8 +698,8 @@ impl FormatOutcome {
             ) => {
                 let (first, count) = GptGeometry::of(&self.facts).table_extent(false);
                 report.fail(format_args!(
-                    "{name}: {error}; to erase it first, run: disk zero {name} 0 {PROBE_SECTORS} force; \
-                     disk zero {name} {first} {count} force"
+                    "{name}: {error}; to erase it first, run: disk zero {name} 0 {PROBE_SECTORS} --force; \
+                     disk zero {name} {first} {count} --force"
                 ));
             }
             (Err(error), _) => report.fail(format_args!("{name}: {error}")),

@@ -200,7 +200,7 @@ impl Testbed {
             "mesh register web 10.77.0.2:8081",
             "lb create front 8080",
             "lb add front 10.77.0.2:8081",
-            "diststore start 2",
+            "diststore start --replicas 2",
         ] {
             world.exec_ok(0, line);
         }

@@ -110,7 +110,7 @@ const COMMANDS = {
     await page.addInitScript((token) => sessionStorage.setItem("token", token), token);
     await page.goto(address + "/#/terminal", WITHIN);
     // The first report is longer than a frame.
-    const steps = [["limits", "TERMINALS_MAX"], ["net ping 127.0.0.1 60", "interrupted"], ["echo again", "again"]];
+    const steps = [["limits", "TERMINALS_MAX"], ["net ping 127.0.0.1 --count 60", "interrupted"], ["echo again", "again"]];
     for (const [line, text] of steps) {
       await page.fill("#command", line, WITHIN);
       await page.keyboard.press("Enter");

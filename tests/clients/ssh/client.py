@@ -209,7 +209,7 @@ def files():
 
 
 def volumes():
-    ssh("storage create db block 256K; storage create bag file 2M; storage write db 100001 kept")
+    ssh("storage create db --type block --size 256K; storage create bag --type file --size 2M; storage write db 100001 kept")
     sent = made("sent", 100_001)
     scp("sent", "node:/volumes/db")
     scp("node:/volumes/db", "got")
@@ -290,7 +290,7 @@ def outside():
 def speed():
     for target, size in [("speed", 8 << 20), ("/volumes/raw", 2 << 20), ("/volumes/keys/speed", 2 << 20)]:
         if target == "speed":
-            ssh("storage create raw block 2M; storage create keys file 4M")
+            ssh("storage create raw --type block --size 2M; storage create keys --type file --size 4M")
         made("sent", size)
         for words in [("sent", "node:" + target), ("node:" + target, "got")]:
             began = time.monotonic()
@@ -303,7 +303,7 @@ def speed():
 
 
 def poweroff():
-    assert ssh("poweroff force")[0] == "powering off\n"
+    assert ssh("poweroff --force")[0] == "powering off\n"
 
 
 began = time.monotonic()

@@ -340,7 +340,7 @@ fn a_syslog_server_gets_the_log(syslog: &SyslogServer) -> anyhow::Result<()> {
 /// Checks that pprof gets binary data. Its profiles are gzip files, whereas the shell writes only text.
 fn pprof_gets_bytes(server: &mut HttpServer) -> anyhow::Result<()> {
     server.guest.run("profile start --rate 1000")?;
-    server.guest.run("selftest jobs 1")?;
+    server.guest.run("selftest jobs --seconds 1")?;
     server.guest.run("profile stop")?;
     let request =
         "GET /debug/pprof/profile HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";

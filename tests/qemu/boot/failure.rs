@@ -209,7 +209,7 @@ fn a_panic_report_is_complete_while_the_other_cores_are_busy() {
     for command in ["debug panic", "debug fault", "debug overflow"] {
         let mut session = Session::boot(&config).unwrap();
         // Keep threads running and being pre-empted on every core for the rest of the test.
-        assert!(session.run("selftest preemption 600").unwrap().ok);
+        assert!(session.run("selftest preemption --seconds 600").unwrap().ok);
         assert!(session.run(command).unwrap().ok);
         let report = PanicReport::wait(&mut session, REPORT_WITHIN).unwrap();
         check_report(&report).unwrap();

@@ -197,12 +197,15 @@ impl UnusualMachine {
                 guest.expect_output("device report", "eth0")?;
 
                 poll::until("an answer to a ping", WITHIN, || {
-                    Ok(guest.try_run("net ping 10.0.2.2 1")?.0.then_some(()))
+                    Ok(guest
+                        .try_run("net ping 10.0.2.2 --count 1")?
+                        .0
+                        .then_some(()))
                 })?;
             }
             Sector => {
                 let last = self.disk_mib * 2048 - 1;
-                guest.run(&format!("disk write disk0 {last} abc force"))?;
+                guest.run(&format!("disk write disk0 {last} abc --force"))?;
                 guest.expect_output(&format!("disk read disk0 {last}"), "61 62 63")?;
             }
             Files => {
@@ -220,9 +223,9 @@ impl UnusualMachine {
             }
             Says(text) => drop(guest.wait_for_output("device report", text)?),
             PoolOfTib(size) => {
-                guest.run("storage create db block 1M")?;
+                guest.run("storage create db --type block --size 1M")?;
                 guest.run("storage write db 0 far")?;
-                guest.expect_output("storage read db 0 3", "far")?;
+                guest.expect_output("storage read db 0 --count 3", "far")?;
                 let bytes = guest.run("storage status")?.number("pool", "size_bytes")?;
                 ensure!(bytes.div_ceil(1 << 40) == size, "{bytes} bytes");
             }

@@ -121,7 +121,10 @@ fn a_cut_link_and_a_dead_node_are_noticed_and_heal() -> anyhow::Result<()> {
     expect_all(&mut cluster, &[1, 2, 3], "joined")?;
     // The message has several fragments, which the switch may drop. The longest has 55, and a busy host cannot carry
     // those within a message's lifetime.
-    let line = format!("cluster ping 2 {}", form::short_or_long(4000, 66_560));
+    let line = format!(
+        "cluster ping 2 --size {}",
+        form::short_or_long(4000, 66_560)
+    );
     poll::until("an answer to a long ping", SEEN_WITHIN, || {
         let ping = cluster.run(1, &line)?;
         // The transport drops a message that takes more than a second.

@@ -41,7 +41,7 @@ impl Site {
         };
         site.expect(1, "kv set ready yes", "OK")?;
         // After a timeout, the repeated command may find that it "was started already".
-        let start = format!("diststore start {}", plan.nodes.min(3));
+        let start = format!("diststore start --replicas {}", plan.nodes.min(3));
         site.expect(1, &start, "started")?;
         site.secret =
             site.ask(1, "diststore keys create tester")?.lines("")?[1].replace("secret_key = ", "");
@@ -338,7 +338,7 @@ echo load is over
         plan.machine = plan.machine.memory_mib(768);
         let disks = disks_with_fio(&plan)?;
         let mut site = Site::boot(plan, disks, 60)?;
-        site.ask(1, "storage create disk distributed 16M")?;
+        site.ask(1, "storage create disk --type distributed --size 16M")?;
         site.ask(1, "vm create one kernel=vmlinuz initrd=initrd mem=384 disk=disk 'cmdline=console=ttyS0 quiet cryptomgr.notests'")?;
         site.ask(1, "vm start one")?;
         site.expect(1, "vm logs one", "/ #")?;
@@ -355,7 +355,7 @@ echo load is over
             waited.with_context(|| {
                 format!(
                     "{:?}{}",
-                    site.cluster.run(1, "vm logs one 40"),
+                    site.cluster.run(1, "vm logs one --tail 40"),
                     site.describe()
                 )
             })
@@ -370,7 +370,7 @@ echo load is over
         }
         site.ask(1, "vm type one 'touch /stop'")?;
         site.expect(1, "vm logs one", "load is over")?;
-        let logs = site.cluster.run(1, "vm logs one 200")?.output;
+        let logs = site.cluster.run(1, "vm logs one --tail 200")?.output;
         let rounds = logs.split("fio ").skip(1).map(|it| {
             it.split([' ', '"'])
                 .map_while(|it| it.parse().ok())

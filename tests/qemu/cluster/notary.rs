@@ -57,7 +57,7 @@ impl Rig {
     }
 
     fn entries(&mut self, node: u8) -> anyhow::Result<Vec<String>> {
-        let answer = self.cluster.run(node, "bft entries 256 | json")?;
+        let answer = self.cluster.run(node, "bft entries --count 256 | json")?;
         Report::parse(&answer.output)?.text_column("entries", "text")
     }
 
@@ -120,7 +120,7 @@ impl Rig {
     /// The number of the newest entry that contains `needle`.
     fn find(&mut self, node: u8, needle: &str) -> anyhow::Result<u64> {
         poll::until(needle, WITHIN, || {
-            let answer = self.cluster.run(node, "bft entries 256 | json")?;
+            let answer = self.cluster.run(node, "bft entries --count 256 | json")?;
             let report = Report::parse(&answer.output)?;
             let texts = report.column("entries", "text")?;
             let index = texts

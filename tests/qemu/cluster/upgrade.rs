@@ -81,7 +81,7 @@ fn fill(cluster: &mut Cluster) -> Result<()> {
             &format!(
                 "firewall add deny in tcp port 2{node}00; network create lan{node}; put s motto{node}; \
              containers secrets create motto s; containers run web --name own --expose 80 --secret motto --restart always; \
-             storage create bag object 1M; storage keys put bag k v{node}; monitor add slow{node} disk_latency > 9s for 1m"
+             storage create bag --type object --size 1M; storage keys put bag k v{node}; monitor add slow{node} disk_latency > 9s for 1m"
             ),
         )?;
     }

@@ -41,7 +41,7 @@ fn sectors_are_the_same_on_both_sides_and_a_flush_outlives_a_killed_machine() {
 
     let device = Device::disk(path.clone());
     let mut guest = Guest::boot_plain(&config().with_device(device)).unwrap();
-    let report = guest.run("disk read disk0 100 8").unwrap();
+    let report = guest.run("disk read disk0 100 --count 8").unwrap();
     let rows = report.column("bytes", "bytes").unwrap();
     let read: Vec<u8> = rows
         .iter()
@@ -51,9 +51,9 @@ fn sectors_are_the_same_on_both_sides_and_a_flush_outlives_a_killed_machine() {
     assert!(read == noise, "the kernel reads something else");
 
     guest
-        .run("disk write disk0 7 'seen by the host' force")
+        .run("disk write disk0 7 'seen by the host' --force")
         .unwrap();
-    guest.run("disk zero disk0 100 1 force").unwrap();
+    guest.run("disk zero disk0 100 1 --force").unwrap();
     guest.run("disk flush disk0").unwrap();
     guest
         .expect_error("disk read disk0 8192", "disk0 has sectors 0 to 8191")

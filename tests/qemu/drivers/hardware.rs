@@ -77,7 +77,7 @@ fn reset_and_unplug_under_load(scratch: &TempDir, model: HardwareModel) -> Resul
     fs::write(&path, vec![0x5a; 40 << 20])?;
     let mut guest = Guest::boot_plain(&QemuConfig::new(Boot::Pvh).with_device(device.clone()))?;
     guest.wait_for_output("device list", "disk0")?;
-    guest.run("disk zero disk0 1 81918 force")?;
+    guest.run("disk zero disk0 1 81918 --force")?;
     let mut wanted = vec![0; 40 << 20];
     wanted[..512].fill(0x5a);
     wanted[(40 << 20) - 512..].fill(0x5a);
@@ -88,7 +88,7 @@ fn reset_and_unplug_under_load(scratch: &TempDir, model: HardwareModel) -> Resul
         "zero"
     };
     for sector in [0, 81912] {
-        guest.run(&format!("disk {erase} disk0 {sector} 8 force"))?;
+        guest.run(&format!("disk {erase} disk0 {sector} 8 --force"))?;
     }
     guest.format_first_disk()?;
     guest.run("put kept.txt from before")?;
@@ -96,7 +96,7 @@ fn reset_and_unplug_under_load(scratch: &TempDir, model: HardwareModel) -> Resul
     let controller = devices.column("attached", "controller")?[0]
         .as_str()
         .context("no address")?;
-    guest.run("device load start 1 block 2MB 60")?;
+    guest.run("device load start 1 block 2MB --seconds 60")?;
     guest.run(&format!("device reset {controller}"))?;
     guest.run("disk read disk0 0")?;
     // QEMU cannot unplug a SATA disk, and the SCSI bus is not rescanned.
@@ -201,7 +201,7 @@ fn stream_reset_and_unplug(model: HardwareModel) -> Result<()> {
         Some(_) => (find_bus_address(&mut guest, "driver", "xhci")?, "log warn"),
         None => (find_bus_address(&mut guest, "name", "eth0")?, "device list"),
     };
-    guest.run("device load start 1 network 1MB 60 10.77.0.1:9")?;
+    guest.run("device load start 1 network 1MB --seconds 60 --target 10.77.0.1:9")?;
     guest.run(&format!("device reset {card}"))?;
     host::check_echo(&lab, ADDRESS, b"after a reset")?;
     has_no_errors(&mut guest)?;
@@ -261,7 +261,7 @@ fn a_chain_of_hubs_with_all_kinds_of_devices_is_listed_and_can_be_unplugged() ->
     guest.run("disk read disk0 6000000000")?;
     guest.wait_for_output("dhcp status", "10.0.2.15")?;
 
-    guest.run("device load start 1 block 1MB 60")?;
+    guest.run("device load start 1 block 1MB --seconds 60")?;
     guest.unplug("hub")?;
     guest.wait_for_output("log warn", "USB hub was unplugged")?;
     guest.wait_for_output("disk read disk0 0", "there is no disk")?;

@@ -56,7 +56,9 @@ fn a_network_device_that_is_unplugged_works_again_when_it_is_back() {
     guest.unplug("net0").unwrap();
     expect_devices(&mut guest, before - 1).unwrap();
     expect_removal_listed(&mut guest).unwrap();
-    let (ok, output) = guest.try_run(&format!("net ping {HOST} 1")).unwrap();
+    let (ok, output) = guest
+        .try_run(&format!("net ping {HOST} --count 1"))
+        .unwrap();
     assert!(!ok, "{output}");
 
     guest.plug(&device).unwrap();
@@ -101,7 +103,7 @@ fn a_device_that_is_unplugged_in_a_transfer_leaves_a_working_shell() {
 /// Pings the host until the outcome matches `succeeds`.
 fn expect_ping(guest: &mut Guest, succeeds: bool) -> anyhow::Result<()> {
     poll::until("the ping's result", NOTICED_WITHIN, || {
-        let (is_ok, _) = guest.try_run(&format!("net ping {HOST} 1"))?;
+        let (is_ok, _) = guest.try_run(&format!("net ping {HOST} --count 1"))?;
         Ok((is_ok == succeeds).then_some(()))
     })
 }
@@ -140,7 +142,7 @@ fn repeated_resets_and_replugs_of_a_card_leak_no_memory() {
     let rounds = if form::is_long_run() { 20 } else { 3 };
     for round in 0..rounds {
         // Leaves frames queued in the stack, waiting for a neighbour that does not exist.
-        let (is_answered, _) = guest.try_run("net ping 10.77.0.200 1").unwrap();
+        let (is_answered, _) = guest.try_run("net ping 10.77.0.200 --count 1").unwrap();
         assert!(!is_answered);
         if round % 5 == 2 {
             guest.unplug("net0").unwrap();
@@ -284,7 +286,9 @@ fn the_kernel_boots_with_any_one_device_missing() {
 #[test]
 fn ping_fails_without_a_network_card() {
     let mut guest = Guest::boot(&QemuConfig::new(Boot::Pvh)).unwrap();
-    let (ok, output) = guest.try_run(&format!("net ping {HOST} 1")).unwrap();
+    let (ok, output) = guest
+        .try_run(&format!("net ping {HOST} --count 1"))
+        .unwrap();
     assert!(!ok, "{output}");
     guest.check_health().unwrap();
 }

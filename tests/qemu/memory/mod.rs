@@ -17,7 +17,7 @@ fn the_heap_grows_beyond_its_share_and_gives_the_memory_back() -> Result<()> {
         let free = guest.run("mem")?.number("memory", "free_bytes")? - (64 << 10);
         // The second round reuses the addresses of the first.
         for _ in 0..2 {
-            guest.run(&format!("mem bench {region}"))?;
+            guest.run(&format!("mem bench --size {region}"))?;
             poll::until("the memory", TIMEOUT, || {
                 Ok((guest.run("mem")?.number("memory", "free_bytes")? >= free).then_some(()))
             })?;
@@ -27,7 +27,10 @@ fn the_heap_grows_beyond_its_share_and_gives_the_memory_back() -> Result<()> {
             memory.number("heap", "heap_high_water_bytes")?
                 > memory.number("heap", "heap_share_bytes")?
         );
-        guest.expect_error(&format!("mem bench {machine}"), "not enough free memory")?;
+        guest.expect_error(
+            &format!("mem bench --size {machine}"),
+            "not enough free memory",
+        )?;
     }
     Ok(())
 }

@@ -46,7 +46,7 @@ fn pings_are_answered_both_ways() {
     for size in 0..5 {
         host::ping(&lab, ADDRESS, size, REPLY_WITHIN).unwrap();
     }
-    guest.run(&format!("net ping {HOST} 2")).unwrap();
+    guest.run(&format!("net ping {HOST} --count 2")).unwrap();
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn an_address_from_a_router_is_reachable_over_ipv6() {
     let mut guest = Guest::boot(&lab.machine()).unwrap();
     let address = slaac_address();
     guest.wait_until_reachable(&lab, address).unwrap();
-    guest.run(&format!("net ping {HOST_V6} 2")).unwrap();
+    guest.run(&format!("net ping {HOST_V6} --count 2")).unwrap();
     host::check_echo(&lab, address, b"over IPv6").unwrap();
 }
 

@@ -56,7 +56,7 @@ fn the_audit_trail_survives_kills_and_verifies_across_boots() -> anyhow::Result<
         drop(guest);
         guest = boot(&image)?;
         wait_until_durable(&mut guest)?;
-        let (is_ok, output) = guest.try_run("audit earlier 200")?;
+        let (is_ok, output) = guest.try_run("audit earlier --count 200")?;
         let wanted = format!("to {number}000000 bytes/s");
         ensure!(is_ok && output.contains(&wanted), "{output}");
         guest.expect_output("audit verify", "on disk")?;
@@ -72,7 +72,7 @@ fn logging_resumes_when_the_disk_is_replugged() -> anyhow::Result<()> {
     let image = blank_image(&scratch, 24)?;
     let mut guest = boot(&image)?;
     guest.format("disk0")?;
-    guest.run("storage create box object 1MB")?;
+    guest.run("storage create box --type object --size 1MB")?;
     guest.run("storage keys put box key something")?;
     for number in 1..=2 {
         guest.run(&format!("device quota set 64 network-out {number}MB"))?;
@@ -87,7 +87,7 @@ fn logging_resumes_when_the_disk_is_replugged() -> anyhow::Result<()> {
     guest.expect_output("audit verify", "on disk")?;
     drop(guest);
     let mut guest = boot(&image)?;
-    let (is_ok, output) = guest.try_run("audit earlier 256")?;
+    let (is_ok, output) = guest.try_run("audit earlier --count 256")?;
     ensure!(is_ok, "{output}");
     for wanted in ["to 1000000 bytes", "to 2000000 bytes"] {
         ensure!(output.matches(wanted).count() == 1, "{wanted}: {output}");

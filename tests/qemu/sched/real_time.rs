@@ -163,7 +163,7 @@ fn ordinary_threads_leave_an_isolated_core_and_come_back() -> Result<()> {
             Ok((threads.cell("threads", "name", "watchdog", "core")? == core).then_some(()))
         })
     };
-    guest.run("selftest preemption 2")?;
+    guest.run("selftest preemption --seconds 2")?;
     for _ in 0..20 {
         for line in [
             "isolate 1",
@@ -176,7 +176,12 @@ fn ordinary_threads_leave_an_isolated_core_and_come_back() -> Result<()> {
     }
     guest.run("rt isolate 1")?;
     guest.run("rt create full --budget 10ms --run forever")?;
-    ensure!(guest.run("selftest jobs 1")?.number("jobs", "passed")? > 0);
+    ensure!(
+        guest
+            .run("selftest jobs --seconds 1")?
+            .number("jobs", "passed")?
+            > 0
+    );
     expect_watchdog(&mut guest, 0)?;
     guest.run("rt delete full")?;
     guest.run("rt isolate 1 off")?;
@@ -197,7 +202,12 @@ fn a_task_whose_job_panics_is_stopped_and_a_full_core_refuses() -> Result<()> {
             .is_empty()
             .then_some(()))
     })?;
-    ensure!(guest.run("selftest jobs 1")?.number("jobs", "passed")? > 0);
+    ensure!(
+        guest
+            .run("selftest jobs --seconds 1")?
+            .number("jobs", "passed")?
+            > 0
+    );
     guest.run("rt delete jobs")?;
     for index in 0..32 {
         guest.run(&format!("rt create t{index} --service"))?;
@@ -216,7 +226,9 @@ fn only_the_reads_of_a_real_time_tenant_are_in_the_real_time_class() -> Result<(
     guest.run("rt create reader --tenant 1 --budget 1ms")?;
     for (tenant, is_real_time) in [(2, false), (1, true)] {
         guest.run(&format!("cap standing tenant-{tenant} disk_r"))?;
-        guest.run(&format!("device load start {tenant} block 1MB 3600"))?;
+        guest.run(&format!(
+            "device load start {tenant} block 1MB --seconds 3600"
+        ))?;
         let done = poll::until("50 reads", WITHIN, || {
             let load = guest.run(&format!("device load | where tenant={tenant}"))?;
             Ok(load.column("loads", "done")?[0]

@@ -59,7 +59,7 @@ fn preempt(session: &mut Session, seconds: u64, switches: u64) -> anyhow::Result
     let within = Duration::from_secs(seconds) + END_WITHIN;
     let mut switched = 0;
     poll::until("enough context switches", within, || {
-        let outcome = run(session, &format!("preemption {seconds}"), within)?;
+        let outcome = run(session, &format!("preemption --seconds {seconds}"), within)?;
         // The host may have paused the machine for the whole run.
         if outcome.passed + outcome.failed > 0 {
             check_passed(&outcome)?;
@@ -89,7 +89,7 @@ fn every_exception_is_handled_on_every_core() {
 fn no_wake_up_between_cores_is_lost() {
     for cores in [1, 2, 4] {
         let mut session = boot(cores).unwrap();
-        let outcome = run(&mut session, "wakeups 1000", END_WITHIN).unwrap();
+        let outcome = run(&mut session, "wakeups --count 1000", END_WITHIN).unwrap();
         check_passed(&outcome).unwrap();
         assert_eq!(outcome.passed, 1000, "{cores} cores: {outcome:?}");
         assert!(outcome.switches >= 1000, "{cores} cores: {outcome:?}");
@@ -107,7 +107,7 @@ fn pre_empted_threads_keep_their_registers_and_stacks() {
 #[test]
 fn the_shell_answers_while_every_core_is_pre_empted() {
     let mut session = boot(2).unwrap();
-    Report::query(&mut session, "selftest preemption 3600").unwrap();
+    Report::query(&mut session, "selftest preemption --seconds 3600").unwrap();
     let refused = session.run("selftest exceptions").unwrap();
     assert!(!refused.ok, "two self tests at once: {}", refused.output);
     let mut answers = 0;
@@ -128,16 +128,16 @@ fn self_tests_can_be_run_one_after_the_other() {
             check_passed(&run(session, test, END_WITHIN).unwrap()).unwrap();
         }
     };
-    prove(&mut session, ["exceptions", "wakeups 200"]);
+    prove(&mut session, ["exceptions", "wakeups --count 200"]);
     preempt(&mut session, 1, 1).unwrap();
-    prove(&mut session, ["wakeups 200", "exceptions"]);
+    prove(&mut session, ["wakeups --count 200", "exceptions"]);
     a_profile_names_what_kept_the_cores_busy(&mut session).unwrap();
 }
 
 /// Runs one more hashing job than there are job cores, so hashing dominates the profile and some jobs wait.
 fn a_profile_names_what_kept_the_cores_busy(session: &mut Session) -> anyhow::Result<()> {
     Report::query(session, "profile start --rate 200")?;
-    Report::query(session, "selftest jobs 1")?;
+    Report::query(session, "selftest jobs --seconds 1")?;
     Report::query(session, "profile stop")?;
     let calls = Report::query(session, "profile report")?;
     let names = calls.column("calls", "function")?;

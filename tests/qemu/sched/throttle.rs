@@ -10,7 +10,7 @@ fn on_one_core_a_job_runs_although_the_control_loop_never_sleeps() -> Result<()>
     let config = QemuConfig::new(Boot::Pvh).cores(1).setting("debug=1");
     let mut session = report::boot(&config)?;
     // Waits for the hash of the kernel, which is the first job and takes seconds.
-    Report::query(&mut session, "selftest jobs 1")?;
+    Report::query(&mut session, "selftest jobs --seconds 1")?;
     check_job_runs(&mut session)?;
     // From here on, the task's thread runs the kernel's jobs instead of the workers.
     Report::query(&mut session, "rt create jobs --tenant 0 --policy share")?;

@@ -130,11 +130,11 @@ fn a_tenant_that_sends_ten_times_its_quota_is_refused_and_the_next_one_is_not() 
         guest.run(&limit).unwrap();
     }
     let flood = format!(
-        "device load start {FLOODING} network {} {SECONDS} 10.77.0.1:9",
+        "device load start {FLOODING} network {} --seconds {SECONDS} --target 10.77.0.1:9",
         10 * quota_bytes
     );
     let modest = format!(
-        "device load start {MODEST} network {} {SECONDS} 10.77.0.1:9",
+        "device load start {MODEST} network {} --seconds {SECONDS} --target 10.77.0.1:9",
         quota_bytes / 2
     );
 
@@ -176,8 +176,8 @@ fn reading_at_ten_times_the_quota_is_refused_and_the_next_reader_is_not() {
         let limit = format!("device quota set {tenant} block-reads 200");
         guest.run(&limit).unwrap();
     }
-    let flood = format!("device load start {FLOODING} block 8192000 {SECONDS}");
-    let modest = format!("device load start {MODEST} block 409600 {SECONDS}");
+    let flood = format!("device load start {FLOODING} block 8192000 --seconds {SECONDS}");
+    let modest = format!("device load start {MODEST} block 409600 --seconds {SECONDS}");
     let [beside, flooding] = beside_flood(&mut guest, &modest, &flood);
 
     // Only the limit on pending requests may deny the modest tenant. That limit is reached if the host stalls the disk.
@@ -199,7 +199,7 @@ fn display_memory_input_queue_and_disk_space_are_capped_by_quotas() {
     }
     for load in ["3 gpu 100", "4 input 100", "5 block 4MB", "6 console 100"] {
         guest
-            .run(&format!("device load start {load} {SECONDS}"))
+            .run(&format!("device load start {load} --seconds {SECONDS}"))
             .unwrap();
     }
     for (tenant, name, done) in [(3, "gpu-memory", 8), (4, "input-queue", 5)] {
@@ -240,13 +240,17 @@ fn forbidden(guest: &mut Guest) -> u64 {
 fn a_reader_stops_at_once_when_its_capability_is_revoked() {
     let scratch = TempDir::new().unwrap();
     let mut guest = machine_with_a_disk(&scratch).unwrap();
-    guest.run("device load start 3 block 409600 600").unwrap();
+    guest
+        .run("device load start 3 block 409600 --seconds 600")
+        .unwrap();
     let denied = stop_when(&mut guest, 3, |it| it.denied > 0);
     assert_eq!(denied.done, 0, "{denied:?}");
     guest
         .run("cap grant tenant-3 DISK_R 1h concurrency=2")
         .unwrap();
-    guest.run("device load start 3 block 409600 600").unwrap();
+    guest
+        .run("device load start 3 block 409600 --seconds 600")
+        .unwrap();
     wait_for(&mut guest, 3, |it| it.done > 10);
     guest.run("cap revoke 1").unwrap();
     let (after, refused) = (load(&mut guest, 3).unwrap().done, forbidden(&mut guest));

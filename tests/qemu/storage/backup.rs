@@ -22,13 +22,13 @@ mod interop {
         guest.expect_error(&add, "SignatureDoesNotMatch")?;
         guest.run("put s3.key access_key=a secret_key=right")?;
         guest.run(&add)?;
-        guest.run("storage create notes object 1M")?;
+        guest.run("storage create notes --type object --size 1M")?;
         for value in ["first", "second", "third"] {
             guest.run(&format!("storage keys put notes key {value}"))?;
             guest.run("backup create far")?;
         }
         guest.expect_error("backup verify far --id 1", "no such backup")?;
-        guest.run("backup restore far --id 2 force")?;
+        guest.run("backup restore far --id 2 --force")?;
         guest.expect_output("storage keys get notes key", "second")
     }
 }

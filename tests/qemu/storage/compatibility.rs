@@ -26,7 +26,7 @@ fn an_old_disk_keeps_its_keys_files_volumes_rules_and_audit_trail() -> anyhow::R
     for (command, expected) in [
         ("kv get a", "\"old\""),
         ("cat f.txt", "oldfile"),
-        ("storage read db 5000 5", "hello"),
+        ("storage read db 5000 --count 5", "hello"),
         ("storage snapshots", "\"mon\""),
         ("storage keys get bag k", "v1"),
         ("firewall list", "port 23"),

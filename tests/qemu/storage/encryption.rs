@@ -26,7 +26,7 @@ fn the_tpm_opens_the_disk_for_the_same_kernel_and_the_recovery_key_for_another()
     let mut guest = Guest::boot_plain(&config)?;
     let key = guest.format_encrypted("disk0")?;
     guest.wait_for_output("storage status", "\"ready\"")?;
-    guest.run("storage create data object 1M")?;
+    guest.run("storage create data --type object --size 1M")?;
     guest.run(&format!("storage keys put data name {MARKER}"))?;
     drop(guest);
     Guest::boot_plain(&config)?.wait_for_output("storage keys get data name", MARKER)?;

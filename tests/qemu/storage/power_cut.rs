@@ -59,7 +59,7 @@ fn prepare(disk: &Device, is_encrypted: bool) -> anyhow::Result<()> {
         false => guest.format("disk0")?,
     }
     wait_until_ready(&mut guest)?;
-    guest.run(&format!("storage create {VOLUME} object 4M"))?;
+    guest.run(&format!("storage create {VOLUME} --type object --size 4M"))?;
     Ok(())
 }
 
@@ -269,7 +269,7 @@ fn data_near_the_end_of_a_disk_of_4_tib_survives_on_a_small_machine() -> anyhow:
     guest.format("disk0")?;
     wait_until_ready(&mut guest)?;
     println!("formatted and mounted in {:?}", began.elapsed());
-    guest.run("storage create db block 3T")?;
+    guest.run("storage create db --type block --size 3T")?;
     guest.run(&format!("storage write db 2T {TEXT}"))?;
     drop(guest);
 
@@ -284,7 +284,7 @@ fn data_near_the_end_of_a_disk_of_4_tib_survives_on_a_small_machine() -> anyhow:
     let status = guest.run("storage status")?;
     ensure!(status.number("pool", "size_bytes")? > 4000 << 30);
     ensure!(status.number("pool", "rebuilds")? == 0);
-    guest.expect_output("storage read db 2T 12", TEXT)?;
+    guest.expect_output("storage read db 2T --count 12", TEXT)?;
     ensure!(guest.run("storage scrub")?.number("scrub", "lost")? == 0);
     guest.check_health()
 }

@@ -94,7 +94,7 @@ fn a_pool_over_two_disks_outlives_either() -> anyhow::Result<()> {
     let mut guest = boot(&[&first, &second])?;
     guest.format("disk0")?;
     wait_for(&mut guest, "ready")?;
-    guest.run("storage create bag object 1M")?;
+    guest.run("storage create bag --type object --size 1M")?;
     guest.run(&format!("storage keys put bag old \"{OLD}\""))?;
     guest.format("disk1")?;
     poll::until("the second disk as a member", WITHIN, || {

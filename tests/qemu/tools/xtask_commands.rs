@@ -132,7 +132,12 @@ fn exec_ends_with_3_when_the_machine_resets_before_the_last_command() {
 #[test]
 fn exec_ends_with_4_and_names_the_serial_log_when_time_runs_out() {
     // The pings take 100 s.
-    let output = exec(&["--timeout", "1", "net ping 10.0.2.2 100", "echo never"]);
+    let output = exec(&[
+        "--timeout",
+        "1",
+        "net ping 10.0.2.2 --count 100",
+        "echo never",
+    ]);
     assert_exit_code(&output, 4);
     assert!(output.stderr.contains("serial log: "), "{output:?}");
 }

@@ -34,7 +34,7 @@ fn run(engine: &'static str) -> anyhow::Result<()> {
         let ending = node.wait_for_exit(name)?;
         let (_, log) = node
             .guest
-            .try_run(&format!("log tail 100 | match {name}:"))?;
+            .try_run(&format!("log tail --count 100 | match {name}:"))?;
         ensure!(ending.contains(reason), "{name}: {ending}");
         ensure!(
             log.contains(&format!("{name}: ")) && log.contains(reason),

@@ -143,7 +143,11 @@ fn wait_until_measured(session: &mut Session, deadline: Deadline) -> anyhow::Res
 pub fn export_log(session: &mut Session, deadline: Deadline) -> anyhow::Result<Vec<u8>> {
     let mut log = Vec::new();
     loop {
-        let report = query(session, &format!("tpm log export {}", log.len()), deadline)?;
+        let report = query(
+            session,
+            &format!("tpm log export --offset {}", log.len()),
+            deadline,
+        )?;
         let page = block(&report, "log", "fields")?;
         let bytes = field_bytes(page, "bytes")?;
         log.extend(&bytes);

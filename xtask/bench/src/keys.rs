@@ -80,7 +80,7 @@ impl Consoles {
 
     fn measure(&mut self, is_busy: bool, column: &str) -> anyhow::Result<Sample> {
         if is_busy {
-            writeln!(self.console, "selftest jobs {JOBS_SECONDS}\r")?;
+            writeln!(self.console, "selftest jobs --seconds {JOBS_SECONDS}\r")?;
             self.type_keys()?;
             // Stop the jobs with Ctrl-C.
             self.console.write_all(b"\x03")?;

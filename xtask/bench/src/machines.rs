@@ -163,7 +163,7 @@ impl Host {
             .with_device(Device::disk(image.clone()));
         let mut machine = if is_rayos {
             let commands = [
-                "storage create data block 128M",
+                "storage create data --type block --size 128M",
                 &format!(
                     "vm create g kernel=vmlinuz initrd=initrd mem=192 disk=data net=eth0 'cmdline={SETTINGS}'"
                 ),

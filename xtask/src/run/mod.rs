@@ -161,7 +161,7 @@ fn open_ports(
 
 fn with_guest(mut options: MachineOptions, directory: &Path) -> anyhow::Result<QemuConfig> {
     let commands = [
-        "storage create guest block 256M",
+        "storage create guest --type block --size 256M",
         "vm create guest --kernel vmlinuz --initrd initrd --memory 192 --disk guest --network eth0 --display 1024x768",
     ];
     let disk = persistent_disk::lock_unused_image(&workspace::cache_root().join("guest-disks"))?;

@@ -1,6 +1,6 @@
 //! The device table: all PCI functions, their drivers and states.
 //!
-//! Every function has an entry with a state (driven, idle, failed, gone) and a reason.
+//! Every function has an entry with a state (active, idle, failed, gone) and a reason.
 //! Drivers outlive their devices: a device that is plugged in again gets its previous
 //! driver, name and memory.
 

@@ -44,7 +44,7 @@ const SELECT: Choices = choices! { it, word;
 const RESTORE: Choices = choices! { it, word;
     "--local-volumes" "restore local volumes",
         "" => it.is_local = true;
-    "--force" as "force" "overwrite existing data",
+    "--force" "overwrite existing data",
         "" => it.is_forced = true;
 };
 

@@ -11,15 +11,13 @@ use rayos_base::capability::{
 };
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
-use rayos_policy::{Decision, DecisionReason, Effect, Name, Object, ObjectPattern, Verb};
+use rayos_policy::{Decision, Effect, Name, Object, Verb};
 
 /// A command to authorise.
 pub struct GateRequest<'a> {
     pub subject: Subject,
     /// The policy's name for the command.
     pub name: &'a Name,
-    /// The names that the command had in earlier versions, which a saved policy may still use.
-    pub former_names: &'a [Name],
     pub needs: CapabilitySet,
     pub is_change: bool,
     /// Whether the subject's role supplies the capabilities for this command.
@@ -103,29 +101,9 @@ impl Security {
         !decision.is_allowed() || decision.effect == Effect::Audit
     }
 
-    /// A renamed command keeps the strictest decision of its former names, unless an earlier rule denies its present
-    /// name or names it exactly. Otherwise an old `allow diststore.keys*` would extend to `diststore keys create`.
     fn check_policy(&self, request: &GateRequest<'_>) -> Decision {
-        let check = |name: &Name| {
-            self.policy
-                .check(request.subject, request.verb(), &Object::command(name))
-        };
-        let precedence = |it: &Decision| match it.reason {
-            DecisionReason::Rule(index) => index + 1,
-            DecisionReason::Default => usize::MAX,
-            _ => 0,
-        };
-        let present = check(request.name);
-        let pattern = present
-            .rule
-            .map(|index| &self.policy.rules()[index].rule.object);
-        let is_binding = !present.is_allowed()
-            || matches!(pattern, Some(ObjectPattern::Of(_, it)) if !it.is_prefix);
-        let former = request.former_names.iter().map(check);
-        let strictest = former.min_by_key(|it| (it.is_allowed(), precedence(it)));
-        strictest
-            .filter(|it| !is_binding || precedence(it) <= precedence(&present))
-            .unwrap_or(present)
+        let object = Object::command(request.name);
+        self.policy.check(request.subject, request.verb(), &object)
     }
 
     fn decide(

@@ -10,10 +10,9 @@ use super::{Security, SecuritySetup};
 use crate::handlers::DeviceHandlers;
 use crate::subsystem::{
     CommandRequest, FullCommandName, KernelContext, Permit, SavedSettings, Subsystem,
-    SubsystemEntry, former_names,
+    SubsystemEntry,
 };
 use alloc::boxed::Box;
-use alloc::vec::Vec;
 use rayos_base::boot_inputs::SizedDigest;
 use rayos_base::entropy::SeedSource;
 use rayos_base::evidence::{Suspect, SuspectAction, fingerprint};
@@ -331,7 +330,6 @@ impl Subsystem for Security {
         let gate_request = GateRequest {
             subject: request.subject,
             name: &name,
-            former_names: &Vec::from_iter(former_names(&full_name).map(command_name)),
             needs: action.access.required_capabilities(),
             is_change: action.access.is_mutating(),
             line: request.line,

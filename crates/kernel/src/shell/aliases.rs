@@ -3,7 +3,7 @@
 //! Invariant: an alias only selects an action. Roles, the policy and the audit trail see that action's own name.
 
 use super::catalog;
-use crate::subsystem::{Action, Command, RENAMED};
+use crate::subsystem::{Action, Command};
 use alloc::vec::Vec;
 use rayos_base::sort::IndirectSort;
 
@@ -37,7 +37,9 @@ pub const HABITS: &[(&str, &str)] = &[
     ("cluster list", "cluster nodes"),
     ("cluster members", "cluster nodes"),
     ("cluster token", "raft add"),
+    ("containers ps", "containers list"),
     ("containers ps -a", "containers list"),
+    ("containers rmi", "containers images delete"),
     ("containers stats", "top"),
     ("dmesg", "log"),
     ("free", "mem"),
@@ -115,20 +117,16 @@ fn collect(words: &[&str], is_exact: bool, depth: usize, all: &mut Vec<Candidate
             }));
         }
     }
-    let renamed = if depth == DEPTH_MAX { RENAMED } else { &[] };
     let Some(depth) = depth.checked_sub(1) else {
         return;
     };
-    for (table, takes_synonyms) in [(renamed, false), (LISTED, true), (HABITS, true)] {
-        for (alias, target) in table {
-            let (head, tail) = alias.split_once(' ').unwrap_or((alias, ""));
-            if (head == *noun || is_same_noun(head, noun) && catalog::find(noun).is_none())
-                && let Some((rest, is_literal)) = strip_name(tail, rest)
-                && (is_literal || takes_synonyms)
-            {
-                let words = Vec::from_iter(target.split(' ').chain(rest.iter().copied()));
-                collect(&words, is_exact && is_literal, depth, all);
-            }
+    for (alias, target) in LISTED.iter().chain(HABITS) {
+        let (head, tail) = alias.split_once(' ').unwrap_or((alias, ""));
+        if (head == *noun || is_same_noun(head, noun) && catalog::find(noun).is_none())
+            && let Some((rest, is_literal)) = strip_name(tail, rest)
+        {
+            let words = Vec::from_iter(target.split(' ').chain(rest.iter().copied()));
+            collect(&words, is_exact && is_literal, depth, all);
         }
     }
 }

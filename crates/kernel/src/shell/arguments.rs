@@ -30,29 +30,19 @@ pub(super) fn bind<'a>(usage: &UsageLine, words: &[&'a str]) -> Result<Vec<Cow<'
         true => sort_into_slots(usage, words)?,
         false => names_first(usage, words).into_iter().map(Some).collect(),
     };
-    let first_missing = || {
-        let mut all = action.arguments.iter().enumerate();
-        all.find(|(index, it)| it.is_required && !matches!(slots.get(*index), Some(Some(_))))
-            .map(|it| it.1)
-    };
     for (index, word) in slots.iter().enumerate() {
         match (word, argument_at(action, index)) {
-            (Some(word), Some(argument)) => check_kind(argument, word).map_err(|failure| {
-                // The word may have been meant for an option that is missing.
-                match first_missing().filter(|it| !it.is_positional() && !argument.is_positional())
-                {
-                    Some(_) => usage.error(format_args!("{}", failure.text)),
-                    None => failure,
-                }
-            })?,
+            (Some(word), Some(argument)) => check_kind(argument, word)?,
             (Some(word), None) => {
                 return Err(usage.error(format_args!("unexpected argument \"{}\"", excerpt(word))));
             }
             (None, _) => {}
         }
     }
-    if let Some(argument) = first_missing() {
-        return Err(usage.error(format_args!("missing {argument}")));
+    for (index, argument) in action.arguments.iter().enumerate() {
+        if argument.is_required && !matches!(slots.get(index), Some(Some(_))) {
+            return Err(usage.error(format_args!("missing {argument}")));
+        }
     }
     let words = Vec::from_iter(slots.into_iter().map(Option::unwrap_or_default));
     Ok(respell_options(action, &words))
@@ -95,7 +85,7 @@ fn argument_at(action: &Action, index: usize) -> Option<&'static Argument> {
     action.arguments.get(index).or(repeated)
 }
 
-/// Puts each option in its slot, and the other words in the free slots. Words that are left over follow.
+/// Puts each option in its slot, and the other words in the positional slots. Words that are left over follow.
 fn sort_into_slots<'a>(
     usage: &UsageLine,
     words: &[&'a str],
@@ -130,21 +120,10 @@ fn sort_into_slots<'a>(
             return Err(usage.error(format_args!("{name} is given twice")));
         }
     }
-    let mut bare = bare.into_iter().chain(words).peekable();
-    let last_name = declared
-        .iter()
-        .rposition(|it| it.is_required && it.is_positional());
-    for (index, (slot, argument)) in slots.iter_mut().zip(declared).enumerate() {
-        // Earlier versions took options by position after the names, and flags without their dashes.
-        if slot.is_none() && (argument.is_positional() || Some(index) > last_name) {
-            *slot = match argument.kind {
-                ArgumentKind::Flag => bare
-                    .next_if_eq(&&argument.option[2..])
-                    .map(|_| argument.option),
-                // A stray word must not become an output file.
-                ArgumentKind::File if !argument.is_positional() => None,
-                _ => bare.next(),
-            };
+    let mut bare = bare.into_iter().chain(words);
+    for (slot, argument) in slots.iter_mut().zip(declared) {
+        if argument.is_positional() {
+            *slot = bare.next();
         }
         if *slot == Some("") && !(argument.is_required && argument.is_positional()) {
             return Err(usage.error(format_args!("missing {}", argument.name)));

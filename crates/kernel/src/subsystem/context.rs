@@ -464,7 +464,7 @@ impl KernelContext {
         }
     }
 
-    /// Handles the power button like `poweroff force`, because there is no way to ask for confirmation.
+    /// Handles the power button like `poweroff --force`, because there is no way to ask for confirmation.
     #[cold]
     pub fn on_power_button(&mut self) {
         self.write_log(

@@ -11,7 +11,6 @@ mod jobs;
 mod login;
 mod machine;
 mod measurements;
-mod renamed;
 mod sampling;
 mod saved;
 mod settings;
@@ -37,7 +36,6 @@ pub use machine::Machine;
 pub use machine::{DiskSummary, MachineSnapshot};
 pub use measurements::CollectionStats;
 pub use rayos_base::failure::{Failure, excerpt};
-pub use renamed::{RENAMED, former_names};
 pub use saved::SavedSettings;
 pub(crate) use settings::settings;
 pub use settings::{

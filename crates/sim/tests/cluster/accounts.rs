@@ -53,7 +53,7 @@ fn a_store_password_follows_its_user_on_all_nodes_and_open_connections() {
     lab.wait_ms(3000);
     let request = format!("{login}GET a:1\r\nINCR a:1\r\nSUBSCRIBE a:\r\n");
     let subscriber = expect(lab, 6379, &request, "+OK\r\n$1\r\n1\r\n-NOPERM");
-    change(lab, "user store-password ann revoke");
+    change(lab, "user store-password ann --revoke");
     assert!(!lab.socket(subscriber).may_recv());
     expect(lab, 6379, &login, "-WRONGPASS");
 }
@@ -121,7 +121,10 @@ fn an_s3_key_has_the_rights_of_its_user() {
     let lab = &mut boot();
     lab.run("diststore put hidden/first text");
     change(lab, "user create ann --role operator --bucket notes");
-    let key = &Key("laptop", change(lab, "diststore keys create laptop ann"));
+    let key = &Key(
+        "laptop",
+        change(lab, "diststore keys create laptop --user ann"),
+    );
     assert!(!lab.run("config export").contains(&key.1));
     expect_s3(lab, key, "GET", "/", "<Buckets><Bucket><Name>notes");
     for path in ["/hidden", "/hidden/first", "//hidden/first"] {

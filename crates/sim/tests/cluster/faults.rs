@@ -213,7 +213,7 @@ fn skip(world: &mut World, nodes: usize) {
     let Some((shard, ApplyError::EntryCrashed(index))) = stopped else {
         panic!("{stopped:?}");
     };
-    let line = format!("raft skip {index} {shard}");
+    let line = format!("raft skip {index} --shard {shard}");
     let accepted = (0..nodes).filter(|node| world.exec(*node, &line).has_succeeded);
     assert_eq!(accepted.count(), 1);
     wait(world, 2);

@@ -100,7 +100,7 @@ fn a_failed_join_reports_its_reason() {
     world.exec_ok(1, "backup create local");
     world.exec_ok(1, &format!("raft tokens delete {id}"));
     // Neither a client nor a restore can make the revoked token valid again.
-    world.exec_ok(1, "backup restore local force");
+    world.exec_ok(1, "backup restore local --force");
     world.exec_ok(1, &format!("kv set rayos:join:{id} good"));
     let answer = error_of(&mut world, 2, line.trim());
     assert!(answer.contains("wrong, used or expired"), "{answer}");

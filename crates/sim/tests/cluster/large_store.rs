@@ -163,7 +163,7 @@ fn redis_until_answered(world: &mut World, node: usize, line: &str) -> String {
 
 /// Writes to a new volume until the pool refuses.
 fn fill_pool(world: &mut World) {
-    world.exec_ok(0, "storage create filler block 1G");
+    world.exec_ok(0, "storage create filler --type block --size 1G");
     for first in (0..).step_by(32) {
         let done = world.kernel(0).cx().with(|storage: &mut Storage, cx| {
             let range = (

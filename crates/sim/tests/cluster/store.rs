@@ -15,7 +15,7 @@ fn cluster() -> World {
 fn a_watch_shows_what_the_clients_of_other_nodes_change() {
     let mut world = cluster();
     world.exec_ok(1, "kv set greeting hello");
-    world.feed(0, b"kv watch g* 3\n");
+    world.feed(0, b"kv watch g* --count 3\n");
     world.run_for(Duration::from_secs(1));
     for line in [
         "kv set greeting moin",

@@ -125,7 +125,7 @@ fn commands_right_after_boot_wait_for_the_lease() {
     let mut lab = Lab::new(10, 2, None);
     let other = lab.expect(1, 1, seconds(3))[0];
     for (command, expected) in [
-        (format!("net ping {other} 2"), "received  2"),
+        (format!("net ping {other} --count 2"), "received  2"),
         (format!("net fetch http://{other}/"), "RayOS"),
         // The query is sent, but the server's host runs no DNS.
         ("net dns a.test".into(), "did not answer"),

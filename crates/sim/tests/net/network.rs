@@ -35,13 +35,13 @@ fn kernels_on_one_wire_ping_each_other_over_both_protocols() {
     let segment = Segment::new(1);
     let mut world = world(&segment, 3);
     for (from, to) in [(0, "10.77.0.2"), (1, "10.77.0.3"), (2, "10.77.0.1")] {
-        let output = ask(&mut world, from, &format!("net ping {to} 3"), 9);
+        let output = ask(&mut world, from, &format!("net ping {to} --count 3"), 9);
         assert_eq!(field(&output, "received"), "3", "{output}");
     }
     let to = "fe80::5054:ff:fe77:3";
-    let output = ask(&mut world, 0, &format!("net ping {to} 2"), 9);
+    let output = ask(&mut world, 0, &format!("net ping {to} --count 2"), 9);
     assert_eq!(field(&output, "received"), "2", "{output}");
-    let output = ask(&mut world, 0, "net ping 127.0.0.1 2", 9);
+    let output = ask(&mut world, 0, "net ping 127.0.0.1 --count 2", 9);
     assert_eq!(field(&output, "received"), "2", "{output}");
 }
 
@@ -55,11 +55,16 @@ fn a_deny_all_rule_spares_neighbour_discovery_and_loopback() {
     // Run for long enough that the neighbours are resolved again.
     world.run_for(Duration::from_secs(60));
     for to in ["10.77.0.2", "fe80::5054:ff:fe77:2", "127.0.0.1"] {
-        let output = ask(&mut world, 0, &format!("net ping {to} 2"), seconds);
+        let output = ask(&mut world, 0, &format!("net ping {to} --count 2"), seconds);
         assert_eq!(field(&output, "received"), "2", "{output}");
     }
     let seconds = 20;
-    let output = ask(&mut world, 1, "net ping fe80::5054:ff:fe77:1 2", seconds);
+    let output = ask(
+        &mut world,
+        1,
+        "net ping fe80::5054:ff:fe77:1 --count 2",
+        seconds,
+    );
     assert_ne!(field(&output, "received"), "2", "{output}");
 }
 
@@ -67,9 +72,9 @@ fn a_deny_all_rule_spares_neighbour_discovery_and_loopback() {
 fn an_absent_host_is_reported_as_unreachable() {
     let segment = Segment::new(1);
     let mut world = world(&segment, 1);
-    let output = ask(&mut world, 0, "net ping 10.77.0.99 2", 20);
+    let output = ask(&mut world, 0, "net ping 10.77.0.99 --count 2", 20);
     assert!(output.contains("destination host unreachable"), "{output}");
-    let output = ask(&mut world, 0, "net ping 8.8.8.8 1", 1);
+    let output = ask(&mut world, 0, "net ping 8.8.8.8 --count 1", 1);
     assert!(output.contains("network is unreachable"), "{output}");
 }
 
@@ -108,7 +113,7 @@ fn each_connection_failure_is_reported_promptly_with_its_own_error() {
     }
     let output = ask(&mut world, 0, "net ping a.test", 1);
     assert!(output.contains("could not resolve host a.test"), "{output}");
-    let output = ask(&mut world, 0, "net ping localhost 2", 3);
+    let output = ask(&mut world, 0, "net ping localhost --count 2", 3);
     assert_eq!(field(&output, "received"), "2", "{output}");
 }
 
@@ -125,7 +130,7 @@ fn without_a_dhcp_server_a_command_waits_ten_seconds_for_an_address() {
     assert!(output.contains("network is unreachable"), "{output}");
     let waited = world.now().since(began);
     assert!((9..=11).contains(&(waited.as_millis() / 1000)), "{waited}");
-    let output = ask(&mut world, 0, "net ping ::1 1", 1);
+    let output = ask(&mut world, 0, "net ping ::1 --count 1", 1);
     assert_eq!(field(&output, "received"), "1", "{output}");
 }
 
@@ -146,11 +151,11 @@ fn a_bad_wire_costs_replies_and_breaks_nothing() {
             ..Faults::default()
         });
         let mut world = world(&segment, 2);
-        let output = ask(&mut world, 0, "net ping 10.77.0.2 30", 90);
+        let output = ask(&mut world, 0, "net ping 10.77.0.2 --count 30", 90);
         let count: u32 = field(&output, "received").parse().unwrap();
         assert!((8..=30).contains(&count), "seed {seed}: {output}");
         segment.set_faults(Faults::default());
-        let output = ask(&mut world, 0, "net ping 10.77.0.2 4", 90);
+        let output = ask(&mut world, 0, "net ping 10.77.0.2 --count 4", 90);
         assert_eq!(field(&output, "received"), "4", "seed {seed}: {output}");
         for node in 0..2 {
             assert_eq!(
@@ -172,7 +177,7 @@ fn a_cable_that_is_pulled_and_a_card_that_is_unplugged_come_back() {
             _ => segment.set_plugged(1, false),
         }
         world.wake(1);
-        let output = ask(&mut world, 0, "net ping 10.77.0.2 2", 20);
+        let output = ask(&mut world, 0, "net ping 10.77.0.2 --count 2", 20);
         assert!(output.contains("no reply from"), "{output}");
         let output = ask(&mut world, 1, "net interfaces", 1);
         assert!(output.contains("down"), "{output}");
@@ -182,7 +187,7 @@ fn a_cable_that_is_pulled_and_a_card_that_is_unplugged_come_back() {
         }
         world.wake(1);
         world.run_for(Duration::from_secs(3));
-        let output = ask(&mut world, 0, "net ping 10.77.0.2 2", 20);
+        let output = ask(&mut world, 0, "net ping 10.77.0.2 --count 2", 20);
         assert_eq!(field(&output, "received"), "2", "{output}");
     }
 }

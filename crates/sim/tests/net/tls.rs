@@ -237,7 +237,7 @@ fn anybody_gets_both_roots_during_a_rotation() {
     let old = world.exec_ok(1, "tls authority");
     assert!(get(&mut world, &mut peer, "/ca.pem").ends_with(&old));
     expect(&mut world, "tls certificates", "secret generated");
-    world.exec_ok(1, "tls rotate 10s");
+    world.exec_ok(1, "tls rotate --overlap 10s");
     let both = world.exec_ok(1, "tls authority");
     assert!(get(&mut world, &mut peer, "/ca.pem").ends_with(&both));
     // A client that trusts only the new root.

@@ -30,7 +30,7 @@ fn a_report_that_does_not_fit_is_cut_at_a_row_and_says_so() {
         let trace = world.machine(0).trace();
         trace.push(Instant::ZERO, 0, TraceEventKind::Wake, number, 7);
     }
-    let line = format!("trace ring {TRACE_EVENTS_MAX}");
+    let line = format!("trace ring --count {TRACE_EVENTS_MAX}");
     let answer = run(&mut world, line.as_bytes());
     assert!(answer.has_succeeded);
     let lines: Vec<&str> = answer.text.lines().collect();

@@ -46,7 +46,7 @@ impl Site {
             memory_bytes: 2 << 30,
             ..it
         });
-        lab.run("storage create data block 1G");
+        lab.run("storage create data --type block --size 1G");
         Self {
             lab,
             s3_key: None,

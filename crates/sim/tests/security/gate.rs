@@ -231,7 +231,7 @@ fn every_denial_is_in_the_trail_and_the_requirement_holds() {
 #[test]
 fn a_tenant_does_nothing_with_devices_before_it_is_granted_something() {
     let mut rig = Rig::new();
-    let start = "device load start 1 console 10 5";
+    let start = "device load start 1 console 10 --seconds 5";
     assert!(rig.ask(start).has_succeeded);
     rig.0.run_for(Duration::from_secs(3));
     assert_contains(&rig.ask("device audit | match CONSOLE_W").text, "CONSOLE_W");

@@ -124,7 +124,10 @@ fn a_changed_policy_a_launch_and_an_anchor_are_measured() {
     rig.ask("version");
     let before = [10, 11, 12].map(|pcr| rig.register(pcr));
     assert!(rig.ask("security rule add deny visitor * *").has_succeeded);
-    assert!(rig.ask("device load start 1 console 1 1").has_succeeded);
+    assert!(
+        rig.ask("device load start 1 console 1 --seconds 1")
+            .has_succeeded
+    );
     assert!(rig.ask("audit anchor").has_succeeded);
     let after = [10, 11, 12].map(|pcr| rig.register(pcr));
     for index in 0..3 {
@@ -252,14 +255,14 @@ fn thousands_of_programs_are_measured_and_only_a_full_log_blocks_launches() {
     });
     assert!(refused > Some(6_000), "{refused:?}");
     assert!(rig.is_attested());
-    assert!(rig.ask("tpm log 5000").text.contains("5255"));
+    assert!(rig.ask("tpm log --from 5000").text.contains("5255"));
     // Use up the rest of the log: pending measurements had reserved more space than they needed.
     for _ in 0..16 {
         rig.maybe_ask("echo one; audit anchor", Duration::from_millis(400));
     }
     let refused = rig.ask("limits | where refused>0").text;
     assert!(refused.contains("EVENT_LOG_BYTES_MAX"), "{refused}");
-    let launched = rig.ask("device load start 1 console 1 1");
+    let launched = rig.ask("device load start 1 console 1 --seconds 1");
     assert!(!launched.has_succeeded);
     assert!(launched.text.contains("log is full"), "{}", launched.text);
     // The log still matches the registers.

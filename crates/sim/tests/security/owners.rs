@@ -50,7 +50,7 @@ fn boot() -> Lab {
         memory_bytes: 2 << 30,
         ..it
     });
-    lab.run("diststore start 1; diststore put notes/a replicated; mkdir apps");
+    lab.run("diststore start --replicas 1; diststore put notes/a replicated; mkdir apps");
     put_own_file(&mut lab);
     let long = [b'x'; 15_000];
     let large =
@@ -98,7 +98,7 @@ fn even_an_admin_finds_only_the_volumes_of_users() {
         for line in [
             "snapshot NAME s",
             "read NAME 0",
-            "qos NAME 1 none",
+            "qos NAME --iops 1 --bandwidth none",
             "detach NAME",
             "delete NAME",
         ] {
@@ -109,7 +109,7 @@ fn even_an_admin_finds_only_the_volumes_of_users() {
         }
         // This creates a second volume of that name.
         lab.run(&format!(
-            "storage create {name} block 1M; vm import {OWN_FILE} {name}"
+            "storage create {name} --type block --size 1M; vm import {OWN_FILE} {name}"
         ));
         assert!(volumes_of(lab, VolumeOwner::Users).contains(&name));
     }
@@ -119,13 +119,16 @@ fn even_an_admin_finds_only_the_volumes_of_users() {
 #[test]
 fn a_volume_with_the_name_of_a_backups_copy_is_saved_like_any_other() {
     let mut lab = Lab::boot(&[""]);
-    lab.run("storage create rayos.backup.clone block 1M; storage write rayos.backup.clone 0 mine");
+    lab.run("storage create rayos.backup.clone --type block --size 1M; storage write rayos.backup.clone 0 mine");
     lab.run("storage attach rayos.backup.clone 1; backup target add local backups");
     lab.run("backup create local");
     lab.run("storage detach rayos.backup.clone; storage delete rayos.backup.clone");
     lab.run("backup restore local --force");
     lab.run("storage detach rayos.backup.clone");
-    assert_contains(&lab.run("storage read rayos.backup.clone 0 4"), "mine");
+    assert_contains(
+        &lab.run("storage read rayos.backup.clone 0 --count 4"),
+        "mine",
+    );
 }
 
 #[test]
@@ -151,7 +154,7 @@ fn a_power_cut_in_an_import_leaves_no_volume() {
     assert_contains(&lab.run("storage volumes"), "volumes:\nnone");
     lab.run("vm import image disk");
     lab.world.power_cycle(0);
-    assert_contains(&lab.run("storage read disk 1020K 4"), "iiii");
+    assert_contains(&lab.run("storage read disk 1020K --count 4"), "iiii");
     assert_eq!(volumes_of(&mut lab, VolumeOwner::Users), ["disk"]);
 }
 
@@ -161,7 +164,7 @@ fn a_power_cut_in_an_import_leaves_the_old_contents() {
     lab.world
         .put_file(0, "image", &vec![b'i'; 1 << 20])
         .unwrap();
-    lab.run("storage create disk block 2M; storage write disk 0 head; storage write disk 1M tail");
+    lab.run("storage create disk --type block --size 2M; storage write disk 0 head; storage write disk 1M tail");
     lab.world.feed(0, b"vm import image disk\n");
     let is_unpacking = lab.world.run_until(TIMEOUT, |world| {
         let mut written = 0;
@@ -183,11 +186,11 @@ fn a_power_cut_in_an_import_leaves_the_old_contents() {
         volumes.durable_generation() > generation
     }));
     lab.world.power_cycle(0);
-    assert_contains(&lab.run("storage read disk 0 4"), "head");
+    assert_contains(&lab.run("storage read disk 0 --count 4"), "head");
     lab.run("vm import image disk");
     lab.world.power_cycle(0);
-    assert_contains(&lab.run("storage read disk 0 4"), "iiii");
-    assert_contains(&lab.run("storage read disk 1M 4"), "tail");
+    assert_contains(&lab.run("storage read disk 0 --count 4"), "iiii");
+    assert_contains(&lab.run("storage read disk 1M --count 4"), "tail");
 }
 
 fn kernel_owners() -> impl Iterator<Item = VolumeOwner> {
@@ -380,7 +383,7 @@ impl User {
             store_password: last_word(&lab.run(&format!("user store-password {role}"))),
             s3_key: Key(
                 role,
-                last_word(&lab.run(&format!("diststore keys create {role} {role}"))),
+                last_word(&lab.run(&format!("diststore keys create {role} --user {role}"))),
             ),
         }
     }
@@ -632,7 +635,7 @@ fn no_command_by_any_way_in_shows_or_changes_what_the_kernel_owns() {
         .lines()
         .find(|it| it.starts_with("backup_key"))
         .unwrap();
-    lab.run("storage create own block 1M; storage write own 0 mine");
+    lab.run("storage create own --type block --size 1M; storage write own 0 mine");
     let before = state(&mut lab);
     lab.run("user console-login on");
     let mut attack = Attack {
@@ -671,7 +674,7 @@ fn no_command_by_any_way_in_shows_or_changes_what_the_kernel_owns() {
 #[test]
 fn the_search_for_secrets_finds_what_an_admin_reads() {
     let mut lab = Lab::boot(&[""]);
-    lab.run("diststore start 1");
+    lab.run("diststore start --replicas 1");
     lab.world.put_file(0, "key", MARKER.as_bytes()).unwrap();
     let admin = User::create(&mut lab, "admin", 1);
     lab.run("user console-login on");

@@ -38,7 +38,7 @@ fn an_operator_leaves_space_in_the_pool_to_the_others() {
         .put_file(0, "apps/image", &vec![1; 512 << 10])
         .unwrap();
     greedy
-        .run(lab, "storage create sparse block 1000G")
+        .run(lab, "storage create sparse --type block --size 1000G")
         .unwrap();
     assert_contains(
         &repeat(lab, &mut greedy, "vm import apps/image disk#"),
@@ -68,7 +68,7 @@ fn the_volumes_of_an_operators_workloads_are_charged_to_the_operator() {
     lab.world.put_file(0, "apps/web.wasm", &program).unwrap();
     lab.run("diststore start --replicas 1");
     assert_contains(
-        &repeat(lab, &mut greedy, "storage create v# block 1M"),
+        &repeat(lab, &mut greedy, "storage create v# --type block --size 1M"),
         REFUSAL,
     );
     let late = greedy.run(
@@ -80,9 +80,15 @@ fn the_volumes_of_an_operators_workloads_are_charged_to_the_operator() {
     greedy.run(lab, create).unwrap();
     let exec = greedy.run(lab, "containers exec idle");
     assert_contains(&exec.unwrap_err(), "share of the volumes");
-    other.run(lab, "storage create other block 1M").unwrap();
+    other
+        .run(lab, "storage create other --type block --size 1M")
+        .unwrap();
     assert_contains(
-        &repeat(lab, &mut greedy, "storage create d# distributed 2M"),
+        &repeat(
+            lab,
+            &mut greedy,
+            "storage create d# --type distributed --size 2M",
+        ),
         REFUSAL,
     );
     greedy
@@ -94,7 +100,7 @@ fn the_volumes_of_an_operators_workloads_are_charged_to_the_operator() {
     lab.wait_ms(2000);
     assert_contains(&lab.run("log warn"), "distributed volumes would exceed");
     other
-        .run(lab, "storage create others distributed 1M")
+        .run(lab, "storage create others --type distributed --size 1M")
         .unwrap();
 }
 

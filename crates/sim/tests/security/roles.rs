@@ -113,7 +113,7 @@ fn boot(user: &str) -> (Lab, String) {
     create_user(&mut lab, "root", "--role admin", 1);
     let role = user.replace("limited", &format!("operator {LIMITS}"));
     let token = create_user(&mut lab, user, &format!("--role {role}"), 2);
-    lab.run("storage create data object 1M");
+    lab.run("storage create data --type object --size 1M");
     lab.run("user console-login on");
     // All commands by all ways come close to a user's share of the audit trail.
     let security = lab.world.kernel(0).cx().get_mut::<Security>();

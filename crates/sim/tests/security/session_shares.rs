@@ -68,7 +68,7 @@ fn a_users_commands_fill_no_table() {
         admin,
     } = Site::boot();
     let lab = &mut lab;
-    lab.run("mkdir apps; put apps/a text; storage create data block 1M; storage write data 0 text");
+    lab.run("mkdir apps; put apps/a text; storage create data --type block --size 1M; storage write data 0 text");
     // The host accepts no connection, answers no ping, and the disk is silent.
     lab.world.machine(0).disks[0].set_mode(DiskMode::Silent);
     for (limit, line) in [

@@ -144,7 +144,7 @@ fn an_operator_works_but_reaches_no_file_of_the_system() {
     expect_error(&mut lab, "containers pull one/hidden", "permission denied");
     lab.run("containers create a.wasm -m 128K -v one:/x");
     lab.run("mkdir apps; put apps/c.yml \"services: {b: {image: a, mem_limit: 128K, volumes: ['two:/x']}}\"");
-    lab.run("containers apply apps/c.yml; storage create fs.three block 1G");
+    lab.run("containers apply apps/c.yml; storage create fs.three --type block --size 1G");
     lab.run("schedule set served --env A=1");
     let config = lab.world.kernel(0).cx().config.current();
     assert!(
@@ -187,7 +187,7 @@ fn the_console_login_keeps_an_admin_and_survives_a_power_cut_and_an_export() {
         expect_error(&mut lab, line, "needs an admin");
     }
     let file = lab.run("config export");
-    assert!(!(lab.run("audit tail 100; log") + &file).contains(&token));
+    assert!(!(lab.run("audit tail --count 100; log") + &file).contains(&token));
     let mut blank = Lab::boot(&[""]);
     blank.world.put_file(0, "c.toml", file.as_bytes()).unwrap();
     blank.run("config apply c.toml");

@@ -154,7 +154,8 @@ fn an_admin_can_lift_the_shares_of_a_user() {
     let site = &mut Site::boot();
     let large = "containers run sleep --name large --memory 14M";
     site.refuse(large, HEAP);
-    let mut volumes = (0..).map(|number| format!("storage create v{number} block 1M"));
+    let mut volumes =
+        (0..).map(|number| format!("storage create v{number} --type block --size 1M"));
     let volume = volumes
         .find(|line| site.greedy.run(&mut site.lab, line).is_err())
         .unwrap();

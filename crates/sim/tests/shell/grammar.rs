@@ -3,7 +3,7 @@
 use rayos_kernel::shell::aliases::{HABITS, LISTED, subcommands};
 use rayos_kernel::shell::catalog::{commands, find};
 use rayos_kernel::shell::invocation::resolve;
-use rayos_kernel::subsystem::{Action, ArgumentKind, Command, FullCommandName, RENAMED};
+use rayos_kernel::subsystem::{Action, ArgumentKind, Command, FullCommandName};
 use rayos_sim::World;
 
 use crate::assert_contains;
@@ -155,24 +155,23 @@ fn no_alias_hides_an_action_or_leads_nowhere() {
             "{line}: {}",
             meaning(&line)
         );
-        for (alias, _) in RENAMED.iter().chain(LISTED).filter(|it| it.1 == name) {
+        for (alias, _) in LISTED.iter().filter(|it| it.1 == name) {
             assert_eq!(meaning(&line.replacen(&name, alias, 1)), meaning(&line));
         }
     }
-    for (_, target) in [RENAMED, LISTED, HABITS].concat() {
+    for (_, target) in [LISTED, HABITS].concat() {
         assert!(!meaning(target).starts_with("un"), "{target}");
     }
 }
 
 #[test]
-fn habits_and_former_spellings_work() {
+fn habits_work() {
     for (line, expected) in [
         ("storage create a --size 1G", "storage create: a||1G"),
         (
             "volume create --size=1G a --type file",
             "storage create: a|file|1G",
         ),
-        ("storage create a file 1G", "storage create: a|file|1G"),
         ("storage list", "storage volumes: "),
         (
             "vm create a --memory 1G cpus=2",
@@ -193,7 +192,6 @@ fn habits_and_former_spellings_work() {
             "disk write disk0 0 -- --force",
             "disk write: disk0|0|--force|",
         ),
-        ("reboot force", "reboot: |--force"),
         ("services", "schedule status: "),
         ("service status web", "schedule show: web"),
         ("secrets ls", "containers secrets: "),
@@ -215,7 +213,8 @@ fn habits_and_former_spellings_work() {
 fn mistakes_are_explained_and_never_guessed_into_a_deletion() {
     for (line, expected) in [
         ("lb remove a", "did you mean \"lb delete\"?"),
-        ("storage remove a", "did you mean \"storage delete\"?"),
+        ("storage create a file 1G", "unexpected argument \"file\""),
+        ("reboot force", "unexpected argument \"force\""),
         ("storage create a", "missing --size SIZE; usage"),
         ("storage create a --size", "missing SIZE; usage"),
         (
@@ -239,13 +238,12 @@ fn mistakes_are_explained_and_never_guessed_into_a_deletion() {
 #[test]
 fn a_policy_binds_under_every_name_of_a_command() {
     for restriction in [
-        "rule add at 1 deny operator * command:mem.forget",
         "rule add at 1 deny operator * command:mem.leaks.reset",
-        "rule add at 1 deny operator * command:mem*; security rule add at 1 allow operator * command:mem.leaks*",
+        "rule add at 1 deny operator * command:mem*",
     ] {
         let mut world = World::with_command_line("shell=framed");
         world.exec_ok(0, &format!("security {restriction}"));
-        for line in ["mem forget", "mem leaks reset", "mem leak reset"] {
+        for line in ["mem leaks reset", "mem leak reset"] {
             assert_contains(&world.exec(0, line).text, "permission denied");
         }
         world.exec_ok(
@@ -254,7 +252,7 @@ fn a_policy_binds_under_every_name_of_a_command() {
         );
         assert!(
             !world
-                .exec(0, "mem forget")
+                .exec(0, "mem leak reset")
                 .text
                 .contains("permission denied")
         );

@@ -36,7 +36,7 @@ fn the_answer_of_an_operation_comes_when_it_has_ended() {
 #[test]
 fn a_write_is_durable_only_after_a_flush() {
     let mut rig = Rig::new("");
-    rig.type_at(SERIAL, "disk write disk0 3 kept force\r");
+    rig.type_at(SERIAL, "disk write disk0 3 kept --force\r");
     assert_eq!(
         rig.world.machine(0).disks[0].durable_contents()[3 * SECTOR_BYTES..][..4],
         [0; 4]
@@ -87,8 +87,8 @@ fn an_operation_without_an_answer_ends_by_its_deadline() {
 #[test]
 fn two_sessions_wait_for_an_operation_each() {
     let mut rig = Rig::new("");
-    rig.type_at(SERIAL, "disk write disk0 1 serial force\r");
-    rig.type_at(SERIAL, "disk write disk0 2 screen force\r");
+    rig.type_at(SERIAL, "disk write disk0 1 serial --force\r");
+    rig.type_at(SERIAL, "disk write disk0 2 screen --force\r");
     rig.set_mode(DiskMode::Silent);
     rig.type_at(SERIAL, "disk read disk0 1 | match serial\r");
     rig.type_at(SCREEN, "disk read disk0 2 | match screen\r");

@@ -61,8 +61,8 @@ fn sectors(world: &mut World, node: usize) -> impl Iterator<Item = (usize, &[u8]
 #[test]
 fn a_backup_on_s3_brings_back_a_cluster_that_lost_all_disks() {
     const URL: &str = "http://10.77.0.9:9000/vault/prod";
-    const VIEW: &str = "kv get greeting; storage read disk 900G 16; storage keys get things a; storage keys get tree dir/b; \
-        storage read shared 200K 16; diststore volumes; diststore list; diststore get notes/a; \
+    const VIEW: &str = "kv get greeting; storage read disk 900G --count 16; storage keys get things a; storage keys get tree dir/b; \
+        storage read shared 200K --count 16; diststore volumes; diststore list; diststore get notes/a; \
         containers images; containers secrets; sum data/deep/noise";
     let lan = Segment::new(0);
     let mut machines = Settings::founding_nodes(&lan, 3, "");
@@ -71,7 +71,7 @@ fn a_backup_on_s3_brings_back_a_cluster_that_lost_all_disks() {
     let mut keys = run(
         world,
         3,
-        "diststore start 1; diststore put vault/a b; diststore keys create backup",
+        "diststore start --replicas 1; diststore put vault/a b; diststore keys create backup",
     );
     world.put_file(0, "keys", keys.as_bytes()).unwrap();
     world
@@ -85,10 +85,10 @@ fn a_backup_on_s3_brings_back_a_cluster_that_lost_all_disks() {
     run(
         world,
         0,
-        "kv set greeting MARKER1; storage create disk block 1000G; storage write disk 900G MARKER2; \
-        storage create things object 1M; storage keys put things a MARKER3; storage create tree file 1M; \
-        storage keys put tree dir/b MARKER4; storage create lent block 1M; storage qos lent 50 none; storage attach lent 2; \
-        diststore start; diststore put notes/a MARKER5; storage create shared distributed 256K; \
+        "kv set greeting MARKER1; storage create disk --type block --size 1000G; storage write disk 900G MARKER2; \
+        storage create things --type object --size 1M; storage keys put things a MARKER3; storage create tree --type file --size 1M; \
+        storage keys put tree dir/b MARKER4; storage create lent --type block --size 1M; storage qos lent --iops 50 --bandwidth none; storage attach lent 2; \
+        diststore start; diststore put notes/a MARKER5; storage create shared --type distributed --size 256K; \
         storage write shared 200K MARKER6; diststore consistency shared causal; put password MARKER7; \
         containers secrets create password password; mkdir data; mkdir data/deep; \
         containers create hello.wasm --memory 128K -v data:/data",
@@ -96,7 +96,7 @@ fn a_backup_on_s3_brings_back_a_cluster_that_lost_all_disks() {
     run(
         world,
         1,
-        "diststore attach shared; storage create own object 1M; storage keys put own a MARKER8",
+        "diststore attach shared; storage create own --type object --size 1M; storage keys put own a MARKER8",
     );
     let mut noise = vec![0; 1 << 20];
     Prng::new(1).fill(&mut noise);
@@ -152,7 +152,7 @@ fn a_backup_on_s3_brings_back_a_cluster_that_lost_all_disks() {
     run(
         world,
         0,
-        "diststore put notes/a other; storage keys put things a other; backup restore far force",
+        "diststore put notes/a other; storage keys put things a other; backup restore far --force",
     );
     assert_eq!(run(world, 0, VIEW), before);
 }
@@ -163,7 +163,7 @@ fn a_wrong_key_or_a_flipped_bit_is_detected_before_data_is_replaced() {
     run(
         world,
         0,
-        "kv set a old; storage create disk block 1M; backup create local; kv set a new",
+        "kv set a old; storage create disk --type block --size 1M; backup create local; kv set a new",
     );
     run(
         world,
@@ -172,7 +172,7 @@ fn a_wrong_key_or_a_flipped_bit_is_detected_before_data_is_replaced() {
     );
     assert_fails(
         world,
-        "backup restore backups --key wrong force",
+        "backup restore backups --key wrong --force",
         "wrong key",
     );
     assert_fails(world, "backup target add second backups", "wrong key");
@@ -186,7 +186,7 @@ fn a_wrong_key_or_a_flipped_bit_is_detected_before_data_is_replaced() {
     world.power_cycle(0);
     world.run_for(SECOND);
     assert_fails(world, "backup verify local", "is damaged");
-    assert_fails(world, "backup restore local force", "is damaged");
+    assert_fails(world, "backup restore local --force", "is damaged");
     assert_eq!(run(world, 0, "kv get a"), "new\n");
 }
 
@@ -196,9 +196,9 @@ fn a_power_cut_during_a_backup_or_a_restore_loses_no_backup() {
     run(
         world,
         0,
-        "kv set a b; storage create things object 1M; storage keys put things a saved",
+        "kv set a b; storage create things --type object --size 1M; storage keys put things a saved",
     );
-    for line in ["backup create local", "backup restore local force"] {
+    for line in ["backup create local", "backup restore local --force"] {
         let start = world.machine(0).disks[0].mutation_count();
         run(world, 0, line);
         let writes = world.machine(0).disks[0].mutation_count() - start;
@@ -212,7 +212,7 @@ fn a_power_cut_during_a_backup_or_a_restore_loses_no_backup() {
                 &run(
                     world,
                     0,
-                    "backup restore local force; storage keys get things a",
+                    "backup restore local --force; storage keys get things a",
                 ),
                 "saved",
             );
@@ -348,7 +348,7 @@ fn a_restore_does_not_bring_back_revoked_credentials() {
     run(
         world,
         0,
-        "diststore start 1; user create al; user token create al --expires never; diststore keys create leaked; \
+        "diststore start --replicas 1; user create al; user token create al --expires never; diststore keys create leaked; \
         backup create local; user delete al; diststore keys delete leaked",
     );
     let answer = run(world, 0, "backup restore local --force");

@@ -26,7 +26,8 @@ impl Node {
     fn encrypt(&mut self, command: &str) -> String {
         self.wait(1);
         let key = self.0.encrypt_disk(0, command).expect("a recovery key");
-        self.0.exec_ok(0, "storage create data object 1M");
+        self.0
+            .exec_ok(0, "storage create data --type object --size 1M");
         self.0.exec_ok(0, "storage keys put data name treasure");
         format!("storage unlock {key}")
     }
@@ -98,9 +99,9 @@ fn markers_are_on_a_plain_disk_but_not_on_an_encrypted_one() {
         for command in [
             "containers secrets create password secret",
             "kv set marker-key marker-value",
-            "storage create blocks block 1M",
+            "storage create blocks --type block --size 1M",
             "storage write blocks 0 marker-block",
-            "storage create objects object 1M",
+            "storage create objects --type object --size 1M",
             "storage keys put objects marker-name marker-object",
             "network create marker-net",
         ] {
@@ -143,8 +144,8 @@ fn with_a_changed_kernel_only_the_recovery_key_opens_the_disk() {
     node.expect_open();
     node.expect("status all", "see storage seal");
     let digits = &unlock.split_once('=').unwrap().1[..8];
-    node.expect("audit tail 30", "recovery-disk-key=(hidden)");
-    for command in ["history", "audit tail 30", "log debug"] {
+    node.expect("audit tail --count 30", "recovery-disk-key=(hidden)");
+    for command in ["history", "audit tail --count 30", "log debug"] {
         assert!(!node.0.exec_ok(0, command).contains(digits), "{command}");
     }
 
@@ -221,7 +222,8 @@ fn without_a_tpm_a_boot_needs_the_recovery_key_or_a_long_setting() {
 
     assert!(node.image(0).contains("RAYOS KEYS"));
     node.0.format_disk(0, "disk0");
-    node.0.exec_ok(0, "storage create data object 1M");
+    node.0
+        .exec_ok(0, "storage create data --type object --size 1M");
     assert!(!node.image(0).contains("RAYOS KEYS") && !node.storage().is_encrypted());
 }
 

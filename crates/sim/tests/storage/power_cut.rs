@@ -48,7 +48,7 @@ impl Rig {
             false => rig.world.format_disk(0, "disk0"),
         }
         rig.wait_for_pool();
-        rig.ask(&format!("storage create {VOLUME} object 2M"));
+        rig.ask(&format!("storage create {VOLUME} --type object --size 2M"));
         rig
     }
 

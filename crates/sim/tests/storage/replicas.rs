@@ -23,7 +23,7 @@ impl Rig {
         }));
         rig.quiesce();
         rig.format("disk0");
-        rig.ask_ok("storage create bag object 4M");
+        rig.ask_ok("storage create bag --type object --size 4M");
         rig.ask_ok("storage keys put bag first \"of one disk\"");
         rig.format("disk1");
         rig.ask_ok("storage join disk1");

@@ -32,9 +32,9 @@ fn stall_reads(
 #[test]
 fn a_local_disk_is_served_while_distributed_volumes_hang() {
     let mut lab = Lab::boot(&[""]);
-    lab.run("diststore start 1");
-    lab.run("storage create shared distributed 1M");
-    lab.run("storage create own block 1M");
+    lab.run("diststore start --replicas 1");
+    lab.run("storage create shared --type distributed --size 1M");
+    lab.run("storage create own --type block --size 1M");
     lab.wait_ms(500);
     let mut client = VolumeClient::default();
     let cx = lab.world.kernel(0).cx();

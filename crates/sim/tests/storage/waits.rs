@@ -23,7 +23,7 @@ fn commands_right_after_a_format_or_boot_wait_for_the_pool() {
     let mut world = world_with_disks(vec![DiskSettings::hdd(DISK_MEBIBYTES)]);
     world.run_for(Duration::from_secs(1));
     world.format_disk(0, "disk0");
-    world.exec_ok(0, "storage create bag object 4M");
+    world.exec_ok(0, "storage create bag --type object --size 4M");
     world.exec_ok(0, "storage keys put bag a first");
     for line in [
         "storage keys put bag b second",
@@ -45,7 +45,10 @@ fn commands_right_after_a_format_or_boot_wait_for_the_pool() {
 fn bench_and_format_wait_for_the_disk_probe() {
     let slow = DiskSettings::hdd(DISK_MEBIBYTES);
     let mut fresh = world_with_disks(vec![slow.clone()]);
-    let measured = fresh.exec_ok(0, "disk bench write disk0 force 1 write-4k 1");
+    let measured = fresh.exec_ok(
+        0,
+        "disk bench write disk0 --force --seconds 1 --load write-4k --depth 1",
+    );
     assert!(measured.contains("write-4k"), "{measured}");
     let mut fresh = world_with_disks(vec![slow]);
     fresh.format_disk(0, "disk0");
@@ -58,7 +61,7 @@ fn without_a_pool_nobody_waits() {
         let mut world = world_with_disks(disks);
         let began = world.now();
         for _ in 0..2 {
-            let answer = world.exec(0, "storage create db block 4M");
+            let answer = world.exec(0, "storage create db --type block --size 4M");
             assert!(answer.text.contains(none), "{}", answer.text);
         }
         assert!(world.now().since(began) < Duration::from_secs(2));

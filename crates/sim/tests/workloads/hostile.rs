@@ -47,7 +47,7 @@ impl Node {
             .unwrap();
         assert!(!ending.contains("bug in RayOS"), "{name}: {module:02x?}");
         let beginning: String = ending.chars().take(20).collect();
-        let log = world.exec_ok(0, "log tail 5");
+        let log = world.exec_ok(0, "log tail --count 5");
         assert!(
             log.contains(&format!("{name}: {beginning}")),
             "{ending}: {log}"

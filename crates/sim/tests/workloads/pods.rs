@@ -123,7 +123,7 @@ fn the_policy_binds_the_last_tenant_from_its_first_right_on() {
         "tenant-255 none GPU NET|DISK_R|DISK_W|INPUT",
     );
     node.expect(
-        "storage create db block 1M; storage attach db 255",
+        "storage create db --type block --size 1M; storage attach db 255",
         "attached",
     );
     node.cut_power();

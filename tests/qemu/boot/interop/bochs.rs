@@ -17,7 +17,11 @@ fn run_self_tests(session: &mut Session, vendor: &str) -> Result<()> {
     let cpu = Report::query(session, "cpu")?;
     ensure!(cpu.fields("processor")?["vendor"] == vendor, "{cpu:?}");
     ensure!(cpu.number("processor", "cores_online")? == 2, "{cpu:?}");
-    for test in ["exceptions", "wakeups 200", "preemption 1"] {
+    for test in [
+        "exceptions",
+        "wakeups --count 200",
+        "preemption --seconds 1",
+    ] {
         selftest::check_passed(&selftest::run(session, test, WITHIN)?)?;
     }
     Ok(())

@@ -88,7 +88,7 @@ fn boot_and_check(source: &str, arguments: &str) -> Result<Session> {
         "{cpu:?}"
     );
     report::wait_for_lease(&mut session)?;
-    for test in ["wakeups 200", "preemption 1"] {
+    for test in ["wakeups --count 200", "preemption --seconds 1"] {
         selftest::check_passed(&selftest::run(&mut session, test, WITHIN)?)?;
     }
     Ok(session)

@@ -95,7 +95,7 @@ pub fn boot_cluster<const N: usize>(system: GuestOs, settings: &str) -> Result<(
 fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Result<()> {
     let (lab, [mut first, mut second]) = boot_cluster(GuestOs::Small, "")?;
     first.run_all(&[
-        "storage create web block 8M",
+        "storage create web --type block --size 8M",
         "scalability zone create shop",
     ])?;
     first.start(
@@ -137,7 +137,7 @@ fn a_web_server_is_cloned_saved_and_moved_with_its_disk_and_connections() -> Res
     first.expect_error("vm migrate web 2", "node 2: there is no zone")?;
     second.run_all(&[
         "scalability zone create shop",
-        "storage create web block 1M",
+        "storage create web --type block --size 1M",
     ])?;
     first.expect_error("vm migrate web 2", "already")?;
     second.run("storage delete web")?;

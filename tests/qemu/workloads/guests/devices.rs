@@ -31,7 +31,7 @@ fn refuse_broken_images(node: &mut Node) -> Result<()> {
         xtask::serve_once::serve_once(words.map(u64::to_be_bytes).concat()).map(|it| it.0)
     };
     node.run_all(&[
-        "storage create kept block 64K",
+        "storage create kept --type block --size 64K",
         "storage write kept 0 precious",
     ])?;
     let port = serve((128, 1 << 62 | 1536))?;
@@ -68,11 +68,11 @@ fn import_an_image(node: &mut Node) -> Result<()> {
     let (port, _) = xtask::serve_once::serve_once(words.flat_map(u64::to_le_bytes).collect())?;
     node.run_all(&[
         &format!("net fetch http://10.0.2.2:{port}/ -o image"),
-        "storage create tiny block 64K",
+        "storage create tiny --type block --size 64K",
         "vm import image good",
         "vm start good",
     ])?;
-    node.expect("vm logs good 1", "/24")?;
+    node.expect("vm logs good --tail 1", "/24")?;
     for chunk in 0..3 {
         assert_eq!(
             node.run_in_guest("good", &format!("read {chunk}"))?,
@@ -86,7 +86,7 @@ fn import_an_image(node: &mut Node) -> Result<()> {
 
 pub(super) fn serve_honest_and_hostile_drivers(node: &mut Node) -> Result<()> {
     for name in ["good", "evil"] {
-        node.run(&format!("storage create {name} block 8M"))?;
+        node.run(&format!("storage create {name} --type block --size 8M"))?;
         node.start(name, &format!("{SMALL} disk={name} display=320x200"))?;
         node.expect_log(name, "/24")?;
     }
@@ -211,10 +211,10 @@ fn attack(node: &mut Node) -> Result<()> {
         ensure!(
             node.try_run("vm stats evil")?.1.contains("running"),
             "{}",
-            node.try_run("vm logs evil 2")?.1
+            node.try_run("vm logs evil --tail 2")?.1
         );
         Ok(node
-            .try_run("vm logs evil 999 | match survived")?
+            .try_run("vm logs evil --tail 999 | match survived")?
             .1
             .contains("survived.")
             .then_some(()))

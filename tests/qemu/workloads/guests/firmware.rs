@@ -28,7 +28,7 @@ fn a_machine_boots_from_its_disk_with_the_bios_of_the_host() -> Result<()> {
     let (port, _) = xtask::serve_once::serve_once(sector)?;
     node.run_all(&[
         &format!("net fetch http://10.0.2.2:{port}/ -o image"),
-        "storage create pc block 1M",
+        "storage create pc --type block --size 1M",
         "vm import image pc",
         "vm create pc disk=pc mem=16 cpus=2",
         "vm start pc",
@@ -45,7 +45,7 @@ fn a_machine_boots_from_its_disk_with_the_bios_of_the_host() -> Result<()> {
     node.run("vm kill pc")?;
     node.expect_nothing_left()?;
 
-    node.run("storage create blank block 1M")?;
+    node.run("storage create blank --type block --size 1M")?;
     node.start("blank", "disk=blank mem=16")?;
     node.expect_log("blank", "not a bootable disk")?;
     node.expect("log", "blank: rebooted").map(drop)

@@ -22,7 +22,7 @@ fn a_stock_linux_boots_answers_and_leaves_nothing() -> Result<()> {
         config().cores(if form::is_long_run() { 3 } else { 2 }),
         GuestOs::Debian,
     )?;
-    node.run("storage create files block 16M")?;
+    node.run("storage create files --type block --size 16M")?;
     node.start("one", &format!("{LINUX} {QUIET} cpus=2 disk=files"))?;
     node.expect_log("one", INIT_MARKER)?;
     node.run("vm type one 'echo $(nproc) of $(uname -s), $(head -c 99 /dev/hwrng | wc -c) >/dev/hvc0; sleep 1'")?;

@@ -101,17 +101,17 @@ impl Node {
     }
 
     fn expect_log(&mut self, name: &str, text: &str) -> Result<String> {
-        self.expect(&format!("vm logs {name} 100"), text)
+        self.expect(&format!("vm logs {name} --tail 100"), text)
     }
 
     /// Sends a command to the guest program and returns its response.
     fn run_in_guest(&mut self, name: &str, line: &str) -> Result<String> {
         // Send a marker first, so that an earlier response is not mistaken for this one.
         self.run(&format!("vm type {name} mark"))?;
-        self.expect(&format!("vm logs {name} 1"), "unknown command.")?;
+        self.expect(&format!("vm logs {name} --tail 1"), "unknown command.")?;
         self.run(&format!("vm type {name} {line}"))?;
         poll::until(line, WITHIN, || {
-            let rest = self.expect(&format!("vm logs {name} 1"), &format!("{line}: "))?;
+            let rest = self.expect(&format!("vm logs {name} --tail 1"), &format!("{line}: "))?;
             Ok(rest.split_once('.').map(|(answer, _)| answer.into()))
         })
     }
@@ -121,7 +121,7 @@ impl Node {
     }
 
     fn ping(&mut self, address: &str) -> Result<()> {
-        self.expect(&format!("net ping {address} 1"), "\"received\":1")
+        self.expect(&format!("net ping {address} --count 1"), "\"received\":1")
             .map(drop)
     }
 

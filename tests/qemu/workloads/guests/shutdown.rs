@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn a_guest_writes_its_disk_before_the_node_powers_off_and_starts_again() -> Result<()> {
     let mut node = Node::boot(config(), GuestOs::Small)?;
-    node.run("storage create data block 8M")?;
+    node.run("storage create data --type block --size 8M")?;
     node.start("tidy", "kernel=vmlinuz mem=16 disk=data")?;
     node.start("deaf", "kernel=vmlinuz mem=16")?;
     node.run_in_guest("tidy", "button")?;

@@ -12,7 +12,10 @@ fn sixty_four_machines_follow_their_zones_and_come_back_after_a_reboot() -> Resu
     let mut node = Node::boot(config().memory_mib(2048), GuestOs::Small)?;
     node.run("scalability zone create z1")?;
     for zone in 2..=16 {
-        node.run(&format!("scalability zone create z{zone} z{}", zone / 2))?;
+        node.run(&format!(
+            "scalability zone create z{zone} --parent z{}",
+            zone / 2
+        ))?;
     }
     let begun = Instant::now();
     for number in 100..164 {
@@ -59,7 +62,7 @@ fn sixty_four_machines_follow_their_zones_and_come_back_after_a_reboot() -> Resu
         4
     );
     node.ping("10.0.2.111")?;
-    node.expect_error("net ping 10.0.2.112 1", "0 received")?;
+    node.expect_error("net ping 10.0.2.112 --count 1", "0 received")?;
     node.run_all(&[
         "scalability rule add z1 allow NET",
         "scalability rule add m111 filter deny icmp",
@@ -75,7 +78,7 @@ fn sixty_four_machines_follow_their_zones_and_come_back_after_a_reboot() -> Resu
             filters + 1
         ),
     )?;
-    node.expect_error("net ping 10.0.2.111 1", "0 received")?;
+    node.expect_error("net ping 10.0.2.111 --count 1", "0 received")?;
     node.run("scalability rule remove m111 1")?;
     ping_all(&mut node)
 }
@@ -91,7 +94,7 @@ fn a_machine_over_its_quotas_costs_its_neighbour_less_than_a_tenth() -> Result<(
         GuestOs::Small,
     )?;
     for name in ["good", "greedy"] {
-        node.run(&format!("storage create {name} block 8M"))?;
+        node.run(&format!("storage create {name} --type block --size 8M"))?;
         node.start(
             name,
             &format!("{SMALL} disk={name} display=320x200 cmdline=subnet=10.9.9.0"),
@@ -144,7 +147,7 @@ fn a_virtual_processor_runs_in_its_real_time_task() -> Result<()> {
         "rt isolate 1",
         "rt create task --vm small --policy sporadic --budget 5ms",
     ])?;
-    node.run("storage create small block 8M")?;
+    node.run("storage create small --type block --size 8M")?;
     node.start("small", &format!("{SMALL} disk=small"))?;
     node.expect_log("small", "address")?;
     node.run_in_guest("small", "write 1")?;

@@ -376,7 +376,7 @@ fn postgresql_keeps_every_committed_row_when_its_node_is_killed() -> Result<()> 
     compile::host_compiler()?;
     let mut site = RegistrySite::boot(3, 1280)?;
     site.registry.push_debian_images()?;
-    site.wait_for("diststore start 3", "started")?;
+    site.wait_for("diststore start --replicas 3", "started")?;
     site.nodes.pull_image(
         "cgi",
         rayos_sim::programs::compile("cgi").map_err(anyhow::Error::msg)?,

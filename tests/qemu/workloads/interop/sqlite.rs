@@ -47,7 +47,10 @@ fn boot_cluster() -> anyhow::Result<Demo> {
     };
     wait_for_lease(demo.cluster.session(demo.at)?)?;
     // After a timeout, the repeated command may find that it "was started already".
-    for (line, text) in [("kv set ready yes", "OK"), ("diststore start 3", "started")] {
+    for (line, text) in [
+        ("kv set ready yes", "OK"),
+        ("diststore start --replicas 3", "started"),
+    ] {
         demo.wait_until(line, |demo| {
             Ok(demo.cluster.run(demo.at, line)?.output.contains(text))
         })?;

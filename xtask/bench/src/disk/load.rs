@@ -59,7 +59,9 @@ impl DiskLoad {
 
 /// Runs a load and returns its requests per second, as measured by RayOS itself.
 pub fn measure_rayos(guest: &mut Guest, name: &str, depth: u64) -> anyhow::Result<f64> {
-    let line = format!("disk bench write disk0 force {RUN_SECONDS} {name} {depth}");
+    let line = format!(
+        "disk bench write disk0 --force --seconds {RUN_SECONDS} --load {name} --depth {depth}"
+    );
     let document = guest.run_rayos(&line, TIMEOUT)?;
     rate_of(&document, name, depth).with_context(|| format!("no figure of {name} in {document}"))
 }

@@ -67,7 +67,7 @@ fn median_at_leader(cluster: &mut GuestCluster, protocol: WriteProtocol) -> anyh
 }
 
 fn round_trip(cluster: &mut GuestCluster) -> anyhow::Result<f64> {
-    let times = (0..PINGS).map(|_| number(cluster, "cluster ping 2 256", "round_trip_ns"));
+    let times = (0..PINGS).map(|_| number(cluster, "cluster ping 2 --size 256", "round_trip_ns"));
     let times = Samples::new(times.collect::<anyhow::Result<_>>()?);
     Ok(times.context("no ping was sent")?.median() / 1e9)
 }

@@ -198,7 +198,7 @@ impl RealTimeGuest {
         }
         let mut ask = |line: &str| self.tap.guest.run_rayos(line, timeout);
         ask(&format!(
-            "device load start 0 block {} 3600",
+            "device load start 0 block {} --seconds 3600",
             READS_PER_S * 4096
         ))?;
         let latency = ask(&format!("rt latency --load --for {seconds}s"))?;
@@ -222,10 +222,10 @@ impl RealTimeGuest {
             );
         }
         let name = TESTS[test];
-        let document = self
-            .tap
-            .guest
-            .run_rayos(&format!("rt bench {TEST_MS} {name}"), TIMEOUT)?;
+        let document = self.tap.guest.run_rayos(
+            &format!("rt bench --milliseconds {TEST_MS} {name}"),
+            TIMEOUT,
+        )?;
         let rate = table(&document, "thread-metric")
             .and_then(|it| cell(it, ("test", name), "operations_per_s")?.as_f64());
         rate.with_context(|| format!("unexpected answer: {document}"))

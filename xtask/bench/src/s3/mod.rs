@@ -101,7 +101,7 @@ pub fn bench() -> anyhow::Result<Bench> {
 fn boot_rayos(nodes: u8) -> anyhow::Result<NamedSystem<Load>> {
     let mut cluster = GuestCluster::boot_rayos(SHAPE, nodes, PORT)?;
     retry(|| cluster.run("kv set ready yes"))?;
-    retry(|| cluster.run(&format!("diststore start {nodes}")))?;
+    retry(|| cluster.run(&format!("diststore start --replicas {nodes}")))?;
     let granted = cluster.run("diststore keys create bench")?;
     let secret_key = granted.split_whitespace().last();
     let credentials = Credentials {

@@ -62,7 +62,8 @@ pub fn verify_export(export: &Export, head: Option<&Digest>) -> Result<String, S
         summary += &format!("\n--head belongs to the first {entries} entries");
     }
     if let Some(next) = export.next {
-        summary += &format!("\nthe trail continues: get the next page with audit export {next}");
+        summary +=
+            &format!("\nthe trail continues: get the next page with audit export --from {next}");
     }
     Ok(summary)
 }

@@ -109,7 +109,7 @@ fn an_answer_in_json_is_an_export_too() {
     let text = page(&trail, 5, usize::MAX);
     let lines: Vec<&str> = text.lines().collect();
     let answer = serde_json::json!({
-        "command": "audit export 5", "ok": true,
+        "command": "audit export --from 5", "ok": true,
         "report": [{"kind": "text", "title": "", "lines": lines}],
     });
     let summary = verdict(&answer.to_string()).expect("the same in other clothes");

@@ -11,7 +11,7 @@ const COLOURS = 7;
 
 function requestsTable(order) {
   // The list holds still, so that a row can be chosen.
-  const answer = report("trace spans 500", Infinity);
+  const answer = report("trace spans --count 500", Infinity);
   const requests = rowsOf(answer, "requests").reverse().filter((it) => order !== "Failed" || it.error);
   if (order === "Slowest") requests.sort((a, b) => b.duration_ns - a.duration_ns);
   const longest = Math.max(...requests.map((it) => it.duration_ns));

@@ -31,12 +31,12 @@ pub(crate) const COMMANDS: CommandTable = &[command(
 /// The `/metrics` route for clients that accept the OpenMetrics format.
 pub(crate) const OPENMETRICS_ROUTE: CommandRoute = CommandRoute {
     path: "/metrics",
-    line: "observe export openmetrics | text",
+    line: "observe export --format openmetrics | text",
     content_type: "application/openmetrics-text; version=1.0.0; charset=utf-8",
 };
 
 pub(crate) const PROMETHEUS_ROUTE: CommandRoute = CommandRoute {
-    line: "observe export prometheus | text",
+    line: "observe export --format prometheus | text",
     content_type: "text/plain; version=0.0.4; charset=utf-8",
     ..OPENMETRICS_ROUTE
 };

@@ -13,7 +13,7 @@ const VOLUMES: [&str; 3] = ["one", "two", "three"];
 fn rig() -> Rig {
     let mut rig = Rig::new();
     for name in VOLUMES {
-        rig.run(&format!("storage create {name} object 1M"));
+        rig.run(&format!("storage create {name} --type object --size 1M"));
         rig.run(&format!("storage keys put {name} key first"));
     }
     for name in &VOLUMES[..2] {

@@ -13,7 +13,7 @@ fn the_audit_chain_continues_across_power_cuts() {
         rig.run(&format!("device quota set 64 network-out {round}MB"));
         rig.quiesce();
         rig.crash();
-        let earlier = rig.run("audit earlier 200").text;
+        let earlier = rig.run("audit earlier --count 200").text;
         assert_contains(&earlier, &format!("to {round}000000 bytes/s"));
         assert_eq!(
             rig.field("audit status", "earlier boots"),
@@ -25,7 +25,7 @@ fn the_audit_chain_continues_across_power_cuts() {
         let boots = format!("boots    {}", round + 1);
         assert!(verified.text.contains(&boots), "{}", verified.text);
     }
-    let earlier = rig.run("audit earlier 200").text;
+    let earlier = rig.run("audit earlier --count 200").text;
     assert!(earlier.contains("join"), "{earlier}");
     assert!(earlier.contains("behind"), "{earlier}");
 }
@@ -34,7 +34,7 @@ fn the_audit_chain_continues_across_power_cuts() {
 fn entries_from_before_the_format_are_persisted() {
     let mut rig = Rig::new();
     rig.crash();
-    let earlier = rig.run("audit earlier 200").text;
+    let earlier = rig.run("audit earlier --count 200").text;
     // The format command ran before the disk was in use.
     assert!(earlier.contains("storage format"), "{earlier}");
     assert_eq!(rig.field("audit status", "entries missed"), "0");
@@ -61,7 +61,7 @@ fn the_last_command_is_persisted_at_poweroff() {
     rig.quiesce();
     rig.0.restart(0);
     rig.quiesce();
-    assert_contains(&rig.run("audit earlier 5").text, "poweroff");
+    assert_contains(&rig.run("audit earlier --count 5").text, "poweroff");
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn without_a_disk_queries_report_that_nothing_is_persisted() {
 fn commands_during_boot_wait_for_the_disk() {
     let mut rig = Rig::new();
     for line in [
-        "storage create box object 1MB",
+        "storage create box --type object --size 1MB",
         "storage keys put box key something",
         "put note.txt something",
     ] {
@@ -115,7 +115,7 @@ fn commands_during_boot_wait_for_the_disk() {
     }
     rig.log("said long ago");
     for (line, wanted) in [
-        ("audit earlier 200", "storage keys put"),
+        ("audit earlier --count 200", "storage keys put"),
         ("log previous", "said long ago"),
         ("audit verify", "on disk"),
         ("storage keys get box key", "something"),
@@ -133,7 +133,7 @@ fn commands_during_boot_wait_for_the_disk() {
     rig.run("poweroff");
     rig.quiesce();
     rig.0.restart(0);
-    assert_contains(&rig.run("audit earlier 10").text, "poweroff");
+    assert_contains(&rig.run("audit earlier --count 10").text, "poweroff");
 }
 
 /// The sectors of the log partition, as they are on the disk.
@@ -161,7 +161,7 @@ fn a_full_rollback_verifies_but_a_misplaced_sector_does_not() {
     rig.quiesce();
     // As documented, only an external anchor reveals a rollback.
     rig.run_ok("audit verify");
-    let earlier = rig.run("audit earlier 200").text;
+    let earlier = rig.run("audit earlier --count 200").text;
     assert!(earlier.contains("to 1000000") && !earlier.contains("to 2000000"));
     // A misplaced sector is detected.
     let (_, now) = log_sectors(&rig.0.machine(0).disks[0]);

@@ -15,7 +15,7 @@ fn count(text: &str, what: &str) -> usize {
 fn a_temporary_disk_failure_loses_nothing_acknowledged() {
     let mut rig = Rig::new();
     for line in [
-        "storage create box object 1MB",
+        "storage create box --type object --size 1MB",
         "storage keys put box before acknowledged",
         "device quota set 64 network-out 1MB",
     ] {
@@ -46,7 +46,7 @@ fn a_temporary_disk_failure_loses_nothing_acknowledged() {
     }
     rig.log("said behind");
     rig.crash();
-    let earlier = rig.run("audit earlier 256").text;
+    let earlier = rig.run("audit earlier --count 256").text;
     for round in 1..=3 {
         let wanted = format!("to {round}000000 bytes/s");
         assert_eq!(count(&earlier, &wanted), 1, "{earlier}");
@@ -70,7 +70,10 @@ fn a_disk_that_fails_at_boot_is_used_once_it_recovers() {
     assert_contains(&rig.run("storage status").text, "unreadable");
     rig.0.machine(0).disks[0].set_mode(DiskMode::Healthy);
     rig.0.run_for(Duration::from_secs(70));
-    assert_contains(&rig.run("audit earlier 200").text, "to 4000000 bytes/s");
+    assert_contains(
+        &rig.run("audit earlier --count 200").text,
+        "to 4000000 bytes/s",
+    );
 }
 
 #[test]
@@ -105,7 +108,7 @@ fn recovering() -> Rig {
 fn queries_during_log_recovery_wait_and_are_answered_in_full() {
     for (line, wanted) in [
         ("audit verify", "boots    2"),
-        ("audit earlier 200", "storage format"),
+        ("audit earlier --count 200", "storage format"),
         ("log previous", "said before"),
     ] {
         let mut rig = recovering();

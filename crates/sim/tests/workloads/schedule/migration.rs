@@ -252,12 +252,12 @@ fn a_program_that_only_claims_to_be_prepared_harms_nothing_else() {
 fn poweroff_drains_its_node_if_the_others_have_capacity() {
     let mut world = cluster_with(&Segment::new(0), &programs::compile("pulse").unwrap(), "");
     world.exec_ok(0, "schedule drain 2; schedule drain 3");
-    let error = world.exec(0, "poweroff drain").text;
+    let error = world.exec(0, "poweroff --drain").text;
     assert!(
         error.contains("no other node has room for one-1"),
         "{error}"
     );
-    let answer = world.exec_ok(0, "schedule undrain 3; poweroff drain");
+    let answer = world.exec_ok(0, "schedule undrain 3; poweroff --drain");
     assert!(answer.ends_with("powering off\n"), "{answer}");
     assert!(world.run_until(Duration::from_secs(2), |it| {
         !it.machine(0).power_actions.is_empty()

@@ -78,7 +78,7 @@ fn linux_reaches_its_init(model: &str) -> Result<()> {
         ensure!(started.ok, "{}", started.output);
         poll::until("Linux's first process", 3 * WITHIN, || {
             node.expect_output("vm list", "running")?;
-            let (_, log) = node.try_run("vm logs linux 20")?;
+            let (_, log) = node.try_run("vm logs linux --tail 20")?;
             Ok(log.contains(INIT_MARKER).then_some(()))
         })
     })

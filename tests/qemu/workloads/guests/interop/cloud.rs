@@ -34,7 +34,7 @@ fn ssh(node: &mut Node, command: &str) -> Result<String> {
     let output = poll::until("a login", 3 * WITHIN, || {
         Ok(checked_output(&mut ssh, WITHIN).ok())
     });
-    output.with_context(|| format!("{:?}", node.try_run("vm logs web 100")))
+    output.with_context(|| format!("{:?}", node.try_run("vm logs web --tail 100")))
 }
 
 #[test]
