@@ -2,7 +2,6 @@
 
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
-use core::mem::replace;
 use rayos_base::log::Level;
 use rayos_base::time::Duration;
 use rayos_peer::bulk::BulkStreams;
@@ -32,7 +31,8 @@ impl TcpLinks {
     ) {
         // Links wait until the configuration, with the firewall's rules, is in force.
         let is_active = !self.links.is_idle(transport) && cx.accepts_commands();
-        if replace(&mut self.is_active, is_active) != is_active {
+        if self.is_active != is_active {
+            self.is_active = is_active;
             self.update_port(cx);
         }
         if !is_active {

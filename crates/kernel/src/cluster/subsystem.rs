@@ -159,7 +159,7 @@ impl Cluster {
         if let Some(member) = &mut self.member {
             member.transport.set_keys(
                 member.given_key,
-                self.node_key.map(|it| it.0),
+                self.node_key.map(|(key, _)| key),
                 &self.keyring,
             );
         }
@@ -171,8 +171,10 @@ impl Cluster {
 
     /// This node's public key, once a power cut can no longer destroy the private one.
     pub fn durable_public_key(&self, cx: &KernelContext) -> Option<Key> {
-        self.node_key
-            .filter(|it| it.1 <= cx.config.durable_generation)?;
+        let (_, generation) = self.node_key?;
+        if generation > cx.config.durable_generation {
+            return None;
+        }
         self.transport()?.public_key()
     }
 
@@ -320,7 +322,9 @@ impl Member {
             cx.write_log(Level::Error, "cluster", format_args!("{error}"));
         });
         let mut transport = Box::new(ClusterTransport::new(setup));
-        contact.into_iter().for_each(|it| transport.add_contact(it));
+        if let Some(contact) = contact {
+            transport.add_contact(contact);
+        }
         Some(Self {
             socket: socket.ok()?,
             transport,
@@ -391,8 +395,14 @@ impl Subsystem for Cluster {
         {
             self.join_client = None;
         }
-        self.is_started |= is_disk_read(cx);
-        let (now, Some(member), true) = (cx.now(), &mut self.member, self.is_started) else {
+        if is_disk_read(cx) {
+            self.is_started = true;
+        }
+        if !self.is_started {
+            return;
+        }
+        let now = cx.now();
+        let Some(member) = &mut self.member else {
             return;
         };
         member.skip_pauses(now, cx);

@@ -57,7 +57,9 @@ impl Replica {
     /// Hands the latest snapshot to a waiting backup, unless that snapshot is too old. Returns whether a newer snapshot
     /// is needed.
     pub fn backup_needs_snapshot(&mut self) -> bool {
-        self.backup.take_if(|it| it.notify.is_closed());
+        if self.backup.as_ref().is_some_and(|it| it.notify.is_closed()) {
+            self.backup = None;
+        }
         let Some(backup) = self.backup.as_mut().filter(|it| it.awaits_snapshot()) else {
             return false;
         };

@@ -99,10 +99,12 @@ impl ClusterBootstrap {
         if now < self.due {
             return false;
         }
-        self.due = match (self.is_standalone, raft.is_log_empty()) {
-            (true, _) => Instant::FAR_FUTURE,
-            (_, true) => now + self.join_period(),
-            (_, false) => now + MEMBER_PERIOD,
+        self.due = if self.is_standalone {
+            Instant::FAR_FUTURE
+        } else if raft.is_log_empty() {
+            now + self.join_period()
+        } else {
+            now + MEMBER_PERIOD
         };
         self.known
             .retain(|known| now.since(known.last_seen) < PEER_TIMEOUT);

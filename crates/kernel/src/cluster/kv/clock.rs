@@ -145,7 +145,11 @@ impl StoreClock {
         let has_started = self.has_quorum || self.own.store_ms.is_some();
         self.own.store_ms = has_started.then_some(millis(now) + self.offset_ms);
         let is_waiting = !self.has_quorum && (has_started || local.has_leader);
-        self.waiting_since = is_waiting.then(|| self.waiting_since.unwrap_or(now));
+        if !is_waiting {
+            self.waiting_since = None;
+        } else if self.waiting_since.is_none() {
+            self.waiting_since = Some(now);
+        }
     }
 
     fn adjust(&mut self, now: Instant, local: &ClockInputs<'_>) {
@@ -178,7 +182,9 @@ impl StoreClock {
         let reached = |offsets: Vec<i64>| offsets.iter().rev().take(quorum).min().copied();
         let lower = self.offsets(|it| (it.reading.store_ms, it.received));
         let upper = self.offsets(|it| (it.reading.store_ms, it.sent));
-        if let Some((lower, upper)) = reached(lower).zip(reached(upper)) {
+        if let Some(lower) = reached(lower)
+            && let Some(upper) = reached(upper)
+        {
             self.offset_ms = self.offset_ms.min(upper + LEAD_MS_MAX).max(lower);
         }
     }
@@ -188,7 +194,10 @@ impl StoreClock {
         let walls = self.offsets(|it| (it.reading.wall_ms, it.received));
         let bounds = walls.iter().nth_back(quorum - 1).zip(walls.get(quorum - 1));
         if let Some((&lower, &upper)) = bounds {
-            self.own.is_past_startup |= now >= *self.startup_ends.get_or_insert(now + STARTUP);
+            let startup_ends = *self.startup_ends.get_or_insert(now + STARTUP);
+            if now >= startup_ends {
+                self.own.is_past_startup = true;
+            }
             let error = self.offset_ms.min(upper).max(lower) - self.offset_ms;
             let slew = (elapsed_ms / SLEW_DIVISOR).min(SLEW_MS_MAX);
             self.offset_ms += match self.own.is_past_startup {

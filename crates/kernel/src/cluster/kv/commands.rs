@@ -230,7 +230,10 @@ fn transfer(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandR
     let term = kernel.get::<Database>().running()?.replica.raft.term();
     let successor = move |kernel: &KernelContext| {
         let raft = &kernel.get::<Database>().running().ok()?.replica.raft;
-        raft.leader_node().filter(|_| raft.term() > term)
+        if raft.term() <= term {
+            return None;
+        }
+        raft.leader_node()
     };
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,

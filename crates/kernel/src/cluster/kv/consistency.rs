@@ -181,7 +181,9 @@ impl Replica {
         };
         let members = self.raft.membership();
         let digests = || members.voters().filter_map(digest_of);
-        check.has_dissent |= digests().any(|digest| digest != own.digest);
+        if digests().any(|digest| digest != own.digest) {
+            check.has_dissent = true;
+        }
         let has_majority =
             |digest: &u32| members.has_majority(|member| digest_of(member) == Some(*digest));
         let Some(agreed) = digests().find(has_majority) else {

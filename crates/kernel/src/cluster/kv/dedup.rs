@@ -34,7 +34,11 @@ impl DedupTable {
             origin.low_water = id.low_water;
             origin.applied = origin.applied.split_off(&id.low_water);
         }
-        let is_new = id.number >= origin.low_water && origin.applied.insert(id.number);
+        let is_new = if id.number < origin.low_water {
+            false
+        } else {
+            origin.applied.insert(id.number)
+        };
         if self.known.is_full() {
             self.known.remove(0);
         }
@@ -49,9 +53,9 @@ impl DedupTable {
         for origin in &self.known {
             out.put(origin.name).u64(origin.low_water);
             out.u32(origin.applied.len() as u32);
-            origin.applied.iter().for_each(|number| {
+            for number in &origin.applied {
                 out.u64(*number);
-            });
+            }
         }
     }
 

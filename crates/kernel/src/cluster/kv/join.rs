@@ -268,7 +268,7 @@ impl ClusterCredential {
     fn bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let mut out = WireWriter::new(&mut bytes, VERSION);
-        out.u8(1 + u8::from(self.overrides_setting))
+        out.u8(if self.overrides_setting { 2 } else { 1 })
             .bytes(&self.key);
         match self.contact {
             IpAddr::V4(address) => out.bytes(&address.octets()),

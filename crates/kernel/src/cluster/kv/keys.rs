@@ -45,11 +45,14 @@ impl Database {
     fn member_identities(&self) -> Option<SortedMap<u8, u64>> {
         let raft = &self.running().ok()?.replica.raft;
         let members = raft.membership();
+        if members.is_joint() || !members.contains(raft.local_member()) {
+            return None;
+        }
         let all = members
             .member_configs()
             .iter()
             .map(|it| (it.member.node.0, it.member.identity));
-        (!members.is_joint() && members.contains(raft.local_member())).then(|| all.collect())
+        Some(all.collect())
     }
 
     fn rotation_obstacle(&self, keyring: &ClusterKeyring) -> Option<String> {
@@ -107,7 +110,10 @@ impl Database {
                 );
             }
         }
-        (keyring != before).then(|| config.put("", &keyring))
+        if keyring == before {
+            return None;
+        }
+        Some(config.put("", &keyring))
     }
 
     pub(super) fn maintain_keys(&mut self, cx: &mut KernelContext) {
@@ -128,7 +134,9 @@ impl Database {
         self.keys.obstacle = keyring
             .pending_rotation
             .and_then(|_| self.rotation_obstacle(keyring));
-        self.keys.task.take_if(|it| it.is_ready());
+        if self.keys.task.as_ref().is_some_and(|task| task.is_ready()) {
+            self.keys.task = None;
+        }
         // Without `is_shared`, a change would take effect here before the cluster has committed it.
         if self.keys.task.is_some() || !self.has_leader() || !cx.config.is_shared {
             return;
@@ -139,10 +147,11 @@ impl Database {
             return;
         }
         // Followers take turns, because only one of several concurrent changes is committed.
-        let members = self
-            .member_identities()
-            .filter(|_| !self.is_leader())
-            .unwrap_or_default();
+        let members = if self.is_leader() {
+            SortedMap::new()
+        } else {
+            self.member_identities().unwrap_or_default()
+        };
         let turn = keyring
             .unregistered(&members)
             .take_while(|it| *it < self.info.number)

@@ -99,9 +99,10 @@ impl RunningStore {
                 total_bytes,
                 through: first.raft.status().commit,
             });
-        } else {
-            self.first_load
-                .take_if(|it| !first.is_serving() || first.raft.applied_index() >= it.through);
+        } else if let Some(load) = self.first_load
+            && (!first.is_serving() || first.raft.applied_index() >= load.through)
+        {
+            self.first_load = None;
         }
         let mut progress = self.first_load.map(|it| LoadProgress {
             loaded_bytes: match first.loading_file_bytes() {

@@ -226,9 +226,10 @@ impl Database {
             return Some("its snapshot cannot be read from the pool; see storage status");
         }
         let is_stuck = !replica.raft.is_log_empty() && replica.raft.leader_node().is_none();
-        is_stuck
-            .then_some("too few nodes can reach each other; see cluster peers")
-            .or_else(|| sharding.shards.as_ref()?.unavailable_reason())
+        if is_stuck {
+            return Some("too few nodes can reach each other; see cluster peers");
+        }
+        sharding.shards.as_ref()?.unavailable_reason()
     }
 
     /// Returns the replicas on this node that have stopped applying entries, each with the reason.
@@ -361,7 +362,10 @@ struct NodeInfo {
 impl NodeInfo {
     /// The error for new connections, unless there are users who can log in.
     fn denial_for(&self, clients: &RedisClients) -> Option<&str> {
-        self.denial.as_deref().filter(|_| clients.users.is_empty())
+        if !clients.users.is_empty() {
+            return None;
+        }
+        self.denial.as_deref()
     }
 
     fn session_context<'a>(&'a self, state: &'a StoreState) -> SessionContext<'a> {

@@ -103,7 +103,10 @@ impl ReadQueue {
             },
             _ => false,
         };
-        let round = self.round.take_if(|_| is_ready);
+        if !is_ready {
+            return Vec::new();
+        }
+        let round = self.round.take();
         round.map_or_else(Vec::new, |round| round.clients)
     }
 

@@ -162,7 +162,10 @@ impl Replica {
         }
         (self.slice_began, self.resume_at) = (now, OnceCell::new());
         if self.state.is_paused() {
-            return (!self.holds_too_much()).then(|| self.resume(clients));
+            if self.holds_too_much() {
+                return None;
+            }
+            return Some(self.resume(clients));
         }
         if self.state.is_restoring() {
             self.advance_restore(clients);
@@ -172,11 +175,16 @@ impl Replica {
             self.state.count_prefixes(clients);
             return Some(ApplyOutcome::Nothing);
         }
-        if self.raft.unapplied_snapshot().is_some() {
-            self.error
-                .take_if(|it| matches!(it, ApplyError::Corrupt(_)));
+        if self.raft.unapplied_snapshot().is_some()
+            && matches!(self.error, Some(ApplyError::Corrupt(_)))
+        {
+            self.error = None;
         }
-        if self.error.is_some() || !self.load_inline_snapshot() || self.holds_too_much() {
+        if self.error.is_some() {
+            return None;
+        }
+        let is_loaded = self.load_inline_snapshot();
+        if !is_loaded || self.holds_too_much() {
             return None;
         }
         self.probe(now, clients);
@@ -224,8 +232,10 @@ impl Replica {
         let Some((proposal, responds)) = self.paused_operation.take() else {
             return ApplyOutcome::Resumed(executed, replies);
         };
-        self.responses
-            .extend(responds.then_some((proposal, ShardResponse::Executed(Blob(replies)))));
+        if responds {
+            let response = ShardResponse::Executed(Blob(replies));
+            self.responses.push((proposal, response));
+        }
         ApplyOutcome::Nothing
     }
 
@@ -250,10 +260,11 @@ impl Replica {
             if let EntryPayload::Data(data) = content
                 && let Some(target) = skip_target(data)
             {
-                let resumed = self
-                    .error
-                    .take_if(|it| *it == ApplyError::EntryCrashed(target));
-                if resumed.is_some() || target > applied {
+                let has_crashed = self.error == Some(ApplyError::EntryCrashed(target));
+                if has_crashed {
+                    self.error = None;
+                }
+                if has_crashed || target > applied {
                     self.skips.insert(target);
                 }
             }
@@ -324,8 +335,9 @@ impl Replica {
                 self.paused_operation = Some((proposal, is_leader));
                 return Ok(ApplyOutcome::Paused);
             }
-            self.responses
-                .extend(is_leader.then_some((proposal, response)));
+            if is_leader {
+                self.responses.push((proposal, response));
+            }
             return Ok(ApplyOutcome::Nothing);
         }
         if !is_new {

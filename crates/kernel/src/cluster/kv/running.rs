@@ -228,7 +228,11 @@ impl RunningStore {
         }
         if self.bootstrap.step(info.now, raft) {
             let announcement = self.bootstrap.announcement(raft);
-            let leader = raft.leader_node().filter(|_| !announcement.is_empty);
+            let leader = if announcement.is_empty {
+                None
+            } else {
+                raft.leader_node()
+            };
             let is_recipient = |node: &u8| leader.is_none_or(|leader| leader.0 == *node);
             for node in cluster.joined_nodes().into_iter().filter(is_recipient) {
                 send(cluster, node, KvMessage::Announcement(announcement));
@@ -252,7 +256,8 @@ impl RunningStore {
     }
 
     pub(super) fn replica_mut(&mut self, shard: ShardId) -> Option<&mut Replica> {
-        Some(self.replicas_mut().find(|it| it.0 == shard)?.1)
+        let (_, replica) = self.replicas_mut().find(|(id, _)| *id == shard)?;
+        Some(replica)
     }
 
     /// Proposes the checks that are due, and sends each new digest to the other members, or a probe to the leader.
@@ -318,7 +323,8 @@ impl RunningStore {
 
     /// Returns when to poll the voters' clocks next, or `None` if there are no other members.
     fn next_clock_poll(&self) -> Option<Instant> {
-        (self.replica.raft.membership().member_configs().len() > 1).then(|| self.clock.next_poll())
+        let has_peers = self.replica.raft.membership().member_configs().len() > 1;
+        has_peers.then(|| self.clock.next_poll())
     }
 
     fn poll_clocks(&mut self, now: Instant, cluster: &mut Cluster) {
@@ -462,7 +468,11 @@ impl RunningStore {
     }
 
     pub(super) fn next_deadline(&self, info: &NodeInfo, now: Instant) -> Option<Instant> {
-        let expiry = self.next_expiry().filter(|_| self.is_leader());
+        let expiry = if self.is_leader() {
+            self.next_expiry()
+        } else {
+            None
+        };
         let expiry = expiry.map(|at| {
             let wait = Duration::from_millis(at.saturating_sub(info.now_ms));
             self.next_expire_at.max(info.now + wait)
@@ -613,10 +623,14 @@ impl RunningStore {
                 }
             };
             self.watches.on_executed(&mut replica.state);
-            if let Some((executed, request)) = executed.zip(request) {
+            if let Some(executed) = executed
+                && let Some(request) = request
+            {
                 self.system.on_applied(request, executed.system);
             }
-            if let Some((executed, client)) = executed.zip(client) {
+            if let Some(executed) = executed
+                && let Some(client) = client
+            {
                 let node = info.session_context(&replica.state);
                 cx.server.complete(info.now, client, cx.spans, |session| {
                     session.on_executed(executed, &node, cx.clients);
@@ -699,8 +713,11 @@ impl RunningStore {
             None => self.first_load.map(|_| BatchFailure::Loading),
         };
         for client in self.reads.expire(now) {
-            let overloaded = replica.is_behind().then_some(BatchFailure::Overloaded);
-            let failure = not_serving.or(overloaded).unwrap_or(BatchFailure::NoLeader);
+            let failure = match not_serving {
+                Some(failure) => failure,
+                None if replica.is_behind() => BatchFailure::Overloaded,
+                None => BatchFailure::NoLeader,
+            };
             cx.server.fail(now, client, cx.spans, failure);
             self.system.fail(client, failure);
         }

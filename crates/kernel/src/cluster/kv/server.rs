@@ -130,7 +130,9 @@ impl RedisServer {
         while let Some(stream) = streams.next_event() {
             self.wake(id_of(stream));
         }
-        while let Some((_, id)) = self.timers.first().copied().filter(|(at, _)| *at <= now) {
+        while let Some(&(at, id)) = self.timers.first()
+            && at <= now
+        {
             self.timers.pop_first();
             self.wake(id);
         }
@@ -182,17 +184,22 @@ impl RedisServer {
 
     pub(super) fn wake(&mut self, id: ClientId) {
         if let Some(connection) = self.connections.get_mut(&id)
-            && !core::mem::replace(&mut connection.is_ready, true)
+            && !connection.is_ready
         {
+            connection.is_ready = true;
             self.ready.push_back(id);
         }
     }
 
     /// Ends the connections of users whose password or rights have changed.
     pub(super) fn drop_revoked(&mut self, clients: &mut RedisClients) {
-        let all = self.connections.iter_mut();
-        let revoked = all.filter_map(|(id, it)| it.session.maybe_revoke(clients).then_some(*id));
-        for id in Vec::from_iter(revoked) {
+        let mut revoked = Vec::new();
+        for (id, connection) in &mut self.connections {
+            if connection.session.maybe_revoke(clients) {
+                revoked.push(*id);
+            }
+        }
+        for id in revoked {
             self.wake(id);
         }
     }
@@ -219,19 +226,25 @@ impl RedisServer {
             let is_finished = connection.advance(id, streams, serving, slice_end);
             let deadline = connection.session.next_deadline();
             if connection.deadline != deadline {
-                let before = core::mem::replace(&mut connection.deadline, deadline);
-                before.map(|at| self.timers.remove(&(at, id)));
-                deadline.map(|at| self.timers.insert((at, id)));
+                if let Some(at) = connection.deadline {
+                    self.timers.remove(&(at, id));
+                }
+                if let Some(at) = deadline {
+                    self.timers.insert((at, id));
+                }
+                connection.deadline = deadline;
             }
             let source = connection.session.peer.map(|peer| client_prefix(peer.ip()));
             match source.zip(connection.session.auth_deadline()) {
                 Some(entry) => self.unauthenticated.insert(id, entry),
                 None => self.unauthenticated.remove(&id),
             };
-            if let Some(id) = is_finished
-                .then_some(id)
-                .or_else(|| self.evict(serving.clients))
-            {
+            let closing = if is_finished {
+                Some(id)
+            } else {
+                self.evict(serving.clients)
+            };
+            if let Some(id) = closing {
                 if let Some(queues) = &mut serving.queues
                     && let Some(shards) = &mut queues.sharding.shards
                 {

@@ -101,7 +101,11 @@ impl SnapshotVolume {
     pub(super) fn reserve(&mut self, bytes: u64, volumes: &mut Volumes) {
         self.is_wanted = bytes > 0;
         // The pool's own reserve is smaller than the one that `space` assumes.
-        let margin = u64::from(self.is_wanted) * (volumes.view().size_bytes / MAPS_DIVISOR / 2);
+        let margin = if self.is_wanted {
+            volumes.view().size_bytes / MAPS_DIVISOR / 2
+        } else {
+            0
+        };
         let missing = (bytes + margin).saturating_sub(self.used_bytes());
         volumes.reserve_for_store(missing / BLOCK_BYTES as u64);
     }
@@ -146,7 +150,9 @@ impl SnapshotVolume {
         cx: &mut KernelContext,
     ) {
         let is_needed = self.is_wanted || files.has_open_files();
-        self.error.take_if(|_| !is_needed);
+        if !is_needed {
+            self.error = None;
+        }
         if !files.has_open_files() {
             self.has_snapshot = false;
             self.is_lost = false;
@@ -223,7 +229,11 @@ impl SnapshotVolume {
             bytes: RAFT_FILES_MAX as u64 * FILE_BLOCKS * BLOCK_BYTES as u64,
             user: None,
         };
-        if self.change_failure.as_ref().is_none_or(|it| now >= it.1) {
+        if self
+            .change_failure
+            .as_ref()
+            .is_none_or(|(_, retry_at)| now >= *retry_at)
+        {
             self.has_submitted = true;
             match volumes.submit_change(VolumeOwner::Store, change) {
                 Ok(id) => self.change = Some(id),

@@ -48,7 +48,8 @@ struct Pacer {
 impl Pacer {
     /// Returns whether this tick may write a chunk. `requests` changes whenever a client has been served.
     fn admits(&mut self, now: Instant, requests: u64) -> bool {
-        if core::mem::replace(&mut self.requests, requests) != requests {
+        if self.requests != requests {
+            self.requests = requests;
             self.served_at = now;
         }
         let is_due = now >= self.due;

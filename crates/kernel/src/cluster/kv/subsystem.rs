@@ -175,7 +175,11 @@ impl Database {
     /// Starts the store once the log is replayed, and stops it when its disk is gone.
     fn update_stage(&mut self, log: Option<&mut Log>, cx: &KernelContext) {
         let is_replaying = log.as_ref().is_some_and(|log| log.is_recovering());
-        self.replayed_bytes = is_replaying.then(|| self.replayed_bytes.unwrap_or(0));
+        if !is_replaying {
+            self.replayed_bytes = None;
+        } else if self.replayed_bytes.is_none() {
+            self.replayed_bytes = Some(0);
+        }
         let mut log = log.filter(|log| log.is_open());
         if let Some(log) = &mut log
             && !self.info.is_standalone
@@ -251,7 +255,9 @@ impl Database {
         if let Stage::Running(running) = &mut self.stage {
             self.clients.loading = running.update_loading(now);
             let is_expected = running.are_timeouts_expected(now);
-            if let Some(fault) = fault.filter(|_| !is_expected) {
+            if let Some(fault) = fault
+                && !is_expected
+            {
                 self.health.on_failure(fault.text());
             }
         }
@@ -313,7 +319,8 @@ impl Database {
                     .as_ref()
                     .map_or(u64::MAX, |it| it.first_shard_quota());
                 self.info.quota = running.bootstrap.quota().min(left);
-                if core::mem::take(&mut self.is_leaving) {
+                if self.is_leaving {
+                    self.is_leaving = false;
                     // Fails harmlessly if no other node can lead.
                     let _ = running.replica.raft.transfer_leadership(now, None);
                 }
@@ -351,7 +358,9 @@ impl Subsystem for Database {
             let mut log = storage.step_log(&LOG, now, &mut |lsn, record| self.replay(lsn, record));
             self.update_stage(log.as_deref_mut(), cx);
             cx.with(|cluster: &mut Cluster, cx| {
-                if let Some(credential) = self.credential.as_ref().filter(|_| log.is_some()) {
+                if let Some(credential) = &self.credential
+                    && log.is_some()
+                {
                     cluster.maybe_join(cx, credential.key, credential.contact);
                     if credential.overrides_setting {
                         cluster.replace_given_key(credential.key, credential.contact);
@@ -436,12 +445,11 @@ impl Subsystem for Database {
             visit(&running.writes.usage());
             visit(&running.admin.usage());
             visit(&running.write_spans.usage());
-            running
-                .sharding
-                .shards
-                .iter()
-                .flat_map(|it| it.usages())
-                .for_each(|it| visit(&it));
+            if let Some(shards) = &running.sharding.shards {
+                for usage in shards.usages() {
+                    visit(&usage);
+                }
+            }
         }
     }
 

@@ -34,7 +34,10 @@ const RESERVE_BYTES_MAX: u64 = 32 << 20;
 impl Database {
     /// Returns the version and contents of this node's copy of a table, or `None` if the store is not running.
     pub fn table(&self, name: &str) -> Option<(u64, Option<&Hash>)> {
-        let running = self.running().ok().filter(|_| self.is_running())?;
+        if !self.is_running() {
+            return None;
+        }
+        let running = self.running().ok()?;
         let table = running.replica.state.table(name);
         Some(table.map_or((0, None), |(version, hash)| (version, Some(hash))))
     }

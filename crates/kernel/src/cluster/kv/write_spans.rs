@@ -62,7 +62,7 @@ impl WriteSpans {
         cause: TraceContext,
         spans: &mut SpanRecorder,
     ) -> Option<TraceContext> {
-        if let Some((_, forward)) = self.forwards.iter().find(|it| it.0 == number) {
+        if let Some((_, forward)) = self.forwards.iter().find(|(write, _)| *write == number) {
             spans.add_event(now, forward, "sent again");
             return Some(forward.context());
         }
@@ -148,7 +148,10 @@ impl WriteSpans {
         is_pending: impl Fn(u64) -> bool,
         spans: &mut SpanRecorder,
     ) {
-        for (_, forward) in self.forwards.extract_if(.., |it| !is_pending(it.0)) {
+        for (_, forward) in self
+            .forwards
+            .extract_if(.., |(write, _)| !is_pending(*write))
+        {
             spans.end(now, forward);
         }
         if !self.entries.is_empty() {
@@ -183,20 +186,27 @@ impl EntrySpans {
             self.is_appended = true;
             let mut begin = |name| spans.begin(now, name, self.kind, self.cause);
             self.persist = Some(begin("persist"));
-            self.apply = self.has_local_client.then(|| begin("apply"));
+            self.apply = if self.has_local_client {
+                Some(begin("apply"))
+            } else {
+                None
+            };
         }
-        let finished = [
-            self.persist.take_if(|_| log.stored >= index),
-            self.apply.take_if(|_| log.applied >= index),
-            self.propose.take_if(|_| log.commit >= index),
-        ];
-        finished
-            .into_iter()
-            .flatten()
-            .for_each(|open| spans.end(now, open));
+        for (span, reached) in [
+            (&mut self.persist, log.stored),
+            (&mut self.apply, log.applied),
+            (&mut self.propose, log.commit),
+        ] {
+            if reached < index {
+                continue;
+            }
+            if let Some(open) = span.take() {
+                spans.end(now, open);
+            }
+        }
         if !self.replicate.is_empty() {
             for peer in raft.peers().filter(|peer| peer.matched >= index) {
-                let is_done = |it: &mut (NodeId, _)| it.0 == peer.member.node;
+                let is_done = |(node, _): &mut (NodeId, _)| *node == peer.member.node;
                 for (_, open) in self.replicate.extract_if(.., is_done) {
                     spans.end(now, open);
                 }

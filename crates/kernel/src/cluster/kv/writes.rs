@@ -171,9 +171,9 @@ impl WriteQueue {
         if self.leader.replace(leader) != Some(leader) {
             self.sent_through = 0;
         }
-        let low_water = *self.waiting.first_key_value()?.0;
+        let (&low_water, _) = self.waiting.first_key_value()?;
         let is_due = |sent: Option<(LeaderTerm, Instant)>| {
-            sent.is_none_or(|it| it.0 != leader || now >= it.1 + RESEND_PERIOD)
+            sent.is_none_or(|(sent_to, at)| sent_to != leader || now >= at + RESEND_PERIOD)
         };
         let mut waiting = self.waiting.range_mut(self.sent_through + 1..);
         let (number, write) = waiting.find(|(_, write)| is_due(write.sent))?;
@@ -257,8 +257,10 @@ impl WriteQueue {
     pub(super) fn next_deadline(&self, has_leader: bool) -> Option<Instant> {
         let (_, oldest) = self.waiting.first_key_value()?;
         let (end, _) = self.first_timeout()?;
-        let sent = oldest.sent.filter(|_| has_leader);
-        Some(sent.map_or(end, |(_, at)| end.min(at + RESEND_PERIOD)))
+        match oldest.sent {
+            Some((_, at)) if has_leader => Some(end.min(at + RESEND_PERIOD)),
+            _ => Some(end),
+        }
     }
 
     /// Whether clients write much faster than the log takes their writes.

@@ -58,9 +58,12 @@ impl AuditHeads {
         let newest = anchors
             .newest_successful()
             .filter(|it| self.submitted < Some(it.number));
-        let Some(record) = newest.filter(|_| running.members().list().len() > 1) else {
+        let Some(record) = newest else {
             return;
         };
+        if running.members().list().len() <= 1 {
+            return;
+        }
         self.submitted = Some(record.number);
         let (entries, head) = (record.anchor.entries, Hex(&record.anchor.head));
         let text = format!("{}{entries} entries: {head}", self.prefix(running.node()));

@@ -43,7 +43,9 @@ impl KeyAnnouncement {
         if let Some(ledger) = &self.ledger {
             out.bytes(ledger);
         }
-        self.founders.iter().for_each(|it| it.emit(&mut out));
+        if let Some(founders) = &self.founders {
+            founders.emit(&mut out);
+        }
         bytes
     }
 
@@ -93,7 +95,9 @@ impl LedgerBootstrap {
     }
 
     fn existing_ledgers(&self) -> impl Iterator<Item = &LedgerMembers> {
-        self.known.values().filter_map(|it| it.0.founders.as_ref())
+        self.known
+            .values()
+            .filter_map(|(announcement, _)| announcement.founders.as_ref())
     }
 
     /// The founders of a ledger that was bootstrapped without this node.
@@ -117,7 +121,10 @@ impl LedgerBootstrap {
             });
         let all: Vec<_> = others.chain([self.own]).collect();
         let is_complete = self.founders.map(usize::from) == Some(all.len());
-        LedgerMembers::new(all).ok().filter(|_| is_complete)
+        if !is_complete {
+            return None;
+        }
+        LedgerMembers::new(all).ok()
     }
 
     /// Returns the member list once all founders have announced the same one.

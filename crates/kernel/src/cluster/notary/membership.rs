@@ -104,7 +104,10 @@ fn consent(change: Option<LedgerMemberChange>) -> CommandResult {
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         let document = submit(&mut cx, |bft, now| bft.consent_to(now, change)).await?;
         let state = &document.certificate.checkpoint.state;
-        let agreeing = state.consents.iter().filter(|it| Some(it.1) == change);
+        let agreeing = state
+            .consents
+            .iter()
+            .filter(|(_, approved)| Some(*approved) == change);
         let quorum = QuorumSizes::of(state.numbers.len()).quorum;
         match agreeing.count() {
             _ if change.is_none() => {

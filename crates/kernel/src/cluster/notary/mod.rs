@@ -404,9 +404,12 @@ impl RunningLedger {
     /// Appends the founders and the key to the log again, and then truncates the log.
     fn truncate_log(&mut self, log: &mut Log) {
         let needed = self.consensus.bft.oldest_needed_lsn(log.durable());
-        let Some(needed) = needed.filter(|_| log.durable().covers(self.secret.record)) else {
+        let Some(needed) = needed else {
             return;
         };
+        if !log.durable().covers(self.secret.record) {
+            return;
+        }
         if self.secret.record >= needed {
             // The log reports errors in its own status.
             let _ = log.checkpoint(needed);

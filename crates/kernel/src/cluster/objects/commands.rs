@@ -103,7 +103,10 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     for (number, name) in ReplicaState::NAMES.into_iter().enumerate() {
         fields.value(
             name,
-            states.iter().filter(|it| it.1 as usize == number).count(),
+            states
+                .iter()
+                .filter(|(_, state)| *state as usize == number)
+                .count(),
         );
     }
     report.fields("this node").counters(&node.state().counters);
@@ -229,8 +232,11 @@ fn put(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (name, text) = (object(call)?, argument(call, 1));
     let has_quota = cx.has_quota(call.subject);
     run(cx, async move |node| {
-        let reservation = has_quota.then(|| node.reserve(&name.bucket, text.len() as u64));
-        let _held = reservation.transpose()?;
+        let _held = if has_quota {
+            Some(node.reserve(&name.bucket, text.len() as u64)?)
+        } else {
+            None
+        };
         Ok(format!(
             "stored {} bytes",
             node.put_object(name, text.as_bytes()).await?.size_bytes()
@@ -390,7 +396,10 @@ fn scrub(_: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     run(cx, async move |node| {
         let (map, mut count) = (node.map(), 0);
         for number in map.nodes.keys() {
-            count += usize::from(node.send_operation(*number, ChunkOperation::Scrub).await);
+            let is_started = node.send_operation(*number, ChunkOperation::Scrub).await;
+            if is_started {
+                count += 1;
+            }
         }
         Ok(format!(
             "scrubbing on {count} of {} nodes; see diststore nodes",

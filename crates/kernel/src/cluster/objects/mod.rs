@@ -257,7 +257,7 @@ impl Running {
         for request in self
             .requests
             .into_iter()
-            .map(|it| it.0)
+            .map(|(request, _)| request)
             .chain(take(&mut volumes.distributed.requests))
         {
             volumes.on_distributed_done(VolumeCompletion {
@@ -271,21 +271,21 @@ impl Running {
         let state = self.engine.node.state();
         let damaged = state.counters.damaged;
         let is_broken = state.own.disk.is_some_and(|it| !it.is_writable);
-        let before = replace(&mut self.logged, (damaged, is_broken));
-        if is_broken && !before.1 {
+        let (damaged_before, was_broken) = replace(&mut self.logged, (damaged, is_broken));
+        if is_broken && !was_broken {
             let name = volume_name(&self.engine.node.map());
             cx.write_log(
                 Level::Error,
                 "diststore",
                 format_args!("a block map is damaged; storage system delete diststore {name} --force refills this node"),
             );
-        } else if damaged > before.0 && !is_broken {
+        } else if damaged > damaged_before && !is_broken {
             cx.write_log(
                 Level::Warn,
                 "diststore",
                 format_args!(
                     "damaged chunks: {}; repairing from other nodes",
-                    damaged - before.0
+                    damaged - damaged_before
                 ),
             );
         }
@@ -304,7 +304,10 @@ impl Running {
             node.receive_fragment(now, from, fragment);
         }
         Cluster::with_links(cx, |_, links, streams| node.receive_links(links, streams));
-        for (receiver, reply) in self.swaps.extract_if(.., |it| it.0.is_ready()) {
+        for (receiver, reply) in self
+            .swaps
+            .extract_if(.., |(receiver, _)| receiver.is_ready())
+        {
             reply.send(match receiver.try_recv().and_then(Result::ok) {
                 Some(Ok(is_applied)) => Ok(is_applied),
                 Some(Err(SystemError::Full)) => Err(ObjectStoreError::CatalogFull),
@@ -390,7 +393,8 @@ impl Running {
     /// Completes finished volume requests; returns whether there were any.
     fn complete_requests(&mut self, volumes: &mut Volumes) -> bool {
         let (map, before) = (self.engine.node.map(), self.requests.len());
-        if replace(&mut self.listed_epoch, map.epoch) != map.epoch {
+        if self.listed_epoch != map.epoch {
+            self.listed_epoch = map.epoch;
             let listed_epoch = map.volumes.iter().map(|(name, it)| DistributedVolume {
                 name: VolumeName::truncated(name),
                 id: it.id as u32,
@@ -399,7 +403,10 @@ impl Running {
             });
             volumes.distributed.volumes = Some(listed_epoch.collect());
         }
-        for (mut request, receiver) in self.requests.extract_if(.., |it| it.1.is_ready()) {
+        for (mut request, receiver) in self
+            .requests
+            .extract_if(.., |(_, receiver)| receiver.is_ready())
+        {
             let result = receiver
                 .try_recv()
                 .and_then(Result::ok)
@@ -429,10 +436,10 @@ fn start_request(
     let operation = request.operation;
     let blocks = request.block..request.block + request.blocks;
     let length = request.blocks as usize * BLOCK_BYTES;
-    let data = request
-        .data
-        .as_ref()
-        .filter(|_| matches!(operation, VolumeOperation::Write { .. }));
+    let data = match operation {
+        VolumeOperation::Write { .. } => request.data.as_ref(),
+        _ => None,
+    };
     let data = data.map(|it| it.bytes()[..length].to_vec());
     let kind = match (request.caller, operation) {
         (VolumeCaller::Files, VolumeOperation::Write { is_synced: true }) => WriteKind::Log,
@@ -579,7 +586,8 @@ impl ReplicaVolume {
             volumes.forget_change(change);
         }
         let found = found.map(|(volume, pool)| (volume, volume.number() ^ pool as u32));
-        if core::mem::replace(&mut self.volume, found) != found {
+        if self.volume != found {
+            self.volume = found;
             node.state().replica.damaged.clear();
         }
         node.state().own.disk =
@@ -605,14 +613,15 @@ impl ReplicaVolume {
             && let Some(number) = self.replies.iter().position(Option::is_none)
             && let Some((io, reply)) = state.replica.disk_requests.pop_front()
         {
-            let volume = self.volume.filter(|it| it.1 == io.disk);
-            let mut take_buffer = || {
+            let volume = self.volume.filter(|(_, disk)| *disk == io.disk);
+            let buffer = if volume.is_some() {
                 self.buffers
                     .pop()
                     .or_else(|| machine.take_buffer(STORED_BYTES))
+            } else {
+                None
             };
-            let Some((volume, mut buffer)) = volume.and_then(|it| Some((it.0, take_buffer()?)))
-            else {
+            let (Some((volume, _)), Some(mut buffer)) = (volume, buffer) else {
                 if volume.is_some() && self.replies.iter().any(Option::is_some) {
                     // Memory is short, so wait for the buffer of another request.
                     state.replica.disk_requests.push_front((io, reply));
@@ -666,7 +675,9 @@ impl ReplicaVolume {
         let Some(scan) = scans.front_mut() else {
             return false;
         };
-        if let Some((volume, _)) = self.volume.filter(|it| it.1 == scan.disk) {
+        if let Some((volume, disk)) = self.volume
+            && disk == scan.disk
+        {
             let result = scan.advance(volumes.durable_generation(), |blocks, since| {
                 volumes.seek_written(volume, blocks, since)
             });
@@ -690,8 +701,8 @@ impl ReplicaVolume {
                 if matches!(damage.kind, DamageKind::Map(_)) || operation != VolumeOperation::Read {
                     self.broken = self
                         .volume
-                        .filter(|it| it.0 == request.volume)
-                        .map(|it| it.1);
+                        .filter(|(volume, _)| *volume == request.volume)
+                        .map(|(_, disk)| disk);
                 }
                 Err(ChunkError::Damaged)
             }

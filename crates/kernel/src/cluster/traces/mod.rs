@@ -61,7 +61,7 @@ impl ClusterTraces {
     /// Returns the trace context that node `from` sent for the write with the given `number`.
     pub fn context_for_write(&self, from: u8, number: u64) -> Option<TraceContext> {
         let mut writes = self.writes.iter();
-        let found = writes.find(|write| (write.0, write.1) == (from, number));
+        let found = writes.find(|(node, write, _)| *node == from && *write == number);
         found.map(|(.., context)| *context)
     }
 
@@ -158,8 +158,10 @@ impl ClusterTraces {
 /// This node's spans of `trace`.
 pub fn local_spans(spans: &SpanRecorder, node: u8, trace: TraceId) -> Vec<NodeSpan> {
     let is_of = |span: &&rayos_base::span::Span| span.context.trace == trace;
-    let ended = spans.ended_spans().1.filter(is_of);
-    let ended = ended.map(|span| NodeSpan::from_span(node, span, true));
+    let (_, ended) = spans.ended_spans();
+    let ended = ended
+        .filter(is_of)
+        .map(|span| NodeSpan::from_span(node, span, true));
     let live = spans.live_spans().filter(is_of);
     ended
         .chain(live.map(|span| NodeSpan::from_span(node, span, false)))

@@ -48,7 +48,7 @@ pub struct ShardHub {
     pub(super) reserved_bytes: usize,
     tasks: ExecutorHandle,
     /// Each shard's term and leader, and when they were last reported.
-    leaders: SortedMap<ShardId, (u64, u8, Instant)>,
+    leaders: SortedMap<ShardId, KnownLeader>,
     origin: Member,
     calls: BTreeMap<CallId, PendingCall>,
     last_call: u64,
@@ -57,6 +57,12 @@ pub struct ShardHub {
 }
 
 type CallId = (ShardId, u64);
+
+struct KnownLeader {
+    term: u64,
+    node: u8,
+    last_seen: Instant,
+}
 /// The responding node, the total length of its response, and one part of it.
 type Received = (u8, usize, Vec<u8>);
 
@@ -81,8 +87,8 @@ impl ShardHub {
     }
 
     pub fn leader(&self, shard: ShardId) -> Option<u8> {
-        let (_, node, at) = self.leaders.get(&shard)?;
-        (self.now < *at + REPORT_TTL).then_some(*node)
+        let leader = self.leaders.get(&shard)?;
+        (self.now < leader.last_seen + REPORT_TTL).then_some(leader.node)
     }
 
     /// The latest report from the shard's leader.
@@ -95,10 +101,18 @@ impl ShardHub {
 
     /// Records a shard's leader. Returns whether the term is new.
     pub(super) fn on_leader(&mut self, shard: ShardId, node: u8, term: u64) -> bool {
-        let known = self.leaders.entry(shard).or_insert((0, 0, self.now));
-        let is_new = term > known.0;
-        if term >= known.0 {
-            *known = (term, node, self.now);
+        let known = self.leaders.entry(shard).or_insert(KnownLeader {
+            term: 0,
+            node: 0,
+            last_seen: self.now,
+        });
+        let is_new = term > known.term;
+        if term >= known.term {
+            *known = KnownLeader {
+                term,
+                node,
+                last_seen: self.now,
+            };
         }
         if is_new {
             self.recheck_calls();
@@ -131,7 +145,9 @@ impl ShardHub {
     /// request larger than the limit can still run.
     pub(super) const fn try_reserve(&mut self, bytes: usize) -> bool {
         let fits = self.reserved_bytes < self.config.buffer_bytes;
-        self.reserved_bytes += if fits { bytes } else { 0 };
+        if fits {
+            self.reserved_bytes += bytes;
+        }
         fits
     }
 
@@ -147,10 +163,9 @@ impl ShardHub {
                 .calls
                 .range((shard, 0)..)
                 .next()
-                .map_or(0, |(id, _)| id.1);
-            let leader_and_term = self
-                .leader(shard)
-                .zip(self.leaders.get(&shard).map(|it| it.0));
+                .map_or(0, |(&(_, oldest), _)| oldest);
+            let leader = self.leader(shard);
+            let term = self.leaders.get(&shard).map_or(0, |known| known.term);
             let Some(call) = self.calls.get_mut(&(shard, number)) else {
                 continue;
             };
@@ -164,7 +179,7 @@ impl ShardHub {
                     _ => BatchFailure::NoLeader,
                 };
                 self.complete_call((shard, number), Err(failure));
-            } else if let Some((leader, term)) = leader_and_term
+            } else if let Some(leader) = leader
                 && call.sent.is_none_or(|(sent_term, at)| {
                     sent_term != term || self.now >= at + RESEND_PERIOD
                 })
@@ -340,13 +355,15 @@ impl SharedShardHub {
             .map(|it| (Box::pin(self.call(*it, &operation(*it))), None))
             .collect();
         wait_until(|| {
-            for (call, result) in calls.iter_mut().filter(|it| it.1.is_none()) {
-                *result = poll_once(call);
+            for (call, result) in &mut calls {
+                if result.is_none() {
+                    *result = poll_once(call);
+                }
             }
-            calls.iter().all(|it| it.1.is_some())
+            calls.iter().all(|(_, result)| result.is_some())
         })
         .await;
-        calls.into_iter().filter_map(|it| it.1).collect()
+        calls.into_iter().filter_map(|(_, result)| result).collect()
     }
 
     async fn call_once(

@@ -72,9 +72,10 @@ impl RecoveredReplicas {
         // Ignore an image whose start was truncated from the log, because later records supersede it.
         if let Some((begin, mut image)) = self.images.remove(&replica_id) {
             image.replay(begin, record)?;
-            match kind & ENDS {
-                0 => drop(self.images.insert(replica_id, (begin, image))),
-                _ => drop(self.replicas.insert(replica_id, image)),
+            if kind & ENDS == 0 {
+                self.images.insert(replica_id, (begin, image));
+            } else {
+                self.replicas.insert(replica_id, image);
             }
         }
         Ok(())
@@ -112,11 +113,16 @@ impl LogRetention {
     }
 
     fn update(&mut self, raft: &Raft, durable: Durable) {
-        let image = self
-            .written
-            .take_if(|(_, last)| self.image.is_empty() && durable.covers(*last));
-        let newer = image.map(|(first, _)| first).max(raft.oldest_needed_lsn());
-        self.needed_from = self.needed_from.max(newer.unwrap_or(Lsn(0)));
+        if let Some((first, last)) = self.written
+            && self.image.is_empty()
+            && durable.covers(last)
+        {
+            self.written = None;
+            self.needed_from = self.needed_from.max(first);
+        }
+        if let Some(oldest) = raft.oldest_needed_lsn() {
+            self.needed_from = self.needed_from.max(oldest);
+        }
     }
 
     fn write_image(&mut self, replica_id: u32, log: &mut SharedLog<'_>) -> Option<()> {
@@ -147,6 +153,7 @@ impl Shards {
             group.retention.update(raft, log.durable);
             oldest = oldest.min((group.retention.needed_from, Some(group.replica_id)));
         }
+        let (needed_from, oldest_replica) = oldest;
         // A long record fits only into an empty batch, so the replicas take turns at writing first.
         let (start, count) = (self.write_cursor % self.groups.len(), self.groups.len());
         let mut has_written = false;
@@ -154,7 +161,7 @@ impl Shards {
             for group in self.groups.values_mut().skip(skip).take(take) {
                 let (replica_id, retention) = (group.replica_id, &mut group.retention);
                 let replica = group.replica.as_deref_mut().unwrap_or(first);
-                let is_oldest = oldest.1 == Some(replica_id);
+                let is_oldest = oldest_replica == Some(replica_id);
                 let is_copying = !retention.image.is_empty();
                 let needs_space = is_oldest
                     && log.used_percent >= 50
@@ -162,11 +169,14 @@ impl Shards {
                     && retention.written.is_none();
                 replica.advance_snapshot(now, needs_space, log.used_percent);
                 if !is_copying
-                    && (is_oldest || oldest.1.is_none() || log.used_percent < HIGH_WATER_PERCENT)
+                    && (is_oldest
+                        || oldest_replica.is_none()
+                        || log.used_percent < HIGH_WATER_PERCENT)
                 {
                     replica.raft.persist(&mut |record| {
-                        log.write(PLAIN, replica_id, record)
-                            .inspect(|_| has_written = true)
+                        let lsn = log.write(PLAIN, replica_id, record)?;
+                        has_written = true;
+                        Some(lsn)
                     });
                 }
                 if needs_space
@@ -179,10 +189,14 @@ impl Shards {
                 }
                 let left = retention.image.len();
                 retention.write_image(replica_id, log);
-                has_written |= retention.image.len() < left;
+                if retention.image.len() < left {
+                    has_written = true;
+                }
             }
         }
-        self.write_cursor += usize::from(has_written);
-        oldest.0
+        if has_written {
+            self.write_cursor += 1;
+        }
+        needed_from
     }
 }

@@ -70,11 +70,14 @@ impl Shards {
         let mut recovered = self.recovered.take().unwrap_or_default();
         for (shard, placement) in &directory.shards {
             if let Some(replica_id) = own(shard)
-                .filter(|it| !self.groups.contains_key(shard) && !self.corrupt.contains(it))
+                && !self.groups.contains_key(shard)
+                && !self.corrupt.contains(&replica_id)
             {
                 let recovery = recovered.replicas.remove(&replica_id);
                 match self.start(tick, replica_id, placement, recovery) {
-                    Some(group) => drop(self.groups.insert(*shard, group)),
+                    Some(group) => {
+                        self.groups.insert(*shard, group);
+                    }
                     None => self.corrupt.push(replica_id),
                 }
             }
@@ -133,10 +136,11 @@ impl Shards {
             .filter(|it| it.role != MemberRole::Absent)
             .map(|it| it.member)
             .collect();
-        hub.planner_since = hub
-            .planner_since
-            .or(Some(now))
-            .filter(|_| first.is_leader());
+        if !first.is_leader() {
+            hub.planner_since = None;
+        } else if hub.planner_since.is_none() {
+            hub.planner_since = Some(now);
+        }
         for (shard, group) in &mut self.groups {
             group.bytes = group.replica.as_deref().unwrap_or(first).state.data_bytes();
             if let Some(replica) = group.replica.as_mut().filter(|it| it.is_leader()) {
@@ -175,9 +179,8 @@ impl Shards {
     }
 
     fn report(&mut self, now: Instant, first: &Replica) {
-        let millis = now
-            .since(core::mem::replace(&mut self.reported, now))
-            .as_millis();
+        let millis = now.since(self.reported).as_millis();
+        self.reported = now;
         let (mut led, mut stopped) = (Vec::new(), Vec::new());
         for (&shard, group) in &mut self.groups {
             let replica = group.replica.as_deref().unwrap_or(first);
@@ -188,18 +191,24 @@ impl Shards {
             let new = group.last_count.map_or(0, |before| count - before);
             group.rate = (group.rate + new) * 1000 / (1000 + millis);
             group.last_count = replica.is_leader().then_some(count);
-            stopped.extend(replica.error.map(|_| shard));
+            if replica.error.is_some() {
+                stopped.push(shard);
+            }
             if replica.is_leader() {
                 let is_stable =
                     raft.has_stable_membership() && raft.membership().contains(raft.local_member());
-                let voters = raft.membership().voters().filter(|_| is_stable);
+                let voters = if is_stable {
+                    raft.membership().voters().map(|it| it.identity).collect()
+                } else {
+                    Vec::new()
+                };
                 led.push(ShardReport {
                     shard,
                     term: raft.term(),
                     keys: replica.state.key_count() as u64,
                     bytes: group.bytes,
                     rate: group.rate,
-                    voters: voters.map(|it| it.identity).collect(),
+                    voters,
                 });
             }
         }
@@ -233,8 +242,10 @@ impl Shards {
         let (now, before) = (tick.now, core::mem::take(&mut self.unfinished));
         for (&shard, group) in &self.groups {
             let replica = group.replica.as_deref().unwrap_or(first);
-            let Some(transactions) = replica.state.transactions().filter(|_| replica.is_leader())
-            else {
+            if !replica.is_leader() {
+                continue;
+            }
+            let Some(transactions) = replica.state.transactions() else {
                 continue;
             };
             let mut is_due = |id| {
@@ -244,17 +255,20 @@ impl Shards {
                     .insert((shard, id), if is_due { now } else { since });
                 is_due
             };
-            for (id, (primary, _)) in transactions.prepared.iter().filter(|it| is_due(*it.0)) {
-                self.tasks.spawn(Box::pin(
-                    self.handle.clone().resolve_prepared(shard, *id, *primary),
-                ));
+            for (id, (primary, _)) in &transactions.prepared {
+                if is_due(*id) {
+                    let task = self.handle.clone().resolve_prepared(shard, *id, *primary);
+                    self.tasks.spawn(Box::pin(task));
+                }
             }
-            for (id, others) in transactions.committed.iter().filter(|it| is_due(*it.0)) {
-                self.tasks.spawn(Box::pin(self.handle.clone().finish_commit(
-                    shard,
-                    *id,
-                    others.clone(),
-                )));
+            for (id, others) in &transactions.committed {
+                if is_due(*id) {
+                    let task = self
+                        .handle
+                        .clone()
+                        .finish_commit(shard, *id, others.clone());
+                    self.tasks.spawn(Box::pin(task));
+                }
             }
             if shard == FIRST_SHARD {
                 continue;
@@ -284,7 +298,7 @@ impl ShardHub {
         if self
             .reports
             .values()
-            .any(|it| it.1.version > directory.version)
+            .any(|(_, report)| report.version > directory.version)
         {
             if is_isolated {
                 let _ = raft.transfer_leadership(self.now, None);
@@ -294,7 +308,10 @@ impl ShardHub {
         let knows_all = members
             .iter()
             .all(|it| it.member.identity <= directory.last_replica_id.into());
-        let Some(placement) = directory.shards.get(&shard).filter(|_| knows_all) else {
+        if !knows_all {
+            return;
+        }
+        let Some(placement) = directory.shards.get(&shard) else {
             return;
         };
         let wanted = || placement.staying_replicas().map(member_of);
@@ -306,7 +323,8 @@ impl ShardHub {
             .map(|it| MembershipChange::Promote(it.node));
         let removed = members
             .iter()
-            .find(|it| wanted().all(|other| other != it.member));
+            .find(|it| wanted().all(|other| other != it.member))
+            .map(|it| MembershipChange::Remove(it.member.node));
         let is_ready = raft.peers().any(|peer| {
             let is_responsive = peer
                 .last_ack
@@ -315,10 +333,7 @@ impl ShardHub {
                 && is_responsive
                 && peer.matched + 64 >= raft.applied_index()
         });
-        if let Some(change) = added
-            .or(promoted)
-            .or(removed.map(|it| MembershipChange::Remove(it.member.node)))
-        {
+        if let Some(change) = added.or(promoted).or(removed) {
             let _ = raft.change_membership(&[change]);
         } else if is_ready
             && self

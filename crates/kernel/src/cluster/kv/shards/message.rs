@@ -92,8 +92,14 @@ pub(super) struct ShardOutbox {
     pub loopback: VecDeque<ShardMessage>,
     bundles: SortedMap<u8, VecDeque<Vec<u8>>>,
     /// Responses that are fetched in parts, with the time of the last fetch.
-    long_responses: VecDeque<(ProposalId, Instant, Vec<u8>)>,
+    long_responses: VecDeque<LongResponse>,
     pub dropped: u64,
+}
+
+struct LongResponse {
+    proposal: ProposalId,
+    fetched_at: Instant,
+    bytes: Vec<u8>,
 }
 
 impl ShardOutbox {
@@ -138,6 +144,7 @@ impl ShardOutbox {
         response: &ShardResponse,
         is_read: bool,
     ) {
+        let (_, proposal) = to;
         let bytes = postcard::to_allocvec(response).unwrap_or_default();
         if bytes.len() <= PART_BYTES {
             return self.send_part(to, bytes.len(), bytes);
@@ -145,7 +152,7 @@ impl ShardOutbox {
         while self
             .long_responses
             .iter()
-            .map(|it| it.2.len())
+            .map(|it| it.bytes.len())
             .sum::<usize>()
             > self.bytes_max
         {
@@ -156,16 +163,20 @@ impl ShardOutbox {
             self.dropped += 1;
         }
         // If a read is repeated, keep the first response, so that parts of two responses are never mixed.
-        if self.index_of(&to.1, to.1.number).is_none() {
-            self.long_responses.push_back((to.1, now, bytes));
+        if self.index_of(&proposal, proposal.number).is_none() {
+            self.long_responses.push_back(LongResponse {
+                proposal,
+                fetched_at: now,
+                bytes,
+            });
         }
-        self.send_next_part(now, to, to.1.number, 0);
+        self.send_next_part(now, to, proposal.number, 0);
     }
 
     fn index_of(&self, proposal: &ProposalId, number: u64) -> Option<usize> {
         self.long_responses
             .iter()
-            .position(|(it, ..)| it.origin == proposal.origin && it.number == number)
+            .position(|it| it.proposal.origin == proposal.origin && it.proposal.number == number)
     }
 
     pub(super) fn send_next_part(
@@ -175,16 +186,17 @@ impl ShardOutbox {
         of: u64,
         offset: usize,
     ) {
-        let Some((proposal, _, bytes)) = self
-            .index_of(&to.1, of)
-            .and_then(|it| self.long_responses.remove(it))
-        else {
+        let (_, proposal) = to;
+        let index = self.index_of(&proposal, of);
+        let Some(mut response) = index.and_then(|index| self.long_responses.remove(index)) else {
             return self.send_part(to, 0, Vec::new());
         };
-        let rest = bytes.get(offset..).unwrap_or_default();
-        self.send_part(to, bytes.len(), rest[..rest.len().min(PART_BYTES)].into());
+        let rest = response.bytes.get(offset..).unwrap_or_default();
+        let part = &rest[..rest.len().min(PART_BYTES)];
+        self.send_part(to, response.bytes.len(), part.into());
         if rest.len() > PART_BYTES {
-            self.long_responses.push_back((proposal, now, bytes));
+            response.fetched_at = now;
+            self.long_responses.push_back(response);
         }
     }
 
@@ -205,6 +217,7 @@ impl ShardOutbox {
     }
 
     pub(super) fn expire(&mut self, now: Instant) {
-        self.long_responses.retain(|it| now < it.1 + RESPONSE_TTL);
+        self.long_responses
+            .retain(|it| now < it.fetched_at + RESPONSE_TTL);
     }
 }

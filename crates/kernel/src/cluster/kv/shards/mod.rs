@@ -211,7 +211,7 @@ impl Shards {
     }
 
     pub fn unavailable_reason(&self) -> Option<&'static str> {
-        if !self.corrupt.is_empty() || self.replicas().any(|it| it.1.error.is_some()) {
+        if !self.corrupt.is_empty() || self.replicas().any(|(_, replica)| replica.error.is_some()) {
             return Some("this node cannot read its replica of a shard; see shard move");
         }
         let hub = self.hub();
@@ -235,7 +235,7 @@ impl Shards {
             .map(|(shard, it)| (shard, it.raft.membership()));
         members
             .find(|(_, it)| it.voters().count() > 1 && !it.has_majority(is_other))
-            .map(|it| it.0)
+            .map(|(shard, _)| shard)
     }
 
     /// Submits a client request; `next_outcome` returns the result.
@@ -311,9 +311,13 @@ impl Shards {
             } => {
                 let bytes_max = self.config.buffer_bytes / self.groups.len();
                 let group = self.groups.get_mut(&shard);
-                let is_accepted =
-                    group.is_some_and(|it| it.calls.try_push(is_read, entry.0, bytes_max));
-                self.outbox.dropped += u64::from(!is_accepted);
+                let is_accepted = match group {
+                    Some(group) => group.calls.try_push(is_read, entry.0, bytes_max),
+                    None => false,
+                };
+                if !is_accepted {
+                    self.outbox.dropped += 1;
+                }
             }
             ShardMessage::More {
                 shard,
@@ -359,7 +363,9 @@ impl Shards {
                     .handle
                     .hub_mut()
                     .on_leader(*shard, leader.0, replica.raft.term());
-                has_won |= is_new && replica.is_leader();
+                if is_new && replica.is_leader() {
+                    has_won = true;
+                }
             }
         }
         if now >= self.maintenance_at || has_won {
@@ -609,9 +615,13 @@ impl ShardCallQueue {
         let mut shared = None;
         self.has_backlog = false;
         self.reads.retain_mut(|(ticket, entry)| {
-            *ticket = ticket.or_else(|| *shared.get_or_insert_with(|| raft.begin_read(now).ok()));
+            if ticket.is_none() {
+                *ticket = *shared.get_or_insert_with(|| raft.begin_read(now).ok());
+            }
             let state = ticket.map_or(ReadState::Aborted, |it| raft.read_state(it));
-            self.has_backlog |= state == ReadState::Ready && clients.work >= slice_end;
+            if state == ReadState::Ready && clients.work >= slice_end {
+                self.has_backlog = true;
+            }
             if state == ReadState::Waiting || self.has_backlog || replica.state.is_paused() {
                 return true;
             }

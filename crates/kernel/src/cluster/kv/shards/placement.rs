@@ -77,7 +77,9 @@ fn add_replica(next: &mut ShardDirectory, shard: ShardId, member: Member) {
 fn mark_leaving(next: &mut ShardDirectory, shard: ShardId, number: u32) {
     let placement = next.shards.entry(shard).or_default();
     for replica in &mut placement.replicas {
-        replica.is_leaving |= replica.id == number;
+        if replica.id == number {
+            replica.is_leaving = true;
+        }
     }
     if !placement.has_replica_on(placement.leader) {
         placement.leader = placement.staying_replicas().last().map_or(0, |it| it.node);
@@ -95,22 +97,21 @@ impl ShardHub {
 
     /// Returns a shard that has no majority without its replicas on nodes that are no longer members.
     pub fn shard_that_needs_others(&self, is_member: &dyn Fn(u8) -> bool) -> Option<ShardId> {
-        self.directory
-            .shards
-            .iter()
-            .skip(1)
-            .find_map(|(shard, placement)| {
-                let nodes = || placement.replicas.iter().map(|it| it.node);
-                // A replica that has just been placed does not vote yet.
-                let votes = |it: &&ShardReplica| {
-                    self.shard_report(*shard)
-                        .is_some_and(|report| report.voters.contains(&it.id.into()))
-                };
-                let voters = || placement.replicas.iter().filter(votes);
-                let live =
-                    voters().filter(|it| is_member(it.node) && self.node_report(it.node).is_some());
-                (!nodes().all(is_member) && 2 * live.count() <= voters().count()).then_some(*shard)
-            })
+        for (shard, placement) in self.directory.shards.iter().skip(1) {
+            let nodes = || placement.replicas.iter().map(|it| it.node);
+            // A replica that has just been placed does not vote yet.
+            let votes = |it: &&ShardReplica| {
+                self.shard_report(*shard)
+                    .is_some_and(|report| report.voters.contains(&it.id.into()))
+            };
+            let voters = || placement.replicas.iter().filter(votes);
+            let live =
+                voters().filter(|it| is_member(it.node) && self.node_report(it.node).is_some());
+            if !nodes().all(is_member) && 2 * live.count() <= voters().count() {
+                return Some(*shard);
+            }
+        }
+        None
     }
 
     pub(super) fn has_all_reports(&self) -> bool {
@@ -125,10 +126,10 @@ impl ShardHub {
         let mut wanted = self.directory.goal_shards();
         // A shard that is being emptied never gets slots again.
         let check = |shard| {
-            wanted
-                .contains(&shard)
-                .then_some(shard)
-                .ok_or(ShardError::NoShard(shard))
+            if !wanted.contains(&shard) {
+                return Err(ShardError::NoShard(shard));
+            }
+            Ok(shard)
         };
         match request {
             ShardAdminRequest::Resize(..=1) => next.goal.fill(FIRST_SHARD),
@@ -143,11 +144,13 @@ impl ShardHub {
             }
             ShardAdminRequest::Split(shard) => {
                 let blocks = blocks_of(&next.goal, check(shard)?);
-                blocks.get(1).ok_or(ShardError::TooSmall)?;
+                if blocks.len() < 2 {
+                    return Err(ShardError::TooSmall);
+                }
                 let new = self.add_shard(&mut next)?;
-                blocks[blocks.len() / 2..]
-                    .iter()
-                    .for_each(|it| next.goal[*it] = new);
+                for &block in &blocks[blocks.len() / 2..] {
+                    next.goal[block] = new;
+                }
             }
             ShardAdminRequest::Merge { shard, into } => {
                 for block in blocks_of(&next.goal, check(shard)?) {
@@ -162,7 +165,7 @@ impl ShardHub {
                 let replica = next
                     .shards
                     .get(&check(shard)?)
-                    .and_then(|it| it.staying_replicas().find(|it| it.node == from));
+                    .and_then(|placement| placement.staying_replicas().find(|it| it.node == from));
                 let number = replica.ok_or(ShardError::NoReplica(from))?.id;
                 let member = self.candidates(&next, shard).find(|it| it.node.0 == to);
                 add_replica(&mut next, shard, member.ok_or(ShardError::Ineligible(to))?);
@@ -230,8 +233,8 @@ impl ShardHub {
     fn load(&self, next: &ShardDirectory, counts: &dyn Fn(&ShardPlacement) -> bool) -> u64 {
         next.shards
             .iter()
-            .filter(|it| counts(it.1))
-            .map(|it| self.weight(*it.0))
+            .filter(|(_, placement)| counts(placement))
+            .map(|(shard, _)| self.weight(*shard))
             .sum()
     }
 
@@ -256,28 +259,36 @@ impl ShardHub {
             let last_seen = self
                 .reports
                 .get(&replica.node)
-                .map_or(since, |it| it.0.max(since));
+                .map_or(since, |&(at, _)| at.max(since));
             self.now >= last_seen + self.config.node_timeout
         };
         let lost = placement
             .staying_replicas()
             .find(|replica| !self.members.iter().any(|it| is_hosted_by(replica, it)));
         let failed = lost.or_else(|| placement.staying_replicas().find(is_silent));
-        let spare = (failed.is_some() || count < SHARD_REPLICAS)
-            .then(|| self.least_loaded(&self.directory, shard))
-            .flatten();
+        let spare = if failed.is_some() || count < SHARD_REPLICAS {
+            self.least_loaded(&self.directory, shard)
+        } else {
+            None
+        };
         if spare.is_some() || lost.is_some() && count > 1 {
             let mut next = ShardDirectory::clone(&self.directory);
-            spare.inspect(|member| add_replica(&mut next, shard, *member));
-            failed.inspect(|replica| mark_leaving(&mut next, shard, replica.id));
+            if let Some(member) = spare {
+                add_replica(&mut next, shard, member);
+            }
+            if let Some(replica) = failed {
+                mark_leaving(&mut next, shard, replica.id);
+            }
             return Some(next);
         }
         let has_moved = voters.len() == count
             && placement
                 .staying_replicas()
                 .all(|it| voters.contains(&it.id.into()));
-        let mut next = (has_moved && count < placement.replicas.len())
-            .then(|| ShardDirectory::clone(&self.directory))?;
+        if !has_moved || count == placement.replicas.len() {
+            return None;
+        }
+        let mut next = ShardDirectory::clone(&self.directory);
         next.shards
             .get_mut(&shard)?
             .replicas
@@ -286,8 +297,10 @@ impl ShardHub {
     }
 
     fn next_transfer(&self) -> Option<ShardDirectory> {
-        let directory =
-            Some(&*self.directory).filter(|it| it.transfer.is_none() && it.owners != it.goal)?;
+        let directory = &*self.directory;
+        if directory.transfer.is_some() || directory.owners == directory.goal {
+            return None;
+        }
         let route = |block: usize| (directory.owners[block], directory.goal[block]);
         let mut routes: Vec<_> = (0..BLOCK_COUNT)
             .map(route)
@@ -317,7 +330,10 @@ impl ShardHub {
                 .min(self.config.quota / 8)
                 .max(block_bytes)
                 .min(free_bytes);
-            let count = Some(bytes / block_bytes).filter(|count| *count > 0)?;
+            let count = bytes / block_bytes;
+            if count == 0 {
+                return None;
+            }
             let blocks = (0..BLOCK_COUNT)
                 .filter(|it| route(*it) == (from, to))
                 .take(count as usize)
@@ -350,8 +366,10 @@ impl ShardHub {
             .map(|it| Some((self.shard_report(it)?.rate, it)));
         let mut rates: Vec<_> = rates.collect::<Option<_>>()?;
         rates.sort_indirect();
-        let busy = rates.iter().rev().take_while(|it| it.0 > limit);
-        let mut requests: Vec<_> = busy.map(|it| ShardAdminRequest::Split(it.1)).collect();
+        let busy = rates.iter().rev().take_while(|(rate, _)| *rate > limit);
+        let mut requests: Vec<_> = busy
+            .map(|(_, shard)| ShardAdminRequest::Split(*shard))
+            .collect();
         if let [(a, one), (b, other), ..] = rates[..]
             && a + b < limit / 4
             && self.shard_report(one)?.bytes + self.shard_report(other)?.bytes
@@ -378,22 +396,24 @@ impl ShardHub {
                 to,
             })
         }));
-        requests
-            .into_iter()
-            .find_map(|request| self.directory_after(request).ok())
-            .or_else(|| {
-                directory.shards.iter().find_map(|(&shard, placement)| {
-                    let to = placement
-                        .staying_replicas()
-                        .map(|it| it.node)
-                        .filter(|it| self.node_report(*it).is_some())
-                        .min_by_key(led)?;
-                    let mut next = is_worthwhile(shard, led(&placement.leader), led(&to))
-                        .then(|| directory.clone())?;
-                    next.shards.get_mut(&shard)?.leader = to;
-                    Some(next)
-                })
-            })
+        for request in requests {
+            if let Ok(next) = self.directory_after(request) {
+                return Some(next);
+            }
+        }
+        directory.shards.iter().find_map(|(&shard, placement)| {
+            let to = placement
+                .staying_replicas()
+                .map(|it| it.node)
+                .filter(|it| self.node_report(*it).is_some())
+                .min_by_key(led)?;
+            if !is_worthwhile(shard, led(&placement.leader), led(&to)) {
+                return None;
+            }
+            let mut next = directory.clone();
+            next.shards.get_mut(&shard)?.leader = to;
+            Some(next)
+        })
     }
 }
 
@@ -409,7 +429,11 @@ impl SharedShardHub {
             let next = self.view().directory_after(request)?;
             let version = next.version;
             if self.try_publish(next).await? {
-                while self.directory().version <= version && self.back_off(since).await.is_ok() {}
+                while self.directory().version <= version {
+                    if self.back_off(since).await.is_err() {
+                        break;
+                    }
+                }
                 return Ok(());
             }
             self.back_off(since).await?;
@@ -419,10 +443,9 @@ impl SharedShardHub {
     /// Publishes the next directory. Returns `false` if the directory was changed concurrently.
     async fn try_publish(&self, mut next: ShardDirectory) -> Result<bool, BatchFailure> {
         next.version += 1;
-        Ok(self
-            .call(FIRST_SHARD, &ShardOperation::Publish(next))
-            .await?
-            == ShardResponse::Done)
+        let operation = ShardOperation::Publish(next);
+        let response = self.call(FIRST_SHARD, &operation).await?;
+        Ok(response == ShardResponse::Done)
     }
 
     /// Takes one planning step. The next step retries whatever fails.
@@ -444,10 +467,10 @@ impl SharedShardHub {
                         && !directory.goal.contains(it)
                 };
                 let shard = directory.shards.keys().copied().find(is_empty)?;
-                self.call(shard, &ShardOperation::IsIdle)
-                    .await
-                    .ok()
-                    .filter(|it| *it == ShardResponse::Done)?;
+                let response = self.call(shard, &ShardOperation::IsIdle).await;
+                if response != Ok(ShardResponse::Done) {
+                    return None;
+                }
                 let mut next = ShardDirectory::clone(&directory);
                 next.shards.remove(&shard);
                 next
@@ -457,8 +480,8 @@ impl SharedShardHub {
     }
 
     async fn complete_step(&self, shard: ShardId, operation: ShardOperation) -> Option<()> {
-        (self.call_with_retry(shard, &operation, self.now()).await == Ok(ShardResponse::Done))
-            .then_some(())
+        let response = self.call_with_retry(shard, &operation, self.now()).await;
+        (response == Ok(ShardResponse::Done)).then_some(())
     }
 
     /// Runs a transfer, and returns the directory that records its completion.
@@ -489,11 +512,13 @@ impl SharedShardHub {
         self.complete_step(from, ShardOperation::Release(transfer))
             .await?;
         let mut next = ShardDirectory::clone(&self.directory());
-        next.transfer.take_if(|it| *it == transfer)?;
-        transfer
-            .blocks
-            .iter()
-            .for_each(|block| next.owners[block] = to);
+        if next.transfer != Some(transfer) {
+            return None;
+        }
+        next.transfer = None;
+        for block in transfer.blocks.iter() {
+            next.owners[block] = to;
+        }
         for shard in [from, to] {
             next.shards.get_mut(&shard)?.epoch = transfer.number;
         }

@@ -187,11 +187,10 @@ impl SharedShardHub {
             b"exists"
         };
         for key in keys_of(args) {
-            versions.push(
-                self.read_versioned(entry.protocol, entry.database, [name, key], false)
-                    .await?
-                    .1,
-            );
+            let (_, version) = self
+                .read_versioned(entry.protocol, entry.database, [name, key], false)
+                .await?;
+            versions.push(version);
         }
         Ok(versions)
     }
@@ -238,9 +237,10 @@ impl ShardHub {
 
     pub(super) fn redirect(&mut self, shard: ShardId, args: Arguments<'_>) -> Option<Vec<u8>> {
         let slot = slot_of(keys_of(args).next()?);
-        let (_, address) = self
-            .master(shard)
-            .filter(|it| it.0 != self.config.me.node.0)?;
+        let (node, address) = self.master(shard)?;
+        if node == self.config.me.node.0 {
+            return None;
+        }
         self.counters.redirected += 1;
         Some(error_reply(&format_args!("MOVED {slot} {address}")))
     }
@@ -252,7 +252,9 @@ impl ShardHub {
             .filter_map(|node| Some((*node, (self.node_report(*node)?.address?, Vec::new()))));
         let mut masters: Masters = known.collect();
         for (shard, first, last) in self.directory.slot_ranges() {
-            if let Some((_, ranges)) = self.master(shard).and_then(|it| masters.get_mut(&it.0)) {
+            if let Some((node, _)) = self.master(shard)
+                && let Some((_, ranges)) = masters.get_mut(&node)
+            {
                 ranges.push([first, last]);
             }
         }
@@ -295,20 +297,23 @@ impl ShardHub {
         let led = self
             .directory
             .slot_ranges()
-            .filter(|it| self.leader(it.0).is_some());
+            .filter(|(shard, ..)| self.leader(*shard).is_some());
         let served: usize = led.map(|(_, first, last)| last + 1 - first).sum();
         format!(
             "cluster_state:{}\r\ncluster_slots_assigned:16384\r\ncluster_slots_ok:{served}\r\ncluster_known_nodes:{}\r\ncluster_size:{}\r\ncluster_current_epoch:{}\r\n",
             if served == 16_384 { "ok" } else { "fail" },
             self.members.len(),
-            masters.values().filter(|it| !it.1.is_empty()).count(),
+            masters
+                .values()
+                .filter(|(_, ranges)| !ranges.is_empty())
+                .count(),
             self.directory.version
         )
     }
 }
 
 fn slots(masters: &Masters, reply: &mut RespWriter<'_>) {
-    reply.begin_array(masters.values().map(|it| it.1.len()).sum());
+    reply.begin_array(masters.values().map(|(_, ranges)| ranges.len()).sum());
     for (node, (address, ranges)) in masters {
         for range in ranges {
             reply.begin_array(3);

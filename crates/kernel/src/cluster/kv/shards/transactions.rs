@@ -123,8 +123,8 @@ impl TransactionTable {
 
     pub(super) fn take_finished(&mut self, primary: ShardId) -> Vec<TransactionId> {
         self.finished
-            .extract_if(.., |it| it.0 == primary)
-            .map(|it| it.1)
+            .extract_if(.., |(shard, _)| *shard == primary)
+            .map(|(_, id)| id)
             .collect()
     }
 }
@@ -134,7 +134,11 @@ const fn to_redis_error(failure: BatchFailure) -> RedisError {
 }
 
 /// A transaction's number, and the calling client (`None` for the shell).
-type Handle = (u64, Option<ClientId>);
+#[derive(Clone, Copy)]
+struct Handle {
+    number: u64,
+    client: Option<ClientId>,
+}
 
 impl ShardHub {
     pub fn active_transactions(&self) -> impl Iterator<Item = &TransactionSummary> {
@@ -159,7 +163,9 @@ impl ShardHub {
         let is_full = table.open.len() >= DTXN_MAX && alike.count() >= DTXN_MAX;
         let user = buffer.as_ref().and_then(|it| it.user.as_deref());
         if is_full || user.is_some_and(|it| !table.has_room_for(it)) {
-            table.refused += u64::from(buffer.is_some());
+            if buffer.is_some() {
+                table.refused += 1;
+            }
             return None;
         }
         table.last_number += 1;
@@ -203,8 +209,11 @@ impl ShardHub {
                 reason,
                 ..summary
             });
-            self.counters.committed += u64::from(stage == TransactionStage::Committed);
-            self.counters.aborted += u64::from(stage == TransactionStage::Aborted);
+            match stage {
+                TransactionStage::Committed => self.counters.committed += 1,
+                TransactionStage::Aborted => self.counters.aborted += 1,
+                _ => {}
+            }
         }
     }
 
@@ -212,10 +221,10 @@ impl ShardHub {
     /// transactions are aborted too.
     pub(super) fn abort_abandoned(&mut self, gone: Option<ClientId>) {
         let ended = self.transactions.open.iter().filter_map(|(number, it)| {
-            let buffer = it
-                .buffer
-                .as_ref()
-                .filter(|_| it.summary.stage == TransactionStage::Pending)?;
+            if it.summary.stage != TransactionStage::Pending {
+                return None;
+            }
+            let buffer = it.buffer.as_ref()?;
             if gone.is_some() && buffer.client == gone {
                 return Some((*number, "its client has gone"));
             }
@@ -232,11 +241,14 @@ impl ShardHub {
         handle: Handle,
         bytes: usize,
     ) -> Result<(Isolation, &mut TransactionBuffer), RedisError> {
-        if bytes > 0 && self.pending(handle, 0)?.1.bytes + bytes > DTXN_BYTES_MAX {
-            self.end_transaction(handle.0, TransactionStage::Aborted, "too large");
-            return Err(TOO_LARGE);
+        if bytes > 0 {
+            let (_, buffer) = self.pending(handle, 0)?;
+            if buffer.bytes + bytes > DTXN_BYTES_MAX {
+                self.end_transaction(handle.number, TransactionStage::Aborted, "too large");
+                return Err(TOO_LARGE);
+            }
         }
-        let open = self.transactions.open.get_mut(&handle.0);
+        let open = self.transactions.open.get_mut(&handle.number);
         let open = open
             .filter(|it| it.summary.stage == TransactionStage::Pending)
             .ok_or(NOT_OPEN)?;
@@ -244,7 +256,7 @@ impl ShardHub {
         let buffer = open
             .buffer
             .as_mut()
-            .filter(|it| handle.1.is_none() || it.client == handle.1)
+            .filter(|it| handle.client.is_none() || it.client == handle.client)
             .ok_or(NOT_OPEN)?;
         (buffer.last_used, buffer.bytes) = (self.now, buffer.bytes + bytes);
         Ok((open.summary.isolation, buffer))
@@ -395,7 +407,9 @@ impl SharedShardHub {
         let result = self
             .call(shard, &ShardOperation::Finish { id, is_committed })
             .await;
-        self.hub_mut().counters.recovered += u64::from(result.is_ok());
+        if result.is_ok() {
+            self.hub_mut().counters.recovered += 1;
+        }
     }
 
     /// Commits on all participants, so that the primary can forget its decision.
@@ -427,7 +441,11 @@ impl SharedShardHub {
         let number = str::from_utf8(args.at(2))
             .ok()
             .and_then(|it| it.parse().ok());
-        let (handle, key) = ((number.unwrap_or(0), client), args.at(3));
+        let handle = Handle {
+            number: number.unwrap_or(0),
+            client,
+        };
+        let key = args.at(3);
         let ok = |()| reply(entry.protocol, |reply| reply.ok());
         let result = match (&*args.at(1).to_ascii_lowercase(), args.len()) {
             (b"begin", 2) => self.open(client, user, entry, b"serializable"),
@@ -441,7 +459,7 @@ impl SharedShardHub {
                 found
                     .map(|()| {
                         self.hub_mut().end_transaction(
-                            handle.0,
+                            handle.number,
                             TransactionStage::Aborted,
                             "on request",
                         )
@@ -486,10 +504,10 @@ impl SharedShardHub {
         let (isolation, database) = self
             .hub_mut()
             .pending(handle, 0)
-            .map(|it| (it.0, it.1.database))?;
+            .map(|(isolation, buffer)| (isolation, buffer.database))?;
         if let Some(value) = self
             .view()
-            .buffered_write(handle.0, isolation, database, key)
+            .buffered_write(handle.number, isolation, database, key)
         {
             return Ok(reply(protocol, |reply| {
                 reply.bulk_or_null(value.as_deref())
@@ -507,7 +525,7 @@ impl SharedShardHub {
             let (_, buffer) = hub.pending(handle, KEY_OVERHEAD_BYTES + key.len())?;
             if *buffer.reads.entry(key.into()).or_insert(version) != version {
                 hub.end_transaction(
-                    handle.0,
+                    handle.number,
                     TransactionStage::Aborted,
                     "a key that it read has changed",
                 );
@@ -519,19 +537,20 @@ impl SharedShardHub {
 
     fn put(&self, handle: Handle, key: &[u8], value: Option<&[u8]>) -> Result<(), RedisError> {
         let bytes = KEY_OVERHEAD_BYTES + key.len() + value.map_or(0, <[u8]>::len);
-        self.hub_mut()
-            .pending(handle, bytes)?
-            .1
-            .writes
-            .insert(key.into(), value.map(Vec::from));
+        let mut hub = self.hub_mut();
+        let (_, buffer) = hub.pending(handle, bytes)?;
+        buffer.writes.insert(key.into(), value.map(Vec::from));
         Ok(())
     }
 
     async fn close(&self, handle: Handle) -> Result<(), RedisError> {
-        let builder = self.hub_mut().pending(handle, 0)?.1.to_entry();
+        let builder = self
+            .hub_mut()
+            .pending(handle, 0)
+            .map(|(_, buffer)| buffer.to_entry())?;
         let entry = StoreEntry::parse(builder.as_bytes()).map_err(|_| RedisError::Syntax)?;
         match self
-            .commit(handle.0, &entry, builder.len())
+            .commit(handle.number, &entry, builder.len())
             .await
             .map_err(to_redis_error)?
         {
