@@ -659,7 +659,7 @@ impl FormatOutcome {
                     content => DiskState::Known(*content).name(),
                 };
                 let mut fields = report.fields("");
-                fields.text("disk", name).text("holds_now", now);
+                fields.text("disk", name).text("contents", now);
                 if let Some(image) = image {
                     fields
                         .count("size_bytes", sectors * SECTOR_BYTES as u64)
@@ -698,8 +698,8 @@ impl FormatOutcome {
             ) => {
                 let (first, count) = GptGeometry::of(&self.facts).table_extent(false);
                 report.fail(format_args!(
-                    "{name}: {error}; to erase it first, run: disk zero {name} 0 {PROBE_SECTORS} force; \
-                     disk zero {name} {first} {count} force"
+                    "{name}: {error}; to erase it first, run: disk zero {name} 0 {PROBE_SECTORS} --force; \
+                     disk zero {name} {first} {count} --force"
                 ));
             }
             (Err(error), _) => report.fail(format_args!("{name}: {error}")),

@@ -209,7 +209,7 @@ def files():
 
 
 def volumes():
-    ssh("storage create db block 256K; storage create bag file 2M; storage write db 100001 kept")
+    ssh("storage create db --type block --size 256K; storage create bag --type file --size 2M; storage write db 100001 kept")
     sent = made("sent", 100_001)
     scp("sent", "node:/volumes/db")
     scp("node:/volumes/db", "got")
@@ -251,7 +251,7 @@ def hostile():
     crowd = [socket.create_connection((ADDRESS, 22), WITHIN) for _ in range(150)]
     for number, each in enumerate(crowd[-30:]):
         each.sendall([b"SSH-2.0-slow", b"SSH-2.0-x\r\n\0\0\1\4", b"SSH-2.0-x\r\n" + rng.randbytes(500)][number % 3])
-    assert counter("displaced") > 100 and counter("protocol_errors") > 0
+    assert counter("evicted") > 100 and counter("protocol_errors") > 0
     stalled.kill()
     assert ssh("cat kept")[0] == "old\n"
     paths = [b"", b"..", b"f", b"f/g", b"kept/x", b"\xff", b"x" * 3000, b"con", b"/volumes/db", b"/volumes/bag/k"]
@@ -290,7 +290,7 @@ def outside():
 def speed():
     for target, size in [("speed", 8 << 20), ("/volumes/raw", 2 << 20), ("/volumes/keys/speed", 2 << 20)]:
         if target == "speed":
-            ssh("storage create raw block 2M; storage create keys file 4M")
+            ssh("storage create raw --type block --size 2M; storage create keys --type file --size 4M")
         made("sent", size)
         for words in [("sent", "node:" + target), ("node:" + target, "got")]:
             began = time.monotonic()
@@ -303,7 +303,7 @@ def speed():
 
 
 def poweroff():
-    assert ssh("poweroff force")[0] == "powering off\n"
+    assert ssh("poweroff --force")[0] == "powering off\n"
 
 
 began = time.monotonic()

@@ -198,7 +198,7 @@ impl RealTimeGuest {
         }
         let mut ask = |line: &str| self.tap.guest.run_rayos(line, timeout);
         ask(&format!(
-            "device load start 0 block {} 3600",
+            "device load start 0 block {} --seconds 3600",
             READS_PER_S * 4096
         ))?;
         let latency = ask(&format!("rt latency --load --for {seconds}s"))?;
@@ -206,7 +206,7 @@ impl RealTimeGuest {
         ask("device load stop 0")?;
         let field = |key: &str| table(&latency, "latency")?["fields"][key].as_f64();
         let reads = || cell(table(&loads, "loads")?, ("device", "block"), "done")?.as_f64();
-        let figures = || Some([field("max_ns")?, field("average_ns")?, reads()?]);
+        let figures = || Some([field("max_ns")?, field("avg_ns")?, reads()?]);
         figures().with_context(|| format!("unexpected answers: {latency} {loads}"))
     }
 
@@ -222,10 +222,10 @@ impl RealTimeGuest {
             );
         }
         let name = TESTS[test];
-        let document = self
-            .tap
-            .guest
-            .run_rayos(&format!("rt bench {TEST_MS} {name}"), TIMEOUT)?;
+        let document = self.tap.guest.run_rayos(
+            &format!("rt bench --milliseconds {TEST_MS} {name}"),
+            TIMEOUT,
+        )?;
         let rate = table(&document, "thread-metric")
             .and_then(|it| cell(it, ("test", name), "operations_per_s")?.as_f64());
         rate.with_context(|| format!("unexpected answer: {document}"))

@@ -28,7 +28,7 @@ fn members(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<()
     for member in running.members().list() {
         table.row(cells! { member.node, format_args!("{}", Hex(&member.key)) });
     }
-    let mut table = report.table("open changes", columns![node agrees_to]);
+    let mut table = report.table("open changes", columns![node approves]);
     for it in running.consensus.bft.members() {
         if let Some(change) = it.agrees_to {
             table.row(cells! { it.member.node, format_args!("{change}") });
@@ -104,7 +104,10 @@ fn consent(change: Option<LedgerMemberChange>) -> CommandResult {
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         let document = submit(&mut cx, |bft, now| bft.consent_to(now, change)).await?;
         let state = &document.certificate.checkpoint.state;
-        let agreeing = state.consents.iter().filter(|it| Some(it.1) == change);
+        let agreeing = state
+            .consents
+            .iter()
+            .filter(|(_, approved)| Some(*approved) == change);
         let quorum = QuorumSizes::of(state.numbers.len()).quorum;
         match agreeing.count() {
             _ if change.is_none() => {

@@ -31,12 +31,12 @@ pub(crate) const COMMANDS: CommandTable = &[command(
 /// The `/metrics` route for clients that accept the OpenMetrics format.
 pub(crate) const OPENMETRICS_ROUTE: CommandRoute = CommandRoute {
     path: "/metrics",
-    line: "observe export openmetrics | text",
+    line: "observe export --format openmetrics | text",
     content_type: "application/openmetrics-text; version=1.0.0; charset=utf-8",
 };
 
 pub(crate) const PROMETHEUS_ROUTE: CommandRoute = CommandRoute {
-    line: "observe export prometheus | text",
+    line: "observe export --format prometheus | text",
     content_type: "text/plain; version=0.0.4; charset=utf-8",
     ..OPENMETRICS_ROUTE
 };
@@ -62,7 +62,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .count("measurements", collecting.measurements)
         .count("collected", collecting.collections)
         .value("last_took_ns", collecting.last)
-        .value("longest_ns", collecting.longest)
+        .value("max_ns", collecting.longest)
         .value("spent_ns", collecting.spent)
         .value(
             "spent_ratio",
@@ -78,7 +78,8 @@ fn metrics(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     let samples = MetricsSnapshot::collect(cx, call.text(0).unwrap_or_default());
     for sample in &samples.all {
         if let SampleValue::Counter(value) | SampleValue::Gauge(value) = sample.value {
-            let mut table = report.continue_table("counts and levels", columns![name labels value]);
+            let mut table =
+                report.continue_table("counters and gauges", columns![name labels value]);
             table.row(cells! { sample.name, samples.labels_of(sample), value });
         }
     }
@@ -90,7 +91,7 @@ fn metrics(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     }
     for sample in &samples.all {
         if let SampleValue::Histogram(times) = &sample.value {
-            let columns = columns![name labels count p50_ns p99_ns longest_ns];
+            let columns = columns![name labels count p50_ns p99_ns max_ns];
             let (p50, p99) = (times.quantile_per_mille(500), times.quantile_per_mille(990));
             report.continue_table("latencies", columns).row(cells! {
                 sample.name, samples.labels_of(sample), times.count(), p50, p99, times.longest()

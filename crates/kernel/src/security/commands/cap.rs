@@ -12,11 +12,10 @@ use rayos_base::capability::{
 };
 use rayos_base::fixed::Text;
 use rayos_base::options::{self, OptionSpec};
-use rayos_base::quantity::{Quantity, parse_duration};
+use rayos_base::quantity::{parse_duration, parse_size};
 use rayos_base::report::{Report, Value};
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
-use rayos_base::unit::Unit;
 use rayos_policy::Policy;
 
 const COUNT: ArgumentKind = ArgumentKind::Number {
@@ -91,7 +90,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
         .count("grants", (rights().count() - delegations) as u64)
         .count("delegations", delegations as u64)
         .count("changes_refused", grants.refused_count());
-    let columns = columns![subject standing for_a_time policy];
+    let columns = columns![subject standing temporary policy];
     let mut table = report.table("subjects", columns);
     for &subject in grants.subjects() {
         let own = rights().filter(|right| right.to == subject);
@@ -105,7 +104,8 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
             &*set_text(policy, Policy::MASKED)
         });
     }
-    let columns = columns![number from to capabilities constraints running ends_in_ns by version];
+    let columns =
+        columns![number from to capabilities constraints running expires_in_ns by version];
     let mut table = report.table("rights", columns);
     for right in rights() {
         table.row(&[
@@ -161,7 +161,7 @@ fn report_request(request: &GrantRequest, cx: &KernelContext, report: &mut Repor
         .value("number", cx.handlers.grants().next_right_number())
         .value("to", format_args!("{}", request.to))
         .value("capabilities", format_args!("{}", request.capabilities))
-        .value("ends_in_ns", request.time_to_live)
+        .value("expires_in_ns", request.time_to_live)
         .value("constraints", format_args!("{}", request.constraints))
         .text("temporary", "on this node, and not beyond a reboot");
 }
@@ -172,7 +172,7 @@ fn revoke(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
     report
         .fields("")
         .value("revoked", number)
-        .count("ended_with_it", grants.descendant_count(number) as u64);
+        .count("also_revoked", grants.descendant_count(number) as u64);
     apply(call, cx, &GrantChange::Revoke { number })
 }
 
@@ -230,7 +230,7 @@ fn check(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     if let Some(port) = port {
         fields.count("port", port.into());
     }
-    fields.value("is_allowed", found.is_ok());
+    fields.value("allowed", found.is_ok());
     match found {
         Ok(AccessBasis::Standing) => fields.text("why", "standing capability"),
         Ok(AccessBasis::Right(number)) => {
@@ -250,7 +250,7 @@ fn audit(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     report
         .fields("events")
         .count("kept", retained as u64)
-        .count("forgotten", grants.events_dropped());
+        .count("dropped", grants.events_dropped());
     let mut table = report.table("totals since boot", columns![event times]);
     for kind in CapabilityEventKind::ALL {
         table.row(cells! { kind.name(), grants.event_count(kind) });
@@ -339,7 +339,7 @@ const CONSTRAINTS: &[OptionSpec<Constraints>] = choices! { it, word;
         "PORT or FIRST-LAST" => it.ports = Some(parse_ports(word)?);
     "--bandwidth SIZE" as "bandwidth=" "at most these bytes per second",
         "bytes per second above 0, such as 1MiB" =>
-        it.bandwidth_bytes_per_s = Some(NonZeroU64::new(Quantity::parse(word, Unit::Bytes)?.integer_part()?)?);
+        it.bandwidth_bytes_per_s = Some(NonZeroU64::new(parse_size(word)?)?);
     "--concurrency COUNT" as "concurrency=" "at most this many operations in flight",
         "a number above 0" => it.concurrency = Some(word.parse().ok()?);
 };

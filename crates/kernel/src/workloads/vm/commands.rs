@@ -5,7 +5,7 @@ use super::guest::{
     Guest, GuestPhase, SHUTDOWN_TIMEOUT, SLOW_POLL, VmClaim, VmLaunch, poll_guests,
 };
 use super::resources::VmConfig;
-use super::settings::{OPTIONS, VmSettings, parse_size};
+use super::settings::{OPTIONS, VmSettings, size_or_mib};
 use super::vcpu::EXIT_REASONS;
 use super::zones::NAME_TAKEN;
 use super::{Guests, image, migration, snapshots};
@@ -74,7 +74,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
 ).with_examples(&["vm create linux --kernel vmlinuz --memory 256M", "vm create web --image debian.qcow2 --ssh-key key.pub", "vm list", "vm delete linux"])];
 
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let columns = columns![name state for_ns busy_ns memory_bytes exits ending];
+    let columns = columns![name state for_ns busy_ns memory_bytes exits exit_reason];
     let now = cx.now();
     let mut table = report.table("virtual machines", columns);
     for guest in &cx.get::<Guests>().all {
@@ -293,7 +293,7 @@ fn balloon(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
     let claim = VmClaim::new(kernel, name_argument(call))?;
     let surplus = call
         .text(1)
-        .and_then(parse_size)
+        .and_then(size_or_mib)
         .and_then(|bytes| claim.settings.memory_bytes.checked_sub(bytes));
     let surplus =
         surplus.ok_or("invalid SIZE; expected a size such as 64M, at most the machine's memory")?;
