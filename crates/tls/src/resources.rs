@@ -31,8 +31,6 @@ impl Resource for AuthoritySecret {
 pub enum AuthorityOrigin {
     Generated,
     ClusterKey,
-    /// The file in which earlier versions kept the secret of a single node.
-    File,
 }
 
 impl AuthoritySecret {

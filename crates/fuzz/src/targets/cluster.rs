@@ -167,7 +167,7 @@ fn table(input: &[u8], prefix: &str) -> Hash {
 }
 
 fn schedule(input: &[u8]) -> Option<()> {
-    let tables = ["wishes", "plans", "reports"].map(|name| (name, table(input, name)));
+    let tables = ["requests", "plans", "reports"].map(|name| (name, table(input, name)));
     let find = |name: &str| Some((1, Some(&tables.iter().find(|it| name.ends_with(it.0))?.1)));
     let (mut reader, mut state, mut leases) = <(state::ScheduleReader, _, _)>::default();
     reader.read(Instant::ZERO, find, &mut state, &mut leases)?;

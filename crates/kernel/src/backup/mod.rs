@@ -37,7 +37,6 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         kinds: &[Schema::of::<BackupTarget>(), Schema::of::<KeyFile>()],
         check,
         apply,
-        import: None,
     }],
     ..SubsystemEntry::with_constructor(|_| Box::<Backups>::default())
 };

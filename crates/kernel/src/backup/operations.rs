@@ -112,9 +112,6 @@ async fn save(
         for digest in Containers::missing_programs(cx) {
             left_out.push(format!("image {}, which node {node} lacks", Hex(&digest)));
         }
-        for name in Containers::sealed_secrets(cx) {
-            left_out.push(format!("the disk key that secret {name} is sealed with"));
-        }
         let mut config = cx.config.current().clone();
         config.retain(|key| key.visibility(cx.config.schemas()) != Visibility::Internal);
         (config, Containers::stored_programs(cx))

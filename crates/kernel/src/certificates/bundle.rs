@@ -1,10 +1,10 @@
 //! Builds the TLS configuration from the resources.
 
-use super::{Certificates, NO_CLOCK, legacy, run_job, unix_secs};
+use super::{Certificates, NO_CLOCK, run_job, unix_secs};
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::net::network::Network;
-use crate::subsystem::{ConfigChange, KernelContext, TaskContext};
+use crate::subsystem::{ConfigChange, ConfigDisk, KernelContext, TaskContext};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -80,7 +80,7 @@ impl IssueInputs {
             authority: authority.at(unix_secs),
             trusted: authority.trusted_at(unix_secs),
             generation: own.generation,
-            has_disk: own.has_imported.is_some(),
+            has_disk: cx.config.disk == ConfigDisk::Loaded,
             can_store_authority: is_alone(cx),
             prefers_aes_gcm: rayos_base::acceleration::is_aes_gcm_faster(),
         })
@@ -110,16 +110,7 @@ async fn store_authority(task: &mut TaskContext) {
 }
 
 pub(super) async fn load(task: &mut TaskContext, provider: Provider) -> LoadResult {
-    match legacy::import_files(task).await {
-        Ok(()) => store_authority(task).await,
-        Err(why) => task.with(|cx, _| {
-            cx.write_log(
-                Level::Warn,
-                "tls",
-                format_args!("cannot import tls/: {why}"),
-            )
-        }),
-    }
+    store_authority(task).await;
     let sources = task.with(|cx, _| {
         let (own, config, unix_secs) = (
             cx.get::<Certificates>(),

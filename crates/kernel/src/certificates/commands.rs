@@ -76,7 +76,6 @@ fn certificates(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResul
             cx.config.disk == ConfigDisk::Loaded && cx.get::<Certificates>().authority.is_some();
         let origin = match bundle.inputs.authority.origin {
             AuthorityOrigin::ClusterKey => "derived from the cluster key; see tls rotate",
-            AuthorityOrigin::File => "imported from tls/authority.secret; see tls rotate",
             AuthorityOrigin::Generated if is_saved => "generated",
             AuthorityOrigin::Generated => "memory; lost at reboot",
         };

@@ -9,14 +9,13 @@
 mod acme;
 mod bundle;
 mod commands;
-mod legacy;
 
 use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::net::tls::{NODE_TLS_PORT, TlsPort};
 use crate::storage::Storage;
 use crate::subsystem::{
-    ConfigDisk, Controller, KernelContext, SavedSettings, Subsystem, SubsystemEntry, TaskContext,
+    ConfigDisk, Controller, KernelContext, Subsystem, SubsystemEntry, TaskContext,
 };
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -64,7 +63,6 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         ],
         check,
         apply,
-        import: None,
     }],
     limits: &[LIMITS],
     ..SubsystemEntry::with_constructor(|_| Box::<Certificates>::default())
@@ -97,8 +95,6 @@ pub struct Certificates {
     authority: Option<AuthoritySecret>,
     /// The authority of a single node until the configuration has one.
     spare_authority: Option<AuthoritySecret>,
-    /// Whether the files of earlier versions have been imported; `None` without a disk.
-    has_imported: Option<bool>,
     acme: acme::AcmeRenewal,
 }
 
@@ -238,19 +234,6 @@ impl Subsystem for Certificates {
             Some((loaded, _)) if loaded.is_ready() => Some(Instant::ZERO),
             Some(_) => Some(cx.now() + RETRY_INTERVAL),
         }
-    }
-
-    fn save(&self, saved: &mut SavedSettings) {
-        saved.put_list(
-            legacy::IMPORTED_LIST,
-            self.has_imported.filter(|it| *it).iter(),
-        );
-    }
-
-    fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
-        // No earlier version has used an encrypted disk, and a thief could have planted its files.
-        let is_encrypted = cx.get::<Storage>().is_encrypted();
-        self.has_imported = Some(is_encrypted || saved.0.contains_key(legacy::IMPORTED_LIST));
     }
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {

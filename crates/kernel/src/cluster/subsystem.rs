@@ -48,7 +48,6 @@ const CONTROLLER: Controller = Controller {
         cluster.update_keys();
         Vec::new()
     },
-    import: None,
 };
 
 const NODE_KEY_LIST: &str = "node key";

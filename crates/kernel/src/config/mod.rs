@@ -282,7 +282,7 @@ impl Config {
             }
             (Some(Ok(password)), _) => Ok(Some(password)),
             (Some(Err(_)), _) => Err("store-password is invalid; see status"),
-            // Refuse clients even with `store=open`, because in earlier versions a token also protected the store.
+            // Refuse clients even with `store=open`, because a node with a token is not meant to be open.
             (None, Some(_)) => {
                 Err("the API token does not open the store; boot with store-password=SECRET")
             }

@@ -83,8 +83,7 @@ pub(super) fn parse_name(value: &str) -> Result<HostName, &'static str> {
 pub(super) fn parse_store(value: &str) -> Result<bool, &'static str> {
     match value {
         "open" => Ok(true),
-        // `token` is the former name of `password`.
-        "password" | "token" => Ok(false),
+        "password" => Ok(false),
         _ => Err("must be open or password"),
     }
 }

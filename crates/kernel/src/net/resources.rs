@@ -5,7 +5,7 @@ use super::network::Network;
 use super::stack::Stack;
 use crate::config::values::TestServiceSet;
 use crate::net::limits::INTERFACES_MAX;
-use crate::subsystem::{Controller, KernelContext, SavedSettings};
+use crate::subsystem::{Controller, KernelContext};
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::fixed::Full;
@@ -22,14 +22,12 @@ pub(super) const FIREWALL: Controller = Controller {
     kinds: &[Schema::of::<FirewallResource>()],
     check: |config| parse_rules(config).map(drop),
     apply: |config, cx| Vec::from_iter(apply_rules(config, cx).err()),
-    import: Some(import_rules),
 };
 
 pub(super) const TEST_SERVICES: Controller = Controller {
     kinds: &[Schema::of::<TestServicesResource>()],
     check: |config| parse_services(config).map(drop),
     apply: |config, cx| Vec::from_iter(apply_services(config, cx).err()),
-    import: None,
 };
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
@@ -111,15 +109,6 @@ impl Stack {
         }));
         self.firewall.set_rules(&rules);
     }
-}
-
-fn import_rules(saved: &SavedSettings, config: &mut Configuration) {
-    let old = saved.list::<(String, Option<String>)>("firewall");
-    let rules = old.into_iter().filter_map(|(text, interface)| {
-        let rule = parse_rule(&text).ok()?.0.rule;
-        Some(PortableRule { rule, interface }.to_text())
-    });
-    config.update("", |it: &mut FirewallResource| it.rules.extend(rules));
 }
 
 fn parse_services(config: &Configuration) -> Result<Option<TestServiceSet>, ResourceError> {

@@ -20,7 +20,6 @@ pub(super) const CONTROLLER: Controller = Controller {
     kinds: &[
         Schema::of::<User>(),
         Schema::of::<S3Key>(),
-        Schema::of::<S3KeysImported>(),
         Schema::of::<Revocation>(),
     ],
     check: |_| Ok(()),
@@ -28,7 +27,6 @@ pub(super) const CONTROLLER: Controller = Controller {
         cx.get_mut::<Security>().accounts.follow(config);
         Vec::new()
     },
-    import: None,
 };
 
 const NAME: Argument = required("NAME", ArgumentKind::Text);
@@ -52,14 +50,6 @@ pub(crate) struct S3Key {
 
 impl Resource for S3Key {
     const KIND: Kind = Kind::named("s3-key").secret();
-}
-
-/// Records that the cluster has imported the keys that older kernels kept in the catalog.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct S3KeysImported {}
-
-impl Resource for S3KeysImported {
-    const KIND: Kind = Kind::singleton("s3-key-import").internal();
 }
 
 impl S3Key {

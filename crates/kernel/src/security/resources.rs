@@ -26,7 +26,6 @@ pub(super) const CONTROLLER: Controller = Controller {
     ],
     check,
     apply: |config, cx| cx.with(|security, cx| apply(security, config, cx)),
-    import: Some(users::legacy::import),
 };
 
 const NO_CONSOLE_ADMIN: &str =

@@ -62,7 +62,6 @@ pub(super) const CONTROLLER: Controller = Controller {
     kinds: &[Schema::of::<QueueConfig>(), Schema::of::<IoLimitConfig>()],
     check,
     apply,
-    import: None,
 };
 
 fn check(config: &Configuration) -> Result<(), ResourceError> {

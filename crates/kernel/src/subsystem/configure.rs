@@ -40,8 +40,6 @@ pub struct Controller {
     /// It must not rely on `check`, because a joining node merges its resources with the cluster's. An error undoes a
     /// change that was made on this node; otherwise `status` shows it, and the call is repeated later.
     pub apply: fn(&Configuration, &mut KernelContext) -> Vec<ResourceError>,
-    /// Converts the lists that kernels without resources have saved. It runs once for a disk.
-    pub import: Option<fn(&SavedSettings, &mut Configuration)>,
 }
 
 impl Controller {
@@ -51,7 +49,6 @@ impl Controller {
             kinds,
             check: |_| Ok(()),
             apply: |_, _| Vec::new(),
-            import: None,
         }
     }
 
@@ -297,43 +294,6 @@ impl KernelContext {
             .applied
             .retain(|key| kinds().all(|it| it.kind.name != key.kind));
         self.config.generation += 1;
-    }
-
-    /// Adds what an older kernel has stored on this node. It is in force from the next tick on.
-    ///
-    /// In a cluster, resources that a node can override stay with this node, so an update changes no node's behaviour.
-    pub fn import_config(&mut self, import: impl FnOnce(&mut Configuration)) {
-        let mut imported = Configuration::new(self.config.current().node());
-        import(&mut imported);
-        let mut draft = self.config.current().clone();
-        for (key, json) in imported.iter() {
-            let node = self
-                .boot_view()
-                .config
-                .cluster
-                .node
-                .filter(|_| key.is_overridable(self.config.schemas()));
-            let key = ResourceKey {
-                node: key.node.or(node),
-                ..key.clone()
-            };
-            match draft.raw(&key) {
-                None => drop(draft.set_raw(key, Some(json.into()))),
-                Some(existing) if existing == json => {}
-                Some(_) => self.write_log(
-                    Level::Warn,
-                    "config",
-                    format_args!("{key}: not imported, because it already exists"),
-                ),
-            }
-        }
-        let revision = ConfigChange::by_kernel("import").revision(self, &draft);
-        self.push_revision(revision);
-    }
-
-    pub(crate) fn import_saved_settings(&mut self, saved: &SavedSettings) {
-        let imports = Vec::from_iter(self.config.controllers.iter().filter_map(|it| it.import));
-        self.import_config(|config| imports.iter().for_each(|import| import(saved, config)));
     }
 
     pub(crate) fn push_revision(&mut self, revision: PendingRevision) {

@@ -41,7 +41,6 @@ macro_rules! settings {
                     $apply(cx, $( table.$key.and_then(|value| $parse(&value).ok()) ),+);
                     alloc::vec::Vec::from_iter((Self::CONTROLLER.check)(config).err())
                 },
-                import: None,
             };
         }
     };

@@ -132,7 +132,6 @@ pub(super) const CONTROLLER: Controller = Controller {
     kinds: &[Schema::of::<QuotaConfig>()],
     check,
     apply,
-    import: None,
 };
 
 fn check(config: &Configuration) -> Result<(), ResourceError> {

@@ -4,7 +4,6 @@ use super::faults::redis;
 use super::s3::{Key, boot, signed_head, signed_head_for};
 use crate::api::lab::{Lab, Stream};
 use crate::assert_contains;
-use rayos_kernel::cluster::kv::{Database, TableUpdate};
 use rayos_kernel::workloads::containers::Containers;
 use rayos_sim::{Settings, programs};
 
@@ -144,33 +143,6 @@ fn an_s3_key_has_the_rights_of_its_user() {
     change(lab, "user delete ann");
     change(lab, "user create ann");
     expect_s3(lab, key, "GET", "/notes/a", "InvalidAccessKeyId");
-}
-
-#[test]
-fn the_s3_keys_of_an_older_kernel_are_imported_once() {
-    let lab = &mut boot();
-    let update = TableUpdate::new("diststore").put("k/old", b"\x01\x06secret".to_vec());
-    let _written = lab
-        .world
-        .kernel(0)
-        .cx()
-        .get_mut::<Database>()
-        .update_table(update);
-    lab.run("kv set a 1");
-    let restart = |lab: &mut Lab, expected| {
-        (0..3).for_each(|node| lab.world.power_cycle(node));
-        lab.wait_ms(4000);
-        expect_s3(
-            lab,
-            &Key("old", "secret".into()),
-            "GET",
-            "/notes/first",
-            expected,
-        );
-    };
-    restart(lab, "200 OK");
-    change(lab, "diststore keys delete old");
-    restart(lab, "InvalidAccessKeyId");
 }
 
 #[test]

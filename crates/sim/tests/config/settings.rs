@@ -1,7 +1,6 @@
-//! Small settings, real-time tasks and virtual machines in files and on old disks.
+//! Small settings, real-time tasks and virtual machines in files.
 
 use rayos_base::time::Duration;
-use rayos_kernel::storage::Storage;
 use rayos_sim::framed::Answer;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, World};
@@ -91,36 +90,4 @@ fn one_file_can_reverse_a_hierarchy_and_swap_budgets() {
         let task = world.exec_ok(0, &format!("rt tasks | where name={one}"));
         assert_contains(&task, "7.0 ms");
     }
-}
-
-#[test]
-fn alerts_and_machines_of_an_old_disk_are_imported_once() {
-    let mut world = node("");
-    let alerts = b"add late uptime > 1h\nremove threat\nwebhook http://10.77.0.9/\n";
-    let machines = b"\x03\x03\0\x04shop\0\x01\x03web\x02\x08kernel=k\x0bparent=shop\x01\x02\x04shop\x01\x08deny GPU";
-    for (name, record) in [("alerts", &alerts[..]), ("settings", machines)] {
-        let (now, cx) = (world.now(), world.kernel(0).cx());
-        let area = cx.log_areas().find(|it| it.name == name).unwrap();
-        let log = cx.get_mut::<Storage>().step_log(area, now, &mut |_, _| {});
-        log.unwrap().append_evicting(record).unwrap();
-    }
-    let reboot = |world: &mut World| {
-        world.wake(0);
-        world.run_for(SECOND);
-        world.power_cycle(0);
-        world.run_for(SECOND);
-    };
-    reboot(&mut world);
-    let rules = world.exec_ok(0, "monitor rules");
-    assert!(
-        rules.contains("uptime > 1h") && !rules.contains("threat"),
-        "{rules}"
-    );
-    assert_contains(&world.exec_ok(0, "monitor status"), "10.77.0.9");
-    assert_contains(&world.exec_ok(0, "scalability policies web"), "deny GPU");
-    // The machine was on, so the node has tried to start it.
-    assert_contains(&world.exec_ok(0, "vm list"), "do not run in the simulator");
-    apply(&mut world, "");
-    reboot(&mut world);
-    assert_eq!(world.exec_ok(0, "config export"), "version = 1\n");
 }

@@ -1,7 +1,6 @@
 //! Firewall rules, networks, load balancers and the mesh in a cluster.
 
 use rayos_base::time::Duration;
-use rayos_kernel::cluster::kv::{Database, TableUpdate};
 use rayos_kernel::net::network::Network;
 use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;
@@ -84,35 +83,4 @@ fn a_balanced_connection_lasts_until_any_node_disables_its_server() {
         world.run_with_host(&mut client, SECOND, |_, _| false);
         assert_eq!(client.socket(handle).may_send(), is_open, "{line}");
     }
-}
-
-#[test]
-fn the_mesh_of_older_kernels_is_imported_once() {
-    let (mut world, _) = cluster(2);
-    let update = TableUpdate::new("mesh")
-        .put("service web", "--algorithm random --check none")
-        .put("instance web 10.77.0.7:80", "--region north")
-        .put("canary web", "next 10")
-        .put("route shop", "--path /shop --to web");
-    let _reply = world
-        .kernel(0)
-        .cx()
-        .get_mut::<Database>()
-        .update_table(update);
-    world.wake(0);
-    world.run_for(Duration::from_secs(3));
-    let shown = world.exec_ok(1, "mesh; mesh instances; mesh services; mesh routes");
-    for expected in ["random", "north", "10 % to next", "/shop"] {
-        assert!(shown.contains(expected), "{shown}");
-    }
-    world.exec_ok(1, "mesh routes remove shop");
-    world.power_cycle(0);
-    world.run_for(Duration::from_secs(5));
-    let shown = world.exec_ok(0, "mesh instances; mesh routes");
-    assert!(
-        shown.contains("north") && !shown.contains("shop"),
-        "{shown}"
-    );
-    let table = world.kernel(0).cx().get::<Database>().table("mesh");
-    assert!(table.unwrap().1.unwrap().get(b"route shop").is_some());
 }

@@ -284,28 +284,6 @@ fn an_imported_certificate_reaches_all_nodes_and_no_export() {
 }
 
 #[test]
-fn the_files_of_an_earlier_version_are_imported_once() {
-    let machine = Settings {
-        disks: vec![DiskSettings::ssd(64)],
-        ..Settings::default()
-    };
-    let mut world = World::with_formatted_disks(vec![machine], SECOND);
-    world.exec_ok(0, "mkdir tls");
-    world.put_file(0, "tls/web.pem", WEB_PEM).unwrap();
-    world
-        .put_file(0, "tls/authority.secret", &[b'1'; 64])
-        .unwrap();
-    expect(&mut world, "tls certificates", "web.test");
-    world.exec_ok(0, "tls delete web");
-    world.power_cycle(0);
-    assert!(!world.exec_ok(0, "tls certificates").contains("web.test"));
-    assert_eq!(
-        world.exec_ok(0, "tls authority"),
-        rayos_tls::Authority::new(&[0x11; 32]).unwrap().root_pem()
-    );
-}
-
-#[test]
 fn a_failed_order_is_shown_on_all_nodes_and_a_new_leader_keeps_the_back_off() {
     let (mut world, mut peer) = cluster();
     let add = "tls acme add web.test --directory https://10.77.0.1/nothing";

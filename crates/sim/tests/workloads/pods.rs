@@ -1,7 +1,6 @@
 //! Pods on a whole machine: their tenants, their secrets, and updates that fail.
 
 use rayos_base::time::Duration;
-use rayos_kernel::security::measured::request::{KeySlot, NV_INDEX};
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, TpmSettings, World, programs};
 
@@ -45,25 +44,6 @@ impl Node {
 
     fn tpm(&mut self) -> &mut rayos_sim::SimTpm {
         self.0.machine(0).tpm.as_mut().unwrap()
-    }
-
-    /// Boots with the secret `key`, which an older kernel has encrypted with a disk key in the TPM.
-    fn with_sealed_secret() -> Self {
-        let mut node = Self::new("", Some(TpmSettings::default()));
-        let entry = "sealed\nkey\nbdef742ddbe0d2fb2f7282d39e82ad528da685a805a889c6ea00766a3666acc7\
-            0374b28024f39b27f03528060da825c373f293c9e3957740cb1eab\0";
-        super::resources::boot_with_old_snapshot(&mut node.0, 0, entry);
-        node.boot_with_disk_key(7);
-        node.expect(
-            "containers run secret --secret key --restart always -m 128K",
-            "started",
-        );
-        node
-    }
-
-    fn boot_with_disk_key(&mut self, byte: u8) {
-        self.tpm().nv_mut(NV_INDEX + KeySlot::Disk as u32).unwrap()[b"RAYOSKEY".len()..].fill(byte);
-        self.cut_power();
     }
 
     fn cut_power(&mut self) {
@@ -128,19 +108,6 @@ fn the_policy_binds_the_last_tenant_from_its_first_right_on() {
     );
     node.cut_power();
     node.expect("storage volumes", " 255 ");
-}
-
-#[test]
-fn a_sealed_secret_needs_its_disk_key_until_it_is_stored_again() {
-    let mut node = Node::with_sealed_secret();
-    node.expect("containers logs secret", "open-sesame");
-    assert!(!node.0.exec_ok(0, "status all").contains("all zeros"));
-    node.boot_with_disk_key(0);
-    node.expect("status all", "the disk key is all zeros");
-    node.expect("containers show secret", "cannot decrypt the secret key");
-    node.0.put_file(0, "key", b"new-value").unwrap();
-    node.expect("containers secrets create key key", "in clear text");
-    node.expect("containers exec secret", "new-value");
 }
 
 #[test]
@@ -218,8 +185,8 @@ fn the_back_off_of_a_container_that_cannot_start_stays_at_its_maximum() {
 }
 
 #[test]
-fn secrets_stay_encrypted_during_a_tpm_outage_and_work_again_after_it() {
-    let mut node = Node::with_sealed_secret();
+fn containers_start_during_a_tpm_outage_and_the_notary_gets_its_key_after_it() {
+    let mut node = Node::new("", Some(TpmSettings::default()));
     let before = node.tpm().command_count();
     node.cut_power();
     let per_boot = node.tpm().command_count() - before;
@@ -228,7 +195,6 @@ fn secrets_stay_encrypted_during_a_tpm_outage_and_work_again_after_it() {
         node.tpm().settings_mut().stalls_from = Some(node.tpm().command_count() + command);
         node.cut_power();
         node.0.run_for(Duration::from_secs(45));
-        node.expect("containers show secret", "see tpm status");
         node.expect("monitor alerts", "tpm-failed firing");
         node.expect(
             &format!("containers run hello --name h{command} -m 128K"),
@@ -236,8 +202,6 @@ fn secrets_stay_encrypted_during_a_tpm_outage_and_work_again_after_it() {
         );
         node.tpm().settings_mut().stalls_from = None;
         node.0.run_for(Duration::from_secs(100));
-        node.expect("containers logs secret", "open-sesame");
-        node.expect("containers secrets", "key yes");
         node.expect("bft status", "in the TPM");
     }
 }

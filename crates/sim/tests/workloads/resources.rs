@@ -1,11 +1,7 @@
-//! Workloads as resources: files, cluster-wide images and secrets, and upgrades.
+//! Workloads as resources: files, and cluster-wide images and secrets.
 
 use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::time::Duration;
-use rayos_kernel::cluster::kv::Database;
-use rayos_kernel::storage::Storage;
-use rayos_kernel::workloads::containers;
-use rayos_kernel::workloads::schedule::state::*;
 use rayos_sim::segment::Segment;
 use rayos_sim::{Settings, World, programs};
 
@@ -57,22 +53,6 @@ fn wait_for(world: &mut World, node: usize, line: &str, part: &str) {
         }
     }
     panic!("{line}: {text}");
-}
-
-/// Writes a snapshot as kernels without resources did, and reboots.
-pub fn boot_with_old_snapshot(world: &mut World, node: usize, text: &str) {
-    let cx = world.kernel(node).cx();
-    let now = cx.now();
-    let log = cx
-        .get_mut::<Storage>()
-        .step_log(&containers::ENTRY.logs[0], now, &mut |_, _| {});
-    log.unwrap()
-        .append_evicting(&[&[0, 1], text.as_bytes()].concat())
-        .unwrap();
-    world.wake(node);
-    world.run_for(SECOND);
-    world.power_cycle(node);
-    world.run_for(Duration::from_secs(3));
 }
 
 #[test]
@@ -223,96 +203,6 @@ fn an_update_that_was_rolled_back_can_be_repeated() {
         wait_for(&mut world, 0, "log | match placing", replica);
         wait_for(&mut world, 0, "schedule", "rolled back");
     }
-}
-
-#[test]
-fn an_upgrade_keeps_each_nodes_containers_and_secrets() {
-    let mut world = cluster();
-    let sum = Hex(&digest("secret")).to_string();
-    for node in 0..2 {
-        // The second node may have fetched the program already.
-        world.exec(node, "mkdir images");
-        world
-            .put_file(
-                node,
-                &format!("images/{sum}.wasm"),
-                &programs::compile("secret").unwrap(),
-            )
-            .unwrap();
-        let rest = format!("a:1\n{sum}\n--secret\nkey\n--restart\non-failure\n--name");
-        let text = format!(
-            "image\na:1\n{sum}\n9\0secret\nkey\n763{node}\0\
-            container\nrunning\n\n{rest}\nlive\0container\nexited\nexited\n{rest}\ndone\0"
-        );
-        boot_with_old_snapshot(&mut world, node, &text);
-    }
-    for node in 0..2 {
-        wait_for(
-            &mut world,
-            node,
-            "containers logs live",
-            &format!("v{node}"),
-        );
-        wait_for(&mut world, node, "containers", "done a:1 exited unknown");
-    }
-    wait_for(&mut world, 2, "ls images", &sum);
-    world.exec_ok(0, "containers delete done");
-    world.put_file(2, "key", b"shared").unwrap();
-    world.exec_ok(2, "containers secrets create key key");
-    world.power_cycle(0);
-    wait_for(&mut world, 0, "containers exec live", "shared");
-    assert!(!world.exec_ok(0, "containers").contains("done"));
-}
-
-#[test]
-fn an_upgrade_keeps_the_revisions_of_services_and_imports_them_once() {
-    let mut world = cluster();
-    pull(&mut world, 0, "web");
-    let options = "--name web --expose 80 --readiness tcp --health / --memory 128K --cpu 100% --restart always";
-    let resources = Resources {
-        memory_bytes: 128 << 10,
-        containers: 1,
-        ..Resources::NONE
-    };
-    let template = ServiceTemplate {
-        revision: 77,
-        needs: Requirements {
-            resources,
-            group: "web".into(),
-            ..Requirements::default()
-        },
-        image: "web:latest".into(),
-        digest: digest("web"),
-        options: options.split(' ').map(String::from).collect(),
-        is_served: true,
-    };
-    let service = Service {
-        replicas: 2,
-        template: template.clone(),
-    };
-    let database = world.kernel(0).cx().get_mut::<Database>();
-    let _writes = [
-        DesiredEntry::Drain(1),
-        DesiredEntry::Service("web".into(), service),
-    ]
-    .map(|it| database.update_table(it.to_update()));
-    wait_for(&mut world, 0, "config export", "[service.web]");
-    wait_for(&mut world, 0, "schedule", "2 2 2 running");
-    let (_, plans) = world
-        .kernel(0)
-        .cx()
-        .get::<Database>()
-        .table("schedule:plans")
-        .unwrap();
-    let plan: Plan = decode(plans.unwrap().iter().next().unwrap().1).unwrap().0;
-    assert_eq!((plan.last_id, &plan.rollouts["web"].target), (2, &template));
-    wait_for(&mut world, 0, "schedule nodes", "1 drained");
-    world.exec_ok(1, "schedule undrain 1");
-    wait_for(&mut world, 0, "schedule nodes", "1 ready");
-    world.exec_ok(1, "schedule delete web");
-    (0..3).for_each(|node| world.power_cycle(node));
-    world.run_for(Duration::from_secs(5));
-    assert!(!world.exec_ok(0, "schedule").contains("web"));
 }
 
 #[test]

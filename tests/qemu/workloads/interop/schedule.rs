@@ -10,7 +10,7 @@ fn no_request_fails_while_the_cluster_updates_moves_and_drains() -> anyhow::Resu
     let port = cluster.host_port(1, 6379).context("the store's port")?;
     let mut client = redis::Client::open(("127.0.0.1", port))?.get_connection()?;
     let deleted: u32 = redis::cmd("DEL")
-        .arg("rayos:schedule:wishes")
+        .arg("schedule:requests")
         .query(&mut client)?;
     ensure!(deleted == 0);
     redis::cmd("FLUSHALL").exec(&mut client)?;

@@ -33,8 +33,6 @@ pub(super) struct ClusterBootstrap {
     quota: u64,
     known: fixed::Vec<KnownPeer, RAFT_MEMBERS_MAX>,
     due: Instant,
-    /// Whether this node has founded the cluster since it booted.
-    pub has_founded: bool,
 }
 
 struct KnownPeer {
@@ -60,7 +58,6 @@ impl ClusterBootstrap {
             quota,
             known: fixed::Vec::new(),
             due: Instant::ZERO,
-            has_founded: false,
         }
     }
 
@@ -110,7 +107,8 @@ impl ClusterBootstrap {
             let others = self.known.iter().map(KnownPeer::member);
             let mut members = others.chain([raft.local_member()]).collect::<Vec<_>>();
             members.sort_indirect_by_key(|member| member.node);
-            self.has_founded = raft.bootstrap(&members).is_ok();
+            // After a failure, the next round tries again.
+            let _ = raft.bootstrap(&members);
         }
         self.add_members(raft);
         true

@@ -214,7 +214,6 @@ fn bootstrap(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
     let running = cx.get_mut::<Database>().running_mut()?;
     let raft = &mut running.replica.raft;
     raft.bootstrap(&[raft.local_member()])?;
-    running.bootstrap.has_founded = true;
     report
         .text("")
         .line("started a cluster; nodes with empty disks join automatically");

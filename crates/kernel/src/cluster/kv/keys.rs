@@ -90,20 +90,13 @@ impl Database {
             let (old, new) = (*transport.cluster_key(), sha256(&[b"cluster key", seed]));
             let is_removal = self.rotation_obstacle(&keyring).is_none()
                 && keyring.maybe_rotate(&members, old, new) == Some(RotationReason::Removal);
-            let lacks_authority = !config.contains::<AuthoritySecret>("");
-            if is_removal || lacks_authority && self.running().ok()?.bootstrap.has_founded {
+            if is_removal || !config.contains::<AuthoritySecret>("") {
                 config.put(
                     "",
                     &AuthoritySecret::new(
                         sha256(&[b"authority", seed]),
                         AuthorityOrigin::Generated,
                     ),
-                );
-            } else if lacks_authority {
-                // An earlier version has founded the cluster, and clients trust its root.
-                config.put(
-                    "",
-                    &AuthoritySecret::new(cluster.shared_secret()?, AuthorityOrigin::ClusterKey),
                 );
             }
         }

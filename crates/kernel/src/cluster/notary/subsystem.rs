@@ -322,21 +322,6 @@ impl Subsystem for Notary {
         }
     }
 
-    fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
-        let secret = match &self.stage {
-            Stage::Bootstrapping(secret, _) => secret,
-            Stage::Running(running) => &running.secret,
-            _ => return,
-        };
-        // An earlier version created all-zero keys when it had no entropy.
-        if secret.key.to_bytes() == [0; 32] {
-            let text = format_args!(
-                "the notary's key is all zeros; docs/guide/entropy.md says how to replace it"
-            );
-            visit("bft members", text);
-        }
-    }
-
     fn is_idle(&self, _: &KernelContext) -> bool {
         !matches!(self.stage, Stage::Bootstrapping(..) | Stage::Running(_))
     }

@@ -1,12 +1,11 @@
 //! `diststore`: the state of distributed storage, its objects and its nodes.
 
 use super::ObjectStore;
-use super::legacy::import_keys;
 use crate::cluster::Cluster;
 use crate::cluster::kv;
 use crate::cluster::kv::Database;
 use crate::security::Security;
-use crate::security::accounts::{S3Key, S3KeysImported, generate_secret};
+use crate::security::accounts::{S3Key, generate_secret};
 use crate::security::users::{User, record_revocations};
 use crate::subsystem::*;
 use alloc::format;
@@ -326,10 +325,7 @@ fn grant(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (name, secret) = (argument(call, 0), generate_secret(cx));
     let owner = call.text(1).map(String::from);
     check_name(&name)?;
-    configure(call, cx, move |config, cx| {
-        // An older key may have this name.
-        import_keys(config, cx)?;
-        config.put("", &S3KeysImported {});
+    configure(call, cx, move |config, _| {
         if config.contains::<S3Key>(&name) {
             return Err(ObjectStoreError::Exists.into());
         }
@@ -347,13 +343,6 @@ fn grant(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         config.put(&name, &key);
         Ok(format!("access_key = {name}\nsecret_key = {secret}"))
     })
-}
-
-/// Returns the access keys with an all-zero secret, which an earlier version created when it had no entropy.
-pub(crate) fn zero_access_keys(cx: &KernelContext) -> impl Iterator<Item = &str> {
-    let keys = cx.get::<Security>().accounts.s3.values();
-    keys.filter(|key| key.secret.bytes().all(|it| it == b'0'))
-        .map(|key| key.name.as_str())
 }
 
 fn describe_moves(node: &ObjectNode) -> String {

@@ -6,9 +6,8 @@
 //! the only index needed, and no index is kept in memory.
 
 mod commands;
-mod legacy;
 
-pub(crate) use commands::{start_storage, zero_access_keys};
+pub(crate) use commands::start_storage;
 
 use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, FieldCondition, SystemError, SystemResult, TableUpdate};
@@ -81,7 +80,6 @@ struct Running {
     requests: Vec<(VolumeRequest, Receiver<ObjectStoreResult<Vec<u8>>>)>,
     ports: ServicePorts,
     is_listening: bool,
-    key_import: legacy::KeyImport,
     server: s3::S3Server,
     /// Epoch of the volume list last published to the storage subsystem.
     listed_epoch: u64,
@@ -224,7 +222,6 @@ impl Running {
             requests: Vec::new(),
             ports: ServicePorts::default(),
             is_listening: false,
-            key_import: legacy::KeyImport::default(),
             server: s3::S3Server::new(cx.capacity(Capacity::S3Requests)),
             listed_epoch: 0,
             logged: (0, false),
@@ -234,10 +231,7 @@ impl Running {
 
     /// Opens the S3 ports once the configuration, with the keys and the firewall's rules, is in force.
     fn maybe_listen(&mut self, cx: &mut KernelContext) {
-        if cx.accepts_commands()
-            && self.key_import.step(cx)
-            && !replace(&mut self.is_listening, true)
-        {
+        if cx.accepts_commands() && !replace(&mut self.is_listening, true) {
             open_ports(cx, &mut self.ports);
         }
     }

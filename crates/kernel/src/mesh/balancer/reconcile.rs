@@ -15,7 +15,6 @@ pub(super) const CONTROLLER: Controller = Controller {
     kinds: &[Schema::of::<BalancerResource>()],
     check: |config| plan(config).1.into_iter().next().map_or(Ok(()), Err),
     apply: |config, cx| cx.with(|balancers: &mut Balancers, cx| balancers.apply(config, cx)),
-    import: None,
 };
 
 /// Returns the valid balancers, and the errors of the others.

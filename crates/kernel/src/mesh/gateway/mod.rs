@@ -4,7 +4,6 @@
 //! query arrived. Other domains are refused: the node is not a recursive resolver.
 
 mod commands;
-mod legacy;
 
 use crate::mesh::overview::BackendGroups;
 use crate::net::network::Network;
@@ -43,7 +42,6 @@ const CONTROLLER: Controller = Controller {
     kinds: &[
         Schema::of::<MeshResource>(),
         Schema::of::<MeshRouteResource>(),
-        Schema::of::<legacy::MeshImported>(),
     ],
     check: |config| mesh_fields(config).1.into_iter().next().map_or(Ok(()), Err),
     apply: |config, cx| {
@@ -55,7 +53,6 @@ const CONTROLLER: Controller = Controller {
         });
         errors
     },
-    import: None,
 };
 
 /// Idle client connections are closed after this time.
@@ -76,7 +73,6 @@ pub(crate) struct Mesh {
     /// The configured services and routes.
     fields: Vec<(String, String)>,
     directory_version: u64,
-    import: legacy::TableImport,
 }
 
 impl Mesh {
@@ -88,7 +84,6 @@ impl Mesh {
             is_open: false,
             fields: Vec::new(),
             directory_version: 0,
-            import: Default::default(),
         }
     }
 
@@ -146,7 +141,6 @@ impl BackendGroups for Mesh {
 
 impl Subsystem for Mesh {
     fn step(&mut self, cx: &mut KernelContext) {
-        self.import.step(cx);
         if self.directory_version != cx.get::<Network>().directory.version() {
             self.reload(cx);
         }
@@ -176,7 +170,7 @@ impl Subsystem for Mesh {
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
-        self.is_unused() && self.import.is_idle()
+        self.is_unused()
     }
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {

@@ -12,7 +12,6 @@ mod egress;
 mod flows;
 mod headers;
 mod leases;
-mod legacy;
 pub mod names;
 mod packet;
 mod path;

@@ -28,7 +28,6 @@ pub(in crate::net) const NETWORKS: Controller = Controller {
             .map_or(Ok(()), Err)
     },
     apply,
-    import: Some(super::legacy::import),
 };
 
 fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {

@@ -21,7 +21,6 @@ pub(in crate::net) const NETIO: Controller = Controller {
     kinds: &[Schema::of::<NetioResource>()],
     check: |config| parse(config).map(drop),
     apply: |config, cx| Vec::from_iter(apply(config, cx).err()),
-    import: None,
 };
 
 /// Each field holds what the action of its name has set.

@@ -34,8 +34,7 @@ impl Fabric {
     }
 
     pub(in crate::net) fn restore_leases(&mut self, now: Instant, saved: &SavedSettings) {
-        let pools = Some(saved.list(LEASES_LIST)).filter(|it| !it.is_empty());
-        for (name, leases) in pools.unwrap_or_else(|| legacy::leases(saved)) {
+        for (name, leases) in saved.list::<(String, Vec<_>)>(LEASES_LIST) {
             let switch = self.switches.iter_mut().find(|it| it.name == name);
             let pool = switch.and_then(|it| it.gateway.as_mut()?.leases.as_mut());
             // A pool that has leases is newer than the disk.

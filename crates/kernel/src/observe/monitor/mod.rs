@@ -3,7 +3,6 @@
 //! `watcher` evaluates rules, `sinks` delivers alerts, and `resources` follows the configuration.
 
 mod commands;
-mod legacy;
 mod reading;
 mod resources;
 mod shipped;
@@ -18,7 +17,6 @@ pub(crate) use summary::firing_alerts;
 
 use crate::subsystem::KernelContext;
 use alloc::string::String;
-use legacy::LegacyAlerts;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::Duration;
 use rayos_base::wall_time::WallTime;
@@ -43,7 +41,6 @@ pub(crate) struct Monitor {
     sinks: AlertSinks,
     /// When the silence of each rule ends.
     silences: SortedMap<String, WallTime>,
-    legacy: LegacyAlerts,
     /// Whether the configured rules have been checked against their metrics' units.
     is_checked: bool,
 }

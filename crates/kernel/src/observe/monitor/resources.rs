@@ -54,7 +54,6 @@ pub(super) const CONTROLLER: Controller = Controller {
     kinds: &[Schema::of::<AlertConfig>(), Schema::of::<SilenceConfig>()],
     check,
     apply: |config, cx| cx.with(|monitor: &mut Monitor, cx| monitor.apply(config, cx)),
-    import: None,
 };
 
 type Rules = Vec<(AlertRule, RuleOrigin)>;

@@ -1,10 +1,9 @@
 //! The monitor's subsystem and its registry entry.
 
-use super::legacy::{IMPORTED_LIST, LOG};
 use super::watcher::{RuleMetrics, RuleOrigin};
 use super::{LIMITS, Monitor, commands, resources};
 use crate::config::alert_rule::Severity;
-use crate::subsystem::{KernelContext, SavedSettings, Subsystem, SubsystemEntry};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use rayos_base::log::Level;
 use rayos_base::measurement::{Measurement, MeasurementVisitor, Value};
@@ -16,7 +15,6 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage", "Network", "Cluster"],
     commands: &[commands::COMMANDS],
     limits: &[LIMITS],
-    logs: &[LOG],
     controllers: &[resources::CONTROLLER, commands::WebhookConfig::CONTROLLER],
     ..SubsystemEntry::with_constructor(new)
 };
@@ -56,7 +54,6 @@ impl Monitor {
 
 impl Subsystem for Monitor {
     fn step(&mut self, cx: &mut KernelContext) {
-        self.legacy.step(cx);
         let now = cx.now();
         if cx.is_observing() && self.watcher.is_evaluation_due(now) && cx.maybe_claim_sampling() {
             self.watcher.begin_evaluation(now);
@@ -98,16 +95,5 @@ impl Subsystem for Monitor {
         }
         self.sinks.counters.visit(&[], visit);
         self.sinks.webhook.counters.visit(&[], visit);
-    }
-
-    fn save(&self, saved: &mut SavedSettings) {
-        saved.put_list(
-            IMPORTED_LIST,
-            self.legacy.is_imported.then_some(true).into_iter(),
-        );
-    }
-
-    fn restore(&mut self, _: &mut KernelContext, saved: &SavedSettings) {
-        self.legacy.is_imported |= saved.0.contains_key(IMPORTED_LIST);
     }
 }

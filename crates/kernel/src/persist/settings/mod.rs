@@ -114,10 +114,7 @@ impl SettingsStore {
                 self.identity = Some(*identity);
                 replication::rebase(cx, saved);
             }
-            None => {
-                self.identity = Some(cx.random_bytes());
-                cx.import_saved_settings(&self.log.saved);
-            }
+            None => self.identity = Some(cx.random_bytes()),
         }
         self.replication.reread();
         cx.config.generation += 1;

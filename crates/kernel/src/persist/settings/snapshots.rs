@@ -20,9 +20,6 @@ const PART_BYTES: usize = 4096;
 /// Flags in the first byte of each part of a snapshot.
 const FIRST: u8 = 1;
 const LAST: u8 = 2;
-/// Marks a snapshot that consists of named lists. Older kernels did not set this flag, and saved only the list of
-/// virtual machines.
-const NAMED: u8 = 4;
 /// The number of snapshots that must fit in the log. The log has to keep the old snapshot until the new one is
 /// complete, and it reclaims space only a part at a time.
 const SNAPSHOTS_IN_LOG: u64 = 4;
@@ -60,10 +57,7 @@ impl SnapshotLog {
             .iter_mut()
             .for_each(|it| it.extend_from_slice(part));
         if let Some(bytes) = self.partial.take_if(|_| flags & LAST != 0) {
-            self.saved = match flags & NAMED {
-                0 => SavedSettings([("machines".into(), bytes)].into()),
-                _ => postcard::from_bytes(&bytes).unwrap_or_default(),
-            };
+            self.saved = postcard::from_bytes(&bytes).unwrap_or_default();
         }
     }
 
@@ -133,7 +127,7 @@ impl SnapshotLog {
             return true;
         }
         let last = bytes.len().saturating_sub(1) / PART_BYTES;
-        let flags = |index| [NAMED + u8::from(index == 0) * FIRST + u8::from(index == last) * LAST];
+        let flags = |index| [u8::from(index == 0) * FIRST + u8::from(index == last) * LAST];
         let parts = bytes.chunks(PART_BYTES).enumerate();
         self.unwritten = parts
             .map(|(index, part)| [&flags(index), part].concat())
@@ -149,13 +143,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_old_format_snapshot_is_used_until_a_newer_one_is_complete() {
+    fn a_snapshot_is_used_until_a_newer_one_is_complete() {
         let mut store = SnapshotLog::default();
-        for record in [&[FIRST, 7][..], &[LAST, 8], &[NAMED | FIRST, 1, 1, b'a']] {
+        for record in [
+            &[FIRST, 1, 1, b'b', 2, 7][..],
+            &[LAST, 8],
+            &[FIRST, 1, 1, b'a'],
+        ] {
             store.replay(record);
         }
-        assert_eq!(store.saved.0, [("machines".into(), [7, 8].into())].into());
-        store.replay(&[NAMED | LAST, 1, 9]);
+        assert_eq!(store.saved.0, [("b".into(), [7, 8].into())].into());
+        store.replay(&[LAST, 1, 9]);
         assert_eq!(store.saved.0, [("a".into(), [9].into())].into());
     }
 }

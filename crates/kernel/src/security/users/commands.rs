@@ -204,7 +204,7 @@ pub(crate) fn add_key(
     Ok(format!("added {fingerprint} to user {name}"))
 }
 
-/// Removes a key from all users. Several have it if it was imported from several nodes.
+/// Removes a key from all users.
 pub(crate) fn remove_key(
     config: &mut Configuration,
     key: &SshKey,

@@ -1,7 +1,6 @@
 //! Named users: their roles, credentials and limits.
 
 pub(crate) mod commands;
-pub(super) mod legacy;
 mod revocation;
 mod roles;
 mod table;

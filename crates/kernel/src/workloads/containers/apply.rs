@@ -88,7 +88,7 @@ pub(super) fn apply(call: &Call, cx: &mut KernelContext, _: &mut Report) -> Comm
 fn check_service(cx: &KernelContext, service: &ContainerSettings) -> Result<(), Failure> {
     let containers = cx.get::<Containers>();
     for name in &service.secrets {
-        containers.secrets.get(cx.config.current(), name)?;
+        super::secrets::value(cx.config.current(), name)?;
     }
     let known = containers.table.get(&service.name);
     match known.and_then(|it| it.settings.project.as_ref()) {

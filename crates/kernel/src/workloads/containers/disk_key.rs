@@ -1,4 +1,4 @@
-//! The key that protects compiled code, and the secrets of older kernels.
+//! The key that protects compiled code.
 //!
 //! The key is derived from the setting `disk-key`. Without that setting it is kept in the TPM, which is asked only when
 //! the key is first needed.
@@ -11,9 +11,8 @@ use crate::security::{Security, request_tpm};
 use crate::subsystem::KernelContext;
 use alloc::format;
 use alloc::string::String;
-use alloc::vec::Vec;
 use hkdf::Hkdf;
-use rayos_base::digest::{DIGEST_BYTES, Digest, HashedBytes};
+use rayos_base::digest::{Digest, HashedBytes};
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_peer::cipher;
@@ -28,20 +27,9 @@ impl DiskKey {
         Self(cx.random_bytes())
     }
 
-    /// Whether the key is all zeros. An earlier version stored such a key in the TPM when it had no entropy.
-    pub(super) fn is_zero(self) -> bool {
-        self.0 == [0; DIGEST_BYTES]
-    }
-
     /// Derives a key for one purpose, as the HMAC of `purpose`.
     pub(super) fn derive(self, purpose: &[u8]) -> Self {
         Self(Hkdf::<Sha256>::extract(Some(&self.0), purpose).0.into())
-    }
-
-    /// Decrypts a secret that an older kernel has stored. Each value has its own key, so there is no nonce.
-    pub(super) fn decrypt(self, sealed: &[u8]) -> Option<Vec<u8>> {
-        let (salt, rest) = sealed.split_at_checked(DIGEST_BYTES)?;
-        cipher::open(&self.derive(salt).0, 0, &[], &mut rest.to_vec()).map(Vec::from)
     }
 
     /// Returns the authentication tag for data with this digest. The tag proves that this node wrote the data.
@@ -168,21 +156,14 @@ mod tests {
     #[test]
     fn a_changed_bit_or_another_key_is_refused() {
         let [key, other] = [b"a", b"b"].map(|name| DiskKey([7; 32]).derive(name));
-        let tagged = [&b"code"[..], &key.tag(&HashedBytes::new(b"code").digest())].concat();
-        let read = |key: DiskKey, bytes: &[u8]| {
-            key.decrypt(bytes)
-                .or(key.verify(bytes).map(|it| it.bytes().into()))
-        };
-        let (salt, mut value) = ([9; DIGEST_BYTES], *b"code");
-        let tag = cipher::seal(&key.derive(&salt).0, 0, &[], &mut value);
-        for bytes in [[&salt[..], &value, &tag].concat(), tagged] {
-            assert_eq!(read(key, &bytes), Some(b"code".into()));
-            assert_eq!(read(other, &bytes), None);
-            for at in 0..bytes.len() {
-                let mut changed = bytes.clone();
-                changed[at] ^= 1;
-                assert_eq!((read(key, &changed), read(key, &bytes[..at])), (None, None));
-            }
+        let bytes = [&b"code"[..], &key.tag(&HashedBytes::new(b"code").digest())].concat();
+        let read = |key: DiskKey, bytes: &[u8]| key.verify(bytes).map(|it| it.bytes().to_vec());
+        assert_eq!(read(key, &bytes), Some(b"code".into()));
+        assert_eq!(read(other, &bytes), None);
+        for at in 0..bytes.len() {
+            let mut changed = bytes.clone();
+            changed[at] ^= 1;
+            assert_eq!((read(key, &changed), read(key, &bytes[..at])), (None, None));
         }
     }
 }

@@ -23,7 +23,6 @@ mod footprint;
 pub mod handler;
 mod images;
 mod interpreted;
-mod legacy;
 mod links;
 pub mod linux;
 pub(super) mod loader;
@@ -69,7 +68,6 @@ pub(super) use settings::ContainerOptions;
 
 use self::container::State;
 use self::loader::{PROGRAM_BYTES_MAX, ProgramLoader};
-use self::secrets::Secrets;
 use self::volumes::ContainerVolumes;
 use crate::subsystem::{Call, KernelContext, SubsystemEntry};
 use alloc::boxed::Box;
@@ -112,7 +110,6 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         secrets::LIMITS,
     ],
     controllers: &[resource::CONTROLLER],
-    logs: &[legacy::LOG],
     ..SubsystemEntry::with_constructor(|cx| Box::new(Containers::new(cx)))
 };
 
@@ -150,7 +147,7 @@ counters! {
 pub struct Containers {
     pub table: ContainerTable,
     pub(super) programs: programs::ProgramFiles,
-    secrets: Secrets,
+    disk_key: disk_key::DiskKeyLookup,
     leases: tenants::TenantLeases,
     /// Paths and responses of `containers serve`; the web server takes them in the same tick.
     pub served: Vec<(String, Vec<u8>)>,
@@ -159,7 +156,6 @@ pub struct Containers {
     /// Held by the task that unpacks a Linux image.
     unpacking: alloc::rc::Weak<()>,
     peer_code: peer_code::PeerCode,
-    legacy: legacy::LegacyLog,
     pub(super) migration: migration::MigrationSlot,
     slices: subsystem::SliceScheduler,
     network: network::ContainerNetwork,

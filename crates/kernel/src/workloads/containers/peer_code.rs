@@ -102,7 +102,7 @@ impl Containers {
     }
 
     fn offer(&mut self, module: Digest, cx: &mut KernelContext) -> (CodeResponse, &[u8]) {
-        let key = self.loader.cache_key(&self.secrets.key, &module, cx);
+        let key = self.loader.cache_key(&self.disk_key, &module, cx);
         let Some(key) = key.filter(|_| self.programs.contains(&module)) else {
             return (CodeResponse::Missing, &[]);
         };

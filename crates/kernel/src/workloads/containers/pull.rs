@@ -184,11 +184,7 @@ impl RegistryClient {
         subject: Subject,
         secret: Option<&RegistrySecret>,
     ) -> Result<Self, Failure> {
-        let value = |name| {
-            cx.get::<Containers>()
-                .secrets
-                .get(cx.config.current(), name)
-        };
+        let value = |name| super::secrets::value(cx.config.current(), name);
         let (mut headers, mut login) = (String::new(), None);
         match secret {
             Some(RegistrySecret::Token(name)) => {

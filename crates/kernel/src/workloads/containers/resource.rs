@@ -30,8 +30,7 @@ pub(super) const CONTROLLER: Controller = Controller {
         Schema::of::<DefaultRegistry>(),
     ],
     check,
-    apply: |config, cx| cx.with(|it: &mut Containers, cx| it.follow(cx.now(), config)),
-    import: None,
+    apply: |config, cx| cx.with(|it: &mut Containers, cx| it.table.reconcile(cx.now(), config)),
 };
 
 /// Bounds the time for parsing, which compares repeated options with each other.
@@ -222,11 +221,6 @@ impl Containers {
             demands.insert(key, demand);
         }
         demands
-    }
-
-    pub(super) fn follow(&mut self, now: Instant, config: &Configuration) -> Vec<ResourceError> {
-        self.secrets.has_sealed = config.all::<Secret>().any(|it| it.1.is_sealed);
-        self.table.reconcile(now, config)
     }
 }
 

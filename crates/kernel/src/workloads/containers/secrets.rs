@@ -4,11 +4,9 @@
 //!
 //! Limits: `CONTAINER_SECRETS_MAX`, each of `SECRET_BYTES_MAX`.
 
-use super::Containers;
-use super::disk_key::DiskKeyLookup;
 use super::images::{ImageResource, command_task};
 use super::program::ProgramError;
-use super::resource::{all_containers, node_views, remove_everywhere};
+use super::resource::{all_containers, remove_everywhere};
 use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::*;
@@ -33,7 +31,6 @@ limits! {
 
 /// Maximum size of a secret. It is large enough for a 4096-bit RSA key in PEM format.
 pub const SECRET_BYTES_MAX: usize = 4096;
-const NO_KEY: &str = "this node has no disk key; boot with its TPM or disk-key";
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
@@ -47,19 +44,9 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
-#[derive(Default)]
-pub(super) struct Secrets {
-    pub key: DiskKeyLookup,
-    /// Whether any secret needs the key.
-    pub has_sealed: bool,
-}
-
 #[derive(Serialize, Deserialize)]
 pub(super) struct Secret {
     pub value: Base64Bytes,
-    /// Whether an older kernel has encrypted the value with its node's disk key.
-    #[serde(default, rename = "sealed")]
-    pub is_sealed: bool,
 }
 
 impl Resource for Secret {
@@ -70,53 +57,36 @@ impl Resource for Secret {
     }
 }
 
-fn find(config: &Configuration, name: &str) -> Result<Secret, ProgramError> {
-    config
-        .get(name)
-        .ok_or_else(|| format!("no secret named {name}; see containers secrets"))
+pub(super) fn value(config: &Configuration, name: &str) -> Result<Vec<u8>, ProgramError> {
+    match config.get::<Secret>(name) {
+        Some(secret) => Ok(secret.value.0),
+        None => Err(format!("no secret named {name}; see containers secrets")),
+    }
 }
 
-impl Secrets {
-    pub(super) fn get(&self, config: &Configuration, name: &str) -> Result<Vec<u8>, ProgramError> {
-        let secret = find(config, name)?;
-        if !secret.is_sealed {
-            return Ok(secret.value.0);
-        }
-        let value = self.key.key().and_then(|key| {
-            let key = key.ok_or(NO_KEY)?.derive(b"secret").derive(name.as_bytes());
-            let value = key.decrypt(&secret.value.0);
-            Ok(value.ok_or(
-                "the disk key has changed; boot with the old TPM or disk-key, or store it again",
-            )?)
-        });
-        value.map_err(|why| format!("cannot decrypt the secret {name}: {why}"))
+/// Copies the named secrets into the program's private in-memory files.
+pub(super) fn inject(
+    config: &Configuration,
+    names: &[Name],
+    wasi: &mut WasiContext,
+) -> Result<(), ProgramError> {
+    if names.is_empty() {
+        return Ok(());
     }
-
-    /// Copies the named secrets into the program's private in-memory files.
-    pub(super) fn inject(
-        &self,
-        config: &Configuration,
-        names: &[Name],
-        wasi: &mut WasiContext,
-    ) -> Result<(), ProgramError> {
-        if names.is_empty() {
-            return Ok(());
-        }
-        let now = wasi.wall_time_ns();
-        let mut create = |folder, name: &str, content| {
-            let created = wasi.files.create(folder, name, content, now);
-            created.map_err(|_| "no memory for its secrets")
-        };
-        let empty = || InodeContent::Directory(BTreeMap::new());
-        let run = create(InodeId::ROOT, "run", empty())?;
-        let folder = create(run, "secrets", empty())?;
-        for name in names {
-            let value = self.get(config, name)?;
-            create(folder, name, InodeContent::File(value.clone()))?;
-            wasi.secrets.push((name.to_string(), value));
-        }
-        Ok(())
+    let now = wasi.wall_time_ns();
+    let mut create = |folder, name: &str, content| {
+        let created = wasi.files.create(folder, name, content, now);
+        created.map_err(|_| "no memory for its secrets")
+    };
+    let empty = || InodeContent::Directory(BTreeMap::new());
+    let run = create(InodeId::ROOT, "run", empty())?;
+    let folder = create(run, "secrets", empty())?;
+    for name in names {
+        let value = value(config, name)?;
+        create(folder, name, InodeContent::File(value.clone()))?;
+        wasi.secrets.push((name.to_string(), value));
     }
+    Ok(())
 }
 
 pub(super) fn usage(config: &Configuration) -> Usage {
@@ -162,25 +132,11 @@ fn users(config: &Configuration) -> SortedMap<String, Vec<(&'static str, Name)>>
     users
 }
 
-impl Containers {
-    /// Returns the secrets that are useless without their node's disk key.
-    pub fn sealed_secrets(cx: &KernelContext) -> Vec<String> {
-        let mut names = Vec::new();
-        for view in node_views(cx.config.current()) {
-            names.extend(
-                view.all::<Secret>()
-                    .filter(|it| it.1.is_sealed)
-                    .map(|it| it.0.into()),
-            );
-        }
-        names
-    }
-}
-
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let users = users(cx.config.current());
     let mut table = report.table("secrets", columns![secret encrypted used_by]);
-    for (name, secret) in cx.config.current().all::<Secret>() {
+    let is_encrypted = cx.get::<Storage>().is_encrypted();
+    for name in cx.config.current().of_kind(Secret::KIND).into_keys() {
         let users = Vec::from_iter(
             users
                 .get(name)
@@ -188,7 +144,6 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
                 .flatten()
                 .map(|it| it.1.as_str()),
         );
-        let is_encrypted = secret.is_sealed || cx.get::<Storage>().is_encrypted();
         table.row(
             cells! { name, if is_encrypted { "yes" } else { "no" }, users.join(" ").as_str() },
         );
@@ -224,7 +179,6 @@ async fn store(
     cx.wait_until(files::is_storage_ready).await;
     let secret = Secret {
         value: Base64Bytes(value),
-        is_sealed: false,
     };
     let mut edit = |config: &mut Configuration, kernel: &KernelContext| {
         remove_everywhere(config, Secret::KIND, name);
@@ -240,7 +194,7 @@ async fn store(
 fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = name_of(call)?;
     configure(call, cx, move |config, _| {
-        find(config, &name)?;
+        value(config, &name)?;
         if let Some((kind, user)) = users(config).get(name.as_str()).and_then(|it| it.first()) {
             return Err(format!("{name} is used by the {kind} {user}; remove that first").into());
         }

@@ -5,7 +5,7 @@ use super::links::LinkIo;
 use super::linux::{self, LinuxState};
 use super::network::ContainerNetwork;
 use super::program::{Instance, Program, ProgramError, SLICE, end_slices, set_alone};
-use super::secrets::{self, Secret, Secrets};
+use super::secrets::{self, Secret};
 use super::sizing::ProgramShape;
 use super::{CONTAINERS_MAX, Containers, images, volumes};
 use crate::net::network::Network;
@@ -32,9 +32,8 @@ const FILE_BYTES: usize = 1 << 20;
 const CONTENTION_HOLD: Duration = Duration::from_millis(100);
 /// Retry interval while the job queue is full.
 const JOB_RETRY_INTERVAL: Duration = Duration::from_millis(1);
-/// The names of saved lists.
+/// The name of the saved list.
 const RUNS_LIST: &str = "container-runs";
-const IMPORTED_LIST: &str = "containers-imported";
 
 impl Containers {
     /// Holds back the containers whose image or secret is missing. A command that starts one gets an error instead.
@@ -135,7 +134,7 @@ impl Containers {
         if cx.spare_heap_bytes() <= in_heap {
             return Err("the node is short of memory; see mem".into());
         }
-        let instance = instance(cx, container, &program, &self.secrets)?;
+        let instance = instance(cx, container, &program)?;
         container.open_ports(cx.now(), cx.get_mut(), &mut self.network.ports)?;
         match program.linux_image() {
             Some(image) => self.table.start_linux(index, image, instance, cx),
@@ -326,7 +325,6 @@ fn instance(
     cx: &mut KernelContext,
     container: &mut Container,
     program: &Program,
-    secrets: &Secrets,
 ) -> Result<Box<Instance>, ProgramError> {
     let mut environment = match container.settings.needs_credential() {
         true => container.issue_credential(&generate_secret(cx), cx),
@@ -356,7 +354,7 @@ fn instance(
     });
     wasi.connections.ports = settings.listening_ports().collect();
     wasi.store = container.store_access();
-    secrets.inject(cx.config.current(), &settings.secrets, &mut wasi)?;
+    secrets::inject(cx.config.current(), &settings.secrets, &mut wasi)?;
     let instance = match settings.is_handler {
         true => program.instantiate_http_handler(wasi, container.memory_bytes_max()),
         false => program.instantiate(wasi, container.memory_bytes_max()),
@@ -366,12 +364,6 @@ fn instance(
 
 impl Subsystem for Containers {
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
-        if matches!(self.secrets.key.key(), Ok(Some(key)) if key.is_zero()) {
-            let text = format_args!(
-                "the disk key is all zeros; boot with disk-key= and store new secrets"
-            );
-            visit("containers secrets", text);
-        }
         for container in self.table.all.iter().filter(|it| it.linux.is_crowded()) {
             let name = &container.settings.name;
             visit(
@@ -382,14 +374,13 @@ impl Subsystem for Containers {
     }
 
     fn step(&mut self, cx: &mut KernelContext) {
-        self.import_legacy_log(cx);
         self.programs.step(cx);
         cx.is_unsaved |= core::mem::take(&mut self.table.is_dirty);
         let has_programs = self.programs.needed().next().is_some();
-        if self.secrets.has_sealed || has_programs && cx.boot_view().config.compiler.is_some() {
-            self.secrets.key.begin(cx);
+        if has_programs && cx.boot_view().config.compiler.is_some() {
+            self.disk_key.begin(cx);
         }
-        self.secrets.key.step(cx);
+        self.disk_key.step(cx);
         self.leases.release_unused(cx);
         self.take_slices(cx.now(), &mut cx.evidence);
         self.volumes.step(&mut self.table.all, cx);
@@ -405,7 +396,7 @@ impl Subsystem for Containers {
         self.network.dial(&mut table.all, &mut self.counters, cx);
         // A second pass saves each request a tick.
         table.step_linux(self.throttle.halvings, cx);
-        self.loader.step(table, &self.secrets.key, cx);
+        self.loader.step(table, &self.disk_key, cx);
         self.start_programs(cx);
         self.migration.step(&mut self.table, cx);
         self.slices.start_slices(&mut self.table.all, cx);
@@ -423,14 +414,9 @@ impl Subsystem for Containers {
 
     fn save(&self, saved: &mut SavedSettings) {
         saved.put_list(RUNS_LIST, self.table.saved_runs());
-        saved.put_list(
-            IMPORTED_LIST,
-            self.legacy.is_imported.then_some(true).into_iter(),
-        );
     }
 
     fn restore(&mut self, _: &mut KernelContext, saved: &SavedSettings) {
-        self.legacy.is_imported = saved.0.contains_key(IMPORTED_LIST);
         self.table.restore_runs(&saved.list(RUNS_LIST));
     }
 
@@ -441,8 +427,8 @@ impl Subsystem for Containers {
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
-        if self.loader.is_due(&self.table, &self.secrets.key, cx)
-            || self.secrets.key.is_due()
+        if self.loader.is_due(&self.table, &self.disk_key, cx)
+            || self.disk_key.is_due()
             || self.table.is_dirty
             || self.table.is_reconcile_due()
         {

@@ -64,7 +64,6 @@ pub(super) const CONTROLLER: Controller = Controller {
         false => Ok(()),
     },
     apply: apply_interfaces,
-    import: None,
 };
 
 fn apply_interfaces(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {

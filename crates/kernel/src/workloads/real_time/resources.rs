@@ -70,7 +70,6 @@ pub(super) const CONTROLLER: Controller = Controller {
     kinds: &[Schema::of::<CoresConfig>(), Schema::of::<TaskConfig>()],
     check,
     apply: |config, cx| cx.with(|real_time: &mut RealTime, cx| real_time.apply(config, cx)),
-    import: None,
 };
 
 fn check(config: &Configuration) -> Result<(), ResourceError> {

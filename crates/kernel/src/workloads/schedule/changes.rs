@@ -6,7 +6,7 @@ use super::state::{
     DESIRED_STATE, Placement, PlacementStrategy, Requirements, Resources, ScheduleState, Service,
     ServiceTemplate,
 };
-use super::{REPLICAS_MAX, SERVICE_OPTIONS_BYTES_MAX, Scheduler, legacy};
+use super::{REPLICAS_MAX, SERVICE_OPTIONS_BYTES_MAX, Scheduler};
 use crate::cluster::kv::{self, Database, TableUpdate};
 use crate::storage::Storage;
 use crate::storage::commands::files;
@@ -118,9 +118,7 @@ pub(super) async fn commit(
     // Wait for the tables, which are behind the configuration while the log is replayed.
     store(cx, TableUpdate::new(DESIRED_STATE)).await?;
     let mut edit = |config: &mut Configuration, kernel: &KernelContext| {
-        let Scheduler { reader, state, .. } = kernel.get();
-        legacy::import(&reader.table, config)?;
-        edit(config, state)
+        edit(config, &kernel.get::<Scheduler>().state)
     };
     change.commit(cx, &mut edit).await?;
     cx.with(|kernel, _| kernel.with(Scheduler::round));

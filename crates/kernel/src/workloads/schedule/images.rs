@@ -48,7 +48,6 @@ pub enum Message {
         offset: usize,
         size: usize,
     },
-    /// Logs share this channel, because older kernels ignore an unknown message on it.
     Logs(LogMessage),
     Code(CodeMessage),
 }
@@ -249,8 +248,7 @@ impl ImageReplicator {
 
 /// Returns the nodes to ask for an image.
 ///
-/// An older kernel reads requests only while there are services, and unread ones would hold up other messages. So an
-/// image that an upgrade has left to another node is requested only from that node.
+/// An image that only other nodes have configured is requested only from them.
 fn sources(digest: &Digest, cx: &KernelContext) -> Vec<NodeNumber> {
     let (config, mut nodes) = (cx.config.current(), cx.get::<Cluster>().joined_nodes());
     let uses = |node: &NodeNumber| configured_digests(&config.for_node(*node)).contains(digest);

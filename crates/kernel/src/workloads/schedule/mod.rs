@@ -10,7 +10,6 @@ mod claims;
 mod commands;
 pub mod images;
 pub mod lease;
-mod legacy;
 pub mod logs;
 mod machines;
 pub mod migrator;

@@ -283,8 +283,6 @@ fn enable(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     let node = member(call, cx)?;
     let change = ConfigChange::by_caller(call, cx);
     command_task(async move |mut cx| {
-        // An older kernel may have drained the node.
-        store(&mut cx, DesiredEntry::Drain(node).to_deletion()).await?;
         commit(&mut cx, &change, &mut |config, _| {
             config.update("", |it: &mut SchedulerResource| it.drained.remove(&node));
             Ok(format!("node {node} is schedulable"))

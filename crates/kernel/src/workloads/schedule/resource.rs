@@ -3,7 +3,6 @@
 //! Invariant: the desired state depends only on replicated data, so every leader plans the same.
 
 use super::changes::{OPTIONS, ServiceSpec, has_exclusive_resource};
-use super::legacy::{self, ImportMarker};
 use super::state::{
     DesiredState, NodeNumber, Placement, PlacementPolicy, PlacementStrategy, Service,
     ServiceTemplate, encode,
@@ -32,11 +31,9 @@ pub(super) const CONTROLLER: Controller = Controller {
         Schema::of::<ServiceResource>(),
         Schema::of::<SchedulerResource>(),
         Schema::of::<ImageResource>(),
-        Schema::of::<ImportMarker>(),
     ],
     check,
     apply,
-    import: None,
 };
 
 /// The encoded services may use at most 1/1024 of the heap. The share is small because a node keeps several plans, and
@@ -286,7 +283,6 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
         services.push(ConfiguredService {
             name: name.into(),
             replicas: resource.replicas,
-            is_retry: resource.retry.is_some(),
             is_linux,
             template: template
                 .map_err(|why| errors.push(config.error::<ServiceResource>(name, why)))
@@ -309,7 +305,6 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
 pub(super) struct ConfiguredService {
     name: String,
     replicas: usize,
-    is_retry: bool,
     is_linux: bool,
     /// `None` if this kernel does not understand the resource.
     template: Option<ServiceTemplate>,
@@ -318,24 +313,16 @@ pub(super) struct ConfiguredService {
 impl Scheduler {
     /// Combines the resources with the requests in the store.
     pub(super) fn desired_state(&self, config: &Configuration) -> DesiredState {
-        let (table, settings) = (&self.reader.table, config.singleton::<SchedulerResource>());
-        let mut desired = table.clone();
-        if !legacy::is_pending(table, config) {
-            desired.services.clear();
-            (desired.policy.strategy, desired.policy.cpu_percent) =
-                (settings.strategy, settings.cpu_percent);
-        }
+        let settings = config.singleton::<SchedulerResource>();
+        let mut desired = self.reader.table.clone();
+        desired.policy.strategy = settings.strategy;
+        desired.policy.cpu_percent = settings.cpu_percent;
         desired.drained.extend(settings.drained);
         for service in &self.services {
-            // A version that already runs keeps its revision, which may be from a retry or from an older kernel.
+            // A version that already runs keeps its revision, which may be from a retry.
             let rollout = self.state.plan.rollouts.get(&service.name);
-            let imported = table
-                .services
-                .get(&service.name)
-                .filter(|_| !service.is_retry);
             let known = [
                 rollout.map(|it| &it.target),
-                imported.map(|it| &it.template),
                 rollout.and_then(|it| it.stable.as_ref()),
             ];
             let wanted = service.template.as_ref();

@@ -23,11 +23,11 @@ use rayos_redis::state::value::Hash;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-pub(super) const DESIRED_STATE: &str = "schedule:wishes";
+pub(super) const DESIRED_STATE: &str = "schedule:requests";
 const PLANS: &str = "schedule:plans";
 const REPORTS: &str = "schedule:reports";
 /// The format version, stored as the first byte of every value. Change it when the types in `state.rs` change.
-const FORMAT: u8 = 2;
+const FORMAT: u8 = 3;
 
 pub type NodeNumber = u8;
 pub type ReplicaId = u32;
@@ -302,7 +302,6 @@ pub struct Plan {
     pub past_migrations: Vec<PastMigration>,
     /// The revisions of rollouts and replicas whose images are for Linux. The configuration knows only the latest
     /// version of a service, which is not the one that runs after a rollback. It is encoded after the rest of the plan.
-    #[serde(skip)]
     pub linux_revisions: SortedSet<u32>,
 }
 
@@ -369,11 +368,8 @@ pub struct NodeReport {
     pub replicas: SortedMap<ReplicaId, ReplicaStatus>,
     /// Digest prefixes of the needed images that the node has.
     pub images: SortedSet<u64>,
-    /// The memory available to scheduled virtual machines. This field and the next are encoded after the rest of the
-    /// report, so that older kernels can omit them.
-    #[serde(skip)]
+    /// The memory available to scheduled virtual machines.
     pub machine_bytes: u64,
-    #[serde(skip)]
     pub linux_memory: LinuxMemory,
 }
 
@@ -477,24 +473,18 @@ impl ScheduleState {
     }
 }
 
-/// One field of the table of requests. Only older kernels write services, drained nodes and the policy.
+/// One field of the table of requests.
 #[derive(Serialize, Deserialize)]
 pub enum DesiredEntry {
-    Service(String, Service),
-    Drain(NodeNumber),
     Move(ReplicaId, NodeNumber),
-    Policy(PlacementPolicy),
     Migrate(ReplicaId, (NodeNumber, u32)),
 }
 
 impl DesiredEntry {
     fn field(&self) -> String {
         match self {
-            Self::Service(name, _) => format!("service {name}"),
-            Self::Drain(node) => format!("drain {node}"),
             Self::Move(id, _) => format!("move {id}"),
             Self::Migrate(id, _) => format!("migrate {id}"),
-            Self::Policy(_) => "policy".into(),
         }
     }
 
@@ -508,11 +498,8 @@ impl DesiredEntry {
 
     fn add_to(self, desired: &mut DesiredState) {
         match self {
-            Self::Service(name, service) => desired.services.extend([(name, service)]),
-            Self::Drain(node) => desired.drained.extend([node]),
             Self::Move(id, node) => desired.moves.extend([(id, node)]),
             Self::Migrate(id, request) => desired.migrations.extend([(id, request)]),
-            Self::Policy(policy) => desired.policy = policy,
         }
     }
 }
@@ -521,17 +508,11 @@ pub fn plan_update(plan: &Plan) -> TableUpdate {
     let field = plan.number.to_string();
     TableUpdate::new(PLANS)
         .require(&field, FieldCondition::Absent)
-        .put(&field, encode(&(plan, &plan.linux_revisions)))
+        .put(&field, encode(plan))
 }
 
 pub fn report_update(node: NodeNumber, heartbeat: u64, report: &NodeReport) -> TableUpdate {
-    let value = encode(&(
-        node,
-        heartbeat,
-        report,
-        report.machine_bytes,
-        report.linux_memory,
-    ));
+    let value = encode(&(node, heartbeat, report));
     TableUpdate::new(REPORTS).put(&node.to_string(), value)
 }
 
@@ -543,12 +524,6 @@ pub fn encode(value: &impl Serialize) -> Vec<u8> {
 /// Returns the value and the remaining bytes.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<(T, &[u8])> {
     postcard::take_from_bytes(bytes.strip_prefix(&[FORMAT])?).ok()
-}
-
-fn decode_plan(bytes: &[u8]) -> Option<Plan> {
-    let (mut plan, rest) = decode::<Plan>(bytes)?;
-    plan.linux_revisions = postcard::from_bytes(rest).unwrap_or_default();
-    Some(plan)
 }
 
 /// Keeps a `ScheduleState` up to date with the store.
@@ -592,7 +567,7 @@ impl ScheduleReader {
             let mut plans = numbered.collect::<Option<Vec<_>>>()?;
             plans.sort_indirect_by_key(|(number, _)| *number);
             state.plan = match plans.pop() {
-                Some((_, value)) => decode_plan(value)?,
+                Some((_, value)) => decode(value)?.0,
                 None => Plan::default(),
             };
             self.superseded = plans.first().map(|(number, _)| *number);
@@ -601,10 +576,7 @@ impl ScheduleReader {
             .into_iter()
             .flatten()
             .map(|(_, value)| decode::<(NodeNumber, u64, NodeReport)>(value));
-        for ((node, heartbeat, mut report), rest) in reports.collect::<Option<Vec<_>>>()? {
-            let (machine_bytes, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
-            report.machine_bytes = machine_bytes;
-            report.linux_memory = postcard::from_bytes(rest).unwrap_or_default();
+        for ((node, heartbeat, report), _) in reports.collect::<Option<Vec<_>>>()? {
             leases.on_heartbeat_seen(now, node, heartbeat);
             has_changed |= state.reports.get(&node) != Some(&report);
             state.reports.insert(node, report);

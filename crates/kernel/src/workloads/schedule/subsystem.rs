@@ -92,7 +92,6 @@ pub struct Scheduler {
     pub(super) services: Vec<ConfiguredService>,
     /// Whether the configuration has changed since the last round.
     is_reconfigured: bool,
-    pub(super) import: Option<Receiver<Result<(), Failure>>>,
     pub(super) agent: ContainerAgent,
     machines: MachineAgent,
     migrator: Migrator,
@@ -130,7 +129,6 @@ impl Scheduler {
     pub(super) fn round(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         self.read(cx);
-        self.maybe_import(cx);
         self.images.reconcile(&self.state, cx);
         let ScheduleState { desired, plan, .. } = &self.state;
         let has_work =

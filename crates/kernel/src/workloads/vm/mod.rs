@@ -14,7 +14,6 @@ pub mod firmware;
 mod guest;
 pub mod image;
 pub mod io_apic;
-mod legacy;
 pub mod linux;
 mod machine;
 mod migration;
@@ -440,8 +439,7 @@ impl Subsystem for Guests {
         if core::mem::replace(&mut self.is_restored, true) {
             return;
         }
-        let names = saved.list(MACHINES_ON_LIST).pop();
-        for name in names.unwrap_or_else(|| legacy::machines_on(saved)) {
+        for name in saved.list::<String>(MACHINES_ON_LIST) {
             if let Err(reason) = self.set_stopped(Subject::KERNEL, &name, false) {
                 cx.write_log(Level::Warn, "vm", format_args!("{name}: {reason}"));
             }

@@ -5,7 +5,7 @@
 
 use super::settings::{OPTIONS, VmSettings};
 use super::zones::{ZONES_MAX, parse_rules};
-use super::{GUESTS_MAX, Guests, legacy};
+use super::{GUESTS_MAX, Guests};
 use crate::subsystem::{Controller, Failure, KernelContext};
 use crate::workloads::demand::{Demand, is_uncharged};
 use alloc::boxed::Box;
@@ -92,7 +92,6 @@ pub(super) const CONTROLLER: Controller = Controller {
         errors.into_iter().next().map_or(Ok(()), Err)
     },
     apply: |config, cx| cx.with(|guests: &mut Guests, cx| guests.apply(cx.now(), config)),
-    import: Some(legacy::import),
 };
 
 /// A zone or a machine that the configuration asks for.

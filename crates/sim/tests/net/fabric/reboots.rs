@@ -1,8 +1,6 @@
-//! Network settings across power cuts, files and updates.
+//! Network settings across power cuts and in files.
 
 use rayos_base::time::Duration;
-use rayos_kernel::net::network::Network;
-use rayos_kernel::subsystem::{SavedSettings, Subsystem};
 
 use super::site::{Host::Wire, *};
 
@@ -172,42 +170,4 @@ fn a_file_changes_a_network_but_not_the_subnet_of_a_running_machine() {
     }
     assert!(site.ask(0, "network").contains("9.5 MiB/s"));
     assert!(site.ask(0, "network leases").contains("10.7.0.2"));
-}
-
-#[test]
-fn the_lists_of_an_older_kernel_are_imported() {
-    let networks: [&[u8]; 7] = [
-        &[6],
-        b"\x03web\0\0\x01\0\x0a\x58\0\0\x18\x01\0\0\0\0\0\0\0\0\x01",
-        b"\x03web\x01\x04eth1\x01\x01\x01\x14\0\0",
-        b"\x03web\x03\x01\x0a\x58\0\x09\x02\0\0\0\0\x01",
-        b"\x03web\x04\x06\x51\x0a\x58\0\x09\x50",
-        b"\x04eth1\x05\x01\xe8\x07\x01\x01\0\x01\0\x01\0\x01\0\x01\0\x01\0\x01\0\x01\0",
-        b"\x04eth0\x07\x03web",
-    ];
-    let mut saved = SavedSettings([("networks".into(), networks.concat())].into());
-    let rule = ("deny tcp from any to any interface 9", Some("web"));
-    saved.put_list("firewall", [rule].into_iter());
-    let mut site = Site::single_node(&[]);
-    let imports = rayos_kernel::net::ENTRY
-        .controllers
-        .iter()
-        .filter_map(|it| it.import);
-    let cx = site.world.kernel(0).cx();
-    cx.import_config(|config| imports.for_each(|it| it(&saved, config)));
-    site.ask(0, "uptime");
-    let cx = site.world.kernel(0).cx();
-    cx.with(|network: &mut Network, cx| network.restore(cx, &saved));
-    for (query, expected) in [
-        ("network", "suspended  10.88.0.0/24"),
-        ("network vlans", "20"),
-        ("network leases", "10.88.0.9"),
-        ("network nat", "81  10.88.0.9:80"),
-        ("network routes", "both ways"),
-        ("netio queues", "wfq"),
-        ("firewall list", "web"),
-    ] {
-        let answer = site.ask(0, query);
-        assert!(answer.contains(expected), "{answer}");
-    }
 }

@@ -143,11 +143,6 @@ fn add_warnings(cx: &KernelContext, report: &mut Report) {
 pub(super) fn visit_warnings(cx: &KernelContext, visit: &mut Visitor<'_>) {
     cx.subsystems().for_each(|it| it.visit_warnings(visit));
     cx.visit_share_warnings(visit);
-    for name in crate::cluster::objects::zero_access_keys(cx) {
-        let text =
-            format_args!("the secret of S3 key {name} is all zeros; revoke it and grant it again");
-        visit("diststore keys", text);
-    }
 }
 
 fn add_missing(cx: &KernelContext, report: &mut Report) {
