@@ -37,7 +37,7 @@ use rayos_base::codec::{ByteReader, LITTLE_ENDIAN, ReadError};
 /// that its commands allow, so a cluster keeps working while its nodes are updated.
 const VERSION: u8 = 7;
 /// The oldest entry version. Entries that need no newer feature use it, so that older nodes can apply them.
-const FIRST_VERSION: u8 = 1;
+pub(crate) const FIRST_VERSION: u8 = 5;
 pub(crate) const HEADER_BYTES: usize = 28;
 /// Where the arguments of the first command begin, if no key is watched.
 pub(crate) const FIRST_ARGS_OFFSET: usize = HEADER_BYTES + 2 * PREFIX_BYTES;
@@ -48,22 +48,15 @@ const TRANSACTION: u8 = 2;
 /// The flag that marks an entry as one part of a longer entry.
 pub(crate) const PART: u8 = 4;
 pub(crate) const PART_END: u8 = 8;
-/// The flag for an entry that holds a shard operation instead of commands. It was added in version 4.
+/// The flag for an entry that holds a shard operation instead of commands.
 const OPERATION: u8 = 16;
 /// The flag for an entry that holds a `SystemRequest` instead of commands.
 const SYSTEM: u8 = 128;
-/// The first entry version with the system keyspace. `EntryBuilder` must not write an older version, or commands could
-/// access system keys that have not been migrated yet.
-pub(crate) const SYSTEM_VERSION: u8 = 5;
 /// The lowest client ID of the kernel's own requests.
 pub const FIRST_SYSTEM_CLIENT: u64 = 1 << 62;
 
 const PART_HEADER_BYTES: usize = 16;
 const PART_BYTES_MAX: usize = STORE_ENTRY_BYTES_MAX - HEADER_BYTES - PART_HEADER_BYTES;
-
-/// The first entry version with work and memory limits. Older entries may already have been acknowledged, so they are
-/// replayed without limits. `CrashGuard` handles any that crash the node.
-pub(crate) const BOUNDED_VERSION: u8 = 5;
 
 /// Work units charged for each byte of a request or a reply.
 pub(crate) const BYTE_WORK: usize = 8;
@@ -83,9 +76,7 @@ pub fn is_system_entry(entry: &[u8]) -> bool {
 }
 
 pub(crate) const fn operation_header() -> [u8; HEADER_BYTES] {
-    let mut header = header(OPERATION, 0);
-    header[0] = 4;
-    header
+    header(OPERATION, 0)
 }
 
 pub fn is_shard_operation(entry: &[u8]) -> bool {
@@ -128,8 +119,8 @@ pub struct EntryStamp {
 /// Why an entry cannot be applied. The node must stop, or it would diverge from the others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum EntryError {
-    /// Written by a newer version of RayOS; this node has to be updated.
-    #[error("the entry has version {0}; update this node")]
+    /// Written by another version of RayOS.
+    #[error("the entry has version {0}, but this kernel reads {FIRST_VERSION} to {VERSION}")]
     Version(u8),
     #[error("the entry is malformed")]
     Malformed,
@@ -144,7 +135,7 @@ impl ReadError for EntryError {
 /// Reads the first four bytes of an entry, and its stamp.
 fn read_header(reader: &mut Reader<'_>) -> Result<([u8; 4], EntryStamp), EntryError> {
     let start @ [version, ..] = reader.array::<4>()?;
-    if version > VERSION {
+    if !(FIRST_VERSION..=VERSION).contains(&version) {
         return Err(EntryError::Version(version));
     }
     let stamp = EntryStamp {
@@ -170,7 +161,6 @@ pub fn expiry_entry() -> Vec<u8> {
 
 /// A parsed log entry.
 pub struct StoreEntry<'a> {
-    pub version: u8,
     pub protocol: RespVersion,
     pub is_transaction: bool,
     pub is_system: bool,
@@ -219,7 +209,7 @@ impl<'a> StoreEntry<'a> {
 
     pub fn parse(bytes: &'a [u8]) -> Result<Self, EntryError> {
         let mut reader = Reader::over(bytes);
-        let ([version, flags, database, _], stamp) = read_header(&mut reader)?;
+        let ([_, flags, database, _], stamp) = read_header(&mut reader)?;
         let mut rest = reader.rest();
         let watched = Arguments::take(&mut rest).ok_or(EntryError::Malformed)?;
         let mut unparsed = EncodedCommands(rest);
@@ -228,7 +218,6 @@ impl<'a> StoreEntry<'a> {
             return Err(EntryError::Malformed);
         }
         Ok(Self {
-            version,
             protocol: if flags & RESP3 == 0 {
                 RespVersion::Resp2
             } else {
@@ -317,12 +306,10 @@ impl EntryBuilder {
     }
 
     const fn header(protocol: RespVersion, flags: u8, database: u8) -> [u8; HEADER_BYTES] {
-        let mut header = match protocol {
+        match protocol {
             RespVersion::Resp2 => header(flags, database),
             RespVersion::Resp3 => header(flags | RESP3, database),
-        };
-        header[0] = SYSTEM_VERSION;
-        header
+        }
     }
 
     fn with(protocol: RespVersion, flags: u8, database: u8, watched: &[WatchedKey]) -> Self {
@@ -421,7 +408,7 @@ impl EntryBuilder {
 
 /// The lowest version of an entry with this command.
 fn version_of(args: Arguments<'_>) -> u8 {
-    find_command(args.at(0)).map_or(SYSTEM_VERSION, |command| command.version)
+    find_command(args.at(0)).map_or(FIRST_VERSION, |command| command.version)
 }
 
 /// A key that must not have changed when a transaction is executed.
@@ -544,13 +531,8 @@ impl WorkBudget {
     }
 
     /// Creates an entry's budget. It allows four passes over all data, so that linear commands work on large values.
-    pub(crate) fn for_entry(version: u8, data_bytes: u64) -> Self {
-        Self::new(match version {
-            BOUNDED_VERSION.. => {
-                STORE_WORK_MAX.min(STORE_WORK_BASE + 4 * TREE_WORK * data_bytes as usize)
-            }
-            _ => usize::MAX,
-        })
+    pub(crate) fn for_entry(data_bytes: u64) -> Self {
+        Self::new(STORE_WORK_MAX.min(STORE_WORK_BASE + 4 * TREE_WORK * data_bytes as usize))
     }
 
     pub(crate) const fn spent(&self) -> usize {
@@ -558,8 +540,8 @@ impl WorkBudget {
     }
 
     /// Whether the rest of a pipeline has to wait for another entry, so that other clients are not starved.
-    pub(crate) const fn ends_pipeline(&self, version: u8) -> bool {
-        version >= BOUNDED_VERSION && self.spent() > STORE_WORK_SLICE
+    pub(crate) const fn ends_pipeline(&self) -> bool {
+        self.spent() > STORE_WORK_SLICE
     }
 
     /// Fails if less than `work` is left.
@@ -601,9 +583,6 @@ pub(crate) fn stored_bytes(args: Arguments<'_>) -> u64 {
 }
 
 /// Hard limit on the data size, including the margin by which a write may overshoot the quota.
-pub(crate) const fn hard_quota(version: u8, quota: u64) -> u64 {
-    match version {
-        BOUNDED_VERSION.. => quota.saturating_add(quota / 8),
-        _ => u64::MAX,
-    }
+pub(crate) const fn hard_quota(quota: u64) -> u64 {
+    quota.saturating_add(quota / 8)
 }

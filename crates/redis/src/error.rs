@@ -65,17 +65,9 @@ pub enum RedisError {
     /// Like `Other`, for a message that quotes the request. See `RedisError::format`.
     #[error("{0}")]
     Message(Box<str>),
-    /// An error with a new text, and the length of its old one. See `RedisError::reword`.
-    #[error("{0}")]
-    Reworded(Box<RedisError>, usize),
 }
 
 impl RedisError {
-    /// Replaces the text of an error. It keeps its weight, which decides where the pipelines in old logs are cut.
-    pub(crate) fn reword(self, message: fmt::Arguments<'_>) -> Self {
-        Self::Reworded(Self::format(message).into(), alloc::format!("{self}").len())
-    }
-
     /// Formats a message that may quote outside input. Line breaks would end the reply, so they become spaces.
     pub(crate) fn format(message: fmt::Arguments<'_>) -> Self {
         const BYTES_MAX: usize = 1024;

@@ -117,18 +117,18 @@ impl Conditions {
     fn parse(args: Arguments) -> RedisResult<Self> {
         let mut conditions = Self::default();
         for arg in args {
-            let condition =
-                match () {
-                    () if is(arg, "nx") => &mut conditions.has_none,
-                    () if is(arg, "xx") => &mut conditions.has_one,
-                    () if is(arg, "gt") => &mut conditions.is_later,
-                    () if is(arg, "lt") => &mut conditions.is_earlier,
-                    () => {
-                        return Err(RedisError::Other("ERR Unsupported option").reword(
-                            format_args!("ERR Unsupported option {}", arg.escape_ascii()),
-                        ));
-                    }
-                };
+            let condition = match () {
+                () if is(arg, "nx") => &mut conditions.has_none,
+                () if is(arg, "xx") => &mut conditions.has_one,
+                () if is(arg, "gt") => &mut conditions.is_later,
+                () if is(arg, "lt") => &mut conditions.is_earlier,
+                () => {
+                    return Err(RedisError::format(format_args!(
+                        "ERR Unsupported option {}",
+                        arg.escape_ascii()
+                    )));
+                }
+            };
             *condition = true;
         }
         let (is_later, is_earlier) = (conditions.is_later, conditions.is_earlier);

@@ -9,7 +9,6 @@ use crate::error::{RedisError, RedisResult};
 use crate::notify::EventClass;
 use crate::number::{float, integer};
 use crate::resp::RespWriter;
-use crate::state::legacy::DISTSTORE;
 use crate::state::value::Hash;
 use crate::state::{ReadContext, WriteContext};
 use alloc::boxed::Box;
@@ -43,45 +42,7 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
     grow("hincrbyfloat", 4, KEY, add_float),
     read("hrandfield", -2, KEY, random).visits(),
     read("hscan", -3, KEY, scan),
-    write("rayos.hswap", -3, KEY, swap).note("only replays the logs of earlier versions"),
 ];
-
-/// Compares and swaps the fields of a hash.
-///
-/// The arguments are the key, the number of conditions, the expected field-value pairs, and the pairs to set. An empty
-/// value stands for an absent field. A full store rejects only swaps that add fields, so that failed nodes can still be
-/// replaced.
-fn swap(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let count = usize::try_from(integer(args.at(2))?)
-        .ok()
-        .filter(|_| to.is_legacy() && args.at(1) == DISTSTORE)
-        .ok_or(RedisError::Syntax)?;
-    let pairs = || args.after(3).zip(args.after(4)).step_by(2);
-    let hash = to.get::<Hash>(DISTSTORE)?;
-    let old = |field| hash.and_then(|it| it.get(field)).map_or(&[][..], |it| it);
-    let holds = pairs()
-        .take(count)
-        .all(|(field, value)| old(field) == value);
-    let added = pairs()
-        .skip(count)
-        .map(|(field, value)| i64::from(old(field).is_empty()) - i64::from(value.is_empty()));
-    if added.sum::<i64>() > 0 {
-        to.check_quota(0)?;
-    }
-    if holds {
-        to.change(DISTSTORE, |hash: &mut Hash| {
-            for (field, value) in pairs().skip(count) {
-                match value {
-                    [] => hash.remove(field),
-                    _ => hash.insert(field, value.into()),
-                };
-            }
-            Ok(())
-        })?;
-    }
-    reply.boolean(holds);
-    Ok(())
-}
 
 fn set(to: &mut WriteContext, args: Arguments, name: &'static str) -> RedisResult<usize> {
     if !args.len().is_multiple_of(2) {
@@ -184,7 +145,7 @@ fn add_float(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> 
         add_floats(to.budget, old.unwrap_or(b"0"), args.at(3), not_float)
     });
     let sum = sum.map_err(|error| match is_infinite {
-        true => error.reword(format_args!("ERR value is NaN or Infinity")),
+        true => RedisError::Other("ERR value is NaN or Infinity"),
         false => error,
     })?;
     reply.bulk(&sum);

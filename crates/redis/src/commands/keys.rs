@@ -78,11 +78,7 @@ fn rename(to: &mut WriteContext, from: &[u8], name: &[u8]) -> RedisResult {
     if name.len() > from.len() && to.contains(from) {
         to.check_hard_quota((name.len() - from.len()) as u64)?;
     }
-    if from == name
-        && let Some(item) = to.as_read().item(from)
-    {
-        // Old logs rely on the new version that this gives the key.
-        to.set_expiry(from, item.expires);
+    if from == name && to.contains(from) {
         return Ok(());
     }
     let item = to.remove(from).ok_or(RedisError::NoSuchKey)?;

@@ -40,7 +40,7 @@ pub(crate) const COMMANDS: &[RedisCommand] = &[
 /// Like `counted_keys`, for the `numkeys` argument at index `at`.
 fn source_keys(args: Arguments<'_>, at: usize) -> RedisResult<(Arguments<'_>, Arguments<'_>)> {
     super::counted_keys(args.after(at)).map_err(|error| match crate::number::integer(args.at(at)) {
-        Ok(..=0) => error.reword(format_args!(
+        Ok(..=0) => RedisError::format(format_args!(
             "ERR at least 1 input key is needed for '{}' command",
             args.at(0).to_ascii_lowercase().escape_ascii()
         )),

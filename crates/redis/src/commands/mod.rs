@@ -34,7 +34,7 @@ mod strings;
 
 use crate::STORE_REPLY_BYTES_MAX;
 use crate::arguments::Arguments;
-use crate::entry::SYSTEM_VERSION;
+use crate::entry::FIRST_VERSION;
 use crate::error::{RedisError, RedisResult};
 use crate::notify::EventClass;
 use crate::number::integer;
@@ -122,7 +122,7 @@ const fn command(name: &'static str, arity: i8, keys: KeySpec, run: RedisHandler
         runs_script: false,
         blocking: None,
         work: Work::Constant,
-        version: SYSTEM_VERSION,
+        version: FIRST_VERSION,
         note: "",
     }
 }

@@ -101,12 +101,8 @@ impl<'a> RespWriter<'a> {
             }
             let mut error = RespWriter::new(self.protocol, self.out.as_deref_mut());
             error.error(&reason);
-            match result {
-                Err(RedisError::Reworded(_, length)) => {
-                    self.weight = self.start_weight + length + "-\r\n".len()
-                }
-                Err(_) => self.weight = self.start_weight + error.weight,
-                Ok(()) => {}
+            if result.is_err() {
+                self.weight = self.start_weight + error.weight;
             }
         }
         result

@@ -84,7 +84,7 @@ impl ShardDirectory {
     }
 
     pub fn owner_of(&self, key: &[u8]) -> ShardId {
-        block_of(key).map_or(FIRST_SHARD, |block| self.owners[block])
+        self.owners[block_of(key)]
     }
 
     pub(crate) fn epoch(&self, shard: ShardId) -> u64 {
@@ -148,10 +148,8 @@ pub fn slot_of(key: &[u8]) -> usize {
     usize::from(crc) % SLOTS
 }
 
-/// Returns the key's block, or `None` for a `rayos:` key. The kernel once used that prefix, so such keys stay in the
-/// first shard, where existing stores hold them.
-pub(crate) fn block_of(key: &[u8]) -> Option<usize> {
-    (!key.starts_with(b"rayos:")).then(|| slot_of(key) / SLOTS_PER_BLOCK)
+pub(crate) fn block_of(key: &[u8]) -> usize {
+    slot_of(key) / SLOTS_PER_BLOCK
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -165,7 +163,7 @@ impl SlotBlockSet {
     }
 
     pub(crate) fn has_key(&self, key: &[u8]) -> bool {
-        block_of(key).is_some_and(|block| self.has(block))
+        self.has(block_of(key))
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -55,9 +55,9 @@ pub(crate) fn runs_script(args: Arguments<'_>) -> bool {
     commands::find_command(args.at(0)).is_some_and(|it| it.runs_script)
 }
 
-/// Whether the entry uses only keys that never leave the first shard.
+/// Whether the entry uses no keys, and so runs in the first shard.
 pub(crate) fn is_for_first_shard(entry: &StoreEntry<'_>) -> bool {
-    entry.keys().all(|key| block_of(key).is_none()) && !entry.is_global()
+    entry.keys().next().is_none() && !entry.is_global()
 }
 
 /// Returns the shard that can run the command without involving other shards, if there is one.
@@ -233,7 +233,7 @@ impl<'a> TransactionPlan<'a> {
 
     /// Runs the commands on the gathered values, and adds the changes to the participants' work.
     pub fn run_gathered(&mut self, items: &[u8], stamp: EntryStamp) -> Option<()> {
-        let (mut state, database) = (StoreState::migrated(), self.database);
+        let (mut state, database) = (StoreState::gathered(), self.database);
         state.load_items(database, items, &mut |_| {}).ok()?;
         let keys = core::mem::take(&mut self.gathered);
         let version = |state: &StoreState, key| state.key_version(database, key, stamp.now_ms);

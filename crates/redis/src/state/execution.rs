@@ -53,7 +53,7 @@ impl StoreState {
     ) -> EntryOutcome {
         let mut progress = Progress {
             header: entry.header(),
-            budget: WorkBudget::for_entry(entry.version, self.data_bytes()),
+            budget: WorkBudget::for_entry(self.data_bytes()),
             outcome: EntryOutcome::default(),
             executed_bytes: 0,
         };
@@ -158,7 +158,7 @@ impl StoreState {
             let is_resumed = self.scripts.running.is_some();
             let is_full = reply.weight() > STORE_OUTPUT_BYTES_MAX;
             if !header.is_transaction && !is_resumed {
-                if is_full || budget.ends_pipeline(header.version) {
+                if is_full || budget.ends_pipeline() {
                     break;
                 }
                 self.pin(core::iter::empty());
@@ -174,7 +174,6 @@ impl StoreState {
                 quota: header.stamp.quota,
                 ceiling: ShareCeiling::NONE,
                 admitted_bytes: header.admitted_bytes,
-                version: header.version,
                 database: header.database,
                 protocol: header.protocol,
                 is_transaction: header.is_transaction,

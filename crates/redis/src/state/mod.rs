@@ -10,7 +10,6 @@ mod digest;
 pub(crate) mod eviction;
 mod execution;
 mod keyspace;
-pub(crate) mod legacy;
 pub(crate) mod prefixes;
 pub(crate) mod rdb;
 mod restore;
@@ -58,8 +57,6 @@ use value::{Item, Value, ValueVariant};
 
 #[derive(Default)]
 pub struct StoreState {
-    /// Whether the kernel's state has been moved from database 0 to the system keyspace (see `legacy.rs`).
-    is_migrated: bool,
     /// Whether this state only holds values that a coordinator has gathered from the shards.
     is_gathered: bool,
     config: StoreConfig,
@@ -117,6 +114,14 @@ pub(crate) struct ChangedKeys {
 }
 
 impl StoreState {
+    /// Creates an empty state for gathered values.
+    pub(crate) fn gathered() -> Self {
+        Self {
+            is_gathered: true,
+            ..Self::default()
+        }
+    }
+
     /// Executes the next entry of the log.
     ///
     /// The node whose client sent the commands passes a reply buffer as `out`. All other nodes pass `None`.
@@ -179,10 +184,9 @@ impl StoreState {
     ) -> Result<EntryOutcome, EntryError> {
         self.clock = self.clock.max(entry.stamp.now_ms);
         self.expire(clients);
-        self.migrate_before(&entry);
         if entry.is_system {
             return Ok(EntryOutcome {
-                system: Some(self.apply_system(&entry, clients)?),
+                system: Some(self.apply_system(&entry)?),
                 ..EntryOutcome::default()
             });
         }
@@ -200,11 +204,9 @@ impl StoreState {
         let entry = StoreEntry::parse(commands)?;
         let mut executed = EntryOutcome::default();
         let mut reply = RespWriter::new(entry.protocol, Some(out)).with_reply_limit(bytes_max);
-        let budget = WorkBudget::for_entry(entry.version, self.data_bytes());
+        let budget = WorkBudget::for_entry(self.data_bytes());
         for args in entry.commands {
-            if reply.weight() > STORE_OUTPUT_BYTES_MAX.min(bytes_max)
-                || budget.ends_pipeline(entry.version)
-            {
+            if reply.weight() > STORE_OUTPUT_BYTES_MAX.min(bytes_max) || budget.ends_pipeline() {
                 break;
             }
             let command = command_of(args);
@@ -216,7 +218,6 @@ impl StoreState {
             let read_context = self.read_context(entry.database, stamp, executed.commands, &budget);
             let result = command.and_then(|command| match command.run {
                 RedisHandler::Read(run) => {
-                    self.check_legacy_read(args)?;
                     self.record_read(entry.database, command, args);
                     run(&read_context, args, &mut reply)
                 }
@@ -262,7 +263,7 @@ impl StoreState {
     pub fn next_expiry(&self) -> Option<u64> {
         let keys = self.databases.iter().filter_map(Keyspace::next_expiry);
         keys.chain(self.pending_restore.as_ref().map(PendingRestore::expires))
-            .chain((self.needs_migration() || self.exceeds_maxmemory()).then_some(0))
+            .chain(self.exceeds_maxmemory().then_some(0))
             .min()
     }
 
@@ -459,8 +460,6 @@ pub struct WriteContext<'a> {
     ceiling: ShareCeiling,
     /// See `StoreEntry::admitted_bytes`.
     admitted_bytes: u64,
-    /// The entry's format version.
-    version: u8,
     protocol: RespVersion,
     is_transaction: bool,
 }
@@ -551,7 +550,7 @@ impl WriteContext<'_> {
 
     /// Like `check_quota`, but checks the hard quota, which is slightly higher.
     pub(crate) fn check_hard_quota(&self, bytes: u64) -> Result<(), RedisError> {
-        let bytes_max = hard_quota(self.version, self.quota).min(self.ceiling.hard_bytes);
+        let bytes_max = hard_quota(self.quota).min(self.ceiling.hard_bytes);
         let fits = self.state.data_bytes() + bytes <= bytes_max;
         fits.then_some(()).ok_or_else(|| self.refuse(bytes))
     }
@@ -618,11 +617,7 @@ impl WriteContext<'_> {
 
     pub(crate) fn clear_database(&mut self, number: usize) {
         self.clients.waiters.wake_all();
-        let keys = &mut self.state.databases[number];
-        match self.state.is_migrated {
-            true => keys.clear(),
-            false => legacy::clear(keys),
-        }
+        self.state.databases[number].clear();
     }
 
     pub(crate) fn swap_databases(&mut self, numbers: [u8; 2]) {

@@ -16,7 +16,7 @@ use super::{StoreState, WriteContext};
 use crate::arguments::Arguments;
 use crate::clients::RedisClients;
 use crate::commands::is;
-use crate::entry::{BOUNDED_VERSION, EntryBuilder, hard_quota};
+use crate::entry::{EntryBuilder, hard_quota};
 use crate::error::RedisResult;
 use crate::number::integer;
 use crate::resp::{RespVersion, RespWriter};
@@ -368,7 +368,7 @@ impl WriteContext<'_> {
             let others_bytes = self.state.data_bytes() - self.state.scope_bytes(scope);
             let bytes_max = self.state.scope_bytes_max(scope, self.quota);
             let soft_bytes = others_bytes.saturating_add(bytes_max);
-            let hard_bytes = others_bytes.saturating_add(hard_quota(BOUNDED_VERSION, bytes_max));
+            let hard_bytes = others_bytes.saturating_add(hard_quota(bytes_max));
             ceiling.soft_bytes = ceiling.soft_bytes.min(soft_bytes);
             ceiling.hard_bytes = ceiling.hard_bytes.min(hard_bytes);
         }

@@ -4,15 +4,14 @@
 
 use super::eviction::AccessStamp;
 use super::snapshot::{
-    self, BACKUP_CHUNK, DATABASE, ELEMENT, END, HEADER_BYTES, KEY, LEGACY_VERSION, MAGIC, PART,
-    SHARD, VERSION,
+    self, BACKUP_CHUNK, DATABASE, ELEMENT, END, HEADER_BYTES, KEY, MAGIC, PART, SHARD, VERSION,
 };
 use super::sorted::SortedSet;
 use super::stream::Stream;
 use super::system::SYSTEM;
 use super::table::{QuotaSize, Table};
 use super::value::{Hash, Item, List, ListEnd, Set, StringValue, Value, ValueVariant};
-use super::{Keyspace, StoreState, WriteContext, legacy};
+use super::{StoreState, WriteContext};
 use crate::clients::RedisClients;
 use crate::{STORE_COMMAND_BYTES_MAX, STORE_RESTORE_STEP_BYTES_MAX, STORE_STRING_BYTES_MAX};
 use alloc::boxed::Box;
@@ -32,8 +31,8 @@ const TIMEOUT_MS: u64 = 60_000;
 pub enum RestoreError {
     #[error("this is not a backup of the store")]
     NotASnapshot,
-    /// Written by a newer version of RayOS.
-    #[error("the backup has version {0}; update this node")]
+    /// Written by another version of RayOS.
+    #[error("the snapshot has version {0}, but this kernel reads only version {VERSION}")]
     Version(u8),
     #[error("the backup is damaged")]
     Damaged,
@@ -157,13 +156,12 @@ impl SnapshotLoader {
             .map(Reader::over)
             .ok_or(RestoreError::NotASnapshot)?;
         let [version] = rest.array()?;
-        if !(1..=VERSION).contains(&version) {
+        if version != VERSION {
             return Err(RestoreError::Version(version));
         }
         if self.bytes_max.is_none() {
             self.state.clock = rest.u64()?;
         }
-        self.state.is_migrated = version > LEGACY_VERSION;
         self.has_header = true;
         Ok(())
     }
@@ -188,7 +186,6 @@ impl SnapshotLoader {
                 let [number] = rest.array()?;
                 self.database = number.into();
                 let keys = self.state.databases.get_mut(self.database);
-                let keys = keys.filter(|_| self.database < SYSTEM || self.state.is_migrated);
                 let keys = keys.ok_or(RestoreError::Damaged)?;
                 if self.bytes_max.is_none() {
                     keys.changes = rest.u64()?;
@@ -391,26 +388,24 @@ impl WriteContext<'_> {
 
     /// Replaces the clients' data, but never the system keyspace. Returns the number of keys.
     pub(crate) fn restore(&mut self, name: i64, bytes: usize) -> Result<usize, RestoreError> {
-        self.state
-            .restore(name, bytes, self.quota, self.version, self.clients)?;
+        self.state.restore(name, bytes, self.quota, self.clients)?;
         Ok(self.state.key_count())
     }
 }
 
 impl StoreState {
-    /// Atomically replaces the clients' data with a fully uploaded backup. Returns the backup's system keyspace.
-    pub(super) fn restore(
+    /// Atomically replaces the clients' data with a fully uploaded backup.
+    fn restore(
         &mut self,
         name: i64,
         bytes: usize,
         quota: u64,
-        version: u8,
         clients: &mut RedisClients,
-    ) -> Result<Keyspace, RestoreError> {
+    ) -> Result<(), RestoreError> {
         self.pending_restore_at(name, bytes)?;
         let pending = self.pending_restore.take().unwrap_or_default();
         // A full store can slightly exceed its quota, so allow a margin for restoring its backup.
-        let margin = if version < 3 { 0 } else { quota / 8 };
+        let margin = quota / 8;
         let mut restore = SnapshotLoader::replacing(self, quota.saturating_add(margin));
         if bytes > STORE_RESTORE_STEP_BYTES_MAX {
             self.running_restore = Some(Box::new(RunningRestore {
@@ -461,24 +456,13 @@ impl StoreState {
         &mut self,
         loader: SnapshotLoader,
         clients: &mut RedisClients,
-    ) -> Result<Keyspace, RestoreError> {
-        let mut restored = loader.finish()?;
-        if self.is_migrated {
-            restored.migrate();
-        } else if restored.is_migrated {
-            // This entry was written by an older version, which rejected backups that have a system keyspace. Replay
-            // must give the same result.
-            return Err(RestoreError::Version(snapshot::VERSION));
-        }
-        let [databases @ .., tables] = restored.databases;
+    ) -> Result<(), RestoreError> {
+        let [databases @ .., _tables] = loader.finish()?.databases;
         for (database, restored) in self.databases.iter_mut().zip(databases) {
-            match self.is_migrated {
-                true => database.replace(restored),
-                false => legacy::replace(database, restored),
-            }
+            database.replace(restored);
         }
         clients.waiters.wake_all();
-        Ok(tables)
+        Ok(())
     }
 
     /// The upload called `name`, if exactly `at` bytes of it have arrived.

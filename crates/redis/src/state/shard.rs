@@ -14,10 +14,7 @@ use super::table::QuotaSize;
 use super::{SnapshotLoader, StoreState};
 use crate::arguments::Arguments;
 use crate::clients::RedisClients;
-use crate::entry::{
-    self, BOUNDED_VERSION, EntryError, EntryStamp, SYSTEM_VERSION, StoreEntry, hard_quota,
-    stored_bytes,
-};
+use crate::entry::{self, EntryError, EntryStamp, StoreEntry, hard_quota, stored_bytes};
 use crate::error::{RedisError, RedisResult};
 use crate::notify::EventClass;
 use crate::resp::RespReplies;
@@ -74,7 +71,7 @@ impl Shard {
     /// Whether `key` is neither locked nor moving.
     pub(super) fn can_change(&self, key: &[u8]) -> bool {
         let is_locked = self.transactions.is_all_locked || self.transactions.locks.contains(key);
-        !is_locked && (!self.is_moving || block_of(key).is_none_or(|block| self.owned.has(block)))
+        !is_locked && (!self.is_moving || self.owned.has_key(key))
     }
 }
 
@@ -84,12 +81,7 @@ impl ParticipantState {
     }
 
     pub(super) fn blocks(&self, entry: &StoreEntry<'_>) -> bool {
-        // In old logs, the kernel's keys (which belong to no block) were not locked by a prepared `FLUSHALL`.
-        let is_locked = |key| {
-            self.locks.contains(key)
-                || self.is_all_locked
-                    && (entry.version >= SYSTEM_VERSION || block_of(key).is_some())
-        };
+        let is_locked = |key| self.is_all_locked || self.locks.contains(key);
         !self.prepared.is_empty() && (entry.keys().any(is_locked) || entry.locks_all_keys())
     }
 
@@ -188,7 +180,7 @@ impl StoreState {
     /// Returns the response that rejects the entry, or `None` if it can run now.
     pub(super) fn rejection(&self, entry: &StoreEntry<'_>, epoch: u64) -> Option<ShardResponse> {
         let shard = self.shard.as_ref()?;
-        let is_owned = |key| block_of(key).is_none_or(|block| shard.owned.has(block));
+        let is_owned = |key| shard.owned.has_key(key);
         let has_changed = shard.is_moving || shard.epoch != epoch;
         if !entry.keys().all(is_owned) || has_changed && entry.is_global() {
             return Some(ShardResponse::Moved);
@@ -210,7 +202,7 @@ impl StoreState {
                 "TRYAGAIN A key of the pattern is locked by a transaction",
             ));
         }
-        self.check_legacy_read([key].into_iter())
+        Ok(())
     }
 
     pub(super) fn has_other_shards(&self) -> bool {
@@ -380,9 +372,7 @@ impl StoreState {
         let mut admitted_bytes = 0;
         // `check` reserves space only for `may_grow` commands. Others, such as `RENAME`, get no extra quota, or they
         // could grow the data without limit.
-        if is_transaction
-            && (entry.version < BOUNDED_VERSION || entry.commands.into_iter().any(may_grow))
-        {
+        if is_transaction && entry.commands.into_iter().any(may_grow) {
             // Raise the quota: this space was reserved earlier, even if other writes have used it since.
             stamp.quota = stamp
                 .quota
@@ -508,7 +498,7 @@ impl StoreState {
             |scope| self.scope_bytes(scope) + wanted > self.scope_bytes_max(scope, quota);
         let is_full = self.data_bytes() + bytes as u64 > quota
             || shares.into_iter().any(is_exceeded)
-            || self.data_bytes() + growth > hard_quota(entry.version, quota);
+            || self.data_bytes() + growth > hard_quota(quota);
         Ok((growth > 0 && is_full).then_some(ShardResponse::Full))
     }
 

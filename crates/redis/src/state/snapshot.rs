@@ -36,12 +36,6 @@ use rayos_base::crc32c;
 
 pub(super) const MAGIC: &[u8; 7] = b"rayoskv";
 pub(super) const VERSION: u8 = 5;
-/// The last version without the system keyspace.
-pub(super) const LEGACY_VERSION: u8 = 3;
-/// The last version without shard records.
-const UNSPLIT_VERSION: u8 = 2;
-/// The version without backup chunks. Older nodes can read it, so it is used whenever possible.
-const FIRST_VERSION: u8 = 1;
 pub(super) const HEADER_BYTES: usize = 16;
 
 /// The record kind that starts a database. The other record kinds follow.
@@ -199,12 +193,7 @@ impl StoreState {
     /// Writes all replicated state but the keys and an uploaded backup.
     pub(super) fn write_header<S: Sink>(&self, mut ready: S) -> S {
         ready.write(MAGIC);
-        ready.write(&[match (&self.shard, &self.pending_restore) {
-            _ if self.is_migrated => VERSION,
-            (Some(_), _) => LEGACY_VERSION,
-            (None, Some(_)) => UNSPLIT_VERSION,
-            (None, None) => FIRST_VERSION,
-        }]);
+        ready.write(&[VERSION]);
         ready.write(&self.clock.to_le_bytes());
         if let Some(shard) = &self.shard {
             for part in postcard::to_allocvec(shard)

@@ -5,10 +5,9 @@
 //! by field name.
 
 use super::table::QuotaSize;
-use super::value::{Hash, Item, ValueVariant};
-use super::{Keyspace, RestoreError, StoreState};
+use super::value::{Hash, ValueVariant};
+use super::{Keyspace, StoreState};
 use crate::STORE_DATABASES;
-use crate::clients::RedisClients;
 use crate::entry::{EntryError, StoreEntry};
 use crate::session::BatchFailure;
 use alloc::boxed::Box;
@@ -90,7 +89,7 @@ impl TableUpdate {
         self
     }
 
-    /// Makes the whole table expire after `ttl_ms`. A restore neither revives nor removes such a table.
+    /// Makes the whole table expire after `ttl_ms`.
     pub const fn expire_after_ms(mut self, ttl_ms: u64) -> Self {
         self.ttl_ms = Some(ttl_ms);
         self
@@ -115,14 +114,6 @@ pub enum SystemRequest {
         /// The number of bytes by which the store may exceed its quota.
         reserve: u64,
     },
-    /// Restores an uploaded backup. It replaces the clients' data and every table that is not listed in `except`.
-    ///
-    /// Only the logs of earlier versions have this request.
-    Restore {
-        name: i64,
-        bytes: usize,
-        except: String,
-    },
 }
 
 /// The result of a system request. It is `Ok(false)` if one of the request's conditions did not hold.
@@ -136,17 +127,12 @@ pub enum SystemError {
     TooLong,
     #[error("{}", .0.text())]
     Unavailable(BatchFailure),
-    #[error("{0}")]
-    Backup(RestoreError),
 }
 
 impl StoreState {
     /// Returns a table's version and contents, or `None` if it has no fields.
     pub fn table(&self, name: &str) -> Option<(u64, &Hash)> {
-        let item = match self.is_migrated {
-            true => self.databases[SYSTEM].get(name.as_bytes(), self.clock),
-            false => self.legacy_table(name),
-        }?;
+        let item = self.databases[SYSTEM].get(name.as_bytes(), self.clock)?;
         Some((item.version, Hash::of(&item.value)?))
     }
 
@@ -177,27 +163,9 @@ impl StoreState {
     pub(super) fn apply_system(
         &mut self,
         entry: &StoreEntry<'_>,
-        clients: &mut RedisClients,
     ) -> Result<SystemResult, EntryError> {
-        Ok(match entry.system_request()? {
-            SystemRequest::TableUpdate { update, reserve } => {
-                self.update(update, entry.stamp.quota, reserve)
-            }
-            SystemRequest::Restore { .. } if self.is_split() => {
-                Err(SystemError::Backup(RestoreError::Interrupted))
-            }
-            SystemRequest::Restore {
-                name,
-                bytes,
-                except,
-            } => self
-                .restore(name, bytes, entry.stamp.quota, entry.version, clients)
-                .map(|tables| {
-                    self.replace_tables(tables, &except);
-                    true
-                })
-                .map_err(SystemError::Backup),
-        })
+        let SystemRequest::TableUpdate { update, reserve } = entry.system_request()?;
+        Ok(self.update(update, entry.stamp.quota, reserve))
     }
 
     fn update(&mut self, update: TableUpdate, quota: u64, reserve: u64) -> SystemResult {
@@ -268,18 +236,5 @@ impl StoreState {
             tables.set_expiry(name, self.clock.saturating_add(ttl_ms));
         }
         Ok(changed.is_ok())
-    }
-
-    fn replace_tables(&mut self, restored: Keyspace, except: &str) {
-        self.tracked_table = None;
-        let is_replaced =
-            |name: &[u8], item: &Item| item.expires == Item::NEVER && name != except.as_bytes();
-        let tables = &mut self.databases[SYSTEM];
-        tables.remove_matching(&is_replaced);
-        for (name, item) in restored.items.into_entries() {
-            if is_replaced(&name, &item) && Hash::of(&item.value).is_some() {
-                tables.put(&name, item.value, item.expires);
-            }
-        }
     }
 }

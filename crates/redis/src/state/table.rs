@@ -120,7 +120,7 @@ impl<V: QuotaSize> Table<V> {
         }
     }
 
-    pub const fn is_ordered_by_name(&self) -> bool {
+    const fn is_ordered_by_name(&self) -> bool {
         self.bytes & BY_NAME != 0
     }
 

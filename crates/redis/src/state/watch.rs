@@ -2,7 +2,7 @@
 //!
 //! An absent key has no version. The replica that serves the `WATCH` hands out a token instead, and forgets it when the
 //! key is created. `EXEC` asks again before it proposes the transaction, whose entry then requires that the key is
-//! still absent. So logs and snapshots need nothing new, and older nodes can apply such transactions.
+//! still absent. So logs and snapshots hold no tokens.
 //!
 //! A token is the database's change count. If a replica has lost it, any change aborts the transaction.
 

@@ -70,9 +70,18 @@ fn a_backup_that_cannot_be_read_changes_nothing() {
     damaged[100] ^= 1;
     let mut newer = backup.clone();
     newer[7] = 9;
+    let mut older = backup.clone();
+    older[7] = 4;
     for (bytes, expected) in [
         (&damaged[..], "-ERR the backup is damaged"),
-        (&newer, "-ERR the backup has version 9; update this node"),
+        (
+            &newer,
+            "-ERR the snapshot has version 9, but this kernel reads only version 5",
+        ),
+        (
+            &older,
+            "-ERR the snapshot has version 4, but this kernel reads only version 5",
+        ),
         (&backup[..500], "-ERR the end of the backup is missing"),
         (
             b"a text file, and no backup",

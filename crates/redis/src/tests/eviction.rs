@@ -166,7 +166,7 @@ fn a_shard_evicts_neither_locked_nor_moving_keys() {
         work: set("locked"),
         wants_items: false,
     });
-    let blocks = block_of(b"moving").into_iter().collect();
+    let blocks = [block_of(b"moving")].into_iter().collect();
     rig.operate(ShardOperation::Freeze(SlotTransfer {
         number: 1,
         from: 0,

@@ -186,7 +186,7 @@ fn a_shard_allows_its_part_of_a_share_and_commits_what_it_has_prepared() {
     rig.quota = QUOTA;
     rig.state = StoreState::new_shard();
     rig.commit(rig.state.config_entry(&first.state).unwrap());
-    let parity = block_of(b"{a}").unwrap() % 2;
+    let parity = block_of(b"{a}") % 2;
     rig.operate(ShardOperation::Adopt(SlotTransfer {
         number: 1,
         from: 0,

@@ -122,7 +122,7 @@ fn a_file_is_restored_completely_or_the_error_says_why_not() {
             "key \"\\n\" in database 2: values of mod",
         ),
         (&file(b"\x19\x01h"), "key \"h\" in database 2: hash fields"),
-        (b"text", "-ERR this is not a backup"),
+        (b"text", "RDB file: it does not start"),
     ];
     for (file, expected) in cases {
         let reply = import(&mut Rig::new(), file);

@@ -298,17 +298,3 @@ fn guesses_from_an_address_are_slowed_and_the_right_password_still_works() {
     rig.expect_prefix(guesser, "AUTH wrong\r\nAUTH correct-horse", "-WRONGPASS");
     assert!(rig.sessions[&guesser].is_closing());
 }
-
-#[test]
-fn a_reworded_error_does_not_move_the_cut_of_a_pipeline() {
-    let (mut rig, client) = Rig::connected();
-    rig.ask(client, "SETRANGE big 1048000 x");
-    rig.ask(
-        client,
-        &std::format!(
-            "SET a 1\r\nGET big\r\nEXPIRE a 1 {}\r\nINCR a",
-            "x".repeat(900)
-        ),
-    );
-    assert_eq!(rig.log.len(), 2);
-}

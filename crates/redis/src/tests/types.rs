@@ -110,7 +110,7 @@ fn sort_patterns_read_neither_locked_keys_nor_part_of_a_split_store() {
         },
         ShardWork::from_entry(builder.as_bytes()),
     );
-    let blocks = block_of(b"w1").into_iter().collect();
+    let blocks = [block_of(b"w1")].into_iter().collect();
     for (operation, reply) in [
         (
             ShardOperation::Prepare {

@@ -273,24 +273,6 @@ fn a_backup_has_the_keys_of_all_shards() {
 }
 
 #[test]
-fn a_file_of_kv_backup_can_still_be_restored() {
-    let mut file = b"rayoskv\x04\0\0\0\0\0\0\0\0\x02\x16\0\0\0\0".to_vec();
-    file.extend(
-        [0xff; 8]
-            .iter()
-            .chain(b"\x01\0\0\0\0\0\0\0\x01\0\0\0a\x03\x01\0\0\0b"),
-    );
-    let checksum = rayos_base::crc32c::crc32c(&file).to_le_bytes();
-    file.extend([4, 4, 0, 0, 0].iter().chain(&checksum));
-    let world = &mut single();
-    world.put_file(0, "old.kv", &file).unwrap();
-    assert_eq!(
-        run(world, 0, "kv restore old.kv; kv get a"),
-        "restored 1 key\nb\n"
-    );
-}
-
-#[test]
 fn an_rdb_file_is_restored_unless_a_key_is_unsupported() {
     let world = &mut single();
     let good = b"REDIS0004\0\x01a\x01b\xfd\0\0\0\0\0\x03old\0\xff";

@@ -33,7 +33,7 @@ const MOVING: &str = "keys are moving between shards; try again later";
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "kv",
     actions! {
-        "restore" [FILE, FORCE] "replace all keys by those of an RDB file from Redis, or of an old backup file", ADMINISTER_FROM_FILE, mutating(restore);
+        "restore" [FILE, FORCE] "replace all keys by those of an RDB file from Redis", ADMINISTER_FROM_FILE, mutating(restore);
     },
 )];
 

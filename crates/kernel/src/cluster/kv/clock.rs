@@ -16,8 +16,7 @@ const POLL_PERIOD: Duration = Duration::from_secs(1);
 /// The interval between clock adjustments. Voters are also polled at this interval until a quorum has replied.
 const ADJUST_PERIOD: Duration = Duration::from_millis(100);
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(3);
-/// How long requests wait for a quorum of voters to report their clocks. A timeout is needed because older kernels
-/// never report.
+/// How long requests wait for a quorum of voters to report their clocks.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 /// The length of the start-up phase. It is long enough for NTP to correct the real-time clocks.
 const STARTUP: Duration = Duration::from_secs(60);

@@ -26,7 +26,7 @@ use rayos_redis::state::{EntryOutcome, RestoreError, StoreState};
 
 /// The first byte of an entry that tells replicas to skip another entry. The index to skip follows.
 ///
-/// Entries for the store start with a version byte, so older kernels read this value as an unknown version and stop.
+/// Entries for the store start with a version byte, which must never have this value.
 const SKIP: u8 = 2;
 /// How often a stopped replica gives up leadership. If all replicas have stopped, one of them must lead for long enough
 /// to accept `raft skip`.

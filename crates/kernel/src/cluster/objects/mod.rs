@@ -89,10 +89,9 @@ struct Running {
     wants_tick: bool,
 }
 
-/// This node's copy of the catalog. That of an old store is unordered, and not used, until the store has migrated it.
+/// This node's copy of the catalog.
 pub(crate) fn catalog_of(cx: &KernelContext) -> Option<&CatalogTable> {
-    let table = cx.get::<Database>().table(CATALOG_TABLE)?.1;
-    table.filter(|it| it.is_ordered_by_name())
+    cx.get::<Database>().table(CATALOG_TABLE)?.1
 }
 
 fn update_for(swap: CatalogSwap) -> TableUpdate {

@@ -49,8 +49,6 @@ pub struct RdbFileError {
 
 enum Phase {
     Header,
-    /// The input is not an RDB file.
-    Copy,
     Opcode,
     Value(ValueDecoder),
     Checksum,
@@ -60,7 +58,7 @@ enum Phase {
     Done,
 }
 
-/// Converts an RDB file into a backup, and passes any other input through.
+/// Converts an RDB file into a backup.
 pub struct RdbConverter {
     /// The number of keys in the file, including expired and empty ones.
     pub keys: usize,
@@ -120,7 +118,7 @@ impl RdbConverter {
     pub fn next_chunk(&mut self, bytes_max: usize) -> Result<Option<Vec<u8>>, RdbFileError> {
         while self.output.bytes < bytes_max && !matches!(self.phase, Phase::Verified | Phase::Done)
         {
-            if self.work > CHUNK_WORK && !matches!(self.phase, Phase::Copy) {
+            if self.work > CHUNK_WORK {
                 self.write_database();
                 break;
             }
@@ -171,8 +169,6 @@ impl RdbConverter {
     fn step(&mut self, input: &mut RdbReader) -> RdbResult {
         match &mut self.phase {
             Phase::Header => self.read_header(input)?,
-            Phase::Copy if input.raw.is_empty() => self.phase = Phase::Done,
-            Phase::Copy => self.output.write(input.raw.rest()),
             Phase::Opcode => self.read_opcode(input)?,
             Phase::Value(decoder) => {
                 if let Some(value) = decoder.step(input)? {
@@ -207,10 +203,9 @@ impl RdbConverter {
 
     fn read_header(&mut self, input: &mut RdbReader) -> RdbResult {
         let mut magics = [&b"REDIS"[..], b"VALKEY"].into_iter();
-        let Some(magic) = magics.find(|it| input.raw.0.starts_with(it)) else {
-            self.phase = Phase::Copy;
-            return Ok(());
-        };
+        let magic = magics
+            .find(|it| input.raw.0.starts_with(it))
+            .ok_or(RdbError::NotRdb)?;
         let digits = str::from_utf8(&input.raw.bytes(HEADER_BYTES)?[magic.len()..]);
         self.version = digits.map_err(damaged)?.parse().map_err(damaged)?;
         for part in [&snapshot::MAGIC[..], &[snapshot::VERSION], &[0; 8]] {

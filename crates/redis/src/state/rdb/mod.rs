@@ -109,7 +109,7 @@ pub(crate) fn decode_payload(payload: &[u8], to: &WriteContext) -> RedisResult<V
         .ok_or(RedisError::Other(WRONG))?;
     let space = Space {
         quota: to.quota,
-        free_bytes: hard_quota(to.version, to.quota).saturating_sub(to.state.data_bytes()),
+        free_bytes: hard_quota(to.quota).saturating_sub(to.state.data_bytes()),
     };
     let mut input = RdbReader::new(body, to.budget);
     let mut decoder = ValueDecoder::new(input.raw.u8()?, space)?;

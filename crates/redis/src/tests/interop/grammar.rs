@@ -239,7 +239,6 @@ const OTHERS: &[(&str, &str)] = &[
     ("rayos.config", "is not a command of Redis"),
     ("rayos.prefixes", "is not a command of Redis"),
     ("rayos.touch", "is not a command of Redis"),
-    ("rayos.hswap", "Redis does not have it"),
     ("rayos.as", "is internal"),
     ("rayos.xpeek", "is internal"),
     ("rayos.restore", "is not a command of Redis"),

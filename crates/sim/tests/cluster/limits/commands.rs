@@ -1,10 +1,7 @@
 //! Tests the work and memory limits of commands.
 
 use super::{QUOTA, Store, TOO_MUCH_WORK, encode, numbered, transaction};
-use crate::cluster::stamp_quota;
 use rayos_redis::commands::{COMMAND_GROUPS, KeySpec};
-use rayos_redis::entry::EntryBuilder;
-use rayos_redis::resp::RespVersion;
 
 fn slow_pattern() -> String {
     format!("*[{}]", "b".repeat(250))
@@ -120,32 +117,6 @@ fn a_pipeline_of_expensive_commands_is_cut_and_completes() {
     assert!(!replies.contains('-') && replies.ends_with(":100\r\n"));
     assert!(store.log.len() >= entries + 10);
     store.assert_replica_agrees();
-}
-
-#[test]
-fn an_old_log_is_replayed_in_full() {
-    let mut store = Store::new();
-    store.ask(0, &format!("SADD k {}", "a".repeat(900_000)));
-    let union = format!("SUNIONSTORE d{}", " k".repeat(1000));
-    let duplicates = format!("SADD e{}", " x".repeat(QUOTA / 40));
-    assert!(store.ask(0, &union).starts_with(TOO_MUCH_WORK));
-    let mut replay = |lines: &str| {
-        let mut builder = EntryBuilder::new(RespVersion::Resp2, 0);
-        for line in lines.lines() {
-            builder.push_args(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
-        }
-        let mut entry = builder.as_bytes().to_vec();
-        entry[0] = 1;
-        stamp_quota(&mut entry, QUOTA as u64);
-        let executed = store
-            .heap
-            .track_allocations(|| store.state.apply(&entry, &mut store.clients, None))
-            .unwrap();
-        (executed.commands, executed.refused)
-    };
-    assert_eq!(replay(&"SUNIONSTORE copy k\n".repeat(100)), (100, 0));
-    assert_eq!([replay(&union), replay(&duplicates)], [(1, 0); 2]);
-    assert_eq!(store.ask(0, "EXISTS d e"), ":2\r\n");
 }
 
 #[test]

@@ -1,7 +1,7 @@
-//! Tests the migration and the reserved space of the system keyspace.
+//! Tests the isolation and the reserved space of the system keyspace.
 
 use rayos_redis::clients::RedisClients;
-use rayos_redis::entry::{EntryBuilder, EntryStamp, FIRST_SYSTEM_CLIENT};
+use rayos_redis::entry::{EntryBuilder, EntryError, FIRST_SYSTEM_CLIENT};
 use rayos_redis::resp::RespVersion;
 use rayos_redis::state::system::{
     FieldChange, SystemError, SystemRequest, SystemResult, TableUpdate,
@@ -58,74 +58,34 @@ fn tables(state: &StoreState) -> String {
     names.join(" ")
 }
 
-fn replay_version_4() -> StoreState {
+#[test]
+fn an_entry_of_another_version_changes_nothing() {
     let mut state = StoreState::default();
-    for line in [
-        "HSET rayos:mesh a old",
-        "HSETNX rayos:schedule:plans 1 plan",
-        "RAYOS.HSWAP rayos:diststore 0 key secret",
-        "FLUSHALL",
-        "SET rayos:join:01 good EX 3600",
-        "SET rayos:other 1",
-    ] {
-        let mut entry = command(line).as_bytes().to_vec();
-        entry[0] = 4;
-        assert_eq!(apply(&mut state, &entry).refused, 0, "{line}");
+    let before = snapshot(&mut state);
+    for version in [4, 8] {
+        let mut entry = command("SET a 1").as_bytes().to_vec();
+        stamp_quota(&mut entry, QUOTA);
+        entry[0] = version;
+        let result = state.apply(&entry, &mut RedisClients::default(), None);
+        assert_eq!(result, Err(EntryError::Version(version)));
     }
-    state
+    assert_eq!(snapshot(&mut state), before);
 }
 
 #[test]
-fn old_logs_and_snapshots_are_migrated_once_before_a_client_reaches_them() {
-    let [first, second] = [replay_version_4(), reload(&mut replay_version_4())].map(|mut state| {
-        assert!(state.table("mesh").is_some());
-        assert_eq!(state.next_expiry(), Some(0), "the leader migrates at once");
-        let read = command("HGETALL rayos:diststore");
-        let read = state.execute_reads(
-            read.as_bytes(),
-            EntryStamp::default(),
-            1000,
-            &mut Vec::new(),
-        );
-        assert_eq!(read.unwrap().refused, 1);
-        for _ in 0..2 {
-            let _ = apply(&mut state, command("HSET rayos:mesh a forged").as_bytes());
-            state = reload(&mut state);
-        }
-        assert_eq!(tables(&state), "diststore join:01 mesh schedule:plans");
-        assert_eq!(**state.table("mesh").unwrap().1.get(b"a").unwrap(), *b"old");
-        assert_eq!(
-            (state.key_count(), state.next_expiry()),
-            (2, Some(3_600_000))
-        );
-        snapshot(&mut state)
-    });
-    assert_eq!(first, second);
-}
-
-#[test]
-fn an_old_backup_reaches_the_tables_only_through_a_system_entry() {
-    let backup = snapshot(&mut replay_version_4());
+fn a_restore_does_not_reach_the_tables() {
+    let mut source = StoreState::default();
+    update(&mut source, TableUpdate::new("forged").put("a", "b")).unwrap();
+    let _ = apply(&mut source, command("SET a 1").as_bytes());
+    let backup = snapshot(&mut source);
     let mut upload = EntryBuilder::new(RespVersion::Resp2, 0);
     upload.push_args(&[b"RAYOS.RESTORE", b"7", b"0", &backup]);
-    let request = SystemRequest::Restore {
-        name: 7,
-        bytes: backup.len(),
-        except: "diststore".into(),
-    };
-    for (last, expected) in [
-        (
-            command(&format!("RAYOS.RESTORE 7 {}", backup.len())),
-            "newer",
-        ),
-        (EntryBuilder::system(&request), "mesh schedule:plans"),
-    ] {
-        let mut state = StoreState::default();
-        update(&mut state, TableUpdate::new("newer").put("a", "b")).unwrap();
-        let _ = apply(&mut state, upload.as_bytes());
-        let _ = apply(&mut state, last.as_bytes());
-        assert_eq!((state.key_count(), tables(&state).as_str()), (1, expected));
-    }
+    let last = command(&format!("RAYOS.RESTORE 7 {}", backup.len()));
+    let mut state = StoreState::default();
+    update(&mut state, TableUpdate::new("own").put("a", "b")).unwrap();
+    let _ = apply(&mut state, upload.as_bytes());
+    let _ = apply(&mut state, last.as_bytes());
+    assert_eq!((state.key_count(), tables(&state).as_str()), (1, "own"));
 }
 
 #[test]
@@ -159,16 +119,15 @@ fn long_commands_do_not_displace_a_long_update() {
 }
 
 #[test]
-fn a_table_is_ordered_after_an_update_a_migration_and_a_snapshot() {
-    let mut state = replay_version_4();
-    for table in ["diststore", "newer"] {
-        let fields = ('a'..='z').rev().map(String::from);
-        let all = fields.fold(TableUpdate::new(table), |all, it| all.put(&it, "1"));
-        update(&mut state, all).unwrap();
-        for state in [&reload(&mut state), &state] {
-            let rest = state.table(table).unwrap().1.iter_from_name(b"ww");
-            assert_eq!(Vec::from_iter(rest.map(|it| it.0)), [b"x", b"y", b"z"]);
-        }
+fn a_table_is_ordered_after_an_update_and_a_snapshot() {
+    let mut state = StoreState::default();
+    let table = "diststore";
+    let fields = ('a'..='z').rev().map(String::from);
+    let all = fields.fold(TableUpdate::new(table), |all, it| all.put(&it, "1"));
+    update(&mut state, all).unwrap();
+    for state in [&reload(&mut state), &state] {
+        let rest = state.table(table).unwrap().1.iter_from_name(b"ww");
+        assert_eq!(Vec::from_iter(rest.map(|it| it.0)), [b"x", b"y", b"z"]);
     }
 }
 
