@@ -96,7 +96,7 @@ pub fn load(
             Some(_) => {
                 is_intact && update_key(config).is_some_and(|key| package.is_signed_by(&key))
             }
-            None => is_intact || package.digest == [0; 32],
+            None => is_intact,
         }
     };
     if let Some(kernel) = load_update(firmware, &is_trusted) {

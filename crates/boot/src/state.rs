@@ -26,7 +26,6 @@ pub enum TrialState {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KernelSlot {
     pub sector: u64,
-    /// Older kernels stored zeros for the digest and the signature.
     pub package: UpdatePackage,
 }
 
@@ -118,7 +117,7 @@ mod tests {
             package: UpdatePackage::sign(b"12345", [3; 32], "x", &[1; 32]),
         };
         let sector = state.to_bytes();
-        // The offsets that the loaders of older installations read.
+        // The offsets that installed loaders read.
         assert_eq!((sector[32], sector[120], sector[128]), (1, 9, 5));
         assert_eq!(BootState::parse(&[7; 512], &sector), Some(state));
         let foreign = BootState::parse(&[8; 512], &sector).unwrap();

@@ -22,7 +22,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use rayos_oci::{Event, ExecSpec, GuestRequest, HostRequest, VERSION};
+use rayos_oci::{Event, GuestRequest, HostRequest, VERSION};
 use rustix::mount::{MountFlags, mount};
 use rustix::net::{SocketFlags, accept_with};
 use rustix::process::{Resource, Rlimit, setrlimit};
@@ -72,14 +72,7 @@ fn answer(stream: &NodeStream) -> Result<()> {
             stream.send(&Event::Exited(0))
         }
         HostRequest::Start(spec) => stream.send(&Event::Exited(container::run(stream, spec)?)),
-        HostRequest::Exec(arguments) => {
-            let spec = ExecSpec {
-                arguments,
-                ..ExecSpec::default()
-            };
-            stream.send(&Event::Exited(container::exec(stream, &spec)?))
-        }
-        HostRequest::ExecWith(spec) => stream.send(&Event::Exited(container::exec(stream, &spec)?)),
+        HostRequest::Exec(spec) => stream.send(&Event::Exited(container::exec(stream, &spec)?)),
         HostRequest::Stop { grace_seconds } => container::stop(Duration::from_secs(grace_seconds)),
         HostRequest::Connect { port, client } => network::forward_incoming(stream, port, client),
         HostRequest::SetTime(ns) => Ok(clock_settime(

@@ -3,11 +3,9 @@
 //! ```text
 //! map                      the map
 //! next                     the first free chunk of the arena
-//! k/NAME                   the secret of an access key; only older kernels write these
 //! b/BUCKET, t/BUCKET       when it was created; a number that changes with every new object
 //! o/BUCKET/KEY             an object, until it moves to a page
 //! i/END                    a page of objects on the disks; see `page`
-//! v/NODE                   the node's last boot with a kernel that can read pages
 //! c/NODE                   how far the node has compared the volumes; see `changes`
 //! u/BUCKET/ID/KEY          a multipart upload
 //! p/NUMBER/u/BUCKET/...    one of its parts
@@ -44,8 +42,6 @@ pub const MAP_FIELD: &str = "map";
 pub(crate) const NEXT_FIELD: &str = "next";
 /// The format version, which is the first byte of every record and message.
 pub(crate) const FORMAT: u8 = 1;
-/// The version of the map once there may be pages. A kernel that does not know it leaves the storage alone.
-pub(crate) const PAGED_FORMAT: u8 = 0x81;
 /// The number of pages that a lookup should need at most. Longer listings and deletions are split.
 pub(crate) const LOOKUP_PAGES: usize = 32;
 /// A lookup gives up after this many loads, because its pages keep being replaced.
@@ -78,7 +74,6 @@ pub fn encode(value: &impl Serialize) -> Vec<u8> {
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> ObjectStoreResult<(T, &[u8])> {
     let value = bytes
         .strip_prefix(&[FORMAT])
-        .or_else(|| bytes.strip_prefix(&[PAGED_FORMAT]))
         .and_then(|it| postcard::take_from_bytes(it).ok());
     value.ok_or(ObjectStoreError::OtherVersion)
 }
@@ -178,18 +173,6 @@ impl CatalogEdit<'_> {
         Ok(CatalogSwap { expected, writes })
     }
 
-    pub(crate) fn map_format(&self) -> u8 {
-        let record = self.catalog.table.get(MAP_FIELD.as_bytes());
-        record.and_then(|it| it.first().copied()).unwrap_or(FORMAT)
-    }
-
-    pub(crate) fn set_map(&mut self, map: &PlacementMap, format: u8) {
-        self.depend_on(MAP_FIELD);
-        let mut record = encode(map);
-        record[0] = format;
-        self.writes.push((MAP_FIELD.into(), record));
-    }
-
     /// Increments the map's epoch, and then calls `change` on the map. The new epoch is committed only if `change`
     /// modifies the map.
     pub(crate) fn change_map(
@@ -205,7 +188,7 @@ impl CatalogEdit<'_> {
         let before = map.clone();
         change(self, &mut map)?;
         if map != before {
-            self.set_map(&map, self.map_format());
+            self.set(MAP_FIELD, &map);
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Finds the chunks of volumes that replicas have written since a checkpoint.
 //!
 //! A pool's block map has the generation (transaction) that wrote each block and each page, so it serves as the change
-//! log, as in a resilver of ZFS. A power cut cannot separate it from the data, and older kernels maintain it too.
+//! log, as in a resilver of ZFS. A power cut cannot separate it from the data.
 //!
 //! Invariant: in the shards that they share, a node has all volume data that a disk had at the generation in the node's
 //! checkpoint. A move changes what is shared, so it deletes all checkpoints.
@@ -123,10 +123,6 @@ impl ObjectNode {
         read.await.ok().flatten().unwrap_or_default()
     }
 
-    pub(crate) fn has_older_kernel(&self, node: u8) -> bool {
-        self.heartbeat_of(node).is_some_and(|it| !it.lists_changes)
-    }
-
     pub(crate) async fn list_changes(
         &self,
         members: impl IntoIterator<Item = ShardMember>,
@@ -153,7 +149,7 @@ impl ObjectNode {
     ) -> Option<u64> {
         let (map, mut generation) = (self.map(), None);
         for mut rest in map.volumes.values().map(|it| it.extent.chunks()) {
-            while !rest.is_empty() && !self.has_older_kernel(member.node) {
+            while !rest.is_empty() {
                 let query = ChangeQuery {
                     chunks: rest.clone(),
                     shards,

@@ -3,12 +3,11 @@
 //! Invariant: a swap that writes an `i/` field changes neither which objects exist nor their extents.
 
 use crate::catalog::{
-    Catalog, CatalogEdit, CatalogSwap, CatalogTable, MAP_FIELD, PAGED_FORMAT, decode, encode,
-    fields_from,
+    Catalog, CatalogEdit, CatalogSwap, CatalogTable, decode, encode, fields_from,
 };
 use crate::chunk::CHUNK_BYTES;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
-use crate::map::{ChunkExtent, PlacementMap};
+use crate::map::ChunkExtent;
 use crate::node::ObjectNode;
 use crate::objects::{ObjectRecord, ObjectWriter};
 use crate::page::{
@@ -59,25 +58,6 @@ impl OldPage {
     pub(crate) fn rows(&self) -> impl Iterator<Item = Row<'_>> {
         self.page.iter().flat_map(|it| it.rows_from(&[]))
     }
-}
-
-/// The field in which a node that can read pages records its boot.
-pub(crate) fn version_field(node: u8) -> String {
-    format!("v/{node}")
-}
-
-/// Locks older kernels out, once no node runs one. They would take paged objects for garbage.
-fn enable_pages(edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<()> {
-    if edit.map_format() != PAGED_FORMAT {
-        let map: PlacementMap = (edit.get_record(MAP_FIELD)?).ok_or(ObjectStoreError::NoCatalog)?;
-        for (node, record) in &map.nodes {
-            if edit.get_record(&version_field(*node))? != Some(record.boot) {
-                return Err(ObjectStoreError::OtherVersion);
-            }
-        }
-        edit.set_map(&map, PAGED_FORMAT);
-    }
-    Ok(())
 }
 
 /// Returns the first entries of the memtable from `first` on, and the field of the page to which they all belong.
@@ -150,10 +130,6 @@ impl ObjectNode {
                 (state.is_leader && is_full && merges.len() < MERGES_MAX).then_some(())
             };
             self.tasks.timeout_at(Instant::FAR_FUTURE, is_due).await;
-            if self.catalog.edit(enable_pages).await.is_err() {
-                self.tasks.sleep(RETRY_AFTER).await;
-                continue;
-            }
             let first = core::mem::replace(&mut cursor, OBJECTS.into());
             let next = self.catalog.look_up(move |it| next_entries(it, &first));
             let Some((page_field, entries)) = next.await.ok().filter(|it| !it.1.is_empty()) else {

@@ -3,7 +3,6 @@
 use crate::DISTSTORE_NODES_MAX;
 use crate::catalog::{Catalog, CatalogEdit, CatalogTable, decode, records_from};
 use crate::chunk::shard_of;
-use crate::compaction::version_field;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::lease::LeaseKind;
 use crate::map::{ShardMember, ShardSet};
@@ -152,7 +151,6 @@ impl PlacementPlanner<'_> {
         });
         let Some(disk) = is_wanted else { return Ok(()) };
         let edit = self.node.catalog.edit(move |edit| {
-            edit.set(&version_field(number), &own.boot);
             edit.change_map(&mut |_, map| {
                 if map.nodes.len() < DISTSTORE_NODES_MAX || map.nodes.contains_key(&number) {
                     let record = map.nodes.entry(number).or_default();

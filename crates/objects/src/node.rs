@@ -397,7 +397,6 @@ impl ObjectStoreEngine {
             boot,
             stale: ShardSet::ALL,
             stored: ShardSet::ALL,
-            lists_changes: true,
             ..ReplicaHeartbeat::default()
         };
         let tasks = LocalSet::default();

@@ -22,7 +22,7 @@ use rayos_base::digest::Hex;
 use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::task::SemaphorePermit;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 /// Number of chunks that every reader may fetch ahead. All readers share a budget for more.
 const READ_AHEAD_MIN: usize = 3;
@@ -37,17 +37,8 @@ pub struct ObjectRecord {
     pub headers: String,
     /// Whether every replica has acknowledged all chunks. If so, the replicas need to be compared only during a move or
     /// a scrub.
-    #[serde(deserialize_with = "default_if_absent")]
     pub is_replicated: bool,
-    #[serde(deserialize_with = "default_if_absent")]
     pub attributes: ObjectAttributes,
-}
-
-/// Records written by older kernels lack trailing fields.
-pub(crate) fn default_if_absent<'a, D: Deserializer<'a>, T: Deserialize<'a> + Default>(
-    record: D,
-) -> Result<T, D::Error> {
-    Ok(T::deserialize(record).unwrap_or_default())
 }
 
 #[derive(Clone, Default)]

@@ -7,7 +7,6 @@ use crate::catalog::{decode, encode};
 use crate::changes::ChangeQuery;
 use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks};
 use crate::map::ShardSet;
-use crate::objects::default_if_absent;
 use crate::{DISTSTORE_SERVED_MAX, DISTSTORE_TRANSFERS_MAX};
 use alloc::collections::VecDeque;
 use alloc::rc::Rc;
@@ -54,9 +53,6 @@ pub struct ReplicaHeartbeat {
     pub has_users: bool,
     /// Shards with chunks that wait for repair.
     pub damaged: ShardSet,
-    /// Whether the node's kernel knows `ListChanges`.
-    #[serde(deserialize_with = "default_if_absent")]
-    pub lists_changes: bool,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

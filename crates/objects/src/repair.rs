@@ -229,10 +229,7 @@ impl Repairer {
         loop {
             self.node.tasks.sleep(CHECKPOINT_INTERVAL).await;
             let map = self.node.map();
-            if !map.volumes.is_empty()
-                && !map.nodes.keys().any(|it| self.node.has_older_kernel(*it))
-                && self.node.health() == StorageHealth::Healthy
-            {
+            if !map.volumes.is_empty() && self.node.health() == StorageHealth::Healthy {
                 self.make_checkpoint(&map).await;
             }
         }

@@ -31,7 +31,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Change this whenever a message changes. Prefer adding one, because all nodes share a runtime during an update.
-pub const VERSION: u32 = 1;
+pub const VERSION: u32 = 2;
 pub const PORT: u32 = 1;
 /// The longest message that a guest may send, with its length.
 pub const MESSAGE_BYTES_MAX: usize = 8 << 10;
@@ -54,16 +54,15 @@ pub enum HostRequest {
     Unpack { layer_sizes: Vec<u64> },
     /// Starts the container's first process. `Exited` is sent once the volumes are unmounted.
     Start(ContainerSpec),
-    /// Runs another process with the first one's user, directory and environment. Closing the stream kills it.
-    Exec(Vec<String>),
+    /// Runs another process with the first one's directory and environment. Its input follows. Closing the stream kills
+    /// it.
+    Exec(ExecSpec),
     /// Sends the stop signal, and SIGKILL after the grace period. This is not answered.
     Stop { grace_seconds: u64 },
     /// `Started` is sent once a process listens at the port. The stream then carries the connection.
     Connect { port: u16, client: Option<IpAddr> },
     /// Sets the wall clock, in nanoseconds since 1970. This is not answered.
     SetTime(u64),
-    /// Like `Exec`, with options. The input of the process follows.
-    ExecWith(ExecSpec),
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,8 +15,7 @@ use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::digest::{Digest, sha256};
 use rayos_wal::Lsn;
 
-/// A flag in the encoded member count that marks a state with epoch fields. A state without the flag uses the older
-/// encoding, so that old signatures stay valid.
+/// A flag in the encoded member count that marks a state with epoch fields. They are left out while they are empty.
 const HAS_EPOCH: u8 = 0x80;
 
 /// A batch, together with the ledger states before and after it. A quorum has signed the later state.

@@ -82,14 +82,10 @@ impl BftRecord {
                 RequestBatch::parse(reader)?,
             ),
             4 => Self::Prepared(PreparedCertificate::parse(reader)?),
-            kind @ (5 | 7) => {
+            7 => {
                 let (before, batch) = (LedgerState::parse(reader)?, RequestBatch::parse(reader)?);
                 let mut state = before.clone();
-                match kind {
-                    // Older kernels also stored the state after the batch, instead of recomputing it.
-                    5 => state = LedgerState::parse(reader)?,
-                    _ => state.apply(&batch),
-                }
+                state.apply(&batch);
                 let proof = QuorumCertificate::parse(reader)?;
                 let checkpoint = Arc::new(LedgerCheckpoint { state, proof });
                 Self::Decided(Arc::new(DecidedBatch {

@@ -13,7 +13,7 @@ use rayos_base::codec::{ByteReader, LITTLE_ENDIAN, ReadError};
 use rayos_base::fixed::Vec;
 use sha2::Sha256;
 
-pub const VERSION: u8 = 2;
+pub const VERSION: u8 = 3;
 /// The largest datagram that fits every path unfragmented: 1280 bytes (RFC 8200 5) less the IPv6 and UDP headers.
 pub(crate) const DATAGRAM_BYTES_MAX: usize = 1280 - 40 - 8;
 /// Header length of a sealed datagram.
@@ -286,19 +286,19 @@ mod tests {
         let cases: [(DatagramBody, &[u8]); 8] = [
             (
                 DatagramBody::Announce(sender),
-                b"RN\x02\x01\x07\x00identityepoch..1",
+                b"RN\x03\x01\x07\x00identityepoch..1",
             ),
             (
                 DatagramBody::Offer(cookies),
-                b"RN\x02\x08\x07\x00identityepoch..1identityepoch..2",
+                b"RN\x03\x08\x07\x00identityepoch..1identityepoch..2",
             ),
             (
                 DatagramBody::Hello(cookies, b"ab"),
-                b"RN\x02\x02\x07\x00identityepoch..1identityepoch..2ab",
+                b"RN\x03\x02\x07\x00identityepoch..1identityepoch..2ab",
             ),
             (
                 DatagramBody::Welcome(cookies, b"ab"),
-                b"RN\x02\x03\x07\x00identityepoch..1identityepoch..2ab",
+                b"RN\x03\x03\x07\x00identityepoch..1identityepoch..2ab",
             ),
             (
                 DatagramBody::Sealed {
@@ -306,17 +306,17 @@ mod tests {
                     number: 5,
                     content: b"ab",
                 },
-                b"RN\x02\x04\x07\x00\xbb\xaa\0\0\x05\0\0\0\0\0\0\0ab",
+                b"RN\x03\x04\x07\x00\xbb\xaa\0\0\x05\0\0\0\0\0\0\0ab",
             ),
             (
                 DatagramBody::Reject(PeerRejection::VersionMismatch),
-                b"RN\x02\x05\x07\x00\x01",
+                b"RN\x03\x05\x07\x00\x01",
             ),
             (
                 DatagramBody::Join { token, initiation },
-                b"RN\x02\x06\x07\x001234ab",
+                b"RN\x03\x06\x07\x001234ab",
             ),
-            (DatagramBody::Admit(b"ab"), b"RN\x02\x07\x07\x00ab"),
+            (DatagramBody::Admit(b"ab"), b"RN\x03\x07\x07\x00ab"),
         ];
         for (body, golden) in cases {
             let (from, to) = (7, ANY_NODE);
@@ -346,17 +346,17 @@ mod tests {
 
     #[test]
     fn another_version_is_reported_and_its_reject_parsed() {
-        let (from, version) = (7, 3);
+        let (from, version) = (7, 2);
         let parse = ClusterDatagram::parse;
         let error = ClusterDatagramError::Version { from, version };
-        assert_eq!(parse(b"RN\x03\x04\x07\x01what?"), Err(error));
-        let reject = parse(b"RN\x03\x05\x07\x01\x00and why");
+        assert_eq!(parse(b"RN\x02\x04\x07\x01what?"), Err(error));
+        let reject = parse(b"RN\x02\x05\x07\x01\x00and why");
         assert_eq!(
             reject.unwrap().body,
             DatagramBody::Reject(PeerRejection::KeyMismatch)
         );
         assert_eq!(
-            parse(b"RN\x02\x05\x07\x01\x09"),
+            parse(b"RN\x03\x05\x07\x01\x09"),
             Err(ClusterDatagramError::Malformed)
         );
     }

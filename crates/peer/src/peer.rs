@@ -7,6 +7,7 @@ use crate::{CLUSTER_PEERS_MAX, ClusterTransport, TransportCounters, noise};
 use core::fmt;
 use rayos_base::fixed::{Queue, Ring};
 use rayos_base::log::Level;
+use rayos_base::sorted::SortedSet;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 
@@ -277,6 +278,19 @@ impl ClusterTransport {
                 resent: peer.send_queue.resent,
                 expired: peer.send_queue.expired,
             })
+    }
+
+    /// The nodes that have recently claimed another version of the protocol. Such a claim is not authenticated.
+    pub fn nodes_of_other_versions(&self, now: Instant) -> SortedSet<u8> {
+        let mut nodes = SortedSet::new();
+        for &(at, node, reason) in self.notices.logged.iter() {
+            // A lasting mismatch is logged again soon after one interval.
+            let expires = at + REPEAT_INTERVAL + REPEAT_INTERVAL;
+            if reason == PeerRejection::VersionMismatch && now < expires {
+                nodes.insert(node);
+            }
+        }
+        nodes
     }
 }
 

@@ -14,9 +14,6 @@ use rayos_platform::memory::{MemoryRange, RangeKind, physical};
 pub const CONFIG: BootloaderConfig = {
     let mut config = BootloaderConfig::new_default();
     config.mappings.physical_memory = Some(Mapping::FixedAddress(DIRECT_BASE));
-    // Older installations still boot through the `bootloader` crate, which needs this range.
-    config.mappings.dynamic_range_start = Some(0xffff_a000_0000_0000);
-    config.mappings.dynamic_range_end = Some(0xffff_bfff_ffff_ffff);
     config.kernel_stack_size = 16 * 1024;
     config
 };

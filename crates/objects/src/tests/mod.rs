@@ -305,13 +305,6 @@ fn a_damaged_object_is_not_repaired_from_a_previous_owners_data() {
 }
 
 #[test]
-fn an_object_of_an_older_kernel_is_not_assumed_replicated() {
-    let record = catalog::encode(&(Vec::<map::ChunkExtent>::new(), "etag", 1u64, "headers"));
-    let (object, _) = catalog::decode::<ObjectRecord>(&record).unwrap();
-    assert_eq!((&*object.headers, object.is_replicated), ("headers", false));
-}
-
-#[test]
 fn a_new_volume_does_not_expose_a_previous_owners_data() {
     let mut sim = Simulation::new(1, 3, &PlacementMap::new(1, 3, 1));
     for _ in 0..2 {

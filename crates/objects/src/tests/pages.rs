@@ -225,22 +225,3 @@ fn writes_wait_for_compaction_instead_of_filling_the_store() {
         );
     }
 }
-
-#[test]
-fn paging_waits_for_older_kernels_and_then_locks_them_out() {
-    let mut sim = sim_with_pages(0);
-    let format = |sim: &Simulation| sim.catalog.get(MAP_FIELD.as_bytes()).unwrap()[0];
-    // After a rollback, the field still names an earlier boot.
-    sim.commit(CatalogSwap {
-        writes: vec![("v/2".into(), encode(&0u64))],
-        ..CatalogSwap::default()
-    });
-    put(&mut sim, 0, 0, 0);
-    assert!(!sim.run_until(5, is_merged));
-    assert_eq!(format(&sim), FORMAT);
-    reboot(&mut sim, 2);
-    assert!(sim.run_until(5, is_merged));
-    reboot(&mut sim, 1);
-    sim.run_for(2000);
-    assert_ne!(format(&sim), FORMAT);
-}

@@ -161,24 +161,6 @@ fn an_older_copy_of_a_disk_is_compared_in_full() {
 }
 
 #[test]
-fn older_kernels_are_compared_in_full_but_only_after_a_restart() {
-    let mut sim = cluster(1, 3, 4 << 20);
-    let mut heartbeat = encode(&ReplicaMessage::Heartbeat(sim.node(0).state().own));
-    heartbeat.pop();
-    let parsed = ReplicaMessage::parse(&heartbeat);
-    assert!(matches!(parsed, Some(ReplicaMessage::Heartbeat(it)) if !it.lists_changes));
-    (sim.hosts[0].has_older_kernel, sim.hosts[1].has_older_kernel) = (true, true);
-    sim.crash(2);
-    write(&mut sim, [40]);
-    restart(&mut sim);
-    assert!(sim.hosts[2].blocks == sim.hosts[0].blocks);
-    sim.run_for(2000);
-    let before = sim.hosts[2].disk_reads;
-    sim.run_for(CHECKPOINT_MILLIS);
-    assert_eq!(sim.hosts[2].disk_reads, before);
-}
-
-#[test]
 fn too_many_ranges_are_joined_across_the_smallest_gaps() {
     let mut set = ChunkSet::default();
     [0, 2, 9, 1000, 1003]
@@ -223,7 +205,6 @@ fn replicas_converge_after_faults_around_checkpoints_for_any_seed() {
                     14..18 => sim.cuts.clear(),
                     18 if host > 0 => sim.crash(host),
                     19 if host == 1 => sim.wipe(host),
-                    20 if host == 2 => sim.hosts[other].has_older_kernel ^= true,
                     _ => {}
                 }
                 write_next(&sim);

@@ -51,7 +51,6 @@ pub(crate) struct Host {
     /// The generation that wrote each block. Each write has its own.
     births: BTreeMap<u64, u64>,
     pub generation: u64,
-    pub has_older_kernel: bool,
     pub fails_scans: bool,
     pub disk_reads: u64,
     pub is_full: bool,
@@ -262,7 +261,6 @@ impl Simulation {
         let node = self.node(host);
         let mut state = node.state();
         state.memtable_bytes_max = self.memtable_bytes_max;
-        state.own.lists_changes = !self.hosts[host].has_older_kernel;
         state.is_leader = self
             .hosts
             .iter()
@@ -404,7 +402,7 @@ impl Simulation {
 
     fn scan_disk(&mut self, number: usize, mut scan: ChangeScan) {
         let host = &self.hosts[number];
-        if scan.disk != host.disk || host.has_older_kernel || host.fails_scans {
+        if scan.disk != host.disk || host.fails_scans {
             return;
         }
         let result = scan.advance(host.generation, |blocks, since| {

@@ -193,8 +193,8 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_predates_epochs_is_still_valid() {
-        let document = NotaryDocument::from_shell_output(include_str!("before_eras.txt"));
+    fn a_saved_certificate_of_this_version_is_valid() {
+        let document = NotaryDocument::from_shell_output(include_str!("certificate.txt"));
         assert_eq!(document.map(|it| it.verify()), Ok(Ok(())));
     }
 

@@ -37,6 +37,7 @@ pub(super) fn find(cx: &KernelContext, cluster: &ClusterOverview) -> Vec<Problem
     let mut found = Problems(Vec::new());
     found.check_disks(cx);
     found.check_pool(cx.get::<Storage>());
+    found.check_peer_versions(cx);
     found.check_nodes(cx, cluster);
     found.check_replicated_data(cx);
     found.check_workloads(cluster);
@@ -120,6 +121,18 @@ impl Problems {
         }
     }
 
+    fn check_peer_versions(&mut self, cx: &KernelContext) {
+        let cluster = cx.get::<Cluster>();
+        let Some(transport) = cluster.transport() else {
+            return;
+        };
+        for node in transport.nodes_of_other_versions(cx.now()) {
+            if !cluster.joined_nodes().contains(&node) {
+                let text = format!("node {node} speaks another version of the cluster protocol");
+                self.add(Warning, text, "cluster peers");
+            }
+        }
+    }
     fn check_nodes(&mut self, cx: &KernelContext, cluster: &ClusterOverview) {
         let (next, database) = ("cluster nodes", cx.get::<Database>());
         let voters = cluster

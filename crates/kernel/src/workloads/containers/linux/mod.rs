@@ -348,10 +348,7 @@ impl ContainerTable {
     }
 
     fn exec_linux(&self, name: &str, spec: ExecSpec) -> Result<VsockStream, &'static str> {
-        let request = match (&spec.user, spec.io) {
-            (None, ExecIo::Log) => HostRequest::Exec(spec.arguments),
-            _ => HostRequest::ExecWith(spec),
-        };
+        let request = HostRequest::Exec(spec);
         let init = self.get(name).and_then(|it| match (&it.linux, it.state) {
             (LinuxState::Running(process), State::Running) => process.init.as_ref(),
             _ => None,

@@ -169,7 +169,6 @@ impl Container {
         let mut bytes = encode(&wasi.save());
         let clients = instance.handler().map(|it| &it.clients);
         bytes.extend(encode(&(clients, &links, metadata)));
-        // The secret follows the state, whose format older kernels share.
         bytes.extend(self.credential.iter().flat_map(|it| encode(&it.secret)));
         Ok((bytes, links))
     }
