@@ -2,6 +2,7 @@
 //!
 //! Limits: about `CHUNK_IDS_MAX` IDs are in memory. A larger repository takes more requests, not more memory.
 
+use crate::keys::VERSION;
 use crate::{RepositoryKey, Result};
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -63,10 +64,18 @@ pub(crate) fn chunk_name(id: ChunkId) -> String {
 }
 
 impl<B: Backend> Repository<B> {
-    /// Checks the key, unless the repository is empty. It writes nothing.
+    /// Checks the version and the key, unless the repository is empty. It writes nothing.
     pub async fn open(mut backend: B, key: RepositoryKey) -> Result<Self> {
         let marker = backend.get(MARKER).await?;
         let has_marker = marker.is_some();
+        if let Some(&[version, ..]) = marker.as_deref()
+            && version != VERSION
+        {
+            let text = format!(
+                "the backups at this location have version {version}, but this kernel reads only version {VERSION}"
+            );
+            return Err(text.into());
+        }
         if marker.is_some_and(|it| key.open(MARKER, it).is_none()) {
             return Err("wrong key for the backups at this location; see --key".into());
         }

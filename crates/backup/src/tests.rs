@@ -108,6 +108,24 @@ fn an_insertion_adds_only_the_chunks_around_it() {
 }
 
 #[test]
+fn a_repository_of_another_version_is_neither_read_nor_changed() {
+    let memory = Memory::default();
+    memory.back_up(1, b"data").unwrap();
+    for version in [1, 3] {
+        for file in memory.files.borrow_mut().values_mut() {
+            file[0] = version;
+        }
+        let before = memory.files.clone();
+        let error = memory.read(1).unwrap_err().text;
+        assert!(
+            error.contains(&format!("have version {version}")),
+            "{error}"
+        );
+        assert!(memory.back_up(1, b"more").is_err());
+        assert!(memory.files == before);
+    }
+}
+#[test]
 fn every_changed_truncated_or_swapped_file_is_detected() {
     let memory = Memory::default();
     memory.back_up(1, &noise(1, 10_000)).unwrap();

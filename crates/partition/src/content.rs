@@ -3,7 +3,7 @@
 //! The table of signatures need not be complete, because unrecognised data also counts as foreign.
 
 use crate::gpt::{GptError, GptGeometry, GptHeader, PartitionTable, is_protective};
-use crate::plan::DiskLayout;
+use crate::plan::{DiskLayout, DiskVersionError};
 use rayos_base::crc32c;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_block::IoError;
@@ -45,6 +45,11 @@ pub enum DiskContents {
     Locked {
         layout: DiskLayout,
     },
+    /// A disk that another version of RayOS has formatted. It is left alone.
+    OtherVersion {
+        layout: DiskLayout,
+        error: DiskVersionError,
+    },
     /// A plain RayOS disk, which is left alone because the node uses encrypted disks.
     Unencrypted,
     Unreadable(IoError),
@@ -68,18 +73,21 @@ impl DiskState {
             Self::Known(DiskContents::Damaged(_)) => "damaged",
             Self::Known(DiskContents::Ours { .. }) => "formatted",
             Self::Known(DiskContents::Locked { .. }) => "locked",
+            Self::Known(DiskContents::OtherVersion { .. }) => "incompatible",
             Self::Known(DiskContents::Unencrypted) => "unencrypted",
             Self::Known(DiskContents::Unreadable(_)) => "unreadable",
             Self::Known(DiskContents::Unsupported) => "unfit",
         }
     }
 
-    /// Like `layout`, but also for a locked disk.
+    /// Like `layout`, but also for a disk that is locked or has another version.
     pub const fn partitions(self) -> Option<DiskLayout> {
         match self {
-            Self::Known(DiskContents::Ours { layout, .. } | DiskContents::Locked { layout }) => {
-                Some(layout)
-            }
+            Self::Known(
+                DiskContents::Ours { layout, .. }
+                | DiskContents::Locked { layout }
+                | DiskContents::OtherVersion { layout, .. },
+            ) => Some(layout),
             _ => None,
         }
     }
@@ -157,7 +165,10 @@ impl GptSectors<'_> {
             .filter(|_| !self.is_backup_stale(primary.as_ref().err()));
         if let Some(table) = primary.as_ref().ok().or(backup.as_ref()) {
             return match DiskLayout::from_table(self.disk, table) {
-                Some(layout) => DiskContents::Ours { layout, damage },
+                Some(layout) => match layout.check_version(table) {
+                    Ok(()) => DiskContents::Ours { layout, damage },
+                    Err(error) => DiskContents::OtherVersion { layout, error },
+                },
                 None => DiskContents::Foreign {
                     what: "another system's partition table",
                 },
@@ -229,6 +240,9 @@ impl DiskState {
                 Some("RayOS's own partitions")
             }
             Self::Known(DiskContents::Locked { .. }) => Some("RayOS's encrypted partitions"),
+            Self::Known(DiskContents::OtherVersion { .. }) => {
+                Some("the partitions of another version of RayOS")
+            }
             Self::Known(DiskContents::Damaged(_)) => Some("a damaged partition table"),
             // The contents of a disk that looks blank are unknown too, because only its start and end were read.
             _ => None,

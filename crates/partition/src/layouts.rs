@@ -609,6 +609,7 @@ pub(crate) fn plan_format(
                 | DiskContents::Unpartitioned { .. }
                 | DiskContents::Ours { .. }
                 | DiskContents::Locked { .. }
+                | DiskContents::OtherVersion { .. }
                 | DiskContents::Unencrypted
         )
     {

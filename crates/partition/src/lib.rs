@@ -46,4 +46,4 @@ pub use content::{DiskContents, DiskState};
 pub use install::UPDATE_SLOT_SECTORS;
 pub use layouts::DiskLayouts;
 pub use layouts::{FormatRequest, LayoutError};
-pub use plan::{DiskLayout, DiskTooSmall, log_setup};
+pub use plan::{DiskLayout, DiskTooSmall, DiskVersionError, log_setup};

@@ -4,7 +4,7 @@ use crate::encryption::KEYS_SECTORS;
 use crate::gpt::{BACKUP_SECTORS, GptPartition, Guid, PartitionTable};
 use crate::install::EFI_SYSTEM;
 use alloc::boxed::Box;
-use alloc::vec;
+use alloc::{format, vec};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Text;
 use rayos_base::prng::Prng;
@@ -24,6 +24,10 @@ const ENCRYPTED_LOG: Guid = Guid::new(0x4a93_d1e7, 0x60c2, 0x4d58, 0x8e14, 0x526
 const ENCRYPTED_POOL: Guid = Guid::new(0xc5b8_0f26, 0x91ad, 0x4373, 0xa6f9, 0x5261_794f_5370);
 const KEYS: Guid = Guid::new(0x2e7f_b849, 0xd503, 0x46ac, 0x93b2, 0x5261_794f_534b);
 const EXCHANGE_NAME: &str = "RayOS exchange";
+/// The name of the log partition is this prefix and the disk's version.
+const LOG_NAME_PREFIX: &str = "RayOS log v";
+/// The format version of the disk: of its partitions, and of all records in its logs that have no version of their own.
+const VERSION: u32 = 2;
 
 /// Partitions are aligned to mebibytes, as with other tools.
 const ALIGNMENT: u64 = MEBIBYTE;
@@ -62,6 +66,10 @@ pub struct DiskTooSmall {
     pub sectors: u64,
     pub min: u64,
 }
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("format version {0}, but this kernel reads only version {VERSION}")]
+pub struct DiskVersionError(u32);
 
 impl DiskLayout {
     /// Plans the partitions of a disk. `sectors` is the size of the disk.
@@ -135,12 +143,24 @@ impl DiskLayout {
         })
     }
 
+    /// Checks the version in the table that this layout was read from. A disk without a number has version 1.
+    pub(crate) fn check_version(&self, table: &PartitionTable) -> Result<(), DiskVersionError> {
+        let [log, _] = data_kinds(self.keys.is_some());
+        let name = table.find_by_kind(log).map_or("", |it| it.name.as_str());
+        let digits = name.strip_prefix(LOG_NAME_PREFIX).unwrap_or_default();
+        match digits.parse().unwrap_or(1) {
+            VERSION => Ok(()),
+            other => Err(DiskVersionError(other)),
+        }
+    }
+
     /// Builds the partition table. `id` generates the GUIDs of the disk and each partition.
     pub(crate) fn table(&self, id: &mut dyn FnMut() -> Guid) -> PartitionTable {
         let [log, pool] = data_kinds(self.keys.is_some());
+        let log_name = format!("{LOG_NAME_PREFIX}{VERSION}");
         let parts = [
             (EXCHANGE, EXCHANGE_NAME, self.exchange),
-            (log, "RayOS log", self.log),
+            (log, log_name.as_str(), self.log),
             (pool, "RayOS pool", self.pool),
         ];
         let disk = id();
@@ -303,7 +323,7 @@ mod tests {
         assert_eq!(layout.exchange.sectors, LARGE_EXCHANGE_MAX);
         let store = layout.log_area(&LogArea::STORE);
         assert_eq!(store.first + store.sectors, layout.pool.first);
-        // Earlier versions formatted the disk like this.
+        // Without an extension, the store has its parts of the partition.
         layout.log.sectors = 512 * MEBIBYTE;
         assert_eq!(sizes(&layout), [128, 128]);
     }

@@ -435,8 +435,7 @@ impl BlockPool {
 
     /// The number of volumes, or of snapshots, that the journal has space for.
     fn rows_max(&self) -> usize {
-        let rows = self.journal_sectors / SECTORS_PER_ROW / 2;
-        self.table.space_map().map_or(0, |_| rows as usize)
+        (self.journal_sectors / SECTORS_PER_ROW / 2) as usize
     }
 
     pub(crate) fn volumes_max(&self) -> usize {

@@ -276,9 +276,7 @@ impl BlockPool {
         }
         let is_written = self.commit.writing == 0 && self.cache.next_sealed().is_none();
         if is_written && self.counts.is_written() && self.transfers.space() > 0 {
-            if let Some(space_map) = self.counts.row() {
-                self.put_row(JournalRow::SpaceMap(space_map));
-            }
+            self.put_row(JournalRow::SpaceMap(self.counts.row()));
             self.commit.stage = Stage::Flushing;
             let spec = TransferPurpose::Flush.spec(Flush, 0, IoPriority::URGENT);
             self.transfers.start(spec, None, &self.members);

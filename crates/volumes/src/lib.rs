@@ -174,10 +174,6 @@ struct BlockPool {
     /// Set when a tree with a lost page may have been deleted.
     needs_recount: bool,
     rebuilds: u64,
-    /// Whether a pool of the old format may be converted.
-    may_convert: bool,
-    /// Whether the pool was found to have no space for a conversion.
-    is_conversion_refused: bool,
     /// Whether a deleted volume may still have its slot.
     has_deleted: bool,
     /// Whether a volume may have become damaged or intact since `log_events`.
@@ -247,8 +243,6 @@ impl Volumes {
             lost_blocks: Ring::new(),
             needs_recount: false,
             rebuilds: 0,
-            may_convert: false,
-            is_conversion_refused: false,
             has_deleted: false,
             has_damage_news: false,
             journal_sectors: 0,
@@ -384,12 +378,6 @@ impl Volumes {
         !self.is_ready() || is_committed && !self.has_ready_changes() && self.requests.is_empty()
     }
 
-    /// Lets a pool of the old format get a space map, now or when it is mounted. Kernels that know only the old format
-    /// refuse the pool from then on.
-    pub fn allow_conversion(&mut self) {
-        self.has_more_work |= !core::mem::replace(&mut self.pool.may_convert, true);
-    }
-
     /// Stops accepting requests, commits, then drops the pool's state.
     pub fn unmount(&mut self) {
         self.pool.is_unmounting = true;
@@ -493,7 +481,6 @@ impl BlockPool {
         self.is_unmounting = false;
         self.needs_recount = false;
         self.rebuilds = 0;
-        self.is_conversion_refused = false;
         self.retry = ReadRetry::default();
         self.reaper = Reaper::default();
         self.counts.open(Default::default(), SpaceEntry::default());

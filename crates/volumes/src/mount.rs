@@ -1,7 +1,7 @@
 //! Mounting: reads the headers and the root of the space map.
 //!
-//! The space map is rebuilt by a walk of all block maps if it is damaged, if the pool grows, or if the pool has the old
-//! format. That writes only to the area of the space map, so a power cut just makes the next mount start over.
+//! The space map is rebuilt by a walk of all block maps if it is damaged, or if the pool grows. That writes only to the
+//! area of the space map, so a power cut just makes the next mount start over.
 
 use crate::cache::BadPage;
 use crate::error::{PoolFailure, VolumeError};
@@ -125,16 +125,17 @@ impl Volumes {
             let created = pool.create_pool(new_id, usable_blocks(found), locations);
             created.map_err(PoolFailure::Row)?;
         }
-        let space_map = pool.table.space_map();
+        let Some(space_map) = pool.table.space_map() else {
+            return Err(PoolFailure::Row(RowError::Inconsistent));
+        };
         let layout = SpaceLayout {
             blocks: pool.table.pool().map_or(0, |row| row.blocks),
-            area: space_map.map(|row| row.area),
+            area: space_map.area,
         };
         if !layout.is_valid() {
             return Err(PoolFailure::Row(RowError::Inconsistent));
         }
-        let root = space_map.map(|row| row.root).unwrap_or_default();
-        pool.counts.open(layout, root);
+        pool.counts.open(layout, space_map.root);
         pool.phase = Phase::Mounting;
         self.mount = MountProgress::default();
         for (member, location) in locations.iter().enumerate() {
@@ -271,7 +272,7 @@ impl MountProgress {
             Stage::Draining if !pool.transfers.is_idle() => false,
             Stage::Draining => {
                 self.stage = Stage::Counting;
-                match pool.grown_layout().or_else(|| pool.converted_layout()) {
+                match pool.grown_layout() {
                     None if pool.counts.is_valid() => pool.end_mount(scrub),
                     layout => pool.begin_counting(layout.unwrap_or(pool.counts.layout()), scrub),
                 }
@@ -446,11 +447,7 @@ impl BlockPool {
 
     /// Whether the space map of a mounted pool has to be rebuilt.
     pub(crate) fn is_recount_due(&self) -> bool {
-        let is_old = self.counts.layout().area.is_none();
-        match self.counts.is_valid() {
-            true => is_old && self.may_convert && !self.is_conversion_refused,
-            false => self.lost_pages == 0 || self.needs_recount,
-        }
+        !self.counts.is_valid() && (self.lost_pages == 0 || self.needs_recount)
     }
 
     /// The layout that fills the members' regions, if it is larger. A missing member might be too small for it.
@@ -460,22 +457,7 @@ impl BlockPool {
         for member in 0..usize::from(self.table.pool()?.members) {
             blocks = blocks.min(self.members.get(member).region?.sectors / BLOCK_SECTORS);
         }
-        let may_change = layout.area.is_some() || self.may_convert;
-        layout
-            .grown_to(usable_blocks(blocks))
-            .filter(|_| may_change)
-    }
-
-    /// The layout that gives a counted pool of the old format an area in its free blocks, if it can spare them.
-    fn converted_layout(&mut self) -> Option<SpaceLayout> {
-        let layout = self.counts.layout();
-        if layout.area.is_some() || !self.may_convert || !self.counts.is_valid() {
-            return None;
-        }
-        let has_space = self.counts.free() >= layout.area_blocks() + self.reserve();
-        let converted = has_space.then(|| self.counts.find_area()).flatten();
-        self.is_conversion_refused = converted.is_none();
-        converted
+        layout.grown_to(usable_blocks(blocks))
     }
 
     fn begin_counting(&mut self, layout: SpaceLayout, scrub: &mut Scrub) {
@@ -493,10 +475,8 @@ impl BlockPool {
         if self.lost_pages > 0 {
             self.counts.invalidate();
         }
-        if self.counts.layout().area.is_some() {
-            // Record the new size and the new space map together.
-            self.open.touch_pool(self.now);
-        }
+        // Record the new size and the new space map together.
+        self.open.touch_pool(self.now);
     }
 
     fn end_mount(&mut self, scrub: &mut Scrub) {

@@ -16,11 +16,13 @@ use rayos_base::tenant::Tenant;
 
 pub type VolumeName = Text<VOLUME_NAME_MAX>;
 
-const MAGIC: u32 = u32::from_le_bytes(*b"RVOL");
+const MAGIC: [u8; 3] = *b"RVL";
+/// The format version of the pool: of these records, and of all blocks that they lead to.
+const VERSION: u8 = 2;
 const HEADER_BYTES: usize = 14;
 /// Set in the tag of a row whose slot takes two bytes instead of one.
 const WIDE_SLOT: u8 = 0x80;
-/// A volume's kind and its owner share a byte. Kernels that know no owners reject all rows but those of the users.
+/// A volume's kind and its owner share a byte.
 const OWNER_SHIFT: u8 = 4;
 const COUNT_AT: usize = 12;
 /// The maximum size of the rows for one change. A change writes at most one pool row, one volume row and one snapshot
@@ -64,7 +66,7 @@ pub struct PoolRow {
     pub disks: [u64; VOLUME_REPLICAS_MAX],
 }
 
-/// Where the reference counts are stored. Kernels that do not store them reject this row, and with it the pool.
+/// Where the reference counts are stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SpaceMapRow {
     /// The first block of the space map's area.
@@ -129,6 +131,8 @@ pub enum RowError {
     /// Not a volume record.
     #[error("the volumes log has a foreign record")]
     BadMagic,
+    #[error("the pool has version {0}, but this kernel reads only version {VERSION}")]
+    Version(u8),
     /// Truncated, or has trailing bytes.
     #[error("the volumes log has a record of the wrong length")]
     Length,
@@ -182,7 +186,8 @@ impl JournalRecord {
     pub(crate) fn begin(&mut self, generation: u64) {
         self.0.clear();
         // Cannot fail: the record's capacity is far larger than its header.
-        let _ = self.0.extend_from_slice(&MAGIC.to_le_bytes());
+        let _ = self.0.extend_from_slice(&MAGIC);
+        let _ = self.0.push(VERSION);
         let _ = self.0.extend_from_slice(&generation.to_le_bytes());
         let _ = self.0.extend_from_slice(&[0, 0]);
     }
@@ -285,8 +290,12 @@ impl JournalRecord {
         visit: &mut dyn FnMut(u64, JournalRow) -> Result<(), RowError>,
     ) -> Result<u64, RowError> {
         let mut reader = Reader::over(bytes);
-        if reader.u32() != Ok(MAGIC) {
+        if reader.array() != Ok(MAGIC) {
             return Err(RowError::BadMagic);
+        }
+        let version = reader.u8()?;
+        if version != VERSION {
+            return Err(RowError::Version(version));
         }
         let generation = reader.u64()?;
         let count = reader.u16()?;

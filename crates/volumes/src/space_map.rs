@@ -126,8 +126,8 @@ impl SpaceEntry {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct SpaceLayout {
     pub blocks: u32,
-    /// The first block of the area. A pool in the old format has none; its space map is only in memory.
-    pub area: Option<u32>,
+    /// The first block of the area.
+    pub area: u32,
 }
 
 impl SpaceLayout {
@@ -144,20 +144,19 @@ impl SpaceLayout {
 
     /// The blocks of the area. They have no reference counts, and are never allocated.
     pub(crate) fn area_range(self) -> Range<u32> {
-        let range = |first: u32| first..first.saturating_add(self.area_blocks());
-        self.area.map_or(0..0, range)
+        self.area..self.area.saturating_add(self.area_blocks())
     }
 
     /// Whether the area is between the header and the end of the pool.
     pub(crate) fn is_valid(self) -> bool {
         let last = self.blocks.saturating_sub(self.area_blocks());
-        self.area.is_none_or(|first| (1..=last).contains(&first))
+        (1..=last).contains(&self.area)
     }
 
     /// The block that holds the version of `page` that `entry` describes.
-    pub(crate) fn locate(self, page: SpacePage, entry: SpaceEntry) -> Option<u32> {
+    pub(crate) fn locate(self, page: SpacePage, entry: SpaceEntry) -> u32 {
         let slot = 2 * page.index + u32::from(entry.is_in_second_slot);
-        Some(self.area? + self.slots_from(page.level + 1) + slot)
+        self.area + self.slots_from(page.level + 1) + slot
     }
 
     /// The blocks of the pool that `page` covers.
@@ -174,7 +173,7 @@ impl SpaceLayout {
 
     /// The layout for a larger pool, if its area fits behind this pool. There, writing it destroys nothing.
     pub(crate) fn grown_to(self, blocks: u32) -> Option<Self> {
-        let area = Some(self.blocks);
+        let area = self.blocks;
         Some(Self { blocks, area }).filter(|grown| grown.is_valid())
     }
 }

@@ -19,7 +19,6 @@ use rayos_base::sorted::SortedMap;
 
 pub struct VolumeTable {
     pool: Option<PoolRow>,
-    /// `None` in a pool of the old format.
     space_map: Option<SpaceMapRow>,
     /// The rows, by slot.
     volumes: BTreeMap<usize, VolumeRow>,
@@ -300,7 +299,7 @@ impl VolumeTable {
             }
             JournalRow::SpaceMap(space_map) => {
                 let blocks = self.pool.as_ref().map_or(0, |pool| pool.blocks);
-                let area = Some(space_map.area);
+                let area = space_map.area;
                 require(SpaceLayout { blocks, area }.is_valid())?;
                 self.space_map = Some(space_map);
             }

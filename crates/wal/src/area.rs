@@ -13,8 +13,8 @@ use rayos_block::region::DiskRegion;
 pub(crate) const SUPERBLOCK_SECTORS: u64 = 8;
 /// First sector after the superblocks.
 const AREA_FIRST: u64 = 2 * SUPERBLOCK_SECTORS;
-/// The number of copies of each batch, so that one bad sector loses nothing. Logs of format version 1 have one copy.
-const COPIES: u64 = 2;
+/// The number of copies of each batch, so that one bad sector loses nothing.
+pub(crate) const COPIES: u64 = 2;
 /// The minimum size of a copy, in full batches. A copy needs room for one retained batch, one batch being written, and
 /// the padding at the end of the ring.
 const BATCHES_MIN: u64 = 3;
@@ -45,7 +45,6 @@ pub struct LogGeometry {
     pub sectors: u64,
     /// Size of the largest batch.
     pub batch_sectors: u64,
-    pub copies: u64,
 }
 
 /// The start of a batch, and the values expected in its header.
@@ -84,11 +83,9 @@ impl LogSetup {
         let batch_sectors = (self.batch_bytes / SECTOR_BYTES) as u64;
         let area = LogGeometry {
             region: self.region,
-            sectors: 0,
+            sectors: self.region.sectors.saturating_sub(AREA_FIRST) / COPIES,
             batch_sectors,
-            copies: 0,
         };
-        let area = area.with_copies(COPIES);
         let is_usable = batch_sectors > 0 && area.sectors >= BATCHES_MIN * batch_sectors;
         match is_usable && self.region.sectors < NUMBER_MAX {
             true => Ok(area),
@@ -98,16 +95,6 @@ impl LogSetup {
 }
 
 impl LogGeometry {
-    /// The same region, divided into `copies` copies.
-    pub(crate) const fn with_copies(self, copies: u64) -> Self {
-        let sectors = self.region.sectors.saturating_sub(AREA_FIRST) / copies;
-        Self {
-            sectors,
-            copies,
-            ..self
-        }
-    }
-
     pub(crate) const fn superblock(&self, slot: usize) -> u64 {
         self.region.first + slot as u64 * SUPERBLOCK_SECTORS
     }
@@ -120,7 +107,7 @@ impl LogGeometry {
     /// Given the sector of one copy of a batch, returns the sector of the next copy, or `None` after the last copy.
     pub(crate) fn sector_of_next_copy(&self, sector: u64) -> Option<u64> {
         let next = sector + self.sectors;
-        (next < self.sector(self.copies, 0)).then_some(next)
+        (next < self.sector(COPIES, 0)).then_some(next)
     }
 
     /// Returns the number of sectors from `position` to the end of the ring.

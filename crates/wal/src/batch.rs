@@ -1,6 +1,6 @@
 //! The on-disk format of batches, and their state until they are durable.
 
-use crate::area::{LogCursor, LogGeometry, NUMBER_MAX};
+use crate::area::{COPIES, LogCursor, LogGeometry, NUMBER_MAX};
 use crate::bytes::SliceWriter;
 use crate::limits::LOG_BATCHES_MAX;
 use crate::requests::LogIo;
@@ -297,14 +297,14 @@ impl InFlightBatches {
         self.batches.len()
     }
 
-    pub(crate) fn push(&mut self, number: u64, after: LogCursor, copies: u64) {
+    pub(crate) fn push(&mut self, number: u64, after: LogCursor) {
         let pushed = self.batches.push(InFlightBatch {
             number,
             after,
             step: Step::Writing,
             next_copy: None,
-            copies_unsent: copies - 1,
-            copies_unwritten: copies,
+            copies_unsent: COPIES - 1,
+            copies_unwritten: COPIES,
             has_lost_copy: false,
         });
         invariant!(pushed.is_ok(), "too many batches are in flight");

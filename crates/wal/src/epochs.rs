@@ -35,10 +35,6 @@ impl EpochEnds {
         }
     }
 
-    pub(crate) fn are_present(bytes: &[u8]) -> bool {
-        bytes.iter().take(CHECKED_BYTES).any(|it| *it != 0)
-    }
-
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let mut reader = WireReader::over(bytes);
         let mut ends = [0; EPOCHS];

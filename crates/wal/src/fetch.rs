@@ -60,7 +60,7 @@ impl SectorFetch {
     /// Requests the data at `position` from either copy. Reads no more than fits in the buffer.
     pub(crate) fn request(&mut self, rules: &ChainRules, position: u64, sectors_max: u64) {
         self.request_from(&rules.area, rules.first_copy(), position, sectors_max);
-        self.may_fail_over = rules.area.copies > 1;
+        self.may_fail_over = true;
     }
 
     /// Like `request`, but from one copy only.

@@ -6,7 +6,7 @@ use crate::limits::{LOG_BUFFERS_MAX, LOG_RECORD_BYTES_MAX};
 use crate::reader::{LogIndex, LogReader};
 use crate::recovery::{LogDamage, LogRecovery};
 use crate::requests::{LogIo, LogIoPurpose, LogRequests, Walker};
-use crate::superblock::{Superblock, SuperblockWriter};
+use crate::superblock::{Superblock, SuperblockWriter, VERSION};
 use crate::truncation::Truncation;
 use crate::view::Counters;
 use crate::walk::{ChainRules, ChainWalk};
@@ -434,8 +434,7 @@ impl Log {
         if self.submit(now, io, job, &mut data) {
             self.index.push(header.cursor());
             self.next = header.after(&self.area);
-            self.in_flight
-                .push(header.number, self.next, self.area.copies);
+            self.in_flight.push(header.number, self.next);
             if let Some(buffer) = second.take() {
                 let (sector, purpose) = (
                     self.area.sector(1, header.position),
@@ -455,7 +454,7 @@ impl Log {
     /// the other from the same buffer, and overlaps batches instead.
     fn copy_if_idle(&mut self, batch: &Buffer, sectors: u64) -> Option<Buffer> {
         // A reader needs three free buffers.
-        if self.area.copies == 1 || !self.in_flight.is_empty() || self.buffers.len() <= 3 {
+        if !self.in_flight.is_empty() || self.buffers.len() <= 3 {
             return None;
         }
         let (mut copy, bytes) = (self.buffers.pop()?, sectors as usize * SECTOR_BYTES);
@@ -577,9 +576,8 @@ impl Log {
         buffer: Option<Buffer>,
         failed: Option<IoError>,
     ) {
-        let mut is_tolerable = |error: &IoError| {
-            self.area.copies > 1 && error.is_medium_error() && self.in_flight.lose_copy(number)
-        };
+        let mut is_tolerable =
+            |error: &IoError| error.is_medium_error() && self.in_flight.lose_copy(number);
         if let Some(error) = failed.filter(|error| !is_tolerable(error)) {
             self.maybe_release_buffer(buffer);
             self.fail(LogError::Disk(error));
@@ -729,6 +727,9 @@ pub enum LogError {
     /// There is no log in the region.
     #[error("the disk has no log; see storage format")]
     NotFormatted,
+    /// The log has another format version, and is left as it is.
+    #[error("the log has version {0}, but this kernel reads only version {VERSION}")]
+    Version(u32),
     /// The log was formatted with different sizes.
     #[error("the log does not fit its partition; see storage format")]
     GeometryMismatch,

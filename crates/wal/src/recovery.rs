@@ -8,7 +8,7 @@ use crate::batch::{BadRecord, BatchHeader};
 use crate::machine::{Log, LogState};
 use crate::repair::LogRepairs;
 use crate::requests::{LogIo, LogIoPurpose, Walker};
-use crate::superblock::Superblock;
+use crate::superblock::{Superblock, VERSION};
 use crate::walk::{ChainRules, ChainWalk, WalkLimit, WalkStep};
 use crate::{LogError, Lsn, WalEvent};
 use core::fmt;
@@ -24,6 +24,8 @@ pub(crate) struct LogRecovery {
     bad_superblocks: u64,
     /// Whether either slot may have held a superblock.
     has_trace: bool,
+    /// The version of a superblock that this kernel cannot read.
+    other_version: Option<u32>,
     /// The last error from reading a superblock.
     error: Option<IoError>,
     pub(crate) walk: Option<ChainWalk>,
@@ -95,6 +97,7 @@ impl LogRecovery {
             found: [None; 2],
             bad_superblocks: 0,
             has_trace: false,
+            other_version: None,
             error: None,
             walk: None,
             scan: Scan::default(),
@@ -127,6 +130,11 @@ impl LogRecovery {
             self.bad_superblocks += 1;
         }
         self.has_trace |= bytes.is_none_or(Superblock::has_magic);
+        if let Some(version) = bytes.and_then(Superblock::version_of)
+            && version != VERSION
+        {
+            self.other_version = Some(version);
+        }
         self.stage = Stage::Superblock {
             slot: slot + 1,
             is_submitted: false,
@@ -243,6 +251,9 @@ impl Log {
     }
 
     fn select_superblock(&mut self, recovery: &mut LogRecovery) -> Result<(), LogError> {
+        if let Some(version) = recovery.other_version {
+            return Err(LogError::Version(version));
+        }
         if let Some(identity) = self.new_identity.filter(|_| recovery.is_free(&self.area)) {
             recovery.found = [Some(Superblock::fresh(identity, &self.area)); 2];
         }
@@ -250,7 +261,6 @@ impl Log {
             .error
             .map_or(LogError::NotFormatted, LogError::Disk);
         let (slot, superblock) = recovery.newest().ok_or(error)?;
-        self.area = self.area.with_copies(superblock.copies);
         if !superblock.matches_geometry(&self.area) {
             return Err(LogError::GeometryMismatch);
         }

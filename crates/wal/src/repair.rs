@@ -25,9 +25,6 @@ pub(crate) struct LogRepairs {
 impl LogRepairs {
     /// Records the next valid batch of the chain.
     pub(crate) fn on_valid_batch(&mut self, batch: ValidBatch, area: &LogGeometry) {
-        if area.copies < 2 {
-            return;
-        }
         self.retire(batch.header.synced, area);
         if self.recent.is_full() {
             // A log never has more batches in flight than `recent` holds, so the oldest can be retired.

@@ -14,8 +14,7 @@ use rayos_block::image::FormatImage;
 use rayos_block::{IoError, SubmitIo};
 
 const MAGIC: &[u8; 8] = b"rayoslog";
-/// The supported format versions. The version number is also the number of copies of each batch.
-const VERSIONS: core::ops::RangeInclusive<u64> = 1..=2;
+pub(crate) const VERSION: u32 = 3;
 /// Offset of `head` and `fork`, after the scalar fields.
 const CURSORS_AT: usize = 72;
 const CHECKED_BYTES: usize = CURSORS_AT + 2 * LogCursor::BYTES;
@@ -28,7 +27,6 @@ pub struct Superblock {
     /// A counter of superblock writes. Of two valid superblocks, the one with the higher generation is current.
     pub generation: u64,
     pub epoch: u64,
-    pub copies: u64,
     /// The size of one copy of the log in sectors, fixed when the log is created.
     pub sectors: u64,
     pub batch_sectors: u64,
@@ -50,7 +48,6 @@ impl Superblock {
             identity,
             generation: 1,
             epoch: 1,
-            copies: area.copies,
             sectors: area.sectors,
             batch_sectors: area.batch_sectors,
             head: LogCursor::FIRST,
@@ -67,20 +64,26 @@ impl Superblock {
         bytes.starts_with(MAGIC)
     }
 
-    /// Whether a superblock's ends of epochs are damaged. Those of an earlier version are zeros.
+    /// The format version of an intact superblock. Every version must keep it and the checksum at the same offsets.
+    pub(crate) fn version_of(bytes: &[u8]) -> Option<u32> {
+        let (checked, rest) = bytes.split_at_checked(CHECKED_BYTES)?;
+        let version = checked.strip_prefix(MAGIC)?.first_chunk()?;
+        let is_intact = rest.starts_with(&crc32c(checked).to_le_bytes());
+        is_intact.then_some(u32::from_le_bytes(*version))
+    }
+
+    /// Whether a superblock's ends of epochs are damaged.
     pub(crate) fn has_damaged_epoch_ends(bytes: &[u8]) -> bool {
         let ends = bytes.get(EPOCH_ENDS_AT..).unwrap_or_default();
-        EpochEnds::parse(ends).is_none() && EpochEnds::are_present(ends)
+        EpochEnds::parse(ends).is_none()
     }
 
     pub fn parse(bytes: &[u8]) -> Option<Self> {
-        let mut reader = WireReader::over(bytes.strip_prefix(MAGIC)?);
-        let copies = u64::from(reader.u32().ok()?);
-        if !VERSIONS.contains(&copies) {
+        if Self::version_of(bytes)? != VERSION {
             return None;
         }
+        let mut reader = WireReader::over(&bytes[MAGIC.len() + size_of_val(&VERSION)..]);
         let superblock = Self {
-            copies,
             batch_sectors: u64::from(reader.u32().ok()?),
             identity: reader.u64().ok()?,
             generation: reader.u64().ok()?,
@@ -93,9 +96,6 @@ impl Superblock {
             fork: LogCursor::parse(&mut reader)?,
             epoch_ends: EpochEnds::parse(bytes.get(EPOCH_ENDS_AT..)?).unwrap_or(EpochEnds::UNKNOWN),
         };
-        if reader.u32().ok()? != crc32c(&bytes[..CHECKED_BYTES]) {
-            return None;
-        }
         let numbers = [
             superblock.generation,
             superblock.epoch,
@@ -112,7 +112,7 @@ impl Superblock {
     pub fn emit(&self, bytes: &mut [u8; SECTOR_BYTES]) {
         bytes.fill(0);
         let mut emitter = SliceWriter::new(bytes);
-        emitter.put(MAGIC).u32(self.copies as u32);
+        emitter.put(MAGIC).u32(VERSION);
         emitter.u32(self.batch_sectors as u32).u64(self.identity);
         emitter.u64(self.generation).u64(self.epoch);
         emitter.u64(self.sectors).u64(self.keep_from);

@@ -61,8 +61,6 @@ pub struct LogView {
     pub durable: Lsn,
     pub used_sectors: u64,
     pub area_sectors: u64,
-    /// The number of copies of each batch.
-    pub copies: u64,
     pub counters: Counters,
 }
 
@@ -98,7 +96,6 @@ impl Log {
             durable: self.durable().last_lsn(),
             used_sectors: end.saturating_sub(self.persisted.head.position),
             area_sectors: self.area.sectors,
-            copies: self.area.copies,
             counters: self.counters,
         }
     }

@@ -4,7 +4,7 @@
 //! batch that is damaged in one copy of the log is read from the other copy.
 
 use crate::Lsn;
-use crate::area::{LogCursor, LogGeometry};
+use crate::area::{COPIES, LogCursor, LogGeometry};
 use crate::batch::BatchHeader;
 use crate::epochs::EpochEnds;
 use crate::fetch::{FetchId, SectorFetch, SectorRun};
@@ -168,9 +168,6 @@ impl ChainWalk {
     /// Retries with the other copy. If both copies are damaged, returns the break in one of them, preferring a copy
     /// whose header is valid.
     fn try_other_copy(&mut self, rules: &ChainRules, broken: ChainBreak) -> Option<ChainBreak> {
-        if rules.area.copies < 2 {
-            return Some(broken);
-        }
         if self.has_broken_copy() {
             let first = self.broken.filter(|_| broken.records.is_none());
             return first.or(Some(broken));
@@ -325,7 +322,7 @@ pub(crate) struct ChainRules {
 impl ChainRules {
     /// Returns the copy to read first. The choice alternates with each epoch, so that damage in either copy is found.
     pub(crate) const fn first_copy(&self) -> u64 {
-        self.epoch % self.area.copies
+        self.epoch % COPIES
     }
 
     /// Whether `header` is the batch expected at `at`. `before` is its predecessor.

@@ -154,10 +154,6 @@ impl Storage {
         let (pool, volumes, queues) = (&mut *self.pool, &mut *self.volumes, &mut self.queues);
         pool.step(now, &self.layouts, &mut self.buffers, memory, queues);
         let layout = self.system_disk.layout();
-        // A disk with update slots may roll back to a kernel that knows only the old format, so `update` decides.
-        if layout.is_some_and(|layout| layout.updates.is_none()) {
-            volumes.allow_conversion();
-        }
         let system_disk = layout.map(|layout| layout.pool.disk);
         pool.update_mount(
             now,

@@ -76,7 +76,7 @@ async fn run_trial(mut cx: TaskContext, area: UpdateArea) -> Result<(), Failure>
     }
     // This also covers a power cut right after an update was confirmed.
     if matches!(state.trial, TrialState::None | TrialState::Failed) {
-        return give_up_old_kernel(&mut cx).await;
+        return sealing::remove_stale_slot(&mut cx).await;
     }
     // Confirm the new kernel only if it is the one running; a different kernel may have booted from a USB stick.
     if state.trial != TrialState::Started
@@ -112,13 +112,7 @@ async fn run_trial(mut cx: TaskContext, area: UpdateArea) -> Result<(), Failure>
         state.good.package.name(),
         "is ready, and boots from now on",
     );
-    give_up_old_kernel(&mut cx).await
-}
-
-/// Does what had to wait while a rollback was possible.
-async fn give_up_old_kernel(cx: &mut TaskContext) -> Result<(), Failure> {
-    cx.with(|kernel, _| kernel.get_mut::<Storage>().volumes.allow_conversion());
-    sealing::remove_stale_slot(cx).await
+    sealing::remove_stale_slot(&mut cx).await
 }
 
 async fn measure_own_code(cx: &mut TaskContext) -> Result<SizedDigest, Failure> {

@@ -8,7 +8,7 @@
 
 use super::ranges::RangeSet;
 use super::{CountsMiss, RefCounts};
-use crate::space_map::{LEAF_BLOCKS, SpaceLayout, SpacePage, leaf_counts};
+use crate::space_map::{LEAF_BLOCKS, SpacePage, leaf_counts};
 use crate::tree::TreeMiss;
 use alloc::vec::Vec;
 
@@ -186,24 +186,5 @@ impl RefCounts {
             free.remove(run);
         }
         Ok(free)
-    }
-
-    /// Returns a layout with an area in the free blocks of a pool that has none, if enough are contiguous.
-    pub(crate) fn find_area(&mut self) -> Option<SpaceLayout> {
-        let (layout, mut run) = (self.layout, 0..0);
-        for first in (0..layout.blocks).step_by(LEAF_BLOCKS as usize) {
-            let free = self.allocatable_in(SpacePage::covering(0, first)).ok()?;
-            for next in free.iter_from(0) {
-                run = match run.end == next.start {
-                    true => run.start..next.end,
-                    false => next,
-                };
-                if run.len() >= layout.area_blocks() as usize {
-                    let area = Some(run.start);
-                    return Some(SpaceLayout { area, ..layout });
-                }
-            }
-        }
-        None
     }
 }

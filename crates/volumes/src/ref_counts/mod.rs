@@ -183,9 +183,11 @@ impl RefCounts {
     }
 
     /// The row that describes the space map as it was last written.
-    pub(crate) fn row(&self) -> Option<SpaceMapRow> {
-        let root = self.root;
-        self.layout.area.map(|area| SpaceMapRow { area, root })
+    pub(crate) const fn row(&self) -> SpaceMapRow {
+        SpaceMapRow {
+            area: self.layout.area,
+            root: self.root,
+        }
     }
 
     pub(crate) const fn underflows(&self) -> u64 {
@@ -257,7 +259,7 @@ impl RefCounts {
     /// Makes the open transaction write the next stored leaf from block `cursor` on, and the pages above it, to all
     /// members. Returns `false` if there is no such leaf.
     pub(crate) fn rewrite_next_leaf(&mut self, cursor: &mut u32) -> Result<bool, CountsMiss> {
-        if !self.is_valid || self.layout.area.is_none() {
+        if !self.is_valid {
             return Ok(false);
         }
         let Some(leaf) = self.find_leaf(cursor, |_, used| used > 0)? else {
@@ -328,17 +330,15 @@ impl RefCounts {
         while transfers.space() > 0
             && !self.buffers.is_empty()
             && let Some((page, entry)) = self.wanted.pop_first()
-            && let Some(block) = self.layout.locate(page, entry)
         {
             self.in_flight.insert(page, entry);
+            let block = self.layout.locate(page, entry);
             let spec = TransferPurpose::Space(page).spec(Read, block, IoPriority::URGENT);
             transfers.start(spec, self.buffers.pop(), members);
         }
     }
 
     fn pick_victim(&self) -> Option<SpacePage> {
-        // Without an area, an evicted page could not be read back.
-        self.layout.area?;
         let is_evictable = |page: &SpacePage| {
             *page != SpacePage::ROOT
                 && !self.dirty.contains(page)
@@ -432,11 +432,11 @@ impl RefCounts {
         }
         let entry = self.entry(page)?.next(page, self.page(page)?);
         if entry.used > 0
-            && let Some(block) = self.layout.locate(page, entry)
             && let Some(mut buffer) = self.buffers.pop()
         {
             buffer.bytes_mut()[..BLOCK_BYTES].copy_from_slice(&self.pages[&page].bytes);
             self.in_flight.insert(page, entry);
+            let block = self.layout.locate(page, entry);
             let spec = TransferPurpose::Space(page).spec(Write, block, IoPriority::URGENT);
             transfers.start(spec, Some(buffer), members);
         }
@@ -465,8 +465,7 @@ impl RefCounts {
     }
 
     pub(crate) fn usage(&self) -> Usage {
-        usage!(VOLUME_SPACE_PAGES, used: self.layout.area.map_or(0, |_| self.pages.len()))
-            .evicting()
+        usage!(VOLUME_SPACE_PAGES, used: self.pages.len()).evicting()
     }
 }
 

@@ -34,7 +34,7 @@ impl<'a> Reader<'a> {
             image: &rig.disks.images[disk],
             layout: SpaceLayout {
                 blocks: table.pool().expect("it is mounted").blocks,
-                area: table.space_map().map(|row| row.area),
+                area: table.space_map().expect("it is mounted").area,
             },
             counts: BTreeMap::new(),
             pages: 0,
@@ -47,7 +47,7 @@ impl<'a> Reader<'a> {
 
     /// Adds the counts that are stored below a page of the space map to `stored`.
     fn read_counts(&self, page: SpacePage, entry: SpaceEntry, stored: &mut BTreeMap<u32, u16>) {
-        let bytes = self.block(self.layout.locate(page, entry).expect("it has an area"));
+        let bytes = self.block(self.layout.locate(page, entry));
         assert_eq!(rayos_base::crc32c::crc32c(bytes), entry.crc, "{page:?}");
         let (mut range, before) = (self.layout.range_of(page), stored.len());
         if page.level == 0 {
@@ -152,11 +152,10 @@ pub(crate) fn audit(rig: &Rig, disk: usize) -> PoolContents {
             }
         }
     }
-    if let Some(space_map) = volumes.pool.table.space_map() {
-        let mut stored = BTreeMap::new();
-        reader.read_counts(SpacePage::ROOT, space_map.root, &mut stored);
-        assert_eq!(stored, reader.counts);
-    }
+    let space_map = volumes.pool.table.space_map().expect("it is mounted");
+    let mut stored = BTreeMap::new();
+    reader.read_counts(SpacePage::ROOT, space_map.root, &mut stored);
+    assert_eq!(stored, reader.counts);
     assert_eq!(volumes.pool.counts.used() as usize, reader.counts.len() + 1);
     assert_eq!(volumes.pool.counts.map_pages, reader.pages, "pages of maps");
     assert_eq!(volumes.pool.counts.underflows(), 0);
@@ -170,5 +169,5 @@ pub(crate) fn locate_space_page(rig: &Rig, disk: usize, page: SpacePage) -> u32 
         SpacePage::ROOT => rig.volumes.pool.table.space_map().unwrap().root,
         _ => page.entry_in(reader.block(locate_space_page(rig, disk, page.parent()))),
     };
-    reader.layout.locate(page, entry).expect("it has an area")
+    reader.layout.locate(page, entry)
 }

@@ -114,6 +114,18 @@ fn rows_round_trip_unless_truncated_or_followed_by_bytes() {
 }
 
 #[test]
+fn a_record_of_another_version_or_without_one_is_refused() {
+    let mut bytes = JournalRecord::new(1).as_bytes().to_vec();
+    for version in [1, 3] {
+        bytes[3] = version;
+        assert_eq!(parse(&bytes), Err(RowError::Version(version)));
+    }
+    // Such a pool may have no owners, so the kernel's volumes would pass for those of users.
+    bytes[..4].copy_from_slice(b"RVOL");
+    assert_eq!(parse(&bytes), Err(RowError::BadMagic));
+}
+
+#[test]
 fn a_full_record_takes_no_part_of_a_row() {
     let mut record = JournalRecord::new(1);
     let row = &rows()[1];

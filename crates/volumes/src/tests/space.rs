@@ -1,4 +1,4 @@
-//! The space map: large pools, damage, conversion and growth.
+//! The space map: large pools, damage and growth.
 
 use super::super::*;
 use super::audit::audit;
@@ -7,7 +7,6 @@ use super::model::Model;
 use super::power_cuts::PowerCutter;
 use super::{FIRST, MemoryJournal, Rig};
 use crate::limits::{VOLUME_DROPPED_MAX, VOLUME_POOL_BLOCKS_MAX, VOLUME_SPACE_PAGES};
-use crate::row::JournalRow;
 use crate::space_map::{LEAF_BLOCKS, SpacePage};
 use rayos_base::disk::DiskOperation;
 use rayos_base::prng::Prng;
@@ -51,28 +50,6 @@ fn run_model(rig: &mut Rig, seed: u64, operations: usize) {
     let mut model = Model::new(seed);
     (0..operations).for_each(|_| model.run_operation(rig));
     settle(rig);
-}
-
-/// A pool as a kernel without space maps leaves it. It is not mounted.
-fn old_pool(blocks: u64, fill: impl FnOnce(&mut Rig)) -> Rig {
-    let without_space_map = |rig: Rig| {
-        let rows = rig.volumes.pool.table.rows();
-        let rows = rows.filter(|row| !matches!(row, JournalRow::SpaceMap(_)));
-        let journal = MemoryJournal::of(rig.volumes.pool.table.generation(), rows);
-        let mut rig = rig.cut_without_mount();
-        rig.journal = journal;
-        rig
-    };
-    let mut rig = without_space_map(Rig::new(1, blocks, 1));
-    rig.mount();
-    fill(&mut rig);
-    settle(&mut rig);
-    assert!(!has_space_map(&rig));
-    rig.cut_without_mount()
-}
-
-fn has_space_map(rig: &Rig) -> bool {
-    rig.volumes.pool.table.space_map().is_some()
 }
 
 #[test]
@@ -294,56 +271,6 @@ fn a_disk_reset_delays_a_read_of_the_space_map_and_loses_nothing() {
     rig.disks.images[0].is_gone = false;
     assert_eq!(rig.wait().result, Ok(()));
     assert_eq!(rig.volumes.view().rebuilds, 0);
-}
-
-#[test]
-fn an_old_pool_keeps_its_format_until_it_may_be_converted() {
-    let mut rig = old_pool(1024, |rig| run_model(rig, 1, 80));
-    rig.disks.images[0].sectors = FIRST + TEBIBYTE * BLOCK_SECTORS;
-    rig.mount();
-    assert_eq!(rig.create("more", 10), Ok(()));
-    assert_eq!(rig.write("more", 0, &[7], true), Ok(()));
-    settle(&mut rig);
-    assert!(!has_space_map(&rig));
-    assert_eq!(rig.volumes.pool_row().map(|it| it.blocks), Some(1024));
-    rig.volumes.allow_conversion();
-    assert_eq!(rig.read("more", 0, 1), Ok([7].into()));
-    rig.run_until_idle();
-    assert!(has_space_map(&rig));
-    assert_eq!(rig.volumes.pool.counts.blocks(), TEBIBYTE as u32);
-}
-
-#[test]
-fn a_conversion_survives_a_power_cut_at_any_point() {
-    for blocks in [1024, TEBIBYTE] {
-        let mut rig = old_pool(1024, |rig| run_model(rig, 2, 80));
-        rig.disks.images[0].sectors = FIRST + blocks * BLOCK_SECTORS;
-        rig.volumes.allow_conversion();
-        rig.cutter = Some(PowerCutter::tolerating_rebuilds(blocks));
-        rig.mount();
-        assert!(has_space_map(&rig));
-        let mut rig = remount(rig);
-        assert_eq!(rig.disks.executed, [2, 0, 0]);
-        assert_eq!(u64::from(rig.volumes.pool.counts.blocks()), blocks);
-        rig.run_until_idle();
-        rig.check(&audit(&rig, 0));
-    }
-}
-
-#[test]
-fn an_old_pool_that_is_too_full_to_convert_stays_usable() {
-    let mut rig = old_pool(256, |rig| {
-        assert_eq!(rig.create("db", 1000), Ok(()));
-        rig.fill_pool();
-    });
-    rig.volumes.allow_conversion();
-    rig.mount();
-    assert!(!has_space_map(&rig));
-    assert_eq!(rig.delete("db"), Ok(()));
-    let mut rig = rig.cut_without_mount();
-    rig.volumes.allow_conversion();
-    rig.mount();
-    assert!(has_space_map(&rig));
 }
 
 #[test]

@@ -357,16 +357,24 @@ fn a_lost_copy_is_rebuilt_within_two_recoveries() {
 }
 
 #[test]
-fn a_log_of_the_first_version_is_still_read_and_written() {
-    let mut bench = Bench::new(SECTORS);
-    bench.log.area = bench.log.area.with_copies(1);
-    bench.log.superblock.copies = 1;
-    bench.log.superblock.sectors = bench.log.area.sectors;
-    bench.log.request_seal();
-    bench.wait_for_seal();
-    bench.append_each(30);
-    let mut bench = bench.reopened();
-    assert_eq!(bench.log.view().copies, 1);
-    bench.append_each(3);
-    assert_eq!(bench.reopened().recovered, records(1..=33));
+fn a_log_of_another_version_is_refused_and_not_repaired() {
+    for (version, slots) in [(2, 0..2), (4, 0..2), (4, 1..2)] {
+        let mut bench = Bench::with_batches(200, 6);
+        bench.run_until_idle();
+        let mut disk = bench.rig.disks.remove(0);
+        for slot in slots {
+            let superblock = &mut disk[(FIRST + slot * 8) as usize * SECTOR_BYTES..];
+            superblock[8] = version;
+            let checksum = rayos_base::crc32c::crc32c(&superblock[..128]);
+            superblock[128..132].copy_from_slice(&checksum.to_le_bytes());
+        }
+        let mut bench = Bench::opened(disk.clone(), Vec::new(), 200);
+        assert_eq!(
+            bench.state(),
+            LogState::Failed(LogError::Version(version.into()))
+        );
+        assert!(bench.log.accept_loss().is_err());
+        bench.step();
+        assert!(bench.recovered.is_empty() && bench.rig.disks[0] == disk);
+    }
 }

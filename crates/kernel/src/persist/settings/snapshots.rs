@@ -22,7 +22,7 @@ const FIRST: u8 = 1;
 const LAST: u8 = 2;
 /// The number of snapshots that must fit in the log. The log has to keep the old snapshot until the new one is
 /// complete, and it reclaims space only a part at a time.
-const SNAPSHOTS_IN_LOG: u64 = 4;
+const SNAPSHOTS_IN_LOG: u64 = 8;
 
 counters! {
     /// Statistics on saving settings.
@@ -95,7 +95,7 @@ impl SnapshotLog {
             .logs()
             .map(|it| it.get(&LOG).view());
         log.map_or(0, |it| {
-            (it.area_sectors / it.copies / SNAPSHOTS_IN_LOG) as usize * SECTOR_BYTES
+            (it.area_sectors / SNAPSHOTS_IN_LOG) as usize * SECTOR_BYTES
         })
     }
 

@@ -84,6 +84,9 @@ fn note(state: &DiskState, keys: Option<&DiskKeys>, row: impl FnOnce(Value<'_>))
         DiskState::Known(DiskContents::Locked { .. }) => {
             row("encrypted; see storage unlock".into())
         }
+        DiskState::Known(DiskContents::OtherVersion { error, .. }) => {
+            row(Value::Format(format_args!("{error}")))
+        }
         DiskState::Known(DiskContents::Unencrypted) => {
             row("ignored: not encrypted, unlike the other disks".into())
         }

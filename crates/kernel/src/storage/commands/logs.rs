@@ -58,14 +58,11 @@ fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
         match view.state {
             LogState::Damaged(damage) => row(Value::Format(format_args!("{damage}"))),
             LogState::Failed(error) => row(Value::Format(format_args!("{error}"))),
-            LogState::Open if view.copies < 2 => row(ONE_COPY.into()),
             LogState::Recovering | LogState::Open => row("".into()),
         }
     }
     Ok(())
 }
-
-const ONE_COPY: &str = "no second copy: an earlier version formatted this disk";
 
 pub(crate) fn all_logs(storage: &Storage) -> impl Iterator<Item = (&Log, &'static str)> {
     let of_volumes = storage.pool.logs().map(|log| (log, VOLUMES));

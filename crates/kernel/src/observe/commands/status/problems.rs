@@ -73,6 +73,9 @@ impl Problems {
             let name = disk.info.name;
             let fault = match storage.layouts.state(disk.index) {
                 DiskState::Known(DiskContents::Locked { .. }) => "is locked; see storage unlock",
+                DiskState::Known(DiskContents::OtherVersion { error, .. }) => {
+                    &format!("has {error}")
+                }
                 DiskState::Known(DiskContents::Damaged(_)) => "has a damaged partition table",
                 DiskState::Known(DiskContents::Unreadable(_)) => "cannot be read",
                 DiskState::Known(DiskContents::Blank) => {
