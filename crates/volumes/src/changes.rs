@@ -28,7 +28,7 @@ use rayos_base::tenant::Tenant;
 /// Largest volume that four levels of map pages can address.
 const BYTES_MAX: u64 = 252 * 252 * 252 * 252 * BLOCK_BYTES as u64;
 
-/// The numbers of volumes and snapshots that fit into any log, and that kernels without space maps can read.
+/// The numbers of volumes and snapshots that fit into any log.
 const VOLUMES_MIN: usize = 32;
 const SNAPSHOTS_MIN: usize = 128;
 /// The sectors of the log for each volume and each snapshot. A checkpoint then takes at most an eighth of the log: a

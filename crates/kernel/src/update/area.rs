@@ -16,10 +16,11 @@ use rayos_base::digest::{Digest, Hasher};
 use rayos_base::disk::DiskOperation::{Flush, Read, Write};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::failure::Failure;
+use rayos_base::limits::DISKS_MAX;
 use rayos_block::region::DiskRegion;
 use rayos_block::{IoOwner, IoRequest, SubmitIo};
 use rayos_boot::{BootState, KernelSegments, KernelSlot};
-use rayos_partition::UPDATE_SLOT_SECTORS;
+use rayos_partition::{DiskContents, DiskState, UPDATE_SLOT_SECTORS};
 
 #[derive(Clone, Copy)]
 pub(super) struct UpdateArea(DiskRegion);
@@ -27,21 +28,26 @@ pub(super) struct UpdateArea(DiskRegion);
 impl UpdateArea {
     pub(super) const SLOT_BYTES: u64 = UPDATE_SLOT_SECTORS * SECTOR_BYTES as u64;
 
-    /// The update area of the system disk, or else of a locked disk: a kernel that cannot unlock it must roll back.
+    /// The update area of the system disk, or else of a disk that is locked or has another version: a kernel that
+    /// cannot use its disk must roll back.
     pub(super) fn find(cx: &KernelContext) -> Option<Self> {
         let storage = cx.get::<Storage>();
         let layouts = &storage.layouts;
-        let locked = || {
-            layouts
-                .state(layouts.locked_disks().next()?)
-                .partitions()
-                .filter(|_| !storage.is_preparing())
+        let unusable = || {
+            let mut states = (0..DISKS_MAX).map(|disk| layouts.state(disk));
+            let layout = states.find_map(|state| match state {
+                DiskState::Known(
+                    DiskContents::Locked { layout } | DiskContents::OtherVersion { layout, .. },
+                ) => Some(layout),
+                _ => None,
+            });
+            layout.filter(|_| !storage.is_preparing())
         };
         let region = storage
             .system_disk
             .layout()
             .copied()
-            .or_else(locked)?
+            .or_else(unusable)?
             .updates?;
         (region.sectors >= 2 * UPDATE_SLOT_SECTORS).then_some(Self(region))
     }

@@ -7,5 +7,6 @@ pub mod log;
 mod power_cut;
 mod replicas;
 mod schedulers;
+mod versions;
 mod volume_client;
 mod waits;
