@@ -7,6 +7,7 @@ mod directory;
 mod operation;
 mod plan;
 
+#[cfg(test)]
 pub(crate) use directory::block_of;
 pub use directory::{BLOCK_COUNT, SLOTS_PER_BLOCK, SlotBlockSet, slot_of};
 pub use directory::{

@@ -4,7 +4,7 @@
 //! command needs values of several shards at once (`RENAME`, `SUNION`), the coordinator gathers the locked values, runs
 //! the transaction on them, and sends back the changes.
 
-use super::{Blob, FIRST_SHARD, ShardDirectory, ShardId, ShardWork, block_of};
+use super::{Blob, FIRST_SHARD, ShardDirectory, ShardId, ShardWork};
 use crate::arguments::Arguments;
 use crate::clients::RedisClients;
 use crate::commands::{self, KeySpec};

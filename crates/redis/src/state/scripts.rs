@@ -13,7 +13,7 @@ use crate::resp::RespWriter;
 use crate::script::{Script, ScriptCall, ScriptDigest, ScriptRequest, ScriptRun, script_digest};
 use crate::script_gate::{ScriptAccount, ScriptSlice};
 use crate::session::write_time;
-use crate::sharding::{block_of, keys_of, slot_of, uses_all_keys};
+use crate::sharding::{keys_of, slot_of, uses_all_keys};
 use crate::{
     STORE_SCRIPT_BYTES_MAX, STORE_SCRIPT_FUEL_MAX, STORE_SCRIPT_MEMORY_MAX,
     STORE_SCRIPTS_BYTES_MAX, STORE_WORK_SLICE,
@@ -76,8 +76,8 @@ pub(super) struct RunningScript {
     account: ScriptAccount,
     /// Whether the gate has been told of a slice of it.
     is_metered: bool,
-    /// The `location` of its declared keys, in a split store.
-    location: Option<Option<usize>>,
+    /// The slot of its declared keys, in a split store.
+    slot: Option<usize>,
     database: u8,
     prng: Prng,
     /// Whether it may exceed the quota a little. It may after its first write, so that it does not fail half done.
@@ -93,11 +93,6 @@ fn script_identity(name: &[u8], user: Option<&StoreUser>) -> u64 {
     };
     let digest = sha256(&[&user.rights(), name]);
     digest.first_chunk().map_or(0, |it| u64::from_le_bytes(*it))
-}
-
-/// A key's slot, or `None` for the keys that never leave the first shard.
-fn location(key: &[u8]) -> Option<usize> {
-    block_of(key).map(|_| slot_of(key))
 }
 
 impl Scripts {
@@ -303,15 +298,15 @@ impl WriteContext<'_> {
         key_count: usize,
         mut caller: ScriptCaller,
     ) -> RedisResult {
-        let mut locations = args
+        let mut slots = args
             .first(if self.has_other_shards() {
                 key_count
             } else {
                 0
             })
-            .map(location);
-        let location = locations.next();
-        if locations.any(|it| Some(it) != location) {
+            .map(slot_of);
+        let slot = slots.next();
+        if slots.any(|it| Some(it) != slot) {
             return Err(RedisError::CrossSlot);
         }
         let (limits, scripts) = (self.script_limits(), &mut self.state.scripts);
@@ -379,7 +374,7 @@ impl WriteContext<'_> {
             caller,
             account,
             is_metered: false,
-            location,
+            slot,
             database,
             prng,
             has_margin,
@@ -575,8 +570,7 @@ impl WriteContext<'_> {
             return Ok(());
         };
         if self.has_other_shards()
-            && (uses_all_keys(args)
-                || keys_of(args).any(|key| Some(location(key)) != script.location))
+            && (uses_all_keys(args) || keys_of(args).any(|key| Some(slot_of(key)) != script.slot))
         {
             return Err(RedisError::Other(
                 "ERR Script attempted to access keys that do not hash to the same slot",

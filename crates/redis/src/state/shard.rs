@@ -20,8 +20,8 @@ use crate::notify::EventClass;
 use crate::resp::RespReplies;
 use crate::sharding::{
     BLOCK_COUNT, Blob, ExportCursor, ShardDirectory, ShardId, ShardOperation, ShardResponse,
-    ShardWork, SlotBlockSet, SlotTransfer, TransactionId, TransferChunk, block_of, keys_of,
-    runs_script, slot_of, uses_all_keys,
+    ShardWork, SlotBlockSet, SlotTransfer, TransactionId, TransferChunk, keys_of, runs_script,
+    slot_of, uses_all_keys,
 };
 use crate::{STORE_DATABASES, STORE_GATHERED_BYTES_MAX, STORE_REPLY_BYTES_MAX, commands};
 use alloc::boxed::Box;

@@ -255,7 +255,7 @@ fn a_backup_has_the_keys_of_all_shards() {
     run(
         world,
         0,
-        "kv set a 1; kv set b 2; kv set rayos:c 3; shard split 0",
+        "kv set a 1; kv set b 2; kv set c 3; shard split 0",
     );
     assert_contains(
         &run(world, 0, "backup create local"),
@@ -264,12 +264,9 @@ fn a_backup_has_the_keys_of_all_shards() {
     run(
         world,
         0,
-        "shard resize 1; kv delete a; kv delete b; kv delete rayos:c; backup restore local",
+        "shard resize 1; kv delete a; kv delete b; kv delete c; backup restore local",
     );
-    assert_eq!(
-        run(world, 0, "kv get a; kv get b; kv get rayos:c"),
-        "1\n2\n3\n"
-    );
+    assert_eq!(run(world, 0, "kv get a; kv get b; kv get c"), "1\n2\n3\n");
 }
 
 #[test]

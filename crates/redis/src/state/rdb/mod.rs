@@ -34,6 +34,8 @@ type RdbResult<T = ()> = Result<T, RdbError>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 enum RdbError {
+    #[error("it does not start with REDIS or VALKEY")]
+    NotRdb,
     #[error("the end of the file is missing")]
     Truncated,
     #[error("the file is damaged")]
