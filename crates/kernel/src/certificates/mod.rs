@@ -13,7 +13,6 @@ mod commands;
 use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::net::tls::{NODE_TLS_PORT, TlsPort};
-use crate::storage::Storage;
 use crate::subsystem::{
     ConfigDisk, Controller, KernelContext, Subsystem, SubsystemEntry, TaskContext,
 };
@@ -51,7 +50,7 @@ limits! {
 }
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Storage", "Network", "NetClients", "Cluster", "Database"],
+    uses: &["Network", "NetClients", "Cluster", "Database"],
     commands: &[commands::COMMANDS, acme::COMMANDS],
     controllers: &[Controller {
         kinds: &[

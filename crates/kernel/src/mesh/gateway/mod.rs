@@ -31,7 +31,7 @@ use rayos_socket::stream::{Alpn, SocketOwner};
 use rayos_tcp::ServicePorts;
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Network", "Database"],
+    uses: &["Network"],
     commands: &[commands::COMMANDS],
     controllers: &[CONTROLLER],
     limits: &[rayos_proxy::gateway::LIMITS, rayos_http::http2::LIMITS],

@@ -12,7 +12,7 @@ use rayos_base::time::Instant;
 use rayos_http::Url;
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Storage", "Network", "Cluster"],
+    uses: &["Network", "Cluster"],
     commands: &[commands::COMMANDS],
     limits: &[LIMITS],
     controllers: &[resources::CONTROLLER, commands::WebhookConfig::CONTROLLER],

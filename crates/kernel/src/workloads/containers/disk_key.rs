@@ -6,11 +6,9 @@
 //! Invariant: a key in the TPM is never replaced.
 
 use crate::security::measured::boot::RootOfTrust;
-use crate::security::measured::request::{KeySlot, NV_INDEX, TpmExchange, TpmRequest};
+use crate::security::measured::request::{KeySlot, TpmExchange, TpmRequest};
 use crate::security::{Security, request_tpm};
 use crate::subsystem::KernelContext;
-use alloc::format;
-use alloc::string::String;
 use hkdf::Hkdf;
 use rayos_base::digest::{Digest, HashedBytes};
 use rayos_base::log::Level;
@@ -55,9 +53,7 @@ pub(super) enum DiskKeyLookup {
     Requested(Receiver<TpmExchange>, Option<DiskKey>),
     /// The TPM has failed. It is asked again when it has recovered.
     Unavailable,
-    /// The TPM works, but does not store or return the key.
-    Refused(TpmError),
-    /// The lookup has finished. The key is `None` only if the machine has no TPM or `tpm=off` is set.
+    /// The lookup has finished. The key is `None` without a TPM, or if the TPM does not store or return it.
     Done(Option<DiskKey>),
 }
 
@@ -77,12 +73,10 @@ impl DiskKeyLookup {
         matches!(self, Self::Requested(receiver, _) if receiver.is_ready())
     }
 
-    /// Returns the key. Fails if a key is expected but unavailable, so that callers never fall back to plain text.
-    pub(super) fn key(&self) -> Result<Option<DiskKey>, String> {
+    pub(super) const fn key(&self) -> Option<DiskKey> {
         match self {
-            Self::Done(key) => Ok(*key),
-            Self::Refused(error) => Err(format!("no disk key from the TPM: {error}")),
-            _ => Err("the TPM has not provided the disk key; see tpm status, and try again when it works".into()),
+            Self::Done(key) => *key,
+            _ => None,
         }
     }
 
@@ -93,7 +87,7 @@ impl DiskKeyLookup {
                 Some(request) => Self::on_response(cx, request.ok(), *new),
                 None => return,
             },
-            Self::Unneeded | Self::Refused(_) | Self::Done(_) => return,
+            Self::Unneeded | Self::Done(_) => return,
         };
     }
 
@@ -128,12 +122,7 @@ impl DiskKeyLookup {
     ) -> Self {
         let loaded = request.as_ref().and_then(TpmExchange::key).map(DiskKey);
         match request.as_ref().and_then(TpmExchange::outcome) {
-            Some(Ok(_)) => match new.or(loaded) {
-                None => Self::Refused(TpmError::Foreign {
-                    index: NV_INDEX + KeySlot::Disk as u32,
-                }),
-                key => Self::Done(key),
-            },
+            Some(Ok(_)) => Self::Done(new.or(loaded)),
             Some(Err(error)) if error.is_transient() => Self::Unavailable,
             Some(Err(TpmError::NotStored { .. })) if new.is_none() => {
                 let key = DiskKey::random(cx);
@@ -142,7 +131,7 @@ impl DiskKeyLookup {
             Some(Err(error)) => {
                 let text = format_args!("no disk key from the TPM: {error}");
                 cx.write_log(Level::Error, "containers", text);
-                Self::Refused(*error)
+                Self::Done(None)
             }
             None => Self::Needed,
         }

@@ -220,7 +220,7 @@ impl ProgramLoader {
         cx: &mut KernelContext,
     ) -> Option<DiskKey> {
         let compiler = cx.boot_view().config.compiler?;
-        let key = key.key().unwrap_or_default();
+        let key = key.key();
         let key = key.unwrap_or_else(|| *self.boot_key.get_or_insert_with(|| DiskKey::random(cx)));
         Some(key.derive(b"code").derive(&compiler).derive(module))
     }

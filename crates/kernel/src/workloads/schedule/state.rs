@@ -32,7 +32,7 @@ const FORMAT: u8 = 3;
 pub type NodeNumber = u8;
 pub type ReplicaId = u32;
 
-/// The connection count reported for a VM, whose connections are unknown. An `Option` would change the format.
+/// The connection count reported for a VM, whose connections are unknown.
 pub const UNKNOWN_CONNECTIONS: usize = usize::MAX;
 
 /// Replicas listen on these ports of their nodes.
@@ -301,7 +301,7 @@ pub struct Plan {
     /// The most recent migrations.
     pub past_migrations: Vec<PastMigration>,
     /// The revisions of rollouts and replicas whose images are for Linux. The configuration knows only the latest
-    /// version of a service, which is not the one that runs after a rollback. It is encoded after the rest of the plan.
+    /// version of a service, which is not the one that runs after a rollback.
     pub linux_revisions: SortedSet<u32>,
 }
 

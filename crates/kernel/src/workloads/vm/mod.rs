@@ -439,7 +439,8 @@ impl Subsystem for Guests {
         if core::mem::replace(&mut self.is_restored, true) {
             return;
         }
-        for name in saved.list::<String>(MACHINES_ON_LIST) {
+        let names = saved.list::<Vec<String>>(MACHINES_ON_LIST).pop();
+        for name in names.unwrap_or_default() {
             if let Err(reason) = self.set_stopped(Subject::KERNEL, &name, false) {
                 cx.write_log(Level::Warn, "vm", format_args!("{name}: {reason}"));
             }
