@@ -22,7 +22,7 @@ pub(crate) const SEALED_HEADER_BYTES: usize = HEADER_BYTES + 4 + 8;
 const MAGIC: [u8; 2] = *b"RN";
 const HEADER_BYTES: usize = 6;
 const MAC_BYTES: usize = 16;
-/// The bit of the kind that stands for `PeerAuth::NodeKey`. Kernels without node keys ignore such datagrams.
+/// The bit of the kind that stands for `PeerAuth::NodeKey`.
 const NODE_KEY_FLAG: u8 = 0x80;
 /// The longest datagram that is not sealed.
 pub(crate) const CONTROL_BYTES_MAX: usize =
