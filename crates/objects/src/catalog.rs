@@ -188,6 +188,7 @@ impl CatalogEdit<'_> {
         let before = map.clone();
         change(self, &mut map)?;
         if map != before {
+            self.depend_on(MAP_FIELD);
             self.set(MAP_FIELD, &map);
         }
         Ok(())
