@@ -6,7 +6,6 @@ use super::packet::{FabricPacket, PacketList, PacketStore};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
-use serde::Deserialize;
 
 /// The number of FQ-CoDel flow queues; they follow the class queues.
 const FLOW_QUEUES: usize = 128;
@@ -39,7 +38,7 @@ const INTERVAL: Duration = Duration::from_millis(100);
 const RESUME_WINDOW: Duration = Duration::from_millis(1600);
 
 named_enum! {
-    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize)]
+    #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
     pub enum QueueDiscipline {
         #[default]
         Priority => "priority",
@@ -282,7 +281,7 @@ impl PortQueues {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum TrafficClass {
     Background = 1,
     Standard,
@@ -337,11 +336,10 @@ const CATCH_UP: Duration = Duration::from_millis(4);
 const BURST: Duration = Duration::from_millis(100);
 
 /// A rate limiter. Unlike a token bucket it admits a frame of any size and charges for it afterwards.
-#[derive(Clone, Copy, Default, Deserialize)]
+#[derive(Clone, Copy, Default)]
 pub struct RateShaper {
     /// The rate limit, or `None` if the rate is unlimited. It is never 0.
     pub bytes_per_s: Option<u64>,
-    #[serde(skip)]
     paid_at_ns: u64,
 }
 

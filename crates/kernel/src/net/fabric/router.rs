@@ -24,7 +24,6 @@ use rayos_socket::address::is_valid_source;
 use rayos_socket::checksum::checksum;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 use rayos_socket::packet::{Direction, EPHEMERAL_PORT_FIRST};
-use serde::Deserialize;
 
 /// The ICMP type Destination Unreachable.
 const UNREACHABLE: u8 = 3;
@@ -40,7 +39,7 @@ const NAT_PORT_FIRST: u16 = 16_384;
 const NAT_PORT_TRIES: usize = 32;
 
 /// A rule that forwards a port of the node's external address to a host in a virtual network.
-#[derive(Clone, Copy, PartialEq, Deserialize)]
+#[derive(Clone, Copy, PartialEq)]
 pub(super) struct PortForward {
     pub protocol: u8,
     pub port: u16,

@@ -26,7 +26,6 @@ use rayos_socket::address::Prefix;
 use rayos_socket::packet::Endpoint;
 use rayos_socket::packet::protocol::TCP;
 use rayos_tcp::ServicePorts;
-use serde::Deserialize;
 use smoltcp::wire::EthernetAddress;
 
 pub(super) const NO_NETWORK: &str = "no network has that name; see network list";
@@ -43,7 +42,7 @@ pub(super) const NIC_IN_USE: &str = "that card belongs to another network; see n
 const LINGER: Duration = Duration::from_secs(10);
 
 /// The options of `network create`.
-#[derive(Clone, Default, PartialEq, Deserialize)]
+#[derive(Clone, Default, PartialEq)]
 pub(super) struct NetworkSpec {
     pub uplinks: Vec<String>,
     pub subnet: Option<Prefix>,

@@ -17,7 +17,6 @@ use rayos_base::sorted::SortedSet;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_clock::WallClock;
 use rayos_socket::address::Prefix;
-use serde::Deserialize;
 
 /// The number of possible uplinks: one for each NIC and one for the tunnel.
 pub(super) const UPLINK_COUNT: usize = NIC_COUNT + 1;
@@ -294,7 +293,7 @@ named_enum! {
     }
 }
 
-#[derive(Clone, PartialEq, Deserialize)]
+#[derive(Clone, PartialEq)]
 pub(super) struct PortSettings {
     /// The VLAN of frames without a tag.
     pub untagged: Option<u16>,
