@@ -107,8 +107,8 @@ impl Problems {
             self.add(Warning, format!("files are lost: {damage}"), "df");
         }
         let pool = storage.volumes.view();
-        if pool.failure.is_some() {
-            self.add(Critical, "the pool has failed", next);
+        if let Some(failure) = pool.failure {
+            self.add(Critical, format!("{failure}"), next);
         } else if pool.is_degraded {
             self.add(
                 Warning,
