@@ -99,6 +99,21 @@ fn a_wrong_key_is_logged_on_both_sides_and_blocks_messages() {
 }
 
 #[test]
+fn a_node_of_another_version_is_no_peer_and_is_listed_for_a_while() {
+    let mut sim = Simulation::new(2, 1);
+    let node = &mut sim.nodes[0];
+    let now = Instant::ZERO + SECOND;
+    node.receive(
+        now,
+        simulation::endpoint(1),
+        b"RN\x02\x01\x07\x00identityepoch..1",
+    );
+    assert_eq!(node.peers().count(), 0);
+    assert!(node.nodes_of_other_versions(now).contains(&7));
+    let later = now + Duration::from_secs(120);
+    assert!(node.nodes_of_other_versions(later).is_empty());
+}
+#[test]
 fn without_broadcasts_one_address_on_one_side_is_enough() {
     for (first, second) in [(&[1][..], &[][..]), (&[], &[0])] {
         let mut sim = Simulation::new(8, 0);
