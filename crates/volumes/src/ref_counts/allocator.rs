@@ -8,7 +8,7 @@
 
 use super::ranges::RangeSet;
 use super::{CountsMiss, RefCounts};
-use crate::space_map::{LEAF_BLOCKS, SpacePage, leaf_counts};
+use crate::space_map::{SpacePage, leaf_counts};
 use crate::tree::TreeMiss;
 use alloc::vec::Vec;
 
