@@ -510,7 +510,6 @@ impl StoreState {
         wants_items: bool,
     ) -> Result<ShardResponse, EntryError> {
         let (entry, mut items) = (StoreEntry::parse(&work.entry.0)?, Blob::default());
-        self.migrate_before(&entry);
         if wants_items {
             let keys = || entry.commands.flat_map(keys_of);
             let values =
