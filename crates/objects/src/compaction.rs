@@ -2,9 +2,7 @@
 //!
 //! Invariant: a swap that writes an `i/` field changes neither which objects exist nor their extents.
 
-use crate::catalog::{
-    Catalog, CatalogEdit, CatalogSwap, CatalogTable, decode, encode, fields_from,
-};
+use crate::catalog::{Catalog, CatalogSwap, CatalogTable, decode, encode, fields_from};
 use crate::chunk::CHUNK_BYTES;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::ChunkExtent;
@@ -13,7 +11,6 @@ use crate::objects::{ObjectRecord, ObjectWriter};
 use crate::page::{
     CatalogPage, LAST_PAGE_FIELD, OBJECTS, PageRecord, Row, field_name, overlay, page_end,
 };
-use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -1,7 +1,7 @@
 //! Objects keep their records and their data when the catalog moves to pages.
 
 use super::simulation::Simulation;
-use crate::catalog::{CatalogSwap, FORMAT, MAP_FIELD, decode, encode, records_with_prefix};
+use crate::catalog::{decode, records_with_prefix};
 use crate::chunk::{CHUNK_BYTES, CHUNK_COUNT, STORED_CHUNK_BLOCKS};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::PlacementMap;

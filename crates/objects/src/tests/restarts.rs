@@ -3,12 +3,12 @@
 use super::create;
 use super::runs::compare_replicas;
 use super::simulation::{Bug, Simulation};
-use crate::catalog::{encode, records_with_prefix};
+use crate::catalog::records_with_prefix;
 use crate::changes::ChangeQuery;
 use crate::chunk::{BLOCK_BYTES, CHUNK_BLOCKS, CHUNK_BYTES, CHUNK_COUNT};
 use crate::error::ObjectStoreResult;
 use crate::map::{PlacementMap, ShardSet};
-use crate::peer::{ChunkError, ChunkOperation, ReplicaMessage};
+use crate::peer::{ChunkError, ChunkOperation};
 use crate::space::ChunkSet;
 use rayos_base::oneshot::Receiver;
 use rayos_base::seeds::seeds;

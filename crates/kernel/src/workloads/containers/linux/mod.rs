@@ -26,8 +26,7 @@ use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::{Duration, Instant};
 use rayos_editor::plain_text::PlainTextFilter;
 use rayos_oci::{
-    ContainerSpec, Event, ExecIo, ExecSpec, GuestRequest, HostRequest, PORT, VERSION, decode,
-    encode,
+    ContainerSpec, Event, ExecSpec, GuestRequest, HostRequest, PORT, VERSION, decode, encode,
 };
 use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeOwner};
 use serde::de::DeserializeOwned;
