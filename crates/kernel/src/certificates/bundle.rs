@@ -9,7 +9,6 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use rayos_base::log::Level;
 use rayos_base::sorted::SortedMap;
 use rayos_config::Configuration;
 use rayos_tls::{

@@ -5,14 +5,13 @@
 //! `persist/settings` stores and replicates the configuration.
 
 use super::{
-    Call, CommandOutcome, CommandResult, FullCommandName, KernelContext, SavedSettings,
-    SubsystemEntry, TaskContext,
+    Call, CommandOutcome, CommandResult, FullCommandName, KernelContext, SubsystemEntry,
+    TaskContext,
 };
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
-use rayos_base::log::Level;
 use rayos_base::oneshot::{Sender, channel};
 use rayos_base::report::ByteCount;
 use rayos_base::share::ShareUsage;

@@ -259,7 +259,7 @@ fn printable(text: &str) -> String {
     text.replace(|it: char| it.is_control() && it != '\n', ".")
 }
 
-pub(super) fn catalog_of(cx: &KernelContext) -> Result<&catalog::CatalogTable, &'static str> {
+fn catalog_of(cx: &KernelContext) -> Result<&catalog::CatalogTable, &'static str> {
     super::catalog_of(cx).ok_or(OFF)
 }
 
@@ -325,7 +325,8 @@ fn grant(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (name, secret) = (argument(call, 0), generate_secret(cx));
     let owner = call.text(1).map(String::from);
     check_name(&name)?;
-    configure(call, cx, move |config, _| {
+    configure(call, cx, move |config, cx| {
+        catalog_of(cx)?;
         if config.contains::<S3Key>(&name) {
             return Err(ObjectStoreError::Exists.into());
         }
