@@ -4,7 +4,7 @@
 
 use super::Security;
 use super::commands::cap::{parse_capabilities, parse_subject};
-use super::users::{self, ConsoleSettings, User, UserTable};
+use super::users::{ConsoleSettings, User, UserTable};
 use crate::subsystem::{Controller, Failure, KernelContext};
 use alloc::rc::Rc;
 use alloc::string::{String, ToString};

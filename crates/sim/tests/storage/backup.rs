@@ -5,6 +5,7 @@ use rayos_base::oneshot::channel;
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
 use rayos_kernel::cluster::kv::Database;
+use rayos_kernel::subsystem::ConfigChange;
 use rayos_redis::resp::encode_request;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, SimDisk, World, programs};
@@ -298,7 +299,9 @@ fn a_resource_that_cannot_be_put_in_force_is_restored_and_reported() {
         .0
         .clone();
     key.name = "future".into();
-    cx.import_config(|it| drop(it.set_raw(key, Some(r#"{"keep":"weekly"}"#.into()))));
+    ConfigChange::by_kernel("test").record(cx, |it| {
+        drop(it.set_raw(key, Some(r#"{"keep":"weekly"}"#.into())))
+    });
     run(world, 0, "backup create local; backup target remove future");
     assert_contains(
         &run(world, 0, "backup restore local"),
