@@ -4,7 +4,7 @@
 
 use super::Security;
 use super::commands::cap::{parse_capabilities, parse_subject};
-use super::users::{self, ConsoleSettings, User, UserTable};
+use super::users::{ConsoleSettings, User, UserTable};
 use crate::subsystem::{Controller, Failure, KernelContext};
 use alloc::rc::Rc;
 use alloc::string::{String, ToString};
@@ -26,7 +26,6 @@ pub(super) const CONTROLLER: Controller = Controller {
     ],
     check,
     apply: |config, cx| cx.with(|security, cx| apply(security, config, cx)),
-    import: Some(users::legacy::import),
 };
 
 const NO_CONSOLE_ADMIN: &str =

@@ -5,6 +5,7 @@ use rayos_base::oneshot::channel;
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
 use rayos_kernel::cluster::kv::Database;
+use rayos_kernel::subsystem::ConfigChange;
 use rayos_redis::resp::encode_request;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, SimDisk, World, programs};
@@ -255,7 +256,7 @@ fn a_backup_has_the_keys_of_all_shards() {
     run(
         world,
         0,
-        "kv set a 1; kv set b 2; kv set rayos:c 3; shard split 0",
+        "kv set a 1; kv set b 2; kv set c 3; shard split 0",
     );
     assert_contains(
         &run(world, 0, "backup create local"),
@@ -264,30 +265,9 @@ fn a_backup_has_the_keys_of_all_shards() {
     run(
         world,
         0,
-        "shard resize 1; kv delete a; kv delete b; kv delete rayos:c; backup restore local",
+        "shard resize 1; kv delete a; kv delete b; kv delete c; backup restore local",
     );
-    assert_eq!(
-        run(world, 0, "kv get a; kv get b; kv get rayos:c"),
-        "1\n2\n3\n"
-    );
-}
-
-#[test]
-fn a_file_of_kv_backup_can_still_be_restored() {
-    let mut file = b"rayoskv\x04\0\0\0\0\0\0\0\0\x02\x16\0\0\0\0".to_vec();
-    file.extend(
-        [0xff; 8]
-            .iter()
-            .chain(b"\x01\0\0\0\0\0\0\0\x01\0\0\0a\x03\x01\0\0\0b"),
-    );
-    let checksum = rayos_base::crc32c::crc32c(&file).to_le_bytes();
-    file.extend([4, 4, 0, 0, 0].iter().chain(&checksum));
-    let world = &mut single();
-    world.put_file(0, "old.kv", &file).unwrap();
-    assert_eq!(
-        run(world, 0, "kv restore old.kv; kv get a"),
-        "restored 1 key\nb\n"
-    );
+    assert_eq!(run(world, 0, "kv get a; kv get b; kv get c"), "1\n2\n3\n");
 }
 
 #[test]
@@ -319,7 +299,9 @@ fn a_resource_that_cannot_be_put_in_force_is_restored_and_reported() {
         .0
         .clone();
     key.name = "future".into();
-    cx.import_config(|it| drop(it.set_raw(key, Some(r#"{"keep":"weekly"}"#.into()))));
+    ConfigChange::by_kernel("test").record(cx, |it| {
+        drop(it.set_raw(key, Some(r#"{"keep":"weekly"}"#.into())))
+    });
     run(world, 0, "backup create local; backup target remove future");
     assert_contains(
         &run(world, 0, "backup restore local"),

@@ -20,12 +20,9 @@ const PART_BYTES: usize = 4096;
 /// Flags in the first byte of each part of a snapshot.
 const FIRST: u8 = 1;
 const LAST: u8 = 2;
-/// Marks a snapshot that consists of named lists. Older kernels did not set this flag, and saved only the list of
-/// virtual machines.
-const NAMED: u8 = 4;
 /// The number of snapshots that must fit in the log. The log has to keep the old snapshot until the new one is
 /// complete, and it reclaims space only a part at a time.
-const SNAPSHOTS_IN_LOG: u64 = 4;
+const SNAPSHOTS_IN_LOG: u64 = 8;
 
 counters! {
     /// Statistics on saving settings.
@@ -60,10 +57,7 @@ impl SnapshotLog {
             .iter_mut()
             .for_each(|it| it.extend_from_slice(part));
         if let Some(bytes) = self.partial.take_if(|_| flags & LAST != 0) {
-            self.saved = match flags & NAMED {
-                0 => SavedSettings([("machines".into(), bytes)].into()),
-                _ => postcard::from_bytes(&bytes).unwrap_or_default(),
-            };
+            self.saved = postcard::from_bytes(&bytes).unwrap_or_default();
         }
     }
 
@@ -101,7 +95,7 @@ impl SnapshotLog {
             .logs()
             .map(|it| it.get(&LOG).view());
         log.map_or(0, |it| {
-            (it.area_sectors / it.copies / SNAPSHOTS_IN_LOG) as usize * SECTOR_BYTES
+            (it.area_sectors / SNAPSHOTS_IN_LOG) as usize * SECTOR_BYTES
         })
     }
 
@@ -134,7 +128,7 @@ impl SnapshotLog {
         }
         let last = bytes.len().saturating_sub(1) / PART_BYTES;
         let flags = |index| {
-            let mut flags = NAMED;
+            let mut flags = 0;
             if index == 0 {
                 flags += FIRST;
             }
@@ -158,13 +152,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_old_format_snapshot_is_used_until_a_newer_one_is_complete() {
+    fn a_snapshot_is_used_until_a_newer_one_is_complete() {
         let mut store = SnapshotLog::default();
-        for record in [&[FIRST, 7][..], &[LAST, 8], &[NAMED | FIRST, 1, 1, b'a']] {
+        for record in [
+            &[FIRST, 1, 1, b'b', 2, 7][..],
+            &[LAST, 8],
+            &[FIRST, 1, 1, b'a'],
+        ] {
             store.replay(record);
         }
-        assert_eq!(store.saved.0, [("machines".into(), [7, 8].into())].into());
-        store.replay(&[NAMED | LAST, 1, 9]);
+        assert_eq!(store.saved.0, [("b".into(), [7, 8].into())].into());
+        store.replay(&[LAST, 1, 9]);
         assert_eq!(store.saved.0, [("a".into(), [9].into())].into());
     }
 }

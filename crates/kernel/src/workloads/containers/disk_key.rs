@@ -1,4 +1,4 @@
-//! The key that protects compiled code, and the secrets of older kernels.
+//! The key that protects compiled code.
 //!
 //! The key is derived from the setting `disk-key`. Without that setting it is kept in the TPM, which is asked only when
 //! the key is first needed.
@@ -6,14 +6,11 @@
 //! Invariant: a key in the TPM is never replaced.
 
 use crate::security::measured::boot::RootOfTrust;
-use crate::security::measured::request::{KeySlot, NV_INDEX, TpmExchange, TpmRequest};
+use crate::security::measured::request::{KeySlot, TpmExchange, TpmRequest};
 use crate::security::{Security, request_tpm};
 use crate::subsystem::KernelContext;
-use alloc::format;
-use alloc::string::String;
-use alloc::vec::Vec;
 use hkdf::Hkdf;
-use rayos_base::digest::{DIGEST_BYTES, Digest, HashedBytes};
+use rayos_base::digest::{Digest, HashedBytes};
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_peer::cipher;
@@ -28,20 +25,9 @@ impl DiskKey {
         Self(cx.random_bytes())
     }
 
-    /// Whether the key is all zeros. An earlier version stored such a key in the TPM when it had no entropy.
-    pub(super) fn is_zero(self) -> bool {
-        self.0 == [0; DIGEST_BYTES]
-    }
-
     /// Derives a key for one purpose, as the HMAC of `purpose`.
     pub(super) fn derive(self, purpose: &[u8]) -> Self {
         Self(Hkdf::<Sha256>::extract(Some(&self.0), purpose).0.into())
-    }
-
-    /// Decrypts a secret that an older kernel has stored. Each value has its own key, so there is no nonce.
-    pub(super) fn decrypt(self, sealed: &[u8]) -> Option<Vec<u8>> {
-        let (salt, rest) = sealed.split_at_checked(DIGEST_BYTES)?;
-        cipher::open(&self.derive(salt).0, 0, &[], &mut rest.to_vec()).map(Vec::from)
     }
 
     /// Returns the authentication tag for data with this digest. The tag proves that this node wrote the data.
@@ -67,9 +53,7 @@ pub(super) enum DiskKeyLookup {
     Requested(Receiver<TpmExchange>, Option<DiskKey>),
     /// The TPM has failed. It is asked again when it has recovered.
     Unavailable,
-    /// The TPM works, but does not store or return the key.
-    Refused(TpmError),
-    /// The lookup has finished. The key is `None` only if the machine has no TPM or `tpm=off` is set.
+    /// The lookup has finished. The key is `None` without a TPM, or if the TPM does not store or return it.
     Done(Option<DiskKey>),
 }
 
@@ -89,12 +73,10 @@ impl DiskKeyLookup {
         matches!(self, Self::Requested(receiver, _) if receiver.is_ready())
     }
 
-    /// Returns the key. Fails if a key is expected but unavailable, so that callers never fall back to plain text.
-    pub(super) fn key(&self) -> Result<Option<DiskKey>, String> {
+    pub(super) const fn key(&self) -> Option<DiskKey> {
         match self {
-            Self::Done(key) => Ok(*key),
-            Self::Refused(error) => Err(format!("no disk key from the TPM: {error}")),
-            _ => Err("the TPM has not provided the disk key; see tpm status, and try again when it works".into()),
+            Self::Done(key) => *key,
+            _ => None,
         }
     }
 
@@ -105,7 +87,7 @@ impl DiskKeyLookup {
                 Some(request) => Self::on_response(cx, request.ok(), *new),
                 None => return,
             },
-            Self::Unneeded | Self::Refused(_) | Self::Done(_) => return,
+            Self::Unneeded | Self::Done(_) => return,
         };
     }
 
@@ -140,12 +122,7 @@ impl DiskKeyLookup {
     ) -> Self {
         let loaded = request.as_ref().and_then(TpmExchange::key).map(DiskKey);
         match request.as_ref().and_then(TpmExchange::outcome) {
-            Some(Ok(_)) => match new.or(loaded) {
-                None => Self::Refused(TpmError::Foreign {
-                    index: NV_INDEX + KeySlot::Disk as u32,
-                }),
-                key => Self::Done(key),
-            },
+            Some(Ok(_)) => Self::Done(new.or(loaded)),
             Some(Err(error)) if error.is_transient() => Self::Unavailable,
             Some(Err(TpmError::NotStored { .. })) if new.is_none() => {
                 let key = DiskKey::random(cx);
@@ -154,7 +131,7 @@ impl DiskKeyLookup {
             Some(Err(error)) => {
                 let text = format_args!("no disk key from the TPM: {error}");
                 cx.write_log(Level::Error, "containers", text);
-                Self::Refused(*error)
+                Self::Done(None)
             }
             None => Self::Needed,
         }
@@ -168,21 +145,14 @@ mod tests {
     #[test]
     fn a_changed_bit_or_another_key_is_refused() {
         let [key, other] = [b"a", b"b"].map(|name| DiskKey([7; 32]).derive(name));
-        let tagged = [&b"code"[..], &key.tag(&HashedBytes::new(b"code").digest())].concat();
-        let read = |key: DiskKey, bytes: &[u8]| {
-            key.decrypt(bytes)
-                .or(key.verify(bytes).map(|it| it.bytes().into()))
-        };
-        let (salt, mut value) = ([9; DIGEST_BYTES], *b"code");
-        let tag = cipher::seal(&key.derive(&salt).0, 0, &[], &mut value);
-        for bytes in [[&salt[..], &value, &tag].concat(), tagged] {
-            assert_eq!(read(key, &bytes), Some(b"code".into()));
-            assert_eq!(read(other, &bytes), None);
-            for at in 0..bytes.len() {
-                let mut changed = bytes.clone();
-                changed[at] ^= 1;
-                assert_eq!((read(key, &changed), read(key, &bytes[..at])), (None, None));
-            }
+        let bytes = [&b"code"[..], &key.tag(&HashedBytes::new(b"code").digest())].concat();
+        let read = |key: DiskKey, bytes: &[u8]| key.verify(bytes).map(|it| it.bytes().to_vec());
+        assert_eq!(read(key, &bytes), Some(b"code".into()));
+        assert_eq!(read(other, &bytes), None);
+        for at in 0..bytes.len() {
+            let mut changed = bytes.clone();
+            changed[at] ^= 1;
+            assert_eq!((read(key, &changed), read(key, &bytes[..at])), (None, None));
         }
     }
 }

@@ -34,6 +34,8 @@ type RdbResult<T = ()> = Result<T, RdbError>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 enum RdbError {
+    #[error("it does not start with REDIS or VALKEY")]
+    NotRdb,
     #[error("the end of the file is missing")]
     Truncated,
     #[error("the file is damaged")]
@@ -109,7 +111,7 @@ pub(crate) fn decode_payload(payload: &[u8], to: &WriteContext) -> RedisResult<V
         .ok_or(RedisError::Other(WRONG))?;
     let space = Space {
         quota: to.quota,
-        free_bytes: hard_quota(to.version, to.quota).saturating_sub(to.state.data_bytes()),
+        free_bytes: hard_quota(to.quota).saturating_sub(to.state.data_bytes()),
     };
     let mut input = RdbReader::new(body, to.budget);
     let mut decoder = ValueDecoder::new(input.raw.u8()?, space)?;

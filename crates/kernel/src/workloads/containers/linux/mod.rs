@@ -26,8 +26,7 @@ use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::{Duration, Instant};
 use rayos_editor::plain_text::PlainTextFilter;
 use rayos_oci::{
-    ContainerSpec, Event, ExecIo, ExecSpec, GuestRequest, HostRequest, PORT, VERSION, decode,
-    encode,
+    ContainerSpec, Event, ExecSpec, GuestRequest, HostRequest, PORT, VERSION, decode, encode,
 };
 use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeOwner};
 use serde::de::DeserializeOwned;
@@ -348,10 +347,7 @@ impl ContainerTable {
     }
 
     fn exec_linux(&self, name: &str, spec: ExecSpec) -> Result<VsockStream, &'static str> {
-        let request = match (&spec.user, spec.io) {
-            (None, ExecIo::Log) => HostRequest::Exec(spec.arguments),
-            _ => HostRequest::ExecWith(spec),
-        };
+        let request = HostRequest::Exec(spec);
         let init = self.get(name).and_then(|it| match (&it.linux, it.state) {
             (LinuxState::Running(process), State::Running) => process.init.as_ref(),
             _ => None,
