@@ -5,9 +5,9 @@ use rayos_base::time::Duration;
 use rayos_kernel::cluster::kv::Database;
 use rayos_kernel::storage::Storage;
 use rayos_kernel::workloads::containers;
-use rayos_kernel::workloads::schedule::state::*;
 use rayos_sim::segment::Segment;
 use rayos_sim::{Settings, World, programs};
+use rayos_workloads::state::*;
 
 use crate::assert_contains;
 

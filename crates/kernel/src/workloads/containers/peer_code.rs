@@ -13,7 +13,6 @@ use super::program::{Program, ProgramError};
 use crate::cluster::Cluster;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::schedule::images::{Message, PART_BYTES};
-use crate::workloads::schedule::state::encode;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, HashedBytes};
 use rayos_base::heap::TryGrow;
@@ -21,6 +20,7 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::Duration;
 use rayos_peer::ClusterChannel;
+use rayos_workloads::state::encode;
 use serde::{Deserialize, Serialize};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);

@@ -1,12 +1,6 @@
 //! Starts and stops this node's containers as the plan says.
 
-use super::lease::{NodeLeases, ReplicaAction};
 use super::logs::{ReplicaLog, ServiceLogs};
-use super::migrator::WorkloadMigration;
-use super::state::{
-    LinuxMemory, MigrationOutcome, NodeNumber, Plan, PlannedMigration, Replica, ReplicaCrash,
-    ReplicaId, ReplicaStatus, Resources, ScheduleState, ServiceTemplate, address_of, port_of,
-};
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::container::StdoutBuffer;
@@ -22,6 +16,12 @@ use rayos_base::time::{Duration, Instant};
 use rayos_drivers::devices::entry::DeviceStatus;
 use rayos_platform::memory::guest::METADATA_DIVISOR;
 use rayos_tcp::Tcp;
+use rayos_workloads::lease::{NodeLeases, ReplicaAction};
+use rayos_workloads::migrator::WorkloadMigration;
+use rayos_workloads::state::{
+    LinuxMemory, MigrationOutcome, NodeNumber, Plan, PlannedMigration, Replica, ReplicaCrash,
+    ReplicaId, ReplicaStatus, Resources, ScheduleState, ServiceTemplate, address_of, port_of,
+};
 
 /// How long a program must run before it counts as ready. This keeps a program that fails at once from counting as
 /// ready.

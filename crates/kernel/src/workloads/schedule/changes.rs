@@ -2,11 +2,7 @@
 
 use super::commands::{NO_SERVICE, SERVICE};
 use super::resource::{SchedulerResource, ServiceResource, placement_keys};
-use super::state::{
-    DESIRED_STATE, Placement, PlacementStrategy, Requirements, Resources, ScheduleState, Service,
-    ServiceTemplate,
-};
-use super::{REPLICAS_MAX, SERVICE_OPTIONS_BYTES_MAX, Scheduler, legacy};
+use super::{Scheduler, legacy};
 use crate::cluster::kv::{self, Database, TableUpdate};
 use crate::storage::Storage;
 use crate::storage::commands::files;
@@ -27,6 +23,11 @@ use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
 use rayos_base::verdict::Verdict;
 use rayos_config::Configuration;
+use rayos_workloads::state::{
+    DESIRED_STATE, Placement, PlacementStrategy, Requirements, Resources, ScheduleState, Service,
+    ServiceTemplate,
+};
+use rayos_workloads::{REPLICAS_MAX, SERVICE_OPTIONS_BYTES_MAX};
 
 pub(super) const RUN_OPTIONS: Argument = options_of!(run_options());
 

@@ -4,7 +4,6 @@
 //! own containers and machines; those of other nodes are missing from the capacities that these report.
 
 use super::resource::{ServiceResource, options_bytes_max};
-use super::state::{LinuxMemory, NodeNumber, NodeReport, ServiceTemplate};
 use super::{Scheduler, agent};
 use crate::cluster::kv::Database;
 use crate::subsystem::KernelContext;
@@ -16,6 +15,7 @@ use rayos_base::sorted::SortedMap;
 use rayos_config::{Claim, Claims, Configuration, Resource};
 use rayos_proxy::BALANCERS_MAX;
 use rayos_tcp::limits::TCP_LISTENERS_MAX;
+use rayos_workloads::state::{LinuxMemory, NodeNumber, NodeReport, ServiceTemplate};
 
 /// The ports that the load balancers leave.
 const WORKLOAD_PORTS_MAX: usize = TCP_LISTENERS_MAX - BALANCERS_MAX;

@@ -4,8 +4,6 @@ use super::Scheduler;
 use super::changes::{RUN_OPTIONS, ServiceSpec};
 use super::images::nodes_with_image;
 use super::overview::ServiceState;
-use super::placement::PlacementRequest;
-use super::state::{NodeNumber, Replica, ReplicaStatus, Resources, ScheduleState, Service};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -13,6 +11,10 @@ use alloc::vec::Vec;
 use rayos_base::report::{Report, Value};
 use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::{SortedMap, SortedSet};
+use rayos_workloads::placement::PlacementRequest;
+use rayos_workloads::state::{
+    NodeNumber, Replica, ReplicaStatus, Resources, ScheduleState, Service,
+};
 
 pub(super) const NO_SERVICE: &str = "no such service; see schedule status";
 pub(super) const SERVICE: Argument = required("SERVICE", ArgumentKind::Text);

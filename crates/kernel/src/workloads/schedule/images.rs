@@ -4,7 +4,6 @@
 //! image is stored only if it matches its digest.
 
 use super::logs::{LogMessage, ServiceLogs};
-use super::state::{NodeNumber, ScheduleState, decode, encode};
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::storage::Storage;
@@ -23,6 +22,7 @@ use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
 use rayos_fat::files::{FileAction, FileOwner, FileTask};
 use rayos_peer::ClusterChannel;
+use rayos_workloads::state::{NodeNumber, ScheduleState, decode, encode};
 use serde::{Deserialize, Serialize};
 
 /// Size of each transferred part of an image. It is small enough not to delay the leader's heartbeats.

@@ -6,13 +6,13 @@
 use super::Scheduler;
 use super::changes::commit;
 use super::resource::{SchedulerResource, ServiceResource};
-use super::state::{DesiredState, PlacementPolicy};
 use crate::cluster::kv::Database;
 use crate::subsystem::{CONFIGURE_TIMEOUT, ConfigChange, Failure, KernelContext};
 use alloc::string::String;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::Duration;
 use rayos_config::{Configuration, Kind, Resource};
+use rayos_workloads::state::{DesiredState, PlacementPolicy};
 use serde::{Deserialize, Serialize};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);

@@ -5,7 +5,6 @@
 use super::Scheduler;
 use super::commands::{SERVICE, service};
 use super::images::Message;
-use super::state::{NodeNumber, Plan, ReplicaId, encode};
 use super::subsystem::node;
 use crate::cluster::Cluster;
 use crate::subsystem::*;
@@ -21,6 +20,7 @@ use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedSet;
 use rayos_base::time::Duration;
 use rayos_peer::ClusterChannel;
+use rayos_workloads::state::{NodeNumber, Plan, ReplicaId, encode};
 use serde::{Deserialize, Serialize};
 
 const DEFAULT_LINES: usize = 20;

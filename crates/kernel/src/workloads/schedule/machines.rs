@@ -1,12 +1,6 @@
 //! Starts, stops and moves this node's virtual machines as the plan says.
 
 use super::agent::{DRAIN_MAX, crash_status, status_after_failed_start};
-use super::lease::{NodeLeases, ReplicaAction};
-use super::migrator::WorkloadMigration;
-use super::state::{
-    MigrationOutcome, MigrationStats, NodeNumber, Plan, PlannedMigration, Replica, ReplicaId,
-    ReplicaStatus, ScheduleState, UNKNOWN_CONNECTIONS,
-};
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::Guests;
 use crate::workloads::vm::scheduled::{MachineState, MigrationHandle};
@@ -16,6 +10,12 @@ use rayos_base::digest::sha256;
 use rayos_base::failure::Failure;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
+use rayos_workloads::lease::{NodeLeases, ReplicaAction};
+use rayos_workloads::migrator::WorkloadMigration;
+use rayos_workloads::state::{
+    MigrationOutcome, MigrationStats, NodeNumber, Plan, PlannedMigration, Replica, ReplicaId,
+    ReplicaStatus, ScheduleState, UNKNOWN_CONNECTIONS,
+};
 
 /// How long a guest must run before it counts as ready. This keeps a guest that fails at once from counting as ready.
 const READY_AFTER: Duration = Duration::from_secs(1);

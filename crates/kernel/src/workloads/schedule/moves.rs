@@ -1,12 +1,7 @@
 //! `schedule migrate`, `move` and `drain`: move containers between nodes.
 
 use super::changes::{commit, refreshed_state, store, store_and_report};
-use super::placement::PlacementRequest;
-use super::planner::migration_blocker;
 use super::resource::SchedulerResource;
-use super::state::{
-    DesiredEntry, MigrationResult, NodeNumber, Replica, ScheduleState, UNKNOWN_CONNECTIONS,
-};
 use super::{Scheduler, subsystem};
 use crate::cluster::kv::Database;
 use crate::subsystem::*;
@@ -16,6 +11,11 @@ use alloc::string::{String, ToString};
 use rayos_base::oneshot::channel;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
+use rayos_workloads::placement::PlacementRequest;
+use rayos_workloads::planner::migration_blocker;
+use rayos_workloads::state::{
+    DesiredEntry, MigrationResult, NodeNumber, Replica, ScheduleState, UNKNOWN_CONNECTIONS,
+};
 
 /// Timeout of these commands. It is long because other migrations may have to finish first.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);

@@ -4,7 +4,6 @@
 
 use super::Scheduler;
 use super::commands::{replica_state, service_state, warn};
-use super::state::{NodeNumber, ReplicaStatus, ScheduleState};
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::net::network::Network;
@@ -19,6 +18,7 @@ use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_peer::PeerState;
 use rayos_raft::MemberRole;
+use rayos_workloads::state::{NodeNumber, ReplicaStatus, ScheduleState};
 
 /// These need no capability, so users with limits can run them. They must not show options, environments or output.
 pub(super) const COMMANDS: CommandTable = &[

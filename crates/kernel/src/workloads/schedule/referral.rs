@@ -1,12 +1,12 @@
 //! Says where a workload runs when `containers` or `vm` cannot find it here.
 
-use super::state::ScheduleState;
 use super::subsystem::node;
 use crate::subsystem::{CommandRequest, KernelContext};
 use crate::workloads::containers::Containers;
 use crate::workloads::vm::Guests;
 use alloc::format;
 use alloc::string::String;
+use rayos_workloads::state::ScheduleState;
 
 /// Returns the error for a command that names a service, or a replica on another node.
 pub(super) fn refer(

@@ -2,13 +2,9 @@
 //!
 //! Invariant: the desired state depends only on replicated data, so every leader plans the same.
 
+use super::Scheduler;
 use super::changes::{OPTIONS, ServiceSpec, has_exclusive_resource};
 use super::legacy::{self, ImportMarker};
-use super::state::{
-    DesiredState, NodeNumber, Placement, PlacementPolicy, PlacementStrategy, Service,
-    ServiceTemplate, encode,
-};
-use super::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, SERVED_REPLICAS_MAX, Scheduler};
 use crate::subsystem::{Controller, Failure, KernelContext};
 use crate::workloads::containers::{
     ContainerSettings, ImageResource, RestartPolicy, RunOptions, as_strs, option_keys,
@@ -20,11 +16,15 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::digest::sha256;
 use rayos_base::options::OptionSpec;
-use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedSet;
 use rayos_config::{
     Claim, Configuration, Kind, OptionMap, Resource, ResourceError, ResourceKey, Schema,
 };
+use rayos_workloads::state::{
+    DesiredState, NodeNumber, Placement, PlacementPolicy, PlacementStrategy, Service,
+    ServiceTemplate, encode,
+};
+use rayos_workloads::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, SERVED_REPLICAS_MAX};
 use serde::{Deserialize, Serialize};
 
 pub(super) const CONTROLLER: Controller = Controller {
@@ -174,20 +174,6 @@ impl ServiceResource {
         spec.settings.digest = image.digest;
         spec.adopt_image_defaults(config);
         Ok(spec)
-    }
-}
-
-impl ServiceTemplate {
-    /// Encodes all but the revision and the order of different options, which a resource does not keep.
-    pub(super) fn content(&self) -> Vec<u8> {
-        let mut options =
-            Vec::from_iter(
-                self.options
-                    .chunks(if self.needs.is_machine() { 1 } else { 2 }),
-            );
-        let count = options.iter().take_while(|it| it[0] != "--").count();
-        options[..count].sort_indirect_by_key(|it| &it[0]);
-        encode(&(&self.needs, &self.image, self.digest, options))
     }
 }
 

@@ -4,15 +4,9 @@
 
 use super::agent::{ContainerAgent, ContainerMover, ResourceGauge};
 use super::images::{ImageReplicator, reported_images};
-use super::lease::{HEARTBEAT_INTERVAL, NodeLeases};
 use super::machines::{MachineAgent, MachineMover};
-use super::migrator::{Migrator, WorkloadMigration};
+use super::referral;
 use super::resource::{self, ConfiguredService};
-use super::state::{
-    self, MigrationOutcome, NodeNumber, NodeReport, Plan, PlannedMigration, ScheduleReader,
-    ScheduleState, address_of, port_of,
-};
-use super::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, planner, referral};
 use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, SystemResult, TableUpdate};
 use crate::net::directory::ServiceListings;
@@ -32,6 +26,13 @@ use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
 use rayos_config::{Claims, Configuration};
 use rayos_socket::packet::Endpoint;
+use rayos_workloads::lease::{HEARTBEAT_INTERVAL, NodeLeases};
+use rayos_workloads::migrator::{Migrator, WorkloadMigration};
+use rayos_workloads::state::{
+    self, MigrationOutcome, NodeNumber, NodeReport, Plan, PlannedMigration, ScheduleReader,
+    ScheduleState, address_of, port_of,
+};
+use rayos_workloads::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, planner};
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &[
@@ -51,7 +52,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         super::overview::COMMANDS,
     ],
     controllers: &[resource::CONTROLLER],
-    limits: &[super::LIMITS],
+    limits: &[rayos_workloads::LIMITS],
     ..SubsystemEntry::with_constructor(|_| Box::<Scheduler>::default())
 };
 

@@ -1,7 +1,6 @@
-//! Tests the cluster scheduler on a modelled log and in whole kernels.
+//! Tests the cluster scheduler in whole kernels.
 
 mod application;
 mod kernels;
 mod migration;
-mod model;
-mod runs;
+mod packing;

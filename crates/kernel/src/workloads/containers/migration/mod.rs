@@ -33,8 +33,8 @@ use rayos_base::membership::is_on_cluster_network;
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::bulk::BulkService;
 use rayos_wasi::transit::{DirtyPageScanner, EngineMigration, MigrationGoal};
+use rayos_workloads::state::{MigrationOutcome, MigrationStats};
 use saved::{SavedContainer, SavedLinks};
-use serde::{Deserialize, Serialize};
 use wire::{UNEXPECTED_MESSAGE, VERSION, bulk_streams, decode};
 
 const ENDED: &str = "the container has stopped";
@@ -57,29 +57,6 @@ pub struct MigrationTicket {
     pub is_source: bool,
     pub other_node: u8,
     pub destination: IpAddr,
-}
-
-/// The final result of a migration on one node.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum MigrationOutcome {
-    /// The migration failed for the given reason, and the source still has the container.
-    Kept(String),
-    /// The source has handed the container over. Statistics are included if the destination confirmed that the
-    /// container is running.
-    Left(Option<MigrationStats>),
-    /// The container is running on the destination. `broken` is the number of connections that were lost.
-    Arrived { broken: usize },
-    /// The migration failed for the given reason before the destination ran the container.
-    Missed(String),
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct MigrationStats {
-    /// The downtime in nanoseconds. It starts before the source's last slice, and ends when the source receives
-    /// `Running`.
-    pub pause_ns: u64,
-    pub sent_bytes: u64,
-    pub connections: usize,
 }
 
 pub struct Migration {

@@ -4,11 +4,10 @@
 //! feasible.
 
 use super::model::{Bug, CAPACITY, Model, STEPS_PER_S};
+use crate::planner::next_plan;
+use crate::state::*;
 use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
-use rayos_kernel::workloads::schedule::planner::next_plan;
-use rayos_kernel::workloads::schedule::state::*;
-use rayos_sim::packing;
 use std::collections::BTreeSet;
 
 fn service(group: &str, replicas: usize, memory_bytes: u64) -> Service {
@@ -315,14 +314,6 @@ fn measured_use_counts_where_nothing_is_reserved() {
             node,
             "{strategy:?}"
         );
-    }
-}
-
-#[test]
-fn recorded_requests_are_packed_or_refused() {
-    assert!(packing::replay(&"0.25, 0.1\n".repeat(9)).is_ok());
-    for text in ["", "0.5", "2,0", "nan,0", &"1,1\n".repeat(300)] {
-        assert!(packing::replay(text).is_err(), "{text}");
     }
 }
 

@@ -8,11 +8,8 @@
 use super::REPLICAS_MAX;
 use super::placement::PlacementRequest;
 use super::state::{
-    NodeNumber, Plan, Replica, ReplicaId, ReplicaPhase, Rollout, ScheduleState, ServiceTemplate,
-    port_of,
-};
-use crate::workloads::schedule::state::{
-    MigrationOutcome, MigrationResult, PastMigration, PlannedMigration,
+    MigrationOutcome, MigrationResult, NodeNumber, PastMigration, Plan, PlannedMigration, Replica,
+    ReplicaId, ReplicaPhase, Rollout, ScheduleState, ServiceTemplate, port_of,
 };
 use alloc::format;
 use alloc::string::{String, ToString};

@@ -6,10 +6,7 @@
 //! Each plan is stored in a field named by its number and is never overwritten; only the highest number counts. If two
 //! leaders build on the same plan, only one succeeds, and a late write has no effect.
 
-pub use crate::workloads::containers::migration::{MigrationOutcome, MigrationStats};
-
 use super::lease::NodeLeases;
-use crate::cluster::kv::{FieldCondition, TableUpdate};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::{vec, vec::Vec};
@@ -19,11 +16,12 @@ use rayos_base::membership::is_on_cluster_network;
 use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Instant;
+use rayos_redis::state::system::{FieldCondition, TableUpdate};
 use rayos_redis::state::value::Hash;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-pub(super) const DESIRED_STATE: &str = "schedule:wishes";
+pub const DESIRED_STATE: &str = "schedule:wishes";
 const PLANS: &str = "schedule:plans";
 const REPORTS: &str = "schedule:reports";
 /// The format version, stored as the first byte of every value. Change it when the types in `state.rs` change.
@@ -158,6 +156,20 @@ pub struct ServiceTemplate {
     pub is_served: bool,
 }
 
+impl ServiceTemplate {
+    /// Encodes all but the revision and the order of different options, which a resource does not keep.
+    pub fn content(&self) -> Vec<u8> {
+        let mut options =
+            Vec::from_iter(
+                self.options
+                    .chunks(if self.needs.is_machine() { 1 } else { 2 }),
+            );
+        let count = options.iter().take_while(|it| it[0] != "--").count();
+        options[..count].sort_indirect_by_key(|it| &it[0]);
+        encode(&(&self.needs, &self.image, self.digest, options))
+    }
+}
+
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Service {
     pub replicas: usize,
@@ -211,6 +223,29 @@ pub struct PlannedMigration {
     pub number: u32,
     pub to: NodeNumber,
     pub request_id: Option<u32>,
+}
+
+/// The final result of a migration on one node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum MigrationOutcome {
+    /// The migration failed for the given reason, and the source still has the container.
+    Kept(String),
+    /// The source has handed the container over. Statistics are included if the destination confirmed that the
+    /// container is running.
+    Left(Option<MigrationStats>),
+    /// The container is running on the destination. `broken` is the number of connections that were lost.
+    Arrived { broken: usize },
+    /// The migration failed for the given reason before the destination ran the container.
+    Missed(String),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MigrationStats {
+    /// The downtime in nanoseconds. It starts before the source's last slice, and ends when the source receives
+    /// `Running`.
+    pub pause_ns: u64,
+    pub sent_bytes: u64,
+    pub connections: usize,
 }
 
 /// A migration that is over, or was not possible.

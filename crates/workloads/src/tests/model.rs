@@ -1,17 +1,17 @@
-//! A model that runs the kernel's planner and leases on unreliable nodes.
+//! A model that runs the planner and leases on unreliable nodes.
 //!
 //! The nodes crash, lag, lose contact, and disagree about who the leader is.
 
+use crate::lease::{HEARTBEAT_INTERVAL, NodeLeases, ReplicaAction};
+use crate::migrator::{Migrator, WorkloadMigration};
+use crate::planner::next_plan;
+use crate::state::*;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
-use rayos_kernel::workloads::schedule::lease::{HEARTBEAT_INTERVAL, NodeLeases, ReplicaAction};
-use rayos_kernel::workloads::schedule::migrator::{Migrator, WorkloadMigration};
-use rayos_kernel::workloads::schedule::planner::next_plan;
-use rayos_kernel::workloads::schedule::state::*;
 use std::collections::BTreeMap;
 
-pub const STEPS_PER_S: u64 = 4;
-pub const CAPACITY: Resources = Resources {
+pub(super) const STEPS_PER_S: u64 = 4;
+pub(super) const CAPACITY: Resources = Resources {
     cpu_percent: 100,
     memory_bytes: 100,
     containers: 8,
@@ -19,7 +19,7 @@ pub const CAPACITY: Resources = Resources {
 };
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Bug {
+pub(super) enum Bug {
     RunsWithoutLease,
     LatePlanWins,
     NobodyIsGone,
@@ -35,7 +35,7 @@ enum Write {
 }
 
 #[derive(Default)]
-pub struct Node {
+pub(super) struct Node {
     pub is_off: bool,
     pub is_cut: bool,
     pub leads: bool,
@@ -94,7 +94,7 @@ impl WorkloadMigration for Node {
     }
 }
 
-pub struct Model {
+pub(super) struct Model {
     pub nodes: Vec<Node>,
     pub desired: DesiredState,
     pub prng: Prng,
@@ -106,7 +106,7 @@ pub struct Model {
 }
 
 impl Model {
-    pub fn new(prng: Prng, nodes: usize, bug: Option<Bug>) -> Self {
+    pub(super) fn new(prng: Prng, nodes: usize, bug: Option<Bug>) -> Self {
         let nodes = (0..nodes)
             .map(|index| Node {
                 number: index as NodeNumber + 1,
@@ -125,7 +125,7 @@ impl Model {
         }
     }
 
-    pub fn update_desired(&mut self, change: impl FnOnce(&mut DesiredState)) {
+    pub(super) fn update_desired(&mut self, change: impl FnOnce(&mut DesiredState)) {
         change(&mut self.desired);
         let mut desired = self.desired.clone();
         if self.bug == Some(Bug::GroupsAreIgnored) {
@@ -138,7 +138,7 @@ impl Model {
     }
 
     /// Runs one step. With `is_late`, writes overtake each other and nodes lag behind the log.
-    pub fn step(&mut self, is_late: bool) {
+    pub(super) fn step(&mut self, is_late: bool) {
         self.steps += 1;
         for source in 0..self.nodes.len() {
             self.hand_over(source, is_late);
@@ -212,7 +212,7 @@ impl Model {
         Some(())
     }
 
-    pub fn running<'a>(
+    pub(super) fn running<'a>(
         &'a self,
         service: &'a str,
     ) -> impl Iterator<Item = &'a (Replica, ReplicaStatus)> {
@@ -224,7 +224,7 @@ impl Model {
 }
 
 impl Node {
-    pub fn crash(&mut self) {
+    pub(super) fn crash(&mut self) {
         *self = Self {
             is_off: true,
             number: self.number,
