@@ -42,6 +42,7 @@ mod resource;
 mod scheduled;
 mod secrets;
 mod sections;
+pub(super) mod service;
 mod settings;
 pub mod sizing;
 #[cfg(target_os = "none")]
@@ -55,12 +56,11 @@ pub(super) use self::commands::resolve_image;
 pub(super) use self::container::{Container, State as ContainerState};
 pub use self::images::IMAGE_TIMEOUT;
 pub(super) use self::images::{
-    ImageResource, command_task, configured_digests, image_task, image_with_digest,
-    path_of as image_path, resolve_reference,
+    ImageResource, command_task, configured_digests, image_task, path_of as image_path,
 };
 pub(super) use self::loader::LOAD_TIMEOUT;
 pub use self::peer_code::CodeMessage;
-pub(super) use self::resource::{RunOptions, as_strs, option_keys};
+pub(super) use self::resource::as_strs;
 pub use self::secrets::SECRET_BYTES_MAX;
 pub(super) use self::settings::{ContainerSettings, RestartPolicy};
 pub use self::throttle::ProgramUsage;

@@ -3,12 +3,12 @@
 use super::container::{Container, InstanceSlot, State};
 use super::links::{Link, Pipe};
 use super::program::ProgramError;
+use super::service::exposed_port;
 use super::{ContainerSettings, Counters};
 use crate::clients::NetClients;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use crate::workloads::name::Name;
-use crate::workloads::schedule::exposed_port;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;

@@ -1,10 +1,10 @@
 //! Commands that show or change single options of a service.
 
-use super::changes::{ServiceSpec, commit, deploy, revise, run_options};
+use super::changes::{commit, deploy, revise, run_options};
 use super::commands::{NO_SERVICE, SERVICE};
-use super::resource::ServiceResource;
 use crate::storage::commands::files::owner_for;
 use crate::subsystem::*;
+use crate::workloads::containers::service::{ServiceResource, ServiceSpec};
 use crate::workloads::containers::{as_strs, command_task, image_task};
 use alloc::format;
 use alloc::string::String;

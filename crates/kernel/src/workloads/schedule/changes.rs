@@ -1,33 +1,32 @@
 //! `schedule run`, `scale` and other commands that set the desired state.
 
 use super::commands::{NO_SERVICE, SERVICE};
-use super::resource::{SchedulerResource, ServiceResource, placement_keys};
+use super::resource::SchedulerResource;
 use super::{Scheduler, legacy};
 use crate::cluster::kv::{self, Database, TableUpdate};
 use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::*;
-use crate::workloads::containers::{
-    self, ContainerOptions, ContainerSettings, RestartPolicy, command_task, compose, image_task,
+use crate::workloads::containers::service::{
+    OPTIONS, ServiceResource, ServiceSpec, placement_keys,
 };
-use crate::workloads::{name, vm};
+use crate::workloads::containers::{self, ContainerOptions, command_task, compose, image_task};
+use crate::workloads::vm;
 use alloc::boxed::Box;
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::failure::{Failure, excerpt};
-use rayos_base::membership::parse_node_id;
+use rayos_base::failure::Failure;
 use rayos_base::options::OptionSpec;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
 use rayos_base::verdict::Verdict;
 use rayos_config::Configuration;
+use rayos_workloads::REPLICAS_MAX;
 use rayos_workloads::state::{
-    DESIRED_STATE, Placement, PlacementStrategy, Requirements, Resources, ScheduleState, Service,
-    ServiceTemplate,
+    DESIRED_STATE, PlacementStrategy, ScheduleState, Service, ServiceTemplate,
 };
-use rayos_workloads::{REPLICAS_MAX, SERVICE_OPTIONS_BYTES_MAX};
 
 pub(super) const RUN_OPTIONS: Argument = options_of!(run_options());
 
@@ -60,32 +59,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
-pub(super) const OPTIONS: &[OptionSpec<ServiceSpec>] = choices! { it, word;
-    "--replicas COUNT" "how many copies to keep running",
-        "a number" => it.replicas = Some(word.parse::<u16>().ok()?.into());
-    "--group NAME" "its placement group",
-        "at most 32 letters, digits, - or _" => it.needs.group = name::parse(word)?.to_string();
-    "--placement POLICY" "spread, cluster, partition or anti-affinity",
-        "spread, cluster, partition or anti-affinity" =>
-        it.needs.placement = Placement::parse(word)?;
-    "--node NODE" "run only on this node",
-        "the number of a node" => it.needs.node = Some(parse_node_id(word).ok()?);
-    "--priority NUMBER" "from 0 to 255; higher ones displace lower ones",
-        "a number from 0 to 255" => it.needs.priority = word.parse().ok()?;
-    "--gpus COUNT" "how many GPUs a replica needs",
-        "a number" => it.needs.resources.gpus = word.parse().ok()?;
-    "--exclusive" "never run a replica beside its replacement",
-        "true or false" => it.needs.is_exclusive = word.parse().ok()?;
-};
-const DEPLOY_KEYS: &str =
-    "replicas, group, placement, node, priority, gpus or exclusive as a key of deploy";
-/// Maximum length of a service name. It leaves space for the replica number in a container's name.
-const NAME_BYTES_MAX: usize = name::NAME_BYTES_MAX - 11;
-/// Default memory size, which is enough for a small Rust program with its 1 MiB stack.
-const DEFAULT_MEMORY_BYTES: usize = 2 << 20;
 const NO_DISTSTORE: &str = "--volume needs distributed storage; add --node NUMBER for a local volume, or run diststore start on three nodes or more";
-const VOLUMES_STAY: &str =
-    "a service with a local volume must be pinned to a node; add --node NUMBER";
 
 /// Refreshes and returns this node's view of the state.
 pub(super) fn refreshed_state(cx: &mut KernelContext) -> &ScheduleState {
@@ -372,211 +346,4 @@ fn policy(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
         ))
     };
     edit_schedule(call, cx, Box::new(move |config, _| config.update("", set)))
-}
-
-pub(super) fn option_names() -> impl Iterator<Item = &'static str> {
-    OPTIONS.iter().map(|it| it.name)
-}
-
-/// Returns the key in a Compose file's `deploy` section that corresponds to a scheduler option.
-fn deploy_key(option: &str) -> Option<String> {
-    option_names()
-        .any(|it| it == option)
-        .then(|| option[2..].into())
-}
-
-/// Whether two virtual machines with these options would conflict.
-pub(super) fn has_exclusive_resource(options: &[String]) -> bool {
-    options
-        .iter()
-        .any(|it| it.starts_with("disk=") || it.starts_with("mac="))
-}
-
-/// A service as specified by the user.
-pub(super) struct ServiceSpec {
-    pub settings: ContainerSettings,
-    /// The desired number of replicas. `None` keeps the current number.
-    pub replicas: Option<usize>,
-    pub needs: Requirements,
-    /// The options of `vm create`. A virtual machine uses only the name and the image from `settings`.
-    machine: Option<Vec<String>>,
-    has_default_memory: bool,
-    pub is_linux: bool,
-}
-
-impl ServiceSpec {
-    pub(super) fn parse(image: &str, arguments: &[&str]) -> Result<Self, Failure> {
-        let (mut own, mut others) = (Vec::new(), Vec::new());
-        let mut arguments = arguments.iter().copied();
-        while let Some(argument) = arguments.next() {
-            match argument {
-                "--" => others.extend([argument].into_iter().chain(&mut arguments)),
-                "--exclusive" => own.push(("exclusive".into(), "true".into())),
-                _ if let Some(key) = deploy_key(argument) => {
-                    own.push((key, arguments.next().unwrap_or_default().into()))
-                }
-                _ if argument == "-d" => {}
-                _ if let Some((option, value)) = argument.split_once('=') => {
-                    match deploy_key(option) {
-                        Some(key) => own.push((key, value.into())),
-                        None => others.push(argument),
-                    }
-                }
-                _ => others.extend([argument].into_iter().chain(arguments.next())),
-            }
-        }
-        let settings = ContainerSettings::new(image, RestartPolicy::Always);
-        Self::new(settings.with_options(&others)?, &own)
-    }
-
-    pub(super) fn parse_vm(name: &str, arguments: &[&str]) -> Result<Self, Failure> {
-        let (of_machine, own): (Vec<&str>, Vec<_>) = arguments
-            .iter()
-            .partition(|it| it.contains('=') && !it.starts_with('-'));
-        let machine = vm::settings::VmSettings::parse(name, &of_machine)?;
-        let mut options = own.iter().filter_map(|it| it.split('=').next());
-        if let Some(other) = options.find(|it| it.starts_with('-') && deploy_key(it).is_none()) {
-            return Err(Failure::malformed(format_args!(
-                "{} is not an option of a virtual machine; see help schedule",
-                excerpt(other)
-            )));
-        }
-        let mut it = Self::parse("machine", &own)?;
-        (
-            it.needs.resources.containers,
-            it.needs.resources.memory_bytes,
-        ) = (0, machine.memory_bytes as u64);
-        if !own.iter().any(|argument| argument.starts_with("--group")) {
-            it.needs.group = name.into();
-        }
-        if !machine.volume.is_empty() && it.needs.node.is_none() {
-            return Err(Failure::malformed(format_args!("{VOLUMES_STAY}")));
-        }
-        it.needs.is_exclusive |= has_exclusive_resource(&machine.options);
-        (it.settings.name, it.settings.image, it.machine) =
-            (machine.name, machine.kernel, Some(machine.options));
-        it.validated()
-    }
-
-    pub(super) fn new(
-        mut settings: ContainerSettings,
-        options: &[(String, String)],
-    ) -> Result<Self, Failure> {
-        let has_default_memory = settings.memory_bytes == 0;
-        if has_default_memory {
-            settings.memory_bytes = DEFAULT_MEMORY_BYTES;
-        }
-        let resources = Resources {
-            // A whole core is the default and means no limit; it reserves nothing.
-            cpu_percent: settings.cpu_percent % 100,
-            memory_bytes: settings.memory_bytes as u64,
-            containers: 1,
-            gpus: 0,
-            network_bytes_per_s: settings.network_bytes_per_s.unwrap_or(0),
-            // Only volumes use disk space; a container's other files are in memory.
-            disk_bytes: settings
-                .disk_bytes
-                .filter(|_| !settings.volumes.is_empty())
-                .unwrap_or(0),
-        };
-        let needs = Requirements {
-            resources,
-            group: settings.name.to_string(),
-            ..Requirements::default()
-        };
-        let mut spec = Self {
-            settings,
-            replicas: None,
-            needs,
-            machine: None,
-            has_default_memory,
-            is_linux: false,
-        };
-        for (option, value) in options {
-            spec.set(option, value).map_err(|expected| {
-                Failure::malformed(format_args!(
-                    "invalid {} \"{}\"; expected {expected}",
-                    excerpt(option),
-                    excerpt(value)
-                ))
-            })?;
-        }
-        spec.needs.is_exclusive |= spec.has_distributed_volumes();
-        spec.validated()
-    }
-
-    pub(super) const fn has_distributed_volumes(&self) -> bool {
-        !self.settings.volumes.is_empty() && self.needs.node.is_none()
-    }
-
-    /// Returns a volume that both services name.
-    pub(super) fn common_volume(&self, other: &Self) -> Option<&str> {
-        let mut names = self.settings.volumes.iter().map(|it| it.0.as_str());
-        names.find(|name| {
-            other
-                .settings
-                .volumes
-                .iter()
-                .any(|it| it.0.as_str() == *name)
-        })
-    }
-
-    /// Applies the image's default memory limit, and makes a Linux service with volumes exclusive.
-    pub(super) fn adopt_image_defaults(&mut self, config: &Configuration) {
-        let Some(image) = containers::image_with_digest(config, self.settings.digest) else {
-            return;
-        };
-        self.is_linux = image.is_linux;
-        // Only one machine at a time can mount an ext4 file system.
-        self.needs.is_exclusive |= image.is_linux && !self.settings.volumes.is_empty();
-        if self.has_default_memory
-            && let Some(bytes) = image.memory_mib.map(|it| (it.get() as usize) << 20)
-        {
-            (
-                self.settings.memory_bytes,
-                self.needs.resources.memory_bytes,
-            ) = (bytes, bytes as u64);
-        }
-    }
-
-    fn set(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
-        let choice = OPTIONS.iter().find(|it| it.name[2..] == *key);
-        let choice = choice.ok_or(DEPLOY_KEYS)?;
-        (choice.set)(self, value).ok_or(choice.expected)
-    }
-
-    fn validated(self) -> Result<Self, Failure> {
-        let settings = &self.settings;
-        let bytes: usize = self.template(0).options.iter().map(String::len).sum();
-        let why = if settings.name.len() > NAME_BYTES_MAX || settings.name.contains('_') {
-            "invalid service name; use at most 21 letters, digits and -"
-        } else if !settings.ports.is_empty() {
-            "replicas cannot share a port of the node; use --expose PORT to serve them through the mesh"
-        } else if settings.network.is_some() {
-            "replicas always use the cluster network; leave out --network"
-        } else if settings.pod.is_some() {
-            "pods cannot be scheduled; use containers run"
-        } else if settings.restart != RestartPolicy::Always {
-            "replicas are always restarted; leave out --restart"
-        } else if bytes > SERVICE_OPTIONS_BYTES_MAX {
-            "the options are longer than 2048 bytes"
-        } else {
-            return Ok(self);
-        };
-        Err(Failure::malformed(format_args!("{why}")))
-    }
-
-    pub(super) fn template(&self, revision: u32) -> ServiceTemplate {
-        ServiceTemplate {
-            revision,
-            needs: self.needs.clone(),
-            image: self.settings.image.clone(),
-            digest: self.settings.digest,
-            options: self
-                .machine
-                .clone()
-                .unwrap_or_else(|| self.settings.to_arguments()),
-            is_served: !self.settings.exposed.is_empty(),
-        }
-    }
 }

@@ -3,10 +3,11 @@
 //! The node that takes a command checks them before it proposes the change, so replicas decide nothing. It counts its
 //! own containers and machines; those of other nodes are missing from the capacities that these report.
 
-use super::resource::{ServiceResource, options_bytes_max};
+use super::resource::options_bytes_max;
 use super::{Scheduler, agent};
 use crate::cluster::kv::Database;
 use crate::subsystem::KernelContext;
+use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::containers::{CONTAINERS_MAX, Containers};
 use crate::workloads::demand::Demand;
 use crate::workloads::vm::{GUESTS_MAX, Guests};

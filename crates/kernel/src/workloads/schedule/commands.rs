@@ -1,10 +1,11 @@
 //! `schedule`: what runs where, and why.
 
 use super::Scheduler;
-use super::changes::{RUN_OPTIONS, ServiceSpec};
+use super::changes::RUN_OPTIONS;
 use super::images::nodes_with_image;
 use super::overview::ServiceState;
 use crate::subsystem::*;
+use crate::workloads::containers::service::ServiceSpec;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;

@@ -5,9 +5,10 @@
 
 use super::Scheduler;
 use super::changes::commit;
-use super::resource::{SchedulerResource, ServiceResource};
+use super::resource::SchedulerResource;
 use crate::cluster::kv::Database;
 use crate::subsystem::{CONFIGURE_TIMEOUT, ConfigChange, Failure, KernelContext};
+use crate::workloads::containers::service::ServiceResource;
 use alloc::string::String;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::Duration;

@@ -21,5 +21,4 @@ mod subsystem;
 
 pub(super) use changes::apply_text;
 pub use moves::{drain_this_node, has_replicas_here, movable_count};
-pub(super) use resource::{all_services, exposed_port, running_services, service_key};
 pub use subsystem::{ENTRY, Scheduler};

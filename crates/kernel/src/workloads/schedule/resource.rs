@@ -3,26 +3,18 @@
 //! Invariant: the desired state depends only on replicated data, so every leader plans the same.
 
 use super::Scheduler;
-use super::changes::{OPTIONS, ServiceSpec, has_exclusive_resource};
 use super::legacy::{self, ImportMarker};
 use crate::subsystem::{Controller, Failure, KernelContext};
-use crate::workloads::containers::{
-    ContainerSettings, ImageResource, RestartPolicy, RunOptions, as_strs, option_keys,
-    resolve_reference,
-};
-use crate::workloads::vm;
+use crate::workloads::containers::ImageResource;
+use crate::workloads::containers::service::{ServiceResource, ServiceSpec, has_exclusive_resource};
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::sha256;
-use rayos_base::options::OptionSpec;
 use rayos_base::sorted::SortedSet;
-use rayos_config::{
-    Claim, Configuration, Kind, OptionMap, Resource, ResourceError, ResourceKey, Schema,
-};
+use rayos_config::{Configuration, Kind, Resource, ResourceError, Schema};
 use rayos_workloads::state::{
-    DesiredState, NodeNumber, Placement, PlacementPolicy, PlacementStrategy, Service,
-    ServiceTemplate, encode,
+    DesiredState, NodeNumber, PlacementPolicy, PlacementStrategy, Service, ServiceTemplate, encode,
 };
 use rayos_workloads::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, SERVED_REPLICAS_MAX};
 use serde::{Deserialize, Serialize};
@@ -67,145 +59,6 @@ impl Default for SchedulerResource {
             drained: SortedSet::new(),
         }
     }
-}
-
-/// A service of containers, or of virtual machines if it has no image.
-#[derive(Serialize, Deserialize)]
-pub(super) struct ServiceResource {
-    #[serde(default = "one")]
-    pub replicas: usize,
-    /// Another number repeats an update that was rolled back.
-    pub retry: Option<u32>,
-    #[serde(flatten)]
-    run: RunOptions,
-}
-
-const fn one() -> usize {
-    1
-}
-
-impl Resource for ServiceResource {
-    const KIND: Kind = Kind::named("service");
-
-    fn claims(&self) -> Vec<Claim> {
-        [
-            Claim::new("services", SCHEDULED_SERVICES_MAX, 1),
-            Claim::new("replicas", REPLICAS_MAX, self.replicas),
-        ]
-        .into()
-    }
-}
-
-pub(super) fn placement_keys() -> Vec<OptionSpec<()>> {
-    let mut keys = option_keys(&[OPTIONS]);
-    // It has a value only in Compose files.
-    keys.iter_mut()
-        .filter(|it| it.name == "--exclusive")
-        .for_each(|it| it.expected = "");
-    keys
-}
-
-impl ServiceResource {
-    pub(super) fn new(name: &str, service: &Service) -> Result<Self, Failure> {
-        let ServiceTemplate {
-            needs,
-            image,
-            options,
-            ..
-        } = &service.template;
-        let (mut run, mut words) = (RunOptions::default(), Vec::new());
-        if needs.is_machine() {
-            words.clone_from(options);
-        } else {
-            let mut settings = ContainerSettings::parse(image, &as_strs(options))?;
-            settings.digest = service.template.digest;
-            run = RunOptions::new(&settings, RestartPolicy::Always)?;
-        }
-        let mut add = |option: &str, value: &dyn ToString, default: &str| {
-            if value.to_string() != default {
-                words.extend([option.into(), value.to_string()]);
-            }
-        };
-        add("--group", &needs.group, name);
-        add("--placement", &needs.placement, Placement::default().name());
-        add("--node", &needs.node.unwrap_or(0), "0");
-        add("--priority", &needs.priority, "0");
-        add("--gpus", &needs.resources.gpus, "0");
-        words.extend(needs.is_exclusive.then(|| "--exclusive".into()));
-        let keys = [
-            &placement_keys()[..],
-            &option_keys(&[vm::settings::OPTIONS]),
-        ];
-        run.options
-            .merge(&OptionMap::from_words(&as_strs(&words), &keys, &mut ())?);
-        Ok(Self {
-            replicas: service.replicas,
-            retry: None,
-            run,
-        })
-    }
-
-    pub(super) fn container_words(&self, name: &str) -> Result<Vec<String>, Failure> {
-        self.run.to_words(name, &placement_keys())
-    }
-
-    pub(super) fn spec(&self, name: &str, config: &Configuration) -> Result<ServiceSpec, Failure> {
-        let Some(reference) = &self.run.image else {
-            let words = self
-                .run
-                .options
-                .to_words(&[&placement_keys(), &option_keys(&[vm::settings::OPTIONS])]);
-            let words = words
-                .map_err(|why| format!("{}; a service of containers needs an image", why.text))?;
-            return match self.run.args.is_none()
-                && words
-                    .iter()
-                    .any(|it| it.starts_with("kernel=") || it.starts_with("disk="))
-            {
-                true => ServiceSpec::parse_vm(name, &as_strs(&words)),
-                false => {
-                    Err("missing image; for a virtual machine, set kernel and omit args".into())
-                }
-            };
-        };
-        // A node's own image of that name must not count.
-        let image = resolve_reference(&config.for_node(0), reference)?;
-        let mut spec = ServiceSpec::parse(&image.name, &as_strs(&self.container_words(name)?))?;
-        spec.settings.digest = image.digest;
-        spec.adopt_image_defaults(config);
-        Ok(spec)
-    }
-}
-
-/// The resource of the service that has the replica `SERVICE-ID`.
-pub(crate) fn service_key(config: &Configuration, replica: &str) -> Option<ResourceKey> {
-    let (service, _) = replica.rsplit_once('-')?;
-    Some(config.key(ServiceResource::KIND, service))
-}
-
-/// Returns the settings of each service's containers.
-pub(crate) fn all_services(config: &Configuration) -> impl Iterator<Item = ContainerSettings> {
-    config
-        .all::<ServiceResource>()
-        .filter_map(|(name, it)| Some(it.spec(name, config).ok()?.settings))
-}
-
-/// The same for the services that have replicas.
-pub(crate) fn running_services(config: &Configuration) -> impl Iterator<Item = ContainerSettings> {
-    all_services(config).filter(|it| {
-        config
-            .get::<ServiceResource>(&it.name)
-            .is_some_and(|it| it.replicas > 0)
-    })
-}
-
-/// Returns the port at which the replicas of a service take connections.
-pub(crate) fn exposed_port(config: &Configuration, name: &str) -> Option<u16> {
-    let spec = config
-        .get::<ServiceResource>(name)?
-        .spec(name, config)
-        .ok()?;
-    spec.settings.exposed.first().copied()
 }
 
 fn check(config: &Configuration) -> Result<(), ResourceError> {

@@ -15,8 +15,8 @@ use crate::storage::volume_client::{
     BUFFERS, VolumeClient, VolumeTransfer, VolumeTransferResult, WRITE,
 };
 use crate::subsystem::{Failure, KernelContext};
+use crate::workloads::containers::service::{all_services, running_services};
 use crate::workloads::name::Name;
-use crate::workloads::schedule::{all_services, running_services};
 use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
