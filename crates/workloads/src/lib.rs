@@ -29,6 +29,7 @@ extern crate alloc;
 extern crate rayos_base;
 
 pub mod lease;
+pub mod message;
 pub mod migrator;
 pub mod placement;
 pub mod planner;

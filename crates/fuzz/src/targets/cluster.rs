@@ -4,7 +4,6 @@ use crate::{Harness, accepted, messages, text};
 use rayos_base::time::{Duration, Instant};
 use rayos_kernel::cluster::{kv, notary, overlays, traces};
 use rayos_kernel::workloads::containers::migration::{saved::SavedContainer, wire};
-use rayos_kernel::workloads::schedule::images;
 use rayos_objects::catalog;
 use rayos_peer::session::SessionPayload;
 use rayos_peer::{bulk, datagram, link};
@@ -14,7 +13,7 @@ use rayos_raft::{Member, NodeId, Raft, RaftRecovery, RaftStartup};
 use rayos_redis::state::value::Hash;
 use rayos_tcp::Tcp;
 use rayos_wal::LogModel;
-use rayos_workloads::state;
+use rayos_workloads::{message, state};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("datagram", |it| {
@@ -49,7 +48,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("migration", migration),
     ("schedule", schedule),
     ("schedule-image", |it| {
-        accepted(state::decode::<images::Message>(it))
+        accepted(state::decode::<message::Message>(it))
     }),
     ("mesh", mesh),
     ("diststore-changes", |it| {

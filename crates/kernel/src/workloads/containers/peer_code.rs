@@ -12,7 +12,6 @@ use super::loader::{FOREIGN_CODE, LOAD_TIMEOUT, LoadStage, code_bytes_max, read_
 use super::program::{Program, ProgramError};
 use crate::cluster::Cluster;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::schedule::images::{Message, PART_BYTES};
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, HashedBytes};
 use rayos_base::heap::TryGrow;
@@ -20,8 +19,8 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::Duration;
 use rayos_peer::ClusterChannel;
+use rayos_workloads::message::{CodeMessage, CodeResponse, Message, PART_BYTES};
 use rayos_workloads::state::encode;
-use serde::{Deserialize, Serialize};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 const RESEND_INTERVAL: Duration = Duration::from_millis(250);
@@ -31,23 +30,6 @@ const TRIES_MAX: usize = 20;
 const PEER_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Offered code is dropped from memory after this long without a request.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(1);
-
-#[derive(Clone, Copy, Serialize, Deserialize)]
-pub struct CodeMessage {
-    compiler: Digest,
-    module: Digest,
-    offset: usize,
-    /// `None` in a request.
-    response: Option<CodeResponse>,
-}
-
-#[derive(Clone, Copy, Serialize, Deserialize)]
-enum CodeResponse {
-    Missing,
-    Busy,
-    /// The digest and size of the whole code. The part's bytes follow the message.
-    Part(Digest, usize),
-}
 
 #[derive(Default)]
 pub(super) struct PeerCode {

@@ -1,6 +1,6 @@
 //! Starts and stops this node's containers as the plan says.
 
-use super::logs::{ReplicaLog, ServiceLogs};
+use super::logs::{ServiceLogs, log_of};
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::container::StdoutBuffer;
@@ -80,7 +80,7 @@ impl ContainerAgent {
             let action = replica.map_or(ReplicaAction::Stop, |it| leases.action_for(now, it));
             let status = status(now, container);
             // Only a container that has ended before this round is removed in it.
-            let log = (!container.state.is_alive()).then(|| ReplicaLog::of(container));
+            let log = (!container.state.is_alive()).then(|| log_of(container));
             // Its successor must not take over its volumes before its last changes are durable.
             let is_syncing = !container.state.is_alive() && !container.mounts.is_empty();
             let is_removed = !is_syncing

@@ -3,14 +3,12 @@
 //! Limits: a node fetches one image at a time, and holds one image in memory to serve to other nodes. Invariant: an
 //! image is stored only if it matches its digest.
 
-use super::logs::{LogMessage, ServiceLogs};
+use super::logs::ServiceLogs;
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
-use crate::workloads::containers::{
-    CodeMessage, Containers, LOAD_TIMEOUT, configured_digests, image_path,
-};
+use crate::workloads::containers::{Containers, LOAD_TIMEOUT, configured_digests, image_path};
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hex};
@@ -22,11 +20,9 @@ use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
 use rayos_fat::files::{FileAction, FileOwner, FileTask};
 use rayos_peer::ClusterChannel;
+use rayos_workloads::message::{Message, PART_BYTES};
 use rayos_workloads::state::{NodeNumber, ScheduleState, decode, encode};
-use serde::{Deserialize, Serialize};
 
-/// Size of each transferred part of an image. It is small enough not to delay the leader's heartbeats.
-pub(crate) const PART_BYTES: usize = 16 << 10;
 const RESEND_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum consecutive unanswered requests.
 const TRIES_MAX: usize = 40;
@@ -35,23 +31,6 @@ const REREAD_BYTES_PER_TRY: usize = 256 << 10;
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// A served image is dropped from memory after this long without a request.
 const OFFER_TIMEOUT: Duration = Duration::from_millis(500);
-
-#[derive(Serialize, Deserialize)]
-pub enum Message {
-    Request {
-        digest: Digest,
-        offset: usize,
-    },
-    /// A part of an image. The part's bytes follow this message.
-    Part {
-        digest: Digest,
-        offset: usize,
-        size: usize,
-    },
-    /// Logs share this channel, because older kernels ignore an unknown message on it.
-    Logs(LogMessage),
-    Code(CodeMessage),
-}
 
 #[derive(Default)]
 pub struct ImageReplicator {

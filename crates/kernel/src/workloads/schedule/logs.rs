@@ -4,7 +4,6 @@
 
 use super::Scheduler;
 use super::commands::{SERVICE, service};
-use super::images::Message;
 use super::subsystem::node;
 use crate::cluster::Cluster;
 use crate::subsystem::*;
@@ -20,8 +19,8 @@ use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedSet;
 use rayos_base::time::Duration;
 use rayos_peer::ClusterChannel;
-use rayos_workloads::state::{NodeNumber, Plan, ReplicaId, encode};
-use serde::{Deserialize, Serialize};
+use rayos_workloads::message::{LogMessage, Message, ReplicaLog};
+use rayos_workloads::state::{NodeNumber, Plan, encode};
 
 const DEFAULT_LINES: usize = 20;
 const ENDED_REPLICAS_MAX: usize = 32;
@@ -46,57 +45,19 @@ const OPTIONS: &[OptionSpec<usize>] = choices! { it, word;
     "--tail LINES" "how many lines of each replica", "a number of lines" => *it = word.parse().ok()?;
 };
 
-#[derive(Serialize, Deserialize)]
-pub enum LogMessage {
-    Request {
-        id: u64,
-        service: String,
-        lines: usize,
-    },
-    Reply {
-        id: u64,
-        logs: Vec<ReplicaLog>,
-    },
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-pub struct ReplicaLog {
-    service: String,
-    id: ReplicaId,
-    is_alive: bool,
-    /// All that the replica has printed. Output migrates with a replica, so the largest count marks the latest copy.
-    total_bytes: u64,
-    text: String,
-}
-
-impl ReplicaLog {
-    pub(super) fn of(container: &Container) -> Option<Self> {
-        let (service, id) = container.settings.name.rsplit_once('-')?;
-        let (mut text, total_bytes) = (String::new(), container.stdout.total);
-        container
-            .stdout
-            .visit_lines(usize::MAX, |line| text.extend([line, "\n"]));
-        (total_bytes > 0).then_some(Self {
-            service: service.into(),
-            id: id.parse().ok()?,
-            is_alive: container.state.is_alive(),
-            total_bytes,
-            text,
-        })
-    }
-
-    /// Keeps the last lines that fit. Only the very last line is ever cut.
-    fn tail(self, lines: usize, bytes_max: usize) -> Self {
-        let mut bytes = 0;
-        for line in self.text.split_inclusive('\n').rev().take(lines) {
-            if bytes > 0 && bytes + line.len() > bytes_max {
-                break;
-            }
-            bytes += line.len().min(bytes_max);
-        }
-        let text = self.text[self.text.ceil_char_boundary(self.text.len() - bytes)..].into();
-        Self { text, ..self }
-    }
+pub(super) fn log_of(container: &Container) -> Option<ReplicaLog> {
+    let (service, id) = container.settings.name.rsplit_once('-')?;
+    let (mut text, total_bytes) = (String::new(), container.stdout.total);
+    container
+        .stdout
+        .visit_lines(usize::MAX, |line| text.extend([line, "\n"]));
+    (total_bytes > 0).then_some(ReplicaLog {
+        service: service.into(),
+        id: id.parse().ok()?,
+        is_alive: container.state.is_alive(),
+        total_bytes,
+        text,
+    })
 }
 
 #[derive(Default)]
@@ -128,9 +89,7 @@ impl ServiceLogs {
         }));
         let ended = self.ended.iter().filter(|it| it.service == service);
         let share = REPLY_BYTES_MAX / (present.len() + ended.clone().count()).max(1);
-        let all = ended
-            .cloned()
-            .chain(present.into_iter().filter_map(ReplicaLog::of));
+        let all = ended.cloned().chain(present.into_iter().filter_map(log_of));
         all.map(|it| it.tail(lines, share)).collect()
     }
 
