@@ -11,23 +11,20 @@ use super::container::{Container, State};
 use super::images::command_task;
 use super::settings::{ContainerSettings, RestartPolicy};
 use super::{ContainerTable, Containers};
-use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::name::Name;
-use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::fixed::Text;
 use rayos_base::report::{Report, Value};
+use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
 use rayos_oci::ExecIo;
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "containers",
     actions! {
-        "apply" [required("FILE", ArgumentKind::File)]
-            "run the services that a Compose file describes, and remove those that it no longer has", ADMINISTER_FROM_FILE, mutating(apply);
         "health" [] "show how containers answer their probes", READ_ONLY, read_only(health);
         "exec" [required("NAME", ArgumentKind::Text), any_number_of("ARGUMENT", ArgumentKind::Text)]
             "run a command in a Linux container (-i, -t or -u USER before NAME), or a program again", ADMINISTER, mutating(exec);
@@ -43,45 +40,41 @@ struct Update {
     added: Vec<ContainerSettings>,
 }
 
-pub(super) fn apply(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let path: Box<str> = call.text(0).unwrap_or_default().into();
-    let (subject, change) = (call.subject, ConfigChange::by_caller(call, cx));
-    super::image_task(async move |mut cx| {
-        let bytes = files::read_file(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
-        let with_path = |why: &str| Failure::new(format_args!("{path}: {why}"));
-        let text = String::from_utf8(bytes).map_err(|_| with_path("not a text file"))?;
-        if compose::is_for_cluster(&text) {
-            return crate::workloads::schedule::apply_text(&mut cx, subject, &change, &path, &text)
-                .await;
+/// Runs the services of a Compose file on this node.
+pub(crate) async fn apply_locally(
+    mut cx: TaskContext,
+    subject: Subject,
+    change: ConfigChange,
+    path: &str,
+    text: &str,
+) -> Result<(), Failure> {
+    let with_path = |why: &str| Failure::new(format_args!("{path}: {why}"));
+    let mut services = compose::parse(text).map_err(|why| with_path(&why))?;
+    let project = path.trim_start_matches('/').to_ascii_lowercase();
+    // Check that all images and secrets exist, and compile the programs, before stopping anything.
+    let mut preloaded = Vec::new();
+    for (service, _) in &mut services {
+        service.project = Some(project.clone());
+        cx.with(|kernel, _| check_service(kernel, service))?;
+        resolve_image(&mut cx, subject, &change, service).await?;
+        wait_for_program(&mut cx, service).await;
+        if cx.with(|kernel, _| kernel.boot_view().config.has_compiler()) {
+            let program = super::loader::preload(&mut cx, service.digest).await;
+            preloaded.push(
+                program.map_err(|why| with_path(&format!("service {}: {why}", service.name)))?,
+            );
         }
-        let mut services = compose::parse(&text).map_err(|why| with_path(&why))?;
-        let project = path.trim_start_matches('/').to_ascii_lowercase();
-        // Check that all images and secrets exist, and compile the programs, before stopping anything.
-        let mut preloaded = Vec::new();
-        for (service, _) in &mut services {
-            service.project = Some(project.clone());
-            cx.with(|kernel, _| check_service(kernel, service))?;
-            resolve_image(&mut cx, subject, &change, service).await?;
-            wait_for_program(&mut cx, service).await;
-            if cx.with(|kernel, _| kernel.boot_view().config.has_compiler()) {
-                let program = super::loader::preload(&mut cx, service.digest).await;
-                preloaded.push(
-                    program
-                        .map_err(|why| with_path(&format!("service {}: {why}", service.name)))?,
-                );
-            }
-        }
-        let mut update = cx.with(|kernel, _| Update::new(kernel.get(), change, &project, services));
-        let mut failures = update.perform(&mut cx).await;
-        if !failures.is_empty() && !update.outdated.is_empty() {
-            failures.push(update.roll_back(&mut cx).await);
-        }
-        confirm(&mut cx, &update.change, "").await?;
-        match failures.is_empty() {
-            true => Ok(()),
-            false => Err(with_path(&failures.join("; "))),
-        }
-    })
+    }
+    let mut update = cx.with(|kernel, _| Update::new(kernel.get(), change, &project, services));
+    let mut failures = update.perform(&mut cx).await;
+    if !failures.is_empty() && !update.outdated.is_empty() {
+        failures.push(update.roll_back(&mut cx).await);
+    }
+    confirm(&mut cx, &update.change, "").await?;
+    match failures.is_empty() {
+        true => Ok(()),
+        false => Err(with_path(&failures.join("; "))),
+    }
 }
 
 /// Checks that the service's secrets exist, and that no other Compose file has a service of the same name.

@@ -52,6 +52,7 @@ mod tenants;
 mod throttle;
 mod volumes;
 
+pub(super) use self::apply::apply_locally;
 pub(super) use self::commands::resolve_image;
 pub(super) use self::container::{Container, State as ContainerState};
 pub use self::images::IMAGE_TIMEOUT;

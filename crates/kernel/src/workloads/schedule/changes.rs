@@ -59,6 +59,14 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
+pub(super) const CONTAINERS_COMMANDS: CommandTable = &[extend_command(
+    "containers",
+    actions! {
+        "apply" [required("FILE", ArgumentKind::File)]
+            "run the services that a Compose file describes, and remove those that it no longer has", ADMINISTER_FROM_FILE, mutating(apply_here_or_in_cluster);
+    },
+)];
+
 const NO_DISTSTORE: &str = "--volume needs distributed storage; add --node NUMBER for a local volume, or run diststore start on three nodes or more";
 
 /// Refreshes and returns this node's view of the state.
@@ -139,8 +147,23 @@ fn apply(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     })
 }
 
+fn apply_here_or_in_cluster(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let path = String::from(call.text(0).unwrap_or_default());
+    let subject = call.subject;
+    let change = ConfigChange::by_caller(call, cx);
+    image_task(async move |mut cx| {
+        let bytes = files::read_file(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
+        let text = String::from_utf8(bytes).map_err(|_| format!("{path}: not a text file"))?;
+        if compose::is_for_cluster(&text) {
+            apply_text(&mut cx, subject, &change, &path, &text).await
+        } else {
+            containers::apply_locally(cx, subject, change, &path, &text).await
+        }
+    })
+}
+
 /// Creates or updates the services of a Compose file.
-pub(crate) async fn apply_text(
+async fn apply_text(
     cx: &mut TaskContext,
     subject: Subject,
     change: &ConfigChange,

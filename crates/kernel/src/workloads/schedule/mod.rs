@@ -19,6 +19,5 @@ mod referral;
 mod resource;
 mod subsystem;
 
-pub(super) use changes::apply_text;
 pub use moves::{drain_this_node, has_replicas_here, movable_count};
 pub use subsystem::{ENTRY, Scheduler};

@@ -47,6 +47,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         super::commands::COMMANDS,
         super::logs::COMMANDS,
         super::changes::COMMANDS,
+        super::changes::CONTAINERS_COMMANDS,
         super::amend::COMMANDS,
         super::moves::COMMANDS,
         super::overview::COMMANDS,
