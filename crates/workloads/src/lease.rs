@@ -18,13 +18,19 @@ const GRACE_PERIOD: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub struct NodeLeases {
     /// The last heartbeat of each node, and when it was first seen.
-    seen: SortedMap<NodeNumber, (u64, Instant)>,
-    sent: Option<(u64, Instant)>,
+    seen: SortedMap<NodeNumber, Heartbeat>,
+    sent: Option<Heartbeat>,
     /// When the lease was last renewed. When one of this node's heartbeats appears in the log, this is set to the time
     /// at which that heartbeat was sent.
     renewed: Option<Instant>,
     /// Start of this node's current uninterrupted lease.
     since: Option<Instant>,
+}
+
+#[derive(Clone, Copy)]
+struct Heartbeat {
+    value: u64,
+    at: Instant,
 }
 
 /// The action that a node takes for one of its replicas.
@@ -40,23 +46,30 @@ pub enum ReplicaAction {
 
 impl NodeLeases {
     pub const fn on_heartbeat_sent(&mut self, now: Instant, heartbeat: u64) {
-        self.sent = Some((heartbeat, now));
+        self.sent = Some(Heartbeat {
+            value: heartbeat,
+            at: now,
+        });
     }
 
     /// Records a heartbeat found in the log. The caller must have read the plan at the same log position.
     pub fn on_heartbeat_seen(&mut self, now: Instant, node: NodeNumber, heartbeat: u64) {
-        if self
-            .seen
-            .get(&node)
-            .is_none_or(|(known, _)| *known != heartbeat)
-        {
-            self.seen.insert(node, (heartbeat, now));
+        let known = self.seen.get(&node);
+        if known.is_none_or(|known| known.value != heartbeat) {
+            let seen = Heartbeat {
+                value: heartbeat,
+                at: now,
+            };
+            self.seen.insert(node, seen);
         }
-        if let Some((_, at)) = self.sent.take_if(|(own, _)| *own == heartbeat) {
+        if let Some(sent) = self.sent
+            && sent.value == heartbeat
+        {
+            self.sent = None;
             if !self.is_held(now) {
                 self.since = Some(now);
             }
-            self.renewed = Some(at);
+            self.renewed = Some(sent.at);
         }
     }
 
@@ -75,19 +88,25 @@ impl NodeLeases {
     /// Returns the nodes whose leases have expired. Expiry is judged at the time of this node's own last heartbeat, so
     /// a node that lags behind the log never declares another node gone.
     pub fn expired_nodes(&self) -> SortedSet<NodeNumber> {
+        let Some(renewed) = self.renewed else {
+            return SortedSet::new();
+        };
         let silent = self
             .seen
             .iter()
-            .filter(|(_, (_, seen))| self.renewed >= Some(*seen + GONE_AFTER));
+            .filter(|(_, seen)| renewed >= seen.at + GONE_AFTER);
         silent.map(|(node, _)| *node).collect()
     }
 
     pub fn action_for(&self, now: Instant, replica: &Replica) -> ReplicaAction {
-        match (replica.is_leaving(), self.is_held(now)) {
-            (false, true) => ReplicaAction::Run,
-            _ if replica.needs.is_exclusive => ReplicaAction::Stop,
-            (false, false) => ReplicaAction::Keep,
-            (true, _) => ReplicaAction::Drain,
+        if !replica.is_leaving() && self.is_held(now) {
+            ReplicaAction::Run
+        } else if replica.needs.is_exclusive {
+            ReplicaAction::Stop
+        } else if replica.is_leaving() {
+            ReplicaAction::Drain
+        } else {
+            ReplicaAction::Keep
         }
     }
 }

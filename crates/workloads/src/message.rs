@@ -59,7 +59,8 @@ impl ReplicaLog {
             }
             bytes += line.len().min(bytes_max);
         }
-        let text = self.text[self.text.ceil_char_boundary(self.text.len() - bytes)..].into();
+        let start = self.text.ceil_char_boundary(self.text.len() - bytes);
+        let text = self.text[start..].into();
         Self { text, ..self }
     }
 }

@@ -24,9 +24,18 @@ pub trait WorkloadMigration {
 }
 
 /// Dispatches to the container mover or the VM mover; at most one is active.
-impl WorkloadMigration for [&mut dyn WorkloadMigration; 2] {
+pub struct Movers<'a> {
+    pub containers: &'a mut dyn WorkloadMigration,
+    pub machines: &'a mut dyn WorkloadMigration,
+}
+
+impl WorkloadMigration for Movers<'_> {
     fn has(&self, replica: &Replica) -> bool {
-        self[usize::from(replica.needs.is_machine())].has(replica)
+        if replica.needs.is_machine() {
+            self.machines.has(replica)
+        } else {
+            self.containers.has(replica)
+        }
     }
 
     fn maybe_begin(
@@ -34,15 +43,22 @@ impl WorkloadMigration for [&mut dyn WorkloadMigration; 2] {
         replica: &Replica,
         migration: PlannedMigration,
     ) -> Result<bool, String> {
-        self[usize::from(replica.needs.is_machine())].maybe_begin(replica, migration)
+        if replica.needs.is_machine() {
+            self.machines.maybe_begin(replica, migration)
+        } else {
+            self.containers.maybe_begin(replica, migration)
+        }
     }
 
     fn cancel(&mut self, why: String) {
-        self.iter_mut().for_each(|it| it.cancel(why.clone()));
+        self.containers.cancel(why.clone());
+        self.machines.cancel(why);
     }
 
     fn take_outcome(&mut self) -> Option<MigrationOutcome> {
-        self.iter_mut().find_map(|it| it.take_outcome())
+        self.containers
+            .take_outcome()
+            .or_else(|| self.machines.take_outcome())
     }
 }
 
@@ -67,16 +83,21 @@ impl Migrator {
         self.known.retain(|number, outcome| {
             let planned = own.iter().find(|(_, it)| it.number == *number);
             if outcome.is_none() {
-                let why = planned.map_or_else(
-                    || Some("the migration was cancelled".into()),
-                    |(replica, it)| abort_reason(node, state, replica, *it),
-                );
-                why.into_iter().for_each(|why| mover.cancel(why));
+                let why = match planned {
+                    Some((replica, migration)) => abort_reason(node, state, replica, *migration),
+                    None => Some("the migration was cancelled".into()),
+                };
+                if let Some(why) = why {
+                    mover.cancel(why);
+                }
                 *outcome = mover.take_outcome();
             }
             planned.is_some() || outcome.is_none()
         });
-        own.retain(|(_, it)| has_lease && !self.known.contains_key(&it.number));
+        if !has_lease {
+            return;
+        }
+        own.retain(|(_, it)| !self.known.contains_key(&it.number));
         let mut is_free = self.known.values().all(Option::is_some);
         for (replica, migration) in own {
             let is_source = replica.node == node;
@@ -85,10 +106,14 @@ impl Migrator {
                 is_source || source.is_some_and(|it| it.migrations.contains_key(&migration.number));
             let begun = match abort_reason(node, state, replica, migration) {
                 Some(why) => Err(why),
-                None if core::mem::take(&mut is_free) && is_due => {
+                None if is_free => {
+                    is_free = false;
+                    if !is_due {
+                        continue;
+                    }
                     mover.maybe_begin(replica, migration)
                 }
-                None => Ok(false),
+                None => continue,
             };
             let outcome = match begun {
                 Ok(false) => continue,
@@ -114,9 +139,7 @@ fn abort_reason(
     match state.migration_outcome(other, migration) {
         Some(MigrationOutcome::Kept(why) | MigrationOutcome::Missed(why)) => Some(why.clone()),
         Some(_) => Some("it was lost during the transfer".into()),
-        None => state
-            .gone
-            .contains(&other)
-            .then(|| format!("node {other} is gone")),
+        None if state.gone.contains(&other) => Some(format!("node {other} is gone")),
+        None => None,
     }
 }

@@ -65,6 +65,14 @@ pub struct CandidateNode {
     linux_memory: LinuxMemory,
 }
 
+/// Ranks are compared field by field, in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct NodeRank {
+    by_group: i64,
+    is_saturated: bool,
+    by_strategy: i64,
+}
+
 impl<'a> PlacementRequest<'a> {
     pub fn for_replica(replica: &'a Replica) -> Self {
         Self {
@@ -109,14 +117,13 @@ impl<'a> PlacementRequest<'a> {
             } else if is_linux && let LinuxMemory::Separate(bytes) = report.linux_memory {
                 capacity.memory_bytes = bytes;
             }
+            let is_saturated = |of: Dimension| of(&report.load) > of(&report.capacity) / 10 * 9;
             CandidateNode {
                 node: *node,
                 capacity,
                 load: report.load,
                 linux_memory: report.linux_memory,
-                is_saturated: [CPU, NETWORK]
-                    .iter()
-                    .any(|of| of(&report.load) > of(&report.capacity) / 10 * 9),
+                is_saturated: is_saturated(CPU) || is_saturated(NETWORK),
                 ..CandidateNode::default()
             }
         });
@@ -135,8 +142,9 @@ impl<'a> PlacementRequest<'a> {
                 }
                 node.used = node.used.saturating_add(taken);
                 if replica.needs.group == self.needs.group {
-                    node.members +=
-                        i64::from(number == replica.target_node() && state.is_current(replica));
+                    if number == replica.target_node() && state.is_current(replica) {
+                        node.members += 1;
+                    }
                     node.has_conflict |= self.conflicts_with(replica);
                 }
             }
@@ -157,11 +165,8 @@ impl<'a> PlacementRequest<'a> {
         let fitting = nodes
             .iter()
             .filter(|it| it.rejection.is_none() && is_allowed(it.node));
-        Some(
-            fitting
-                .min_by_key(|it| self.rank(state.desired.policy.strategy, it))?
-                .node,
-        )
+        let best = fitting.min_by_key(|it| self.rank(state.desired.policy.strategy, it))?;
+        Some(best.node)
     }
 
     /// Whether the placement rule of either replica forbids sharing a node.
@@ -182,26 +187,36 @@ impl<'a> PlacementRequest<'a> {
             let free = of(capacity).saturating_sub(of(used));
             (of(&self.needs.resources) > free).then_some(free)
         };
-        Some(match self.needs.node {
-            _ if state.gone.contains(&node) => Gone,
-            _ if state.desired.drained.contains(&node) => Drained,
-            Some(only) if only != node => Pinned,
-            _ if candidate.linux_memory == LinuxMemory::Unavailable && self.is_linux(state) => {
-                Virtualization
-            }
-            _ if candidate.has_conflict => Group,
-            _ if used.containers >= capacity.containers => Containers,
-            _ if let Some(free_bytes) = lacks(MEMORY) => Memory { free_bytes },
-            _ if let Some(free_percent) = lacks(CPU) => Cpu { free_percent },
-            _ if let Some(free) = lacks(GPUS) => Gpus { free },
-            _ if let Some(free_bytes_per_s) = lacks(NETWORK) => Bandwidth { free_bytes_per_s },
-            _ if let Some(free_bytes) = lacks(DISK) => Disk { free_bytes },
-            _ => return None,
-        })
+        let reason = if state.gone.contains(&node) {
+            Gone
+        } else if state.desired.drained.contains(&node) {
+            Drained
+        } else if self.needs.node.is_some_and(|only| only != node) {
+            Pinned
+        } else if candidate.linux_memory == LinuxMemory::Unavailable && self.is_linux(state) {
+            Virtualization
+        } else if candidate.has_conflict {
+            Group
+        } else if used.containers >= capacity.containers {
+            Containers
+        } else if let Some(free_bytes) = lacks(MEMORY) {
+            Memory { free_bytes }
+        } else if let Some(free_percent) = lacks(CPU) {
+            Cpu { free_percent }
+        } else if let Some(free) = lacks(GPUS) {
+            Gpus { free }
+        } else if let Some(free_bytes_per_s) = lacks(NETWORK) {
+            Bandwidth { free_bytes_per_s }
+        } else if let Some(free_bytes) = lacks(DISK) {
+            Disk { free_bytes }
+        } else {
+            return None;
+        };
+        Some(reason)
     }
 
     /// Ranks a node for this request. A lower rank is better, and the first node wins a tie.
-    fn rank(self, strategy: PlacementStrategy, node: &CandidateNode) -> (i64, bool, i64) {
+    fn rank(self, strategy: PlacementStrategy, node: &CandidateNode) -> NodeRank {
         const WHOLE: i64 = 1 << 16;
         let share = |of: Dimension, measured: u64| {
             let after = of(&node.used)
@@ -226,7 +241,11 @@ impl<'a> PlacementRequest<'a> {
             PlacementStrategy::BinPack if node.used == Resources::NONE => i64::MAX,
             PlacementStrategy::BinPack => 2 * (cpu - memory).abs() - all,
         };
-        (by_group, node.is_saturated, by_strategy)
+        NodeRank {
+            by_group,
+            is_saturated: node.is_saturated,
+            by_strategy,
+        }
     }
 }
 

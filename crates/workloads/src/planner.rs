@@ -8,8 +8,9 @@
 use super::REPLICAS_MAX;
 use super::placement::PlacementRequest;
 use super::state::{
-    MigrationOutcome, MigrationResult, NodeNumber, PastMigration, Plan, PlannedMigration, Replica,
-    ReplicaId, ReplicaPhase, Rollout, ScheduleState, ServiceTemplate, port_of,
+    MigrationOutcome, MigrationResult, NodeNumber, PastMigration, Plan, PlannedMigration,
+    RejectedRevision, Replica, ReplicaId, ReplicaPhase, Rollout, ScheduleState, ServiceTemplate,
+    port_of,
 };
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -44,18 +45,19 @@ pub fn next_plan(state: &ScheduleState) -> Option<Plan> {
         planner.shrink(name, service.replicas);
         planner.grow(name, service.replicas, &template);
     }
-    let plan = planner.state.plan;
-    (plan != state.plan).then(|| Plan {
-        number: plan.number + 1,
-        ..plan
-    })
+    let mut plan = planner.state.plan;
+    if plan == state.plan {
+        return None;
+    }
+    plan.number += 1;
+    Some(plan)
 }
 
 /// Returns the reason, if any, why a replica cannot migrate to any node.
 pub fn migration_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'static str> {
     let report = state.reports.get(&replica.node);
     let rollout = state.plan.rollouts.get(&replica.service);
-    Some(if replica.needs.node.is_some() {
+    let reason = if replica.needs.node.is_some() {
         "--node pins it to its node"
     } else if rollout.is_none_or(|it| it.target.revision != replica.revision)
         || state.desired.moves.contains_key(&replica.id)
@@ -71,7 +73,8 @@ pub fn migration_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'s
         "its node is not on the cluster network"
     } else {
         return None;
-    })
+    };
+    Some(reason)
 }
 
 /// The migration's result; `None` while either node may still receive or hand over the container.
@@ -80,11 +83,15 @@ fn resolution(
     from: NodeNumber,
     migration: PlannedMigration,
 ) -> Option<MigrationResult> {
-    let final_outcome = |node| {
-        let outcome = state.migration_outcome(node, migration);
-        (outcome.is_some() || state.gone.contains(&node)).then_some(outcome)
-    };
-    Some(match (final_outcome(from)?, final_outcome(migration.to)?) {
+    let source = state.migration_outcome(from, migration);
+    let destination = state.migration_outcome(migration.to, migration);
+    if source.is_none() && !state.gone.contains(&from) {
+        return None;
+    }
+    if destination.is_none() && !state.gone.contains(&migration.to) {
+        return None;
+    }
+    Some(match (source, destination) {
         (Some(&MigrationOutcome::Left(stats)), Some(&MigrationOutcome::Arrived { broken })) => {
             MigrationResult::Migrated { stats, broken }
         }
@@ -96,6 +103,38 @@ fn resolution(
         (_, Some(MigrationOutcome::Missed(why))) => MigrationResult::Replaced(why.clone()),
         _ => MigrationResult::Replaced(format!("node {} is gone", migration.to)),
     })
+}
+
+/// Chooses the version of one service: the desired one, or the stable one if the desired one has failed.
+fn advance_rollout(
+    state: &ScheduleState,
+    service: &str,
+    desired: &ServiceTemplate,
+    rollout: &mut Rollout,
+) {
+    let revision = desired.revision;
+    let staying = state.plan.staying_replicas(service);
+    let updated = staying.clone().filter(|it| it.revision == revision);
+    let crash = match rollout.rejected.take() {
+        Some(rejected) if rejected.revision == revision => Some(rejected.crash),
+        _ => updated.clone().find_map(|it| state.crash_of(it)).cloned(),
+    };
+    let fallback = rollout.stable.as_ref().filter(|it| it.revision != revision);
+    if let Some(crash) = crash
+        && let Some(fallback) = fallback
+    {
+        rollout.rejected = Some(RejectedRevision { revision, crash });
+        rollout.target = fallback.clone();
+        return;
+    }
+    rollout.target = desired.clone();
+    let ready = updated.filter(|it| state.is_ready(it)).count();
+    if ready > 0 && ready == staying.count() {
+        if fallback.is_some() {
+            rollout.previous = rollout.stable.take();
+        }
+        rollout.stable = Some(desired.clone());
+    }
 }
 
 struct Planner {
@@ -139,36 +178,11 @@ impl Planner {
     /// Begins updates, ends them, and rolls back those that fail.
     fn choose_versions(&mut self) {
         let mut before = core::mem::take(&mut self.state.plan.rollouts);
-        let state = &self.state;
-        let rollouts = state.desired.services.iter().map(|(name, service)| {
-            let (mut rollout, desired) =
-                (before.remove(name).unwrap_or_default(), &service.template);
-            let new = state
-                .plan
-                .staying_replicas(name)
-                .filter(|it| it.revision == desired.revision);
-            let crash = new.clone().find_map(|it| state.crash_of(it));
-            let failure = crash.map(|it| (desired.revision, it.clone()));
-            let fallback = rollout
-                .stable
-                .clone()
-                .filter(|it| it.revision != desired.revision);
-            let rejected = rollout.rejected.filter(|it| it.0 == desired.revision);
-            rollout.rejected = rejected.or(failure).filter(|_| fallback.is_some());
-            rollout.target = fallback
-                .filter(|_| rollout.rejected.is_some())
-                .unwrap_or_else(|| desired.clone());
-            let ready = new.filter(|it| state.is_ready(it)).count();
-            let staying = state.plan.staying_replicas(name).count();
-            if rollout.rejected.is_none() && ready > 0 && ready == staying {
-                let before = rollout.stable.replace(desired.clone());
-                rollout.previous = before
-                    .filter(|it| it.revision != desired.revision)
-                    .or(rollout.previous);
-            }
-            (name.clone(), rollout)
-        });
-        self.state.plan.rollouts = rollouts.collect();
+        for (name, service) in &self.state.desired.services {
+            let mut rollout = before.remove(name).unwrap_or_default();
+            advance_rollout(&self.state, name, &service.template, &mut rollout);
+            self.state.plan.rollouts.insert(name.clone(), rollout);
+        }
     }
 
     fn record_linux_revisions(&mut self) {
@@ -232,7 +246,7 @@ impl Planner {
         {
             let is_full = self.state.plan.replicas.len() >= REPLICAS_MAX
                 || (template.needs.is_exclusive && self.count(service, |_, _| true) >= wanted);
-            if let Some(node) = self.choose(request).filter(|_| !is_full) {
+            if !is_full && let Some(node) = self.choose(request) {
                 self.add(service, template, node);
                 continue;
             }
@@ -257,12 +271,13 @@ impl Planner {
         let state = &self.state;
         let mut moved = state.plan.staying_replicas(request.service);
         let requested = moved.find_map(|it| state.desired.moves.get(&it.id));
-        let requested = requested.and_then(|requested| {
-            request.choose_node(state, &|node| {
-                node == *requested && self.is_open(node, request)
-            })
-        });
-        requested.or_else(|| request.choose_node(state, &|node| self.is_open(node, request)))
+        if let Some(&requested) = requested
+            && self.is_open(requested, request)
+            && let Some(node) = request.choose_node(state, &|node| node == requested)
+        {
+            return Some(node);
+        }
+        request.choose_node(state, &|node| self.is_open(node, request))
     }
 
     fn add(&mut self, service: &str, template: &ServiceTemplate, node: NodeNumber) {
@@ -358,7 +373,8 @@ impl Planner {
         preemptible
             .sort_indirect_by_key(|it| (it.target_node() != node, Reverse(it.needs.priority)));
         let mut leaving: SortedSet<_> = preemptible.iter().map(|it| it.id).collect();
-        preemptible.retain(|replica| {
+        let mut victims = Vec::new();
+        for replica in preemptible {
             leaving.remove(&replica.id);
             let nodes = request.candidates(&self.state, &|it| {
                 !it.is_on(node) || it.is_leaving() || leaving.contains(&it.id)
@@ -366,15 +382,19 @@ impl Planner {
             let fits = nodes
                 .iter()
                 .any(|it| it.node == node && it.rejection.is_none());
-            !fits && leaving.insert(replica.id)
-        });
-        preemptible.into_iter().cloned().collect()
+            if !fits {
+                leaving.insert(replica.id);
+                victims.push(replica.clone());
+            }
+        }
+        victims
     }
 
     fn end_migrations(&mut self) {
         for index in 0..self.state.plan.replicas.len() {
             let replica = &self.state.plan.replicas[index];
-            if let Some(migration) = replica.migration.filter(|_| !replica.is_leaving())
+            if let Some(migration) = replica.migration
+                && !replica.is_leaving()
                 && let Some(resolution) = resolution(&self.state, replica.node, migration)
             {
                 self.record(
@@ -389,7 +409,9 @@ impl Planner {
                         (replica.node, replica.failed_migrations) = (migration.to, 0)
                     }
                     MigrationResult::Stayed(_) => {
-                        replica.failed_migrations += u8::from(migration.request_id.is_none())
+                        if migration.request_id.is_none() {
+                            replica.failed_migrations += 1;
+                        }
                     }
                     MigrationResult::Replaced(_) => {
                         replica.phase = ReplicaPhase::Leaving(self.state.plan.number + 1)
@@ -397,7 +419,9 @@ impl Planner {
                 }
                 // A node that seems to be gone may still be running the container, so both nodes must stop the
                 // container.
-                replica.migration = replica.is_leaving().then_some(migration);
+                if !replica.is_leaving() {
+                    replica.migration = None;
+                }
             }
         }
     }
@@ -408,9 +432,8 @@ impl Planner {
             if replica.service != service || replica.is_leaving() || replica.migration.is_some() {
                 continue;
             }
-            let request_id = self.state.desired.migrations.get(&replica.id);
-            if let Some(&(to, request_id)) =
-                request_id.filter(|(_, request_id)| Some(*request_id) != replica.last_request_id)
+            if let Some(&(to, request_id)) = self.state.desired.migrations.get(&replica.id)
+                && replica.last_request_id != Some(request_id)
             {
                 match self.rejection_reason(replica, to) {
                     None => self.begin_migration(index, to, Some(request_id)),
@@ -441,26 +464,29 @@ impl Planner {
         let is_possible = self.must_evacuate(replica)
             && replica.failed_migrations < TRIES_MAX
             && migration_blocker(state, replica).is_none();
+        if !is_possible {
+            return None;
+        }
         let is_allowed = |node| {
             node != replica.node
                 && self.is_open(node, request)
                 && state.cluster_address(node).is_some()
         };
-        is_possible.then(|| request.choose_node(state, &is_allowed))?
+        request.choose_node(state, &is_allowed)
     }
 
     fn rejection_reason(&self, replica: &Replica, to: NodeNumber) -> Option<String> {
         let (state, request) = (&self.state, PlacementRequest::for_replica(replica));
-        let why = match migration_blocker(state, replica) {
-            _ if replica.node == to => "it is already there",
-            Some(why) => why,
-            None if state.cluster_address(to).is_none() => {
-                "that node is not on the cluster network"
-            }
-            None if !self.is_open(to, request) => {
-                "that node is reserved for a replica of higher priority"
-            }
-            None => return request.rejection_on(state, to).map(|it| it.to_string()),
+        let why = if replica.node == to {
+            "it is already there"
+        } else if let Some(why) = migration_blocker(state, replica) {
+            why
+        } else if state.cluster_address(to).is_none() {
+            "that node is not on the cluster network"
+        } else if !self.is_open(to, request) {
+            "that node is reserved for a replica of higher priority"
+        } else {
+            return request.rejection_on(state, to).map(|it| it.to_string());
         };
         Some(why.into())
     }

@@ -159,11 +159,8 @@ pub struct ServiceTemplate {
 impl ServiceTemplate {
     /// Encodes all but the revision and the order of different options, which a resource does not keep.
     pub fn content(&self) -> Vec<u8> {
-        let mut options =
-            Vec::from_iter(
-                self.options
-                    .chunks(if self.needs.is_machine() { 1 } else { 2 }),
-            );
+        let words_per_option = if self.needs.is_machine() { 1 } else { 2 };
+        let mut options = Vec::from_iter(self.options.chunks(words_per_option));
         let count = options.iter().take_while(|it| it[0] != "--").count();
         options[..count].sort_indirect_by_key(|it| &it[0]);
         encode(&(&self.needs, &self.image, self.digest, options))
@@ -313,7 +310,13 @@ pub struct Rollout {
     /// The stable version that preceded `stable`.
     pub previous: Option<ServiceTemplate>,
     /// A revision that was rolled back, and why.
-    pub rejected: Option<(u32, ReplicaCrash)>,
+    pub rejected: Option<RejectedRevision>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RejectedRevision {
+    pub revision: u32,
+    pub crash: ReplicaCrash,
 }
 
 impl Rollout {
@@ -610,7 +613,10 @@ impl ScheduleReader {
         let hashes = [DESIRED_STATE, PLANS, REPORTS].map(|name| table(name).unwrap_or_default());
         let [desired, plans, reports] = [0, 1, 2].map(|index| {
             let (version, hash) = hashes[index];
-            (version != self.versions[index]).then(|| hash.into_iter().flat_map(|it| it.iter()))
+            if version == self.versions[index] {
+                return None;
+            }
+            Some(hash.into_iter().flat_map(|it| it.iter()))
         });
         let mut has_changed = desired.is_some() || plans.is_some();
         if let Some(fields) = desired {
@@ -621,10 +627,11 @@ impl ScheduleReader {
             self.table = desired;
         }
         if let Some(fields) = plans {
-            let numbered = fields.map(|(field, value)| {
-                Some((str::from_utf8(field).ok()?.parse::<u64>().ok()?, value))
-            });
-            let mut plans = numbered.collect::<Option<Vec<_>>>()?;
+            let mut plans = Vec::new();
+            for (field, value) in fields {
+                let number: u64 = str::from_utf8(field).ok()?.parse().ok()?;
+                plans.push((number, value));
+            }
             plans.sort_indirect_by_key(|(number, _)| *number);
             state.plan = match plans.pop() {
                 Some((_, value)) => decode_plan(value)?,
@@ -645,8 +652,10 @@ impl ScheduleReader {
             state.reports.insert(node, report);
         }
         self.versions = hashes.map(|(version, _)| version);
-        let before = core::mem::replace(&mut state.gone, leases.expired_nodes());
-        Some(has_changed || before != state.gone)
+        let gone = leases.expired_nodes();
+        has_changed |= gone != state.gone;
+        state.gone = gone;
+        Some(has_changed)
     }
 
     /// An update that deletes one obsolete field.
@@ -658,18 +667,10 @@ impl ScheduleReader {
         let DesiredState {
             moves, migrations, ..
         } = &self.table;
-        let moves = moves
-            .iter()
-            .map(|(id, node)| (id, DesiredEntry::Move(*id, *node)));
-        let migrations = migrations
-            .iter()
-            .map(|(id, request)| (id, DesiredEntry::Migrate(*id, *request)));
-        Some(
-            moves
-                .chain(migrations)
-                .find(|(id, _)| is_gone(id))?
-                .1
-                .to_deletion(),
-        )
+        if let Some((id, node)) = moves.iter().find(|(id, _)| is_gone(id)) {
+            return Some(DesiredEntry::Move(*id, *node).to_deletion());
+        }
+        let (id, request) = migrations.iter().find(|(id, _)| is_gone(id))?;
+        Some(DesiredEntry::Migrate(*id, *request).to_deletion())
     }
 }

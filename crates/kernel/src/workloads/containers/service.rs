@@ -73,9 +73,11 @@ impl Resource for ServiceResource {
 pub(crate) fn placement_keys() -> Vec<OptionSpec<()>> {
     let mut keys = option_keys(&[OPTIONS]);
     // It has a value only in Compose files.
-    keys.iter_mut()
-        .filter(|it| it.name == "--exclusive")
-        .for_each(|it| it.expected = "");
+    for key in &mut keys {
+        if key.name == "--exclusive" {
+            key.expected = "";
+        }
+    }
     keys
 }
 
@@ -105,7 +107,9 @@ impl ServiceResource {
         add("--node", &needs.node.unwrap_or(0), "0");
         add("--priority", &needs.priority, "0");
         add("--gpus", &needs.resources.gpus, "0");
-        words.extend(needs.is_exclusive.then(|| "--exclusive".into()));
+        if needs.is_exclusive {
+            words.push("--exclusive".into());
+        }
         let keys = [
             &placement_keys()[..],
             &option_keys(&[vm::settings::OPTIONS]),
@@ -131,16 +135,15 @@ impl ServiceResource {
                 .to_words(&[&placement_keys(), &option_keys(&[vm::settings::OPTIONS])]);
             let words = words
                 .map_err(|why| format!("{}; a service of containers needs an image", why.text))?;
-            return match self.run.args.is_none()
-                && words
-                    .iter()
-                    .any(|it| it.starts_with("kernel=") || it.starts_with("disk="))
-            {
-                true => ServiceSpec::parse_vm(name, &as_strs(&words)),
-                false => {
-                    Err("missing image; for a virtual machine, set kernel and omit args".into())
-                }
-            };
+            let is_bootable = words
+                .iter()
+                .any(|it| it.starts_with("kernel=") || it.starts_with("disk="));
+            if self.run.args.is_some() || !is_bootable {
+                return Err(
+                    "missing image; for a virtual machine, set kernel and omit args".into(),
+                );
+            }
+            return ServiceSpec::parse_vm(name, &as_strs(&words));
         };
         // A node's own image of that name must not count.
         let image = resolve_reference(&config.for_node(0), reference)?;
@@ -187,19 +190,25 @@ impl ServiceSpec {
         let mut arguments = arguments.iter().copied();
         while let Some(argument) = arguments.next() {
             match argument {
-                "--" => others.extend([argument].into_iter().chain(&mut arguments)),
+                "--" => {
+                    others.push(argument);
+                    others.extend(&mut arguments);
+                }
                 "--exclusive" => own.push(("exclusive".into(), "true".into())),
                 _ if let Some(key) = deploy_key(argument) => {
                     own.push((key, arguments.next().unwrap_or_default().into()))
                 }
-                _ if argument == "-d" => {}
+                "-d" => {}
                 _ if let Some((option, value)) = argument.split_once('=') => {
                     match deploy_key(option) {
                         Some(key) => own.push((key, value.into())),
                         None => others.push(argument),
                     }
                 }
-                _ => others.extend([argument].into_iter().chain(arguments.next())),
+                _ => {
+                    others.push(argument);
+                    others.extend(arguments.next());
+                }
             }
         }
         let settings = ContainerSettings::new(image, RestartPolicy::Always);
@@ -218,21 +227,21 @@ impl ServiceSpec {
                 excerpt(other)
             )));
         }
-        let mut it = Self::parse("machine", &own)?;
+        let mut spec = Self::parse("machine", &own)?;
         (
-            it.needs.resources.containers,
-            it.needs.resources.memory_bytes,
+            spec.needs.resources.containers,
+            spec.needs.resources.memory_bytes,
         ) = (0, machine.memory_bytes as u64);
         if !own.iter().any(|argument| argument.starts_with("--group")) {
-            it.needs.group = name.into();
+            spec.needs.group = name.into();
         }
-        if !machine.volume.is_empty() && it.needs.node.is_none() {
+        if !machine.volume.is_empty() && spec.needs.node.is_none() {
             return Err(Failure::malformed(format_args!("{VOLUMES_STAY}")));
         }
-        it.needs.is_exclusive |= has_exclusive_resource(&machine.options);
-        (it.settings.name, it.settings.image, it.machine) =
+        spec.needs.is_exclusive |= has_exclusive_resource(&machine.options);
+        (spec.settings.name, spec.settings.image, spec.machine) =
             (machine.name, machine.kernel, Some(machine.options));
-        it.validated()
+        spec.validated()
     }
 
     pub(crate) fn new(
@@ -251,10 +260,11 @@ impl ServiceSpec {
             gpus: 0,
             network_bytes_per_s: settings.network_bytes_per_s.unwrap_or(0),
             // Only volumes use disk space; a container's other files are in memory.
-            disk_bytes: settings
-                .disk_bytes
-                .filter(|_| !settings.volumes.is_empty())
-                .unwrap_or(0),
+            disk_bytes: if settings.volumes.is_empty() {
+                0
+            } else {
+                settings.disk_bytes.unwrap_or(0)
+            },
         };
         let needs = Requirements {
             resources,
@@ -288,14 +298,12 @@ impl ServiceSpec {
 
     /// Returns a volume that both services name.
     pub(crate) fn common_volume(&self, other: &Self) -> Option<&str> {
-        let mut names = self.settings.volumes.iter().map(|it| it.0.as_str());
-        names.find(|name| {
-            other
-                .settings
-                .volumes
-                .iter()
-                .any(|it| it.0.as_str() == *name)
-        })
+        for (name, _) in &self.settings.volumes {
+            if other.settings.volumes.iter().any(|(it, _)| it == name) {
+                return Some(name.as_str());
+            }
+        }
+        None
     }
 
     /// Applies the image's default memory limit, and makes a Linux service with volumes exclusive.
@@ -307,8 +315,9 @@ impl ServiceSpec {
         // Only one machine at a time can mount an ext4 file system.
         self.needs.is_exclusive |= image.is_linux && !self.settings.volumes.is_empty();
         if self.has_default_memory
-            && let Some(bytes) = image.memory_mib.map(|it| (it.get() as usize) << 20)
+            && let Some(mib) = image.memory_mib
         {
+            let bytes = (mib.get() as usize) << 20;
             (
                 self.settings.memory_bytes,
                 self.needs.resources.memory_bytes,
@@ -373,10 +382,9 @@ pub(super) fn all_services(config: &Configuration) -> impl Iterator<Item = Conta
 
 /// The same for the services that have replicas.
 pub(super) fn running_services(config: &Configuration) -> impl Iterator<Item = ContainerSettings> {
-    all_services(config).filter(|it| {
-        config
-            .get::<ServiceResource>(&it.name)
-            .is_some_and(|it| it.replicas > 0)
+    all_services(config).filter(|settings| {
+        let service = config.get::<ServiceResource>(&settings.name);
+        service.is_some_and(|it| it.replicas > 0)
     })
 }
 

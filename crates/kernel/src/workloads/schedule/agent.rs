@@ -76,23 +76,33 @@ impl ContainerAgent {
             };
             let replica = own
                 .iter()
-                .find(|it| (it.id, it.revision) == (*id, started.revision));
+                .find(|it| it.id == *id && it.revision == started.revision);
             let action = replica.map_or(ReplicaAction::Stop, |it| leases.action_for(now, it));
             let status = status(now, container);
             // Only a container that has ended before this round is removed in it.
-            let log = (!container.state.is_alive()).then(|| log_of(container));
+            let log = if container.state.is_alive() {
+                None
+            } else {
+                log_of(container)
+            };
             // Its successor must not take over its volumes before its last changes are durable.
             let is_syncing = !container.state.is_alive() && !container.mounts.is_empty();
-            let is_removed = !is_syncing
-                && started.should_remove(now, action, container, tcp)
-                && containers.table.maybe_stop_and_remove(now, &started.name);
+            let mut is_removed = false;
+            if !is_syncing {
+                if action == ReplicaAction::Drain && container.state.is_alive() {
+                    started.draining_since.get_or_insert(now);
+                }
+                if started.should_remove(now, action, container, tcp) {
+                    is_removed = containers.table.maybe_stop_and_remove(now, &started.name);
+                }
+            }
             if !is_removed {
                 // Without a lease, its successor may start at any moment.
                 if action == ReplicaAction::Stop && !leases.is_held(now) {
                     containers.table.kill(now, &started.name);
                 }
                 statuses.insert(*id, status);
-            } else if let Some(log) = log.flatten() {
+            } else if let Some(log) = log {
                 self.logs.keep(log);
             }
             !is_removed
@@ -232,28 +242,27 @@ impl WorkloadMigration for ContainerMover<'_> {
 
 impl Started {
     fn should_remove(
-        &mut self,
+        &self,
         now: Instant,
         action: ReplicaAction,
         container: &Container,
         tcp: &Tcp,
     ) -> bool {
+        // A replica that was stopped manually is recreated.
+        if !container.state.is_alive() {
+            return true;
+        }
         match action {
-            // A replica that was stopped manually is recreated.
-            _ if !container.state.is_alive() => true,
             ReplicaAction::Run | ReplicaAction::Keep => false,
             ReplicaAction::Drain => {
-                let drained = now.since(*self.draining_since.get_or_insert(now));
+                let drained = now.since(self.draining_since.unwrap_or(now));
                 // Wait for queued data: removing the container drops its address and would cut off slow clients.
                 let is_sending = tcp.connections().any(|(_, it)| {
                     Some(it.local.address) == container.address && it.send_queue_bytes > 0
                 });
-                drained
-                    >= if !container.has_connections() && !is_sending {
-                        DRAIN_MIN
-                    } else {
-                        DRAIN_MAX
-                    }
+                let is_busy = container.has_connections() || is_sending;
+                let timeout = if is_busy { DRAIN_MAX } else { DRAIN_MIN };
+                drained >= timeout
             }
             ReplicaAction::Stop => true,
         }
@@ -300,7 +309,13 @@ pub struct ResourceGauge {
     hardware: Resources,
     measured_at: Option<Instant>,
     /// Each container's CPU nanoseconds and traffic bytes at `measured_at`.
-    totals: Vec<(Name, [u64; 2])>,
+    totals: Vec<ContainerTotals>,
+}
+
+struct ContainerTotals {
+    name: Name,
+    busy_ns: u64,
+    traffic_bytes: u64,
 }
 
 impl ResourceGauge {
@@ -310,37 +325,45 @@ impl ResourceGauge {
             return;
         }
         let containers = cx.get::<Containers>();
-        let totals = containers.table.listed().map(|it| {
-            (
-                it.settings.name.clone(),
-                [it.busy.as_nanos(), it.links.meter.bytes],
-            )
-        });
-        let before = core::mem::replace(&mut self.totals, totals.collect());
-        let span = now.since(self.measured_at.replace(now).unwrap_or_default());
-        let [busy_ns, bytes] = [0, 1].map(|index| {
-            let grown = self.totals.iter().map(|(name, total)| {
-                let known = before.iter().find(|(other, _)| other == name);
-                total[index].saturating_sub(known.map_or(0, |(_, it)| it[index]))
-            });
-            grown.sum::<u64>() / span.as_millis().max(1) * 1000
-        });
+        let totals = Vec::from_iter(containers.table.listed().map(|it| ContainerTotals {
+            name: it.settings.name.clone(),
+            busy_ns: it.busy.as_nanos(),
+            traffic_bytes: it.links.meter.bytes,
+        }));
+        let mut busy_ns = 0;
+        let mut bytes = 0;
+        for total in &totals {
+            let before = self.totals.iter().find(|it| it.name == total.name);
+            let busy_ns_before = before.map_or(0, |it| it.busy_ns);
+            let bytes_before = before.map_or(0, |it| it.traffic_bytes);
+            busy_ns += total.busy_ns.saturating_sub(busy_ns_before);
+            bytes += total.traffic_bytes.saturating_sub(bytes_before);
+        }
+        let span = now.since(self.measured_at.unwrap_or_default());
+        self.totals = totals;
+        self.measured_at = Some(now);
+        let per_second = |amount: u64| amount / span.as_millis().max(1) * 1000;
+        let cpu_percent = per_second(busy_ns) / 10_000_000;
+        let bytes_per_s = per_second(bytes);
         self.load = Resources {
-            cpu_percent: busy_ns / 10_000_000 / CPU_STEP_PERCENT * CPU_STEP_PERCENT,
+            cpu_percent: cpu_percent - cpu_percent % CPU_STEP_PERCENT,
             memory_bytes: containers
                 .table
                 .listed()
                 .map(|it| it.memory_bytes as u64)
                 .sum(),
-            network_bytes_per_s: bytes - bytes % NETWORK_STEP_BYTES,
+            network_bytes_per_s: bytes_per_s - bytes_per_s % NETWORK_STEP_BYTES,
             ..Resources::NONE
         };
         self.hardware = hardware(cx);
         let available = cx.memory().free_bytes + cx.get::<Guests>().scheduled_memory_bytes();
         let available = available - available / METADATA_DIVISOR as u64;
         let steps = (available / MACHINE_STEP_BYTES).saturating_sub(1);
-        self.machine_bytes =
-            steps * MACHINE_STEP_BYTES * u64::from(cx.machine.check_virtualization().is_ok());
+        self.machine_bytes = if cx.machine.check_virtualization().is_ok() {
+            steps * MACHINE_STEP_BYTES
+        } else {
+            0
+        };
     }
 
     /// Returns the node's capacity, less what is reserved for predicted growth. A degraded node offers no container
@@ -369,7 +392,10 @@ pub(super) fn linux_memory(cx: &KernelContext) -> LinuxMemory {
     match cx.machine.check_virtualization() {
         Err(_) => LinuxMemory::Unavailable,
         Ok(()) if cx.boot_view().config.has_compiler() => LinuxMemory::Shared,
-        Ok(()) => LinuxMemory::Separate(cx.get::<Containers>().schedulable_capacity(true).1 as u64),
+        Ok(()) => {
+            let (_, memory_bytes) = cx.get::<Containers>().schedulable_capacity(true);
+            LinuxMemory::Separate(memory_bytes as u64)
+        }
     }
 }
 

@@ -46,13 +46,11 @@ fn current(call: &Call, cx: &KernelContext) -> Result<(ServiceSpec, Vec<String>)
 
 /// After an automatic rollback, the configuration still has the version that failed.
 fn rollback_warning(name: &str, cx: &KernelContext) -> Option<String> {
-    cx.get::<super::Scheduler>()
-        .state
-        .plan
-        .rollouts
-        .get(name)?
-        .rejected
-        .as_ref()?;
+    let plan = &cx.get::<super::Scheduler>().state.plan;
+    let is_rolled_back = plan.rollouts.get(name)?.rejected.is_some();
+    if !is_rolled_back {
+        return None;
+    }
     Some(format!(
         "warning: this is based on an update that failed; schedule rollback {name} returns to the version that runs"
     ))
@@ -60,15 +58,18 @@ fn rollback_warning(name: &str, cx: &KernelContext) -> Option<String> {
 
 /// Groups each option with its value. `--` and all that follows it are one group.
 fn group<'w, 't>(mut words: &'w [&'t str]) -> Vec<&'w [&'t str]> {
-    let next = || {
-        let count = match *words.first()? {
+    let mut groups = Vec::new();
+    while let Some(&first) = words.first() {
+        let count = match first {
             "--" => words.len(),
             "--exclusive" => 1,
             _ => words.len().min(2),
         };
-        words.split_off(..count)
-    };
-    core::iter::from_fn(next).collect()
+        let (group, rest) = words.split_at(count);
+        groups.push(group);
+        words = rest;
+    }
+    groups
 }
 
 /// An option replaces those with the same key: of `--env`, only the same variable.
@@ -87,10 +88,9 @@ fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
     parse_options(own, &[&set_options()], &mut ())?;
     let (old, words) = current(call, cx)?;
     let (words, mut changes) = (as_strs(&words), group(changes));
-    let image = changes
-        .extract_if(.., |it| it[0] == "--image")
-        .last()
-        .map(|it| it[1]);
+    let image_option = changes.iter().rfind(|it| it[0] == "--image");
+    let image = image_option.map(|it| it[1]);
+    changes.retain(|it| it[0] != "--image");
     let mut merged = group(&words);
     merged.retain(|old| changes.iter().all(|new| key(new) != key(old)));
     merged.extend(changes);
@@ -108,7 +108,9 @@ fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
         .restrict_imports(owner_for(cx, subject), Some(&old.settings));
     let warning = rollback_warning(call.arguments[0], cx);
     command_task(async move |mut cx| {
-        warning.inspect(|it| cx.print_line(format_args!("{it}")));
+        if let Some(warning) = warning {
+            cx.print_line(format_args!("{warning}"));
+        }
         commit(&mut cx, &change, &mut |config, state| {
             revise(config, state, &spec)
         })

@@ -201,8 +201,13 @@ pub(super) async fn deploy(
     if services.iter().any(ServiceSpec::has_distributed_volumes) {
         // `diststore start` can return before the storage subsystem has the list of volumes.
         let deadline = cx.with(|kernel, _| kernel.now()) + Duration::from_secs(1);
-        let check =
-            |kernel: &mut KernelContext| has_diststore(kernel).then_some(()).ok_or(NO_DISTSTORE);
+        let check = |kernel: &mut KernelContext| {
+            if has_diststore(kernel) {
+                Ok(())
+            } else {
+                Err(NO_DISTSTORE)
+            }
+        };
         cx.retry(Duration::from_millis(100), deadline, check)
             .await?;
     }
@@ -218,46 +223,47 @@ pub(super) async fn deploy(
                     .find(|it| names.contains(&it.image))
                     .cloned()
             });
-            let known = known.filter(|_| failure.verdict != Verdict::Forbidden);
+            if failure.verdict == Verdict::Forbidden {
+                return Err(failure);
+            }
             let known = known.ok_or(failure)?;
             (settings.image, settings.digest) = (known.image, known.digest);
         }
     }
     // An exclusive replica stops before its replacement starts, so the service would be down while that is compiled.
     for ServiceSpec { settings, .. } in services.iter().filter(|it| it.needs.is_exclusive) {
-        if cx.with(|kernel, _| {
+        let should_preload = cx.with(|kernel, _| {
+            let config = kernel.config.current();
+            let programs = &kernel.get::<containers::Containers>().programs;
             kernel.boot_view().config.has_compiler()
-                && kernel
-                    .config
-                    .current()
-                    .contains::<ServiceResource>(&settings.name)
-                && kernel
-                    .get::<containers::Containers>()
-                    .programs
-                    .contains(&settings.digest)
-        }) {
+                && config.contains::<ServiceResource>(&settings.name)
+                && programs.contains(&settings.digest)
+        });
+        if should_preload {
             containers::loader::preload(cx, settings.digest).await?;
         }
     }
     commit(cx, change, &mut |config, state| {
-        services
-            .iter_mut()
-            .for_each(|it| it.adopt_image_defaults(config));
-        services
-            .iter()
-            .map(|it| revise(config, state, it))
-            .collect()
+        let mut answer = String::new();
+        for service in &mut services {
+            service.adopt_image_defaults(config);
+            answer += &revise(config, state, service)?;
+        }
+        Ok(answer)
     })
     .await
 }
 
 /// Lists the options that an update drops. Users easily forget that an update replaces all options.
 fn dropped_options(old: Option<&Service>, new: &Service) -> String {
+    let Some(old) = old else {
+        return String::new();
+    };
     let has =
         |service: &Service, option: &str| service.template.options.iter().any(|it| it == option);
     let options = ContainerOptions::All
         .names()
-        .filter(|it| old.is_some_and(|old| has(old, it)) && !has(new, it));
+        .filter(|it| has(old, it) && !has(new, it));
     options
         .map(|option| format!(", without {option}"))
         .collect()
@@ -295,9 +301,13 @@ pub(super) fn revise(
         .rollouts
         .get(name)
         .filter(|it| it.rejected.is_some());
+    let is_running = match rolled_back {
+        Some(rollout) => is_same(&rollout.target),
+        None => is_repeated,
+    };
     let verb = match &old {
         None => "created",
-        Some(_) if !rolled_back.map_or(is_repeated, |it| is_same(&it.target)) => "updating",
+        Some(_) if !is_running => "updating",
         Some(old) if old.replicas != replicas => "scaling",
         Some(_) => "unchanged",
     };
@@ -305,9 +315,11 @@ pub(super) fn revise(
     let mut resource = ServiceResource::new(name, &service)?;
     if is_repeated {
         let retry = old.and_then(|it| it.retry);
-        resource.retry = rolled_back
-            .map(|_| retry.unwrap_or(0).wrapping_add(1))
-            .or(retry);
+        resource.retry = if rolled_back.is_some() {
+            Some(retry.unwrap_or(0).wrapping_add(1))
+        } else {
+            retry
+        };
     }
     config.put(name, &resource);
     Ok(format!(
@@ -348,9 +360,10 @@ fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     let name = String::from(call.text(0).unwrap_or_default());
     let edit = move |config: &mut Configuration, _: &ScheduleState| {
         let existed = config.remove::<ServiceResource>(&name);
-        Ok(existed
-            .then(|| format!("removed {name}"))
-            .ok_or(NO_SERVICE)?)
+        if !existed {
+            return Err(NO_SERVICE.into());
+        }
+        Ok(format!("removed {name}"))
     };
     edit_schedule(call, cx, Box::new(edit))
 }

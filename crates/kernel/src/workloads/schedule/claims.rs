@@ -137,7 +137,7 @@ fn replica_demand(cx: &KernelContext, template: &ServiceTemplate, is_linux: bool
     }
     Demand {
         cpu_percent: resources.cpu_percent as usize,
-        ports: template.is_served.into(),
+        ports: if template.is_served { 1 } else { 0 },
         disk_bytes: resources.disk_bytes as usize,
         network_bytes_per_s: resources.network_bytes_per_s as usize,
         ..Demand::of_container(cx, bytes, is_linux)

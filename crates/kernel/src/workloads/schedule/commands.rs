@@ -2,7 +2,7 @@
 
 use super::Scheduler;
 use super::changes::RUN_OPTIONS;
-use super::images::nodes_with_image;
+use super::images::{FetchFailure, nodes_with_image};
 use super::overview::ServiceState;
 use crate::subsystem::*;
 use crate::workloads::containers::service::ServiceSpec;
@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use rayos_base::report::{Report, Value};
 use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::{SortedMap, SortedSet};
-use rayos_workloads::placement::PlacementRequest;
+use rayos_workloads::placement::{CandidateNode, PlacementRequest};
 use rayos_workloads::state::{
     NodeNumber, Replica, ReplicaStatus, Resources, ScheduleState, Service,
 };
@@ -57,15 +57,22 @@ pub(super) fn service_state(state: &ScheduleState, name: &str, service: &Service
     let any = |predicate: &dyn Fn(&Replica) -> bool| own.clone().any(predicate);
     let revision = service.template.revision;
     let rejected = rollout.rejected.as_ref();
-    match service.replicas {
-        _ if any(&|it| state.crash_of(it).is_some()) => ServiceState::Failing,
-        wanted if own.clone().count() < wanted => ServiceState::Pending,
-        _ if rejected.is_some_and(|it| it.0 == revision) => ServiceState::RolledBack,
-        _ if any(&|it| it.revision != revision) => ServiceState::Updating,
-        _ if any(&|it| !state.is_current(it) || it.migration.is_some()) => ServiceState::Moving,
-        _ if any(&|it| !state.is_ready(it)) => ServiceState::Starting,
-        0 => ServiceState::Stopped,
-        _ => ServiceState::Running,
+    if any(&|it| state.crash_of(it).is_some()) {
+        ServiceState::Failing
+    } else if own.clone().count() < service.replicas {
+        ServiceState::Pending
+    } else if rejected.is_some_and(|it| it.revision == revision) {
+        ServiceState::RolledBack
+    } else if any(&|it| it.revision != revision) {
+        ServiceState::Updating
+    } else if any(&|it| !state.is_current(it) || it.migration.is_some()) {
+        ServiceState::Moving
+    } else if any(&|it| !state.is_ready(it)) {
+        ServiceState::Starting
+    } else if service.replicas == 0 {
+        ServiceState::Stopped
+    } else {
+        ServiceState::Running
     }
 }
 
@@ -79,19 +86,17 @@ pub(super) fn warn(cx: &KernelContext, report: &mut Report) {
         ..
     } = cx.get();
     let has_expired = leases.expiry().is_some_and(|end| end <= cx.now());
-    let warnings = [
-        (has_expired && !state.plan.replicas.is_empty()).then(|| {
-            "this node cannot report to the cluster; what it shows may be out of date".into()
-        }),
-        problem.clone(),
-        images
-            .failures
-            .values()
-            .next()
-            .map(|(why, _)| format!("this node cannot fetch an image: {why}")),
-    ];
-    for warning in warnings.iter().flatten() {
-        report.continue_text("warning").line(warning.as_str());
+    let mut print = |warning: &str| {
+        report.continue_text("warning").line(warning);
+    };
+    if has_expired && !state.plan.replicas.is_empty() {
+        print("this node cannot report to the cluster; what it shows may be out of date");
+    }
+    if let Some(problem) = problem {
+        print(problem);
+    }
+    if let Some(FetchFailure { reason, .. }) = images.failures.values().next() {
+        print(&format!("this node cannot fetch an image: {reason}"));
     }
 }
 
@@ -163,12 +168,16 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     );
     for (node, node_report) in &state.reports {
         let used = reserved(state, *node);
-        let label = match state.desired.drained.contains(node) {
-            _ if !leases.is_held(cx.now()) => None,
-            _ if state.gone.contains(node) => Some("gone"),
-            true if !state.plan.replicas.iter().any(|it| it.is_on(*node)) => Some("drained"),
-            true => Some("draining"),
-            false => Some("ready"),
+        let label = if !leases.is_held(cx.now()) {
+            None
+        } else if state.gone.contains(node) {
+            Some("gone")
+        } else if !state.desired.drained.contains(node) {
+            Some("ready")
+        } else if state.plan.replicas.iter().any(|it| it.is_on(*node)) {
+            Some("draining")
+        } else {
+            Some("drained")
         };
         let cpu = Value::Ratio {
             of: used.cpu_percent,
@@ -237,8 +246,13 @@ fn resources(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
                 of: it.cpu_percent,
                 to: 100,
             };
-            let network = Some(it.network_bytes_per_s).filter(|it| *it < u64::MAX);
-            let [disk, gpus] = [it.disk_bytes, it.gpus].map(|it| (amount != "used").then_some(it));
+            let network = match it.network_bytes_per_s {
+                u64::MAX => None,
+                bytes_per_s => Some(bytes_per_s),
+            };
+            let is_known = amount != "used";
+            let disk = is_known.then_some(it.disk_bytes);
+            let gpus = is_known.then_some(it.gpus);
             table.row(cells! { *node, amount, cpu, it.memory_bytes, network, disk, gpus });
         }
     }
@@ -262,13 +276,17 @@ fn place(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     explain_no_reports(state, report);
     let mut table = report.table("nodes", columns![node chosen eligible reason]);
     for it in request.candidates(state, &|_| false) {
-        let reason = it.rejection.map(|it| it.to_string()).unwrap_or_default();
+        let reason = rejection_text(&it);
         table.row(
             cells! { it.node, Some(it.node) == chosen, it.rejection.is_none(), reason.as_str() },
         );
     }
     warn(cx, report);
     Ok(())
+}
+
+fn rejection_text(node: &CandidateNode) -> String {
+    node.rejection.map(|it| it.to_string()).unwrap_or_default()
 }
 
 fn groups(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
@@ -309,10 +327,10 @@ fn why(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         )
         .value("priority", needs.priority)
         .text("strategy", state.desired.policy.strategy.name());
-    if let Some((_, why)) = rollout.and_then(|it| it.rejected.as_ref()) {
+    if let Some(rejected) = rollout.and_then(|it| it.rejected.as_ref()) {
         fields.text(
             "rolled_back",
-            &format!("{}: {}", service.template.image, why.reason),
+            &format!("{}: {}", service.template.image, rejected.crash.reason),
         );
     }
     list(state, state.plan.replicas_of(name).collect(), report);
@@ -320,7 +338,7 @@ fn why(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     let request = PlacementRequest::for_template(name, template);
     for it in request.candidates(state, &|_| false) {
         let has_image = nodes_with_image(state, &template.digest).any(|node| node == it.node);
-        let reason = it.rejection.map(|it| it.to_string()).unwrap_or_default();
+        let reason = rejection_text(&it);
         table.row(cells! { it.node, (!needs.is_machine()).then_some(has_image), it.rejection.is_none(), reason.as_str() });
     }
     warn(cx, report);
@@ -339,9 +357,9 @@ fn crashes(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         .plan
         .replicas_of(name)
         .filter_map(|it| Some((it.name(), state.crash_of(it)?)));
+    let update = rejected.map(|it| ("the last update".into(), &it.crash));
     let mut text = report.text("");
-    for (name, crash) in failed.chain(rejected.map(|(_, crash)| ("the last update".into(), crash)))
-    {
+    for (name, crash) in failed.chain(update) {
         text.line(format_args!("{name}: {}", crash.reason));
         for line in crash.output.trim_end().lines() {
             text.line(format_args!("  {line}"));

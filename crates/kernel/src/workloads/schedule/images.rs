@@ -37,7 +37,12 @@ pub struct ImageReplicator {
     fetch: Option<(Digest, Fetch)>,
     offer: Option<(Digest, Offer)>,
     /// The images that could not be fetched, with the reason and the time of the last failure.
-    pub failures: SortedMap<Digest, (String, Instant)>,
+    pub failures: SortedMap<Digest, FetchFailure>,
+}
+
+pub struct FetchFailure {
+    pub reason: String,
+    at: Instant,
 }
 
 #[derive(Default)]
@@ -101,12 +106,17 @@ impl ImageReplicator {
             &cx.get::<Containers>().programs,
         );
         self.failures.retain(|it, _| missing.contains(it));
-        let failed_at = |digest: &Digest| self.failures.get(digest).map(|it| it.1);
+        let failed_at = |digest: &Digest| self.failures.get(digest).map(|it| it.at);
         // An image that no node has must not hold up a new one.
         let has_new = missing.iter().any(|it| failed_at(it).is_none());
-        self.fetch.take_if(|(it, fetch)| {
-            fetch.size.is_none() && (!missing.contains(it) || has_new && failed_at(it).is_some())
-        });
+        if let Some((digest, fetch)) = &self.fetch
+            && fetch.size.is_none()
+        {
+            let should_yield = has_new && failed_at(digest).is_some();
+            if should_yield || !missing.contains(digest) {
+                self.fetch = None;
+            }
+        }
         if self.fetch.is_none()
             && programs.is_listed
             && !cx.get::<Cluster>().joined_nodes().is_empty()
@@ -133,13 +143,7 @@ impl ImageReplicator {
                 }
             }
         });
-        self.offer = self.offer.take().and_then(|(digest, offer)| match offer {
-            Offer::Reading(mut work) => match work.step(&mut cx.get_mut::<Storage>().files) {
-                None => Some((digest, Offer::Reading(work))),
-                Some(bytes) => Some((digest, Offer::Cached(now + OFFER_TIMEOUT, bytes.ok()?))),
-            },
-            Offer::Cached(end, _) => (now < end).then_some((digest, offer)),
-        });
+        self.step_offer(now, cx);
         let Some((digest, fetch)) = &mut self.fetch else {
             return;
         };
@@ -147,14 +151,31 @@ impl ImageReplicator {
         match fetch.step(digest, cx) {
             Ok(false) => return,
             Ok(true) => {}
-            Err(why) => {
-                if self.failures.insert(digest, (why.clone(), now)).is_none() {
-                    let text = format_args!("cannot fetch image {}: {why}", Hex(&digest[..6]));
+            Err(reason) => {
+                if !self.failures.contains_key(&digest) {
+                    let text = format_args!("cannot fetch image {}: {reason}", Hex(&digest[..6]));
                     cx.write_log(Level::Warn, "schedule", text);
                 }
+                let failure = FetchFailure { reason, at: now };
+                self.failures.insert(digest, failure);
             }
         }
         self.fetch = None;
+    }
+
+    fn step_offer(&mut self, now: Instant, cx: &mut KernelContext) {
+        let Some((_, offer)) = &mut self.offer else {
+            return;
+        };
+        match offer {
+            Offer::Reading(work) => match work.step(&mut cx.get_mut::<Storage>().files) {
+                None => {}
+                Some(Ok(bytes)) => *offer = Offer::Cached(now + OFFER_TIMEOUT, bytes),
+                Some(Err(_)) => self.offer = None,
+            },
+            Offer::Cached(end, _) if now >= *end => self.offer = None,
+            Offer::Cached(..) => {}
+        }
     }
 
     fn on_message(
@@ -205,7 +226,8 @@ impl ImageReplicator {
                     offset,
                     size,
                 });
-                response.extend(bytes.get(offset..)?.chunks(PART_BYTES).next()?);
+                let part = bytes.get(offset..)?.chunks(PART_BYTES).next()?;
+                response.extend(part);
                 return Some(response);
             }
             Message::Part {
@@ -213,7 +235,8 @@ impl ImageReplicator {
                 offset,
                 size,
             } if let Some((wanted, fetch)) = &mut self.fetch
-                && (digest, offset) == (*wanted, fetch.bytes.len())
+                && digest == *wanted
+                && offset == fetch.bytes.len()
                 && fetch.storing.is_none() =>
             {
                 fetch.bytes.extend_from_slice(part);
@@ -244,8 +267,12 @@ impl Fetch {
     fn step(&mut self, digest: Digest, cx: &mut KernelContext) -> Result<bool, String> {
         let now = cx.now();
         if let Some(task) = &self.storing {
-            let result = task.try_recv().map(|it| it?).transpose();
-            return result.map(|it| it.is_some()).map_err(|it| it.text);
+            return match task.try_recv() {
+                None => Ok(false),
+                Some(Ok(Ok(()))) => Ok(true),
+                Some(Ok(Err(failure))) => Err(failure.text),
+                Some(Err(closed)) => Err(Failure::from(closed).text),
+            };
         }
         if now < self.resend_at {
             return Ok(false);
@@ -274,8 +301,11 @@ impl Fetch {
             offset: self.bytes.len(),
         });
         // Ask all nodes until one answers, and again if that one falls silent.
-        let source = self.from.filter(|_| self.tries < 3);
-        for node in source.map_or_else(|| sources(&digest, cx), |it| [it].into()) {
+        let nodes = match self.from {
+            Some(node) if self.tries < 3 => Vec::from([node]),
+            _ => sources(&digest, cx),
+        };
+        for node in nodes {
             // Ignore a send error, because the request is repeated after `RESEND_INTERVAL`.
             let _ = cx
                 .get_mut::<Cluster>()

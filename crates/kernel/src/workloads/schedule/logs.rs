@@ -51,7 +51,10 @@ pub(super) fn log_of(container: &Container) -> Option<ReplicaLog> {
     container
         .stdout
         .visit_lines(usize::MAX, |line| text.extend([line, "\n"]));
-    (total_bytes > 0).then_some(ReplicaLog {
+    if total_bytes == 0 {
+        return None;
+    }
+    Some(ReplicaLog {
         service: service.into(),
         id: id.parse().ok()?,
         is_alive: container.state.is_alive(),
@@ -64,7 +67,13 @@ pub(super) fn log_of(container: &Container) -> Option<ReplicaLog> {
 pub struct ServiceLogs {
     ended: VecDeque<ReplicaLog>,
     /// The replies that commands wait for, by request and node.
-    awaited: Vec<(u64, NodeNumber, Sender<Vec<ReplicaLog>>)>,
+    awaited: Vec<AwaitedReply>,
+}
+
+struct AwaitedReply {
+    id: u64,
+    node: NodeNumber,
+    sender: Sender<Vec<ReplicaLog>>,
 }
 
 impl ServiceLogs {
@@ -79,13 +88,13 @@ impl ServiceLogs {
     pub(super) fn prune(&mut self, plan: &Plan) {
         self.ended
             .retain(|it| plan.rollouts.contains_key(&it.service));
-        self.awaited.retain(|it| !it.2.is_closed());
+        self.awaited.retain(|it| !it.sender.is_closed());
     }
 
     fn local(&self, service: &str, lines: usize, cx: &KernelContext) -> Vec<ReplicaLog> {
         let present = Vec::from_iter(cx.get::<Containers>().table.listed().filter(|it| {
             let name = it.settings.name.rsplit_once('-');
-            it.settings.is_scheduled && name.is_some_and(|it| it.0 == service)
+            it.settings.is_scheduled && name.is_some_and(|(prefix, _)| prefix == service)
         }));
         let ended = self.ended.iter().filter(|it| it.service == service);
         let share = REPLY_BYTES_MAX / (present.len() + ended.clone().count()).max(1);
@@ -109,8 +118,8 @@ impl ServiceLogs {
                 let index = self
                     .awaited
                     .iter()
-                    .position(|it| (it.0, it.1) == (id, from))?;
-                self.awaited.swap_remove(index).2.send(logs);
+                    .position(|it| it.id == id && it.node == from)?;
+                self.awaited.swap_remove(index).sender.send(logs);
                 None
             }
         }
@@ -135,15 +144,18 @@ fn logs(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let peers = cx.get::<Cluster>().peers().map(|it| it.node);
     let nodes = SortedSet::from_iter(peers.chain(state.reports.keys().copied()));
     let awaited = &mut cx.get_mut::<Scheduler>().agent.logs.awaited;
-    let pending = Vec::from_iter(nodes.into_iter().filter(|it| *it != own).map(|node| {
+    let mut pending = Vec::new();
+    for node in nodes.into_iter().filter(|it| *it != own) {
         let (sender, receiver) = channel();
-        awaited.push((id, node, sender));
-        (node, receiver)
-    }));
+        awaited.push(AwaitedReply { id, node, sender });
+        pending.push((node, receiver));
+    }
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut task| {
-        let silent = || pending.iter().filter(|it| !it.1.is_ready()).map(|it| it.0);
-        for _ in (0..TRIES_MAX).take_while(|_| silent().next().is_some()) {
-            for node in silent() {
+        for _ in 0..TRIES_MAX {
+            if pending.iter().all(|(_, reply)| reply.is_ready()) {
+                break;
+            }
+            for &(node, _) in pending.iter().filter(|(_, reply)| !reply.is_ready()) {
                 // A node that cannot be reached is reported as silent.
                 let _ = task.with(|cx, _| {
                     cx.get_mut::<Cluster>()
@@ -152,11 +164,9 @@ fn logs(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
             }
             task.sleep(RESEND_INTERVAL).await;
         }
-        replies.extend(
-            pending
-                .iter()
-                .map(|it| (it.0, it.1.try_recv().and_then(Result::ok))),
-        );
+        for (node, reply) in pending {
+            replies.push((node, reply.try_recv().and_then(Result::ok)));
+        }
         task.with_report(|report| show(&replies, report));
         Ok(())
     }))
@@ -173,9 +183,9 @@ fn show(replies: &[(NodeNumber, Option<Vec<ReplicaLog>>)], report: &mut Report) 
         }
     }
     all.sort_indirect_by_key(|(_, it)| (it.id, Reverse((it.is_alive, it.total_bytes))));
-    all.dedup_by_key(|it| it.1.id);
+    all.dedup_by_key(|(_, log)| log.id);
     let mut text = report.text("");
-    if all.iter().all(|it| it.1.text.is_empty()) {
+    if all.iter().all(|(_, log)| log.text.is_empty()) {
         text.line("no replica has printed anything");
     }
     for (node, log) in all {

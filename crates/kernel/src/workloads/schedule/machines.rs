@@ -25,11 +25,25 @@ const RESTART_AFTER: Duration = Duration::from_secs(5);
 pub(super) struct MachineAgent {
     /// The machines that may be on this node. Each entry holds the machine's name and, if the machine is stopping, the
     /// time at which it will be killed.
-    pub started: SortedMap<ReplicaId, (String, Option<Instant>)>,
+    pub started: SortedMap<ReplicaId, StartedMachine>,
     /// The VMs that migrated to this node. They count as ready at once, so that draining the node migrates them instead
     /// of replacing them.
     migrated: SortedSet<ReplicaId>,
     active: Option<ActiveMigration>,
+}
+
+pub(super) struct StartedMachine {
+    name: String,
+    kill_at: Option<Instant>,
+}
+
+impl StartedMachine {
+    const fn new(name: String) -> Self {
+        Self {
+            name,
+            kill_at: None,
+        }
+    }
 }
 
 /// This node's part in a migration.
@@ -52,7 +66,7 @@ impl MachineAgent {
         let (now, guests) = (cx.now(), cx.get_mut::<Guests>());
         let own = plan.replicas_on(node).filter(|it| it.needs.is_machine());
         let mut statuses = SortedMap::new();
-        self.started.retain(|id, (name, kill_at)| {
+        self.started.retain(|id, StartedMachine { name, kill_at }| {
             let action = own
                 .clone()
                 .find(|it| it.id == *id)
@@ -64,17 +78,22 @@ impl MachineAgent {
                 } else {
                     Duration::ZERO
                 };
-                *kill_at = kill_at.iter().copied().chain([now + grace_period]).min();
+                let deadline = now + grace_period;
+                if kill_at.is_none_or(|at| deadline < at) {
+                    *kill_at = Some(deadline);
+                }
             }
             if let Some((state, since)) = guests.scheduled_state(name) {
                 statuses.insert(*id, status(now, state, since, self.migrated.contains(id)));
             }
-            kill_at.is_none_or(|at| !guests.maybe_unschedule(name, now < at))
+            let Some(kill_at) = *kill_at else {
+                return true;
+            };
+            let is_removed = guests.maybe_unschedule(name, now < kill_at);
+            !is_removed
         });
-        if let Some(active) = self
-            .active
-            .as_mut()
-            .filter(|it| !self.started.contains_key(&it.replica.id))
+        if let Some(active) = &mut self.active
+            && !self.started.contains_key(&active.replica.id)
         {
             // Abort the migration: the VM is no longer tracked here, so nothing would stop it if it arrived.
             active
@@ -109,7 +128,10 @@ impl MachineAgent {
             .is_none_or(|(state, since)| {
                 matches!(state, MachineState::Off(..)) && now >= since + RESTART_AFTER
             });
-        let Some(template) = plan.template(replica).filter(|_| is_due) else {
+        if !is_due {
+            return Ok(());
+        }
+        let Some(template) = plan.template(replica) else {
             return Ok(());
         };
         let mut settings = VmSettings::parse(&name, &template.options)?;
@@ -119,7 +141,7 @@ impl MachineAgent {
             settings.assign_mac([a, b, c, d]);
         }
         self.migrated.remove(&replica.id);
-        self.started.insert(replica.id, (name, None));
+        self.started.insert(replica.id, StartedMachine::new(name));
         cx.get_mut::<Guests>().start_scheduled(now, settings)
     }
 }
@@ -148,9 +170,17 @@ impl MachineMover<'_> {
             None if active.failure.is_some() => None,
             None => {
                 // Wait until the destination has seen the plan, because it does not accept the machine before then.
-                self.state.reports.get(&to)?.migrations.get(&number)?;
-                let begun = MigrationHandle::begin(self.cx, &active.replica.name(), to);
-                begun.map(|it| active.leaving = Some(it)).err().map(Err)
+                let destination = self.state.reports.get(&to)?;
+                if !destination.migrations.contains_key(&number) {
+                    return None;
+                }
+                match MigrationHandle::begin(self.cx, &active.replica.name(), to) {
+                    Ok(handle) => {
+                        active.leaving = Some(handle);
+                        None
+                    }
+                    Err(failure) => Some(Err(failure)),
+                }
             }
         };
         let why = match ended {
@@ -185,7 +215,10 @@ impl MachineMover<'_> {
         if let MigrationOutcome::Missed(_) = outcome {
             self.agent.started.insert(
                 active.replica.id,
-                (active.replica.name(), Some(Instant::ZERO)),
+                StartedMachine {
+                    name: active.replica.name(),
+                    kill_at: Some(Instant::ZERO),
+                },
             );
         }
         guests.expect_migration(None);
@@ -214,7 +247,9 @@ impl WorkloadMigration for MachineMover<'_> {
             }
             guests.expect_migration(Some(&name));
             self.agent.migrated.insert(replica.id);
-            self.agent.started.insert(replica.id, (name, None));
+            self.agent
+                .started
+                .insert(replica.id, StartedMachine::new(name));
         }
         self.agent.active = Some(ActiveMigration {
             replica: replica.clone(),
@@ -237,7 +272,9 @@ impl WorkloadMigration for MachineMover<'_> {
             true => self.poll_destination(&mut active),
             false => self.poll_source(&mut active),
         };
-        self.agent.active = outcome.is_none().then_some(active);
+        if outcome.is_none() {
+            self.agent.active = Some(active);
+        }
         outcome
     }
 }

@@ -79,16 +79,13 @@ fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
             store(&mut cx, request).await?;
             let result = watch(&mut cx, |kernel| {
                 let state = &kernel.get::<Scheduler>().state;
-                match state
-                    .plan
-                    .past_migrations
-                    .iter()
-                    .find(|it| it.request_id == Some(request_id))
-                {
-                    Some(past) => Some(past.result.clone()),
-                    None => replica(state, &name)
-                        .is_err()
-                        .then(|| MigrationResult::Replaced("it has stopped".into())),
+                let history = &state.plan.past_migrations;
+                if let Some(past) = history.iter().find(|it| it.request_id == Some(request_id)) {
+                    Some(past.result.clone())
+                } else if replica(state, &name).is_err() {
+                    Some(MigrationResult::Replaced("it has stopped".into()))
+                } else {
+                    None
                 }
             });
             match result.await? {
@@ -164,27 +161,30 @@ fn member(call: &Call, cx: &mut KernelContext) -> Result<NodeNumber, Failure> {
     let member = cx
         .get::<Database>()
         .member_roles()
-        .map(|it| it.0)
+        .map(|(node, _)| node)
         .find(is_named);
-    node(call, 0, refreshed_state(cx)).or_else(|error| member.ok_or(error))
+    let state = refreshed_state(cx);
+    match member {
+        Some(member) => Ok(member),
+        None => node(call, 0, state),
+    }
 }
 
 fn move_replica(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (state, name) = (refreshed_state(cx), call.text(0).unwrap_or_default());
     let replica = replica(state, name)?;
     let node = node(call, 1, state)?;
-    let why = match PlacementRequest::for_replica(replica).rejection_on(state, node) {
-        _ if replica.node == node => "it is already there".into(),
-        _ if replica.needs.is_exclusive => {
-            "it is exclusive; use schedule migrate, or update it with --node".into()
-        }
-        Some(misfit) => misfit.to_string(),
-        None => {
-            return store_and_report(
-                DesiredEntry::Move(replica.id, node).to_update(),
-                format!("replacing {name} by a new container on node {node}"),
-            );
-        }
+    let why = if replica.node == node {
+        "it is already there".into()
+    } else if replica.needs.is_exclusive {
+        "it is exclusive; use schedule migrate, or update it with --node".into()
+    } else if let Some(misfit) = PlacementRequest::for_replica(replica).rejection_on(state, node) {
+        misfit.to_string()
+    } else {
+        return store_and_report(
+            DesiredEntry::Move(replica.id, node).to_update(),
+            format!("replacing {name} by a new container on node {node}"),
+        );
     };
     Err(format!("cannot move {name} to node {node}: {why}").into())
 }
@@ -214,7 +214,11 @@ async fn begin_drain(
         let on_node = state.plan.replicas.iter().filter(|it| it.node == node);
         for replica in on_node.filter(|it| !it.is_leaving() && it.migration.is_none()) {
             if let Some(why) = migration_blocker(state, replica) {
-                let disposition = replica.needs.node.map_or("will be replaced", |_| "stays");
+                let disposition = if replica.needs.node.is_some() {
+                    "stays"
+                } else {
+                    "will be replaced"
+                };
                 report
                     .continue_text("")
                     .line(format_args!("{} {disposition}: {why}", replica.name()));
@@ -237,21 +241,16 @@ pub fn has_replicas_here(cx: &KernelContext) -> bool {
 pub fn movable_count(cx: &KernelContext) -> usize {
     let (node, Scheduler { state, .. }) = (subsystem::node(cx), cx.get());
     let here = state.plan.replicas_on(node);
-    let is_movable = |it: &&Replica| {
-        let wanted = state
-            .desired
-            .services
-            .get(&it.service)
-            .map(|it| it.replicas);
-        let has_replacement =
-            wanted.is_some_and(|wanted| state.plan.replicas_of(&it.service).count() > wanted);
-        let is_moving =
-            it.migration.is_some() || (has_replacement && state.desired.drained.contains(&node));
-        is_moving
-            || (!it.is_leaving()
-                && PlacementRequest::for_replica(it)
-                    .choose_node(state, &|other| other != node)
-                    .is_some())
+    let is_drained = state.desired.drained.contains(&node);
+    let is_movable = |replica: &&Replica| {
+        let service = state.desired.services.get(&replica.service);
+        let planned = state.plan.replicas_of(&replica.service).count();
+        let has_replacement = service.is_some_and(|it| planned > it.replicas);
+        if replica.migration.is_some() || (has_replacement && is_drained) {
+            return true;
+        }
+        let request = PlacementRequest::for_replica(replica);
+        !replica.is_leaving() && request.choose_node(state, &|other| other != node).is_some()
     };
     here.filter(is_movable).count()
 }

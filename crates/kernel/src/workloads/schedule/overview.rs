@@ -189,6 +189,8 @@ fn replicas(state: &ScheduleState, nodes: &[NodeSummary]) -> Vec<Workload> {
         let is_up = nodes
             .iter()
             .any(|node| node.number == it.node && node.is_up);
+        let (label, _) = replica_state(state, it);
+        let template = state.plan.template(it);
         Workload {
             name: it.name(),
             kind: match it.needs.is_machine() {
@@ -199,12 +201,8 @@ fn replicas(state: &ScheduleState, nodes: &[NodeSummary]) -> Vec<Workload> {
             has_failed: state.crash_of(it).is_some(),
             is_running: is_up && state.is_ready(it),
             node: it.node,
-            state: if is_up {
-                replica_state(state, it).0
-            } else {
-                "node down"
-            },
-            image: state.plan.template(it).map(|it| it.image.clone()),
+            state: if is_up { label } else { "node down" },
+            image: template.map(|template| template.image.clone()),
             reserved_bytes: it.needs.resources.memory_bytes,
         }
     });
@@ -272,7 +270,7 @@ fn top(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
         .summaries()
         .filter(|it| it.reserved_bytes > 0);
     rows.extend(vms.map(|it| (&it.settings.name, it.busy, it.used_bytes.into())));
-    rows.sort_indirect_by_key(|it| core::cmp::Reverse(it.1));
+    rows.sort_indirect_by_key(|(_, busy, _)| core::cmp::Reverse(*busy));
     let mut table = report.table("this node", columns![name cpu_time_ns memory_bytes]);
     for (name, busy, memory) in rows {
         table.row(cells! { name.as_str(), busy, memory });
@@ -291,11 +289,14 @@ fn list_nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     let columns = columns![node address state role workloads reserved_bytes local];
     let mut table = report.table("nodes", columns);
     for node in &cluster.nodes {
-        let state = match node.is_drained {
-            _ if !node.is_up => "down",
-            true if schedule.plan.replicas_on(node.number).next().is_some() => "draining",
-            true => "drained",
-            false => "up",
+        let state = if !node.is_up {
+            "down"
+        } else if !node.is_drained {
+            "up"
+        } else if schedule.plan.replicas_on(node.number).next().is_some() {
+            "draining"
+        } else {
+            "drained"
         };
         let role = match leader == Some(node.number) {
             true => "leader",

@@ -81,7 +81,9 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
             ));
         }
         let has_ext4 = spec.is_linux && !spec.settings.volumes.is_empty();
-        with_volumes.extend(Some(spec).filter(|it| !it.settings.volumes.is_empty()));
+        if !spec.settings.volumes.is_empty() {
+            with_volumes.push(spec);
+        }
         total = total.saturating_add(service.replicas);
         let why = if index >= SCHEDULED_SERVICES_MAX {
             format!("too many services (at most {SCHEDULED_SERVICES_MAX})")
@@ -116,20 +118,24 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
     for (name, resource) in config.all::<ServiceResource>() {
         let spec = resource.spec(name, config);
         let is_linux = spec.as_ref().is_ok_and(|it| it.is_linux);
-        let template = spec.map(|spec| {
-            let content = spec.template(0).content();
-            bytes += content.len();
-            let [a, b, c, d, ..] = sha256(&[&content, &encode(&resource.retry)]);
-            spec.template(u32::from_le_bytes([a, b, c, d]))
-        });
+        let template = match spec {
+            Ok(spec) => {
+                let content = spec.template(0).content();
+                bytes += content.len();
+                let [a, b, c, d, ..] = sha256(&[&content, &encode(&resource.retry)]);
+                Some(spec.template(u32::from_le_bytes([a, b, c, d])))
+            }
+            Err(why) => {
+                errors.push(config.error::<ServiceResource>(name, why));
+                None
+            }
+        };
         services.push(ConfiguredService {
             name: name.into(),
             replicas: resource.replicas,
             is_retry: resource.retry.is_some(),
             is_linux,
-            template: template
-                .map_err(|why| errors.push(config.error::<ServiceResource>(name, why)))
-                .ok(),
+            template,
         });
     }
     if bytes > bytes_max {
@@ -181,13 +187,8 @@ impl Scheduler {
             let is_same = |it: &&ServiceTemplate| {
                 wanted.is_none_or(|new| new == *it || new.content() == it.content())
             };
-            if let Some(template) = known
-                .into_iter()
-                .flatten()
-                .find(is_same)
-                .or(wanted)
-                .cloned()
-            {
+            let running = known.into_iter().flatten().find(is_same);
+            if let Some(template) = running.or(wanted).cloned() {
                 if service.is_linux {
                     desired.linux_revisions.insert(template.revision);
                 }

@@ -27,7 +27,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_config::{Claims, Configuration};
 use rayos_socket::packet::Endpoint;
 use rayos_workloads::lease::{HEARTBEAT_INTERVAL, NodeLeases};
-use rayos_workloads::migrator::{Migrator, WorkloadMigration};
+use rayos_workloads::migrator::{Migrator, Movers};
 use rayos_workloads::state::{
     self, MigrationOutcome, NodeNumber, NodeReport, Plan, PlannedMigration, ScheduleReader,
     ScheduleState, address_of, port_of,
@@ -151,13 +151,12 @@ impl Scheduler {
             }
             self.plan(cx);
         }
-        let next = now + if self.is_active { ROUND } else { IDLE_ROUND };
-        self.due = Some(
-            self.leases
-                .expiry()
-                .filter(|_| is_held)
-                .map_or(next, |end| end.min(next)),
-        );
+        let interval = if self.is_active { ROUND } else { IDLE_ROUND };
+        let mut due = now + interval;
+        if is_held && let Some(expiry) = self.leases.expiry() {
+            due = due.min(expiry);
+        }
+        self.due = Some(due);
     }
 
     fn read(&mut self, cx: &mut KernelContext) {
@@ -179,7 +178,9 @@ impl Scheduler {
         if has_changed {
             self.state.desired = self.desired_state(cx.config.current());
             self.is_stale = true;
-            self.watchers.drain(..).for_each(|it| it.send(()));
+            for watcher in self.watchers.drain(..) {
+                watcher.send(());
+            }
             let network = cx.get_mut::<Network>();
             route(&self.state, network);
             let listings = listings(&self.state, network);
@@ -192,8 +193,8 @@ impl Scheduler {
         let before = self.migrator.known.clone();
         let unavailable = self.images.failures.keys().copied().collect();
         cx.with(|containers, cx| {
-            let mut movers: [&mut dyn WorkloadMigration; 2] = [
-                &mut ContainerMover {
+            let mut movers = Movers {
+                containers: &mut ContainerMover {
                     now,
                     node,
                     state,
@@ -201,13 +202,13 @@ impl Scheduler {
                     containers,
                     unavailable,
                 },
-                &mut MachineMover {
+                machines: &mut MachineMover {
                     node,
                     state,
                     agent: &mut self.machines,
                     cx,
                 },
-            ];
+            };
             self.migrator
                 .step(node, state, self.leases.is_held(now), &mut movers);
         });
@@ -216,7 +217,10 @@ impl Scheduler {
                 continue;
             };
             let (name, known) = (replica.name(), self.migrator.known.get(&number));
-            match known.filter(|_| known != before.get(&number)) {
+            if known == before.get(&number) {
+                continue;
+            }
+            match known {
                 Some(Some(MigrationOutcome::Arrived { .. })) => {
                     self.counters.migrations += 1;
                     cx.write_log(
@@ -272,10 +276,12 @@ impl Scheduler {
 
     fn report(&mut self, report: NodeReport, cx: &mut KernelContext) {
         let now = cx.now();
-        self.reporting = self
-            .reporting
-            .take()
-            .filter(|receiver| !self.is_written(receiver));
+        if let Some(receiver) = &self.reporting
+            && let Some(reply) = receiver.try_recv()
+        {
+            self.reporting = None;
+            self.on_written(reply.ok());
+        }
         let is_due = self
             .reported
             .as_ref()
@@ -305,10 +311,14 @@ impl Scheduler {
                 }
                 Some(_) => Planning::Idle,
             },
-            Planning::Writing(receiver) if !self.is_written(&receiver) => {
-                Planning::Writing(receiver)
-            }
-            Planning::Writing(_) | Planning::Idle => self.begin_planning(cx).unwrap_or_default(),
+            Planning::Writing(receiver) => match receiver.try_recv() {
+                None => Planning::Writing(receiver),
+                Some(reply) => {
+                    self.on_written(reply.ok());
+                    self.begin_planning(cx).unwrap_or_default()
+                }
+            },
+            Planning::Idle => self.begin_planning(cx).unwrap_or_default(),
         };
     }
 
@@ -324,7 +334,10 @@ impl Scheduler {
         if let Some(request) = self.reader.next_cleanup(&self.state) {
             return Some(Planning::Writing(write(request, cx)));
         }
-        let state = self.is_stale.then(|| self.state.clone())?;
+        if !self.is_stale {
+            return None;
+        }
+        let state = self.state.clone();
         let receiver = cx
             .start_job(PLANNING, move || planner::next_plan(&state))
             .ok()?;
@@ -332,17 +345,16 @@ impl Scheduler {
         Some(Planning::Computing(receiver))
     }
 
-    /// Whether the write has completed, successfully or not.
-    fn is_written(&mut self, receiver: &Receiver<SystemResult>) -> bool {
-        let Some(reply) = receiver.try_recv() else {
-            return false;
-        };
+    /// Records the result of a write. `None` means that the store has dropped the request.
+    fn on_written(&mut self, reply: Option<SystemResult>) {
         self.problem = match reply {
-            Ok(result) => result.err().map(|error| error.to_string()),
-            Err(_) => Some("the store is not available; see raft status".into()),
+            Some(Ok(_)) => None,
+            Some(Err(error)) => Some(error.to_string()),
+            None => Some("the store is not available; see raft status".into()),
         };
-        self.counters.writes_failed += u64::from(self.problem.is_some());
-        true
+        if self.problem.is_some() {
+            self.counters.writes_failed += 1;
+        }
     }
 }
 
@@ -361,7 +373,8 @@ fn route(state: &ScheduleState, network: &mut Network) {
                     .nodes()
                     .any(|it| state.cluster_address(it) == Some(*known))
             });
-            Some((address, known.or(state.cluster_address(replica.node))?))
+            let next_hop = known.or(state.cluster_address(replica.node))?;
+            Some((address, next_hop))
         });
         *routes = planned.collect();
     });
@@ -377,14 +390,14 @@ fn listings(state: &ScheduleState, network: &Network) -> ServiceListings {
     let listings = served.map(|(name, _)| {
         let servers = state.ready_replicas(name).filter_map(|replica| {
             let node = state.reports.get(&replica.node)?;
-            let own = Some(address_of(replica.id)).filter(|it| network.is_floating(*it));
-            Some((
-                Endpoint {
-                    address: own.or(node.address)?,
-                    port: port_of(replica.id),
-                },
-                node.region.clone(),
-            ))
+            let own = address_of(replica.id);
+            let address = if network.is_floating(own) {
+                own
+            } else {
+                node.address?
+            };
+            let port = port_of(replica.id);
+            Some((Endpoint { address, port }, node.region.clone()))
         });
         (name.clone(), servers.collect())
     });
@@ -409,11 +422,11 @@ fn log_changes(before: &ScheduleState, plan: &Plan, cx: &KernelContext) {
             .rollouts
             .get(name)
             .is_some_and(|it| it.rejected.is_some());
-        if let (Some((_, why)), false) = (&rollout.rejected, was_rejected) {
+        if !was_rejected && let Some(rejected) = &rollout.rejected {
             cx.write_log(
                 Level::Warn,
                 "schedule",
-                format_args!("rolling back {name}: {}", why.reason),
+                format_args!("rolling back {name}: {}", rejected.crash.reason),
             );
         }
     }
@@ -439,8 +452,11 @@ impl Subsystem for Scheduler {
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
-        self.due
-            .filter(|_| self.is_active || self.is_reconfigured || cx.get::<Database>().is_running())
+        if self.is_active || self.is_reconfigured || cx.get::<Database>().is_running() {
+            self.due
+        } else {
+            None
+        }
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
@@ -452,7 +468,10 @@ impl Subsystem for Scheduler {
         cx: &mut KernelContext,
         request: &CommandRequest<'_>,
     ) -> Result<(), Failure> {
-        referral::refer(&self.state, cx, request).map_or(Ok(()), |error| Err(error.into()))
+        match referral::refer(&self.state, cx, request) {
+            Some(error) => Err(error.into()),
+            None => Ok(()),
+        }
     }
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
