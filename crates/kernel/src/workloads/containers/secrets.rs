@@ -7,11 +7,11 @@
 use super::images::{ImageResource, command_task};
 use super::program::ProgramError;
 use super::resource::{all_containers, remove_everywhere};
+use super::service::all_services;
 use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::name::{self, Name};
-use crate::workloads::schedule::all_services;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;

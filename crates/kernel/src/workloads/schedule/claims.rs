@@ -3,11 +3,11 @@
 //! The node that takes a command checks them before it proposes the change, so replicas decide nothing. It counts its
 //! own containers and machines; those of other nodes are missing from the capacities that these report.
 
-use super::resource::{ServiceResource, options_bytes_max};
-use super::state::{LinuxMemory, NodeNumber, NodeReport, ServiceTemplate};
+use super::resource::options_bytes_max;
 use super::{Scheduler, agent};
 use crate::cluster::kv::Database;
 use crate::subsystem::KernelContext;
+use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::containers::{CONTAINERS_MAX, Containers};
 use crate::workloads::demand::Demand;
 use crate::workloads::vm::{GUESTS_MAX, Guests};
@@ -16,6 +16,7 @@ use rayos_base::sorted::SortedMap;
 use rayos_config::{Claim, Claims, Configuration, Resource};
 use rayos_proxy::BALANCERS_MAX;
 use rayos_tcp::limits::TCP_LISTENERS_MAX;
+use rayos_workloads::state::{LinuxMemory, NodeNumber, NodeReport, ServiceTemplate};
 
 /// The ports that the load balancers leave.
 const WORKLOAD_PORTS_MAX: usize = TCP_LISTENERS_MAX - BALANCERS_MAX;
@@ -136,7 +137,7 @@ fn replica_demand(cx: &KernelContext, template: &ServiceTemplate, is_linux: bool
     }
     Demand {
         cpu_percent: resources.cpu_percent as usize,
-        ports: template.is_served.into(),
+        ports: if template.is_served { 1 } else { 0 },
         disk_bytes: resources.disk_bytes as usize,
         network_bytes_per_s: resources.network_bytes_per_s as usize,
         ..Demand::of_container(cx, bytes, is_linux)

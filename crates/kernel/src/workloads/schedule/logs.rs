@@ -4,8 +4,6 @@
 
 use super::Scheduler;
 use super::commands::{SERVICE, service};
-use super::images::Message;
-use super::state::{NodeNumber, Plan, ReplicaId, encode};
 use super::subsystem::node;
 use crate::cluster::Cluster;
 use crate::subsystem::*;
@@ -21,7 +19,8 @@ use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedSet;
 use rayos_base::time::Duration;
 use rayos_peer::ClusterChannel;
-use serde::{Deserialize, Serialize};
+use rayos_workloads::message::{LogMessage, Message, ReplicaLog};
+use rayos_workloads::state::{NodeNumber, Plan, encode};
 
 const DEFAULT_LINES: usize = 20;
 const ENDED_REPLICAS_MAX: usize = 32;
@@ -46,64 +45,35 @@ const OPTIONS: &[OptionSpec<usize>] = choices! { it, word;
     "--tail LINES" "how many lines of each replica", "a number of lines" => *it = word.parse().ok()?;
 };
 
-#[derive(Serialize, Deserialize)]
-pub enum LogMessage {
-    Request {
-        id: u64,
-        service: String,
-        lines: usize,
-    },
-    Reply {
-        id: u64,
-        logs: Vec<ReplicaLog>,
-    },
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-pub struct ReplicaLog {
-    service: String,
-    id: ReplicaId,
-    is_alive: bool,
-    /// All that the replica has printed. Output migrates with a replica, so the largest count marks the latest copy.
-    total_bytes: u64,
-    text: String,
-}
-
-impl ReplicaLog {
-    pub(super) fn of(container: &Container) -> Option<Self> {
-        let (service, id) = container.settings.name.rsplit_once('-')?;
-        let (mut text, total_bytes) = (String::new(), container.stdout.total);
-        container
-            .stdout
-            .visit_lines(usize::MAX, |line| text.extend([line, "\n"]));
-        (total_bytes > 0).then_some(Self {
-            service: service.into(),
-            id: id.parse().ok()?,
-            is_alive: container.state.is_alive(),
-            total_bytes,
-            text,
-        })
+pub(super) fn log_of(container: &Container) -> Option<ReplicaLog> {
+    let (service, id) = container.settings.name.rsplit_once('-')?;
+    let (mut text, total_bytes) = (String::new(), container.stdout.total);
+    container
+        .stdout
+        .visit_lines(usize::MAX, |line| text.extend([line, "\n"]));
+    if total_bytes == 0 {
+        return None;
     }
-
-    /// Keeps the last lines that fit. Only the very last line is ever cut.
-    fn tail(self, lines: usize, bytes_max: usize) -> Self {
-        let mut bytes = 0;
-        for line in self.text.split_inclusive('\n').rev().take(lines) {
-            if bytes > 0 && bytes + line.len() > bytes_max {
-                break;
-            }
-            bytes += line.len().min(bytes_max);
-        }
-        let text = self.text[self.text.ceil_char_boundary(self.text.len() - bytes)..].into();
-        Self { text, ..self }
-    }
+    Some(ReplicaLog {
+        service: service.into(),
+        id: id.parse().ok()?,
+        is_alive: container.state.is_alive(),
+        total_bytes,
+        text,
+    })
 }
 
 #[derive(Default)]
 pub struct ServiceLogs {
     ended: VecDeque<ReplicaLog>,
     /// The replies that commands wait for, by request and node.
-    awaited: Vec<(u64, NodeNumber, Sender<Vec<ReplicaLog>>)>,
+    awaited: Vec<AwaitedReply>,
+}
+
+struct AwaitedReply {
+    id: u64,
+    node: NodeNumber,
+    sender: Sender<Vec<ReplicaLog>>,
 }
 
 impl ServiceLogs {
@@ -118,19 +88,17 @@ impl ServiceLogs {
     pub(super) fn prune(&mut self, plan: &Plan) {
         self.ended
             .retain(|it| plan.rollouts.contains_key(&it.service));
-        self.awaited.retain(|it| !it.2.is_closed());
+        self.awaited.retain(|it| !it.sender.is_closed());
     }
 
     fn local(&self, service: &str, lines: usize, cx: &KernelContext) -> Vec<ReplicaLog> {
         let present = Vec::from_iter(cx.get::<Containers>().table.listed().filter(|it| {
             let name = it.settings.name.rsplit_once('-');
-            it.settings.is_scheduled && name.is_some_and(|it| it.0 == service)
+            it.settings.is_scheduled && name.is_some_and(|(prefix, _)| prefix == service)
         }));
         let ended = self.ended.iter().filter(|it| it.service == service);
         let share = REPLY_BYTES_MAX / (present.len() + ended.clone().count()).max(1);
-        let all = ended
-            .cloned()
-            .chain(present.into_iter().filter_map(ReplicaLog::of));
+        let all = ended.cloned().chain(present.into_iter().filter_map(log_of));
         all.map(|it| it.tail(lines, share)).collect()
     }
 
@@ -150,8 +118,8 @@ impl ServiceLogs {
                 let index = self
                     .awaited
                     .iter()
-                    .position(|it| (it.0, it.1) == (id, from))?;
-                self.awaited.swap_remove(index).2.send(logs);
+                    .position(|it| it.id == id && it.node == from)?;
+                self.awaited.swap_remove(index).sender.send(logs);
                 None
             }
         }
@@ -176,15 +144,18 @@ fn logs(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let peers = cx.get::<Cluster>().peers().map(|it| it.node);
     let nodes = SortedSet::from_iter(peers.chain(state.reports.keys().copied()));
     let awaited = &mut cx.get_mut::<Scheduler>().agent.logs.awaited;
-    let pending = Vec::from_iter(nodes.into_iter().filter(|it| *it != own).map(|node| {
+    let mut pending = Vec::new();
+    for node in nodes.into_iter().filter(|it| *it != own) {
         let (sender, receiver) = channel();
-        awaited.push((id, node, sender));
-        (node, receiver)
-    }));
+        awaited.push(AwaitedReply { id, node, sender });
+        pending.push((node, receiver));
+    }
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut task| {
-        let silent = || pending.iter().filter(|it| !it.1.is_ready()).map(|it| it.0);
-        for _ in (0..TRIES_MAX).take_while(|_| silent().next().is_some()) {
-            for node in silent() {
+        for _ in 0..TRIES_MAX {
+            if pending.iter().all(|(_, reply)| reply.is_ready()) {
+                break;
+            }
+            for &(node, _) in pending.iter().filter(|(_, reply)| !reply.is_ready()) {
                 // A node that cannot be reached is reported as silent.
                 let _ = task.with(|cx, _| {
                     cx.get_mut::<Cluster>()
@@ -193,11 +164,9 @@ fn logs(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
             }
             task.sleep(RESEND_INTERVAL).await;
         }
-        replies.extend(
-            pending
-                .iter()
-                .map(|it| (it.0, it.1.try_recv().and_then(Result::ok))),
-        );
+        for (node, reply) in pending {
+            replies.push((node, reply.try_recv().and_then(Result::ok)));
+        }
         task.with_report(|report| show(&replies, report));
         Ok(())
     }))
@@ -214,9 +183,9 @@ fn show(replies: &[(NodeNumber, Option<Vec<ReplicaLog>>)], report: &mut Report) 
         }
     }
     all.sort_indirect_by_key(|(_, it)| (it.id, Reverse((it.is_alive, it.total_bytes))));
-    all.dedup_by_key(|it| it.1.id);
+    all.dedup_by_key(|(_, log)| log.id);
     let mut text = report.text("");
-    if all.iter().all(|it| it.1.text.is_empty()) {
+    if all.iter().all(|(_, log)| log.text.is_empty()) {
         text.line("no replica has printed anything");
     }
     for (node, log) in all {

@@ -6,10 +6,7 @@
 //! Each plan is stored in a field named by its number and is never overwritten; only the highest number counts. If two
 //! leaders build on the same plan, only one succeeds, and a late write has no effect.
 
-pub use crate::workloads::containers::migration::{MigrationOutcome, MigrationStats};
-
 use super::lease::NodeLeases;
-use crate::cluster::kv::{FieldCondition, TableUpdate};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::{vec, vec::Vec};
@@ -19,11 +16,12 @@ use rayos_base::membership::is_on_cluster_network;
 use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Instant;
+use rayos_redis::state::system::{FieldCondition, TableUpdate};
 use rayos_redis::state::value::Hash;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-pub(super) const DESIRED_STATE: &str = "schedule:requests";
+pub const DESIRED_STATE: &str = "schedule:requests";
 const PLANS: &str = "schedule:plans";
 const REPORTS: &str = "schedule:reports";
 /// The format version, stored as the first byte of every value. Change it when the types in `state.rs` change.
@@ -158,6 +156,17 @@ pub struct ServiceTemplate {
     pub is_served: bool,
 }
 
+impl ServiceTemplate {
+    /// Encodes all but the revision and the order of different options, which a resource does not keep.
+    pub fn content(&self) -> Vec<u8> {
+        let words_per_option = if self.needs.is_machine() { 1 } else { 2 };
+        let mut options = Vec::from_iter(self.options.chunks(words_per_option));
+        let count = options.iter().take_while(|it| it[0] != "--").count();
+        options[..count].sort_indirect_by_key(|it| &it[0]);
+        encode(&(&self.needs, &self.image, self.digest, options))
+    }
+}
+
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Service {
     pub replicas: usize,
@@ -211,6 +220,29 @@ pub struct PlannedMigration {
     pub number: u32,
     pub to: NodeNumber,
     pub request_id: Option<u32>,
+}
+
+/// The final result of a migration on one node.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum MigrationOutcome {
+    /// The migration failed for the given reason, and the source still has the container.
+    Kept(String),
+    /// The source has handed the container over. Statistics are included if the destination confirmed that the
+    /// container is running.
+    Left(Option<MigrationStats>),
+    /// The container is running on the destination. `broken` is the number of connections that were lost.
+    Arrived { broken: usize },
+    /// The migration failed for the given reason before the destination ran the container.
+    Missed(String),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MigrationStats {
+    /// The downtime in nanoseconds. It starts before the source's last slice, and ends when the source receives
+    /// `Running`.
+    pub pause_ns: u64,
+    pub sent_bytes: u64,
+    pub connections: usize,
 }
 
 /// A migration that is over, or was not possible.
@@ -278,7 +310,13 @@ pub struct Rollout {
     /// The stable version that preceded `stable`.
     pub previous: Option<ServiceTemplate>,
     /// A revision that was rolled back, and why.
-    pub rejected: Option<(u32, ReplicaCrash)>,
+    pub rejected: Option<RejectedRevision>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RejectedRevision {
+    pub revision: u32,
+    pub crash: ReplicaCrash,
 }
 
 impl Rollout {
@@ -550,7 +588,10 @@ impl ScheduleReader {
         let hashes = [DESIRED_STATE, PLANS, REPORTS].map(|name| table(name).unwrap_or_default());
         let [desired, plans, reports] = [0, 1, 2].map(|index| {
             let (version, hash) = hashes[index];
-            (version != self.versions[index]).then(|| hash.into_iter().flat_map(|it| it.iter()))
+            if version == self.versions[index] {
+                return None;
+            }
+            Some(hash.into_iter().flat_map(|it| it.iter()))
         });
         let mut has_changed = desired.is_some() || plans.is_some();
         if let Some(fields) = desired {
@@ -561,10 +602,11 @@ impl ScheduleReader {
             self.table = desired;
         }
         if let Some(fields) = plans {
-            let numbered = fields.map(|(field, value)| {
-                Some((str::from_utf8(field).ok()?.parse::<u64>().ok()?, value))
-            });
-            let mut plans = numbered.collect::<Option<Vec<_>>>()?;
+            let mut plans = Vec::new();
+            for (field, value) in fields {
+                let number: u64 = str::from_utf8(field).ok()?.parse().ok()?;
+                plans.push((number, value));
+            }
             plans.sort_indirect_by_key(|(number, _)| *number);
             state.plan = match plans.pop() {
                 Some((_, value)) => decode(value)?.0,
@@ -582,8 +624,10 @@ impl ScheduleReader {
             state.reports.insert(node, report);
         }
         self.versions = hashes.map(|(version, _)| version);
-        let before = core::mem::replace(&mut state.gone, leases.expired_nodes());
-        Some(has_changed || before != state.gone)
+        let gone = leases.expired_nodes();
+        has_changed |= gone != state.gone;
+        state.gone = gone;
+        Some(has_changed)
     }
 
     /// An update that deletes one obsolete field.
@@ -595,18 +639,10 @@ impl ScheduleReader {
         let DesiredState {
             moves, migrations, ..
         } = &self.table;
-        let moves = moves
-            .iter()
-            .map(|(id, node)| (id, DesiredEntry::Move(*id, *node)));
-        let migrations = migrations
-            .iter()
-            .map(|(id, request)| (id, DesiredEntry::Migrate(*id, *request)));
-        Some(
-            moves
-                .chain(migrations)
-                .find(|(id, _)| is_gone(id))?
-                .1
-                .to_deletion(),
-        )
+        if let Some((id, node)) = moves.iter().find(|(id, _)| is_gone(id)) {
+            return Some(DesiredEntry::Move(*id, *node).to_deletion());
+        }
+        let (id, request) = migrations.iter().find(|(id, _)| is_gone(id))?;
+        Some(DesiredEntry::Migrate(*id, *request).to_deletion())
     }
 }
