@@ -25,6 +25,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         file.apply_to(&mut config);
         accepted(state.check(&config).map_err(|error| file.locate(&error)))
     }),
+    ("yaml", |it| rayos_yaml::parse(text(it)?).ok().map(drop)),
     ("cloud-init", cloud_init),
     ("compose", |it| accepted(compose::parse(text(it)?))),
     ("compose-deploy", |it| {

@@ -1,15 +1,14 @@
 //! Converts the files of a NoCloud disk into `key=value` settings.
 //!
-//! Unsupported syntax is skipped, because most of a cloud-config is meant for other software. A scalar is also skipped
+//! Unknown keys are skipped, because most of a cloud-config is meant for other software. A scalar is also skipped
 //! if its path is longer than `PATH_BYTES_MAX`, or if `SCALARS_MAX` have been collected.
 
 use super::volume::NoCloudFiles;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use core::convert::Infallible;
 use core::net::Ipv4Addr;
-use rayos_base::yaml::{self, YamlEvent, YamlSegment};
+use rayos_yaml::{YamlNode, YamlValue};
 
 const DEFAULT_ROUTES: [&str; 2] = ["default", "0.0.0.0/0"];
 /// The settings that take several values by appearing once per value, rather than as a list.
@@ -24,10 +23,17 @@ pub fn to_settings([meta, network, user]: &NoCloudFiles) -> Result<Vec<String>, 
     if !user.trim().is_empty() && !user.starts_with("#cloud-config") {
         return Err("user-data does not begin with #cloud-config; the disk is ignored");
     }
-    let (meta, user) = (yaml_scalars(meta), yaml_scalars(user));
+    let meta =
+        rayos_yaml::parse(meta).or(Err("meta-data is not valid YAML; the disk is ignored"))?;
+    let network = rayos_yaml::parse(network)
+        .or(Err("network-config is not valid YAML; the disk is ignored"))?;
+    let user =
+        rayos_yaml::parse(user).or(Err("user-data is not valid YAML; the disk is ignored"))?;
+    let meta = yaml_scalars(&meta);
+    let user = yaml_scalars(&user);
     let name = find(&user, "hostname").or(find(&meta, "local-hostname"));
     let mut settings: Vec<_> = name.map(|it| ("name", it.into())).into_iter().collect();
-    settings.extend(network_settings(&yaml_scalars(network)));
+    settings.extend(network_settings(&yaml_scalars(&network)));
     settings.extend(ssh_keys(&user).map(|key| ("ssh-key", key.into())));
     for (path, value) in &user {
         let Some(key) = path.strip_prefix("rayos/") else {
@@ -148,25 +154,32 @@ fn address_of(interface: &YamlScalars<'_>) -> Option<String> {
     }
 }
 
-pub type YamlScalars<'a> = Vec<(String, &'a str)>;
+/// Scalars with their paths, such as `rayos/peers/0`.
+type YamlScalars<'a> = Vec<(String, &'a str)>;
 
-pub fn yaml_scalars(text: &str) -> YamlScalars<'_> {
+fn yaml_scalars(root: &YamlNode) -> YamlScalars<'_> {
     let mut found = YamlScalars::new();
-    let Ok(()) = yaml::scan::<Infallible>(text, |path, event| {
-        if let YamlEvent::Scalar(value) = event
-            && found.len() < SCALARS_MAX
-        {
-            let path = path
-                .iter()
-                .fold(String::new(), |path, segment| match segment {
-                    YamlSegment::Key(key) => join(&path, key),
-                    YamlSegment::Index(index) => join(&path, &index.to_string()),
-                });
-            found.push((path, value));
-        }
-        Ok(())
-    });
+    collect_scalars(root, "", &mut found);
     found
+}
+
+fn collect_scalars<'a>(node: &'a YamlNode, path: &str, found: &mut YamlScalars<'a>) {
+    match &node.value {
+        YamlValue::Scalar(text) if !text.is_empty() && found.len() < SCALARS_MAX => {
+            found.push((path.into(), text));
+        }
+        YamlValue::Scalar(_) | YamlValue::Null => {}
+        YamlValue::Sequence(items) => {
+            for (index, item) in items.iter().enumerate() {
+                collect_scalars(item, &join(path, &index.to_string()), found);
+            }
+        }
+        YamlValue::Mapping(entries) => {
+            for entry in entries.iter() {
+                collect_scalars(&entry.node, &join(path, &entry.key), found);
+            }
+        }
+    }
 }
 
 fn join(path: &str, key: &str) -> String {

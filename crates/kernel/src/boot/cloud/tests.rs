@@ -109,10 +109,12 @@ fn no_text_panics_or_hangs() {
             letters[at] = signs[prng.below(signs.len() as u64) as usize];
         }
         let text: String = letters.into_iter().collect();
-        assert!(settings_of([&text, &text, ""]).is_ok());
+        let is_yaml = rayos_yaml::parse(&text).is_ok();
+        assert_eq!(settings_of([&text, &text, ""]).is_ok(), is_yaml);
     }
     for fragment in ["[", "- ", "{a: "] {
-        assert_eq!(settings_of([&fragment.repeat(16_000), "", ""]).unwrap(), "");
+        let error = settings_of([&fragment.repeat(16_000), "", ""]).unwrap_err();
+        assert!(error.starts_with("meta-data is not valid YAML"));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Parser for Docker Compose files, in a small subset of YAML.
+//! Parser for Docker Compose files.
 //!
 //! Values go through the setters of `containers run`, so there is one validator. Unknown keys are errors.
 
@@ -6,11 +6,11 @@ use super::CONTAINERS_MAX;
 use super::docker::{quote_word, split_words};
 use super::settings::{ContainerOptions, ContainerSettings, RestartPolicy};
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_base::sorted::SortedMap;
-use rayos_base::yaml::{self, YamlEvent, YamlSegment};
+use rayos_yaml::{YamlEntry, YamlNode, YamlValue};
 
 /// The maximum size of a Compose file. It is enough for more services than a node can run.
 pub const FILE_BYTES_MAX: usize = 64 << 10;
@@ -47,6 +47,8 @@ const IGNORED_KEYS: [&str; 9] = [
 ];
 /// More errors would not fit into a message.
 const ERRORS_MAX: usize = 6;
+/// The maximum length of the keys that lead from a service to a collection. Each of its values may copy them.
+const PATH_BYTES_MAX: usize = 64;
 
 #[derive(Default)]
 struct Service {
@@ -153,33 +155,11 @@ pub fn parse_for_cluster(text: &str) -> Result<Vec<(ContainerSettings, DeployOpt
 }
 
 fn read(text: &str) -> Result<Vec<Service>, String> {
-    let (mut services, mut errors) = (Vec::new(), Vec::<(usize, String)>::new());
-    let scanned = yaml::scan(text, |path, event| {
-        match (on_event(&mut services, path, event), event) {
-            // A bad value does not affect the rest of the file.
-            (Err(error), YamlEvent::Scalar(value)) if errors.len() + 1 < ERRORS_MAX => {
-                if errors.iter().all(|it| it.1 != error) {
-                    let before = &text[..value.as_ptr().addr() - text.as_ptr().addr()];
-                    errors.push((before.split('\n').count(), error));
-                }
-                Ok(())
-            }
-            (result, _) => result,
-        }
-    });
-    errors.extend(scanned.err());
-    let mut parts = Vec::from_iter(
-        errors
-            .iter()
-            .map(|(line, error)| format!("line {line}: {error}")),
-    );
-    if errors.iter().any(|it| it.1.starts_with("unknown key")) {
-        parts.push(format!("a service has {KNOWN_KEYS}"));
-    }
-    parts
-        .is_empty()
-        .then_some(services)
-        .ok_or_else(|| parts.join("; "))
+    let root = rayos_yaml::parse(text).map_err(|error| error.to_string())?;
+    let mut reader = FileReader::default();
+    reader.read_root(&root);
+    reader.check()?;
+    Ok(reader.services)
 }
 
 /// Replaces `$$` by a dollar sign and `${NAME:-DEFAULT}` by the default, because a node has no variables.
@@ -203,62 +183,179 @@ fn interpolate(mut text: &str) -> Result<String, &'static str> {
     Ok(result + text)
 }
 
-fn on_event(
-    services: &mut Vec<Service>,
-    path: &[YamlSegment<'_>],
-    event: YamlEvent<'_>,
-) -> Result<(), String> {
-    let keys = path.iter().filter_map(|segment| match segment {
-        YamlSegment::Key(key) => Some(*key),
-        YamlSegment::Index(_) => None,
-    });
-    let keys: Vec<&str> = keys.collect();
-    let error = match (&keys[..], event) {
-        (_, YamlEvent::Invalid(error)) => error,
-        ([key, ..] | ["services", _, key, ..], _) if key.starts_with("x-") => return Ok(()),
-        (["services", _, key, ..], _) if IGNORED_KEYS.contains(key) => return Ok(()),
-        ([.., "<<"], YamlEvent::Scalar(_)) => "aliases are not supported; repeat the keys",
-        (["services", _, "networks", _], _) => "write networks as a list, as in [back]",
-        (["networks"], _) => "remove networks; the services of a file reach each other by name",
-        (["services", ..], YamlEvent::Key) if keys.len() < path.len() => {
-            "a list item cannot have keys; put the item in quotes"
+fn is_extension(key: &str) -> bool {
+    key.starts_with("x-")
+}
+
+struct LineError {
+    line: usize,
+    text: String,
+}
+
+/// Walks the tree of a file. It continues after an error, so that one message can name several.
+#[derive(Default)]
+struct FileReader {
+    services: Vec<Service>,
+    errors: Vec<LineError>,
+}
+
+impl FileReader {
+    fn read_root(&mut self, root: &YamlNode) {
+        for entry in self.entries(root) {
+            match &*entry.key {
+                "services" => self.read_services(&entry.node),
+                "secrets" => self.read_secrets(&entry.node),
+                "networks" => self.fail(
+                    entry.line,
+                    "remove networks; the services of a file reach each other by name",
+                ),
+                // These keys are ignored. They are accepted for compatibility with other tools.
+                "version" | "name" | "volumes" => {}
+                key if is_extension(key) => {}
+                _ => self.fail(
+                    entry.line,
+                    "unknown top-level key; expected services, volumes or secrets",
+                ),
+            }
         }
-        (&["services", name], YamlEvent::Key) if services.iter().any(|it| it.name == name) => {
-            "the file already has a service of that name"
+    }
+
+    fn read_secrets(&mut self, node: &YamlNode) {
+        for secret in self.entries(node) {
+            for entry in self.entries(&secret.node) {
+                if &*entry.key != "external" && !is_extension(&entry.key) {
+                    self.fail(
+                        entry.line,
+                        "a secret must be external: true; store it with containers secrets create",
+                    );
+                }
+            }
         }
-        (["services", _], YamlEvent::Key) if services.len() == CONTAINERS_MAX => {
-            &format!("too many services (at most {CONTAINERS_MAX})")
+    }
+
+    fn read_services(&mut self, node: &YamlNode) {
+        for entry in self.entries(node) {
+            if self.services.len() == CONTAINERS_MAX {
+                let error = format!("too many services (at most {CONTAINERS_MAX})");
+                return self.fail(entry.line, &error);
+            }
+            self.read_service(&entry.key, &entry.node);
         }
-        (&["services", name], YamlEvent::Key) => {
-            let mut service = Service {
-                name: name.into(),
-                settings: ContainerSettings::new("", RestartPolicy::Always),
-                ..Service::default()
-            };
-            service.set_option("--name", name);
-            services.push(service);
+    }
+
+    fn read_service(&mut self, name: &str, node: &YamlNode) {
+        let mut service = Service {
+            name: name.into(),
+            settings: ContainerSettings::new("", RestartPolicy::Always),
+            ..Service::default()
+        };
+        service.set_option("--name", name);
+        for entry in self.entries(node) {
+            if !is_extension(&entry.key) && !IGNORED_KEYS.contains(&&*entry.key) {
+                self.read_value(&mut service, &entry.key, &[], &entry.node);
+            }
+        }
+        self.services.push(service);
+    }
+
+    /// Passes every scalar in `node` to the service, with the keys that lead to it.
+    fn read_value(&mut self, service: &mut Service, key: &str, subkeys: &[&str], node: &YamlNode) {
+        let path_bytes = key.len() + subkeys.iter().map(|it| it.len()).sum::<usize>();
+        match &node.value {
+            YamlValue::Null => {}
+            YamlValue::Scalar(text) if text.is_empty() && key != "environment" => {}
+            YamlValue::Scalar(_) => {
+                let result = scalar(node).and_then(|value| service.set(key, subkeys, &value));
+                self.record(node.line, result);
+            }
+            _ if path_bytes > PATH_BYTES_MAX => self.fail(node.line, "the key is too long"),
+            YamlValue::Sequence(items) => {
+                for item in items.iter() {
+                    let result =
+                        scalar(item).and_then(|value| service.add_item(key, subkeys, &value));
+                    self.record(item.line, result);
+                }
+            }
+            YamlValue::Mapping(_) if key == "networks" => {
+                self.fail(node.line, "write networks as a list, as in [back]")
+            }
+            YamlValue::Mapping(entries) => {
+                let has_names = matches!((key, subkeys), ("environment" | "depends_on", []));
+                for entry in entries.iter() {
+                    if has_names || !is_extension(&entry.key) {
+                        let subkeys = [subkeys, &[&*entry.key]].concat();
+                        self.read_value(service, key, &subkeys, &entry.node);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns the entries of a node that must be a mapping or empty.
+    fn entries<'a>(&mut self, node: &'a YamlNode) -> &'a [YamlEntry] {
+        match &node.value {
+            YamlValue::Mapping(entries) => return entries,
+            YamlValue::Null => {}
+            YamlValue::Scalar(_) => {
+                self.fail(node.line, "a colon is missing, or the space after it")
+            }
+            YamlValue::Sequence(_) => self.fail(node.line, "expected keys, not a list"),
+        }
+        &[]
+    }
+
+    fn record(&mut self, line: usize, result: Result<(), String>) {
+        if let Err(text) = result {
+            self.fail(line, &text);
+        }
+    }
+
+    fn fail(&mut self, line: usize, text: &str) {
+        if self.errors.len() < ERRORS_MAX && self.errors.iter().all(|it| it.text != text) {
+            let text = text.into();
+            self.errors.push(LineError { line, text });
+        }
+    }
+
+    /// Fails with all errors so far.
+    fn check(&self) -> Result<(), String> {
+        if self.errors.is_empty() {
             return Ok(());
         }
-        (["services", _, key, subkeys @ ..], YamlEvent::Scalar(value)) => {
-            let service = services.last_mut().ok_or("a service is missing")?;
-            let mut value = interpolate(value)?;
-            if matches!(*key, "command" | "entrypoint") && keys.len() < path.len() {
-                value = quote_word(&value);
-            }
-            return service.set(key, subkeys, &value);
+        let mut parts = Vec::new();
+        for LineError { line, text } in &self.errors {
+            parts.push(format!("line {line}: {text}"));
         }
-        // These keys are ignored. They are accepted for compatibility with other tools.
-        (["services" | "version" | "name" | "volumes", ..], _) => return Ok(()),
-        (["secrets"] | ["secrets", _] | ["secrets", _, "external"], _) => return Ok(()),
-        (["secrets", ..], _) => {
-            "a secret must be external: true; store it with containers secrets create"
+        if self
+            .errors
+            .iter()
+            .any(|it| it.text.starts_with("unknown key"))
+        {
+            parts.push(format!("a service has {KNOWN_KEYS}"));
         }
-        _ => "unknown top-level key; expected services, volumes or secrets",
+        Err(parts.join("; "))
+    }
+}
+
+/// Returns the interpolated text of a node that must be a scalar.
+fn scalar(node: &YamlNode) -> Result<String, String> {
+    let YamlValue::Scalar(text) = &node.value else {
+        return Err("expected a single value; put it in quotes".into());
     };
-    Err(error.into())
+    if text.contains('\0') {
+        return Err("a value cannot contain a null character".into());
+    }
+    Ok(interpolate(text)?)
 }
 
 impl Service {
+    fn add_item(&mut self, key: &str, subkeys: &[&str], item: &str) -> Result<(), String> {
+        match key {
+            "command" | "entrypoint" => self.set(key, subkeys, &quote_word(item)),
+            _ => self.set(key, subkeys, item),
+        }
+    }
+
     fn set(&mut self, key: &str, subkeys: &[&str], value: &str) -> Result<(), String> {
         self.has_restart_policy |= key == "restart";
         match (key, subkeys) {
@@ -479,12 +576,36 @@ services:
     }
 
     #[test]
+    fn services_share_keys_through_anchors() {
+        let file = "
+x-common: &common
+  image: a
+  environment: {x-a: 1, EMPTY: ''}
+services:
+  one: *common
+  two:
+    <<: *common
+    image: b
+    deploy: {x-note: c}
+    command: >
+      first
+      second
+";
+        let services = parse(file).unwrap();
+        assert_eq!(services[0].0.image, "a");
+        assert_eq!(services[1].0.image, "b");
+        assert_eq!(services[1].0.environment, ["x-a=1", "EMPTY="]);
+        assert_eq!(services[1].0.arguments, ["first", "second"]);
+        assert!(!is_for_cluster(file));
+    }
+
+    #[test]
     fn errors_name_their_line() {
         let error = |text: &str| parse(text).expect_err("it is wrong");
         assert!(
             error("services:\n  a:\n    sysctls: x").starts_with("line 3: unknown key sysctls")
         );
-        assert!(error("services:\n\ta:").starts_with("line 2: indent"));
+        assert!(error("services:\n\ta:").starts_with("line 2: tab"));
         assert!(error("hello").starts_with("line 1: a colon"));
         assert!(error("apps:\n  a:").starts_with("line 1: unknown top-level key"));
         assert!(error("services:\n  a:\n    ports: [80]").contains("image is missing"));
