@@ -35,6 +35,17 @@ pub struct YamlNode {
     pub value: YamlValue,
 }
 
+impl YamlNode {
+    /// Returns the value of a key, if this is a mapping that has it.
+    pub fn get(&self, key: &str) -> Option<&Self> {
+        let YamlValue::Mapping(entries) = &self.value else {
+            return None;
+        };
+        let entry = entries.iter().find(|entry| &*entry.key == key)?;
+        Some(&entry.node)
+    }
+}
+
 #[derive(Clone, Debug)]
 pub enum YamlValue {
     Null,

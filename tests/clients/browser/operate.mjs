@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 
 const TABS_MAX = 100;
-const COMPOSE = "services:\n  shop:\n    image: ticker\n    deploy:\n      replicas: 2\n";
+const COMPOSE = "name: shop\nservices:\n  web:\n    image: ticker\n    deploy:\n      replicas: 2\n";
 
 // What a person without a mouse can do.
 function keyboardUser(page) {
@@ -65,7 +65,7 @@ async function deployAndDrain(user, audit) {
   await audit("apply");
   await user.press("button", "Apply file", "dialog");
   await user.dialogClosed();
-  await user.press("link", "shop");
+  await user.press("link", "shop-web");
   await user.press("button", "Scale");
   await user.submit("Replicas", "3");
   await user.see(".facts", "3 of 3");
@@ -96,7 +96,7 @@ async function startAndStop(user, audit) {
   await user.state("running");
   await user.confirm("Stop");
   await user.state("stopped");
-  await user.open("Services", "shop");
+  await user.open("Services", "shop-web");
   await user.confirm("Stop");
   await user.state("stopped");
 }
@@ -105,7 +105,7 @@ async function readAndSearch(user, audit) {
   await user.open("Overview");
   await user.see(".problems", /\w+ \w+/);
   await audit("overview");
-  for (const [title, name] of [["Services", "shop"], ["Nodes", "node 3"], ["Virtual machines", "guest"], ["Services"]]) {
+  for (const [title, name] of [["Services", "shop-web"], ["Nodes", "node 3"], ["Virtual machines", "guest"], ["Services"]]) {
     await user.open(title, name);
     assert.equal(await user.page.locator(".heading button, .prompt").count(), 0, title);
   }
@@ -150,7 +150,7 @@ export async function operate({ page, setForm, audit, adminToken }) {
 
   await setForm("desktop-dark");
   await readAndSearch(user, audit);
-  for (const command of ["schedule scale shop 1", "schedule drain 3", "schedule apply -", "vm start guest", "containers start job"]) {
+  for (const command of ["schedule scale shop-web 1", "schedule drain 3", "schedule apply -", "vm start guest", "containers start job"]) {
     assert.equal((await post(command, reader)).status(), 403, command);
   }
   await run("user delete rita");

@@ -27,9 +27,11 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     }),
     ("yaml", |it| rayos_yaml::parse(text(it)?).ok().map(drop)),
     ("cloud-init", cloud_init),
-    ("compose", |it| accepted(compose::parse(text(it)?))),
+    ("compose", |it| {
+        accepted(compose::parse("a.yml", text(it)?).ok()?.services)
+    }),
     ("compose-deploy", |it| {
-        accepted(compose::parse_for_cluster(text(it)?))
+        accepted(compose::parse_for_cluster("a.yml", text(it)?))
     }),
     ("vm", |it| {
         accepted(vm::settings::VmSettings::parse("vm", &words(it)?))

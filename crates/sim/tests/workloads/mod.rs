@@ -6,6 +6,7 @@ mod footprint;
 mod handler;
 mod hostile;
 mod pods;
+mod projects;
 mod resources;
 mod schedule;
 mod wasi;

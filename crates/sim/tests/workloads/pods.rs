@@ -7,10 +7,10 @@ use rayos_sim::{DiskSettings, Settings, TpmSettings, World, programs};
 
 use crate::lan_node;
 
-struct Node(World);
+pub struct Node(pub World);
 
 impl Node {
-    fn new(setting: &str, tpm: Option<TpmSettings>) -> Self {
+    pub fn new(setting: &str, tpm: Option<TpmSettings>) -> Self {
         let mut world = World::single(Settings {
             tpm,
             ..lan_node(&Segment::new(1), 1, DiskSettings::ssd(24), setting)
@@ -18,7 +18,7 @@ impl Node {
         world.run_for(Duration::from_secs(3));
         world.format_disk(0, "disk0");
         world.run_for(Duration::from_secs(1));
-        for name in ["count", "hello", "secret", "sleep", "trap", "web"] {
+        for name in ["count", "dial", "hello", "secret", "sleep", "trap", "web"] {
             world
                 .put_file(0, "a.wasm", &programs::compile(name).unwrap())
                 .unwrap();
@@ -28,7 +28,7 @@ impl Node {
     }
 
     #[track_caller]
-    fn expect(&mut self, line: &str, part: &str) {
+    pub fn expect(&mut self, line: &str, part: &str) {
         let answer = self.0.try_exec(0, line, Duration::from_secs(100)).unwrap();
         let text = answer.text.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(text.contains(part), "{line}: {text}");
@@ -37,10 +37,12 @@ impl Node {
 
     #[track_caller]
     fn apply(&mut self, services: &str, part: &str) {
-        self.0
-            .put_file(0, "a.yaml", format!("services:\n{services}").as_bytes())
-            .unwrap();
+        self.put_file("a.yaml", &format!("services:\n{services}"));
         self.expect("containers apply a.yaml", part);
+    }
+
+    pub fn put_file(&mut self, path: &str, text: &str) {
+        self.0.put_file(0, path, text.as_bytes()).unwrap();
     }
 
     fn tpm(&mut self) -> &mut rayos_sim::SimTpm {
@@ -146,19 +148,16 @@ fn a_sealed_secret_needs_its_disk_key_until_it_is_stored_again() {
 #[test]
 fn only_the_services_of_one_file_reach_each_other_by_name() {
     let mut node = Node::new("", None);
-    node.0
-        .put_file(0, "dial.wasm", &programs::compile("dial").unwrap())
-        .unwrap();
-    let client = "{image: dial.wasm, mem_limit: 128K, restart: no, command: site 80}";
+    let client = "{image: dial, mem_limit: 128K, restart: no, command: site 80}";
     node.apply(
         &format!(" site: {{image: web, mem_limit: 128K, expose: [80]}}\n client: {client}"),
-        "started client",
+        "started a-client",
     );
     for (line, part) in [
-        ("containers logs client", "200 OK"),
-        ("containers exec client site 80", "200 OK"),
-        ("containers exec client site 81", "exit code 14"),
-        ("containers create dial -m 128K --project b.yaml", "created"),
+        ("containers logs a-client", "200 OK"),
+        ("containers exec a-client site 80", "200 OK"),
+        ("containers exec a-client site 81", "exit code 14"),
+        ("containers create dial -m 128K --project b", "created"),
         ("containers exec dial site 80", "exit code"),
         ("containers exec dial 198.19.128.1 80", "exit code"),
     ] {
@@ -170,7 +169,7 @@ fn only_the_services_of_one_file_reach_each_other_by_name() {
 fn an_update_that_fails_brings_the_old_service_back() {
     let mut node = Node::new("", None);
     let site = |keys: &str| format!(" site:\n  ports: [8081]\n  {keys}");
-    node.apply(&site("image: web"), "started site");
+    node.apply(&site("image: web"), "started a-site");
     // Replace the image, so that only the old container still has the original program.
     node.0
         .put_file(0, "a.wasm", &programs::compile("trap").unwrap())
@@ -201,11 +200,11 @@ fn a_service_starts_after_those_that_it_depends_on() {
         )
     };
     node.apply(&file("hello\n  depends_on: [site]"), "cycle");
-    node.apply(&file("trap"), "service site: depends on job: ");
-    node.expect("containers show site", "state created");
-    node.apply(&file("hello"), "replaced job started site");
-    node.expect("containers show job", "state exited");
-    node.apply(&file("trap"), "service site: depends on job: ");
+    node.apply(&file("trap"), "service a-site: depends on a-job: ");
+    node.expect("containers show a-site", "state created");
+    node.apply(&file("hello"), "replaced a-job started a-site");
+    node.expect("containers show a-job", "state exited");
+    node.apply(&file("trap"), "service a-site: depends on a-job: ");
 }
 
 #[test]

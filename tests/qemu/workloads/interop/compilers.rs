@@ -61,7 +61,10 @@ fn code_of_the_compile_service_runs_only_with_the_right_signature() -> Result<()
 
 fn apply_compiles_before_it_stops_a_service(guest: &mut Guest) -> Result<()> {
     fetch(guest, "bad.wasm", &wat::parse_str("(component)")?)?;
-    for (image, expected) in [("hello", "started job"), ("bad.wasm", "exports neither")] {
+    for (image, expected) in [
+        ("hello", "started app-job"),
+        ("bad.wasm", "exports neither"),
+    ] {
         let file = format!("services:\n  job:\n    image: {image}\n");
         fetch(guest, "app.yml", file.as_bytes())?;
         let (_, answer) = guest.try_run("containers apply app.yml")?;

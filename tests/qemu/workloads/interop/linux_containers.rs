@@ -39,7 +39,7 @@ const COMPOSE: &str = "services:
 /// Inserts 1, 2, 3 and so on, each until it is committed, and ends if an earlier row is missing.
 const WRITER: &str = r#"n=1
 while :; do
-    count=$(timeout 60 psql -qAt postgres://postgres:sesame@db -c "set client_min_messages = error;
+    count=$(timeout 60 psql -qAt postgres://postgres:sesame@shop-db -c "set client_min_messages = error;
         create table if not exists t (n int); insert into t values ($n); select count(distinct n) from t") ||
         { sleep 5; continue; }
     [ "$count" = $n ] || { echo "LOST: $count of $n rows"; exit 1; }
@@ -191,8 +191,8 @@ impl RegistrySite {
     }
 
     fn wait_for_web_services(&mut self) -> Result<()> {
-        self.wait_for_page("web", 8000, "Welcome to nginx")?;
-        self.wait_for_page("api", 8000, "REQUEST_METHOD=GET")
+        self.wait_for_page("shop-web", 8000, "Welcome to nginx")?;
+        self.wait_for_page("shop-api", 8000, "REQUEST_METHOD=GET")
     }
 
     fn database_node(&mut self) -> Result<u8> {
@@ -319,13 +319,13 @@ fn a_service_outlasts_hostile_clients_and_neighbours() -> Result<()> {
         ),
     ] {
         site.expect(
-            &format!("containers exec -u root front {command}"),
+            &format!("containers exec -u root peers-front {command}"),
             is_ok,
             text,
         )?;
     }
-    site.expect("containers show front", true, "filling the pool")?;
-    site.run("containers exec -u root api sh -c 'echo still here > index.html && sync'")?;
+    site.expect("containers show peers-front", true, "filling the pool")?;
+    site.run("containers exec -u root peers-api sh -c 'echo still here > index.html && sync'")?;
     site.wait_for_page("api", 8081, "still here")
 }
 
@@ -387,7 +387,7 @@ fn postgresql_keeps_every_committed_row_when_its_node_is_killed() -> Result<()> 
     site.wait_for_web_services()?;
     let victim = site.database_node()?;
     site.nodes.at = victim % 3 + 1;
-    site.run("containers run postgres:1 --name writer --memory 128M --secret writer --connect db:5432 -- sh /run/secrets/writer")?;
+    site.run("containers run postgres:1 --name writer --memory 128M --secret writer --connect shop-db:5432 -- sh /run/secrets/writer")?;
     site.wait_for_rows(10)?;
     site.nodes.cluster.crash(victim)?;
     // The answer for one more row may have been on its way.

@@ -6,7 +6,7 @@ use super::commands::{
     confirm, create_container, discard_container, resolve_image, run_container, start_container,
     wait_for_program, wait_for_start, wait_until_ended,
 };
-use super::compose::{self, Dependencies, DependencyCondition};
+use super::compose::{self, Dependency, DependencyCondition, LocalProject, LocalService};
 use super::container::{Container, State};
 use super::images::command_task;
 use super::settings::{ContainerSettings, RestartPolicy};
@@ -37,7 +37,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
 /// The services of a Compose file, and the containers that they replace.
 struct Update {
     change: ConfigChange,
-    services: Vec<(ContainerSettings, Dependencies)>,
+    services: Vec<LocalService>,
     /// Containers that the file changes or drops, with their previous states.
     outdated: Vec<(ContainerSettings, State)>,
     added: Vec<ContainerSettings>,
@@ -50,16 +50,14 @@ pub(super) fn apply(call: &Call, cx: &mut KernelContext, _: &mut Report) -> Comm
         let bytes = files::read_file(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
         let with_path = |why: &str| Failure::new(format_args!("{path}: {why}"));
         let text = String::from_utf8(bytes).map_err(|_| with_path("not a text file"))?;
-        if compose::is_for_cluster(&text) {
+        if compose::is_for_cluster(&path, &text) {
             return crate::workloads::schedule::apply_text(&mut cx, subject, &change, &path, &text)
                 .await;
         }
-        let mut services = compose::parse(&text).map_err(|why| with_path(&why))?;
-        let project = path.trim_start_matches('/').to_ascii_lowercase();
+        let mut project = compose::parse(&path, &text).map_err(|why| with_path(&why))?;
         // Check that all images and secrets exist, and compile the programs, before stopping anything.
         let mut preloaded = Vec::new();
-        for (service, _) in &mut services {
-            service.project = Some(project.clone());
+        for service in project.services.iter_mut().map(|it| &mut it.settings) {
             cx.with(|kernel, _| check_service(kernel, service))?;
             resolve_image(&mut cx, subject, &change, service).await?;
             wait_for_program(&mut cx, service).await;
@@ -71,7 +69,7 @@ pub(super) fn apply(call: &Call, cx: &mut KernelContext, _: &mut Report) -> Comm
                 );
             }
         }
-        let mut update = cx.with(|kernel, _| Update::new(kernel.get(), change, &project, services));
+        let mut update = cx.with(|kernel, _| Update::new(kernel.get(), change, project));
         let mut failures = update.perform(&mut cx).await;
         if !failures.is_empty() && !update.outdated.is_empty() {
             failures.push(update.roll_back(&mut cx).await);
@@ -84,34 +82,31 @@ pub(super) fn apply(call: &Call, cx: &mut KernelContext, _: &mut Report) -> Comm
     })
 }
 
-/// Checks that the service's secrets exist, and that no other Compose file has a service of the same name.
+/// Checks that the service's secrets exist, and that nothing else has its name.
 fn check_service(cx: &KernelContext, service: &ContainerSettings) -> Result<(), Failure> {
     let containers = cx.get::<Containers>();
     for name in &service.secrets {
         containers.secrets.get(cx.config.current(), name)?;
     }
-    let known = containers.table.get(&service.name);
-    match known.and_then(|it| it.settings.project.as_ref()) {
-        Some(other) if Some(other) != service.project.as_ref() => Err(Failure::new(format_args!(
-            "{} belongs to {other}; remove it first",
-            service.name
-        ))),
-        _ => Ok(()),
+    let Some(known) = containers.table.get(&service.name) else {
+        return Ok(());
+    };
+    if known.settings.is_scheduled || known.settings.parent.is_some() {
+        return Err(format!("the name {} is in use; rename the service", service.name).into());
     }
+    Ok(service.check_replaces(&known.settings)?)
 }
 
 impl Update {
-    fn new(
-        containers: &Containers,
-        change: ConfigChange,
-        project: &str,
-        services: Vec<(ContainerSettings, Dependencies)>,
-    ) -> Self {
-        let is_outdated =
-            |known: &ContainerSettings| match services.iter().find(|it| it.0.name == known.name) {
-                Some((wanted, _)) => wanted != known,
-                None => known.project.as_deref() == Some(project),
-            };
+    fn new(containers: &Containers, change: ConfigChange, project: LocalProject) -> Self {
+        let services = project.services;
+        let is_outdated = |known: &ContainerSettings| match services
+            .iter()
+            .find(|it| it.settings.name == known.name)
+        {
+            Some(wanted) => wanted.settings != *known,
+            None => known.is_local_service_of(&project.name),
+        };
         let outdated = containers
             .table
             .listed()
@@ -133,13 +128,13 @@ impl Update {
             if let Err(failure) = discard_container(cx, &self.change, &old.name).await {
                 return Vec::from([failure.text]);
             }
-            if self.services.iter().all(|it| it.0.name != old.name) {
+            if self.services.iter().all(|it| it.settings.name != old.name) {
                 cx.print_line(format_args!("removed {}", old.name));
             }
         }
         // Add all containers before starting any, so that each one finds the volumes of its pod.
         let mut states = Vec::new();
-        for (service, _) in &self.services {
+        for service in self.services.iter().map(|it| &it.settings) {
             let known = cx.with(|kernel, _| find(kernel, &service.name).map(|it| it.state));
             self.added.extend(known.is_none().then(|| service.clone()));
             states.push(match known {
@@ -148,9 +143,13 @@ impl Update {
             });
         }
         let mut failures = Vec::new();
-        for ((service, dependencies), state) in self.services.iter().zip(states) {
-            let name = &service.name;
-            match async { self.start(cx, service, dependencies, state?).await }.await {
+        for (service, state) in self.services.iter().zip(states) {
+            let name = &service.settings.name;
+            let started = match state {
+                Ok(state) => self.start(cx, service, state).await,
+                Err(failure) => Err(failure),
+            };
+            match started {
                 Ok(done) => cx.print_line(format_args!("{done} {name}")),
                 Err(failure) => failures.push(format!("service {name}: {}", failure.text)),
             }
@@ -170,15 +169,16 @@ impl Update {
     async fn start(
         &self,
         cx: &mut TaskContext,
-        service: &ContainerSettings,
-        dependencies: &Dependencies,
+        service: &LocalService,
         state: State,
     ) -> Result<&'static str, Failure> {
-        for (name, condition) in dependencies {
+        for Dependency { name, condition } in &service.dependencies {
             let outcome = wait_for(cx, name, *condition).await;
             outcome.map_err(|why| format!("depends on {name}: {why}"))?;
         }
-        if state.is_alive() || (state, service.restart) == (State::Exited, RestartPolicy::Never) {
+        let service = &service.settings;
+        let is_completed_job = state == State::Exited && service.restart == RestartPolicy::Never;
+        if state.is_alive() || is_completed_job {
             return Ok("unchanged");
         }
         start_container(cx, &self.change, &service.name).await?;

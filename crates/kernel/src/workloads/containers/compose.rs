@@ -4,12 +4,14 @@
 
 use super::CONTAINERS_MAX;
 use super::docker::{quote_word, split_words};
+use super::project::{DEFAULT_NETWORK, Ownership, ProjectName, ProjectScope};
 use super::settings::{ContainerOptions, ContainerSettings, RestartPolicy};
+use crate::workloads::name::{self, Name};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
-use rayos_base::sorted::SortedMap;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_yaml::{YamlEntry, YamlNode, YamlValue};
 
 /// The maximum size of a Compose file. It is enough for more services than a node can run.
@@ -18,8 +20,26 @@ pub const FILE_BYTES_MAX: usize = 64 << 10;
 /// The keys below `deploy` with their values.
 pub type DeployOptions = Vec<(String, String)>;
 
-/// A service's `depends_on` entries.
-pub type Dependencies = Vec<(String, DependencyCondition)>;
+/// A Compose file for one node.
+#[derive(Debug)]
+pub struct LocalProject {
+    pub name: ProjectName,
+    /// Dependencies come first.
+    pub services: Vec<LocalService>,
+}
+
+#[derive(Debug)]
+pub struct LocalService {
+    pub settings: ContainerSettings,
+    pub dependencies: Vec<Dependency>,
+}
+
+/// A `depends_on` entry.
+#[derive(PartialEq, Eq, Debug)]
+pub struct Dependency {
+    pub name: Name,
+    pub condition: DependencyCondition,
+}
 
 /// The condition of a `depends_on` entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,6 +52,8 @@ pub enum DependencyCondition {
 const KNOWN_KEYS: &str = "image, entrypoint, command, user, working_dir, ports, expose, connect, environment, volumes, secrets, pod, networks, tenant, restart, \
     key_prefixes, buckets, \
     depends_on, handler, mem_limit, cpus, disk_limit, bandwidth, healthcheck, startupProbe, livenessProbe and readinessProbe";
+
+const INVALID_NAME: &str = "invalid name; use at most 32 letters, digits, - or _";
 
 /// Keys that most services can do without.
 const IGNORED_KEYS: [&str; 9] = [
@@ -52,13 +74,14 @@ const PATH_BYTES_MAX: usize = 64;
 
 #[derive(Default)]
 struct Service {
+    /// Its name in the file.
     name: String,
     settings: ContainerSettings,
     has_restart_policy: bool,
     /// The error from the service's first invalid value.
     error: Option<Failure>,
     deploy: DeployOptions,
-    dependencies: Dependencies,
+    dependencies: Vec<Dependency>,
     /// The service's probes, keyed by option name.
     probes: SortedMap<&'static str, ProbeKeys>,
 }
@@ -108,12 +131,16 @@ impl ProbeKeys {
     }
 }
 
-/// Parses all services and sorts them so that dependencies come first. An error names the line or the service.
-pub fn parse(text: &str) -> Result<Vec<(ContainerSettings, Dependencies)>, String> {
-    let (mut rest, mut sorted) = (read(text)?, Vec::<(ContainerSettings, Dependencies)>::new());
+/// Parses the file at `path` for one node. An error names the line or the service.
+pub fn parse(path: &str, text: &str) -> Result<LocalProject, String> {
+    let (name, mut rest) = read(path, text)?;
+    let mut services = Vec::<LocalService>::new();
     while let Some(first) = rest.first() {
-        let is_sorted =
-            |(name, _): &(String, DependencyCondition)| sorted.iter().any(|it| it.0.name == **name);
+        let is_sorted = |dependency: &Dependency| {
+            services
+                .iter()
+                .any(|it| it.settings.name == dependency.name)
+        };
         let Some(next) = rest
             .iter()
             .position(|it| it.dependencies.iter().all(is_sorted))
@@ -123,27 +150,38 @@ pub fn parse(text: &str) -> Result<Vec<(ContainerSettings, Dependencies)>, Strin
                 first.name
             ));
         };
-        let as_job = (rest[next].name.clone(), DependencyCondition::Completed);
-        if rest.iter().any(|it| it.dependencies.contains(&as_job)) && !rest[next].has_restart_policy
-        {
+        let mut service = rest.remove(next);
+        let as_job = Dependency {
+            name: service.settings.name.clone(),
+            condition: DependencyCondition::Completed,
+        };
+        if rest.iter().any(|it| it.dependencies.contains(&as_job)) && !service.has_restart_policy {
             // Another service waits for this one to complete, so do not restart it by default.
-            rest[next].settings.restart = RestartPolicy::Never;
+            service.settings.restart = RestartPolicy::Never;
         }
-        let dependencies = core::mem::take(&mut rest[next].dependencies);
-        let (settings, _) = rest.remove(next).settings()?;
-        sorted.push((settings, dependencies));
+        let dependencies = core::mem::take(&mut service.dependencies);
+        let (settings, _) = service.settings()?;
+        services.push(LocalService {
+            settings,
+            dependencies,
+        });
     }
-    Ok(sorted)
+    Ok(LocalProject { name, services })
 }
 
 /// Whether any service has a `deploy` section, which requires the cluster.
-pub fn is_for_cluster(text: &str) -> bool {
-    let mut services = read(text).into_iter().flatten();
-    services.any(|it| it.settings().is_ok_and(|(_, deploy)| !deploy.is_empty()))
+pub fn is_for_cluster(path: &str, text: &str) -> bool {
+    let Ok((_, services)) = read(path, text) else {
+        return false;
+    };
+    services.iter().any(|it| !it.deploy.is_empty())
 }
 
 /// Parses services for the cluster, in file order.
-pub fn parse_for_cluster(text: &str) -> Result<Vec<(ContainerSettings, DeployOptions)>, String> {
+pub fn parse_for_cluster(
+    path: &str,
+    text: &str,
+) -> Result<Vec<(ContainerSettings, DeployOptions)>, String> {
     let deployed = |it: Service| match it.dependencies.is_empty() {
         true => it.settings(),
         false => Err(format!(
@@ -151,15 +189,51 @@ pub fn parse_for_cluster(text: &str) -> Result<Vec<(ContainerSettings, DeployOpt
             it.name
         )),
     };
-    read(text)?.into_iter().map(deployed).collect()
+    let (_, services) = read(path, text)?;
+    services.into_iter().map(deployed).collect()
 }
 
-fn read(text: &str) -> Result<Vec<Service>, String> {
+/// Returns the project and its services, in whose settings all names are qualified.
+fn read(path: &str, text: &str) -> Result<(ProjectName, Vec<Service>), String> {
     let root = rayos_yaml::parse(text).map_err(|error| error.to_string())?;
-    let mut reader = FileReader::default();
+    let mut reader = FileReader {
+        scope: ProjectScope {
+            name: project_name(path, &root)?,
+            services: SortedSet::new(),
+            volumes: SortedMap::new(),
+            networks: SortedMap::new(),
+        },
+        services: Vec::new(),
+        errors: Vec::new(),
+    };
     reader.read_root(&root);
     reader.check()?;
-    Ok(reader.services)
+    Ok((reader.scope.name, reader.services))
+}
+
+fn project_name(path: &str, root: &YamlNode) -> Result<ProjectName, String> {
+    let Some(node) = root.get("name") else {
+        let name = ProjectName::from_path(path);
+        return name.ok_or("the project needs a name; add a line such as name: shop".into());
+    };
+    let with_line = |why: &str| format!("line {}: {why}", node.line);
+    let text = scalar(node).map_err(|why| with_line(&why))?;
+    ProjectName::parse(&text).ok_or_else(|| with_line(INVALID_NAME))
+}
+
+/// Reads the declaration of a volume or a network. As with Docker, `name` or `external` takes it out of the project.
+fn ownership(declaration: &YamlEntry) -> Result<Ownership, String> {
+    let mut is_external = false;
+    if let Some(node) = declaration.node.get("external") {
+        let text = scalar(node)?.to_ascii_lowercase();
+        is_external = text.parse().or(Err("external must be true or false"))?;
+    }
+    let name = match declaration.node.get("name") {
+        Some(node) => name::parse(&scalar(node)?),
+        None if is_external => name::parse(&declaration.key),
+        None => return Ok(Ownership::Project),
+    };
+    Ok(Ownership::Shared(name.ok_or(INVALID_NAME)?))
 }
 
 /// Replaces `$$` by a dollar sign and `${NAME:-DEFAULT}` by the default, because a node has no variables.
@@ -193,8 +267,8 @@ struct LineError {
 }
 
 /// Walks the tree of a file. It continues after an error, so that one message can name several.
-#[derive(Default)]
 struct FileReader {
+    scope: ProjectScope,
     services: Vec<Service>,
     errors: Vec<LineError>,
 }
@@ -203,21 +277,34 @@ impl FileReader {
     fn read_root(&mut self, root: &YamlNode) {
         for entry in self.entries(root) {
             match &*entry.key {
-                "services" => self.read_services(&entry.node),
+                "volumes" => self.scope.volumes = self.read_declarations(&entry.node),
+                "networks" => self.scope.networks = self.read_declarations(&entry.node),
                 "secrets" => self.read_secrets(&entry.node),
-                "networks" => self.fail(
-                    entry.line,
-                    "remove networks; the services of a file reach each other by name",
-                ),
-                // These keys are ignored. They are accepted for compatibility with other tools.
-                "version" | "name" | "volumes" => {}
+                "name" | "services" | "version" => {}
                 key if is_extension(key) => {}
                 _ => self.fail(
                     entry.line,
-                    "unknown top-level key; expected services, volumes or secrets",
+                    "unknown top-level key; expected name, services, volumes, networks or secrets",
                 ),
             }
         }
+        // The services refer to the declarations, which may follow them in the file.
+        if let Some(services) = root.get("services") {
+            self.read_services(services);
+        }
+    }
+
+    fn read_declarations(&mut self, node: &YamlNode) -> SortedMap<String, Ownership> {
+        let mut declared = SortedMap::new();
+        for entry in self.entries(node) {
+            match ownership(entry) {
+                Ok(ownership) => {
+                    declared.insert(entry.key.to_string(), ownership);
+                }
+                Err(why) => self.fail(entry.line, &why),
+            }
+        }
+        declared
     }
 
     fn read_secrets(&mut self, node: &YamlNode) {
@@ -234,28 +321,39 @@ impl FileReader {
     }
 
     fn read_services(&mut self, node: &YamlNode) {
-        for entry in self.entries(node) {
-            if self.services.len() == CONTAINERS_MAX {
-                let error = format!("too many services (at most {CONTAINERS_MAX})");
-                return self.fail(entry.line, &error);
-            }
-            self.read_service(&entry.key, &entry.node);
+        let entries = self.entries(node);
+        if let Some(excess) = entries.get(CONTAINERS_MAX) {
+            let error = format!("too many services (at most {CONTAINERS_MAX})");
+            return self.fail(excess.line, &error);
+        }
+        let names = entries.iter().map(|it| it.key.to_ascii_lowercase());
+        self.scope.services = names.collect();
+        for entry in entries {
+            let result = self.read_service(&entry.key, &entry.node);
+            self.record(entry.line, result);
         }
     }
 
-    fn read_service(&mut self, name: &str, node: &YamlNode) {
+    fn read_service(&mut self, name: &str, node: &YamlNode) -> Result<(), String> {
         let mut service = Service {
             name: name.into(),
             settings: ContainerSettings::new("", RestartPolicy::Always),
             ..Service::default()
         };
-        service.set_option("--name", name);
+        service.settings.name = self.scope.qualify(name)?;
+        service.settings.project = Some(self.scope.name.clone());
         for entry in self.entries(node) {
             if !is_extension(&entry.key) && !IGNORED_KEYS.contains(&&*entry.key) {
                 self.read_value(&mut service, &entry.key, &[], &entry.node);
             }
         }
+        if service.settings.names_no_network()
+            && let Ownership::Shared(network) = self.scope.network(DEFAULT_NETWORK)?
+        {
+            service.set_option("--network", network);
+        }
         self.services.push(service);
+        Ok(())
     }
 
     /// Passes every scalar in `node` to the service, with the keys that lead to it.
@@ -265,14 +363,15 @@ impl FileReader {
             YamlValue::Null => {}
             YamlValue::Scalar(text) if text.is_empty() && key != "environment" => {}
             YamlValue::Scalar(_) => {
-                let result = scalar(node).and_then(|value| service.set(key, subkeys, &value));
+                let result =
+                    scalar(node).and_then(|value| service.set(&self.scope, key, subkeys, &value));
                 self.record(node.line, result);
             }
             _ if path_bytes > PATH_BYTES_MAX => self.fail(node.line, "the key is too long"),
             YamlValue::Sequence(items) => {
                 for item in items.iter() {
-                    let result =
-                        scalar(item).and_then(|value| service.add_item(key, subkeys, &value));
+                    let result = scalar(item)
+                        .and_then(|value| service.add_item(&self.scope, key, subkeys, &value));
                     self.record(item.line, result);
                 }
             }
@@ -349,17 +448,33 @@ fn scalar(node: &YamlNode) -> Result<String, String> {
 }
 
 impl Service {
-    fn add_item(&mut self, key: &str, subkeys: &[&str], item: &str) -> Result<(), String> {
+    fn add_item(
+        &mut self,
+        scope: &ProjectScope,
+        key: &str,
+        subkeys: &[&str],
+        item: &str,
+    ) -> Result<(), String> {
         match key {
-            "command" | "entrypoint" => self.set(key, subkeys, &quote_word(item)),
-            _ => self.set(key, subkeys, item),
+            "command" | "entrypoint" => self.set(scope, key, subkeys, &quote_word(item)),
+            _ => self.set(scope, key, subkeys, item),
         }
     }
 
-    fn set(&mut self, key: &str, subkeys: &[&str], value: &str) -> Result<(), String> {
+    fn set(
+        &mut self,
+        scope: &ProjectScope,
+        key: &str,
+        subkeys: &[&str],
+        value: &str,
+    ) -> Result<(), String> {
         self.has_restart_policy |= key == "restart";
         match (key, subkeys) {
             ("image", []) => self.settings.image = value.into(),
+            ("deploy", ["group"]) => {
+                let group = scope.qualify(value)?.to_string();
+                self.deploy.push(("group".into(), group));
+            }
             ("deploy", [_, ..]) => self.deploy.push((subkeys.join("."), value.into())),
             ("command", []) => self.settings.arguments.extend(split_words(value)),
             ("entrypoint", []) => {
@@ -370,16 +485,17 @@ impl Service {
             ("working_dir", []) => self.set_option("--workdir", value),
             ("environment", [name]) => self.set_option("--env", &format!("{name}={value}")),
             ("depends_on", [] | [_, "condition"]) => {
-                let dependency = match (subkeys, value) {
+                let (name, condition) = match (subkeys, value) {
                     ([], name) | (&[name, _], "service_started" | "service_healthy") => {
-                        (name.into(), DependencyCondition::Ready)
+                        (name, DependencyCondition::Ready)
                     }
                     (&[name, _], "service_completed_successfully") => {
-                        (name.into(), DependencyCondition::Completed)
+                        (name, DependencyCondition::Completed)
                     }
                     _ => return Err(format!("unknown condition {value}")),
                 };
-                self.dependencies.push(dependency);
+                let name = scope.qualify(name)?;
+                self.dependencies.push(Dependency { name, condition });
             }
             ("cpus", []) => self.set_option("--cpus", value),
             ("restart", []) => self.set_option("--restart", value),
@@ -389,17 +505,20 @@ impl Service {
             ("volumes", []) if value.starts_with(['.', '/', '~']) => {
                 return Err("only named volumes can be mounted, as in data:/data".into());
             }
-            ("volumes", []) => self.set_option("--volume", value),
+            ("volumes", []) => self.set_option("--volume", &scope.mount(value)?),
             ("mem_limit", []) => self.set_option("--memory", value),
             ("disk_limit", []) => self.set_option("--disk", value),
             ("bandwidth", []) => self.set_option("--bandwidth", value),
             ("expose", []) => self.set_option("--expose", value),
-            ("connect", []) => self.set_option("--connect", value),
+            ("connect", []) => self.set_option("--connect", &scope.destination(value)?),
             ("key_prefixes", []) => self.set_option("--key-prefix", value),
             ("buckets", []) => self.set_option("--bucket", value),
             ("secrets", []) => self.set_option("--secret", value),
-            ("networks", []) => self.set_option("--network", value),
-            ("pod", []) => self.set_option("--pod", value),
+            ("networks", []) => match scope.network(value)? {
+                Ownership::Project => self.set_option("--project-network", value),
+                Ownership::Shared(network) => self.set_option("--network", network),
+            },
+            ("pod", []) => self.set_option("--pod", &scope.qualify(value)?),
             ("tenant", []) => self.set_option("--tenant", value),
             ("healthcheck", _) => self.probe("--health").set(subkeys, value)?,
             ("startupProbe", _) => self.probe("--startup").set(subkeys, value)?,
@@ -446,6 +565,11 @@ impl Service {
 mod tests {
     use super::*;
 
+    fn parse(text: &str) -> Result<Vec<ContainerSettings>, String> {
+        let services = super::parse("shop.yml", text)?.services;
+        Ok(services.into_iter().map(|it| it.settings).collect())
+    }
+
     #[test]
     fn a_compose_file_gives_the_same_as_options() {
         let file = "
@@ -474,14 +598,14 @@ volumes:
   data:
 ";
         let services = parse(file).expect("it is valid");
-        let options = "--name=web,--port=8081:80,--port=8082,--env=A=1,--env=GREETING=a # b,--volume=data:/data,\
-            --volume=site:/www,--memory=16M,--cpu=50%,--restart=always,--,--verbose,x";
+        let options = "--name=shop-web,--port=8081:80,--port=8082,--env=A=1,--env=GREETING=a # b,--volume=shop-data:/data,\
+            --volume=shop-site:/www,--project=shop,--memory=16M,--cpu=50%,--restart=always,--,--verbose,x";
         let options: Vec<_> = options.split(',').collect();
         assert_eq!(
-            Ok(&services[0].0),
+            Ok(&services[0]),
             ContainerSettings::parse("hello:1", &options).as_ref()
         );
-        let once = &services[1].0;
+        let once = &services[1];
         assert_eq!(
             (&*once.image, once.restart),
             ("job.wasm", RestartPolicy::Never)
@@ -512,7 +636,7 @@ services:
         command: [a, b]
 ";
         let services = parse(file).expect("it is valid");
-        let arguments: Vec<&str> = services[0].0.probes.iter().map(|it| &*it.text).collect();
+        let arguments: Vec<&str> = services[0].probes.iter().map(|it| &*it.text).collect();
         assert_eq!(
             arguments,
             [
@@ -527,7 +651,7 @@ services:
     #[test]
     fn flow_collections_keep_quoted_commas_and_may_span_lines() {
         let file = "services:\r\n  a: {image: x, environment: ['A=1,2', # it's one\r\n B=3]}\r\n";
-        assert_eq!(parse(file).unwrap()[0].0.environment, ["A=1,2", "B=3"]);
+        assert_eq!(parse(file).unwrap()[0].environment, ["A=1,2", "B=3"]);
     }
 
     #[test]
@@ -557,7 +681,7 @@ services:
     environment: ['A=$${B} $C ${D-}']
     healthcheck:
       test: check || exit 1";
-        let db = &parse(file).unwrap()[0].0;
+        let db = &parse(file).unwrap()[0];
         assert_eq!(
             [&db.image, &db.environment[0], &db.probes[0].text],
             ["db:16", "A=${B} $C ", "exec:/bin/sh -c 'check || exit 1'"]
@@ -592,11 +716,35 @@ services:
       second
 ";
         let services = parse(file).unwrap();
-        assert_eq!(services[0].0.image, "a");
-        assert_eq!(services[1].0.image, "b");
-        assert_eq!(services[1].0.environment, ["x-a=1", "EMPTY="]);
-        assert_eq!(services[1].0.arguments, ["first", "second"]);
-        assert!(!is_for_cluster(file));
+        assert_eq!(services[0].image, "a");
+        assert_eq!(services[1].image, "b");
+        assert_eq!(services[1].environment, ["x-a=1", "EMPTY="]);
+        assert_eq!(services[1].arguments, ["first", "second"]);
+        assert!(!is_for_cluster("shop.yml", file));
+    }
+
+    #[test]
+    fn only_the_names_that_belong_to_the_project_are_qualified() {
+        let file = "
+name: my-app
+services:
+  db:
+    image: a
+    volumes: [own:/a, outer:/b, named:/c]
+    connect: [db:1, mail:2]
+    deploy: {group: all}
+volumes: {outer: {external: true}, named: {name: other}}
+networks: {default: {name: lan}}
+";
+        let (db, deploy) = &parse_for_cluster("-", file).unwrap()[0];
+        let options = "--name my--app-db -v my--app-own:/a -v outer:/b -v other:/c --network lan \
+            --connect my--app-db:1 --connect mail:2 --project my-app --restart always";
+        let options = Vec::from_iter(options.split(' '));
+        assert_eq!(Ok(db), ContainerSettings::parse("a", &options).as_ref());
+        assert_eq!(deploy[0].1, "my--app-all");
+        let error = |keys: &str| parse(&format!("services: {{a: {{{keys}}}}}")).unwrap_err();
+        assert!(error("networks: [lan]").contains("unknown network lan"));
+        assert!(error("volumes: [twenty-three-characters:/a]").contains("at most 27"));
     }
 
     #[test]

@@ -37,6 +37,7 @@ mod pods;
 mod probe;
 pub mod program;
 mod programs;
+mod project;
 pub mod pull;
 mod resource;
 mod scheduled;

@@ -32,7 +32,7 @@ const PENALTY: Duration = Duration::from_secs(1);
 /// A scheduled service has this address plus its position among a container's destinations, wherever its replicas are.
 /// The range is not routed (RFC 2544).
 const SERVICE_ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 1);
-/// The first virtual address for services of the same Compose file, assigned in the order of `OutgoingState::peers`.
+/// The first virtual address for services of the same project, assigned in the order of `OutgoingState::peers`.
 const PEER_ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 19, 128, 1);
 const PEERS_MAX: usize = 1024;
 /// The maximum number of denied lookups that are logged in one run of a Linux container.
@@ -72,9 +72,11 @@ impl fmt::Display for AllowedDestination {
     }
 }
 
+type LookupReceiver = Receiver<Result<IpAddr, rayos_dns::DnsError>>;
+
 #[derive(Default)]
 pub struct OutgoingState {
-    lookup: Option<(String, Receiver<Result<IpAddr, rayos_dns::DnsError>>)>,
+    lookup: Option<(String, LookupReceiver)>,
     /// The address most recently returned to the program for each allowed host name.
     pub(super) resolved: SortedMap<String, IpAddr>,
     /// Earlier answers, newest first, which concurrent requests may still use.
@@ -86,6 +88,16 @@ pub struct OutgoingState {
 }
 
 impl OutgoingState {
+    fn record_answer(&mut self, host: &str, address: IpAddr) {
+        let previous = self.resolved.insert(host.into(), address);
+        if let Some(old) = previous
+            && old != address
+        {
+            self.replaced.push_front((host.into(), old));
+            self.replaced.truncate(REPLACED_ANSWERS_MAX);
+        }
+    }
+
     fn peer_addresses(&self) -> impl Iterator<Item = (Ipv4Addr, &Name)> {
         (PEER_ADDRESSES..).zip(&self.peers)
     }
@@ -103,17 +115,26 @@ pub(super) struct ContainerNetwork {
 }
 
 impl ContainerSettings {
-    /// Whether both are services of one Compose file, and neither is set apart by a network or a tenant.
-    fn is_peer_of(&self, other: &Self, all: &[Container]) -> bool {
-        let owner = all
-            .iter()
-            .map(|it| &it.settings)
-            .find(|it| it.name == *self.owner());
-        other.project.is_some()
-            && other.network.is_none()
-            && owner.is_some_and(|it| {
-                (&it.project, it.tenant, &it.network) == (&other.project, other.tenant, &None)
-            })
+    /// Whether `other` is a peer of this container, or of its parent.
+    fn reaches(&self, other: &Self, all: &[Container]) -> bool {
+        let owner = all.iter().find(|it| it.settings.name == *self.owner());
+        owner.is_some_and(|it| it.settings.is_peer_of(other))
+    }
+
+    /// Returns the name under which `--connect` allows `host`, which may be short for a service of the project.
+    fn allowed_host(&self, host: &str) -> Option<&str> {
+        let hosts = || self.destinations.iter().map(|it| it.host.as_str());
+        let full_name = self.name_in_project(host);
+        let in_project = hosts().find(|it| Some(*it) == full_name.as_deref());
+        in_project.or_else(|| hosts().find(|it| *it == host))
+    }
+
+    /// Returns the virtual address of `host`, if it is a scheduled service that `--connect` allows.
+    fn resolve_service(&self, host: &str, cx: &KernelContext) -> Option<IpAddr> {
+        let port = exposed_port(cx.config.current(), host)?;
+        let mut services = self.service_addresses();
+        let (address, _) = services.find(|(_, it)| it.host == host && it.port == port)?;
+        Some(address)
     }
 
     fn service_addresses(&self) -> impl Iterator<Item = (IpAddr, &AllowedDestination)> {
@@ -144,56 +165,55 @@ impl Container {
         let HostLookup::Requested(host) = &self.connections()?.lookup else {
             return None;
         };
-        let (host, now, is_linux) = (host.clone(), cx.now(), self.is_linux());
-        let (_, receiver) = self.outgoing.lookup.get_or_insert_with(|| {
-            let (sender, receiver) = channel();
-            let neighbour = self
-                .attachment
-                .as_ref()
-                .and_then(|it| cx.get::<Network>().find_neighbour(it, &host));
-            let is_allowed = self.settings.destinations.iter().any(|it| it.host == host);
-            // A host in the virtual network must not shadow a name that an operator has allowed.
-            let neighbour = neighbour.filter(|_| !is_allowed);
-            let port = is_allowed
-                .then(|| exposed_port(cx.config.current(), &host))
-                .flatten();
-            let service = self
-                .settings
-                .service_addresses()
-                .find(|(_, it)| it.host == host && Some(it.port) == port);
-            if let Some(address) = self
-                .settings
-                .resolve_node_service(&host)
-                .or(neighbour)
-                .or(service.map(|it| it.0))
-            {
-                sender.send(Ok(address));
-            } else if is_allowed && let Some(name) = rayos_dns::DomainName::parse(&host) {
-                // On failure the sender is dropped, which ends the lookup.
-                let _ = cx
-                    .get_mut::<NetClients>()
-                    .resolve(now, Box::new(name), sender);
-            } else if is_linux && self.outgoing.hint_count < HINTS_MAX {
-                self.outgoing.hint_count += 1;
-                let hint =
-                    format!("rayos: cannot look up {host}; allow it with --connect {host}:PORT\n");
-                self.stdout.append(hint.as_bytes());
-            }
-            (host, receiver)
-        });
+        let host = host.clone();
+        if self.outgoing.lookup.is_none() {
+            let receiver = self.start_lookup(&host, cx);
+            self.outgoing.lookup = Some((host, receiver));
+        }
+        let (_, receiver) = self.outgoing.lookup.as_mut()?;
         let address = receiver.try_recv()?.ok().and_then(Result::ok);
         let (host, _) = self.outgoing.lookup.take()?;
-        let is_listed = self.settings.destinations.iter().any(|it| it.host == host);
-        if let Some(address) = address.filter(|_| is_listed)
-            && let Some(old) = self.outgoing.resolved.insert(host.clone(), address)
-            && old != address
+        if let Some(address) = address
+            && let Some(allowed) = self.settings.allowed_host(&host)
         {
-            self.outgoing.replaced.push_front((host.clone(), old));
-            self.outgoing.replaced.truncate(REPLACED_ANSWERS_MAX);
+            self.outgoing.record_answer(allowed, address);
         }
         self.connections()?.lookup = HostLookup::Done(host, address);
-        self.due = Some(now);
+        self.due = Some(cx.now());
         Some(())
+    }
+
+    fn start_lookup(&mut self, host: &str, cx: &mut KernelContext) -> LookupReceiver {
+        let (sender, receiver) = channel();
+        let allowed = self.settings.allowed_host(host);
+        // A host in the virtual network must not shadow a name that an operator has allowed.
+        let known = match allowed {
+            Some(allowed) => self.settings.resolve_service(allowed, cx),
+            None => self.find_neighbour(host, cx.get()),
+        };
+        if let Some(address) = self.settings.resolve_node_service(host).or(known) {
+            sender.send(Ok(address));
+        } else if let Some(name) = allowed.and_then(rayos_dns::DomainName::parse) {
+            let now = cx.now();
+            // On failure the sender is dropped, which ends the lookup.
+            let _ = cx
+                .get_mut::<NetClients>()
+                .resolve(now, Box::new(name), sender);
+        } else if self.is_linux() && self.outgoing.hint_count < HINTS_MAX {
+            self.outgoing.hint_count += 1;
+            let hint =
+                format!("rayos: cannot look up {host}; allow it with --connect {host}:PORT\n");
+            self.stdout.append(hint.as_bytes());
+        }
+        receiver
+    }
+
+    /// Looks for `host` in the container's virtual network, first among the services of its project.
+    fn find_neighbour(&self, host: &str, network: &Network) -> Option<IpAddr> {
+        let attachment = self.attachment.as_ref()?;
+        let full_name = self.settings.name_in_project(host);
+        let in_project = full_name.and_then(|name| network.find_neighbour(attachment, &name));
+        in_project.or_else(|| network.find_neighbour(attachment, host))
     }
 
     /// Connects a peer to a port. A Linux process need not have declared it.
@@ -330,24 +350,29 @@ impl ContainerNetwork {
         }
     }
 
-    /// Answers a lookup for another service of the container's Compose file.
+    /// Answers a lookup for another service of the container's project.
     fn look_up_peer(all: &mut [Container], index: usize, cx: &KernelContext) -> Option<()> {
         let HostLookup::Requested(host) = &all[index].connections()?.lookup else {
             return None;
         };
         let (host, own) = (host.clone(), &all[index]);
-        let is_allowed = own.settings.destinations.iter().any(|it| it.host == host);
+        let allowed = own.settings.allowed_host(&host);
         // `store`, `s3` and scheduled services named by `--connect` take precedence over peers.
         if own.outgoing.lookup.is_some()
             || own.settings.resolve_node_service(&host).is_some()
-            || is_allowed && exposed_port(cx.config.current(), &host).is_some()
+            || allowed.is_some_and(|it| exposed_port(cx.config.current(), it).is_some())
         {
             return None;
         }
-        let peer = all.iter().find(|it| {
-            it.settings.name.eq_ignore_ascii_case(&host)
-                && own.settings.is_peer_of(&it.settings, all)
-        })?;
+        let find_peer = |name: &str| {
+            all.iter().find(|it| {
+                it.settings.name.eq_ignore_ascii_case(name)
+                    && own.settings.reaches(&it.settings, all)
+            })
+        };
+        let full_name = own.settings.name_in_project(&host);
+        let by_short_name = full_name.and_then(|name| find_peer(&name));
+        let peer = by_short_name.or_else(|| find_peer(&host))?;
         let (name, own) = (peer.settings.name.clone(), &mut all[index]);
         if !own.outgoing.peers.contains(&name) && own.outgoing.peers.len() < PEERS_MAX {
             own.outgoing.peers.push(name.clone());
@@ -358,7 +383,7 @@ impl ContainerNetwork {
         Some(())
     }
 
-    /// Connects to `peer`, a service of the same Compose file, or else to a listener in the container's pod.
+    /// Connects to `peer`, a service of the same project, or else to a listener in the container's pod.
     fn open_pipe(
         all: &mut [Container],
         from: usize,
@@ -369,7 +394,7 @@ impl ContainerNetwork {
         if let Some(name) = peer {
             let found = all
                 .iter()
-                .position(|it| it.settings.name == name && own.is_peer_of(&it.settings, all));
+                .position(|it| it.settings.name == name && own.reaches(&it.settings, all));
             return found
                 .and_then(|it| all[it].accept_peer(port))
                 .ok_or(Errno::ConnectionRefused);

@@ -4,6 +4,7 @@ use super::docker;
 use super::images::stem;
 use super::network::AllowedDestination;
 use super::probe::{ProbeAction, ProbeKind, ProbeSettings};
+use super::project::ProjectName;
 use crate::workloads::name::{self, Name};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -21,6 +22,8 @@ use rayos_objects::objects::check_name;
 
 /// How far a program's memory may grow beyond its initial size by default.
 const DEFAULT_GROWTH_BYTES: usize = 4 << 20;
+/// Each connection between two services compares their networks.
+const PROJECT_NETWORKS_MAX: usize = 8;
 
 const NAME: &str = "at most 32 letters, digits, - or _";
 const SIZE: &str = "a size, such as 16M";
@@ -116,8 +119,15 @@ const CHANGEABLE: &[OptionSpec<ContainerSettings>] = choices! { it, word;
 };
 
 const PROJECT: &[OptionSpec<ContainerSettings>] = choices! { it, word;
-    "--project FILE" "the Compose file that it belongs to",
-        "a file" => it.project = Some(word.into());
+    "--project NAME" "the Compose project that it belongs to",
+        NAME => it.project = Some(ProjectName::parse(word)?);
+    "--project-network NAME" "join a network of its project",
+        "a name, for at most 8 networks" => {
+        if it.project_networks.len() == PROJECT_NETWORKS_MAX {
+            return None;
+        }
+        it.project_networks.push(name::parse(word)?);
+    };
 };
 
 named_enum! {
@@ -140,8 +150,10 @@ pub struct ContainerSettings {
     pub pod: Option<Name>,
     /// The tenant that the container runs as. `Tenant::KERNEL` means that the pod leases its own tenant.
     pub tenant: Tenant,
-    /// The Compose file that the container belongs to.
-    pub project: Option<String>,
+    /// The Compose project that the container belongs to.
+    pub project: Option<ProjectName>,
+    /// The networks of its project that it has joined. They only decide which services reach each other.
+    pub project_networks: Vec<Name>,
     /// The container that this `exec` or probe container belongs to. Such containers are not persisted.
     pub parent: Option<Name>,
     /// Whether the cluster scheduler placed this container. Such containers are not persisted.
@@ -196,6 +208,7 @@ impl Default for ContainerSettings {
             network: None,
             tenant: Tenant::KERNEL,
             project: None,
+            project_networks: Vec::new(),
             parent: None,
             is_scheduled: false,
             inner_ports: Vec::new(),
@@ -364,7 +377,6 @@ impl ContainerSettings {
             arguments,
             parent: Some(self.owner().clone()),
             network: None,
-            project: None,
             ports: Vec::new(),
             inner_ports: Vec::new(),
             exposed: Vec::new(),
@@ -529,7 +541,10 @@ impl ContainerSettings {
         add("--cpu", format!("{}%", self.cpu_percent));
         add("--restart", self.restart.name().into());
         if let Some(project) = &self.project {
-            add("--project", project.clone());
+            add("--project", project.to_string());
+        }
+        for network in &self.project_networks {
+            add("--project-network", network.to_string());
         }
         if !self.arguments.is_empty() {
             arguments.push("--".into());

@@ -32,7 +32,14 @@ pub(super) const RUN_OPTIONS: Argument = options_of!(run_options());
 
 /// The options of a service of containers.
 pub(super) fn run_options() -> Vec<OptionSpec<()>> {
-    const LOCAL: [&str; 5] = ["--port", "--pod", "--network", "--restart", "--project"];
+    const LOCAL: [&str; 6] = [
+        "--port",
+        "--pod",
+        "--network",
+        "--restart",
+        "--project",
+        "--project-network",
+    ];
     let all = ContainerOptions::All.specs().into_iter();
     let shared = all.filter(|it| !LOCAL.contains(&it.name));
     placement_keys()
@@ -172,7 +179,7 @@ pub(crate) async fn apply_text(
     path: &str,
     text: &str,
 ) -> Result<(), Failure> {
-    let services = compose::parse_for_cluster(text);
+    let services = compose::parse_for_cluster(path, text);
     let services = services
         .map_err(|why| format!("{path}: {why}"))?
         .into_iter();
@@ -276,8 +283,12 @@ pub(super) fn revise(
         config.get::<ServiceResource>(name),
         state.desired.services.get(name),
     );
+    let old_spec = old.as_ref().and_then(|it| it.spec(name, config).ok());
+    if let Some(old) = &old_spec {
+        spec.settings.check_replaces(&old.settings)?;
+    }
     // Otherwise the service would come up with a new, empty volume.
-    if let Some(Ok(old)) = old.as_ref().map(|it| it.spec(name, config))
+    if let Some(old) = old_spec
         && old.needs.node != spec.needs.node
         && let Some(volume) = spec.common_volume(&old)
     {

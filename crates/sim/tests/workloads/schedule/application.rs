@@ -155,11 +155,15 @@ fn the_commands_of_a_compose_file_keep_their_words() {
     image: b
     command: sh -c 'echo a'
 "#;
-    let services = rayos_kernel::workloads::containers::compose::parse(file).unwrap();
-    assert_eq!(services[0].0.arguments, ["nginx", "daemon off;", "it's"]);
+    let project = rayos_kernel::workloads::containers::compose::parse("a.yml", file);
+    let services = project.unwrap().services;
     assert_eq!(
-        services[0].0.probes[0].text,
+        services[0].settings.arguments,
+        ["nginx", "daemon off;", "it's"]
+    );
+    assert_eq!(
+        services[0].settings.probes[0].text,
         "exec:/bin/sh -c 'echo ${A}, b'"
     );
-    assert_eq!(services[1].0.arguments, ["sh", "-c", "echo a"]);
+    assert_eq!(services[1].settings.arguments, ["sh", "-c", "echo a"]);
 }

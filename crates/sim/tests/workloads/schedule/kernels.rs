@@ -28,18 +28,18 @@ fn cluster(lan: &Segment) -> World {
     ]
     .concat();
     world.put_file(2, "web.wasm", &program).unwrap();
-    world.put_file(2, "one.yaml", FILE.as_bytes()).unwrap();
-    assert_eq!(world.exec_ok(2, "schedule apply one.yaml"), "created one\n");
+    world.put_file(2, "a.yaml", FILE.as_bytes()).unwrap();
+    assert_eq!(world.exec_ok(2, "schedule apply a.yaml"), "created a-one\n");
     assert_eq!(
-        world.exec_ok(2, "containers apply one.yaml"),
-        "unchanged one\n"
+        world.exec_ok(2, "containers apply a.yaml"),
+        "unchanged a-one\n"
     );
     world
 }
 
 /// Runs for five seconds, asserting that the container is never on two machines; returns its final host.
 fn watch(world: &mut World, off: Option<usize>) -> usize {
-    let names: Vec<_> = (1..10).map(|id| format!("one-{id}")).collect();
+    let names: Vec<_> = (1..10).map(|id| format!("a-one-{id}")).collect();
     let (mut hosts, mut events) = (Vec::new(), 0);
     world.run_until(Duration::from_secs(5), |world| {
         let has_it = |node: &usize| {
@@ -59,7 +59,7 @@ fn watch(world: &mut World, off: Option<usize>) -> usize {
     });
     let host = *hosts.first().expect("it runs within 5 s");
     assert_contains(
-        &world.exec_ok(host, "net fetch http://one.mesh:8000/"),
+        &world.exec_ok(host, "net fetch http://a-one.mesh:8000/"),
         "hello",
     );
     host
@@ -136,7 +136,7 @@ fn without_a_disk_the_error_names_the_disk() {
 
 #[test]
 fn a_volume_follows_its_service() {
-    const RUN: &str = "schedule run web.wasm --name one --expose 80 --volume data:/data";
+    const RUN: &str = "schedule run web.wasm --name a-one --expose 80 --volume data:/data";
     let lan = Segment::new(0);
     let mut world = empty_cluster(&lan);
     world
@@ -146,8 +146,8 @@ fn a_volume_follows_its_service() {
     world.exec_ok(0, "diststore start");
     world.exec_ok(0, RUN);
     for (line, error) in [
-        ("schedule scale one 2", "can have 1"),
-        ("schedule set one --node 1", "cannot change --node"),
+        ("schedule scale a-one 2", "can have 1"),
+        ("schedule set a-one --node 1", "cannot change --node"),
         (&RUN.replace("one", "two"), "only with --node"),
     ] {
         assert_contains(&world.exec(0, line).text, error);

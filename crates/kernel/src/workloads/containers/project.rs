@@ -1,0 +1,202 @@
+//! Projects: the names in a Compose file belong to it, on one node and in the cluster.
+//!
+//! Invariant: two projects never have the same qualified name.
+
+use super::settings::ContainerSettings;
+use crate::workloads::name::{self, NAME_BYTES_MAX, Name};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+use rayos_base::failure::excerpt;
+use rayos_base::sorted::{SortedMap, SortedSet};
+
+/// The network of the services that name none.
+pub(super) const DEFAULT_NETWORK: &str = "default";
+/// The pool puts `fs.` or `ext4.` before the name of a volume.
+const VOLUME_BYTES_MAX: usize = rayos_volumes::limits::VOLUME_NAME_MAX - "ext4.".len();
+
+/// A project's name. It is in lower case, because host names ignore case.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ProjectName(Name);
+
+impl ProjectName {
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        if text.starts_with('-') {
+            return None;
+        }
+        name::parse(&text.to_ascii_lowercase()).map(Self)
+    }
+
+    /// Names a project after its file: `shop.yml` and `shop/compose.yml` give `shop`, and `-` gives none.
+    ///
+    /// Unlike with Docker, the whole path counts, because many files share a directory here.
+    pub(super) fn from_path(path: &str) -> Option<Self> {
+        let path = path.to_ascii_lowercase();
+        let stem = path.trim_end_matches(".yaml").trim_end_matches(".yml");
+        let mut parts = Vec::from_iter(stem.split(['/', '.', ' ']).filter(|it| !it.is_empty()));
+        if let [_, .., "compose" | "docker-compose"] = parts[..] {
+            parts.pop();
+        }
+        Self::parse(&parts.join("-"))
+    }
+
+    /// Returns `PROJECT-NAME`, if that is a valid name.
+    ///
+    /// As in LVM, hyphens in the first part are doubled, so that `c` of `a-b` differs from `b-c` of `a`.
+    pub(super) fn qualify(&self, short: &str) -> Option<Name> {
+        if short.is_empty() || short.starts_with('-') {
+            return None;
+        }
+        name::parse(&format!("{}-{short}", self.0.replace('-', "--")))
+    }
+}
+
+impl fmt::Display for ProjectName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// Who a volume or a network of a Compose file belongs to.
+pub(super) enum Ownership {
+    Project,
+    /// It has this name for everybody.
+    Shared(Name),
+}
+
+/// The names that a Compose file declares.
+pub(super) struct ProjectScope {
+    pub name: ProjectName,
+    /// In lower case.
+    pub services: SortedSet<String>,
+    pub volumes: SortedMap<String, Ownership>,
+    pub networks: SortedMap<String, Ownership>,
+}
+
+impl ProjectScope {
+    /// Returns the full name of a service, a pod or a placement group.
+    pub(super) fn qualify(&self, short: &str) -> Result<Name, String> {
+        self.qualify_within(short, NAME_BYTES_MAX)
+    }
+
+    fn qualify_within(&self, short: &str, bytes_max: usize) -> Result<Name, String> {
+        match self.name.qualify(short) {
+            Some(name) if name.len() <= bytes_max => Ok(name),
+            _ => Err(format!(
+                "invalid name \"{}\"; together with the project's name {}, use at most {bytes_max} letters, digits, - or _",
+                excerpt(short),
+                self.name
+            )),
+        }
+    }
+
+    /// Gives the volume in `NAME:PATH` its full name.
+    pub(super) fn mount(&self, mount: &str) -> Result<String, String> {
+        let Some((short, path)) = mount.split_once(':') else {
+            return Ok(mount.into());
+        };
+        let name = match self.volumes.get(short) {
+            Some(Ownership::Shared(name)) => name.clone(),
+            Some(Ownership::Project) | None => self.qualify_within(short, VOLUME_BYTES_MAX)?,
+        };
+        Ok(format!("{name}:{path}"))
+    }
+
+    /// Gives the host in `HOST:PORT` its full name, if it is a service of the project.
+    pub(super) fn destination(&self, destination: &str) -> Result<String, String> {
+        match destination.split_once(':') {
+            Some((host, port)) if self.services.contains(&host.to_ascii_lowercase()) => {
+                Ok(format!("{}:{port}", self.qualify(host)?))
+            }
+            _ => Ok(destination.into()),
+        }
+    }
+
+    pub(super) fn network(&self, name: &str) -> Result<&Ownership, String> {
+        match self.networks.get(name) {
+            Some(ownership) => Ok(ownership),
+            None if name == DEFAULT_NETWORK => Ok(&Ownership::Project),
+            None => Err(format!(
+                "unknown network {}; declare it under the top-level key networks",
+                excerpt(name)
+            )),
+        }
+    }
+}
+
+impl ContainerSettings {
+    /// Returns the full name that a service called `short` would have in this container's project.
+    pub(super) fn name_in_project(&self, short: &str) -> Option<Name> {
+        self.project.as_ref()?.qualify(short)
+    }
+
+    /// Whether this is a service of `project` that is bound to its node, and not a replica, a probe or an `exec`.
+    pub(super) fn is_local_service_of(&self, project: &ProjectName) -> bool {
+        self.project.as_ref() == Some(project) && self.parent.is_none() && !self.is_scheduled
+    }
+
+    /// Whether both are local services of one project and one tenant, and meet in a network of the project.
+    pub(super) fn is_peer_of(&self, other: &Self) -> bool {
+        let Some(project) = &self.project else {
+            return false;
+        };
+        self.is_local_service_of(project)
+            && other.is_local_service_of(project)
+            && self.tenant == other.tenant
+            && self
+                .joined_networks()
+                .any(|own| other.joined_networks().any(|theirs| own == theirs))
+    }
+
+    pub(super) fn names_no_network(&self) -> bool {
+        self.network.is_none() && self.project_networks.is_empty()
+    }
+
+    fn joined_networks(&self) -> impl Iterator<Item = &str> {
+        let named = self.project_networks.iter().map(|it| it.as_str());
+        named.chain(self.names_no_network().then_some(DEFAULT_NETWORK))
+    }
+
+    /// Checks that a project's service does not replace something else that has its name.
+    pub(crate) fn check_replaces(&self, old: &Self) -> Result<(), String> {
+        match &self.project {
+            Some(project) if old.project != self.project => Err(format!(
+                "{} already exists outside of project {project}; delete it first",
+                self.name
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_project_is_named_after_its_path() {
+        for (path, name) in [
+            ("/Shop.YML", "shop"),
+            ("shop/docker-compose.yaml", "shop"),
+            ("./compose.yml", "compose"),
+            ("apps/shop.test.yml", "apps-shop-test"),
+        ] {
+            assert_eq!(ProjectName::from_path(path).unwrap().0.as_str(), name);
+        }
+        assert_eq!(ProjectName::from_path("-"), None);
+    }
+
+    #[test]
+    fn qualified_names_are_unambiguous() {
+        let words = ["a", "a-", "a--", "-a", "--a", "a-a", "a--a", "a-a-a"];
+        let mut seen = Vec::new();
+        for project in words.into_iter().filter_map(ProjectName::parse) {
+            for name in words.iter().filter_map(|short| project.qualify(short)) {
+                assert!(!seen.contains(&name), "{name}");
+                seen.push(name);
+            }
+        }
+        assert_eq!(seen.len(), 36);
+    }
+}

@@ -1,0 +1,107 @@
+//! Compose projects that use the same names.
+
+use super::pods::Node;
+use rayos_base::time::Duration;
+
+/// `count` prints how often it has run with its volume.
+const COUNTER: &str = "services:
+  db: {image: count, mem_limit: 128K, restart: no, pod: main, volumes: ['data:/data']}
+";
+
+#[test]
+fn projects_share_a_volume_only_on_purpose() {
+    let mut node = Node::new("", None);
+    for (project, volume, count) in [
+        ("shop", "{}", "1"),
+        ("blog", "{}", "1"),
+        ("audit", "{name: shop-data}", "2"),
+    ] {
+        let file = format!("{COUNTER}volumes: {{data: {volume}}}");
+        node.put_file(&format!("{project}.yml"), &file);
+        node.expect(&format!("containers apply {project}.yml"), "started");
+        node.0.run_for(Duration::from_secs(1));
+        node.expect(&format!("containers logs {project}-db"), count);
+    }
+    node.put_file("moved.yml", "name: blog");
+    node.expect("containers apply moved.yml", "removed blog-db");
+    node.expect("containers exec shop-db", "3");
+}
+
+#[test]
+fn short_names_and_networks_stay_inside_their_project() {
+    let mut node = Node::new("", None);
+    node.expect("network create lan --nat", "created");
+    for (project, port) in [("shop", 80), ("blog", 81)] {
+        let file = format!(
+            "x-client: &client {{image: dial, mem_limit: 128K, restart: no, command: db {port}}}
+networks: {{back: , lan: {{external: true}}}}
+services:
+  db: {{image: web, mem_limit: 128K, expose: [{port}], networks: [back, lan]}}
+  app: {{<<: *client, networks: [default, back]}}
+  guest: {{<<: *client, networks: [lan]}}
+  front: *client"
+        );
+        node.put_file(&format!("{project}.yml"), &file);
+        node.expect(
+            &format!("containers apply {project}.yml"),
+            &format!("started {project}-front"),
+        );
+    }
+    for (line, part) in [
+        ("containers logs shop-app", "200 OK"),
+        ("containers logs blog-app", "200 OK"),
+        ("containers logs shop-guest", "200 OK"),
+        ("containers logs blog-guest", "200 OK"),
+        ("containers exec shop-app shop-db 80", "200 OK"),
+        ("containers exec blog-app shop-db 80", "exit code"),
+        ("containers exec blog-app db 80", "exit code"),
+        ("containers exec shop-front db 80", "exit code"),
+        ("containers apply shop.yml", "unchanged shop-db"),
+    ] {
+        node.expect(line, part);
+    }
+}
+
+#[test]
+fn scheduled_projects_have_their_own_services_and_volumes() {
+    let mut node = Node::new("", None);
+    for (project, port) in [("shop", 80), ("blog", 81)] {
+        let file = format!(
+            "services:
+  db: {{image: web, mem_limit: 128K, expose: [{port}], volumes: ['data:/data'], deploy: {{node: 1}}}}
+  app: {{image: dial, mem_limit: 128K, command: db {port}, connect: ['db:{port}']}}"
+        );
+        node.put_file(&format!("{project}.yml"), &file);
+        node.expect(
+            &format!("schedule apply {project}.yml"),
+            &format!("created {project}-db created {project}-app"),
+        );
+    }
+    node.0.run_for(Duration::from_secs(10));
+    for project in ["shop", "blog"] {
+        node.expect(&format!("schedule logs {project}-app"), "200 OK");
+        node.expect(
+            &format!("containers volumes | match {project}-data"),
+            &format!("{project}-db-"),
+        );
+    }
+    node.expect("schedule set shop-db --env A=1", "updating");
+    node.expect("schedule apply shop.yml", "unchanged shop-app");
+    // Replicas are not the local containers of their project.
+    node.put_file("shop.yml", "services:");
+    assert_eq!(node.0.exec_ok(0, "containers apply shop.yml"), "");
+}
+
+#[test]
+fn a_project_does_not_take_over_what_was_created_by_hand() {
+    let mut node = Node::new("", None);
+    node.put_file("shop.yml", "services: {db: {image: sleep}}");
+    for command in ["containers", "schedule"] {
+        node.0
+            .exec_ok(0, &format!("{command} run sleep --name shop-db -m 128K"));
+        node.expect(
+            &format!("{command} apply shop.yml"),
+            "shop-db already exists outside of project shop",
+        );
+    }
+}
