@@ -100,18 +100,17 @@ fn check_service(cx: &KernelContext, service: &ContainerSettings) -> Result<(), 
 impl Update {
     fn new(containers: &Containers, change: ConfigChange, project: LocalProject) -> Self {
         let services = project.services;
-        let is_outdated = |known: &ContainerSettings| match services
-            .iter()
-            .find(|it| it.settings.name == known.name)
-        {
-            Some(wanted) => wanted.settings != *known,
-            None => known.is_local_service_of(&project.name),
-        };
-        let outdated = containers
-            .table
-            .listed()
-            .filter(|it| is_outdated(&it.settings));
-        let outdated = outdated.map(|it| (it.settings.clone(), it.state)).collect();
+        let mut outdated = Vec::new();
+        for container in containers.table.listed() {
+            let known = &container.settings;
+            let is_outdated = match services.iter().find(|it| it.settings.name == known.name) {
+                Some(wanted) => wanted.settings != *known,
+                None => known.is_local_service_of(&project.name),
+            };
+            if is_outdated {
+                outdated.push((known.clone(), container.state));
+            }
+        }
         Self {
             change,
             services,
@@ -136,11 +135,14 @@ impl Update {
         let mut states = Vec::new();
         for service in self.services.iter().map(|it| &it.settings) {
             let known = cx.with(|kernel, _| find(kernel, &service.name).map(|it| it.state));
-            self.added.extend(known.is_none().then(|| service.clone()));
-            states.push(match known {
+            let state = match known {
                 Some(state) => Ok(state),
-                None => self.add(cx, service, State::Created).await,
-            });
+                None => {
+                    self.added.push(service.clone());
+                    self.add(cx, service, State::Created).await
+                }
+            };
+            states.push(state);
         }
         let mut failures = Vec::new();
         for (service, state) in self.services.iter().zip(states) {
@@ -159,7 +161,9 @@ impl Update {
         for ContainerSettings { name, .. } in &self.added {
             if failures.is_empty() && !self.outdated.is_empty() {
                 let outcome = wait_for(cx, name, DependencyCondition::Ready).await;
-                failures.extend(outcome.err().map(|why| format!("service {name}: {why}")));
+                if let Err(why) = outcome {
+                    failures.push(format!("service {name}: {why}"));
+                }
             }
         }
         failures
@@ -182,7 +186,10 @@ impl Update {
             return Ok("unchanged");
         }
         start_container(cx, &self.change, &service.name).await?;
-        let is_replaced = self.outdated.iter().any(|it| it.0.name == service.name);
+        let is_replaced = self
+            .outdated
+            .iter()
+            .any(|(old, _)| old.name == service.name);
         Ok(if is_replaced { "replaced" } else { "started" })
     }
 
@@ -207,7 +214,8 @@ impl Update {
         for ((old, state), added) in self.outdated.iter().zip(added) {
             let restored = match added {
                 Ok(_) if state.is_alive() => start_container(cx, &self.change, &old.name).await,
-                other => other.map(drop),
+                Ok(_) => Ok(()),
+                Err(failure) => Err(failure),
             };
             if let Err(failure) = restored {
                 outcome += &format!(", except {}: {}", old.name, failure.text);
@@ -257,8 +265,10 @@ impl Container {
             State::Starting | State::Stopping if !self.is_waiting => None,
             State::Running if condition == DependencyCondition::Completed => None,
             State::Running if self.probes.is_ready() => self.is_initialised().then_some(Ok(())),
-            State::Running => (now.since(self.started) >= self.probes.grace_period())
-                .then(|| Err("its probes did not pass in time; see containers health".into())),
+            State::Running if now.since(self.started) < self.probes.grace_period() => None,
+            State::Running => Some(Err(
+                "its probes did not pass in time; see containers health".into(),
+            )),
             State::Created | State::Paused => Some(Err("it is not running".into())),
             _ if self.state == State::Exited || self.ended_as == Some(State::Exited) => {
                 Some(Ok(()))

@@ -240,21 +240,26 @@ fn ownership(declaration: &YamlEntry) -> Result<Ownership, String> {
 fn interpolate(mut text: &str) -> Result<String, &'static str> {
     let mut result = String::new();
     while let Some((before, after)) = text.split_once('$') {
-        let (value, rest) = match after.strip_prefix('{').map(|it| it.split_once('}')) {
-            None => ("$", after.strip_prefix('$').unwrap_or(after)),
-            Some(Some((inner, rest)))
-                if let Some((name, default)) = inner.split_once('-')
-                    && !name.contains(['?', '+'])
-                    && !default.contains('$') =>
-            {
-                (default, rest)
+        let (value, rest) = match after.strip_prefix('{') {
+            Some(variable) => {
+                split_default(variable).ok_or("a variable needs a default, as in ${NAME:-VALUE}")?
             }
-            Some(_) => return Err("a variable needs a default, as in ${NAME:-VALUE}"),
+            None => ("$", after.strip_prefix('$').unwrap_or(after)),
         };
         result.extend([before, value]);
         text = rest;
     }
     Ok(result + text)
+}
+
+/// Splits `NAME:-DEFAULT}REST` into the default and the rest.
+fn split_default(text: &str) -> Option<(&str, &str)> {
+    let (variable, rest) = text.split_once('}')?;
+    let (name, default) = variable.split_once('-')?;
+    if name.contains(['?', '+']) || default.contains('$') {
+        return None;
+    }
+    Some((default, rest))
 }
 
 fn is_extension(key: &str) -> bool {
@@ -468,7 +473,6 @@ impl Service {
         subkeys: &[&str],
         value: &str,
     ) -> Result<(), String> {
-        self.has_restart_policy |= key == "restart";
         match (key, subkeys) {
             ("image", []) => self.settings.image = value.into(),
             ("deploy", ["group"]) => {
@@ -478,8 +482,11 @@ impl Service {
             ("deploy", [_, ..]) => self.deploy.push((subkeys.join("."), value.into())),
             ("command", []) => self.settings.arguments.extend(split_words(value)),
             ("entrypoint", []) => {
-                let start = self.settings.entrypoint.take().map(|it| it + " ");
-                self.set_option("--entrypoint", &(start.unwrap_or_default() + value));
+                let command = match &self.settings.entrypoint {
+                    Some(start) => format!("{start} {value}"),
+                    None => value.into(),
+                };
+                self.set_option("--entrypoint", &command);
             }
             ("user", []) => self.set_option("--user", value),
             ("working_dir", []) => self.set_option("--workdir", value),
@@ -498,7 +505,10 @@ impl Service {
                 self.dependencies.push(Dependency { name, condition });
             }
             ("cpus", []) => self.set_option("--cpus", value),
-            ("restart", []) => self.set_option("--restart", value),
+            ("restart", []) => {
+                self.has_restart_policy = true;
+                self.set_option("--restart", value);
+            }
             ("handler", []) => self.set_option("--handler", value),
             ("ports", []) => self.set_option("--port", value),
             ("environment", []) => self.set_option("--env", value),
@@ -553,11 +563,12 @@ impl Service {
         if self.settings.image.is_empty() {
             return Err(format!("service {name}: image is missing"));
         }
-        let settings = self
-            .error
-            .map_or_else(|| self.settings.with_options(&[]), Err);
-        let settings = settings.map(|it| (it, self.deploy));
-        settings.map_err(|failure| format!("service {name}: {}", failure.text))
+        let with_name = |failure: Failure| format!("service {name}: {}", failure.text);
+        if let Some(failure) = self.error {
+            return Err(with_name(failure));
+        }
+        let settings = self.settings.with_options(&[]).map_err(with_name)?;
+        Ok((settings, self.deploy))
     }
 }
 

@@ -34,12 +34,20 @@ const BURSTS_PER_S: u64 = 10;
 pub struct ConnectionLinks {
     pub(super) streams: Vec<Link>,
     pub(super) pipes: Vec<(usize, Pipe)>,
-    /// Pipes waiting for a slot, each with the index of its listener and, if it is from a peer, its port.
-    backlog: VecDeque<(usize, Option<u16>, Pipe)>,
+    /// Pipes waiting for a slot.
+    backlog: VecDeque<WaitingPipe>,
     /// Whether a pipe's state changed in this tick. If so, another tick is needed, because the other end may already
     /// have had its turn.
     pub has_pipe_activity: bool,
     pub meter: TrafficMeter,
+}
+
+struct WaitingPipe {
+    /// The index of its listener.
+    listener: usize,
+    /// Its port, if it is from a peer.
+    peer_port: Option<u16>,
+    pipe: Pipe,
 }
 
 #[derive(Clone, Copy)]
@@ -64,7 +72,11 @@ impl ConnectionLinks {
             return None;
         }
         let (near, far) = Pipe::pair();
-        self.backlog.push_back((listener, peer_port, far));
+        self.backlog.push_back(WaitingPipe {
+            listener,
+            peer_port,
+            pipe: far,
+        });
         Some(near)
     }
 
@@ -79,11 +91,15 @@ impl ConnectionLinks {
         let connections = &mut instance.wasi_mut().connections;
         self.has_pipe_activity = self.exchange_pipes(connections);
         let mut has_changed = self.has_pipe_activity;
-        has_changed |= is_accepting && self.accept(connections, ports, io.streams);
+        if is_accepting {
+            has_changed |= self.accept(connections, ports, io.streams);
+        }
         // Share limited bandwidth round-robin.
-        let is_released = self.meter.held_until.take_if(|at| *at <= io.now).is_some();
-        if is_released && !self.streams.is_empty() {
-            self.streams.rotate_left(1);
+        if self.meter.held_until.is_some_and(|at| at <= io.now) {
+            self.meter.held_until = None;
+            if !self.streams.is_empty() {
+                self.streams.rotate_left(1);
+            }
         }
         self.streams.retain(|link| {
             let Ok(connection) = connections.get(link.slot) else {
@@ -149,12 +165,14 @@ impl ConnectionLinks {
 
     fn exchange_pipes(&mut self, connections: &mut WasiConnections) -> bool {
         let mut has_changed = false;
-        while let Some((listener, ..)) = self.backlog.front()
-            && let Some(slot) = connections.open_incoming(*listener)
-            && let Some((_, port, pipe)) = self.backlog.pop_front()
+        while let Some(next) = self.backlog.front()
+            && let Some(slot) = connections.open_incoming(next.listener)
+            && let Some(WaitingPipe {
+                peer_port, pipe, ..
+            }) = self.backlog.pop_front()
         {
             if let Ok(connection) = connections.get(slot) {
-                connection.endpoints = port.map(|it| (Ipv4Addr::UNSPECIFIED.into(), it));
+                connection.endpoints = peer_port.map(|it| (Ipv4Addr::UNSPECIFIED.into(), it));
             }
             self.pipes.push((slot, pipe));
             has_changed = true;
@@ -164,7 +182,9 @@ impl ConnectionLinks {
             let Ok(connection) = connections.get(*slot) else {
                 return false;
             };
-            has_changed |= !is_waiting && connection.reset_at.is_none() && pipe.accept();
+            if !is_waiting && connection.reset_at.is_none() {
+                has_changed |= pipe.accept();
+            }
             has_changed |= pipe.transfer(connection);
             let is_over = connection.is_fully_closed();
             if is_over {
@@ -188,19 +208,22 @@ impl ConnectionLinks {
         self.has_pipe_activity = !self.pipes.is_empty() || !self.backlog.is_empty();
         self.backlog.clear();
         for (slot, pipe) in self.pipes.drain(..) {
-            if let Some(Ok(connection)) = connections.as_mut().map(|it| it.get(slot)) {
+            if let Some(connections) = &mut connections
+                && let Ok(connection) = connections.get(slot)
+            {
                 pipe.flush_and_close(connection);
             }
         }
         for Link { slot, stream, .. } in self.streams.drain(..) {
             let connection = connections.as_mut().and_then(|it| it.get(slot).ok());
-            let is_flushed = connection.is_some_and(|connection| {
+            let mut is_flushed = false;
+            if let Some(connection) = connection {
                 while let count @ 1.. = streams.write(stream, connection.sent.front_slice()) {
                     connection.sent.skip(count);
                 }
                 streams.consume(stream, streams.readable(stream).len());
-                connection.sent.is_empty() && (connection.is_finished || !is_relayed)
-            });
+                is_flushed = connection.sent.is_empty() && (connection.is_finished || !is_relayed);
+            }
             match is_flushed {
                 true => streams.finish(stream),
                 false => streams.abort(stream),
@@ -273,7 +296,9 @@ impl Link {
             connection.error = (state == StreamState::Closed).then_some(Errno::ConnectionRefused);
         }
         let has_ended = matches!(state, StreamState::Ended | StreamState::Closed);
-        connection.is_ended |= has_ended && streams.readable(id).is_empty();
+        if has_ended && streams.readable(id).is_empty() {
+            connection.is_ended = true;
+        }
         if state == StreamState::Closed {
             (connection.is_broken, connection.failure) = (true, streams.failure(id));
         }
@@ -368,7 +393,9 @@ impl Pipe {
         let before = (connection.is_ended, connection.is_broken);
         connection.is_ended |= self.is_at_eof();
         // A broken connection reads as end of stream, so mark it broken only after all pending bytes are delivered.
-        connection.is_broken |= self.is_peer_dropped() && connection.is_ended;
+        if self.is_peer_dropped() && connection.is_ended {
+            connection.is_broken = true;
+        }
         has_changed || before != (connection.is_ended, connection.is_broken)
     }
 
@@ -412,7 +439,9 @@ impl TrafficMeter {
         if bytes == 0 || self.held_until.is_some() {
             return Ok(0);
         }
-        if let Some(Err(at)) = self.bucket.as_mut().map(|it| it.take(now, bytes as u64)) {
+        if let Some(bucket) = &mut self.bucket
+            && let Err(at) = bucket.take(now, bytes as u64)
+        {
             self.held_until = at;
             return Ok(0);
         }

@@ -98,13 +98,30 @@ impl OutgoingState {
         }
     }
 
+    /// Whether `address` is that of the destination, or was an answer for its name.
+    fn has_address(&self, destination: &AllowedDestination, address: IpAddr) -> bool {
+        let resolved = self.resolved.get(&destination.host).copied();
+        if destination.address().or(resolved) == Some(address) {
+            return true;
+        }
+        let mut earlier = self.replaced.iter();
+        earlier.any(|(host, old)| *host == destination.host && *old == address)
+    }
+
+    fn peer_at(&self, address: IpAddr) -> Option<Name> {
+        let (_, name) = self.peer_addresses().find(|(own, _)| *own == address)?;
+        Some(name.clone())
+    }
+
     fn peer_addresses(&self) -> impl Iterator<Item = (Ipv4Addr, &Name)> {
         (PEER_ADDRESSES..).zip(&self.peers)
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        let is_ready = self.lookup.as_ref().is_some_and(|it| it.1.is_ready());
-        is_ready.then_some(Instant::ZERO).or(self.held_until)
+        match &self.lookup {
+            Some((_, receiver)) if receiver.is_ready() => Some(Instant::ZERO),
+            _ => self.held_until,
+        }
     }
 }
 
@@ -152,11 +169,11 @@ impl Container {
 
     /// Takes the program's next connect request.
     fn take_dialed(&mut self, now: Instant) -> Option<(usize, Endpoint)> {
-        self.outgoing.held_until.take_if(|until| *until <= now);
-        match self.outgoing.held_until {
-            Some(_) => None,
-            None => self.connections()?.dialed.pop_front(),
+        if self.outgoing.held_until.is_some_and(|until| now < until) {
+            return None;
         }
+        self.outgoing.held_until = None;
+        self.connections()?.dialed.pop_front()
     }
 
     /// Resolves the name that the program is waiting for. Only allowed names are sent to DNS, because a query could
@@ -223,8 +240,10 @@ impl Container {
             true => ports.by_ref().count(),
             false => ports.position(|it| it == port)?,
         };
-        self.is_serving()
-            .then(|| self.links.connect(listener, Some(port)))?
+        if !self.is_serving() {
+            return None;
+        }
+        self.links.connect(listener, Some(port))
     }
 
     /// Opens a container's ports. They stay open when the container restarts.
@@ -245,12 +264,10 @@ impl Container {
                     .into(),
             );
         }
-        for (index, port) in settings
-            .ports
-            .iter()
-            .enumerate()
-            .filter(|_| !self.has_ports)
-        {
+        if self.has_ports {
+            return Ok(());
+        }
+        for (index, port) in settings.ports.iter().enumerate() {
             // In protocols such as MySQL's and SMTP, the server speaks first.
             let opened = match self.is_linux() {
                 true => network.open_port(ports, *port, LINUX_BACKLOG),
@@ -268,7 +285,8 @@ impl Container {
     }
 
     pub fn close_ports(&mut self, now: Instant, network: &mut Network, ports: &mut ServicePorts) {
-        if core::mem::take(&mut self.has_ports) {
+        if self.has_ports {
+            self.has_ports = false;
             self.settings
                 .ports
                 .iter()
@@ -318,28 +336,7 @@ impl ContainerNetwork {
             Self::look_up_peer(all, index, cx);
             all[index].look_up(cx);
             while let Some((slot, to)) = all[index].take_dialed(now) {
-                let port = to.port;
-                let is_for_node = all[index].settings.is_node_service(to);
-                let connection = all[index].connections().and_then(|it| it.get(slot).ok());
-                let tls_mode = connection.map(|it| it.tls_mode.clone()).unwrap_or_default();
-                let peer = all[index]
-                    .outgoing
-                    .peer_addresses()
-                    .find(|it| it.0 == to.address)
-                    .map(|it| it.1.clone());
-                let dial = match peer.is_some() || to.address.is_loopback() && !is_for_node {
-                    true if tls_mode != TlsMode::None => Err(Errno::NotSupported),
-                    true => Self::open_pipe(all, index, peer, port).map(|pipe| {
-                        all[index].links.pipes.push((slot, pipe));
-                        DialState::Done
-                    }),
-                    false => self
-                        .open_stream(&mut all[index], counters, to, &tls_mode, cx)
-                        .map(|stream| {
-                            all[index].links.streams.push(Link { slot, stream, port });
-                            DialState::Connecting
-                        }),
-                };
+                let dial = self.open_connection(all, index, slot, to, counters, cx);
                 let container = &mut all[index];
                 container.due = Some(now);
                 if let Some(Ok(connection)) = container.connections().map(|it| it.get(slot)) {
@@ -348,6 +345,35 @@ impl ContainerNetwork {
                 }
             }
         }
+    }
+
+    /// Links the connection in `slot` of the container at `index` to a pipe or a stream.
+    fn open_connection(
+        &self,
+        all: &mut [Container],
+        index: usize,
+        slot: usize,
+        to: Endpoint,
+        counters: &mut Counters,
+        cx: &mut KernelContext,
+    ) -> Result<DialState, Errno> {
+        let port = to.port;
+        let from = &mut all[index];
+        let connection = from.connections().and_then(|it| it.get(slot).ok());
+        let tls_mode = connection.map(|it| it.tls_mode.clone()).unwrap_or_default();
+        let peer = from.outgoing.peer_at(to.address);
+        let is_for_pod = to.address.is_loopback() && !from.settings.is_node_service(to);
+        if peer.is_none() && !is_for_pod {
+            let stream = self.open_stream(from, counters, to, &tls_mode, cx)?;
+            from.links.streams.push(Link { slot, stream, port });
+            return Ok(DialState::Connecting);
+        }
+        if tls_mode != TlsMode::None {
+            return Err(Errno::NotSupported);
+        }
+        let pipe = Self::open_pipe(all, index, peer, port)?;
+        all[index].links.pipes.push((slot, pipe));
+        Ok(DialState::Done)
     }
 
     /// Answers a lookup for another service of the container's project.
@@ -377,7 +403,10 @@ impl ContainerNetwork {
         if !own.outgoing.peers.contains(&name) && own.outgoing.peers.len() < PEERS_MAX {
             own.outgoing.peers.push(name.clone());
         }
-        let (address, _) = own.outgoing.peer_addresses().find(|it| *it.1 == name)?;
+        let (address, _) = own
+            .outgoing
+            .peer_addresses()
+            .find(|(_, peer)| **peer == name)?;
         own.connections()?.lookup = HostLookup::Done(host, Some(address.into()));
         own.due = Some(cx.now());
         Some(())
@@ -395,16 +424,16 @@ impl ContainerNetwork {
             let found = all
                 .iter()
                 .position(|it| it.settings.name == name && own.reaches(&it.settings, all));
-            return found
-                .and_then(|it| all[it].accept_peer(port))
-                .ok_or(Errno::ConnectionRefused);
+            let index = found.ok_or(Errno::ConnectionRefused)?;
+            return all[index].accept_peer(port).ok_or(Errno::ConnectionRefused);
         }
         let found = all.iter().enumerate().find_map(|(index, other)| {
             let listener = other.settings.listening_ports().position(|it| it == port)?;
             let is_up = matches!(other.state, State::Running | State::Paused);
             (is_up && own.shares_with(&other.settings)).then_some((index, listener))
         });
-        let pipe = found.and_then(|(index, listener)| all[index].links.connect(listener, None));
+        let (index, listener) = found.ok_or(Errno::ConnectionRefused)?;
+        let pipe = all[index].links.connect(listener, None);
         pipe.ok_or(Errno::ConnectionRefused)
     }
 
@@ -412,18 +441,16 @@ impl ContainerNetwork {
         &self,
         from: &mut Container,
         counters: &mut Counters,
-        to: Endpoint,
+        mut to: Endpoint,
         tls_mode: &TlsMode,
         cx: &mut KernelContext,
     ) -> Result<StreamId, Errno> {
         let now = cx.now();
         let (settings, outgoing) = (&from.settings, &from.outgoing);
-        let is_listed = settings.destinations.iter().any(|it| {
-            let address = it.address().or(outgoing.resolved.get(&it.host).copied());
-            let is_earlier = |old: &(String, IpAddr)| old.0 == it.host && old.1 == to.address;
-            it.port == to.port
-                && (address == Some(to.address) || outgoing.replaced.iter().any(is_earlier))
-        });
+        let is_listed = settings
+            .destinations
+            .iter()
+            .any(|it| it.port == to.port && outgoing.has_address(it, to.address));
         let network_address = from
             .attachment
             .as_ref()
@@ -432,18 +459,16 @@ impl ContainerNetwork {
         let own_address = from.node_service_source(to).or(network_address);
         let service = settings
             .service_addresses()
-            .find(|it| it.0 == to.address && it.1.port == to.port);
+            .find(|(address, service)| *address == to.address && service.port == to.port);
         let random = usize::from_le_bytes(cx.random_bytes());
-        let to =
-            match service.and_then(|it| cx.get::<Network>().directory.listings().get(&it.1.host)) {
-                Some(replicas) => {
-                    replicas[random
-                        .checked_rem(replicas.len())
-                        .ok_or(Errno::ConnectionRefused)?]
-                    .0
-                }
-                None => to,
-            };
+        if let Some((_, service)) = service
+            && let Some(replicas) = cx.get::<Network>().directory.listings().get(&service.host)
+        {
+            if replicas.is_empty() {
+                return Err(Errno::ConnectionRefused);
+            }
+            (to, ..) = replicas[random % replicas.len()];
+        }
         let allowed = match is_listed || own_address.is_some() {
             true => from.check_destination(cx, to),
             false => Err(format!("connection denied; allow it with --connect {to}")),

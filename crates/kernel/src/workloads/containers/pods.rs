@@ -58,12 +58,16 @@ impl ContainerSettings {
         {
             return Some(format!("already listens on port {port}"));
         }
-        let (name, path) = other.volumes.iter().find(|(name, path)| {
-            self.volumes
-                .iter()
-                .any(|own| (own.0 == *name) != (own.1 == *path))
-        })?;
-        Some(format!("already has the volume {name} at {path}"))
+        for (name, path) in &other.volumes {
+            for (own_name, own_path) in &self.volumes {
+                let is_same_volume = own_name == name;
+                let is_same_path = own_path == path;
+                if is_same_volume != is_same_path {
+                    return Some(format!("already has the volume {name} at {path}"));
+                }
+            }
+        }
+        None
     }
 }
 
@@ -85,14 +89,17 @@ impl ContainerTable {
         let (Some(pod), None) = (&settings.pod, &settings.parent) else {
             return Ok(());
         };
-        let mut members = self.members(pod);
-        let why = match members.clone().count() {
-            POD_CONTAINERS_MAX.. => {
-                Some(format!("is full: it has {POD_CONTAINERS_MAX} containers"))
+        if self.members(pod).count() >= POD_CONTAINERS_MAX {
+            return Err(
+                format_args!("pod {pod} is full: it has {POD_CONTAINERS_MAX} containers").into(),
+            );
+        }
+        for member in self.members(pod) {
+            if let Some(why) = settings.conflict_with(&member.settings) {
+                return Err(format_args!("pod {pod} {why}").into());
             }
-            _ => members.find_map(|it| settings.conflict_with(&it.settings)),
-        };
-        why.map_or(Ok(()), |why| Err(format_args!("pod {pod} {why}").into()))
+        }
+        Ok(())
     }
 
     /// The container's own volumes, followed by those of the other containers in its pod.
@@ -142,10 +149,9 @@ fn operate(call: &Call, cx: &KernelContext, operation: Operation) -> CommandResu
         .get::<Containers>()
         .table
         .members(call.text(0).unwrap_or_default());
-    members
-        .clone()
-        .next()
-        .ok_or("no pod has that name; see containers pods")?;
+    if members.clone().next().is_none() {
+        return Err("no pod has that name; see containers pods".into());
+    }
     let wanted = members.filter(|it| match operation {
         Operation::Start => !it.state.is_alive(),
         Operation::Stop => it.state.is_alive(),

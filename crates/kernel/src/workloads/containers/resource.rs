@@ -148,7 +148,7 @@ impl ContainerResource {
 
 /// Returns the configuration as each node sees it. Node 0 stands for those without resources of their own.
 pub(super) fn node_views(config: &Configuration) -> impl Iterator<Item = Configuration> {
-    let nodes = SortedSet::from_iter(config.iter().map(|it| it.0.node.unwrap_or(0)));
+    let nodes = SortedSet::from_iter(config.iter().map(|(key, _)| key.node.unwrap_or(0)));
     nodes.into_iter().map(|node| config.for_node(node))
 }
 
@@ -239,7 +239,10 @@ impl ContainerTable {
             match (resource.settings(name, config), self.find(name)) {
                 (Ok(settings), Ok(known)) if known.settings.can_become(&settings) => {
                     known.follow(now, settings, resource.stopped);
-                    self.is_reconciling |= known.is_enabled == resource.stopped;
+                    let should_run = !resource.stopped;
+                    if known.is_enabled != should_run {
+                        self.is_reconciling = true;
+                    }
                 }
                 (Ok(settings), _) => {
                     missing.push((name, settings, resource.stopped));
@@ -254,7 +257,10 @@ impl ContainerTable {
             .map(|it| &it.settings.name)
             .filter(|it| !kept.contains(it.as_str()));
         for name in Vec::from_iter(outdated.cloned()) {
-            self.is_reconciling |= !self.maybe_stop_and_remove(now, &name);
+            let is_removed = self.maybe_stop_and_remove(now, &name);
+            if !is_removed {
+                self.is_reconciling = true;
+            }
         }
         // New containers may need the names and ports of those that are still stopping.
         if !self.is_reconciling {
@@ -302,18 +308,19 @@ impl ContainerTable {
             let Some(container) = self.find(name).ok().filter(|it| it.program.is_none()) else {
                 continue;
             };
-            (container.state, container.exit_reason) =
-                match State::parse(state).filter(|it| !it.is_alive()) {
-                    Some(state) => (state, Text::truncated(reason)),
-                    None if !container.is_enabled => (State::Stopped, Text::truncated("stopped")),
-                    None if container.settings.restart != RestartPolicy::Never => continue,
-                    None => (State::Stopped, Text::truncated("the node was restarted")),
-                };
+            let (state, reason) = match State::parse(state) {
+                Some(state) if !state.is_alive() => (state, reason.as_str()),
+                _ if !container.is_enabled => (State::Stopped, "stopped"),
+                _ if container.settings.restart != RestartPolicy::Never => continue,
+                _ => (State::Stopped, "the node was restarted"),
+            };
+            container.state = state;
+            container.exit_reason = Text::truncated(reason);
         }
-        self.all.sort_indirect_by_key(|it| {
-            runs.iter()
-                .take_while(|run| run[0] != it.settings.name.as_str())
-                .count()
+        self.all.sort_indirect_by_key(|container| {
+            let name = container.settings.name.as_str();
+            let position = runs.iter().position(|[saved, ..]| saved == name);
+            position.unwrap_or(runs.len())
         });
     }
 }
@@ -325,8 +332,10 @@ impl Container {
             self.settings = settings;
             self.apply_bandwidth_limit();
         }
-        if self.is_enabled == is_stopped && (is_stopped || self.state != State::Stopping) {
-            self.is_enabled = !is_stopped;
+        let should_run = !is_stopped;
+        let must_wait = should_run && self.state == State::Stopping;
+        if self.is_enabled != should_run && !must_wait {
+            self.is_enabled = should_run;
             // Ignore the error, because the container may be in that state already.
             let _ = if is_stopped {
                 self.stop(now)
