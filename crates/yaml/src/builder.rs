@@ -113,7 +113,7 @@ impl TreeBuilder {
             bytes: text.len(),
         };
         self.charge(size)?;
-        let is_null = matches!(style, ScalarStyle::Plain)
+        let is_null = matches!(style, ScalarStyle::Plain { .. })
             && matches!(text, "" | "~" | "null" | "Null" | "NULL");
         let value = if is_null && !self.expects_key() {
             YamlValue::Null
