@@ -25,10 +25,13 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         file.apply_to(&mut config);
         accepted(state.check(&config).map_err(|error| file.locate(&error)))
     }),
+    ("yaml", |it| rayos_yaml::parse(text(it)?).ok().map(drop)),
     ("cloud-init", cloud_init),
-    ("compose", |it| accepted(compose::parse(text(it)?))),
+    ("compose", |it| {
+        accepted(compose::parse("a.yml", text(it)?).ok()?.services)
+    }),
     ("compose-deploy", |it| {
-        accepted(compose::parse_for_cluster(text(it)?))
+        accepted(compose::parse_for_cluster("a.yml", text(it)?))
     }),
     ("vm", |it| {
         accepted(vm::settings::VmSettings::parse("vm", &words(it)?))

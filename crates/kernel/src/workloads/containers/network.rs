@@ -32,7 +32,7 @@ const PENALTY: Duration = Duration::from_secs(1);
 /// A scheduled service has this address plus its position among a container's destinations, wherever its replicas are.
 /// The range is not routed (RFC 2544).
 const SERVICE_ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 19, 0, 1);
-/// The first virtual address for services of the same Compose file, assigned in the order of `OutgoingState::peers`.
+/// The first virtual address for services of the same project, assigned in the order of `OutgoingState::peers`.
 const PEER_ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 19, 128, 1);
 const PEERS_MAX: usize = 1024;
 /// The maximum number of denied lookups that are logged in one run of a Linux container.
@@ -72,9 +72,11 @@ impl fmt::Display for AllowedDestination {
     }
 }
 
+type LookupReceiver = Receiver<Result<IpAddr, rayos_dns::DnsError>>;
+
 #[derive(Default)]
 pub struct OutgoingState {
-    lookup: Option<(String, Receiver<Result<IpAddr, rayos_dns::DnsError>>)>,
+    lookup: Option<(String, LookupReceiver)>,
     /// The address most recently returned to the program for each allowed host name.
     pub(super) resolved: SortedMap<String, IpAddr>,
     /// Earlier answers, newest first, which concurrent requests may still use.
@@ -86,13 +88,40 @@ pub struct OutgoingState {
 }
 
 impl OutgoingState {
+    fn record_answer(&mut self, host: &str, address: IpAddr) {
+        let previous = self.resolved.insert(host.into(), address);
+        if let Some(old) = previous
+            && old != address
+        {
+            self.replaced.push_front((host.into(), old));
+            self.replaced.truncate(REPLACED_ANSWERS_MAX);
+        }
+    }
+
+    /// Whether `address` is that of the destination, or was an answer for its name.
+    fn has_address(&self, destination: &AllowedDestination, address: IpAddr) -> bool {
+        let resolved = self.resolved.get(&destination.host).copied();
+        if destination.address().or(resolved) == Some(address) {
+            return true;
+        }
+        let mut earlier = self.replaced.iter();
+        earlier.any(|(host, old)| *host == destination.host && *old == address)
+    }
+
+    fn peer_at(&self, address: IpAddr) -> Option<Name> {
+        let (_, name) = self.peer_addresses().find(|(own, _)| *own == address)?;
+        Some(name.clone())
+    }
+
     fn peer_addresses(&self) -> impl Iterator<Item = (Ipv4Addr, &Name)> {
         (PEER_ADDRESSES..).zip(&self.peers)
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        let is_ready = self.lookup.as_ref().is_some_and(|it| it.1.is_ready());
-        is_ready.then_some(Instant::ZERO).or(self.held_until)
+        match &self.lookup {
+            Some((_, receiver)) if receiver.is_ready() => Some(Instant::ZERO),
+            _ => self.held_until,
+        }
     }
 }
 
@@ -103,17 +132,26 @@ pub(super) struct ContainerNetwork {
 }
 
 impl ContainerSettings {
-    /// Whether both are services of one Compose file, and neither is set apart by a network or a tenant.
-    fn is_peer_of(&self, other: &Self, all: &[Container]) -> bool {
-        let owner = all
-            .iter()
-            .map(|it| &it.settings)
-            .find(|it| it.name == *self.owner());
-        other.project.is_some()
-            && other.network.is_none()
-            && owner.is_some_and(|it| {
-                (&it.project, it.tenant, &it.network) == (&other.project, other.tenant, &None)
-            })
+    /// Whether `other` is a peer of this container, or of its parent.
+    fn reaches(&self, other: &Self, all: &[Container]) -> bool {
+        let owner = all.iter().find(|it| it.settings.name == *self.owner());
+        owner.is_some_and(|it| it.settings.is_peer_of(other))
+    }
+
+    /// Returns the name under which `--connect` allows `host`, which may be short for a service of the project.
+    fn allowed_host(&self, host: &str) -> Option<&str> {
+        let hosts = || self.destinations.iter().map(|it| it.host.as_str());
+        let full_name = self.name_in_project(host);
+        let in_project = hosts().find(|it| Some(*it) == full_name.as_deref());
+        in_project.or_else(|| hosts().find(|it| *it == host))
+    }
+
+    /// Returns the virtual address of `host`, if it is a scheduled service that `--connect` allows.
+    fn resolve_service(&self, host: &str, cx: &KernelContext) -> Option<IpAddr> {
+        let port = exposed_port(cx.config.current(), host)?;
+        let mut services = self.service_addresses();
+        let (address, _) = services.find(|(_, it)| it.host == host && it.port == port)?;
+        Some(address)
     }
 
     fn service_addresses(&self) -> impl Iterator<Item = (IpAddr, &AllowedDestination)> {
@@ -131,11 +169,11 @@ impl Container {
 
     /// Takes the program's next connect request.
     fn take_dialed(&mut self, now: Instant) -> Option<(usize, Endpoint)> {
-        self.outgoing.held_until.take_if(|until| *until <= now);
-        match self.outgoing.held_until {
-            Some(_) => None,
-            None => self.connections()?.dialed.pop_front(),
+        if self.outgoing.held_until.is_some_and(|until| now < until) {
+            return None;
         }
+        self.outgoing.held_until = None;
+        self.connections()?.dialed.pop_front()
     }
 
     /// Resolves the name that the program is waiting for. Only allowed names are sent to DNS, because a query could
@@ -144,56 +182,55 @@ impl Container {
         let HostLookup::Requested(host) = &self.connections()?.lookup else {
             return None;
         };
-        let (host, now, is_linux) = (host.clone(), cx.now(), self.is_linux());
-        let (_, receiver) = self.outgoing.lookup.get_or_insert_with(|| {
-            let (sender, receiver) = channel();
-            let neighbour = self
-                .attachment
-                .as_ref()
-                .and_then(|it| cx.get::<Network>().find_neighbour(it, &host));
-            let is_allowed = self.settings.destinations.iter().any(|it| it.host == host);
-            // A host in the virtual network must not shadow a name that an operator has allowed.
-            let neighbour = neighbour.filter(|_| !is_allowed);
-            let port = is_allowed
-                .then(|| exposed_port(cx.config.current(), &host))
-                .flatten();
-            let service = self
-                .settings
-                .service_addresses()
-                .find(|(_, it)| it.host == host && Some(it.port) == port);
-            if let Some(address) = self
-                .settings
-                .resolve_node_service(&host)
-                .or(neighbour)
-                .or(service.map(|it| it.0))
-            {
-                sender.send(Ok(address));
-            } else if is_allowed && let Some(name) = rayos_dns::DomainName::parse(&host) {
-                // On failure the sender is dropped, which ends the lookup.
-                let _ = cx
-                    .get_mut::<NetClients>()
-                    .resolve(now, Box::new(name), sender);
-            } else if is_linux && self.outgoing.hint_count < HINTS_MAX {
-                self.outgoing.hint_count += 1;
-                let hint =
-                    format!("rayos: cannot look up {host}; allow it with --connect {host}:PORT\n");
-                self.stdout.append(hint.as_bytes());
-            }
-            (host, receiver)
-        });
+        let host = host.clone();
+        if self.outgoing.lookup.is_none() {
+            let receiver = self.start_lookup(&host, cx);
+            self.outgoing.lookup = Some((host, receiver));
+        }
+        let (_, receiver) = self.outgoing.lookup.as_mut()?;
         let address = receiver.try_recv()?.ok().and_then(Result::ok);
         let (host, _) = self.outgoing.lookup.take()?;
-        let is_listed = self.settings.destinations.iter().any(|it| it.host == host);
-        if let Some(address) = address.filter(|_| is_listed)
-            && let Some(old) = self.outgoing.resolved.insert(host.clone(), address)
-            && old != address
+        if let Some(address) = address
+            && let Some(allowed) = self.settings.allowed_host(&host)
         {
-            self.outgoing.replaced.push_front((host.clone(), old));
-            self.outgoing.replaced.truncate(REPLACED_ANSWERS_MAX);
+            self.outgoing.record_answer(allowed, address);
         }
         self.connections()?.lookup = HostLookup::Done(host, address);
-        self.due = Some(now);
+        self.due = Some(cx.now());
         Some(())
+    }
+
+    fn start_lookup(&mut self, host: &str, cx: &mut KernelContext) -> LookupReceiver {
+        let (sender, receiver) = channel();
+        let allowed = self.settings.allowed_host(host);
+        // A host in the virtual network must not shadow a name that an operator has allowed.
+        let known = match allowed {
+            Some(allowed) => self.settings.resolve_service(allowed, cx),
+            None => self.find_neighbour(host, cx.get()),
+        };
+        if let Some(address) = self.settings.resolve_node_service(host).or(known) {
+            sender.send(Ok(address));
+        } else if let Some(name) = allowed.and_then(rayos_dns::DomainName::parse) {
+            let now = cx.now();
+            // On failure the sender is dropped, which ends the lookup.
+            let _ = cx
+                .get_mut::<NetClients>()
+                .resolve(now, Box::new(name), sender);
+        } else if self.is_linux() && self.outgoing.hint_count < HINTS_MAX {
+            self.outgoing.hint_count += 1;
+            let hint =
+                format!("rayos: cannot look up {host}; allow it with --connect {host}:PORT\n");
+            self.stdout.append(hint.as_bytes());
+        }
+        receiver
+    }
+
+    /// Looks for `host` in the container's virtual network, first among the services of its project.
+    fn find_neighbour(&self, host: &str, network: &Network) -> Option<IpAddr> {
+        let attachment = self.attachment.as_ref()?;
+        let full_name = self.settings.name_in_project(host);
+        let in_project = full_name.and_then(|name| network.find_neighbour(attachment, &name));
+        in_project.or_else(|| network.find_neighbour(attachment, host))
     }
 
     /// Connects a peer to a port. A Linux process need not have declared it.
@@ -203,8 +240,10 @@ impl Container {
             true => ports.by_ref().count(),
             false => ports.position(|it| it == port)?,
         };
-        self.is_serving()
-            .then(|| self.links.connect(listener, Some(port)))?
+        if !self.is_serving() {
+            return None;
+        }
+        self.links.connect(listener, Some(port))
     }
 
     /// Opens a container's ports. They stay open when the container restarts.
@@ -225,12 +264,10 @@ impl Container {
                     .into(),
             );
         }
-        for (index, port) in settings
-            .ports
-            .iter()
-            .enumerate()
-            .filter(|_| !self.has_ports)
-        {
+        if self.has_ports {
+            return Ok(());
+        }
+        for (index, port) in settings.ports.iter().enumerate() {
             // In protocols such as MySQL's and SMTP, the server speaks first.
             let opened = match self.is_linux() {
                 true => network.open_port(ports, *port, LINUX_BACKLOG),
@@ -248,7 +285,8 @@ impl Container {
     }
 
     pub fn close_ports(&mut self, now: Instant, network: &mut Network, ports: &mut ServicePorts) {
-        if core::mem::take(&mut self.has_ports) {
+        if self.has_ports {
+            self.has_ports = false;
             self.settings
                 .ports
                 .iter()
@@ -298,28 +336,7 @@ impl ContainerNetwork {
             Self::look_up_peer(all, index, cx);
             all[index].look_up(cx);
             while let Some((slot, to)) = all[index].take_dialed(now) {
-                let port = to.port;
-                let is_for_node = all[index].settings.is_node_service(to);
-                let connection = all[index].connections().and_then(|it| it.get(slot).ok());
-                let tls_mode = connection.map(|it| it.tls_mode.clone()).unwrap_or_default();
-                let peer = all[index]
-                    .outgoing
-                    .peer_addresses()
-                    .find(|it| it.0 == to.address)
-                    .map(|it| it.1.clone());
-                let dial = match peer.is_some() || to.address.is_loopback() && !is_for_node {
-                    true if tls_mode != TlsMode::None => Err(Errno::NotSupported),
-                    true => Self::open_pipe(all, index, peer, port).map(|pipe| {
-                        all[index].links.pipes.push((slot, pipe));
-                        DialState::Done
-                    }),
-                    false => self
-                        .open_stream(&mut all[index], counters, to, &tls_mode, cx)
-                        .map(|stream| {
-                            all[index].links.streams.push(Link { slot, stream, port });
-                            DialState::Connecting
-                        }),
-                };
+                let dial = self.open_connection(all, index, slot, to, counters, cx);
                 let container = &mut all[index];
                 container.due = Some(now);
                 if let Some(Ok(connection)) = container.connections().map(|it| it.get(slot)) {
@@ -330,35 +347,72 @@ impl ContainerNetwork {
         }
     }
 
-    /// Answers a lookup for another service of the container's Compose file.
+    /// Links the connection in `slot` of the container at `index` to a pipe or a stream.
+    fn open_connection(
+        &self,
+        all: &mut [Container],
+        index: usize,
+        slot: usize,
+        to: Endpoint,
+        counters: &mut Counters,
+        cx: &mut KernelContext,
+    ) -> Result<DialState, Errno> {
+        let port = to.port;
+        let from = &mut all[index];
+        let connection = from.connections().and_then(|it| it.get(slot).ok());
+        let tls_mode = connection.map(|it| it.tls_mode.clone()).unwrap_or_default();
+        let peer = from.outgoing.peer_at(to.address);
+        let is_for_pod = to.address.is_loopback() && !from.settings.is_node_service(to);
+        if peer.is_none() && !is_for_pod {
+            let stream = self.open_stream(from, counters, to, &tls_mode, cx)?;
+            from.links.streams.push(Link { slot, stream, port });
+            return Ok(DialState::Connecting);
+        }
+        if tls_mode != TlsMode::None {
+            return Err(Errno::NotSupported);
+        }
+        let pipe = Self::open_pipe(all, index, peer, port)?;
+        all[index].links.pipes.push((slot, pipe));
+        Ok(DialState::Done)
+    }
+
+    /// Answers a lookup for another service of the container's project.
     fn look_up_peer(all: &mut [Container], index: usize, cx: &KernelContext) -> Option<()> {
         let HostLookup::Requested(host) = &all[index].connections()?.lookup else {
             return None;
         };
         let (host, own) = (host.clone(), &all[index]);
-        let is_allowed = own.settings.destinations.iter().any(|it| it.host == host);
+        let allowed = own.settings.allowed_host(&host);
         // `store`, `s3` and scheduled services named by `--connect` take precedence over peers.
         if own.outgoing.lookup.is_some()
             || own.settings.resolve_node_service(&host).is_some()
-            || is_allowed && exposed_port(cx.config.current(), &host).is_some()
+            || allowed.is_some_and(|it| exposed_port(cx.config.current(), it).is_some())
         {
             return None;
         }
-        let peer = all.iter().find(|it| {
-            it.settings.name.eq_ignore_ascii_case(&host)
-                && own.settings.is_peer_of(&it.settings, all)
-        })?;
+        let find_peer = |name: &str| {
+            all.iter().find(|it| {
+                it.settings.name.eq_ignore_ascii_case(name)
+                    && own.settings.reaches(&it.settings, all)
+            })
+        };
+        let full_name = own.settings.name_in_project(&host);
+        let by_short_name = full_name.and_then(|name| find_peer(&name));
+        let peer = by_short_name.or_else(|| find_peer(&host))?;
         let (name, own) = (peer.settings.name.clone(), &mut all[index]);
         if !own.outgoing.peers.contains(&name) && own.outgoing.peers.len() < PEERS_MAX {
             own.outgoing.peers.push(name.clone());
         }
-        let (address, _) = own.outgoing.peer_addresses().find(|it| *it.1 == name)?;
+        let (address, _) = own
+            .outgoing
+            .peer_addresses()
+            .find(|(_, peer)| **peer == name)?;
         own.connections()?.lookup = HostLookup::Done(host, Some(address.into()));
         own.due = Some(cx.now());
         Some(())
     }
 
-    /// Connects to `peer`, a service of the same Compose file, or else to a listener in the container's pod.
+    /// Connects to `peer`, a service of the same project, or else to a listener in the container's pod.
     fn open_pipe(
         all: &mut [Container],
         from: usize,
@@ -369,17 +423,17 @@ impl ContainerNetwork {
         if let Some(name) = peer {
             let found = all
                 .iter()
-                .position(|it| it.settings.name == name && own.is_peer_of(&it.settings, all));
-            return found
-                .and_then(|it| all[it].accept_peer(port))
-                .ok_or(Errno::ConnectionRefused);
+                .position(|it| it.settings.name == name && own.reaches(&it.settings, all));
+            let index = found.ok_or(Errno::ConnectionRefused)?;
+            return all[index].accept_peer(port).ok_or(Errno::ConnectionRefused);
         }
         let found = all.iter().enumerate().find_map(|(index, other)| {
             let listener = other.settings.listening_ports().position(|it| it == port)?;
             let is_up = matches!(other.state, State::Running | State::Paused);
             (is_up && own.shares_with(&other.settings)).then_some((index, listener))
         });
-        let pipe = found.and_then(|(index, listener)| all[index].links.connect(listener, None));
+        let (index, listener) = found.ok_or(Errno::ConnectionRefused)?;
+        let pipe = all[index].links.connect(listener, None);
         pipe.ok_or(Errno::ConnectionRefused)
     }
 
@@ -387,18 +441,16 @@ impl ContainerNetwork {
         &self,
         from: &mut Container,
         counters: &mut Counters,
-        to: Endpoint,
+        mut to: Endpoint,
         tls_mode: &TlsMode,
         cx: &mut KernelContext,
     ) -> Result<StreamId, Errno> {
         let now = cx.now();
         let (settings, outgoing) = (&from.settings, &from.outgoing);
-        let is_listed = settings.destinations.iter().any(|it| {
-            let address = it.address().or(outgoing.resolved.get(&it.host).copied());
-            let is_earlier = |old: &(String, IpAddr)| old.0 == it.host && old.1 == to.address;
-            it.port == to.port
-                && (address == Some(to.address) || outgoing.replaced.iter().any(is_earlier))
-        });
+        let is_listed = settings
+            .destinations
+            .iter()
+            .any(|it| it.port == to.port && outgoing.has_address(it, to.address));
         let network_address = from
             .attachment
             .as_ref()
@@ -407,18 +459,16 @@ impl ContainerNetwork {
         let own_address = from.node_service_source(to).or(network_address);
         let service = settings
             .service_addresses()
-            .find(|it| it.0 == to.address && it.1.port == to.port);
+            .find(|(address, service)| *address == to.address && service.port == to.port);
         let random = usize::from_le_bytes(cx.random_bytes());
-        let to =
-            match service.and_then(|it| cx.get::<Network>().directory.listings().get(&it.1.host)) {
-                Some(replicas) => {
-                    replicas[random
-                        .checked_rem(replicas.len())
-                        .ok_or(Errno::ConnectionRefused)?]
-                    .0
-                }
-                None => to,
-            };
+        if let Some((_, service)) = service
+            && let Some(replicas) = cx.get::<Network>().directory.listings().get(&service.host)
+        {
+            if replicas.is_empty() {
+                return Err(Errno::ConnectionRefused);
+            }
+            (to, ..) = replicas[random % replicas.len()];
+        }
         let allowed = match is_listed || own_address.is_some() {
             true => from.check_destination(cx, to),
             false => Err(format!("connection denied; allow it with --connect {to}")),
