@@ -6,17 +6,17 @@
 
 use super::headers::{FrameHeaders, FrameKey, IPV4, Mac};
 use super::packet::FabricPacket;
-use super::path::{DataPath, FabricDrop};
 use super::queues::{TrafficClass, UNKNOWN_UNICAST_QUEUE};
 use super::router::NextHop;
 use super::spanning_tree::{BRIDGE_GROUP_MAC, PortState};
 use super::switch::{NODE_PEER, PortKind, PortPeer};
-use super::{CACHED_FLOWS_MAX, NIC_COUNT, leases, names};
+use super::{CACHED_FLOWS_MAX, ControlPlane, FabricDrop, leases, names};
 use alloc::vec::Vec;
 use core::net::SocketAddrV4;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_firewall::{PacketTuple, SeededHash};
+use rayos_ip::nics::NIC_COUNT;
 use rayos_socket::packet::Direction;
 
 const VERDICT_TTL: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ const NO_SLOT: u16 = u16::MAX;
 
 /// A packet's flow hash, and its cache slot if the flow is cached.
 #[derive(Clone, Copy)]
-pub(super) struct FlowTag {
+pub struct FlowTag {
     pub hash: u32,
     slot: u16,
 }
@@ -37,13 +37,13 @@ impl FlowTag {
         slot: NO_SLOT,
     };
 
-    pub(super) const fn is_cached(self) -> bool {
+    pub const fn is_cached(self) -> bool {
         self.slot != NO_SLOT
     }
 }
 
 #[derive(Clone)]
-pub(super) struct CachedFlow {
+pub struct CachedFlow {
     pub key: FrameKey,
     hash: u32,
     next: u16,
@@ -59,7 +59,7 @@ pub(super) struct CachedFlow {
     pub max_latency: Duration,
 }
 
-pub(super) struct FlowCache {
+pub struct FlowCache {
     pub seed: SeededHash,
     buckets: Vec<u16>,
     pub entries: Vec<CachedFlow>,
@@ -69,7 +69,7 @@ pub(super) struct FlowCache {
 }
 
 impl FlowCache {
-    pub(super) fn new(seed: SeededHash) -> Self {
+    pub fn new(seed: SeededHash) -> Self {
         Self {
             seed,
             buckets: alloc::vec![NO_SLOT; BUCKETS],
@@ -79,23 +79,24 @@ impl FlowCache {
         }
     }
 
-    pub(super) const fn invalidate(&mut self) {
+    pub const fn invalidate(&mut self) {
         self.epoch += 1;
     }
 
-    pub(super) const fn epoch(&self) -> u64 {
+    #[inline]
+    pub const fn epoch(&self) -> u64 {
         self.epoch
     }
 
     /// Returns the flow's cached verdict if it is still valid. Does not count a packet.
     #[inline]
-    pub(super) fn verdict(&self, now: Instant, tag: FlowTag) -> Option<&FlowVerdict> {
+    pub fn verdict(&self, now: Instant, tag: FlowTag) -> Option<&FlowVerdict> {
         let flow = self.entries.get(usize::from(tag.slot))?;
         (flow.epoch == self.epoch && now < flow.expires_at).then_some(&flow.verdict)
     }
 
     #[inline]
-    pub(super) fn find(&self, key: &FrameKey) -> FlowTag {
+    pub fn find(&self, key: &FrameKey) -> FlowTag {
         let hash = key.hash(self.seed);
         let mut slot = self.buckets[hash as usize % BUCKETS];
         while let Some(flow) = self.entries.get(usize::from(slot))
@@ -108,12 +109,7 @@ impl FlowCache {
 
     /// Counts a packet; returns the verdict if it still holds.
     #[inline]
-    pub(super) fn on_packet(
-        &mut self,
-        now: Instant,
-        tag: FlowTag,
-        bytes: usize,
-    ) -> Option<&FlowVerdict> {
+    pub fn on_packet(&mut self, now: Instant, tag: FlowTag, bytes: usize) -> Option<&FlowVerdict> {
         let flow = self.entries.get_mut(usize::from(tag.slot))?;
         flow.packets += 1;
         flow.bytes += bytes as u64;
@@ -122,7 +118,7 @@ impl FlowCache {
     }
 
     #[inline]
-    pub(super) fn on_sent(&mut self, tag: FlowTag, latency: Duration) {
+    pub fn on_sent(&mut self, tag: FlowTag, latency: Duration) {
         if let Some(flow) = self
             .entries
             .get_mut(usize::from(tag.slot))
@@ -135,7 +131,7 @@ impl FlowCache {
     }
 
     /// Caches a verdict if a slot is available. A new entry starts with a packet count of 1, or 0 if `bytes` is 0.
-    pub(super) fn insert(
+    pub fn insert(
         &mut self,
         now: Instant,
         tag: &mut FlowTag,
@@ -197,7 +193,7 @@ impl FlowCache {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum FlowAction {
+pub enum FlowAction {
     Drop(FabricDrop),
     /// Send on a switch port.
     Port(PortPeer),
@@ -216,7 +212,7 @@ pub(super) enum FlowAction {
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct FlowVerdict {
+pub struct FlowVerdict {
     pub action: FlowAction,
     /// The egress VLAN; 0 if the frame crosses no switch.
     pub vlan: u16,
@@ -230,14 +226,13 @@ pub(super) struct FlowVerdict {
     pub is_uncacheable: bool,
 }
 
-impl DataPath<'_> {
-    #[inline(never)]
-    pub(super) fn compute_verdict(
+impl ControlPlane<'_> {
+    /// Decides what happens to a frame and to the rest of its flow, and caches the verdict.
+    pub fn compute_verdict(
         &mut self,
         headers: &FrameHeaders,
         packet: &mut FabricPacket,
     ) -> FlowVerdict {
-        self.fabric.counters.decisions += 1;
         let mut verdict = FlowVerdict {
             action: FlowAction::Service,
             vlan: 0,
@@ -434,7 +429,7 @@ impl DataPath<'_> {
     }
 
     /// Whether the node's own stack would accept a frame for `to` if it arrived on port `index`.
-    pub(super) fn is_for_node(&self, index: usize, vlan: u16, to: Mac) -> bool {
+    pub fn is_for_node(&self, index: usize, vlan: u16, to: Mac) -> bool {
         let port = &self.fabric.ports[index];
         port.kind == PortKind::Nic
             && port.settings.untagged == Some(vlan)
@@ -442,7 +437,7 @@ impl DataPath<'_> {
     }
 
     fn interface_with_mac(&self, nic: usize, mac: Mac) -> Option<usize> {
-        let mut all = self.rx.tx.stack.interfaces.iter();
+        let mut all = self.stack.interfaces.iter();
         Some(
             all.find(|(_, it)| it.port() == Some(nic) && Mac::from_bytes(it.mac.0) == mac)?
                 .0,
@@ -450,7 +445,7 @@ impl DataPath<'_> {
     }
 
     pub(super) fn interface_of(&self, nic: usize) -> Option<usize> {
-        let mut all = self.rx.tx.stack.interfaces.iter();
+        let mut all = self.stack.interfaces.iter();
         Some(
             all.find(|(_, it)| it.port() == Some(nic) && it.is_primary)?
                 .0,
@@ -462,7 +457,7 @@ impl DataPath<'_> {
         tuple: Option<PacketTuple>,
         packet: &FabricPacket,
     ) -> Result<(), FabricDrop> {
-        let firewall = &mut self.rx.tx.stack.firewall;
+        let firewall = &mut self.stack.firewall;
         let passes = tuple.is_none_or(|it| firewall.may_forward(self.now, &it, packet.frame.len()));
         passes.then_some(()).ok_or(FabricDrop::Firewall)
     }

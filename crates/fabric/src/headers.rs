@@ -1,21 +1,21 @@
 //! Parses a frame's headers once; verdicts may depend only on the result.
 
-use super::path::FabricDrop;
+use super::FabricDrop;
 use super::router::NatTuple;
 use super::switch::PortPeer;
-use crate::net::ip::IpHeader;
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use rayos_base::network_port::Frame;
 use rayos_firewall::SeededHash;
+use rayos_ip::header::IpHeader;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 
-pub(super) const IPV4: u16 = 0x0800;
-pub(super) const IPV6: u16 = 0x86dd;
-pub(super) const VLAN_TAG: u16 = 0x8100;
+pub const IPV4: u16 = 0x0800;
+pub const IPV6: u16 = 0x86dd;
+pub const VLAN_TAG: u16 = 0x8100;
 const SERVICE_TAG: u16 = 0x88a8;
-pub(super) const ETHERNET_BYTES: usize = 14;
-pub(super) const TAG_BYTES: u8 = 4;
+pub const ETHERNET_BYTES: usize = 14;
+pub const TAG_BYTES: u8 = 4;
 pub(super) const UDP_BYTES: usize = 8;
 
 pub(super) const FIN: u8 = 1;
@@ -31,15 +31,18 @@ pub struct Mac(pub u64);
 impl Mac {
     pub const BROADCAST: Self = Self::from_bytes([0xff; 6]);
 
+    #[inline]
     pub const fn from_bytes([a, b, c, d, e, f]: [u8; 6]) -> Self {
         Self(u64::from_be_bytes([0, 0, a, b, c, d, e, f]))
     }
 
+    #[inline]
     pub const fn bytes(self) -> [u8; 6] {
         let [_, _, bytes @ ..] = self.0.to_be_bytes();
         bytes
     }
 
+    #[inline]
     pub const fn is_multicast(self) -> bool {
         self.0 >> 40 & 1 == 1
     }
@@ -55,7 +58,7 @@ impl fmt::Display for Mac {
 
 /// The header fields that identify a flow.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct FrameKey {
+pub struct FrameKey {
     /// The source and destination ports. The ICMP identifier acts as source port in an echo request and as destination
     /// port in a reply.
     pub ports: [u16; 2],
@@ -89,7 +92,7 @@ impl FrameKey {
     }
 
     /// Source and destination of an IP packet.
-    pub(super) fn addresses(&self) -> Option<[IpAddr; 2]> {
+    pub fn addresses(&self) -> Option<[IpAddr; 2]> {
         let both = [self.source, self.destination];
         match self.ether_type {
             IPV4 => Some(both.map(|it| Ipv4Addr::from_bits(it as u32).into())),
@@ -99,7 +102,7 @@ impl FrameKey {
     }
 
     /// Returns the frame's NAT tuple, which is meaningful only for IPv4.
-    pub(super) fn tuple(&self) -> NatTuple {
+    pub fn tuple(&self) -> NatTuple {
         let end = |address: u128, port| SocketAddrV4::new((address as u32).into(), port);
         NatTuple {
             protocol: self.protocol,
@@ -117,7 +120,7 @@ impl FrameKey {
 
 /// Parsed headers. Invariant: the frame holds the IP header and the fixed part of any TCP, UDP or ICMP header.
 #[derive(Default)]
-pub(super) struct FrameHeaders {
+pub struct FrameHeaders {
     pub key: FrameKey,
     /// The offset of the IP header within the frame.
     pub ip: usize,
@@ -131,19 +134,19 @@ pub(super) struct FrameHeaders {
 }
 
 #[inline]
-pub(super) fn be16_at(bytes: &[u8], at: usize) -> Option<u16> {
+pub fn be16_at(bytes: &[u8], at: usize) -> Option<u16> {
     array_at(bytes, at).map(u16::from_be_bytes)
 }
 
 #[inline]
-pub(super) fn array_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+pub fn array_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..)?.first_chunk().copied()
 }
 
 impl FrameHeaders {
     /// Parses `frame` into default-initialised headers.
     #[inline]
-    pub(super) fn read(&mut self, origin: PortPeer, frame: &Frame) -> Result<(), FabricDrop> {
+    pub fn read(&mut self, origin: PortPeer, frame: &Frame) -> Result<(), FabricDrop> {
         self.key.origin = origin;
         self.read_ethernet(frame.bytes())
             .ok_or(FabricDrop::Malformed)?;
@@ -236,7 +239,7 @@ impl FrameHeaders {
     }
 
     /// The payload after the UDP or ICMP header.
-    pub(super) fn datagram<'a>(&self, frame: &'a Frame) -> &'a [u8] {
+    pub fn datagram<'a>(&self, frame: &'a Frame) -> &'a [u8] {
         frame
             .bytes()
             .get(self.transport + UDP_BYTES..self.end)

@@ -2,10 +2,9 @@
 //!
 //! Limits: 253 leases, some of which are reserved for workloads. An unanswered offer expires after ten seconds.
 
-use super::SWITCH_PORTS_MAX;
 use super::headers::{Mac, array_at};
 use super::names::{DOMAIN, is_valid_label};
-use super::path::FabricDrop;
+use super::{FabricDrop, SWITCH_PORTS_MAX};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -15,7 +14,7 @@ use rayos_base::digest::sha256;
 use rayos_base::time::{Duration, Instant};
 use smoltcp::wire::DhcpPacket;
 
-pub(super) const SERVER_PORT: u16 = 67;
+pub const SERVER_PORT: u16 = 67;
 const LEASE_SECONDS: u32 = 3600;
 const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
 const COOKIE: [u8; 4] = [99, 130, 83, 99];
@@ -41,7 +40,7 @@ const MESSAGE_TYPE: u8 = 53;
 const SERVER_ID: u8 = 54;
 const END: u8 = 255;
 
-pub(super) struct ServerLease {
+pub struct ServerLease {
     /// The client's MAC address, or zero if a client has declined the IP address.
     pub mac: Mac,
     /// The host name; may be empty.
@@ -50,7 +49,7 @@ pub(super) struct ServerLease {
     pub expires: Instant,
 }
 
-pub(super) struct LeasePool {
+pub struct LeasePool {
     server: Ipv4Addr,
     range: Range<u32>,
     /// The encoded options sent to every client.
@@ -87,7 +86,7 @@ impl LeasePool {
         }
     }
 
-    pub(super) fn has_containers(&self) -> bool {
+    pub fn has_containers(&self) -> bool {
         self.entries
             .values()
             .any(|it| it.expires == Instant::FAR_FUTURE)
@@ -100,13 +99,13 @@ impl LeasePool {
             .map(|(address, it)| (*address, it))
     }
 
-    pub(super) fn find_by_name(&self, name: &str) -> Option<Ipv4Addr> {
+    pub fn find_by_name(&self, name: &str) -> Option<Ipv4Addr> {
         let mut leases = self.entries.iter();
         leases.find_map(|(address, it)| it.name.eq_ignore_ascii_case(name).then_some(*address))
     }
 
     /// Returns the destination and the reply, if any. `workload` overrides the client's host name option.
-    pub(super) fn respond(
+    pub fn respond(
         &mut self,
         now: Instant,
         from: Mac,
@@ -174,14 +173,14 @@ impl LeasePool {
     }
 
     /// Restores a saved lease with its full duration, because the client may keep using the address for that long.
-    pub(super) fn restore(&mut self, now: Instant, address: Ipv4Addr, mac: Mac) {
+    pub fn restore(&mut self, now: Instant, address: Ipv4Addr, mac: Mac) {
         if self.range.contains(&address.to_bits()) {
             self.bind(now, address, mac, None, None);
         }
     }
 
     /// Reserves a permanent lease for a container.
-    pub(super) fn reserve(&mut self, now: Instant, name: &str) -> Option<Ipv4Addr> {
+    pub fn reserve(&mut self, now: Instant, name: &str) -> Option<Ipv4Addr> {
         // Derive a MAC address from the name, so that it is stable across restarts. Use a multicast address, which no
         // real client can have.
         let [a, b, c, d, e, ..] = sha256(&[name.as_bytes()]);

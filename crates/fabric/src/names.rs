@@ -1,5 +1,6 @@
 //! A network's name server: `HOST` and `HOST.NETWORK.internal` (RFC 1035).
 
+use super::Fabric;
 use super::headers::be16_at;
 use alloc::vec::Vec;
 use core::net::Ipv4Addr;
@@ -76,5 +77,31 @@ impl<'a> NameQuery<'a> {
             answer.extend(address.octets());
         }
         answer
+    }
+}
+
+impl Fabric {
+    /// Resolves a name in the network that the query came from, or in a network that is reachable from there.
+    pub fn look_up(&self, origin: usize, query: &NameQuery<'_>) -> Option<Ipv4Addr> {
+        let (host, switch) = match query.labels[..] {
+            [host] => (host, &self.switches[origin]),
+            [host, network, _] if query.is_local() => (
+                host,
+                self.networks()
+                    .find(|(_, it)| it.name.eq_ignore_ascii_case(network))?
+                    .1,
+            ),
+            _ => return None,
+        };
+        let gateway = switch.gateway.as_ref()?;
+        let from = self.switches[origin].gateway.as_ref()?.interface;
+        if from != gateway.interface && !self.has_route(from, gateway.interface) {
+            return None;
+        }
+        let own = host
+            .eq_ignore_ascii_case("gateway")
+            .then_some(gateway.address);
+        own.or_else(|| gateway.leases.as_ref()?.find_by_name(host))
+            .or_else(|| switch.tunnel.as_ref()?.find(host))
     }
 }

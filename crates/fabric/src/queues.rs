@@ -5,6 +5,7 @@
 use super::packet::{FabricPacket, PacketList, PacketStore};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use rayos_base::report::Value;
 use rayos_base::time::{Duration, Instant};
 use serde::Deserialize;
 
@@ -19,10 +20,10 @@ pub const PORT_QUEUES: usize = 8;
 /// The queue for unknown unicast frames.
 pub(super) const UNKNOWN_UNICAST_QUEUE: u8 = 0;
 /// The queue for BPDUs, which other traffic cannot starve.
-pub(super) const BPDU_QUEUE: u8 = 7;
+pub const BPDU_QUEUE: u8 = 7;
 
 /// Name, DSCP (RFC 4594) and VLAN priority of each queue.
-pub(super) const QUEUE_MARKS: [(&str, u8, u8); PORT_QUEUES] = [
+pub const QUEUE_MARKS: [(&str, u8, u8); PORT_QUEUES] = [
     ("unknown address", 0, 0),
     ("background", 8, 1),
     ("standard", 0, 0),
@@ -54,7 +55,7 @@ named_enum! {
 
 /// The settings and counts of one class at one port.
 #[derive(Clone, Copy, Default)]
-pub(super) struct ClassShare {
+pub struct ClassShare {
     pub weight: u8,
     pub shaper: RateShaper,
     pub waiting: usize,
@@ -72,7 +73,7 @@ struct Queue {
     codel: Codel,
 }
 
-pub(super) enum Dequeued {
+pub enum Dequeued {
     Send(FabricPacket),
     Drop(FabricPacket),
     /// Nothing may be sent before this time.
@@ -80,7 +81,7 @@ pub(super) enum Dequeued {
 }
 
 #[derive(Default)]
-pub(super) struct PortQueues {
+pub struct PortQueues {
     /// The scheduling discipline. It may change only while the queues are empty.
     pub discipline: QueueDiscipline,
     pub shaper: RateShaper,
@@ -94,7 +95,7 @@ pub(super) struct PortQueues {
 }
 
 impl PortQueues {
-    pub(super) fn new() -> Self {
+    pub fn new() -> Self {
         let share = |weight| ClassShare {
             weight,
             ..ClassShare::default()
@@ -105,7 +106,7 @@ impl PortQueues {
         }
     }
 
-    pub(super) fn is_shaped(&self) -> bool {
+    pub fn is_shaped(&self) -> bool {
         self.shares
             .iter()
             .map(|it| &it.shaper)
@@ -113,7 +114,7 @@ impl PortQueues {
             .any(|it| it.bytes_per_s.is_some())
     }
 
-    pub(super) fn push(
+    pub fn push(
         &mut self,
         store: &mut PacketStore,
         packet: FabricPacket,
@@ -143,7 +144,7 @@ impl PortQueues {
     }
 
     /// The length and index of the longest queue whose first packet satisfies `is_wanted`.
-    pub(super) fn longest_queue(
+    pub fn longest_queue(
         &self,
         store: &PacketStore,
         is_wanted: impl Fn(&FabricPacket) -> bool,
@@ -159,14 +160,14 @@ impl PortQueues {
 
     /// Removes the oldest packet of a queue.
     #[inline]
-    pub(super) fn take(&mut self, store: &mut PacketStore, queue: usize) -> Option<FabricPacket> {
+    pub fn take(&mut self, store: &mut PacketStore, queue: usize) -> Option<FabricPacket> {
         let packet = store.pop(&mut self.queues[queue].packets)?;
         self.count -= 1;
         self.shares[usize::from(packet.metadata.queue)].waiting -= 1;
         Some(packet)
     }
 
-    pub(super) fn pop(&mut self, now: Instant, store: &mut PacketStore) -> Option<Dequeued> {
+    pub fn pop(&mut self, now: Instant, store: &mut PacketStore) -> Option<Dequeued> {
         if self.count == 0 {
             return None;
         }
@@ -283,7 +284,7 @@ impl PortQueues {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
-pub(super) enum TrafficClass {
+pub enum TrafficClass {
     Background = 1,
     Standard,
     Interactive,
@@ -293,7 +294,7 @@ pub(super) enum TrafficClass {
 }
 
 impl TrafficClass {
-    pub(super) const ALL: [Self; 6] = [
+    pub const ALL: [Self; 6] = [
         Self::Control,
         Self::Voice,
         Self::Video,
@@ -313,20 +314,21 @@ impl TrafficClass {
         }
     }
 
-    pub(super) fn parse(word: &str) -> Option<Self> {
+    pub fn parse(word: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|it| it.name() == word)
     }
 
     #[inline]
-    pub(super) const fn queue(self) -> u8 {
+    pub const fn queue(self) -> u8 {
         self as u8
     }
 
-    pub(super) const fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         QUEUE_MARKS[self as usize].0
     }
 
-    pub(super) const fn dscp(self) -> u8 {
+    #[inline]
+    pub const fn dscp(self) -> u8 {
         QUEUE_MARKS[self as usize].1
     }
 }
@@ -349,6 +351,12 @@ pub struct RateShaper {
 impl PartialEq for RateShaper {
     fn eq(&self, other: &Self) -> bool {
         self.bytes_per_s == other.bytes_per_s
+    }
+}
+
+impl From<RateShaper> for Value<'_> {
+    fn from(shaper: RateShaper) -> Self {
+        shaper.bytes_per_s.map_or(Self::Text("none"), Self::Count)
     }
 }
 

@@ -5,20 +5,20 @@ use super::headers::{
     VLAN_TAG, be16_at,
 };
 use super::router::NatTuple;
-use crate::net::ip::{HOP_LIMIT, IPV4_HEADER_BYTES, OutgoingIpHeader};
 use core::net::SocketAddrV4;
 use rayos_base::network_port::{Frame, Offload};
+use rayos_ip::header::{HOP_LIMIT, IPV4_HEADER_BYTES, OutgoingIpHeader};
 use rayos_socket::checksum::checksum;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 
 /// The total size of the Ethernet, IPv4 and UDP headers.
-pub(super) const DATAGRAM_HEADERS_BYTES: usize = ETHERNET_BYTES + IPV4_HEADER_BYTES + UDP_BYTES;
+pub const DATAGRAM_HEADERS_BYTES: usize = ETHERNET_BYTES + IPV4_HEADER_BYTES + UDP_BYTES;
 const IP_CHECKSUM: usize = 10;
 pub(super) const TTL_OFFSET: usize = 8;
 
 /// Stores a word if it is in bounds, and returns the change to the ones' complement sum.
 #[inline]
-pub(super) fn put_be16(bytes: &mut [u8], at: usize, new: u16) -> u32 {
+pub fn put_be16(bytes: &mut [u8], at: usize, new: u16) -> u32 {
     be16_at(bytes, at).map_or(0, |old| {
         bytes[at..at + 2].copy_from_slice(&new.to_be_bytes());
         u32::from(!old) + u32::from(new)
@@ -36,17 +36,17 @@ fn adjust(bytes: &mut [u8], at: usize, change: u32) {
 }
 
 /// Changes a word of an IPv4 header.
-pub(super) fn edit_ipv4(ip: &mut [u8], at: usize, edit: impl FnOnce(u16) -> u16) {
+pub fn edit_ipv4(ip: &mut [u8], at: usize, edit: impl FnOnce(u16) -> u16) {
     let change = put_be16(ip, at, edit(be16_at(ip, at).unwrap_or(0)));
     adjust(ip, IP_CHECKSUM, change);
 }
 
-pub(super) fn set_macs(frame: &mut [u8], from: Mac, to: Mac) {
+pub fn set_macs(frame: &mut [u8], from: Mac, to: Mac) {
     frame[..6].copy_from_slice(&to.bytes());
     frame[6..12].copy_from_slice(&from.bytes());
 }
 
-pub(super) fn set_dscp(ip: &mut [u8], ether_type: u16, dscp: u8) {
+pub fn set_dscp(ip: &mut [u8], ether_type: u16, dscp: u8) {
     let dscp = u16::from(dscp);
     if ether_type == IPV4 {
         edit_ipv4(ip, 0, |old| old & !0xfc | dscp << 2);
@@ -88,7 +88,7 @@ pub(super) fn translate(ip: &mut [u8], tuple: &NatTuple, is_partial: bool) {
 }
 
 /// Completes an offloaded checksum in software.
-pub(super) fn complete_checksum(frame: &mut Frame) {
+pub fn complete_checksum(frame: &mut Frame) {
     if let Some((start, at)) = frame.pending.checksum_offsets() {
         let sum = checksum(frame.bytes().get(start..).unwrap_or_default());
         let is_udp_zero = sum == 0 && at - start == 6;
@@ -102,14 +102,14 @@ pub(super) fn complete_checksum(frame: &mut Frame) {
 }
 
 #[inline]
-pub(super) fn remove_tag(frame: &mut Frame, headers: &FrameHeaders) {
+pub fn remove_tag(frame: &mut Frame, headers: &FrameHeaders) {
     if headers.ip > ETHERNET_BYTES {
         frame.bytes_mut().copy_within(..12, TAG_BYTES.into());
         frame.trim_front(TAG_BYTES);
     }
 }
 
-pub(super) fn add_tag(frame: &mut Frame, vlan: u16, priority: u8) -> Option<()> {
+pub fn add_tag(frame: &mut Frame, vlan: u16, priority: u8) -> Option<()> {
     frame.grow(TAG_BYTES, 0)?;
     let bytes = frame.bytes_mut();
     bytes.copy_within(4..16, 0);
@@ -119,7 +119,7 @@ pub(super) fn add_tag(frame: &mut Frame, vlan: u16, priority: u8) -> Option<()> 
 }
 
 /// Writes the headers of a UDP datagram that fills the frame. The MAC addresses and the UDP checksum are not filled in.
-pub(super) fn write_datagram_headers(frame: &mut [u8], from: SocketAddrV4, to: SocketAddrV4) {
+pub fn write_datagram_headers(frame: &mut [u8], from: SocketAddrV4, to: SocketAddrV4) {
     let udp = DATAGRAM_HEADERS_BYTES - UDP_BYTES;
     let header = OutgoingIpHeader {
         source: (*from.ip()).into(),

@@ -8,18 +8,18 @@
 use super::flows::{FlowAction, FlowVerdict, firewall_tuple_of};
 use super::headers::{ECHO_REQUEST, FIN, FrameHeaders, Mac, RST, SYN, UDP_BYTES};
 use super::packet::FabricPacket;
-use super::path::{DataPath, FabricDrop};
 use super::rewrite::{self, TTL_OFFSET};
 use super::spanning_tree::PortState;
-use crate::net::interface::EXTERNAL_NIC;
-use crate::net::transport::parse_quoted;
-use crate::net::tx::{Hop, IpParameters, TxPath};
+use super::{ControlPlane, FabricDrop};
 use alloc::collections::BTreeMap;
 use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_firewall::PacketTuple;
+use rayos_ip::interface::EXTERNAL_NIC;
+use rayos_ip::transport::parse_quoted;
+use rayos_ip::tx::{Hop, TxPath};
 use rayos_socket::address::is_valid_source;
 use rayos_socket::checksum::checksum;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
@@ -27,13 +27,9 @@ use rayos_socket::packet::{Direction, EPHEMERAL_PORT_FIRST};
 use serde::Deserialize;
 
 /// The ICMP type Destination Unreachable.
-const UNREACHABLE: u8 = 3;
-const TIME_EXCEEDED: u8 = 11;
+pub const UNREACHABLE: u8 = 3;
+pub const TIME_EXCEEDED: u8 = 11;
 const PARAMETER_PROBLEM: u8 = 12;
-const FRAGMENTATION_NEEDED: u8 = 4;
-/// The maximum number of bytes of the original packet that an ICMP error includes. The error then fits in 576 bytes
-/// (RFC 1812, 4.3.2.3).
-const QUOTED_BYTES_MAX: usize = 548;
 
 /// The lowest port used for NAT. The range ends where the node's own ephemeral ports begin.
 const NAT_PORT_FIRST: u16 = 16_384;
@@ -41,7 +37,7 @@ const NAT_PORT_TRIES: usize = 32;
 
 /// A rule that forwards a port of the node's external address to a host in a virtual network.
 #[derive(Clone, Copy, PartialEq, Deserialize)]
-pub(super) struct PortForward {
+pub struct PortForward {
     pub protocol: u8,
     pub port: u16,
     pub to: SocketAddrV4,
@@ -49,12 +45,12 @@ pub(super) struct PortForward {
 
 /// The rewrite that routing applies to a flow's packets.
 #[derive(Clone, Copy)]
-pub(super) struct NextHop {
+pub struct NextHop {
     from: Mac,
     to: Mac,
-    egress: InterfaceTuple,
+    pub egress: InterfaceTuple,
     pub is_translated: bool,
-    mtu: u16,
+    pub mtu: u16,
     /// The virtual network that the packets enter, if any.
     pub network: Option<u8>,
 }
@@ -62,11 +58,7 @@ pub(super) struct NextHop {
 impl NextHop {
     /// Returns why the packet must be dropped, if its TTL has run out or it exceeds the MTU.
     #[inline]
-    pub(super) fn drop_reason(
-        &self,
-        headers: &FrameHeaders,
-        packet: &FabricPacket,
-    ) -> Option<FabricDrop> {
+    pub fn drop_reason(&self, headers: &FrameHeaders, packet: &FabricPacket) -> Option<FabricDrop> {
         if packet.frame.bytes()[headers.ip + TTL_OFFSET] <= 1 {
             return Some(FabricDrop::HopLimit);
         }
@@ -74,7 +66,7 @@ impl NextHop {
     }
 
     #[inline]
-    pub(super) fn rewrite(&self, headers: &FrameHeaders, packet: &mut FabricPacket) {
+    pub fn rewrite(&self, headers: &FrameHeaders, packet: &mut FabricPacket) {
         let open = packet.frame.pending.checksum_offsets();
         let is_partial = open.is_some_and(|(start, _)| start == headers.transport);
         let bytes = packet.frame.bytes_mut();
@@ -86,20 +78,23 @@ impl NextHop {
     }
 }
 
-pub(super) const fn ipv4(address: IpAddr) -> Option<Ipv4Addr> {
+pub const fn ipv4(address: IpAddr) -> Option<Ipv4Addr> {
     match address {
         IpAddr::V4(address) => Some(address),
         IpAddr::V6(_) => None,
     }
 }
 
-impl DataPath<'_> {
+impl ControlPlane<'_> {
     /// The path to a unicast host other than this node.
-    pub(super) fn path_to(&self, address: Ipv4Addr, on: Option<u8>) -> Option<TxPath> {
-        let path = self
-            .rx
-            .tx
-            .path(Tenant::KERNEL, None, address.into(), on.map(usize::from))?;
+    pub fn path_to(&self, address: Ipv4Addr, on: Option<u8>) -> Option<TxPath> {
+        let path = self.stack.path(
+            self.now,
+            Tenant::KERNEL,
+            None,
+            address.into(),
+            on.map(usize::from),
+        )?;
         (matches!(path.hop, Hop::Neighbour(_)) && is_valid_source(address.into())).then_some(path)
     }
 
@@ -146,8 +141,6 @@ impl DataPath<'_> {
         let (interface, mut tuple) = (usize::from(ingress.0), ingress.1);
         let (outside, fabric) = (self.interface_of(EXTERNAL_NIC), &*self.fabric);
         let owner = self
-            .rx
-            .tx
             .stack
             .interfaces
             .find_by_address(Tenant::KERNEL, (*tuple.to.ip()).into());
@@ -196,7 +189,7 @@ impl DataPath<'_> {
         let egress = (path.interface as u8, tuple);
         let tracked = match (tuple.protocol, headers.flags, headers.key.is_fragment) {
             (TCP | UDP, _, false) | (ICMP, ECHO_REQUEST, false) => {
-                let random = is_masqueraded.then_some(&mut self.rx.tx.stack.prng);
+                let random = is_masqueraded.then_some(&mut self.stack.prng);
                 self.fabric.connections.on_request(
                     self.now,
                     headers.key.origin.port,
@@ -225,7 +218,7 @@ impl DataPath<'_> {
         let path = self
             .path_to(*egress.1.to.ip(), Some(egress.0))
             .ok_or(FabricDrop::NoRoute)?;
-        let stack = &mut *self.rx.tx.stack;
+        let stack = &mut *self.stack;
         let (Some(interface), Hop::Neighbour(next)) =
             (stack.interfaces.get(path.interface), path.hop)
         else {
@@ -296,76 +289,10 @@ impl DataPath<'_> {
         }
         Some((egress_interface, outer))
     }
-
-    /// Readies a packet for its next hop.
-    pub(super) fn apply_hop(
-        &mut self,
-        hop: &NextHop,
-        headers: &FrameHeaders,
-        packet: &mut FabricPacket,
-    ) -> Result<(), FabricDrop> {
-        if let Some(reason) = hop.drop_reason(headers, packet) {
-            let (message, mtu) = match reason {
-                FabricDrop::HopLimit => ([TIME_EXCEEDED, 0], 0),
-                _ => ([UNREACHABLE, FRAGMENTATION_NEEDED], hop.mtu),
-            };
-            self.send_icmp_error(message, mtu, headers, packet);
-            return Err(reason);
-        }
-        hop.rewrite(headers, packet);
-        let Some(network) = hop.network.map(usize::from) else {
-            return Ok(());
-        };
-        self.mirror(network, packet);
-        let is_within = self.fabric.switches[network]
-            .limit
-            .try_admit(self.now, packet.frame.len());
-        is_within.then_some(()).ok_or(FabricDrop::RateLimit)
-    }
-
-    /// Queues a copy of the packet during address resolution, because a NIC cannot lend its buffer for seconds.
-    pub(super) fn resolve(&mut self, hop: Option<NextHop>, packet: FabricPacket) {
-        if let Some((interface, tuple)) = hop.map(|it| it.egress)
-            && let Some(path) = self.path_to(*tuple.to.ip(), Some(interface))
-            && let Some(copy) = self.copy(&packet)
-        {
-            // The stack counts its own drops.
-            let _ = self
-                .rx
-                .tx
-                .resolve_and_send(&path, copy.into_buffer(), packet.frame.pending);
-        }
-        self.recycle(packet);
-    }
-
-    /// Sends an ICMP error to the packet's source.
-    fn send_icmp_error(
-        &mut self,
-        [kind, code]: [u8; 2],
-        mtu: u16,
-        headers: &FrameHeaders,
-        packet: &FabricPacket,
-    ) {
-        let is_answerable =
-            !(headers.key.is_fragment || headers.key.protocol == ICMP && headers.bypasses_cache);
-        if is_answerable
-            && let Some(path) = self.path_to(*headers.key.tuple().from.ip(), None)
-            && self.rx.tx.stack.icmp_error_limit.take(self.now, 1).is_ok()
-        {
-            let quoted =
-                &packet.frame.bytes()[headers.ip..headers.end.min(headers.ip + QUOTED_BYTES_MAX)];
-            let [high, low] = mtu.to_be_bytes();
-            let content = IpParameters::new(ICMP, 8 + quoted.len());
-            self.rx.tx.send_best_effort(&path, content, &mut |bytes| {
-                bytes[..8].copy_from_slice(&[kind, code, 0, 0, 0, 0, high, low]);
-                bytes[8..].copy_from_slice(quoted);
-            });
-        }
-    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct NatTuple {
+pub struct NatTuple {
     pub protocol: u8,
     pub from: SocketAddrV4,
     pub to: SocketAddrV4,
@@ -382,9 +309,9 @@ impl NatTuple {
 }
 
 /// An interface index, and the addresses and ports that a connection's packets have on that interface.
-pub(super) type InterfaceTuple = (u8, NatTuple);
+pub type InterfaceTuple = (u8, NatTuple);
 
-pub(super) struct RoutedConnection {
+pub struct RoutedConnection {
     pub egress: InterfaceTuple,
     /// The switch port that opened the connection.
     owner: u8,
@@ -415,7 +342,7 @@ impl RoutedConnection {
     }
 }
 
-pub(super) struct Conntrack {
+pub struct Conntrack {
     /// The connections, keyed by the ingress tuple of their first packet.
     pub entries: BTreeMap<InterfaceTuple, RoutedConnection>,
     replies: BTreeMap<InterfaceTuple, InterfaceTuple>,
@@ -508,10 +435,7 @@ impl Conntrack {
         }
     }
 
-    pub(super) fn close_if(
-        &mut self,
-        should_close: impl Fn(&InterfaceTuple, &RoutedConnection) -> bool,
-    ) {
+    pub fn close_if(&mut self, should_close: impl Fn(&InterfaceTuple, &RoutedConnection) -> bool) {
         for (_, old) in self.entries.extract_if(.., |key, it| should_close(key, it)) {
             self.replies.remove(&reversed(old.egress));
             self.owned[usize::from(old.owner)] -= 1;

@@ -1,50 +1,38 @@
 //! Creates networks and connects their ports.
-//!
-//! Containers use the node's sockets and send no frames, so their addresses are secondary addresses of the gateway's
-//! interface.
 
 use super::headers::Mac;
 use super::leases::LeasePool;
-use super::names::DOMAIN;
-use super::path::DataPath;
 use super::queues::RateShaper;
 use super::router::ipv4;
 use super::spanning_tree::SpanningTree;
 use super::switch::{Gateway, NetworkState, PortKind, PortSettings, Switch, SwitchPort};
 use super::tunnel::Tunnel;
-use super::{Fabric, NIC_COUNT, SWITCH_PORTS_MAX, VIRTUAL_NETWORKS_MAX};
-use crate::net::interface::{Interface, Medium};
-use crate::net::network::Network;
-use crate::net::routes::RouteSource;
+use super::{ControlPlane, Fabric, SWITCH_PORTS_MAX, VIRTUAL_NETWORKS_MAX};
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::net::{IpAddr, Ipv4Addr};
+use core::net::Ipv4Addr;
 use rayos_base::sorted::SortedMap;
 use rayos_base::tenant::Tenant;
-use rayos_base::time::{Duration, Instant};
+use rayos_ip::interface::{Interface, Medium};
+use rayos_ip::nics::NIC_COUNT;
+use rayos_ip::routes::RouteSource;
 use rayos_socket::address::Prefix;
-use rayos_socket::packet::Endpoint;
-use rayos_socket::packet::protocol::TCP;
-use rayos_tcp::ServicePorts;
 use serde::Deserialize;
 use smoltcp::wire::EthernetAddress;
 
-pub(super) const NO_NETWORK: &str = "no network has that name; see network list";
-pub(super) const NO_NIC: &str = "no card has that name; see net interfaces";
-pub(super) const NO_PORT: &str = "no port has that name; see network ports";
-pub(super) const TOO_MANY_NETWORKS: &str = "there are 8 networks already; delete one";
-pub(super) const VNI_IN_USE: &str = "another overlay has that VNI";
-pub(super) const SUBNET_IN_USE: &str =
+pub const NO_NETWORK: &str = "no network has that name; see network list";
+pub const NO_NIC: &str = "no card has that name; see net interfaces";
+pub const NO_PORT: &str = "no port has that name; see network ports";
+pub const TOO_MANY_NETWORKS: &str = "there are 8 networks already; delete one";
+pub const VNI_IN_USE: &str = "another overlay has that VNI";
+pub const SUBNET_IN_USE: &str =
     "the subnet overlaps that of an interface; choose another with --subnet";
-pub(super) const CANNOT_ENCRYPT: &str = "--encrypt needs --overlay and a node of a cluster";
-pub(super) const NIC_IN_USE: &str = "that card belongs to another network; see network ports";
-
-/// How long an address is kept after its container ends, so that the container's last bytes are still sent.
-const LINGER: Duration = Duration::from_secs(10);
+pub const CANNOT_ENCRYPT: &str = "--encrypt needs --overlay and a node of a cluster";
+pub const NIC_IN_USE: &str = "that card belongs to another network; see network ports";
 
 /// The options of `network create`.
 #[derive(Clone, Default, PartialEq, Deserialize)]
-pub(super) struct NetworkSpec {
+pub struct NetworkSpec {
     pub uplinks: Vec<String>,
     pub subnet: Option<Prefix>,
     pub has_nat: bool,
@@ -61,7 +49,7 @@ pub(super) struct NetworkSpec {
 }
 
 impl Fabric {
-    pub(super) fn find(&self, name: &str) -> Result<usize, &'static str> {
+    pub fn find(&self, name: &str) -> Result<usize, &'static str> {
         Ok(self
             .networks()
             .find(|(_, it)| it.name == name)
@@ -69,15 +57,15 @@ impl Fabric {
             .0)
     }
 
-    pub(super) fn nic(&self, name: &str) -> Option<usize> {
+    pub fn nic(&self, name: &str) -> Option<usize> {
         (0..NIC_COUNT).find(|it| !name.is_empty() && self.ports[*it].name == name)
     }
 
-    pub(super) fn port_named(&self, network: usize, name: &str) -> Option<usize> {
+    pub fn port_named(&self, network: usize, name: &str) -> Option<usize> {
         Some(self.members(network).find(|(_, it)| it.name == name)?.0)
     }
 
-    pub(super) fn port_count(&self, network: usize) -> usize {
+    pub fn port_count(&self, network: usize) -> usize {
         self.members(network)
             .filter(|(_, it)| it.kind != PortKind::Gateway)
             .count()
@@ -90,7 +78,7 @@ impl Fabric {
         )
     }
 
-    pub(super) fn add_port(
+    pub fn add_port(
         &mut self,
         network: usize,
         kind: PortKind,
@@ -104,9 +92,37 @@ impl Fabric {
         let free = (NIC_COUNT..self.ports.len()).find(|it| self.ports[*it].network.is_none());
         Ok(put_into(&mut self.ports, free, port))
     }
+
+    pub fn find_port(&self, full_name: &str) -> Result<usize, &'static str> {
+        let found = match full_name.split_once('/') {
+            Some((network, port)) => self.port_named(self.find(network)?, port),
+            None => self.nic(full_name),
+        };
+        found.ok_or("no such port; use a card such as eth0, or NETWORK/PORT")
+    }
+
+    /// Returns a port's full name, which is either a NIC name such as `eth0` or `NETWORK/PORT`.
+    pub fn full_name(&self, index: usize) -> String {
+        let port = &self.ports[index];
+        match port.network.filter(|_| index >= NIC_COUNT) {
+            Some(network) => alloc::format!("{}/{}", self.switches[network].name, port.name),
+            None => port.name.clone(),
+        }
+    }
+
+    pub fn detach_workload(&mut self, mac: [u8; 6]) {
+        if let Some(port) = self
+            .ports
+            .iter_mut()
+            .find(|it| it.kind == PortKind::Workload && it.mac == Some(Mac::from_bytes(mac)))
+        {
+            (port.mac, port.is_up) = (None, false);
+            self.is_changed = true;
+        }
+    }
 }
 
-pub(super) const fn check_port_count(count: usize, is_direct: bool) -> Result<(), &'static str> {
+pub const fn check_port_count(count: usize, is_direct: bool) -> Result<(), &'static str> {
     if count > 2 && is_direct {
         return Err("a direct network has only two ports");
     }
@@ -116,7 +132,7 @@ pub(super) const fn check_port_count(count: usize, is_direct: bool) -> Result<()
     Ok(())
 }
 
-pub(super) fn overlap(one: &Prefix, other: &Prefix) -> bool {
+pub fn overlap(one: &Prefix, other: &Prefix) -> bool {
     one.contains(other.address) || other.contains(one.address)
 }
 
@@ -129,8 +145,9 @@ fn put_into<T>(slots: &mut Vec<T>, free: Option<usize>, item: T) -> usize {
     free.unwrap_or(slots.len() - 1)
 }
 
-impl DataPath<'_> {
-    pub(super) fn create(&mut self, name: &str, spec: &NetworkSpec) -> Result<usize, &'static str> {
+impl ControlPlane<'_> {
+    /// Adds a network without ports; `populate` adds its tunnel and its gateway.
+    pub fn add_switch(&mut self, name: &str, spec: &NetworkSpec) -> Result<usize, &'static str> {
         let fabric = &mut *self.fabric;
         // Deleted networks count until their last workload is off.
         if fabric.networks().count() == VIRTUAL_NETWORKS_MAX {
@@ -146,7 +163,7 @@ impl DataPath<'_> {
         switch.is_direct = spec.is_direct;
         switch.spec = spec.clone();
         // Generate a random, locally administered MAC address.
-        let mac = Mac(2 << 40 | self.rx.tx.stack.prng.next_u64() >> 24);
+        let mac = Mac(2 << 40 | self.stack.prng.next_u64() >> 24);
         switch.tree = spec
             .priority
             .map(|priority| SpanningTree::new(priority, mac));
@@ -154,15 +171,10 @@ impl DataPath<'_> {
         let free = slots()
             .position(|it| it.name == name)
             .or_else(|| slots().position(|it| !it.exists()));
-        let network = put_into(&mut fabric.switches, free, switch);
-        self.populate(network, spec).inspect_err(|_| {
-            self.destroy(network);
-            self.fabric.switches[network].name.clear();
-        })?;
-        Ok(network)
+        Ok(put_into(&mut fabric.switches, free, switch))
     }
 
-    fn populate(&mut self, network: usize, spec: &NetworkSpec) -> Result<(), &'static str> {
+    pub fn populate(&mut self, network: usize, spec: &NetworkSpec) -> Result<(), &'static str> {
         if let Some(vni) = spec.vni {
             let port = self.fabric.add_port(network, PortKind::Tunnel, "vxlan")?;
             self.fabric.switches[network].tunnel = Some(Tunnel {
@@ -173,9 +185,7 @@ impl DataPath<'_> {
             });
         }
         let used = || {
-            self.rx
-                .tx
-                .stack
+            self.stack
                 .interfaces
                 .iter()
                 .flat_map(|(_, it)| it.ipv4.iter())
@@ -215,7 +225,7 @@ impl DataPath<'_> {
             .fabric
             .add_port(network, PortKind::Gateway, "gateway")?;
         self.fabric.ports[port].mac = Some(mac);
-        let (switch, stack) = (&mut self.fabric.switches[network], &mut *self.rx.tx.stack);
+        let (switch, stack) = (&mut self.fabric.switches[network], &mut *self.stack);
         let mut own = Interface::new(
             &switch.name,
             Medium::Port(NIC_COUNT + network),
@@ -244,7 +254,7 @@ impl DataPath<'_> {
     }
 
     /// Connects a NIC, reserves a port for a workload, or changes a port's settings.
-    pub(super) fn connect(
+    pub fn connect(
         &mut self,
         network: usize,
         name: &str,
@@ -269,7 +279,7 @@ impl DataPath<'_> {
     }
 
     fn check_nic(&self, network: usize, nic: usize) -> Result<(), &'static str> {
-        let stack = &self.rx.tx.stack;
+        let stack = &self.stack;
         let has_address = stack
             .interfaces
             .iter()
@@ -288,110 +298,51 @@ impl DataPath<'_> {
         }
         Ok(())
     }
+
+    /// Removes a network whose ports are released. Returns the interface that its gateway had.
+    pub fn remove_switch(&mut self, network: usize) -> Option<usize> {
+        let fabric = &mut *self.fabric;
+        let tombstone = Switch::new(&fabric.switches[network].name, NetworkState::Destroyed);
+        let gateway = core::mem::replace(&mut fabric.switches[network], tombstone).gateway?;
+        let interface = gateway.interface;
+        fabric
+            .forwards
+            .retain(|it| !gateway.subnet.contains((*it.to.ip()).into()));
+        fabric
+            .routes
+            .retain(|(one, other)| *one != interface && *other != interface);
+        fabric
+            .connections
+            .close_if(|ingress, it| [ingress.0, it.egress.0].contains(&(interface as u8)));
+        self.stack.routes.remove_if(|it| it.interface == interface);
+        self.stack.interfaces.remove(interface);
+        Some(interface)
+    }
+
+    /// Removes expired connections, MAC addresses and leases. Returns whether a lease was among them.
+    pub fn expire(&mut self) -> bool {
+        let now = self.now;
+        let mut leases_changed = false;
+        self.fabric.connections.close_if(|_, it| it.expires <= now);
+        for switch in &mut self.fabric.switches {
+            switch
+                .addresses
+                .remove_if(|_, seen| seen + switch.ageing <= now);
+            if let Some(gateway) = &mut switch.gateway
+                && let Some(leases) = &mut gateway.leases
+                && let Some(own) = self.stack.interfaces.get_mut(gateway.interface)
+            {
+                for (address, _) in leases.entries.extract_if(.., |_, it| it.expires <= now) {
+                    own.floating.retain(|it| *it != address);
+                    leases_changed = true;
+                }
+            }
+        }
+        leases_changed
+    }
 }
 
-pub(super) fn is_nic_name(name: &str) -> bool {
+pub fn is_nic_name(name: &str) -> bool {
     name.strip_prefix("eth")
         .is_some_and(|rest| rest.starts_with(|it: char| it.is_ascii_digit()))
-}
-
-/// A container's attachment to a network; it delays the network's deletion.
-pub struct NetworkAttachment {
-    network: usize,
-    pub address: Ipv4Addr,
-    pub listeners: ServicePorts,
-    pub ports: Vec<u16>,
-}
-
-impl Network {
-    pub fn attach_container(
-        &mut self,
-        now: Instant,
-        network: &str,
-        name: &str,
-        ports: &[u16],
-        timeout: Duration,
-    ) -> Result<NetworkAttachment, &'static str> {
-        const NO_POOL: &str =
-            "it has no subnet to assign addresses from; create a network with --nat or --subnet";
-        let fabric = self.fabric.as_deref_mut().ok_or(NO_NETWORK)?;
-        let network = fabric.find(network)?;
-        let switch = &mut fabric.switches[network];
-        if switch.admin_state == NetworkState::Deactivating {
-            return Err("it is being deleted");
-        }
-        let gateway = switch.gateway.as_mut().ok_or(NO_POOL)?;
-        let interface = self
-            .stack
-            .interfaces
-            .get_mut(gateway.interface)
-            .ok_or(NO_POOL)?;
-        let address = gateway.leases.as_mut().ok_or(NO_POOL)?.reserve(now, name);
-        let address = address.ok_or("all its addresses are in use; see network leases")?;
-        interface.floating.retain(|it| *it != address);
-        interface.floating.push(address.into());
-        fabric.is_changed = true;
-        let mut attachment = NetworkAttachment {
-            network,
-            address,
-            listeners: ServicePorts::bound_to(address.into()),
-            ports: Vec::new(),
-        };
-        for port in ports {
-            if let Err(error) = self.open_service(&mut attachment.listeners, *port, timeout) {
-                attachment.listeners.unlisten(&mut self.tcp, *port);
-                self.detach_container(now, attachment);
-                return Err(error);
-            }
-            attachment.ports.push(*port);
-        }
-        Ok(attachment)
-    }
-
-    pub fn detach_container(&mut self, now: Instant, mut attachment: NetworkAttachment) {
-        for port in attachment.ports {
-            attachment.listeners.unlisten(&mut self.tcp, port);
-            self.stack.firewall.close_port(Tenant::KERNEL, TCP, port);
-        }
-        let gateway = self.fabric_mut().and_then(|it| {
-            // The network may be waiting for its deletion.
-            it.is_changed = true;
-            it.switches[attachment.network].gateway.as_mut()
-        });
-        if let Some(lease) =
-            gateway.and_then(|it| it.leases.as_mut()?.entries.get_mut(&attachment.address))
-        {
-            lease.name.clear();
-            lease.expires = now + LINGER;
-        }
-    }
-
-    fn switch_of(&self, attachment: &NetworkAttachment) -> Option<(&Switch, &Gateway)> {
-        let switch = &self.fabric()?.switches[attachment.network];
-        Some((switch, switch.gateway.as_ref()?))
-    }
-
-    /// Resolves `HOST` or `HOST.NETWORK.internal` in the attached network.
-    pub fn find_neighbour(&self, attachment: &NetworkAttachment, name: &str) -> Option<IpAddr> {
-        let (switch, gateway) = self.switch_of(attachment)?;
-        let host = name.strip_suffix(&alloc::format!(".{}.{DOMAIN}", switch.name));
-        let host = Some(host.unwrap_or(name)).filter(|it| !it.is_empty())?;
-        gateway
-            .leases
-            .as_ref()?
-            .find_by_name(host)
-            .map(IpAddr::from)
-    }
-
-    /// Returns whether `to` belongs to a host or a container in the attached network. The node's own services do not
-    /// count, although they listen on all addresses.
-    pub fn is_neighbour(&self, attachment: &NetworkAttachment, to: Endpoint) -> bool {
-        let is_inside = self
-            .switch_of(attachment)
-            .is_some_and(|(switch, it)| switch.is_running() && it.subnet.contains(to.address));
-        let mut listeners = self.tcp.listeners();
-        is_inside
-            && (!self.stack.is_local_address(to.address)
-                || listeners.any(|it| (it.address, it.port) == (Some(to.address), to.port)))
-    }
 }

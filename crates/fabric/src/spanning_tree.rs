@@ -5,11 +5,11 @@
 //!
 //! This module also encodes and decodes the protocol's messages, called BPDUs (IEEE 802.1D-2004, clause 9).
 
-use super::NIC_COUNT;
 use super::headers::{Mac, array_at, be16_at};
 use super::rewrite::{put_be16, set_macs};
 use super::switch::UPLINK_COUNT;
 use rayos_base::time::{Duration, Instant};
+use rayos_ip::nics::NIC_COUNT;
 
 /// The path cost of a gigabit link (table 17-3).
 const LINK_COST: u32 = 20_000;

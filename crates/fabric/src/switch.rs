@@ -8,7 +8,7 @@ use super::queues::{PortQueues, RateShaper, TrafficClass};
 use super::setup::NetworkSpec;
 use super::spanning_tree::{PortRole, PortState, SpanningTree};
 use super::tunnel::Tunnel;
-use super::{Fabric, NIC_COUNT, PORT_ADDRESSES_MAX};
+use super::{Fabric, PORT_ADDRESSES_MAX};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -16,13 +16,14 @@ use core::net::Ipv4Addr;
 use rayos_base::sorted::SortedSet;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_clock::WallClock;
+use rayos_ip::nics::NIC_COUNT;
 use rayos_socket::address::Prefix;
 use serde::Deserialize;
 
 /// The number of possible uplinks: one for each NIC and one for the tunnel.
-pub(super) const UPLINK_COUNT: usize = NIC_COUNT + 1;
+pub const UPLINK_COUNT: usize = NIC_COUNT + 1;
 
-pub(super) const DEFAULT_AGEING: Duration = Duration::from_secs(300);
+pub const DEFAULT_AGEING: Duration = Duration::from_secs(300);
 pub(super) const MIRROR_BYTES: usize = 128 << 10;
 const FRAMES_MAX: usize = 1024;
 /// The maximum number of bytes captured per frame. Only jumbo and TSO frames are longer.
@@ -31,7 +32,7 @@ const SNAP_BYTES: usize = 1600;
 const FILE_HEADER: [u32; 6] = [0xa1b2_3c4d, 0x0004_0002, 0, 0, SNAP_BYTES as u32, 1];
 
 /// The uplink index of a NIC or tunnel port.
-pub(super) fn uplink_of(port: usize) -> usize {
+pub fn uplink_of(port: usize) -> usize {
     port.min(NIC_COUNT)
 }
 
@@ -54,7 +55,7 @@ named_enum! {
 }
 
 /// The node's interface in a network.
-pub(super) struct Gateway {
+pub struct Gateway {
     pub port: usize,
     pub interface: usize,
     pub address: Ipv4Addr,
@@ -64,7 +65,7 @@ pub(super) struct Gateway {
 }
 
 #[derive(Default)]
-pub(super) struct Switch {
+pub struct Switch {
     pub name: String,
     /// The options that cannot change while the network exists.
     pub spec: NetworkSpec,
@@ -82,7 +83,7 @@ pub(super) struct Switch {
 }
 
 impl Switch {
-    pub(super) fn new(name: &str, admin_state: NetworkState) -> Self {
+    pub fn new(name: &str, admin_state: NetworkState) -> Self {
         Self {
             name: name.into(),
             admin_state,
@@ -91,39 +92,39 @@ impl Switch {
         }
     }
 
-    pub(super) fn exists(&self) -> bool {
+    pub fn exists(&self) -> bool {
         self.admin_state != NetworkState::Destroyed
     }
 
-    pub(super) const fn is_running(&self) -> bool {
+    pub const fn is_running(&self) -> bool {
         matches!(
             self.admin_state,
             NetworkState::Active | NetworkState::Deactivating
         )
     }
 
-    pub(super) fn has_containers(&self) -> bool {
+    pub fn has_containers(&self) -> bool {
         self.gateway
             .iter()
             .flat_map(|it| &it.leases)
             .any(LeasePool::has_containers)
     }
 
-    pub(super) fn mtu(&self) -> usize {
+    pub fn mtu(&self) -> usize {
         1500 - self.tunnel.as_ref().map_or(0, Tunnel::overhead_bytes)
     }
 }
 
 impl Fabric {
     /// Whether a virtual machine or a container is attached.
-    pub(super) fn has_workloads(&self, network: usize) -> bool {
+    pub fn has_workloads(&self, network: usize) -> bool {
         self.switches[network].has_containers()
             || self
                 .members(network)
                 .any(|(_, it)| it.kind == PortKind::Workload && it.is_up)
     }
 
-    pub(super) fn kind_of(&self, network: usize) -> &'static str {
+    pub fn kind_of(&self, network: usize) -> &'static str {
         match &self.switches[network] {
             switch if switch.is_direct => "direct",
             switch if switch.tunnel.is_some() => "overlay",
@@ -132,7 +133,7 @@ impl Fabric {
         }
     }
 
-    pub(super) fn state_of(&self, network: usize) -> NetworkState {
+    pub fn state_of(&self, network: usize) -> NetworkState {
         let switch = &self.switches[network];
         let mut ports = self.members(network).map(|(_, it)| it);
         let mut uplinks = ports.clone().filter(|it| it.is_uplink()).peekable();
@@ -155,7 +156,7 @@ impl Fabric {
         }
     }
 
-    pub(super) fn port_state(&self, index: usize) -> PortState {
+    pub fn port_state(&self, index: usize) -> PortState {
         let port = &self.ports[index];
         let switch = port.network.map(|it| &self.switches[it]);
         match switch
@@ -169,7 +170,7 @@ impl Fabric {
     }
 
     /// Whether a frame in `vlan` may be forwarded between the two ports.
-    pub(super) fn can_forward(&self, from: usize, to: usize, vlan: u16) -> bool {
+    pub fn can_forward(&self, from: usize, to: usize, vlan: u16) -> bool {
         use PortKind::{Gateway, Tunnel};
         let (one, other) = (&self.ports[from], &self.ports[to]);
         // Never forward between the gateway and the tunnel: every node of an overlay has an identical gateway that
@@ -185,7 +186,7 @@ impl Fabric {
     }
 
     /// Returns the port of the workload or gateway that has this MAC address.
-    pub(super) fn owner_of(&self, network: usize, mac: Mac) -> Option<usize> {
+    pub fn owner_of(&self, network: usize, mac: Mac) -> Option<usize> {
         self.members(network)
             .find(|(_, it)| it.mac == Some(mac))
             .map(|(index, _)| index)
@@ -197,7 +198,7 @@ impl Fabric {
         own.or_else(|| Some(learned.get(&(vlan, mac))?.0))
     }
 
-    pub(super) fn vlans_of(&self, network: usize) -> SortedSet<u16> {
+    pub fn vlans_of(&self, network: usize) -> SortedSet<u16> {
         self.members(network)
             .flat_map(|(_, it)| it.settings.vlans())
             .collect()
@@ -213,7 +214,7 @@ impl Fabric {
 }
 
 #[derive(Default)]
-pub(super) struct MacTable {
+pub struct MacTable {
     /// Where and when each MAC address was last seen, keyed by VLAN and address.
     pub entries: BTreeMap<(u16, Mac), (PortPeer, Instant)>,
     pub counts: [usize; UPLINK_COUNT],
@@ -222,7 +223,7 @@ pub(super) struct MacTable {
 
 impl MacTable {
     /// Records where an address was seen. Returns whether it has moved from somewhere else.
-    pub(super) fn learn(&mut self, now: Instant, key: (u16, Mac), at: PortPeer) -> bool {
+    pub fn learn(&mut self, now: Instant, key: (u16, Mac), at: PortPeer) -> bool {
         let has_moved = match self.entries.get_mut(&key) {
             Some((known, seen)) if *known == at => {
                 *seen = now;
@@ -245,7 +246,7 @@ impl MacTable {
         has_moved
     }
 
-    pub(super) fn remove_if(&mut self, is_stale: impl Fn(PortPeer, Instant) -> bool) {
+    pub fn remove_if(&mut self, is_stale: impl Fn(PortPeer, Instant) -> bool) {
         for (_, (at, _)) in self.entries.extract_if(.., |_, it| is_stale(it.0, it.1)) {
             self.counts[uplink_of(at.index())] -= 1;
         }
@@ -254,23 +255,23 @@ impl MacTable {
 
 /// The source or destination of a frame: a port, and a peer on it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct PortPeer {
+pub struct PortPeer {
     pub port: u8,
     /// The index of a tunnel peer, or `NODE_PEER`.
     pub peer: u8,
 }
 
 /// The peer index of the node's own stack, which acts like one more host on a NIC's link.
-pub(super) const NODE_PEER: u8 = u8::MAX;
+pub const NODE_PEER: u8 = u8::MAX;
 
 impl PortPeer {
     #[inline]
-    pub(super) const fn at(port: usize) -> Self {
+    pub const fn at(port: usize) -> Self {
         Self::with_peer(port, 0)
     }
 
     #[inline]
-    pub(super) const fn with_peer(port: usize, peer: u8) -> Self {
+    pub const fn with_peer(port: usize, peer: u8) -> Self {
         Self {
             port: port as u8,
             peer,
@@ -278,7 +279,7 @@ impl PortPeer {
     }
 
     #[inline]
-    pub(super) const fn index(self) -> usize {
+    pub const fn index(self) -> usize {
         self.port as usize
     }
 }
@@ -295,7 +296,7 @@ named_enum! {
 }
 
 #[derive(Clone, PartialEq, Deserialize)]
-pub(super) struct PortSettings {
+pub struct PortSettings {
     /// The VLAN of frames without a tag.
     pub untagged: Option<u16>,
     pub tagged: Vec<u16>,
@@ -317,7 +318,7 @@ impl Default for PortSettings {
 }
 
 impl PortSettings {
-    pub(super) fn vlans(&self) -> impl Iterator<Item = u16> {
+    pub fn vlans(&self) -> impl Iterator<Item = u16> {
         self.untagged.into_iter().chain(self.tagged.iter().copied())
     }
 
@@ -331,7 +332,7 @@ impl PortSettings {
 }
 
 #[derive(Default)]
-pub(super) struct SwitchPort {
+pub struct SwitchPort {
     pub kind: PortKind,
     pub name: String,
     /// The network to which the port belongs. Except for a NIC, `None` means that the slot is free.
@@ -357,14 +358,14 @@ pub(super) struct SwitchPort {
 
 /// The MTU and offloads that a port supports.
 #[derive(Clone, Copy, Default)]
-pub(super) struct PortCapabilities {
+pub struct PortCapabilities {
     pub mtu: usize,
     pub completes_checksums: bool,
     pub segments_bytes_max: usize,
 }
 
 impl SwitchPort {
-    pub(super) fn new(kind: PortKind, name: &str) -> Self {
+    pub fn new(kind: PortKind, name: &str) -> Self {
         let is_local = kind != PortKind::Tunnel;
         Self {
             kind,
@@ -381,27 +382,30 @@ impl SwitchPort {
     }
 
     /// Whether the port can lead to many hosts and to other switches.
-    pub(super) const fn is_uplink(&self) -> bool {
+    #[inline]
+    pub const fn is_uplink(&self) -> bool {
         matches!(self.kind, PortKind::Nic | PortKind::Tunnel)
     }
 }
 
-pub(super) struct MirrorRing {
+pub struct MirrorRing {
     /// Timestamp and original length of each frame.
     frames: VecDeque<(Instant, usize)>,
     bytes: VecDeque<u8>,
 }
 
-impl MirrorRing {
-    pub(super) fn new() -> Self {
+impl Default for MirrorRing {
+    fn default() -> Self {
         Self {
             frames: VecDeque::with_capacity(FRAMES_MAX),
             bytes: VecDeque::with_capacity(MIRROR_BYTES),
         }
     }
+}
 
+impl MirrorRing {
     /// Captures a frame. Returns the number of bytes stored.
-    pub(super) fn record(&mut self, now: Instant, frame: &[u8]) -> usize {
+    pub fn record(&mut self, now: Instant, frame: &[u8]) -> usize {
         let captured = &frame[..frame.len().min(SNAP_BYTES)];
         while (self.frames.len() == FRAMES_MAX || self.bytes.len() + captured.len() > MIRROR_BYTES)
             && let Some((_, length)) = self.frames.pop_front()
@@ -414,7 +418,7 @@ impl MirrorRing {
     }
 
     /// Exports a pcap file. Timestamps count from boot if the wall clock is not set.
-    pub(super) fn pcap(&self, clock: &WallClock) -> Vec<u8> {
+    pub fn pcap(&self, clock: &WallClock) -> Vec<u8> {
         let mut file = FILE_HEADER.map(u32::to_le_bytes).concat();
         let mut bytes = self.bytes.iter();
         for &(at, length) in &self.frames {

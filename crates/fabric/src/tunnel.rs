@@ -5,13 +5,11 @@
 
 use super::headers::{ETHERNET_BYTES, FrameHeaders, FrameKey, IPV4, Mac, UDP_BYTES};
 use super::packet::FabricPacket;
-use super::path::{DataPath, FabricDrop};
 use super::queues::QUEUE_MARKS;
 use super::rewrite::{DATAGRAM_HEADERS_BYTES, set_dscp, write_datagram_headers};
 use super::router::ipv4;
 use super::switch::{PortKind, PortPeer, Switch};
-use super::{Fabric, NIC_COUNT, OVERLAY_PEERS_MAX};
-use crate::net::tx::TxPath;
+use super::{ControlPlane, Fabric, FabricDrop, OVERLAY_PEERS_MAX};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -19,6 +17,8 @@ use core::net::{Ipv4Addr, SocketAddrV4};
 use rayos_base::network_port::{ChecksumStatus, Offload};
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::Instant;
+use rayos_ip::nics::NIC_COUNT;
+use rayos_ip::tx::TxPath;
 use serde::{Deserialize, Serialize};
 
 const VXLAN_PORT: u16 = 4789;
@@ -28,8 +28,8 @@ const VXLAN_BYTES: usize = 8;
 const HAS_VNI: u8 = 8;
 const OUTER_HEADER_BYTES: usize = DATAGRAM_HEADERS_BYTES + VXLAN_BYTES;
 /// The size of the trailer that encryption appends to a frame.
-pub(crate) const CIPHER_TRAILER_BYTES: usize = 24;
-pub(super) const ALL_PEERS: u8 = u8::MAX - 1;
+pub const CIPHER_TRAILER_BYTES: usize = 24;
+pub const ALL_PEERS: u8 = u8::MAX - 1;
 /// The maximum number of hosts that a node announces. Peers learn about any other hosts from their traffic.
 const ANNOUNCED_HOSTS_MAX: usize = 64;
 
@@ -58,7 +58,7 @@ pub struct OverlayPeer {
 }
 
 pub struct Tunnel {
-    pub(super) port: usize,
+    pub port: usize,
     pub vni: u32,
     pub is_encrypted: bool,
     /// The peers, keyed by the index that the MAC table and the flow cache use.
@@ -87,7 +87,7 @@ impl Tunnel {
     }
 
     /// Finds or adds the peer with this address; `None` if the table is full.
-    pub(super) fn add_peer(
+    pub fn add_peer(
         &mut self,
         address: Ipv4Addr,
         node: Option<u8>,
@@ -194,7 +194,7 @@ impl Fabric {
     }
 
     /// Strips the outer headers and returns the tunnel port and peer that sent the frame.
-    fn decapsulate(
+    pub fn decapsulate(
         &mut self,
         headers: &FrameHeaders,
         packet: &mut FabricPacket,
@@ -230,47 +230,16 @@ impl Fabric {
     }
 }
 
-impl DataPath<'_> {
+impl ControlPlane<'_> {
     pub(super) fn is_tunnelled(&self, interface: usize, key: &FrameKey) -> bool {
-        let own = self.rx.tx.stack.interfaces.get(interface);
+        let own = self.stack.interfaces.get(interface);
         self.fabric
             .tunnels()
             .any(|(_, it)| Some(it.udp_port()) == key.udp_port())
             && own.is_some_and(|it| it.has_address((*key.tuple().to.ip()).into()))
     }
 
-    pub(super) fn leave_tunnel(&mut self, headers: &FrameHeaders, mut packet: FabricPacket) {
-        match self.fabric.decapsulate(headers, &mut packet) {
-            Ok(origin) => self.on_packet(origin, packet),
-            Err(reason) => self.drop_packet(headers.key.origin.index(), packet, reason),
-        }
-    }
-
-    pub(super) fn enter_tunnel(&mut self, network: usize, port: usize, mut packet: FabricPacket) {
-        if packet.metadata.peer == ALL_PEERS {
-            packet.metadata.peer = 0;
-            while let Some(tunnel) = &self.fabric.switches[network].tunnel
-                && let Some((&peer, _)) = tunnel.peers.range(packet.metadata.peer..).next()
-                && let Some(mut copy) = self.copy(&packet)
-            {
-                (copy.metadata.peer, packet.metadata.peer) = (peer, peer + 1);
-                self.enter_tunnel(network, port, copy);
-            }
-            return self.recycle(packet);
-        }
-        match self.encapsulate(network, &mut packet) {
-            Ok(path) => {
-                // The stack counts its own drops.
-                let _ = self
-                    .rx
-                    .tx
-                    .resolve_and_send(&path, packet.into_buffer(), Offload::None);
-            }
-            Err(reason) => self.drop_packet(port, packet, reason),
-        }
-    }
-
-    fn encapsulate(
+    pub fn encapsulate(
         &mut self,
         network: usize,
         packet: &mut FabricPacket,

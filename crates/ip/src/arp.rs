@@ -180,6 +180,7 @@ impl AddressDefence {
     }
 
     /// Takes the conflict that has not been logged yet.
+    #[inline]
     pub const fn take_unlogged_conflict(&mut self) -> Option<AddressConflict> {
         self.unlogged.take()
     }

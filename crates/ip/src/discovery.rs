@@ -1,6 +1,6 @@
 //! Neighbour discovery: hosts and routers on a link (RFC 4861).
 
-use super::ip::IpHeader;
+use super::header::IpHeader;
 use super::neighbours::NeighbourClaim;
 use super::routers::{RouterAdvertisement, link_layer_address, visit_options};
 use super::rx::{Ingress, Rx};

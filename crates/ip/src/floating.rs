@@ -6,24 +6,23 @@
 //! Limits: `HELD_BYTES_MAX` for one address at a time.
 
 use super::counters::DropReason;
+use super::header::IpHeader;
 use super::interface::LOOPBACK;
-use super::ip::IpHeader;
-use super::network::Network;
 use super::rx::{Ingress, Rx};
-use super::stack::ETHERNET_HEADER_BYTES;
+use super::stack::{ETHERNET_HEADER_BYTES, Stack};
 use super::transport;
 use super::tx::{IpParameters, Tx};
-use crate::subsystem::KernelContext;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::sorted::SortedMap;
 use rayos_base::tenant::Tenant;
 use rayos_socket::packet::protocol;
+use rayos_tcp::Tcp;
 
 const HELD_BYTES_MAX: usize = 128 << 10;
 
 /// Maps each floating address to the address of the node that currently holds it.
-pub(super) type FloatingRoutes = SortedMap<IpAddr, IpAddr>;
+pub type FloatingRoutes = SortedMap<IpAddr, IpAddr>;
 
 #[derive(Default)]
 pub struct FloatingAddresses {
@@ -39,56 +38,49 @@ struct HeldSegments {
     bytes: usize,
 }
 
-impl Network {
-    /// Updates the routes; does nothing on a machine without a cluster interface.
-    pub fn update_floating_routes(&mut self, change: impl FnOnce(&mut FloatingRoutes)) {
-        let (floating, interfaces) = (&mut self.stack.floating, &mut self.stack.interfaces);
-        if let Some(own) = self.links.config.lan
-            && let Some(index) = interfaces.find_by_address(Tenant::KERNEL, own.address)
+impl Stack {
+    /// Updates the routes. `own` is this node's address on the cluster network.
+    pub fn update_floating_routes(
+        &mut self,
+        tcp: &mut Tcp,
+        own: IpAddr,
+        change: impl FnOnce(&mut FloatingRoutes),
+    ) {
+        let (floating, interfaces) = (&mut self.floating, &mut self.interfaces);
+        if let Some(index) = interfaces.find_by_address(Tenant::KERNEL, own)
             && let Some(interface) = interfaces.get_mut(index)
         {
             let mut gone = floating.routes.clone();
             change(&mut floating.routes);
             gone.retain(|address, _| !floating.routes.contains_key(address));
             if !gone.is_empty() {
-                self.tcp
-                    .fail_unreachable(|address| gone.contains_key(&address));
+                tcp.fail_unreachable(|address| gone.contains_key(&address));
             }
-            let here = floating
-                .routes
-                .iter()
-                .filter(|(_, node)| **node == own.address);
+            let here = floating.routes.iter().filter(|(_, node)| **node == own);
             interface.floating = here.map(|(address, _)| *address).collect();
             floating.interface = index;
         }
     }
 
-    pub fn is_floating(&self, address: IpAddr) -> bool {
-        self.stack.floating.routes.contains_key(&address)
-    }
-
     /// Buffers TCP segments for this address until `release_held_segments`.
     pub fn hold_segments(&mut self, address: IpAddr) {
-        self.stack.floating.held = Some(HeldSegments {
+        self.floating.held = Some(HeldSegments {
             address,
             packets: Vec::new(),
             bytes: 0,
         });
     }
-
-    /// Delivers the buffered segments to the address's current node.
-    pub fn release_held_segments(&mut self, cx: &mut KernelContext) {
-        let held = self.stack.floating.held.take();
-        let mut rx = self
-            .stack
-            .rx(&mut self.tcp, cx.now(), &mut cx.machine, &mut cx.handlers);
-        for (ingress, packet) in held.into_iter().flat_map(|it| it.packets) {
-            rx.on_ip(&ingress, &packet, 0);
-        }
-    }
 }
 
 impl Rx<'_> {
+    /// Delivers the buffered segments to the address's current node.
+    pub fn release_held_segments(&mut self) {
+        let held = self.tx.stack.floating.held.take();
+        for (ingress, packet) in held.into_iter().flat_map(|it| it.packets) {
+            self.on_ip(&ingress, &packet, 0);
+        }
+    }
+
     /// Buffers or forwards a TCP segment for a floating address; returns whether it was consumed.
     pub(super) fn maybe_divert(
         &mut self,

@@ -1,6 +1,6 @@
 //! The remote port of a frame, for permissions limited to port ranges.
 
-use super::ip::IpHeader;
+use super::header::IpHeader;
 use super::stack::ETHERNET_HEADER_BYTES;
 use rayos_socket::packet::{Direction, protocol};
 use smoltcp::wire::{EthernetFrame, EthernetProtocol};
@@ -10,7 +10,7 @@ const INVALID_PORT: u16 = 0;
 
 /// Returns the frame's remote port, or `None` for protocols without ports and for non-initial fragments. A malformed
 /// frame yields port 0.
-pub(crate) fn remote_port(frame: &[u8], direction: Direction) -> Option<u16> {
+pub fn remote_port(frame: &[u8], direction: Direction) -> Option<u16> {
     let Ok(frame) = EthernetFrame::new_checked(frame) else {
         return Some(INVALID_PORT);
     };

@@ -1,6 +1,6 @@
 //! Parses and emits IPv4 and IPv6 headers in a common representation.
 
-use crate::net::limits::EXTENSION_HEADERS_MAX;
+use super::limits::EXTENSION_HEADERS_MAX;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use rayos_socket::checksum::checksum;
 use smoltcp::wire::{

@@ -1,6 +1,6 @@
 //! ICMP and ICMPv6: echo, and sending and receiving errors.
 
-use super::ip::IpHeader;
+use super::header::IpHeader;
 use super::ping::EchoRequest;
 use super::rx::{Ingress, Rx};
 use super::transport;

@@ -1,15 +1,13 @@
 //! Interfaces, and the hot-plug and link state of their NICs.
 
 use super::counters::{DropReason, InterfaceCounters};
-use super::network::{Network, NetworkConfig, Nics};
+use super::limits::{INTERFACES_MAX, IPV4_ADDRESSES_MAX};
+use super::nics::NIC_COUNT;
 use super::routers::Router;
 use super::routes::RouteSource;
 use super::rx::Rx;
 use super::slaac::Slaac;
 use super::stack::Stack;
-use crate::config::{AddressSource, HostName};
-use crate::handlers::DeviceHandlers;
-use crate::net::limits::{INTERFACES_MAX, IPV4_ADDRESSES_MAX};
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use core::ops::{Deref, DerefMut};
 use rayos_base::fixed::{Full, Text, Vec};
@@ -17,7 +15,6 @@ use rayos_base::network_port::NicInfo;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_dhcp::DhcpIdentity;
-use rayos_drivers::limits::NETWORK_PORTS_MAX;
 use rayos_socket::address::{
     ALL_NODES, ALL_SYSTEMS, MDNS_GROUP, Prefix, is_link_local, multicast_mac, solicited_node_group,
 };
@@ -25,13 +22,13 @@ use rayos_socket::packet::Direction;
 use smoltcp::wire::EthernetAddress;
 
 /// The index of the loopback interface, which is always first.
-pub(crate) const LOOPBACK: usize = 0;
+pub const LOOPBACK: usize = 0;
 
 /// The IPv6 minimum link MTU (RFC 8200 5).
 const IPV6_MTU_MIN: usize = 1280;
 
 /// The NIC that gets the configured address.
-pub(super) const EXTERNAL_NIC: usize = 0;
+pub const EXTERNAL_NIC: usize = 0;
 /// The NIC of the cluster network. Any further NICs have link-local addresses only.
 const CLUSTER_NIC: usize = 1;
 /// Maximum random delay before duplicate address detection, so that hosts that boot together do not probe at once (RFC
@@ -74,7 +71,7 @@ pub struct Interface {
 }
 
 impl Interface {
-    pub(super) fn new(name: &str, medium: Medium, tenant: Tenant, mac: EthernetAddress) -> Self {
+    pub fn new(name: &str, medium: Medium, tenant: Tenant, mac: EthernetAddress) -> Self {
         Self {
             name: Text::truncated(name),
             medium,
@@ -211,7 +208,7 @@ impl Interface {
     /// The NIC's index; `None` for loopback and virtual networks.
     pub const fn port(&self) -> Option<usize> {
         match self.medium {
-            Medium::Loopback | Medium::Port(NETWORK_PORTS_MAX..) => None,
+            Medium::Loopback | Medium::Port(NIC_COUNT..) => None,
             Medium::Port(port) => Some(port),
         }
     }
@@ -310,27 +307,46 @@ impl DerefMut for Interfaces {
     }
 }
 
+/// Where the IPv4 address of the first network port comes from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AddressSource {
+    Dhcp,
+    Fixed { address: Ipv4Addr, prefix: u8 },
+    Off,
+}
+
+pub type HostName = Text<63>;
+
+/// The addresses that the boot settings give to the NICs.
+pub struct AddressConfig {
+    /// How the first NIC gets its address.
+    pub address: AddressSource,
+    pub gateway: Option<Ipv4Addr>,
+    /// The address of the second NIC, on the cluster network.
+    pub lan: Option<Prefix>,
+}
+
 /// The NICs' link states, and the settings that their interfaces get.
 pub struct NicLinks {
     pub host_name: HostName,
-    pub(super) config: NetworkConfig,
+    pub config: AddressConfig,
     /// The last observed state of each NIC.
-    pub(super) nic_states: [Option<NicInfo>; NETWORK_PORTS_MAX],
+    pub(super) nic_states: [Option<NicInfo>; NIC_COUNT],
 }
 
 impl NicLinks {
-    pub(super) fn new(config: NetworkConfig) -> Self {
+    pub fn new(config: AddressConfig) -> Self {
         Self {
             host_name: HostName::truncated("rayos"),
             config,
-            nic_states: [None; NETWORK_PORTS_MAX],
+            nic_states: [None; NIC_COUNT],
         }
     }
 
     /// Detects added and removed NICs and link changes; returns whether there were any.
-    pub(super) fn poll(&mut self, rx: &mut Rx<'_>) -> bool {
+    pub fn poll(&mut self, rx: &mut Rx<'_>) -> bool {
         let mut has_changed = false;
-        for index in 0..NETWORK_PORTS_MAX {
+        for index in 0..NIC_COUNT {
             let facts = rx.tx.nics.port(index).map(|port| port.info());
             if facts == self.nic_states[index] {
                 continue;
@@ -416,56 +432,30 @@ impl NicLinks {
             .step(index, Instant::ZERO, start, &mut stack.dhcp_outputs);
         Ok(())
     }
-}
 
-impl Network {
     /// Adds an interface for a tenant, with its own MAC address, unless it has one on this port. Returns its index.
     ///
     /// The NIC must be present, because the new MAC address is derived from that of the NIC.
     pub fn add_tenant_interface(
-        &mut self,
-        now: Instant,
+        &self,
+        rx: &mut Rx<'_>,
         port: usize,
         tenant: Tenant,
-        nics: &mut dyn Nics,
-        handlers: &mut DeviceHandlers,
     ) -> Result<usize, Full> {
-        let facts = self.links.nic_states.get(port).ok_or(Full)?.ok_or(Full)?;
+        let facts = self.nic_states.get(port).ok_or(Full)?.ok_or(Full)?;
         let [a, b, c, d, e, f] = facts.hardware_address;
         // Derive a locally administered MAC address that differs from those of the port and the other tenants.
         let mac = [a | 0x02, b, c, d ^ tenant.index() as u8, e, f];
         let name: Text<16> = Text::format(format_args!("{}t{tenant}", facts.name));
-        if let Some(index) = self.stack.interfaces.find(&name) {
+        if let Some(index) = rx.tx.stack.interfaces.find(&name) {
             return Ok(index);
         }
         let interface = Interface::new(&name, Medium::Port(port), tenant, EthernetAddress(mac));
-        let index = self.stack.add_interface(interface)?;
-        self.links
-            .add_dhcp(&mut self.stack, index, facts.hardware_address)
-            .inspect_err(|Full| self.stack.interfaces.remove(index))?;
-        let mut rx = self.stack.rx(&mut self.tcp, now, nics, handlers);
+        let index = rx.tx.stack.add_interface(interface)?;
+        self.add_dhcp(rx.tx.stack, index, facts.hardware_address)
+            .inspect_err(|Full| rx.tx.stack.interfaces.remove(index))?;
         rx.bring_up(port, &facts);
         Ok(index)
-    }
-
-    /// Releases the address of a tenant's interface, and removes the interface.
-    pub fn remove_tenant_interface(
-        &mut self,
-        now: Instant,
-        index: usize,
-        nics: &mut dyn Nics,
-        handlers: &mut DeviceHandlers,
-    ) {
-        let mut rx = self.stack.rx(&mut self.tcp, now, nics, handlers);
-        rx.step_dhcp(index, rayos_dhcp::DhcpInput::Release);
-        let tx = &mut rx.tx;
-        tx.stack.dhcp.remove(index);
-        tx.stack.firewall.set_dhcp_client(index, false);
-        tx.stack.routes.remove_if(|it| it.interface == index);
-        tx.stack.interfaces.remove(index);
-        while let Some(waiting) = tx.stack.neighbours.remove_one(index) {
-            waiting.into_iter().for_each(|it| tx.recycle(it.buffer));
-        }
     }
 }
 
@@ -514,6 +504,19 @@ impl Rx<'_> {
                     self.tx.recycle(waiting.buffer);
                 }
             }
+        }
+    }
+
+    /// Releases the address of a tenant's interface, and removes the interface.
+    pub fn remove_tenant_interface(&mut self, index: usize) {
+        self.step_dhcp(index, rayos_dhcp::DhcpInput::Release);
+        let tx = &mut self.tx;
+        tx.stack.dhcp.remove(index);
+        tx.stack.firewall.set_dhcp_client(index, false);
+        tx.stack.routes.remove_if(|it| it.interface == index);
+        tx.stack.interfaces.remove(index);
+        while let Some(waiting) = tx.stack.neighbours.remove_one(index) {
+            waiting.into_iter().for_each(|it| tx.recycle(it.buffer));
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Capacities of the IP stack.
 
+use super::nics::NIC_COUNT;
 use rayos_dhcp::limits::LEASE_ROUTES_MAX;
-use rayos_drivers::limits::NETWORK_PORTS_MAX;
 
 limits! {
     /// Network interfaces: loopback, one per port for the kernel, and eight for tenants.
-    INTERFACES_MAX = 1 + NETWORK_PORTS_MAX + 8;
+    INTERFACES_MAX = 1 + NIC_COUNT + 8;
     /// IPv4 addresses per interface.
     IPV4_ADDRESSES_MAX = 4;
     /// IPv6 addresses per interface: a link-local address, plus one for each advertised prefix.
@@ -50,6 +50,4 @@ limits! {
     PING_OUTSTANDING_MAX = 32;
     /// DNS servers that the node can use.
     NAME_SERVERS_MAX = 8;
-    /// Concurrent connections to the test services (echo, discard and chargen).
-    SERVICE_CONNECTIONS_MAX = 64;
 }

@@ -7,7 +7,7 @@
 //! incomplete entry is evicted, since live hosts answer quickly.
 //! Invariant: `keys[i]` is the hash of `entries[i]`.
 
-use crate::net::limits::{NEIGHBOURS_ASKED_MAX, NEIGHBOURS_MAX};
+use super::limits::{NEIGHBOURS_ASKED_MAX, NEIGHBOURS_MAX};
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::fixed::Table;

@@ -2,54 +2,14 @@
 //!
 //! Limits: `PINGS_MAX` concurrent pings. A reply counts once, and only if it comes from the target before the timeout.
 
-use super::network::Network;
+use super::limits::{PING_OUTSTANDING_MAX, PINGS_MAX};
 use super::tx::Unreachable;
-use crate::net::limits::{PING_OUTSTANDING_MAX, PINGS_MAX};
 use core::net::IpAddr;
 use rayos_base::fixed::{Full, Table, Vec};
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Sender;
-use rayos_base::report::{Report, Value};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
-
-pub fn report(view: &PingView, report: &mut Report) {
-    let lost = view.sent.saturating_sub(view.received);
-    report
-        .fields("ping")
-        .value("target", format_args!("{}", view.target))
-        .value("size_bytes", view.size)
-        .value("sent", view.sent)
-        .value("received", view.received)
-        .value(
-            "loss_ratio",
-            Value::Ratio {
-                of: u64::from(lost),
-                to: u64::from(view.sent),
-            },
-        )
-        .value("shortest_ns", view.rtt_min)
-        .value("average_ns", view.average)
-        .value("longest_ns", view.rtt_max)
-        .value("deviation_ns", view.deviation);
-    report
-        .fields("remarks")
-        .value("duplicates", view.duplicates)
-        .value("unreachable", view.unreachable)
-        .value("not_sent", view.unsent);
-    if view.received == 0 {
-        let (sent, target) = (view.sent, view.target);
-        match view.error {
-            Some(reason) => report.fail(format_args!(
-                "no reply from {target}: {} ({sent} sent, 0 received)",
-                reason.ping_message()
-            )),
-            None => report.fail(format_args!(
-                "no reply from {target} ({sent} sent, 0 received)"
-            )),
-        }
-    }
-}
 
 /// The parameters of a ping.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -138,19 +98,25 @@ struct Ping {
     sum_squares: u128,
 }
 
-impl Network {
+/// All running pings, and finished ones that have not been collected.
+#[derive(Default)]
+pub struct Pings {
+    pings: Table<Ping, PINGS_MAX>,
+    next_identifier: u16,
+}
+
+impl Pings {
     /// Starts a ping whose statistics are sent to `reply` when it ends.
-    pub fn start_ping(
+    pub fn start(
         &mut self,
         now: Instant,
         request: PingRequest,
         reply: Sender<PingView>,
     ) -> Result<(), &'static str> {
-        let pings = &mut self.stack.pings;
-        pings.next_identifier = pings.next_identifier.wrapping_add(1);
-        let pushed = pings.pings.push(Ping {
+        self.next_identifier = self.next_identifier.wrapping_add(1);
+        let pushed = self.pings.push(Ping {
             reply,
-            identifier: pings.next_identifier,
+            identifier: self.next_identifier,
             view: PingView::of(&request),
             request,
             next_at: now,
@@ -160,16 +126,7 @@ impl Network {
         });
         pushed.map_err(|Full| "too many pings are running; try again later")
     }
-}
 
-/// All running pings, and finished ones that have not been collected.
-#[derive(Default)]
-pub struct Pings {
-    pings: Table<Ping, PINGS_MAX>,
-    next_identifier: u16,
-}
-
-impl Pings {
     /// The next request that is due; call until it returns `None`.
     pub fn next_due(&mut self, now: Instant) -> Option<EchoRequest> {
         self.pings.iter_mut().find_map(|ping| {
@@ -221,7 +178,7 @@ impl Pings {
     }
 
     /// Reports finished pings, and stops those whose receiver was dropped.
-    pub(super) fn report_finished(&mut self) {
+    pub fn report_finished(&mut self) {
         let has_ended = |ping: &Ping| ping.view.is_done || ping.reply.is_closed();
         while let Some(index) = self.pings.iter().position(has_ended)
             && let Some(ping) = self.pings.remove(index)

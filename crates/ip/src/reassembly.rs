@@ -3,8 +3,8 @@
 //! Limits: `REASSEMBLIES_MAX` (the oldest is evicted), `DATAGRAM_BYTES_MAX` and `REASSEMBLY_PIECES_MAX`. Overlapping
 //! fragments invalidate their datagram: none of it is delivered, and its buffer is freed at once.
 
-use super::ip::{Fragment, IpHeader, OutgoingIpHeader};
-use crate::net::limits::{DATAGRAM_BYTES_MAX, REASSEMBLIES_MAX, REASSEMBLY_PIECES_MAX};
+use super::header::{Fragment, IpHeader, OutgoingIpHeader};
+use super::limits::{DATAGRAM_BYTES_MAX, REASSEMBLIES_MAX, REASSEMBLY_PIECES_MAX};
 use core::net::IpAddr;
 use core::ops::Range;
 use rayos_base::fixed::{Table, Vec};

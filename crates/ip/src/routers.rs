@@ -8,7 +8,7 @@
 //! In an advertisement (RFC 4861 4.2, RFC 8106 5.1), invalid prefixes and name servers are skipped. The hop limit is
 //! ignored, since a low one would cut the node off.
 
-use crate::net::limits::{ROUTER_NAME_SERVERS_MAX, ROUTER_PREFIXES_MAX, ROUTERS_MAX};
+use super::limits::{ROUTER_NAME_SERVERS_MAX, ROUTER_PREFIXES_MAX, ROUTERS_MAX};
 use core::net::{IpAddr, Ipv6Addr};
 use rayos_base::fixed::{Full, Vec};
 use rayos_base::time::{Duration, Instant};

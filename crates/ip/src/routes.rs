@@ -2,7 +2,7 @@
 //!
 //! The cache records the destinations whose path MTU is lower than the interface's MTU (RFC 1191, RFC 8201).
 
-use crate::net::limits::{PATH_MTUS_MAX, ROUTES_MAX};
+use super::limits::{PATH_MTUS_MAX, ROUTES_MAX};
 use core::net::IpAddr;
 use rayos_base::fixed::{Full, Table};
 use rayos_base::metric::Usage;

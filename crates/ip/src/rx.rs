@@ -1,18 +1,19 @@
 //! The receive path: from a frame to its protocol, without copying.
 
 use super::counters::DropReason;
-use super::frame_port::remote_port;
+use super::header::{Fragment, IpError, IpHeader};
 use super::icmp::IcmpError;
 use super::interface::{Interface, LOOPBACK, Medium};
-use super::ip::{Fragment, IpError, IpHeader};
+use super::limits::LOOPBACK_FRAMES_MAX;
+use super::nics::NIC_COUNT;
 use super::reassembly::FragmentOutcome;
 use super::stack::ETHERNET_HEADER_BYTES;
 use super::transport::{self, TransportHeader};
 use super::tx::{IpParameters, Tx};
 use super::udp::{Datagram, UdpSocket};
-use crate::handlers::Operation;
 use core::net::IpAddr;
 use core::ops::Range;
+use rayos_base::limits::FRAMES_A_TICK_MAX;
 use rayos_base::network_port::ChecksumStatus;
 use rayos_base::tenant::Tenant;
 use rayos_firewall::Verdict;
@@ -71,8 +72,44 @@ pub struct Rx<'a> {
 }
 
 impl Rx<'_> {
+    /// Reads the NICs round-robin. Returns whether frames may be left in one.
+    pub fn receive_from_nics(&mut self) -> bool {
+        let mut is_empty = [false; NIC_COUNT];
+        for frames in 0..FRAMES_A_TICK_MAX {
+            if !is_empty.contains(&false) || self.tx.stack.udp.should_pause_receive(frames) {
+                break;
+            }
+            for (index, is_empty) in is_empty.iter_mut().enumerate() {
+                if *is_empty {
+                    continue;
+                }
+                let port = self.tx.nics.port(index);
+                let Some((frame, port)) = port.and_then(|it| Some((it.receive()?, it))) else {
+                    *is_empty = true;
+                    continue;
+                };
+                let vm_nics = &mut self.tx.stack.vm_nics;
+                if !vm_nics.is_empty() && vm_nics.deliver(index, frame.bytes(), frame.pending) {
+                    port.recycle(frame);
+                    continue;
+                }
+                self.on_buffer(index, PacketBuffer::from_nic(index, frame));
+            }
+        }
+        is_empty.contains(&false)
+    }
+
+    pub fn receive_from_loopback(&mut self) {
+        for _ in 0..LOOPBACK_FRAMES_MAX {
+            match self.tx.stack.loopback.pop_front() {
+                Some((tenant, buffer)) => self.on_loopback(tenant, buffer),
+                None => break,
+            }
+        }
+    }
+
     /// Delivers a frame to every interface on the port that accepts it.
-    pub(super) fn on_buffer(&mut self, port: usize, buffer: PacketBuffer) {
+    pub fn on_buffer(&mut self, port: usize, buffer: PacketBuffer) {
         let mut recipient = self.next_recipient(port, LOOPBACK + 1, &buffer);
         if recipient.is_none() {
             self.count_stray(port, buffer.bytes());
@@ -131,12 +168,8 @@ impl Rx<'_> {
     }
 
     fn on_ethernet(&mut self, ingress: &Ingress, bytes: &[u8]) -> Disposition {
-        let operation = Operation::NetworkReceive { bytes: bytes.len() };
-        let (now, handlers) = (self.tx.now, &mut self.tx.handlers);
-        let admitted = handlers.admit_frame(now, ingress.tenant, operation, || {
-            remote_port(bytes, Direction::In)
-        });
-        if admitted.is_err() {
+        let tx = &mut self.tx;
+        if !tx.admission.admit_received(tx.now, ingress.tenant, bytes) {
             self.drop_at(ingress.interface, DropReason::Quota);
             return Disposition::Recycle;
         }

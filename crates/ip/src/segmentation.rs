@@ -4,17 +4,15 @@
 //! acknowledged it.
 
 use super::counters::DropReason;
-use super::ip::OutgoingIpHeader;
-use super::network::Nics;
+use super::header::{IPV4_HEADER_BYTES, IPV6_HEADER_BYTES, OutgoingIpHeader};
+use super::nics::{NIC_COUNT, Nics};
 use super::stack::ETHERNET_HEADER_BYTES;
 use super::transport;
 use super::tx::{Hop, IpParameters, Tx, TxPath, write_ethernet};
-use crate::handlers::Operation;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::network_port::{Frame, NicInfo, Offload};
 use rayos_base::tenant::Tenant;
-use rayos_drivers::limits::NETWORK_PORTS_MAX;
 use rayos_socket::checksum::InternetChecksum;
 use rayos_socket::packet::protocol;
 use rayos_tcp::Tcp;
@@ -99,8 +97,8 @@ impl SegmentSink for Tx<'_> {
 
 const fn ip_header_bytes(path: &TxPath) -> usize {
     match path.destination {
-        IpAddr::V4(_) => super::ip::IPV4_HEADER_BYTES,
-        IpAddr::V6(_) => super::ip::IPV6_HEADER_BYTES,
+        IpAddr::V4(_) => IPV4_HEADER_BYTES,
+        IpAddr::V6(_) => IPV6_HEADER_BYTES,
     }
 }
 
@@ -109,7 +107,7 @@ pub struct ScatterGather {
     /// Addresses of chunks that were submitted to a NIC but are not pinned in TCP yet.
     submitted: Vec<usize>,
     /// The number of chunks that each NIC holds.
-    in_flight: [usize; NETWORK_PORTS_MAX],
+    in_flight: [usize; NIC_COUNT],
     pub bytes: u64,
 }
 
@@ -261,14 +259,12 @@ impl Tx<'_> {
         let tail = segment.payload;
         let tail_bytes: usize = tail.iter().map(|it| it.len()).sum();
         let bytes = headers.len() + tail_bytes;
-        let operation = Operation::NetworkSend { bytes };
-        let admitted = self
-            .handlers
-            .admit_frame(self.now, path.tenant, operation, || {
-                Some(segment.flow.remote.port)
-            });
+        let remote_port = segment.flow.remote.port;
+        let is_admitted = self
+            .admission
+            .admit_gathered(self.now, path.tenant, bytes, remote_port);
         let iface = self.stack.interfaces.get_mut(path.interface);
-        let (Ok(_), Some(iface), Some(nic)) = (admitted, iface, self.nics.port(port)) else {
+        let (true, Some(iface), Some(nic)) = (is_admitted, iface, self.nics.port(port)) else {
             self.recycle_frame(port, headers);
             return Err(self.count_drop(path.interface, DropReason::Quota));
         };
@@ -292,7 +288,7 @@ impl Tx<'_> {
 }
 
 /// Adjusts the sequence number and flags for the segment at payload offset `start`.
-pub(super) fn adjust_header(header: &mut [u8], start: usize, is_last: bool) {
+pub fn adjust_header(header: &mut [u8], start: usize, is_last: bool) {
     if let Some(target) = header.get_mut(SEQUENCE)
         && let Ok(bytes) = <[u8; 4]>::try_from(&*target)
     {

@@ -3,10 +3,10 @@
 //! Invariants: an address is used only after duplicate address detection (DAD) has passed; preferred lifetimes are at
 //! most valid lifetimes.
 
+use super::limits::IPV6_ADDRESSES_MAX;
 use super::routers::{
     AdvertisedPrefix, Router, RouterAdvertisement, RouterList, SLAAC_PREFIX_LENGTH, remove, until,
 };
-use crate::net::limits::IPV6_ADDRESSES_MAX;
 use core::net::Ipv6Addr;
 use rayos_base::fixed::Vec;
 use rayos_base::time::{Duration, Instant};

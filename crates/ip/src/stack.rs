@@ -2,38 +2,41 @@
 
 use super::arp::AddressDefence;
 use super::counters::{DropReason, ProtocolStats};
-use super::fabric::FabricHandoff;
 use super::floating::FloatingAddresses;
+use super::handoff::{FabricHandoff, FramePool};
 use super::icmp::{IcmpError, quoted_sequence};
-use super::interface::{Interfaces, LOOPBACK};
+use super::interface::{Interface, Interfaces, LOOPBACK};
+use super::limits::{
+    DATAGRAM_BYTES_MAX, ICMP_ERRORS_PER_S, INTERFACES_MAX, LOOPBACK_FRAME_BYTES,
+    LOOPBACK_FRAMES_MAX, REASSEMBLIES_MAX, ROUTERS_MAX,
+};
 use super::neighbours::{NeighbourCache, NeighbourTimeout};
-use super::network::Nics;
+use super::nics::{FrameAdmission, Nics};
 use super::ping::Pings;
 use super::reassembly::Reassembly;
 use super::routes::{PathMtuCache, RouteEntry, RouteSource, RouteTable};
 use super::rx::{Ingress, Rx};
 use super::segmentation::ScatterGather;
-use super::slaac::SlaacAction;
+use super::slaac::{Slaac, SlaacAction};
 use super::transport;
 use super::tx::{Tx, Unreachable};
 use super::udp::Udp;
 use super::vm_nics::VmNics;
-use crate::handlers::DeviceHandlers;
-use crate::net::limits::{
-    DATAGRAM_BYTES_MAX, ICMP_ERRORS_PER_S, LOOPBACK_FRAME_BYTES, LOOPBACK_FRAMES_MAX,
-    REASSEMBLIES_MAX,
-};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv6Addr};
+use rayos_base::fixed::Full;
+use rayos_base::measurement::{MeasurementVisitor, Value, emit};
+use rayos_base::metric::Usage;
 use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_base::token_bucket::TokenBucket;
 use rayos_dhcp::{DhcpClients, DhcpOutputs};
-use rayos_firewall::Firewall;
 use rayos_firewall::parser::PortableRule;
+use rayos_firewall::{Firewall, Rule};
 use rayos_socket::address::Prefix;
 use rayos_socket::packet::Direction;
 use rayos_socket::packet_buffer::{PacketBuffer, PacketPool, PacketPools};
@@ -43,6 +46,8 @@ use rayos_tcp::segment::SendError;
 pub(crate) const ETHERNET_HEADER_BYTES: usize = 14;
 /// Number of large buffers reserved for fragmenting outgoing datagrams. Reassembly cannot use them.
 const LONG_FRAMES_FOR_SENDING: usize = 2;
+/// The index for an interface that does not exist. No packet has it.
+const ABSENT_INTERFACE: usize = INTERFACES_MAX;
 
 pub struct Stack {
     pub interfaces: Interfaces,
@@ -76,7 +81,7 @@ pub struct Stack {
 
 impl Stack {
     /// Creates the stack and allocates its tables and pools. The seed must be secret.
-    pub fn new(seed: u64, flows: rayos_firewall::FlowLimits) -> Self {
+    pub fn new(seed: u64, flows: rayos_firewall::FlowLimits, pool: Box<dyn FramePool>) -> Self {
         let mut prng = Prng::new(seed);
         let mut firewall = Firewall::new(prng.next_u64(), flows);
         firewall.set_loopback(LOOPBACK, true);
@@ -96,7 +101,7 @@ impl Stack {
             firewall,
             rules: Vec::new(),
             vm_nics: VmNics::default(),
-            handoff: FabricHandoff::default(),
+            handoff: FabricHandoff::new(pool),
             scatter_gather: ScatterGather::default(),
             pools: PacketPools {
                 short: PacketPool::new(LOOPBACK_FRAMES_MAX, LOOPBACK_FRAME_BYTES),
@@ -111,28 +116,30 @@ impl Stack {
         }
     }
 
+    #[inline]
     pub fn tx<'a>(
         &'a mut self,
         now: Instant,
         nics: &'a mut dyn Nics,
-        handlers: &'a mut DeviceHandlers,
+        admission: &'a mut dyn FrameAdmission,
     ) -> Tx<'a> {
         Tx {
             stack: self,
             nics,
-            handlers,
+            admission,
             now,
         }
     }
 
+    #[inline]
     pub fn rx<'a>(
         &'a mut self,
         tcp: &'a mut Tcp,
         now: Instant,
         nics: &'a mut dyn Nics,
-        handlers: &'a mut DeviceHandlers,
+        admission: &'a mut dyn FrameAdmission,
     ) -> Rx<'a> {
-        let tx = self.tx(now, nics, handlers);
+        let tx = self.tx(now, nics, admission);
         Rx { tx, tcp }
     }
 
@@ -149,10 +156,103 @@ impl Stack {
         self.next_identification = self.next_identification.wrapping_add(1);
         self.next_identification
     }
+
+    /// Adds an interface, and puts the rules that name it in force before its first packet.
+    pub fn add_interface(&mut self, interface: Interface) -> Result<usize, Full> {
+        let index = self.interfaces.add(interface)?;
+        if self.rules.iter().any(|it| it.interface.is_some()) {
+            self.bind_rules();
+        }
+        Ok(index)
+    }
+
+    pub fn bind_rules(&mut self) {
+        let index_of = |name: &String| self.interfaces.find(name).unwrap_or(ABSENT_INTERFACE);
+        let rules = Vec::from_iter(self.rules.iter().map(|it| Rule {
+            interface: it.interface.as_ref().map(index_of).or(it.rule.interface),
+            ..it.rule
+        }));
+        self.firewall.set_rules(&rules);
+    }
+
+    pub fn next_deadline(&self) -> Option<Instant> {
+        if !self.loopback.is_empty() {
+            return Some(Instant::ZERO);
+        }
+        let interfaces = self.interfaces.iter();
+        let interfaces = interfaces.filter(|(_, iface)| iface.is_up);
+        let addresses = interfaces.filter_map(|(_, iface)| iface.slaac.next_deadline());
+        let own = [
+            self.dhcp.next_deadline(),
+            self.neighbours.next_deadline(),
+            self.reassembly.next_deadline(),
+            self.pings.next_deadline(),
+            self.firewall.next_deadline(),
+        ];
+        own.into_iter().flatten().chain(addresses).min()
+    }
+
+    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+        let interfaces = &self.interfaces;
+        visit(&usage!(INTERFACES_MAX, used: interfaces.len(), refused: interfaces.refused_count()));
+        let slaac = || interfaces.iter().map(|(_, iface)| &iface.slaac);
+        let routers = slaac().map(|slaac| slaac.routers().count()).max();
+        let refused = slaac().map(Slaac::refused_count).sum::<u64>();
+        visit(&usage!(ROUTERS_MAX, used: routers.unwrap_or(0), refused: refused));
+        visit(&self.routes.usage());
+        self.neighbours.visit_usages(visit);
+        visit(&self.path_mtus.usage());
+        visit(&self.reassembly.usage());
+        self.udp.visit_usages(visit);
+        visit(&self.pings.usage());
+        visit(&self.pools.short.usage("LOOPBACK_FRAMES_MAX"));
+        self.firewall.visit_usages(visit);
+        self.vm_nics.visit_usages(visit);
+        self.dhcp.visit_usages(visit);
+    }
+
+    pub fn visit_measurements(&self, visit: &mut MeasurementVisitor<'_>) {
+        for (_, interface) in self.interfaces.iter() {
+            let (labels, counters) = (&[("interface", &*interface.name)], &interface.counters);
+            counters.visit(labels, visit);
+            let dropped = counters.received_drops.total() + counters.sent_drops.total();
+            let overflows =
+                counters.received_drops.overflow_count() + counters.sent_drops.overflow_count();
+            let measured = [
+                (
+                    "interface_dropped",
+                    "Frames and packets that an interface has dropped.",
+                    Value::Counter(dropped),
+                ),
+                (
+                    "interface_dropped_for_room",
+                    "Those of them that found a queue or a table full.",
+                    Value::Counter(overflows),
+                ),
+            ];
+            emit(labels, visit, &measured);
+        }
+        for (name, counters) in self.protocols.by_protocol() {
+            counters.visit(&[("protocol", name)], visit);
+        }
+    }
 }
 
 impl Rx<'_> {
-    pub(super) fn step_neighbours(&mut self) {
+    /// Runs expired timers.
+    pub fn step(&mut self) {
+        let now = self.tx.now;
+        self.step_neighbours();
+        self.step_interfaces();
+        self.step_reassembly();
+        self.step_pings();
+        for interface in self.tx.stack.dhcp.due_interfaces(now).iter().flatten() {
+            self.step_dhcp(*interface, rayos_dhcp::DhcpInput::Timer);
+        }
+        self.tx.stack.firewall.step(now);
+    }
+
+    fn step_neighbours(&mut self) {
         let now = self.tx.now;
         while let Some(timeout) = self.tx.stack.neighbours.poll_timeout(now) {
             match timeout {
@@ -192,7 +292,7 @@ impl Rx<'_> {
         self.notify_unreachable(tenant, &quoted, quoted_sequence(packet), Unreachable::Host);
     }
 
-    pub(super) fn step_interfaces(&mut self) {
+    fn step_interfaces(&mut self) {
         let now = self.tx.now;
         for index in 0..self.tx.stack.interfaces.len() {
             while let Some(iface) = self.tx.stack.interfaces.get_mut(index)
@@ -240,7 +340,7 @@ impl Rx<'_> {
         }
     }
 
-    pub(super) fn step_reassembly(&mut self) {
+    fn step_reassembly(&mut self) {
         let now = self.tx.now;
         while let Some(abandoned) = self.tx.stack.reassembly.pop_expired(now) {
             let index = abandoned.interface;
@@ -259,7 +359,7 @@ impl Rx<'_> {
         }
     }
 
-    pub(super) fn step_pings(&mut self) {
+    fn step_pings(&mut self) {
         let now = self.tx.now;
         while let Some(due) = self.tx.stack.pings.next_due(now) {
             if let Err(error) = self.tx.send_echo(&due) {

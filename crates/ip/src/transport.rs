@@ -1,7 +1,7 @@
 //! Transport headers: ports, flags, ICMP types and checksums.
 
+use super::header::IpHeader;
 use super::icmp::word;
-use super::ip::IpHeader;
 use core::net::IpAddr;
 use rayos_base::network_port::Offload;
 use rayos_base::tenant::Tenant;

@@ -1,16 +1,14 @@
 //! The transmit path: builds packets in place, checks them and submits them.
 
 use super::counters::DropReason;
-use super::fabric::{NIC_COUNT, POOL_OWNER};
-use super::frame_port::remote_port;
+use super::handoff::POOL_OWNER;
+use super::header::{Fragment, HOP_LIMIT, OutgoingIpHeader};
 use super::interface::{LOOPBACK, Medium};
-use super::ip::{Fragment, HOP_LIMIT, OutgoingIpHeader};
+use super::limits::LOOPBACK_FRAMES_MAX;
 use super::neighbours::{NeighbourLookup, PendingPacket};
-use super::network::Nics;
+use super::nics::{FrameAdmission, NIC_COUNT, Nics};
 use super::stack::{ETHERNET_HEADER_BYTES, Stack};
 use super::transport::{self, TransportHeader};
-use crate::handlers::{DeviceHandlers, Operation};
-use crate::net::limits::LOOPBACK_FRAMES_MAX;
 use core::net::IpAddr;
 use rayos_base::network_port::{Frame, NicInfo, Offload};
 use rayos_base::tenant::Tenant;
@@ -27,7 +25,7 @@ use smoltcp::wire::{EthernetAddress, EthernetFrame, EthernetProtocol};
 pub struct Tx<'a> {
     pub stack: &'a mut Stack,
     pub nics: &'a mut dyn Nics,
-    pub handlers: &'a mut DeviceHandlers,
+    pub admission: &'a mut dyn FrameAdmission,
     pub now: Instant,
 }
 
@@ -81,18 +79,19 @@ impl IpParameters {
     }
 }
 
-impl Tx<'_> {
+impl Stack {
     /// Finds the path to `destination`; `on` selects the interface for multicast and link-local addresses.
     pub fn path(
         &self,
+        now: Instant,
         tenant: Tenant,
         source: Option<IpAddr>,
         destination: IpAddr,
         on: Option<usize>,
     ) -> Option<TxPath> {
-        let interfaces = &self.stack.interfaces;
+        let interfaces = &self.interfaces;
         // A floating address may migrate, so local clients treat it as if it were on another node.
-        let node = self.stack.floating.routes.get(&destination).copied();
+        let node = self.floating.routes.get(&destination).copied();
         if let Some(owner) = interfaces.find_by_address(tenant, destination) {
             let interface = interfaces.get(node.map_or(LOOPBACK, |_| owner))?;
             return Some(TxPath {
@@ -113,7 +112,7 @@ impl Tx<'_> {
         let (index, hop) = self.next_hop(node.unwrap_or(destination), is_usable)?;
         let interface = interfaces.get(index)?;
         let mtu = interface.mtu_to(destination);
-        let path_mtu = self.stack.path_mtus.get(self.now, destination);
+        let path_mtu = self.path_mtus.get(now, destination);
         let gateway = match hop {
             Hop::Neighbour(gateway) => Some(gateway),
             Hop::Loopback | Hop::Direct(_) => None,
@@ -133,7 +132,7 @@ impl Tx<'_> {
         destination: IpAddr,
         is_usable: impl Fn(usize) -> bool,
     ) -> Option<(usize, Hop)> {
-        let first_usable = || (1..self.stack.interfaces.len()).find(|index| is_usable(*index));
+        let first_usable = || (1..self.interfaces.len()).find(|index| is_usable(*index));
         let broadcast = Hop::Direct(EthernetAddress::BROADCAST);
         match destination {
             _ if destination.is_unspecified() => None,
@@ -145,8 +144,8 @@ impl Tx<'_> {
                 Some((first_usable()?, Hop::Neighbour(destination)))
             }
             _ => {
-                let route = self.stack.routes.find(destination, is_usable)?;
-                let interface = self.stack.interfaces.get(route.interface)?;
+                let route = self.routes.find(destination, is_usable)?;
+                let interface = self.interfaces.get(route.interface)?;
                 let hop = match (route.gateway, destination) {
                     (Some(gateway), _) => Hop::Neighbour(gateway),
                     (None, IpAddr::V4(ip)) if interface.is_broadcast(ip) => broadcast,
@@ -155,6 +154,20 @@ impl Tx<'_> {
                 Some((route.interface, hop))
             }
         }
+    }
+}
+
+impl Tx<'_> {
+    /// Like `Stack::path`, at the current time.
+    #[inline]
+    pub fn path(
+        &self,
+        tenant: Tenant,
+        source: Option<IpAddr>,
+        destination: IpAddr,
+        on: Option<usize>,
+    ) -> Option<TxPath> {
+        self.stack.path(self.now, tenant, source, destination, on)
     }
 
     pub fn nic_info(&mut self, interface: usize) -> Option<NicInfo> {
@@ -196,7 +209,7 @@ impl Tx<'_> {
     }
 
     /// Sends a packet and ignores errors, which are already counted as drops.
-    pub(super) fn send_best_effort(
+    pub fn send_best_effort(
         &mut self,
         path: &TxPath,
         content: IpParameters,
@@ -359,7 +372,8 @@ impl Tx<'_> {
     }
 
     /// Returns a frame to its owner. A port outlives its device, so this works even if the NIC was unplugged.
-    pub(super) fn recycle_frame(&mut self, owner: usize, frame: Frame) {
+    #[inline]
+    pub fn recycle_frame(&mut self, owner: usize, frame: Frame) {
         if owner == POOL_OWNER {
             self.stack.handoff.pool.put(frame);
         } else if let Some(port) = self.nics.port(owner) {
@@ -368,7 +382,7 @@ impl Tx<'_> {
     }
 
     /// Writes the Ethernet header and submits the packet, or queues it until the next hop is resolved.
-    pub(super) fn resolve_and_send(
+    pub fn resolve_and_send(
         &mut self,
         path: &TxPath,
         mut buffer: PacketBuffer,
@@ -441,15 +455,11 @@ impl Tx<'_> {
     ) -> Result<(), SendError> {
         let bytes = buffer.bytes().len();
         let iface = &mut self.stack.interfaces[interface];
-        if let Medium::Port(_) = iface.medium {
-            let operation = Operation::NetworkSend { bytes };
-            let admitted = self.handlers.admit_frame(self.now, tenant, operation, || {
-                remote_port(buffer.bytes(), Direction::Out)
-            });
-            if admitted.is_err() {
-                self.recycle(buffer);
-                return Err(self.count_drop(interface, DropReason::Quota));
-            }
+        if let Medium::Port(_) = iface.medium
+            && !self.admission.admit_sent(self.now, tenant, buffer.bytes())
+        {
+            self.recycle(buffer);
+            return Err(self.count_drop(interface, DropReason::Quota));
         }
         iface.counters.sent_frames += 1;
         iface.counters.sent_bytes += bytes as u64;

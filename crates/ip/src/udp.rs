@@ -5,9 +5,9 @@
 //! consumers cannot hold all of a NIC's buffers.
 
 use super::dhcp::write_udp;
-use super::ip::HOP_LIMIT;
+use super::header::HOP_LIMIT;
+use super::limits::{UDP_HELD_MAX, UDP_QUEUE_MAX, UDP_SOCKETS_MAX};
 use super::tx::{IpParameters, Tx};
-use crate::net::limits::{UDP_HELD_MAX, UDP_QUEUE_MAX, UDP_SOCKETS_MAX};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::net::IpAddr;
@@ -53,6 +53,7 @@ pub struct Datagram {
 }
 
 impl Datagram {
+    #[inline]
     pub fn payload(&self) -> &[u8] {
         self.buffer
             .bytes()
@@ -107,6 +108,7 @@ impl Udp {
     /// received in this tick.
     ///
     /// Each tick may always receive as many frames as one queue holds, so an unread socket does not stall the others.
+    #[inline]
     pub const fn should_pause_receive(&self, frames: usize) -> bool {
         frames >= UDP_QUEUE_MAX && self.held >= UDP_QUEUE_MAX
     }

@@ -3,14 +3,13 @@
 //! Limits: `STATIONS_MAX` VM NICs, with `STATION_FRAMES_MAX` queued frames each; further frames are dropped and
 //! counted.
 
-use super::network::{Network, Nics};
-use crate::handlers::DeviceHandlers;
+use super::interface::NicLinks;
+use super::nics::NIC_COUNT;
+use super::rx::Rx;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use rayos_base::metric::Usage;
 use rayos_base::network_port::{ChecksumStatus, Frame, NetworkPort, Offload};
-use rayos_base::time::Instant;
-use rayos_drivers::limits::NETWORK_PORTS_MAX;
 use rayos_socket::packet_buffer::PacketBuffer;
 use smoltcp::wire::{EthernetAddress, EthernetFrame};
 
@@ -22,7 +21,7 @@ limits! {
 }
 
 /// The maximum number of bytes in a VM's receive queue. A single coalesced segment can take 64 KiB.
-pub(crate) const VM_QUEUE_BYTES_MAX: usize = 1 << 20;
+pub const VM_QUEUE_BYTES_MAX: usize = 1 << 20;
 
 /// A frame for a VM, together with the offload work that has not been done on it yet.
 pub struct VmFrame {
@@ -57,7 +56,7 @@ pub struct VmNics {
 }
 
 impl VmNics {
-    pub(super) fn add(&mut self, port: usize, mac: [u8; 6]) -> Result<(), &'static str> {
+    pub fn add(&mut self, port: usize, mac: [u8; 6]) -> Result<(), &'static str> {
         if self.entries.len() == STATIONS_MAX {
             self.refused += 1;
             return Err("too many virtual machines have a network card; see limits");
@@ -90,14 +89,14 @@ impl VmNics {
     }
 
     /// Queues a frame for one VM; `None` if the VM is unknown or its queue is full.
-    pub(super) fn deliver_to(&mut self, mac: [u8; 6], frame: &Frame) -> Option<()> {
+    pub fn deliver_to(&mut self, mac: [u8; 6], frame: &Frame) -> Option<()> {
         let vm_nic = self.entries.iter_mut().find(|it| it.mac.0 == mac)?;
         let queued = vm_nic.enqueue(frame.bytes(), frame.pending);
         self.dropped += u64::from(queued.is_none());
         queued
     }
 
-    pub(super) fn any_on_port(&self, port: usize) -> bool {
+    pub fn any_on_port(&self, port: usize) -> bool {
         self.entries.iter().any(|it| it.port == port)
     }
 
@@ -112,28 +111,27 @@ impl VmNics {
             STATION_FRAMES_MAX, used: longest.unwrap_or(0), refused: self.dropped
         ));
     }
-}
 
-impl Network {
     /// Bridges a VM NIC to the named port.
-    pub fn attach_vm_nic(&mut self, port: &str, mac: [u8; 6]) -> Result<(), &'static str> {
-        let named = |index: &usize| self.links.nic_states[*index].is_some_and(|it| it.name == port);
-        let port = (0..NETWORK_PORTS_MAX).find(named);
+    pub fn attach(
+        &mut self,
+        links: &NicLinks,
+        port: &str,
+        mac: [u8; 6],
+    ) -> Result<(), &'static str> {
+        let named = |index: &usize| links.nic_states[*index].is_some_and(|it| it.name == port);
+        let port = (0..NIC_COUNT).find(named);
         let port = port.ok_or("no network port has that name; see net interfaces")?;
-        self.stack.vm_nics.add(port, mac)
+        self.add(port, mac)
     }
 
-    pub fn detach_vm_nic(&mut self, mac: [u8; 6]) {
-        if let Some(fabric) = &mut self.fabric {
-            fabric.detach_workload(mac);
-        }
-        let vm_nics = &mut self.stack.vm_nics.entries;
-        vm_nics.retain(|it| it.mac.0 != mac);
+    pub fn detach(&mut self, mac: [u8; 6]) {
+        self.entries.retain(|it| it.mac.0 != mac);
     }
 
     /// Dequeues the oldest frame for a VM.
-    pub fn take_vm_frame(&mut self, mac: [u8; 6]) -> Option<VmFrame> {
-        let mut vm_nics = self.stack.vm_nics.entries.iter_mut();
+    pub fn take_frame(&mut self, mac: [u8; 6]) -> Option<VmFrame> {
+        let mut vm_nics = self.entries.iter_mut();
         let vm_nic = vm_nics.find(|it| it.mac.0 == mac)?;
         let delivery = vm_nic.inbox.pop_front()?;
         vm_nic.inbox_bytes -= delivery.bytes.len();
@@ -141,67 +139,65 @@ impl Network {
     }
 
     /// The largest TSO frame that a VM may send; 0 if its port has no TSO.
-    pub fn vm_tso_bytes_max(&self, mac: [u8; 6]) -> usize {
-        let mut vm_nics = self.stack.vm_nics.entries.iter();
+    pub fn tso_bytes_max(&self, links: &NicLinks, mac: [u8; 6]) -> usize {
+        let mut vm_nics = self.entries.iter();
         let vm_nic = vm_nics.find(|it| it.mac.0 == mac);
         // TSO is always available on a virtual network, which falls back to software segmentation.
-        if vm_nic.is_some_and(|it| it.port >= NETWORK_PORTS_MAX) {
+        if vm_nic.is_some_and(|it| it.port >= NIC_COUNT) {
             return u16::MAX.into();
         }
-        let facts = vm_nic.and_then(|it| *self.links.nic_states.get(it.port)?);
+        let facts = vm_nic.and_then(|it| *links.nic_states.get(it.port)?);
         facts.map_or(0, |it| it.tso_bytes_max)
     }
 
-    pub fn has_vm_frame(&self, mac: [u8; 6]) -> bool {
-        let mut vm_nics = self.stack.vm_nics.entries.iter();
+    pub fn has_frame(&self, mac: [u8; 6]) -> bool {
+        let mut vm_nics = self.entries.iter();
         vm_nics.any(|it| it.mac.0 == mac && !it.inbox.is_empty())
     }
+}
 
+impl Rx<'_> {
     /// Delivers a VM's frame to the node, other VMs or the wire. Frames whose source is not a VM's address are dropped.
     /// Returns false if the port has no free buffer.
+    ///
+    /// If the VM is on a virtual network, `switch` forwards the frame. It gets the port index of the gateway.
     pub fn send_from_vm(
-        &mut self,
-        now: Instant,
-        nics: &mut dyn Nics,
-        handlers: &mut DeviceHandlers,
+        mut self,
         bytes: &[u8],
         offload: Offload,
+        switch: impl FnOnce(Self, usize) -> bool,
     ) -> bool {
         let Ok(frame) = EthernetFrame::new_checked(bytes) else {
             return true;
         };
         let (to, from) = (frame.dst_addr(), frame.src_addr());
-        let mut vm_nics = self.stack.vm_nics.entries.iter();
+        let mut vm_nics = self.tx.stack.vm_nics.entries.iter();
         let Some(port) = vm_nics.find(|it| it.mac == from).map(|it| it.port) else {
             return true;
         };
-        if port >= NETWORK_PORTS_MAX {
-            let rx = self.stack.rx(&mut self.tcp, now, nics, handlers);
-            let fabric = self.fabric.as_mut();
-            return fabric.is_some_and(|it| it.switch_from_workload(rx, port, bytes, offload));
+        if port >= NIC_COUNT {
+            return switch(self, port);
         }
-        if self.stack.vm_nics.deliver(port, bytes, offload) {
+        if self.tx.stack.vm_nics.deliver(port, bytes, offload) {
             return true;
         }
-        let interfaces = &self.stack.interfaces;
+        let interfaces = &self.tx.stack.interfaces;
         let is_ours = interfaces.iter().any(|(_, iface)| iface.mac == to);
-        if !is_ours && let Some(port) = nics.port(port) {
+        if !is_ours && let Some(port) = self.tx.nics.port(port) {
             match copy(port, bytes) {
                 Some(frame) => port.transmit(frame, offload),
                 None => return to.is_multicast(),
             }
         }
         let frame = match is_ours || to.is_multicast() {
-            true => nics.port(port).and_then(|port| copy(port, bytes)),
+            true => self.tx.nics.port(port).and_then(|port| copy(port, bytes)),
             false => None,
         };
         if let Some(mut frame) = frame {
             if offload != Offload::None {
                 frame.checksums = ChecksumStatus::Trusted;
             }
-            self.stack
-                .rx(&mut self.tcp, now, nics, handlers)
-                .on_buffer(port, PacketBuffer::from_nic(port, frame));
+            self.on_buffer(port, PacketBuffer::from_nic(port, frame));
         }
         true
     }

@@ -3,15 +3,23 @@
 //! Limits: one request at a time, with a timeout of `REPLY_TIMEOUT`.
 //! Invariants: a server that denies access is not queried again; failures back off exponentially, up to `INTERVAL_MAX`
 //! (RFC 4330, 10).
+#![cfg_attr(target_os = "none", no_std)]
+#![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
 
+extern crate alloc;
+#[macro_use]
+extern crate rayos_base;
+
+mod key;
 pub mod message;
 
-use crate::config::values::NtpKey;
-use crate::config::{BootView, TimeServers};
+pub use key::NtpKey;
+
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr};
 use message::NtpError;
-use rayos_base::fixed::Vec;
+use rayos_base::fixed::{Text, Vec};
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_clock::{ClockAdjustment, TimeSource, WallClock};
@@ -22,6 +30,11 @@ use rayos_socket::datagram::{DatagramSockets, SocketId};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::Streams;
 
+limits! {
+    /// Length of a time server's name in the settings, in bytes.
+    TIME_SERVER_NAME_MAX = 64;
+}
+
 const PORT: u16 = 123;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The retry delay when a request cannot be sent because the node has no address or is resolving a neighbour.
@@ -30,6 +43,9 @@ const INTERVAL_MIN: Duration = Duration::from_secs(16);
 const INTERVAL_MAX: Duration = Duration::from_secs(1024);
 /// The maximum number of replies examined per step. It limits the time spent on forged replies.
 const REPLIES_PER_STEP: usize = 16;
+
+/// Names or addresses of time servers; `None` leaves the choice to the DHCP server.
+pub type TimeServers = Option<Vec<Text<TIME_SERVER_NAME_MAX>, LEASE_ADDRESSES_MAX>>;
 
 pub struct TimeKeeper {
     pub clock: WallClock,
@@ -41,14 +57,17 @@ pub struct TimeKeeper {
 impl TimeKeeper {
     /// Creates the wall clock and its SNTP client. The initial time comes from the real-time clock, if there is one.
     /// `seed` must be unpredictable.
-    pub fn new(seed: u64, boot: &BootView) -> Self {
+    pub fn new(
+        seed: u64,
+        servers: TimeServers,
+        key: Option<NtpKey>,
+        rtc: Option<(Instant, WallTime)>,
+    ) -> Self {
         let mut clock = WallClock::default();
-        let mut client = NtpClient::new(seed, boot.config.time_servers.clone());
-        client.key.clone_from(&boot.config.time_key);
+        let mut client = NtpClient::new(seed, servers);
+        client.key = key;
         Self {
-            adjustment: boot
-                .rtc
-                .map(|(at, time)| clock.set(at, time, TimeSource::Rtc)),
+            adjustment: rtc.map(|(at, time)| clock.set(at, time, TimeSource::Rtc)),
             clock,
             client,
         }

@@ -1,6 +1,6 @@
 //! Writes and parses NTP messages (RFC 5905, 7.3).
 
-use crate::config::values::NtpKey;
+use crate::NtpKey;
 use alloc::vec::Vec;
 use rayos_base::codec::{BIG_ENDIAN, ByteReader, ReadError};
 use rayos_base::time::Duration;

@@ -2,9 +2,9 @@
 
 use super::message::tests::reply;
 use super::message::{NtpError, with_mac};
-use super::{NtpClient, NtpContext, NtpSample, NtpStatus};
-use crate::config::Config;
+use super::{NtpClient, NtpContext, NtpKey, NtpSample, NtpStatus, TimeServers};
 use core::net::{IpAddr, Ipv4Addr};
+use rayos_base::fixed::Text;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_time::WallTime;
 use rayos_dns::Resolver;
@@ -31,10 +31,10 @@ struct Rig {
 type SentRequest = (SocketId, IpAddr, u64);
 
 impl Rig {
-    fn new(settings: &str, leased: &[Ipv4Addr]) -> Self {
+    fn new(configured: TimeServers, leased: &[Ipv4Addr]) -> Self {
         Self {
             now: Instant::ZERO,
-            client: NtpClient::new(1, Config::parse(settings).time_servers),
+            client: NtpClient::new(1, configured),
             leased: leased.into(),
             resolver: Resolver::new(1),
             wire: MemoryDatagrams::default(),
@@ -78,7 +78,7 @@ impl Rig {
 
 #[test]
 fn the_sample_adds_half_the_round_trip() {
-    let mut rig = Rig::new("", &[FIRST]);
+    let mut rig = Rig::new(None, &[FIRST]);
     let (request, _) = rig.next_request();
     rig.now = rig.now + Duration::from_millis(1_200);
     // One second of the round trip is the server's processing time.
@@ -93,7 +93,7 @@ fn the_sample_adds_half_the_round_trip() {
 
 #[test]
 fn forged_answers_change_nothing() {
-    let mut rig = Rig::new("", &[FIRST]);
+    let mut rig = Rig::new(None, &[FIRST]);
     let (request, _) = rig.next_request();
     let good = reply(request.2, TIME);
     assert_eq!(rig.answer(request, &reply(request.2 ^ 1, TIME)), None);
@@ -105,7 +105,7 @@ fn forged_answers_change_nothing() {
 
 #[test]
 fn silent_servers_are_queried_round_robin_with_back_off() {
-    let mut rig = Rig::new("", &[FIRST, SECOND]);
+    let mut rig = Rig::new(None, &[FIRST, SECOND]);
     let mut gaps = Vec::new();
     for attempt in 0..9 {
         let ((_, server, _), gap) = rig.next_request();
@@ -120,7 +120,7 @@ fn silent_servers_are_queried_round_robin_with_back_off() {
 
 #[test]
 fn a_server_that_refuses_is_not_asked_again() {
-    let mut rig = Rig::new("", &[FIRST, SECOND]);
+    let mut rig = Rig::new(None, &[FIRST, SECOND]);
     let (request, _) = rig.next_request();
     let mut kiss = reply(request.2, TIME);
     kiss[1] = 0;
@@ -133,7 +133,9 @@ fn a_server_that_refuses_is_not_asked_again() {
 
 #[test]
 fn a_configured_name_is_resolved_and_overrides_the_lease() {
-    let mut rig = Rig::new("ntp=time.test", &[FIRST]);
+    let mut names = rayos_base::fixed::Vec::new();
+    names.push(Text::truncated("time.test")).unwrap();
+    let mut rig = Rig::new(Some(names), &[FIRST]);
     assert_eq!(rig.step(), None);
     let servers = [rig::FIRST_SERVER];
     let (now, wire, streams) = (rig.now, &mut rig.wire, &mut rig.streams);
@@ -153,7 +155,7 @@ fn a_configured_name_is_resolved_and_overrides_the_lease() {
 
 #[test]
 fn without_a_server_the_client_stays_idle() {
-    for settings in ["", "ntp=off"] {
+    for settings in [None, Some(Default::default())] {
         let mut rig = Rig::new(settings, &[]);
         assert_eq!(rig.step(), None);
         assert_eq!(rig.client.next_deadline(), None);
@@ -163,9 +165,8 @@ fn without_a_server_the_client_stays_idle() {
 
 #[test]
 fn with_a_key_only_authenticated_replies_are_accepted() {
-    let key =
-        |id, digit: &str| Config::parse(&format!("ntp-key={id}:{}", digit.repeat(32))).time_key;
-    let mut rig = Rig::new("", &[FIRST]);
+    let key = |id, digit: &str| NtpKey::parse(&format!("{id}:{}", digit.repeat(32))).ok();
+    let mut rig = Rig::new(None, &[FIRST]);
     rig.client.key = key(7, "a");
     let (request, _) = rig.next_request();
     let mut kiss = reply(request.2, TIME);

@@ -3,13 +3,14 @@
 use crate::{Harness, accepted, messages, padded};
 use rayos_base::network_port::NetworkPort;
 use rayos_base::time::{Duration, Instant};
+use rayos_fabric::names::NameQuery;
+use rayos_fabric::spanning_tree::Bpdu;
+use rayos_ip::mdns;
+use rayos_ip::nics::Nics;
 use rayos_kernel::config::Config;
-use rayos_kernel::config::values::NtpKey;
 use rayos_kernel::handlers::DeviceHandlers;
-use rayos_kernel::net::fabric::names::NameQuery;
-use rayos_kernel::net::fabric::spanning_tree::Bpdu;
-use rayos_kernel::net::network::{Network, NetworkConfig, Nics};
-use rayos_kernel::net::{mdns, ntp};
+use rayos_kernel::net::network::{Network, NetworkConfig};
+use rayos_ntp::NtpKey;
 use rayos_sim::segment::{Segment, SegmentPort};
 use rayos_socket::checksum::{InternetChecksum, checksum};
 use std::net::IpAddr;
@@ -43,10 +44,10 @@ fn ntp_reply(input: &[u8]) -> Option<()> {
         bytes: [7; 16],
     };
     assert!(
-        ntp::message::parse_signed(input, 1, Some(&key)).is_err(),
+        rayos_ntp::message::parse_signed(input, 1, Some(&key)).is_err(),
         "forged signature"
     );
-    accepted(ntp::message::parse(input, 1))
+    accepted(rayos_ntp::message::parse(input, 1))
 }
 
 fn dns_query(input: &[u8]) -> Option<()> {

@@ -5,11 +5,8 @@
 //! hosts probe.
 
 pub mod message;
-mod subsystem;
 #[cfg(test)]
 mod tests;
-
-pub use subsystem::Mdns;
 
 use self::message::{MdnsMessage, Record, TTL_SECS, address_record};
 use alloc::format;

@@ -63,7 +63,7 @@ fn a_flood_from_unknown_hosts_causes_bounded_solicitations() {
         let sent = rig.inject(&ipv4([10, 0, 0, host], 1, (0, 0, false), &echo(8)));
         solicitations += sent.len();
     }
-    assert_eq!(solicitations, crate::net::limits::NEIGHBOURS_ASKED_MAX);
+    assert_eq!(solicitations, crate::limits::NEIGHBOURS_ASKED_MAX);
     rig.run_for(Duration::from_secs(10));
     rig.assert_no_leaks();
 }
@@ -104,7 +104,7 @@ fn a_fragment_flood_stays_within_the_reassembly_limit() {
         let bytes = std::vec![7; 8 * (1 + prng.below(20) as usize)];
         rig.inject(&ipv4(PEER_IP, 17, fragment, &bytes));
     }
-    assert!(rig.network.stack.pools.long.used() <= crate::net::limits::REASSEMBLIES_MAX);
+    assert!(rig.stack.pools.long.used() <= crate::limits::REASSEMBLIES_MAX);
     rig.run_for(Duration::from_secs(31));
     rig.assert_no_leaks();
 }
@@ -113,7 +113,7 @@ fn a_fragment_flood_stays_within_the_reassembly_limit() {
 fn all_datagrams_in_a_full_reassembly_table_can_complete() {
     let mut rig = Rig::with_peer();
     let request = echo(24);
-    let ids = 0..crate::net::limits::REASSEMBLIES_MAX as u16;
+    let ids = 0..crate::limits::REASSEMBLIES_MAX as u16;
     for id in ids.clone() {
         rig.inject(&ipv4(PEER_IP, 1, (id, 0, true), &request[..16]));
     }

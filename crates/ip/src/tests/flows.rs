@@ -31,7 +31,7 @@ fn a_ping_flood_does_not_lock_out_other_hosts() {
     let mut rig = Rig::new();
     rig.port.are_checksums_trusted = true;
     rig.introduce_peer();
-    let flows = rig.network.firewall().flows().capacity() as u16;
+    let flows = rig.stack.firewall.flows().capacity() as u16;
     // Send everything twice, so that the flows count as established.
     for _ in 0..2 {
         for identifier in 0..2 * flows {
@@ -43,7 +43,7 @@ fn a_ping_flood_does_not_lock_out_other_hosts() {
     let other = [10, 0, 0, 3];
     // The reply waits for address resolution, so the ARP request is sent first.
     assert_eq!(rig.inject(&ping(other, 7)).len(), 1);
-    let flows = rig.network.firewall().flows();
+    let flows = rig.stack.firewall.flows();
     assert!(
         flows
             .flows_per_remote()
@@ -58,7 +58,7 @@ fn a_connection_survives_flow_removal_and_a_deny_all_rule() {
     rig.introduce_peer();
     let now = rig.now;
     let remote = Endpoint::new(PEER_IP.into(), 443);
-    let tcp = rig.network.tcp_mut();
+    let tcp = &mut rig.tcp;
     let id = tcp.connect(now, TENANT, OWN_IP.into(), remote).unwrap();
     rig.tick();
     let syn = rig.take_sent().pop().unwrap();
@@ -66,7 +66,7 @@ fn a_connection_survives_flow_removal_and_a_deny_all_rule() {
     let ours = u32::from_be_bytes([syn[38], syn[39], syn[40], syn[41]]).wrapping_add(1);
     rig.inject(&segment(local, (1_000, ours), SYN | ACK, b""));
 
-    let firewall = rig.network.firewall_mut();
+    let firewall = &mut rig.stack.firewall;
     assert_eq!(firewall.flows().flow_count(), 1);
     firewall.set_rules(&[]);
     let rule = parse_rule(&["deny", "in", "any"]).unwrap().rule;
@@ -76,15 +76,16 @@ fn a_connection_survives_flow_removal_and_a_deny_all_rule() {
 
     assert!(rig.ignores(&segment(local ^ 1, (1_001, ours), ACK, b"lost")));
     rig.inject(&segment(local, (1_001, ours), ACK, b"data"));
-    assert_eq!(rig.network.tcp().readable(id), b"data");
-    assert_eq!(rig.network.firewall().flows().flow_count(), 1);
+    assert_eq!(rig.tcp.readable(id), b"data");
+    assert_eq!(rig.stack.firewall.flows().flow_count(), 1);
 }
 
 #[test]
 fn a_port_that_the_firewall_cannot_open_leaves_no_listener() {
-    let mut network = Rig::new().network;
-    let firewall = network.firewall_mut();
+    let mut rig = Rig::new();
+    let firewall = &mut rig.stack.firewall;
     assert!((1..).any(|port| firewall.open_port(TENANT, 17, port).is_err()));
-    assert!(network.open_port(&mut Default::default(), 8080, 1).is_err());
-    assert!(network.tcp().listeners().all(|it| it.port != 8080));
+    let listen = || rayos_tcp::ServicePorts::default().listen(&mut rig.tcp, 8080, 1);
+    assert!(rig.stack.open_tcp_port(8080, listen).is_err());
+    assert!(rig.tcp.listeners().all(|it| it.port != 8080));
 }

@@ -83,7 +83,7 @@ fn errors_are_sent_at_a_bounded_rate() {
     for _ in 0..1000 {
         count += rig.inject(&from_peer(17, &udp(5000, 9, b"x"))).len();
     }
-    assert_eq!(count, crate::net::limits::ICMP_ERRORS_PER_S);
+    assert_eq!(count, crate::limits::ICMP_ERRORS_PER_S);
     rig.run_for(Duration::from_secs(1));
     assert_eq!(rig.inject(&from_peer(17, &udp(1, 9, b"x"))).len(), 1);
 }
@@ -139,7 +139,7 @@ fn a_full_queue_drops_and_closing_releases_all_frames() {
     for _ in 0..200 {
         rig.inject(&from_peer(17, &udp(5000, 7, b"hello")));
     }
-    assert_eq!(rig.in_use()[0].1, crate::net::limits::UDP_QUEUE_MAX as u64);
+    assert_eq!(rig.in_use()[0].1, crate::limits::UDP_QUEUE_MAX as u64);
     rig.tx().close_udp(socket);
     assert_eq!(rig.in_use()[0].1, 0);
 }

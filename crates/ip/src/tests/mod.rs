@@ -8,15 +8,16 @@ mod routers;
 mod unreachable;
 mod vm_nics;
 
-use super::network::Network;
-use crate::config::AddressSource;
-use crate::config::values::TestServiceSet;
-use crate::handlers::DeviceHandlers;
-use crate::net::network::{NetworkConfig, Nics};
-use crate::net::ping::{PingRequest, PingView};
-use crate::net::tx::Tx;
+use crate::handoff::FramePool;
+use crate::interface::{AddressConfig, AddressSource, NicLinks};
+use crate::nics::{FrameAdmission, Nics};
+use crate::ping::{PingRequest, PingView};
+use crate::rx::Rx;
+use crate::stack::Stack;
+use crate::tx::Tx;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::buffer::Buffer;
+use rayos_base::fixed::Full;
 use rayos_base::metric::Usage;
 use rayos_base::network_port::{ChecksumStatus, Frame, NetworkPort, NicCounters, NicInfo, Offload};
 use rayos_base::oneshot::{self, Receiver};
@@ -24,6 +25,7 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_dhcp::limits::DHCP_CLIENTS_MAX;
 use rayos_firewall::{Rule, Verdict};
+use rayos_tcp::Tcp;
 use std::boxed::Box;
 use std::collections::VecDeque;
 use std::vec::Vec;
@@ -38,23 +40,12 @@ const FRAMES: usize = 600;
 const FRAME_BYTES: usize = 2048;
 
 #[test]
-fn a_network_fits_on_the_stack_that_builds_it() {
-    // The value must stay small, because it passes through a few stack frames before it is boxed.
-    assert!(
-        size_of::<Network>() <= 12 * 1024,
-        "{}",
-        size_of::<Network>()
-    );
-}
-
-#[test]
 fn a_tenant_interface_without_a_dhcp_client_is_not_added() {
     let mut rig = Rig::new();
     for number in 1..=DHCP_CLIENTS_MAX + 1 {
         let tenant = Tenant::all().nth(number).unwrap();
-        let (network, port) = (&mut rig.network, &mut rig.port);
-        let added = network.add_tenant_interface(rig.now, 0, tenant, port, &mut rig.handlers);
-        let exists = network
+        let added = rig.add_tenant_interface(tenant);
+        let exists = rig
             .stack
             .interfaces
             .find(&std::format!("eth0t{tenant}"))
@@ -67,21 +58,19 @@ fn a_tenant_interface_without_a_dhcp_client_is_not_added() {
 fn a_tenant_has_one_interface_on_a_port() {
     let mut rig = Rig::new();
     let tenant = Tenant::new(1).unwrap();
-    let mut add = || {
-        let network = &mut rig.network;
-        network.add_tenant_interface(rig.now, 0, tenant, &mut rig.port, &mut rig.handlers)
-    };
+    let mut add = || rig.add_tenant_interface(tenant);
     let first = add().unwrap();
     assert_eq!(add(), Ok(first));
 }
 
 #[test]
 fn a_removed_interface_keeps_no_container_address() {
-    let (mut network, address) = (Rig::new().network, IpAddr::from([10, 88, 0, 2]));
-    network.stack.interfaces[1].floating.push(address);
-    assert!(network.stack.is_local_address(address));
-    network.stack.interfaces.remove(1);
-    assert!(!network.stack.is_local_address(address));
+    let mut rig = Rig::new();
+    let address = IpAddr::from([10, 88, 0, 2]);
+    rig.stack.interfaces[1].floating.push(address);
+    assert!(rig.stack.is_local_address(address));
+    rig.stack.interfaces.remove(1);
+    assert!(!rig.stack.is_local_address(address));
 }
 
 pub(super) struct TestPort {
@@ -160,11 +149,49 @@ impl Nics for TestPort {
     }
 }
 
+struct AdmitAll;
+
+impl FrameAdmission for AdmitAll {
+    fn admit_received(&mut self, _: Instant, _: Tenant, _: &[u8]) -> bool {
+        true
+    }
+
+    fn admit_sent(&mut self, _: Instant, _: Tenant, _: &[u8]) -> bool {
+        true
+    }
+
+    fn admit_gathered(&mut self, _: Instant, _: Tenant, _: usize, _: u16) -> bool {
+        true
+    }
+}
+
+struct EmptyPool;
+
+impl FramePool for EmptyPool {
+    fn take(&mut self, _: usize) -> Option<Frame> {
+        None
+    }
+
+    fn put(&mut self, _: Frame) {
+        panic!("the frame is not from this pool");
+    }
+
+    fn used_count(&self) -> usize {
+        0
+    }
+
+    fn shrink(&mut self) {}
+}
+
 pub(super) struct Rig {
-    pub network: Box<Network>,
+    pub stack: Box<Stack>,
+    pub tcp: Box<Tcp>,
+    pub links: NicLinks,
     pub port: TestPort,
-    pub handlers: DeviceHandlers,
+    admission: AdmitAll,
     pub now: Instant,
+    /// Whether the last tick left frames in the port.
+    has_more: bool,
 }
 
 impl Rig {
@@ -182,32 +209,31 @@ impl Rig {
     }
 
     pub(super) fn with_nic_info(change: impl FnOnce(&mut NicInfo)) -> Self {
-        let setup = NetworkConfig {
-            secret: [7; 32],
-            memory_bytes: 64 << 20,
-            tcp_buffer_bytes: 1 << 20,
-            tls_bytes: 2 << 20,
-            flows: rayos_firewall::FlowLimits {
-                total: 2048,
-                per_tenant: 128,
-            },
+        let seed = u64::from_le_bytes([7; 8]);
+        let flows = rayos_firewall::FlowLimits {
+            total: 2048,
+            per_tenant: 128,
+        };
+        let config = AddressConfig {
             address: AddressSource::Fixed {
                 address: OWN_IP.into(),
                 prefix: 24,
             },
             gateway: Some(Ipv4Addr::from(PEER_IP)),
             lan: None,
-            services: TestServiceSet::NONE,
         };
         let mut rig = Self {
-            network: Box::new(Network::new(setup)),
+            stack: Box::new(Stack::new(seed, flows, Box::new(EmptyPool))),
+            tcp: Box::new(Tcp::new([7; 16], 1 << 20)),
+            links: NicLinks::new(config),
             port: TestPort::new(),
-            handlers: DeviceHandlers::new(),
+            admission: AdmitAll,
+            has_more: false,
             now: Instant::from_nanos(1_000_000_000),
         };
         change(&mut rig.port.facts);
         // Allow everything, so that tests exercise the stack rather than the firewall.
-        let firewall = rig.network.firewall_mut();
+        let firewall = &mut rig.stack.firewall;
         firewall
             .add_rule(Rule::catch_all(Verdict::Allow), None)
             .unwrap();
@@ -217,16 +243,36 @@ impl Rig {
     }
 
     pub(super) fn tick(&mut self) {
-        let (port, handlers) = (&mut self.port, &mut self.handlers);
-        self.network.receive(self.now, port, handlers);
-        self.network.step(self.now, port, handlers);
-        self.network.transmit(self.now, port, handlers);
+        let mut rx = self
+            .stack
+            .rx(&mut self.tcp, self.now, &mut self.port, &mut self.admission);
+        self.links.poll(&mut rx);
+        self.has_more = rx.receive_from_nics();
+        rx.receive_from_loopback();
+        rx.step();
+        rx.tx.stack.pings.report_finished();
+        rx.tcp.transmit(self.now, &mut rx.tx);
+    }
+
+    fn next_deadline(&self) -> Option<Instant> {
+        if self.has_more {
+            return Some(self.now);
+        }
+        let deadlines = [self.stack.next_deadline(), self.tcp.next_deadline()];
+        deadlines.into_iter().flatten().min()
+    }
+
+    fn add_tenant_interface(&mut self, tenant: Tenant) -> Result<usize, Full> {
+        let mut rx = self
+            .stack
+            .rx(&mut self.tcp, self.now, &mut self.port, &mut self.admission);
+        self.links.add_tenant_interface(&mut rx, 0, tenant)
     }
 
     pub(super) fn run_for(&mut self, span: Duration) {
         let end = self.now + span;
         self.tick();
-        while let Some(next) = self.network.next_deadline() {
+        while let Some(next) = self.next_deadline() {
             let next = next.max(self.now + Duration::from_micros(1));
             if next >= end {
                 break;
@@ -249,7 +295,7 @@ impl Rig {
     pub(super) fn ping(&mut self, target: impl Into<IpAddr>) -> Receiver<PingView> {
         let (reply, result) = oneshot::channel();
         let request = PingRequest::new(target.into());
-        self.network.start_ping(self.now, request, reply).unwrap();
+        self.stack.pings.start(self.now, request, reply).unwrap();
         result
     }
 
@@ -264,8 +310,12 @@ impl Rig {
     }
 
     pub(super) fn tx(&mut self) -> Tx<'_> {
-        let now = self.now;
-        self.network.tx(now, &mut self.port, &mut self.handlers)
+        self.rx().tx
+    }
+
+    pub(super) fn rx(&mut self) -> Rx<'_> {
+        self.stack
+            .rx(&mut self.tcp, self.now, &mut self.port, &mut self.admission)
     }
 
     /// Adds the peer to the neighbour cache with an ARP request.
@@ -283,7 +333,7 @@ impl Rig {
     /// The usage of each pool that incoming frames can consume.
     pub(super) fn in_use(&self) -> Vec<(&'static str, u64)> {
         let mut list = std::vec![("FRAMES", (FRAMES - self.port.free.len()) as u64)];
-        self.network.visit_usages(&mut |usage: &Usage| {
+        self.stack.visit_usages(&mut |usage: &Usage| {
             if matches!(
                 usage.name,
                 "REASSEMBLIES_MAX" | "UDP_HELD_MAX" | "LOOPBACK_FRAMES_MAX" | "PINGS_MAX"
@@ -291,7 +341,7 @@ impl Rig {
                 list.push((usage.name, usage.used.unwrap_or_default()));
             }
         });
-        let long = self.network.stack.pools.long.used() as u64;
+        let long = self.stack.pools.long.used() as u64;
         list.push(("LONG", long));
         list
     }

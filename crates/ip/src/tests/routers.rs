@@ -1,8 +1,8 @@
 //! Router advertisements: valid ones apply, and forged ones evict nothing.
 
 use super::{OWN_MAC, Rig, ethernet};
-use crate::net::limits::{ROUTER_PREFIXES_MAX, ROUTERS_MAX};
-use crate::net::routes::RouteSource;
+use crate::limits::{ROUTER_PREFIXES_MAX, ROUTERS_MAX};
+use crate::routes::RouteSource;
 use core::net::{IpAddr, Ipv6Addr};
 use rayos_base::time::Duration;
 use rayos_socket::checksum::InternetChecksum;
@@ -83,18 +83,18 @@ fn answer(rig: &mut Rig, router: Ipv6Addr, sent: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
 
 /// Non-link-local addresses, in order of creation.
 fn addresses(rig: &Rig) -> Vec<String> {
-    let (_, known) = rig.network.stack().interfaces().nth(1).unwrap();
+    let (_, known) = rig.stack.interfaces().nth(1).unwrap();
     let all = known.slaac.addresses().map(|own| own.address.to_string());
     all.filter(|text| !text.starts_with("fe80")).collect()
 }
 
 fn name_servers(rig: &Rig) -> Vec<String> {
-    let servers = rig.network.stack().name_servers(&[]);
+    let servers = rig.stack.name_servers(&[]);
     servers.iter().map(ToString::to_string).collect()
 }
 
 fn default_router(rig: &mut Rig) -> Option<String> {
-    let mut routes = rig.network.stack().routes();
+    let mut routes = rig.stack.routes();
     let route =
         routes.find(|route| route.source == RouteSource::Router && route.prefix.length == 0)?;
     route.gateway.map(|gateway| gateway.to_string())
@@ -141,7 +141,7 @@ fn only_routable_autonomous_prefixes_create_addresses() {
         let mut rig = Rig::new();
         announce(&mut rig, REAL, std::slice::from_ref(&bad));
         assert!(addresses(&rig).is_empty(), "{bad:x?}");
-        let mut routes = rig.network.stack().routes();
+        let mut routes = rig.stack.routes();
         // Only a prefix of plausible length becomes an on-link route.
         assert!(
             routes.all(|route| route.gateway.is_some()
@@ -202,7 +202,7 @@ fn forged_routers_do_not_displace_a_reachable_one() {
         let path = rig.tx().path(super::TENANT, None, to, None);
         let source = path.map(|path| path.source.to_string());
         assert_eq!(source.as_deref(), Some(own));
-        rig.network.visit_usages(&mut |usage| {
+        rig.stack.visit_usages(&mut |usage| {
             assert!(usage.name != "ROUTES_MAX" || usage.refused == Some(0));
         });
     }
@@ -226,7 +226,7 @@ fn an_unreachable_router_is_replaced_by_another() {
 
 #[test]
 fn the_lowest_valid_mtu_is_used() {
-    let mtu = |rig: &Rig| rig.network.stack().interfaces().nth(1).unwrap().1.mtu();
+    let mtu = |rig: &Rig| rig.stack.interfaces().nth(1).unwrap().1.mtu();
     let option = |mtu: u32| {
         let mut option = std::vec![5, 1, 0, 0];
         option.extend_from_slice(&mtu.to_be_bytes());
@@ -238,7 +238,7 @@ fn the_lowest_valid_mtu_is_used() {
         assert_eq!(mtu(&rig), expected, "{advertised}");
     }
     // A lease may lower the MTU, but IPv6 keeps its minimum.
-    let known = rig.network.stack.interfaces.get_mut(1).unwrap();
+    let known = rig.stack.interfaces.get_mut(1).unwrap();
     known.leased_mtu = Some(600);
     assert_eq!(known.mtu(), 600);
     rig.introduce_peer();
@@ -247,7 +247,7 @@ fn the_lowest_valid_mtu_is_used() {
         let source = rig.tx().path(super::TENANT, None, remote.address, None);
         let source = source.unwrap().source;
         let now = rig.now;
-        let tcp = rig.network.tcp_mut();
+        let tcp = &mut rig.tcp;
         tcp.connect(now, super::TENANT, source, remote).unwrap();
         rig.tick();
         let advertised = [&[2, 4][..], &segment.to_be_bytes()].concat();

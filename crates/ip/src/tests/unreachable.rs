@@ -1,8 +1,8 @@
 //! Unreachable hosts are reported promptly, with the reason.
 
 use super::*;
-use crate::net::ping::PingView;
-use crate::net::tx::Unreachable;
+use crate::ping::PingView;
+use crate::tx::Unreachable;
 use Unreachable::{Filtered, Host, Network, NoRoute, Port, TimeExceeded};
 use rayos_socket::checksum::checksum;
 use rayos_socket::packet::Endpoint;
@@ -18,10 +18,10 @@ fn ping(rig: &mut Rig, target: [u8; 4], span: Duration) -> PingView {
 fn connect(rig: &mut Rig, to: [u8; 4], span: Duration) -> Option<TcpCloseReason> {
     let remote = Endpoint::new(to.into(), 80);
     let (now, source) = (rig.now, OWN_IP.into());
-    let id = rig.network.tcp_mut().connect(now, TENANT, source, remote);
+    let id = rig.tcp.connect(now, TENANT, source, remote);
     let id = id.unwrap();
     rig.run_for(span);
-    rig.network.tcp().status(id).unwrap().end
+    rig.tcp.status(id).unwrap().end
 }
 
 /// An ICMP error about the last packet that went out.
@@ -65,7 +65,7 @@ fn an_icmp_error_ends_pings_and_connection_attempts() {
         assert_eq!(connect(&mut rig, far, Duration::from_millis(1)), None);
         let icmp_error = error(&mut rig, kind, code);
         rig.inject(&icmp_error);
-        let ends = rig.network.tcp().connections();
+        let ends = rig.tcp.connections();
         let ends = ends.filter(|(_, known)| known.state.name() != "closed");
         assert_eq!(ends.count(), 0, "{end:?}");
     }
@@ -74,10 +74,7 @@ fn an_icmp_error_ends_pings_and_connection_attempts() {
 #[test]
 fn a_ping_without_a_route_fails_at_once() {
     let mut rig = Rig::new();
-    rig.network
-        .stack
-        .routes
-        .remove_if(|route| route.gateway.is_some());
+    rig.stack.routes.remove_if(|route| route.gateway.is_some());
     let view = ping(&mut rig, [192, 0, 2, 1], Duration::from_millis(1));
     assert_eq!((view.is_done, view.error), (true, Some(NoRoute)));
 }

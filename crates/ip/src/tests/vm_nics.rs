@@ -1,7 +1,7 @@
 //! Frame delivery between bridged VMs, the node and the wire.
 
 use super::{OWN_MAC, PEER_MAC, Rig};
-use crate::net::vm_nics::STATION_FRAMES_MAX;
+use crate::vm_nics::STATION_FRAMES_MAX;
 use std::vec::Vec;
 
 const ONE: [u8; 6] = [2, 0, 0, 0, 0, 1];
@@ -14,30 +14,26 @@ fn frame(to: [u8; 6], from: [u8; 6]) -> Vec<u8> {
 
 fn rig() -> Rig {
     let mut rig = Rig::new();
-    rig.network.attach_vm_nic("eth0", ONE).unwrap();
-    rig.network.attach_vm_nic("eth0", TWO).unwrap();
+    rig.stack.vm_nics.attach(&rig.links, "eth0", ONE).unwrap();
+    rig.stack.vm_nics.attach(&rig.links, "eth0", TWO).unwrap();
     rig
 }
 
 fn send(rig: &mut Rig, frame: &[u8]) -> Vec<Vec<u8>> {
-    rig.network.send_from_vm(
-        rig.now,
-        &mut rig.port,
-        &mut rig.handlers,
-        frame,
-        Default::default(),
-    );
+    rig.rx().send_from_vm(frame, Default::default(), |_, _| {
+        panic!("there is no virtual network")
+    });
     rig.take_sent()
 }
 
 fn waiting(rig: &mut Rig, mac: [u8; 6]) -> usize {
-    core::iter::from_fn(|| rig.network.take_vm_frame(mac)).count()
+    core::iter::from_fn(|| rig.stack.vm_nics.take_frame(mac)).count()
 }
 
 /// Frames dropped because a VM's queue was full.
 fn dropped(rig: &Rig) -> u64 {
     let mut dropped = 0;
-    rig.network.visit_usages(&mut |usage| {
+    rig.stack.visit_usages(&mut |usage| {
         if usage.name == "STATION_FRAMES_MAX" {
             dropped = usage.refused.unwrap_or(0);
         }
@@ -73,7 +69,7 @@ fn spoofed_frames_are_dropped_and_queues_are_bounded() {
     }
     assert_eq!(waiting(&mut rig, ONE), STATION_FRAMES_MAX);
     assert_eq!(dropped(&rig), 5);
-    rig.network.detach_vm_nic(ONE);
+    rig.stack.vm_nics.detach(ONE);
     assert!(send(&mut rig, &frame(PEER_MAC, ONE)).is_empty());
-    assert!(rig.network.attach_vm_nic("eth9", ONE).is_err());
+    assert!(rig.stack.vm_nics.attach(&rig.links, "eth9", ONE).is_err());
 }

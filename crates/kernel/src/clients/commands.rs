@@ -3,7 +3,6 @@
 use crate::clients::NetClients;
 use crate::clients::{FETCH_TIMEOUT, LOOKUP_TIMEOUT, report};
 use crate::net::network::Network;
-use crate::net::ping::PingRequest;
 use crate::net::report_ping;
 use crate::storage::Storage;
 use crate::storage::commands::files;
@@ -19,6 +18,7 @@ use rayos_base::token::redacted;
 use rayos_dns::{DnsRecordType, DomainName};
 use rayos_fat::files::{FileAction, FileRequest};
 use rayos_http::{Fetch, Url};
+use rayos_ip::ping::PingRequest;
 
 const PING_COUNT: ArgumentKind = ArgumentKind::Number {
     min: 1,

@@ -14,7 +14,6 @@ pub use subsystem::ENTRY;
 
 use crate::clients::limits::HTTP_FETCHES_MAX;
 use crate::config::BootView;
-use crate::net::ntp::{self, TimeKeeper};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
@@ -25,6 +24,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_dns::limits::DNS_LOOKUPS_MAX;
 use rayos_dns::{DnsAnswer, DnsError, DnsRecordType, DomainName, HostLookup, LookupId, Resolver};
 use rayos_http::{Fetch, FetchContext};
+use rayos_ntp::{NtpContext, TimeKeeper};
 use rayos_socket::datagram::DatagramSockets;
 use rayos_socket::stream::Streams;
 use rayos_socket::stream::TlsMode;
@@ -72,7 +72,12 @@ impl NetClients {
             resolver.tls_mode = TlsMode::Tls(name.as_str().into());
         }
         Self {
-            time: TimeKeeper::new(seed.rotate_left(32), boot),
+            time: TimeKeeper::new(
+                seed.rotate_left(32),
+                boot.config.time_servers.clone(),
+                boot.config.time_key.clone(),
+                boot.rtc,
+            ),
             resolver,
             resolutions: Vec::new(),
             queries: Vec::new(),
@@ -134,7 +139,7 @@ impl NetClients {
         self.step_requests(now, datagrams, streams, files);
         self.resolver.step(now, name_servers, datagrams, streams);
         self.step_requests(now, datagrams, streams, files);
-        self.time.step(&mut ntp::NtpContext {
+        self.time.step(&mut NtpContext {
             now,
             leased: time_servers,
             resolver: &mut self.resolver,

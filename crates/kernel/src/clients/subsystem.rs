@@ -20,7 +20,11 @@ const STEP_WARNING_THRESHOLD: Duration = Duration::from_secs(86_400);
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Storage", "Network"],
     commands: &[super::commands::COMMANDS],
-    limits: &[crate::clients::limits::LIMITS, rayos_dns::limits::LIMITS],
+    limits: &[
+        crate::clients::limits::LIMITS,
+        rayos_dns::limits::LIMITS,
+        rayos_ntp::LIMITS,
+    ],
     ..SubsystemEntry::with_constructor(new)
 };
 

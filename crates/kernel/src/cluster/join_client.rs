@@ -1,12 +1,12 @@
 //! Requests the cluster key over UDP on behalf of `cluster join`.
 
 use crate::net::network::Network;
-use crate::net::udp::UdpSocket;
 use crate::subsystem::KernelContext;
 use core::net::IpAddr;
 use rayos_base::oneshot::Sender;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
+use rayos_ip::udp::UdpSocket;
 use rayos_peer::{CLUSTER_PORT, JoinHandshake, JoinOutcome};
 use rayos_socket::packet::Endpoint;
 

@@ -6,8 +6,6 @@
 //! cannot be replayed.
 
 use super::Cluster;
-use crate::net::fabric::PORT_QUEUES;
-use crate::net::fabric::tunnel::{CIPHER_TRAILER_BYTES, OverlayHost, TunnelCipher};
 use crate::net::network::Network;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
@@ -18,6 +16,8 @@ use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::digest::sha256;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
+use rayos_fabric::queues::PORT_QUEUES;
+use rayos_fabric::tunnel::{CIPHER_TRAILER_BYTES, OverlayHost, TunnelCipher};
 use rayos_peer::ClusterChannel;
 use rayos_peer::cipher::{self, Key, TAG_BYTES};
 use rayos_peer::session::ReplayWindow;
@@ -62,9 +62,13 @@ struct PairKeys {
     received: [ReplayWindow; PORT_QUEUES],
 }
 
-impl TunnelCipher for Rc<RefCell<PairKeys>> {
+struct PairCipher {
+    keys: Rc<RefCell<PairKeys>>,
+}
+
+impl TunnelCipher for PairCipher {
     fn seal(&mut self, lane: u8, bytes: &mut [u8]) {
-        let mut keys = self.borrow_mut();
+        let mut keys = self.keys.borrow_mut();
         keys.sent[usize::from(lane)] += 1;
         let number = u64::from(lane) << LANE_SHIFT | keys.sent[usize::from(lane)];
         let (frame, seal) = bytes.split_at_mut(bytes.len() - CIPHER_TRAILER_BYTES);
@@ -73,7 +77,7 @@ impl TunnelCipher for Rc<RefCell<PairKeys>> {
     }
 
     fn open(&mut self, bytes: &mut [u8]) -> Option<()> {
-        let keys = &mut *self.borrow_mut();
+        let keys = &mut *self.keys.borrow_mut();
         let (sealed, number) = bytes.split_last_chunk_mut()?;
         let number = u64::from_be_bytes(*number);
         let window = keys.received.get_mut((number >> LANE_SHIFT) as usize);
@@ -142,7 +146,8 @@ impl Overlays {
             announcement.hosts,
         )?;
         if announcement.is_sealed {
-            peer.cipher = Some(Box::new(pairing.keys.clone()));
+            let keys = pairing.keys.clone();
+            peer.cipher = Some(Box::new(PairCipher { keys }));
         }
         Some(())
     }

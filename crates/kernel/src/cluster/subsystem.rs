@@ -5,7 +5,6 @@ use super::join_client::JoinClient;
 use super::links::TcpLinks;
 use super::traces::{self, ClusterTraces, CollectedTrace, NodeSpan};
 use crate::net::network::Network;
-use crate::net::udp::UdpSocket;
 use crate::subsystem::{
     ConfigDisk, Controller, KernelContext, SavedSettings, Subsystem, SubsystemEntry,
 };
@@ -22,6 +21,7 @@ use rayos_base::pause::PauseCursor;
 use rayos_base::span::{SpanRecorder, TraceId};
 use rayos_base::time::{Duration, Instant};
 use rayos_config::Schema;
+use rayos_ip::udp::UdpSocket;
 use rayos_peer::bulk::{self, BulkStreams};
 use rayos_peer::link::DataLinks;
 use rayos_peer::{

@@ -13,8 +13,6 @@ limits! {
     ALERT_RULE_BYTES_MAX = 160;
     /// Alert rules in the settings; more can be added from the shell.
     ALERT_SETTINGS_MAX = 8;
-    /// Length of a time server's name in the settings, in bytes.
-    TIME_SERVER_NAME_MAX = 64;
     /// Configuration problems that are listed. Further problems are only counted.
     CONFIG_PROBLEMS_MAX = 8;
 }

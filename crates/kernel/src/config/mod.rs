@@ -4,7 +4,6 @@
 
 use crate::config::limits::{
     ALERT_SETTINGS_MAX, CONFIG_PROBLEMS_MAX, HOST_NAMES_MAX, NATIVE_PROGRAMS_MAX,
-    TIME_SERVER_NAME_MAX,
 };
 use alert_rule::{AlertRule, RuleLine};
 use capacity::CapacitySettings;
@@ -26,9 +25,11 @@ use rayos_base::token::{self, Secret, Token};
 use rayos_base::wall_time::WallTime;
 use rayos_dhcp::limits::LEASE_ADDRESSES_MAX;
 use rayos_dns::limits::DNS_NAME_MAX;
+use rayos_ip::interface::{AddressSource, HostName};
+use rayos_ntp::{NtpKey, TimeServers};
 use rayos_socket::address::is_host_address;
 use rayos_ssh::Fingerprint;
-use values::{NtpKey, TestServiceSet};
+use values::TestServiceSet;
 
 pub mod alert_rule;
 pub mod capacity;
@@ -66,18 +67,7 @@ named_enum! {
     }
 }
 
-/// Where the IPv4 address of the first network port comes from.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum AddressSource {
-    Dhcp,
-    Fixed { address: Ipv4Addr, prefix: u8 },
-    Off,
-}
-
-pub type HostName = Text<63>;
 pub type HostNames = Vec<Text<DNS_NAME_MAX>, HOST_NAMES_MAX>;
-/// Names or addresses of time servers; `None` leaves the choice to the DHCP server.
-pub type TimeServers = Option<Vec<Text<TIME_SERVER_NAME_MAX>, LEASE_ADDRESSES_MAX>>;
 
 /// Which `rayos.toml` on the boot partition configures a new cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

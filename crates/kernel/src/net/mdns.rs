@@ -1,9 +1,5 @@
 //! Connects the responder to its socket and to the interfaces.
 
-use super::{MdnsResponder, MdnsState, PORT};
-use crate::net::stack::Stack;
-use crate::net::tx::Tx;
-use crate::net::udp::UdpSocket;
 use crate::subsystem::KernelContext;
 use alloc::boxed::Box;
 use alloc::format;
@@ -11,6 +7,10 @@ use core::net::IpAddr;
 use rayos_base::log::Level;
 use rayos_base::tenant::Tenant;
 use rayos_drivers::limits::NETWORK_PORTS_MAX;
+use rayos_ip::mdns::{MdnsResponder, MdnsState, PORT};
+use rayos_ip::stack::Stack;
+use rayos_ip::tx::Tx;
+use rayos_ip::udp::UdpSocket;
 use rayos_socket::address::MDNS_GROUP;
 use rayos_socket::packet::Endpoint;
 
@@ -71,7 +71,7 @@ impl Mdns {
             return;
         };
         let (now, socket, was_claimed) = (cx.now(), *socket, responder.claimed_name().is_some());
-        let mut tx = stack.tx(now, &mut cx.machine, &mut cx.handlers);
+        let mut tx = stack.tx(now, &mut cx.machine, &mut *cx.handlers);
         // Send errors are ignored, since queriers retry.
         let send = |tx: &mut Tx<'_>, interface, to, bytes: &[u8]| {
             let _ = tx.send_udp_on(socket, interface, HOP_LIMIT, to, bytes);

@@ -4,34 +4,27 @@
 //! Limits: `FRAMES_A_TICK_MAX` frames per NIC and tick, read round-robin. The rest stay in the device, so a flood on
 //! one NIC or for one tenant does not starve the others.
 
-use super::counters::InterfaceCounters;
 use super::directory::ServiceDirectory;
-use super::fabric::Fabric;
-use super::interface::{Interface, LOOPBACK, NicLinks};
 use super::mdns::Mdns;
+use super::netio::Netio;
+use super::netio::pool::FabricPool;
 use super::quic_sockets::QuicSockets;
-use super::routes::RouteEntry;
 use super::services::TestServiceHost;
-use super::slaac::Slaac;
-use super::stack::Stack;
 use super::tls::Tls;
-use super::tx::Tx;
-use crate::config::AddressSource;
-use crate::config::values::TestService;
-use crate::config::values::TestServiceSet;
+use crate::config::values::{TestService, TestServiceSet};
 use crate::handlers::DeviceHandlers;
-use crate::net::limits::{INTERFACES_MAX, LOOPBACK_FRAMES_MAX, ROUTERS_MAX};
 use alloc::boxed::Box;
-use core::net::{IpAddr, Ipv4Addr};
-use rayos_base::limits::FRAMES_A_TICK_MAX;
-use rayos_base::measurement::{MeasurementVisitor, Value, emit};
+use core::net::Ipv4Addr;
+use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::metric::Usage;
-use rayos_base::network_port::NetworkPort;
-use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_drivers::limits::NETWORK_PORTS_MAX;
-use rayos_socket::address::{Prefix, is_link_local};
-use rayos_socket::packet_buffer::PacketBuffer;
+use rayos_fabric::Fabric;
+use rayos_ip::interface::{AddressConfig, AddressSource, NicLinks};
+use rayos_ip::nics::Nics;
+use rayos_ip::stack::Stack;
+use rayos_ip::tx::Tx;
+use rayos_socket::address::Prefix;
 use rayos_tcp::Tcp;
 
 /// The boot-time configuration of the network.
@@ -55,79 +48,11 @@ pub struct NetworkConfig {
     pub services: TestServiceSet,
 }
 
-impl Stack {
-    pub fn interfaces(&self) -> impl Iterator<Item = (usize, &Interface)> {
-        self.interfaces.iter()
-    }
-
-    pub fn interface_name(&self, interface: usize) -> &str {
-        let interface = self.interfaces.get(interface);
-        interface.map_or("", |interface| interface.name.as_str())
-    }
-
-    /// The first non-loopback address, preferring IPv4.
-    pub fn first_address(&self) -> Option<(IpAddr, u8)> {
-        let external = || self.interfaces().filter(|(index, _)| *index != LOOPBACK);
-        let ipv4 = external().find_map(|(_, interface)| interface.ipv4.first());
-        let ipv4 = ipv4.map(|own| (own.address, own.length));
-        ipv4.or_else(|| {
-            let mut all = external().flat_map(|(_, interface)| interface.slaac.addresses());
-            all.next()
-                .map(|own| (IpAddr::V6(own.address), own.prefix_length))
-        })
-    }
-
-    pub fn routes(&self) -> impl Iterator<Item = &RouteEntry> {
-        self.routes.iter()
-    }
-
-    /// The counters summed over all interfaces except the loopback.
-    pub fn external_totals(&self) -> InterfaceCounters {
-        let mut sum = InterfaceCounters::default();
-        for (index, interface) in self.interfaces() {
-            if index != LOOPBACK {
-                let counters = &interface.counters;
-                sum.received_frames += counters.received_frames;
-                sum.received_bytes += counters.received_bytes;
-                sum.sent_frames += counters.sent_frames;
-                sum.sent_bytes += counters.sent_bytes;
-            }
-        }
-        sum
-    }
-
-    /// Returns `false` if sending to `target` should wait, because a source address is still being configured.
-    ///
-    /// Pass `None` for a name that is not resolved yet. It is treated as an IPv4 target.
-    pub fn is_ready_for(&self, target: Option<IpAddr>) -> bool {
-        let external = || {
-            let interfaces = self.interfaces.iter();
-            interfaces.filter(|(_, iface)| {
-                iface.is_up && iface.port().is_some() && iface.tenant == Tenant::KERNEL
-            })
-        };
-        match target {
-            Some(target) if target.is_loopback() => true,
-            Some(IpAddr::V6(target)) => {
-                let wants_link_local = is_link_local(target);
-                let mut addresses = external().flat_map(|(_, iface)| iface.slaac.addresses());
-                addresses
-                    .any(|own| own.is_usable() && is_link_local(own.address) == wants_link_local)
-                    || !external().any(|(_, iface)| iface.slaac.is_configuring())
-            }
-            _ => {
-                external().any(|(_, iface)| !iface.ipv4.is_empty())
-                    || !external().any(|(index, _)| self.dhcp.is_active(index))
-            }
-        }
-    }
-}
-
 pub struct Network {
     pub directory: ServiceDirectory,
     pub(super) stack: Stack,
     /// Virtual networks and queues; created on first use.
-    pub(super) fabric: Option<Box<Fabric>>,
+    pub(super) netio: Option<Box<Netio>>,
     pub(super) tcp: Box<Tcp>,
     pub tls: Box<Tls>,
     pub quic: Box<QuicSockets>,
@@ -145,14 +70,22 @@ impl Network {
         let secret = core::array::from_fn(|index| rest[index]);
         Self {
             directory: ServiceDirectory::default(),
-            stack: Stack::new(u64::from_le_bytes([a, b, c, d, e, f, g, h]), config.flows),
-            fabric: None,
+            stack: Stack::new(
+                u64::from_le_bytes([a, b, c, d, e, f, g, h]),
+                config.flows,
+                Box::new(FabricPool::default()),
+            ),
+            netio: None,
             tcp: Box::new(Tcp::new(secret, config.tcp_buffer_bytes)),
             tls: Box::new(Tls::new(config.tls_bytes)),
             quic: Box::new(QuicSockets::new(config.secret, config.memory_bytes)),
             mdns: Mdns::new(&config.secret),
             test_host: Box::new(TestServiceHost::new(config.services)),
-            links: NicLinks::new(config),
+            links: NicLinks::new(AddressConfig {
+                address: config.address,
+                gateway: config.gateway,
+                lan: config.lan,
+            }),
             has_more: false,
         }
     }
@@ -165,51 +98,21 @@ impl Network {
             .stack
             .scatter_gather
             .update_pinned_chunks(rx.tx.nics, rx.tcp);
-        let fabric = self.fabric.as_mut();
-        let is_received = fabric.is_some_and(|it| it.receive(rx, has_link_changed));
-        let mut is_empty = [is_received; NETWORK_PORTS_MAX];
+        let netio = self.netio.as_mut();
+        let is_received = netio.is_some_and(|it| it.receive(rx, has_link_changed));
         let mut rx = self.stack.rx(&mut self.tcp, now, nics, handlers);
-        for frames in 0..FRAMES_A_TICK_MAX {
-            if !is_empty.contains(&false) || rx.tx.stack.udp.should_pause_receive(frames) {
-                break;
-            }
-            for (index, is_empty) in is_empty.iter_mut().enumerate() {
-                if *is_empty {
-                    continue;
-                }
-                let port = rx.tx.nics.port(index);
-                let Some((frame, port)) = port.and_then(|it| Some((it.receive()?, it))) else {
-                    *is_empty = true;
-                    continue;
-                };
-                let vm_nics = &mut rx.tx.stack.vm_nics;
-                if !vm_nics.is_empty() && vm_nics.deliver(index, frame.bytes(), frame.pending) {
-                    port.recycle(frame);
-                    continue;
-                }
-                rx.on_buffer(index, PacketBuffer::from_nic(index, frame));
-            }
-        }
-        for _ in 0..LOOPBACK_FRAMES_MAX {
-            match rx.tx.stack.loopback.pop_front() {
-                Some((tenant, buffer)) => rx.on_loopback(tenant, buffer),
-                None => break,
-            }
-        }
-        self.has_more = is_empty.contains(&false);
+        self.has_more = if is_received {
+            false
+        } else {
+            rx.receive_from_nics()
+        };
+        rx.receive_from_loopback();
     }
 
     /// Runs expired timers and steps the services.
     pub fn step(&mut self, now: Instant, nics: &mut dyn Nics, handlers: &mut DeviceHandlers) {
         let mut rx = self.stack.rx(&mut self.tcp, now, nics, handlers);
-        rx.step_neighbours();
-        rx.step_interfaces();
-        rx.step_reassembly();
-        rx.step_pings();
-        for interface in rx.tx.stack.dhcp.due_interfaces(now).iter().flatten() {
-            rx.step_dhcp(*interface, rayos_dhcp::DhcpInput::Timer);
-        }
-        rx.tx.stack.firewall.step(now);
+        rx.step();
         self.test_host.step(rx.tcp, &mut rx.tx);
         self.tls.step(now, &mut self.tcp);
         self.stack.pings.report_finished();
@@ -222,8 +125,8 @@ impl Network {
         self.stack
             .scatter_gather
             .update_pinned_chunks(nics, &mut self.tcp);
-        if let Some(fabric) = &mut self.fabric {
-            fabric.transmit(self.stack.rx(&mut self.tcp, now, nics, handlers));
+        if let Some(netio) = &mut self.netio {
+            netio.transmit(self.stack.rx(&mut self.tcp, now, nics, handlers));
         }
         for index in 0..NETWORK_PORTS_MAX {
             if let Some(port) = nics.port(index) {
@@ -235,26 +138,19 @@ impl Network {
     /// Returns the time of the next tick, assuming that no frame arrives. A time in the past means that a tick is
     /// needed immediately.
     pub fn next_deadline(&self) -> Option<Instant> {
-        if self.has_more || self.test_host.has_pending_work() || !self.stack.loopback.is_empty() {
+        if self.has_more || self.test_host.has_pending_work() {
             return Some(Instant::ZERO);
         }
         let stack = &self.stack;
-        let interfaces = stack.interfaces.iter();
-        let interfaces = interfaces.filter(|(_, iface)| iface.is_up);
-        let addresses = interfaces.filter_map(|(_, iface)| iface.slaac.next_deadline());
         let own = [
             self.tcp.next_deadline(),
             self.tls.next_deadline(),
             self.quic.http3.quic.next_deadline(),
             self.mdns.responder().and_then(|it| it.next_deadline()),
-            self.fabric().and_then(|it| it.next_deadline(stack)),
-            stack.dhcp.next_deadline(),
-            stack.neighbours.next_deadline(),
-            stack.reassembly.next_deadline(),
-            stack.pings.next_deadline(),
-            stack.firewall.next_deadline(),
+            self.netio.as_ref().and_then(|it| it.next_deadline(stack)),
+            stack.next_deadline(),
         ];
-        own.into_iter().flatten().chain(addresses).min()
+        own.into_iter().flatten().min()
     }
 
     /// Borrows the transmit path, for use between `receive` and `transmit`.
@@ -280,10 +176,18 @@ impl Network {
     }
 
     pub fn firewall_mut(&mut self) -> &mut rayos_firewall::Firewall {
-        if let Some(fabric) = &mut self.fabric {
-            fabric.invalidate_verdicts();
+        if let Some(netio) = &mut self.netio {
+            netio.invalidate_verdicts();
         }
         &mut self.stack.firewall
+    }
+
+    pub fn fabric(&self) -> Option<&Fabric> {
+        self.netio.as_ref().map(|it| &it.fabric)
+    }
+
+    pub fn fabric_mut(&mut self) -> Option<&mut Fabric> {
+        self.netio.as_mut().map(|it| &mut it.fabric)
     }
 
     pub const fn stack(&self) -> &Stack {
@@ -291,29 +195,7 @@ impl Network {
     }
 
     pub fn visit_measurements(&self, visit: &mut MeasurementVisitor<'_>) {
-        for (_, interface) in self.stack.interfaces.iter() {
-            let (labels, counters) = (&[("interface", &*interface.name)], &interface.counters);
-            counters.visit(labels, visit);
-            let dropped = counters.received_drops.total() + counters.sent_drops.total();
-            let overflows =
-                counters.received_drops.overflow_count() + counters.sent_drops.overflow_count();
-            let measured = [
-                (
-                    "interface_dropped",
-                    "Frames and packets that an interface has dropped.",
-                    Value::Counter(dropped),
-                ),
-                (
-                    "interface_dropped_for_room",
-                    "Those of them that found a queue or a table full.",
-                    Value::Counter(overflows),
-                ),
-            ];
-            emit(labels, visit, &measured);
-        }
-        for (name, counters) in self.stack.protocols.by_protocol() {
-            counters.visit(&[("protocol", name)], visit);
-        }
+        self.stack.visit_measurements(visit);
         self.tcp.view().counters.visit(&[], visit);
         self.stack.firewall.visit_measurements(visit);
         for service in TestService::ALL {
@@ -323,23 +205,7 @@ impl Network {
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        let stack = &self.stack;
-        let interfaces = &stack.interfaces;
-        visit(&usage!(INTERFACES_MAX, used: interfaces.len(), refused: interfaces.refused_count()));
-        let slaac = || interfaces.iter().map(|(_, iface)| &iface.slaac);
-        let routers = slaac().map(|slaac| slaac.routers().count()).max();
-        let refused = slaac().map(Slaac::refused_count).sum::<u64>();
-        visit(&usage!(ROUTERS_MAX, used: routers.unwrap_or(0), refused: refused));
-        visit(&stack.routes.usage());
-        stack.neighbours.visit_usages(visit);
-        visit(&stack.path_mtus.usage());
-        visit(&stack.reassembly.usage());
-        stack.udp.visit_usages(visit);
-        visit(&stack.pings.usage());
-        visit(&stack.pools.short.usage("LOOPBACK_FRAMES_MAX"));
-        stack.firewall.visit_usages(visit);
-        stack.vm_nics.visit_usages(visit);
-        self.stack.dhcp.visit_usages(visit);
+        self.stack.visit_usages(visit);
         visit(&self.test_host.services.usage());
         let tcp = self.tcp.view();
         for usage in [
@@ -354,7 +220,17 @@ impl Network {
     }
 }
 
-/// Access to the NICs by index. An unplugged NIC is `None`.
-pub trait Nics {
-    fn port(&mut self, index: usize) -> Option<&mut dyn NetworkPort>;
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_network_fits_on_the_stack_that_builds_it() {
+        // The value must stay small, because it passes through a few stack frames before it is boxed.
+        assert!(
+            size_of::<Network>() <= 12 * 1024,
+            "{}",
+            size_of::<Network>()
+        );
+    }
 }

@@ -1,9 +1,6 @@
 //! Connects QUIC to its UDP sockets and to the workers.
 
-use super::network::Network;
-use super::stack::Stack;
 use super::tls::{TLS_JOBS_MAX, Tls};
-use super::udp::{UdpError, UdpSocket};
 use crate::subsystem::KernelContext;
 use alloc::borrow::ToOwned;
 use alloc::vec::Vec;
@@ -13,6 +10,8 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_http::http3::Http3;
 use rayos_http::quic::{Quic, QuicHandshakeResult, QuicPath};
+use rayos_ip::stack::Stack;
+use rayos_ip::udp::{UdpError, UdpSocket};
 use rayos_socket::packet::protocol;
 
 /// Approximate time for a key exchange and a signature.
@@ -57,7 +56,7 @@ impl QuicSockets {
             let result = receiver.try_recv().and_then(Result::ok);
             quic.on_handshake_job_done(serial, result.ok_or("internal TLS error"));
         }
-        let mut tx = stack.tx(now, &mut cx.machine, &mut cx.handlers);
+        let mut tx = stack.tx(now, &mut cx.machine, &mut *cx.handlers);
         let mut bytes = Vec::new();
         for socket in self.sockets.iter().map(|(_, it)| *it).chain(self.client) {
             while let Some(datagram) = tx.take_udp(socket) {
@@ -85,7 +84,7 @@ impl QuicSockets {
     pub(super) fn send(&mut self, stack: &mut Stack, tls: &Tls, cx: &mut KernelContext) {
         self.start_jobs(tls, cx);
         let now = cx.now();
-        let mut tx = stack.tx(now, &mut cx.machine, &mut cx.handlers);
+        let mut tx = stack.tx(now, &mut cx.machine, &mut *cx.handlers);
         let quic = &mut self.http3.quic;
         quic.shared.now = now;
         quic.transmit(&mut |QuicPath { local, remote }, datagram| {
@@ -135,28 +134,13 @@ impl QuicSockets {
             }
         }
     }
-}
 
-impl Network {
-    /// Accepts HTTP/3 on UDP `port` for the service on TCP port `service`, until that service closes.
-    pub fn open_http3(
-        &mut self,
-        port: u16,
-        service: u16,
-        requests: usize,
-    ) -> Result<(), &'static str> {
-        if self.quic.socket_at(port).is_none() {
-            let to_message =
-                |_: UdpError| "the UDP port cannot be opened; see net sockets and firewall list";
-            let socket = self.open_udp_port(port).map_err(to_message)?;
-            self.quic.sockets.push((port, socket));
+    /// Opens a UDP port, unless it is open already.
+    pub(super) fn open_port(&mut self, stack: &mut Stack, port: u16) -> Result<(), UdpError> {
+        if self.socket_at(port).is_none() {
+            let socket = stack.open_udp_port(port)?;
+            self.sockets.push((port, socket));
         }
-        self.quic.http3.listen(port, service, requests as u64);
         Ok(())
-    }
-
-    /// Whether a TLS or QUIC handshake is waiting for a worker or for certificates.
-    pub fn has_waiting_handshakes(&self) -> bool {
-        self.tls.has_waiting_handshakes() || self.quic.http3.quic.has_waiting_handshakes()
     }
 }

@@ -1,22 +1,15 @@
 //! The resources `firewall` and `test-services`.
 
-use super::interface::Interface;
 use super::network::Network;
-use super::stack::Stack;
 use crate::config::values::TestServiceSet;
-use crate::net::limits::INTERFACES_MAX;
 use crate::subsystem::{Controller, KernelContext, SavedSettings};
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::fixed::Full;
 use rayos_config::{Configuration, Kind, Resource, ResourceError, Schema};
+use rayos_firewall::RuleParseError;
 use rayos_firewall::limits::FIREWALL_RULES_MAX;
 use rayos_firewall::parser::PortableRule;
-use rayos_firewall::{Rule, RuleParseError};
 use serde::{Deserialize, Serialize};
-
-/// The index for an interface that does not exist. No packet has it.
-const ABSENT_INTERFACE: usize = INTERFACES_MAX;
 
 pub(super) const FIREWALL: Controller = Controller {
     kinds: &[Schema::of::<FirewallResource>()],
@@ -87,30 +80,10 @@ fn apply_rules(config: &Configuration, cx: &mut KernelContext) -> Result<(), Res
     let network = cx.get_mut::<Network>();
     network.stack.rules = parse_rules(config)?;
     network.stack.bind_rules();
-    if let Some(fabric) = &mut network.fabric {
-        fabric.invalidate_verdicts();
+    if let Some(netio) = &mut network.netio {
+        netio.invalidate_verdicts();
     }
     Ok(())
-}
-
-impl Stack {
-    /// Adds an interface, and puts the rules that name it in force before its first packet.
-    pub(super) fn add_interface(&mut self, interface: Interface) -> Result<usize, Full> {
-        let index = self.interfaces.add(interface)?;
-        if self.rules.iter().any(|it| it.interface.is_some()) {
-            self.bind_rules();
-        }
-        Ok(index)
-    }
-
-    fn bind_rules(&mut self) {
-        let index_of = |name: &String| self.interfaces.find(name).unwrap_or(ABSENT_INTERFACE);
-        let rules = Vec::from_iter(self.rules.iter().map(|it| Rule {
-            interface: it.interface.as_ref().map(index_of).or(it.rule.interface),
-            ..it.rule
-        }));
-        self.firewall.set_rules(&rules);
-    }
 }
 
 fn import_rules(saved: &SavedSettings, config: &mut Configuration) {
@@ -136,7 +109,7 @@ fn apply_services(config: &Configuration, cx: &mut KernelContext) -> Result<(), 
     let result = cx.with(|network: &mut Network, cx| {
         let mut tx = network
             .stack
-            .tx(cx.now(), &mut cx.machine, &mut cx.handlers);
+            .tx(cx.now(), &mut cx.machine, &mut *cx.handlers);
         network
             .test_host
             .set_enabled(wanted, &mut network.tcp, &mut tx)

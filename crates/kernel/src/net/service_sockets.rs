@@ -1,29 +1,23 @@
 //! The network as the kernel's services see it: streams and datagrams.
 
-use super::network::{Network, Nics};
-use super::stack::Stack;
+use super::network::Network;
 use super::tls::{TlsPort, TlsStreams};
-use super::tx::{Hop, Tx};
-use super::udp::{Datagram, UdpError, UdpSocket};
 use crate::handlers::DeviceHandlers;
-use crate::net::limits::NAME_SERVERS_MAX;
 use core::cell::RefCell;
 use core::net::IpAddr;
-use rayos_base::fixed::{Full, Vec};
+use rayos_base::oneshot::Sender;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
-use rayos_dhcp::LeaseAddresses;
 use rayos_http::http3::Http3Streams;
-use rayos_socket::address::Prefix;
+use rayos_ip::nics::Nics;
+use rayos_ip::ping::{PingRequest, PingView};
+use rayos_ip::tx::{Hop, Tx};
+use rayos_ip::udp::{Datagram, UdpError, UdpSocket};
 use rayos_socket::datagram::{DatagramSockets, SocketId};
 use rayos_socket::packet::{Endpoint, protocol};
 use rayos_socket::stream::Streams;
 use rayos_tcp::segment::SegmentSink;
 use rayos_tcp::{ServicePorts, TcpStreams};
-
-const NOT_OPENED: &str = "the port cannot be opened; see net sockets and firewall list";
-
-pub(crate) type NameServers = Vec<IpAddr, NAME_SERVERS_MAX>;
 
 impl Network {
     /// Listens on a kernel port and opens it in the firewall. Clients that send nothing are dropped after `timeout`.
@@ -168,102 +162,34 @@ impl Network {
         };
         work(&mut TlsStreams::new(plain, &mut self.tls));
     }
-}
 
-impl Stack {
-    /// Returns this node's address and prefix on the network where other nodes are expected. That is the second NIC's
-    /// network if available, and otherwise the first NIC's.
-    pub fn peer_network(&self) -> Option<Prefix> {
-        let interfaces = self.interfaces.iter().map(|(_, iface)| iface);
-        let own = interfaces.filter(|iface| iface.is_up && iface.tenant == Tenant::KERNEL);
-        let networks = own.filter_map(|iface| Some((iface.port()?, iface.ipv4.first()?)));
-        networks.max_by_key(|(port, _)| *port).map(|(_, own)| *own)
-    }
-
-    /// The kernel's addresses on its network ports, excluding IPv6 link-local addresses.
-    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
-        let interfaces = self.interfaces.iter().map(|(_, iface)| iface);
-        let own =
-            interfaces.filter(|iface| iface.tenant == Tenant::KERNEL && iface.port().is_some());
-        own.flat_map(|iface| {
-            let ipv6 = iface.slaac.addresses().map(|own| own.address);
-            let ipv6 = ipv6
-                .filter(|it| !it.is_unicast_link_local())
-                .map(IpAddr::V6);
-            iface.ipv4.iter().map(|own| own.address).chain(ipv6)
-        })
-    }
-
-    /// Whether the address belongs to this machine.
-    pub fn is_local_address(&self, address: IpAddr) -> bool {
-        let interfaces = &self.interfaces;
-        interfaces
-            .find_by_address(Tenant::KERNEL, address)
-            .is_some()
-    }
-
-    /// The configured DNS servers, or else those from DHCP leases and router advertisements.
-    pub fn name_servers(&self, configured: &[IpAddr]) -> NameServers {
-        let mut servers = NameServers::new();
-        let mut add = |server: IpAddr| {
-            if !servers.contains(&server) {
-                // Excess servers are ignored.
-                let _ = servers.push(server);
-            }
-        };
-        configured.iter().copied().for_each(&mut add);
-        if configured.is_empty() {
-            for client in self.dhcp.views() {
-                let lease = client.client.lease.iter();
-                let leased = lease.flat_map(|lease| lease.parameters.name_servers.iter());
-                leased.for_each(|server| add((*server).into()));
-            }
-            for (_, interface) in self.interfaces.iter() {
-                let advertised = interface.slaac.routers().name_servers();
-                advertised.for_each(|server| add(server.into()));
-            }
-        }
-        servers
-    }
-
-    /// The time servers from DHCP leases.
-    pub fn time_servers(&self) -> LeaseAddresses {
-        let mut servers = LeaseAddresses::new();
-        for client in self.dhcp.views() {
-            let leased = client.client.lease.iter();
-            for server in leased.flat_map(|lease| lease.parameters.time_servers.iter()) {
-                if !servers.contains(server) {
-                    // Excess servers are ignored.
-                    let _ = servers.push(*server);
-                }
-            }
-        }
-        servers
-    }
-
-    /// Binds a kernel UDP port and opens it in the firewall.
-    pub fn open_udp_port(&mut self, port: u16) -> Result<UdpSocket, UdpError> {
-        let socket = self.udp.bind(Tenant::KERNEL, None, port, &mut self.prng)?;
-        let offered = self.firewall.open_port(Tenant::KERNEL, protocol::UDP, port);
-        if offered.is_err() {
-            self.udp.close(socket);
-        }
-        offered.map(|()| socket).map_err(|Full| UdpError::Full)
-    }
-
-    /// Opens a port in the firewall, and keeps it open only if `listen` succeeds.
-    fn open_tcp_port<E>(
+    /// Accepts HTTP/3 on UDP `port` for the service on TCP port `service`, until that service closes.
+    pub fn open_http3(
         &mut self,
         port: u16,
-        listen: impl FnOnce() -> Result<(), E>,
+        service: u16,
+        requests: usize,
     ) -> Result<(), &'static str> {
-        let firewall = &mut self.firewall;
-        let opened = firewall.open_port(Tenant::KERNEL, protocol::TCP, port);
-        opened.map_err(|_| NOT_OPENED)?;
-        listen().map_err(|_| {
-            firewall.close_port(Tenant::KERNEL, protocol::TCP, port);
-            NOT_OPENED
-        })
+        self.quic
+            .open_port(&mut self.stack, port)
+            .map_err(|_| "the UDP port cannot be opened; see net sockets and firewall list")?;
+        self.quic.http3.listen(port, service, requests as u64);
+        Ok(())
+    }
+
+    /// Whether a TLS or QUIC handshake is waiting for a worker or for certificates.
+    pub fn has_waiting_handshakes(&self) -> bool {
+        self.tls.has_waiting_handshakes() || self.quic.http3.quic.has_waiting_handshakes()
+    }
+
+    /// Starts a ping whose statistics are sent to `reply` when it ends.
+    pub fn start_ping(
+        &mut self,
+        now: Instant,
+        request: PingRequest,
+        reply: Sender<PingView>,
+    ) -> Result<(), &'static str> {
+        self.stack.pings.start(now, request, reply)
     }
 }
 

@@ -1,16 +1,13 @@
 //! The network's `Subsystem` implementation and registry entry.
 
-use super::network::{Network, NetworkConfig, Nics};
+use super::network::{Network, NetworkConfig};
 use crate::config::capacity::Capacity;
-use crate::subsystem::{
-    ConfigDisk, KernelContext, Machine, SavedSettings, Subsystem, SubsystemEntry,
-};
+use crate::subsystem::{ConfigDisk, KernelContext, SavedSettings, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use rayos_base::log::Level;
 use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::membership::CLUSTER_PREFIX_LEN;
 use rayos_base::metric::Usage;
-use rayos_base::network_port::NetworkPort;
 use rayos_base::time::Instant;
 use rayos_firewall::FlowLimits;
 use rayos_socket::address::Prefix;
@@ -26,12 +23,13 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         super::fabric::NETIO,
     ],
     limits: &[
-        crate::net::limits::LIMITS,
+        rayos_ip::limits::LIMITS,
+        super::services::LIMITS,
         rayos_tcp::limits::LIMITS,
         rayos_dhcp::limits::LIMITS,
         rayos_firewall::limits::LIMITS,
-        super::fabric::LIMITS,
-        super::vm_nics::LIMITS,
+        rayos_fabric::LIMITS,
+        rayos_ip::vm_nics::LIMITS,
         super::tls::LIMITS,
         rayos_http::quic::LIMITS,
         rayos_http::http3::LIMITS,
@@ -70,12 +68,6 @@ fn network_config(cx: &mut KernelContext) -> NetworkConfig {
     }
 }
 
-impl Nics for Box<dyn Machine> {
-    fn port(&mut self, index: usize) -> Option<&mut dyn NetworkPort> {
-        (**self).port(index)
-    }
-}
-
 impl Subsystem for Network {
     fn receive(&mut self, cx: &mut KernelContext) {
         if cx.config.disk != ConfigDisk::Loading {
@@ -97,8 +89,8 @@ impl Subsystem for Network {
         Network::step(self, now, &mut cx.machine, &mut cx.handlers);
         self.quic.step(&mut self.stack, &self.tls, cx);
         self.mdns.step(&mut self.stack, cx);
-        if let Some(fabric) = &mut self.fabric {
-            fabric.step(&mut self.stack, &mut self.tcp, cx);
+        if let Some(netio) = &mut self.netio {
+            netio.step(&mut self.stack, &mut self.tcp, cx);
         }
         let guard = &mut self.stack.firewall.guard;
         cx.evidence.take_from(&mut guard.evidence);
@@ -119,14 +111,14 @@ impl Subsystem for Network {
     }
 
     fn save(&self, saved: &mut SavedSettings) {
-        if let Some(fabric) = &self.fabric {
-            fabric.save_leases(saved);
+        if let Some(netio) = &self.netio {
+            netio.save_leases(saved);
         }
     }
 
     fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
-        if let Some(fabric) = &mut self.fabric {
-            fabric.restore_leases(cx.now(), saved);
+        if let Some(netio) = &mut self.netio {
+            netio.restore_leases(cx.now(), saved);
         }
     }
 
@@ -134,8 +126,8 @@ impl Subsystem for Network {
         Network::visit_usages(self, visit);
         self.tls.visit_usages(visit);
         self.quic.http3.quic.visit_usages(visit);
-        if let Some(fabric) = &self.fabric {
-            fabric.visit_usages(&self.stack, visit);
+        if let Some(netio) = &self.netio {
+            netio.visit_usages(&self.stack, visit);
         }
     }
 
@@ -147,8 +139,8 @@ impl Subsystem for Network {
         if let Some(responder) = self.mdns.responder() {
             responder.counters.visit(&[], visit);
         }
-        if let Some(fabric) = &self.fabric {
-            fabric.visit_measurements(visit);
+        if let Some(netio) = &self.netio {
+            netio.visit_measurements(visit);
         }
     }
 }

@@ -12,9 +12,9 @@ mod subsystem;
 pub(crate) use subsystem::ENTRY;
 
 use self::flows::UdpFlows;
-use crate::net::udp::UdpSocket;
 use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
+use rayos_ip::udp::UdpSocket;
 use rayos_proxy::backend::BackendId;
 use rayos_proxy::group::{BackendGroup, hash_address};
 use rayos_proxy::pipe::{Pipe, PipeState};

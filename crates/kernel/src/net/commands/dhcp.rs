@@ -118,7 +118,7 @@ fn send_command(
 ) -> Result<(), &'static str> {
     let now = cx.now();
     cx.with(|network: &mut Network, cx| {
-        let (nics, handlers) = (&mut cx.machine, &mut cx.handlers);
+        let (nics, handlers) = (&mut cx.machine, &mut *cx.handlers);
         let mut rx = network.stack.rx(&mut network.tcp, now, nics, handlers);
         rx.run_dhcp_command(interface, command)
     })

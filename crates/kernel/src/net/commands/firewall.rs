@@ -1,16 +1,15 @@
 //! `firewall`: packet rules and tracked flows.
 
-use crate::net::interface::LOOPBACK;
 use crate::net::network::Network;
 use crate::net::resources::FirewallResource;
 use crate::subsystem::*;
 use alloc::format;
 use rayos_base::closest::closest_match;
-use rayos_base::report::Report;
-use rayos_base::report::Value;
+use rayos_base::report::{Report, Value};
 use rayos_firewall::limits::FIREWALL_RULES_MAX;
 use rayos_firewall::parser::{PortableRule, RemoteFilter, RuleSyntax, complete, parse_packet};
 use rayos_firewall::{Firewall, Flow, FlowState, RuleParseError, VerdictReason, protocol_name};
+use rayos_ip::interface::LOOPBACK;
 
 const PACKET: ArgumentKind =
     ArgumentKind::Phrase(|arguments, offer| complete(RuleSyntax::Packet, arguments, offer));

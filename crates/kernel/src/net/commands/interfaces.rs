@@ -1,13 +1,12 @@
 //! `net`: interfaces, routes, neighbours, ping.
 
 use super::display_or;
-use crate::net::counters::DropReason;
-use crate::net::interface::Interface;
 use crate::net::network::Network;
-use crate::net::stack::Stack;
 use crate::subsystem::*;
-use rayos_base::report::Report;
-use rayos_base::report::Value;
+use rayos_base::report::{Report, Value};
+use rayos_ip::counters::DropReason;
+use rayos_ip::interface::Interface;
+use rayos_ip::stack::Stack;
 
 pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Network,

@@ -1,9 +1,9 @@
 //! `net mdns`: the node's name on its links.
 
-use crate::net::mdns::MdnsState;
 use crate::net::network::Network;
 use crate::subsystem::*;
 use rayos_base::report::Report;
+use rayos_ip::mdns::MdnsState;
 
 pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "net",

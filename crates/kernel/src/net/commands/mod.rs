@@ -4,6 +4,7 @@ pub(crate) mod dhcp;
 pub(crate) mod firewall;
 pub(crate) mod interfaces;
 pub(crate) mod mdns;
+pub(crate) mod ping;
 pub(crate) mod quic;
 pub(crate) mod services;
 pub(crate) mod sockets;

@@ -1,13 +1,9 @@
 //! `netio bench`: times the data path between two in-memory NICs.
 
-use super::Fabric;
-use super::headers::{FrameHeaders, Mac};
-use super::packet::{FabricPacket, FabricPool};
-use super::path::{BATCH_FRAMES, DataPath};
-use super::queues::Dequeued;
-use super::rewrite::{set_macs, write_datagram_headers};
-use super::switch::{NetworkState, PortKind, PortPeer, Switch, SwitchPort};
-use crate::net::network::{Network, Nics};
+use crate::net::netio::Netio;
+use crate::net::netio::path::{BATCH_FRAMES, DataPath};
+use crate::net::netio::pool::FabricPool;
+use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -17,6 +13,13 @@ use rayos_base::network_port::{Frame, NetworkPort, NicCounters, NicInfo, Offload
 use rayos_base::report::Report;
 use rayos_base::sort::IndirectSort;
 use rayos_base::time::{Clock, Duration};
+use rayos_fabric::headers::{FrameHeaders, Mac};
+use rayos_fabric::packet::FabricPacket;
+use rayos_fabric::queues::Dequeued;
+use rayos_fabric::rewrite::{set_macs, write_datagram_headers};
+use rayos_fabric::switch::{NetworkState, PortKind, PortPeer, Switch, SwitchPort};
+use rayos_ip::handoff::FramePool;
+use rayos_ip::nics::Nics;
 
 const ROUNDS: usize = 33;
 const FRAME_BYTES: usize = 1514;
@@ -95,27 +98,23 @@ fn time(clock: &Clock, mut batch: impl FnMut()) -> Option<Duration> {
         .map(Duration::from_nanos)
 }
 
-fn bridge(cx: &KernelContext) -> Box<Fabric> {
-    let mut fabric = Box::new(Fabric::new(0, cx.machine.clock_handle(), 0));
+fn bridge(cx: &KernelContext) -> Box<Netio> {
+    let mut netio = Box::new(Netio::new(0, cx.machine.clock_handle(), 0));
     let mut switch = Switch::new("bench", NetworkState::Active);
     switch
         .addresses
         .learn(cx.now(), (1, RECEIVER), PortPeer::at(1));
-    fabric.switches.push(switch);
-    fabric.ports[..2].fill_with(|| SwitchPort {
+    netio.fabric.switches.push(switch);
+    netio.fabric.ports[..2].fill_with(|| SwitchPort {
         network: Some(0),
         is_up: true,
         ..SwitchPort::new(PortKind::Nic, "loop")
     });
-    fabric
+    netio
 }
 
 /// Times parsing, flow look-up and queueing.
-fn time_steps(
-    clock: &Clock,
-    fabric: &mut Fabric,
-    frames: &mut Vec<Frame>,
-) -> [Option<Duration>; 3] {
+fn time_steps(clock: &Clock, netio: &mut Netio, frames: &mut Vec<Frame>) -> [Option<Duration>; 3] {
     let (mut keys, now) = (Vec::with_capacity(BATCH_FRAMES), clock());
     let parse = time(clock, || {
         keys.clear();
@@ -129,11 +128,11 @@ fn time_steps(
     });
     let look_up = time(clock, || {
         for key in &keys {
-            let tag = fabric.flows.find(key);
-            black_box(fabric.flows.on_packet(now, tag, FRAME_BYTES));
+            let tag = netio.fabric.flows.find(key);
+            black_box(netio.fabric.flows.on_packet(now, tag, FRAME_BYTES));
         }
     });
-    let (queues, store) = (&mut fabric.ports[1].queues, &mut fabric.store);
+    let (queues, store) = (&mut netio.fabric.ports[1].queues, &mut netio.store);
     let queue = time(clock, || {
         for frame in frames.drain(..) {
             let pushed = queues.push(store, FabricPacket::new(0, frame));
@@ -163,19 +162,19 @@ pub(super) fn run(
             Some(frame)
         }));
     let measured = (nics.ready.len() == BATCH_FRAMES).then(|| {
-        let (clock, now, mut fabric) = (cx.machine.clock_handle(), cx.now(), bridge(cx));
+        let (clock, now, mut netio) = (cx.machine.clock_handle(), cx.now(), bridge(cx));
         // Set the node's own pending frames aside, so that they do not enter the benchmark's data path.
         let own = core::mem::take(&mut network.stack.handoff.waiting);
         let mut path = DataPath {
-            fabric: &mut fabric,
+            netio: &mut netio,
             rx: network
                 .stack
-                .rx(&mut network.tcp, now, &mut nics, &mut cx.handlers),
+                .rx(&mut network.tcp, now, &mut nics, &mut *cx.handlers),
             now,
         };
         let whole = time(&clock, || _ = path.receive_batch(0));
         network.stack.handoff.waiting = own;
-        let [parse, look_up, queue] = time_steps(&clock, &mut fabric, &mut nics.ready);
+        let [parse, look_up, queue] = time_steps(&clock, &mut netio, &mut nics.ready);
         let forwarded = nics.counters.sent_frames;
         report
             .fields("per packet")
@@ -185,7 +184,7 @@ pub(super) fn run(
             .value("port_to_port_ns", whole.filter(|_| forwarded > 0))
             .value(
                 "copied_bytes",
-                (forwarded > 0).then(|| fabric.counters.copied_bytes.div_ceil(forwarded)),
+                (forwarded > 0).then(|| netio.counters.copied_bytes.div_ceil(forwarded)),
             )
             .count("forwarded", forwarded);
     });

@@ -2,18 +2,18 @@
 //!
 //! The format is postcard, so the fields of the types in `Setting` must keep their order.
 
-use super::queues::{PORT_QUEUES, QUEUE_MARKS, QueueDiscipline, RateShaper, TrafficClass};
 use super::resources::{NetworkResource, format_rate, option_map, put_port};
-use super::router::PortForward;
-use super::setup::{NetworkSpec, is_nic_name};
 use super::shaping::{NetioResource, SHAPE_OPTIONS, SHARE_OPTIONS};
-use super::switch::PortSettings;
 use crate::subsystem::{Failure, SavedSettings};
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::Ipv4Addr;
 use rayos_config::Configuration;
+use rayos_fabric::queues::{PORT_QUEUES, QUEUE_MARKS, QueueDiscipline, RateShaper, TrafficClass};
+use rayos_fabric::router::PortForward;
+use rayos_fabric::setup::{NetworkSpec, is_nic_name};
+use rayos_fabric::switch::PortSettings;
 use rayos_firewall::protocol_name;
 use serde::Deserialize;
 

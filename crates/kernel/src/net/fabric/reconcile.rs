@@ -3,17 +3,17 @@
 //! Everything obsolete is removed first, so that one change can move a card, a subnet or a port to another network.
 
 use super::commands::check_memory;
-use super::path::DataPath;
-use super::queues::RateShaper;
 use super::resources::*;
-use super::router::PortForward;
-use super::setup::{NetworkSpec, is_nic_name};
-use super::switch::{DEFAULT_AGEING, NetworkState, PortKind, PortSettings};
+use crate::net::netio::path::DataPath;
 use crate::net::network::Network;
 use crate::subsystem::{Controller, KernelContext};
 use alloc::vec::Vec;
 use rayos_base::time::Duration;
 use rayos_config::{Configuration, ResourceError, Schema};
+use rayos_fabric::queues::RateShaper;
+use rayos_fabric::router::PortForward;
+use rayos_fabric::setup::{NetworkSpec, is_nic_name};
+use rayos_fabric::switch::{DEFAULT_AGEING, NetworkState, PortKind, PortSettings};
 
 pub(in crate::net) const NETWORKS: Controller = Controller {
     kinds: &[
@@ -47,6 +47,7 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
         path.remove_obsolete(config, &plans);
         for (name, plan) in &plans {
             let network = path
+                .netio
                 .fabric
                 .find(name)
                 .or_else(|_| memory.and_then(|()| path.create(name, &fixed_options(plan))));
@@ -73,10 +74,20 @@ fn fixed_options(plan: &NetworkPlan) -> NetworkSpec {
 }
 
 impl DataPath<'_> {
+    fn create(&mut self, name: &str, spec: &NetworkSpec) -> Result<usize, &'static str> {
+        let network = self.control_plane().add_switch(name, spec)?;
+        if let Err(error) = self.control_plane().populate(network, spec) {
+            self.destroy(network);
+            self.netio.fabric.switches[network].name.clear();
+            return Err(error);
+        }
+        Ok(network)
+    }
+
     fn remove_obsolete(&mut self, config: &Configuration, plans: &NetworkPlans) {
-        for network in Vec::from_iter(self.fabric.networks().map(|it| it.0)) {
-            let is_used = self.fabric.has_workloads(network);
-            let switch = &mut self.fabric.switches[network];
+        for network in Vec::from_iter(self.netio.fabric.networks().map(|it| it.0)) {
+            let is_used = self.netio.fabric.has_workloads(network);
+            let switch = &mut self.netio.fabric.switches[network];
             match plans.get(&*switch.name) {
                 Some(plan) if is_used || switch.spec == fixed_options(plan) => {
                     self.remove_ports(network, plan)
@@ -89,8 +100,8 @@ impl DataPath<'_> {
         }
         let is_obsolete =
             |old: &mut PortForward| !plans.values().any(|it| it.forwards.contains(old));
-        for old in self.fabric.forwards.extract_if(.., is_obsolete) {
-            self.fabric.connections.close_if(|(_, tuple), it| {
+        for old in self.netio.fabric.forwards.extract_if(.., is_obsolete) {
+            self.netio.fabric.connections.close_if(|(_, tuple), it| {
                 (tuple.protocol, tuple.to.port(), it.egress.1.to)
                     == (old.protocol, old.port, old.to)
             });
@@ -98,8 +109,8 @@ impl DataPath<'_> {
     }
 
     fn remove_ports(&mut self, network: usize, plan: &NetworkPlan) {
-        for index in Vec::from_iter(self.fabric.members(network).map(|it| it.0)) {
-            let port = &mut self.fabric.ports[index];
+        for index in Vec::from_iter(self.netio.fabric.members(network).map(|it| it.0)) {
+            let port = &mut self.netio.fabric.ports[index];
             if plan.ports.contains_key(&port.name) {
                 continue;
             }
@@ -109,7 +120,7 @@ impl DataPath<'_> {
                 self.release_port(index);
             }
         }
-        self.fabric.remove_peers(|vni, it| {
+        self.netio.fabric.remove_peers(|vni, it| {
             Some(vni) == plan.spec.vni
                 && it.node.is_none()
                 && !plan.resource.peers.contains(&it.address)
@@ -123,7 +134,7 @@ impl DataPath<'_> {
         plan: &NetworkPlan,
         report: &mut dyn FnMut(&str, &'static str),
     ) {
-        let switch = &mut self.fabric.switches[network];
+        let switch = &mut self.netio.fabric.switches[network];
         switch.admin_state = match plan.resource.suspended {
             true => NetworkState::Suspended,
             false => NetworkState::Active,
@@ -149,7 +160,10 @@ impl DataPath<'_> {
             report(name, TOO_MANY_PEERS);
         }
         for (port, settings) in &plan.ports {
-            if let Err(why) = self.connect(network, port, settings.clone()) {
+            if let Err(why) = self
+                .control_plane()
+                .connect(network, port, settings.clone())
+            {
                 report(if is_nic_name(port) { port } else { name }, why);
             }
         }
@@ -161,21 +175,23 @@ impl DataPath<'_> {
     }
 
     fn add_forward(&mut self, forward: PortForward) -> Result<(), &'static str> {
-        if self.fabric.forwards.contains(&forward) {
+        if self.netio.fabric.forwards.contains(&forward) {
             return Ok(());
         }
-        self.path_to(*forward.to.ip(), None).ok_or(NO_HOST)?;
+        self.control_plane()
+            .path_to(*forward.to.ip(), None)
+            .ok_or(NO_HOST)?;
         let mut listeners = self.rx.tx.stack.firewall.listening_ports();
         if listeners.any(|it| (it.protocol, it.port) == (forward.protocol, forward.port)) {
             return Err("the node listens on that port; see net sockets");
         }
-        self.fabric.forwards.push(forward);
+        self.netio.fabric.forwards.push(forward);
         Ok(())
     }
 
     fn set_routes(&mut self, plans: &NetworkPlans, report: &mut dyn FnMut(&str, &'static str)) {
         let ordered = |one: usize, other: usize| (one.min(other), one.max(other));
-        let (fabric, interfaces) = (&mut *self.fabric, &self.rx.tx.stack.interfaces);
+        let (fabric, interfaces) = (&mut self.netio.fabric, &self.rx.tx.stack.interfaces);
         let mut removed = core::mem::take(&mut fabric.routes);
         for (name, plan) in plans {
             for other in &plan.resource.routes {

@@ -3,12 +3,6 @@
 //! A network exists on every node. Its cards are separate resources of one node, because the same uplinks on all nodes
 //! could form a loop.
 
-use super::names::is_valid_label;
-use super::queues::{QUEUE_MARKS, RateShaper, TrafficClass};
-use super::router::PortForward;
-use super::setup::*;
-use super::switch::PortSettings;
-use super::{OVERLAY_PEERS_MAX, PORT_FORWARDS_MAX, VIRTUAL_NETWORKS_MAX, VLANS_MAX};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -20,6 +14,12 @@ use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Duration;
 use rayos_base::unit::Unit;
 use rayos_config::{Claim, Configuration, Kind, OptionMap, Resource, ResourceError};
+use rayos_fabric::names::is_valid_label;
+use rayos_fabric::queues::{QUEUE_MARKS, RateShaper, TrafficClass};
+use rayos_fabric::router::PortForward;
+use rayos_fabric::setup::*;
+use rayos_fabric::switch::PortSettings;
+use rayos_fabric::{OVERLAY_PEERS_MAX, PORT_FORWARDS_MAX, VIRTUAL_NETWORKS_MAX, VLANS_MAX};
 use rayos_socket::address::{Prefix, is_valid_source};
 use rayos_socket::packet::EPHEMERAL_PORT_FIRST;
 use rayos_socket::packet::protocol::{TCP, UDP};

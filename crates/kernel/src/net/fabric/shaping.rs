@@ -1,9 +1,7 @@
 //! The resource `netio`: a node's queues, polled cards and forwarding cores.
 
-use super::path::DataPath;
-use super::queues::{ClassShare, PortQueues, QueueDiscipline, RateShaper, TrafficClass};
 use super::resources::{RATE, parse_map, parse_rate};
-use super::setup::{NO_NIC, is_nic_name};
+use crate::net::netio::PortTuning;
 use crate::net::network::Network;
 use crate::subsystem::{Controller, Failure, KernelContext};
 use alloc::string::String;
@@ -12,6 +10,8 @@ use rayos_base::options::OptionSpec;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_config::{Configuration, Kind, OptionMap, Resource, ResourceError, Schema};
 use rayos_drivers::limits::FORWARDING_CORES_MAX;
+use rayos_fabric::queues::{ClassShare, PortQueues, QueueDiscipline, RateShaper, TrafficClass};
+use rayos_fabric::setup::{NO_NIC, is_nic_name};
 use serde::{Deserialize, Serialize};
 
 /// A port's number is one byte.
@@ -53,13 +53,6 @@ pub(super) const SHARE_OPTIONS: &[OptionSpec<ClassShare>] = choices! { share, wo
         "a number from 1 to 100" => share.weight = word.parse().ok().filter(|it| (1..=100).contains(it))?;
 };
 
-/// Settings by the name of their port, which gets them whenever it appears.
-#[derive(Default)]
-pub(super) struct PortTuning {
-    queues: SortedMap<String, PortQueues>,
-    pub polled: SortedSet<String>,
-}
-
 /// Returns the ports' settings and the number of forwarding cores.
 fn parse(config: &Configuration) -> Result<(PortTuning, usize), ResourceError> {
     let netio = config.singleton::<NetioResource>();
@@ -100,25 +93,8 @@ fn parse(config: &Configuration) -> Result<(PortTuning, usize), ResourceError> {
 fn apply(config: &Configuration, cx: &mut KernelContext) -> Result<(), ResourceError> {
     let (tuning, cores) = parse(config)?;
     let result = cx.with(|network: &mut Network, cx| {
-        network.change_fabric(cx, |path| path.fabric.tuning = tuning)?;
+        network.change_fabric(cx, |path| path.netio.tuning = tuning)?;
         network.dedicate_cores(cx, cores)
     });
     result.map_err(|why| config.error::<NetioResource>("", why))
-}
-
-impl DataPath<'_> {
-    pub(super) fn shape_port(&mut self, index: usize) {
-        let (name, default) = (self.fabric.full_name(index), PortQueues::new());
-        let wanted = self.fabric.tuning.queues.get(&name).unwrap_or(&default);
-        let (discipline, queues) = (wanted.discipline, &mut self.fabric.ports[index].queues);
-        queues.shaper.set_rate(wanted.shaper);
-        for (share, wanted) in queues.shares.iter_mut().zip(wanted.shares) {
-            share.weight = wanted.weight;
-            share.shaper.set_rate(wanted.shaper);
-        }
-        if queues.discipline != discipline {
-            self.drop_queued(index);
-            self.fabric.ports[index].queues.discipline = discipline;
-        }
-    }
 }

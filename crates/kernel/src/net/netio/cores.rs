@@ -6,13 +6,8 @@
 //! itself. While too many frames are waiting, the core stops reading the receive rings. Invariant: the core never
 //! reorders the frames of a flow.
 
-use super::flows::{CachedFlow, FlowAction, FlowCache, FlowVerdict};
-use super::headers::{ETHERNET_BYTES, FrameHeaders, FrameKey, TAG_BYTES};
-use super::packet::FabricPacket;
-use super::path::{BATCH_FRAMES, DataPath, FabricDrop};
-use super::queues::QUEUE_MARKS;
-use super::switch::{PortCapabilities, PortPeer};
-use super::{Fabric, NIC_COUNT, VIRTUAL_NETWORKS_MAX, rewrite};
+use super::Netio;
+use super::path::{BATCH_FRAMES, DataPath};
 use crate::subsystem::Machine;
 use alloc::boxed::Box;
 use alloc::sync::{Arc, Weak};
@@ -24,6 +19,13 @@ use rayos_base::job::PollOutcome;
 use rayos_base::network_port::{Frame, Offload, QueuePair};
 use rayos_base::sync::IrqLock;
 use rayos_base::time::{Clock, Instant};
+use rayos_fabric::flows::{CachedFlow, FlowAction, FlowCache, FlowVerdict};
+use rayos_fabric::headers::{ETHERNET_BYTES, FrameHeaders, FrameKey, TAG_BYTES};
+use rayos_fabric::packet::FabricPacket;
+use rayos_fabric::queues::QUEUE_MARKS;
+use rayos_fabric::switch::{PortCapabilities, PortPeer};
+use rayos_fabric::{FabricDrop, VIRTUAL_NETWORKS_MAX, rewrite};
+use rayos_ip::nics::NIC_COUNT;
 
 struct Shared {
     fast_path: IrqLock<FastPath>,
@@ -33,7 +35,7 @@ struct Shared {
 }
 
 /// A handle to a forwarding thread, which exits when the handle is dropped.
-pub(super) struct ForwardingCore {
+pub(crate) struct ForwardingCore {
     shared: Arc<Shared>,
     config: FastPathConfig,
     /// Number of frames that the core had sent at the last sweep.
@@ -44,7 +46,7 @@ pub(super) struct ForwardingCore {
 
 impl ForwardingCore {
     /// Starts a forwarding thread. `rank` is its index among the forwarding cores.
-    pub(super) fn start(
+    pub(crate) fn start(
         machine: &mut dyn Machine,
         rank: usize,
         flows: FlowCache,
@@ -76,16 +78,16 @@ impl ForwardingCore {
     }
 
     /// The NICs on which this core has a queue pair.
-    pub(super) fn nics(&self) -> impl Iterator<Item = usize> {
+    pub(crate) fn nics(&self) -> impl Iterator<Item = usize> {
         let has = self.with(|it| it.pairs.each_ref().map(Option::is_some));
         (0..NIC_COUNT).filter(move |nic| has[*nic])
     }
 
-    pub(super) fn forwarded(&self) -> u64 {
+    pub(crate) fn forwarded(&self) -> u64 {
         self.forwarded + self.with(|it| it.counters.sent.iter().sum::<u64>())
     }
 
-    pub(super) fn flows(&self) -> Vec<CachedFlow> {
+    pub(crate) fn flows(&self) -> Vec<CachedFlow> {
         self.with(|it| it.flows.entries.clone())
     }
 }
@@ -105,20 +107,20 @@ fn poll(shared: &Weak<Shared>, clock: &Clock) -> PollOutcome {
     }
 }
 
-impl Fabric {
+impl Netio {
     /// Invalidates cached verdicts. Call this before changing a rule, so that the change applies on all cores by the
     /// time the command returns.
-    pub(in crate::net) fn invalidate_verdicts(&mut self) {
-        self.flows.invalidate();
+    pub(crate) fn invalidate_verdicts(&mut self) {
+        self.fabric.flows.invalidate();
         self.sync_cores();
     }
 
     /// Publishes the configuration to the cores and invalidates their caches, if the epoch has changed.
     pub(super) fn sync_cores(&mut self) {
-        if self.cores.is_empty() || self.cores_epoch == self.flows.epoch() {
+        if self.cores.is_empty() || self.cores_epoch == self.fabric.flows.epoch() {
             return;
         }
-        self.cores_epoch = self.flows.epoch();
+        self.cores_epoch = self.fabric.flows.epoch();
         let all = self.fast_path_config();
         for core in &mut self.cores {
             core.config = core.with(|it| {
@@ -134,7 +136,7 @@ impl Fabric {
 
     fn fast_path_config(&self) -> FastPathConfig {
         let mut fast_path_config = FastPathConfig::default();
-        for (nic, port) in self.ports[..NIC_COUNT].iter().enumerate() {
+        for (nic, port) in self.fabric.ports[..NIC_COUNT].iter().enumerate() {
             fast_path_config.egress[nic] =
                 (port.is_up && !port.is_shaped).then_some(EgressConfig {
                     untagged: port.settings.untagged,
@@ -147,17 +149,21 @@ impl Fabric {
                 _ => IngressMode::SlowPath,
             };
         }
-        for (is_monitored, switch) in fast_path_config.is_monitored.iter_mut().zip(&self.switches) {
+        for (is_monitored, switch) in fast_path_config
+            .is_monitored
+            .iter_mut()
+            .zip(&self.fabric.switches)
+        {
             *is_monitored = switch.mirror.is_some() || switch.limit.bytes_per_s.is_some();
         }
         fast_path_config
     }
 
     /// Merges the cores' counters into the port counters.
-    pub(super) fn collect_core_counters(&mut self) {
+    pub(crate) fn collect_core_counters(&mut self) {
         for core in &mut self.cores {
             let counts = core.with(|it| take(&mut it.counters));
-            for (nic, port) in self.ports[..NIC_COUNT].iter_mut().enumerate() {
+            for (nic, port) in self.fabric.ports[..NIC_COUNT].iter_mut().enumerate() {
                 port.received += counts.received[nic];
                 port.sent += counts.sent[nic];
                 port.dropped += counts.dropped[nic];
@@ -172,24 +178,24 @@ impl Fabric {
 impl DataPath<'_> {
     /// Computes verdicts for the frames that missed a core's fast path.
     pub(super) fn handle_misses(&mut self, index: usize) {
-        if !self.fabric.cores[index]
+        if !self.netio.cores[index]
             .shared
             .has_missed
             .swap(false, SeqCst)
         {
             return;
         }
-        self.fabric.sync_cores();
+        self.netio.sync_cores();
         let (mut decided, mut done) = (Vec::new(), Vec::new());
-        for (mut packet, miss) in self.fabric.cores[index].with(|it| take(&mut it.missed)) {
+        for (mut packet, miss) in self.netio.cores[index].with(|it| take(&mut it.missed)) {
             match self.handle_miss(index, &mut packet, miss) {
-                Some(verdict) => decided.push((packet, verdict, self.fabric.flows.epoch())),
+                Some(verdict) => decided.push((packet, verdict, self.netio.fabric.flows.epoch())),
                 None => done.push(packet),
             }
         }
-        self.fabric.sync_cores();
-        let (now, epoch) = (self.now, self.fabric.flows.epoch());
-        self.fabric.cores[index].with(|core| {
+        self.netio.sync_cores();
+        let (now, epoch) = (self.now, self.netio.fabric.flows.epoch());
+        self.netio.cores[index].with(|core| {
             let mut retry = take(&mut core.retry);
             for (packet, (key, verdict), as_of) in decided {
                 let mut tag = core.flows.find(&key);
@@ -222,7 +228,7 @@ impl DataPath<'_> {
         miss: FastPathMiss,
     ) -> Option<(FrameKey, FlowVerdict)> {
         let (origin, mut headers) = (PortPeer::at(packet.owner.into()), FrameHeaders::default());
-        let config = self.fabric.cores[core].config;
+        let config = self.netio.cores[core].config;
         let is_cache_miss = miss == FastPathMiss::NoVerdict
             && config.ingress[origin.index()] == IngressMode::ByVerdict
             && headers.read(origin, &packet.frame).is_ok();
@@ -230,13 +236,13 @@ impl DataPath<'_> {
         if let Some(verdict) = verdict.filter(|it| config.egress_nic(it).is_some()) {
             return Some((headers.key, verdict));
         }
-        self.fabric.cores[core].handed_over += 1;
+        self.netio.cores[core].handed_over += 1;
         let mut copy = self.copy(packet)?;
         copy.frame.checksums = packet.frame.checksums;
         match verdict {
             Some(verdict) => {
-                self.fabric.counters.frames += 1;
-                self.fabric.ports[origin.index()].received += 1;
+                self.netio.counters.frames += 1;
+                self.netio.fabric.ports[origin.index()].received += 1;
                 self.apply_verdict(&verdict, &headers, copy);
             }
             None => self.on_packet(origin, copy),

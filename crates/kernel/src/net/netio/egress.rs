@@ -3,19 +3,21 @@
 //! Invariant: a NIC lends only some of its buffers, so that a slow port never stops the NIC from receiving. When the
 //! NIC has lent all that it may, the longest queue drops its oldest packet.
 
-use super::headers::{
-    ETHERNET_BYTES, FrameHeaders, IPV4, IPV6, Mac, TAG_BYTES, VLAN_TAG, array_at, be16_at,
-};
-use super::packet::{FabricPacket, tcp_payload_start};
-use super::path::{DataPath, FabricDrop};
-use super::queues::{Dequeued, QUEUE_MARKS};
-use super::switch::{PortKind, PortPeer};
-use super::tunnel::ALL_PEERS;
-use super::{NIC_COUNT, PACKET_BUFFERS_MAX, POOL_OWNER, rewrite};
-use crate::net::ip::IPV6_HEADER_BYTES;
-use crate::net::{segmentation, transport};
+use super::path::DataPath;
 use rayos_base::network_port::Offload;
 use rayos_base::time::{Duration, Instant};
+use rayos_fabric::headers::{
+    ETHERNET_BYTES, FrameHeaders, IPV4, IPV6, Mac, TAG_BYTES, VLAN_TAG, array_at, be16_at,
+};
+use rayos_fabric::packet::{FabricPacket, tcp_payload_start};
+use rayos_fabric::queues::{Dequeued, QUEUE_MARKS};
+use rayos_fabric::switch::{PortKind, PortPeer};
+use rayos_fabric::tunnel::ALL_PEERS;
+use rayos_fabric::{FabricDrop, PACKET_BUFFERS_MAX, rewrite};
+use rayos_ip::handoff::POOL_OWNER;
+use rayos_ip::header::IPV6_HEADER_BYTES;
+use rayos_ip::nics::NIC_COUNT;
+use rayos_ip::{segmentation, transport};
 use rayos_socket::packet::protocol::TCP;
 
 /// The maximum number of frames handed to a device at a time. Further frames wait in the scheduler's queues.
@@ -34,7 +36,7 @@ impl DataPath<'_> {
     #[inline]
     pub(super) fn emit(&mut self, to: PortPeer, vlan: u16, mut packet: FabricPacket) {
         packet.metadata.peer = to.peer;
-        if self.fabric.ports[to.index()].settings.untagged != Some(vlan) {
+        if self.netio.fabric.ports[to.index()].settings.untagged != Some(vlan) {
             let (_, _, priority) = QUEUE_MARKS[usize::from(packet.metadata.queue)];
             if rewrite::add_tag(&mut packet.frame, vlan, priority).is_none() {
                 return self.drop_packet(to.index(), packet, FabricDrop::TooLarge);
@@ -46,17 +48,17 @@ impl DataPath<'_> {
     /// Sends a frame to all eligible ports of its VLAN. The last port gets the original frame, and each other port gets
     /// a copy.
     pub(super) fn flood(&mut self, from: usize, vlan: u16, packet: FabricPacket) {
-        self.fabric.counters.flooded += 1;
+        self.netio.counters.flooded += 1;
         let to = Mac::from_bytes(array_at(packet.frame.bytes(), 0).unwrap_or_default());
         let mut last = None;
-        for index in 0..self.fabric.ports.len() {
+        for index in 0..self.netio.fabric.ports.len() {
             // Flood unknown unicast only to uplinks, because the switch knows the addresses of all its workloads.
-            if !(self.fabric.can_forward(from, index, vlan)
-                && (to.is_multicast() || self.fabric.ports[index].is_uplink()))
+            if !(self.netio.fabric.can_forward(from, index, vlan)
+                && (to.is_multicast() || self.netio.fabric.ports[index].is_uplink()))
             {
                 continue;
             }
-            if self.is_for_node(index, vlan, to)
+            if self.control_plane().is_for_node(index, vlan, to)
                 && let Some(copy) = self.copy(&packet)
             {
                 self.deliver_to_stack(index, copy);
@@ -75,7 +77,7 @@ impl DataPath<'_> {
 
     /// Sends a frame on port `index` without changing its VLAN tag, queueing it if necessary.
     pub(super) fn send(&mut self, index: usize, mut packet: FabricPacket) {
-        let (port, bytes) = (&self.fabric.ports[index], packet.frame.len());
+        let (port, bytes) = (&self.netio.fabric.ports[index], packet.frame.len());
         let excess = packet
             .wire_bytes()
             .saturating_sub(ETHERNET_BYTES + port.capabilities.mtu);
@@ -164,7 +166,7 @@ impl DataPath<'_> {
 
     #[inline]
     fn is_busy(&self, index: usize) -> bool {
-        self.fabric
+        self.netio
             .nics
             .get(index)
             .is_some_and(|it| it.in_flight >= IN_FLIGHT_MAX)
@@ -172,7 +174,7 @@ impl DataPath<'_> {
 
     #[inline]
     fn may_lend(&self, owner: u8) -> bool {
-        self.fabric.lent[usize::from(owner)] < self.fabric.lendable[usize::from(owner)]
+        self.netio.lent[usize::from(owner)] < self.netio.lendable[usize::from(owner)]
     }
 
     #[inline(never)]
@@ -182,8 +184,9 @@ impl DataPath<'_> {
             self.reclaim_buffers();
         }
         let may_lend = self.may_lend(owner);
-        if !may_lend || self.fabric.store.used() == PACKET_BUFFERS_MAX {
+        if !may_lend || self.netio.store.used() == PACKET_BUFFERS_MAX {
             let ports = self
+                .netio
                 .fabric
                 .ports
                 .iter()
@@ -193,7 +196,7 @@ impl DataPath<'_> {
             match ports
                 .filter_map(|(port, it)| {
                     Some((
-                        it.queues.longest_queue(&self.fabric.store, is_evictable)?,
+                        it.queues.longest_queue(&self.netio.store, is_evictable)?,
                         port,
                     ))
                 })
@@ -203,29 +206,29 @@ impl DataPath<'_> {
                 None => return self.drop_packet(index, packet, FabricDrop::QueueFull),
             }
         }
-        match self.fabric.ports[index]
+        match self.netio.fabric.ports[index]
             .queues
-            .push(&mut self.fabric.store, packet)
+            .push(&mut self.netio.store, packet)
         {
-            Ok(()) => self.fabric.lent[usize::from(owner)] += 1,
+            Ok(()) => self.netio.lent[usize::from(owner)] += 1,
             Err(packet) => self.drop_packet(index, packet, FabricDrop::QueueFull),
         }
     }
 
     fn evict(&mut self, index: usize, queue: usize, reason: FabricDrop) {
-        if let Some(packet) = self.fabric.ports[index]
+        if let Some(packet) = self.netio.fabric.ports[index]
             .queues
-            .take(&mut self.fabric.store, queue)
+            .take(&mut self.netio.store, queue)
         {
-            self.fabric.lent[usize::from(packet.owner)] -= 1;
+            self.netio.lent[usize::from(packet.owner)] -= 1;
             self.drop_packet(index, packet, reason);
         }
     }
 
     pub(super) fn drop_queued(&mut self, index: usize) {
-        while let Some((_, queue)) = self.fabric.ports[index]
+        while let Some((_, queue)) = self.netio.fabric.ports[index]
             .queues
-            .longest_queue(&self.fabric.store, |_| true)
+            .longest_queue(&self.netio.store, |_| true)
         {
             self.evict(index, queue, FabricDrop::Blocked);
         }
@@ -233,26 +236,26 @@ impl DataPath<'_> {
 
     #[inline]
     fn deliver(&mut self, index: usize, packet: FabricPacket) {
-        let port = &mut self.fabric.ports[index];
+        let port = &mut self.netio.fabric.ports[index];
         port.sent += 1;
         port.queues.shares[usize::from(packet.metadata.queue)].sent_bytes +=
             packet.frame.len() as u64;
-        let Some(nic) = self.fabric.nics.get_mut(index) else {
+        let Some(nic) = self.netio.nics.get_mut(index) else {
             return self.deliver_virtual(index, packet);
         };
-        self.fabric.lent[usize::from(packet.owner)] += 1;
+        self.netio.lent[usize::from(packet.owner)] += 1;
         nic.in_flight += 1;
         nic.outbox.push(packet);
     }
 
     #[inline(never)]
     fn deliver_virtual(&mut self, index: usize, packet: FabricPacket) {
-        let fabric = &mut *self.fabric;
-        fabric.flows.on_sent(
+        let netio = &mut *self.netio;
+        netio.fabric.flows.on_sent(
             packet.metadata.flow,
-            (fabric.clock)().since(packet.metadata.arrived_at),
+            (netio.clock)().since(packet.metadata.arrived_at),
         );
-        let port = &fabric.ports[index];
+        let port = &netio.fabric.ports[index];
         match (port.kind, port.network, port.mac) {
             // A workload must not become the node's IPv6 router.
             (PortKind::Gateway, ..) if be16_at(packet.frame.bytes(), 12) == Some(IPV6) => {
@@ -271,8 +274,8 @@ impl DataPath<'_> {
                     .deliver_to(to.bytes(), &packet.frame)
                     .is_some() =>
             {
-                fabric.counters.copied_bytes += packet.frame.len() as u64;
-                fabric.has_more = true;
+                netio.counters.copied_bytes += packet.frame.len() as u64;
+                netio.has_more = true;
                 self.recycle(packet);
             }
             _ => self.drop_packet(index, packet, FabricDrop::QueueFull),
@@ -281,22 +284,22 @@ impl DataPath<'_> {
 
     /// Sends the queued packets that are due; returns when to call again.
     fn serve_queues(&mut self, index: usize) -> Option<Instant> {
-        while self.fabric.ports[index].queues.count > 0 {
+        while self.netio.fabric.ports[index].queues.count > 0 {
             if self.is_busy(index) {
                 let stalled = self
                     .now
-                    .since(*self.fabric.nics[index].busy_since.get_or_insert(self.now));
+                    .since(*self.netio.nics[index].busy_since.get_or_insert(self.now));
                 return Some(self.now + stalled.clamp(BUSY_BACKOFF.0, BUSY_BACKOFF.1));
             }
-            let (packet, is_late) = match self.fabric.ports[index]
+            let (packet, is_late) = match self.netio.fabric.ports[index]
                 .queues
-                .pop(self.now, &mut self.fabric.store)?
+                .pop(self.now, &mut self.netio.store)?
             {
                 Dequeued::Wait(until) => return Some(until),
                 Dequeued::Send(packet) => (packet, false),
                 Dequeued::Drop(packet) => (packet, true),
             };
-            self.fabric.lent[usize::from(packet.owner)] -= 1;
+            self.netio.lent[usize::from(packet.owner)] -= 1;
             match is_late {
                 true => self.drop_packet(index, packet, FabricDrop::Delay),
                 false => self.deliver(index, packet),
@@ -306,23 +309,23 @@ impl DataPath<'_> {
     }
 
     /// Ends a batch: serves the queues and notifies the devices.
-    pub(super) fn flush(&mut self) {
+    pub(crate) fn flush(&mut self) {
         self.drain_stack_frames();
-        self.fabric.serve_at = None;
-        if self.fabric.store.used() > 0 {
+        self.netio.serve_at = None;
+        if self.netio.store.used() > 0 {
             self.reclaim_buffers();
-            self.fabric.serve_at = (0..self.fabric.ports.len())
+            self.netio.serve_at = (0..self.netio.fabric.ports.len())
                 .filter_map(|it| self.serve_queues(it))
                 .min();
         }
         for nic in 0..NIC_COUNT {
-            if !self.fabric.nics[nic].outbox.is_empty() {
+            if !self.netio.nics[nic].outbox.is_empty() {
                 self.transmit_outbox(nic);
             }
         }
         self.reclaim_buffers();
-        for (index, nic) in self.fabric.nics.iter_mut().enumerate() {
-            let lent = self.fabric.lent[index];
+        for (index, nic) in self.netio.nics.iter_mut().enumerate() {
+            let lent = self.netio.lent[index];
             if core::mem::replace(&mut nic.reported_lent, lent) + lent > 0
                 && let Some(port) = self.rx.tx.nics.port(index)
             {
@@ -333,8 +336,8 @@ impl DataPath<'_> {
     }
 
     fn transmit_outbox(&mut self, index: usize) {
-        let fabric = &mut *self.fabric;
-        let (nic, now) = (&mut fabric.nics[index], (fabric.clock)());
+        let netio = &mut *self.netio;
+        let (nic, now) = (&mut netio.nics[index], (netio.clock)());
         let mut port = self.rx.tx.nics.port(index);
         for FabricPacket {
             frame,
@@ -342,7 +345,8 @@ impl DataPath<'_> {
             metadata,
         } in nic.outbox.drain(..)
         {
-            fabric
+            netio
+                .fabric
                 .flows
                 .on_sent(metadata.flow, now.since(metadata.arrived_at));
             let sent = match &mut port {
@@ -350,7 +354,7 @@ impl DataPath<'_> {
                 Some(port) if metadata.is_own && usize::from(owner) == index => {
                     let offload = frame.pending;
                     port.transmit(frame, offload);
-                    fabric.lent[index] -= 1;
+                    netio.lent[index] -= 1;
                     nic.in_flight -= 1;
                     Ok(())
                 }
@@ -359,8 +363,8 @@ impl DataPath<'_> {
             };
             if let Err(frame) = sent {
                 nic.in_flight -= 1;
-                fabric.drops[FabricDrop::QueueFull as usize] += 1;
-                fabric.returned.push((owner, frame));
+                netio.drops[FabricDrop::QueueFull as usize] += 1;
+                netio.returned.push((owner, frame));
             }
         }
         if nic.in_flight == 0 {
@@ -373,24 +377,24 @@ impl DataPath<'_> {
 
     /// Returns the buffers of sent frames to their owners.
     fn reclaim_buffers(&mut self) {
-        let (fabric, tx) = (&mut *self.fabric, &mut self.rx.tx);
-        for (index, nic) in fabric.nics.iter_mut().enumerate() {
+        let (netio, tx) = (&mut *self.netio, &mut self.rx.tx);
+        for (index, nic) in netio.nics.iter_mut().enumerate() {
             if nic.in_flight > nic.outbox.len()
                 && let Some(port) = tx.nics.port(index)
             {
-                let before = fabric.returned.len();
-                port.return_borrowed(&mut fabric.returned);
-                nic.in_flight -= fabric.returned.len() - before;
-                nic.busy_since.take_if(|_| fabric.returned.len() > before);
+                let before = netio.returned.len();
+                port.return_borrowed(&mut netio.returned);
+                nic.in_flight -= netio.returned.len() - before;
+                nic.busy_since.take_if(|_| netio.returned.len() > before);
             }
         }
-        while let Some((owner, frame)) = fabric.returned.pop() {
-            let lent = &mut fabric.lent[usize::from(owner)];
+        while let Some((owner, frame)) = netio.returned.pop() {
+            let lent = &mut netio.lent[usize::from(owner)];
             *lent -= 1;
             tx.recycle_frame(owner.into(), frame);
             // Adjacent frames mostly belong to the same NIC, so look it up only once.
             if let Some(port) = tx.nics.port(owner.into()) {
-                while let Some((_, frame)) = fabric.returned.pop_if(|it| it.0 == owner) {
+                while let Some((_, frame)) = netio.returned.pop_if(|it| it.0 == owner) {
                     *lent -= 1;
                     port.recycle(frame);
                 }

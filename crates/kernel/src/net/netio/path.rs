@@ -1,19 +1,23 @@
 //! The data path: applies cached verdicts to frames, and expires old state.
 
-use super::flows::{FlowAction, FlowVerdict};
-use super::headers::FrameHeaders;
-use super::packet::FabricPacket;
-use super::switch::{
+use super::Netio;
+use rayos_base::limits::FRAMES_A_TICK_MAX;
+use rayos_base::time::{Duration, Instant};
+use rayos_fabric::flows::{FlowAction, FlowVerdict};
+use rayos_fabric::headers::FrameHeaders;
+use rayos_fabric::packet::FabricPacket;
+use rayos_fabric::queues::PortQueues;
+use rayos_fabric::switch::{
     NODE_PEER, NetworkState, PortCapabilities, PortKind, PortPeer, PortSettings, Switch,
     UPLINK_COUNT, uplink_of,
 };
-use super::{Fabric, NIC_COUNT, PACKET_BUFFERS_MAX, POOL_OWNER, rewrite};
-use crate::net::rx::Rx;
-use rayos_base::limits::FRAMES_A_TICK_MAX;
-use rayos_base::time::{Duration, Instant};
+use rayos_fabric::{ControlPlane, FabricDrop, PACKET_BUFFERS_MAX, rewrite};
+use rayos_ip::handoff::{HandoffFrame, POOL_OWNER};
+use rayos_ip::nics::NIC_COUNT;
+use rayos_ip::rx::Rx;
 
 /// Maximum number of frames received from one NIC before the devices are notified.
-pub(super) const BATCH_FRAMES: usize = 64;
+pub(crate) const BATCH_FRAMES: usize = 64;
 /// How long a tick may keep forwarding or polling while nothing arrives for the node itself.
 const TICK_BUDGET: Duration = Duration::from_micros(500);
 const ROUNDS_MAX: usize = 512;
@@ -21,58 +25,67 @@ const ROUNDS_MAX: usize = 512;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The fabric, together with the stack and NICs that frames can reach.
-pub(super) struct DataPath<'a> {
-    pub fabric: &'a mut Fabric,
+pub(crate) struct DataPath<'a> {
+    pub netio: &'a mut Netio,
     pub rx: Rx<'a>,
     pub now: Instant,
 }
 
 impl DataPath<'_> {
+    #[inline]
+    pub(crate) fn control_plane(&mut self) -> ControlPlane<'_> {
+        ControlPlane {
+            fabric: &mut self.netio.fabric,
+            stack: self.rx.tx.stack,
+            now: self.now,
+        }
+    }
+
     pub(super) fn receive(&mut self) {
         let until = self.now + TICK_BUDGET;
-        let is_polled = self.fabric.nics.iter().any(|it| it.is_polled);
-        self.fabric.has_more = false;
+        let is_polled = self.netio.nics.iter().any(|it| it.is_polled);
+        self.netio.has_more = false;
         let mut taken = 0;
-        (0..self.fabric.cores.len()).for_each(|it| self.handle_misses(it));
+        (0..self.netio.cores.len()).for_each(|it| self.handle_misses(it));
         for _ in 0..ROUNDS_MAX {
             let largest_batch = (0..NIC_COUNT)
                 .map(|nic| self.receive_batch(nic))
                 .max()
                 .unwrap_or(0);
-            if largest_batch == 0 && (!is_polled || self.fabric.has_more) {
+            if largest_batch == 0 && (!is_polled || self.netio.has_more) {
                 // Delivered frames are processed later in this tick.
-                self.fabric.has_more = false;
+                self.netio.has_more = false;
                 return;
             }
             taken += largest_batch;
-            self.now = (self.fabric.clock)();
+            self.now = (self.netio.clock)();
             let is_enough =
                 taken >= FRAMES_A_TICK_MAX || self.rx.tx.stack.udp.should_pause_receive(taken);
-            if self.now >= until || self.fabric.has_more && is_enough {
+            if self.now >= until || self.netio.has_more && is_enough {
                 break;
             }
         }
-        self.fabric.has_more = true;
+        self.netio.has_more = true;
     }
 
     /// Receives and processes a batch of frames from a NIC. Returns the number of frames.
-    pub(super) fn receive_batch(&mut self, nic: usize) -> usize {
-        if self.fabric.ports[nic].name.is_empty() {
+    pub(crate) fn receive_batch(&mut self, nic: usize) -> usize {
+        if self.netio.fabric.ports[nic].name.is_empty() {
             return 0;
         }
         if let Some(port) = self.rx.tx.nics.port(nic) {
-            self.fabric
+            self.netio
                 .batch
                 .extend(core::iter::from_fn(|| port.receive()).take(BATCH_FRAMES));
         }
-        let count = self.fabric.batch.len();
+        let count = self.netio.batch.len();
         if count > 0 {
-            self.fabric.counters.batches += 1;
-            let mut batch = core::mem::take(&mut self.fabric.batch);
+            self.netio.counters.batches += 1;
+            let mut batch = core::mem::take(&mut self.netio.batch);
             for frame in batch.drain(..) {
                 self.on_packet(PortPeer::at(nic), FabricPacket::new(nic, frame));
             }
-            self.fabric.batch = batch;
+            self.netio.batch = batch;
             self.flush();
         }
         count
@@ -81,12 +94,15 @@ impl DataPath<'_> {
     /// Processes the frames that the node's stack has sent.
     pub(super) fn drain_stack_frames(&mut self) {
         for _ in 0..2 * PACKET_BUFFERS_MAX {
-            let Some((port, mut packet)) = self.rx.tx.stack.handoff.waiting.pop_front() else {
+            let Some(HandoffFrame { port, owner, frame }) =
+                self.rx.tx.stack.handoff.waiting.pop_front()
+            else {
                 return;
             };
+            let mut packet = FabricPacket::new(owner, frame);
             packet.metadata.is_own = true;
             let gateway =
-                |network: usize| Some(self.fabric.switches[network].gateway.as_ref()?.port);
+                |network: usize| Some(self.netio.fabric.switches[network].gateway.as_ref()?.port);
             match port.checked_sub(NIC_COUNT).map_or(Some(port), gateway) {
                 Some(port) => self.on_packet(PortPeer::with_peer(port, NODE_PEER), packet),
                 None => self.recycle(packet),
@@ -95,10 +111,10 @@ impl DataPath<'_> {
     }
 
     pub(super) fn on_packet(&mut self, origin: PortPeer, mut packet: FabricPacket) {
-        self.fabric.counters.frames += 1;
+        self.netio.counters.frames += 1;
         packet.metadata.arrived_at = self.now;
         let from = origin.index();
-        let port = &mut self.fabric.ports[from];
+        let port = &mut self.netio.fabric.ports[from];
         port.received += u64::from(origin.peer != NODE_PEER || from >= NIC_COUNT);
         let (is_direct, partner) = (port.is_direct, port.partner);
         let monitored = port.network.filter(|_| port.is_monitored);
@@ -116,7 +132,7 @@ impl DataPath<'_> {
         }
         let mut headers = FrameHeaders::default();
         if let Err(reason) = headers.read(origin, &packet.frame) {
-            return match self.fabric.ports[from].network {
+            return match self.netio.fabric.ports[from].network {
                 None if origin.peer != NODE_PEER => self.deliver_to_stack(from, packet),
                 _ => self.drop_packet(from, packet, reason),
             };
@@ -131,12 +147,22 @@ impl DataPath<'_> {
         headers: &FrameHeaders,
         packet: &mut FabricPacket,
     ) -> FlowVerdict {
-        let flows = &mut self.fabric.flows;
+        let flows = &mut self.netio.fabric.flows;
         packet.metadata.flow = flows.find(&headers.key);
         match flows.on_packet(self.now, packet.metadata.flow, packet.frame.len()) {
             Some(verdict) if !headers.bypasses_cache => *verdict,
             _ => self.compute_verdict(headers, packet),
         }
+    }
+
+    #[inline(never)]
+    fn compute_verdict(
+        &mut self,
+        headers: &FrameHeaders,
+        packet: &mut FabricPacket,
+    ) -> FlowVerdict {
+        self.netio.counters.decisions += 1;
+        self.control_plane().compute_verdict(headers, packet)
     }
 
     #[inline]
@@ -147,7 +173,7 @@ impl DataPath<'_> {
         mut packet: FabricPacket,
     ) {
         let (origin, from) = (headers.key.origin, headers.key.origin.index());
-        let port = &self.fabric.ports[from];
+        let port = &self.netio.fabric.ports[from];
         let monitored = port.network.filter(|_| port.is_monitored);
         packet.metadata.queue = verdict.queue;
         if verdict.is_shared
@@ -173,8 +199,8 @@ impl DataPath<'_> {
     ) -> bool {
         monitored.is_some_and(|network| {
             let limits = [
-                &mut self.fabric.ports[from].settings.limit,
-                &mut self.fabric.switches[network].limit,
+                &mut self.netio.fabric.ports[from].settings.limit,
+                &mut self.netio.fabric.switches[network].limit,
             ];
             !limits
                 .into_iter()
@@ -224,7 +250,7 @@ impl DataPath<'_> {
 
     /// Delivers a packet to the node's stack. `port` is the index by which the stack knows the NIC or gateway.
     pub(super) fn deliver_to_stack(&mut self, port: usize, packet: FabricPacket) {
-        self.fabric.has_more = true;
+        self.netio.has_more = true;
         let (vm_nics, frame) = (&mut self.rx.tx.stack.vm_nics, &packet.frame);
         match port < NIC_COUNT && vm_nics.deliver(port, frame.bytes(), frame.pending) {
             true => self.recycle(packet),
@@ -235,7 +261,7 @@ impl DataPath<'_> {
     /// Allocates a packet; a failure is counted as a drop.
     pub(super) fn new_packet(&mut self, bytes: usize) -> Option<FabricPacket> {
         let frame = self.rx.tx.stack.handoff.pool.take(bytes);
-        self.fabric.drops[FabricDrop::NoBuffer as usize] += u64::from(frame.is_none());
+        self.netio.drops[FabricDrop::NoBuffer as usize] += u64::from(frame.is_none());
         let mut packet = FabricPacket::new(POOL_OWNER, frame?);
         packet.metadata.arrived_at = self.now;
         Some(packet)
@@ -246,7 +272,7 @@ impl DataPath<'_> {
         let mut packet = self.new_packet(head.len() + rest.len())?;
         packet.frame.bytes_mut()[..head.len()].copy_from_slice(head);
         packet.frame.bytes_mut()[head.len()..].copy_from_slice(rest);
-        self.fabric.counters.copied_bytes += packet.frame.len() as u64;
+        self.netio.counters.copied_bytes += packet.frame.len() as u64;
         Some(packet)
     }
 
@@ -261,8 +287,8 @@ impl DataPath<'_> {
     }
 
     pub(super) fn drop_packet(&mut self, port: usize, packet: FabricPacket, reason: FabricDrop) {
-        self.fabric.drops[reason as usize] += 1;
-        let port = &mut self.fabric.ports[port];
+        self.netio.drops[reason as usize] += 1;
+        let port = &mut self.netio.fabric.ports[port];
         port.dropped += 1;
         if matches!(reason, FabricDrop::QueueFull | FabricDrop::Delay) {
             port.queues.shares[usize::from(packet.metadata.queue)].dropped += 1;
@@ -271,41 +297,41 @@ impl DataPath<'_> {
     }
 
     pub(super) fn mirror(&mut self, network: usize, packet: &FabricPacket) {
-        if let Some(mirror) = &mut self.fabric.switches[network].mirror {
-            self.fabric.counters.copied_bytes +=
+        if let Some(mirror) = &mut self.netio.fabric.switches[network].mirror {
+            self.netio.counters.copied_bytes +=
                 mirror.record(self.now, packet.frame.bytes()) as u64;
         }
     }
 
     /// Applies pending changes; must run before any frame is processed.
-    pub(super) fn reconfigure(&mut self) {
+    pub(crate) fn reconfigure(&mut self) {
         let version = self.rx.tx.stack.firewall.rules_version();
-        if core::mem::replace(&mut self.fabric.firewall_version, version) != version {
-            self.fabric.flows.invalidate();
+        if core::mem::replace(&mut self.netio.firewall_version, version) != version {
+            self.netio.fabric.flows.invalidate();
         }
-        if !core::mem::take(&mut self.fabric.is_changed) {
+        if !core::mem::take(&mut self.netio.fabric.is_changed) {
             return;
         }
-        self.fabric.flows.invalidate();
+        self.netio.fabric.flows.invalidate();
         (0..NIC_COUNT).for_each(|it| self.refresh_nic(it));
-        (0..self.fabric.switches.len()).for_each(|it| self.reconfigure_switch(it));
-        (0..self.fabric.ports.len()).for_each(|it| self.reconfigure_port(it));
-        let (fabric, handoff) = (&mut *self.fabric, &mut self.rx.tx.stack.handoff);
+        (0..self.netio.fabric.switches.len()).for_each(|it| self.reconfigure_switch(it));
+        (0..self.netio.fabric.ports.len()).for_each(|it| self.reconfigure_port(it));
+        let (netio, handoff) = (&mut *self.netio, &mut self.rx.tx.stack.handoff);
         handoff.is_switched = core::array::from_fn(|it| {
-            fabric.ports[it].network.is_some() || fabric.ports[it].is_shaped
+            netio.fabric.ports[it].network.is_some() || netio.fabric.ports[it].is_shaped
         });
-        let has_networks = fabric.networks().next().is_some();
-        fabric.is_configured = has_networks
-            || !fabric.cores.is_empty()
+        let has_networks = netio.fabric.networks().next().is_some();
+        netio.is_configured = has_networks
+            || !netio.cores.is_empty()
             || handoff.is_switched.contains(&true)
-            || fabric.nics.iter().any(|it| it.is_polled);
+            || netio.nics.iter().any(|it| it.is_polled);
         if !has_networks {
             handoff.pool.shrink();
         }
     }
 
     fn refresh_nic(&mut self, index: usize) {
-        let port = &mut self.fabric.ports[index];
+        let port = &mut self.netio.fabric.ports[index];
         port.is_up = false;
         if let Some(nic) = self.rx.tx.nics.port(index) {
             let facts = nic.info();
@@ -315,24 +341,31 @@ impl DataPath<'_> {
                 completes_checksums: facts.has_checksum_offload,
                 segments_bytes_max: facts.tso_bytes_max,
             };
-            self.fabric.lendable[index] = nic.receive_buffers() * 7 / 8;
-            self.fabric.nics[index].is_polled = self.fabric.tuning.polled.contains(facts.name);
-            nic.set_polled(self.fabric.nics[index].is_polled);
-            let pairs = nic.spread_flows(self.fabric.cores.len());
-            for (core, pair) in self.fabric.cores.iter().zip(pairs) {
+            self.netio.lendable[index] = nic.receive_buffers() * 7 / 8;
+            self.netio.nics[index].is_polled = self.netio.tuning.polled.contains(facts.name);
+            nic.set_polled(self.netio.nics[index].is_polled);
+            let pairs = nic.spread_flows(self.netio.cores.len());
+            for (core, pair) in self.netio.cores.iter().zip(pairs) {
                 core.assign_queues(index, pair);
             }
         }
     }
 
     fn reconfigure_switch(&mut self, network: usize) {
-        let (mut links, has_workloads) =
-            ([false; UPLINK_COUNT], self.fabric.has_workloads(network));
-        for (index, port) in self.fabric.members(network).filter(|(_, it)| it.is_up) {
+        let (mut links, has_workloads) = (
+            [false; UPLINK_COUNT],
+            self.netio.fabric.has_workloads(network),
+        );
+        for (index, port) in self
+            .netio
+            .fabric
+            .members(network)
+            .filter(|(_, it)| it.is_up)
+        {
             links[uplink_of(index)] |=
-                port.is_uplink() && self.fabric.switches[network].is_running();
+                port.is_uplink() && self.netio.fabric.switches[network].is_running();
         }
-        let switch = &mut self.fabric.switches[network];
+        let switch = &mut self.netio.fabric.switches[network];
         if switch.admin_state == NetworkState::Deactivating && !has_workloads {
             return self.destroy(network);
         }
@@ -346,22 +379,23 @@ impl DataPath<'_> {
 
     fn reconfigure_port(&mut self, index: usize) {
         self.shape_port(index);
-        let port = &self.fabric.ports[index];
+        let port = &self.netio.fabric.ports[index];
         if port.kind == PortKind::Workload && !port.is_up && !port.is_persistent {
             self.release_port(index);
         } else if !port.is_up {
             self.drop_queued(index);
         }
-        let network = self.fabric.ports[index].network;
+        let network = self.netio.fabric.ports[index].network;
         let other = network.and_then(|it| {
-            self.fabric
+            self.netio
+                .fabric
                 .members(it)
                 .map(|(other, _)| other)
                 .find(|it| *it != index)
         });
         let (port, switch) = (
-            &mut self.fabric.ports[index],
-            network.map(|it| &self.fabric.switches[it]),
+            &mut self.netio.fabric.ports[index],
+            network.map(|it| &self.netio.fabric.switches[it]),
         );
         port.is_shaped = port.queues.is_shaped();
         port.is_direct = switch.is_some_and(|it| it.is_direct);
@@ -376,36 +410,40 @@ impl DataPath<'_> {
         });
     }
 
-    pub(super) fn release_port(&mut self, index: usize) {
+    fn shape_port(&mut self, index: usize) {
+        let (name, default) = (self.netio.fabric.full_name(index), PortQueues::new());
+        let wanted = self.netio.tuning.queues.get(&name).unwrap_or(&default);
+        let (discipline, queues) = (
+            wanted.discipline,
+            &mut self.netio.fabric.ports[index].queues,
+        );
+        queues.shaper.set_rate(wanted.shaper);
+        for (share, wanted) in queues.shares.iter_mut().zip(wanted.shares) {
+            share.weight = wanted.weight;
+            share.shaper.set_rate(wanted.shaper);
+        }
+        if queues.discipline != discipline {
+            self.drop_queued(index);
+            self.netio.fabric.ports[index].queues.discipline = discipline;
+        }
+    }
+
+    pub(crate) fn release_port(&mut self, index: usize) {
         self.drop_queued(index);
-        let port = &mut self.fabric.ports[index];
+        let port = &mut self.netio.fabric.ports[index];
         (port.network, port.settings) = (None, PortSettings::default());
     }
 
-    pub(super) fn destroy(&mut self, network: usize) {
-        for index in 0..self.fabric.ports.len() {
-            if self.fabric.ports[index].network == Some(network) {
+    pub(crate) fn destroy(&mut self, network: usize) {
+        for index in 0..self.netio.fabric.ports.len() {
+            if self.netio.fabric.ports[index].network == Some(network) {
                 self.release_port(index);
             }
         }
-        let (fabric, tx) = (&mut *self.fabric, &mut self.rx.tx);
-        let tombstone = Switch::new(&fabric.switches[network].name, NetworkState::Destroyed);
-        let Some(gateway) = core::mem::replace(&mut fabric.switches[network], tombstone).gateway
-        else {
+        let Some(interface) = self.control_plane().remove_switch(network) else {
             return;
         };
-        let interface = gateway.interface;
-        fabric
-            .forwards
-            .retain(|it| !gateway.subnet.contains((*it.to.ip()).into()));
-        fabric
-            .routes
-            .retain(|(one, other)| *one != interface && *other != interface);
-        fabric
-            .connections
-            .close_if(|ingress, it| [ingress.0, it.egress.0].contains(&(interface as u8)));
-        tx.stack.routes.remove_if(|it| it.interface == interface);
-        tx.stack.interfaces.remove(interface);
+        let tx = &mut self.rx.tx;
         while let Some(waiting) = tx.stack.neighbours.remove_one(interface) {
             waiting.into_iter().for_each(|it| tx.recycle(it.buffer));
         }
@@ -413,48 +451,10 @@ impl DataPath<'_> {
 
     /// Removes expired connections, MAC addresses and leases.
     pub(super) fn sweep(&mut self) {
-        let (fabric, now) = (&mut *self.fabric, self.now);
-        fabric.sweep_at = now + SWEEP_INTERVAL;
-        fabric.collect_core_counters();
-        fabric.connections.close_if(|_, it| it.expires <= now);
-        for switch in &mut fabric.switches {
-            switch
-                .addresses
-                .remove_if(|_, seen| seen + switch.ageing <= now);
-            if let Some(gateway) = &mut switch.gateway
-                && let Some(leases) = &mut gateway.leases
-                && let Some(own) = self.rx.tx.stack.interfaces.get_mut(gateway.interface)
-            {
-                for (address, _) in leases.entries.extract_if(.., |_, it| it.expires <= now) {
-                    own.floating.retain(|it| *it != address);
-                    fabric.leases_changed = true;
-                }
-            }
+        self.netio.sweep_at = self.now + SWEEP_INTERVAL;
+        self.netio.collect_core_counters();
+        if self.control_plane().expire() {
+            self.netio.leases_changed = true;
         }
-    }
-}
-
-named_enum! {
-    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-    pub enum FabricDrop {
-        Malformed => "malformed",
-        StackedTags => "stacked VLAN tags",
-        Vlan => "VLAN not allowed",
-        SpoofedSource => "false source",
-        Blocked => "port blocked or down",
-        Local => "stays on its link",
-        Firewall => "firewall",
-        NoRoute => "no route",
-        HopLimit => "TTL expired",
-        TooLarge => "too large",
-        Untranslatable => "not translatable",
-        ConnectionsFull => "too many connections",
-        LeasesFull => "no address to lease",
-        RateLimit => "bandwidth limit",
-        QueueFull => "queue full",
-        Delay => "delayed too long",
-        NoBuffer => "no buffer",
-        UnknownPeer => "unknown peer",
-        Forged => "forged or replayed",
     }
 }

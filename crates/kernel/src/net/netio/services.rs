@@ -1,16 +1,17 @@
 //! Dispatches frames to a switch's STP, DHCP and DNS services.
 
-use super::headers::{FrameHeaders, Mac};
-use super::names::NameQuery;
-use super::packet::FabricPacket;
-use super::path::{DataPath, FabricDrop};
-use super::queues::BPDU_QUEUE;
-use super::rewrite::{DATAGRAM_HEADERS_BYTES, set_macs, write_datagram_headers};
-use super::spanning_tree::{BRIDGE_GROUP_MAC, Bpdu};
-use super::switch::uplink_of;
-use super::tunnel::ALL_PEERS;
-use super::{Fabric, NIC_COUNT, leases};
-use core::net::{Ipv4Addr, SocketAddrV4};
+use super::path::DataPath;
+use core::net::SocketAddrV4;
+use rayos_fabric::headers::{FrameHeaders, Mac};
+use rayos_fabric::names::NameQuery;
+use rayos_fabric::packet::FabricPacket;
+use rayos_fabric::queues::BPDU_QUEUE;
+use rayos_fabric::rewrite::{DATAGRAM_HEADERS_BYTES, set_macs, write_datagram_headers};
+use rayos_fabric::spanning_tree::{BRIDGE_GROUP_MAC, Bpdu};
+use rayos_fabric::switch::uplink_of;
+use rayos_fabric::tunnel::ALL_PEERS;
+use rayos_fabric::{FabricDrop, leases};
+use rayos_ip::nics::NIC_COUNT;
 
 impl DataPath<'_> {
     pub(super) fn serve(
@@ -20,9 +21,9 @@ impl DataPath<'_> {
         packet: &FabricPacket,
     ) -> Result<(), FabricDrop> {
         let key = &headers.key;
-        let port = &self.fabric.ports[key.origin.index()];
+        let port = &self.netio.fabric.ports[key.origin.index()];
         let network = port.network.ok_or(FabricDrop::Blocked)?;
-        let switch = &mut self.fabric.switches[network];
+        let switch = &mut self.netio.fabric.switches[network];
         if let Some(tree) = switch.tree.as_mut().filter(|_| key.to == BRIDGE_GROUP_MAC) {
             let message = Bpdu::parse(packet.frame.bytes()).ok_or(FabricDrop::Malformed)?;
             tree.on_message(self.now, uplink_of(key.origin.index()), message);
@@ -34,18 +35,20 @@ impl DataPath<'_> {
             SocketAddrV4::new(gateway.address, key.ports[1]),
             headers.datagram(&packet.frame),
         );
-        let mac = self.fabric.ports[gateway.port].mac.unwrap_or_default();
+        let mac = self.netio.fabric.ports[gateway.port]
+            .mac
+            .unwrap_or_default();
         let response = match &mut gateway.leases {
             Some(leases) if own.port() == leases::SERVER_PORT => {
                 let workload = port.mac.map(|_| port.name.as_str());
-                self.fabric.leases_changed = true;
+                self.netio.leases_changed = true;
                 leases.respond(self.now, key.from, workload, request)?
             }
             _ => {
                 let query = NameQuery::parse(request).ok_or(FabricDrop::Malformed)?;
                 Some((
                     *key.tuple().from.ip(),
-                    query.build_answer(self.fabric.look_up(network, &query)),
+                    query.build_answer(self.netio.fabric.look_up(network, &query)),
                 ))
             }
         };
@@ -65,7 +68,7 @@ impl DataPath<'_> {
     }
 
     pub(super) fn step_tree(&mut self, network: usize) {
-        while let switch = &mut self.fabric.switches[network]
+        while let switch = &mut self.netio.fabric.switches[network]
             && let Some(tree) = &mut switch.tree
         {
             let outgoing = tree.step(self.now);
@@ -74,7 +77,7 @@ impl DataPath<'_> {
                 switch
                     .addresses
                     .remove_if(|at, _| stale[uplink_of(at.index())]);
-                self.fabric.flows.invalidate();
+                self.netio.fabric.flows.invalidate();
             }
             let Some((uplink, message)) = outgoing else {
                 return;
@@ -93,31 +96,5 @@ impl DataPath<'_> {
                 self.send(port, packet);
             }
         }
-    }
-}
-
-impl Fabric {
-    /// Resolves a name in the network that the query came from, or in a network that is reachable from there.
-    fn look_up(&self, origin: usize, query: &NameQuery<'_>) -> Option<Ipv4Addr> {
-        let (host, switch) = match query.labels[..] {
-            [host] => (host, &self.switches[origin]),
-            [host, network, _] if query.is_local() => (
-                host,
-                self.networks()
-                    .find(|(_, it)| it.name.eq_ignore_ascii_case(network))?
-                    .1,
-            ),
-            _ => return None,
-        };
-        let gateway = switch.gateway.as_ref()?;
-        let from = self.switches[origin].gateway.as_ref()?.interface;
-        if from != gateway.interface && !self.has_route(from, gateway.interface) {
-            return None;
-        }
-        let own = host
-            .eq_ignore_ascii_case("gateway")
-            .then_some(gateway.address);
-        own.or_else(|| gateway.leases.as_ref()?.find_by_name(host))
-            .or_else(|| switch.tunnel.as_ref()?.find(host))
     }
 }

@@ -10,16 +10,20 @@ pub use pattern::ChargenPattern;
 pub use pattern::StreamChecksum;
 
 use crate::config::values::{TestService, TestServiceSet};
-use crate::net::limits::SERVICE_CONNECTIONS_MAX;
-use crate::net::tx::Tx;
-use crate::net::udp::{UdpError, UdpSocket};
 use rayos_base::fixed::{Full, Map, Table, Vec};
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
+use rayos_ip::tx::Tx;
+use rayos_ip::udp::{UdpError, UdpSocket};
 use rayos_socket::fairness::{ClientKey, client_to_evict};
 use rayos_socket::packet::{Endpoint, protocol};
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 use rayos_tcp::{ServicePorts, Tcp, TcpStreams};
+
+limits! {
+    /// Concurrent connections to the test services (echo, discard and chargen).
+    SERVICE_CONNECTIONS_MAX = 64;
+}
 
 /// The maximum number of bytes that one connection transfers per step, so that the others get a turn.
 const STEP_BYTES: usize = 256 * 1024;

@@ -1,6 +1,5 @@
 //! `observe`: shows and exports metrics.
 
-use crate::net::interface::LOOPBACK;
 use crate::net::network::Network;
 use crate::observe::metrics::{Exposition, ExpositionFormat, MetricsSnapshot, SampleValue};
 use crate::subsystem::*;
@@ -8,6 +7,7 @@ use alloc::boxed::Box;
 use rayos_base::report::{Report, Value};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
+use rayos_ip::interface::LOOPBACK;
 
 const OPEN_METRICS: &str = "openmetrics";
 const PROMETHEUS: &str = "prometheus";

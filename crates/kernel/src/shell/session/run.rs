@@ -28,7 +28,7 @@ use rayos_editor::limits::SCRIPT_DEPTH_MAX;
 use rayos_editor::parse::{ParsedCommand, ParsedLine, TokenBuffer};
 
 // The commands of users fill none of the tables that they reach.
-const _: () = assert!(USER_COMMANDS_MAX <= crate::net::limits::PINGS_MAX);
+const _: () = assert!(USER_COMMANDS_MAX <= rayos_ip::limits::PINGS_MAX);
 const _: () = assert!(USER_COMMANDS_MAX <= crate::clients::limits::HTTP_FETCHES_MAX);
 const _: () = assert!(USER_COMMANDS_MAX <= rayos_dns::limits::DNS_LOOKUPS_MAX);
 const _: () = assert!(USER_COMMANDS_MAX <= rayos_volumes::limits::VOLUME_COMMANDS_MAX);

@@ -13,8 +13,7 @@ mod subsystem;
 pub use subsystem::ENTRY;
 
 use crate::handlers::{DeviceClass, DeviceHandlers, InputKind, Operation};
-use crate::net::tx::Tx;
-use crate::net::udp::UdpSocket;
+use crate::net::network::Network;
 use crate::storage::limits::LOAD_BUFFERS_MAX;
 use crate::workloads::limits::{LOAD_OPERATIONS_A_STEP, LOAD_TICKETS_MAX};
 use rayos_base::buffer::Buffer;
@@ -27,6 +26,9 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::token_bucket::TokenBucket;
 use rayos_block::{IoCompletion, IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
+use rayos_ip::nics::Nics;
+use rayos_ip::tx::Tx;
+use rayos_ip::udp::UdpSocket;
 use rayos_socket::packet::Endpoint;
 
 /// How often loads check whether operations are due.
@@ -110,9 +112,9 @@ impl Loads {
     }
 
     /// Issues all operations that are due, except disk reads; tenants take turns.
-    pub fn step(&mut self, now: Instant, tx: &mut Tx<'_>) {
+    pub fn step(&mut self, now: Instant, cx: &mut LoadContext<'_>) {
         for run in self.runs.values_mut() {
-            run.maybe_end(now, tx);
+            run.maybe_end(now, cx);
         }
         for _ in 0..LOAD_OPERATIONS_A_STEP {
             let runs = self.runs.values_mut();
@@ -120,7 +122,7 @@ impl Loads {
             let due = due.filter(|run| run.is_running());
             let mut is_any = false;
             for run in due {
-                is_any |= run.issue_if_due(now, tx);
+                is_any |= run.issue_if_due(now, cx);
             }
             if !is_any {
                 break;
@@ -231,6 +233,19 @@ impl LoadKind {
     }
 }
 
+/// The resources that the loads borrow for a step.
+pub struct LoadContext<'a> {
+    network: &'a mut Network,
+    nics: &'a mut dyn Nics,
+    handlers: &'a mut DeviceHandlers,
+}
+
+impl LoadContext<'_> {
+    fn tx(&mut self, now: Instant) -> Tx<'_> {
+        self.network.tx(now, self.nics, self.handlers)
+    }
+}
+
 pub struct LoadRun {
     spec: LoadSpec,
     /// Paces the operations.
@@ -295,19 +310,19 @@ impl LoadRun {
     }
 
     /// Releases the load's resources once its time is over. The counters are kept.
-    pub fn maybe_end(&mut self, now: Instant, tx: &mut Tx<'_>) {
+    pub fn maybe_end(&mut self, now: Instant, cx: &mut LoadContext<'_>) {
         let is_over = self.is_stopped || now.since(self.started_at) >= self.spec.duration;
         if !self.is_running() || !is_over {
             return;
         }
         self.ended_at = Some(now);
         if let Some(socket) = self.socket.take() {
-            tx.close_udp(socket);
+            cx.tx(now).close_udp(socket);
         }
         if let Some(operation) = self.operation() {
             for _ in 0..core::mem::take(&mut self.held) {
                 let ticket = self.tickets.pop();
-                tx.handlers.release(self.spec.tenant, operation, ticket);
+                cx.handlers.release(self.spec.tenant, operation, ticket);
             }
         }
     }
@@ -318,48 +333,48 @@ impl LoadRun {
     }
 
     /// Attempts an operation if one is due. Returns whether an operation was due.
-    pub fn issue_if_due(&mut self, now: Instant, tx: &mut Tx<'_>) -> bool {
+    pub fn issue_if_due(&mut self, now: Instant, cx: &mut LoadContext<'_>) -> bool {
         if !self.is_due(now) {
             return false;
         }
         match self.operation() {
-            Some(operation) => self.admit(now, operation, tx),
-            None => self.send(tx),
+            Some(operation) => self.admit(now, operation, cx),
+            None => self.send(now, cx),
         }
         true
     }
 
-    fn send(&mut self, tx: &mut Tx<'_>) {
+    fn send(&mut self, now: Instant, cx: &mut LoadContext<'_>) {
         const PAYLOAD: [u8; DATAGRAM_BYTES] = [0x6c; DATAGRAM_BYTES];
         let LoadKind::Network { to } = self.spec.work else {
             return;
         };
         let tenant = self.spec.tenant;
         if self.socket.is_none() {
-            self.socket = tx.bind_udp(tenant, None, 0).ok();
+            self.socket = cx.tx(now).bind_udp(tenant, None, 0).ok();
         }
         let Some(socket) = self.socket else {
             self.failed += 1;
             return;
         };
-        let denied = |tx: &Tx<'_>| tx.handlers.counts(tenant, DeviceClass::Network).denied;
-        let denied_before = denied(tx);
-        match tx.send_udp(socket, to, &PAYLOAD) {
+        let denied = |cx: &LoadContext<'_>| cx.handlers.counts(tenant, DeviceClass::Network).denied;
+        let denied_before = denied(cx);
+        match cx.tx(now).send_udp(socket, to, &PAYLOAD) {
             Ok(()) => {
                 self.done += 1;
                 self.bytes += DATAGRAM_BYTES as u64;
             }
-            Err(_) if denied(tx) > denied_before => self.denied += 1,
+            Err(_) if denied(cx) > denied_before => self.denied += 1,
             Err(_) => self.failed += 1,
         }
     }
 
     /// Asks the device handlers to admit and account for an operation, without performing any I/O.
-    fn admit(&mut self, now: Instant, operation: Operation, tx: &mut Tx<'_>) {
-        match tx.handlers.admit(now, self.spec.tenant, operation) {
+    fn admit(&mut self, now: Instant, operation: Operation, cx: &mut LoadContext<'_>) {
+        match cx.handlers.admit(now, self.spec.tenant, operation) {
             Ok(Some(ticket)) if self.tickets.len() == LOAD_TICKETS_MAX => {
                 let tenant = self.spec.tenant;
-                tx.handlers.release(tenant, operation, Some(ticket));
+                cx.handlers.release(tenant, operation, Some(ticket));
                 self.failed += 1;
             }
             Ok(ticket) => {

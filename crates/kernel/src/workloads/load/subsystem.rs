@@ -1,6 +1,6 @@
 //! The load generator's subsystem and its registry entry.
 
-use super::{Loads, READ_BYTES};
+use super::{LoadContext, Loads, READ_BYTES};
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::storage::Storage;
@@ -36,8 +36,12 @@ impl Subsystem for Loads {
         }
         let now = cx.now();
         cx.with(|network: &mut Network, cx| {
-            let tx = &mut network.tx(now, &mut cx.machine, &mut cx.handlers);
-            Loads::step(self, now, tx);
+            let mut cx = LoadContext {
+                network,
+                nics: &mut cx.machine,
+                handlers: &mut cx.handlers,
+            };
+            Loads::step(self, now, &mut cx);
         });
         cx.with(|storage: &mut Storage, cx| {
             while let Some(done) = storage.load_completions.pop_front() {

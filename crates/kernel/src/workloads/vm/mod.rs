@@ -40,7 +40,6 @@ use self::running::RunningVm;
 use self::screen::VmScreen;
 use self::settings::VmSettings;
 use self::zones::Zones;
-use crate::net::vm_nics::VM_QUEUE_BYTES_MAX;
 use crate::security::Security;
 use crate::storage::volume_client::{self, VolumeClient};
 use crate::subsystem::{
@@ -62,6 +61,7 @@ use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
+use rayos_ip::vm_nics::VM_QUEUE_BYTES_MAX;
 use rayos_peer::bulk::BulkStreamId;
 use rayos_platform::memory::guest::{GuestMemory, METADATA_DIVISOR, RetiredPages};
 use rayos_platform::memory::sweep::{SweepMode, SweepProgress};

@@ -1,8 +1,8 @@
 //! Test rig: nodes with four NICs each, and hosts that send crafted frames.
 
 use rayos_base::time::Duration;
+use rayos_ip::transport::fill_checksum;
 use rayos_kernel::net::network::Network;
-use rayos_kernel::net::transport::fill_checksum;
 use rayos_sim::segment::{Segment, SegmentPort};
 use rayos_sim::{DiskSettings, Settings, World};
 use rayos_socket::checksum::checksum;

@@ -2,12 +2,9 @@
 
 use super::network::ON_OR_OFF;
 use super::{NO_MEMORY, check_memory, fabric, required_arguments};
-use crate::net::fabric::flows::{CachedFlow, FlowAction};
-use crate::net::fabric::queues::{QUEUE_MARKS, QueueDiscipline, TrafficClass};
-use crate::net::fabric::setup::NO_NIC;
+use crate::net::fabric::bench;
 use crate::net::fabric::shaping::{NetioResource, SHAPE_OPTIONS, SHARE_OPTIONS};
-use crate::net::fabric::switch::NODE_PEER;
-use crate::net::fabric::{Fabric, NIC_COUNT, POOL_OWNER, PathCounters, bench};
+use crate::net::netio::{Netio, PathCounters};
 use crate::net::network::Network;
 use crate::subsystem::*;
 use alloc::format;
@@ -17,7 +14,14 @@ use rayos_base::report::Report;
 use rayos_base::sort::IndirectSort;
 use rayos_config::OptionMap;
 use rayos_drivers::limits::FORWARDING_CORES_MAX;
+use rayos_fabric::Fabric;
+use rayos_fabric::flows::{CachedFlow, FlowAction};
+use rayos_fabric::queues::{QUEUE_MARKS, QueueDiscipline, TrafficClass};
+use rayos_fabric::setup::NO_NIC;
+use rayos_fabric::switch::NODE_PEER;
 use rayos_firewall::protocol_name;
+use rayos_ip::handoff::POOL_OWNER;
+use rayos_ip::nics::NIC_COUNT;
 use rayos_socket::packet::Endpoint;
 
 const PORT: Argument = required("PORT", ArgumentKind::Text);
@@ -48,20 +52,24 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     },
 ).with_examples(&["netio shape eth0 --scheduler fq-codel", "netio queues"])];
 
+fn netio(cx: &KernelContext) -> Option<&Netio> {
+    cx.get::<Network>().netio.as_deref()
+}
+
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let fabric = fabric(cx);
+    let netio = netio(cx);
     report
         .fields("data path")
-        .value("in_use", fabric.is_some_and(Fabric::is_in_use))
-        .counters(fabric.map_or(&PathCounters::default(), |it| &it.counters))
+        .value("in_use", netio.is_some_and(Netio::is_in_use))
+        .counters(netio.map_or(&PathCounters::default(), |it| &it.counters))
         .count(
             "tcp_sent_in_place_bytes",
             cx.get::<Network>().stack.scatter_gather.bytes,
         );
     let mut table = report.table("dropped", columns![reason frames]);
-    for (reason, frames) in fabric
+    for (reason, frames) in netio
         .into_iter()
-        .flat_map(Fabric::drops)
+        .flat_map(Netio::drops)
         .filter(|it| it.1 > 0)
     {
         table.row(cells![reason, frames]);
@@ -71,10 +79,10 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 
 fn packets(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("buffers", columns![owner lent lent_max polled]);
-    if let Some(it) = fabric(cx) {
-        for nic in (0..NIC_COUNT).filter(|nic| !it.ports[*nic].name.is_empty()) {
+    if let Some(it) = netio(cx) {
+        for nic in (0..NIC_COUNT).filter(|nic| !it.fabric.ports[*nic].name.is_empty()) {
             table.row(cells![
-                &*it.ports[nic].name,
+                &*it.fabric.ports[nic].name,
                 it.lent[nic],
                 it.lendable[nic],
                 it.nics[nic].is_polled
@@ -115,11 +123,11 @@ fn flows(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
         "flows",
         columns![port pair protocol from to class verdict packets total_bytes latency_ns longest_ns],
     );
-    let Some(fabric) = fabric(cx) else {
+    let Some(netio) = netio(cx) else {
         return Ok(());
     };
-    let core_flows: Vec<_> = fabric.cores.iter().map(|it| it.flows()).collect();
-    let caches = [&fabric.flows.entries]
+    let core_flows: Vec<_> = netio.cores.iter().map(|it| it.flows()).collect();
+    let caches = [&netio.fabric.flows.entries]
         .into_iter()
         .chain(&core_flows)
         .enumerate();
@@ -136,11 +144,11 @@ fn flows(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
         let port = if key.origin.peer == NODE_PEER {
             "stack".into()
         } else {
-            fabric.full_name(key.origin.index())
+            netio.fabric.full_name(key.origin.index())
         };
         table.row(cells! {
             &*port, pair, protocol_name(key.protocol).unwrap_or("other"), &*from, &*to,
-            QUEUE_MARKS[usize::from(it.verdict.queue)].0, &*verdict_of(fabric, it), it.packets, it.bytes,
+            QUEUE_MARKS[usize::from(it.verdict.queue)].0, &*verdict_of(&netio.fabric, it), it.packets, it.bytes,
             it.total_latency.as_nanos().checked_div(it.sent), (it.sent > 0).then_some(it.max_latency)
         });
     }
@@ -196,7 +204,7 @@ fn offloads(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRes
 fn discipline_of(cx: &mut KernelContext, port: &str) -> Result<QueueDiscipline, &'static str> {
     cx.with(|network: &mut Network, cx| {
         network.change_fabric(cx, |path| {
-            Ok(path.fabric.ports[path.fabric.find_port(port)?]
+            Ok(path.netio.fabric.ports[path.netio.fabric.find_port(port)?]
                 .queues
                 .discipline)
         })?
@@ -274,11 +282,11 @@ fn cores(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
         "forwarding cores",
         columns![pair cards flows forwarded handed_over],
     );
-    let Some(fabric) = fabric(cx) else {
+    let Some(netio) = netio(cx) else {
         return Ok(());
     };
-    for (rank, core) in fabric.cores.iter().enumerate() {
-        let cards: Vec<_> = core.nics().map(|it| fabric.full_name(it)).collect();
+    for (rank, core) in netio.cores.iter().enumerate() {
+        let cards: Vec<_> = core.nics().map(|it| netio.fabric.full_name(it)).collect();
         table.row(cells![
             rank + 1,
             &*cards.join(" "),

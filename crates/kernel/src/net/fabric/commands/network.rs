@@ -2,10 +2,7 @@
 
 use super::{check_memory, fabric, required_arguments, tables};
 use crate::net::fabric::resources::*;
-use crate::net::fabric::router::ipv4;
-use crate::net::fabric::setup::{NO_NETWORK, NO_NIC, NO_PORT, NetworkSpec, is_nic_name, overlap};
 use crate::net::fabric::shaping::NetioResource;
-use crate::net::fabric::switch::{MirrorRing, PortKind, PortSettings, SwitchPort};
 use crate::net::network::Network;
 use crate::subsystem::*;
 use alloc::format;
@@ -16,6 +13,9 @@ use rayos_base::options;
 use rayos_base::report::Report;
 use rayos_base::sorted::SortedSet;
 use rayos_config::Configuration;
+use rayos_fabric::router::ipv4;
+use rayos_fabric::setup::{NO_NETWORK, NO_NIC, NO_PORT, NetworkSpec, is_nic_name, overlap};
+use rayos_fabric::switch::{MirrorRing, PortKind, PortSettings, SwitchPort};
 use rayos_socket::address::{Prefix, is_valid_source};
 use rayos_socket::packet::EPHEMERAL_PORT_FIRST;
 
@@ -309,11 +309,11 @@ fn peer(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 fn mirror(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let [name, state] = required_arguments(call);
     let ring = (state == "on")
-        .then(|| check_memory(cx).map(|()| MirrorRing::new()))
+        .then(|| check_memory(cx).map(|()| MirrorRing::default()))
         .transpose()?;
     let index = fabric(cx).ok_or(NO_NETWORK)?.find(&name)?;
     cx.with(|network: &mut Network, cx| {
-        network.change_fabric(cx, |path| path.fabric.switches[index].mirror = ring)
+        network.change_fabric(cx, |path| path.netio.fabric.switches[index].mirror = ring)
     })?;
     let mut text = report.text("");
     text.line(format_args!("the mirror port of {name} is {state}"));

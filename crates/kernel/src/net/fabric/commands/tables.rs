@@ -1,10 +1,6 @@
 //! The read-only actions of the `network` command.
 
 use super::fabric;
-use crate::net::fabric::Fabric;
-use crate::net::fabric::headers::Mac;
-use crate::net::fabric::queues::TrafficClass;
-use crate::net::fabric::switch::{Switch, SwitchPort, uplink_of};
 use crate::net::network::Network;
 use crate::subsystem::{Call, KernelContext};
 use alloc::format;
@@ -13,6 +9,10 @@ use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Instant;
+use rayos_fabric::Fabric;
+use rayos_fabric::headers::Mac;
+use rayos_fabric::queues::TrafficClass;
+use rayos_fabric::switch::{Switch, SwitchPort, uplink_of};
 use rayos_firewall::protocol_name;
 
 fn switches(cx: &KernelContext) -> impl Iterator<Item = (&Fabric, usize, &Switch)> {

@@ -4,9 +4,7 @@ use crate::cluster::kv::Database;
 use crate::cluster::notary::Notary;
 use crate::config::ShellMode;
 use crate::config::VERSION;
-use crate::net::interface::LOOPBACK;
 use crate::net::network::Network;
-use crate::net::stack::Stack;
 use crate::observe::Observer;
 use crate::observe::monitor::add_firing_alerts;
 use crate::observe::rejections::LimitName;
@@ -21,6 +19,8 @@ use rayos_base::report::Value;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_drivers::devices::entry::DeviceStatus;
+use rayos_ip::interface::LOOPBACK;
+use rayos_ip::stack::Stack;
 
 /// Receives a name and a text about it.
 type Visitor<'a> = dyn FnMut(&str, core::fmt::Arguments<'_>) + 'a;

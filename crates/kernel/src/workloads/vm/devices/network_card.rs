@@ -10,9 +10,7 @@ use super::packet::{self, ETHERNET_BYTES, FRAME_BYTES_MAX, PacketLayout, ip_head
 use super::virtio::{DescriptorChain, GuestTransport};
 use super::{VmAccount, VmDenial, VmDeviceKind};
 use crate::handlers::Operation;
-use crate::net::frame_port::remote_port;
 use crate::net::network::Network;
-use crate::net::vm_nics::VmFrame;
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::machine::VmBoard;
 use crate::workloads::vm::settings::VmSettings;
@@ -23,6 +21,8 @@ use core::net::Ipv4Addr;
 use rayos_base::network_port::Offload;
 use rayos_base::tenant::Tenant;
 use rayos_firewall::{PacketTuple, Rule, Verdict};
+use rayos_ip::frame_port::remote_port;
+use rayos_ip::vm_nics::VmFrame;
 use rayos_platform::memory::guest::GuestMemory;
 use rayos_socket::packet::Direction;
 use rayos_socket::packet::protocol::{TCP, UDP};

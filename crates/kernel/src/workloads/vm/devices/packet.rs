@@ -2,10 +2,10 @@
 //!
 //! Offsets come from the packet's own headers, never from the guest's virtio header.
 
-use crate::net::ip::IpHeader;
 use alloc::vec::Vec;
 use core::net::Ipv4Addr;
 use rayos_base::network_port::Offload;
+use rayos_ip::header::IpHeader;
 use rayos_socket::checksum::{InternetChecksum, checksum};
 use rayos_socket::packet::protocol::{TCP, UDP};
 

@@ -1,0 +1,181 @@
+//! Queries for the node's services: own addresses, servers and open ports.
+
+use super::counters::InterfaceCounters;
+use super::interface::{Interface, LOOPBACK};
+use super::limits::NAME_SERVERS_MAX;
+use super::routes::RouteEntry;
+use super::stack::Stack;
+use super::udp::{UdpError, UdpSocket};
+use core::net::IpAddr;
+use rayos_base::fixed::{Full, Vec};
+use rayos_base::tenant::Tenant;
+use rayos_dhcp::LeaseAddresses;
+use rayos_socket::address::{Prefix, is_link_local};
+use rayos_socket::packet::protocol;
+
+const NOT_OPENED: &str = "the port cannot be opened; see net sockets and firewall list";
+
+pub(crate) type NameServers = Vec<IpAddr, NAME_SERVERS_MAX>;
+
+impl Stack {
+    /// Returns this node's address and prefix on the network where other nodes are expected. That is the second NIC's
+    /// network if available, and otherwise the first NIC's.
+    pub fn peer_network(&self) -> Option<Prefix> {
+        let interfaces = self.interfaces.iter().map(|(_, iface)| iface);
+        let own = interfaces.filter(|iface| iface.is_up && iface.tenant == Tenant::KERNEL);
+        let networks = own.filter_map(|iface| Some((iface.port()?, iface.ipv4.first()?)));
+        networks.max_by_key(|(port, _)| *port).map(|(_, own)| *own)
+    }
+
+    /// The kernel's addresses on its network ports, excluding IPv6 link-local addresses.
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let interfaces = self.interfaces.iter().map(|(_, iface)| iface);
+        let own =
+            interfaces.filter(|iface| iface.tenant == Tenant::KERNEL && iface.port().is_some());
+        own.flat_map(|iface| {
+            let ipv6 = iface.slaac.addresses().map(|own| own.address);
+            let ipv6 = ipv6
+                .filter(|it| !it.is_unicast_link_local())
+                .map(IpAddr::V6);
+            iface.ipv4.iter().map(|own| own.address).chain(ipv6)
+        })
+    }
+
+    /// Whether the address belongs to this machine.
+    pub fn is_local_address(&self, address: IpAddr) -> bool {
+        let interfaces = &self.interfaces;
+        interfaces
+            .find_by_address(Tenant::KERNEL, address)
+            .is_some()
+    }
+
+    /// The configured DNS servers, or else those from DHCP leases and router advertisements.
+    pub fn name_servers(&self, configured: &[IpAddr]) -> NameServers {
+        let mut servers = NameServers::new();
+        let mut add = |server: IpAddr| {
+            if !servers.contains(&server) {
+                // Excess servers are ignored.
+                let _ = servers.push(server);
+            }
+        };
+        configured.iter().copied().for_each(&mut add);
+        if configured.is_empty() {
+            for client in self.dhcp.views() {
+                let lease = client.client.lease.iter();
+                let leased = lease.flat_map(|lease| lease.parameters.name_servers.iter());
+                leased.for_each(|server| add((*server).into()));
+            }
+            for (_, interface) in self.interfaces.iter() {
+                let advertised = interface.slaac.routers().name_servers();
+                advertised.for_each(|server| add(server.into()));
+            }
+        }
+        servers
+    }
+
+    /// The time servers from DHCP leases.
+    pub fn time_servers(&self) -> LeaseAddresses {
+        let mut servers = LeaseAddresses::new();
+        for client in self.dhcp.views() {
+            let leased = client.client.lease.iter();
+            for server in leased.flat_map(|lease| lease.parameters.time_servers.iter()) {
+                if !servers.contains(server) {
+                    // Excess servers are ignored.
+                    let _ = servers.push(*server);
+                }
+            }
+        }
+        servers
+    }
+
+    /// Binds a kernel UDP port and opens it in the firewall.
+    pub fn open_udp_port(&mut self, port: u16) -> Result<UdpSocket, UdpError> {
+        let socket = self.udp.bind(Tenant::KERNEL, None, port, &mut self.prng)?;
+        let offered = self.firewall.open_port(Tenant::KERNEL, protocol::UDP, port);
+        if offered.is_err() {
+            self.udp.close(socket);
+        }
+        offered.map(|()| socket).map_err(|Full| UdpError::Full)
+    }
+
+    /// Opens a port in the firewall, and keeps it open only if `listen` succeeds.
+    pub fn open_tcp_port<E>(
+        &mut self,
+        port: u16,
+        listen: impl FnOnce() -> Result<(), E>,
+    ) -> Result<(), &'static str> {
+        let firewall = &mut self.firewall;
+        let opened = firewall.open_port(Tenant::KERNEL, protocol::TCP, port);
+        opened.map_err(|_| NOT_OPENED)?;
+        listen().map_err(|_| {
+            firewall.close_port(Tenant::KERNEL, protocol::TCP, port);
+            NOT_OPENED
+        })
+    }
+
+    pub fn interfaces(&self) -> impl Iterator<Item = (usize, &Interface)> {
+        self.interfaces.iter()
+    }
+
+    pub fn interface_name(&self, interface: usize) -> &str {
+        let interface = self.interfaces.get(interface);
+        interface.map_or("", |interface| interface.name.as_str())
+    }
+
+    /// The first non-loopback address, preferring IPv4.
+    pub fn first_address(&self) -> Option<(IpAddr, u8)> {
+        let external = || self.interfaces().filter(|(index, _)| *index != LOOPBACK);
+        let ipv4 = external().find_map(|(_, interface)| interface.ipv4.first());
+        let ipv4 = ipv4.map(|own| (own.address, own.length));
+        ipv4.or_else(|| {
+            let mut all = external().flat_map(|(_, interface)| interface.slaac.addresses());
+            all.next()
+                .map(|own| (IpAddr::V6(own.address), own.prefix_length))
+        })
+    }
+
+    pub fn routes(&self) -> impl Iterator<Item = &RouteEntry> {
+        self.routes.iter()
+    }
+
+    /// The counters summed over all interfaces except the loopback.
+    pub fn external_totals(&self) -> InterfaceCounters {
+        let mut sum = InterfaceCounters::default();
+        for (index, interface) in self.interfaces() {
+            if index != LOOPBACK {
+                let counters = &interface.counters;
+                sum.received_frames += counters.received_frames;
+                sum.received_bytes += counters.received_bytes;
+                sum.sent_frames += counters.sent_frames;
+                sum.sent_bytes += counters.sent_bytes;
+            }
+        }
+        sum
+    }
+
+    /// Returns `false` if sending to `target` should wait, because a source address is still being configured.
+    ///
+    /// Pass `None` for a name that is not resolved yet. It is treated as an IPv4 target.
+    pub fn is_ready_for(&self, target: Option<IpAddr>) -> bool {
+        let external = || {
+            let interfaces = self.interfaces.iter();
+            interfaces.filter(|(_, iface)| {
+                iface.is_up && iface.port().is_some() && iface.tenant == Tenant::KERNEL
+            })
+        };
+        match target {
+            Some(target) if target.is_loopback() => true,
+            Some(IpAddr::V6(target)) => {
+                let wants_link_local = is_link_local(target);
+                let mut addresses = external().flat_map(|(_, iface)| iface.slaac.addresses());
+                addresses
+                    .any(|own| own.is_usable() && is_link_local(own.address) == wants_link_local)
+                    || !external().any(|(_, iface)| iface.slaac.is_configuring())
+            }
+            _ => {
+                external().any(|(_, iface)| !iface.ipv4.is_empty())
+                    || !external().any(|(index, _)| self.dhcp.is_active(index))
+            }
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! The interfaces of tenants, the NICs of VMs, and floating addresses.
+
+use super::network::Network;
+use crate::handlers::DeviceHandlers;
+use crate::subsystem::KernelContext;
+use core::net::IpAddr;
+use rayos_base::fixed::Full;
+use rayos_base::network_port::Offload;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::Instant;
+use rayos_ip::floating::FloatingRoutes;
+use rayos_ip::nics::Nics;
+use rayos_ip::vm_nics::VmFrame;
+
+impl Network {
+    /// Adds an interface for a tenant, unless it has one on this port. Returns its index.
+    pub fn add_tenant_interface(
+        &mut self,
+        now: Instant,
+        port: usize,
+        tenant: Tenant,
+        nics: &mut dyn Nics,
+        handlers: &mut DeviceHandlers,
+    ) -> Result<usize, Full> {
+        let mut rx = self.stack.rx(&mut self.tcp, now, nics, handlers);
+        self.links.add_tenant_interface(&mut rx, port, tenant)
+    }
+
+    /// Releases the address of a tenant's interface, and removes the interface.
+    pub fn remove_tenant_interface(
+        &mut self,
+        now: Instant,
+        index: usize,
+        nics: &mut dyn Nics,
+        handlers: &mut DeviceHandlers,
+    ) {
+        let mut rx = self.stack.rx(&mut self.tcp, now, nics, handlers);
+        rx.remove_tenant_interface(index);
+    }
+
+    pub fn detach_vm_nic(&mut self, mac: [u8; 6]) {
+        if let Some(fabric) = self.fabric_mut() {
+            fabric.detach_workload(mac);
+        }
+        self.stack.vm_nics.detach(mac);
+    }
+
+    /// Dequeues the oldest frame for a VM.
+    pub fn take_vm_frame(&mut self, mac: [u8; 6]) -> Option<VmFrame> {
+        self.stack.vm_nics.take_frame(mac)
+    }
+
+    /// The largest TSO frame that a VM may send; 0 if its port has no TSO.
+    pub fn vm_tso_bytes_max(&self, mac: [u8; 6]) -> usize {
+        self.stack.vm_nics.tso_bytes_max(&self.links, mac)
+    }
+
+    pub fn has_vm_frame(&self, mac: [u8; 6]) -> bool {
+        self.stack.vm_nics.has_frame(mac)
+    }
+
+    /// Delivers a VM's frame. Returns false if its port has no free buffer.
+    pub fn send_from_vm(
+        &mut self,
+        now: Instant,
+        nics: &mut dyn Nics,
+        handlers: &mut DeviceHandlers,
+        bytes: &[u8],
+        offload: Offload,
+    ) -> bool {
+        let netio = self.netio.as_deref_mut();
+        let rx = self.stack.rx(&mut self.tcp, now, nics, handlers);
+        rx.send_from_vm(bytes, offload, move |rx, gateway| match netio {
+            Some(netio) => netio.switch_from_workload(rx, gateway, bytes, offload),
+            None => false,
+        })
+    }
+
+    /// Updates the routes; does nothing on a machine without a cluster interface.
+    pub fn update_floating_routes(&mut self, change: impl FnOnce(&mut FloatingRoutes)) {
+        if let Some(own) = self.links.config.lan {
+            self.stack
+                .update_floating_routes(&mut self.tcp, own.address, change);
+        }
+    }
+
+    pub fn is_floating(&self, address: IpAddr) -> bool {
+        self.stack.floating.routes.contains_key(&address)
+    }
+
+    /// Buffers TCP segments for this address until `release_held_segments`.
+    pub fn hold_segments(&mut self, address: IpAddr) {
+        self.stack.hold_segments(address);
+    }
+
+    /// Delivers the buffered segments to the address's current node.
+    pub fn release_held_segments(&mut self, cx: &mut KernelContext) {
+        let mut rx = self
+            .stack
+            .rx(&mut self.tcp, cx.now(), &mut cx.machine, &mut *cx.handlers);
+        rx.release_held_segments();
+    }
+}

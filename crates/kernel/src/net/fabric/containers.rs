@@ -1,0 +1,120 @@
+//! Attaches containers to virtual networks.
+//!
+//! Containers use the node's sockets and send no frames, so their addresses are secondary addresses of the gateway's
+//! interface.
+
+use crate::net::network::Network;
+use alloc::vec::Vec;
+use core::net::{IpAddr, Ipv4Addr};
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
+use rayos_fabric::names::DOMAIN;
+use rayos_fabric::setup::NO_NETWORK;
+use rayos_fabric::switch::{Gateway, NetworkState, Switch};
+use rayos_socket::packet::Endpoint;
+use rayos_socket::packet::protocol::TCP;
+use rayos_tcp::ServicePorts;
+
+/// How long an address is kept after its container ends, so that the container's last bytes are still sent.
+const LINGER: Duration = Duration::from_secs(10);
+
+/// A container's attachment to a network; it delays the network's deletion.
+pub struct NetworkAttachment {
+    network: usize,
+    pub address: Ipv4Addr,
+    pub listeners: ServicePorts,
+    pub ports: Vec<u16>,
+}
+
+impl Network {
+    pub fn attach_container(
+        &mut self,
+        now: Instant,
+        network: &str,
+        name: &str,
+        ports: &[u16],
+        timeout: Duration,
+    ) -> Result<NetworkAttachment, &'static str> {
+        const NO_POOL: &str =
+            "it has no subnet to assign addresses from; create a network with --nat or --subnet";
+        let fabric = &mut self.netio.as_mut().ok_or(NO_NETWORK)?.fabric;
+        let network = fabric.find(network)?;
+        let switch = &mut fabric.switches[network];
+        if switch.admin_state == NetworkState::Deactivating {
+            return Err("it is being deleted");
+        }
+        let gateway = switch.gateway.as_mut().ok_or(NO_POOL)?;
+        let interface = self
+            .stack
+            .interfaces
+            .get_mut(gateway.interface)
+            .ok_or(NO_POOL)?;
+        let address = gateway.leases.as_mut().ok_or(NO_POOL)?.reserve(now, name);
+        let address = address.ok_or("all its addresses are in use; see network leases")?;
+        interface.floating.retain(|it| *it != address);
+        interface.floating.push(address.into());
+        fabric.is_changed = true;
+        let mut attachment = NetworkAttachment {
+            network,
+            address,
+            listeners: ServicePorts::bound_to(address.into()),
+            ports: Vec::new(),
+        };
+        for port in ports {
+            if let Err(error) = self.open_service(&mut attachment.listeners, *port, timeout) {
+                attachment.listeners.unlisten(&mut self.tcp, *port);
+                self.detach_container(now, attachment);
+                return Err(error);
+            }
+            attachment.ports.push(*port);
+        }
+        Ok(attachment)
+    }
+
+    pub fn detach_container(&mut self, now: Instant, mut attachment: NetworkAttachment) {
+        for port in attachment.ports {
+            attachment.listeners.unlisten(&mut self.tcp, port);
+            self.stack.firewall.close_port(Tenant::KERNEL, TCP, port);
+        }
+        let gateway = self.fabric_mut().and_then(|it| {
+            // The network may be waiting for its deletion.
+            it.is_changed = true;
+            it.switches[attachment.network].gateway.as_mut()
+        });
+        if let Some(lease) =
+            gateway.and_then(|it| it.leases.as_mut()?.entries.get_mut(&attachment.address))
+        {
+            lease.name.clear();
+            lease.expires = now + LINGER;
+        }
+    }
+
+    fn switch_of(&self, attachment: &NetworkAttachment) -> Option<(&Switch, &Gateway)> {
+        let switch = &self.fabric()?.switches[attachment.network];
+        Some((switch, switch.gateway.as_ref()?))
+    }
+
+    /// Resolves `HOST` or `HOST.NETWORK.internal` in the attached network.
+    pub fn find_neighbour(&self, attachment: &NetworkAttachment, name: &str) -> Option<IpAddr> {
+        let (switch, gateway) = self.switch_of(attachment)?;
+        let host = name.strip_suffix(&alloc::format!(".{}.{DOMAIN}", switch.name));
+        let host = Some(host.unwrap_or(name)).filter(|it| !it.is_empty())?;
+        gateway
+            .leases
+            .as_ref()?
+            .find_by_name(host)
+            .map(IpAddr::from)
+    }
+
+    /// Returns whether `to` belongs to a host or a container in the attached network. The node's own services do not
+    /// count, although they listen on all addresses.
+    pub fn is_neighbour(&self, attachment: &NetworkAttachment, to: Endpoint) -> bool {
+        let is_inside = self
+            .switch_of(attachment)
+            .is_some_and(|(switch, it)| switch.is_running() && it.subnet.contains(to.address));
+        let mut listeners = self.tcp.listeners();
+        is_inside
+            && (!self.stack.is_local_address(to.address)
+                || listeners.any(|it| (it.address, it.port) == (Some(to.address), to.port)))
+    }
+}
