@@ -16,7 +16,9 @@ pub struct ServiceDirectory {
 
 impl ServiceDirectory {
     pub fn replace(&mut self, listings: ServiceListings) {
-        self.version += u64::from(listings != self.listings);
+        if listings != self.listings {
+            self.version += 1;
+        }
         self.listings = listings;
     }
 

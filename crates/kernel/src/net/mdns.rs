@@ -86,13 +86,11 @@ impl Mdns {
             let is_own = interfaces
                 .find_by_address(Tenant::KERNEL, from.address)
                 .is_some();
-            if !is_own
-                && (is_on_link || datagram.local.address == MDNS_GROUP)
-                && let Some(reply) =
-                    responder.receive(now, interface, from.port, datagram.payload())
-                && is_on_link
-            {
-                send(&mut tx, interface, from, &reply);
+            if !is_own && (is_on_link || datagram.local.address == MDNS_GROUP) {
+                let reply = responder.receive(now, interface, from.port, datagram.payload());
+                if is_on_link && let Some(reply) = reply {
+                    send(&mut tx, interface, from, &reply);
+                }
             }
             tx.release_udp(datagram);
         }
@@ -104,7 +102,9 @@ impl Mdns {
         responder.step(now, &mut |interface, bytes| {
             send(&mut tx, interface, group, bytes)
         });
-        if let Some(name) = responder.claimed_name().filter(|_| !was_claimed) {
+        if let Some(name) = responder.claimed_name()
+            && !was_claimed
+        {
             cx.write_log(Level::Info, "mdns", format_args!("this node is {name}"));
         }
     }

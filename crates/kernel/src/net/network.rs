@@ -98,8 +98,10 @@ impl Network {
             .stack
             .scatter_gather
             .update_pinned_chunks(rx.tx.nics, rx.tcp);
-        let netio = self.netio.as_mut();
-        let is_received = netio.is_some_and(|it| it.receive(rx, has_link_changed));
+        let is_received = match &mut self.netio {
+            Some(netio) => netio.receive(rx, has_link_changed),
+            None => false,
+        };
         let mut rx = self.stack.rx(&mut self.tcp, now, nics, handlers);
         self.has_more = if is_received {
             false

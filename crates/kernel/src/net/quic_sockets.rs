@@ -92,16 +92,19 @@ impl QuicSockets {
             if listening.is_none() && self.client.is_none() {
                 self.client = tx.bind_udp(Tenant::KERNEL, None, 0).ok();
             }
-            if let Some(socket) = listening.map(|(_, it)| *it).or(self.client) {
+            let (socket, source) = match listening {
+                Some((_, socket)) => (Some(*socket), Some(local.address)),
+                None => (self.client, None),
+            };
+            if let Some(socket) = socket {
                 // The layer below counts send errors; QUIC treats them as loss.
-                let _ =
-                    tx.send_udp_from(socket, listening.map(|_| local.address), remote, datagram);
+                let _ = tx.send_udp_from(socket, source, remote, datagram);
             }
         });
-        if let Some(socket) = self
-            .client
-            .take_if(|_| !quic.connections().any(|it| it.is_client))
+        if let Some(socket) = self.client
+            && !quic.connections().any(|it| it.is_client)
         {
+            self.client = None;
             tx.close_udp(socket);
         }
         let is_used = |port| {
@@ -124,11 +127,12 @@ impl QuicSockets {
             && let Some(config) = tls.config.clone()
             && let Some((serial, job)) = http3.quic.take_handshake_job()
         {
-            match config.and_then(|config| {
-                cx.start_job(JobOptions::normal(HANDSHAKE_CPU_TIME), move || {
-                    job.run(&config)
-                })
-            }) {
+            let options = JobOptions::normal(HANDSHAKE_CPU_TIME);
+            let started = match config {
+                Ok(config) => cx.start_job(options, move || job.run(&config)),
+                Err(reason) => Err(reason),
+            };
+            match started {
                 Ok(receiver) => jobs.push((serial, receiver)),
                 Err(reason) => http3.quic.on_handshake_job_done(serial, Err(reason)),
             }

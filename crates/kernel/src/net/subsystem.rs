@@ -79,8 +79,9 @@ impl Subsystem for Network {
     fn step(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         self.tls.spare_bytes = cx.spare_heap_bytes();
+        let is_accept_ready = self.tcp.take_accept_ready();
         // With TLS and QUIC, any handshake step may make a connection ready to be accepted.
-        if self.tcp.take_accept_ready()
+        if is_accept_ready
             || self.tls.next_deadline().is_some()
             || self.quic.http3.quic.next_deadline().is_some()
         {

@@ -142,7 +142,10 @@ fn run_command(
 /// Returns the interface named in the command. `None` selects every interface that has a DHCP client.
 fn selected_interface(call: &Call, cx: &KernelContext) -> Result<Option<usize>, Failure> {
     let clients = clients(call, cx)?;
-    Ok(call.text(0).and(clients.last()).map(|it| it.interface))
+    if call.text(0).is_none() {
+        return Ok(None);
+    }
+    Ok(clients.last().map(|it| it.interface))
 }
 
 /// The selected clients; fails if there are none.

@@ -187,7 +187,7 @@ fn add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let interfaces = &cx.get::<Network>().stack().interfaces;
     if let Some((_, it)) = interfaces
         .iter()
-        .find(|it| Some(it.0) == rule.rule.interface)
+        .find(|(index, _)| Some(*index) == rule.rule.interface)
     {
         rule.interface = Some(it.name.as_str().into());
     }

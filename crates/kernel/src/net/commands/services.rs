@@ -43,8 +43,8 @@ fn show(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     let mut table = report.table("services", COLUMNS);
     for service in TestService::ALL {
         let view = cx.get::<Network>().test_host.services.view(service);
-        let last = view.last.unwrap_or_default();
-        let (bytes, sum) = (last.0, format_args!("{:016x}", last.1));
+        let (bytes, sum) = view.last.unwrap_or_default();
+        let sum = format_args!("{sum:016x}");
         let known = |value| match view.last {
             Some(_) => value,
             None => Value::Unknown,

@@ -93,9 +93,8 @@ fn time(clock: &Clock, mut batch: impl FnMut()) -> Option<Duration> {
         clock().since(start).as_nanos() / BATCH_FRAMES as u64
     });
     times.sort_indirect();
-    Some(times[ROUNDS / 2])
-        .filter(|it| *it > 0)
-        .map(Duration::from_nanos)
+    let median = times[ROUNDS / 2];
+    (median > 0).then_some(Duration::from_nanos(median))
 }
 
 fn bridge(cx: &KernelContext) -> Box<Netio> {
@@ -154,14 +153,16 @@ pub(super) fn run(
     let (mut pool, mut nics) = (FabricPool::default(), LoopbackNic::default());
     // RFC 2544 reserves these addresses.
     let end = |host, port| SocketAddrV4::new(Ipv4Addr::new(198, 18, 0, host), port);
-    nics.ready
-        .extend((0..BATCH_FRAMES as u16).map_while(|flow| {
-            let mut frame = pool.take(FRAME_BYTES)?;
-            set_macs(frame.bytes_mut(), SENDER, RECEIVER);
-            write_datagram_headers(frame.bytes_mut(), end(1, 1024 + flow), end(2, 9));
-            Some(frame)
-        }));
-    let measured = (nics.ready.len() == BATCH_FRAMES).then(|| {
+    for flow in 0..BATCH_FRAMES as u16 {
+        let Some(mut frame) = pool.take(FRAME_BYTES) else {
+            break;
+        };
+        set_macs(frame.bytes_mut(), SENDER, RECEIVER);
+        write_datagram_headers(frame.bytes_mut(), end(1, 1024 + flow), end(2, 9));
+        nics.ready.push(frame);
+    }
+    let has_frames = nics.ready.len() == BATCH_FRAMES;
+    if has_frames {
         let (clock, now, mut netio) = (cx.machine.clock_handle(), cx.now(), bridge(cx));
         // Set the node's own pending frames aside, so that they do not enter the benchmark's data path.
         let own = core::mem::take(&mut network.stack.handoff.waiting);
@@ -187,7 +188,9 @@ pub(super) fn run(
                 (forwarded > 0).then(|| netio.counters.copied_bytes.div_ceil(forwarded)),
             )
             .count("forwarded", forwarded);
-    });
-    nics.ready.into_iter().for_each(|it| pool.put(it));
-    measured
+    }
+    for frame in nics.ready {
+        pool.put(frame);
+    }
+    has_frames.then_some(())
 }

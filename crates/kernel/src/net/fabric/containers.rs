@@ -76,13 +76,14 @@ impl Network {
             attachment.listeners.unlisten(&mut self.tcp, port);
             self.stack.firewall.close_port(Tenant::KERNEL, TCP, port);
         }
-        let gateway = self.fabric_mut().and_then(|it| {
-            // The network may be waiting for its deletion.
-            it.is_changed = true;
-            it.switches[attachment.network].gateway.as_mut()
-        });
-        if let Some(lease) =
-            gateway.and_then(|it| it.leases.as_mut()?.entries.get_mut(&attachment.address))
+        let Some(fabric) = self.fabric_mut() else {
+            return;
+        };
+        // The network may be waiting for its deletion.
+        fabric.is_changed = true;
+        if let Some(gateway) = &mut fabric.switches[attachment.network].gateway
+            && let Some(leases) = &mut gateway.leases
+            && let Some(lease) = leases.entries.get_mut(&attachment.address)
         {
             lease.name.clear();
             lease.expires = now + LINGER;
@@ -98,7 +99,10 @@ impl Network {
     pub fn find_neighbour(&self, attachment: &NetworkAttachment, name: &str) -> Option<IpAddr> {
         let (switch, gateway) = self.switch_of(attachment)?;
         let host = name.strip_suffix(&alloc::format!(".{}.{DOMAIN}", switch.name));
-        let host = Some(host.unwrap_or(name)).filter(|it| !it.is_empty())?;
+        let host = host.unwrap_or(name);
+        if host.is_empty() {
+            return None;
+        }
         gateway
             .leases
             .as_ref()?

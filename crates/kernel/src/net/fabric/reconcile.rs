@@ -21,11 +21,11 @@ pub(in crate::net) const NETWORKS: Controller = Controller {
         Schema::of::<UplinkResource>(),
     ],
     check: |config| {
-        plan_networks(config)
-            .1
-            .into_iter()
-            .next()
-            .map_or(Ok(()), Err)
+        let (_, errors) = plan_networks(config);
+        match errors.into_iter().next() {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     },
     apply,
     import: Some(super::legacy::import),
@@ -46,11 +46,11 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
     let reconcile = |path: &mut DataPath<'_>| {
         path.remove_obsolete(config, &plans);
         for (name, plan) in &plans {
-            let network = path
-                .netio
-                .fabric
-                .find(name)
-                .or_else(|_| memory.and_then(|()| path.create(name, &fixed_options(plan))));
+            let network = match (path.netio.fabric.find(name), memory) {
+                (Ok(network), _) => Ok(network),
+                (Err(_), Ok(())) => path.create(name, &fixed_options(plan)),
+                (Err(_), Err(why)) => Err(why),
+            };
             match network {
                 Ok(network) => path.update_network(network, name, plan, &mut report),
                 Err(why) => report(name, why),
@@ -59,7 +59,9 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
         path.set_routes(&plans, &mut report);
     };
     if let Err(why) = cx.with(|network: &mut Network, cx| network.change_fabric(cx, reconcile)) {
-        plans.keys().for_each(|name| report(name, why));
+        for name in plans.keys() {
+            report(name, why);
+        }
     }
     errors
 }
@@ -85,7 +87,7 @@ impl DataPath<'_> {
     }
 
     fn remove_obsolete(&mut self, config: &Configuration, plans: &NetworkPlans) {
-        for network in Vec::from_iter(self.netio.fabric.networks().map(|it| it.0)) {
+        for network in Vec::from_iter(self.netio.fabric.networks().map(|(index, _)| index)) {
             let is_used = self.netio.fabric.has_workloads(network);
             let switch = &mut self.netio.fabric.switches[network];
             match plans.get(&*switch.name) {
@@ -109,7 +111,7 @@ impl DataPath<'_> {
     }
 
     fn remove_ports(&mut self, network: usize, plan: &NetworkPlan) {
-        for index in Vec::from_iter(self.netio.fabric.members(network).map(|it| it.0)) {
+        for index in Vec::from_iter(self.netio.fabric.members(network).map(|(index, _)| index)) {
             let port = &mut self.netio.fabric.ports[index];
             if plan.ports.contains_key(&port.name) {
                 continue;
@@ -150,14 +152,13 @@ impl DataPath<'_> {
             .ageing_ms
             .map_or(DEFAULT_AGEING, Duration::from_millis);
         switch.limit.set_rate(plan.spec.limit);
-        if let Some(tunnel) = &mut switch.tunnel
-            && plan
-                .resource
-                .peers
-                .iter()
-                .any(|it| tunnel.add_peer(*it, None).is_none())
-        {
-            report(name, TOO_MANY_PEERS);
+        if let Some(tunnel) = &mut switch.tunnel {
+            for peer in plan.resource.peers.iter() {
+                if tunnel.add_peer(*peer, None).is_none() {
+                    report(name, TOO_MANY_PEERS);
+                    break;
+                }
+            }
         }
         for (port, settings) in &plan.ports {
             if let Err(why) = self

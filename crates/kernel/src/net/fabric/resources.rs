@@ -130,7 +130,10 @@ pub(super) fn parse_rate(word: &str) -> Option<RateShaper> {
         return Some(RateShaper::default());
     }
     // A trailing `it`, as in `mbit`, turns a unit of bytes into a unit of bits.
-    let (word, bits) = word.strip_suffix("it").map_or((word, 1), |it| (it, 8));
+    let (word, bits) = match word.strip_suffix("it") {
+        Some(stem) => (stem, 8),
+        None => (word, 1),
+    };
     let rate = Quantity::parse(word, Unit::BytesPerSecond)?.integer_part()? / bits;
     (rate >= 1000).then_some(RateShaper::new(Some(rate)))
 }
@@ -267,22 +270,25 @@ pub(super) fn plan_networks(config: &Configuration) -> (NetworkPlans<'_>, Vec<Re
             Some(_) => Err(NO_NIC.into()),
             None => Err(NO_NETWORK.into()),
         };
-        errors.extend(
-            added
-                .err()
-                .map(|it| config.error::<UplinkResource>(card, it)),
-        );
+        if let Err(failure) = added {
+            errors.push(config.error::<UplinkResource>(card, failure));
+        }
     }
     for (name, plan) in &plans {
         let error = plan.resource.routes.iter().find_map(|other| {
-            let peer = plans.get(&**other).or(is_nic_name(other).then_some(plan));
-            match peer.map(|it| it.spec.subnet.and(plan.spec.subnet)) {
-                None => Some(NO_NETWORK),
-                Some(None) => Some("only a network with a subnet can be routed"),
-                Some(_) => (other == name).then_some("a route between them already exists"),
+            let other_has_subnet = match plans.get(&**other) {
+                Some(peer) => peer.spec.subnet.is_some(),
+                None if is_nic_name(other) => true,
+                None => return Some(NO_NETWORK),
+            };
+            if plan.spec.subnet.is_none() || !other_has_subnet {
+                return Some("only a network with a subnet can be routed");
             }
+            (other == name).then_some("a route between them already exists")
         });
-        errors.extend(error.map(|it| config.error::<NetworkResource>(name, it).at("routes")));
+        if let Some(why) = error {
+            errors.push(config.error::<NetworkResource>(name, why).at("routes"));
+        }
     }
     (plans, errors)
 }
@@ -311,15 +317,14 @@ impl NetworkPlan {
             return Err(error(problem.into()));
         }
         let built_in = [
-            plan.spec.subnet.map(|_| "gateway"),
-            plan.spec.vni.map(|_| "vxlan"),
+            ("gateway", plan.spec.subnet.is_some()),
+            ("vxlan", plan.spec.vni.is_some()),
         ];
-        let built_in = built_in
-            .into_iter()
-            .flatten()
-            .filter(|it| !ports.contains_key(*it));
-        plan.ports
-            .extend(built_in.map(|it| (it.into(), PortSettings::default())));
+        for (port, exists) in built_in {
+            if exists && !ports.contains_key(port) {
+                plan.ports.insert(port.into(), PortSettings::default());
+            }
+        }
         for (port, options) in &ports {
             plan.add_port(port, options)
                 .map_err(|it| error(it).at("ports").at(port))?;
@@ -351,7 +356,7 @@ impl NetworkPlan {
             CANNOT_ENCRYPT
         } else if spec.vni.is_some() && others.values().any(|it| it.spec.vni == spec.vni) {
             VNI_IN_USE
-        } else if subnets.any(|it| overlap(&it.0, &it.1)) {
+        } else if subnets.any(|(other, own)| overlap(&other, &own)) {
             SUBNET_IN_USE
         } else if !peers.is_empty() && spec.vni.is_none() {
             "that network is not an overlay"
@@ -401,9 +406,10 @@ impl NetworkPlan {
         to: SocketAddrV4,
         others: &NetworkPlans,
     ) -> Result<(), &'static str> {
-        let (protocol, port) = match key.split_once('/').map(|it| (it.0.parse(), it.1)) {
-            Some((Ok(port @ 1..EPHEMERAL_PORT_FIRST), "tcp")) => (TCP, port),
-            Some((Ok(port @ 1..EPHEMERAL_PORT_FIRST), "udp")) => (UDP, port),
+        let (port, protocol) = key.split_once('/').unwrap_or_default();
+        let (protocol, port) = match (port.parse(), protocol) {
+            (Ok(port @ 1..EPHEMERAL_PORT_FIRST), "tcp") => (TCP, port),
+            (Ok(port @ 1..EPHEMERAL_PORT_FIRST), "udp") => (UDP, port),
             _ => return Err("invalid port; expected one such as 8080/tcp or 53/udp"),
         };
         let all = || {

@@ -52,16 +52,14 @@ impl Network {
         to: &str,
         mac: [u8; 6],
     ) -> Result<(), &'static str> {
-        let found = self.netio.as_deref_mut().and_then(|Netio { fabric, .. }| {
-            let network = fabric
-                .find(to)
-                .ok()
-                .or_else(|| fabric.ports[fabric.nic(to)?].network)?;
-            Some((fabric, network))
+        let network = self.fabric().and_then(|fabric| match fabric.find(to) {
+            Ok(network) => Some(network),
+            Err(_) => fabric.ports[fabric.nic(to)?].network,
         });
-        let Some((fabric, network)) = found else {
+        let (Some(network), Some(netio)) = (network, &mut self.netio) else {
             return self.stack.vm_nics.attach(&self.links, to, mac);
         };
+        let fabric = &mut netio.fabric;
         if fabric.switches[network].admin_state == NetworkState::Deactivating {
             return Err("that network is being deleted");
         }
@@ -79,10 +77,11 @@ impl Network {
         let port = &mut fabric.ports[index];
         (port.mac, port.is_up) = (Some(Mac::from_bytes(mac)), true);
         fabric.is_changed = true;
-        self.stack
-            .vm_nics
-            .add(NIC_COUNT + network, mac)
-            .inspect_err(|_| fabric.detach_workload(mac))
+        let added = self.stack.vm_nics.add(NIC_COUNT + network, mac);
+        if added.is_err() {
+            fabric.detach_workload(mac);
+        }
+        added
     }
 
     /// The frames at the mirror port of a network, as a pcap file.

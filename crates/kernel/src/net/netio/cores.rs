@@ -96,14 +96,21 @@ fn poll(shared: &Weak<Shared>, clock: &Clock) -> PollOutcome {
     let Some(shared) = shared.upgrade() else {
         return PollOutcome::Ended;
     };
-    let has_missed = !shared.is_contended.load(SeqCst)
-        && shared.fast_path.with(|it| {
-            it.poll_round(clock);
-            !it.missed.is_empty()
-        });
-    match has_missed && !shared.has_missed.swap(true, SeqCst) {
-        true => PollOutcome::NeedsTick,
-        false => PollOutcome::Continue,
+    if shared.is_contended.load(SeqCst) {
+        return PollOutcome::Continue;
+    }
+    let has_missed = shared.fast_path.with(|it| {
+        it.poll_round(clock);
+        !it.missed.is_empty()
+    });
+    if !has_missed {
+        return PollOutcome::Continue;
+    }
+    let was_signalled = shared.has_missed.swap(true, SeqCst);
+    if was_signalled {
+        PollOutcome::Continue
+    } else {
+        PollOutcome::NeedsTick
     }
 }
 
@@ -127,7 +134,9 @@ impl Netio {
                 it.flows.invalidate();
                 it.config = all;
                 for (exit, pair) in it.config.egress.iter_mut().zip(&it.pairs) {
-                    exit.take_if(|_| pair.is_none());
+                    if pair.is_none() {
+                        *exit = None;
+                    }
                 }
                 it.config
             });
@@ -178,16 +187,15 @@ impl Netio {
 impl DataPath<'_> {
     /// Computes verdicts for the frames that missed a core's fast path.
     pub(super) fn handle_misses(&mut self, index: usize) {
-        if !self.netio.cores[index]
-            .shared
-            .has_missed
-            .swap(false, SeqCst)
-        {
+        let shared = &self.netio.cores[index].shared;
+        let has_missed = shared.has_missed.swap(false, SeqCst);
+        if !has_missed {
             return;
         }
         self.netio.sync_cores();
         let (mut decided, mut done) = (Vec::new(), Vec::new());
-        for (mut packet, miss) in self.netio.cores[index].with(|it| take(&mut it.missed)) {
+        let missed = self.netio.cores[index].with(|it| take(&mut it.missed));
+        for (mut packet, miss) in missed {
             match self.handle_miss(index, &mut packet, miss) {
                 Some(verdict) => decided.push((packet, verdict, self.netio.fabric.flows.epoch())),
                 None => done.push(packet),
@@ -211,10 +219,12 @@ impl DataPath<'_> {
             // Also retry frames that missed the cache in the meantime, to preserve frame order.
             let later = core
                 .missed
-                .extract_if(.., |it| it.1 == FastPathMiss::NoVerdict);
-            retry.extend(later.map(|it| it.0));
+                .extract_if(.., |(_, miss)| *miss == FastPathMiss::NoVerdict);
+            retry.extend(later.map(|(packet, _)| packet));
             core.retry = retry;
-            done.into_iter().for_each(|it| core.release_packet(it));
+            for packet in done {
+                core.release_packet(packet);
+            }
         });
         self.flush();
     }
@@ -230,10 +240,14 @@ impl DataPath<'_> {
         let (origin, mut headers) = (PortPeer::at(packet.owner.into()), FrameHeaders::default());
         let config = self.netio.cores[core].config;
         let is_cache_miss = miss == FastPathMiss::NoVerdict
-            && config.ingress[origin.index()] == IngressMode::ByVerdict
-            && headers.read(origin, &packet.frame).is_ok();
-        let verdict = is_cache_miss.then(|| self.look_up(&headers, packet));
-        if let Some(verdict) = verdict.filter(|it| config.egress_nic(it).is_some()) {
+            && config.ingress[origin.index()] == IngressMode::ByVerdict;
+        let mut verdict = None;
+        if is_cache_miss && let Ok(()) = headers.read(origin, &packet.frame) {
+            verdict = Some(self.look_up(&headers, packet));
+        }
+        if let Some(verdict) = verdict
+            && config.egress_nic(&verdict).is_some()
+        {
             return Some((headers.key, verdict));
         }
         self.netio.cores[core].handed_over += 1;
@@ -291,7 +305,8 @@ impl FastPathConfig {
         let is_plain = !verdict.is_uncacheable
             && !verdict.is_shared
             && entered.is_none_or(|it| !self.is_monitored[usize::from(it)]);
-        self.egress.get(nic)?.filter(|_| is_plain).map(|_| nic)
+        let can_send = self.egress.get(nic)?.is_some();
+        (can_send && is_plain).then_some(nic)
     }
 }
 
@@ -357,9 +372,8 @@ impl FastPath {
     pub(super) fn poll_round(&mut self, clock: &dyn Fn() -> Instant) {
         let (now, mut batch) = (clock(), take(&mut self.retry));
         for nic in 0..NIC_COUNT {
-            if let Some(pair) = self.pairs[nic]
-                .as_ref()
-                .filter(|_| self.missed.len() < BATCH_FRAMES)
+            if let Some(pair) = &self.pairs[nic]
+                && self.missed.len() < BATCH_FRAMES
             {
                 pair.with(|pair| {
                     let frames = core::iter::from_fn(|| pair.receive()).take(BATCH_FRAMES);
@@ -378,7 +392,9 @@ impl FastPath {
             }
         }
         self.retry = batch;
-        (0..NIC_COUNT).for_each(|nic| self.send(nic, clock));
+        for nic in 0..NIC_COUNT {
+            self.send(nic, clock);
+        }
         self.recycle_returned();
     }
 
@@ -396,7 +412,8 @@ impl FastPath {
             IngressMode::ByVerdict => {}
         }
         let mut headers = FrameHeaders::default();
-        if headers.read(PortPeer::at(from), &packet.frame).is_err() || headers.bypasses_cache {
+        let parsed = headers.read(PortPeer::at(from), &packet.frame);
+        if parsed.is_err() || headers.bypasses_cache {
             return Err(FastPathMiss::Unsupported);
         }
         let tag = self.flows.find(&headers.key);
@@ -472,8 +489,12 @@ impl FastPath {
 
     fn recycle_returned(&mut self) {
         for (nic, pair) in self.pairs.iter().enumerate() {
-            if let Some(pair) = pair.as_ref().filter(|_| !self.returned.is_empty()) {
-                let own = self.returned.extract_if(.., |it| usize::from(it.0) == nic);
+            if let Some(pair) = pair
+                && !self.returned.is_empty()
+            {
+                let own = self
+                    .returned
+                    .extract_if(.., |(owner, _)| usize::from(*owner) == nic);
                 pair.with(|pair| own.for_each(|(_, frame)| pair.recycle(frame)));
             }
         }
@@ -482,10 +503,12 @@ impl FastPath {
 
 impl Drop for FastPath {
     fn drop(&mut self) {
-        let missed = take(&mut self.missed).into_iter().map(|it| it.0);
-        missed
-            .chain(take(&mut self.retry))
-            .for_each(|it| self.release_packet(it));
+        for (packet, _) in take(&mut self.missed) {
+            self.release_packet(packet);
+        }
+        for packet in take(&mut self.retry) {
+            self.release_packet(packet);
+        }
         self.recycle_returned();
     }
 }

@@ -24,7 +24,8 @@ use rayos_socket::packet::protocol::TCP;
 const IN_FLIGHT_MAX: usize = 128;
 /// The minimum and maximum delay before a busy device is polled again. Within these bounds, the delay equals the time
 /// for which the device has made no progress.
-const BUSY_BACKOFF: (Duration, Duration) = (Duration::from_micros(50), Duration::from_millis(10));
+const BUSY_BACKOFF_MIN: Duration = Duration::from_micros(50);
+const BUSY_BACKOFF_MAX: Duration = Duration::from_millis(10);
 /// The longest time that one TSO frame may occupy a shaped port. A frame that would take longer is segmented, so that
 /// other frames can be sent in between.
 const TSO_DURATION_MAX: Duration = Duration::from_micros(250);
@@ -53,9 +54,10 @@ impl DataPath<'_> {
         let mut last = None;
         for index in 0..self.netio.fabric.ports.len() {
             // Flood unknown unicast only to uplinks, because the switch knows the addresses of all its workloads.
-            if !(self.netio.fabric.can_forward(from, index, vlan)
-                && (to.is_multicast() || self.netio.fabric.ports[index].is_uplink()))
-            {
+            let fabric = &self.netio.fabric;
+            let is_eligible = fabric.can_forward(from, index, vlan)
+                && (to.is_multicast() || fabric.ports[index].is_uplink());
+            if !is_eligible {
                 continue;
             }
             if self.control_plane().is_for_node(index, vlan, to)
@@ -63,11 +65,12 @@ impl DataPath<'_> {
             {
                 self.deliver_to_stack(index, copy);
             }
-            if let Some(earlier) = last.replace(PortPeer::with_peer(index, ALL_PEERS))
+            if let Some(earlier) = last
                 && let Some(copy) = self.copy(&packet)
             {
                 self.emit(earlier, vlan, copy);
             }
+            last = Some(PortPeer::with_peer(index, ALL_PEERS));
         }
         match last {
             Some(last) => self.emit(last, vlan, packet),
@@ -133,7 +136,10 @@ impl DataPath<'_> {
             end,
             ..
         } = headers;
-        let [source, destination] = key.addresses().filter(|_| key.protocol == TCP)?;
+        if key.protocol != TCP {
+            return None;
+        }
+        let [source, destination] = key.addresses()?;
         let bytes = &original.frame.bytes()[..end];
         let (head, payload) = bytes.split_at_checked(tcp_payload_start(bytes, tcp))?;
         let size = usize::from(segment_bytes.max(SEGMENT_BYTES_MIN));
@@ -193,15 +199,11 @@ impl DataPath<'_> {
                 .enumerate()
                 .filter(|(_, it)| it.queues.count > 0);
             let is_evictable = |it: &FabricPacket| may_lend || it.owner == owner;
-            match ports
-                .filter_map(|(port, it)| {
-                    Some((
-                        it.queues.longest_queue(&self.netio.store, is_evictable)?,
-                        port,
-                    ))
-                })
-                .max()
-            {
+            let longest_queues = ports.filter_map(|(number, port)| {
+                let longest = port.queues.longest_queue(&self.netio.store, is_evictable)?;
+                Some((longest, number))
+            });
+            match longest_queues.max() {
                 Some(((_, queue), port)) => self.evict(port, queue, FabricDrop::QueueFull),
                 None => return self.drop_packet(index, packet, FabricDrop::QueueFull),
             }
@@ -265,15 +267,11 @@ impl DataPath<'_> {
                 self.deliver_to_stack(NIC_COUNT + network, packet)
             }
             (PortKind::Tunnel, Some(network), _) => self.enter_tunnel(network, index, packet),
-            (_, _, Some(to))
-                if self
-                    .rx
-                    .tx
-                    .stack
-                    .vm_nics
-                    .deliver_to(to.bytes(), &packet.frame)
-                    .is_some() =>
-            {
+            (_, _, Some(to)) => {
+                let vm_nics = &mut self.rx.tx.stack.vm_nics;
+                if vm_nics.deliver_to(to.bytes(), &packet.frame).is_none() {
+                    return self.drop_packet(index, packet, FabricDrop::QueueFull);
+                }
                 netio.counters.copied_bytes += packet.frame.len() as u64;
                 netio.has_more = true;
                 self.recycle(packet);
@@ -286,10 +284,9 @@ impl DataPath<'_> {
     fn serve_queues(&mut self, index: usize) -> Option<Instant> {
         while self.netio.fabric.ports[index].queues.count > 0 {
             if self.is_busy(index) {
-                let stalled = self
-                    .now
-                    .since(*self.netio.nics[index].busy_since.get_or_insert(self.now));
-                return Some(self.now + stalled.clamp(BUSY_BACKOFF.0, BUSY_BACKOFF.1));
+                let busy_since = self.netio.nics[index].busy_since.get_or_insert(self.now);
+                let stalled = self.now.since(*busy_since);
+                return Some(self.now + stalled.clamp(BUSY_BACKOFF_MIN, BUSY_BACKOFF_MAX));
             }
             let (packet, is_late) = match self.netio.fabric.ports[index]
                 .queues
@@ -314,9 +311,12 @@ impl DataPath<'_> {
         self.netio.serve_at = None;
         if self.netio.store.used() > 0 {
             self.reclaim_buffers();
-            self.netio.serve_at = (0..self.netio.fabric.ports.len())
-                .filter_map(|it| self.serve_queues(it))
-                .min();
+            for index in 0..self.netio.fabric.ports.len() {
+                if let Some(due) = self.serve_queues(index) {
+                    let earliest = self.netio.serve_at.unwrap_or(due);
+                    self.netio.serve_at = Some(earliest.min(due));
+                }
+            }
         }
         for nic in 0..NIC_COUNT {
             if !self.netio.nics[nic].outbox.is_empty() {
@@ -326,9 +326,9 @@ impl DataPath<'_> {
         self.reclaim_buffers();
         for (index, nic) in self.netio.nics.iter_mut().enumerate() {
             let lent = self.netio.lent[index];
-            if core::mem::replace(&mut nic.reported_lent, lent) + lent > 0
-                && let Some(port) = self.rx.tx.nics.port(index)
-            {
+            let must_report = lent > 0 || nic.reported_lent > 0;
+            nic.reported_lent = lent;
+            if must_report && let Some(port) = self.rx.tx.nics.port(index) {
                 port.set_lent(lent);
                 port.flush();
             }
@@ -384,8 +384,11 @@ impl DataPath<'_> {
             {
                 let before = netio.returned.len();
                 port.return_borrowed(&mut netio.returned);
-                nic.in_flight -= netio.returned.len() - before;
-                nic.busy_since.take_if(|_| netio.returned.len() > before);
+                let returned = netio.returned.len() - before;
+                nic.in_flight -= returned;
+                if returned > 0 {
+                    nic.busy_since = None;
+                }
             }
         }
         while let Some((owner, frame)) = netio.returned.pop() {
@@ -394,7 +397,7 @@ impl DataPath<'_> {
             tx.recycle_frame(owner.into(), frame);
             // Adjacent frames mostly belong to the same NIC, so look it up only once.
             if let Some(port) = tx.nics.port(owner.into()) {
-                while let Some((_, frame)) = netio.returned.pop_if(|it| it.0 == owner) {
+                while let Some((_, frame)) = netio.returned.pop_if(|(next, _)| *next == owner) {
                     *lent -= 1;
                     port.recycle(frame);
                 }

@@ -46,12 +46,15 @@ impl DataPath<'_> {
         let is_polled = self.netio.nics.iter().any(|it| it.is_polled);
         self.netio.has_more = false;
         let mut taken = 0;
-        (0..self.netio.cores.len()).for_each(|it| self.handle_misses(it));
+        for index in 0..self.netio.cores.len() {
+            self.handle_misses(index);
+        }
         for _ in 0..ROUNDS_MAX {
-            let largest_batch = (0..NIC_COUNT)
-                .map(|nic| self.receive_batch(nic))
-                .max()
-                .unwrap_or(0);
+            let mut largest_batch = 0;
+            for nic in 0..NIC_COUNT {
+                let count = self.receive_batch(nic);
+                largest_batch = largest_batch.max(count);
+            }
             if largest_batch == 0 && (!is_polled || self.netio.has_more) {
                 // Delivered frames are processed later in this tick.
                 self.netio.has_more = false;
@@ -101,9 +104,14 @@ impl DataPath<'_> {
             };
             let mut packet = FabricPacket::new(owner, frame);
             packet.metadata.is_own = true;
-            let gateway =
-                |network: usize| Some(self.netio.fabric.switches[network].gateway.as_ref()?.port);
-            match port.checked_sub(NIC_COUNT).map_or(Some(port), gateway) {
+            let switch_port = match port.checked_sub(NIC_COUNT) {
+                None => Some(port),
+                Some(network) => {
+                    let gateway = self.netio.fabric.switches[network].gateway.as_ref();
+                    gateway.map(|it| it.port)
+                }
+            };
+            match switch_port {
                 Some(port) => self.on_packet(PortPeer::with_peer(port, NODE_PEER), packet),
                 None => self.recycle(packet),
             }
@@ -115,20 +123,27 @@ impl DataPath<'_> {
         packet.metadata.arrived_at = self.now;
         let from = origin.index();
         let port = &mut self.netio.fabric.ports[from];
-        port.received += u64::from(origin.peer != NODE_PEER || from >= NIC_COUNT);
+        if origin.peer != NODE_PEER || from >= NIC_COUNT {
+            port.received += 1;
+        }
         let (is_direct, partner) = (port.is_direct, port.partner);
-        let monitored = port.network.filter(|_| port.is_monitored);
+        let monitored = if port.is_monitored {
+            port.network
+        } else {
+            None
+        };
         if let Some(network) = monitored {
             self.mirror(network, &packet);
         }
         if is_direct {
-            return match partner.filter(|_| origin.peer != NODE_PEER) {
-                None => self.drop_packet(from, packet, FabricDrop::Blocked),
-                Some(_) if self.is_over_limit(monitored, from, &packet) => {
-                    self.drop_packet(from, packet, FabricDrop::RateLimit)
-                }
-                Some(partner) => self.send(partner, packet),
+            let partner = match partner {
+                Some(partner) if origin.peer != NODE_PEER => partner,
+                _ => return self.drop_packet(from, packet, FabricDrop::Blocked),
             };
+            if self.is_over_limit(monitored, from, &packet) {
+                return self.drop_packet(from, packet, FabricDrop::RateLimit);
+            }
+            return self.send(partner, packet);
         }
         let mut headers = FrameHeaders::default();
         if let Err(reason) = headers.read(origin, &packet.frame) {
@@ -174,7 +189,11 @@ impl DataPath<'_> {
     ) {
         let (origin, from) = (headers.key.origin, headers.key.origin.index());
         let port = &self.netio.fabric.ports[from];
-        let monitored = port.network.filter(|_| port.is_monitored);
+        let monitored = if port.is_monitored {
+            port.network
+        } else {
+            None
+        };
         packet.metadata.queue = verdict.queue;
         if verdict.is_shared
             && let Some(copy) = self.copy(&packet)
@@ -197,15 +216,15 @@ impl DataPath<'_> {
         from: usize,
         packet: &FabricPacket,
     ) -> bool {
-        monitored.is_some_and(|network| {
-            let limits = [
-                &mut self.netio.fabric.ports[from].settings.limit,
-                &mut self.netio.fabric.switches[network].limit,
-            ];
-            !limits
-                .into_iter()
-                .all(|it| it.try_admit(self.now, packet.frame.len()))
-        })
+        let Some(network) = monitored else {
+            return false;
+        };
+        let fabric = &mut self.netio.fabric;
+        let bytes = packet.frame.len();
+        if !fabric.ports[from].settings.limit.try_admit(self.now, bytes) {
+            return true;
+        }
+        !fabric.switches[network].limit.try_admit(self.now, bytes)
     }
 
     #[inline]
@@ -260,9 +279,11 @@ impl DataPath<'_> {
 
     /// Allocates a packet; a failure is counted as a drop.
     pub(super) fn new_packet(&mut self, bytes: usize) -> Option<FabricPacket> {
-        let frame = self.rx.tx.stack.handoff.pool.take(bytes);
-        self.netio.drops[FabricDrop::NoBuffer as usize] += u64::from(frame.is_none());
-        let mut packet = FabricPacket::new(POOL_OWNER, frame?);
+        let Some(frame) = self.rx.tx.stack.handoff.pool.take(bytes) else {
+            self.netio.drops[FabricDrop::NoBuffer as usize] += 1;
+            return None;
+        };
+        let mut packet = FabricPacket::new(POOL_OWNER, frame);
         packet.metadata.arrived_at = self.now;
         Some(packet)
     }
@@ -298,24 +319,32 @@ impl DataPath<'_> {
 
     pub(super) fn mirror(&mut self, network: usize, packet: &FabricPacket) {
         if let Some(mirror) = &mut self.netio.fabric.switches[network].mirror {
-            self.netio.counters.copied_bytes +=
-                mirror.record(self.now, packet.frame.bytes()) as u64;
+            let copied = mirror.record(self.now, packet.frame.bytes());
+            self.netio.counters.copied_bytes += copied as u64;
         }
     }
 
     /// Applies pending changes; must run before any frame is processed.
     pub(crate) fn reconfigure(&mut self) {
         let version = self.rx.tx.stack.firewall.rules_version();
-        if core::mem::replace(&mut self.netio.firewall_version, version) != version {
+        if self.netio.firewall_version != version {
+            self.netio.firewall_version = version;
             self.netio.fabric.flows.invalidate();
         }
-        if !core::mem::take(&mut self.netio.fabric.is_changed) {
+        if !self.netio.fabric.is_changed {
             return;
         }
+        self.netio.fabric.is_changed = false;
         self.netio.fabric.flows.invalidate();
-        (0..NIC_COUNT).for_each(|it| self.refresh_nic(it));
-        (0..self.netio.fabric.switches.len()).for_each(|it| self.reconfigure_switch(it));
-        (0..self.netio.fabric.ports.len()).for_each(|it| self.reconfigure_port(it));
+        for index in 0..NIC_COUNT {
+            self.refresh_nic(index);
+        }
+        for index in 0..self.netio.fabric.switches.len() {
+            self.reconfigure_switch(index);
+        }
+        for index in 0..self.netio.fabric.ports.len() {
+            self.reconfigure_port(index);
+        }
         let (netio, handoff) = (&mut *self.netio, &mut self.rx.tx.stack.handoff);
         handoff.is_switched = core::array::from_fn(|it| {
             netio.fabric.ports[it].network.is_some() || netio.fabric.ports[it].is_shaped
@@ -356,14 +385,11 @@ impl DataPath<'_> {
             [false; UPLINK_COUNT],
             self.netio.fabric.has_workloads(network),
         );
-        for (index, port) in self
-            .netio
-            .fabric
-            .members(network)
-            .filter(|(_, it)| it.is_up)
-        {
-            links[uplink_of(index)] |=
-                port.is_uplink() && self.netio.fabric.switches[network].is_running();
+        let is_running = self.netio.fabric.switches[network].is_running();
+        for (index, port) in self.netio.fabric.members(network) {
+            if is_running && port.is_up && port.is_uplink() {
+                links[uplink_of(index)] = true;
+            }
         }
         let switch = &mut self.netio.fabric.switches[network];
         if switch.admin_state == NetworkState::Deactivating && !has_workloads {
@@ -373,7 +399,9 @@ impl DataPath<'_> {
             .addresses
             .remove_if(|at, _| !links[uplink_of(at.index())]);
         if let Some(tree) = &mut switch.tree {
-            (0..UPLINK_COUNT).for_each(|it| tree.set_link_state(self.now, it, links[it]));
+            for (uplink, is_up) in links.into_iter().enumerate() {
+                tree.set_link_state(self.now, uplink, is_up);
+            }
         }
     }
 
@@ -386,12 +414,9 @@ impl DataPath<'_> {
             self.drop_queued(index);
         }
         let network = self.netio.fabric.ports[index].network;
-        let other = network.and_then(|it| {
-            self.netio
-                .fabric
-                .members(it)
-                .map(|(other, _)| other)
-                .find(|it| *it != index)
+        let other = network.and_then(|network| {
+            let mut members = self.netio.fabric.members(network).map(|(member, _)| member);
+            members.find(|member| *member != index)
         });
         let (port, switch) = (
             &mut self.netio.fabric.ports[index],
@@ -399,14 +424,12 @@ impl DataPath<'_> {
         );
         port.is_shaped = port.queues.is_shaped();
         port.is_direct = switch.is_some_and(|it| it.is_direct);
-        port.partner = other.filter(|_| port.is_direct && switch.is_some_and(Switch::is_running));
+        let is_connected = port.is_direct && switch.is_some_and(Switch::is_running);
+        port.partner = if is_connected { other } else { None };
         port.is_monitored = switch.is_some_and(|it| {
             it.mirror.is_some()
-                || it
-                    .limit
-                    .bytes_per_s
-                    .or(port.settings.limit.bytes_per_s)
-                    .is_some()
+                || it.limit.bytes_per_s.is_some()
+                || port.settings.limit.bytes_per_s.is_some()
         });
     }
 
@@ -445,7 +468,9 @@ impl DataPath<'_> {
         };
         let tx = &mut self.rx.tx;
         while let Some(waiting) = tx.stack.neighbours.remove_one(interface) {
-            waiting.into_iter().for_each(|it| tx.recycle(it.buffer));
+            if let Some(packet) = waiting {
+                tx.recycle(packet.buffer);
+            }
         }
     }
 

@@ -11,10 +11,21 @@ use rayos_platform::memory::{allocate_buffer, release_buffer};
 /// The number of large buffers, which hold jumbo and TSO frames.
 const LARGE_BUFFERS: usize = 32;
 /// Size and maximum count of each buffer class.
-const SIZES: [(usize, usize); 2] = [
-    (4 << 10, PACKET_BUFFERS_MAX - LARGE_BUFFERS),
-    (68 << 10, LARGE_BUFFERS),
+const SIZES: [BufferClass; 2] = [
+    BufferClass {
+        bytes: 4 << 10,
+        count_max: PACKET_BUFFERS_MAX - LARGE_BUFFERS,
+    },
+    BufferClass {
+        bytes: 68 << 10,
+        count_max: LARGE_BUFFERS,
+    },
 ];
+
+struct BufferClass {
+    bytes: usize,
+    count_max: usize,
+}
 
 /// DMA-capable buffers, allocated on demand.
 #[derive(Default)]
@@ -26,20 +37,22 @@ pub(crate) struct FabricPool {
 impl FramePool for FabricPool {
     fn take(&mut self, bytes: usize) -> Option<Frame> {
         let end = FRAME_START + bytes;
-        let fits = |(size, _): &(usize, usize)| end + CIPHER_TRAILER_BYTES <= *size;
-        let class = SIZES
-            .iter()
-            .position(fits)
-            .filter(|it| self.used[*it] < SIZES[*it].1)?;
-        let buffer = self.free[class]
-            .pop()
-            .or_else(|| allocate_buffer(SIZES[class].0).ok())?;
+        let fits = |class: &BufferClass| end + CIPHER_TRAILER_BYTES <= class.bytes;
+        let class = SIZES.iter().position(fits)?;
+        if self.used[class] >= SIZES[class].count_max {
+            return None;
+        }
+        let buffer = match self.free[class].pop() {
+            Some(buffer) => buffer,
+            None => allocate_buffer(SIZES[class].bytes).ok()?,
+        };
         self.used[class] += 1;
         Some(Frame::new(buffer, FRAME_START..end))
     }
 
     fn put(&mut self, frame: Frame) {
-        let class = usize::from(frame.buffer().capacity() > SIZES[0].0);
+        let is_small = frame.buffer().capacity() <= SIZES[0].bytes;
+        let class = if is_small { 0 } else { 1 };
         self.used[class] -= 1;
         self.free[class].push(frame.into_buffer());
     }

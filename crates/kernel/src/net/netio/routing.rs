@@ -67,23 +67,25 @@ impl DataPath<'_> {
         headers: &FrameHeaders,
         packet: &FabricPacket,
     ) {
-        let is_answerable =
-            !(headers.key.is_fragment || headers.key.protocol == ICMP && headers.bypasses_cache);
-        if is_answerable
-            && let Some(path) = self
-                .control_plane()
-                .path_to(*headers.key.tuple().from.ip(), None)
-            && self.rx.tx.stack.icmp_error_limit.take(self.now, 1).is_ok()
-        {
-            let quoted =
-                &packet.frame.bytes()[headers.ip..headers.end.min(headers.ip + QUOTED_BYTES_MAX)];
-            let [high, low] = mtu.to_be_bytes();
-            let content = IpParameters::new(ICMP, 8 + quoted.len());
-            self.rx.tx.send_best_effort(&path, content, &mut |bytes| {
-                bytes[..8].copy_from_slice(&[kind, code, 0, 0, 0, 0, high, low]);
-                bytes[8..].copy_from_slice(quoted);
-            });
+        let is_icmp_error = headers.key.protocol == ICMP && headers.bypasses_cache;
+        if headers.key.is_fragment || is_icmp_error {
+            return;
         }
+        let source = *headers.key.tuple().from.ip();
+        let Some(path) = self.control_plane().path_to(source, None) else {
+            return;
+        };
+        if self.rx.tx.stack.icmp_error_limit.take(self.now, 1).is_err() {
+            return;
+        }
+        let end = headers.end.min(headers.ip + QUOTED_BYTES_MAX);
+        let quoted = &packet.frame.bytes()[headers.ip..end];
+        let [high, low] = mtu.to_be_bytes();
+        let content = IpParameters::new(ICMP, 8 + quoted.len());
+        self.rx.tx.send_best_effort(&path, content, &mut |bytes| {
+            bytes[..8].copy_from_slice(&[kind, code, 0, 0, 0, 0, high, low]);
+            bytes[8..].copy_from_slice(quoted);
+        });
     }
 
     pub(super) fn leave_tunnel(&mut self, headers: &FrameHeaders, mut packet: FabricPacket) {

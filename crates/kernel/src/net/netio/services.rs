@@ -24,7 +24,9 @@ impl DataPath<'_> {
         let port = &self.netio.fabric.ports[key.origin.index()];
         let network = port.network.ok_or(FabricDrop::Blocked)?;
         let switch = &mut self.netio.fabric.switches[network];
-        if let Some(tree) = switch.tree.as_mut().filter(|_| key.to == BRIDGE_GROUP_MAC) {
+        if let Some(tree) = &mut switch.tree
+            && key.to == BRIDGE_GROUP_MAC
+        {
             let message = Bpdu::parse(packet.frame.bytes()).ok_or(FabricDrop::Malformed)?;
             tree.on_message(self.now, uplink_of(key.origin.index()), message);
             self.step_tree(network);
@@ -40,16 +42,15 @@ impl DataPath<'_> {
             .unwrap_or_default();
         let response = match &mut gateway.leases {
             Some(leases) if own.port() == leases::SERVER_PORT => {
-                let workload = port.mac.map(|_| port.name.as_str());
+                let workload = port.mac.is_some().then_some(port.name.as_str());
                 self.netio.leases_changed = true;
                 leases.respond(self.now, key.from, workload, request)?
             }
             _ => {
                 let query = NameQuery::parse(request).ok_or(FabricDrop::Malformed)?;
-                Some((
-                    *key.tuple().from.ip(),
-                    query.build_answer(self.netio.fabric.look_up(network, &query)),
-                ))
+                let address = self.netio.fabric.look_up(network, &query);
+                let client = *key.tuple().from.ip();
+                Some((client, query.build_answer(address)))
             }
         };
         if let Some((to, payload)) = response
@@ -82,11 +83,10 @@ impl DataPath<'_> {
             let Some((uplink, message)) = outgoing else {
                 return;
             };
-            let port = switch
-                .tunnel
-                .as_ref()
-                .filter(|_| uplink == NIC_COUNT)
-                .map_or(uplink, |it| it.port);
+            let port = match &switch.tunnel {
+                Some(tunnel) if uplink == NIC_COUNT => tunnel.port,
+                _ => uplink,
+            };
             // Each port needs its own source address, or neighbours would see MAC flapping.
             let frame = message.emit(Mac(message.path.bridge ^ uplink as u64));
             if let Some(mut packet) = self.new_packet(frame.len()) {

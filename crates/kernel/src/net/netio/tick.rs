@@ -49,7 +49,10 @@ impl Netio {
     }
 
     pub(crate) fn step(&mut self, stack: &mut Stack, tcp: &mut Tcp, cx: &mut KernelContext) {
-        cx.is_unsaved |= core::mem::take(&mut self.leases_changed);
+        if self.leases_changed {
+            self.leases_changed = false;
+            cx.is_unsaved = true;
+        }
         if self.is_active(stack) && self.sweep_at <= cx.now() {
             let servers = stack.name_servers(&cx.boot_view().config.dns);
             let rx = stack.rx(tcp, cx.now(), &mut cx.machine, &mut *cx.handlers);
@@ -63,7 +66,9 @@ impl Netio {
     pub(crate) fn transmit<'a>(&'a mut self, rx: Rx<'a>) {
         if self.is_active(rx.tx.stack) {
             self.with_data_path(rx, |path| {
-                (0..path.netio.fabric.switches.len()).for_each(|it| path.step_tree(it));
+                for index in 0..path.netio.fabric.switches.len() {
+                    path.step_tree(index);
+                }
                 path.flush();
             });
         }
@@ -94,10 +99,8 @@ impl Netio {
         offload: Offload,
     ) -> bool {
         let taken = self.with_data_path(rx, |path| {
-            let port = path
-                .netio
-                .fabric
-                .owner_of(gateway - NIC_COUNT, Mac::from_bytes(array_at(bytes, 6)?))?;
+            let source = Mac::from_bytes(array_at(bytes, 6)?);
+            let port = path.netio.fabric.owner_of(gateway - NIC_COUNT, source)?;
             let mut packet = path.packet_from_parts(bytes, &[])?;
             packet.frame.pending = offload;
             path.on_packet(PortPeer::at(port), packet);

@@ -126,7 +126,9 @@ impl TestServices {
         for service in TestService::ALL {
             if self.offered.contains(service) {
                 self.accept(service, streams);
-                has_more |= self.answer_datagrams(service, datagrams);
+                if self.answer_datagrams(service, datagrams) {
+                    has_more = true;
+                }
             }
         }
         let mut index = 0;
@@ -228,7 +230,12 @@ impl TestServices {
             counters.sent_bytes += sent_bytes as u64;
             reply
         };
-        (0..STEP_DATAGRAMS).all(|_| datagrams.answer(service.port(), generated, &mut decide))
+        for _ in 0..STEP_DATAGRAMS {
+            if !datagrams.answer(service.port(), generated, &mut decide) {
+                return false;
+            }
+        }
+        true
     }
 
     pub fn view(&self, service: TestService) -> ServiceView {
@@ -262,7 +269,11 @@ impl Connection {
             let count = match self.service {
                 TestService::Echo => self.echo(streams),
                 TestService::Discard => self.discard(streams),
-                TestService::Chargen => self.discard(streams) + self.generate(streams, pattern),
+                TestService::Chargen => {
+                    let received = self.discard(streams);
+                    let sent = self.generate(streams, pattern);
+                    received + sent
+                }
             };
             if count == 0 {
                 break;

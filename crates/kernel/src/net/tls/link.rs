@@ -257,7 +257,8 @@ impl TlsLink {
     pub(super) fn flush(&mut self, tcp: &mut Tcp) {
         let outgoing = &mut self.buffers.outgoing;
         if !outgoing.is_empty() {
-            *outgoing = outgoing[tcp.write(self.id, outgoing)..].to_vec();
+            let written = tcp.write(self.id, outgoing);
+            *outgoing = outgoing[written..].to_vec();
         }
         if outgoing.is_empty() && self.is_finished {
             tcp.shutdown(self.id);
@@ -371,10 +372,10 @@ impl TlsLinks {
 
     /// Adds a connection to the end of the queue of connections to process.
     pub(super) fn wake(&mut self, id: StreamId) {
-        if self
-            .slot(id)
-            .is_some_and(|slot| !core::mem::replace(&mut slot.is_woken, true))
+        if let Some(slot) = self.slot(id)
+            && !slot.is_woken
         {
+            slot.is_woken = true;
             self.woken.push_back(id);
         }
     }

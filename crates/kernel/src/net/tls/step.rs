@@ -56,7 +56,8 @@ impl Handshakes {
         let next = self
             .last
             .and_then(|last| self.waiting.range(after(last)..).next());
-        let key @ (client, _, id) = *next.or(self.waiting.first())?;
+        let key = *next.or(self.waiting.first())?;
+        let (client, _, id) = key;
         self.waiting.remove(&key);
         self.last = Some(client);
         Some(id)
@@ -107,7 +108,8 @@ impl Tls {
         match self.links.get(id).map(|link| &link.stage) {
             Some(LinkStage::Handshake(_)) => self.read_handshake_flight(id, tcp),
             Some(LinkStage::Forwarding(_)) => {
-                self.fill(id, tcp).and_then(|()| self.forward(id, tcp))
+                self.fill(id, tcp)?;
+                self.forward(id, tcp)
             }
             Some(LinkStage::Open(_)) => self.fill(id, tcp),
             Some(LinkStage::Computing | LinkStage::Failed(_)) | None => Ok(()),
@@ -115,9 +117,11 @@ impl Tls {
     }
 
     pub(super) fn fill(&mut self, id: StreamId, tcp: &mut Tcp) -> Result<(), Reason> {
-        if let Some(link) = self.links.get_mut(id)
-            && !link.fill_plaintext(tcp, &mut self.tick)?
-        {
+        let Some(link) = self.links.get_mut(id) else {
+            return Ok(());
+        };
+        let is_done = link.fill_plaintext(tcp, &mut self.tick)?;
+        if !is_done {
             self.links.wake(id);
         }
         Ok(())
@@ -181,8 +185,9 @@ impl Tls {
     pub(super) fn finish(&mut self, id: StreamId, tcp: &mut Tcp) {
         self.encrypt_staged(tcp);
         if let Some(link) = self.links.get_mut(id)
-            && !core::mem::replace(&mut link.is_finished, true)
+            && !link.is_finished
         {
+            link.is_finished = true;
             let finished = link.with_connection(Connection::send_close_notify);
             self.flush_or_fail(id, finished, tcp);
         }
@@ -371,9 +376,14 @@ impl Tls {
             SocketAddr::new(link.peer.address, link.peer.port),
         );
         let receiver = cx.start_job(JobOptions::normal(HANDSHAKE_CPU_TIME), move || {
-            let connection =
-                begun.map_or_else(|| config.new_connection(&role, peer).map(Box::new), Ok);
-            let result = connection.and_then(|mut it| it.receive(&mut buffers).map(|()| it));
+            let connection = match begun {
+                Some(connection) => Ok(connection),
+                None => config.new_connection(&role, peer).map(Box::new),
+            };
+            let result = connection.and_then(|mut connection| {
+                connection.receive(&mut buffers)?;
+                Ok(connection)
+            });
             (result, buffers)
         })?;
         self.handshakes.running.push((id, receiver));
@@ -410,7 +420,9 @@ impl Tls {
         }
         let (now, counters) = (self.tick.now, &mut self.counters);
         counters.handshakes += 1;
-        counters.resumed += u64::from(connection.is_resumed());
+        if connection.is_resumed() {
+            counters.resumed += 1;
+        }
         counters.handshake_time.add(now.since(link.began));
         if matches!(link.role, Role::NodeServer | Role::NodeClient) {
             counters.mutual += 1;

@@ -102,8 +102,9 @@ impl Streams for TlsStreams<'_> {
             return self.plain.park(id, port);
         };
         let is_usable = !link.is_finished && self.plain.ports.is_listening(port);
-        let Some(timeout) = link.service.timeout.filter(|_| is_usable) else {
-            return self.release(id);
+        let timeout = match link.service.timeout {
+            Some(timeout) if is_usable => timeout,
+            _ => return self.release(id),
         };
         (link.owner, link.deadline) = (LinkOwner::Port, Some(self.plain.now + timeout));
         if link.state() != StreamState::Open || !link.plaintext().is_empty() {

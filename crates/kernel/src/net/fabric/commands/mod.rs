@@ -78,11 +78,12 @@ impl Network {
                 "no card has enough queues; virtio-net needs mq=on, a pair for each core and one more",
             );
         }
-        let started = (running..count).map(|rank| {
+        let mut started = Vec::new();
+        for rank in running..count {
             check_memory(cx)?;
-            ForwardingCore::start(&mut *cx.machine, rank, FlowCache::new(seed))
-        });
-        let started = started.collect::<Result<Vec<_>, _>>()?;
+            let core = ForwardingCore::start(&mut *cx.machine, rank, FlowCache::new(seed))?;
+            started.push(core);
+        }
         self.change_fabric(cx, |path| {
             path.netio.collect_core_counters();
             path.netio.cores.extend(started);

@@ -70,7 +70,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     for (reason, frames) in netio
         .into_iter()
         .flat_map(Netio::drops)
-        .filter(|it| it.1 > 0)
+        .filter(|(_, frames)| *frames > 0)
     {
         table.row(cells![reason, frames]);
     }
@@ -99,13 +99,11 @@ fn packets(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
 }
 
 fn verdict_of(fabric: &Fabric, flow: &CachedFlow) -> String {
-    let how = flow.verdict.hop.map_or("to", |it| {
-        if it.is_translated {
-            "nat to"
-        } else {
-            "route to"
-        }
-    });
+    let how = match flow.verdict.hop {
+        None => "to",
+        Some(hop) if hop.is_translated => "nat to",
+        Some(_) => "route to",
+    };
     match flow.verdict.action {
         FlowAction::Drop(reason) => format!("drop: {}", reason.name()),
         FlowAction::Port(to) => format!("{how} {}", fabric.full_name(to.index())),
@@ -138,8 +136,8 @@ fn flows(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     for (pair, it) in flows {
         let key = &it.key;
         let [from, to] = match key.addresses() {
-            Some(both) => [0, 1].map(|it| Endpoint::new(both[it], key.ports[it]).to_string()),
-            None => [key.from, key.to].map(|it| it.to_string()),
+            Some(both) => [0, 1].map(|end| Endpoint::new(both[end], key.ports[end]).to_string()),
+            None => [key.from, key.to].map(|mac| mac.to_string()),
         };
         let port = if key.origin.peer == NODE_PEER {
             "stack".into()
@@ -204,9 +202,8 @@ fn offloads(_: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRes
 fn discipline_of(cx: &mut KernelContext, port: &str) -> Result<QueueDiscipline, &'static str> {
     cx.with(|network: &mut Network, cx| {
         network.change_fabric(cx, |path| {
-            Ok(path.netio.fabric.ports[path.netio.fabric.find_port(port)?]
-                .queues
-                .discipline)
+            let index = path.netio.fabric.find_port(port)?;
+            Ok(path.netio.fabric.ports[index].queues.discipline)
         })?
     })
 }

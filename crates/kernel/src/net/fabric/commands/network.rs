@@ -83,7 +83,9 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
         config.put(&name, &NetworkResource::new(&spec)?);
         for card in &spec.uplinks {
             let interface = cx.get::<Network>().stack.interfaces.find(card);
-            interface.filter(|_| is_nic_name(card)).ok_or(NO_NIC)?;
+            if interface.is_none() || !is_nic_name(card) {
+                return Err(NO_NIC.into());
+            }
             put_port(config, &name, card, &PortSettings::default())?;
         }
         Ok(
@@ -116,7 +118,10 @@ fn choose_subnet(config: &Configuration, cx: &KernelContext, vni: Option<u32>) -
     let interfaces = cx.get::<Network>().stack.interfaces();
     let mut used = Vec::from_iter(interfaces.flat_map(|(_, it)| it.ipv4.iter().copied()));
     for view in nodes(config).into_iter().map(|it| config.for_node(it)) {
-        used.extend(view.all::<NetworkResource>().filter_map(|it| it.1.subnet()));
+        used.extend(
+            view.all::<NetworkResource>()
+                .filter_map(|(_, network)| network.subnet()),
+        );
     }
     let mut candidates = (0..=u8::MAX).map(|it| private(88, it, 24));
     candidates.find(|subnet| !used.iter().any(|it| overlap(it, subnet)))
@@ -135,15 +140,19 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
             }
             *config = view.for_node(config.node());
         }
-        match fabric(cx).and_then(|it| Some((it, it.find(&name).ok()?))) {
-            Some((it, network)) if it.switches[network].has_containers() => {
-                Err("containers use it; stop them first".into())
+        if let Some(fabric) = fabric(cx)
+            && let Ok(network) = fabric.find(&name)
+        {
+            if fabric.switches[network].has_containers() {
+                return Err("containers use it; stop them first".into());
             }
-            Some((it, network)) if it.has_workloads(network) => Ok(format!(
-                "network {name} will be deleted when its last virtual machine is off"
-            )),
-            _ => Ok(format!("deleted network {name}")),
+            if fabric.has_workloads(network) {
+                return Ok(format!(
+                    "network {name} will be deleted when its last virtual machine is off"
+                ));
+            }
         }
+        Ok(format!("deleted network {name}"))
     })
 }
 
@@ -177,14 +186,17 @@ fn set_suspended(call: &Call, cx: &mut KernelContext, _: &mut Report) -> Command
 
 fn live_port<'a>(cx: &'a KernelContext, network: &str, port: &str) -> Option<&'a SwitchPort> {
     let fabric = fabric(cx)?;
-    Some(&fabric.ports[fabric.port_named(fabric.find(network).ok()?, port)?])
+    let network = fabric.find(network).ok()?;
+    let index = fabric.port_named(network, port)?;
+    Some(&fabric.ports[index])
 }
 
 fn connect(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let [name, port] = required_arguments(call);
     let words = Vec::from_iter(call.arguments[2..].iter().map(|it| it.to_string()));
     configure(call, cx, move |config, cx| {
-        let mut plan = plan_networks(config).0.remove(&*name).ok_or(NO_NETWORK)?;
+        let (mut plans, _) = plan_networks(config);
+        let mut plan = plans.remove(&*name).ok_or(NO_NETWORK)?;
         let mut settings = plan.ports.remove(&port).unwrap_or_default();
         let words = Vec::from_iter(words.iter().map(String::as_str));
         options::parse_options(&words, &[PORT_OPTIONS], &mut settings)?;
@@ -212,8 +224,10 @@ fn disconnect(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandRes
             }
             _ if uplink.is_some() => _ = config.remove::<UplinkResource>(&port),
             _ => {
-                _ = NetworkResource::edit(config, &name, |it| it.ports.remove(&port))?
-                    .ok_or(NO_PORT)?
+                let removed = NetworkResource::edit(config, &name, |it| it.ports.remove(&port))?;
+                if removed.is_none() {
+                    return Err(NO_PORT.into());
+                }
             }
         }
         Ok(format!("disconnected {port} from {name}"))
@@ -227,10 +241,9 @@ fn route(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         let mut remove = |one: &str, other: &str| {
             NetworkResource::edit(config, one, |it| it.routes.remove(other))
         };
-        match (
-            adds,
-            remove(&name, &other)? | remove(&other, &name).unwrap_or(false),
-        ) {
+        let was_listed = remove(&name, &other)?;
+        let was_listed_by_other = remove(&other, &name).unwrap_or(false);
+        match (adds, was_listed || was_listed_by_other) {
             (true, true) => Err("a route between them already exists".into()),
             (true, false) => {
                 NetworkResource::edit(config, &name, |it| it.routes.insert(other.clone()))?;
@@ -246,7 +259,8 @@ fn find_network(
     config: &Configuration,
     is_wanted: impl Fn(&NetworkResource) -> bool,
 ) -> Option<String> {
-    Some(config.all().find(|it| is_wanted(&it.1))?.0.into())
+    let (name, _) = config.all().find(|(_, network)| is_wanted(network))?;
+    Some(name.into())
 }
 
 fn add_forward(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -260,7 +274,9 @@ fn add_forward(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandRe
     })?;
     configure(call, cx, move |config, _| {
         let (key, host) = (format!("{port}/{protocol}"), (*to.ip()).into());
-        let name = find_network(config, |it| it.subnet().is_some_and(|it| it.contains(host)));
+        let name = find_network(config, |network| {
+            network.subnet().is_some_and(|subnet| subnet.contains(host))
+        });
         let name = name.ok_or(NO_HOST)?;
         match NetworkResource::edit(config, &name, |it| it.forwards.insert(key, to))? {
             Some(_) => Err(ALREADY_FORWARDED.into()),
@@ -308,9 +324,12 @@ fn peer(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 
 fn mirror(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let [name, state] = required_arguments(call);
-    let ring = (state == "on")
-        .then(|| check_memory(cx).map(|()| MirrorRing::default()))
-        .transpose()?;
+    let ring = if state == "on" {
+        check_memory(cx)?;
+        Some(MirrorRing::default())
+    } else {
+        None
+    };
     let index = fabric(cx).ok_or(NO_NETWORK)?.find(&name)?;
     cx.with(|network: &mut Network, cx| {
         network.change_fabric(cx, |path| path.netio.fabric.switches[index].mirror = ring)

@@ -41,25 +41,25 @@ pub(super) fn networks(_: &Call, cx: &KernelContext, report: &mut Report) -> Res
     let Some(fabric) = fabric(cx) else {
         return Ok(());
     };
-    for (index, it) in fabric
+    for (index, switch) in fabric
         .switches
         .iter()
         .enumerate()
         .filter(|(_, it)| !it.name.is_empty())
     {
-        let kind = if it.exists() {
+        let kind = if switch.exists() {
             fabric.kind_of(index)
         } else {
             "-"
         };
-        let gateway = it.gateway.as_ref();
+        let gateway = switch.gateway.as_ref();
         let (subnet, vni) = (
             list(gateway.map(|it| it.subnet)),
-            list(it.tunnel.as_ref().map(|it| it.vni)),
+            list(switch.tunnel.as_ref().map(|it| it.vni)),
         );
         table.row(cells! {
-            &*it.name, kind, fabric.state_of(index).name(), &*subnet, gateway.is_some_and(|it| it.has_nat),
-            &*vni, it.mtu(), fabric.port_count(index), it.limit
+            &*switch.name, kind, fabric.state_of(index).name(), &*subnet, gateway.is_some_and(|it| it.has_nat),
+            &*vni, switch.mtu(), fabric.port_count(index), switch.limit
         });
     }
     Ok(())
@@ -149,10 +149,11 @@ pub(super) fn trees(_: &Call, cx: &KernelContext, report: &mut Report) -> Result
     for (fabric, network, name, tree) in trees() {
         for (index, port) in fabric.members(network).filter(|(_, it)| it.is_uplink()) {
             let it = &tree.ports[uplink_of(index)];
-            let neighbour = it.is_rapid.map_or(
-                "none",
-                |is_rapid| if is_rapid { "rapid" } else { "classic" },
-            );
+            let neighbour = match it.is_rapid {
+                None => "none",
+                Some(true) => "rapid",
+                Some(false) => "classic",
+            };
             table.row(cells![
                 name,
                 &*port.name,
@@ -171,10 +172,10 @@ pub(super) fn routes(_: &Call, cx: &KernelContext, report: &mut Report) -> Resul
     for (one, other) in fabric(cx).into_iter().flat_map(|it| &it.routes) {
         table.row(cells![name(*one), name(*other), "both ways"]);
     }
-    for (_, _, it) in
-        switches(cx).filter(|(_, _, it)| it.gateway.as_ref().is_some_and(|it| it.has_nat))
-    {
-        table.row(cells![&*it.name, "eth0", "nat"]);
+    for (_, _, switch) in switches(cx) {
+        if switch.gateway.as_ref().is_some_and(|it| it.has_nat) {
+            table.row(cells![&*switch.name, "eth0", "nat"]);
+        }
     }
     Ok(())
 }
