@@ -152,15 +152,18 @@ impl FlowCache {
             return;
         };
         tag.slot = slot as u16;
+        let bucket = &mut self.buckets[tag.hash as usize % BUCKETS];
+        let next = *bucket;
+        *bucket = tag.slot;
         let flow = CachedFlow {
             key: *key,
             hash: tag.hash,
-            next: core::mem::replace(&mut self.buckets[tag.hash as usize % BUCKETS], tag.slot),
+            next,
             verdict,
             epoch: self.epoch,
             expires_at,
             seen_at: now,
-            packets: u64::from(bytes > 0),
+            packets: if bytes > 0 { 1 } else { 0 },
             bytes: bytes as u64,
             sent: 0,
             total_latency: Duration::ZERO,
@@ -278,10 +281,12 @@ impl ControlPlane<'_> {
             verdict.is_uncacheable = switched.is_uncacheable;
             return Ok(FlowAction::Wire(origin.port));
         }
-        match self
-            .interface_with_mac(origin.index(), key.to)
-            .filter(|_| key.vlan == 0)
-        {
+        let addressed = if key.vlan == 0 {
+            self.interface_with_mac(origin.index(), key.to)
+        } else {
+            None
+        };
+        match addressed {
             Some(interface) if self.is_tunnelled(interface, key) => {
                 self.check_firewall(firewall_tuple_of(key, interface), packet)?;
                 Ok(FlowAction::Decapsulate)
@@ -305,13 +310,13 @@ impl ControlPlane<'_> {
         let port = &self.fabric.ports[from];
         let network = port.network.ok_or(FabricDrop::Blocked)?;
         // A switch without STP forwards BPDUs, so that other bridges detect loops.
-        match (
-            key.to == BRIDGE_GROUP_MAC && port.is_uplink(),
-            &self.fabric.switches[network].tree,
-        ) {
-            (true, Some(_)) => return Ok(FlowAction::Service),
-            (false, _) if key.to.0 & !0xf == BRIDGE_GROUP_MAC.0 => return Err(FabricDrop::Local),
-            _ => {}
+        let is_bpdu = key.to == BRIDGE_GROUP_MAC && port.is_uplink();
+        if is_bpdu && self.fabric.switches[network].tree.is_some() {
+            return Ok(FlowAction::Service);
+        }
+        let is_link_local = key.to.0 & !0xf == BRIDGE_GROUP_MAC.0;
+        if is_link_local && !is_bpdu {
+            return Err(FabricDrop::Local);
         }
         verdict.vlan = port.settings.vlan_of(key.vlan).ok_or(FabricDrop::Vlan)?;
         verdict.mark = port.settings.class;
@@ -335,9 +340,10 @@ impl ControlPlane<'_> {
     fn admit(&mut self, network: usize, key: &FrameKey, vlan: u16) -> Result<(), FabricDrop> {
         let (fabric, from) = (&mut *self.fabric, key.origin.index());
         let is_uplink = fabric.ports[from].is_uplink();
+        let expected_owner = if is_uplink { None } else { Some(from) };
         if key.from.is_multicast()
             || key.from == Mac(0)
-            || fabric.owner_of(network, key.from) != (!is_uplink).then_some(from)
+            || fabric.owner_of(network, key.from) != expected_owner
         {
             return Err(FabricDrop::SpoofedSource);
         }
@@ -348,11 +354,11 @@ impl ControlPlane<'_> {
             key.origin
         };
         let addresses = &mut fabric.switches[network].addresses;
-        if is_uplink
-            && state != PortState::Discarding
-            && addresses.learn(self.now, (vlan, key.from), at)
-        {
-            fabric.flows.invalidate();
+        if is_uplink && state != PortState::Discarding {
+            let has_moved = addresses.learn(self.now, (vlan, key.from), at);
+            if has_moved {
+                fabric.flows.invalidate();
+            }
         }
         (state == PortState::Forwarding)
             .then_some(())
@@ -387,12 +393,11 @@ impl ControlPlane<'_> {
                 verdict.is_uncacheable = true;
                 let is_external = names::NameQuery::parse(headers.datagram(&packet.frame))
                     .is_some_and(|it| !it.is_local());
-                match fabric
-                    .name_server
-                    .filter(|_| is_external && gateway.has_nat)
-                {
-                    Some(server) => target = Some(SocketAddrV4::new(server, names::PORT)),
-                    None => return Ok(Some(FlowAction::Service)),
+                match fabric.name_server {
+                    Some(server) if is_external && gateway.has_nat => {
+                        target = Some(SocketAddrV4::new(server, names::PORT))
+                    }
+                    _ => return Ok(Some(FlowAction::Service)),
                 }
             }
             _ => {}
@@ -401,9 +406,8 @@ impl ControlPlane<'_> {
             gateway.interface,
             FlowAction::Port(PortPeer::at(gateway.port)),
         );
-        Ok(self
-            .route(interface, headers, packet, target, verdict)?
-            .or(Some(own)))
+        let routed = self.route(interface, headers, packet, target, verdict)?;
+        Ok(Some(routed.unwrap_or(own)))
     }
 
     /// Decides how to switch a frame from port `from` to the address `to`, within the verdict's VLAN.
@@ -438,18 +442,15 @@ impl ControlPlane<'_> {
 
     fn interface_with_mac(&self, nic: usize, mac: Mac) -> Option<usize> {
         let mut all = self.stack.interfaces.iter();
-        Some(
-            all.find(|(_, it)| it.port() == Some(nic) && Mac::from_bytes(it.mac.0) == mac)?
-                .0,
-        )
+        let (index, _) =
+            all.find(|(_, it)| it.port() == Some(nic) && Mac::from_bytes(it.mac.0) == mac)?;
+        Some(index)
     }
 
     pub(super) fn interface_of(&self, nic: usize) -> Option<usize> {
         let mut all = self.stack.interfaces.iter();
-        Some(
-            all.find(|(_, it)| it.port() == Some(nic) && it.is_primary)?
-                .0,
-        )
+        let (index, _) = all.find(|(_, it)| it.port() == Some(nic) && it.is_primary)?;
+        Some(index)
     }
 
     pub(super) fn check_firewall(
@@ -457,9 +458,14 @@ impl ControlPlane<'_> {
         tuple: Option<PacketTuple>,
         packet: &FabricPacket,
     ) -> Result<(), FabricDrop> {
+        let Some(tuple) = tuple else {
+            return Ok(());
+        };
         let firewall = &mut self.stack.firewall;
-        let passes = tuple.is_none_or(|it| firewall.may_forward(self.now, &it, packet.frame.len()));
-        passes.then_some(()).ok_or(FabricDrop::Firewall)
+        if !firewall.may_forward(self.now, &tuple, packet.frame.len()) {
+            return Err(FabricDrop::Firewall);
+        }
+        Ok(())
     }
 }
 

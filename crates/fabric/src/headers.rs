@@ -200,7 +200,11 @@ impl FrameHeaders {
         (key.dscp, key.protocol, key.is_fragment) = (ip[1] >> 2, ip[9], fragment & 0x3fff != 0);
         key.source = u32::from_be_bytes(array_at(ip, 12)?).into();
         key.destination = u32::from_be_bytes(array_at(ip, 16)?).into();
-        matches!(ip[0], 0x45..=0x4f).then_some(fragment & 0x1fff == 0)
+        if !matches!(ip[0], 0x45..=0x4f) {
+            return None;
+        }
+        let fragment_offset = fragment & 0x1fff;
+        Some(fragment_offset == 0)
     }
 
     fn read_ipv6(&mut self, bytes: &[u8]) -> Option<bool> {

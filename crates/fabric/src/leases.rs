@@ -151,7 +151,8 @@ impl LeasePool {
             }
             Some([REQUEST]) => NAK,
             Some([kind @ (DECLINE | RELEASE)]) => {
-                if self.entries.remove(&address).is_some() && *kind == DECLINE && self.has_spare() {
+                let was_leased = self.entries.remove(&address).is_some();
+                if was_leased && *kind == DECLINE && self.has_spare() {
                     let expires = now + Duration::from_secs(600);
                     self.entries.insert(
                         address,
@@ -166,9 +167,10 @@ impl LeasePool {
             }
             _ => return Ok(None),
         };
-        let to = current
-            .filter(|_| kind == ACK)
-            .unwrap_or(Ipv4Addr::BROADCAST);
+        let to = match current {
+            Some(current) if kind == ACK => current,
+            _ => Ipv4Addr::BROADCAST,
+        };
         Ok(Some((to, self.reply(message, kind, address))))
     }
 
@@ -185,10 +187,10 @@ impl LeasePool {
         // real client can have.
         let [a, b, c, d, e, ..] = sha256(&[name.as_bytes()]);
         let mac = Mac::from_bytes([3, a, b, c, d, e]);
-        let address = self
-            .lease_of(mac)
-            .map(|it| it.0)
-            .or_else(|| self.free_address(None, true))?;
+        let address = match self.lease_of(mac) {
+            Some((address, _)) => address,
+            None => self.free_address(None, true)?,
+        };
         self.bind(now, address, mac, Some(name), None);
         self.entries.get_mut(&address)?.expires = Instant::FAR_FUTURE;
         Some(address)
@@ -199,12 +201,14 @@ impl LeasePool {
     }
 
     fn free_address(&self, requested: Option<Ipv4Addr>, is_workload: bool) -> Option<Ipv4Addr> {
+        if !is_workload && !self.has_spare() {
+            return None;
+        }
         let requested = requested.filter(|it| self.range.contains(&it.to_bits()));
         let mut candidates = requested
             .into_iter()
             .chain(self.range.clone().map(Ipv4Addr::from_bits));
-        (is_workload || self.has_spare())
-            .then(|| candidates.find(|it| !self.entries.contains_key(it)))?
+        candidates.find(|it| !self.entries.contains_key(it))
     }
 
     fn bind(

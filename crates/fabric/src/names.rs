@@ -69,7 +69,9 @@ impl<'a> NameQuery<'a> {
         // Flags: response, authoritative, recursion available.
         (answer[2], answer[3]) = (answer[2] & 1 | 0x84, 0x80 | code);
         answer[6..HEADER_BYTES].fill(0);
-        if let Some(address) = found.filter(|_| self.bytes.ends_with(&TYPE_A_IN)) {
+        if let Some(address) = found
+            && self.bytes.ends_with(&TYPE_A_IN)
+        {
             answer[7] = 1;
             answer.extend([0xc0, HEADER_BYTES as u8]);
             answer.extend(TYPE_A_IN);
@@ -85,12 +87,12 @@ impl Fabric {
     pub fn look_up(&self, origin: usize, query: &NameQuery<'_>) -> Option<Ipv4Addr> {
         let (host, switch) = match query.labels[..] {
             [host] => (host, &self.switches[origin]),
-            [host, network, _] if query.is_local() => (
-                host,
-                self.networks()
-                    .find(|(_, it)| it.name.eq_ignore_ascii_case(network))?
-                    .1,
-            ),
+            [host, network, _] if query.is_local() => {
+                let (_, switch) = self
+                    .networks()
+                    .find(|(_, it)| it.name.eq_ignore_ascii_case(network))?;
+                (host, switch)
+            }
             _ => return None,
         };
         let gateway = switch.gateway.as_ref()?;
@@ -98,10 +100,10 @@ impl Fabric {
         if from != gateway.interface && !self.has_route(from, gateway.interface) {
             return None;
         }
-        let own = host
-            .eq_ignore_ascii_case("gateway")
-            .then_some(gateway.address);
-        own.or_else(|| gateway.leases.as_ref()?.find_by_name(host))
-            .or_else(|| switch.tunnel.as_ref()?.find(host))
+        if host.eq_ignore_ascii_case("gateway") {
+            return Some(gateway.address);
+        }
+        let leased = gateway.leases.as_ref().and_then(|it| it.find_by_name(host));
+        leased.or_else(|| switch.tunnel.as_ref()?.find(host))
     }
 }

@@ -74,10 +74,8 @@ impl FabricPacket {
 
 /// Returns the offset of the TCP payload, given the TCP header's offset. The result may be past the end of the frame.
 pub fn tcp_payload_start(frame: &[u8], tcp: usize) -> usize {
-    tcp + frame
-        .get(tcp + 12)
-        .map_or(0, |it| usize::from(it >> 4) * 4)
-        .max(20)
+    let header_bytes = frame.get(tcp + 12).map_or(0, |it| usize::from(it >> 4) * 4);
+    tcp + header_bytes.max(20)
 }
 
 type PacketId = u16;
@@ -90,16 +88,22 @@ pub(super) struct PacketList {
     pub count: usize,
 }
 
+#[derive(Default)]
+struct Slot {
+    packet: Option<FabricPacket>,
+    next: PacketId,
+}
+
 pub struct PacketStore {
     /// The slots. Each holds a packet and the ID of the next slot in the same list.
-    slots: Vec<(Option<FabricPacket>, PacketId)>,
+    slots: Vec<Slot>,
     free: Vec<PacketId>,
 }
 
 impl Default for PacketStore {
     fn default() -> Self {
         Self {
-            slots: (0..PACKET_BUFFERS_MAX).map(|_| (None, 0)).collect(),
+            slots: (0..PACKET_BUFFERS_MAX).map(|_| Slot::default()).collect(),
             free: (0..PACKET_BUFFERS_MAX as PacketId).collect(),
         }
     }
@@ -120,10 +124,10 @@ impl PacketStore {
         let Some(id) = self.free.pop() else {
             return Err(packet);
         };
-        self.slots[usize::from(id)].0 = Some(packet);
+        self.slots[usize::from(id)].packet = Some(packet);
         match list.count {
             0 => list.first = id,
-            _ => self.slots[usize::from(list.last)].1 = id,
+            _ => self.slots[usize::from(list.last)].next = id,
         }
         list.last = id;
         list.count += 1;
@@ -131,17 +135,17 @@ impl PacketStore {
     }
 
     pub(super) fn first(&self, list: &PacketList) -> Option<&FabricPacket> {
-        self.slots[usize::from(list.first)]
-            .0
-            .as_ref()
-            .filter(|_| list.count > 0)
+        if list.count == 0 {
+            return None;
+        }
+        self.slots[usize::from(list.first)].packet.as_ref()
     }
 
     #[inline]
     pub(super) fn pop(&mut self, list: &mut PacketList) -> Option<FabricPacket> {
         list.count = list.count.checked_sub(1)?;
         self.free.push(list.first);
-        let (packet, next) = &mut self.slots[usize::from(list.first)];
+        let Slot { packet, next } = &mut self.slots[usize::from(list.first)];
         list.first = *next;
         packet.take()
     }

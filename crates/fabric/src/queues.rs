@@ -23,21 +23,37 @@ pub(super) const UNKNOWN_UNICAST_QUEUE: u8 = 0;
 pub const BPDU_QUEUE: u8 = 7;
 
 /// Name, DSCP (RFC 4594) and VLAN priority of each queue.
-pub const QUEUE_MARKS: [(&str, u8, u8); PORT_QUEUES] = [
-    ("unknown address", 0, 0),
-    ("background", 8, 1),
-    ("standard", 0, 0),
-    ("interactive", 18, 3),
-    ("video", 34, 4),
-    ("voice", 46, 5),
-    ("control", 48, 6),
-    ("spanning tree", 56, 7),
+pub const QUEUE_MARKS: [QueueMark; PORT_QUEUES] = [
+    QueueMark::new("unknown address", 0, 0),
+    QueueMark::new("background", 8, 1),
+    QueueMark::new("standard", 0, 0),
+    QueueMark::new("interactive", 18, 3),
+    QueueMark::new("video", 34, 4),
+    QueueMark::new("voice", 46, 5),
+    QueueMark::new("control", 48, 6),
+    QueueMark::new("spanning tree", 56, 7),
 ];
 
 const TARGET: Duration = Duration::from_millis(5);
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The time for which CoDel remembers its drop rate. If dropping resumes within this time, that rate is reused.
 const RESUME_WINDOW: Duration = Duration::from_millis(1600);
+
+pub struct QueueMark {
+    pub name: &'static str,
+    pub dscp: u8,
+    pub vlan_priority: u8,
+}
+
+impl QueueMark {
+    const fn new(name: &'static str, dscp: u8, vlan_priority: u8) -> Self {
+        Self {
+            name,
+            dscp,
+            vlan_priority,
+        }
+    }
+}
 
 named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize)]
@@ -91,7 +107,8 @@ pub struct PortQueues {
     virtual_time: u64,
     cursor: usize,
     /// FQ-CoDel: the lists of new and old flows.
-    flow_lists: [VecDeque<usize>; 2],
+    new_flows: VecDeque<usize>,
+    old_flows: VecDeque<usize>,
 }
 
 impl PortQueues {
@@ -136,7 +153,7 @@ impl PortQueues {
         }
         if index >= PORT_QUEUES && !queue.is_listed {
             (queue.is_listed, queue.deficit) = (true, FRAME_BYTES as i64);
-            self.flow_lists[0].push_back(index);
+            self.new_flows.push_back(index);
         }
         self.count += 1;
         self.shares[class].waiting += 1;
@@ -181,14 +198,12 @@ impl PortQueues {
         }
         let packet = self.take(store, index)?;
         let (queue, bytes) = (&mut self.queues[index], packet.frame.len());
-        if index >= PORT_QUEUES
-            && queue.codel.should_drop(
-                now,
-                now.since(packet.metadata.arrived_at),
-                queue.packets.count == 0,
-            )
-        {
-            return Some(Dequeued::Drop(packet));
+        if index >= PORT_QUEUES {
+            let sojourn = now.since(packet.metadata.arrived_at);
+            let is_last = queue.packets.count == 0;
+            if queue.codel.should_drop(now, sojourn, is_last) {
+                return Some(Dequeued::Drop(packet));
+            }
         }
         if matches!(
             self.discipline,
@@ -235,9 +250,9 @@ impl PortQueues {
             QueueDiscipline::Wfq => (0..PORT_QUEUES)
                 .filter(|it| self.is_ready(now, *it))
                 .min_by_key(|it| self.finish_time(store, *it)),
-            QueueDiscipline::Drr => highest.map(|_| self.next_in_round(now)),
+            QueueDiscipline::Drr if highest.is_some() => Some(self.next_in_round(now)),
             QueueDiscipline::FqCodel if self.shaper.ready_at(0) <= now => self.next_flow(),
-            QueueDiscipline::FqCodel => None,
+            QueueDiscipline::Drr | QueueDiscipline::FqCodel => None,
         }
     }
 
@@ -263,8 +278,13 @@ impl PortQueues {
 
     fn next_flow(&mut self) -> Option<usize> {
         loop {
-            let list = usize::from(self.flow_lists[0].is_empty());
-            let index = *self.flow_lists[list].front()?;
+            let is_new = !self.new_flows.is_empty();
+            let list = if is_new {
+                &mut self.new_flows
+            } else {
+                &mut self.old_flows
+            };
+            let index = *list.front()?;
             let queue = &mut self.queues[index];
             if queue.deficit <= 0 {
                 queue.deficit += FRAME_BYTES as i64;
@@ -273,11 +293,11 @@ impl PortQueues {
             } else {
                 // Move an empty flow from the list of new flows to the list of old flows. If it were removed at once,
                 // it could return as a new flow and keep its priority indefinitely.
-                queue.is_listed = list == 0;
+                queue.is_listed = is_new;
             }
-            self.flow_lists[list].pop_front();
+            list.pop_front();
             if queue.is_listed {
-                self.flow_lists[1].push_back(index);
+                self.old_flows.push_back(index);
             }
         }
     }
@@ -324,12 +344,12 @@ impl TrafficClass {
     }
 
     pub const fn name(self) -> &'static str {
-        QUEUE_MARKS[self as usize].0
+        QUEUE_MARKS[self as usize].name
     }
 
     #[inline]
     pub const fn dscp(self) -> u8 {
-        QUEUE_MARKS[self as usize].1
+        QUEUE_MARKS[self as usize].dscp
     }
 }
 
@@ -424,10 +444,12 @@ impl Codel {
             (self.above_since, self.is_dropping) = (None, false);
             return false;
         }
-        if now < *self.above_since.get_or_insert(now) + INTERVAL {
+        let above_since = *self.above_since.get_or_insert(now);
+        if now < above_since + INTERVAL {
             return false;
         }
-        let from = match self.drop_at.filter(|_| self.is_dropping) {
+        let next_drop = if self.is_dropping { self.drop_at } else { None };
+        let from = match next_drop {
             Some(at) if now < at => return false,
             Some(at) => {
                 self.count += 1;

@@ -19,10 +19,11 @@ pub(super) const TTL_OFFSET: usize = 8;
 /// Stores a word if it is in bounds, and returns the change to the ones' complement sum.
 #[inline]
 pub fn put_be16(bytes: &mut [u8], at: usize, new: u16) -> u32 {
-    be16_at(bytes, at).map_or(0, |old| {
-        bytes[at..at + 2].copy_from_slice(&new.to_be_bytes());
-        u32::from(!old) + u32::from(new)
-    })
+    let Some(old) = be16_at(bytes, at) else {
+        return 0;
+    };
+    bytes[at..at + 2].copy_from_slice(&new.to_be_bytes());
+    u32::from(!old) + u32::from(new)
 }
 
 const fn plus(sum: u16, change: u32) -> u16 {
@@ -32,7 +33,8 @@ const fn plus(sum: u16, change: u32) -> u16 {
 }
 
 fn adjust(bytes: &mut [u8], at: usize, change: u32) {
-    put_be16(bytes, at, !plus(!be16_at(bytes, at).unwrap_or(0), change));
+    let old = be16_at(bytes, at).unwrap_or(0);
+    put_be16(bytes, at, !plus(!old, change));
 }
 
 /// Changes a word of an IPv4 header.
@@ -61,7 +63,8 @@ pub(super) fn translate(ip: &mut [u8], tuple: &NatTuple, is_partial: bool) {
     let mut change = 0;
     for (at, end) in [(12, tuple.from), (16, tuple.to)] {
         let bits = end.ip().to_bits();
-        change += put_be16(ip, at, (bits >> 16) as u16) + put_be16(ip, at + 2, bits as u16);
+        change += put_be16(ip, at, (bits >> 16) as u16);
+        change += put_be16(ip, at + 2, bits as u16);
     }
     adjust(ip, IP_CHECKSUM, change);
     let start = ip.first().map_or(0, |it| usize::from(it & 0xf) * 4);
@@ -75,7 +78,8 @@ pub(super) fn translate(ip: &mut [u8], tuple: &NatTuple, is_partial: bool) {
         }
         _ => return,
     };
-    let ports = put_be16(rest, 0, tuple.from.port()) + put_be16(rest, 2, tuple.to.port());
+    let mut ports = put_be16(rest, 0, tuple.from.port());
+    ports += put_be16(rest, 2, tuple.to.port());
     let old = be16_at(rest, at).unwrap_or(0);
     let new = match (tuple.protocol, old, !plus(!old, change + ports)) {
         _ if is_partial => plus(old, change),

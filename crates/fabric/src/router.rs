@@ -73,7 +73,7 @@ impl NextHop {
         rewrite::set_macs(bytes, self.from, self.to);
         rewrite::edit_ipv4(&mut bytes[headers.ip..], TTL_OFFSET, |old| old - 0x100);
         if self.is_translated {
-            rewrite::translate(&mut bytes[headers.ip..], &self.egress.1, is_partial);
+            rewrite::translate(&mut bytes[headers.ip..], &self.egress.tuple, is_partial);
         }
     }
 }
@@ -108,7 +108,7 @@ impl ControlPlane<'_> {
         target: Option<SocketAddrV4>,
         verdict: &mut FlowVerdict,
     ) -> Result<Option<FlowAction>, FabricDrop> {
-        let ingress = (interface as u8, headers.key.tuple());
+        let ingress = InterfaceTuple::new(interface as u8, headers.key.tuple());
         let known = match (headers.key.protocol, headers.flags) {
             _ if headers.key.is_fragment => None,
             (ICMP, UNREACHABLE | TIME_EXCEEDED | PARAMETER_PROBLEM) => {
@@ -120,14 +120,17 @@ impl ControlPlane<'_> {
                 .on_reply(self.now, ingress, headers.flags),
         };
         let egress = match known {
-            Some(egress) => Some(egress),
-            None => self
-                .open(ingress, headers, packet, target)
-                .inspect_err(|_| self.fabric.connections.close(ingress))?,
+            Some(egress) => egress,
+            None => match self.open(ingress, headers, packet, target) {
+                Ok(Some(egress)) => egress,
+                Ok(None) => return Ok(None),
+                Err(reason) => {
+                    self.fabric.connections.close(ingress);
+                    return Err(reason);
+                }
+            },
         };
-        egress
-            .map(|egress| self.next_hop(ingress.1, egress, verdict))
-            .transpose()
+        self.next_hop(ingress.tuple, egress, verdict).map(Some)
     }
 
     /// Checks that the connection is allowed, tracks it and returns its egress tuple.
@@ -138,17 +141,21 @@ impl ControlPlane<'_> {
         packet: &FabricPacket,
         target: Option<SocketAddrV4>,
     ) -> Result<Option<InterfaceTuple>, FabricDrop> {
-        let (interface, mut tuple) = (usize::from(ingress.0), ingress.1);
+        let (interface, mut tuple) = (usize::from(ingress.interface), ingress.tuple);
         let (outside, fabric) = (self.interface_of(EXTERNAL_NIC), &*self.fabric);
         let owner = self
             .stack
             .interfaces
             .find_by_address(Tenant::KERNEL, (*tuple.to.ip()).into());
-        let forward = fabric
-            .forwards
-            .iter()
-            .find(|it| (it.protocol, it.port) == (tuple.protocol, tuple.to.port()));
-        let forward = forward.filter(|_| owner == Some(interface) && owner == outside);
+        let is_for_external_address = owner == Some(interface) && owner == outside;
+        let forward = if is_for_external_address {
+            fabric
+                .forwards
+                .iter()
+                .find(|it| (it.protocol, it.port) == (tuple.protocol, tuple.to.port()))
+        } else {
+            None
+        };
         match target.or(forward.map(|it| it.to)) {
             Some(to) => tuple.to = to,
             None if owner.is_some() => return Ok(None),
@@ -164,12 +171,16 @@ impl ControlPlane<'_> {
             .filter(|it| is_routed(it) || is_masqueraded(it))
         else {
             // Leave packets from a NIC to the stack: they may be DHCP offers for an address that is not assigned yet.
-            return gateway.map_or(Ok(None), |_| Err(FabricDrop::NoRoute));
+            return match gateway {
+                Some(_) => Err(FabricDrop::NoRoute),
+                None => Ok(None),
+            };
         };
         let is_masqueraded = is_masqueraded(&path);
-        self.path_to(*tuple.from.ip(), None)
-            .filter(|back| back.interface == interface)
-            .ok_or(FabricDrop::SpoofedSource)?;
+        let reverse_path = self.path_to(*tuple.from.ip(), None);
+        if reverse_path.is_none_or(|it| it.interface != interface) {
+            return Err(FabricDrop::SpoofedSource);
+        }
         let firewall_tuple = firewall_tuple_of(&headers.key, interface).map(|firewall_tuple| {
             match fabric.gateway_at(path.interface) {
                 Some(_) => firewall_tuple,
@@ -186,7 +197,7 @@ impl ControlPlane<'_> {
                 .from
                 .set_ip(ipv4(path.source).ok_or(FabricDrop::NoRoute)?);
         }
-        let egress = (path.interface as u8, tuple);
+        let egress = InterfaceTuple::new(path.interface as u8, tuple);
         let tracked = match (tuple.protocol, headers.flags, headers.key.is_fragment) {
             (TCP | UDP, _, false) | (ICMP, ECHO_REQUEST, false) => {
                 let random = is_masqueraded.then_some(&mut self.stack.prng);
@@ -202,11 +213,10 @@ impl ControlPlane<'_> {
             _ => Err(FabricDrop::Untranslatable),
         };
         // Untranslated packets pass even if they cannot be tracked.
-        Ok(Some(if tuple == ingress.1 {
-            egress
-        } else {
-            (egress.0, tracked?)
-        }))
+        if tuple == ingress.tuple {
+            return Ok(Some(egress));
+        }
+        Ok(Some(InterfaceTuple::new(egress.interface, tracked?)))
     }
 
     fn next_hop(
@@ -216,7 +226,7 @@ impl ControlPlane<'_> {
         verdict: &mut FlowVerdict,
     ) -> Result<FlowAction, FabricDrop> {
         let path = self
-            .path_to(*egress.1.to.ip(), Some(egress.0))
+            .path_to(*egress.tuple.to.ip(), Some(egress.interface))
             .ok_or(FabricDrop::NoRoute)?;
         let stack = &mut *self.stack;
         let (Some(interface), Hop::Neighbour(next)) =
@@ -228,15 +238,16 @@ impl ControlPlane<'_> {
             .neighbours
             .cached_mac(self.now, path.interface, next)
             .map(|it| Mac::from_bytes(it.0));
-        let gateway = self
-            .fabric
-            .gateway_at(path.interface)
-            .filter(|_| to.is_some());
+        let gateway = if to.is_some() {
+            self.fabric.gateway_at(path.interface)
+        } else {
+            None
+        };
         verdict.hop = Some(NextHop {
             from: Mac::from_bytes(interface.mac.0),
             to: to.unwrap_or_default(),
             egress,
-            is_translated: egress.1 != tuple,
+            is_translated: egress.tuple != tuple,
             mtu: path.mtu as u16,
             network: gateway.map(|(network, _)| network as u8),
         });
@@ -260,7 +271,7 @@ impl ControlPlane<'_> {
     /// Routes an ICMP error to the source of the quoted packet, and undoes NAT in the quote (RFC 5508).
     fn translate_error(
         &self,
-        (interface, mut outer): InterfaceTuple,
+        ingress: InterfaceTuple,
         headers: &FrameHeaders,
         packet: &mut FabricPacket,
     ) -> Option<InterfaceTuple> {
@@ -275,7 +286,12 @@ impl ControlPlane<'_> {
             from: SocketAddrV4::new(ipv4(quoted.destination)?, port),
             to: SocketAddrV4::new(ipv4(quoted.source)?, quoted.source_port),
         };
-        let (egress_interface, translated) = self.fabric.connections.peek((interface, reply))?;
+        let egress = self
+            .fabric
+            .connections
+            .peek(InterfaceTuple::new(ingress.interface, reply))?;
+        let translated = egress.tuple;
+        let mut outer = ingress.tuple;
         let message = &mut packet.frame.bytes_mut()[headers.transport..headers.end];
         if reply.to.ip() != outer.to.ip() || checksum(message) != 0 {
             return None;
@@ -287,7 +303,7 @@ impl ControlPlane<'_> {
         if translated.from.ip() != reply.from.ip() {
             outer.from.set_ip(*translated.from.ip());
         }
-        Some((egress_interface, outer))
+        Some(InterfaceTuple::new(egress.interface, outer))
     }
 }
 
@@ -309,7 +325,21 @@ impl NatTuple {
 }
 
 /// An interface index, and the addresses and ports that a connection's packets have on that interface.
-pub type InterfaceTuple = (u8, NatTuple);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct InterfaceTuple {
+    pub interface: u8,
+    pub tuple: NatTuple,
+}
+
+impl InterfaceTuple {
+    pub(super) const fn new(interface: u8, tuple: NatTuple) -> Self {
+        Self { interface, tuple }
+    }
+
+    const fn reversed(self) -> Self {
+        Self::new(self.interface, self.tuple.reversed())
+    }
+}
 
 pub struct RoutedConnection {
     pub egress: InterfaceTuple,
@@ -323,12 +353,19 @@ pub struct RoutedConnection {
 
 impl RoutedConnection {
     fn on_packet(&mut self, now: Instant, is_reply: bool, flags: u8) {
-        let is_tcp = self.egress.1.protocol == TCP;
+        let is_tcp = self.egress.tuple.protocol == TCP;
         if is_tcp && flags & SYN != 0 && !is_reply {
             (self.has_seen_reply, self.is_closed) = (false, [false; 2]);
         }
         self.has_seen_reply |= is_reply;
-        self.is_closed[usize::from(is_reply)] |= is_tcp && flags & FIN != 0;
+        if is_tcp && flags & FIN != 0 {
+            let [by_initiator, by_responder] = &mut self.is_closed;
+            if is_reply {
+                *by_responder = true;
+            } else {
+                *by_initiator = true;
+            }
+        }
         let timeout_s = match self.is_closed {
             [true, true] => 5,
             _ if is_tcp && flags & RST != 0 => 5,
@@ -362,7 +399,7 @@ impl Conntrack {
 
     /// The egress tuple for a packet in either direction, without refreshing the entry.
     pub(super) fn peek(&self, ingress: InterfaceTuple) -> Option<InterfaceTuple> {
-        let reply = self.replies.get(&ingress).map(|it| reversed(*it));
+        let reply = self.replies.get(&ingress).map(|it| it.reversed());
         reply.or_else(|| Some(self.entries.get(&ingress)?.egress))
     }
 
@@ -375,7 +412,7 @@ impl Conntrack {
     ) -> Option<InterfaceTuple> {
         let first = self.replies.get(&ingress)?;
         self.entries.get_mut(first)?.on_packet(now, true, flags);
-        Some(reversed(*first))
+        Some(first.reversed())
     }
 
     /// Tracks a packet from the connection's initiator, and returns its egress tuple. If `random` is given, it is used
@@ -389,28 +426,33 @@ impl Conntrack {
         mut egress: InterfaceTuple,
         random: Option<&mut Prng>,
     ) -> Result<NatTuple, FabricDrop> {
-        let route = |(interface, tuple): InterfaceTuple| (interface, *tuple.from.ip(), tuple.to);
+        let route = |it: InterfaceTuple| (it.interface, *it.tuple.from.ip(), it.tuple.to);
         if let Some(known) = self
             .entries
             .get_mut(&ingress)
             .filter(|it| route(it.egress) == route(egress))
         {
             known.on_packet(now, false, flags);
-            return Ok(known.egress.1);
+            return Ok(known.egress.tuple);
         }
         self.close(ingress);
         if usize::from(self.owned[usize::from(owner)]) >= self.capacity - self.entries.len() {
             return Err(FabricDrop::ConnectionsFull);
         }
-        let is_free = |egress| !self.replies.contains_key(&reversed(egress));
-        let has_port = match random {
-            None => is_free(egress),
-            Some(prng) => (0..NAT_PORT_TRIES).any(|_| {
+        let is_free = |egress: InterfaceTuple| !self.replies.contains_key(&egress.reversed());
+        let mut has_port = false;
+        if let Some(prng) = random {
+            for _ in 0..NAT_PORT_TRIES {
                 let above = prng.below((EPHEMERAL_PORT_FIRST - NAT_PORT_FIRST).into());
-                egress.1.from.set_port(NAT_PORT_FIRST + above as u16);
-                is_free(egress)
-            }),
-        };
+                egress.tuple.from.set_port(NAT_PORT_FIRST + above as u16);
+                has_port = is_free(egress);
+                if has_port {
+                    break;
+                }
+            }
+        } else {
+            has_port = is_free(egress);
+        }
         if !has_port {
             return Err(FabricDrop::ConnectionsFull);
         }
@@ -423,26 +465,22 @@ impl Conntrack {
         };
         new.on_packet(now, false, flags);
         self.entries.insert(ingress, new);
-        self.replies.insert(reversed(egress), ingress);
+        self.replies.insert(egress.reversed(), ingress);
         self.owned[usize::from(owner)] += 1;
-        Ok(egress.1)
+        Ok(egress.tuple)
     }
 
     pub(super) fn close(&mut self, ingress: InterfaceTuple) {
         if let Some(old) = self.entries.remove(&ingress) {
-            self.replies.remove(&reversed(old.egress));
+            self.replies.remove(&old.egress.reversed());
             self.owned[usize::from(old.owner)] -= 1;
         }
     }
 
     pub fn close_if(&mut self, should_close: impl Fn(&InterfaceTuple, &RoutedConnection) -> bool) {
         for (_, old) in self.entries.extract_if(.., |key, it| should_close(key, it)) {
-            self.replies.remove(&reversed(old.egress));
+            self.replies.remove(&old.egress.reversed());
             self.owned[usize::from(old.owner)] -= 1;
         }
     }
-}
-
-const fn reversed((interface, tuple): InterfaceTuple) -> InterfaceTuple {
-    (interface, tuple.reversed())
 }

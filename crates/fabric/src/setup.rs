@@ -50,11 +50,9 @@ pub struct NetworkSpec {
 
 impl Fabric {
     pub fn find(&self, name: &str) -> Result<usize, &'static str> {
-        Ok(self
-            .networks()
-            .find(|(_, it)| it.name == name)
-            .ok_or(NO_NETWORK)?
-            .0)
+        let found = self.networks().find(|(_, it)| it.name == name);
+        let (network, _) = found.ok_or(NO_NETWORK)?;
+        Ok(network)
     }
 
     pub fn nic(&self, name: &str) -> Option<usize> {
@@ -62,7 +60,8 @@ impl Fabric {
     }
 
     pub fn port_named(&self, network: usize, name: &str) -> Option<usize> {
-        Some(self.members(network).find(|(_, it)| it.name == name)?.0)
+        let (index, _) = self.members(network).find(|(_, it)| it.name == name)?;
+        Some(index)
     }
 
     pub fn port_count(&self, network: usize) -> usize {
@@ -184,20 +183,15 @@ impl ControlPlane<'_> {
                 peers: SortedMap::new(),
             });
         }
-        let used = || {
-            self.stack
-                .interfaces
-                .iter()
-                .flat_map(|(_, it)| it.ipv4.iter())
+        let Some(subnet) = spec.subnet else {
+            return Ok(());
         };
-        if spec
-            .subnet
-            .is_some_and(|subnet| used().any(|it| overlap(it, &subnet)))
-        {
-            return Err(SUBNET_IN_USE);
+        for (_, interface) in self.stack.interfaces.iter() {
+            if interface.ipv4.iter().any(|used| overlap(used, &subnet)) {
+                return Err(SUBNET_IN_USE);
+            }
         }
-        spec.subnet
-            .map_or(Ok(()), |it| self.add_gateway(network, it, spec))
+        self.add_gateway(network, subnet, spec)
     }
 
     fn add_gateway(
@@ -207,18 +201,15 @@ impl ControlPlane<'_> {
         spec: &NetworkSpec,
     ) -> Result<(), &'static str> {
         const TABLE_FULL: &str = "the node has no room for another interface; see limits";
-        let block = spec.vni.and(spec.node).filter(|_| !spec.is_dhcp_disabled);
+        let is_shared_pool = spec.vni.is_some() && !spec.is_dhcp_disabled;
+        let block = if is_shared_pool { spec.node } else { None };
         if block.is_some() && subnet.length > 16 {
             return Err(
                 "an overlay needs a /16 or larger, since each node leases from a /24 of its own",
             );
         }
-        let address = Ipv4Addr::from_bits(
-            ipv4(subnet.address)
-                .ok_or("the subnet must be IPv4")?
-                .to_bits()
-                + 1,
-        );
+        let first = ipv4(subnet.address).ok_or("the subnet must be IPv4")?;
+        let address = Ipv4Addr::from_bits(first.to_bits() + 1);
         // The MAC address is the same on every node, so that a workload keeps its gateway when it migrates.
         let mac = Mac(0x0267 << 32 | u64::from(address.to_bits()));
         let port = self
@@ -303,7 +294,8 @@ impl ControlPlane<'_> {
     pub fn remove_switch(&mut self, network: usize) -> Option<usize> {
         let fabric = &mut *self.fabric;
         let tombstone = Switch::new(&fabric.switches[network].name, NetworkState::Destroyed);
-        let gateway = core::mem::replace(&mut fabric.switches[network], tombstone).gateway?;
+        let removed = core::mem::replace(&mut fabric.switches[network], tombstone);
+        let gateway = removed.gateway?;
         let interface = gateway.interface;
         fabric
             .forwards
@@ -311,9 +303,9 @@ impl ControlPlane<'_> {
         fabric
             .routes
             .retain(|(one, other)| *one != interface && *other != interface);
-        fabric
-            .connections
-            .close_if(|ingress, it| [ingress.0, it.egress.0].contains(&(interface as u8)));
+        fabric.connections.close_if(|ingress, it| {
+            [ingress.interface, it.egress.interface].contains(&(interface as u8))
+        });
         self.stack.routes.remove_if(|it| it.interface == interface);
         self.stack.interfaces.remove(interface);
         Some(interface)

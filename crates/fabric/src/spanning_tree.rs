@@ -119,7 +119,8 @@ impl SpanningTree {
     }
 
     pub fn set_link_state(&mut self, now: Instant, index: usize, is_up: bool) {
-        if is_up == (self.ports[index].role == PortRole::Disabled) {
+        let was_up = self.ports[index].role != PortRole::Disabled;
+        if is_up != was_up {
             let role = if is_up {
                 PortRole::Designated
             } else {
@@ -191,11 +192,10 @@ impl SpanningTree {
 
     /// Handles a BPDU from a neighbour's root or alternate port, which may carry an agreement.
     fn on_non_designated_bpdu(&mut self, now: Instant, index: usize, message: &Bpdu) {
-        if self.ports[index]
-            .received
-            .take_if(|(old, _)| is_same_sender(old, message))
-            .is_some()
+        if let Some((old, _)) = &self.ports[index].received
+            && is_same_sender(old, message)
         {
+            self.ports[index].received = None;
             self.choose_roles(now);
         }
         // A tunnel has several peers, so an agreement from one of them is not sufficient.
@@ -229,21 +229,22 @@ impl SpanningTree {
             .ports
             .iter()
             .enumerate()
-            .filter_map(|(index, it)| Some((index, it.received?.0)));
+            .filter_map(|(index, port)| port.received.map(|(bpdu, _)| (index, bpdu)));
         let received = received
             .filter(|(_, it)| it.path.bridge != before.bridge && it.path.root < before.bridge);
         let best = received.min_by_key(|(_, it)| it.path);
-        (self.path.root, self.path.cost, self.times) = match best {
-            Some((_, Bpdu { path, times, .. })) => (
-                path.root,
-                path.cost.saturating_add(LINK_COST),
-                StpTimes {
-                    age: times.age + 1,
-                    ..times
-                },
-            ),
-            None => (before.bridge, 0, OWN_TIMES),
-        };
+        if let Some((_, Bpdu { path, times, .. })) = best {
+            self.path.root = path.root;
+            self.path.cost = path.cost.saturating_add(LINK_COST);
+            self.times = StpTimes {
+                age: times.age + 1,
+                ..times
+            };
+        } else {
+            self.path.root = before.bridge;
+            self.path.cost = 0;
+            self.times = OWN_TIMES;
+        }
         for index in 0..UPLINK_COUNT {
             let designated_vector = self.designated_vector(index);
             let port = &mut self.ports[index];
@@ -309,25 +310,30 @@ impl SpanningTree {
     /// Runs the timers and returns the next BPDU to send, with its port. Call until `None`.
     pub fn step(&mut self, now: Instant) -> Option<(usize, Bpdu)> {
         for index in 0..UPLINK_COUNT {
-            if self.ports[index]
-                .received
-                .take_if(|(_, until)| *until <= now)
-                .is_some()
+            if let Some((_, until)) = &self.ports[index].received
+                && *until <= now
             {
+                self.ports[index].received = None;
                 self.choose_roles(now);
             }
             if let Some((_, state)) = self.next_state(index).filter(|(at, _)| *at <= now) {
                 self.set_state(now, index, state);
             }
         }
-        (0..UPLINK_COUNT).find_map(|index| {
-            self.send_at(index).filter(|at| *at <= now)?;
-            Some((index, self.message(now, index)?))
-        })
+        for index in 0..UPLINK_COUNT {
+            let is_due = self.send_at(index).is_some_and(|at| at <= now);
+            if is_due && let Some(message) = self.message(now, index) {
+                return Some((index, message));
+            }
+        }
+        None
     }
 
     fn next_state(&self, index: usize) -> Option<(Instant, PortState)> {
-        let port = Some(&self.ports[index]).filter(|it| it.role == PortRole::Designated)?;
+        let port = &self.ports[index];
+        if port.role != PortRole::Designated {
+            return None;
+        }
         let delayed = port.since + seconds(self.times.forward_delay);
         match port.state {
             PortState::Forwarding => None,
@@ -338,15 +344,16 @@ impl SpanningTree {
     }
 
     fn send_at(&self, index: usize) -> Option<Instant> {
-        let port = Some(&self.ports[index]).filter(|it| it.role != PortRole::Disabled)?;
-        Some(
-            port.sent_at
-                + if port.has_new_info {
-                    SEND_INTERVAL_MIN
-                } else {
-                    seconds(self.times.hello)
-                },
-        )
+        let port = &self.ports[index];
+        if port.role == PortRole::Disabled {
+            return None;
+        }
+        let interval = if port.has_new_info {
+            SEND_INTERVAL_MIN
+        } else {
+            seconds(self.times.hello)
+        };
+        Some(port.sent_at + interval)
     }
 
     fn message(&mut self, now: Instant, index: usize) -> Option<Bpdu> {
@@ -354,18 +361,21 @@ impl SpanningTree {
         let port = &mut self.ports[index];
         (port.sent_at, port.has_new_info) = (now, false);
         let is_changing = now < port.change_until && port.role != PortRole::Alternate;
-        let flags = core::mem::take(&mut port.pending_flags)
-            | if is_changing { FLAG_TOPOLOGY_CHANGE } else { 0 };
+        let mut flags = core::mem::take(&mut port.pending_flags);
+        if is_changing {
+            flags |= FLAG_TOPOLOGY_CHANGE;
+        }
         let is_designated = port.role == PortRole::Designated;
         let proposal = if is_designated { FLAG_PROPOSAL } else { 0 };
-        let state = [
-            proposal,
-            proposal | FLAG_LEARNING,
-            FLAG_LEARNING | FLAG_FORWARDING,
-        ][port.state as usize];
+        let state = match port.state {
+            PortState::Discarding => proposal,
+            PortState::Learning => proposal | FLAG_LEARNING,
+            PortState::Forwarding => FLAG_LEARNING | FLAG_FORWARDING,
+        };
         let (kind, flags) = match port.is_rapid {
             Some(false) if is_designated => (BpduKind::Classic, flags),
-            Some(false) => is_changing.then_some((BpduKind::Tcn, 0))?,
+            Some(false) if is_changing => (BpduKind::Tcn, 0),
+            Some(false) => return None,
             _ if is_designated || flags != 0 => (
                 BpduKind::Rapid,
                 flags | state | (port.role as u8) << ROLE_SHIFT,

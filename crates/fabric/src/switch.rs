@@ -158,14 +158,16 @@ impl Fabric {
 
     pub fn port_state(&self, index: usize) -> PortState {
         let port = &self.ports[index];
-        let switch = port.network.map(|it| &self.switches[it]);
-        match switch
-            .filter(|it| it.is_running() && port.is_up)
-            .map(|it| &it.tree)
-        {
-            None => PortState::Discarding,
-            Some(Some(tree)) if port.is_uplink() => tree.ports[uplink_of(index)].state,
-            Some(_) => PortState::Forwarding,
+        let Some(network) = port.network else {
+            return PortState::Discarding;
+        };
+        let switch = &self.switches[network];
+        if !switch.is_running() || !port.is_up {
+            return PortState::Discarding;
+        }
+        match &switch.tree {
+            Some(tree) if port.is_uplink() => tree.ports[uplink_of(index)].state,
+            _ => PortState::Forwarding,
         }
     }
 
@@ -193,9 +195,11 @@ impl Fabric {
     }
 
     pub(super) fn locate(&self, network: usize, vlan: u16, mac: Mac) -> Option<PortPeer> {
-        let learned = &self.switches[network].addresses.entries;
-        let own = self.owner_of(network, mac).map(PortPeer::at);
-        own.or_else(|| Some(learned.get(&(vlan, mac))?.0))
+        if let Some(port) = self.owner_of(network, mac) {
+            return Some(PortPeer::at(port));
+        }
+        let (at, _) = self.switches[network].addresses.entries.get(&(vlan, mac))?;
+        Some(*at)
     }
 
     pub fn vlans_of(&self, network: usize) -> SortedSet<u16> {
@@ -247,7 +251,10 @@ impl MacTable {
     }
 
     pub fn remove_if(&mut self, is_stale: impl Fn(PortPeer, Instant) -> bool) {
-        for (_, (at, _)) in self.entries.extract_if(.., |_, it| is_stale(it.0, it.1)) {
+        for (_, (at, _)) in self
+            .entries
+            .extract_if(.., |_, (at, seen)| is_stale(*at, *seen))
+        {
             self.counts[uplink_of(at.index())] -= 1;
         }
     }

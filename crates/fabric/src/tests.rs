@@ -1,7 +1,7 @@
 //! Tests of the tables and state machines. The simulator tests whole networks.
 
 use super::headers::Mac;
-use super::router::{Conntrack, NatTuple};
+use super::router::{Conntrack, InterfaceTuple, NatTuple};
 use super::spanning_tree::{Bpdu, PortState, SpanningTree};
 use super::switch::{MacTable, PortPeer};
 use super::{FabricDrop, PORT_ADDRESSES_MAX};
@@ -23,8 +23,8 @@ fn to_server(address: [u8; 4], port: u16) -> NatTuple {
 
 /// Opens a connection from `HOST` on interface 2, which leaves on interface 1.
 fn masquerade(table: &mut Conntrack, switch_port: u8, port: u16) -> Result<NatTuple, FabricDrop> {
-    let ingress = (2, to_server(HOST, port));
-    let egress = (1, to_server(NODE, port));
+    let ingress = InterfaceTuple::new(2, to_server(HOST, port));
+    let egress = InterfaceTuple::new(1, to_server(NODE, port));
     let mut prng = Prng::new(1);
     table.on_request(
         Instant::ZERO,
@@ -40,9 +40,15 @@ fn masquerade(table: &mut Conntrack, switch_port: u8, port: u16) -> Result<NatTu
 fn a_reply_is_translated_back_only_on_the_egress_interface() {
     let mut table = Conntrack::new(8);
     let reply = masquerade(&mut table, 5, 1000).unwrap().reversed();
-    let expected = (2, to_server(HOST, 1000).reversed());
-    assert_eq!(table.on_reply(Instant::ZERO, (1, reply), 0), Some(expected));
-    assert_eq!(table.on_reply(Instant::ZERO, (3, reply), 0), None);
+    let expected = InterfaceTuple::new(2, to_server(HOST, 1000).reversed());
+    assert_eq!(
+        table.on_reply(Instant::ZERO, InterfaceTuple::new(1, reply), 0),
+        Some(expected)
+    );
+    assert_eq!(
+        table.on_reply(Instant::ZERO, InterfaceTuple::new(3, reply), 0),
+        None
+    );
 }
 
 #[test]

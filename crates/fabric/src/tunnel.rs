@@ -164,15 +164,16 @@ impl Fabric {
         let (number, peer) = tunnel.as_mut()?.add_peer(address, Some(node))?;
         hosts.truncate(ANNOUNCED_HOSTS_MAX);
         for host in &hosts {
-            let key = (host.vlan, Mac::from_bytes(host.mac));
+            let mac = Mac::from_bytes(host.mac);
+            let key = (host.vlan, mac);
             // Only a host's first announcement may override a learned MAC table entry. Later ones may be stale, because
             // a node keeps announcing a host that has moved away unnoticed.
             let is_new = !peer.hosts.iter().any(|it| it.mac == host.mac);
-            if !key.1.is_multicast()
-                && (is_new || !addresses.entries.contains_key(&key))
-                && addresses.learn(now, key, PortPeer::with_peer(port, number))
-            {
-                self.flows.invalidate();
+            if !mac.is_multicast() && (is_new || !addresses.entries.contains_key(&key)) {
+                let has_moved = addresses.learn(now, key, PortPeer::with_peer(port, number));
+                if has_moved {
+                    self.flows.invalidate();
+                }
             }
         }
         peer.hosts = hosts;
@@ -219,10 +220,8 @@ impl Fabric {
         frame.trim_front((headers.transport + UDP_BYTES + VXLAN_BYTES) as u8);
         frame.checksums = ChecksumStatus::Unchecked;
         if tunnel.is_encrypted {
-            peer.cipher
-                .as_mut()
-                .and_then(|it| it.open(frame.bytes_mut()))
-                .ok_or(FabricDrop::Forged)?;
+            let cipher = peer.cipher.as_mut().ok_or(FabricDrop::Forged)?;
+            cipher.open(frame.bytes_mut()).ok_or(FabricDrop::Forged)?;
             frame.truncate(frame.len() - CIPHER_TRAILER_BYTES);
             frame.pending = Offload::None;
         }
@@ -255,9 +254,9 @@ impl ControlPlane<'_> {
         let path = self
             .path_to(address, None)
             .filter(|it| self.fabric.gateway_at(it.interface).is_none());
-        let (path, tunnel) = path
-            .zip(self.fabric.switches[network].tunnel.as_mut())
-            .ok_or(FabricDrop::NoRoute)?;
+        let path = path.ok_or(FabricDrop::NoRoute)?;
+        let tunnel = self.fabric.switches[network].tunnel.as_mut();
+        let tunnel = tunnel.ok_or(FabricDrop::NoRoute)?;
         if frame.len() + tunnel.overhead_bytes() > ETHERNET_BYTES + path.mtu {
             return Err(FabricDrop::TooLarge);
         }
@@ -287,7 +286,7 @@ impl ControlPlane<'_> {
         set_dscp(
             &mut bytes[ETHERNET_BYTES..],
             IPV4,
-            QUEUE_MARKS[usize::from(metadata.queue)].1,
+            QUEUE_MARKS[usize::from(metadata.queue)].dscp,
         );
         Ok(path)
     }

@@ -79,7 +79,7 @@ fn import_setting(
                 let (weight, rate) = (shares[queue].0.to_string(), format_rate(shares[queue].1));
                 let options = [("--weight", Some(weight)), ("--rate", rate)];
                 classes.insert(
-                    QUEUE_MARKS[queue].0.into(),
+                    QUEUE_MARKS[queue].name.into(),
                     option_map(SHARE_OPTIONS, &options)?,
                 );
             }

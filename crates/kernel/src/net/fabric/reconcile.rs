@@ -103,10 +103,14 @@ impl DataPath<'_> {
         let is_obsolete =
             |old: &mut PortForward| !plans.values().any(|it| it.forwards.contains(old));
         for old in self.netio.fabric.forwards.extract_if(.., is_obsolete) {
-            self.netio.fabric.connections.close_if(|(_, tuple), it| {
-                (tuple.protocol, tuple.to.port(), it.egress.1.to)
-                    == (old.protocol, old.port, old.to)
-            });
+            self.netio
+                .fabric
+                .connections
+                .close_if(|ingress, connection| {
+                    ingress.tuple.protocol == old.protocol
+                        && ingress.tuple.to.port() == old.port
+                        && connection.egress.tuple.to == old.to
+                });
         }
     }
 
@@ -205,7 +209,10 @@ impl DataPath<'_> {
         }
         removed.retain(|it| !fabric.routes.contains(it));
         fabric.connections.close_if(|ingress, it| {
-            removed.contains(&ordered(ingress.0.into(), it.egress.0.into()))
+            removed.contains(&ordered(
+                ingress.interface.into(),
+                it.egress.interface.into(),
+            ))
         });
     }
 }

@@ -225,7 +225,7 @@ pub(super) fn put_port(
     let options = [
         ("--trunk", (!tagged.is_empty()).then(|| tagged.join(","))),
         (untagged, settings.untagged.map(|it| it.to_string())),
-        ("--class", class.map(|it| QUEUE_MARKS[it].0.into())),
+        ("--class", class.map(|it| QUEUE_MARKS[it].name.into())),
         ("--limit", format_rate(settings.limit)),
     ];
     let options = option_map(PORT_OPTIONS, &options)?;

@@ -444,7 +444,7 @@ impl FastPath {
             rewrite::remove_tag(&mut packet.frame, &headers);
         }
         if matches!(verdict.action, FlowAction::Port(_)) && exit.untagged != Some(verdict.vlan) {
-            let (_, _, priority) = QUEUE_MARKS[usize::from(verdict.queue)];
+            let priority = QUEUE_MARKS[usize::from(verdict.queue)].vlan_priority;
             let tagged = rewrite::add_tag(&mut packet.frame, verdict.vlan, priority);
             invariant!(tagged.is_some(), "a NIC buffer has no space for a VLAN tag");
         }

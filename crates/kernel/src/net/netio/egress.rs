@@ -38,7 +38,7 @@ impl DataPath<'_> {
     pub(super) fn emit(&mut self, to: PortPeer, vlan: u16, mut packet: FabricPacket) {
         packet.metadata.peer = to.peer;
         if self.netio.fabric.ports[to.index()].settings.untagged != Some(vlan) {
-            let (_, _, priority) = QUEUE_MARKS[usize::from(packet.metadata.queue)];
+            let priority = QUEUE_MARKS[usize::from(packet.metadata.queue)].vlan_priority;
             if rewrite::add_tag(&mut packet.frame, vlan, priority).is_none() {
                 return self.drop_packet(to.index(), packet, FabricDrop::TooLarge);
             }

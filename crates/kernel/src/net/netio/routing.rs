@@ -44,10 +44,10 @@ impl DataPath<'_> {
 
     /// Queues a copy of the packet during address resolution, because a NIC cannot lend its buffer for seconds.
     pub(super) fn resolve(&mut self, hop: Option<NextHop>, packet: FabricPacket) {
-        if let Some((interface, tuple)) = hop.map(|it| it.egress)
+        if let Some(NextHop { egress, .. }) = hop
             && let Some(path) = self
                 .control_plane()
-                .path_to(*tuple.to.ip(), Some(interface))
+                .path_to(*egress.tuple.to.ip(), Some(egress.interface))
             && let Some(copy) = self.copy(&packet)
         {
             // The stack counts its own drops.

@@ -146,7 +146,7 @@ fn flows(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
         };
         table.row(cells! {
             &*port, pair, protocol_name(key.protocol).unwrap_or("other"), &*from, &*to,
-            QUEUE_MARKS[usize::from(it.verdict.queue)].0, &*verdict_of(&netio.fabric, it), it.packets, it.bytes,
+            QUEUE_MARKS[usize::from(it.verdict.queue)].name, &*verdict_of(&netio.fabric, it), it.packets, it.bytes,
             it.total_latency.as_nanos().checked_div(it.sent), (it.sent > 0).then_some(it.max_latency)
         });
     }
@@ -179,7 +179,7 @@ fn queues(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
             .rev()
             .filter(|(_, it)| queues.is_shaped() || it.sent_bytes > 0)
         {
-            table.row(cells! { &*name, queue_index, QUEUE_MARKS[queue_index].0, it.weight, it.shaper, it.waiting, it.sent_bytes, it.dropped });
+            table.row(cells! { &*name, queue_index, QUEUE_MARKS[queue_index].name, it.weight, it.shaper, it.waiting, it.sent_bytes, it.dropped });
         }
     }
     Ok(())

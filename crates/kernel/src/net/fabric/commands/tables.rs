@@ -200,8 +200,9 @@ pub(super) fn translations(
     let all = fabric(cx)
         .into_iter()
         .flat_map(|it| &it.connections.entries);
-    for ((_, old), it) in all.filter(|((_, old), it)| *old != it.egress.1) {
-        let new = it.egress.1;
+    for (ingress, it) in all.filter(|(ingress, it)| ingress.tuple != it.egress.tuple) {
+        let old = ingress.tuple;
+        let new = it.egress.tuple;
         table.row(cells! {
             protocol_name(old.protocol), format_args!("{}", old.from), format_args!("{}", old.to),
             format_args!("{}", new.from), format_args!("{}", new.to), it.expires.since(cx.now())
