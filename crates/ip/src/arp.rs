@@ -116,11 +116,9 @@ impl Rx<'_> {
         let is_on_link = networks.any(|network| network.contains(IpAddr::V4(source)));
         // Accept any reply that we are waiting for, even from outside our subnets. When a DHCP client releases its
         // lease, the subnet is gone before the server's ARP reply arrives.
-        let is_awaited = |tx: &mut Tx<'_>| {
-            let neighbours = &mut tx.stack.neighbours;
-            neighbours.is_resolving(ingress.interface, IpAddr::V4(source))
-        };
-        let is_accepted = is_on_link || is_awaited(&mut self.tx);
+        let neighbours = &mut self.tx.stack.neighbours;
+        let is_accepted =
+            is_on_link || neighbours.is_resolving(ingress.interface, IpAddr::V4(source));
         if !is_from_us && is_accepted && is_valid_source(IpAddr::V4(source)) {
             self.on_claim(NeighbourClaim {
                 interface: ingress.interface,
@@ -135,8 +133,11 @@ impl Rx<'_> {
             mac,
         };
         let tx = &mut self.tx;
-        if is_conflict && tx.stack.conflicts.on_conflict(tx.now, conflict) {
-            tx.send_arp_announcement(ingress.interface, source);
+        if is_conflict {
+            let must_defend = tx.stack.conflicts.on_conflict(tx.now, conflict);
+            if must_defend {
+                tx.send_arp_announcement(ingress.interface, source);
+            }
         }
         if operation == ArpOperation::Request && is_for_us && mac.is_unicast() {
             tx.send_arp(ingress.interface, mac, ArpOperation::Reply, target, source);

@@ -115,14 +115,17 @@ impl Rx<'_> {
         let (source, destination) = (IpAddr::V4(source), IpAddr::V4(destination));
         let routed = self
             .tx
-            .path(entry.tenant, None, destination, Some(interface))
-            .filter(|_| destination != IpAddr::V4(Ipv4Addr::BROADCAST));
+            .path(entry.tenant, None, destination, Some(interface));
+        let hop = match routed {
+            Some(path) if destination != IpAddr::V4(Ipv4Addr::BROADCAST) => path.hop,
+            _ => Hop::Direct(EthernetAddress::BROADCAST),
+        };
         TxPath {
             interface,
             tenant: entry.tenant,
             source,
             destination,
-            hop: routed.map_or(Hop::Direct(EthernetAddress::BROADCAST), |path| path.hop),
+            hop,
             mtu: entry.mtu(),
         }
     }

@@ -59,7 +59,7 @@ impl Tx<'_> {
         let own = self.own_mac(interface);
         let repr = NdiscRepr::NeighborSolicit {
             target_addr: target,
-            lladdr: own.filter(|_| !source.is_unspecified()),
+            lladdr: if source.is_unspecified() { None } else { own },
         };
         let destination = match unicast {
             Some(_) => target,
@@ -75,7 +75,7 @@ impl Tx<'_> {
             _ => Ipv6Addr::UNSPECIFIED,
         };
         let own = self.own_mac(interface);
-        let lladdr = own.filter(|_| !source.is_unspecified());
+        let lladdr = if source.is_unspecified() { None } else { own };
         let repr = NdiscRepr::RouterSolicit { lladdr };
         self.send_discovery(interface, source, ALL_ROUTERS, None, repr)
     }
@@ -94,8 +94,10 @@ impl Tx<'_> {
             target_addr: address,
             lladdr: self.own_mac(interface),
         };
-        let (destination, unicast) =
-            to.map_or((ALL_NODES, None), |(address, mac)| (address, Some(mac)));
+        let (destination, unicast) = match to {
+            Some((address, mac)) => (address, Some(mac)),
+            None => (ALL_NODES, None),
+        };
         // If the advertisement is lost, the host asks again.
         let _ = self.send_discovery(interface, address, destination, unicast, repr);
     }
@@ -148,18 +150,18 @@ impl Rx<'_> {
         else {
             return;
         };
-        let is_valid = header.hop_limit == HOP_LIMIT
-            && packet.msg_code() == 0
-            && match packet.msg_type() {
-                Icmpv6Message::NeighborSolicit => self.on_solicitation(ingress, source, packet),
-                Icmpv6Message::NeighborAdvert => {
-                    self.on_neighbour_advertisement(ingress, destination, packet)
-                }
-                Icmpv6Message::RouterAdvert => {
-                    self.on_router_advertisement(ingress, source, packet)
-                }
-                _ => true,
-            };
+        if header.hop_limit != HOP_LIMIT || packet.msg_code() != 0 {
+            self.tx.stack.protocols.icmpv6.errors += 1;
+            return;
+        }
+        let is_valid = match packet.msg_type() {
+            Icmpv6Message::NeighborSolicit => self.on_solicitation(ingress, source, packet),
+            Icmpv6Message::NeighborAdvert => {
+                self.on_neighbour_advertisement(ingress, destination, packet)
+            }
+            Icmpv6Message::RouterAdvert => self.on_router_advertisement(ingress, source, packet),
+            _ => true,
+        };
         if !is_valid {
             self.tx.stack.protocols.icmpv6.errors += 1;
         }
@@ -244,8 +246,10 @@ impl Rx<'_> {
         source: Ipv6Addr,
         packet: &Icmpv6Packet<&[u8]>,
     ) -> bool {
-        let advertisement = RouterAdvertisement::parse(packet);
-        let Some(advertisement) = advertisement.filter(|_| is_link_local(source)) else {
+        if !is_link_local(source) {
+            return false;
+        }
+        let Some(advertisement) = RouterAdvertisement::parse(packet) else {
             return false;
         };
         let now = self.tx.now;

@@ -115,10 +115,11 @@ impl Rx<'_> {
                 let segment = segment.filter(|it| {
                     ingress.is_checksum_valid || transport::verify_checksum(header, it)
                 });
-                if segment
-                    .and_then(|it| self.tx.forward_segment(header, it))
-                    .is_none()
-                {
+                let forwarded = match segment {
+                    Some(segment) => self.tx.forward_segment(header, segment),
+                    None => None,
+                };
+                if forwarded.is_none() {
                     self.drop_at(ingress.interface, DropReason::NotForUs);
                 }
             }
@@ -138,8 +139,10 @@ impl Tx<'_> {
             ecn: old.ecn,
             bytes: segment.len(),
         };
-        let header = Some(self.header(&path, &content))
-            .filter(|it| it.header_len() + segment.len() <= path.mtu)?;
+        let header = self.header(&path, &content);
+        if header.header_len() + segment.len() > path.mtu {
+            return None;
+        }
         let start = ETHERNET_HEADER_BYTES + header.header_len();
         let mut buffer = self.allocate(path.interface, start + segment.len()).ok()?;
         let (head, payload) = buffer.bytes_mut().split_at_mut(start);

@@ -126,8 +126,10 @@ fn has_source_route(mut options: &[u8]) -> Result<bool, IpError> {
             LOOSE_ROUTE | STRICT_ROUTE => return Ok(true),
             _ => {
                 let length = rest.first().map_or(0, |length| usize::from(*length));
-                let remaining = options.get(length..).filter(|_| length >= 2);
-                options = remaining.ok_or(IpError::Malformed)?;
+                if length < 2 {
+                    return Err(IpError::Malformed);
+                }
+                options = options.get(length..).ok_or(IpError::Malformed)?;
             }
         }
     }

@@ -7,7 +7,7 @@ use super::routes::RouteEntry;
 use super::stack::Stack;
 use super::udp::{UdpError, UdpSocket};
 use core::net::IpAddr;
-use rayos_base::fixed::{Full, Vec};
+use rayos_base::fixed::Vec;
 use rayos_base::tenant::Tenant;
 use rayos_dhcp::LeaseAddresses;
 use rayos_socket::address::{Prefix, is_link_local};
@@ -94,8 +94,9 @@ impl Stack {
         let offered = self.firewall.open_port(Tenant::KERNEL, protocol::UDP, port);
         if offered.is_err() {
             self.udp.close(socket);
+            return Err(UdpError::Full);
         }
-        offered.map(|()| socket).map_err(|Full| UdpError::Full)
+        Ok(socket)
     }
 
     /// Opens a port in the firewall, and keeps it open only if `listen` succeeds.
@@ -107,10 +108,11 @@ impl Stack {
         let firewall = &mut self.firewall;
         let opened = firewall.open_port(Tenant::KERNEL, protocol::TCP, port);
         opened.map_err(|_| NOT_OPENED)?;
-        listen().map_err(|_| {
+        if listen().is_err() {
             firewall.close_port(Tenant::KERNEL, protocol::TCP, port);
-            NOT_OPENED
-        })
+            return Err(NOT_OPENED);
+        }
+        Ok(())
     }
 
     pub fn interfaces(&self) -> impl Iterator<Item = (usize, &Interface)> {

@@ -85,7 +85,9 @@ impl Tx<'_> {
     /// Returns whether the rate limit allows another ICMP error or firewall reset. Refusals are counted.
     pub(super) fn may_send_error(&mut self) -> bool {
         let is_allowed = self.stack.icmp_error_limit.take(self.now, 1).is_ok();
-        self.stack.icmp_errors_withheld += u64::from(!is_allowed);
+        if !is_allowed {
+            self.stack.icmp_errors_withheld += 1;
+        }
         is_allowed
     }
 

@@ -269,7 +269,8 @@ impl Interfaces {
 
     /// Returns the index of the interface with the given name.
     pub fn find(&self, name: &str) -> Option<usize> {
-        Some(self.iter().find(|(_, it)| it.name == *name)?.0)
+        let (index, _) = self.iter().find(|(_, it)| it.name == *name)?;
+        Some(index)
     }
 
     /// Like `get_mut`, but only for an interface on `port`.
@@ -374,7 +375,8 @@ impl NicLinks {
             iface.is_some_and(|iface| iface.is_primary)
         });
         if let Some(index) = primary {
-            if core::mem::replace(&mut stack.interfaces[index].mac, mac) != mac {
+            if stack.interfaces[index].mac != mac {
+                stack.interfaces[index].mac = mac;
                 self.configure(stack, port, index, facts);
             }
             return;
@@ -405,7 +407,9 @@ impl NicLinks {
         if let Some(own) = self.fixed_address(port) {
             // Ignore errors: the table is nearly empty at this point, and it counts any rejected route.
             let _ = stack.routes.add(index, own, None, RouteSource::Address);
-            if let Some(gateway) = self.config.gateway.filter(|_| port == EXTERNAL_NIC) {
+            if let Some(gateway) = self.config.gateway
+                && port == EXTERNAL_NIC
+            {
                 let (all, via) = (Prefix::new(Ipv4Addr::UNSPECIFIED.into(), 0), gateway.into());
                 let _ = stack.routes.add(index, all, Some(via), RouteSource::Static);
             }
@@ -452,8 +456,10 @@ impl NicLinks {
         }
         let interface = Interface::new(&name, Medium::Port(port), tenant, EthernetAddress(mac));
         let index = rx.tx.stack.add_interface(interface)?;
-        self.add_dhcp(rx.tx.stack, index, facts.hardware_address)
-            .inspect_err(|Full| rx.tx.stack.interfaces.remove(index))?;
+        if let Err(Full) = self.add_dhcp(rx.tx.stack, index, facts.hardware_address) {
+            rx.tx.stack.interfaces.remove(index);
+            return Err(Full);
+        }
         rx.bring_up(port, &facts);
         Ok(index)
     }
@@ -476,7 +482,10 @@ impl Rx<'_> {
             iface.slaac.on_link_up(now, iface.mac, jitter);
             let own = iface.ipv4.clone();
             let has_client = self.step_dhcp(index, rayos_dhcp::DhcpInput::LinkUp);
-            for prefix in own.iter().filter(|_| !has_client) {
+            if has_client {
+                continue;
+            }
+            for prefix in own.iter() {
                 if let IpAddr::V4(address) = prefix.address {
                     self.tx.send_arp_announcement(index, address);
                 }
@@ -516,7 +525,9 @@ impl Rx<'_> {
         tx.stack.routes.remove_if(|it| it.interface == index);
         tx.stack.interfaces.remove(index);
         while let Some(waiting) = tx.stack.neighbours.remove_one(index) {
-            waiting.into_iter().for_each(|it| tx.recycle(it.buffer));
+            if let Some(packet) = waiting {
+                tx.recycle(packet.buffer);
+            }
         }
     }
 }

@@ -351,8 +351,10 @@ impl NeighbourCache {
         let idle = self.entries.iter().enumerate();
         let idle = idle.filter(|(_, entry)| is_idle(entry));
         let oldest = idle.min_by_key(|(_, entry)| entry.used_at);
-        let index = oldest.map(|(index, _)| index);
-        index.is_some_and(|index| self.remove(index).is_some())
+        let Some((index, _)) = oldest else {
+            return false;
+        };
+        self.remove(index).is_some()
     }
 
     fn remove(&mut self, index: usize) -> Option<Neighbour> {

@@ -148,8 +148,11 @@ impl Reassembly {
         let key = Key::of(interface, header, fragment);
         let is_full = self.datagrams.is_full() || pool.is_exhausted();
         let is_needed = is_full && self.datagrams.iter().all(|datagram| datagram.key != key);
+        if !is_needed {
+            return None;
+        }
         // Datagrams are stored in order of arrival.
-        is_needed.then(|| self.datagrams.remove(0))??.abandon()
+        self.datagrams.remove(0)?.abandon()
     }
 
     /// Removes an expired datagram; call until it returns `None`.

@@ -107,8 +107,12 @@ impl Router {
         if has_changed {
             self.default_until = None;
         }
-        has_changed |= remove(&mut self.prefixes, |known| is_over(known.until));
-        has_changed |= remove(&mut self.name_servers, |known| is_over(known.until));
+        if remove(&mut self.prefixes, |known| is_over(known.until)) {
+            has_changed = true;
+        }
+        if remove(&mut self.name_servers, |known| is_over(known.until)) {
+            has_changed = true;
+        }
         has_changed
     }
 
@@ -181,31 +185,36 @@ impl RouterList {
 
     /// Marks a solicited router as reachable; returns false for any other address.
     pub fn on_reachable(&mut self, address: Ipv6Addr) -> bool {
-        let solicited = self.find(address);
-        let solicited = solicited.filter(|router| router.reachability == Reachability::Solicited);
-        solicited.is_some_and(|router| {
+        if let Some(router) = self.find(address)
+            && router.reachability == Reachability::Solicited
+        {
             router.reachability = Reachability::Reachable;
-            true
-        })
+            return true;
+        }
+        false
     }
 
     /// Marks a router as unconfirmed; returns whether it was reachable before.
     pub fn on_unreachable(&mut self, address: Ipv6Addr) -> bool {
-        let lost = self.find(address);
-        let lost = lost.filter(|router| router.reachability == Reachability::Reachable);
-        lost.is_some_and(|router| {
+        if let Some(router) = self.find(address)
+            && router.reachability == Reachability::Reachable
+        {
             router.reachability = Reachability::Solicited;
-            true
-        })
+            return true;
+        }
+        false
     }
 
     /// Removes expired router information. Returns whether anything was removed.
     pub fn expire(&mut self, now: Instant) -> bool {
         let mut has_changed = false;
         for router in self.known.iter_mut() {
-            has_changed |= router.expire(now);
+            if router.expire(now) {
+                has_changed = true;
+            }
         }
-        remove(&mut self.known, Router::is_useless) || has_changed
+        let has_removed = remove(&mut self.known, Router::is_useless);
+        has_removed || has_changed
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {

@@ -83,8 +83,11 @@ impl Rx<'_> {
                 if *is_empty {
                     continue;
                 }
-                let port = self.tx.nics.port(index);
-                let Some((frame, port)) = port.and_then(|it| Some((it.receive()?, it))) else {
+                let Some(port) = self.tx.nics.port(index) else {
+                    *is_empty = true;
+                    continue;
+                };
+                let Some(frame) = port.receive() else {
                     *is_empty = true;
                     continue;
                 };
@@ -407,7 +410,9 @@ impl Rx<'_> {
             _ => return,
         };
         counters.received += 1;
-        counters.errors += u64::from(is_error);
+        if is_error {
+            counters.errors += 1;
+        }
     }
 
     /// Passes a packet to its protocol handler. `at` is the offset of the transport header in the frame.
@@ -466,7 +471,7 @@ impl Rx<'_> {
     ) -> Disposition {
         let (local, remote) = endpoints;
         let is_dhcp = local.port == rayos_dhcp::CLIENT_PORT && ingress.interface != LOOPBACK;
-        if let (true, IpAddr::V4(address)) = (is_dhcp, remote.address) {
+        if is_dhcp && let IpAddr::V4(address) = remote.address {
             let sender = rayos_dhcp::DhcpSource {
                 hardware_address: ingress.from.0,
                 address,

@@ -181,9 +181,11 @@ impl Tx<'_> {
         let start = ETHERNET_HEADER_BYTES + ip.header_len();
         // A payload of this size is in TCP's full-size chunks, never in a small buffer.
         let is_long = total >= TCP_CHUNK_BYTES;
-        let hop = is_long
-            .then(|| self.scatter_gather_hop(path, segment.payload))
-            .flatten();
+        let hop = if is_long {
+            self.scatter_gather_hop(path, segment.payload)
+        } else {
+            None
+        };
         let copied = if hop.is_some() { 0 } else { total };
         let mut buffer = self.allocate(path.interface, start + header_bytes + copied)?;
         let (head, packet) = buffer.bytes_mut().split_at_mut(start);

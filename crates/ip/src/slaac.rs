@@ -190,7 +190,9 @@ impl Slaac {
 
     /// Demotes a router that no longer answers.
     pub fn on_unreachable(&mut self, address: Ipv6Addr) {
-        self.has_changed |= self.routers.on_unreachable(address);
+        if self.routers.on_unreachable(address) {
+            self.has_changed = true;
+        }
     }
 
     /// Whether router solicitation or DAD is still in progress.
@@ -202,7 +204,8 @@ impl Slaac {
     /// The next action; call until it returns `None`.
     pub fn next_action(&mut self, now: Instant) -> Option<SlaacAction> {
         self.expire(now);
-        if core::mem::take(&mut self.has_changed) {
+        if self.has_changed {
+            self.has_changed = false;
             return Some(SlaacAction::Changed);
         }
         for own in self.addresses.iter_mut() {
@@ -297,7 +300,9 @@ impl Slaac {
             valid_until,
             is_deprecated: false,
         });
-        self.refused += u64::from(added.is_err());
+        if added.is_err() {
+            self.refused += 1;
+        }
     }
 
     /// Removes an address whose prefix is no longer advertised. A full table always contains such an address, because
@@ -307,7 +312,9 @@ impl Slaac {
         let orphan = own.position(|own| {
             !is_link_local(own.address) && !self.routers.is_prefix_advertised(own.address)
         });
-        orphan.and_then(|index| self.addresses.remove(index));
+        if let Some(index) = orphan {
+            self.addresses.remove(index);
+        }
     }
 
     fn remove_addresses_of(&mut self, router: &Router) {
@@ -349,8 +356,12 @@ impl Slaac {
 
     fn expire(&mut self, now: Instant) {
         let is_over = |until: Option<Instant>| until.is_some_and(|until| until <= now);
-        self.has_changed |= remove(&mut self.addresses, |own| is_over(own.valid_until));
-        self.has_changed |= self.routers.expire(now);
+        if remove(&mut self.addresses, |own| is_over(own.valid_until)) {
+            self.has_changed = true;
+        }
+        if self.routers.expire(now) {
+            self.has_changed = true;
+        }
         for own in self.addresses.iter_mut() {
             own.is_deprecated |= is_over(own.preferred_until);
         }

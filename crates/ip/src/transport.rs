@@ -85,7 +85,7 @@ impl TransportHeader {
             source_port: identifier,
             destination_port: identifier,
             icmp_type: kind,
-            quoted: is_error.then(|| parse_quoted(quoted)).flatten(),
+            quoted: if is_error { parse_quoted(quoted) } else { None },
             header_bytes: ICMP_HEADER_BYTES,
             bytes: bytes.len(),
             ..Self::default()
@@ -129,14 +129,14 @@ impl TransportHeader {
 pub fn parse_quoted(bytes: &[u8]) -> Option<QuotedPacket> {
     let (source, destination, number, start) = match bytes.first()? >> 4 {
         4 => {
-            let packet = Ipv4Packet::new_unchecked(bytes.get(..20).map(|_| bytes)?);
+            let packet = Ipv4Packet::new_unchecked(bytes.get(..20)?);
             let source = IpAddr::V4(packet.src_addr());
             let start = usize::from(packet.header_len());
             let number = u8::from(packet.next_header());
             (source, IpAddr::V4(packet.dst_addr()), number, start)
         }
         6 => {
-            let packet = Ipv6Packet::new_unchecked(bytes.get(..40).map(|_| bytes)?);
+            let packet = Ipv6Packet::new_unchecked(bytes.get(..40)?);
             let source = IpAddr::V6(packet.src_addr());
             let number = u8::from(packet.next_header());
             (source, IpAddr::V6(packet.dst_addr()), number, 40)

@@ -93,7 +93,8 @@ impl Stack {
         // A floating address may migrate, so local clients treat it as if it were on another node.
         let node = self.floating.routes.get(&destination).copied();
         if let Some(owner) = interfaces.find_by_address(tenant, destination) {
-            let interface = interfaces.get(node.map_or(LOOPBACK, |_| owner))?;
+            let index = if node.is_some() { owner } else { LOOPBACK };
+            let interface = interfaces.get(index)?;
             return Some(TxPath {
                 interface: LOOPBACK,
                 tenant,

@@ -38,13 +38,13 @@ struct VmNic {
 
 impl VmNic {
     fn enqueue(&mut self, bytes: &[u8], offload: Offload) -> Option<()> {
-        (self.inbox.len() < STATION_FRAMES_MAX && self.inbox_bytes <= VM_QUEUE_BYTES_MAX).then(
-            || {
-                self.inbox_bytes += bytes.len();
-                let bytes = bytes.to_vec();
-                self.inbox.push_back(VmFrame { bytes, offload });
-            },
-        )
+        if self.inbox.len() >= STATION_FRAMES_MAX || self.inbox_bytes > VM_QUEUE_BYTES_MAX {
+            return None;
+        }
+        self.inbox_bytes += bytes.len();
+        let bytes = bytes.to_vec();
+        self.inbox.push_back(VmFrame { bytes, offload });
+        Some(())
     }
 }
 
@@ -83,7 +83,9 @@ impl VmNics {
                 continue;
             }
             is_consumed |= !is_multicast;
-            self.dropped += u64::from(vm_nic.enqueue(bytes, offload).is_none());
+            if vm_nic.enqueue(bytes, offload).is_none() {
+                self.dropped += 1;
+            }
         }
         is_consumed
     }
@@ -92,7 +94,9 @@ impl VmNics {
     pub fn deliver_to(&mut self, mac: [u8; 6], frame: &Frame) -> Option<()> {
         let vm_nic = self.entries.iter_mut().find(|it| it.mac.0 == mac)?;
         let queued = vm_nic.enqueue(frame.bytes(), frame.pending);
-        self.dropped += u64::from(queued.is_none());
+        if queued.is_none() {
+            self.dropped += 1;
+        }
         queued
     }
 

@@ -66,8 +66,12 @@ impl TimeKeeper {
         let mut clock = WallClock::default();
         let mut client = NtpClient::new(seed, servers);
         client.key = key;
+        let mut adjustment = None;
+        if let Some((at, time)) = rtc {
+            adjustment = Some(clock.set(at, time, TimeSource::Rtc));
+        }
         Self {
-            adjustment: rtc.map(|(at, time)| clock.set(at, time, TimeSource::Rtc)),
+            adjustment,
             clock,
             client,
         }
@@ -317,10 +321,10 @@ impl NtpClient {
         match reply {
             Ok(reply) => {
                 self.interval = INTERVAL_MIN;
-                let status = self
-                    .key
-                    .as_ref()
-                    .map_or(NtpStatus::Synchronized, |_| NtpStatus::Authenticated);
+                let status = match self.key {
+                    Some(_) => NtpStatus::Authenticated,
+                    None => NtpStatus::Synchronized,
+                };
                 self.idle_for(cx.now, INTERVAL_MAX, status);
                 // Assume a symmetric path delay.
                 let round_trip = cx.now.since(since).as_nanos();

@@ -20,12 +20,22 @@ const TYPE_ANY: u16 = 255;
 const FIRST_NAME: [u8; 2] = [0xc0, 12];
 
 /// A record's type and data. Records compare in the order that breaks ties between simultaneous probes (RFC 6762, 8.2).
-pub type Record = (u16, Vec<u8>);
+#[derive(PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Record {
+    pub kind: u16,
+    pub data: Vec<u8>,
+}
 
 pub fn address_record(address: &IpAddr) -> Record {
     match address {
-        IpAddr::V4(address) => (DnsRecordType::A.number(), address.octets().into()),
-        IpAddr::V6(address) => (DnsRecordType::Aaaa.number(), address.octets().into()),
+        IpAddr::V4(address) => Record {
+            kind: DnsRecordType::A.number(),
+            data: address.octets().into(),
+        },
+        IpAddr::V6(address) => Record {
+            kind: DnsRecordType::Aaaa.number(),
+            data: address.octets().into(),
+        },
     }
 }
 
@@ -71,13 +81,18 @@ pub fn parse(bytes: &[u8], own: &DomainName, label: &str) -> Result<MdnsMessage,
             let (name, kind, class) = (any_name(&mut reader, bytes)?, reader.u16()?, reader.u16()?);
             let (ttl_secs, length) = (reader.u32()?, reader.u16()?);
             let data = reader.bytes(length.into())?;
-            match (
-                name == *own && class & !TOP_BIT == CLASS_IN && kind != TYPE_NSEC,
-                section,
-            ) {
-                (true, 2) => message.proposed.push((kind, data.into())),
-                (true, _) => message.records.push(((kind, data.into()), ttl_secs)),
-                (false, _) => {}
+            if name != *own || class & !TOP_BIT != CLASS_IN || kind == TYPE_NSEC {
+                continue;
+            }
+            let record = Record {
+                kind,
+                data: data.into(),
+            };
+            let is_authority = section == 2;
+            if is_authority {
+                message.proposed.push(record);
+            } else {
+                message.records.push((record, ttl_secs));
             }
         }
     }
@@ -121,12 +136,19 @@ pub fn build_answer(name: &DomainName, records: &[Record]) -> Vec<u8> {
     for record in records {
         put(record, TOP_BIT | CLASS_IN, &mut out);
         out.extend(FIRST_NAME);
-        let byte = usize::from(record.0 / 8);
+        let byte = usize::from(record.kind / 8);
         types.resize(types.len().max(byte + 1), 0);
-        types[byte] |= 0x80 >> (record.0 % 8);
+        types[byte] |= 0x80 >> (record.kind % 8);
     }
     let data = [&FIRST_NAME[..], &[0, types.len() as u8], &types].concat();
-    put(&(TYPE_NSEC, data), TOP_BIT | CLASS_IN, &mut out);
+    put(
+        &Record {
+            kind: TYPE_NSEC,
+            data,
+        },
+        TOP_BIT | CLASS_IN,
+        &mut out,
+    );
     out
 }
 
@@ -140,7 +162,7 @@ fn start(header: [u16; 6], name: &DomainName) -> Vec<u8> {
     out
 }
 
-fn put((kind, data): &Record, class: u16, out: &mut Vec<u8>) {
+fn put(Record { kind, data }: &Record, class: u16, out: &mut Vec<u8>) {
     out.extend([*kind, class].map(u16::to_be_bytes).concat());
     out.extend(TTL_SECS.to_be_bytes());
     out.extend((data.len() as u16).to_be_bytes());

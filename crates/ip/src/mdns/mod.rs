@@ -139,7 +139,9 @@ impl MdnsResponder {
             false => CONFLICT_BACKOFF,
         };
         self.state = MdnsState::Probing(0, earliest + pause);
-        self.links.iter_mut().for_each(|it| it.answer_at = None);
+        for link in &mut self.links {
+            link.answer_at = None;
+        }
     }
 
     /// Handles a message; returns a unicast reply if one is due.
@@ -180,11 +182,11 @@ impl MdnsResponder {
     fn is_contested(&self, received: &MdnsMessage) -> bool {
         let own: Vec<_> = self.links.iter().flat_map(Link::records).collect();
         let is_probing = matches!(self.state, MdnsState::Probing(..));
-        let is_rival = |kind| is_probing || own.iter().any(|it| it.0 == kind);
+        let is_rival = |kind| is_probing || own.iter().any(|it| it.kind == kind);
         received
             .records
             .iter()
-            .any(|(it, ttl_secs)| *ttl_secs > 0 && is_rival(it.0) && !own.contains(it))
+            .any(|(it, ttl_secs)| *ttl_secs > 0 && is_rival(it.kind) && !own.contains(it))
     }
 
     /// Handles a name conflict (RFC 6762, 9). If the name was already claimed, probing restarts. If it was still being
@@ -215,7 +217,7 @@ impl MdnsResponder {
                 .any(|(it, ttl_secs)| it == own && *ttl_secs >= TTL_SECS / 2)
         };
         let knows_all = |kind: &u16| {
-            let mut queried = records.iter().filter(|it| it.0 == *kind).peekable();
+            let mut queried = records.iter().filter(|it| it.kind == *kind).peekable();
             queried.peek().is_some() && queried.all(is_known)
         };
         if received.queried_types.iter().all(knows_all) {
@@ -229,8 +231,11 @@ impl MdnsResponder {
         let at = link.answered_at.map_or(now, |last| now.max(last + pause));
         link.answer_at = Some(link.answer_at.map_or(at, |it| it.min(at)));
         let is_unicast_reply = received.wants_unicast && at > now;
-        self.counters.answers += u64::from(is_unicast_reply);
-        is_unicast_reply.then(|| message::build_answer(&self.name, &records))
+        if !is_unicast_reply {
+            return None;
+        }
+        self.counters.answers += 1;
+        Some(message::build_answer(&self.name, &records))
     }
 
     fn on_legacy_query(
@@ -279,13 +284,14 @@ impl MdnsResponder {
         if let MdnsState::Claimed(sent @ ..ANNOUNCEMENTS, at) = self.state
             && at <= now
         {
-            self.links
-                .iter_mut()
-                .for_each(|it| it.answer_at = Some(now));
+            for link in &mut self.links {
+                link.answer_at = Some(now);
+            }
             self.state = MdnsState::Claimed(sent + 1, now + SECOND);
         }
         for link in &mut self.links {
-            if link.answer_at.take_if(|at| *at <= now).is_some() {
+            if link.answer_at.is_some_and(|at| at <= now) {
+                link.answer_at = None;
                 link.answered_at = Some(now);
                 self.counters.answers += 1;
                 send(
