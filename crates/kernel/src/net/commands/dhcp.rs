@@ -118,7 +118,7 @@ fn send_command(
 ) -> Result<(), &'static str> {
     let now = cx.now();
     cx.with(|network: &mut Network, cx| {
-        let (nics, handlers) = (&mut cx.machine, &mut cx.handlers);
+        let (nics, handlers) = (&mut cx.machine, &mut *cx.handlers);
         let mut rx = network.stack.rx(&mut network.tcp, now, nics, handlers);
         rx.run_dhcp_command(interface, command)
     })
@@ -142,7 +142,10 @@ fn run_command(
 /// Returns the interface named in the command. `None` selects every interface that has a DHCP client.
 fn selected_interface(call: &Call, cx: &KernelContext) -> Result<Option<usize>, Failure> {
     let clients = clients(call, cx)?;
-    Ok(call.text(0).and(clients.last()).map(|it| it.interface))
+    if call.text(0).is_none() {
+        return Ok(None);
+    }
+    Ok(clients.last().map(|it| it.interface))
 }
 
 /// The selected clients; fails if there are none.

@@ -10,16 +10,20 @@ pub use pattern::ChargenPattern;
 pub use pattern::StreamChecksum;
 
 use crate::config::values::{TestService, TestServiceSet};
-use crate::net::limits::SERVICE_CONNECTIONS_MAX;
-use crate::net::tx::Tx;
-use crate::net::udp::{UdpError, UdpSocket};
 use rayos_base::fixed::{Full, Map, Table, Vec};
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
+use rayos_ip::tx::Tx;
+use rayos_ip::udp::{UdpError, UdpSocket};
 use rayos_socket::fairness::{ClientKey, client_to_evict};
 use rayos_socket::packet::{Endpoint, protocol};
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 use rayos_tcp::{ServicePorts, Tcp, TcpStreams};
+
+limits! {
+    /// Concurrent connections to the test services (echo, discard and chargen).
+    SERVICE_CONNECTIONS_MAX = 64;
+}
 
 /// The maximum number of bytes that one connection transfers per step, so that the others get a turn.
 const STEP_BYTES: usize = 256 * 1024;
@@ -122,7 +126,9 @@ impl TestServices {
         for service in TestService::ALL {
             if self.offered.contains(service) {
                 self.accept(service, streams);
-                has_more |= self.answer_datagrams(service, datagrams);
+                if self.answer_datagrams(service, datagrams) {
+                    has_more = true;
+                }
             }
         }
         let mut index = 0;
@@ -224,7 +230,12 @@ impl TestServices {
             counters.sent_bytes += sent_bytes as u64;
             reply
         };
-        (0..STEP_DATAGRAMS).all(|_| datagrams.answer(service.port(), generated, &mut decide))
+        for _ in 0..STEP_DATAGRAMS {
+            if !datagrams.answer(service.port(), generated, &mut decide) {
+                return false;
+            }
+        }
+        true
     }
 
     pub fn view(&self, service: TestService) -> ServiceView {
@@ -258,7 +269,11 @@ impl Connection {
             let count = match self.service {
                 TestService::Echo => self.echo(streams),
                 TestService::Discard => self.discard(streams),
-                TestService::Chargen => self.discard(streams) + self.generate(streams, pattern),
+                TestService::Chargen => {
+                    let received = self.discard(streams);
+                    let sent = self.generate(streams, pattern);
+                    received + sent
+                }
             };
             if count == 0 {
                 break;

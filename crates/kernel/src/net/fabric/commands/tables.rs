@@ -1,10 +1,6 @@
 //! The read-only actions of the `network` command.
 
 use super::fabric;
-use crate::net::fabric::Fabric;
-use crate::net::fabric::headers::Mac;
-use crate::net::fabric::queues::TrafficClass;
-use crate::net::fabric::switch::{Switch, SwitchPort, uplink_of};
 use crate::net::network::Network;
 use crate::subsystem::{Call, KernelContext};
 use alloc::format;
@@ -13,6 +9,10 @@ use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Instant;
+use rayos_fabric::Fabric;
+use rayos_fabric::headers::Mac;
+use rayos_fabric::queues::TrafficClass;
+use rayos_fabric::switch::{Switch, SwitchPort, uplink_of};
 use rayos_firewall::protocol_name;
 
 fn switches(cx: &KernelContext) -> impl Iterator<Item = (&Fabric, usize, &Switch)> {
@@ -41,25 +41,25 @@ pub(super) fn networks(_: &Call, cx: &KernelContext, report: &mut Report) -> Res
     let Some(fabric) = fabric(cx) else {
         return Ok(());
     };
-    for (index, it) in fabric
+    for (index, switch) in fabric
         .switches
         .iter()
         .enumerate()
         .filter(|(_, it)| !it.name.is_empty())
     {
-        let kind = if it.exists() {
+        let kind = if switch.exists() {
             fabric.kind_of(index)
         } else {
             "-"
         };
-        let gateway = it.gateway.as_ref();
+        let gateway = switch.gateway.as_ref();
         let (subnet, vni) = (
             list(gateway.map(|it| it.subnet)),
-            list(it.tunnel.as_ref().map(|it| it.vni)),
+            list(switch.tunnel.as_ref().map(|it| it.vni)),
         );
         table.row(cells! {
-            &*it.name, kind, fabric.state_of(index).name(), &*subnet, gateway.is_some_and(|it| it.has_nat),
-            &*vni, it.mtu(), fabric.port_count(index), it.limit
+            &*switch.name, kind, fabric.state_of(index).name(), &*subnet, gateway.is_some_and(|it| it.has_nat),
+            &*vni, switch.mtu(), fabric.port_count(index), switch.limit
         });
     }
     Ok(())
@@ -149,10 +149,11 @@ pub(super) fn trees(_: &Call, cx: &KernelContext, report: &mut Report) -> Result
     for (fabric, network, name, tree) in trees() {
         for (index, port) in fabric.members(network).filter(|(_, it)| it.is_uplink()) {
             let it = &tree.ports[uplink_of(index)];
-            let neighbour = it.is_rapid.map_or(
-                "none",
-                |is_rapid| if is_rapid { "rapid" } else { "classic" },
-            );
+            let neighbour = match it.is_rapid {
+                None => "none",
+                Some(true) => "rapid",
+                Some(false) => "classic",
+            };
             table.row(cells![
                 name,
                 &*port.name,
@@ -171,10 +172,10 @@ pub(super) fn routes(_: &Call, cx: &KernelContext, report: &mut Report) -> Resul
     for (one, other) in fabric(cx).into_iter().flat_map(|it| &it.routes) {
         table.row(cells![name(*one), name(*other), "both ways"]);
     }
-    for (_, _, it) in
-        switches(cx).filter(|(_, _, it)| it.gateway.as_ref().is_some_and(|it| it.has_nat))
-    {
-        table.row(cells![&*it.name, "eth0", "nat"]);
+    for (_, _, switch) in switches(cx) {
+        if switch.gateway.as_ref().is_some_and(|it| it.has_nat) {
+            table.row(cells![&*switch.name, "eth0", "nat"]);
+        }
     }
     Ok(())
 }
@@ -199,8 +200,9 @@ pub(super) fn translations(
     let all = fabric(cx)
         .into_iter()
         .flat_map(|it| &it.connections.entries);
-    for ((_, old), it) in all.filter(|((_, old), it)| *old != it.egress.1) {
-        let new = it.egress.1;
+    for (ingress, it) in all.filter(|(ingress, it)| ingress.tuple != it.egress.tuple) {
+        let old = ingress.tuple;
+        let new = it.egress.tuple;
         table.row(cells! {
             protocol_name(old.protocol), format_args!("{}", old.from), format_args!("{}", old.to),
             format_args!("{}", new.from), format_args!("{}", new.to), it.expires.since(cx.now())

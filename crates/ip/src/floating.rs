@@ -1,0 +1,160 @@
+//! Addresses that move from node to node with their containers.
+//!
+//! Each address has a route to its node, taken from the cluster's plan because ARP is unauthenticated. A node forwards
+//! packets for an address that has moved away, and buffers packets while connections migrate, so that none is lost.
+//!
+//! Limits: `HELD_BYTES_MAX` for one address at a time.
+
+use super::counters::DropReason;
+use super::header::IpHeader;
+use super::interface::LOOPBACK;
+use super::rx::{Ingress, Rx};
+use super::stack::{ETHERNET_HEADER_BYTES, Stack};
+use super::transport;
+use super::tx::{IpParameters, Tx};
+use alloc::vec::Vec;
+use core::net::IpAddr;
+use rayos_base::sorted::SortedMap;
+use rayos_base::tenant::Tenant;
+use rayos_socket::packet::protocol;
+use rayos_tcp::Tcp;
+
+const HELD_BYTES_MAX: usize = 128 << 10;
+
+/// Maps each floating address to the address of the node that currently holds it.
+pub type FloatingRoutes = SortedMap<IpAddr, IpAddr>;
+
+#[derive(Default)]
+pub struct FloatingAddresses {
+    pub routes: FloatingRoutes,
+    /// The interface of the cluster network.
+    interface: usize,
+    held: Option<HeldSegments>,
+}
+
+struct HeldSegments {
+    address: IpAddr,
+    packets: Vec<(Ingress, Vec<u8>)>,
+    bytes: usize,
+}
+
+impl Stack {
+    /// Updates the routes. `own` is this node's address on the cluster network.
+    pub fn update_floating_routes(
+        &mut self,
+        tcp: &mut Tcp,
+        own: IpAddr,
+        change: impl FnOnce(&mut FloatingRoutes),
+    ) {
+        let (floating, interfaces) = (&mut self.floating, &mut self.interfaces);
+        if let Some(index) = interfaces.find_by_address(Tenant::KERNEL, own)
+            && let Some(interface) = interfaces.get_mut(index)
+        {
+            let mut gone = floating.routes.clone();
+            change(&mut floating.routes);
+            gone.retain(|address, _| !floating.routes.contains_key(address));
+            if !gone.is_empty() {
+                tcp.fail_unreachable(|address| gone.contains_key(&address));
+            }
+            let here = floating.routes.iter().filter(|(_, node)| **node == own);
+            interface.floating = here.map(|(address, _)| *address).collect();
+            floating.interface = index;
+        }
+    }
+
+    /// Buffers TCP segments for this address until `release_held_segments`.
+    pub fn hold_segments(&mut self, address: IpAddr) {
+        self.floating.held = Some(HeldSegments {
+            address,
+            packets: Vec::new(),
+            bytes: 0,
+        });
+    }
+}
+
+impl Rx<'_> {
+    /// Delivers the buffered segments to the address's current node.
+    pub fn release_held_segments(&mut self) {
+        let held = self.tx.stack.floating.held.take();
+        for (ingress, packet) in held.into_iter().flat_map(|it| it.packets) {
+            self.on_ip(&ingress, &packet, 0);
+        }
+    }
+
+    /// Buffers or forwards a TCP segment for a floating address; returns whether it was consumed.
+    pub(super) fn maybe_divert(
+        &mut self,
+        ingress: &Ingress,
+        header: &IpHeader,
+        packet: &[u8],
+    ) -> bool {
+        let (stack, to) = (&mut *self.tx.stack, header.destination);
+        let applies = stack.floating.routes.contains_key(&to)
+            && [LOOPBACK, stack.floating.interface].contains(&ingress.interface)
+            && (header.protocol, ingress.tenant) == (protocol::TCP, Tenant::KERNEL)
+            && header.fragment.is_none()
+            && !ingress.is_multicast;
+        if !applies {
+            return false;
+        }
+        let is_here = stack
+            .interfaces
+            .find_by_address(Tenant::KERNEL, to)
+            .is_some();
+        match stack.floating.held.as_mut().filter(|it| it.address == to) {
+            Some(held) if held.bytes >= HELD_BYTES_MAX => {
+                self.drop_at(ingress.interface, DropReason::QueueFull)
+            }
+            Some(held) => {
+                held.bytes += packet.len();
+                held.packets.push((*ingress, packet.into()));
+            }
+            None if is_here => return false,
+            None => {
+                let segment = packet.get(header.payload_start..header.end);
+                let segment = segment.filter(|it| {
+                    ingress.is_checksum_valid || transport::verify_checksum(header, it)
+                });
+                let forwarded = match segment {
+                    Some(segment) => self.tx.forward_segment(header, segment),
+                    None => None,
+                };
+                if forwarded.is_none() {
+                    self.drop_at(ingress.interface, DropReason::NotForUs);
+                }
+            }
+        }
+        true
+    }
+}
+
+impl Tx<'_> {
+    /// Forwards a TCP segment. It bypasses this node's firewall, because the destination node applies its own.
+    fn forward_segment(&mut self, old: &IpHeader, segment: &[u8]) -> Option<()> {
+        let mut path = self.path(Tenant::KERNEL, None, old.destination, None)?;
+        path.source = old.source;
+        let content = IpParameters {
+            protocol: protocol::TCP,
+            hop_limit: old.hop_limit.checked_sub(1)?,
+            ecn: old.ecn,
+            bytes: segment.len(),
+        };
+        let header = self.header(&path, &content);
+        if header.header_len() + segment.len() > path.mtu {
+            return None;
+        }
+        let start = ETHERNET_HEADER_BYTES + header.header_len();
+        let mut buffer = self.allocate(path.interface, start + segment.len()).ok()?;
+        let (head, payload) = buffer.bytes_mut().split_at_mut(start);
+        header.emit(&mut head[ETHERNET_HEADER_BYTES..]);
+        payload.copy_from_slice(segment);
+        let offload = transport::fill_checksum(
+            (path.source, path.destination),
+            protocol::TCP,
+            payload,
+            start,
+            false,
+        );
+        self.resolve_and_send(&path, buffer, offload).ok()
+    }
+}

@@ -1,0 +1,220 @@
+//! Bridges the NICs of virtual machines to the node's ports.
+//!
+//! Limits: `STATIONS_MAX` VM NICs, with `STATION_FRAMES_MAX` queued frames each; further frames are dropped and
+//! counted.
+
+use super::interface::NicLinks;
+use super::nics::NIC_COUNT;
+use super::rx::Rx;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use rayos_base::metric::Usage;
+use rayos_base::network_port::{ChecksumStatus, Frame, NetworkPort, Offload};
+use rayos_socket::packet_buffer::PacketBuffer;
+use smoltcp::wire::{EthernetAddress, EthernetFrame};
+
+limits! {
+    /// The maximum number of virtual machines with a network card.
+    STATIONS_MAX = 64;
+    /// The maximum number of received frames queued for each virtual machine.
+    STATION_FRAMES_MAX = 256;
+}
+
+/// The maximum number of bytes in a VM's receive queue. A single coalesced segment can take 64 KiB.
+pub const VM_QUEUE_BYTES_MAX: usize = 1 << 20;
+
+/// A frame for a VM, together with the offload work that has not been done on it yet.
+pub struct VmFrame {
+    pub bytes: Vec<u8>,
+    pub offload: Offload,
+}
+
+struct VmNic {
+    port: usize,
+    mac: EthernetAddress,
+    inbox: VecDeque<VmFrame>,
+    inbox_bytes: usize,
+}
+
+impl VmNic {
+    fn enqueue(&mut self, bytes: &[u8], offload: Offload) -> Option<()> {
+        if self.inbox.len() >= STATION_FRAMES_MAX || self.inbox_bytes > VM_QUEUE_BYTES_MAX {
+            return None;
+        }
+        self.inbox_bytes += bytes.len();
+        let bytes = bytes.to_vec();
+        self.inbox.push_back(VmFrame { bytes, offload });
+        Some(())
+    }
+}
+
+#[derive(Default)]
+pub struct VmNics {
+    entries: Vec<VmNic>,
+    refused: u64,
+    dropped: u64,
+}
+
+impl VmNics {
+    pub fn add(&mut self, port: usize, mac: [u8; 6]) -> Result<(), &'static str> {
+        if self.entries.len() == STATIONS_MAX {
+            self.refused += 1;
+            return Err("too many virtual machines have a network card; see limits");
+        }
+        self.entries.push(VmNic {
+            port,
+            mac: EthernetAddress(mac),
+            inbox: VecDeque::new(),
+            inbox_bytes: 0,
+        });
+        Ok(())
+    }
+
+    /// Queues a frame for the VMs that it is addressed to; returns true if it was unicast to one of them.
+    pub fn deliver(&mut self, port: usize, bytes: &[u8], offload: Offload) -> bool {
+        let Ok(frame) = EthernetFrame::new_checked(bytes) else {
+            return false;
+        };
+        let (to, from) = (frame.dst_addr(), frame.src_addr());
+        let is_multicast = to.is_multicast();
+        let mut is_consumed = false;
+        for vm_nic in self.entries.iter_mut().filter(|it| it.port == port) {
+            if vm_nic.mac == from || !is_multicast && vm_nic.mac != to {
+                continue;
+            }
+            is_consumed |= !is_multicast;
+            if vm_nic.enqueue(bytes, offload).is_none() {
+                self.dropped += 1;
+            }
+        }
+        is_consumed
+    }
+
+    /// Queues a frame for one VM; `None` if the VM is unknown or its queue is full.
+    pub fn deliver_to(&mut self, mac: [u8; 6], frame: &Frame) -> Option<()> {
+        let vm_nic = self.entries.iter_mut().find(|it| it.mac.0 == mac)?;
+        let queued = vm_nic.enqueue(frame.bytes(), frame.pending);
+        if queued.is_none() {
+            self.dropped += 1;
+        }
+        queued
+    }
+
+    pub fn any_on_port(&self, port: usize) -> bool {
+        self.entries.iter().any(|it| it.port == port)
+    }
+
+    pub const fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+        visit(&usage!(STATIONS_MAX, used: self.entries.len(), refused: self.refused));
+        let longest = self.entries.iter().map(|it| it.inbox.len()).max();
+        visit(&usage!(
+            STATION_FRAMES_MAX, used: longest.unwrap_or(0), refused: self.dropped
+        ));
+    }
+
+    /// Bridges a VM NIC to the named port.
+    pub fn attach(
+        &mut self,
+        links: &NicLinks,
+        port: &str,
+        mac: [u8; 6],
+    ) -> Result<(), &'static str> {
+        let named = |index: &usize| links.nic_states[*index].is_some_and(|it| it.name == port);
+        let port = (0..NIC_COUNT).find(named);
+        let port = port.ok_or("no network port has that name; see net interfaces")?;
+        self.add(port, mac)
+    }
+
+    pub fn detach(&mut self, mac: [u8; 6]) {
+        self.entries.retain(|it| it.mac.0 != mac);
+    }
+
+    /// Dequeues the oldest frame for a VM.
+    pub fn take_frame(&mut self, mac: [u8; 6]) -> Option<VmFrame> {
+        let mut vm_nics = self.entries.iter_mut();
+        let vm_nic = vm_nics.find(|it| it.mac.0 == mac)?;
+        let delivery = vm_nic.inbox.pop_front()?;
+        vm_nic.inbox_bytes -= delivery.bytes.len();
+        Some(delivery)
+    }
+
+    /// The largest TSO frame that a VM may send; 0 if its port has no TSO.
+    pub fn tso_bytes_max(&self, links: &NicLinks, mac: [u8; 6]) -> usize {
+        let mut vm_nics = self.entries.iter();
+        let vm_nic = vm_nics.find(|it| it.mac.0 == mac);
+        // TSO is always available on a virtual network, which falls back to software segmentation.
+        if vm_nic.is_some_and(|it| it.port >= NIC_COUNT) {
+            return u16::MAX.into();
+        }
+        let facts = vm_nic.and_then(|it| *links.nic_states.get(it.port)?);
+        facts.map_or(0, |it| it.tso_bytes_max)
+    }
+
+    pub fn has_frame(&self, mac: [u8; 6]) -> bool {
+        let mut vm_nics = self.entries.iter();
+        vm_nics.any(|it| it.mac.0 == mac && !it.inbox.is_empty())
+    }
+}
+
+impl Rx<'_> {
+    /// Delivers a VM's frame to the node, other VMs or the wire. Frames whose source is not a VM's address are dropped.
+    /// Returns false if the port has no free buffer.
+    ///
+    /// If the VM is on a virtual network, `switch` forwards the frame. It gets the port index of the gateway.
+    pub fn send_from_vm(
+        mut self,
+        bytes: &[u8],
+        offload: Offload,
+        switch: impl FnOnce(Self, usize) -> bool,
+    ) -> bool {
+        let Ok(frame) = EthernetFrame::new_checked(bytes) else {
+            return true;
+        };
+        let (to, from) = (frame.dst_addr(), frame.src_addr());
+        let mut vm_nics = self.tx.stack.vm_nics.entries.iter();
+        let Some(port) = vm_nics.find(|it| it.mac == from).map(|it| it.port) else {
+            return true;
+        };
+        if port >= NIC_COUNT {
+            return switch(self, port);
+        }
+        if self.tx.stack.vm_nics.deliver(port, bytes, offload) {
+            return true;
+        }
+        let interfaces = &self.tx.stack.interfaces;
+        let is_ours = interfaces.iter().any(|(_, iface)| iface.mac == to);
+        if !is_ours && let Some(port) = self.tx.nics.port(port) {
+            match copy(port, bytes) {
+                Some(frame) => port.transmit(frame, offload),
+                None => return to.is_multicast(),
+            }
+        }
+        let frame = match is_ours || to.is_multicast() {
+            true => self.tx.nics.port(port).and_then(|port| copy(port, bytes)),
+            false => None,
+        };
+        if let Some(mut frame) = frame {
+            if offload != Offload::None {
+                frame.checksums = ChecksumStatus::Trusted;
+            }
+            self.on_buffer(port, PacketBuffer::from_nic(port, frame));
+        }
+        true
+    }
+}
+
+/// Copies the bytes into one of the port's frames; `None` if none is free.
+fn copy(port: &mut dyn NetworkPort, bytes: &[u8]) -> Option<Frame> {
+    let mut frame = port.take_frame(bytes.len())?;
+    frame.truncate(bytes.len());
+    if frame.len() < bytes.len() {
+        port.recycle(frame);
+        return None;
+    }
+    frame.bytes_mut().copy_from_slice(bytes);
+    Some(frame)
+}
