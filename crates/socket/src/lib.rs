@@ -27,6 +27,7 @@ pub mod checksum;
 pub mod cubic;
 pub mod datagram;
 pub mod fairness;
+pub mod ip;
 pub mod lists;
 pub mod packet;
 pub mod packet_buffer;

@@ -5,7 +5,7 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::metric::Usage;
-use rayos_base::network_port::{ChecksumStatus, Frame};
+use rayos_base::network_port::{ChecksumStatus, Frame, Offload};
 
 /// The owner of a buffer's memory.
 #[derive(Debug)]
@@ -154,4 +154,10 @@ impl PacketPools {
         }
         None
     }
+}
+
+/// A frame for a VM, together with the offload work that has not been done on it yet.
+pub struct VmFrame {
+    pub bytes: Vec<u8>,
+    pub offload: Offload,
 }

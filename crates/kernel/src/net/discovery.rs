@@ -1,6 +1,5 @@
 //! Neighbour discovery: hosts and routers on a link (RFC 4861).
 
-use super::ip::IpHeader;
 use super::neighbours::NeighbourClaim;
 use super::routers::{RouterAdvertisement, link_layer_address, visit_options};
 use super::rx::{Ingress, Rx};
@@ -9,6 +8,7 @@ use core::net::{IpAddr, Ipv6Addr};
 use rayos_socket::address::{
     ALL_NODES, ALL_ROUTERS, is_link_local, multicast_mac, solicited_node_group,
 };
+use rayos_socket::ip::IpHeader;
 use rayos_socket::packet::protocol;
 use rayos_tcp::segment::SendError;
 use smoltcp::phy::ChecksumCapabilities;

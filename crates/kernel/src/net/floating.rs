@@ -7,7 +7,6 @@
 
 use super::counters::DropReason;
 use super::interface::LOOPBACK;
-use super::ip::IpHeader;
 use super::network::Network;
 use super::rx::{Ingress, Rx};
 use super::stack::ETHERNET_HEADER_BYTES;
@@ -18,6 +17,7 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::sorted::SortedMap;
 use rayos_base::tenant::Tenant;
+use rayos_socket::ip::IpHeader;
 use rayos_socket::packet::protocol;
 
 const HELD_BYTES_MAX: usize = 128 << 10;

@@ -1,6 +1,5 @@
 //! ICMP and ICMPv6: echo, and sending and receiving errors.
 
-use super::ip::IpHeader;
 use super::ping::EchoRequest;
 use super::rx::{Ingress, Rx};
 use super::transport;
@@ -8,6 +7,7 @@ use super::tx::{Hop, IpParameters, Tx, TxPath, Unreachable};
 use core::net::IpAddr;
 use rayos_base::tenant::Tenant;
 use rayos_socket::address::is_valid_source;
+use rayos_socket::ip::IpHeader;
 use rayos_socket::packet::{Endpoint, QuotedPacket, protocol};
 use rayos_tcp::Flow;
 use rayos_tcp::segment::SendError;

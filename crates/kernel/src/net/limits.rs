@@ -34,8 +34,6 @@ limits! {
     DATAGRAM_BYTES_MAX = 16 * 1024;
     /// Gaps in a datagram that is being reassembled.
     REASSEMBLY_PIECES_MAX = 16;
-    /// Extension headers accepted in one IPv6 packet.
-    EXTENSION_HEADERS_MAX = 8;
     /// ICMP errors sent per second (RFC 1812, RFC 4443).
     ICMP_ERRORS_PER_S = 100;
     /// UDP sockets: 24 for the kernel's services, 32 for load balancers, and one for each of their flows.

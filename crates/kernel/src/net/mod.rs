@@ -26,7 +26,6 @@ mod floating;
 pub(crate) mod frame_port;
 mod icmp;
 pub(crate) mod interface;
-pub mod ip;
 pub(crate) mod limits;
 pub mod mdns;
 pub(crate) mod neighbours;

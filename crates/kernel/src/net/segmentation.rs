@@ -4,7 +4,6 @@
 //! acknowledged it.
 
 use super::counters::DropReason;
-use super::ip::OutgoingIpHeader;
 use super::network::Nics;
 use super::stack::ETHERNET_HEADER_BYTES;
 use super::transport;
@@ -16,6 +15,7 @@ use rayos_base::network_port::{Frame, NicInfo, Offload};
 use rayos_base::tenant::Tenant;
 use rayos_drivers::limits::NETWORK_PORTS_MAX;
 use rayos_socket::checksum::InternetChecksum;
+use rayos_socket::ip::OutgoingIpHeader;
 use rayos_socket::packet::protocol;
 use rayos_tcp::Tcp;
 use rayos_tcp::limits::TCP_CHUNK_BYTES;
@@ -99,8 +99,8 @@ impl SegmentSink for Tx<'_> {
 
 const fn ip_header_bytes(path: &TxPath) -> usize {
     match path.destination {
-        IpAddr::V4(_) => super::ip::IPV4_HEADER_BYTES,
-        IpAddr::V6(_) => super::ip::IPV6_HEADER_BYTES,
+        IpAddr::V4(_) => rayos_socket::ip::IPV4_HEADER_BYTES,
+        IpAddr::V6(_) => rayos_socket::ip::IPV6_HEADER_BYTES,
     }
 }
 

@@ -29,6 +29,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         crate::net::limits::LIMITS,
         rayos_tcp::limits::LIMITS,
         rayos_dhcp::limits::LIMITS,
+        rayos_socket::ip::LIMITS,
         rayos_firewall::limits::LIMITS,
         super::fabric::LIMITS,
         super::vm_nics::LIMITS,

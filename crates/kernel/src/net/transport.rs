@@ -1,11 +1,11 @@
 //! Transport headers: ports, flags, ICMP types and checksums.
 
 use super::icmp::word;
-use super::ip::IpHeader;
 use core::net::IpAddr;
 use rayos_base::network_port::Offload;
 use rayos_base::tenant::Tenant;
 use rayos_socket::checksum::InternetChecksum;
+use rayos_socket::ip::IpHeader;
 use rayos_socket::packet::{Direction, Endpoint, PacketInfo, QuotedPacket, protocol};
 use smoltcp::wire::{Icmpv4Message, Icmpv6Message, Ipv4Packet, Ipv6Packet, TcpPacket, UdpPacket};
 

@@ -11,7 +11,7 @@ use rayos_base::metric::Usage;
 use rayos_base::network_port::{ChecksumStatus, Frame, NetworkPort, Offload};
 use rayos_base::time::Instant;
 use rayos_drivers::limits::NETWORK_PORTS_MAX;
-use rayos_socket::packet_buffer::PacketBuffer;
+use rayos_socket::packet_buffer::{PacketBuffer, VmFrame};
 use smoltcp::wire::{EthernetAddress, EthernetFrame};
 
 limits! {
@@ -23,12 +23,6 @@ limits! {
 
 /// The maximum number of bytes in a VM's receive queue. A single coalesced segment can take 64 KiB.
 pub(crate) const VM_QUEUE_BYTES_MAX: usize = 1 << 20;
-
-/// A frame for a VM, together with the offload work that has not been done on it yet.
-pub struct VmFrame {
-    pub bytes: Vec<u8>,
-    pub offload: Offload,
-}
 
 struct VmNic {
     port: usize,

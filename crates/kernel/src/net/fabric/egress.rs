@@ -12,10 +12,10 @@ use super::queues::{Dequeued, QUEUE_MARKS};
 use super::switch::{PortKind, PortPeer};
 use super::tunnel::ALL_PEERS;
 use super::{NIC_COUNT, PACKET_BUFFERS_MAX, POOL_OWNER, rewrite};
-use crate::net::ip::IPV6_HEADER_BYTES;
 use crate::net::{segmentation, transport};
 use rayos_base::network_port::Offload;
 use rayos_base::time::{Duration, Instant};
+use rayos_socket::ip::IPV6_HEADER_BYTES;
 use rayos_socket::packet::protocol::TCP;
 
 /// The maximum number of frames handed to a device at a time. Further frames wait in the scheduler's queues.

@@ -3,11 +3,11 @@
 use super::path::FabricDrop;
 use super::router::NatTuple;
 use super::switch::PortPeer;
-use crate::net::ip::IpHeader;
 use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use rayos_base::network_port::Frame;
 use rayos_firewall::SeededHash;
+use rayos_socket::ip::IpHeader;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 
 pub(super) const IPV4: u16 = 0x0800;

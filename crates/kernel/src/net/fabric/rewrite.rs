@@ -5,10 +5,10 @@ use super::headers::{
     VLAN_TAG, be16_at,
 };
 use super::router::NatTuple;
-use crate::net::ip::{HOP_LIMIT, IPV4_HEADER_BYTES, OutgoingIpHeader};
 use core::net::SocketAddrV4;
 use rayos_base::network_port::{Frame, Offload};
 use rayos_socket::checksum::checksum;
+use rayos_socket::ip::{HOP_LIMIT, IPV4_HEADER_BYTES, OutgoingIpHeader};
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 
 /// The total size of the Ethernet, IPv4 and UDP headers.

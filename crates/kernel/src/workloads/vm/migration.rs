@@ -24,7 +24,6 @@ use super::vcpu::SLICE;
 use super::zones::parse_rules;
 use super::{Guests, scheduled};
 use crate::cluster::Cluster;
-use crate::net::vm_nics::VmFrame;
 use crate::storage::volume_client::{
     self, CHUNK_BLOCKS, SizedVolume, VolumeTransfer, VolumeTransferResult, WRITE,
 };
@@ -44,6 +43,7 @@ use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::bulk::{BulkService, BulkStreamId, BulkStreams};
 use rayos_platform::memory::guest::{PAGE_BYTES, PageBatch};
+use rayos_socket::packet_buffer::VmFrame;
 use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeError, VolumeName, VolumeOwner};
 
 const ROUNDS_MAX: u64 = 20;

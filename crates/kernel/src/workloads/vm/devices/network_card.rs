@@ -12,7 +12,6 @@ use super::{VmAccount, VmDenial, VmDeviceKind};
 use crate::handlers::Operation;
 use crate::net::frame_port::remote_port;
 use crate::net::network::Network;
-use crate::net::vm_nics::VmFrame;
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::machine::VmBoard;
 use crate::workloads::vm::settings::VmSettings;
@@ -26,6 +25,7 @@ use rayos_firewall::{PacketTuple, Rule, Verdict};
 use rayos_platform::memory::guest::GuestMemory;
 use rayos_socket::packet::Direction;
 use rayos_socket::packet::protocol::{TCP, UDP};
+use rayos_socket::packet_buffer::VmFrame;
 use serde::{Deserialize, Serialize};
 
 const HOST_TSO: u64 = 1 | 1 << 11 | 1 << 12;

@@ -2,11 +2,11 @@
 //!
 //! Offsets come from the packet's own headers, never from the guest's virtio header.
 
-use crate::net::ip::IpHeader;
 use alloc::vec::Vec;
 use core::net::Ipv4Addr;
 use rayos_base::network_port::Offload;
 use rayos_socket::checksum::{InternetChecksum, checksum};
+use rayos_socket::ip::IpHeader;
 use rayos_socket::packet::protocol::{TCP, UDP};
 
 pub(super) const ETHERNET_BYTES: usize = 14;

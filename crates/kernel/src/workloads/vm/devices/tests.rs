@@ -4,11 +4,11 @@ use super::disk_request::RequestPart;
 use super::network_card::GuestFilter;
 use super::packet::PacketLayout;
 use super::*;
-use crate::net::vm_nics::VmFrame;
 use rayos_base::network_port::Offload;
 use rayos_base::prng::Prng;
 use rayos_firewall::parser::parse_rule;
 use rayos_socket::packet::Direction;
+use rayos_socket::packet_buffer::VmFrame;
 use smoltcp::wire::{Ipv4Packet, TcpPacket};
 use std::vec::Vec;
 

@@ -1,12 +1,16 @@
 //! Parses and emits IPv4 and IPv6 headers in a common representation.
 
-use crate::net::limits::EXTENSION_HEADERS_MAX;
+use crate::checksum::checksum;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use rayos_socket::checksum::checksum;
 use smoltcp::wire::{
     IpProtocol, Ipv4Packet, Ipv6ExtHeader, Ipv6FragmentHeader, Ipv6OptionFailureType,
     Ipv6OptionsIterator, Ipv6Packet,
 };
+
+limits! {
+    /// Extension headers accepted in one IPv6 packet.
+    EXTENSION_HEADERS_MAX = 8;
+}
 
 pub const IPV4_HEADER_BYTES: usize = 20;
 pub const IPV6_HEADER_BYTES: usize = 40;
@@ -67,6 +71,7 @@ pub enum IpError {
 
 impl IpHeader {
     /// Parses either IP version; link-layer padding after the packet is excluded.
+    #[inline]
     pub fn parse(bytes: &[u8]) -> Result<Self, IpError> {
         match bytes.first().map(|first| first >> 4) {
             Some(4) => parse_ipv4(bytes),
@@ -260,6 +265,7 @@ pub struct OutgoingIpHeader {
 }
 
 impl OutgoingIpHeader {
+    #[inline]
     pub const fn header_len(&self) -> usize {
         match self.destination {
             IpAddr::V4(_) => IPV4_HEADER_BYTES,
@@ -269,6 +275,7 @@ impl OutgoingIpHeader {
     }
 
     /// Writes the header at the start of `buffer`, which must be large enough.
+    #[inline]
     pub fn emit(&self, buffer: &mut [u8]) {
         match (self.source, self.destination) {
             (IpAddr::V4(source), IpAddr::V4(destination)) => {
