@@ -3,21 +3,16 @@
 use crate::{Harness, accepted, messages, padded};
 use rayos_base::time::Instant;
 use rayos_base::virtual_processor::VcpuState;
-use rayos_kernel::workloads::vm::apic::Apic;
-use rayos_kernel::workloads::vm::devices::VmDevices;
-use rayos_kernel::workloads::vm::devices::disk_request::RequestPart;
-use rayos_kernel::workloads::vm::devices::gpu::GuestGpu;
-use rayos_kernel::workloads::vm::devices::virtio::GuestTransport;
-use rayos_kernel::workloads::vm::firmware::GuestFwCfg;
-use rayos_kernel::workloads::vm::image::format::ImageMap;
-use rayos_kernel::workloads::vm::io_apic::IoApic;
-use rayos_kernel::workloads::vm::pit::GuestPit;
 use rayos_kernel::workloads::vm::records::{VmManifest, VmRecordBuffer};
-use rayos_kernel::workloads::vm::serial::GuestUart;
-use rayos_kernel::workloads::vm::settings::VmSettings;
 use rayos_platform::memory::guest::GuestMemory;
+use rayos_vmm::devices::disk_request::RequestPart;
+use rayos_vmm::devices::gpu::GuestGpu;
+use rayos_vmm::devices::virtio::GuestTransport;
+use rayos_vmm::devices::{VmDeviceKind, VmDevices};
+use rayos_vmm::image::ImageMap;
+use rayos_vmm::{Apic, GuestFwCfg, GuestPit, GuestUart, IoApic};
 use rayos_volumes::limits::VOLUME_REQUEST_BLOCKS_MAX;
-use rayos_volumes::{BLOCK_BYTES, VolumeId, VolumeOperation};
+use rayos_volumes::{BLOCK_BYTES, VolumeOperation};
 use rayos_wasi::{HostCall, IMPORTS, WasiArguments, WasiConfig, WasiContext};
 use std::hint::black_box;
 
@@ -72,7 +67,15 @@ fn writes<'a>(messages: impl Iterator<Item = &'a [u8]>) -> impl Iterator<Item = 
 
 /// The first message is the guest's memory. Returns `Some` if the guest's network card sends a frame.
 fn virtio(input: &[u8]) -> Option<()> {
-    let mut devices = VmDevices::new(&VmSettings::parse("vm", &["kernel=k", "net=eth0"]).ok()?);
+    let mut devices = VmDevices::new(
+        &[
+            VmDeviceKind::Network,
+            VmDeviceKind::Console,
+            VmDeviceKind::Entropy,
+            VmDeviceKind::Balloon,
+        ],
+        None,
+    );
     let (mut messages, mut memory) = (messages(input), GuestMemory::new(2 << 20).ok()?);
     memory.write(0, messages.next()?)?;
     let mut has_sent = false;
@@ -104,14 +107,12 @@ fn vm_disk(input: &[u8]) -> Option<()> {
         let mut parts = RequestPart::split(chain, 0, 64, &mut transport, &mut memory);
         while let Some(part) = parts.pop() {
             assert!(!parts.iter().any(|it| it.conflicts_with(&part)));
-            let transfer = part.next_transfer(VolumeId::default());
-            let (block, blocks) = (transfer.block as usize, transfer.blocks as usize);
-            assert!(
-                blocks <= VOLUME_REQUEST_BLOCKS_MAX
-                    || transfer.operation == VolumeOperation::Discard
-            );
+            let operation = part.next_operation();
+            let block = part.blocks().start as usize;
+            let blocks = part.blocks().count();
+            assert!(blocks <= VOLUME_REQUEST_BLOCKS_MAX || operation == VolumeOperation::Discard);
             let data = &mut disk[block * BLOCK_BYTES..][..blocks * BLOCK_BYTES];
-            if let VolumeOperation::Write { .. } = transfer.operation {
+            if let VolumeOperation::Write { .. } = operation {
                 part.fill(&memory, data);
             }
             parts.extend(part.on_transferred(Some(&*data), &mut transport, &mut memory));

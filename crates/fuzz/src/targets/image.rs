@@ -7,11 +7,10 @@ use rayos_kernel::workloads::containers::linux::image::ImageProcess;
 use rayos_kernel::workloads::containers::program::Program;
 use rayos_kernel::workloads::containers::pull;
 use rayos_kernel::workloads::containers::sizing::ProgramShape;
-use rayos_kernel::workloads::vm::devices::vsock::Vsock;
-use rayos_kernel::workloads::vm::linux::LinuxLoader;
-use rayos_kernel::workloads::vm::mmio;
 use rayos_oci::{Event, UnixUser, answer_query};
 use rayos_platform::memory::guest::GuestMemory;
+use rayos_vmm::devices::vsock::Vsock;
+use rayos_vmm::{LinuxLoader, mmio};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("wasm", |it| accepted(Program::validate(it, 16 << 20))),

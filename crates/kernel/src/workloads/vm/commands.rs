@@ -1,12 +1,10 @@
 //! `vm`: manages and inspects virtual machines.
 
-use super::devices::VmDeviceKind;
 use super::guest::{
     Guest, GuestPhase, SHUTDOWN_TIMEOUT, SLOW_POLL, VmClaim, VmLaunch, poll_guests,
 };
 use super::resources::VmConfig;
 use super::settings::{OPTIONS, VmSettings, parse_size};
-use super::vcpu::EXIT_REASONS;
 use super::zones::NAME_TAKEN;
 use super::{Guests, image, migration, snapshots};
 use crate::subsystem::*;
@@ -24,6 +22,8 @@ use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
 use rayos_config::Configuration;
 use rayos_platform::memory::guest::PAGE_BYTES;
+use rayos_vmm::EXIT_REASONS;
+use rayos_vmm::devices::VmDeviceKind;
 
 /// Command timeout. It is long enough to read two large files from a slow disk.
 const TIMEOUT: Duration = Duration::from_secs(120);

@@ -2,14 +2,11 @@
 //!
 //! Invariant: one command at a time may claim a VM. Dropping the claim, as on Ctrl-C, resumes the VM.
 
-use super::devices::network_card::GuestLink;
-use super::firmware::BiosLoader;
-use super::linux::{self, LinuxLoader};
-use super::machine::{VmBoard, VmParts};
+use super::Guests;
+use super::bios::BiosLoader;
+use super::devices::link::GuestLink;
 use super::running::{ClaimMode, RunningVm, VmStatistics};
 use super::settings::VmSettings;
-use super::vcpu::SliceOutcome;
-use super::{Guests, acpi};
 use crate::storage::Storage;
 use crate::storage::commands::files::{file_request, is_storage_ready};
 use crate::storage::volume_client::{
@@ -33,8 +30,11 @@ use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
+use rayos_base::wall_time::WallTime;
 use rayos_fat::files::{FileAction, FileError, FileOwner};
 use rayos_platform::memory::guest::{GuestMemory, PageBatch};
+use rayos_vmm::devices::VmDevices;
+use rayos_vmm::{LinuxLoader, SliceOutcome, Vcpu, VmBoard, VmParts};
 use rayos_volumes::{VolumeChange, VolumeOperation, VolumeOwner};
 
 pub(super) const MACHINE_OFF: &str = "the machine is off; see vm start";
@@ -230,6 +230,24 @@ impl Guest {
     }
 }
 
+/// Creates the vCPUs and the devices that `settings` asks for.
+pub(super) fn assemble(
+    cx: &mut KernelContext,
+    settings: &VmSettings,
+    mut memory: GuestMemory,
+) -> Result<VmParts, &'static str> {
+    let shares_core = cx.cpu().cores_present == 1;
+    let mut processors = Vec::new();
+    for index in 0..settings.processors {
+        let mut processor = Vcpu::new(index, cx.machine.virtual_processor(&mut memory)?);
+        processor.shares_core = shares_core;
+        processors.push(processor);
+    }
+    let devices = VmDevices::new(&settings.devices(), settings.display);
+    let started_ns = cx.clock.at(cx.now()).map_or(0, WallTime::as_nanos);
+    Ok(VmParts::new(memory, processors, devices, started_ns))
+}
+
 pub(super) struct VmLaunch {
     by: Subject,
     reply: Option<Sender<Result<(), Failure>>>,
@@ -268,7 +286,7 @@ impl VmLaunch {
     ) -> Result<Option<(VmParts, Digest)>, Failure> {
         let mut parts = match self.parts.take() {
             Some(parts) => parts,
-            None => VmParts::new(cx, settings, GuestMemory::new(settings.memory_bytes)?)?,
+            None => assemble(cx, settings, GuestMemory::new(settings.memory_bytes)?)?,
         };
         if settings.kernel.is_empty() && is_storage_ready(cx) {
             let bios = self.bios.get_or_insert_with(|| BiosLoader::start(cx));
@@ -280,17 +298,8 @@ impl VmLaunch {
             self.parts = Some(parts);
             return Ok(None);
         }
-        let tables = acpi::tables(
-            linux::ACPI_TABLES_ADDRESS as u64,
-            settings.processors,
-            &settings.devices(),
-        );
-        self.loader.finish(
-            memory,
-            parts.processors[0].inner.state(),
-            &tables,
-            &settings.command_line,
-        )?;
+        self.loader
+            .prepare_boot(&mut parts, &settings.devices(), &settings.command_line)?;
         self.hasher.update(settings.command_line.as_bytes());
         Ok(Some((parts, core::mem::take(&mut self.hasher).finish())))
     }
@@ -349,7 +358,7 @@ impl Guests {
         let memory = GuestMemory::new(settings.memory_bytes)?;
         self.check_may_start(cx, &memory)?;
         self.copies.push(memory.retired_pages().clone());
-        Ok(VmParts::new(cx, settings, memory)?)
+        Ok(assemble(cx, settings, memory)?)
     }
 
     pub(super) fn next_abandoned(&self, cx: &KernelContext) -> Option<usize> {

@@ -9,18 +9,16 @@
 //! the destination cannot know whether the source has released the VM, so the VM stays there, paused.
 
 use super::commands::name_argument;
-use super::devices::network_card::{FRAMES_MAX, GuestLink};
+use super::devices::link::GuestLink;
 use super::guest::{
     COPY_TIMEOUT, SLOW_POLL, VmClaim, change_volumes, next_tick, poll_guests, read_chunk,
     with_guests,
 };
-use super::machine::{STATE_DAMAGED, VmParts};
 use super::records::{
     EMPTY_PAGE, PAGES_PER_TICK, VmManifest, VmRecord, VmRecordBuffer, VmRecordKind,
 };
 use super::resources::VmConfig;
 use super::settings::VmSettings;
-use super::vcpu::SLICE;
 use super::zones::parse_rules;
 use super::{Guests, scheduled};
 use crate::cluster::Cluster;
@@ -44,6 +42,8 @@ use rayos_base::time::{Duration, Instant};
 use rayos_peer::bulk::{BulkService, BulkStreamId, BulkStreams};
 use rayos_platform::memory::guest::{PAGE_BYTES, PageBatch};
 use rayos_socket::packet_buffer::VmFrame;
+use rayos_vmm::devices::network_card::FRAMES_MAX;
+use rayos_vmm::{SLICE, STATE_DAMAGED, VmParts};
 use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeError, VolumeName, VolumeOwner};
 
 const ROUNDS_MAX: u64 = 20;

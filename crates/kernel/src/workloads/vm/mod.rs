@@ -4,38 +4,26 @@
 //!
 //! Limits: those below; guest memory is limited by the node's free memory.
 
-mod acpi;
-pub mod apic;
-mod clock;
+mod bios;
 mod commands;
-mod cpuid;
-pub mod devices;
-pub mod firmware;
+mod devices;
 mod guest;
-pub mod image;
-pub mod io_apic;
+mod image;
 mod legacy;
-pub mod linux;
-mod machine;
 mod migration;
-pub mod mmio;
-pub mod pit;
 pub mod records;
 mod resources;
 mod running;
 pub mod sandbox;
 pub(crate) mod scheduled;
 mod screen;
-pub mod serial;
 pub mod settings;
 mod shutdown;
 mod snapshots;
-mod vcpu;
 mod zones;
 
 use self::devices::disk::GuestDisk;
 use self::guest::{AfterStop, Guest, GuestPhase};
-use self::machine::VmParts;
 use self::running::RunningVm;
 use self::screen::VmScreen;
 use self::settings::VmSettings;
@@ -65,7 +53,8 @@ use rayos_base::time::Instant;
 use rayos_peer::bulk::BulkStreamId;
 use rayos_platform::memory::guest::{GuestMemory, METADATA_DIVISOR, RetiredPages};
 use rayos_platform::memory::sweep::{SweepMode, SweepProgress};
-use vcpu::SliceOutcome;
+use rayos_vmm::devices::DISKS;
+use rayos_vmm::{SliceOutcome, VmParts};
 
 /// The saved list whose only item holds the names of the machines that start at boot.
 const MACHINES_ON_LIST: &str = "machines on";
@@ -236,8 +225,8 @@ impl Guests {
         settings: &VmSettings,
     ) -> Result<Vec<GuestDisk>, Failure> {
         let (mut disks, count) = (Vec::new(), settings.disk_count());
-        if count > devices::DISKS.len() {
-            return Err(format_args!("too many disks (at most {})", devices::DISKS.len()).into());
+        if count > DISKS.len() {
+            return Err(format_args!("too many disks (at most {})", DISKS.len()).into());
         }
         for name in settings.volumes() {
             let volume = volume_client::find(cx, settings.owner_of(disks.len()), name)?;

@@ -2,13 +2,13 @@
 //!
 //! A record consists of its kind (1 byte), a number (8), a length (4) and the payload.
 
-use super::machine::STATE_DAMAGED;
 use super::resources::VmConfig;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_config::{Configuration, Resource};
 use rayos_platform::memory::guest::PAGE_BYTES;
+use rayos_vmm::STATE_DAMAGED;
 use serde::{Deserialize, Serialize};
 
 /// The format version. Change it whenever a saved structure changes.

@@ -2,15 +2,11 @@
 
 use super::devices::console::GuestConsole;
 use super::devices::disk::{self, GuestDisk};
-use super::devices::gpu::GpuResourceQuota;
+use super::devices::gpu_quota::GpuResourceQuota;
 use super::devices::keyboard::KeyQueue;
-use super::devices::network_card::{GuestFilterStats, GuestLink};
-use super::devices::virtio::RequestCounts;
-use super::devices::vsock::Vsock;
-use super::devices::{self, VmAccount, entropy};
-use super::machine::{VirtualMachine, VmParts};
+use super::devices::link::GuestLink;
+use super::devices::{VmAccount, entropy};
 use super::settings::VmSettings;
-use super::vcpu::{ExitCounts, SLICE, SliceOutcome, Vcpu};
 use super::zones::{VmPolicy, ZoneSubscription};
 use crate::handlers::Resource;
 use crate::net::network::Network;
@@ -30,6 +26,11 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::virtual_processor::Doorbell;
+use rayos_vmm::devices::network_card::GuestFilterStats;
+use rayos_vmm::devices::virtio::RequestCounts;
+use rayos_vmm::devices::vsock::Vsock;
+use rayos_vmm::devices::{DEVICE_COUNT, VmDeviceKind, VmDevices};
+use rayos_vmm::{ExitCounts, SLICE, SliceOutcome, Vcpu, VirtualMachine, VmParts};
 
 /// The maximum number of slices that one job runs while no other work needs the core.
 const SLICES_MAX: u32 = 20;
@@ -47,7 +48,7 @@ pub(super) struct VmStatistics {
     pub exits: ExitCounts,
     pub used_bytes: usize,
     pub reserved_bytes: usize,
-    pub devices: [RequestCounts; devices::DEVICE_COUNT],
+    pub devices: [RequestCounts; DEVICE_COUNT],
     pub filter: GuestFilterStats,
 }
 
@@ -286,7 +287,7 @@ impl RunningVm {
             return;
         };
         let (board, account) = (&mut *guard, &mut self.account);
-        let requests = |devices: &devices::VmDevices| {
+        let requests = |devices: &VmDevices| {
             devices
                 .transports
                 .iter()
@@ -315,7 +316,11 @@ impl RunningVm {
             entropy::serve(cx, account, board);
         }
         if let Some(vsock) = &self.vsock {
-            vsock.serve(cx, account, board);
+            let transport = board.chipset.devices.transport(VmDeviceKind::Vsock);
+            let has_more = vsock.serve(transport, &mut board.memory);
+            if has_more {
+                account.retry_soon(cx);
+            }
         }
         board.deliver_interrupts(None);
         let devices = &board.chipset.devices;

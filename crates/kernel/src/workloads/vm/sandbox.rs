@@ -3,13 +3,10 @@
 //! Invariant: dropping a [`Sandbox`] kills its machine and deletes its root disk. Root disks that a power cut has left
 //! are deleted when the next sandbox starts or ends.
 
-use super::devices::vsock::Vsock;
-use super::guest::{COPY_TIMEOUT, GuestPhase, change_volumes, next_tick, with_guests};
-use super::linux::{self, LinuxLoader};
-use super::machine::VmParts;
+use super::Guests;
+use super::guest::{COPY_TIMEOUT, GuestPhase, assemble, change_volumes, next_tick, with_guests};
 use super::settings::VmSettings;
 use super::zones::VmPolicy;
-use super::{Guests, acpi};
 use crate::handlers::Resource;
 use crate::storage::commands::files::stream_with_size;
 use crate::storage::{Storage, volume_client};
@@ -27,6 +24,8 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_oci::RUNTIME_SIGNATURE;
 use rayos_platform::memory::guest::{GuestMemory, PAGE_BYTES};
+use rayos_vmm::devices::vsock::Vsock;
+use rayos_vmm::{LinuxLoader, VmParts};
 use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
 
 /// Whatever a machine with one small container does not need is off, to save time and memory.
@@ -165,7 +164,7 @@ async fn load(
     runtime: &(String, Digest),
 ) -> Result<VmParts, Failure> {
     let mut parts =
-        cx.with(|cx, _| VmParts::new(cx, settings, GuestMemory::new(settings.memory_bytes)?))?;
+        cx.with(|cx, _| assemble(cx, settings, GuestMemory::new(settings.memory_bytes)?))?;
     let (mut loader, mut kernel_bytes) = (LinuxLoader::default(), None);
     let memory = &mut parts.board.memory;
     read_runtime(cx, runtime, |mut chunk| {
@@ -187,17 +186,7 @@ async fn load(
         Ok(())
     })
     .await?;
-    let tables = acpi::tables(
-        linux::ACPI_TABLES_ADDRESS as u64,
-        settings.processors,
-        &settings.devices(),
-    );
-    loader.finish(
-        memory,
-        parts.processors[0].inner.state(),
-        &tables,
-        COMMAND_LINE,
-    )?;
+    loader.prepare_boot(&mut parts, &settings.devices(), COMMAND_LINE)?;
     Ok(parts)
 }
 

@@ -3,7 +3,6 @@
 use super::guest::{COPY_TIMEOUT, GuestPhase, VmLaunch};
 use super::migration::{MigrationStats, OutgoingMigration};
 use super::settings::VmSettings;
-use super::vcpu::SliceOutcome;
 use super::{Guest, Guests};
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::container::StdoutBuffer;
@@ -12,6 +11,7 @@ use rayos_base::failure::Failure;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
+use rayos_vmm::SliceOutcome;
 
 /// Option that marks a migrating VM as managed by the scheduler.
 pub(super) const SCHEDULED_OPTION: &str = "scheduled";

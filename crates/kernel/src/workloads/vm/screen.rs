@@ -1,6 +1,5 @@
 //! Shows a VM's screen on the node's display, and forwards keys to it.
 
-use super::devices::gpu::PIXEL_BYTES;
 use super::guest::Guest;
 use super::running::RunningVm;
 use crate::subsystem::KernelContext;
@@ -8,6 +7,7 @@ use crate::workloads::name::Name;
 use core::ops::Range;
 use rayos_base::display::{Display, SWITCH_KEY};
 use rayos_base::time::{Duration, Instant};
+use rayos_vmm::devices::gpu::PIXEL_BYTES;
 
 /// The number of screen lines that are painted in one batch.
 const BATCH_LINES: usize = 64;

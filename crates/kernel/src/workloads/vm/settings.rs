@@ -1,9 +1,5 @@
 //! The settings of a VM, such as `mem=128M kernel=vmlinuz`.
 
-use super::devices::VmDeviceKind;
-use super::devices::disk_request::SECTOR_BYTES;
-use super::devices::gpu::SIDE_PIXELS_MAX;
-use super::linux::COMMAND_LINE_MAX;
 use crate::workloads::name::{self, NAME_BYTES_MAX, Name};
 use alloc::format;
 use alloc::string::String;
@@ -16,6 +12,10 @@ use rayos_base::quantity::Quantity;
 use rayos_base::sort::IndirectSort;
 use rayos_base::unit::Unit;
 use rayos_platform::memory::guest::{BYTES_MAX, PAGE_BYTES};
+use rayos_vmm::COMMAND_LINE_MAX;
+use rayos_vmm::devices::VmDeviceKind;
+use rayos_vmm::devices::disk_request::SECTOR_BYTES;
+use rayos_vmm::devices::gpu::SIDE_PIXELS_MAX;
 use rayos_volumes::{BLOCK_BYTES, VolumeOwner};
 
 const MEMORY_DEFAULT: usize = 128 << 20;

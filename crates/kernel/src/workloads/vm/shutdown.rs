@@ -2,12 +2,12 @@
 
 use super::Guests;
 use super::guest::SHUTDOWN_TIMEOUT;
-use super::vcpu::SliceOutcome;
 use crate::subsystem::KernelContext;
 use crate::workloads::name::Name;
 use alloc::vec::Vec;
 use rayos_base::log::Level;
 use rayos_base::time::{Duration, Instant};
+use rayos_vmm::SliceOutcome;
 
 /// The button is pressed repeatedly, because a guest that is still booting misses it.
 const PRESS_INTERVAL: Duration = Duration::from_secs(2);

@@ -5,7 +5,6 @@ use super::commands::name_argument;
 use super::guest::{
     COPY_TIMEOUT, VmClaim, change_volumes, next_tick, read_chunk, transfer, with_guests,
 };
-use super::machine::{STATE_DAMAGED, VmParts};
 use super::records::{
     EMPTY_PAGE, PAGES_PER_TICK, RECORD_BYTES_MAX, VmManifest, VmRecordBuffer, VmRecordKind,
 };
@@ -23,6 +22,7 @@ use rayos_base::options;
 use rayos_base::report::Report;
 use rayos_base::subject::{Subject, UserId};
 use rayos_base::time::Duration;
+use rayos_vmm::{STATE_DAMAGED, VmParts};
 use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
 
 /// Name of the disk snapshot that belongs to a VM snapshot or clone.

@@ -6,13 +6,13 @@ use crate::subsystem::{
 };
 use crate::workloads::containers::container::StdoutBuffer;
 use crate::workloads::containers::{Containers, command_task};
-use crate::workloads::vm::devices::vsock::VsockStream;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::console::Console;
 use rayos_oci::{Event, ExecIo, ExecSpec};
+use rayos_vmm::devices::vsock::VsockStream;
 
 pub(crate) fn run(cx: &KernelContext, name: &str, spec: ExecSpec) -> CommandResult {
     let (io, name) = (spec.io, String::from(name));

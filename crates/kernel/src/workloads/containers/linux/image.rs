@@ -15,7 +15,6 @@ use crate::workloads::containers::program::{
 use crate::workloads::containers::pull::{Blob, RegistryClient, RegistrySecret};
 use crate::workloads::containers::{ContainerSettings, Containers, docker};
 use crate::workloads::support_files;
-use crate::workloads::vm::devices::vsock::VsockStream;
 use crate::workloads::vm::sandbox::change_pool;
 use alloc::boxed::Box;
 use alloc::format;
@@ -27,6 +26,7 @@ use rayos_base::subject::{Subject, UserId};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_oci::{ContainerSpec, Event, HostRequest};
+use rayos_vmm::devices::vsock::VsockStream;
 use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
 use rayos_wasi::WasiContext;
 use serde::{Deserialize, Serialize};

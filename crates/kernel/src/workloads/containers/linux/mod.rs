@@ -14,7 +14,6 @@ use super::{ContainerSettings, ContainerTable, LOAD_TIMEOUT, volumes};
 use crate::storage::Storage;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::vm::Guests;
-use crate::workloads::vm::devices::vsock::VsockStream;
 use crate::workloads::vm::sandbox::{Sandbox, SandboxLimits, SandboxOptions, change_pool};
 use alloc::boxed::Box;
 use alloc::format;
@@ -29,6 +28,7 @@ use rayos_oci::{
     ContainerSpec, Event, ExecIo, ExecSpec, GuestRequest, HostRequest, PORT, VERSION, decode,
     encode,
 };
+use rayos_vmm::devices::vsock::VsockStream;
 use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeOwner};
 use serde::de::DeserializeOwned;
 

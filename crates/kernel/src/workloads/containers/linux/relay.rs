@@ -4,13 +4,13 @@
 
 use super::{Init, receive};
 use crate::subsystem::KernelContext;
-use crate::workloads::vm::devices::vsock::VsockStream;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
 use rayos_oci::{Event, GuestRequest, HostRequest, encode};
 use rayos_socket::packet::Endpoint;
+use rayos_vmm::devices::vsock::VsockStream;
 use rayos_wasi::{DialState, WasiConnection, WasiConnections, WasiStop};
 
 /// The most streams of the guest that have no connection slot.

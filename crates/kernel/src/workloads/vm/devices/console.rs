@@ -1,16 +1,17 @@
 //! One terminal for the serial line and virtio console (virtio 1.2, 5.3).
 
-use super::{BATCH_CHAINS, VmAccount, VmDeviceKind};
+use super::VmAccount;
 use crate::handlers::Operation;
 use crate::security::Security;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::container::StdoutBuffer;
-use crate::workloads::vm::machine::VmBoard;
 use alloc::string::String;
 use rayos_base::capability::{Capability, CapabilityRequest};
 use rayos_base::fixed::{Queue, Text};
 use rayos_base::limits::LINE_MAX;
 use rayos_base::subject::Subject;
+use rayos_vmm::VmBoard;
+use rayos_vmm::devices::{BATCH_CHAINS, VmDeviceKind};
 
 const RECEIVE: usize = 0;
 const SEND: usize = 1;

@@ -3,22 +3,24 @@
 //! Invariants: changes to one block run one after the other; a write completes only after the volume has completed it,
 //! so a later flush covers it.
 
-use super::disk_request::{self, RequestPart};
-use super::{AdmittedOperation, BATCH_CHAINS, DISKS, VmAccount, VmDenial, VmDevices};
+use super::{AdmittedOperation, VmAccount, VmDenial};
+use crate::handlers::Operation;
 use crate::handlers::limits::BLOCK_TENANT_REQUESTS_MAX;
 use crate::storage::Storage;
 use crate::storage::volume_client::{
-    CHUNK_BLOCKS, SizedVolume, VolumeChunk, VolumeClient, VolumeTransferResult,
+    CHUNK_BLOCKS, SizedVolume, VolumeChunk, VolumeClient, VolumeTransfer, VolumeTransferResult,
 };
 use crate::subsystem::KernelContext;
-use crate::workloads::vm::image::seed::SEED_BYTES;
-use crate::workloads::vm::machine::VmBoard;
 use crate::workloads::vm::settings::VmSettings;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
+use rayos_vmm::VmBoard;
+use rayos_vmm::devices::disk_request::{self, RequestPart};
+use rayos_vmm::devices::{BATCH_CHAINS, DISKS, VmDevices};
+use rayos_vmm::image::seed::SEED_BYTES;
 use rayos_volumes::{BLOCK_BYTES, VolumeError, VolumeOperation};
 
 /// The maximum number of transfers that a disk has in flight.
@@ -178,9 +180,10 @@ impl GuestDisk {
             if !client.has_capacity_for(cx, self.volume.id) {
                 return account.retry_soon(cx);
             }
-            match (!is_lost).then(|| account.admit(cx, part.charge())) {
+            match (!is_lost).then(|| account.admit(cx, charge(part))) {
                 Some(Ok(admitted)) => {
-                    let mut transfer = part.next_transfer(self.volume.id);
+                    let mut transfer =
+                        VolumeTransfer::new(self.volume.id, part.next_operation(), &part.blocks());
                     transfer.block += self.blocks.start;
                     let fill = |blocks: &mut [u8]| part.fill(&board.memory, blocks);
                     let completion = client.submit_with(priority, cx, transfer, fill);
@@ -247,5 +250,20 @@ impl GuestDisk {
             }
             submitted.is_some()
         });
+    }
+}
+
+/// What the machine's tenant is charged for a transfer.
+const fn charge(part: &RequestPart) -> Operation {
+    let (sector, sectors) = (part.sectors.start, part.sectors.end - part.sectors.start);
+    match part.operation {
+        VolumeOperation::Read => Operation::BlockRead { sector, sectors },
+        VolumeOperation::Write { .. } => Operation::BlockWrite { sector, sectors },
+        VolumeOperation::Flush => Operation::BlockFlush,
+        // It must stay within the tenant's space, but moves no data.
+        VolumeOperation::Discard => Operation::BlockWrite {
+            sector: part.sectors.end,
+            sectors: 0,
+        },
     }
 }

@@ -1,8 +1,9 @@
 //! The guest's entropy device (virtio 1.2, 5.4).
 
-use super::{BATCH_CHAINS, VmAccount, VmDeviceKind};
+use super::VmAccount;
 use crate::subsystem::KernelContext;
-use crate::workloads::vm::machine::VmBoard;
+use rayos_vmm::VmBoard;
+use rayos_vmm::devices::{BATCH_CHAINS, VmDeviceKind};
 
 pub(crate) fn serve(cx: &mut KernelContext, account: &mut VmAccount, board: &mut VmBoard) {
     let transport = board.chipset.devices.transport(VmDeviceKind::Entropy);

@@ -1,30 +1,15 @@
-//! The guest's keyboard (virtio 1.2, 5.8).
+//! Queues key events for the guest's keyboard.
 
-use super::{AdmittedOperation, BATCH_CHAINS, VmAccount, VmDeviceKind, bytes_of};
+use super::{AdmittedOperation, VmAccount};
 use crate::handlers::{InputKind, Operation};
 use crate::subsystem::KernelContext;
-use crate::workloads::vm::machine::VmBoard;
 use alloc::collections::VecDeque;
-use alloc::vec::Vec;
-use rayos_base::input::{InputEvent, event};
+use rayos_base::input::InputEvent;
+use rayos_vmm::VmBoard;
+use rayos_vmm::devices::{VmDeviceKind, keyboard};
 
 /// The maximum number of queued key events. It applies even if the tenant has no quota.
 const QUEUED_MAX: usize = 1024;
-
-/// Returns the contents of the configuration space for the `select` and `subsel` values that the driver has set.
-pub(crate) fn configuration(select: [u8; 2]) -> Vec<u8> {
-    const NAME: u8 = 1;
-    const EVENTS: u8 = 0x11;
-    const KEYS: u8 = 1;
-    const REPEATS: u8 = 0x14;
-    let data: &[u8] = match select {
-        [NAME, 0] => b"RayOS keyboard",
-        [EVENTS, KEYS] => &[0xff; 16],
-        [EVENTS, REPEATS] => &[0],
-        _ => &[],
-    };
-    [&select[..], &[data.len() as u8, 0, 0, 0, 0, 0], data].concat()
-}
 
 /// Key events waiting for a guest buffer.
 #[derive(Default)]
@@ -48,36 +33,15 @@ impl KeyQueue {
             chipset, memory, ..
         }: &mut VmBoard,
     ) {
-        const EVENTS: usize = 0;
-        const STATUS: usize = 1;
         let transport = chipset.devices.transport(VmDeviceKind::Keyboard);
-        for _ in 0..BATCH_CHAINS {
-            let Some(chain) = transport.pop_available(STATUS, memory) else {
-                break;
-            };
-            transport.complete(STATUS, memory, chain, &[]);
+        if keyboard::discard_status(transport, memory) {
             account.retry_soon(cx);
         }
-        while !self.0.is_empty()
-            && let Some(first) = transport.pop_available(EVENTS, memory)
-        {
-            let next = transport
-                .pop_available(EVENTS, memory)
-                .and_then(|second| Some((second, self.0.pop_front()?)));
-            let Some((second, (key, admitted))) = next else {
-                return transport.put_back(EVENTS, 1);
-            };
-            let words = [
-                u32::from(key.code) << 16 | u32::from(key.kind),
-                key.value as u32,
-            ];
-            transport.complete(EVENTS, memory, first, &bytes_of(&words));
-            transport.complete(
-                EVENTS,
-                memory,
-                second,
-                &bytes_of(&[event::EV_SYN.into(), 0]),
-            );
+        while let Some((key, admitted)) = self.0.pop_front() {
+            if !keyboard::maybe_send_key(transport, memory, &key) {
+                self.0.push_front((key, admitted));
+                return;
+            }
             account.release(cx, admitted);
         }
     }

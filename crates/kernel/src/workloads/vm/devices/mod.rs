@@ -1,231 +1,40 @@
-//! The guest's virtio devices, with their addresses and interrupts.
-//!
-//! The network card and the balloon run on the guest's core, within its time slice. The control loop serves the other
-//! devices and admits every operation on behalf of the VM's tenant.
+//! Connects a guest's devices to the node, and charges the VM's tenant.
 
-pub(crate) mod balloon;
 pub(crate) mod console;
 pub(crate) mod disk;
-pub mod disk_request;
 pub(crate) mod entropy;
-pub mod gpu;
+pub(crate) mod gpu_quota;
 pub(crate) mod keyboard;
-pub(crate) mod network_card;
-mod packet;
-pub mod virtio;
-pub mod vsock;
+pub(crate) mod link;
 
-use self::balloon::Balloon;
-use self::gpu::GuestGpu;
-use self::network_card::NetworkCard;
-use self::virtio::GuestTransport;
-use super::mmio::read_little_endian;
-use super::settings::VmSettings;
 use crate::handlers::Operation;
 use crate::subsystem::KernelContext;
 use rayos_base::capability::ConcurrencyTicket;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
-use rayos_platform::memory::guest::GuestMemory;
-use serde::{Deserialize, Serialize};
 
-/// Base address of the devices' consecutive register blocks.
-pub const BASE_ADDRESS: u64 = 0xfeb0_0000;
-pub const REGISTER_BLOCK_BYTES: u64 = 0x200;
-pub const DEVICE_COUNT: usize = VmDeviceKind::ALL.len();
-/// The devices that a machine has take consecutive pins, from this one.
-pub const FIRST_PIN: usize = 5;
-pub const DISKS: [VmDeviceKind; 5] = {
-    use VmDeviceKind::*;
-    [Disk, Disk1, Disk2, Disk3, Disk4]
-};
-const NOTIFY: u64 = 0x50;
-const STATUS: u64 = 0x70;
-const CONFIGURATION: u64 = 0x100;
-
-/// The maximum number of descriptor chains that the control loop serves from one queue in one tick.
-pub const BATCH_CHAINS: usize = 16;
 const BATCH_DELAY: Duration = Duration::from_millis(1);
 /// The minimum time that a VM waits after exceeding its quota. It is shorter than the time that a quota's burst covers.
 const THROTTLE_DELAY: Duration = Duration::from_millis(16);
 
-named_enum! {
-    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-    pub enum VmDeviceKind {
-        Network => "network",
-        Disk => "disk",
-        Console => "console",
-        Entropy => "entropy",
-        Balloon => "balloon",
-        Gpu => "gpu",
-        Keyboard => "keyboard",
-        Disk1 => "disk1",
-        Disk2 => "disk2",
-        Disk3 => "disk3",
-        Disk4 => "disk4",
-        Vsock => "vsock",
-    }
-}
-
-impl VmDeviceKind {
-    pub fn disk_index(self) -> Option<usize> {
-        DISKS.iter().position(|it| *it == self)
-    }
-
-    /// The virtio device ID and feature bits.
-    pub const fn id_and_features(self) -> (u32, u64) {
-        match self {
-            Self::Network => (1, network_card::FEATURES),
-            Self::Disk | Self::Disk1 | Self::Disk2 | Self::Disk3 | Self::Disk4 => {
-                (2, disk_request::FEATURES)
-            }
-            Self::Console => (3, 0),
-            Self::Entropy => (4, 0),
-            Self::Balloon => (5, balloon::FEATURES),
-            Self::Gpu => (16, 0),
-            Self::Keyboard => (18, 0),
-            Self::Vsock => (19, 0),
-        }
-    }
-}
-
-#[derive(Default, Serialize, Deserialize)]
-pub struct VmDevices {
-    pub transports: [GuestTransport; DEVICE_COUNT],
-    pub card: NetworkCard,
-    #[serde(skip)]
-    disk_configs: [[u32; 12]; DISKS.len()],
-    pub balloon: Balloon,
-    pub gpu: GuestGpu,
-    keyboard_select: [u8; 2],
-    /// Whether input goes to the virtio console instead of the serial line. Input goes to whichever of the two produced
-    /// the last output.
-    pub uses_console: bool,
-    /// Whether `process` has anything to do.
-    pub has_work: bool,
-    /// Whether the control loop has anything to serve.
-    pub needs_service: bool,
-}
-
-impl VmDevices {
-    pub fn new(settings: &VmSettings) -> Self {
-        let present = settings.devices();
-        Self {
-            transports: VmDeviceKind::ALL.map(|kind| {
-                let (number, features) = kind.id_and_features();
-                GuestTransport::new(if present.contains(&kind) { number } else { 0 }, features)
-            }),
-            gpu: GuestGpu::new(settings.display.unwrap_or_default()),
-            ..Self::default()
-        }
-    }
-
-    /// Returns whether these saved devices can replace the VM's current devices, `own`. They must match `own` and be
-    /// within their limits.
-    pub fn can_replace(&self, own: &Self) -> bool {
-        let mut pairs = self.transports.iter().zip(&own.transports);
-        pairs.all(|(one, other)| one.device_id == other.device_id) && self.gpu.can_replace(&own.gpu)
-    }
-
-    pub const fn transport(&mut self, kind: VmDeviceKind) -> &mut GuestTransport {
-        &mut self.transports[kind as usize]
-    }
-
-    pub fn read(&self, offset: u64) -> u64 {
-        let Some(kind) = VmDeviceKind::ALL.get((offset / REGISTER_BLOCK_BYTES) as usize) else {
-            return u64::MAX;
-        };
-        let Some(at) = (offset % REGISTER_BLOCK_BYTES).checked_sub(CONFIGURATION) else {
-            return self.transports[*kind as usize]
-                .read(offset % REGISTER_BLOCK_BYTES)
-                .into();
-        };
-        let of = |bytes: &[u8]| read_little_endian(bytes.get(at as usize..).unwrap_or_default());
-        match kind {
-            VmDeviceKind::Network => of(&self.card.mac),
-            VmDeviceKind::Balloon => {
-                of(&bytes_of(&[self.balloon.target_pages, self.balloon.pages]))
-            }
-            VmDeviceKind::Vsock => of(&vsock::GUEST_CID.to_le_bytes()),
-            VmDeviceKind::Gpu => of(&bytes_of(&gpu::CONFIGURATION)),
-            VmDeviceKind::Keyboard => of(&keyboard::configuration(self.keyboard_select)),
-            _ => kind
-                .disk_index()
-                .map_or(0, |it| of(&bytes_of(&self.disk_configs[it]))),
-        }
-    }
-
-    pub fn write(&mut self, offset: u64, value: u32) {
-        let kind = VmDeviceKind::ALL.get((offset / REGISTER_BLOCK_BYTES) as usize);
-        let Some(&kind) = kind.filter(|kind| self.transport(**kind).device_id != 0) else {
-            return;
-        };
-        self.transport(kind)
-            .write(offset % REGISTER_BLOCK_BYTES, value);
-        match (kind, offset % REGISTER_BLOCK_BYTES) {
-            (VmDeviceKind::Network | VmDeviceKind::Balloon, NOTIFY) => self.has_work = true,
-            (_, NOTIFY) => self.needs_service = true,
-            (VmDeviceKind::Gpu, STATUS) if value == 0 => {
-                (self.gpu, self.needs_service) = (GuestGpu::new(self.gpu.size), true)
-            }
-            (VmDeviceKind::Keyboard, at @ (0x100 | 0x101)) => {
-                self.keyboard_select[at as usize % 2] = value as u8
-            }
-            _ => {}
-        }
-    }
-
-    /// Does a bounded amount of the work that does not need the control loop.
-    pub fn process(&mut self, memory: &mut GuestMemory) {
-        if self.needs_service {
-            // Turn notifications off: the control loop is about to serve the disks and will see new requests.
-            for disk in DISKS {
-                self.transport(disk).set_notification(0, memory, false);
-            }
-        }
-        if self.has_work {
-            let before = (self.card.sent.len(), self.card.can_receive());
-            self.has_work = self
-                .card
-                .process(&mut self.transports[VmDeviceKind::Network as usize], memory)
-                | self
-                    .balloon
-                    .process_request(&mut self.transports[VmDeviceKind::Balloon as usize], memory);
-            self.needs_service |= before != (self.card.sent.len(), self.card.can_receive());
-        }
-    }
-}
-
-fn bytes_of(words: &[u32]) -> alloc::vec::Vec<u8> {
-    words.iter().flat_map(|word| word.to_le_bytes()).collect()
-}
-
-fn words_of(bytes: &[u8]) -> impl Iterator<Item = u32> {
-    bytes
-        .as_chunks()
-        .0
-        .iter()
-        .map(|word| u32::from_le_bytes(*word))
-}
-
-pub struct VmAccount {
+pub(crate) struct VmAccount {
     pub tenant: Tenant,
     /// When to serve the devices again, even without an event.
     pub retry_at: Option<Instant>,
 }
 
 /// An admitted operation. Long-lived operations must be released.
-pub struct AdmittedOperation(Operation, Option<ConcurrencyTicket>);
+pub(crate) struct AdmittedOperation(Operation, Option<ConcurrencyTicket>);
 
 #[derive(PartialEq, Eq)]
-pub enum VmDenial {
+pub(crate) enum VmDenial {
     /// The operation was throttled, and may be retried at `retry_at`.
     Throttled,
     Refused,
 }
 
 impl VmAccount {
-    pub fn admit(
+    pub(crate) fn admit(
         &mut self,
         cx: &mut KernelContext,
         operation: Operation,
@@ -233,7 +42,7 @@ impl VmAccount {
         self.admit_frame(cx, operation, || None)
     }
 
-    pub fn admit_frame(
+    pub(crate) fn admit_frame(
         &mut self,
         cx: &mut KernelContext,
         operation: Operation,
@@ -254,7 +63,7 @@ impl VmAccount {
         }
     }
 
-    pub fn release(
+    pub(crate) fn release(
         &self,
         cx: &mut KernelContext,
         AdmittedOperation(operation, ticket): AdmittedOperation,
@@ -263,14 +72,11 @@ impl VmAccount {
     }
 
     /// Schedules another batch for the remaining work.
-    pub fn retry_soon(&mut self, cx: &KernelContext) {
+    pub(crate) fn retry_soon(&mut self, cx: &KernelContext) {
         self.schedule_retry(cx.now() + BATCH_DELAY);
     }
 
-    pub fn schedule_retry(&mut self, at: Instant) {
+    pub(crate) fn schedule_retry(&mut self, at: Instant) {
         self.retry_at = Some(self.retry_at.map_or(at, |other| other.min(at)));
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -3,7 +3,6 @@
 //! qcow2 needs random access, so the image is first staged in a temporary volume. Its digest and its tables are checked
 //! there. It is unpacked to another one, which takes the place of the target once it is complete.
 
-use super::format::{HEADER_BYTES, IMAGE_BYTES_MAX, ImageExtent, ImageMap};
 use super::rollback::{ImportRollback, StagedVolume};
 use crate::clients::commands::{check_capability, invalid_argument};
 use crate::clients::download::{check_fetch, stream_url};
@@ -30,6 +29,7 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::report::{ByteCount, Report};
 use rayos_base::time::Duration;
 use rayos_http::Url;
+use rayos_vmm::image::{HEADER_BYTES, IMAGE_BYTES_MAX, ImageExtent, ImageMap};
 use rayos_volumes::{BLOCK_BYTES, VolumeName, VolumeOperation, VolumeOwner};
 
 const INFLATE: JobOptions = JobOptions::long_running(Duration::from_millis(10));

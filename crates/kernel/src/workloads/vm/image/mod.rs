@@ -1,17 +1,13 @@
 //! `vm create --image`: from a cloud image to a machine with SSH.
 
-pub mod format;
 pub(super) mod import;
 mod rollback;
-pub(super) mod seed;
 
 use self::import::{ChunkCursor, DiskImageSource, StagedImage};
 use self::rollback::ImportRollback;
-use self::seed::{KEYS_BYTES_MAX, SEED_BYTES, USER_DATA_BYTES_MAX};
 use super::Guests;
 use super::commands::{add_machine, launch, new_settings};
-use super::guest::{COPY_TIMEOUT, poll_guests};
-use super::machine::VmParts;
+use super::guest::{COPY_TIMEOUT, assemble, poll_guests};
 use super::settings::{VmSettings, parse_size};
 use crate::clients::NetClients;
 use crate::security::users::{is_public_key, is_url};
@@ -31,6 +27,8 @@ use rayos_base::report::ByteCount;
 use rayos_base::time::Duration;
 use rayos_http::{Fetch, FetchError, Url};
 use rayos_platform::memory::guest::GuestMemory;
+use rayos_vmm::image::IMAGE_BYTES_MAX;
+use rayos_vmm::image::seed::{self, KEYS_BYTES_MAX, SEED_BYTES, USER_DATA_BYTES_MAX};
 use rayos_volumes::VolumeOwner;
 
 const DISK_BYTES_DEFAULT: u64 = 8 << 30;
@@ -46,7 +44,7 @@ pub(super) const OPTIONS: &[OptionSpec<CloudImageOptions>] = choices! { it, word
     "--sha256 DIGEST" as "sha256=" "the digest that the image must have",
         "64 hexadecimal digits" => it.digest = Some(parse_hex(word, &mut Digest::default())?.try_into().ok()?);
     "--size SIZE" as "size=" "the size of the image's disk; by default at least 8G",
-        "a size up to 1024G" => it.disk_bytes = Some(parse_size(word).filter(|it| *it as u64 <= format::IMAGE_BYTES_MAX)? as u64);
+        "a size up to 1024G" => it.disk_bytes = Some(parse_size(word).filter(|it| *it as u64 <= IMAGE_BYTES_MAX)? as u64);
     "--ssh-key KEY|FILE" as "ssh-key=" "who may log in as the image's default user",
         "a public key or a file" => it.keys = word.into();
     "--user-data FILE" as "user-data=" "further configuration for cloud-init",
@@ -96,7 +94,7 @@ pub(super) fn create(call: &Call, kernel: &mut KernelContext) -> CommandResult {
             format_args!("volume {name} already exists; delete it or use another name").into(),
         );
     }
-    VmParts::new(kernel, &settings, GuestMemory::new(settings.memory_bytes)?)?;
+    assemble(kernel, &settings, GuestMemory::new(settings.memory_bytes)?)?;
     let (change, by) = (ConfigChange::by_caller(call, kernel), call.subject);
     let work = async move |cx: &mut TaskContext, rollback: &ImportRollback| {
         options.create_disk(cx, rollback, &settings, source).await?;

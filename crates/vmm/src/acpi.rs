@@ -176,7 +176,7 @@ fn device(name: &str, hardware_id: &dyn Aml, uid: u8, registers: &dyn Aml, pin: 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workloads::vm::mmio::read_little_endian;
+    use crate::mmio::read_little_endian;
 
     #[test]
     fn tables_are_linked_and_have_valid_checksums() {

@@ -9,21 +9,18 @@ use super::firmware::GuestFwCfg;
 use super::io_apic::IoApic;
 use super::pit::GuestPit;
 use super::serial::{self, GuestUart};
-use super::settings::VmSettings;
 use super::vcpu::Vcpu;
-use crate::subsystem::KernelContext;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use rayos_base::virtual_processor::{Doorbell, VcpuState};
-use rayos_base::wall_time::WallTime;
 use rayos_platform::memory::guest::GuestMemory;
 use rayos_platform::memory::guest::PAGE_BYTES;
 use rayos_platform::memory::sweep::{SweepMode, SweepProgress};
 use serde::{Deserialize, Serialize};
 use spin::{Mutex, MutexGuard};
 
-pub(super) const STATE_DAMAGED: &str = "the saved state of the machine is damaged";
+pub const STATE_DAMAGED: &str = "the saved state of the machine is damaged";
 
 pub struct VirtualMachine {
     pub board: Mutex<VmBoard>,
@@ -57,7 +54,7 @@ pub struct VmChipset {
 }
 
 /// A VM that is assembled but not yet running.
-pub(super) struct VmParts {
+pub struct VmParts {
     pub board: VmBoard,
     pub processors: Vec<Vcpu>,
 }
@@ -83,6 +80,7 @@ impl VirtualMachine {
 
     /// Tries to lock the board without spinning. The control loop must use this, because on a single core the lock's
     /// holder runs only while the loop sleeps.
+    #[inline]
     pub fn try_lock(&self) -> Option<MutexGuard<'_, VmBoard>> {
         self.is_contended.store(true, SeqCst);
         self.board
@@ -90,6 +88,7 @@ impl VirtualMachine {
             .inspect(|_| self.is_contended.store(false, SeqCst))
     }
 
+    #[inline]
     pub fn is_busy(&self) -> bool {
         self.is_contended.load(SeqCst)
     }
@@ -103,12 +102,7 @@ impl VirtualMachine {
 }
 
 impl VmBoard {
-    pub fn new(
-        memory: GuestMemory,
-        processors: &[Vcpu],
-        devices: VmDevices,
-        started_ns: u64,
-    ) -> Self {
+    fn new(memory: GuestMemory, processors: &[Vcpu], devices: VmDevices, started_ns: u64) -> Self {
         let mut apics: Vec<_> = processors.iter().map(|_| Apic::default()).collect();
         apics[0].activity = VcpuActivity::Runs;
         let hz = processors[0].inner.time().hz;
@@ -195,23 +189,17 @@ impl VmBoard {
 }
 
 impl VmParts {
-    pub(super) fn new(
-        cx: &mut KernelContext,
-        settings: &VmSettings,
-        mut memory: GuestMemory,
-    ) -> Result<Self, &'static str> {
-        let processors = (0..settings.processors)
-            .map(|index| Ok(Vcpu::new(index, cx.machine.virtual_processor(&mut memory)?)));
-        let mut processors: Vec<_> = processors.collect::<Result<_, &str>>()?;
-        let shares_core = cx.cpu().cores_present == 1;
-        processors
-            .iter_mut()
-            .for_each(|it| it.shares_core = shares_core);
-        let started_ns = cx.clock.at(cx.now()).map_or(0, WallTime::as_nanos);
-        let board = VmBoard::new(memory, &processors, VmDevices::new(settings), started_ns);
+    /// Assembles a machine whose TSC starts at 0. It needs at least one processor.
+    pub fn new(
+        memory: GuestMemory,
+        processors: Vec<Vcpu>,
+        devices: VmDevices,
+        started_ns: u64,
+    ) -> Self {
+        let board = VmBoard::new(memory, &processors, devices, started_ns);
         let mut parts = Self { board, processors };
         parts.set_tsc(0);
-        Ok(parts)
+        parts
     }
 
     fn set_tsc(&mut self, count: u64) {
@@ -222,7 +210,7 @@ impl VmParts {
     }
 
     /// Restores a saved state. The state is untrusted: a guest may have used the snapshot's volume as a disk.
-    pub(super) fn restore(&mut self, saved: &[u8]) -> Result<(), &'static str> {
+    pub fn restore(&mut self, saved: &[u8]) -> Result<(), &'static str> {
         let saved: SavedVm<VmChipset> = postcard::from_bytes(saved).map_err(|_| STATE_DAMAGED)?;
         let (own, count) = (&self.board.chipset, self.processors.len());
         if saved.processors.len() != count

@@ -143,7 +143,7 @@ fn operand_length(code: &[u8]) -> Option<usize> {
 }
 
 /// Reads a little-endian number from up to eight leading bytes.
-pub fn read_little_endian(bytes: &[u8]) -> u64 {
+pub(crate) fn read_little_endian(bytes: &[u8]) -> u64 {
     let bytes = bytes.iter().take(8).rev();
     bytes.fold(0, |all, byte| all << 8 | u64::from(*byte))
 }

@@ -24,7 +24,8 @@ pub(super) fn ip_header(frame: &[u8]) -> Option<IpHeader> {
 }
 
 /// Returns `yiaddr` if the frame is a DHCP server's reply to `mac` (RFC 2131, 2).
-pub(super) fn leased_address(frame: &[u8], mac: [u8; 6]) -> Option<Ipv4Addr> {
+#[inline]
+pub fn leased_address(frame: &[u8], mac: [u8; 6]) -> Option<Ipv4Addr> {
     // This runs for every frame, so it looks at the ports first, and ignores replies with IP options.
     let message = frame
         .get(ETHERNET_BYTES + 20..)?

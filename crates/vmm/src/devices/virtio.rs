@@ -18,7 +18,7 @@ const BUFFERS_USED: u32 = 1;
 const CONFIGURATION_CHANGED: u32 = 2;
 
 /// The maximum number of descriptors in a queue.
-pub const QUEUE_SIZE: u16 = 512;
+const QUEUE_SIZE: u16 = 512;
 /// Maximum number of descriptors per chain, except for disks.
 const CHAIN_LENGTH_MAX: usize = 40;
 
@@ -136,6 +136,7 @@ impl GuestTransport {
     }
 
     /// Sets whether the driver must notify the device of new buffers. Each notification costs a VM exit.
+    #[inline]
     pub fn set_notification(&self, queue: usize, memory: &mut GuestMemory, is_enabled: bool) {
         const NO_NOTIFY: u16 = 1;
         let queue = &self.queues[queue];
@@ -187,8 +188,8 @@ impl GuestTransport {
 }
 
 #[derive(Default, Serialize, Deserialize)]
-pub struct GuestVirtqueue {
-    pub is_ready: bool,
+struct GuestVirtqueue {
+    is_ready: bool,
     size: u16,
     addresses: [u64; 3],
     next_available: u16,
@@ -203,7 +204,7 @@ pub struct DescriptorChain {
 }
 
 impl GuestVirtqueue {
-    pub fn write_register(&mut self, offset: u64, value: u32) {
+    fn write_register(&mut self, offset: u64, value: u32) {
         match offset {
             0x38 => self.size = value.min(QUEUE_SIZE.into()) as u16,
             0x44 => (self.is_ready, self.next_available, self.next_used) = (value != 0, 0, 0),
@@ -222,7 +223,7 @@ impl GuestVirtqueue {
         self.addresses[part].saturating_add(offset)
     }
 
-    pub fn is_empty(&self, memory: &GuestMemory) -> bool {
+    fn is_empty(&self, memory: &GuestMemory) -> bool {
         memory.load_u16(self.at(AVAILABLE, 2)) == Some(self.next_available)
     }
 
@@ -267,7 +268,7 @@ impl GuestVirtqueue {
     }
 
     /// Adds chains to the used ring. Returns whether the driver wants an interrupt; `None` if the ring is invalid.
-    pub fn add_used(
+    fn add_used(
         &mut self,
         memory: &mut GuestMemory,
         used: &[(DescriptorChain, usize)],

@@ -3,23 +3,22 @@
 //! Data is copied once, because the guest must not be able to change it while the volume checksums it.
 
 use super::virtio::{DescriptorChain, GuestTransport};
-use crate::handlers::Operation;
-use crate::storage::volume_client::{CHUNK_BLOCKS, VolumeTransfer};
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::Cell;
 use core::ops::Range;
 use rayos_platform::memory::guest::GuestMemory;
-use rayos_volumes::{BLOCK_BYTES, BLOCK_SECTORS, VolumeId, VolumeOperation};
+use rayos_volumes::limits::VOLUME_REQUEST_BLOCKS_MAX;
+use rayos_volumes::{BLOCK_BYTES, BLOCK_SECTORS, VolumeOperation};
 
 /// `SIZE_MAX`, `SEG_MAX`, `BLK_SIZE`, `FLUSH` and `TOPOLOGY`. Only local volumes also have `DISCARD`.
-pub const FEATURES: u64 = 1 << 1 | 1 << 2 | 1 << 6 | FLUSH | 1 << 10;
+pub(crate) const FEATURES: u64 = 1 << 1 | 1 << 2 | 1 << 6 | FLUSH | 1 << 10;
 pub const READ_ONLY: u64 = 1 << 5;
 const FLUSH: u64 = 1 << 9;
 pub const DISCARD: u64 = 1 << 13;
 
 pub const SECTOR_BYTES: usize = 512;
-pub const SEGMENTS_MAX: usize = 256;
+pub(crate) const SEGMENTS_MAX: usize = 256;
 const SEGMENT_BYTES_MAX: usize = 64 << 10;
 const DISCARD_SECTORS_MAX: u32 = 1 << 21;
 const HEADER_BYTES: usize = 16;
@@ -57,7 +56,7 @@ struct GuestDiskRequest {
 pub struct RequestPart {
     request: Rc<GuestDiskRequest>,
     pub operation: VolumeOperation,
-    sectors: Range<u64>,
+    pub sectors: Range<u64>,
     /// Where the part's data begins in that of the request.
     offset: usize,
     /// What the first and last block hold outside of `sectors`. A write of partial blocks reads it first.
@@ -91,9 +90,9 @@ impl RequestPart {
             VolumeOperation::Discard => all.clone(),
             _ => {
                 start
-                    ..all
-                        .end
-                        .min((start / BLOCK_SECTORS + CHUNK_BLOCKS) * BLOCK_SECTORS)
+                    ..all.end.min(
+                        (start / BLOCK_SECTORS + VOLUME_REQUEST_BLOCKS_MAX as u64) * BLOCK_SECTORS,
+                    )
             }
         };
         let next = |it: &Range<u64>| (it.end < all.end).then(|| part_from(it.end));
@@ -107,6 +106,7 @@ impl RequestPart {
         }))
     }
 
+    #[inline]
     pub const fn blocks(&self) -> Range<u64> {
         self.sectors.start / BLOCK_SECTORS..self.sectors.end.div_ceil(BLOCK_SECTORS)
     }
@@ -124,6 +124,7 @@ impl RequestPart {
     }
 
     /// Whether both change the same block, so that one could write back what the other has replaced.
+    #[inline]
     pub const fn conflicts_with(&self, other: &Self) -> bool {
         let (own, others) = (self.blocks(), other.blocks());
         let overlaps = own.start < others.end && others.start < own.end;
@@ -131,31 +132,19 @@ impl RequestPart {
     }
 
     /// Whether the driver has reset the device, and so taken its buffers back.
+    #[inline]
     pub fn is_cancelled(&self, transport: &GuestTransport) -> bool {
         self.request.resets != transport.resets
     }
 
-    /// What the machine's tenant is charged for a transfer.
-    pub const fn charge(&self) -> Operation {
-        let (sector, sectors) = (self.sectors.start, self.sectors.end - self.sectors.start);
-        match self.operation {
-            VolumeOperation::Read => Operation::BlockRead { sector, sectors },
-            VolumeOperation::Write { .. } => Operation::BlockWrite { sector, sectors },
-            VolumeOperation::Flush => Operation::BlockFlush,
-            // It must stay within the tenant's space, but moves no data.
-            VolumeOperation::Discard => Operation::BlockWrite {
-                sector: self.sectors.end,
-                sectors: 0,
-            },
+    /// The operation of the next transfer of `blocks`.
+    #[inline]
+    pub const fn next_operation(&self) -> VolumeOperation {
+        if self.needs_margins() {
+            VolumeOperation::Read
+        } else {
+            self.operation
         }
-    }
-
-    pub const fn next_transfer(&self, volume: VolumeId) -> VolumeTransfer {
-        let operation = match self.needs_margins() {
-            true => VolumeOperation::Read,
-            false => self.operation,
-        };
-        VolumeTransfer::new(volume, operation, &self.blocks())
     }
 
     /// Provides the blocks of a write.

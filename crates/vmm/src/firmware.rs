@@ -3,25 +3,18 @@
 //! That build takes no interrupts, keeps time by kvmclock, and finds the disks in the DSDT. It therefore needs no PIC,
 //! RTC or PCI, only the fw_cfg device (QEMU's docs/specs/fw_cfg.rst).
 
+use super::devices::VmDeviceKind;
 use super::machine::VmParts;
-use super::settings::VmSettings;
 use super::{acpi, linux, serial};
-use crate::subsystem::{Failure, KernelContext};
-use crate::workloads::support_files;
 use alloc::vec::Vec;
-use rayos_base::digest::{Digest, HashedBytes};
-use rayos_base::oneshot::{Receiver, channel};
-use rayos_base::time::Duration;
 use rayos_platform::memory::guest::{GuestMemory, NO_MEMORY};
 use serde::{Deserialize, Serialize};
 
 pub(super) const SELECTOR_PORT: u16 = 0x510;
 pub(super) const DATA_PORT: u16 = 0x511;
 
-const BIOS_FILE: &str = "vm-bios.bin";
-const BIOS_BYTES: usize = 128 << 10;
+pub const BIOS_BYTES: usize = 128 << 10;
 const BIOS_ADDRESS: u64 = 0xe_0000;
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// The room for the ACPI tables, at the end of the memory below 4 GiB.
 const TABLES_BYTES: u64 = 64 << 10;
 
@@ -32,44 +25,21 @@ const KEY_FIRST_FILE: u16 = 0x20;
 const RSDP_FILE: &str = "etc/acpi/rsdp";
 const RSDP_BYTES: usize = 36;
 
-pub(super) struct BiosLoader {
-    file: Receiver<Vec<u8>>,
-    task: Receiver<Result<(), Failure>>,
-}
-
-impl BiosLoader {
-    pub(super) fn start(cx: &mut KernelContext) -> Self {
-        let (sender, file) = channel();
-        let task = cx.start_task(READ_TIMEOUT, async move |mut cx| {
-            sender.send(support_files::read(&mut cx, BIOS_FILE).await?);
-            Ok(())
-        });
-        Self { file, task }
-    }
-
-    /// Once the BIOS has been read, loads it, points the first vCPU at the reset vector, and returns its digest.
-    pub(super) fn step(
-        &self,
-        parts: &mut VmParts,
-        settings: &VmSettings,
-    ) -> Result<Option<Digest>, Failure> {
-        self.task.try_recv().transpose()?.transpose()?;
-        let Some(Ok(bios)) = self.file.try_recv() else {
-            return Ok(None);
-        };
-        if bios.len() != BIOS_BYTES {
-            return Err(format_args!("{BIOS_FILE} is not SeaBIOS's bios-microvm.bin").into());
-        }
-        let memory = &mut parts.board.memory;
-        let address = tables_address(memory);
-        let tables = acpi::tables(address, settings.processors, &settings.devices());
-        memory.write(address, &tables).ok_or(NO_MEMORY)?;
-        memory.write(BIOS_ADDRESS, &bios).ok_or(NO_MEMORY)?;
-        let processor = &mut parts.processors[0].inner;
-        processor.start_at(0xf0);
-        processor.state().ip = 0xfff0;
-        Ok(Some(HashedBytes::new(&bios).digest()))
-    }
+/// Loads the BIOS and the ACPI tables, and points the first vCPU at the reset vector.
+pub fn load_bios(
+    parts: &mut VmParts,
+    devices: &[VmDeviceKind],
+    bios: &[u8],
+) -> Result<(), &'static str> {
+    let memory = &mut parts.board.memory;
+    let address = tables_address(memory);
+    let tables = acpi::tables(address, parts.processors.len(), devices);
+    memory.write(address, &tables).ok_or(NO_MEMORY)?;
+    memory.write(BIOS_ADDRESS, bios).ok_or(NO_MEMORY)?;
+    let processor = &mut parts.processors[0].inner;
+    processor.start_at(0xf0);
+    processor.state().ip = 0xfff0;
+    Ok(())
 }
 
 fn tables_address(memory: &GuestMemory) -> u64 {

@@ -1,7 +1,8 @@
 //! Tests with scripted vCPUs.
 
-use super::super::{devices::VmDevices, machine::VmParts, settings::VmSettings};
 use super::*;
+use crate::devices::{VmDeviceKind, VmDevices};
+use crate::machine::VmParts;
 use rayos_base::prng::Prng;
 use rayos_base::virtual_processor::{Doorbell, VcpuMode, VcpuState};
 use rayos_platform::memory::guest::GuestMemory;
@@ -84,9 +85,16 @@ fn parts(exits: &[Step]) -> VmParts {
         })
     };
     let processors = vec![Vcpu::new(0, script(exits)), Vcpu::new(1, script(&[]))];
-    let devices = VmDevices::new(&VmSettings::parse("a", &["kernel=k", "net=eth0"]).unwrap());
-    let board = VmBoard::new(GuestMemory::new(4096).unwrap(), &processors, devices, 0);
-    VmParts { board, processors }
+    let devices = VmDevices::new(
+        &[
+            VmDeviceKind::Network,
+            VmDeviceKind::Console,
+            VmDeviceKind::Entropy,
+            VmDeviceKind::Balloon,
+        ],
+        None,
+    );
+    VmParts::new(GuestMemory::new(4096).unwrap(), processors, devices, 0)
 }
 
 fn machine(exits: &[Step]) -> (VirtualMachine, Vec<Vcpu>) {

@@ -5,13 +5,13 @@ use rayos_platform::memory::guest::GuestMemory;
 use serde::{Deserialize, Serialize};
 
 /// The first MSR in the x2APIC range.
-pub const MSR_FIRST: u32 = 0x800;
-pub const MSR_LAST: u32 = 0x83f;
-pub const TSC_DEADLINE: u32 = 0x6e0;
+pub(crate) const MSR_FIRST: u32 = 0x800;
+pub(crate) const MSR_LAST: u32 = 0x83f;
+pub(crate) const TSC_DEADLINE: u32 = 0x6e0;
 
 const TASK_PRIORITY: u32 = 0x808;
 const END_OF_INTERRUPT: u32 = 0x80b;
-pub const MSR_ICR: u32 = 0x830;
+pub(crate) const MSR_ICR: u32 = 0x830;
 const TIMER: u32 = 0x832;
 const SELF_IPI: u32 = 0x83f;
 /// `MSR_KVM_PV_EOI_EN` in Linux's Documentation/virt/kvm/x86/msr.rst: the address of a flag, and an enable bit.

@@ -4,10 +4,8 @@
 //!
 //! Limits: `RESOURCES_MAX` resources, each backed by `RUNS_MAX` runs of memory.
 
-use super::{AdmittedOperation, BATCH_CHAINS, VmAccount, VmDeviceKind, bytes_of, words_of};
-use crate::handlers::Operation;
-use crate::subsystem::KernelContext;
-use crate::workloads::vm::machine::VmBoard;
+use super::virtio::GuestTransport;
+use super::{BATCH_CHAINS, bytes_of, words_of};
 use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_base::sorted::SortedMap;
@@ -15,7 +13,7 @@ use rayos_platform::memory::guest::GuestMemory;
 use serde::{Deserialize, Serialize};
 
 /// The configuration space, which reports no events and one screen.
-pub const CONFIGURATION: [u32; 3] = [0, 0, 1];
+pub(crate) const CONFIGURATION: [u32; 3] = [0, 0, 1];
 pub const PIXEL_BYTES: usize = 4;
 pub const SIDE_PIXELS_MAX: u32 = 2048;
 const RESOURCES_MAX: usize = 8;
@@ -55,6 +53,16 @@ pub struct GuestGpu {
     scanout: (u32, u16, u16),
     /// Screen lines not yet copied to the display.
     pub dirty_lines: Range<u16>,
+}
+
+/// Limits what a guest may do with its GPU.
+pub trait GpuQuota {
+    /// Returns whether the next command may run.
+    fn admit_command(&mut self) -> bool;
+
+    /// Charges the tenant's quota for the GPU's current resources, and removes those that exceed the quota. Returns
+    /// whether all resources fit.
+    fn charge(&mut self, gpu: &mut GuestGpu) -> bool;
 }
 
 impl GuestGpu {
@@ -175,92 +183,63 @@ impl GuestGpu {
         }
         Some(())
     }
-}
 
-/// The tenant quota held by each GPU resource.
-#[derive(Default)]
-pub struct GpuResourceQuota(SortedMap<u32, AdmittedOperation>);
-
-impl GpuResourceQuota {
+    /// Serves a batch of commands; returns whether there may be more.
     pub fn serve(
         &mut self,
-        cx: &mut KernelContext,
-        account: &mut VmAccount,
-        VmBoard {
-            chipset, memory, ..
-        }: &mut VmBoard,
-    ) {
+        transport: &mut GuestTransport,
+        memory: &mut GuestMemory,
+        quota: &mut impl GpuQuota,
+    ) -> bool {
         const CONTROL: usize = 0;
         const CURSOR: usize = 1;
         /// The size of the display info response: a header, and six words for each of 16 scanouts.
         const DISPLAYS_WORDS: usize = HEADER_WORDS + 16 * 6;
-        let (transport, gpu) = (
-            &mut chipset.devices.transports[VmDeviceKind::Gpu as usize],
-            &mut chipset.devices.gpu,
-        );
-        self.charge(cx, account, gpu);
+        quota.charge(self);
         for _ in 0..BATCH_CHAINS {
             if let Some(chain) = transport.pop_available(CURSOR, memory) {
                 transport.complete(CURSOR, memory, chain, &[]);
                 continue;
             }
             let Some(chain) = transport.pop_available(CONTROL, memory) else {
-                return;
+                return false;
             };
             let mut words: Vec<u32> =
                 words_of(&chain.read(memory, 0, 32 + 16 * RUNS_MAX)).collect();
             words.resize(words.len().max(HEADER_WORDS), 0);
             // The response echoes the rest of the header, including the fence.
-            words[0] = account
-                .admit(cx, Operation::GpuRender)
-                .map_or(ERR_UNSPEC, |admitted| {
-                    let (Ok(kind) | Err(kind)) = gpu.execute(words[0], &words[HEADER_WORDS..]);
-                    account.release(cx, admitted);
-                    if self.charge(cx, account, gpu) {
-                        kind
-                    } else {
-                        ERR_OUT_OF_MEMORY
-                    }
-                });
+            words[0] = if quota.admit_command() {
+                let (Ok(kind) | Err(kind)) = self.execute(words[0], &words[HEADER_WORDS..]);
+                if quota.charge(self) {
+                    kind
+                } else {
+                    ERR_OUT_OF_MEMORY
+                }
+            } else {
+                ERR_UNSPEC
+            };
             words.truncate(HEADER_WORDS);
             if words[0] == OK_DISPLAY_INFO {
-                words.extend([0, 0, gpu.size.0.into(), gpu.size.1.into(), 1]);
+                words.extend([0, 0, self.size.0.into(), self.size.1.into(), 1]);
                 words.resize(DISPLAYS_WORDS, 0);
             }
             transport.complete(CONTROL, memory, chain, &bytes_of(&words));
         }
-        account.retry_soon(cx);
+        true
     }
 
-    /// Charges the tenant's quota for the GPU's current resources, and removes those that exceed the quota. Returns
-    /// whether all resources fit.
-    fn charge(
-        &mut self,
-        cx: &mut KernelContext,
-        account: &mut VmAccount,
-        gpu: &mut GuestGpu,
-    ) -> bool {
-        for (_, admitted) in self
-            .0
-            .extract_if(.., |id, _| !gpu.resources.contains_key(id))
-        {
-            account.release(cx, admitted);
-        }
-        let count = gpu.resources.len();
-        gpu.resources.retain(|id, Resource { size, .. }| {
-            let bytes = u64::from(size.0) * u64::from(size.1) * PIXEL_BYTES as u64;
-            self.0.contains_key(id)
-                || account
-                    .admit(cx, Operation::GpuAllocate { bytes })
-                    .map(|it| self.0.insert(*id, it))
-                    .is_ok()
+    pub fn has_resource(&self, id: u32) -> bool {
+        self.resources.contains_key(&id)
+    }
+
+    /// Keeps the resources that `keep` accepts, given their ID and size in bytes. Returns whether it kept all.
+    pub fn retain_resources(&mut self, mut keep: impl FnMut(u32, u64) -> bool) -> bool {
+        let count = self.resources.len();
+        self.resources.retain(|id, resource| {
+            let (width, height) = resource.size;
+            let bytes = u64::from(width) * u64::from(height) * PIXEL_BYTES as u64;
+            keep(*id, bytes)
         });
-        count == gpu.resources.len()
-    }
-
-    pub fn release(&mut self, cx: &mut KernelContext, account: &VmAccount) {
-        core::mem::take(&mut self.0)
-            .into_values()
-            .for_each(|admitted| account.release(cx, admitted));
+        count == self.resources.len()
     }
 }

@@ -5,8 +5,8 @@ use super::devices::{DEVICE_COUNT, FIRST_PIN};
 use serde::{Deserialize, Serialize};
 
 /// The standard base address.
-pub const MMIO_ADDRESS: u64 = 0xfec0_0000;
-pub const MMIO_BYTES: u64 = 0x1000;
+pub(crate) const MMIO_ADDRESS: u64 = 0xfec0_0000;
+pub(crate) const MMIO_BYTES: u64 = 0x1000;
 const PINS_MAX: usize = FIRST_PIN + DEVICE_COUNT;
 
 const SELECT: u64 = 0;

@@ -2,17 +2,17 @@
 //!
 //! Limits: `BUFFER_BYTES` each way for a stream, and `BACKLOG_MAX` streams that the node has not accepted.
 
-use super::{VmAccount, VmDeviceKind, bytes_of, words_of};
-use crate::subsystem::KernelContext;
-use crate::workloads::vm::machine::VmBoard;
+use super::virtio::GuestTransport;
+use super::{bytes_of, words_of};
 use alloc::collections::VecDeque;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::RefCell;
 use core::mem::{replace, take};
 use rayos_base::sorted::SortedMap;
+use rayos_platform::memory::guest::GuestMemory;
 
-pub const GUEST_CID: u32 = 3;
+pub(crate) const GUEST_CID: u32 = 3;
 const HOST_CID: u32 = 2;
 const RECEIVE: usize = 0;
 const SEND: usize = 1;
@@ -161,6 +161,7 @@ impl Vsock {
     }
 
     /// Returns whether any stream may have become readable or writable since the last call.
+    #[inline]
     pub fn take_activity(&self) -> bool {
         take(&mut self.0.borrow_mut().has_activity)
     }
@@ -170,6 +171,7 @@ impl Vsock {
         self.0.borrow_mut().is_closed = true;
     }
 
+    #[inline]
     pub fn has_packets(&self) -> bool {
         let table = self.0.borrow();
         !table.ready.is_empty() && !table.is_starved
@@ -258,21 +260,17 @@ impl Vsock {
         }))
     }
 
-    pub(crate) fn serve(&self, cx: &KernelContext, account: &mut VmAccount, board: &mut VmBoard) {
-        let (transport, memory) = (
-            board.chipset.devices.transport(VmDeviceKind::Vsock),
-            &mut board.memory,
-        );
-        for left in (0..BATCH_PACKETS).rev() {
+    /// Moves a batch of packets each way; returns whether the guest may have sent more.
+    pub fn serve(&self, transport: &mut GuestTransport, memory: &mut GuestMemory) -> bool {
+        let mut has_more = true;
+        for _ in 0..BATCH_PACKETS {
             let Some(chain) = transport.pop_available(SEND, memory) else {
+                has_more = false;
                 break;
             };
             let packet = chain.read(memory, 0, HEADER_BYTES + BUFFER_BYTES);
             transport.counts.protocol_errors += u64::from(self.on_packet(&packet).is_none());
             transport.complete(SEND, memory, chain, &[]);
-            if left == 0 {
-                account.retry_soon(cx);
-            }
         }
         self.0.borrow_mut().is_starved = false;
         for _ in (0..BATCH_PACKETS).take_while(|_| self.has_packets()) {
@@ -285,6 +283,7 @@ impl Vsock {
                 None => self.0.borrow_mut().is_starved = true,
             }
         }
+        has_more
     }
 }
 

@@ -5,9 +5,9 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 /// The first I/O port of COM1.
-pub const FIRST_PORT: u16 = 0x3f8;
-pub const PORT_COUNT: u16 = 8;
-pub const INTERRUPT_PIN: usize = 4;
+pub(crate) const FIRST_PORT: u16 = 0x3f8;
+pub(crate) const PORT_COUNT: u16 = 8;
+pub(crate) const INTERRUPT_PIN: usize = 4;
 
 /// The maximum number of output bytes in one slice. A guest normally writes at most a few hundred.
 const OUTPUT_BYTES_MAX: usize = 64 << 10;

@@ -8,9 +8,9 @@ use alloc::vec::Vec;
 use rayos_base::digest::Hex;
 
 /// The seed's share of a machine's volume. The largest files fit, even if each byte of the keys needs an escape.
-pub(crate) const SEED_BYTES: usize = 256 << 10;
-pub(super) const KEYS_BYTES_MAX: usize = 16 << 10;
-pub(super) const USER_DATA_BYTES_MAX: usize = 64 << 10;
+pub const SEED_BYTES: usize = 256 << 10;
+pub const KEYS_BYTES_MAX: usize = 16 << 10;
+pub const USER_DATA_BYTES_MAX: usize = 64 << 10;
 
 const SECTOR_BYTES: usize = 2048;
 const DESCRIPTOR: usize = 16 * SECTOR_BYTES;
@@ -25,7 +25,7 @@ ethernets:
 ";
 
 /// Returns the keys of an `authorized_keys` file, or `None` if it has anything else, such as a private key.
-pub(super) fn parse_keys(file: &[u8]) -> Option<Vec<&str>> {
+pub fn parse_keys(file: &[u8]) -> Option<Vec<&str>> {
     /// The length of an Ed25519 key, the shortest kind, in base64.
     const KEY_CHARACTERS_MIN: usize = 68;
     let lines = str::from_utf8(file).ok()?.lines().map(str::trim);
@@ -40,7 +40,7 @@ pub(super) fn parse_keys(file: &[u8]) -> Option<Vec<&str>> {
     .then_some(keys)
 }
 
-pub(super) fn build(name: &str, instance: [u8; 8], keys: &[&str], user_data: &[u8]) -> Vec<u8> {
+pub fn build(name: &str, instance: [u8; 8], keys: &[&str], user_data: &[u8]) -> Vec<u8> {
     let meta_data = format!(
         "instance-id: i-{}\nlocal-hostname: '{}'\npublic-keys: {}\n",
         Hex(&instance),

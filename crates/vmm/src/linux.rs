@@ -2,7 +2,9 @@
 //!
 //! Files are copied to their final addresses in chunks. See Linux's Documentation/arch/x86/boot.rst.
 
-use super::acpi::{RESET, RESET_PORT};
+use super::acpi::{self, RESET, RESET_PORT};
+use super::devices::VmDeviceKind;
+use super::machine::VmParts;
 use super::mmio::read_little_endian;
 use alloc::vec::Vec;
 use rayos_base::virtual_processor::{RSI, VcpuState};
@@ -14,7 +16,7 @@ const COMMAND_LINE: usize = 0x2_0000;
 pub const COMMAND_LINE_MAX: usize = 2047;
 /// End of conventional memory; the reserved area above it holds the ACPI tables.
 const LOW_END: usize = 0x9_fc00;
-pub const ACPI_TABLES_ADDRESS: usize = 0xe_0000;
+const ACPI_TABLES_ADDRESS: usize = 0xe_0000;
 const HIGH_MEMORY: usize = 0x10_0000;
 /// The BIOS reset vector. With hardware-reduced ACPI, Linux reboots by jumping there.
 const RESET_VECTOR: usize = 0xf_fff0;
@@ -98,6 +100,18 @@ impl LinuxLoader {
         )
     }
 
+    /// Describes the machine in ACPI tables, and prepares its first vCPU to run the loaded kernel.
+    pub fn prepare_boot(
+        &self,
+        parts: &mut VmParts,
+        devices: &[VmDeviceKind],
+        command_line: &str,
+    ) -> Result<(), &'static str> {
+        let tables = acpi::tables(ACPI_TABLES_ADDRESS as u64, parts.processors.len(), devices);
+        let state = parts.processors[0].inner.state();
+        self.finish(&mut parts.board.memory, state, &tables, command_line)
+    }
+
     /// Writes the boot parameters and tables, and points the vCPU at the kernel's entry.
     pub fn finish(
         &self,
@@ -155,7 +169,7 @@ impl LinuxLoader {
 }
 
 /// The memory map. Each entry has an address, a size and a type (ACPI 6.1, 15.1).
-pub fn e820_map(memory: &GuestMemory) -> Vec<[u8; 20]> {
+pub(crate) fn e820_map(memory: &GuestMemory) -> Vec<[u8; 20]> {
     const USABLE: u8 = 1;
     const RESERVED: u8 = 2;
     let [low, high] = memory.ranges();

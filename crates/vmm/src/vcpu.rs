@@ -15,7 +15,7 @@ use rayos_base::virtual_processor::{
 use rayos_platform::memory::guest::NO_MEMORY;
 
 /// How long a vCPU runs before other work may take its core.
-pub(super) const SLICE: Duration = Duration::from_millis(5);
+pub const SLICE: Duration = Duration::from_millis(5);
 /// A slice ends up to this much earlier with the guest's timer, which saves an exit.
 const SLICE_SLACK: Duration = Duration::from_micros(1500);
 /// Number of pause exits after which a spinning vCPU yields its core. It yields for a quarter of the time it has spun,
@@ -31,7 +31,7 @@ const APIC_BASE: u32 = 0x1b;
 const EFER: u32 = 0xc000_0080;
 const PAGE_ATTRIBUTES: u32 = 0x277;
 
-pub(super) const EXIT_REASONS: [&str; 11] = [
+pub const EXIT_REASONS: [&str; 11] = [
     "interrupt",
     "interrupt window",
     "halt",
@@ -44,7 +44,7 @@ pub(super) const EXIT_REASONS: [&str; 11] = [
     "device",
     "other",
 ];
-pub(super) type ExitCounts = [u64; EXIT_REASONS.len()];
+pub type ExitCounts = [u64; EXIT_REASONS.len()];
 
 /// The reason a slice ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

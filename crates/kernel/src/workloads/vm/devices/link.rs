@@ -1,0 +1,161 @@
+//! Connects a guest's network card to a port or a virtual network.
+
+use super::{VmAccount, VmDenial};
+use crate::handlers::Operation;
+use crate::net::frame_port::remote_port;
+use crate::net::network::Network;
+use crate::subsystem::KernelContext;
+use crate::workloads::vm::settings::VmSettings;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use core::net::Ipv4Addr;
+use rayos_socket::packet::Direction;
+use rayos_socket::packet_buffer::VmFrame;
+use rayos_vmm::VmBoard;
+use rayos_vmm::devices::network_card::{FRAMES_MAX, is_full, without_offload};
+use rayos_vmm::devices::{VmDeviceKind, leased_address};
+
+#[derive(Default)]
+pub(crate) struct GuestLink {
+    mac: [u8; 6],
+    /// Frames waiting for quota, or forwarded from another node during a migration.
+    pub rx_queue: VecDeque<VmFrame>,
+    /// Admitted frames waiting for the NIC.
+    tx_queue: VecDeque<VmFrame>,
+    /// Whether reception is blocked, because the card is full or the quota is used up.
+    is_blocked: bool,
+    /// Bytes passed to the card since this counter was last reset.
+    pub received_bytes: usize,
+    /// What a DHCP server has last given to the guest.
+    pub address: Option<Ipv4Addr>,
+}
+
+impl GuestLink {
+    pub(crate) fn attach(
+        cx: &mut KernelContext,
+        settings: &VmSettings,
+        board: &mut VmBoard,
+    ) -> Result<Self, &'static str> {
+        let (network, mac) = (cx.get_mut::<Network>(), settings.mac.unwrap_or_default());
+        network.attach_workload(&settings.name, &settings.port, mac)?;
+        let devices = &mut board.chipset.devices;
+        devices.card.segments_bytes_max = network.vm_tso_bytes_max(mac);
+        if core::mem::replace(&mut devices.card.mac, mac) != mac {
+            devices
+                .transport(VmDeviceKind::Network)
+                .on_configuration_changed();
+        }
+        Ok(Self {
+            mac,
+            ..Self::default()
+        })
+    }
+
+    pub(crate) fn detach(&self, cx: &mut KernelContext) {
+        cx.get_mut::<Network>().detach_vm_nic(self.mac);
+    }
+
+    /// Announces the card's new location to switches with a RARP request, as QEMU does.
+    pub(crate) fn announce(&mut self) {
+        let own = &self.mac[..];
+        let frame = [
+            &[0xff; 6],
+            own,
+            &[0x80, 0x35, 0, 1, 8, 0, 6, 4, 0, 3],
+            own,
+            &[0; 4],
+            own,
+            &[0; 22],
+        ];
+        self.tx_queue.push_back(without_offload(frame.concat()));
+    }
+
+    pub(crate) fn has_pending_rx(&self, network: &Network) -> bool {
+        !self.is_blocked && (!self.rx_queue.is_empty() || network.has_vm_frame(self.mac))
+    }
+
+    /// Takes all frames not yet delivered to the guest.
+    pub(crate) fn take_undelivered(
+        &mut self,
+        cx: &mut KernelContext,
+        board: &mut VmBoard,
+    ) -> Vec<VmFrame> {
+        let waiting = core::iter::from_fn(|| cx.get_mut::<Network>().take_vm_frame(self.mac));
+        board
+            .chipset
+            .devices
+            .card
+            .received
+            .drain(..)
+            .chain(self.rx_queue.drain(..))
+            .chain(waiting)
+            .collect()
+    }
+
+    pub(crate) fn serve(
+        &mut self,
+        cx: &mut KernelContext,
+        account: &mut VmAccount,
+        board: &mut VmBoard,
+    ) {
+        let card = &mut board.chipset.devices.card;
+        let before = (is_full(&card.sent), card.received.len());
+        let may_send = self.tx_queue.is_empty();
+        while may_send && let Some(frame) = card.sent.front() {
+            let operation = Operation::NetworkSend {
+                bytes: frame.bytes.len(),
+            };
+            match account.admit_frame(cx, operation, || remote_port(&frame.bytes, Direction::Out)) {
+                Ok(_) => self.tx_queue.extend(card.sent.pop_front()),
+                Err(VmDenial::Refused) => drop(card.sent.pop_front()),
+                Err(VmDenial::Throttled) => break,
+            }
+        }
+        if !may_send {
+            account.retry_soon(cx);
+        }
+        for _ in 0..FRAMES_MAX {
+            self.is_blocked = !card.can_receive();
+            if self.is_blocked {
+                break;
+            }
+            let next = self
+                .rx_queue
+                .pop_front()
+                .or_else(|| cx.get_mut::<Network>().take_vm_frame(self.mac));
+            let Some(frame) = next else {
+                break;
+            };
+            let operation = Operation::NetworkReceive {
+                bytes: frame.bytes.len(),
+            };
+            match account.admit_frame(cx, operation, || remote_port(&frame.bytes, Direction::In)) {
+                Ok(_) => {
+                    self.received_bytes += frame.bytes.len();
+                    self.address = leased_address(&frame.bytes, self.mac).or(self.address);
+                    card.received.push_back(frame);
+                }
+                Err(VmDenial::Refused) => {}
+                Err(VmDenial::Throttled) => {
+                    self.rx_queue.push_front(frame);
+                    self.is_blocked = true;
+                    break;
+                }
+            }
+        }
+        board.chipset.devices.has_work |= before != (is_full(&card.sent), card.received.len());
+    }
+
+    /// Sends the frames that `serve` admitted; does not need the VM's lock.
+    pub(crate) fn transmit(&mut self, cx: &mut KernelContext, account: &mut VmAccount) {
+        while let Some(VmFrame { bytes, offload }) = self.tx_queue.front() {
+            let is_sent = cx.with(|network: &mut Network, cx| {
+                network.send_from_vm(cx.now(), &mut cx.machine, &mut cx.handlers, bytes, *offload)
+            });
+            if !is_sent {
+                return account.retry_soon(cx);
+            }
+            self.tx_queue.pop_front();
+        }
+    }
+}
