@@ -8,5 +8,6 @@ pub(crate) mod name;
 pub(crate) mod real_time;
 pub(crate) mod reclaim;
 pub mod schedule;
+mod stdout;
 pub(crate) mod support_files;
 pub mod vm;

@@ -9,10 +9,10 @@ use super::state::{
 };
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
-use crate::workloads::containers::container::StdoutBuffer;
 use crate::workloads::containers::migration::MigrationTicket;
 use crate::workloads::containers::{Container, ContainerSettings, ContainerState, Containers};
 use crate::workloads::name::Name;
+use crate::workloads::stdout::StdoutBuffer;
 use crate::workloads::vm::Guests;
 use alloc::string::String;
 use alloc::vec::Vec;

@@ -13,7 +13,7 @@ use crate::storage::volume_client::{
     SizedVolume, VolumeChunk, VolumeClient, VolumeTransfer, VolumeTransferResult,
 };
 use crate::subsystem::{KernelContext, TaskContext};
-use crate::workloads::containers::container::StdoutBuffer;
+use crate::workloads::stdout::StdoutBuffer;
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::sync::Arc;

@@ -13,7 +13,7 @@ use crate::net::network::Network;
 use crate::security::Security;
 use crate::storage::volume_client::VolumeClient;
 use crate::subsystem::KernelContext;
-use crate::workloads::containers::container::StdoutBuffer;
+use crate::workloads::stdout::StdoutBuffer;
 use alloc::boxed::Box;
 use alloc::rc::Weak;
 use alloc::sync::Arc;

@@ -4,8 +4,8 @@ use super::next_event;
 use crate::subsystem::{
     CommandOutcome, CommandResult, Failure, KernelContext, TaskContext, Terminal, TerminalOutput,
 };
-use crate::workloads::containers::container::StdoutBuffer;
 use crate::workloads::containers::{Containers, command_task};
+use crate::workloads::stdout::StdoutBuffer;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;

@@ -17,13 +17,14 @@ pub mod wire;
 
 use self::wire::{MigrationMessage, MigrationStream};
 use super::ContainerTable;
-use super::container::{Container, InstanceSlot, StdoutBuffer};
+use super::container::{Container, InstanceSlot};
 use super::probe::Probes;
 use super::program::ProgramError;
 use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::container::State;
+use crate::workloads::stdout::StdoutBuffer;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};

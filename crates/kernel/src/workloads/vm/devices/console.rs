@@ -4,7 +4,7 @@ use super::VmAccount;
 use crate::handlers::Operation;
 use crate::security::Security;
 use crate::subsystem::KernelContext;
-use crate::workloads::containers::container::StdoutBuffer;
+use crate::workloads::stdout::StdoutBuffer;
 use alloc::string::String;
 use rayos_base::capability::{Capability, CapabilityRequest};
 use rayos_base::fixed::{Queue, Text};
