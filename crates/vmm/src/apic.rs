@@ -163,19 +163,28 @@ impl Apic {
 
     /// Lets the guest end its interrupt by clearing a flag, without an exit, unless another one waits for that.
     pub fn offer_pv_eoi(&mut self, memory: &mut GuestMemory) {
-        self.is_pv_eoi_offered = self.pv_eoi & 1 != 0
+        let may_offer = self.pv_eoi & 1 != 0
             && self.in_service.highest().is_some()
-            && self.requested.highest().is_none()
-            && memory.write(self.pv_eoi & !3, &[1]).is_some();
+            && self.requested.highest().is_none();
+        if !may_offer {
+            self.is_pv_eoi_offered = false;
+            return;
+        }
+        let written = memory.write(self.pv_eoi & !3, &[1]);
+        self.is_pv_eoi_offered = written.is_some();
     }
 
     /// Ends the interrupt if the guest has cleared the flag, and otherwise withdraws the offer.
     pub fn collect_pv_eoi(&mut self, memory: &mut GuestMemory) {
-        if core::mem::take(&mut self.is_pv_eoi_offered) {
-            match memory.read_array(self.pv_eoi & !3) {
-                Some([0]) => self.write(END_OF_INTERRUPT, 0),
-                _ => _ = memory.write(self.pv_eoi & !3, &[0]),
-            }
+        if !self.is_pv_eoi_offered {
+            return;
+        }
+        self.is_pv_eoi_offered = false;
+        let flag_address = self.pv_eoi & !3;
+        if memory.read_array(flag_address) == Some([0]) {
+            self.write(END_OF_INTERRUPT, 0);
+        } else {
+            memory.write(flag_address, &[0]);
         }
     }
 
@@ -215,12 +224,8 @@ impl Apic {
 
     /// Returns the highest pending vector, if its priority is above the processor's current priority.
     pub fn next_vector(&self) -> Option<u8> {
-        let priority = self
-            .in_service
-            .highest()
-            .unwrap_or(0)
-            .max(self.task_priority)
-            >> 4;
+        let in_service = self.in_service.highest().unwrap_or(0);
+        let priority = in_service.max(self.task_priority) >> 4;
         self.requested
             .highest()
             .filter(|vector| vector >> 4 > priority)
@@ -229,7 +234,8 @@ impl Apic {
     /// Injects a pending interrupt. If the guest cannot accept one yet, requests a VM exit for the moment when it can.
     pub fn deliver_interrupt(&mut self, state: &mut VcpuState) {
         state.wants_interrupt_window = false;
-        if state.event.is_none() && core::mem::take(&mut self.has_pending_nmi) {
+        if state.event.is_none() && self.has_pending_nmi {
+            self.has_pending_nmi = false;
             state.event = Some(InjectedEvent::NonMaskable);
         }
         let Some(vector) = self.next_vector() else {

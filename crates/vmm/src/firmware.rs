@@ -84,7 +84,7 @@ fn item(key: u16, memory: &GuestMemory) -> Vec<u8> {
             directory
         }
         _ => files
-            .find(|it| it.0 == key)
+            .find(|(file_key, _)| *file_key == key)
             .map_or(Vec::new(), |(_, (_, bytes))| bytes),
     }
 }

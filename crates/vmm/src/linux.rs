@@ -94,10 +94,8 @@ impl LinuxLoader {
     /// Address of the initrd, above the decompressed kernel.
     fn initrd_address(&self) -> Result<usize, &'static str> {
         let header = Header::read(&self.head)?;
-        Ok(
-            (header.load_address + header.unpacked_bytes.max(self.kernel_bytes))
-                .next_multiple_of(PAGE),
-        )
+        let kernel_end = header.load_address + header.unpacked_bytes.max(self.kernel_bytes);
+        Ok(kernel_end.next_multiple_of(PAGE))
     }
 
     /// Describes the machine in ACPI tables, and prepares its first vCPU to run the loaded kernel.
@@ -179,7 +177,7 @@ pub(crate) fn e820_map(memory: &GuestMemory) -> Vec<[u8; 20]> {
         (HIGH_MEMORY as u64..low.end, USABLE),
         (high, USABLE),
     ];
-    let ranges = ranges.into_iter().filter(|it| !it.0.is_empty());
+    let ranges = ranges.into_iter().filter(|(range, _)| !range.is_empty());
     Vec::from_iter(ranges.map(|(range, kind)| {
         let mut entry = [0; 20];
         entry[..8].copy_from_slice(&range.start.to_le_bytes());

@@ -83,9 +83,9 @@ impl VirtualMachine {
     #[inline]
     pub fn try_lock(&self) -> Option<MutexGuard<'_, VmBoard>> {
         self.is_contended.store(true, SeqCst);
-        self.board
-            .try_lock()
-            .inspect(|_| self.is_contended.store(false, SeqCst))
+        let board = self.board.try_lock()?;
+        self.is_contended.store(false, SeqCst);
+        Some(board)
     }
 
     #[inline]
@@ -106,17 +106,13 @@ impl VmBoard {
         let mut apics: Vec<_> = processors.iter().map(|_| Apic::default()).collect();
         apics[0].activity = VcpuActivity::Runs;
         let hz = processors[0].inner.time().hz;
+        let present = devices.transports.iter().filter(|it| it.device_id != 0);
+        let device_count = present.count();
         Self {
             memory,
             chipset: VmChipset {
                 apics,
-                io_apic: IoApic::new(
-                    devices
-                        .transports
-                        .iter()
-                        .filter(|it| it.device_id != 0)
-                        .count(),
-                ),
+                io_apic: IoApic::new(device_count),
                 serial: GuestUart::default(),
                 pit: GuestPit::default(),
                 fw_cfg: GuestFwCfg::default(),
@@ -136,8 +132,11 @@ impl VmBoard {
 
     /// Presses the ACPI power button. Returns `false` if the guest has masked the button's interrupt.
     pub fn press_power_button(&mut self) -> bool {
-        let signal = self.chipset.io_apic.message_for(super::acpi::BUTTON_PIN);
-        signal.map(|it| self.send_interrupt(None, it)).is_some()
+        let Some(signal) = self.chipset.io_apic.message_for(super::acpi::BUTTON_PIN) else {
+            return false;
+        };
+        self.send_interrupt(None, signal);
+        true
     }
 
     /// Delivers an interrupt; returns whether it reached another vCPU that may need a core.
@@ -146,7 +145,10 @@ impl VmBoard {
         for (to, apic) in self.chipset.apics.iter_mut().enumerate() {
             if signal.is_addressed_to(from.unwrap_or(0), to) {
                 apic.receive(signal);
-                needs_core |= from != Some(to) && !self.doorbells[to].ring();
+                if from != Some(to) {
+                    let was_in_guest = self.doorbells[to].ring();
+                    needs_core |= !was_in_guest;
+                }
             }
         }
         needs_core
@@ -156,7 +158,11 @@ impl VmBoard {
     pub fn deliver_interrupts(&mut self, from: Option<usize>) -> bool {
         let mut needs_core = false;
         if let Some(signal) = self.chipset.io_apic.message_for(serial::INTERRUPT_PIN) {
-            needs_core |= self.chipset.serial.take_interrupt() && self.send_interrupt(from, signal);
+            let is_raised = self.chipset.serial.take_interrupt();
+            if is_raised {
+                let wakes_vcpu = self.send_interrupt(from, signal);
+                needs_core |= wakes_vcpu;
+            }
         }
         let mut pin = devices::FIRST_PIN;
         for index in 0..devices::DEVICE_COUNT {
@@ -165,7 +171,11 @@ impl VmBoard {
                 continue;
             }
             if let Some(signal) = self.chipset.io_apic.message_for(pin) {
-                needs_core |= transport.take_interrupt() && self.send_interrupt(from, signal);
+                let is_raised = transport.take_interrupt();
+                if is_raised {
+                    let wakes_vcpu = self.send_interrupt(from, signal);
+                    needs_core |= wakes_vcpu;
+                }
             }
             pin += 1;
         }

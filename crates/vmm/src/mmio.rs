@@ -82,10 +82,12 @@ fn decode_bytes(
     let (number, after) = match opcode {
         // These move between the accumulator and an absolute address.
         0xa0..=0xa3 => (0, at + 1 + address_bytes),
-        _ => (
-            usize::from(code.get(at + 1)? >> 3 & 7 | (rex & 4) << 1),
-            at + 1 + operand_length(code.get(at + 1..)?)?,
-        ),
+        _ => {
+            let modrm = code.get(at + 1)?;
+            let number = modrm >> 3 & 7 | (rex & 4) << 1;
+            let length = operand_length(code.get(at + 1..)?)?;
+            (usize::from(number), at + 1 + length)
+        }
     };
     let operand_bytes = match (rex & 8 != 0, is_16_bit) {
         (true, _) => 8,
@@ -131,15 +133,23 @@ fn decode_bytes(
 fn operand_length(code: &[u8]) -> Option<usize> {
     let modrm = *code.first()?;
     let (mode, base) = (modrm >> 6, modrm & 7);
-    let index = usize::from(base == 4 && mode != 3);
-    let has_no_base = index == 1 && *code.get(1)? & 7 == 5 || base == 5;
+    if mode == 3 {
+        return None;
+    }
+    let has_sib = base == 4;
+    let has_no_base = if has_sib {
+        code.get(1)? & 7 == 5
+    } else {
+        base == 5
+    };
     let displacement = match mode {
         0 if has_no_base => 4,
         1 => 1,
         2 => 4,
         _ => 0,
     };
-    (mode != 3).then_some(1 + index + displacement)
+    let sib_bytes = if has_sib { 1 } else { 0 };
+    Some(1 + sib_bytes + displacement)
 }
 
 /// Reads a little-endian number from up to eight leading bytes.

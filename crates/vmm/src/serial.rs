@@ -35,7 +35,9 @@ pub struct GuestUart {
 impl GuestUart {
     pub fn read(&mut self, register: u16) -> u8 {
         let value = self.read_register(register);
-        self.is_asserted &= self.has_pending_interrupt();
+        if !self.has_pending_interrupt() {
+            self.is_asserted = false;
+        }
         value
     }
 
@@ -73,8 +75,9 @@ impl GuestUart {
                 self.is_tx_empty_pending = true;
             }
             1 => {
-                self.is_tx_empty_pending |=
-                    value & IER_TX_EMPTY != 0 && self.interrupt_enable & IER_TX_EMPTY == 0;
+                if value & IER_TX_EMPTY != 0 && self.interrupt_enable & IER_TX_EMPTY == 0 {
+                    self.is_tx_empty_pending = true;
+                }
                 self.interrupt_enable = value & 0x0f;
             }
             2 => self.is_fifo_enabled = value & 1 != 0,
@@ -102,9 +105,9 @@ impl GuestUart {
     /// Returns whether to raise an interrupt. After returning `true`, it returns `false` until all causes of the
     /// interrupt have been cleared.
     pub fn take_interrupt(&mut self) -> bool {
-        let is_asserted = self.has_pending_interrupt();
-        let was_asserted = core::mem::replace(&mut self.is_asserted, is_asserted);
-        is_asserted && !was_asserted
+        let was_asserted = self.is_asserted;
+        self.is_asserted = self.has_pending_interrupt();
+        self.is_asserted && !was_asserted
     }
 
     fn has_pending_interrupt(&self) -> bool {

@@ -61,6 +61,12 @@ pub enum SliceOutcome {
     Failed(&'static str),
 }
 
+struct SpinWait {
+    since: Instant,
+    /// The number of pause exits in this slice.
+    exits: u32,
+}
+
 pub struct Vcpu {
     pub inner: Box<dyn VirtualProcessor>,
     pub exits: ExitCounts,
@@ -68,8 +74,7 @@ pub struct Vcpu {
     /// idles.
     pub shares_core: bool,
     index: usize,
-    /// When spinning began, and the number of pause exits in this slice.
-    spinning: Option<(Instant, u32)>,
+    spinning: Option<SpinWait>,
     must_wake_node: bool,
     has_output: bool,
 }
@@ -135,17 +140,24 @@ impl Vcpu {
                 chipset, memory, ..
             } = &mut *board;
             chipset.apics[self.index].collect_pv_eoi(memory);
-            let served = exit.map_or(Ok(()), |exit| self.handle_exit(&mut board, exit));
+            let served = match exit {
+                Some(exit) => self.handle_exit(&mut board, exit),
+                None => Ok(()),
+            };
             let next = served.and_then(|()| self.prepare(&mut board, end));
             let needs_service = core::mem::take(&mut board.chipset.devices.needs_service);
             self.has_output = !board.chipset.serial.output.is_empty();
             drop(board);
-            self.must_wake_node |= machine.is_contended.swap(false, SeqCst);
-            self.must_wake_node |=
-                needs_service && !machine.needs_service.swap(true, SeqCst) && !self.shares_core;
-            if core::mem::take(&mut self.must_wake_node)
-                && matches!(next, Ok(_) | Err(SliceOutcome::Expired))
-            {
+            let was_contended = machine.is_contended.swap(false, SeqCst);
+            let mut must_wake_node = self.must_wake_node || was_contended;
+            self.must_wake_node = false;
+            if needs_service {
+                let was_requested = machine.needs_service.swap(true, SeqCst);
+                if !was_requested && !self.shares_core {
+                    must_wake_node = true;
+                }
+            }
+            if must_wake_node && matches!(next, Ok(_) | Err(SliceOutcome::Expired)) {
                 self.inner.wake_node();
             }
             match next {
@@ -161,37 +173,38 @@ impl Vcpu {
     fn prepare(&mut self, board: &mut VmBoard, end: Instant) -> Result<Instant, SliceOutcome> {
         board.doorbells[self.index].acknowledge();
         board.chipset.devices.process(&mut board.memory);
-        self.must_wake_node |= board.deliver_interrupts(Some(self.index));
+        let needs_core = board.deliver_interrupts(Some(self.index));
+        self.must_wake_node |= needs_core;
         let time = self.time();
         let apic = &mut board.chipset.apics[self.index];
         let has_ticked = apic.update_timer(time.count);
         let timer = apic.deadline().map(|count| tsc_to_instant(time, count));
         if !apic.is_awake() {
             let mut apics = board.chipset.apics.iter();
-            return Err(
-                match apics.any(|it| it.is_awake() || it.activity == VcpuActivity::Halted) {
-                    true if board.chipset.devices.has_work => SliceOutcome::Expired,
-                    true => SliceOutcome::Idle(timer),
-                    false => SliceOutcome::Failed("halted with interrupts disabled"),
-                },
-            );
+            if !apics.any(|it| it.is_awake() || it.activity == VcpuActivity::Halted) {
+                return Err(SliceOutcome::Failed("halted with interrupts disabled"));
+            }
+            if board.chipset.devices.has_work {
+                return Err(SliceOutcome::Expired);
+            }
+            return Err(SliceOutcome::Idle(timer));
         }
-        if let VcpuActivity::StartsAt(page) =
-            core::mem::replace(&mut apic.activity, VcpuActivity::Runs)
-        {
+        if let VcpuActivity::StartsAt(page) = apic.activity {
             self.inner.start_at(page);
         }
+        apic.activity = VcpuActivity::Runs;
         if time.now >= end || has_ticked && time.now + SLICE_SLACK >= end {
             return Err(SliceOutcome::Expired);
         }
         apic.deliver_interrupt(self.inner.state());
         apic.offer_pv_eoi(&mut board.memory);
         let until = |latest| timer.map_or(latest, |timer| timer.min(latest));
-        if let Some((since, count @ SPINS_MAX..)) = &mut self.spinning
+        if let Some(spin) = &mut self.spinning
+            && spin.exits >= SPINS_MAX
             && self.inner.state().event.is_none()
         {
-            *count = 0;
-            let backoff = Duration::from_nanos(time.now.since(*since).as_nanos() / 4);
+            spin.exits = 0;
+            let backoff = Duration::from_nanos(time.now.since(spin.since).as_nanos() / 4);
             return Err(SliceOutcome::Spinning(until(
                 time.now + backoff.min(SPIN_BACKOFF_MAX),
             )));
@@ -200,7 +213,7 @@ impl Vcpu {
     }
 
     fn count(&mut self, board: &VmBoard, exit: VmExit) {
-        self.exits[match exit {
+        let reason = match exit {
             VmExit::Paused => 0,
             VmExit::InterruptWindow => 1,
             VmExit::Halted => 2,
@@ -212,11 +225,14 @@ impl Vcpu {
             VmExit::Memory { address } if board.memory.contains(address, 1) => 8,
             VmExit::Memory { .. } => 9,
             VmExit::Hypercall | VmExit::Shutdown | VmExit::Unexpected(_) => 10,
-        }] += 1;
+        };
+        self.exits[reason] += 1;
         match exit {
             // The BIOS switches modes all the time while it polls the disk.
             VmExit::SpinLoop | VmExit::Port(PortAccess { port: A20_PORT, .. }) => {
-                self.spinning.get_or_insert((self.inner.time().now, 0)).1 += 1
+                let since = self.inner.time().now;
+                let spin = self.spinning.get_or_insert(SpinWait { since, exits: 0 });
+                spin.exits += 1;
             }
             VmExit::Paused
             | VmExit::Port(PortAccess {
@@ -253,7 +269,8 @@ impl Vcpu {
             VmExit::ReadMsr => {
                 let value = match state.general[RCX] as u32 {
                     // Report that the APIC is enabled and in x2APIC mode. Bit 8 marks the bootstrap processor.
-                    APIC_BASE => 0xfee0_0c00 | u64::from(self.index == 0) << 8,
+                    APIC_BASE if self.index == 0 => 0xfee0_0c00 | 1 << 8,
+                    APIC_BASE => 0xfee0_0c00,
                     PAGE_ATTRIBUTES => state.pat,
                     EFER => state.efer,
                     register => apic.read(self.index, register),
@@ -300,7 +317,8 @@ impl Vcpu {
         };
         match register {
             apic::MSR_ICR => {
-                self.must_wake_node |= board.send_interrupt(Some(self.index), ApicMessage(value))
+                let needs_core = board.send_interrupt(Some(self.index), ApicMessage(value));
+                self.must_wake_node |= needs_core;
             }
             clock::MSR_SYSTEM_TIME if value & 1 != 0 => put(&clock::system_time(board.chipset.hz)),
             clock::MSR_WALL_CLOCK => put(&clock::wall_time(board.chipset.started_ns)),

@@ -27,10 +27,11 @@ impl Balloon {
         transport: &mut GuestTransport,
         memory: &mut GuestMemory,
     ) -> bool {
-        let mut queues = [INFLATE, DEFLATE].into_iter();
-        let Some((queue, chain)) =
-            queues.find_map(|queue| Some((queue, transport.pop_available(queue, memory)?)))
-        else {
+        let (queue, chain) = if let Some(chain) = transport.pop_available(INFLATE, memory) {
+            (INFLATE, chain)
+        } else if let Some(chain) = transport.pop_available(DEFLATE, memory) {
+            (DEFLATE, chain)
+        } else {
             return false;
         };
         let numbers = chain.read(memory, 0, MESSAGE_BYTES_MAX);

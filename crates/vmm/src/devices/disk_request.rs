@@ -38,11 +38,16 @@ const STATUS_UNSUPP: u8 = 2;
 pub fn config_space(blocks: u64, sector_bytes: usize) -> [u32; 12] {
     let (sectors, per_block) = (blocks * BLOCK_SECTORS, (BLOCK_BYTES / sector_bytes) as u32);
     let mut words = [0; 12];
-    [words[0], words[1]] = [sectors as u32, (sectors >> 32) as u32];
-    [words[2], words[3]] = [SEGMENT_BYTES_MAX as u32, SEGMENTS_MAX as u32];
+    words[0] = sectors as u32;
+    words[1] = (sectors >> 32) as u32;
+    words[2] = SEGMENT_BYTES_MAX as u32;
+    words[3] = SEGMENTS_MAX as u32;
     // `blk_size`, then `physical_block_exp` and `min_io_size`.
-    [words[5], words[6]] = [sector_bytes as u32, per_block.ilog2() | per_block << 16];
-    [words[9], words[10], words[11]] = [DISCARD_SECTORS_MAX, 1, BLOCK_SECTORS as u32];
+    words[5] = sector_bytes as u32;
+    words[6] = per_block.ilog2() | per_block << 16;
+    words[9] = DISCARD_SECTORS_MAX;
+    words[10] = 1;
+    words[11] = BLOCK_SECTORS as u32;
     words
 }
 
@@ -86,24 +91,27 @@ impl RequestPart {
             resets,
             status,
         });
-        let part_from = |start: u64| match operation {
-            VolumeOperation::Discard => all.clone(),
-            _ => {
-                start
-                    ..all.end.min(
-                        (start / BLOCK_SECTORS + VOLUME_REQUEST_BLOCKS_MAX as u64) * BLOCK_SECTORS,
-                    )
+        let mut parts = Vec::new();
+        let mut start = all.start;
+        loop {
+            let end = if operation == VolumeOperation::Discard {
+                all.end
+            } else {
+                let end_block = start / BLOCK_SECTORS + VOLUME_REQUEST_BLOCKS_MAX as u64;
+                all.end.min(end_block * BLOCK_SECTORS)
+            };
+            parts.push(Self {
+                request: request.clone(),
+                operation,
+                sectors: start..end,
+                offset: (start - all.start) as usize * SECTOR_BYTES,
+                margins: None,
+            });
+            if end == all.end {
+                return parts;
             }
-        };
-        let next = |it: &Range<u64>| (it.end < all.end).then(|| part_from(it.end));
-        let ranges = core::iter::successors(Some(part_from(all.start)), next);
-        Vec::from_iter(ranges.map(|sectors| Self {
-            request: request.clone(),
-            operation,
-            offset: (sectors.start - all.start) as usize * SECTOR_BYTES,
-            sectors,
-            margins: None,
-        }))
+            start = end;
+        }
     }
 
     #[inline]
@@ -165,14 +173,18 @@ impl RequestPart {
         memory: &mut GuestMemory,
     ) -> Option<Self> {
         let (chain, bytes) = (&self.request.chain, self.bytes());
+        if self.is_cancelled(transport) {
+            return None;
+        }
         let has_succeeded = match blocks {
-            _ if self.is_cancelled(transport) => return None,
             Some(blocks) if self.needs_margins() => {
                 self.margins = Some([blocks[..bytes.start].into(), blocks[bytes.end..].into()]);
                 return Some(self);
             }
             Some(blocks) if self.operation == VolumeOperation::Read => {
-                bytes.len() == chain.write(memory, self.offset, &blocks[bytes])
+                let data = &blocks[bytes];
+                let written = chain.write(memory, self.offset, data);
+                written == data.len()
             }
             _ => blocks.is_some(),
         };
@@ -200,8 +212,10 @@ fn parse(
     };
     let sectors = |first: u64, count: u64| {
         let end = first.saturating_add(count);
-        let fits = end <= blocks * BLOCK_SECTORS;
-        fits.then_some(first..end).ok_or(STATUS_IOERR)
+        if end > blocks * BLOCK_SECTORS {
+            return Err(STATUS_IOERR);
+        }
+        Ok(first..end)
     };
     let header = read_at(0)?;
     let data = |bytes: usize| match bytes % SECTOR_BYTES {
@@ -237,9 +251,10 @@ fn parse(
         }
         _ => return Err(STATUS_UNSUPP),
     };
-    (!sectors.is_empty())
-        .then_some((operation, sectors))
-        .ok_or(STATUS_OK)
+    if sectors.is_empty() {
+        return Err(STATUS_OK);
+    }
+    Ok((operation, sectors))
 }
 
 /// Completes a request; the status goes in the chain's last byte.

@@ -41,16 +41,31 @@ const ERR_INVALID_PARAMETER: u32 = 0x1205;
 #[derive(Serialize, Deserialize)]
 struct Resource {
     size: (u16, u16),
-    /// Backing memory as `(end offset in the resource, length, guest address)`.
-    runs: Vec<(u32, u32, u64)>,
+    runs: Vec<BackingRun>,
+}
+
+/// A contiguous part of a resource's backing memory.
+#[derive(Serialize, Deserialize)]
+struct BackingRun {
+    /// The end offset in the resource.
+    end: u32,
+    length: u32,
+    address: u64,
+}
+
+/// The displayed resource, and the coordinates of the screen's top left pixel in it.
+#[derive(Default, Serialize, Deserialize)]
+struct Scanout {
+    id: u32,
+    x: u16,
+    y: u16,
 }
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct GuestGpu {
     pub size: (u16, u16),
     resources: SortedMap<u32, Resource>,
-    /// The displayed resource, and the coordinates of the screen's top left pixel in it.
-    scanout: (u32, u16, u16),
+    scanout: Scanout,
     /// Screen lines not yet copied to the display.
     pub dirty_lines: Range<u16>,
 }
@@ -70,7 +85,7 @@ impl GuestGpu {
         Self {
             size,
             resources: SortedMap::new(),
-            scanout: (0, 0, 0),
+            scanout: Scanout { id: 0, x: 0, y: 0 },
             dirty_lines: 0..size.1,
         }
     }
@@ -108,7 +123,7 @@ impl GuestGpu {
                 );
             }
             (RESOURCE_UNREF, [id, ..]) => {
-                drop(self.resources.remove(id).ok_or(ERR_INVALID_RESOURCE_ID)?)
+                self.resources.remove(id).ok_or(ERR_INVALID_RESOURCE_ID)?;
             }
             (
                 SET_SCANOUT,
@@ -122,11 +137,16 @@ impl GuestGpu {
                     ..,
                 ],
             ) => {
-                (self.scanout, self.dirty_lines) = ((id, x as u16, y as u16), 0..self.size.1);
+                self.scanout = Scanout {
+                    id,
+                    x: x as u16,
+                    y: y as u16,
+                };
+                self.dirty_lines = 0..self.size.1;
             }
-            (FLUSH, &[_, y, _, height, id, ..]) if id == self.scanout.0 => {
+            (FLUSH, &[_, y, _, height, id, ..]) if id == self.scanout.id => {
                 let line = |y: u32| {
-                    y.saturating_sub(self.scanout.2.into())
+                    y.saturating_sub(self.scanout.y.into())
                         .min(self.size.1.into()) as u16
                 };
                 let (top, bottom) = (line(y), line(y.saturating_add(height)));
@@ -137,27 +157,28 @@ impl GuestGpu {
             }
             (FLUSH | TRANSFER, _) => {}
             (ATTACH_BACKING, [id, count, entries @ ..]) => {
+                let (entries, _) = entries.as_chunks();
                 let entries = entries
-                    .as_chunks()
-                    .0
                     .get(..*count as usize)
                     .ok_or(ERR_INVALID_PARAMETER)?;
+                let mut runs = Vec::with_capacity(entries.len());
                 let mut end = 0_u32;
-                let runs = entries.iter().map(|&[low, high, length, _]| {
-                    end = end.checked_add(length)?;
-                    Some((end, length, u64::from(high) << 32 | u64::from(low)))
-                });
-                self.resources
-                    .get_mut(id)
-                    .ok_or(ERR_INVALID_RESOURCE_ID)?
-                    .runs = runs.collect::<Option<_>>().ok_or(ERR_INVALID_PARAMETER)?;
+                for &[low, high, length, _] in entries {
+                    end = end.checked_add(length).ok_or(ERR_INVALID_PARAMETER)?;
+                    let address = u64::from(high) << 32 | u64::from(low);
+                    runs.push(BackingRun {
+                        end,
+                        length,
+                        address,
+                    });
+                }
+                let resource = self.resources.get_mut(id).ok_or(ERR_INVALID_RESOURCE_ID)?;
+                resource.runs = runs;
             }
-            (DETACH_BACKING, [id, ..]) => self
-                .resources
-                .get_mut(id)
-                .ok_or(ERR_INVALID_RESOURCE_ID)?
-                .runs
-                .clear(),
+            (DETACH_BACKING, [id, ..]) => {
+                let resource = self.resources.get_mut(id).ok_or(ERR_INVALID_RESOURCE_ID)?;
+                resource.runs.clear();
+            }
             _ => return Err(ERR_INVALID_PARAMETER),
         }
         Ok(OK_NODATA)
@@ -165,19 +186,22 @@ impl GuestGpu {
 
     /// Reads a screen line, clipped to the displayed resource.
     pub fn read_line(&self, memory: &GuestMemory, line: u16, into: &mut [u8]) -> Option<()> {
-        let resource = self.resources.get(&self.scanout.0)?;
-        let [x, y, line, width] =
-            [self.scanout.1, self.scanout.2, line, resource.size.0].map(usize::from);
-        let start = ((y + line) * width + x) * PIXEL_BYTES;
+        let resource = self.resources.get(&self.scanout.id)?;
+        let x = usize::from(self.scanout.x);
+        let y = usize::from(self.scanout.y) + usize::from(line);
+        let width = usize::from(resource.size.0);
+        let start = (y * width + x) * PIXEL_BYTES;
         let end = start + into.len().min(width.checked_sub(x)? * PIXEL_BYTES);
         let mut at = start;
         while at < end {
-            let index = resource.runs.partition_point(|run| run.0 as usize <= at);
-            let (run_end, length, address) = *resource.runs.get(index)?;
-            let left = (run_end as usize)
-                .checked_sub(at)
-                .filter(|left| *left > 0)?;
-            let from = address.checked_add(u64::from(length).checked_sub(left as u64)?)?;
+            let index = resource.runs.partition_point(|run| run.end as usize <= at);
+            let run = resource.runs.get(index)?;
+            if run.end as usize <= at {
+                return None;
+            }
+            let left = run.end as usize - at;
+            let offset = u64::from(run.length).checked_sub(left as u64)?;
+            let from = run.address.checked_add(offset)?;
             memory.read(from, &mut into[at - start..end.min(at + left) - start])?;
             at += left;
         }

@@ -175,13 +175,14 @@ impl VmDevices {
         }
         if self.has_work {
             let before = (self.card.sent.len(), self.card.can_receive());
-            self.has_work = self
-                .card
-                .process(&mut self.transports[VmDeviceKind::Network as usize], memory)
-                | self
-                    .balloon
-                    .process_request(&mut self.transports[VmDeviceKind::Balloon as usize], memory);
-            self.needs_service |= before != (self.card.sent.len(), self.card.can_receive());
+            let transport = &mut self.transports[VmDeviceKind::Network as usize];
+            let card_has_work = self.card.process(transport, memory);
+            let transport = &mut self.transports[VmDeviceKind::Balloon as usize];
+            let balloon_has_work = self.balloon.process_request(transport, memory);
+            self.has_work = card_has_work || balloon_has_work;
+            if before != (self.card.sent.len(), self.card.can_receive()) {
+                self.needs_service = true;
+            }
         }
     }
 }

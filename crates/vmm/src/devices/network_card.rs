@@ -90,7 +90,9 @@ impl NetworkCard {
             let Some(chain) = transport.pop_available(SEND, memory) else {
                 return false;
             };
-            transport.counts.protocol_errors += u64::from(self.send(memory, &chain).is_none());
+            if self.send(memory, &chain).is_none() {
+                transport.counts.protocol_errors += 1;
+            }
             transport.complete(SEND, memory, chain, &[]);
         }
         true
@@ -116,22 +118,22 @@ impl NetworkCard {
         } else {
             None
         };
-        let offload = segment
-            .as_ref()
-            .map_or(Offload::None, |it| it.offload(&mut bytes, word(4)));
+        let offload = match &segment {
+            Some(segment) => segment.offload(&mut bytes, word(4)),
+            None => Offload::None,
+        };
         if bytes.len() > FRAME_BYTES_MAX + VLAN_BYTES
             && !matches!(offload, Offload::Segments { .. })
         {
             return None;
         }
-        match segment.filter(|_| bytes.len() > self.segments_bytes_max) {
-            Some(segment) => self.sent.extend(
-                segment
-                    .split(bytes, word(4))
-                    .into_iter()
-                    .map(without_offload),
-            ),
-            None => self.sent.push_back(VmFrame { bytes, offload }),
+        if let Some(segment) = segment
+            && bytes.len() > self.segments_bytes_max
+        {
+            let frames = segment.split(bytes, word(4));
+            self.sent.extend(frames.into_iter().map(without_offload));
+        } else {
+            self.sent.push_back(VmFrame { bytes, offload });
         }
         Some(())
     }
@@ -142,15 +144,19 @@ impl NetworkCard {
         if !self.filter.allows(&bytes, Direction::In) {
             return Some(());
         }
-        let segment = (offload != Offload::None).then(|| PacketLayout::parse(&mut bytes));
-        let offload = match segment.flatten() {
+        let segment = match offload {
+            Offload::None => None,
+            _ => PacketLayout::parse(&mut bytes),
+        };
+        let offload = match segment {
             None => Offload::None,
             Some(segment) if transport.driver_features & GUEST_TSO == GUEST_TSO => {
                 segment.offload(&mut bytes, FRAME_BYTES_MAX)
             }
             Some(segment) => {
-                let frames = segment.split(bytes, FRAME_BYTES_MAX).into_iter().rev();
-                frames.for_each(|frame| self.received.push_front(without_offload(frame)));
+                for frame in segment.split(bytes, FRAME_BYTES_MAX).into_iter().rev() {
+                    self.received.push_front(without_offload(frame));
+                }
                 return Some(());
             }
         };
@@ -170,9 +176,9 @@ impl NetworkCard {
             used.push((chain, 0));
         }
         // An oversized frame is truncated, and the guest drops it.
-        used[0].1 = used[0]
-            .0
-            .write(memory, 0, &header(offload, used.len() as u16));
+        let header = header(offload, used.len() as u16);
+        let (first, written) = &mut used[0];
+        *written = first.write(memory, 0, &header);
         let mut rest = &bytes[..];
         for (chain, written) in &mut used {
             let count = chain.write(memory, *written, rest);
@@ -242,26 +248,41 @@ impl GuestFilter {
         if self.rules.is_empty() || frame.get(12..ETHERNET_BYTES) == Some(&ARP) {
             return true;
         }
-        let is_allowed = tuple(frame, direction).is_some_and(|tuple| {
-            let found = self.rules.iter().position(|(rule, _)| rule.matches(&tuple));
-            self.load.comparisons += found.map_or(self.rules.len(), |index| index + 1) as u64;
-            found.is_none_or(|index| {
-                self.rules[index].1 += 1;
-                self.rules[index].0.verdict == Verdict::Allow
-            })
-        });
+        let is_allowed = match tuple(frame, direction) {
+            Some(tuple) => self.apply_rules(&tuple) == Verdict::Allow,
+            None => false,
+        };
         self.load.packets += 1;
-        self.load.denied += u64::from(!is_allowed);
+        if !is_allowed {
+            self.load.denied += 1;
+        }
         if self.load.packets.is_multiple_of(SORT_EVERY) {
-            for run in self
-                .rules
-                .chunk_by_mut(|one, other| one.0.verdict == other.0.verdict)
-            {
-                run.sort_unstable_by_key(|(_, hits)| Reverse(*hits));
-                run.iter_mut().for_each(|(_, hits)| *hits /= 2);
-            }
+            self.sort_rules();
         }
         is_allowed
+    }
+
+    fn apply_rules(&mut self, tuple: &PacketTuple) -> Verdict {
+        let Some(index) = self.rules.iter().position(|(rule, _)| rule.matches(tuple)) else {
+            self.load.comparisons += self.rules.len() as u64;
+            return Verdict::Allow;
+        };
+        self.load.comparisons += index as u64 + 1;
+        let (rule, hits) = &mut self.rules[index];
+        *hits += 1;
+        rule.verdict
+    }
+
+    fn sort_rules(&mut self) {
+        let runs = self
+            .rules
+            .chunk_by_mut(|(one, _), (other, _)| one.verdict == other.verdict);
+        for run in runs {
+            run.sort_unstable_by_key(|(_, hits)| Reverse(*hits));
+            for (_, hits) in run {
+                *hits /= 2;
+            }
+        }
     }
 }
 

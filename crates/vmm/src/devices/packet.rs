@@ -39,9 +39,10 @@ pub fn leased_address(frame: &[u8], mac: [u8; 6]) -> Option<Ipv4Addr> {
 /// Checksums the frame from `start` on, and stores the result at `start + offset`.
 pub(super) fn complete_checksum(frame: &mut [u8], start: usize, offset: usize) -> Option<()> {
     let summed = frame.get_mut(start..)?;
-    let sum = Some(checksum(summed))
-        .filter(|sum| *sum != 0)
-        .unwrap_or(u16::MAX);
+    let sum = match checksum(summed) {
+        0 => u16::MAX,
+        sum => sum,
+    };
     summed
         .get_mut(offset..offset + 2)?
         .copy_from_slice(&sum.to_be_bytes());
@@ -68,7 +69,10 @@ impl PacketLayout {
             _ => return None,
         };
         let payload = start + header_bytes;
-        (payload <= frame.len().min(FRAME_BYTES_MAX - SEGMENT_BYTES_MIN)).then_some(Self {
+        if payload > frame.len().min(FRAME_BYTES_MAX - SEGMENT_BYTES_MIN) {
+            return None;
+        }
+        Some(Self {
             ip,
             start,
             checksum_offset,
@@ -134,11 +138,8 @@ impl PacketLayout {
             put(ip, 10, checksum(ip));
         }
         let sequence = u32::from_be_bytes([tcp[4], tcp[5], tcp[6], tcp[7]]);
-        tcp[4..8].copy_from_slice(
-            &sequence
-                .wrapping_add((at - self.payload) as u32)
-                .to_be_bytes(),
-        );
+        let sequence = sequence.wrapping_add((at - self.payload) as u32);
+        tcp[4..8].copy_from_slice(&sequence.to_be_bytes());
         if end < frame.len() {
             tcp[13] &= !PSH_FIN;
         }

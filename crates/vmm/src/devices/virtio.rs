@@ -38,8 +38,8 @@ pub struct GuestTransport {
     pub device_id: u32,
     pub device_features: u64,
     pub driver_features: u64,
-    /// `DeviceFeaturesSel` and `DriverFeaturesSel`.
-    feature_select: (u32, u32),
+    device_features_sel: u32,
+    driver_features_sel: u32,
     selected: usize,
     status: u32,
     interrupt: u32,
@@ -67,8 +67,8 @@ impl GuestTransport {
             0x00 => MAGIC,
             0x04 => VERSION,
             0x08 => self.device_id,
-            0x10 if self.feature_select.0 < 2 => {
-                (self.device_features >> (32 * self.feature_select.0)) as u32
+            0x10 if self.device_features_sel < 2 => {
+                (self.device_features >> (32 * self.device_features_sel)) as u32
             }
             0x34 if queue.is_some() => QUEUE_SIZE.into(),
             0x44 => queue.is_some_and(|queue| queue.is_ready).into(),
@@ -82,12 +82,12 @@ impl GuestTransport {
 
     pub fn write(&mut self, offset: u64, value: u32) {
         match offset {
-            0x14 => self.feature_select.0 = value,
-            0x20 if self.feature_select.1 < 2 => {
+            0x14 => self.device_features_sel = value,
+            0x20 if self.driver_features_sel < 2 => {
                 self.driver_features |=
-                    u64::from(value) << (32 * self.feature_select.1) & self.device_features
+                    u64::from(value) << (32 * self.driver_features_sel) & self.device_features
             }
-            0x24 => self.feature_select.1 = value,
+            0x24 => self.driver_features_sel = value,
             0x30 => self.selected = value as usize,
             0x64 => (self.interrupt, self.is_asserted) = (self.interrupt & !value, false),
             0x70 if value == 0 => {
@@ -109,7 +109,8 @@ impl GuestTransport {
     /// Returns whether to raise an interrupt. After returning `true`, it returns `false` until the guest acknowledges
     /// the interrupt.
     pub const fn take_interrupt(&mut self) -> bool {
-        let was_asserted = core::mem::replace(&mut self.is_asserted, self.interrupt != 0);
+        let was_asserted = self.is_asserted;
+        self.is_asserted = self.interrupt != 0;
         self.is_asserted && !was_asserted
     }
 
@@ -199,8 +200,14 @@ struct GuestVirtqueue {
 /// A chain of guest buffers that forms one request.
 pub struct DescriptorChain {
     head: u16,
-    /// Address, length, and whether the buffer is device-writable.
-    descriptors: Vec<(u64, usize, bool)>,
+    descriptors: Vec<ChainBuffer>,
+}
+
+struct ChainBuffer {
+    address: u64,
+    length: usize,
+    /// Whether the buffer is device-writable.
+    is_writable: bool,
 }
 
 impl GuestVirtqueue {
@@ -235,11 +242,8 @@ impl GuestVirtqueue {
     ) -> Option<DescriptorChain> {
         const HAS_NEXT: u16 = 1;
         const IS_WRITABLE: u16 = 2;
-        if memory
-            .load_u16(self.at(AVAILABLE, 2))?
-            .wrapping_sub(self.next_available)
-            > self.size
-        {
+        let available = memory.load_u16(self.at(AVAILABLE, 2))?;
+        if available.wrapping_sub(self.next_available) > self.size {
             return None;
         }
         let slot = u64::from(self.next_available.checked_rem(self.size)?);
@@ -258,7 +262,11 @@ impl GuestVirtqueue {
             if !memory.contains(address, length) || flags > HAS_NEXT | IS_WRITABLE {
                 break;
             }
-            descriptors.push((address, length, flags & IS_WRITABLE != 0));
+            descriptors.push(ChainBuffer {
+                address,
+                length,
+                is_writable: flags & IS_WRITABLE != 0,
+            });
             if flags & HAS_NEXT == 0 {
                 return Some(DescriptorChain { head, descriptors });
             }
@@ -289,11 +297,11 @@ impl DescriptorChain {
     fn buffers(&self, is_writable: bool, mut skip: usize) -> impl Iterator<Item = (u64, usize)> {
         self.descriptors
             .iter()
-            .filter(move |part| part.2 == is_writable)
-            .map(move |(address, length, _)| {
-                let skipped = skip.min(*length);
+            .filter(move |buffer| buffer.is_writable == is_writable)
+            .map(move |buffer| {
+                let skipped = skip.min(buffer.length);
                 skip -= skipped;
-                (address + skipped as u64, length - skipped)
+                (buffer.address + skipped as u64, buffer.length - skipped)
             })
             .filter(|(_, length)| *length > 0)
     }
@@ -330,7 +338,10 @@ impl DescriptorChain {
         let mut written = 0;
         for (address, length) in self.buffers(true, skip) {
             let end = bytes.len().min(written + length);
-            if end == written || memory.write(address, &bytes[written..end]).is_none() {
+            if end == written {
+                break;
+            }
+            if memory.write(address, &bytes[written..end]).is_none() {
                 break;
             }
             written = end;

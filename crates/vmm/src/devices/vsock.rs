@@ -8,7 +8,7 @@ use alloc::collections::VecDeque;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::RefCell;
-use core::mem::{replace, take};
+use core::mem::take;
 use rayos_base::sorted::SortedMap;
 use rayos_platform::memory::guest::GuestMemory;
 
@@ -34,8 +34,11 @@ const OP_CREDIT_REQUEST: u32 = 7;
 const SHUTDOWN_RECEIVE: u32 = 1;
 const SHUTDOWN_SEND: u32 = 2;
 
-/// The node's port and the guest's.
-type Ports = (u32, u32);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Ports {
+    node: u32,
+    guest: u32,
+}
 
 #[derive(Clone, Default)]
 pub struct Vsock(Rc<RefCell<SocketTable>>);
@@ -85,11 +88,17 @@ impl VsockSocket {
 
     fn next_operation(&self) -> Option<u32> {
         let unreported = self.forward_count.wrapping_sub(self.reported_count) as usize;
-        self.control.or(match self.unsent.is_empty() {
-            false if self.credit() > 0 => Some(OP_RW),
-            true if self.is_finished && !self.has_sent_shutdown => Some(OP_SHUTDOWN),
-            _ => (unreported >= BUFFER_BYTES / 2).then_some(OP_CREDIT_UPDATE),
-        })
+        if self.control.is_some() {
+            self.control
+        } else if !self.unsent.is_empty() && self.credit() > 0 {
+            Some(OP_RW)
+        } else if self.unsent.is_empty() && self.is_finished && !self.has_sent_shutdown {
+            Some(OP_SHUTDOWN)
+        } else if unreported >= BUFFER_BYTES / 2 {
+            Some(OP_CREDIT_UPDATE)
+        } else {
+            None
+        }
     }
 
     fn on_packet(&mut self, operation: u32, flags: u32, data: &[u8]) {
@@ -101,7 +110,9 @@ impl VsockSocket {
                 self.received.extend(data)
             }
             OP_RESPONSE | OP_CREDIT_UPDATE => {}
-            OP_CREDIT_REQUEST => _ = self.control.get_or_insert(OP_CREDIT_UPDATE),
+            OP_CREDIT_REQUEST => {
+                self.control.get_or_insert(OP_CREDIT_UPDATE);
+            }
             OP_SHUTDOWN => self.peer_shutdown |= flags,
             _ => self.peer_shutdown = SHUTDOWN_RECEIVE | SHUTDOWN_SEND,
         }
@@ -119,7 +130,8 @@ impl SocketTable {
         if socket.peer_shutdown & SHUTDOWN_RECEIVE != 0 {
             (socket.unsent, socket.has_sent_shutdown) = (VecDeque::new(), true);
         }
-        if socket.next_operation().is_some() && !replace(&mut socket.is_ready, true) {
+        if socket.next_operation().is_some() && !socket.is_ready {
+            socket.is_ready = true;
             self.ready.push_back(ports);
         }
         result
@@ -139,7 +151,10 @@ impl Vsock {
         let mut table = self.0.borrow_mut();
         let ports = loop {
             table.next_port = (table.next_port + 1) % FIRST_EPHEMERAL_PORT;
-            let ports = (FIRST_EPHEMERAL_PORT + table.next_port, port);
+            let ports = Ports {
+                node: FIRST_EPHEMERAL_PORT + table.next_port,
+                guest: port,
+            };
             if !table.sockets.contains_key(&ports) {
                 break ports;
             }
@@ -196,11 +211,12 @@ impl Vsock {
         else {
             return None;
         };
-        let (ports, data, mut table) = (
-            (to, from),
-            data.get(..length as usize)?,
-            self.0.borrow_mut(),
-        );
+        let ports = Ports {
+            node: to,
+            guest: from,
+        };
+        let data = data.get(..length as usize)?;
+        let mut table = self.0.borrow_mut();
         let is_new = !table.sockets.contains_key(&ports);
         if is_new && (kind != OP_REQUEST << 16 | TYPE_STREAM || table.backlog.len() == BACKLOG_MAX)
         {
@@ -209,7 +225,9 @@ impl Vsock {
             }
             return Some(());
         }
-        table.backlog.extend(is_new.then_some(ports));
+        if is_new {
+            table.backlog.push_back(ports);
+        }
         table.has_activity = true;
         table.update(ports, |socket| {
             (socket.peer_buffer_bytes, socket.peer_forward_count) = (buffer_bytes, forward_count);
@@ -226,10 +244,14 @@ impl Vsock {
         let mut table = self.0.borrow_mut();
         let ports = table.ready.pop_front()?;
         let header = |operation: u32, length: usize, forward_count| {
-            let flags = SHUTDOWN_SEND * u32::from(operation == OP_SHUTDOWN);
+            let flags = if operation == OP_SHUTDOWN {
+                SHUTDOWN_SEND
+            } else {
+                0
+            };
             let kind = operation << 16 | TYPE_STREAM;
             [
-                bytes_of(&[HOST_CID, 0, GUEST_CID, 0, ports.0, ports.1]),
+                bytes_of(&[HOST_CID, 0, GUEST_CID, 0, ports.node, ports.guest]),
                 bytes_of(&[
                     length as u32,
                     kind,
@@ -246,14 +268,19 @@ impl Vsock {
         table.has_activity = true;
         Some(table.update(ports, |socket| {
             let operation = socket.next_operation().unwrap_or(OP_CREDIT_UPDATE);
-            let data = socket.unsent.as_slices().0;
-            let length =
-                data.len().min(socket.credit()).min(data_max) * usize::from(operation == OP_RW);
+            let (data, _) = socket.unsent.as_slices();
+            let length = if operation == OP_RW {
+                data.len().min(socket.credit()).min(data_max)
+            } else {
+                0
+            };
             let mut packet = header(operation, length, socket.forward_count);
             packet.extend_from_slice(&data[..length]);
             socket.unsent.drain(..length);
             socket.tx_count = socket.tx_count.wrapping_add(length as u32);
-            socket.has_sent_shutdown |= operation == OP_SHUTDOWN;
+            if operation == OP_SHUTDOWN {
+                socket.has_sent_shutdown = true;
+            }
             (socket.control, socket.is_ready, socket.reported_count) =
                 (None, false, socket.forward_count);
             packet
@@ -269,19 +296,23 @@ impl Vsock {
                 break;
             };
             let packet = chain.read(memory, 0, HEADER_BYTES + BUFFER_BYTES);
-            transport.counts.protocol_errors += u64::from(self.on_packet(&packet).is_none());
+            if self.on_packet(&packet).is_none() {
+                transport.counts.protocol_errors += 1;
+            }
             transport.complete(SEND, memory, chain, &[]);
         }
         self.0.borrow_mut().is_starved = false;
-        for _ in (0..BATCH_PACKETS).take_while(|_| self.has_packets()) {
-            match transport.pop_available(RECEIVE, memory) {
-                Some(chain) => {
-                    let packet =
-                        self.next_packet(chain.writable_len().saturating_sub(HEADER_BYTES).max(1));
-                    transport.complete(RECEIVE, memory, chain, &packet.unwrap_or_default());
-                }
-                None => self.0.borrow_mut().is_starved = true,
+        for _ in 0..BATCH_PACKETS {
+            if !self.has_packets() {
+                break;
             }
+            let Some(chain) = transport.pop_available(RECEIVE, memory) else {
+                self.0.borrow_mut().is_starved = true;
+                break;
+            };
+            let data_max = chain.writable_len().saturating_sub(HEADER_BYTES).max(1);
+            let packet = self.next_packet(data_max).unwrap_or_default();
+            transport.complete(RECEIVE, memory, chain, &packet);
         }
         has_more
     }
@@ -357,11 +388,8 @@ impl VsockStream {
 impl Drop for VsockStream {
     fn drop(&mut self) {
         let mut table = self.vsock.0.borrow_mut();
-        if table
-            .sockets
-            .remove(&self.ports)
-            .is_some_and(|it| !it.is_ready)
-        {
+        let socket = table.sockets.remove(&self.ports);
+        if socket.is_some_and(|it| !it.is_ready) {
             table.reset(self.ports);
         }
     }

@@ -159,7 +159,7 @@ impl ImageMap {
             (features >= 32, Unsupported("an unknown feature")),
             (!matches!(cluster_bits, 9..=21), Damaged("bad cluster size")),
         ];
-        if let Some((_, error)) = refusals.into_iter().find(|it| it.0) {
+        if let Some((_, error)) = refusals.into_iter().find(|(applies, _)| *applies) {
             return Err(error);
         }
         self.cluster_bytes = 1 << cluster_bits;
@@ -185,9 +185,13 @@ impl ImageMap {
 
     /// The part of the file that has the next table entries, which may be empty. `None` at the end of the disk.
     pub fn next_read(&self) -> Option<Range<u64>> {
+        if self.position >= self.disk_bytes {
+            return None;
+        }
+        if self.cluster_bytes == 0 {
+            return Some(0..0);
+        }
         let (table, index, count) = match self.l2_table {
-            _ if self.position >= self.disk_bytes => return None,
-            _ if self.cluster_bytes == 0 => return Some(0..0),
             None => (self.l1_table, self.position / self.l2_span(), 1),
             Some(table) => (
                 table,
@@ -273,7 +277,8 @@ impl ImageMap {
             return Err(Truncated);
         }
         for index in start / self.cluster_bytes..end.div_ceil(self.cluster_bytes) {
-            match core::mem::replace(&mut self.clusters[index as usize], new) {
+            let old = core::mem::replace(&mut self.clusters[index as usize], new);
+            match old {
                 ClusterUse::Free => {}
                 ClusterUse::Shared if new == ClusterUse::Shared => {}
                 _ => return Err(OVERLAP),

@@ -33,11 +33,11 @@ pub fn parse_keys(file: &[u8]) -> Option<Vec<&str>> {
     let is_whole = |word: &str| {
         word.starts_with("AAAA") && word.len() >= KEY_CHARACTERS_MIN && word.len().is_multiple_of(4)
     };
-    (!keys.is_empty()
-        && keys
-            .iter()
-            .all(|it| it.split_whitespace().skip(1).any(is_whole)))
-    .then_some(keys)
+    let has_key = |line: &&str| line.split_whitespace().skip(1).any(is_whole);
+    if keys.is_empty() || !keys.iter().all(has_key) {
+        return None;
+    }
+    Some(keys)
 }
 
 pub fn build(name: &str, instance: [u8; 8], keys: &[&str], user_data: &[u8]) -> Vec<u8> {
