@@ -33,7 +33,9 @@ impl BiosLoader {
         parts: &mut VmParts,
         settings: &VmSettings,
     ) -> Result<Option<Digest>, Failure> {
-        self.task.try_recv().transpose()?.transpose()?;
+        if let Some(ended) = self.task.try_recv() {
+            ended??;
+        }
         let Some(Ok(bios)) = self.file.try_recv() else {
             return Ok(None);
         };

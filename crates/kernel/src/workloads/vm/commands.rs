@@ -94,19 +94,12 @@ fn statistics(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<()
         ..
     } = cx.get::<Guests>().get(name_argument(call))?;
     let digest = guest.digest.map(|it| format!("{}", Hex(&it)));
+    let mut options = settings.options.clone();
+    options.retain(|it| !it.starts_with("cmdline="));
     report
         .fields("machine")
         .text("state", guest.state())
-        .text(
-            "options",
-            &settings
-                .options
-                .iter()
-                .filter(|it| !it.starts_with("cmdline="))
-                .cloned()
-                .collect::<Vec<_>>()
-                .join(" "),
-        )
+        .text("options", &options.join(" "))
         .value(
             "tenant",
             guest.running().map(|it| it.account.tenant.index()),
@@ -128,7 +121,7 @@ fn statistics(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<()
     for (reason, count) in EXIT_REASONS
         .into_iter()
         .zip(statistics.exits)
-        .filter(|it| it.1 > 0)
+        .filter(|(_, count)| *count > 0)
     {
         table.row(cells! { reason, count });
     }
@@ -274,10 +267,9 @@ fn display(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
         if let Some(name) = call.text(0) {
             let guest = guests.find(name)?;
             guest.running_mut()?;
-            guest
-                .settings
-                .display
-                .ok_or("the machine has no screen; create it with --display 1024x768")?;
+            if guest.settings.display.is_none() {
+                return Err("the machine has no screen; create it with --display 1024x768".into());
+            }
         }
         let display = cx
             .machine
@@ -322,13 +314,15 @@ fn stop(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     let claim = VmClaim::new(kernel, name_argument(call))?;
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         let pressed = claim.with_board(&mut cx, |running, board, _| {
-            board
-                .press_power_button()
-                .then(|| running.is_paused = false)
+            let is_handled = board.press_power_button();
+            if is_handled {
+                running.is_paused = false;
+            }
+            is_handled
         });
-        pressed
-            .await?
-            .ok_or("the guest does not handle the ACPI power button; use vm kill")?;
+        if !pressed.await? {
+            return Err("the guest does not handle the ACPI power button; use vm kill".into());
+        }
         wait_until_off(&mut cx, &claim.settings.name, "stopped").await
     }))
 }
@@ -346,12 +340,13 @@ fn kill(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
 async fn wait_until_off(cx: &mut TaskContext, name: &str, verb: &str) -> Result<(), Failure> {
     let until = cx.with(|kernel, _| kernel.now() + SHUTDOWN_TIMEOUT);
     poll_guests(cx, SLOW_POLL, |guests, kernel| {
-        match guests.get(name)?.check_off() {
-            Err(_) if kernel.now() >= until => {
-                Err("the guest has not shut down yet; see vm logs, or use vm kill".into())
-            }
-            off => Ok(off.ok()),
+        if guests.get(name)?.check_off().is_ok() {
+            return Ok(Some(()));
         }
+        if kernel.now() >= until {
+            return Err("the guest has not shut down yet; see vm logs, or use vm kill".into());
+        }
+        Ok(None)
     })
     .await?;
     cx.print_line(format_args!("{verb} {name}"));

@@ -4,7 +4,6 @@
 
 use super::Guests;
 use super::bios::BiosLoader;
-use super::devices::link::GuestLink;
 use super::running::{ClaimMode, RunningVm, VmStatistics};
 use super::settings::VmSettings;
 use crate::storage::Storage;
@@ -179,13 +178,14 @@ impl Guest {
         let GuestPhase::Clearing(ref job, after_stop) = self.phase else {
             return None;
         };
-        job.as_ref().is_none_or(Receiver::is_ready).then(|| {
-            self.phase = match after_stop {
-                AfterStop::Restart => GuestPhase::Starting(VmLaunch::new(Subject::KERNEL, None)),
-                _ => GuestPhase::Off,
-            };
-            after_stop
-        })
+        if job.as_ref().is_some_and(|job| !job.is_ready()) {
+            return None;
+        }
+        self.phase = match after_stop {
+            AfterStop::Restart => GuestPhase::Starting(VmLaunch::new(Subject::KERNEL, None)),
+            _ => GuestPhase::Off,
+        };
+        Some(after_stop)
     }
 
     fn end(&mut self, cx: &mut KernelContext, running: RunningVm) {
@@ -290,11 +290,18 @@ impl VmLaunch {
         };
         if settings.kernel.is_empty() && is_storage_ready(cx) {
             let bios = self.bios.get_or_insert_with(|| BiosLoader::start(cx));
-            let digest = bios.step(self.parts.insert(parts), settings)?;
-            return Ok(digest.and_then(|digest| Some((self.parts.take()?, digest))));
+            let Some(digest) = bios.step(&mut parts, settings)? else {
+                self.parts = Some(parts);
+                return Ok(None);
+            };
+            return Ok(Some((parts, digest)));
         }
-        let memory = &mut parts.board.memory;
-        if !is_storage_ready(cx) || !self.read(cx, settings, memory)? {
+        let is_loaded = if is_storage_ready(cx) {
+            self.read(cx, settings, &mut parts.board.memory)?
+        } else {
+            false
+        };
+        if !is_loaded {
             self.parts = Some(parts);
             return Ok(None);
         }
@@ -362,8 +369,11 @@ impl Guests {
     }
 
     pub(super) fn next_abandoned(&self, cx: &KernelContext) -> Option<usize> {
-        let index = self.copies.iter().position(|it| Arc::strong_count(it) == 1);
-        index.filter(|_| cx.jobs.has_capacity())
+        let index = self
+            .copies
+            .iter()
+            .position(|it| Arc::strong_count(it) == 1)?;
+        cx.jobs.has_capacity().then_some(index)
     }
 
     pub(super) fn clear_abandoned(&mut self, cx: &mut KernelContext) {
@@ -380,6 +390,9 @@ impl Guests {
     /// Returns the launch in progress, or else the next one waiting. VMs start one at a time, and not while
     /// the node shuts down.
     pub(super) fn next_launch(&self) -> Option<(usize, &VmLaunch)> {
+        if self.is_shutting_down() {
+            return None;
+        }
         let starting =
             self.all
                 .iter()
@@ -388,9 +401,7 @@ impl Guests {
                     GuestPhase::Starting(launch) => Some((index, &**launch)),
                     _ => None,
                 });
-        starting
-            .min_by_key(|(_, launch)| launch.is_new())
-            .filter(|_| !self.is_shutting_down())
+        starting.min_by_key(|(_, launch)| launch.is_new())
     }
 
     pub(super) fn step_launch(&mut self, cx: &mut KernelContext) {
@@ -409,10 +420,10 @@ impl Guests {
         guest.phase = GuestPhase::Off;
         let result = loaded.and_then(|(parts, digest)| {
             let running = self.power_on(cx, &name, parts, by, digest)?;
-            if is_scheduled {
+            if is_scheduled && let Some(link) = &mut running.link {
                 // Announce the VM on the network. Switches may still be sending its frames to the node on which an
                 // earlier instance ran.
-                running.link.iter_mut().for_each(GuestLink::announce);
+                link.announce();
             }
             Ok(())
         });
@@ -456,9 +467,10 @@ impl VmClaim {
         guests: &'a mut Guests,
     ) -> Result<&'a mut RunningVm, &'static str> {
         let running = guests.find(&self.settings.name)?.running_mut()?;
-        (running.claim.as_ptr() == Rc::as_ptr(&self.mode))
-            .then_some(running)
-            .ok_or(MACHINE_OFF)
+        if running.claim.as_ptr() != Rc::as_ptr(&self.mode) {
+            return Err(MACHINE_OFF);
+        }
+        Ok(running)
     }
 
     /// Runs `work` with the VM locked.
@@ -470,9 +482,10 @@ impl VmClaim {
         poll_guests(cx, SLOW_POLL, |guests, kernel| {
             let running = self.running(guests)?;
             let machine = running.machine.clone();
-            Ok(machine
-                .try_lock()
-                .map(|mut board| work(running, &mut board, kernel)))
+            let Some(mut board) = machine.try_lock() else {
+                return Ok(None);
+            };
+            Ok(Some(work(running, &mut board, kernel)))
         })
         .await
     }
@@ -533,7 +546,8 @@ pub(super) async fn transfer(
     transfer: VolumeTransfer,
     data: &[u8],
 ) -> Result<VolumeChunk, Failure> {
-    Ok(submit_transfer(cx, transfer, data).await?.await??)
+    let completion = submit_transfer(cx, transfer, data).await?;
+    Ok(completion.await??)
 }
 
 pub(super) async fn submit_transfer(
@@ -542,11 +556,11 @@ pub(super) async fn submit_transfer(
     data: &[u8],
 ) -> Result<Receiver<VolumeTransferResult>, Failure> {
     let submitted = poll_guests(cx, SLOW_POLL, |Guests { volume_client, .. }, kernel| {
-        Ok(volume_client.has_capacity(kernel).then(|| {
-            volume_client.submit(kernel, transfer, |into| {
-                into.copy_from_slice(&data[..into.len()])
-            })
-        }))
+        if !volume_client.has_capacity(kernel) {
+            return Ok(None);
+        }
+        let fill = |into: &mut [u8]| into.copy_from_slice(&data[..into.len()]);
+        Ok(Some(volume_client.submit(kernel, transfer, fill)))
     });
     submitted.await
 }
@@ -565,8 +579,8 @@ pub(super) async fn change_volumes(
     owner: VolumeOwner,
     change: VolumeChange,
 ) -> Result<(), Failure> {
-    Ok(with_guests(cx, |guests, kernel| {
+    let completion = with_guests(cx, |guests, kernel| {
         guests.volume_client.submit_change(kernel, owner, change)
-    })
-    .await??)
+    });
+    Ok(completion.await??)
 }

@@ -9,7 +9,6 @@
 //! the destination cannot know whether the source has released the VM, so the VM stays there, paused.
 
 use super::commands::name_argument;
-use super::devices::link::GuestLink;
 use super::guest::{
     COPY_TIMEOUT, SLOW_POLL, VmClaim, change_volumes, next_tick, poll_guests, read_chunk,
     with_guests,
@@ -109,13 +108,12 @@ fn manifest(cx: &KernelContext, claim: &VmClaim, disk_blocks: u64) -> VmManifest
     let guests = cx.get::<Guests>();
     let (name, mut options) = (&claim.settings.name, claim.settings.options.clone());
     options.retain(|option| !option.starts_with("parent="));
-    options.extend(guests.zone_of(name).map(|zone| format!("zone={zone}")));
-    options.extend(
-        claim
-            .settings
-            .is_scheduled
-            .then(|| scheduled::SCHEDULED_OPTION.into()),
-    );
+    if let Some(zone) = guests.zone_of(name) {
+        options.push(format!("zone={zone}"));
+    }
+    if claim.settings.is_scheduled {
+        options.push(scheduled::SCHEDULED_OPTION.into());
+    }
     let rules = guests
         .rules_of(name)
         .filter(|(of, ..)| guests.get(of).is_ok());
@@ -177,7 +175,9 @@ impl OutgoingMigration {
             self.send_round(cx).await?;
             self.sync(cx).await?;
             let elapsed = now(cx).since(start);
-            stalled_rounds += u32::from(elapsed >= shortest);
+            if elapsed >= shortest {
+                stalled_rounds += 1;
+            }
             shortest = shortest.min(elapsed);
         }
         let (stopped, sent_before) = (now(cx), self.sent_bytes);
@@ -217,21 +217,15 @@ impl OutgoingMigration {
                         .replace(BTreeSet::new())
                 })
                 .await?;
-            let all = 0..if is_first {
-                disk.blocks.div_ceil(CHUNK_BLOCKS)
+            let all = if is_first {
+                0..disk.blocks.div_ceil(CHUNK_BLOCKS)
             } else {
-                0
+                0..0
             };
             for number in all.chain(dirty.into_iter().flatten()) {
                 let chunk = read_chunk(cx, disk, number).await?;
-                if !is_first
-                    || chunk
-                        .bytes()
-                        .as_chunks()
-                        .0
-                        .iter()
-                        .any(|block| block != EMPTY_PAGE)
-                {
+                let (blocks, _) = chunk.bytes().as_chunks();
+                if !is_first || blocks.iter().any(|block| block != EMPTY_PAGE) {
                     self.unsent
                         .put_record(VmRecordKind::Disk, number, chunk.bytes());
                 }
@@ -266,11 +260,11 @@ impl OutgoingMigration {
                     for number in numbers {
                         let page = board.read_page(*number);
                         let copy = self.page_cache.remove(number);
-                        self.unsent.put_page(
-                            *number,
-                            &page,
-                            copy.as_deref().or(is_first.then_some(EMPTY_PAGE)),
-                        );
+                        let known = match copy.as_deref() {
+                            None if is_first => Some(EMPTY_PAGE),
+                            cached => cached,
+                        };
+                        self.unsent.put_page(*number, &page, known);
                         if !is_first && self.page_cache.len() < self.cached_pages_max {
                             self.page_cache.insert(*number, Box::new(page));
                         }
@@ -379,9 +373,15 @@ pub(super) struct IncomingMigration {
 enum Stage {
     #[default]
     Opened,
-    Copying(Box<(VmManifest, VmSettings, VmParts)>),
+    Copying(Box<IncomingVm>),
     Complete(VolumeName),
     Committed(VolumeName),
+}
+
+struct IncomingVm {
+    manifest: VmManifest,
+    settings: VmSettings,
+    parts: VmParts,
 }
 
 impl Guests {
@@ -413,9 +413,10 @@ impl Guests {
             let mut records = core::mem::take(&mut migration.records);
             let result = migration.step(self, cx, &mut records);
             migration.records = records;
-            result
-                .map_err(|failure| migration.end(self, cx, &failure.text))
-                .is_ok()
+            if let Err(failure) = &result {
+                migration.end(self, cx, &failure.text);
+            }
+            result.is_ok()
         });
         self.incoming = migrations;
     }
@@ -431,7 +432,8 @@ impl IncomingMigration {
     ) -> Result<(), Failure> {
         let mut bytes = [0; 8192];
         while self.is_disk_ready(guests, cx)? {
-            if core::mem::take(&mut self.is_ack_due) {
+            if self.is_ack_due {
+                self.is_ack_due = false;
                 self.answer(cx, VmRecordKind::Done, "")?;
             }
             match records.next_record()? {
@@ -453,7 +455,10 @@ impl IncomingMigration {
         if let Some(created) = self.creation.as_ref().and_then(Receiver::try_recv) {
             self.creation = None;
             // If creation failed, forget the name, so that clean-up does not delete a volume that already existed.
-            created?.inspect_err(|_| self.volume = None)?;
+            if let Err(error) = created? {
+                self.volume = None;
+                return Err(error.into());
+            }
         }
         if let Some(done) = self.transfer.as_ref().and_then(Receiver::try_recv) {
             self.transfer = None;
@@ -475,14 +480,14 @@ impl IncomingMigration {
                 self.begin(guests, cx, VmManifest::parse(number, bytes)?)?
             }
             (VmRecordKind::Memory, Stage::Copying(machine)) => machine
-                .2
+                .parts
                 .board
                 .memory
                 .write(number, bytes)
                 .ok_or(STATE_DAMAGED)?,
             (VmRecordKind::Disk, Stage::Copying(machine)) => {
                 let transfer = VolumeTransfer::for_chunk(
-                    volume_client::find(cx, VolumeOwner::Users, &machine.1.volume)?,
+                    volume_client::find(cx, VolumeOwner::Users, &machine.settings.volume)?,
                     WRITE,
                     number,
                 );
@@ -525,7 +530,9 @@ impl IncomingMigration {
                 }
                 let running = guests.find(name)?.running_mut()?;
                 running.is_paused = number != 0;
-                running.link.iter_mut().for_each(GuestLink::announce);
+                if let Some(link) = &mut running.link {
+                    link.announce();
+                }
                 guests.is_changed = true;
                 cx.write_log(
                     Level::Info,
@@ -545,11 +552,11 @@ impl IncomingMigration {
         cx: &mut KernelContext,
         mut manifest: VmManifest,
     ) -> Result<(), Failure> {
+        let scheduled_option = manifest
+            .options
+            .pop_if(|it| it == scheduled::SCHEDULED_OPTION);
         let settings = VmSettings {
-            is_scheduled: manifest
-                .options
-                .pop_if(|it| it == scheduled::SCHEDULED_OPTION)
-                .is_some(),
+            is_scheduled: scheduled_option.is_some(),
             ..VmSettings::parse(&manifest.name, &manifest.options)?
         };
         guests.check_new(&settings)?;
@@ -566,14 +573,19 @@ impl IncomingMigration {
                 creation,
             ));
         }
-        self.stage = Stage::Copying(Box::new((manifest, settings, parts)));
+        self.stage = Stage::Copying(Box::new(IncomingVm {
+            manifest,
+            settings,
+            parts,
+        }));
         Ok(())
     }
 
     fn flush(&mut self, guests: &mut Guests, cx: &mut KernelContext) -> Result<(), Failure> {
         if let Some(name) = &self.volume
-            && !core::mem::replace(&mut self.is_flushed, true)
+            && !self.is_flushed
         {
+            self.is_flushed = true;
             let flush =
                 VolumeTransfer::flush(volume_client::find(cx, VolumeOwner::Users, name)?.id);
             self.transfer = Some(guests.volume_client.submit(cx, flush, |_| {}));
@@ -591,22 +603,28 @@ impl IncomingMigration {
         let Stage::Copying(machine) = core::mem::take(&mut self.stage) else {
             return Err(STATE_DAMAGED.into());
         };
-        let (manifest, settings, mut parts) = *machine;
+        let IncomingVm {
+            manifest,
+            settings,
+            mut parts,
+        } = *machine;
         let name = manifest.name.clone();
         let digest = manifest.digest;
-        let rules = parse_rules(&manifest.rules).map_err(|it| it.1)?;
+        let rules = parse_rules(&manifest.rules).map_err(|(_, failure)| failure)?;
         let vm = VmConfig::new(&settings.options, manifest.rules.clone())?;
         guests.check_expected(&settings)?;
         parts.restore(saved)?;
         self.flush(guests, cx)?;
         guests.add(cx.now(), settings)?;
         let started = guests.set_rules(cx.now(), &name, rules).and_then(|()| {
-            guests
-                .power_on(cx, &name, parts, Subject::KERNEL, digest)?
-                .is_paused = true;
+            let running = guests.power_on(cx, &name, parts, Subject::KERNEL, digest)?;
+            running.is_paused = true;
             Ok(())
         });
-        started.inspect_err(|_| guests.remove(&name))?;
+        if let Err(failure) = started {
+            guests.remove(&name);
+            return Err(failure);
+        }
         if guests.check_unscheduled(&name).is_ok() {
             ConfigChange::by_kernel("vm migrate").record(cx, |config| {
                 config.put(&name, &vm);
@@ -632,9 +650,9 @@ impl IncomingMigration {
     fn end(&mut self, guests: &mut Guests, cx: &mut KernelContext, reason: &str) {
         // Ignore errors, because the stream itself may have failed.
         let _ = self.answer(cx, VmRecordKind::Refused, reason);
-        bulk_streams(cx)
-            .into_iter()
-            .for_each(|it| it.close(self.stream));
+        if let Ok(streams) = bulk_streams(cx) {
+            streams.close(self.stream);
+        }
         if let Some(name) = self.volume.take() {
             guests.volume_client.submit_change(
                 cx,

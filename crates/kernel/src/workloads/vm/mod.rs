@@ -96,6 +96,14 @@ pub(super) struct GuestSummary<'a> {
     pub busy: rayos_base::time::Duration,
 }
 
+/// The next slice of a vCPU. Slices are ordered by their fields, from the top.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct DueSlice {
+    due: Instant,
+    vcpu_index: usize,
+    vm_index: usize,
+}
+
 #[derive(Default)]
 pub struct Guests {
     all: Vec<Guest>,
@@ -154,7 +162,7 @@ impl Guests {
             .map(|it| GuestSummary {
                 settings: &it.settings,
                 state: it.state(),
-                is_running: it.running().is_some_and(|it| !it.is_suspended()),
+                is_running: it.running().is_some_and(|running| !running.is_suspended()),
                 has_failed: it.has_failed && it.check_off().is_ok(),
                 reserved_bytes: it.statistics.reserved_bytes as u64,
                 used_bytes: it.statistics.used_bytes,
@@ -206,14 +214,16 @@ impl Guests {
     }
 
     fn check_removable(&self, name: &str) -> Result<(), Failure> {
-        self.get(name).map_or(Ok(()), Guest::check_off)?;
+        if let Ok(guest) = self.get(name) {
+            guest.check_off()?;
+        }
         self.check_childless(name)
     }
 
     /// Removes a zone or VM, which must be off and have no children.
     fn remove(&mut self, name: &str) {
         self.all.retain(|it| it.settings.name != *name);
-        self.zones.all.retain(|it| it.0 != name);
+        self.zones.all.retain(|zone| zone.name != name);
         self.zones.rules.remove(name);
         self.is_changed = true;
     }
@@ -327,28 +337,36 @@ impl Guests {
         }
     }
 
-    /// Returns the longest-waiting vCPU as `((due, vCPU index), VM index)`, or `None` if no job slot is free.
-    fn next_slice(&self, cx: &KernelContext) -> Option<((Instant, usize), usize)> {
-        let due = self
-            .all
-            .iter()
-            .enumerate()
-            .filter_map(|(index, it)| Some((it.running()?.next_due()?, index)));
-        due.min().filter(|_| {
-            cx.jobs.has_capacity()
-                && self.running().map(RunningVm::job_count).sum::<usize>() < VCPU_JOBS_MAX
-        })
+    /// Returns the longest-waiting vCPU, or `None` if no job slot is free.
+    fn next_slice(&self, cx: &KernelContext) -> Option<DueSlice> {
+        let slices = self.all.iter().enumerate().filter_map(|(index, guest)| {
+            let (due, vcpu_index) = guest.running()?.next_due()?;
+            Some(DueSlice {
+                due,
+                vcpu_index,
+                vm_index: index,
+            })
+        });
+        let next = slices.min()?;
+        if !cx.jobs.has_capacity() {
+            return None;
+        }
+        let job_count: usize = self.running().map(RunningVm::job_count).sum();
+        (job_count < VCPU_JOBS_MAX).then_some(next)
     }
 
     pub fn behaviour(&self) -> impl Iterator<Item = GuestBehaviour<'_>> {
         self.all.iter().filter_map(|it| {
+            if it.settings.is_sandbox {
+                return None;
+            }
             let devices = it.statistics.devices.iter();
             Some(GuestBehaviour {
                 name: &it.settings.name,
-                program: it.digest.as_ref().filter(|_| !it.settings.is_sandbox)?,
+                program: it.digest.as_ref()?,
                 is_running: it.running().is_some_and(|running| !running.is_paused),
                 exits: it.statistics.exits.iter().sum(),
-                protocol_errors: devices.map(|it| it.protocol_errors).sum(),
+                protocol_errors: devices.map(|counts| counts.protocol_errors).sum(),
             })
         })
     }
@@ -358,14 +376,14 @@ impl Guests {
         if running.vsock.is_some() {
             return Err(sandbox::OF_CONTAINER);
         }
-        match (
-            core::mem::replace(&mut running.is_paused, is_paused),
-            is_paused,
-        ) {
-            (true, true) => return Err("the machine is already paused"),
-            (false, false) => return Err("the machine is not paused"),
-            _ => self.is_changed = true,
+        if running.is_paused && is_paused {
+            return Err("the machine is already paused");
         }
+        if !running.is_paused && !is_paused {
+            return Err("the machine is not paused");
+        }
+        running.is_paused = is_paused;
+        self.is_changed = true;
         Ok(())
     }
 
@@ -391,7 +409,9 @@ impl Guests {
 
 impl Subsystem for Guests {
     fn step(&mut self, cx: &mut KernelContext) {
-        self.waiting.drain(..).for_each(|(_, reply)| reply.send(()));
+        for (_, reply) in self.waiting.drain(..) {
+            reply.send(());
+        }
         self.volume_client.step(cx);
         self.step_streams(cx);
         self.step_sandboxes(cx);
@@ -403,11 +423,11 @@ impl Subsystem for Guests {
             if self.incoming.is_empty() {
                 self.volume_client.start_now(cx);
             }
-            while let Some(((due, processor), index)) = self.next_slice(cx)
-                && due <= cx.now()
-                && let Ok(running) = self.all[index].running_mut()
+            while let Some(slice) = self.next_slice(cx)
+                && slice.due <= cx.now()
+                && let Ok(running) = self.all[slice.vm_index].running_mut()
             {
-                running.start_slice(cx, processor);
+                running.start_slice(cx, slice.vcpu_index);
             }
         }
         self.step_shutdown(cx);
@@ -416,7 +436,10 @@ impl Subsystem for Guests {
     }
 
     fn send(&mut self, cx: &mut KernelContext) {
-        cx.is_unsaved |= core::mem::take(&mut self.is_changed);
+        if self.is_changed {
+            self.is_changed = false;
+            cx.is_unsaved = true;
+        }
     }
 
     fn save(&self, saved: &mut SavedSettings) {
@@ -426,9 +449,10 @@ impl Subsystem for Guests {
 
     fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
         // A log that is opened again is older than what is in memory.
-        if core::mem::replace(&mut self.is_restored, true) {
+        if self.is_restored {
             return;
         }
+        self.is_restored = true;
         let names = saved.list(MACHINES_ON_LIST).pop();
         for name in names.unwrap_or_else(|| legacy::machines_on(saved)) {
             if let Err(reason) = self.set_stopped(Subject::KERNEL, &name, false) {
@@ -445,7 +469,7 @@ impl Subsystem for Guests {
             || self.next_launch().is_some_and(|(_, it)| it.is_new());
         let own = [
             is_due.then_some(Instant::ZERO),
-            self.next_slice(cx).map(|((due, _), _)| due),
+            self.next_slice(cx).map(|slice| slice.due),
             self.screen.due,
             self.shutdown.as_ref().and_then(|it| it.due),
         ];
@@ -478,7 +502,7 @@ impl Subsystem for Guests {
             return Ok(());
         };
         let mut on = self.all.iter().filter(|it| it.running().is_some());
-        match on.find(|it| it.settings.volumes().any(|it| *it == **volume)) {
+        match on.find(|guest| guest.settings.volumes().any(|name| *name == **volume)) {
             Some(it) => Err(Failure::new(format_args!(
                 "virtual machine {} uses that volume; stop it first",
                 it.settings.name

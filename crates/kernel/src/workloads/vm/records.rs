@@ -130,7 +130,8 @@ impl VmRecordBuffer {
     }
 
     pub fn feed(&mut self, bytes: &[u8]) {
-        self.bytes.drain(..core::mem::take(&mut self.taken));
+        self.bytes.drain(..self.taken);
+        self.taken = 0;
         self.bytes.extend_from_slice(bytes);
     }
 
@@ -143,17 +144,19 @@ impl VmRecordBuffer {
             return Ok(None);
         };
         let length = u32::from_le_bytes([a, b, c, d]) as usize;
+        if length > RECORD_BYTES_MAX {
+            return Err(STATE_DAMAGED);
+        }
         let mut kinds = [
             Manifest, Memory, Disk, State, Frame, Commit, Sync, Done, Refused,
         ]
         .into_iter();
-        let kind = kinds
-            .find(|it| *it as u8 == kind && length <= RECORD_BYTES_MAX)
-            .ok_or(STATE_DAMAGED)?;
-        Ok(rest.get(..length).map(|bytes| {
-            self.taken += HEADER_BYTES + length;
-            (kind, u64::from_le_bytes(*number), bytes)
-        }))
+        let kind = kinds.find(|it| *it as u8 == kind).ok_or(STATE_DAMAGED)?;
+        let Some(bytes) = rest.get(..length) else {
+            return Ok(None);
+        };
+        self.taken += HEADER_BYTES + length;
+        Ok(Some((kind, u64::from_le_bytes(*number), bytes)))
     }
 }
 

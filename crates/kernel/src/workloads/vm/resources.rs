@@ -78,10 +78,14 @@ pub(super) fn edit_rules<R>(
     edit: impl FnOnce(&mut Vec<String>) -> R,
 ) -> Option<R> {
     if let Some(mut zone) = config.get::<ZoneConfig>(name) {
-        return Some(edit(&mut zone.rules)).inspect(|_| config.put(name, &zone));
+        let result = edit(&mut zone.rules);
+        config.put(name, &zone);
+        return Some(result);
     }
     let mut vm: VmConfig = config.get(name)?;
-    Some(edit(&mut vm.rules)).inspect(|_| config.put(name, &vm))
+    let result = edit(&mut vm.rules);
+    config.put(name, &vm);
+    Some(result)
 }
 
 pub(super) const CONTROLLER: Controller = Controller {
@@ -129,7 +133,7 @@ fn definitions<'a>(
     }
     let parents = SortedMap::from_iter(all.iter().map(|it| (it.name, it.parent.clone())));
     all.sort_indirect_by_key(|it| {
-        let ancestors = core::iter::successors(Some(&it.parent), |it| parents.get(it.as_str()));
+        let ancestors = core::iter::successors(Some(&it.parent), |name| parents.get(name.as_str()));
         // A file may contain a cycle.
         ancestors.take(parents.len()).count()
     });
@@ -163,27 +167,35 @@ impl Guests {
         // Make room first. Parents whose children move elsewhere can only be removed afterwards.
         self.remove_unwanted(config);
         let mut errors = Vec::new();
-        for it in definitions(config, &mut errors) {
-            let kind = it
-                .machine
-                .as_ref()
-                .map_or(ZoneConfig::KIND, |_| VmConfig::KIND);
-            let error = |failure| ResourceError::new(config.key(kind, it.name), failure);
-            let rules = parse_rules(&it.rules)
-                .map_err(|(index, failure)| error(failure).at("rules").at(index));
-            let result = rules.and_then(|rules| {
-                let defined = self.define(now, &it);
-                // A running machine cannot change its options, but its rules must follow.
-                let is_own = self.get(it.name).is_ok_and(|it| !it.settings.is_scheduled);
-                if defined.is_ok() || is_own && it.machine.is_some() {
-                    self.set_rules(now, it.name, rules).map_err(error)?;
-                }
-                defined.map_err(error)
-            });
-            errors.extend(result.err());
+        for definition in definitions(config, &mut errors) {
+            if let Err(error) = self.apply_definition(now, config, &definition) {
+                errors.push(error);
+            }
         }
         errors.extend(self.remove_unwanted(config));
         errors
+    }
+
+    fn apply_definition(
+        &mut self,
+        now: Instant,
+        config: &Configuration,
+        new: &Definition<'_>,
+    ) -> Result<(), ResourceError> {
+        let kind = match new.machine {
+            Some(_) => VmConfig::KIND,
+            None => ZoneConfig::KIND,
+        };
+        let error = |failure| ResourceError::new(config.key(kind, new.name), failure);
+        let rules = parse_rules(&new.rules)
+            .map_err(|(index, failure)| error(failure).at("rules").at(index))?;
+        let defined = self.define(now, new);
+        // A running machine cannot change its options, but its rules must follow.
+        let is_own = self.get(new.name).is_ok_and(|it| !it.settings.is_scheduled);
+        if defined.is_ok() || (is_own && new.machine.is_some()) {
+            self.set_rules(now, new.name, rules).map_err(error)?;
+        }
+        defined.map_err(error)
     }
 
     fn define(&mut self, now: Instant, new: &Definition<'_>) -> Result<(), Failure> {
@@ -211,7 +223,7 @@ impl Guests {
             self.zones
                 .all
                 .iter()
-                .map(|it| config.key(ZoneConfig::KIND, &it.0)),
+                .map(|it| config.key(ZoneConfig::KIND, &it.name)),
         );
         keys.retain(|key| config.raw(key).is_none());
         keys.sort_indirect_by_key(|key| self.ancestry(&key.name).count());

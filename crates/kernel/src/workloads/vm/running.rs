@@ -103,10 +103,17 @@ impl RunningVm {
             processors,
         } = parts;
         let (now, tenant) = (cx.now(), Security::lease_tenant(cx, CapabilitySet::NONE)?);
-        let link = (!settings.port.is_empty()).then(|| GuestLink::attach(cx, settings, &mut board));
-        let link = link
-            .transpose()
-            .inspect_err(|_| Security::release_tenant(cx, tenant))?;
+        let link = if settings.port.is_empty() {
+            None
+        } else {
+            match GuestLink::attach(cx, settings, &mut board) {
+                Ok(link) => Some(link),
+                Err(error) => {
+                    Security::release_tenant(cx, tenant);
+                    return Err(error);
+                }
+            }
+        };
         for disk in &disks {
             disk.attach(settings, &mut board.chipset.devices);
         }
@@ -161,10 +168,11 @@ impl RunningVm {
         }
         for (index, resource) in Resource::ALL.into_iter().enumerate() {
             if policy.quotas[index] != self.policy.quotas[index] {
-                let default = resource
-                    .default_limit(tenant)
-                    .filter(|_| resource != Resource::BlockSpace);
-                let limit = policy.quotas[index].unwrap_or(default);
+                let limit = match policy.quotas[index] {
+                    Some(limit) => limit,
+                    None if resource == Resource::BlockSpace => None,
+                    None => resource.default_limit(tenant),
+                };
                 cx.handlers.set_quota(now, tenant, resource, limit);
             }
         }
@@ -187,7 +195,7 @@ impl RunningVm {
     pub(super) fn job_count(&self) -> usize {
         self.processors
             .iter()
-            .filter(|it| matches!(it.0, VcpuSlot::OnWorker(_)))
+            .filter(|(slot, _)| matches!(slot, VcpuSlot::OnWorker(_)))
             .count()
     }
 
@@ -220,7 +228,8 @@ impl RunningVm {
         statistics: &mut VmStatistics,
     ) {
         let (now, is_suspended) = (cx.now(), self.is_suspended());
-        if self.machine.should_yield.swap(is_suspended, SeqCst) != is_suspended {
+        let was_suspended = self.machine.should_yield.swap(is_suspended, SeqCst);
+        if was_suspended != is_suspended {
             for (_, doorbell) in &self.processors {
                 doorbell.ring();
             }
@@ -228,8 +237,9 @@ impl RunningVm {
         }
         self.collect_slices(now, statistics);
         for disk in &mut self.disks {
-            disk.dirty_chunks
-                .take_if(|_| self.claim.strong_count() == 0);
+            if self.claim.strong_count() == 0 {
+                disk.dirty_chunks = None;
+            }
             if self.stop_reason.is_some() {
                 disk.drop_requests(cx, &self.account);
             }
@@ -249,18 +259,16 @@ impl RunningVm {
                 Some(Err(_)) => (*slot, self.stop_reason) = (VcpuSlot::Lost, Some(LOST)),
                 Some(Ok((mut processor, outcome, elapsed))) => {
                     statistics.busy = statistics.busy.saturating_add(elapsed);
-                    let exits = statistics
-                        .exits
-                        .iter_mut()
-                        .zip(core::mem::take(&mut processor.exits));
-                    exits.for_each(|(sum, count)| *sum += count);
+                    let exits = core::mem::take(&mut processor.exits);
+                    for (sum, count) in statistics.exits.iter_mut().zip(exits) {
+                        *sum += count;
+                    }
                     if let Some(percent) = self.policy.processor_percent {
                         let started_at =
                             Instant::from_nanos(now.as_nanos().saturating_sub(elapsed.as_nanos()));
-                        self.throttled_until = self.throttled_until.max(started_at)
-                            + Duration::from_nanos(
-                                elapsed.max(CHARGE_MIN).as_nanos() * 100 / percent,
-                            );
+                        let charge_ns = elapsed.max(CHARGE_MIN).as_nanos() * 100 / percent;
+                        self.throttled_until =
+                            self.throttled_until.max(started_at) + Duration::from_nanos(charge_ns);
                     }
                     if matches!(
                         outcome,
@@ -333,16 +341,15 @@ impl RunningVm {
         let (has_work, has_completions) = (devices.has_work, requests(devices) != before);
         drop(guard);
         for (index, (slot, doorbell)) in self.processors.iter().enumerate() {
-            if has_work && index == 0
-                || has_completions
-                    && matches!(slot, VcpuSlot::Idle(_, SliceOutcome::Spinning(_), _))
-            {
+            let is_spinning = matches!(slot, VcpuSlot::Idle(_, SliceOutcome::Spinning(_), _));
+            if (has_work && index == 0) || (has_completions && is_spinning) {
                 doorbell.ring();
             }
         }
         if let Some(link) = &mut self.link {
             link.transmit(cx, account);
-            if core::mem::take(&mut link.received_bytes) >= STREAM_BYTES && self.shares_core {
+            let received_bytes = core::mem::take(&mut link.received_bytes);
+            if received_bytes >= STREAM_BYTES && self.shares_core {
                 cx.polls_at = Some(cx.now() + SLICE + SLICE);
             }
         }
@@ -356,14 +363,20 @@ impl RunningVm {
                 .link
                 .as_ref()
                 .is_some_and(|link| link.has_pending_rx(network));
-        needs_service
-            .then_some(Instant::ZERO)
-            .or(self.account.retry_at)
-            .filter(|_| !self.machine.is_busy())
+        if self.machine.is_busy() {
+            None
+        } else if needs_service {
+            Some(Instant::ZERO)
+        } else {
+            self.account.retry_at
+        }
     }
 
     /// The due time and index of the vCPU that is to run next.
     pub(super) fn next_due(&self) -> Option<(Instant, usize)> {
+        if self.is_suspended() {
+            return None;
+        }
         let all = self
             .processors
             .iter()
@@ -379,19 +392,18 @@ impl RunningVm {
                 };
                 Some((due.max(self.throttled_until), index))
             });
-        all.min().filter(|_| !self.is_suspended())
+        all.min()
     }
 
     /// Starts a job for a vCPU. A job slot must be free.
     pub(super) fn start_slice(&mut self, cx: &mut KernelContext, index: usize) {
-        let slot = &mut self.processors[index].0;
+        let (slot, _) = &mut self.processors[index];
         let VcpuSlot::Idle(mut processor, ..) = core::mem::replace(slot, VcpuSlot::Lost) else {
             return;
         };
-        let (machine, slices) = (
-            self.machine.clone(),
-            self.policy.processor_percent.map_or(SLICES_MAX, |_| 1),
-        );
+        let machine = self.machine.clone();
+        let is_limited = self.policy.processor_percent.is_some();
+        let slices = if is_limited { 1 } else { SLICES_MAX };
         let order = JobOptions {
             tenant: self.account.tenant,
             ..JobOptions::normal(SLICE)
@@ -411,9 +423,11 @@ impl RunningVm {
     pub(super) fn next_deadline(&self, network: &Network) -> Option<Instant> {
         let is_due =
             self.is_finished() || self.is_suspended() != self.machine.should_yield.load(SeqCst);
-        is_due
-            .then_some(Instant::ZERO)
-            .or_else(|| self.devices_due(network))
+        if is_due {
+            Some(Instant::ZERO)
+        } else {
+            self.devices_due(network)
+        }
     }
 
     /// Releases all resources of a quiescent VM except its memory.

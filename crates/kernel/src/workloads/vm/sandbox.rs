@@ -4,7 +4,9 @@
 //! are deleted when the next sandbox starts or ends.
 
 use super::Guests;
-use super::guest::{COPY_TIMEOUT, GuestPhase, assemble, change_volumes, next_tick, with_guests};
+use super::guest::{
+    COPY_TIMEOUT, Guest, GuestPhase, assemble, change_volumes, next_tick, with_guests,
+};
 use super::settings::VmSettings;
 use super::zones::VmPolicy;
 use crate::handlers::Resource;
@@ -66,8 +68,13 @@ pub struct SandboxLimits {
 pub(super) struct Sandboxes {
     all: Vec<Rc<Sandbox>>,
     /// The verified runtime, while there are sandboxes. It saves reading and hashing the file again.
-    runtime: Option<Rc<(Digest, Vec<u8>)>>,
+    runtime: Option<Rc<CachedRuntime>>,
     cleanup: Option<Receiver<Result<(), Failure>>>,
+}
+
+struct CachedRuntime {
+    digest: Digest,
+    bytes: Vec<u8>,
 }
 
 impl Sandbox {
@@ -101,11 +108,11 @@ impl Sandbox {
             ..VmSettings::default()
         };
         let parts = load(cx, &settings, &options.runtime).await?;
+        let (_, digest) = options.runtime;
         with_guests(cx, |guests, cx| {
             settings.assign_mac(cx.random_bytes());
             guests.add(cx.now(), settings)?;
-            let running =
-                guests.power_on(cx, &self.name, parts, Subject::KERNEL, options.runtime.1)?;
+            let running = guests.power_on(cx, &self.name, parts, Subject::KERNEL, digest)?;
             running.vsock = Some(self.vsock.clone());
             Ok(())
         })
@@ -141,8 +148,8 @@ impl Sandbox {
                 }
             }
             running.is_paused = limits.is_paused;
-            if (running.policy.quotas, running.policy.processor_percent)
-                != (quotas, processor_percent)
+            if running.policy.quotas != quotas
+                || running.policy.processor_percent != processor_percent
             {
                 running.try_apply_policy(
                     cx,
@@ -197,8 +204,8 @@ async fn read_runtime(
     mut consume: impl FnMut(&[u8]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let cached = with_guests(cx, |it, _| it.sandboxes.runtime.clone());
-    if let Some(cached) = cached.filter(|it| it.0 == *digest) {
-        for chunk in cached.1.chunks(COPY_BYTES) {
+    if let Some(cached) = cached.filter(|it| it.digest == *digest) {
+        for chunk in cached.bytes.chunks(COPY_BYTES) {
             consume(chunk)?;
             next_tick(cx, Duration::ZERO).await?;
         }
@@ -209,8 +216,21 @@ async fn read_runtime(
         .await;
     stream_with_size(cx, path, async |cx, chunk, size| {
         let bytes_max = cx.with(|it, _| it.spare_heap_bytes() / CACHE_HEAP_DIVISOR);
-        copy.take_if(|it| it.is_empty() && (size > bytes_max || it.try_grow_exact(size).is_err()));
-        copy.iter_mut().for_each(|it| it.extend_from_slice(&chunk));
+        if let Some(bytes) = &mut copy
+            && bytes.is_empty()
+        {
+            let has_room = if size <= bytes_max {
+                bytes.try_grow_exact(size).is_ok()
+            } else {
+                false
+            };
+            if !has_room {
+                copy = None;
+            }
+        }
+        if let Some(bytes) = &mut copy {
+            bytes.extend_from_slice(&chunk);
+        }
         hasher.update(&chunk);
         consume(&chunk)
     })
@@ -219,7 +239,12 @@ async fn read_runtime(
         return Err(DAMAGED.into());
     }
     with_guests(cx, |it, _| {
-        it.sandboxes.runtime = copy.map(|bytes| Rc::new((*digest, bytes)))
+        it.sandboxes.runtime = copy.map(|bytes| {
+            Rc::new(CachedRuntime {
+                digest: *digest,
+                bytes,
+            })
+        })
     });
     Ok(())
 }
@@ -269,7 +294,7 @@ impl Guests {
     pub(super) fn dropped_sandbox(&self) -> Option<Rc<Sandbox>> {
         let mut dropped = self.sandboxes.dropped();
         dropped
-            .find(|it| !self.get(&it.name).is_ok_and(|it| it.is_stopping()))
+            .find(|sandbox| !self.get(&sandbox.name).is_ok_and(Guest::is_stopping))
             .cloned()
     }
 
@@ -280,9 +305,9 @@ impl Guests {
         sandbox.vsock.close();
         if self.maybe_unschedule(&sandbox.name, false) {
             self.sandboxes.all.retain(|it| !Rc::ptr_eq(it, &sandbox));
-            self.sandboxes
-                .runtime
-                .take_if(|_| self.sandboxes.all.is_empty());
+            if self.sandboxes.all.is_empty() {
+                self.sandboxes.runtime = None;
+            }
             self.sandboxes.cleanup = Some(cx.start_task(COPY_TIMEOUT, delete_unused_roots));
         }
     }

@@ -35,7 +35,8 @@ impl MigrationHandle {
         let (mut migration, (reply, stats)) =
             (OutgoingMigration::new(kernel, name, node)?, channel());
         let ended = kernel.start_task(COPY_TIMEOUT, async move |mut cx| {
-            migration.run(&mut cx).await.map(|it| reply.send(it))
+            reply.send(migration.run(&mut cx).await?);
+            Ok(())
         });
         Ok(Self { ended, stats })
     }
@@ -88,12 +89,13 @@ impl Guests {
             Some(GuestPhase::Off | GuestPhase::Starting(_)) => self.remove(name),
             Some(GuestPhase::Clearing(..)) => return false,
             Some(GuestPhase::On(running)) => {
-                let may_shut_down = is_graceful
-                    && !running.is_paused
-                    && running
-                        .machine
-                        .try_lock()
-                        .is_none_or(|mut board| board.press_power_button());
+                let may_shut_down = if !is_graceful || running.is_paused {
+                    false
+                } else if let Some(mut board) = running.machine.try_lock() {
+                    board.press_power_button()
+                } else {
+                    true
+                };
                 if !may_shut_down {
                     running.stop_reason.get_or_insert(SliceOutcome::Killed);
                 }
@@ -125,8 +127,10 @@ impl Guests {
         &mut self,
         settings: &VmSettings,
     ) -> Result<Option<&mut bool>, &'static str> {
+        if !settings.is_scheduled {
+            return Ok(None);
+        }
         match &mut self.expected {
-            _ if !settings.is_scheduled => Ok(None),
             Some((name, has_arrived)) if *name == settings.name => Ok(Some(has_arrived)),
             _ => Err("the scheduler cancelled the migration"),
         }
@@ -135,12 +139,15 @@ impl Guests {
     /// Fails if the scheduler manages the VM. The scheduler would replace such a VM if it left the node, and may delete
     /// it at any time.
     pub(super) fn check_unscheduled(&self, name: &str) -> Result<(), &'static str> {
-        match self.get(name).is_ok_and(|it| it.settings.is_scheduled) {
-            true if self.get(name)?.settings.is_sandbox => Err(super::sandbox::OF_CONTAINER),
-            true => Err(
-                "that machine belongs to the scheduler; use schedule migrate, or change its service",
-            ),
-            false => Ok(()),
+        let Ok(guest) = self.get(name) else {
+            return Ok(());
+        };
+        if !guest.settings.is_scheduled {
+            return Ok(());
         }
+        if guest.settings.is_sandbox {
+            return Err(super::sandbox::OF_CONTAINER);
+        }
+        Err("that machine belongs to the scheduler; use schedule migrate, or change its service")
     }
 }

@@ -26,12 +26,11 @@ impl VmScreen {
     /// Shows `guest`, or the shell if `None`.
     pub(super) fn show(&mut self, display: &mut dyn Display, guest: Option<&Guest>) {
         display.lend(guest.is_some());
+        let (_, height) = guest.and_then(|it| it.settings.display).unwrap_or_default();
         *self = Self {
             shown: guest.map(|it| it.settings.name.clone()),
             size: (display.view().width, display.view().height),
-            unpainted: 0..guest
-                .and_then(|it| it.settings.display)
-                .map_or(0, |size| size.1),
+            unpainted: 0..height,
             due: guest.map(|_| Instant::ZERO),
         };
     }
@@ -52,21 +51,22 @@ impl VmScreen {
         {
             let index = self.index(guests);
             if key.code == SWITCH_KEY && key.value == 1 {
-                self.show(
-                    display,
-                    guests[index.map_or(0, |it| it + 1)..]
-                        .iter()
-                        .find(|it| has_screen(it)),
-                );
+                let first = index.map_or(0, |it| it + 1);
+                let next = guests[first..].iter().find(|it| has_screen(it));
+                self.show(display, next);
             } else if key.code != SWITCH_KEY
-                && let Some(Ok(running)) = index.map(|it| guests[it].running_mut())
+                && let Some(index) = index
+                && let Ok(running) = guests[index].running_mut()
             {
                 running.keys.add(cx, &mut running.account, key);
             }
         }
         let now = cx.now();
         self.due.take_if(|due| *due <= now);
-        let Some(display) = cx.machine.display().filter(|_| self.shown.is_some()) else {
+        if self.shown.is_none() {
+            return;
+        }
+        let Some(display) = cx.machine.display() else {
             return;
         };
         let guest = self.index(guests).map(|index| &guests[index]);
@@ -83,16 +83,18 @@ impl VmScreen {
     fn paint(&mut self, display: &mut dyn Display, running: &RunningVm) -> Option<Duration> {
         let mut board = running.machine.try_lock()?;
         if self.unpainted.is_empty() {
-            self.unpainted = Some(core::mem::take(&mut board.chipset.devices.gpu.dirty_lines))
-                .filter(|it| !it.is_empty())?;
+            self.unpainted = core::mem::take(&mut board.chipset.devices.gpu.dirty_lines);
+            if self.unpainted.is_empty() {
+                return None;
+            }
         }
         let gpu = &board.chipset.devices.gpu;
-        let (left, top) = (
-            self.size.0.saturating_sub(gpu.size.0.into()) / 2,
-            self.size.1.saturating_sub(gpu.size.1.into()) / 2,
-        );
+        let (display_width, display_height) = self.size;
+        let (width, height) = gpu.size;
+        let left = display_width.saturating_sub(width.into()) / 2;
+        let top = display_height.saturating_sub(height.into()) / 2;
         for line in self.unpainted.by_ref().take(BATCH_LINES) {
-            let mut pixels = alloc::vec![0; usize::from(gpu.size.0) * PIXEL_BYTES];
+            let mut pixels = alloc::vec![0; usize::from(width) * PIXEL_BYTES];
             gpu.read_line(&board.memory, line, &mut pixels);
             display.show_pixels(left, top + usize::from(line), &pixels);
         }

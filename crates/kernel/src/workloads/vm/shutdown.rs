@@ -74,19 +74,20 @@ impl Guests {
                     // It may be quarantined, or run on another node after a broken migration.
                     "is paused"
                 } else {
-                    match running
-                        .machine
-                        .try_lock()
-                        .map(|mut it| it.press_power_button())
-                    {
-                        // A guest masks the button in the last steps of its shutdown.
-                        _ if shutdown.pressed.contains(&name) => continue,
-                        Some(false) => "does not handle the power button",
-                        is_pressed => {
-                            shutdown.pressed.extend(is_pressed.map(|_| name));
-                            continue;
-                        }
+                    let Some(mut board) = running.machine.try_lock() else {
+                        continue;
+                    };
+                    let is_handled = board.press_power_button();
+                    drop(board);
+                    // A guest masks the button in the last steps of its shutdown.
+                    if shutdown.pressed.contains(&name) {
+                        continue;
                     }
+                    if is_handled {
+                        shutdown.pressed.push(name);
+                        continue;
+                    }
+                    "does not handle the power button"
                 };
                 running.stop_reason = Some(SliceOutcome::Killed);
                 cx.write_log(

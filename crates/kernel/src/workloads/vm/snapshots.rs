@@ -152,8 +152,11 @@ impl Guests {
     ) -> Result<(), Failure> {
         let (name, has_disk) = (settings.name.clone(), !settings.volume.is_empty());
         let started = self.add(cx.now(), settings).and_then(|()| {
-            let on = self.power_on(cx, &name, parts, Subject::KERNEL, digest);
-            on.map(drop).inspect_err(|_| self.remove(&name))
+            if let Err(failure) = self.power_on(cx, &name, parts, Subject::KERNEL, digest) {
+                self.remove(&name);
+                return Err(failure);
+            }
+            Ok(())
         });
         if started.is_err() && has_disk {
             self.volume_client
@@ -178,9 +181,8 @@ pub(super) fn snapshot(call: &Call, kernel: &mut KernelContext, _: &mut Report) 
         )
         .await?;
         if let Err(failure) = save(&mut cx, &claim, &name, user).await {
-            return change_volumes(&mut cx, VolumeOwner::Users, VolumeChange::Delete { name })
-                .await
-                .and(Err(failure));
+            change_volumes(&mut cx, VolumeOwner::Users, VolumeChange::Delete { name }).await?;
+            return Err(failure);
         }
         cx.print_line(format_args!(
             "saved {} to volume {name}",
@@ -258,11 +260,11 @@ pub(super) fn restore(call: &Call, kernel: &mut KernelContext, _: &mut Report) -
         cx.wait_until(is_storage_ready).await;
         let (parts, digest) = load(&mut cx, &settings, &name).await?;
         // Roll the disk back too, so that it matches the guest's caches.
-        if !with_guests(&mut cx, |guests, kernel| {
-            guests.open_disks(kernel, &settings)
-        })?
-        .is_empty()
-        {
+        let has_disks = with_guests(&mut cx, |guests, kernel| {
+            let disks = guests.open_disks(kernel, &settings)?;
+            Ok::<_, Failure>(!disks.is_empty())
+        })?;
+        if has_disks {
             change_volumes(
                 &mut cx,
                 VolumeOwner::Users,
@@ -307,8 +309,8 @@ async fn load(
                 (VmRecordKind::Manifest, None) if !bytes.is_empty() => {
                     let saved =
                         VmSettings::parse(name, &VmManifest::parse(number, bytes)?.options)?;
-                    if (saved.memory_bytes, &saved.volume)
-                        != (settings.memory_bytes, &settings.volume)
+                    if saved.memory_bytes != settings.memory_bytes
+                        || saved.volume != settings.volume
                     {
                         return Err("the machine was saved with another --memory or --disk".into());
                     }
@@ -324,11 +326,8 @@ async fn load(
                 (VmRecordKind::State, parts) => {
                     let mut parts = parts.take().ok_or(NO_SNAPSHOT)?;
                     let digest = hasher.finish();
-                    if !read_chunk(cx, volume, index + 1)
-                        .await?
-                        .bytes()
-                        .starts_with(&digest)
-                    {
+                    let last = read_chunk(cx, volume, index + 1).await?;
+                    if !last.bytes().starts_with(&digest) {
                         return Err(STATE_DAMAGED.into());
                     }
                     parts.restore(bytes)?;

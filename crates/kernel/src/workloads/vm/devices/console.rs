@@ -70,7 +70,9 @@ impl GuestConsole {
     ) {
         let mut output = core::mem::take(&mut chipset.serial.output);
         let uses_console = &mut chipset.devices.uses_console;
-        *uses_console &= output.is_empty();
+        if !output.is_empty() {
+            *uses_console = false;
+        }
         let transport = &mut chipset.devices.transports[VmDeviceKind::Console as usize];
         for left in (0..BATCH_CHAINS).rev() {
             let Some(chain) = transport.pop_available(SEND, memory) else {
@@ -83,24 +85,20 @@ impl GuestConsole {
                 account.retry_soon(cx);
             }
         }
-        if !output.is_empty()
-            && account
-                .admit(
-                    cx,
-                    Operation::ConsoleWrite {
-                        bytes: output.len(),
-                    },
-                )
-                .is_ok()
-        {
-            console_log.append(&output);
+        if !output.is_empty() {
+            let write = Operation::ConsoleWrite {
+                bytes: output.len(),
+            };
+            if account.admit(cx, write).is_ok() {
+                console_log.append(&output);
+            }
         }
         if !*uses_console {
-            let free = INPUT_BYTES.saturating_sub(chipset.serial.input.len());
-            chipset
-                .serial
-                .input
-                .extend((0..free).map_while(|_| self.input.pop()));
+            while chipset.serial.input.len() < INPUT_BYTES
+                && let Some(key) = self.input.pop()
+            {
+                chipset.serial.input.push_back(key);
+            }
         } else if !self.input.is_empty()
             && let Some(chain) = transport.pop_available(RECEIVE, memory)
         {

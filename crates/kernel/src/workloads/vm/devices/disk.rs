@@ -28,7 +28,10 @@ const WINDOW_MAX: usize = 8;
 /// How long a disk waits before it tries a busy or unreachable volume again.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-type SubmittedTransfer = (AdmittedOperation, Receiver<VolumeTransferResult>);
+struct SubmittedTransfer {
+    admitted: AdmittedOperation,
+    completion: Receiver<VolumeTransferResult>,
+}
 
 pub(crate) struct GuestDisk {
     pub volume: SizedVolume,
@@ -117,11 +120,14 @@ impl GuestDisk {
     }
 
     fn in_flight(&self) -> impl Iterator<Item = &SubmittedTransfer> {
-        self.parts.iter().take(self.window).flat_map(|it| &it.1)
+        self.parts
+            .iter()
+            .take(self.window)
+            .flat_map(|(_, submitted)| submitted)
     }
 
     pub(crate) fn has_completions(&self) -> bool {
-        self.in_flight().any(|it| it.1.is_ready())
+        self.in_flight().any(|it| it.completion.is_ready())
     }
 
     fn accept_requests(
@@ -174,31 +180,44 @@ impl GuestDisk {
             !self.volume.id.is_distributed() && storage.volumes.unmounts() != self.unmounts;
         for at in 0..self.parts.len().min(self.window) {
             let ((part, submitted), earlier) = (&self.parts[at], &self.parts[..at]);
-            if submitted.is_some() || earlier.iter().any(|it| it.0.conflicts_with(part)) {
+            if submitted.is_some() || earlier.iter().any(|(other, _)| other.conflicts_with(part)) {
                 continue;
             }
             if !client.has_capacity_for(cx, self.volume.id) {
                 return account.retry_soon(cx);
             }
-            match (!is_lost).then(|| account.admit(cx, charge(part))) {
-                Some(Ok(admitted)) => {
+            if is_lost {
+                self.fail_part(at, board);
+                return account.retry_soon(cx);
+            }
+            match account.admit(cx, charge(part)) {
+                Ok(admitted) => {
                     let mut transfer =
                         VolumeTransfer::new(self.volume.id, part.next_operation(), &part.blocks());
                     transfer.block += self.blocks.start;
                     let fill = |blocks: &mut [u8]| part.fill(&board.memory, blocks);
                     let completion = client.submit_with(priority, cx, transfer, fill);
-                    (self.parts[at].1, *holds_quota) = (Some((admitted, completion)), true);
+                    let (_, submitted) = &mut self.parts[at];
+                    *submitted = Some(SubmittedTransfer {
+                        admitted,
+                        completion,
+                    });
+                    *holds_quota = true;
                 }
                 // Quota may become available when another transfer completes.
-                Some(Err(denial)) if denial == VmDenial::Throttled || *holds_quota => return,
-                _ => {
-                    let transport = board.chipset.devices.transport(DISKS[self.index]);
-                    let (part, _) = self.parts.remove(at);
-                    part.on_transferred(None, transport, &mut board.memory);
+                Err(denial) if denial == VmDenial::Throttled || *holds_quota => return,
+                Err(_) => {
+                    self.fail_part(at, board);
                     return account.retry_soon(cx);
                 }
             }
         }
+    }
+
+    fn fail_part(&mut self, at: usize, board: &mut VmBoard) {
+        let transport = board.chipset.devices.transport(DISKS[self.index]);
+        let (part, _) = self.parts.remove(at);
+        part.on_transferred(None, transport, &mut board.memory);
     }
 
     fn collect_transfers(
@@ -210,19 +229,17 @@ impl GuestDisk {
         let transport = board.chipset.devices.transport(DISKS[self.index]);
         let parts = core::mem::take(&mut self.parts).into_iter();
         let unfinished = parts.filter_map(|(part, mut submitted)| {
-            let Some((admitted, completion)) = submitted.take_if(|it| it.1.is_ready()) else {
+            let Some(done) = submitted.take_if(|it| it.completion.is_ready()) else {
                 return Some((part, submitted));
             };
-            account.release(cx, admitted);
-            if let Some(dirty) = self
-                .dirty_chunks
-                .as_mut()
-                .filter(|_| part.operation.is_change())
+            account.release(cx, done.admitted);
+            if let Some(dirty) = &mut self.dirty_chunks
+                && part.operation.is_change()
             {
                 let blocks = part.blocks();
                 dirty.extend(blocks.start / CHUNK_BLOCKS..blocks.end.div_ceil(CHUNK_BLOCKS));
             }
-            let chunk = match completion.try_recv().and_then(Result::ok) {
+            let chunk = match done.completion.try_recv().and_then(Result::ok) {
                 Some(Err(
                     VolumeError::Busy | VolumeError::Mounting | VolumeError::Unreachable(_),
                 )) => {
@@ -232,10 +249,8 @@ impl GuestDisk {
                 result => result.and_then(Result::ok),
             };
             let blocks = chunk.as_ref().map(VolumeChunk::bytes);
-            Some((
-                part.on_transferred(blocks, transport, &mut board.memory)?,
-                None,
-            ))
+            let unfinished = part.on_transferred(blocks, transport, &mut board.memory)?;
+            Some((unfinished, None))
         });
         self.parts = unfinished.collect();
         self.parts
@@ -245,8 +260,8 @@ impl GuestDisk {
     /// Forgets all that is not in flight, while the VM shuts down.
     pub(crate) fn drop_requests(&mut self, cx: &mut KernelContext, account: &VmAccount) {
         self.parts.retain_mut(|(_, submitted)| {
-            if let Some((admitted, _)) = submitted.take_if(|it| it.1.is_ready()) {
-                account.release(cx, admitted);
+            if let Some(done) = submitted.take_if(|it| it.completion.is_ready()) {
+                account.release(cx, done.admitted);
             }
             submitted.is_some()
         });

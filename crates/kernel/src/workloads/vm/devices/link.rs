@@ -40,7 +40,8 @@ impl GuestLink {
         network.attach_workload(&settings.name, &settings.port, mac)?;
         let devices = &mut board.chipset.devices;
         devices.card.segments_bytes_max = network.vm_tso_bytes_max(mac);
-        if core::mem::replace(&mut devices.card.mac, mac) != mac {
+        if devices.card.mac != mac {
+            devices.card.mac = mac;
             devices
                 .transport(VmDeviceKind::Network)
                 .on_configuration_changed();
@@ -80,16 +81,12 @@ impl GuestLink {
         cx: &mut KernelContext,
         board: &mut VmBoard,
     ) -> Vec<VmFrame> {
-        let waiting = core::iter::from_fn(|| cx.get_mut::<Network>().take_vm_frame(self.mac));
-        board
-            .chipset
-            .devices
-            .card
-            .received
-            .drain(..)
-            .chain(self.rx_queue.drain(..))
-            .chain(waiting)
-            .collect()
+        let mut frames = Vec::from_iter(board.chipset.devices.card.received.drain(..));
+        frames.extend(self.rx_queue.drain(..));
+        while let Some(frame) = cx.get_mut::<Network>().take_vm_frame(self.mac) {
+            frames.push(frame);
+        }
+        frames
     }
 
     pub(crate) fn serve(
@@ -132,7 +129,9 @@ impl GuestLink {
             match account.admit_frame(cx, operation, || remote_port(&frame.bytes, Direction::In)) {
                 Ok(_) => {
                     self.received_bytes += frame.bytes.len();
-                    self.address = leased_address(&frame.bytes, self.mac).or(self.address);
+                    if let Some(address) = leased_address(&frame.bytes, self.mac) {
+                        self.address = Some(address);
+                    }
                     card.received.push_back(frame);
                 }
                 Err(VmDenial::Refused) => {}
@@ -143,7 +142,9 @@ impl GuestLink {
                 }
             }
         }
-        board.chipset.devices.has_work |= before != (is_full(&card.sent), card.received.len());
+        if before != (is_full(&card.sent), card.received.len()) {
+            board.chipset.devices.has_work = true;
+        }
     }
 
     /// Sends the frames that `serve` admitted; does not need the VM's lock.

@@ -52,12 +52,8 @@ impl VmAccount {
         match cx.handlers.admit_frame(now, self.tenant, operation, port) {
             Ok(ticket) => Ok(AdmittedOperation(operation, ticket)),
             Err(error) => {
-                self.schedule_retry(
-                    error
-                        .ready_at()
-                        .ok_or(VmDenial::Refused)?
-                        .max(now + THROTTLE_DELAY),
-                );
+                let ready_at = error.ready_at().ok_or(VmDenial::Refused)?;
+                self.schedule_retry(ready_at.max(now + THROTTLE_DELAY));
                 Err(VmDenial::Throttled)
             }
         }

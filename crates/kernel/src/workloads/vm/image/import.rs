@@ -55,8 +55,8 @@ impl DiskImageSource {
 }
 
 pub(crate) fn import(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let [source, name] = [0, 1].map(|it| String::from(call.text(it).unwrap_or_default()));
-    let source = DiskImageSource::parse(&source, call, kernel)?;
+    let name = String::from(call.text(1).unwrap_or_default());
+    let source = DiskImageSource::parse(call.text(0).unwrap_or_default(), call, kernel)?;
     let work = async move |cx: &mut TaskContext, rollback: &ImportRollback| {
         let mut image = StagedImage::fetch(cx, rollback, source, None).await?;
         let bytes = image.map.disk_bytes;
@@ -159,7 +159,9 @@ impl StagedImage {
         let mut file = ChunkCursor::new(staged.volume);
         let (mut bytes, mut hasher) = (0, expected.map(|_| Hasher::default()));
         let append = async |cx: &mut TaskContext, data: &[u8]| {
-            hasher.iter_mut().for_each(|it| it.update(data));
+            if let Some(hasher) = &mut hasher {
+                hasher.update(data);
+            }
             file.write(cx, bytes, data).await?;
             bytes += data.len() as u64;
             file.finish_writes().await
@@ -170,9 +172,8 @@ impl StagedImage {
             }
             DiskImageSource::File(path) => stream_chunks(cx, &path, append).await?,
         }
-        if let Some(digest) = hasher
-            .map(Hasher::finish)
-            .filter(|it| Some(*it) != expected)
+        if let Some(digest) = hasher.map(Hasher::finish)
+            && Some(digest) != expected
         {
             return Err(
                 format_args!("the image does not match --sha256; it has {}", Hex(&digest)).into(),
@@ -187,10 +188,9 @@ impl StagedImage {
 
     /// Walks the tables, and refuses an image whose compressed clusters alone would fill the pool.
     async fn check(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
+        let spare_bytes = cx.with(|kernel, _| kernel.spare_heap_bytes()) as u64;
         // A compressed cluster may be stored in twice its size.
-        if 3 * self.map.cluster_bytes.max(BATCH_BYTES)
-            > cx.with(|kernel, _| kernel.spare_heap_bytes()) as u64
-        {
+        if 3 * self.map.cluster_bytes.max(BATCH_BYTES) > spare_bytes {
             return Err("the node's heap has no room for the image's clusters; see mem".into());
         }
         let (mut map, mut inflated) = (self.map.clone(), 0);
@@ -328,7 +328,8 @@ impl ChunkCursor {
         if let Some(first) = blocks.iter().position(has_data)
             && let Some(last) = blocks.iter().rposition(has_data)
         {
-            let [start, end] = [first, last + 1].map(|it| self.number * CHUNK_BLOCKS + it as u64);
+            let start = self.number * CHUNK_BLOCKS + first as u64;
+            let end = self.number * CHUNK_BLOCKS + last as u64 + 1;
             let request = VolumeTransfer::new(self.volume.id, WRITE, &(start..end));
             let has_capacity = with_guests(cx, |it, kernel| it.volume_client.has_capacity(kernel));
             if !has_capacity || self.writes.len() == WRITES_IN_FLIGHT_MAX {

@@ -127,9 +127,12 @@ impl CloudImageOptions {
             key if key.is_empty() || is_public_key(key) => key.into(),
             path => read_file(cx, path, KEYS_BYTES_MAX).await?,
         };
-        let keys = seed::parse_keys(&keys).or(self.keys.is_empty().then(Vec::new));
-        let keys =
-            keys.ok_or("invalid --ssh-key; expected public keys such as 'ssh-ed25519 AAAA...'")?;
+        let keys = if self.keys.is_empty() {
+            Vec::new()
+        } else {
+            seed::parse_keys(&keys)
+                .ok_or("invalid --ssh-key; expected public keys such as 'ssh-ed25519 AAAA...'")?
+        };
         let user_data = match &*self.user_data {
             "" => Vec::new(),
             path => read_file(cx, path, USER_DATA_BYTES_MAX).await?,

@@ -171,7 +171,9 @@ impl ImportRollback {
         });
         let result = polled.await?;
         self.creation.take();
-        self.volumes.borrow_mut().pop_if(|_| result.is_err());
+        if result.is_err() {
+            self.volumes.borrow_mut().pop();
+        }
         Ok(result)
     }
 
@@ -211,7 +213,8 @@ async fn remove_machine(cx: &mut TaskContext, mac: [u8; 6]) -> Result<(), Failur
         else {
             return Ok(Some(()));
         };
-        if guest.kill().is_err() && guest.check_off().is_ok() {
+        let killed = guest.kill();
+        if killed.is_err() && guest.check_off().is_ok() {
             let name = guest.settings.name.clone();
             guests.check_removable(&name)?;
             ConfigChange::by_kernel("undo of vm create").record(kernel, |config| {

@@ -3,7 +3,7 @@
 use super::super::Guests;
 use super::super::commands::name_argument;
 use super::super::resources::{ZoneConfig, edit_rules};
-use super::{NAME_TAKEN, ZoneRule, parse_rules};
+use super::{NAME_TAKEN, Zone, ZoneRule, parse_rules};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -79,7 +79,7 @@ fn zones(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
         "zones",
         columns![name parent machines own_rules inherited_rules],
     );
-    for (name, parent) in &guests.zones.all {
+    for Zone { name, parent } in &guests.zones.all {
         let machines = guests
             .all
             .iter()
@@ -92,8 +92,9 @@ fn zones(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
 
 fn policies(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let guests = cx.get::<Guests>();
-    call.text(0)
-        .map_or(Ok(()), |name| guests.check_known(name))?;
+    if let Some(name) = call.text(0) {
+        guests.check_known(name)?;
+    }
     let mut table = report.table("rules", columns![of number rule]);
     let show = |(of, number, rule): (&str, usize, &ZoneRule)| {
         table.row(cells! { of, number, format_args!("{rule}") });
@@ -128,7 +129,8 @@ fn load(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
 }
 
 fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let [name, parent] = [0, 1].map(|it| String::from(call.text(it).unwrap_or_default()));
+    let name = String::from(name_argument(call));
+    let parent = String::from(call.text(1).unwrap_or_default());
     cx.get_mut::<Guests>().check_new_zone(&name)?;
     configure(call, cx, move |config, cx| {
         if config.contains::<ZoneConfig>(&name) {
@@ -167,9 +169,9 @@ fn add(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResul
 fn remove(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let index = call.number(1).unwrap_or(1) as usize - 1;
     change_rules(call, cx, report, "removed the rule from", move |rules| {
-        rules
-            .get(index)
-            .ok_or("there is no such rule; see scalability policies")?;
+        if index >= rules.len() {
+            return Err("there is no such rule; see scalability policies".into());
+        }
         rules.remove(index);
         Ok(())
     })
@@ -196,7 +198,7 @@ fn change_rules(
     }
     configure(call, cx, move |config, _| {
         let edited = edit_rules(config, &name, |lines| {
-            let mut rules = parse_rules(lines).map_err(|it| it.1)?;
+            let mut rules = parse_rules(lines).map_err(|(_, failure)| failure)?;
             change(&mut rules)?;
             *lines = rules.iter().map(ToString::to_string).collect();
             Ok(answer.clone())

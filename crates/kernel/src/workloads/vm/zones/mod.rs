@@ -46,10 +46,15 @@ const TOO_MANY_RULES: &str = "too many rules; remove one";
 /// The maximum number of VMs that receive rule changes in one tick.
 const DELIVERIES_MAX: usize = 8;
 
+pub(super) struct Zone {
+    pub name: String,
+    /// Empty for a top-level zone.
+    parent: String,
+}
+
 #[derive(Default)]
 pub(super) struct Zones {
-    /// All zones, as `(name, parent)` pairs. The parent is empty for a top-level zone.
-    pub all: Vec<(String, String)>,
+    pub all: Vec<Zone>,
     pub rules: SortedMap<String, Vec<ZoneRule>>,
     /// Recent rule changes. Each entry holds the owner of the rules and the time of the change.
     queue: VecDeque<(String, Instant)>,
@@ -115,13 +120,11 @@ fn unknown(name: &str) -> Failure {
 impl Guests {
     /// Returns the parent of a zone or VM, or `None` if no zone or VM has that name.
     pub(super) fn parent_of(&self, name: &str) -> Option<&str> {
-        let zone = self
-            .zones
-            .all
-            .iter()
-            .find(|it| it.0 == name)
-            .map(|it| &*it.1);
-        zone.or_else(|| Some(&self.get(name).ok()?.settings.parent))
+        if let Some(zone) = self.zones.all.iter().find(|zone| zone.name == name) {
+            return Some(&zone.parent);
+        }
+        let guest = self.get(name).ok()?;
+        Some(&guest.settings.parent)
     }
 
     /// Returns `name`, followed by the names of its ancestors, nearest first.
@@ -149,7 +152,9 @@ impl Guests {
         });
         all.filter(move |&(_, _, rule)| {
             let applies = !nearer.iter().any(|it| it.overrides(rule));
-            nearer.extend((applies && !rule.is_filter()).then_some(rule));
+            if applies && !rule.is_filter() {
+                nearer.push(rule);
+            }
             applies
         })
     }
@@ -159,29 +164,37 @@ impl Guests {
     }
 
     fn check_known(&self, name: &str) -> Result<(), Failure> {
-        self.parent_of(name).map(drop).ok_or_else(|| unknown(name))
-    }
-
-    pub(super) fn check_unused(&self, name: &str) -> Result<(), &'static str> {
-        self.parent_of(name).map_or(Ok(()), |_| Err(NAME_TAKEN))
-    }
-
-    pub(super) fn check_parent(&self, name: &str, parent: &str) -> Result<(), Failure> {
-        match self.get(parent) {
-            _ if parent.is_empty() => Ok(()),
-            // The parent may be about to leave this node.
-            Ok(it) if it.is_stopping() || it.has_migrated() => {
-                Err("the parent is stopping; try again".into())
-            }
-            _ if self.ancestry(parent).any(|it| it == name) => {
-                Err("a zone or machine cannot be its own ancestor".into())
-            }
-            _ => self.check_known(parent),
+        match self.parent_of(name) {
+            Some(_) => Ok(()),
+            None => Err(unknown(name)),
         }
     }
 
+    pub(super) fn check_unused(&self, name: &str) -> Result<(), &'static str> {
+        match self.parent_of(name) {
+            Some(_) => Err(NAME_TAKEN),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn check_parent(&self, name: &str, parent: &str) -> Result<(), Failure> {
+        if parent.is_empty() {
+            return Ok(());
+        }
+        // The parent may be about to leave this node.
+        if let Ok(guest) = self.get(parent)
+            && (guest.is_stopping() || guest.has_migrated())
+        {
+            return Err("the parent is stopping; try again".into());
+        }
+        if self.ancestry(parent).any(|it| it == name) {
+            return Err("a zone or machine cannot be its own ancestor".into());
+        }
+        self.check_known(parent)
+    }
+
     pub(super) fn check_childless(&self, name: &str) -> Result<(), Failure> {
-        let zones = self.zones.all.iter().map(|it| (&*it.0, &it.1));
+        let zones = self.zones.all.iter().map(|it| (&*it.name, &it.parent));
         let machines = self
             .all
             .iter()
@@ -211,15 +224,18 @@ impl Guests {
         parent: &str,
     ) -> Result<(), Failure> {
         self.check_zone_parent(name, parent)?;
-        match self.zones.all.iter_mut().find(|it| it.0 == name) {
-            Some((_, old)) if old == parent => {}
-            Some((_, old)) => {
-                *old = parent.into();
+        match self.zones.all.iter_mut().find(|it| it.name == name) {
+            Some(zone) if zone.parent == parent => {}
+            Some(zone) => {
+                zone.parent = parent.into();
                 self.queue_rule_change(now, name);
             }
             None => {
                 self.check_new_zone(name)?;
-                self.zones.all.push((name.into(), parent.into()));
+                self.zones.all.push(Zone {
+                    name: name.into(),
+                    parent: parent.into(),
+                });
             }
         }
         Ok(())
@@ -296,13 +312,18 @@ impl Guests {
                 .iter()
                 .rev()
                 .take(unseen as usize)
-                .any(|it| it.0 == of)
+                .any(|(owner, _)| *owner == of)
         };
         let policy =
             (missed > 0 || self.ancestry(&name).any(has_changed)).then(|| self.policy_of(&name));
-        if let Ok(running) = self.all[index].running_mut()
-            && policy.is_none_or(|it| running.try_apply_policy(cx, it))
-        {
+        let Ok(running) = self.all[index].running_mut() else {
+            return;
+        };
+        let is_delivered = match policy {
+            Some(policy) => running.try_apply_policy(cx, policy),
+            None => true,
+        };
+        if is_delivered {
             running.subscription.seen = self.zones.changes;
             running.subscription.missed += missed;
             if missed > 0 {
