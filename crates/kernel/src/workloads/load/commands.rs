@@ -74,17 +74,26 @@ fn apply_interfaces(config: &Configuration, cx: &mut KernelContext) -> Vec<Resou
         let (nics, handlers) = (&mut cx.machine, &mut cx.handlers);
         let clients = network.stack().dhcp.views();
         for (tenant, index) in Vec::from_iter(clients.map(|it| (it.tenant, it.interface))) {
-            if tenant != Tenant::KERNEL && !missing.remove(&(tenant.index() as u8)) {
+            if tenant == Tenant::KERNEL {
+                continue;
+            }
+            let is_wanted = missing.remove(&(tenant.index() as u8));
+            if !is_wanted {
                 network.remove_tenant_interface(now, index, nics, handlers);
             }
         }
         let tenants = missing
             .range(1..)
             .filter_map(|it| Tenant::new((*it).into()));
-        // Use the first NIC, where addresses are assigned externally.
-        let added = tenants.map(|it| network.add_tenant_interface(now, 0, it, nics, handlers));
-        let failed = added.filter_map(Result::err);
-        Vec::from_iter(failed.map(|_| config.error::<TenantInterfaces>("", FULL)))
+        let mut errors = Vec::new();
+        for tenant in tenants {
+            // Use the first NIC, where addresses are assigned externally.
+            let added = network.add_tenant_interface(now, 0, tenant, nics, handlers);
+            if added.is_err() {
+                errors.push(config.error::<TenantInterfaces>("", FULL));
+            }
+        }
+        errors
     })
 }
 

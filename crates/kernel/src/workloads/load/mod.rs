@@ -81,7 +81,9 @@ impl Loads {
     /// Adds a buffer for disk reads; each concurrent read needs one.
     pub fn add_buffer(&mut self, buffer: Buffer) {
         // Buffers beyond the capacity are not used.
-        self.buffers_total += usize::from(self.buffers.push(buffer).is_ok());
+        if self.buffers.push(buffer).is_ok() {
+            self.buffers_total += 1;
+        }
     }
 
     /// Starts a load, which replaces the tenant's previous load.
@@ -95,7 +97,8 @@ impl Loads {
 
     pub fn stop_load(&mut self, tenant: Tenant) -> Result<(), &'static str> {
         let run = self.runs.get_mut(&tenant).filter(|it| it.is_running());
-        run.ok_or(Self::NOT_RUNNING)?.is_stopped = true;
+        let run = run.ok_or(Self::NOT_RUNNING)?;
+        run.is_stopped = true;
         Ok(())
     }
 
@@ -120,7 +123,9 @@ impl Loads {
             let due = due.filter(|run| run.is_running());
             let mut is_any = false;
             for run in due {
-                is_any |= run.issue_if_due(now, tx);
+                if run.issue_if_due(now, tx) {
+                    is_any = true;
+                }
             }
             if !is_any {
                 break;
@@ -140,9 +145,13 @@ impl Loads {
             let mut is_any = false;
             for run in runs.filter(|run| run.is_disk_load() && run.is_running()) {
                 if run.is_due(now) {
-                    self.buffers_refused += u64::from(self.buffers.is_empty());
+                    if self.buffers.is_empty() {
+                        self.buffers_refused += 1;
+                    }
                     let read = run.read(now, handlers, io, &mut self.buffers);
-                    run.failed += u64::from(read.is_none());
+                    if read.is_none() {
+                        run.failed += 1;
+                    }
                     is_any = true;
                 }
             }
@@ -429,8 +438,10 @@ impl LoadRun {
         };
         if let Err((_, request)) = io.submit(now, request) {
             handlers.release(tenant, operation, ticket);
-            let pushed = request.data.map_or(Ok(()), |buffer| buffers.push(buffer));
-            invariant!(pushed.is_ok(), "the buffer pool overflowed");
+            if let Some(buffer) = request.data {
+                let pushed = buffers.push(buffer);
+                invariant!(pushed.is_ok(), "the buffer pool overflowed");
+            }
             return None;
         }
         if let Some(ticket) = ticket {

@@ -90,12 +90,13 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
         ""
     };
     let slot = cx.get::<RealTime>().find_slot(&options, cx);
-    let (id, _) = slot.inspect_err(|_| cx.get_mut::<RealTime>().counters.refused += 1)?;
+    if slot.is_err() {
+        cx.get_mut::<RealTime>().counters.refused += 1;
+    }
+    let (id, _) = slot?;
     // Record the core: at boot, tasks are created in another order, in which they might not all fit.
-    task.0.merge(&option_map(
-        &["--core", &format!("{}", id.core)],
-        TASK_SPECS,
-    )?);
+    let core = option_map(&["--core", &format!("{}", id.core)], TASK_SPECS)?;
+    task.0.merge(&core);
     configure(call, cx, move |config, _| {
         if config.contains::<TaskConfig>(&name) {
             return Err(format_args!("task {name} already exists").into());
@@ -113,7 +114,9 @@ fn policy(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     configure(call, cx, move |config, _| {
         let mut task: TaskConfig = config.get(&name).ok_or(NO_TASK)?;
         if sets_class {
-            CLASSES.iter().for_each(|it| task.0.remove(it));
+            for class in CLASSES {
+                task.0.remove(class);
+            }
         }
         task.0.merge(&changes);
         config.put(&name, &task);
@@ -125,7 +128,7 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     let name = String::from(call.text(0).unwrap_or_default());
     configure(call, cx, move |config, _| {
         let uses = |task: &TaskConfig| task.parse().is_ok_and(|it| it.uses(&name));
-        if let Some((user, _)) = config.all().find(|it| uses(&it.1)) {
+        if let Some((user, _)) = config.all().find(|(_, task)| uses(task)) {
             return Err(format_args!("task {user} uses it; delete that first").into());
         }
         match config.remove::<TaskConfig>(&name) {
@@ -141,8 +144,11 @@ fn isolate(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
     let state = if is_isolated { "isolated" } else { "shared" };
     let answer = format!("core {core} is {state}");
     change_setting(call, cx, answer, move |it: &mut CoresConfig| {
-        it.isolate.remove(&core);
-        it.isolate.extend(is_isolated.then_some(core));
+        if is_isolated {
+            it.isolate.insert(core);
+        } else {
+            it.isolate.remove(&core);
+        }
     })
 }
 
@@ -185,7 +191,9 @@ fn latency(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult 
             until: kernel.now() + span,
             reply,
         });
-        Ok::<_, Failure>(cores(kernel)?.load(probe_options.has_load.then_some(task.core))?)
+        let loaded_core = probe_options.has_load.then_some(task.core);
+        cores(kernel)?.load(loaded_core)?;
+        Ok::<_, Failure>(())
     };
     Ok(CommandOutcome::wait(
         span.saturating_add(TIMEOUT),
@@ -208,7 +216,11 @@ fn bench(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResu
         .iter()
         .position(|it| call.text(1) == Some(it));
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        for test in only.map_or(0..THREAD_METRIC_TESTS.len(), |it| it..it + 1) {
+        let tests = match only {
+            Some(test) => test..test + 1,
+            None => 0..THREAD_METRIC_TESTS.len(),
+        };
+        for test in tests {
             let job = cx.with(|kernel, _| {
                 kernel.start_job(JobOptions::long_running(span), move || {
                     cores.measure(test, span)

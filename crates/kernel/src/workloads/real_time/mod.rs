@@ -177,7 +177,8 @@ impl RealTime {
         self.collect_causes(id.core, cores);
         self.tasks.retain(|it| it.id != id);
         self.update_io_priorities(cx);
-        if self.probe.take_if(|it| it.task == id).is_some() {
+        if self.is_probe(id) {
+            self.probe = None;
             // Stopping a load cannot fail.
             let _ = cores.load(None);
         }
@@ -187,7 +188,8 @@ impl RealTime {
         let mut has_changed = false;
         for task in &mut self.tasks {
             let tenant = task.options.client.as_ref().and_then(|it| it.tenant(cx));
-            if core::mem::replace(&mut task.tenant, tenant) != tenant {
+            if task.tenant != tenant {
+                task.tenant = tenant;
                 cores.assign(task.id, tenant);
                 has_changed = true;
             }
@@ -219,9 +221,12 @@ impl RealTime {
                 let text = format_args!("hard task {} missed a deadline; see rt misses", task.name);
                 cx.write_log(Level::Error, "rt", text);
             }
-            self.counters.misses += misses - core::mem::replace(&mut task.misses, misses);
+            self.counters.misses += misses - task.misses;
+            task.misses = misses;
         }
-        (0..CORES_MAX).for_each(|core| self.collect_causes(core, cores));
+        for core in 0..CORES_MAX {
+            self.collect_causes(core, cores);
+        }
         ended
     }
 
@@ -261,15 +266,12 @@ impl RealTime {
     fn step_tasks(&mut self, cores: &dyn RealTimeCores, cx: &mut KernelContext) {
         let now = cx.now();
         self.update_tenants(cores, cx);
-        if let Some(probe) = self
-            .probe
-            .as_ref()
-            .filter(|it| it.until <= now || it.reply.is_closed())
+        if let Some(probe) = &self.probe
+            && (probe.until <= now || probe.reply.is_closed())
         {
-            cores
-                .statistics(probe.task)
-                .into_iter()
-                .for_each(|it| probe.reply.send_replace(it));
+            if let Some(statistics) = cores.statistics(probe.task) {
+                probe.reply.send_replace(statistics);
+            }
             self.delete(probe.task, cores, cx);
         }
         if self.collect_at <= now {
@@ -325,14 +327,13 @@ impl RealTime {
         };
         self.counters.refused += 1;
         let (test, subject) = self.describe(core, check.test);
-        let outcome = check
-            .needed
-            .map_or("takes too many steps".into(), |needed| {
-                alloc::format!(
-                    "fails by {}",
-                    Duration::from_nanos(needed - check.available)
-                )
-            });
+        let outcome = match check.needed {
+            Some(needed) => {
+                let excess = Duration::from_nanos(needed - check.available);
+                alloc::format!("fails by {excess}")
+            }
+            None => "takes too many steps".into(),
+        };
         Err(Failure::new(format_args!(
             "not schedulable on core {core}: the {test} test of {subject} {outcome}; see rt analyze"
         )))
@@ -346,13 +347,13 @@ impl RealTime {
         cx: &KernelContext,
     ) -> Result<(TaskId, RealTimeSpec), Failure> {
         let partner = |name: &Option<Name>, work, problem| {
-            let find = |name| {
-                self.named(name)
-                    .ok()
-                    .filter(|it| it.spec.work == work)
-                    .ok_or(problem)
+            let Some(name) = name else {
+                return Ok(None);
             };
-            name.as_deref().map(find).transpose()
+            match self.named(name) {
+                Ok(task) if task.spec.work == work => Ok(Some(task)),
+                _ => Err(problem),
+            }
         };
         let group = partner(
             &options.group,
@@ -370,25 +371,30 @@ impl RealTime {
             .tasks
             .iter()
             .find(|it| spec.resource.is_some() && it.spec.resource == spec.resource);
-        if let Some(service) = service
-            && spec
-                .resource
-                .replace(Resource::Service(service.id.index))
-                .is_some()
-        {
-            return Err("a task can have only one of --lock and --call".into());
+        if let Some(service) = service {
+            if spec.resource.is_some() {
+                return Err("a task can have only one of --lock and --call".into());
+            }
+            spec.resource = Some(Resource::Service(service.id.index));
         }
         spec.check()?;
         let bound_to = group.or(service).or(contender).map(|it| it.id.core);
-        if bound_to
-            .zip(options.core)
-            .is_some_and(|(bound, wanted)| bound != wanted)
+        if let Some(bound) = bound_to
+            && let Some(wanted) = options.core
+            && bound != wanted
         {
             return Err("its group, service or lock is on another core".into());
         }
         let mut cores = online_cores(cx);
-        cores.retain(|core| bound_to.or(options.core).is_none_or(|it| it == *core));
-        cores.first().ok_or(NO_CORE)?;
+        if let Some(only) = bound_to.or(options.core) {
+            cores.retain(|core| *core == only);
+        }
+        if cores.is_empty() {
+            return Err(NO_CORE.into());
+        }
+        if self.tasks.len() >= REAL_TIME_TASKS_MAX {
+            return Err(TOO_MANY.into());
+        }
         let of_kind = |is_isolated| {
             cores
                 .iter()
@@ -397,7 +403,7 @@ impl RealTime {
         };
         let mut slots = of_kind(true).chain(of_kind(false)).filter_map(|&core| {
             let index = (0..CORE_TASKS_MAX).find(|index| self.at(core, *index).is_none())?;
-            (self.tasks.len() < REAL_TIME_TASKS_MAX).then_some(TaskId { core, index })
+            Some(TaskId { core, index })
         });
         let fits = |id: &TaskId| {
             !self
@@ -418,9 +424,11 @@ impl RealTime {
         if self.named(&name).is_ok() {
             return Err(format_args!("task {name} already exists").into());
         }
-        let (id, spec) = self
-            .find_slot(&options, cx)
-            .inspect_err(|_| self.counters.refused += 1)?;
+        let slot = self.find_slot(&options, cx);
+        if slot.is_err() {
+            self.counters.refused += 1;
+        }
+        let (id, spec) = slot?;
         self.admit(id.core, Some((id.index, spec)))?;
         let cores = cores(cx)?;
         cores.create(id, &name, spec)?;
@@ -448,12 +456,13 @@ impl Subsystem for RealTime {
     }
 
     fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
-        self.tasks.first()?;
-        Some(
-            self.probe
-                .iter()
-                .fold(self.collect_at, |at, probe| at.min(probe.until)),
-        )
+        if self.tasks.is_empty() {
+            return None;
+        }
+        match &self.probe {
+            Some(probe) => Some(self.collect_at.min(probe.until)),
+            None => Some(self.collect_at),
+        }
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {

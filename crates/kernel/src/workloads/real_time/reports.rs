@@ -127,10 +127,9 @@ pub(super) fn analyze(call: &Call, cx: &KernelContext, report: &mut Report) -> R
         "tests",
         columns![core test of blocking_ns needs_ns has_ns result steps],
     );
-    let is_shown = |core: &usize| {
-        new.map_or(real_time.on(*core).next().is_some(), |(id, _)| {
-            id.core == *core
-        })
+    let is_shown = |core: &usize| match new {
+        Some((id, _)) => id.core == *core,
+        None => real_time.on(*core).next().is_some(),
     };
     for core in online_cores(cx).into_iter().filter(is_shown) {
         for check in real_time.checks(core, new.map(|(id, spec)| (id.index, spec))) {
@@ -155,13 +154,10 @@ fn steps(check: &SchedulabilityCheck) -> String {
         terms[STEPS_SHOWN - 1] = "...".into();
         terms.push(shown(last));
     }
-    terms.join(
-        if matches!(check.test, SchedulabilityTest::Utilization(_)) {
-            " + "
-        } else {
-            ", "
-        },
-    )
+    match check.test {
+        SchedulabilityTest::Utilization(_) => terms.join(" + "),
+        _ => terms.join(", "),
+    }
 }
 
 pub(super) fn latency(statistics: &RealTimeStatistics, report: &mut Report) {

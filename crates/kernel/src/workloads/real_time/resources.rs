@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use rayos_base::limits::CORES_MAX;
 use rayos_base::sorted::SortedSet;
 use rayos_config::{Configuration, Kind, OptionMap, Resource, ResourceError, Schema};
-use rayos_realtime::spec::{self, RealTimeSpec};
+use rayos_realtime::spec;
 use serde::{Deserialize, Serialize};
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
@@ -30,7 +30,8 @@ impl CoresConfig {
     fn parse(&self) -> Result<([bool; CORES_MAX], u64), Failure> {
         let mut is_isolated = [false; CORES_MAX];
         for &core in &self.isolate {
-            is_isolated[number_in(1..=CORES_MAX as u64 - 1)(&core.into())? as usize] = true;
+            let core = number_in(1..=CORES_MAX as u64 - 1)(&core.into())?;
+            is_isolated[core as usize] = true;
         }
         let percent = self.reserve.unwrap_or(RESERVE_PERCENT_DEFAULT);
         Ok((is_isolated, number_in(1..=RESERVE_PERCENT_MAX)(&percent)?))
@@ -60,8 +61,9 @@ impl TaskConfig {
         }
         // The partners' slots are not known yet, and do not matter here.
         task.spec.group = task.group.map(|_| 0);
-        let service = task.service.map(|_| spec::Resource::Service(0));
-        task.spec.resource = service.or(task.spec.resource);
+        if task.service.is_some() {
+            task.spec.resource = Some(spec::Resource::Service(0));
+        }
         Ok(task.spec.check()?)
     }
 }
@@ -89,12 +91,14 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
 impl NamedTask {
     /// Whether `new` differs at most in its timing, which can change while the task runs.
     fn can_become(&self, new: &TaskOptions) -> bool {
-        let (old, work) = (&self.options, |it: RealTimeSpec| {
-            (it.work, it.resource, it.hold)
-        });
+        let old = &self.options;
         new.core.is_none_or(|it| it == self.id.core)
-            && (&old.client, &old.group, &old.service) == (&new.client, &new.group, &new.service)
-            && work(old.spec) == work(new.spec)
+            && old.client == new.client
+            && old.group == new.group
+            && old.service == new.service
+            && old.spec.work == new.spec.work
+            && old.spec.resource == new.spec.resource
+            && old.spec.hold == new.spec.hold
     }
 }
 
@@ -104,15 +108,18 @@ impl RealTime {
         let mut tasks = Vec::from_iter(config.all::<TaskConfig>());
         // Groups and services precede their users, and pinned tasks those that can go anywhere.
         let rank = |it: TaskOptions| (it.partners().count(), it.core.is_none());
-        tasks.sort_by_cached_key(|it| it.1.parse().ok().map(rank));
+        tasks.sort_by_cached_key(|(_, task)| task.parse().ok().map(rank));
         // One change may make room for another, so repeat while there is progress.
         loop {
             let admitted = self.counters.admitted;
-            let error = self.apply_cores(&config.singleton(), cx).err();
-            let mut errors = Vec::from_iter(error.map(|it| config.error::<CoresConfig>("", it)));
+            let mut errors = Vec::new();
+            if let Err(failure) = self.apply_cores(&config.singleton(), cx) {
+                errors.push(config.error::<CoresConfig>("", failure));
+            }
             for (name, task) in &tasks {
-                let error = self.apply_task(name, task, cx).err();
-                errors.extend(error.map(|it| config.error::<TaskConfig>(name, it)));
+                if let Err(failure) = self.apply_task(name, task, cx) {
+                    errors.push(config.error::<TaskConfig>(name, failure));
+                }
             }
             if errors.is_empty() || self.counters.admitted == admitted {
                 return errors;
@@ -141,17 +148,28 @@ impl RealTime {
     }
 
     fn apply_cores(&mut self, wanted: &CoresConfig, cx: &KernelContext) -> Result<(), Failure> {
-        let (old, online) = ((self.is_isolated, self.reserve_percent), online_cores(cx));
-        let (new, cores) = (wanted.parse()?, cores(cx)?);
-        if (0..CORES_MAX).any(|it| new.0[it] && !online.contains(&it)) {
+        let online = online_cores(cx);
+        let (is_isolated, percent) = wanted.parse()?;
+        let cores = cores(cx)?;
+        if (0..CORES_MAX).any(|core| is_isolated[core] && !online.contains(&core)) {
             return Err(NO_CORE.into());
         }
-        if new != old {
-            (self.is_isolated, self.reserve_percent) = new;
-            let admitted = online.iter().try_for_each(|core| self.admit(*core, None));
-            admitted.inspect_err(|_| (self.is_isolated, self.reserve_percent) = old)?;
-            let changed = (0..CORES_MAX).filter(|it| old.0[*it] != new.0[*it]);
-            changed.for_each(|core| cores.isolate(core, new.0[core]));
+        if is_isolated == self.is_isolated && percent == self.reserve_percent {
+            return Ok(());
+        }
+        let was_isolated = core::mem::replace(&mut self.is_isolated, is_isolated);
+        let old_percent = core::mem::replace(&mut self.reserve_percent, percent);
+        for core in online {
+            if let Err(failure) = self.admit(core, None) {
+                self.is_isolated = was_isolated;
+                self.reserve_percent = old_percent;
+                return Err(failure);
+            }
+        }
+        for (core, is_isolated) in is_isolated.into_iter().enumerate() {
+            if is_isolated != was_isolated[core] {
+                cores.isolate(core, is_isolated);
+            }
         }
         Ok(())
     }

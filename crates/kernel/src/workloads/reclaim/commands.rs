@@ -61,7 +61,7 @@ pub(super) const COMMANDS: CommandTable = &[
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let reclaim = cx.get::<Reclaim>();
     let held = compression::statistics().unwrap_or_default().held;
-    let pages: u64 = held.iter().map(|it| it.0).sum();
+    let pages: u64 = held.iter().map(|(pages, _)| pages).sum();
     let (original, pool) = (pages * PAGE_BYTES as u64, cx.memory().compressed_bytes);
     report
         .fields("compression")

@@ -47,9 +47,15 @@ pub(crate) struct Reclaim {
     due: Option<Instant>,
     shrinks_at: Option<Instant>,
     pass: Option<Pass>,
-    /// Where the next step starts, as an owner and a position in that owner's memory. Owner 0 stands for the programs,
-    /// and owner `n + 1` for the VM with index `n`.
-    cursor: (usize, u64),
+    cursor: SweepCursor,
+}
+
+/// Where the next step starts, as an owner and a position in that owner's memory.
+#[derive(Clone, Copy, Default)]
+struct SweepCursor {
+    /// Owner 0 stands for the programs, and owner `n + 1` for the VM with index `n`.
+    owner: usize,
+    position: u64,
 }
 
 struct Pass {
@@ -81,7 +87,7 @@ impl Reclaim {
             due: None,
             shrinks_at: None,
             pass: None,
-            cursor: (0, 0),
+            cursor: SweepCursor::default(),
         };
         reclaim.on_settings(cx);
         reclaim
@@ -108,7 +114,8 @@ impl Reclaim {
         if self.pass.as_ref().is_some_and(|pass| pass.reply.is_some()) {
             return Err("another command is compressing or moving pages; try again");
         }
-        (self.pass, self.cursor) = (Some(Pass::new(goal, Some(reply))), (0, 0));
+        self.pass = Some(Pass::new(goal, Some(reply)));
+        self.cursor = SweepCursor::default();
         Ok(())
     }
 
@@ -118,9 +125,12 @@ impl Reclaim {
             let swept = job.try_recv()?.ok()?;
             pass.sum.scanned += swept.scanned;
             pass.sum.done += swept.done;
-            self.cursor = swept
-                .next
-                .map_or((self.cursor.0 + 1, 0), |next| (self.cursor.0, next));
+            if let Some(next) = swept.next {
+                self.cursor.position = next;
+            } else {
+                self.cursor.owner += 1;
+                self.cursor.position = 0;
+            }
         }
         if pass.job.is_some() || !cx.jobs.has_capacity() {
             return Some(pass);
@@ -129,21 +139,22 @@ impl Reclaim {
             Some(reply) => !reply.is_closed(),
             None => self.policy.should_compress(&cx.memory()),
         };
-        let (goal, (owner, from)) = (is_wanted.then_some(pass.goal)?, self.cursor);
-        let job = match owner
-            .checked_sub(1)
-            .map(|index| cx.get::<Guests>().sweep_job(index))
-        {
-            None => {
-                let sweep = control().ok()?.sweep;
-                cx.start_job(JOB, move || sweep(goal, from))
+        if !is_wanted {
+            return None;
+        }
+        let goal = pass.goal;
+        let SweepCursor { owner, position } = self.cursor;
+        let job = if owner == 0 {
+            let sweep = control().ok()?.sweep;
+            cx.start_job(JOB, move || sweep(goal, position))
+        } else if let Some(sweep) = cx.get::<Guests>().sweep_job(owner - 1) {
+            cx.start_job(JOB, move || sweep(goal, position))
+        } else {
+            self.cursor = SweepCursor::default();
+            if let Some(reply) = pass.reply {
+                reply.send(pass.sum);
             }
-            Some(Some(sweep)) => cx.start_job(JOB, move || sweep(goal, from)),
-            Some(None) => {
-                self.cursor = (0, 0);
-                pass.reply?.send(pass.sum);
-                return None;
-            }
+            return None;
         };
         pass.job = Some(job.ok()?);
         Some(pass)
@@ -156,7 +167,8 @@ impl Subsystem for Reclaim {
             && (self.shrinks_at.is_some() || (control.has_surplus)())
         {
             let now = cx.now();
-            if *self.shrinks_at.get_or_insert(now + SHRINK_AFTER) <= now {
+            let shrinks_at = *self.shrinks_at.get_or_insert(now + SHRINK_AFTER);
+            if shrinks_at <= now {
                 self.shrinks_at = None;
                 if (control.has_surplus)() && cx.jobs.has_capacity() {
                     drop(cx.start_job(JOB, control.shrink_heap));
@@ -172,7 +184,9 @@ impl Subsystem for Reclaim {
         }
         if let Some(pass) = self.pass.take() {
             self.pass = self.advance(cx, pass);
-            self.due = self.due.map(|_| cx.now() + self.policy.period());
+            if self.due.is_some() {
+                self.due = Some(cx.now() + self.policy.period());
+            }
         }
     }
 
