@@ -7,7 +7,7 @@ use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use rayos_base::network_port::Frame;
 use rayos_firewall::SeededHash;
-use rayos_ip::header::IpHeader;
+use rayos_socket::ip::IpHeader;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 
 pub const IPV4: u16 = 0x0800;

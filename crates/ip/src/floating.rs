@@ -6,7 +6,7 @@
 //! Limits: `HELD_BYTES_MAX` for one address at a time.
 
 use super::counters::DropReason;
-use super::header::IpHeader;
+use rayos_socket::ip::IpHeader;
 use super::interface::LOOPBACK;
 use super::rx::{Ingress, Rx};
 use super::stack::{ETHERNET_HEADER_BYTES, Stack};

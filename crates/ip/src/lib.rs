@@ -25,7 +25,6 @@ mod discovery;
 pub mod floating;
 pub mod frame_port;
 pub mod handoff;
-pub mod header;
 mod host;
 mod icmp;
 pub mod interface;

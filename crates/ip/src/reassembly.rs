@@ -3,7 +3,7 @@
 //! Limits: `REASSEMBLIES_MAX` (the oldest is evicted), `DATAGRAM_BYTES_MAX` and `REASSEMBLY_PIECES_MAX`. Overlapping
 //! fragments invalidate their datagram: none of it is delivered, and its buffer is freed at once.
 
-use super::header::{Fragment, IpHeader, OutgoingIpHeader};
+use rayos_socket::ip::{Fragment, IpHeader, OutgoingIpHeader};
 use super::limits::{DATAGRAM_BYTES_MAX, REASSEMBLIES_MAX, REASSEMBLY_PIECES_MAX};
 use core::net::IpAddr;
 use core::ops::Range;

@@ -1,7 +1,7 @@
 //! The receive path: from a frame to its protocol, without copying.
 
 use super::counters::DropReason;
-use super::header::{Fragment, IpError, IpHeader};
+use rayos_socket::ip::{Fragment, IpError, IpHeader};
 use super::icmp::IcmpError;
 use super::interface::{Interface, LOOPBACK, Medium};
 use super::limits::LOOPBACK_FRAMES_MAX;

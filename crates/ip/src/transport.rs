@@ -1,6 +1,6 @@
 //! Transport headers: ports, flags, ICMP types and checksums.
 
-use super::header::IpHeader;
+use rayos_socket::ip::IpHeader;
 use super::icmp::word;
 use core::net::IpAddr;
 use rayos_base::network_port::Offload;

@@ -2,7 +2,7 @@
 
 use super::counters::DropReason;
 use super::handoff::POOL_OWNER;
-use super::header::{Fragment, HOP_LIMIT, OutgoingIpHeader};
+use rayos_socket::ip::{Fragment, HOP_LIMIT, OutgoingIpHeader};
 use super::interface::{LOOPBACK, Medium};
 use super::limits::LOOPBACK_FRAMES_MAX;
 use super::neighbours::{NeighbourLookup, PendingPacket};

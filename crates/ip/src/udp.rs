@@ -5,7 +5,7 @@
 //! consumers cannot hold all of a NIC's buffers.
 
 use super::dhcp::write_udp;
-use super::header::HOP_LIMIT;
+use rayos_socket::ip::HOP_LIMIT;
 use super::limits::{UDP_HELD_MAX, UDP_QUEUE_MAX, UDP_SOCKETS_MAX};
 use super::tx::{IpParameters, Tx};
 use alloc::collections::VecDeque;

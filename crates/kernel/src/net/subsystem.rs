@@ -27,6 +27,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         super::services::LIMITS,
         rayos_tcp::limits::LIMITS,
         rayos_dhcp::limits::LIMITS,
+        rayos_socket::ip::LIMITS,
         rayos_firewall::limits::LIMITS,
         rayos_fabric::LIMITS,
         rayos_ip::vm_nics::LIMITS,

@@ -15,7 +15,7 @@ use rayos_fabric::switch::{PortKind, PortPeer};
 use rayos_fabric::tunnel::ALL_PEERS;
 use rayos_fabric::{FabricDrop, PACKET_BUFFERS_MAX, rewrite};
 use rayos_ip::handoff::POOL_OWNER;
-use rayos_ip::header::IPV6_HEADER_BYTES;
+use rayos_socket::ip::IPV6_HEADER_BYTES;
 use rayos_ip::nics::NIC_COUNT;
 use rayos_ip::{segmentation, transport};
 use rayos_socket::packet::protocol::TCP;

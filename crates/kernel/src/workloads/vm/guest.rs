@@ -2,21 +2,17 @@
 //!
 //! Invariant: one command at a time may claim a VM. Dropping the claim, as on Ctrl-C, resumes the VM.
 
-use super::devices::network_card::GuestLink;
-use super::firmware::BiosLoader;
-use super::linux::{self, LinuxLoader};
-use super::machine::{VmBoard, VmParts};
+use super::Guests;
+use super::bios::BiosLoader;
 use super::running::{ClaimMode, RunningVm, VmStatistics};
 use super::settings::VmSettings;
-use super::vcpu::SliceOutcome;
-use super::{Guests, acpi};
 use crate::storage::Storage;
 use crate::storage::commands::files::{file_request, is_storage_ready};
 use crate::storage::volume_client::{
     SizedVolume, VolumeChunk, VolumeClient, VolumeTransfer, VolumeTransferResult,
 };
 use crate::subsystem::{KernelContext, TaskContext};
-use crate::workloads::containers::container::StdoutBuffer;
+use crate::workloads::stdout::StdoutBuffer;
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::sync::Arc;
@@ -33,8 +29,11 @@ use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
+use rayos_base::wall_time::WallTime;
 use rayos_fat::files::{FileAction, FileError, FileOwner};
 use rayos_platform::memory::guest::{GuestMemory, PageBatch};
+use rayos_vmm::devices::VmDevices;
+use rayos_vmm::{LinuxLoader, SliceOutcome, Vcpu, VmBoard, VmParts};
 use rayos_volumes::{VolumeChange, VolumeOperation, VolumeOwner};
 
 pub(super) const MACHINE_OFF: &str = "the machine is off; see vm start";
@@ -179,13 +178,14 @@ impl Guest {
         let GuestPhase::Clearing(ref job, after_stop) = self.phase else {
             return None;
         };
-        job.as_ref().is_none_or(Receiver::is_ready).then(|| {
-            self.phase = match after_stop {
-                AfterStop::Restart => GuestPhase::Starting(VmLaunch::new(Subject::KERNEL, None)),
-                _ => GuestPhase::Off,
-            };
-            after_stop
-        })
+        if job.as_ref().is_some_and(|job| !job.is_ready()) {
+            return None;
+        }
+        self.phase = match after_stop {
+            AfterStop::Restart => GuestPhase::Starting(VmLaunch::new(Subject::KERNEL, None)),
+            _ => GuestPhase::Off,
+        };
+        Some(after_stop)
     }
 
     fn end(&mut self, cx: &mut KernelContext, running: RunningVm) {
@@ -230,6 +230,24 @@ impl Guest {
     }
 }
 
+/// Creates the vCPUs and the devices that `settings` asks for.
+pub(super) fn assemble(
+    cx: &mut KernelContext,
+    settings: &VmSettings,
+    mut memory: GuestMemory,
+) -> Result<VmParts, &'static str> {
+    let shares_core = cx.cpu().cores_present == 1;
+    let mut processors = Vec::new();
+    for index in 0..settings.processors {
+        let mut processor = Vcpu::new(index, cx.machine.virtual_processor(&mut memory)?);
+        processor.shares_core = shares_core;
+        processors.push(processor);
+    }
+    let devices = VmDevices::new(&settings.devices(), settings.display);
+    let started_ns = cx.clock.at(cx.now()).map_or(0, WallTime::as_nanos);
+    Ok(VmParts::new(memory, processors, devices, started_ns))
+}
+
 pub(super) struct VmLaunch {
     by: Subject,
     reply: Option<Sender<Result<(), Failure>>>,
@@ -268,29 +286,27 @@ impl VmLaunch {
     ) -> Result<Option<(VmParts, Digest)>, Failure> {
         let mut parts = match self.parts.take() {
             Some(parts) => parts,
-            None => VmParts::new(cx, settings, GuestMemory::new(settings.memory_bytes)?)?,
+            None => assemble(cx, settings, GuestMemory::new(settings.memory_bytes)?)?,
         };
         if settings.kernel.is_empty() && is_storage_ready(cx) {
             let bios = self.bios.get_or_insert_with(|| BiosLoader::start(cx));
-            let digest = bios.step(self.parts.insert(parts), settings)?;
-            return Ok(digest.and_then(|digest| Some((self.parts.take()?, digest))));
+            let Some(digest) = bios.step(&mut parts, settings)? else {
+                self.parts = Some(parts);
+                return Ok(None);
+            };
+            return Ok(Some((parts, digest)));
         }
-        let memory = &mut parts.board.memory;
-        if !is_storage_ready(cx) || !self.read(cx, settings, memory)? {
+        let is_loaded = if is_storage_ready(cx) {
+            self.read(cx, settings, &mut parts.board.memory)?
+        } else {
+            false
+        };
+        if !is_loaded {
             self.parts = Some(parts);
             return Ok(None);
         }
-        let tables = acpi::tables(
-            linux::ACPI_TABLES_ADDRESS as u64,
-            settings.processors,
-            &settings.devices(),
-        );
-        self.loader.finish(
-            memory,
-            parts.processors[0].inner.state(),
-            &tables,
-            &settings.command_line,
-        )?;
+        self.loader
+            .prepare_boot(&mut parts, &settings.devices(), &settings.command_line)?;
         self.hasher.update(settings.command_line.as_bytes());
         Ok(Some((parts, core::mem::take(&mut self.hasher).finish())))
     }
@@ -349,12 +365,15 @@ impl Guests {
         let memory = GuestMemory::new(settings.memory_bytes)?;
         self.check_may_start(cx, &memory)?;
         self.copies.push(memory.retired_pages().clone());
-        Ok(VmParts::new(cx, settings, memory)?)
+        Ok(assemble(cx, settings, memory)?)
     }
 
     pub(super) fn next_abandoned(&self, cx: &KernelContext) -> Option<usize> {
-        let index = self.copies.iter().position(|it| Arc::strong_count(it) == 1);
-        index.filter(|_| cx.jobs.has_capacity())
+        let index = self
+            .copies
+            .iter()
+            .position(|it| Arc::strong_count(it) == 1)?;
+        cx.jobs.has_capacity().then_some(index)
     }
 
     pub(super) fn clear_abandoned(&mut self, cx: &mut KernelContext) {
@@ -371,6 +390,9 @@ impl Guests {
     /// Returns the launch in progress, or else the next one waiting. VMs start one at a time, and not while
     /// the node shuts down.
     pub(super) fn next_launch(&self) -> Option<(usize, &VmLaunch)> {
+        if self.is_shutting_down() {
+            return None;
+        }
         let starting =
             self.all
                 .iter()
@@ -379,9 +401,7 @@ impl Guests {
                     GuestPhase::Starting(launch) => Some((index, &**launch)),
                     _ => None,
                 });
-        starting
-            .min_by_key(|(_, launch)| launch.is_new())
-            .filter(|_| !self.is_shutting_down())
+        starting.min_by_key(|(_, launch)| launch.is_new())
     }
 
     pub(super) fn step_launch(&mut self, cx: &mut KernelContext) {
@@ -400,10 +420,10 @@ impl Guests {
         guest.phase = GuestPhase::Off;
         let result = loaded.and_then(|(parts, digest)| {
             let running = self.power_on(cx, &name, parts, by, digest)?;
-            if is_scheduled {
+            if is_scheduled && let Some(link) = &mut running.link {
                 // Announce the VM on the network. Switches may still be sending its frames to the node on which an
                 // earlier instance ran.
-                running.link.iter_mut().for_each(GuestLink::announce);
+                link.announce();
             }
             Ok(())
         });
@@ -447,9 +467,10 @@ impl VmClaim {
         guests: &'a mut Guests,
     ) -> Result<&'a mut RunningVm, &'static str> {
         let running = guests.find(&self.settings.name)?.running_mut()?;
-        (running.claim.as_ptr() == Rc::as_ptr(&self.mode))
-            .then_some(running)
-            .ok_or(MACHINE_OFF)
+        if running.claim.as_ptr() != Rc::as_ptr(&self.mode) {
+            return Err(MACHINE_OFF);
+        }
+        Ok(running)
     }
 
     /// Runs `work` with the VM locked.
@@ -461,9 +482,10 @@ impl VmClaim {
         poll_guests(cx, SLOW_POLL, |guests, kernel| {
             let running = self.running(guests)?;
             let machine = running.machine.clone();
-            Ok(machine
-                .try_lock()
-                .map(|mut board| work(running, &mut board, kernel)))
+            let Some(mut board) = machine.try_lock() else {
+                return Ok(None);
+            };
+            Ok(Some(work(running, &mut board, kernel)))
         })
         .await
     }
@@ -524,7 +546,8 @@ pub(super) async fn transfer(
     transfer: VolumeTransfer,
     data: &[u8],
 ) -> Result<VolumeChunk, Failure> {
-    Ok(submit_transfer(cx, transfer, data).await?.await??)
+    let completion = submit_transfer(cx, transfer, data).await?;
+    Ok(completion.await??)
 }
 
 pub(super) async fn submit_transfer(
@@ -533,11 +556,11 @@ pub(super) async fn submit_transfer(
     data: &[u8],
 ) -> Result<Receiver<VolumeTransferResult>, Failure> {
     let submitted = poll_guests(cx, SLOW_POLL, |Guests { volume_client, .. }, kernel| {
-        Ok(volume_client.has_capacity(kernel).then(|| {
-            volume_client.submit(kernel, transfer, |into| {
-                into.copy_from_slice(&data[..into.len()])
-            })
-        }))
+        if !volume_client.has_capacity(kernel) {
+            return Ok(None);
+        }
+        let fill = |into: &mut [u8]| into.copy_from_slice(&data[..into.len()]);
+        Ok(Some(volume_client.submit(kernel, transfer, fill)))
     });
     submitted.await
 }
@@ -556,8 +579,8 @@ pub(super) async fn change_volumes(
     owner: VolumeOwner,
     change: VolumeChange,
 ) -> Result<(), Failure> {
-    Ok(with_guests(cx, |guests, kernel| {
+    let completion = with_guests(cx, |guests, kernel| {
         guests.volume_client.submit_change(kernel, owner, change)
-    })
-    .await??)
+    });
+    Ok(completion.await??)
 }

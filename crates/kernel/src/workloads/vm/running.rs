@@ -2,22 +2,18 @@
 
 use super::devices::console::GuestConsole;
 use super::devices::disk::{self, GuestDisk};
-use super::devices::gpu::GpuResourceQuota;
+use super::devices::gpu_quota::GpuResourceQuota;
 use super::devices::keyboard::KeyQueue;
-use super::devices::network_card::{GuestFilterStats, GuestLink};
-use super::devices::virtio::RequestCounts;
-use super::devices::vsock::Vsock;
-use super::devices::{self, VmAccount, entropy};
-use super::machine::{VirtualMachine, VmParts};
+use super::devices::link::GuestLink;
+use super::devices::{VmAccount, entropy};
 use super::settings::VmSettings;
-use super::vcpu::{ExitCounts, SLICE, SliceOutcome, Vcpu};
 use super::zones::{VmPolicy, ZoneSubscription};
 use crate::handlers::Resource;
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::storage::volume_client::VolumeClient;
 use crate::subsystem::KernelContext;
-use crate::workloads::containers::container::StdoutBuffer;
+use crate::workloads::stdout::StdoutBuffer;
 use alloc::boxed::Box;
 use alloc::rc::Weak;
 use alloc::sync::Arc;
@@ -30,6 +26,11 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::virtual_processor::Doorbell;
+use rayos_vmm::devices::network_card::GuestFilterStats;
+use rayos_vmm::devices::virtio::RequestCounts;
+use rayos_vmm::devices::vsock::Vsock;
+use rayos_vmm::devices::{DEVICE_COUNT, VmDeviceKind, VmDevices};
+use rayos_vmm::{ExitCounts, SLICE, SliceOutcome, Vcpu, VirtualMachine, VmParts};
 
 /// The maximum number of slices that one job runs while no other work needs the core.
 const SLICES_MAX: u32 = 20;
@@ -47,7 +48,7 @@ pub(super) struct VmStatistics {
     pub exits: ExitCounts,
     pub used_bytes: usize,
     pub reserved_bytes: usize,
-    pub devices: [RequestCounts; devices::DEVICE_COUNT],
+    pub devices: [RequestCounts; DEVICE_COUNT],
     pub filter: GuestFilterStats,
 }
 
@@ -102,10 +103,17 @@ impl RunningVm {
             processors,
         } = parts;
         let (now, tenant) = (cx.now(), Security::lease_tenant(cx, CapabilitySet::NONE)?);
-        let link = (!settings.port.is_empty()).then(|| GuestLink::attach(cx, settings, &mut board));
-        let link = link
-            .transpose()
-            .inspect_err(|_| Security::release_tenant(cx, tenant))?;
+        let link = if settings.port.is_empty() {
+            None
+        } else {
+            match GuestLink::attach(cx, settings, &mut board) {
+                Ok(link) => Some(link),
+                Err(error) => {
+                    Security::release_tenant(cx, tenant);
+                    return Err(error);
+                }
+            }
+        };
         for disk in &disks {
             disk.attach(settings, &mut board.chipset.devices);
         }
@@ -160,10 +168,11 @@ impl RunningVm {
         }
         for (index, resource) in Resource::ALL.into_iter().enumerate() {
             if policy.quotas[index] != self.policy.quotas[index] {
-                let default = resource
-                    .default_limit(tenant)
-                    .filter(|_| resource != Resource::BlockSpace);
-                let limit = policy.quotas[index].unwrap_or(default);
+                let limit = match policy.quotas[index] {
+                    Some(limit) => limit,
+                    None if resource == Resource::BlockSpace => None,
+                    None => resource.default_limit(tenant),
+                };
                 cx.handlers.set_quota(now, tenant, resource, limit);
             }
         }
@@ -186,7 +195,7 @@ impl RunningVm {
     pub(super) fn job_count(&self) -> usize {
         self.processors
             .iter()
-            .filter(|it| matches!(it.0, VcpuSlot::OnWorker(_)))
+            .filter(|(slot, _)| matches!(slot, VcpuSlot::OnWorker(_)))
             .count()
     }
 
@@ -219,7 +228,8 @@ impl RunningVm {
         statistics: &mut VmStatistics,
     ) {
         let (now, is_suspended) = (cx.now(), self.is_suspended());
-        if self.machine.should_yield.swap(is_suspended, SeqCst) != is_suspended {
+        let was_suspended = self.machine.should_yield.swap(is_suspended, SeqCst);
+        if was_suspended != is_suspended {
             for (_, doorbell) in &self.processors {
                 doorbell.ring();
             }
@@ -227,8 +237,9 @@ impl RunningVm {
         }
         self.collect_slices(now, statistics);
         for disk in &mut self.disks {
-            disk.dirty_chunks
-                .take_if(|_| self.claim.strong_count() == 0);
+            if self.claim.strong_count() == 0 {
+                disk.dirty_chunks = None;
+            }
             if self.stop_reason.is_some() {
                 disk.drop_requests(cx, &self.account);
             }
@@ -248,18 +259,16 @@ impl RunningVm {
                 Some(Err(_)) => (*slot, self.stop_reason) = (VcpuSlot::Lost, Some(LOST)),
                 Some(Ok((mut processor, outcome, elapsed))) => {
                     statistics.busy = statistics.busy.saturating_add(elapsed);
-                    let exits = statistics
-                        .exits
-                        .iter_mut()
-                        .zip(core::mem::take(&mut processor.exits));
-                    exits.for_each(|(sum, count)| *sum += count);
+                    let exits = core::mem::take(&mut processor.exits);
+                    for (sum, count) in statistics.exits.iter_mut().zip(exits) {
+                        *sum += count;
+                    }
                     if let Some(percent) = self.policy.processor_percent {
                         let started_at =
                             Instant::from_nanos(now.as_nanos().saturating_sub(elapsed.as_nanos()));
-                        self.throttled_until = self.throttled_until.max(started_at)
-                            + Duration::from_nanos(
-                                elapsed.max(CHARGE_MIN).as_nanos() * 100 / percent,
-                            );
+                        let charge_ns = elapsed.max(CHARGE_MIN).as_nanos() * 100 / percent;
+                        self.throttled_until =
+                            self.throttled_until.max(started_at) + Duration::from_nanos(charge_ns);
                     }
                     if matches!(
                         outcome,
@@ -286,7 +295,7 @@ impl RunningVm {
             return;
         };
         let (board, account) = (&mut *guard, &mut self.account);
-        let requests = |devices: &devices::VmDevices| {
+        let requests = |devices: &VmDevices| {
             devices
                 .transports
                 .iter()
@@ -315,7 +324,11 @@ impl RunningVm {
             entropy::serve(cx, account, board);
         }
         if let Some(vsock) = &self.vsock {
-            vsock.serve(cx, account, board);
+            let transport = board.chipset.devices.transport(VmDeviceKind::Vsock);
+            let has_more = vsock.serve(transport, &mut board.memory);
+            if has_more {
+                account.retry_soon(cx);
+            }
         }
         board.deliver_interrupts(None);
         let devices = &board.chipset.devices;
@@ -328,16 +341,15 @@ impl RunningVm {
         let (has_work, has_completions) = (devices.has_work, requests(devices) != before);
         drop(guard);
         for (index, (slot, doorbell)) in self.processors.iter().enumerate() {
-            if has_work && index == 0
-                || has_completions
-                    && matches!(slot, VcpuSlot::Idle(_, SliceOutcome::Spinning(_), _))
-            {
+            let is_spinning = matches!(slot, VcpuSlot::Idle(_, SliceOutcome::Spinning(_), _));
+            if (has_work && index == 0) || (has_completions && is_spinning) {
                 doorbell.ring();
             }
         }
         if let Some(link) = &mut self.link {
             link.transmit(cx, account);
-            if core::mem::take(&mut link.received_bytes) >= STREAM_BYTES && self.shares_core {
+            let received_bytes = core::mem::take(&mut link.received_bytes);
+            if received_bytes >= STREAM_BYTES && self.shares_core {
                 cx.polls_at = Some(cx.now() + SLICE + SLICE);
             }
         }
@@ -351,14 +363,20 @@ impl RunningVm {
                 .link
                 .as_ref()
                 .is_some_and(|link| link.has_pending_rx(network));
-        needs_service
-            .then_some(Instant::ZERO)
-            .or(self.account.retry_at)
-            .filter(|_| !self.machine.is_busy())
+        if self.machine.is_busy() {
+            None
+        } else if needs_service {
+            Some(Instant::ZERO)
+        } else {
+            self.account.retry_at
+        }
     }
 
     /// The due time and index of the vCPU that is to run next.
     pub(super) fn next_due(&self) -> Option<(Instant, usize)> {
+        if self.is_suspended() {
+            return None;
+        }
         let all = self
             .processors
             .iter()
@@ -374,19 +392,18 @@ impl RunningVm {
                 };
                 Some((due.max(self.throttled_until), index))
             });
-        all.min().filter(|_| !self.is_suspended())
+        all.min()
     }
 
     /// Starts a job for a vCPU. A job slot must be free.
     pub(super) fn start_slice(&mut self, cx: &mut KernelContext, index: usize) {
-        let slot = &mut self.processors[index].0;
+        let (slot, _) = &mut self.processors[index];
         let VcpuSlot::Idle(mut processor, ..) = core::mem::replace(slot, VcpuSlot::Lost) else {
             return;
         };
-        let (machine, slices) = (
-            self.machine.clone(),
-            self.policy.processor_percent.map_or(SLICES_MAX, |_| 1),
-        );
+        let machine = self.machine.clone();
+        let is_limited = self.policy.processor_percent.is_some();
+        let slices = if is_limited { 1 } else { SLICES_MAX };
         let order = JobOptions {
             tenant: self.account.tenant,
             ..JobOptions::normal(SLICE)
@@ -406,9 +423,11 @@ impl RunningVm {
     pub(super) fn next_deadline(&self, network: &Network) -> Option<Instant> {
         let is_due =
             self.is_finished() || self.is_suspended() != self.machine.should_yield.load(SeqCst);
-        is_due
-            .then_some(Instant::ZERO)
-            .or_else(|| self.devices_due(network))
+        if is_due {
+            Some(Instant::ZERO)
+        } else {
+            self.devices_due(network)
+        }
     }
 
     /// Releases all resources of a quiescent VM except its memory.

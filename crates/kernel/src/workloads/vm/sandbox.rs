@@ -3,13 +3,12 @@
 //! Invariant: dropping a [`Sandbox`] kills its machine and deletes its root disk. Root disks that a power cut has left
 //! are deleted when the next sandbox starts or ends.
 
-use super::devices::vsock::Vsock;
-use super::guest::{COPY_TIMEOUT, GuestPhase, change_volumes, next_tick, with_guests};
-use super::linux::{self, LinuxLoader};
-use super::machine::VmParts;
+use super::Guests;
+use super::guest::{
+    COPY_TIMEOUT, Guest, GuestPhase, assemble, change_volumes, next_tick, with_guests,
+};
 use super::settings::VmSettings;
 use super::zones::VmPolicy;
-use super::{Guests, acpi};
 use crate::handlers::Resource;
 use crate::storage::commands::files::stream_with_size;
 use crate::storage::{Storage, volume_client};
@@ -27,6 +26,8 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_oci::RUNTIME_SIGNATURE;
 use rayos_platform::memory::guest::{GuestMemory, PAGE_BYTES};
+use rayos_vmm::devices::vsock::Vsock;
+use rayos_vmm::{LinuxLoader, VmParts};
 use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
 
 /// Whatever a machine with one small container does not need is off, to save time and memory.
@@ -67,8 +68,13 @@ pub struct SandboxLimits {
 pub(super) struct Sandboxes {
     all: Vec<Rc<Sandbox>>,
     /// The verified runtime, while there are sandboxes. It saves reading and hashing the file again.
-    runtime: Option<Rc<(Digest, Vec<u8>)>>,
+    runtime: Option<Rc<CachedRuntime>>,
     cleanup: Option<Receiver<Result<(), Failure>>>,
+}
+
+struct CachedRuntime {
+    digest: Digest,
+    bytes: Vec<u8>,
 }
 
 impl Sandbox {
@@ -102,11 +108,11 @@ impl Sandbox {
             ..VmSettings::default()
         };
         let parts = load(cx, &settings, &options.runtime).await?;
+        let (_, digest) = options.runtime;
         with_guests(cx, |guests, cx| {
             settings.assign_mac(cx.random_bytes());
             guests.add(cx.now(), settings)?;
-            let running =
-                guests.power_on(cx, &self.name, parts, Subject::KERNEL, options.runtime.1)?;
+            let running = guests.power_on(cx, &self.name, parts, Subject::KERNEL, digest)?;
             running.vsock = Some(self.vsock.clone());
             Ok(())
         })
@@ -142,8 +148,8 @@ impl Sandbox {
                 }
             }
             running.is_paused = limits.is_paused;
-            if (running.policy.quotas, running.policy.processor_percent)
-                != (quotas, processor_percent)
+            if running.policy.quotas != quotas
+                || running.policy.processor_percent != processor_percent
             {
                 running.try_apply_policy(
                     cx,
@@ -165,7 +171,7 @@ async fn load(
     runtime: &(String, Digest),
 ) -> Result<VmParts, Failure> {
     let mut parts =
-        cx.with(|cx, _| VmParts::new(cx, settings, GuestMemory::new(settings.memory_bytes)?))?;
+        cx.with(|cx, _| assemble(cx, settings, GuestMemory::new(settings.memory_bytes)?))?;
     let (mut loader, mut kernel_bytes) = (LinuxLoader::default(), None);
     let memory = &mut parts.board.memory;
     read_runtime(cx, runtime, |mut chunk| {
@@ -187,17 +193,7 @@ async fn load(
         Ok(())
     })
     .await?;
-    let tables = acpi::tables(
-        linux::ACPI_TABLES_ADDRESS as u64,
-        settings.processors,
-        &settings.devices(),
-    );
-    loader.finish(
-        memory,
-        parts.processors[0].inner.state(),
-        &tables,
-        COMMAND_LINE,
-    )?;
+    loader.prepare_boot(&mut parts, &settings.devices(), COMMAND_LINE)?;
     Ok(parts)
 }
 
@@ -208,8 +204,8 @@ async fn read_runtime(
     mut consume: impl FnMut(&[u8]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let cached = with_guests(cx, |it, _| it.sandboxes.runtime.clone());
-    if let Some(cached) = cached.filter(|it| it.0 == *digest) {
-        for chunk in cached.1.chunks(COPY_BYTES) {
+    if let Some(cached) = cached.filter(|it| it.digest == *digest) {
+        for chunk in cached.bytes.chunks(COPY_BYTES) {
             consume(chunk)?;
             next_tick(cx, Duration::ZERO).await?;
         }
@@ -220,8 +216,21 @@ async fn read_runtime(
         .await;
     stream_with_size(cx, path, async |cx, chunk, size| {
         let bytes_max = cx.with(|it, _| it.spare_heap_bytes() / CACHE_HEAP_DIVISOR);
-        copy.take_if(|it| it.is_empty() && (size > bytes_max || it.try_grow_exact(size).is_err()));
-        copy.iter_mut().for_each(|it| it.extend_from_slice(&chunk));
+        if let Some(bytes) = &mut copy
+            && bytes.is_empty()
+        {
+            let has_room = if size <= bytes_max {
+                bytes.try_grow_exact(size).is_ok()
+            } else {
+                false
+            };
+            if !has_room {
+                copy = None;
+            }
+        }
+        if let Some(bytes) = &mut copy {
+            bytes.extend_from_slice(&chunk);
+        }
         hasher.update(&chunk);
         consume(&chunk)
     })
@@ -230,7 +239,12 @@ async fn read_runtime(
         return Err(DAMAGED.into());
     }
     with_guests(cx, |it, _| {
-        it.sandboxes.runtime = copy.map(|bytes| Rc::new((*digest, bytes)))
+        it.sandboxes.runtime = copy.map(|bytes| {
+            Rc::new(CachedRuntime {
+                digest: *digest,
+                bytes,
+            })
+        })
     });
     Ok(())
 }
@@ -280,7 +294,7 @@ impl Guests {
     pub(super) fn dropped_sandbox(&self) -> Option<Rc<Sandbox>> {
         let mut dropped = self.sandboxes.dropped();
         dropped
-            .find(|it| !self.get(&it.name).is_ok_and(|it| it.is_stopping()))
+            .find(|sandbox| !self.get(&sandbox.name).is_ok_and(Guest::is_stopping))
             .cloned()
     }
 
@@ -291,9 +305,9 @@ impl Guests {
         sandbox.vsock.close();
         if self.maybe_unschedule(&sandbox.name, false) {
             self.sandboxes.all.retain(|it| !Rc::ptr_eq(it, &sandbox));
-            self.sandboxes
-                .runtime
-                .take_if(|_| self.sandboxes.all.is_empty());
+            if self.sandboxes.all.is_empty() {
+                self.sandboxes.runtime = None;
+            }
             self.sandboxes.cleanup = Some(cx.start_task(COPY_TIMEOUT, delete_unused_roots));
         }
     }

@@ -4,15 +4,15 @@ use super::next_event;
 use crate::subsystem::{
     CommandOutcome, CommandResult, Failure, KernelContext, TaskContext, Terminal, TerminalOutput,
 };
-use crate::workloads::containers::container::StdoutBuffer;
 use crate::workloads::containers::{Containers, command_task};
-use crate::workloads::vm::devices::vsock::VsockStream;
+use crate::workloads::stdout::StdoutBuffer;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::console::Console;
 use rayos_oci::{Event, ExecIo, ExecSpec};
+use rayos_vmm::devices::vsock::VsockStream;
 
 pub(crate) fn run(cx: &KernelContext, name: &str, spec: ExecSpec) -> CommandResult {
     let (io, name) = (spec.io, String::from(name));

@@ -18,7 +18,7 @@ const BUFFERS_USED: u32 = 1;
 const CONFIGURATION_CHANGED: u32 = 2;
 
 /// The maximum number of descriptors in a queue.
-pub const QUEUE_SIZE: u16 = 512;
+const QUEUE_SIZE: u16 = 512;
 /// Maximum number of descriptors per chain, except for disks.
 const CHAIN_LENGTH_MAX: usize = 40;
 
@@ -38,8 +38,8 @@ pub struct GuestTransport {
     pub device_id: u32,
     pub device_features: u64,
     pub driver_features: u64,
-    /// `DeviceFeaturesSel` and `DriverFeaturesSel`.
-    feature_select: (u32, u32),
+    device_features_sel: u32,
+    driver_features_sel: u32,
     selected: usize,
     status: u32,
     interrupt: u32,
@@ -67,8 +67,8 @@ impl GuestTransport {
             0x00 => MAGIC,
             0x04 => VERSION,
             0x08 => self.device_id,
-            0x10 if self.feature_select.0 < 2 => {
-                (self.device_features >> (32 * self.feature_select.0)) as u32
+            0x10 if self.device_features_sel < 2 => {
+                (self.device_features >> (32 * self.device_features_sel)) as u32
             }
             0x34 if queue.is_some() => QUEUE_SIZE.into(),
             0x44 => queue.is_some_and(|queue| queue.is_ready).into(),
@@ -82,12 +82,12 @@ impl GuestTransport {
 
     pub fn write(&mut self, offset: u64, value: u32) {
         match offset {
-            0x14 => self.feature_select.0 = value,
-            0x20 if self.feature_select.1 < 2 => {
+            0x14 => self.device_features_sel = value,
+            0x20 if self.driver_features_sel < 2 => {
                 self.driver_features |=
-                    u64::from(value) << (32 * self.feature_select.1) & self.device_features
+                    u64::from(value) << (32 * self.driver_features_sel) & self.device_features
             }
-            0x24 => self.feature_select.1 = value,
+            0x24 => self.driver_features_sel = value,
             0x30 => self.selected = value as usize,
             0x64 => (self.interrupt, self.is_asserted) = (self.interrupt & !value, false),
             0x70 if value == 0 => {
@@ -109,7 +109,8 @@ impl GuestTransport {
     /// Returns whether to raise an interrupt. After returning `true`, it returns `false` until the guest acknowledges
     /// the interrupt.
     pub const fn take_interrupt(&mut self) -> bool {
-        let was_asserted = core::mem::replace(&mut self.is_asserted, self.interrupt != 0);
+        let was_asserted = self.is_asserted;
+        self.is_asserted = self.interrupt != 0;
         self.is_asserted && !was_asserted
     }
 
@@ -136,6 +137,7 @@ impl GuestTransport {
     }
 
     /// Sets whether the driver must notify the device of new buffers. Each notification costs a VM exit.
+    #[inline]
     pub fn set_notification(&self, queue: usize, memory: &mut GuestMemory, is_enabled: bool) {
         const NO_NOTIFY: u16 = 1;
         let queue = &self.queues[queue];
@@ -187,8 +189,8 @@ impl GuestTransport {
 }
 
 #[derive(Default, Serialize, Deserialize)]
-pub struct GuestVirtqueue {
-    pub is_ready: bool,
+struct GuestVirtqueue {
+    is_ready: bool,
     size: u16,
     addresses: [u64; 3],
     next_available: u16,
@@ -198,12 +200,18 @@ pub struct GuestVirtqueue {
 /// A chain of guest buffers that forms one request.
 pub struct DescriptorChain {
     head: u16,
-    /// Address, length, and whether the buffer is device-writable.
-    descriptors: Vec<(u64, usize, bool)>,
+    descriptors: Vec<ChainBuffer>,
+}
+
+struct ChainBuffer {
+    address: u64,
+    length: usize,
+    /// Whether the buffer is device-writable.
+    is_writable: bool,
 }
 
 impl GuestVirtqueue {
-    pub fn write_register(&mut self, offset: u64, value: u32) {
+    fn write_register(&mut self, offset: u64, value: u32) {
         match offset {
             0x38 => self.size = value.min(QUEUE_SIZE.into()) as u16,
             0x44 => (self.is_ready, self.next_available, self.next_used) = (value != 0, 0, 0),
@@ -222,7 +230,7 @@ impl GuestVirtqueue {
         self.addresses[part].saturating_add(offset)
     }
 
-    pub fn is_empty(&self, memory: &GuestMemory) -> bool {
+    fn is_empty(&self, memory: &GuestMemory) -> bool {
         memory.load_u16(self.at(AVAILABLE, 2)) == Some(self.next_available)
     }
 
@@ -234,11 +242,8 @@ impl GuestVirtqueue {
     ) -> Option<DescriptorChain> {
         const HAS_NEXT: u16 = 1;
         const IS_WRITABLE: u16 = 2;
-        if memory
-            .load_u16(self.at(AVAILABLE, 2))?
-            .wrapping_sub(self.next_available)
-            > self.size
-        {
+        let available = memory.load_u16(self.at(AVAILABLE, 2))?;
+        if available.wrapping_sub(self.next_available) > self.size {
             return None;
         }
         let slot = u64::from(self.next_available.checked_rem(self.size)?);
@@ -257,7 +262,11 @@ impl GuestVirtqueue {
             if !memory.contains(address, length) || flags > HAS_NEXT | IS_WRITABLE {
                 break;
             }
-            descriptors.push((address, length, flags & IS_WRITABLE != 0));
+            descriptors.push(ChainBuffer {
+                address,
+                length,
+                is_writable: flags & IS_WRITABLE != 0,
+            });
             if flags & HAS_NEXT == 0 {
                 return Some(DescriptorChain { head, descriptors });
             }
@@ -267,7 +276,7 @@ impl GuestVirtqueue {
     }
 
     /// Adds chains to the used ring. Returns whether the driver wants an interrupt; `None` if the ring is invalid.
-    pub fn add_used(
+    fn add_used(
         &mut self,
         memory: &mut GuestMemory,
         used: &[(DescriptorChain, usize)],
@@ -288,11 +297,11 @@ impl DescriptorChain {
     fn buffers(&self, is_writable: bool, mut skip: usize) -> impl Iterator<Item = (u64, usize)> {
         self.descriptors
             .iter()
-            .filter(move |part| part.2 == is_writable)
-            .map(move |(address, length, _)| {
-                let skipped = skip.min(*length);
+            .filter(move |buffer| buffer.is_writable == is_writable)
+            .map(move |buffer| {
+                let skipped = skip.min(buffer.length);
                 skip -= skipped;
-                (address + skipped as u64, length - skipped)
+                (buffer.address + skipped as u64, buffer.length - skipped)
             })
             .filter(|(_, length)| *length > 0)
     }
@@ -329,7 +338,10 @@ impl DescriptorChain {
         let mut written = 0;
         for (address, length) in self.buffers(true, skip) {
             let end = bytes.len().min(written + length);
-            if end == written || memory.write(address, &bytes[written..end]).is_none() {
+            if end == written {
+                break;
+            }
+            if memory.write(address, &bytes[written..end]).is_none() {
                 break;
             }
             written = end;

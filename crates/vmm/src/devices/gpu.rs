@@ -4,10 +4,8 @@
 //!
 //! Limits: `RESOURCES_MAX` resources, each backed by `RUNS_MAX` runs of memory.
 
-use super::{AdmittedOperation, BATCH_CHAINS, VmAccount, VmDeviceKind, bytes_of, words_of};
-use crate::handlers::Operation;
-use crate::subsystem::KernelContext;
-use crate::workloads::vm::machine::VmBoard;
+use super::virtio::GuestTransport;
+use super::{BATCH_CHAINS, bytes_of, words_of};
 use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_base::sorted::SortedMap;
@@ -15,7 +13,7 @@ use rayos_platform::memory::guest::GuestMemory;
 use serde::{Deserialize, Serialize};
 
 /// The configuration space, which reports no events and one screen.
-pub const CONFIGURATION: [u32; 3] = [0, 0, 1];
+pub(crate) const CONFIGURATION: [u32; 3] = [0, 0, 1];
 pub const PIXEL_BYTES: usize = 4;
 pub const SIDE_PIXELS_MAX: u32 = 2048;
 const RESOURCES_MAX: usize = 8;
@@ -43,18 +41,43 @@ const ERR_INVALID_PARAMETER: u32 = 0x1205;
 #[derive(Serialize, Deserialize)]
 struct Resource {
     size: (u16, u16),
-    /// Backing memory as `(end offset in the resource, length, guest address)`.
-    runs: Vec<(u32, u32, u64)>,
+    runs: Vec<BackingRun>,
+}
+
+/// A contiguous part of a resource's backing memory.
+#[derive(Serialize, Deserialize)]
+struct BackingRun {
+    /// The end offset in the resource.
+    end: u32,
+    length: u32,
+    address: u64,
+}
+
+/// The displayed resource, and the coordinates of the screen's top left pixel in it.
+#[derive(Default, Serialize, Deserialize)]
+struct Scanout {
+    id: u32,
+    x: u16,
+    y: u16,
 }
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct GuestGpu {
     pub size: (u16, u16),
     resources: SortedMap<u32, Resource>,
-    /// The displayed resource, and the coordinates of the screen's top left pixel in it.
-    scanout: (u32, u16, u16),
+    scanout: Scanout,
     /// Screen lines not yet copied to the display.
     pub dirty_lines: Range<u16>,
+}
+
+/// Limits what a guest may do with its GPU.
+pub trait GpuQuota {
+    /// Returns whether the next command may run.
+    fn admit_command(&mut self) -> bool;
+
+    /// Charges the tenant's quota for the GPU's current resources, and removes those that exceed the quota. Returns
+    /// whether all resources fit.
+    fn charge(&mut self, gpu: &mut GuestGpu) -> bool;
 }
 
 impl GuestGpu {
@@ -62,7 +85,7 @@ impl GuestGpu {
         Self {
             size,
             resources: SortedMap::new(),
-            scanout: (0, 0, 0),
+            scanout: Scanout { id: 0, x: 0, y: 0 },
             dirty_lines: 0..size.1,
         }
     }
@@ -100,7 +123,7 @@ impl GuestGpu {
                 );
             }
             (RESOURCE_UNREF, [id, ..]) => {
-                drop(self.resources.remove(id).ok_or(ERR_INVALID_RESOURCE_ID)?)
+                self.resources.remove(id).ok_or(ERR_INVALID_RESOURCE_ID)?;
             }
             (
                 SET_SCANOUT,
@@ -114,11 +137,16 @@ impl GuestGpu {
                     ..,
                 ],
             ) => {
-                (self.scanout, self.dirty_lines) = ((id, x as u16, y as u16), 0..self.size.1);
+                self.scanout = Scanout {
+                    id,
+                    x: x as u16,
+                    y: y as u16,
+                };
+                self.dirty_lines = 0..self.size.1;
             }
-            (FLUSH, &[_, y, _, height, id, ..]) if id == self.scanout.0 => {
+            (FLUSH, &[_, y, _, height, id, ..]) if id == self.scanout.id => {
                 let line = |y: u32| {
-                    y.saturating_sub(self.scanout.2.into())
+                    y.saturating_sub(self.scanout.y.into())
                         .min(self.size.1.into()) as u16
                 };
                 let (top, bottom) = (line(y), line(y.saturating_add(height)));
@@ -129,27 +157,28 @@ impl GuestGpu {
             }
             (FLUSH | TRANSFER, _) => {}
             (ATTACH_BACKING, [id, count, entries @ ..]) => {
+                let (entries, _) = entries.as_chunks();
                 let entries = entries
-                    .as_chunks()
-                    .0
                     .get(..*count as usize)
                     .ok_or(ERR_INVALID_PARAMETER)?;
+                let mut runs = Vec::with_capacity(entries.len());
                 let mut end = 0_u32;
-                let runs = entries.iter().map(|&[low, high, length, _]| {
-                    end = end.checked_add(length)?;
-                    Some((end, length, u64::from(high) << 32 | u64::from(low)))
-                });
-                self.resources
-                    .get_mut(id)
-                    .ok_or(ERR_INVALID_RESOURCE_ID)?
-                    .runs = runs.collect::<Option<_>>().ok_or(ERR_INVALID_PARAMETER)?;
+                for &[low, high, length, _] in entries {
+                    end = end.checked_add(length).ok_or(ERR_INVALID_PARAMETER)?;
+                    let address = u64::from(high) << 32 | u64::from(low);
+                    runs.push(BackingRun {
+                        end,
+                        length,
+                        address,
+                    });
+                }
+                let resource = self.resources.get_mut(id).ok_or(ERR_INVALID_RESOURCE_ID)?;
+                resource.runs = runs;
             }
-            (DETACH_BACKING, [id, ..]) => self
-                .resources
-                .get_mut(id)
-                .ok_or(ERR_INVALID_RESOURCE_ID)?
-                .runs
-                .clear(),
+            (DETACH_BACKING, [id, ..]) => {
+                let resource = self.resources.get_mut(id).ok_or(ERR_INVALID_RESOURCE_ID)?;
+                resource.runs.clear();
+            }
             _ => return Err(ERR_INVALID_PARAMETER),
         }
         Ok(OK_NODATA)
@@ -157,110 +186,84 @@ impl GuestGpu {
 
     /// Reads a screen line, clipped to the displayed resource.
     pub fn read_line(&self, memory: &GuestMemory, line: u16, into: &mut [u8]) -> Option<()> {
-        let resource = self.resources.get(&self.scanout.0)?;
-        let [x, y, line, width] =
-            [self.scanout.1, self.scanout.2, line, resource.size.0].map(usize::from);
-        let start = ((y + line) * width + x) * PIXEL_BYTES;
+        let resource = self.resources.get(&self.scanout.id)?;
+        let x = usize::from(self.scanout.x);
+        let y = usize::from(self.scanout.y) + usize::from(line);
+        let width = usize::from(resource.size.0);
+        let start = (y * width + x) * PIXEL_BYTES;
         let end = start + into.len().min(width.checked_sub(x)? * PIXEL_BYTES);
         let mut at = start;
         while at < end {
-            let index = resource.runs.partition_point(|run| run.0 as usize <= at);
-            let (run_end, length, address) = *resource.runs.get(index)?;
-            let left = (run_end as usize)
-                .checked_sub(at)
-                .filter(|left| *left > 0)?;
-            let from = address.checked_add(u64::from(length).checked_sub(left as u64)?)?;
+            let index = resource.runs.partition_point(|run| run.end as usize <= at);
+            let run = resource.runs.get(index)?;
+            if run.end as usize <= at {
+                return None;
+            }
+            let left = run.end as usize - at;
+            let offset = u64::from(run.length).checked_sub(left as u64)?;
+            let from = run.address.checked_add(offset)?;
             memory.read(from, &mut into[at - start..end.min(at + left) - start])?;
             at += left;
         }
         Some(())
     }
-}
 
-/// The tenant quota held by each GPU resource.
-#[derive(Default)]
-pub struct GpuResourceQuota(SortedMap<u32, AdmittedOperation>);
-
-impl GpuResourceQuota {
+    /// Serves a batch of commands; returns whether there may be more.
     pub fn serve(
         &mut self,
-        cx: &mut KernelContext,
-        account: &mut VmAccount,
-        VmBoard {
-            chipset, memory, ..
-        }: &mut VmBoard,
-    ) {
+        transport: &mut GuestTransport,
+        memory: &mut GuestMemory,
+        quota: &mut impl GpuQuota,
+    ) -> bool {
         const CONTROL: usize = 0;
         const CURSOR: usize = 1;
         /// The size of the display info response: a header, and six words for each of 16 scanouts.
         const DISPLAYS_WORDS: usize = HEADER_WORDS + 16 * 6;
-        let (transport, gpu) = (
-            &mut chipset.devices.transports[VmDeviceKind::Gpu as usize],
-            &mut chipset.devices.gpu,
-        );
-        self.charge(cx, account, gpu);
+        quota.charge(self);
         for _ in 0..BATCH_CHAINS {
             if let Some(chain) = transport.pop_available(CURSOR, memory) {
                 transport.complete(CURSOR, memory, chain, &[]);
                 continue;
             }
             let Some(chain) = transport.pop_available(CONTROL, memory) else {
-                return;
+                return false;
             };
             let mut words: Vec<u32> =
                 words_of(&chain.read(memory, 0, 32 + 16 * RUNS_MAX)).collect();
             words.resize(words.len().max(HEADER_WORDS), 0);
             // The response echoes the rest of the header, including the fence.
-            words[0] = account
-                .admit(cx, Operation::GpuRender)
-                .map_or(ERR_UNSPEC, |admitted| {
-                    let (Ok(kind) | Err(kind)) = gpu.execute(words[0], &words[HEADER_WORDS..]);
-                    account.release(cx, admitted);
-                    if self.charge(cx, account, gpu) {
-                        kind
-                    } else {
-                        ERR_OUT_OF_MEMORY
-                    }
-                });
+            words[0] = if quota.admit_command() {
+                let (Ok(kind) | Err(kind)) = self.execute(words[0], &words[HEADER_WORDS..]);
+                if quota.charge(self) {
+                    kind
+                } else {
+                    ERR_OUT_OF_MEMORY
+                }
+            } else {
+                ERR_UNSPEC
+            };
             words.truncate(HEADER_WORDS);
             if words[0] == OK_DISPLAY_INFO {
-                words.extend([0, 0, gpu.size.0.into(), gpu.size.1.into(), 1]);
+                words.extend([0, 0, self.size.0.into(), self.size.1.into(), 1]);
                 words.resize(DISPLAYS_WORDS, 0);
             }
             transport.complete(CONTROL, memory, chain, &bytes_of(&words));
         }
-        account.retry_soon(cx);
+        true
     }
 
-    /// Charges the tenant's quota for the GPU's current resources, and removes those that exceed the quota. Returns
-    /// whether all resources fit.
-    fn charge(
-        &mut self,
-        cx: &mut KernelContext,
-        account: &mut VmAccount,
-        gpu: &mut GuestGpu,
-    ) -> bool {
-        for (_, admitted) in self
-            .0
-            .extract_if(.., |id, _| !gpu.resources.contains_key(id))
-        {
-            account.release(cx, admitted);
-        }
-        let count = gpu.resources.len();
-        gpu.resources.retain(|id, Resource { size, .. }| {
-            let bytes = u64::from(size.0) * u64::from(size.1) * PIXEL_BYTES as u64;
-            self.0.contains_key(id)
-                || account
-                    .admit(cx, Operation::GpuAllocate { bytes })
-                    .map(|it| self.0.insert(*id, it))
-                    .is_ok()
+    pub fn has_resource(&self, id: u32) -> bool {
+        self.resources.contains_key(&id)
+    }
+
+    /// Keeps the resources that `keep` accepts, given their ID and size in bytes. Returns whether it kept all.
+    pub fn retain_resources(&mut self, mut keep: impl FnMut(u32, u64) -> bool) -> bool {
+        let count = self.resources.len();
+        self.resources.retain(|id, resource| {
+            let (width, height) = resource.size;
+            let bytes = u64::from(width) * u64::from(height) * PIXEL_BYTES as u64;
+            keep(*id, bytes)
         });
-        count == gpu.resources.len()
-    }
-
-    pub fn release(&mut self, cx: &mut KernelContext, account: &VmAccount) {
-        core::mem::take(&mut self.0)
-            .into_values()
-            .for_each(|admitted| account.release(cx, admitted));
+        count == self.resources.len()
     }
 }

@@ -9,6 +9,7 @@ use rayos_base::prng::Prng;
 use rayos_firewall::parser::parse_rule;
 use rayos_ip::vm_nics::VmFrame;
 use rayos_socket::packet::Direction;
+use rayos_socket::packet_buffer::VmFrame;
 use smoltcp::wire::{Ipv4Packet, TcpPacket};
 use std::vec::Vec;
 

@@ -3,23 +3,22 @@
 //! Data is copied once, because the guest must not be able to change it while the volume checksums it.
 
 use super::virtio::{DescriptorChain, GuestTransport};
-use crate::handlers::Operation;
-use crate::storage::volume_client::{CHUNK_BLOCKS, VolumeTransfer};
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::Cell;
 use core::ops::Range;
 use rayos_platform::memory::guest::GuestMemory;
-use rayos_volumes::{BLOCK_BYTES, BLOCK_SECTORS, VolumeId, VolumeOperation};
+use rayos_volumes::limits::VOLUME_REQUEST_BLOCKS_MAX;
+use rayos_volumes::{BLOCK_BYTES, BLOCK_SECTORS, VolumeOperation};
 
 /// `SIZE_MAX`, `SEG_MAX`, `BLK_SIZE`, `FLUSH` and `TOPOLOGY`. Only local volumes also have `DISCARD`.
-pub const FEATURES: u64 = 1 << 1 | 1 << 2 | 1 << 6 | FLUSH | 1 << 10;
+pub(crate) const FEATURES: u64 = 1 << 1 | 1 << 2 | 1 << 6 | FLUSH | 1 << 10;
 pub const READ_ONLY: u64 = 1 << 5;
 const FLUSH: u64 = 1 << 9;
 pub const DISCARD: u64 = 1 << 13;
 
 pub const SECTOR_BYTES: usize = 512;
-pub const SEGMENTS_MAX: usize = 256;
+pub(crate) const SEGMENTS_MAX: usize = 256;
 const SEGMENT_BYTES_MAX: usize = 64 << 10;
 const DISCARD_SECTORS_MAX: u32 = 1 << 21;
 const HEADER_BYTES: usize = 16;
@@ -39,11 +38,16 @@ const STATUS_UNSUPP: u8 = 2;
 pub fn config_space(blocks: u64, sector_bytes: usize) -> [u32; 12] {
     let (sectors, per_block) = (blocks * BLOCK_SECTORS, (BLOCK_BYTES / sector_bytes) as u32);
     let mut words = [0; 12];
-    [words[0], words[1]] = [sectors as u32, (sectors >> 32) as u32];
-    [words[2], words[3]] = [SEGMENT_BYTES_MAX as u32, SEGMENTS_MAX as u32];
+    words[0] = sectors as u32;
+    words[1] = (sectors >> 32) as u32;
+    words[2] = SEGMENT_BYTES_MAX as u32;
+    words[3] = SEGMENTS_MAX as u32;
     // `blk_size`, then `physical_block_exp` and `min_io_size`.
-    [words[5], words[6]] = [sector_bytes as u32, per_block.ilog2() | per_block << 16];
-    [words[9], words[10], words[11]] = [DISCARD_SECTORS_MAX, 1, BLOCK_SECTORS as u32];
+    words[5] = sector_bytes as u32;
+    words[6] = per_block.ilog2() | per_block << 16;
+    words[9] = DISCARD_SECTORS_MAX;
+    words[10] = 1;
+    words[11] = BLOCK_SECTORS as u32;
     words
 }
 
@@ -57,7 +61,7 @@ struct GuestDiskRequest {
 pub struct RequestPart {
     request: Rc<GuestDiskRequest>,
     pub operation: VolumeOperation,
-    sectors: Range<u64>,
+    pub sectors: Range<u64>,
     /// Where the part's data begins in that of the request.
     offset: usize,
     /// What the first and last block hold outside of `sectors`. A write of partial blocks reads it first.
@@ -87,26 +91,30 @@ impl RequestPart {
             resets,
             status,
         });
-        let part_from = |start: u64| match operation {
-            VolumeOperation::Discard => all.clone(),
-            _ => {
-                start
-                    ..all
-                        .end
-                        .min((start / BLOCK_SECTORS + CHUNK_BLOCKS) * BLOCK_SECTORS)
+        let mut parts = Vec::new();
+        let mut start = all.start;
+        loop {
+            let end = if operation == VolumeOperation::Discard {
+                all.end
+            } else {
+                let end_block = start / BLOCK_SECTORS + VOLUME_REQUEST_BLOCKS_MAX as u64;
+                all.end.min(end_block * BLOCK_SECTORS)
+            };
+            parts.push(Self {
+                request: request.clone(),
+                operation,
+                sectors: start..end,
+                offset: (start - all.start) as usize * SECTOR_BYTES,
+                margins: None,
+            });
+            if end == all.end {
+                return parts;
             }
-        };
-        let next = |it: &Range<u64>| (it.end < all.end).then(|| part_from(it.end));
-        let ranges = core::iter::successors(Some(part_from(all.start)), next);
-        Vec::from_iter(ranges.map(|sectors| Self {
-            request: request.clone(),
-            operation,
-            offset: (sectors.start - all.start) as usize * SECTOR_BYTES,
-            sectors,
-            margins: None,
-        }))
+            start = end;
+        }
     }
 
+    #[inline]
     pub const fn blocks(&self) -> Range<u64> {
         self.sectors.start / BLOCK_SECTORS..self.sectors.end.div_ceil(BLOCK_SECTORS)
     }
@@ -124,6 +132,7 @@ impl RequestPart {
     }
 
     /// Whether both change the same block, so that one could write back what the other has replaced.
+    #[inline]
     pub const fn conflicts_with(&self, other: &Self) -> bool {
         let (own, others) = (self.blocks(), other.blocks());
         let overlaps = own.start < others.end && others.start < own.end;
@@ -131,31 +140,19 @@ impl RequestPart {
     }
 
     /// Whether the driver has reset the device, and so taken its buffers back.
+    #[inline]
     pub fn is_cancelled(&self, transport: &GuestTransport) -> bool {
         self.request.resets != transport.resets
     }
 
-    /// What the machine's tenant is charged for a transfer.
-    pub const fn charge(&self) -> Operation {
-        let (sector, sectors) = (self.sectors.start, self.sectors.end - self.sectors.start);
-        match self.operation {
-            VolumeOperation::Read => Operation::BlockRead { sector, sectors },
-            VolumeOperation::Write { .. } => Operation::BlockWrite { sector, sectors },
-            VolumeOperation::Flush => Operation::BlockFlush,
-            // It must stay within the tenant's space, but moves no data.
-            VolumeOperation::Discard => Operation::BlockWrite {
-                sector: self.sectors.end,
-                sectors: 0,
-            },
+    /// The operation of the next transfer of `blocks`.
+    #[inline]
+    pub const fn next_operation(&self) -> VolumeOperation {
+        if self.needs_margins() {
+            VolumeOperation::Read
+        } else {
+            self.operation
         }
-    }
-
-    pub const fn next_transfer(&self, volume: VolumeId) -> VolumeTransfer {
-        let operation = match self.needs_margins() {
-            true => VolumeOperation::Read,
-            false => self.operation,
-        };
-        VolumeTransfer::new(volume, operation, &self.blocks())
     }
 
     /// Provides the blocks of a write.
@@ -176,14 +173,18 @@ impl RequestPart {
         memory: &mut GuestMemory,
     ) -> Option<Self> {
         let (chain, bytes) = (&self.request.chain, self.bytes());
+        if self.is_cancelled(transport) {
+            return None;
+        }
         let has_succeeded = match blocks {
-            _ if self.is_cancelled(transport) => return None,
             Some(blocks) if self.needs_margins() => {
                 self.margins = Some([blocks[..bytes.start].into(), blocks[bytes.end..].into()]);
                 return Some(self);
             }
             Some(blocks) if self.operation == VolumeOperation::Read => {
-                bytes.len() == chain.write(memory, self.offset, &blocks[bytes])
+                let data = &blocks[bytes];
+                let written = chain.write(memory, self.offset, data);
+                written == data.len()
             }
             _ => blocks.is_some(),
         };
@@ -211,8 +212,10 @@ fn parse(
     };
     let sectors = |first: u64, count: u64| {
         let end = first.saturating_add(count);
-        let fits = end <= blocks * BLOCK_SECTORS;
-        fits.then_some(first..end).ok_or(STATUS_IOERR)
+        if end > blocks * BLOCK_SECTORS {
+            return Err(STATUS_IOERR);
+        }
+        Ok(first..end)
     };
     let header = read_at(0)?;
     let data = |bytes: usize| match bytes % SECTOR_BYTES {
@@ -248,9 +251,10 @@ fn parse(
         }
         _ => return Err(STATUS_UNSUPP),
     };
-    (!sectors.is_empty())
-        .then_some((operation, sectors))
-        .ok_or(STATUS_OK)
+    if sectors.is_empty() {
+        return Err(STATUS_OK);
+    }
+    Ok((operation, sectors))
 }
 
 /// Completes a request; the status goes in the chain's last byte.
