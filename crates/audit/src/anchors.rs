@@ -4,7 +4,7 @@
 //! Invariants: at most one anchor is pending. An anchor fails if the TPM does not answer.
 
 use super::entry::ChainLink;
-use crate::security::limits::{AUDIT_ANCHORS_MAX, AUDIT_ENTRIES_MAX};
+use crate::limits::{AUDIT_ANCHORS_MAX, AUDIT_ENTRIES_MAX};
 use rayos_base::digest::Digest;
 use rayos_base::fixed::Ring;
 use rayos_base::metric::Usage;

@@ -3,7 +3,7 @@
 use super::anchors::AnchorRecord;
 use super::stored::{StoredTrailSummary, TrailPosition};
 use super::verify::ChainFinding;
-use crate::security::limits::{AUDIT_OBJECT_MAX, AUDIT_TEXT_MAX};
+use crate::limits::{AUDIT_OBJECT_MAX, AUDIT_TEXT_MAX};
 use core::fmt::{self, Write};
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::fixed::{Text, Vec};

@@ -9,20 +9,26 @@
 //!
 //! Limits: repeats are merged for up to `AUDIT_REPEATS_MAX` distinct events at a time; others are recorded
 //! individually. Invariant: every repeat is counted in exactly one event.
+#![cfg_attr(target_os = "none", no_std)]
+#![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
+
+extern crate alloc;
+#[macro_use]
+extern crate rayos_base;
 
 mod anchors;
-mod bridge;
-pub(crate) mod compliance;
+pub mod compliance;
 mod entry;
 mod export;
 mod filter;
+pub mod limits;
 pub mod stored;
 mod verify;
 
 pub use anchors::{
     ANCHOR_ENTRIES, ANCHOR_PERIOD, Anchor, AnchorError, AnchorRecord, AnchoredIn, Anchors,
 };
-pub use bridge::from_device_record;
 pub use entry::{
     AuditEntry, AuditObject, AuditText, ChainLink, Kind, Level, Outcome, TrailEvent, Verb,
 };
@@ -33,10 +39,8 @@ pub use verify::{
     VERIFY_PERIOD, VERIFY_TIMEOUT, VerificationResult, verify,
 };
 
-use crate::handlers::DeviceHandlers;
-use crate::security::limits::{AUDIT_ENTRIES_MAX, AUDIT_REPEATS_MAX};
+use crate::limits::{AUDIT_ENTRIES_MAX, AUDIT_REPEATS_MAX};
 use alloc::collections::VecDeque;
-use bridge::DeviceCursor;
 use rayos_base::digest::Digest;
 use rayos_base::fixed::Table;
 use rayos_base::metric::Usage;
@@ -50,7 +54,6 @@ pub struct AuditTrail {
     counts: AuditCounts,
     repeats: RepeatMerger,
     anchors: Anchors,
-    devices: DeviceCursor,
     verification: TrailVerifier,
     /// Number of entries evicted before an anchor covered them.
     evicted_unanchored: u64,
@@ -83,7 +86,6 @@ impl AuditTrail {
             counts: AuditCounts::default(),
             repeats: RepeatMerger::default(),
             anchors: Anchors::default(),
-            devices: DeviceCursor::default(),
             verification: TrailVerifier::default(),
             evicted_unanchored: 0,
         }
@@ -109,7 +111,7 @@ impl AuditTrail {
     }
 
     /// Appends an entry for an event that has already been redacted. This is the only place that creates entries.
-    fn seal(&mut self, now: Instant, event: &TrailEvent) -> u64 {
+    pub fn seal(&mut self, now: Instant, event: &TrailEvent) -> u64 {
         let number = self.chain.head().entries;
         self.counts.add(event);
         let evicted = self.chain.push(AuditEntry {
@@ -144,7 +146,6 @@ impl AuditTrail {
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let deadlines = [
             self.repeats.next_deadline(),
-            self.devices.next_deadline(),
             self.anchors.next_deadline(&self.chain.head()),
             self.verification.next_deadline(now),
         ];
@@ -203,17 +204,12 @@ impl AuditTrail {
         self.evicted_unanchored
     }
 
-    /// Returns the number of device handler records that were overwritten before they were copied.
-    pub const fn device_records_missed(&self) -> u64 {
-        self.devices.missed_count()
-    }
-
     /// Returns the number of denied operations in the trail, including repeats that have no entry yet.
-    pub fn operations_denied(&self, handlers: &DeviceHandlers) -> u64 {
+    pub fn operations_denied(&self) -> u64 {
         let waiting = self.repeats.pending_repeats();
         let denied = waiting.filter(|(event, _)| event.is_operation_denied());
         let merged: u64 = denied.map(|(_, times)| u64::from(times)).sum();
-        self.counts.operations_denied + merged + self.devices.uncopied_denials(handlers)
+        self.counts.operations_denied + merged
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {

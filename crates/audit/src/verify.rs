@@ -8,7 +8,7 @@
 
 use super::entry::{AuditEntry, AuditText, ChainLink};
 use super::{AuditTrail, SealedEntry};
-use crate::security::limits::AUDIT_ENTRIES_MAX;
+use crate::limits::AUDIT_ENTRIES_MAX;
 use alloc::vec::Vec;
 use core::fmt;
 use rayos_base::digest::{Digest, Hex};

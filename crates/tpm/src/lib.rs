@@ -3,6 +3,7 @@
 //! [`open`] turns the TPM's registers into a [`TpmDevice`]. [`client::TpmClient`] runs one [`client::TpmJob`] at a time
 //! on its port, without blocking: it extends, reads and quotes PCRs, gets random bytes, and accesses NV storage.
 //! [`codec`] encodes commands and responses. Call [`shut_down`] before power-off.
+//! [`event_log`] records what was extended into the PCRs, and replays it.
 //!
 //! # Example
 //!
@@ -31,6 +32,7 @@ extern crate rayos_base;
 pub mod client;
 pub mod codec;
 mod crb;
+pub mod event_log;
 pub mod limits;
 mod shutdown;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Capacities of the TPM client.
+//! Capacities of the TPM client and the event log.
 
 limits! {
     /// Number of PCRs that are displayed and included in quotes.
@@ -9,4 +9,8 @@ limits! {
     TPM_JOBS_MAX = 32;
     /// Size of the policy record that is stored in the TPM.
     TPM_NV_BYTES = 256;
+    /// The maximum size in bytes of the firmware's measurement log. QEMU's firmware uses 64 KiB.
+    FIRMWARE_LOG_BYTES_MAX = 96 * 1024;
+    /// The maximum size in bytes of the measurement log. The log also never exceeds 1/16 of the heap.
+    EVENT_LOG_BYTES_MAX = 8 * 1024 * 1024;
 }

@@ -6,9 +6,9 @@
 
 use super::AuditTrail;
 use super::entry::{Kind, Level, Outcome, TrailEvent, Verb};
-use crate::security::audit::anchors::{ANCHOR_ENTRIES, ANCHOR_PERIOD};
-use crate::security::audit::verify::VERIFY_PERIOD;
-use crate::security::limits::COMPLIANCE_VIOLATIONS_MAX;
+use crate::anchors::{ANCHOR_ENTRIES, ANCHOR_PERIOD};
+use crate::limits::COMPLIANCE_VIOLATIONS_MAX;
+use crate::verify::VERIFY_PERIOD;
 use alloc::collections::VecDeque;
 use rayos_base::digest::Digest;
 use rayos_base::metric::Usage;

@@ -8,9 +8,9 @@ mod record;
 pub use record::{EntryBytes, RecordBytes, TrailRecord, encode_entry, encode_start};
 
 use super::entry::ChainLink;
-use crate::security::audit::AuditChain;
-use crate::security::audit::entry::Verb;
-use crate::security::limits::AUDIT_TEXT_MAX;
+use crate::AuditChain;
+use crate::entry::Verb;
+use crate::limits::AUDIT_TEXT_MAX;
 use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::fixed::Text;
 

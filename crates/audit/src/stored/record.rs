@@ -1,8 +1,8 @@
 //! The encoding of the records on disk.
 
 use super::TrailPosition;
-use crate::security::audit::SealedEntry;
-use crate::security::audit::entry::{ChainLink, ENCODED_BYTES_MAX};
+use crate::SealedEntry;
+use crate::entry::{ChainLink, ENCODED_BYTES_MAX};
 use rayos_base::digest::Digest;
 use rayos_base::fixed::Vec;
 use rayos_base::time::Instant;
@@ -134,7 +134,7 @@ impl<'a> EntryBytes<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::security::audit::{AuditTrail, TrailEvent};
+    use crate::{AuditTrail, TrailEvent};
 
     #[test]
     fn records_are_read_as_they_were_written() {

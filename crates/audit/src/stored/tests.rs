@@ -5,7 +5,7 @@ use super::{
     StoredTrailCheck, StoredTrailFinding, StoredTrailSummary, TrailPosition, TrailRecord,
     encode_entry, encode_start,
 };
-use crate::security::audit::{AuditTrail, TrailEvent};
+use crate::{AuditTrail, TrailEvent};
 use StoredTrailFinding::{
     Changed, Discontinuous, JoinMismatch, Malformed, MemoryMismatch, Missing,
 };

@@ -1,15 +1,9 @@
-//! Tests of filters, device records, anchors and incremental verification.
+//! Tests of filters, anchors and incremental verification.
 
 use super::*;
-use crate::handlers::{Operation, Resource};
 use alloc::boxed::Box;
 use rayos_base::oneshot::channel;
 use rayos_base::report::Report;
-use rayos_base::tenant::Tenant;
-
-fn tenant(number: usize) -> Tenant {
-    Tenant::new(number).expect("there is that tenant")
-}
 
 type Predicate = Box<dyn Fn(&AuditEntry) -> bool>;
 
@@ -82,68 +76,6 @@ fn an_invalid_clause_is_reported() {
         let failure = AuditFilter::parse(&["kind=user", word]).unwrap_err();
         assert!(failure.text.contains(error), "{word}: {failure:?}");
     }
-}
-
-#[test]
-fn records_of_devices_are_copied_once_and_every_denial_is_accounted_for() {
-    let (mut handlers, mut trail) = (DeviceHandlers::new(), AuditTrail::default());
-    let mut random = Prng::new(2);
-    let far = Operation::BlockRead {
-        sector: 1 << 40,
-        sectors: 1,
-    };
-    let mut denied = 0;
-    for step in 0..4000 {
-        let now = at(step * 7);
-        for _ in 0..random.below(4) {
-            let guest = tenant(1 + random.below(7) as usize);
-            denied += u64::from(handlers.admit(now, guest, far).is_err());
-        }
-        if random.one_in(50) {
-            handlers.set_quota(now, tenant(2), Resource::BlockReads, Some(step));
-        }
-        if random.one_in(50) {
-            handlers.on_console_line(now, Tenant::KERNEL, "status");
-        }
-        if random.one_in(3) {
-            trail.copy_device_records(now, &handlers);
-            assert_eq!(trail.operations_denied(&handlers), denied);
-        }
-        trail.step(now);
-    }
-    trail.copy_device_records(at(100_000), &handlers);
-    let entries = || trail.chain().iter().map(|sealed| sealed.entry);
-    let times = entries().filter(|entry| entry.outcome == Outcome::Denied);
-    assert_eq!(
-        times.map(|entry| u64::from(entry.times)).sum::<u64>(),
-        denied
-    );
-    let quotas = entries().filter(|entry| entry.verb == Verb::SetQuota);
-    assert!(quotas.count() > 10);
-    assert!(entries().all(|entry| entry.verb != Verb::Type));
-    assert_eq!(
-        (trail.device_records_missed(), verify(trail.chain()).is_ok()),
-        (0, true)
-    );
-    let (before, head) = (trail.counts().operations_denied, trail.head());
-    trail.copy_device_records(at(200_000), &handlers);
-    assert_eq!(
-        (trail.counts().operations_denied, trail.head()),
-        (before, head)
-    );
-}
-
-#[test]
-fn records_overwritten_before_being_copied_are_counted() {
-    let (mut handlers, mut trail) = (DeviceHandlers::new(), AuditTrail::default());
-    for number in 0..300 {
-        handlers.set_quota(at(number), tenant(1), Resource::GpuQueue, Some(number));
-    }
-    trail.copy_device_records(at(300), &handlers);
-    assert_eq!(
-        (trail.device_records_missed(), trail.head().entries),
-        (44, 256)
-    );
 }
 
 #[test]

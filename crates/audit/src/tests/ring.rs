@@ -1,7 +1,7 @@
 //! Numbering, the ring, merged repeats, and redacted secrets.
 
 use super::*;
-use crate::security::limits::AUDIT_ENTRIES_MAX;
+use crate::limits::AUDIT_ENTRIES_MAX;
 
 #[test]
 fn numbers_have_no_gaps_and_the_ring_verifies_when_it_has_wrapped() {
@@ -36,12 +36,11 @@ fn trails_of_two_boots_differ_from_the_first_hash_on() {
 #[test]
 fn repeated_denials_are_merged_and_counted() {
     let mut trail = AuditTrail::default();
-    let handlers = DeviceHandlers::new();
     let denied = |line| TrailEvent::command(Subject::Anonymous, "reboot", line, Outcome::Denied);
     assert_eq!(trail.append(at(0), denied("reboot")), 0);
     for millis in 1..500 {
         assert_eq!(trail.append(at(millis), denied("reboot now")), 0);
-        assert_eq!(trail.operations_denied(&handlers), 1 + millis);
+        assert_eq!(trail.operations_denied(), 1 + millis);
     }
     assert_eq!(trail.head().entries, 1);
     assert_eq!(trail.next_deadline(at(500)), Some(at(1000)));
@@ -49,7 +48,7 @@ fn repeated_denials_are_merged_and_counted() {
     assert_eq!(trail.head().entries, 2);
     let rest = trail.chain().iter().last().expect("there are two").entry;
     assert_eq!((rest.times, rest.text.as_str()), (499, "reboot now"));
-    assert_eq!(trail.operations_denied(&handlers), 500);
+    assert_eq!(trail.operations_denied(), 500);
     assert_eq!(trail.append(at(1001), denied("reboot")), 2);
     // Allowed commands are never merged.
     let allowed = TrailEvent::command(Subject::Api, "status", "status", Outcome::Allowed);

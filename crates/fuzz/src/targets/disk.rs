@@ -7,7 +7,6 @@ use rayos_boot::{BootState, UpdatePackage, fat::RootFile};
 use rayos_fat::{CommitStage, FatAbort, FatGeometry, FatTimestamp, Sector, Sectors};
 use rayos_kernel::boot::cloud;
 use rayos_kernel::persist::log;
-use rayos_kernel::security::audit;
 use rayos_partition::gpt;
 use rayos_volumes::page::BlockPointer;
 use rayos_volumes::{BLOCK_BYTES, SpaceState, directory, page, row};
@@ -25,7 +24,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         accepted(log::PersistedMessage::parse(it))
     }),
     ("audit-record", |it| {
-        accepted(audit::stored::TrailRecord::parse(it))
+        accepted(rayos_audit::stored::TrailRecord::parse(it))
     }),
     ("volume-rows", |it| {
         accepted(row::JournalRecord::parse(it, &mut |_, _| Ok(())))

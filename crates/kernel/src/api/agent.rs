@@ -7,13 +7,13 @@
 use crate::config::VERSION;
 use crate::net::network::Network;
 use crate::security::Security;
-use crate::security::audit::{Kind, TrailEvent, Verb};
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use rayos_audit::{Kind, TrailEvent, Verb};
 use rayos_base::log::Level;
 use rayos_base::machine::PowerAction;
 use rayos_base::measurement::MeasurementVisitor;

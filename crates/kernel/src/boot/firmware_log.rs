@@ -2,10 +2,10 @@
 //!
 //! Limits: `FIRMWARE_LOG_BYTES_MAX`. Omissions are reported with their reason.
 
-use crate::security::limits::FIRMWARE_LOG_BYTES_MAX;
-use crate::security::measured::format::{self, TcgEvents};
 use alloc::boxed::Box;
 use rayos_boot::handover::FinalEvents;
+use rayos_tpm::event_log::format::{self, TcgEvents};
+use rayos_tpm::limits::FIRMWARE_LOG_BYTES_MAX;
 
 /// The size that the firmware of virtual machines allocates for the TCG Final Events Table.
 const FINAL_EVENTS_BYTES: usize = 32 * 1024;

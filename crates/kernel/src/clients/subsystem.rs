@@ -3,10 +3,10 @@
 use super::NetClients;
 use crate::net::network::Network;
 use crate::security::Security;
-use crate::security::audit::TrailEvent;
 use crate::storage::Storage;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
+use rayos_audit::TrailEvent;
 use rayos_base::log::Level;
 use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::metric::Usage;

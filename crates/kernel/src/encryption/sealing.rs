@@ -3,7 +3,6 @@
 //! An update is sealed for by the kernel before it, so `PCRS` and `slot_secret` are part of the disk's format.
 
 use crate::security::measured::boot::RootOfTrust;
-use crate::security::measured::log::{KernelDigests, pcr};
 use crate::security::measured::request::TpmRequest;
 use crate::security::{Security, request_tpm};
 use crate::storage::Storage;
@@ -15,6 +14,7 @@ use rayos_partition::keys::{DiskKeys, KeySlots, TpmSlot};
 use rayos_tpm::client::TpmOutput;
 use rayos_tpm::codec::pcr::PcrSelection;
 use rayos_tpm::codec::seal::pcr_policy;
+use rayos_tpm::event_log::{KernelDigests, pcr};
 
 /// The kernel, its settings, and all code that runs before it and could forge their measurements. `PCR_CONFIG` also has
 /// the boot loader.

@@ -6,9 +6,9 @@
 //! Invariant: the commands of readers and operators alone push no entry out of memory before it is `AUDIT_SHARE_WINDOW` old.
 
 use super::Security;
-use super::audit::{Kind, Level, Outcome, TrailEvent, Verb};
-use super::limits::AUDIT_ENTRIES_MAX;
 use alloc::vec::Vec;
+use rayos_audit::limits::AUDIT_ENTRIES_MAX;
+use rayos_audit::{Kind, Level, Outcome, TrailEvent, Verb};
 use rayos_base::share::has_share_left;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};

@@ -4,18 +4,17 @@
 //! entry for the repeats once the record is closed. Limits: the trail tracks as many open records as the handlers keep.
 //! Invariant: entries and open records together account for every denial.
 
-use super::AuditTrail;
-use super::entry::{Kind, Level, Outcome, TrailEvent, Verb};
 use crate::handlers::limits::DEVICE_AUDIT_MAX;
 use crate::handlers::{AuditEvent, AuditRecord, DENIAL_MERGE_WINDOW, DeviceHandlers, QuotaKind};
 use core::fmt;
+use rayos_audit::{AuditTrail, Kind, Level, Outcome, TrailEvent, Verb};
 use rayos_base::fixed::Vec;
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
 
 /// How far the records of the device handlers have been copied.
 #[derive(Default)]
-pub(super) struct DeviceCursor {
+pub(crate) struct DeviceCursor {
     next: u64,
     open: Vec<OpenRecord, DEVICE_AUDIT_MAX>,
     /// Number of records that were overwritten before they were copied.
@@ -31,7 +30,7 @@ struct OpenRecord {
 
 /// Converts a record of the device handlers to an event. Records hold only names and numbers, so nothing needs
 /// redacting. Returns `None` for a console line, which is audited separately.
-pub fn from_device_record(record: &AuditRecord) -> Option<TrailEvent> {
+fn from_device_record(record: &AuditRecord) -> Option<TrailEvent> {
     let subject = Subject::Tenant(record.tenant);
     let used = |name| {
         TrailEvent::new(Kind::Security, Verb::Use, name)
@@ -104,48 +103,49 @@ fn times(record: &AuditRecord) -> u64 {
     }
 }
 
-impl AuditTrail {
+impl DeviceCursor {
     /// Copies the records that are new since the last call.
-    pub fn copy_device_records(&mut self, now: Instant, handlers: &DeviceHandlers) {
-        self.close_expired(now, handlers);
+    pub(super) fn copy_records(
+        &mut self,
+        now: Instant,
+        handlers: &DeviceHandlers,
+        trail: &mut AuditTrail,
+    ) {
+        self.close_expired(now, handlers, trail);
         let end = handlers.lost_record_count() + handlers.audit_records().len() as u64;
-        if self.devices.next == end {
+        if self.next == end {
             return;
         }
-        self.devices.missed += handlers
-            .lost_record_count()
-            .saturating_sub(self.devices.next);
+        self.missed += handlers.lost_record_count().saturating_sub(self.next);
         let retained = handlers.audit_records().len() as u64;
-        let fresh = (end - self.devices.next).min(retained);
+        let fresh = (end - self.next).min(retained);
         for record in handlers.audit_records().skip((retained - fresh) as usize) {
             let Some(event) = from_device_record(record) else {
                 continue;
             };
-            self.seal(now, &event);
+            trail.seal(now, &event);
             if times(record) > 0 {
-                self.devices.watch(record);
+                self.watch(record);
             }
         }
-        self.devices.next = end;
+        self.next = end;
     }
 
     /// Closes the records whose merge window has expired, adding an entry for the repeats of each.
-    fn close_expired(&mut self, now: Instant, handlers: &DeviceHandlers) {
+    fn close_expired(&mut self, now: Instant, handlers: &DeviceHandlers, trail: &mut AuditTrail) {
         let is_expired = |open: &OpenRecord| now >= open.until;
-        while let Some(index) = self.devices.open.iter().position(is_expired) {
-            let open = invariant!(some self.devices.open.remove(index), "it was just found");
+        while let Some(index) = self.open.iter().position(is_expired) {
+            let open = invariant!(some self.open.remove(index), "it was just found");
             if let Some(record) = open.record(handlers)
                 && let Some(event) = from_device_record(record)
                 && open.uncopied(handlers) > 0
             {
                 let uncopied = u32::try_from(open.uncopied(handlers)).unwrap_or(u32::MAX);
-                self.seal(now, &event.with_count(uncopied));
+                trail.seal(now, &event.with_count(uncopied));
             }
         }
     }
-}
 
-impl DeviceCursor {
     fn watch(&mut self, record: &AuditRecord) {
         let open = OpenRecord {
             number: record.number,
@@ -167,7 +167,7 @@ impl DeviceCursor {
         open.map(|open| open.uncopied(handlers)).sum()
     }
 
-    pub(super) const fn missed_count(&self) -> u64 {
+    pub(crate) const fn missed_count(&self) -> u64 {
         self.missed
     }
 
@@ -185,5 +185,87 @@ impl OpenRecord {
     fn uncopied(&self, handlers: &DeviceHandlers) -> u64 {
         let times = self.record(handlers).map_or(0, times);
         times.saturating_sub(self.copied)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::handlers::{Operation, Resource};
+    use rayos_audit::verify;
+    use rayos_base::prng::Prng;
+    use rayos_base::tenant::Tenant;
+    use rayos_base::time::Duration;
+
+    fn at(millis: u64) -> Instant {
+        Instant::ZERO + Duration::from_millis(millis)
+    }
+
+    fn tenant(number: usize) -> Tenant {
+        Tenant::new(number).expect("there is that tenant")
+    }
+
+    #[test]
+    fn records_of_devices_are_copied_once_and_every_denial_is_accounted_for() {
+        let (mut handlers, mut trail) = (DeviceHandlers::new(), AuditTrail::default());
+        let mut cursor = DeviceCursor::default();
+        let mut random = Prng::new(2);
+        let far = Operation::BlockRead {
+            sector: 1 << 40,
+            sectors: 1,
+        };
+        let mut denied = 0;
+        for step in 0..4000 {
+            let now = at(step * 7);
+            for _ in 0..random.below(4) {
+                let guest = tenant(1 + random.below(7) as usize);
+                denied += u64::from(handlers.admit(now, guest, far).is_err());
+            }
+            if random.one_in(50) {
+                handlers.set_quota(now, tenant(2), Resource::BlockReads, Some(step));
+            }
+            if random.one_in(50) {
+                handlers.on_console_line(now, Tenant::KERNEL, "status");
+            }
+            if random.one_in(3) {
+                cursor.copy_records(now, &handlers, &mut trail);
+                assert_eq!(
+                    trail.operations_denied() + cursor.uncopied_denials(&handlers),
+                    denied
+                );
+            }
+            trail.step(now);
+        }
+        cursor.copy_records(at(100_000), &handlers, &mut trail);
+        let entries = || trail.chain().iter().map(|sealed| sealed.entry);
+        let times = entries().filter(|entry| entry.outcome == Outcome::Denied);
+        assert_eq!(
+            times.map(|entry| u64::from(entry.times)).sum::<u64>(),
+            denied
+        );
+        let quotas = entries().filter(|entry| entry.verb == Verb::SetQuota);
+        assert!(quotas.count() > 10);
+        assert!(entries().all(|entry| entry.verb != Verb::Type));
+        assert_eq!(
+            (cursor.missed_count(), verify(trail.chain()).is_ok()),
+            (0, true)
+        );
+        let (before, head) = (trail.counts().operations_denied, trail.head());
+        cursor.copy_records(at(200_000), &handlers, &mut trail);
+        assert_eq!(
+            (trail.counts().operations_denied, trail.head()),
+            (before, head)
+        );
+    }
+
+    #[test]
+    fn records_overwritten_before_being_copied_are_counted() {
+        let (mut handlers, mut trail) = (DeviceHandlers::new(), AuditTrail::default());
+        let mut cursor = DeviceCursor::default();
+        for number in 0..300 {
+            handlers.set_quota(at(number), tenant(1), Resource::GpuQueue, Some(number));
+        }
+        cursor.copy_records(at(300), &handlers, &mut trail);
+        assert_eq!((cursor.missed_count(), trail.head().entries), (44, 256));
     }
 }

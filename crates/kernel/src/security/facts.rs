@@ -1,11 +1,11 @@
 //! Gathers the facts for the compliance requirements from the live state.
 
 use super::Security;
-use super::audit::compliance::{
-    BootFacts, ComplianceFacts, DefaultDenyFacts, DenialFacts, PolicyFacts,
-};
 use super::measured::boot::RootOfTrust;
 use crate::handlers::{DeviceClass, DeviceHandlers};
+use rayos_audit::compliance::{
+    BootFacts, ComplianceFacts, DefaultDenyFacts, DenialFacts, PolicyFacts,
+};
 use rayos_base::capability::Capability;
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
@@ -20,7 +20,7 @@ impl Security {
         let mut facts = ComplianceFacts {
             denials: Some(DenialFacts {
                 counted: self.gate.denied + device_denials(handlers),
-                recorded: self.audit.operations_denied(handlers),
+                recorded: self.operations_denied(handlers),
             }),
             boot: Some(BootFacts {
                 has_tpm: *self.measured.root_of_trust() == RootOfTrust::Tpm,

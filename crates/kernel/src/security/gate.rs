@@ -4,8 +4,8 @@
 //! supply. Denials, changes, and reads that need a capability are recorded in the audit trail.
 
 use super::Security;
-use super::audit::{Outcome, TrailEvent};
 use crate::handlers::DeviceHandlers;
+use rayos_audit::{Outcome, TrailEvent};
 use rayos_base::capability::{
     Capability, CapabilityDenial, CapabilityRequest, CapabilitySet, Grants,
 };

@@ -1,9 +1,9 @@
 //! The gate, users, the policy, the audit trail and the measured boot.
 
 pub mod accounts;
-pub mod audit;
 mod audit_share;
 mod commands;
+mod device_audit;
 mod facts;
 pub(crate) mod gate;
 pub(crate) mod limits;
@@ -13,14 +13,16 @@ mod subsystem;
 pub mod users;
 mod workloads;
 
+use crate::handlers::DeviceHandlers;
 use alloc::boxed::Box;
 use alloc::rc::Rc;
-use audit::compliance::{ComplianceMonitor, SecretFacts};
-use audit::{Anchor, AuditTrail};
+use device_audit::DeviceCursor;
 use gate::GateCounts;
 use measured::MeasuredBoot;
 use measured::boot::MeasurementNumber;
 use measured::record::PolicyRecord;
+use rayos_audit::compliance::{ComplianceMonitor, SecretFacts};
+use rayos_audit::{Anchor, AuditTrail};
 use rayos_base::boot_inputs::{BootInputs, SizedDigest};
 use rayos_base::digest::Digest;
 use rayos_base::oneshot::Receiver;
@@ -37,6 +39,7 @@ pub struct Security {
     pub(crate) accounts: accounts::DataAccounts,
     pub users: Rc<users::UserTable>,
     pub audit: Box<AuditTrail>,
+    pub(crate) device_audit: Box<DeviceCursor>,
     /// A test that needs more commands than a user's share allows sets this to zero.
     pub audit_share_window: Duration,
     pub compliance: ComplianceMonitor,
@@ -83,6 +86,7 @@ impl Security {
             accounts: accounts::DataAccounts::default(),
             users: Rc::default(),
             audit,
+            device_audit: Box::default(),
             audit_share_window: audit_share::AUDIT_SHARE_WINDOW,
             compliance: ComplianceMonitor::new(),
             measured: MeasuredBoot::new(setup.inputs, setup.path, seed, setup.heap_bytes),
@@ -97,6 +101,11 @@ impl Security {
             next_boot_seed: None,
             pause_cursor: PauseCursor::default(),
         })
+    }
+
+    /// Returns the number of denied operations in the audit trail, including repeats that have no entry yet.
+    pub fn operations_denied(&self, handlers: &DeviceHandlers) -> u64 {
+        self.audit.operations_denied() + self.device_audit.uncopied_denials(handlers)
     }
 
     /// The active policy and the audit head, in the form stored in the TPM.

@@ -1,11 +1,8 @@
 //! The security subsystem's step, and its entry in the registry.
 
-use super::audit::compliance::SecretFacts;
-use super::audit::{AnchorError, AnchoredIn, Kind, TrailEvent};
 use super::gate::GateRequest;
-use super::measured::boot::{MeasuredPhase, RootOfTrust};
+use super::measured::boot::RootOfTrust;
 use super::measured::request::{TpmExchange, TpmRequest};
-use super::measured::{MeasureError, Measurement};
 use super::{Security, SecuritySetup};
 use crate::handlers::DeviceHandlers;
 use crate::subsystem::{
@@ -14,6 +11,8 @@ use crate::subsystem::{
 };
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use rayos_audit::compliance::SecretFacts;
+use rayos_audit::{AnchorError, AnchoredIn, Kind, TrailEvent};
 use rayos_base::boot_inputs::SizedDigest;
 use rayos_base::entropy::SeedSource;
 use rayos_base::evidence::{Suspect, SuspectAction, fingerprint};
@@ -34,6 +33,7 @@ use rayos_base::verdict::Verdict;
 use rayos_policy::limits::POLICY_NAME_MAX;
 use rayos_policy::{Effect, command_name};
 use rayos_tpm::client::TpmError;
+use rayos_tpm::event_log::{MeasureError, MeasuredPhase, Measurement};
 
 /// Time that a simulated core takes to hash a byte.
 const HASH_NANOS: u64 = 5;
@@ -46,6 +46,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     controllers: &[super::resources::CONTROLLER, super::accounts::CONTROLLER],
     limits: &[
         crate::security::limits::LIMITS,
+        rayos_audit::limits::LIMITS,
         rayos_policy::limits::LIMITS,
         rayos_tpm::limits::LIMITS,
     ],
@@ -113,7 +114,8 @@ impl Security {
     pub fn step(&mut self, now: Instant, tpm: Option<&mut dyn TpmPort>, handlers: &DeviceHandlers) {
         self.measured.step(now, tpm, &self.policy);
         self.audit_boot(now);
-        self.audit.copy_device_records(now, handlers);
+        self.device_audit
+            .copy_records(now, handlers, &mut self.audit);
         self.audit.step(now);
         self.anchor(now);
         if self.measured.is_complete() && self.compliance.is_due(now) {
@@ -129,6 +131,7 @@ impl Security {
         let deadlines = [
             self.measured.next_deadline(now),
             self.audit.next_deadline(now),
+            self.device_audit.next_deadline(),
             compliance.flatten(),
         ];
         deadlines.into_iter().flatten().min()

@@ -3,19 +3,19 @@
 //! Invariant: a leased tenant inherits no capability or quota from its previous lease.
 
 use super::Security;
-use super::audit::{Kind, Level, Outcome, TrailEvent, Verb as AuditVerb};
-use super::measured::Measurement;
 use crate::handlers::DeviceHandlers;
 use crate::subsystem::KernelContext;
 use alloc::format;
 use alloc::string::{String, ToString};
 use core::fmt;
+use rayos_audit::{Kind, Level, Outcome, TrailEvent, Verb as AuditVerb};
 use rayos_base::capability::{CapabilityDenial, CapabilityRequest, CapabilitySet};
 use rayos_base::digest::{Digest, Hex};
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_policy::{Effect, Object, Verb};
+use rayos_tpm::event_log::Measurement;
 
 const DENIED: &str = "the security policy does not allow that tenant to execute file:load; see security check TENANT execute file:load --why";
 

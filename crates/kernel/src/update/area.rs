@@ -4,7 +4,6 @@
 //! trial that has already been started as failed. A new kernel is therefore loaded a second time only if it has
 //! confirmed itself. Invariant: the slot of `good` is never written.
 
-use crate::security::measured::log::KernelDigests;
 use crate::storage::Storage;
 use crate::storage::limits::DISK_COMMAND_BYTES;
 use crate::storage::raw_runner::run_raw_request;
@@ -20,6 +19,7 @@ use rayos_block::region::DiskRegion;
 use rayos_block::{IoOwner, IoRequest, SubmitIo};
 use rayos_boot::{BootState, KernelSegments, KernelSlot};
 use rayos_partition::UPDATE_SLOT_SECTORS;
+use rayos_tpm::event_log::KernelDigests;
 
 #[derive(Clone, Copy)]
 pub(super) struct UpdateArea(DiskRegion);

@@ -142,7 +142,7 @@ impl Subsystem for Veto {
 
 fn denials(lab: &mut Lab) -> u64 {
     let cx = lab.world.kernel(0).cx();
-    cx.get::<Security>().audit.operations_denied(&cx.handlers)
+    cx.get::<Security>().operations_denied(&cx.handlers)
 }
 
 /// Returns whether the request was allowed, or `None` if it never came to a decision.

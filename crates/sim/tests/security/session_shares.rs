@@ -4,11 +4,11 @@ use super::ways::*;
 use crate::api::lab::Lab;
 use crate::api::ssh_logins::log_in;
 use crate::assert_contains;
+use rayos_audit::TrailEvent;
 use rayos_base::job::JobOptions;
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
 use rayos_kernel::security::Security;
-use rayos_kernel::security::audit::TrailEvent;
 use rayos_sim::{DiskMode, Settings};
 
 const REFUSAL: &str = "quota exceeded";

@@ -10,14 +10,14 @@ use rayos_base::fixed::Vec;
 use rayos_base::hash::{DIGEST_BYTES_MAX, HashAlgorithm};
 
 /// The type of an event that describes the log itself and extends no PCR.
-pub(crate) const EV_NO_ACTION: u32 = 3;
+pub const EV_NO_ACTION: u32 = 3;
 pub(crate) const EV_SEPARATOR: u32 = 4;
-pub(crate) const EV_ACTION: u32 = 5;
+pub const EV_ACTION: u32 = 5;
 /// The type of an event measured by a boot loader. Its data is text.
 pub(crate) const EV_IPL: u32 = 0x0d;
 
 /// The name of a type of event (PC Client Platform Firmware Profile, table 27).
-pub(crate) const fn kind_name(kind: u32) -> Option<&'static str> {
+pub const fn kind_name(kind: u32) -> Option<&'static str> {
     Some(match kind {
         0x0000_0001 => "EV_POST_CODE",
         EV_NO_ACTION => "EV_NO_ACTION",
@@ -101,7 +101,7 @@ pub struct TcgEvent<'a> {
 
 /// Iterates over the events; stops at the end or at the first error.
 #[derive(Clone)]
-pub(crate) struct TcgEvents<'a> {
+pub struct TcgEvents<'a> {
     banks: LogBanks,
     rest: Reader<'a>,
     is_broken: bool,
@@ -167,7 +167,7 @@ impl<'a> TcgEvent<'a> {
 }
 
 /// Parses the header of a log.
-pub(crate) fn read(bytes: &[u8]) -> Result<TcgEvents<'_>, EventLogError> {
+pub fn read(bytes: &[u8]) -> Result<TcgEvents<'_>, EventLogError> {
     let mut rest = Reader::over(bytes);
     let mut legacy = Reader::over(rest.bytes(LEGACY_HEADER_BYTES)?);
     let (pcr, kind) = (legacy.u32()?, legacy.u32()?);
@@ -204,7 +204,7 @@ fn read_banks(header: &mut Reader<'_>) -> Result<LogBanks, EventLogError> {
 
 impl<'a> TcgEvents<'a> {
     /// Creates an iterator over events that are not preceded by a log header. `banks` gives the log's banks.
-    pub(crate) const fn of(banks: LogBanks, bytes: &'a [u8]) -> Self {
+    pub const fn of(banks: LogBanks, bytes: &'a [u8]) -> Self {
         Self {
             banks,
             rest: Reader::over(bytes),
@@ -212,12 +212,12 @@ impl<'a> TcgEvents<'a> {
         }
     }
 
-    pub(crate) const fn banks(&self) -> &LogBanks {
+    pub const fn banks(&self) -> &LogBanks {
         &self.banks
     }
 
     /// The bytes after the last event that was read.
-    pub(crate) const fn remaining_bytes(&self) -> &'a [u8] {
+    pub const fn remaining_bytes(&self) -> &'a [u8] {
         self.rest.0
     }
 
@@ -262,7 +262,7 @@ impl<'a> Iterator for TcgEvents<'a> {
 }
 
 /// Writes the header of a log with these banks.
-pub(crate) fn emit_header(banks: &[HashAlgorithm], put: &mut dyn FnMut(&[u8])) {
+pub fn emit_header(banks: &[HashAlgorithm], put: &mut dyn FnMut(&[u8])) {
     let data_bytes = SPEC_ID.len() + SPEC_VERSION.len() + 4 + 4 * banks.len() + 1;
     put(&0u32.to_le_bytes());
     put(&EV_NO_ACTION.to_le_bytes());
@@ -280,13 +280,7 @@ pub(crate) fn emit_header(banks: &[HashAlgorithm], put: &mut dyn FnMut(&[u8])) {
 }
 
 /// Writes an event; its digest in each bank is the hash of its data.
-pub(crate) fn emit_event(
-    pcr: u8,
-    kind: u32,
-    data: &[u8],
-    banks: &LogBanks,
-    put: &mut dyn FnMut(&[u8]),
-) {
+pub fn emit_event(pcr: u8, kind: u32, data: &[u8], banks: &LogBanks, put: &mut dyn FnMut(&[u8])) {
     put(&u32::from(pcr).to_le_bytes());
     put(&kind.to_le_bytes());
     put(&(banks.len() as u32).to_le_bytes());

@@ -8,11 +8,14 @@
 //! The event texts must not change, because `cargo xtask attest` and other verifiers rebuild them, and
 //! because an encrypted disk is sealed to the events that its next kernel is expected to log.
 
-use super::boot::MeasuredPhase;
-use super::format::{
-    self, EV_ACTION, EV_IPL, EV_NO_ACTION, EV_SEPARATOR, EventLogError, LogBanks, TcgEvent,
+pub mod format;
+#[cfg(test)]
+mod tests;
+
+use self::format::{
+    EV_ACTION, EV_IPL, EV_NO_ACTION, EV_SEPARATOR, EventLogError, LogBanks, TcgEvent,
 };
-use crate::security::limits::{EVENT_LOG_BYTES_MAX, FIRMWARE_LOG_BYTES_MAX};
+use crate::limits::{EVENT_LOG_BYTES_MAX, FIRMWARE_LOG_BYTES_MAX, PCRS_SHOWN};
 use alloc::vec::Vec;
 use core::fmt;
 use rayos_base::boot_inputs::SizedDigest;
@@ -22,7 +25,6 @@ use rayos_base::hash::HashAlgorithm;
 use rayos_base::heap::TryGrow;
 use rayos_base::metric::Usage;
 use rayos_base::subject::Subject;
-use rayos_tpm::limits::PCRS_SHOWN;
 
 const HEAP_SHARE_DIVISOR: usize = 16;
 
@@ -31,7 +33,7 @@ pub(crate) const PCR_COUNT: usize = 24;
 const STARTUP_LOCALITY: &[u8] = b"StartupLocality\0";
 
 /// Maximum size of an event's data. The longest text holds a digest and a number.
-pub(crate) const DATA_BYTES_MAX: usize = 160;
+pub const DATA_BYTES_MAX: usize = 160;
 
 #[derive(Default)]
 pub struct EventLog {
@@ -48,7 +50,7 @@ pub struct EventLog {
 }
 
 /// What is measured of a kernel.
-pub(crate) struct KernelDigests {
+pub struct KernelDigests {
     pub file: Digest,
     pub code: SizedDigest,
     pub data: SizedDigest,
@@ -187,11 +189,7 @@ impl EventLog {
 
     /// Returns the value that `PCR_KERNEL` would have if this boot had started `kernel`, or `None` if the log does not
     /// explain its `current` value.
-    pub(crate) fn predict_kernel_pcr(
-        &self,
-        current: &Digest,
-        kernel: &KernelDigests,
-    ) -> Option<Digest> {
+    pub fn predict_kernel_pcr(&self, current: &Digest, kernel: &KernelDigests) -> Option<Digest> {
         let pcr = pcr::PCR_KERNEL;
         self.expected.get(pcr.into()).filter(|it| *it == current)?;
         let logged = |name, part| sha256(&[Measurement::from_digest(pcr, name, part).data()]);
@@ -314,16 +312,31 @@ impl Default for PcrBank {
     }
 }
 
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+    pub enum MeasuredPhase {
+        /// The firmware's log is adopted, or its absence is logged.
+        Firmware => "firmware",
+        /// The command line, and a fingerprint of the access token.
+        Configuration => "configuration",
+        Kernel => "kernel",
+        Ramdisk => "ramdisk",
+        Policy => "policy",
+        /// Commands are accepted, and workloads can be launched.
+        Running => "running",
+    }
+}
+
 /// PCR numbers by purpose.
-pub(crate) mod pcr {
-    pub(crate) const PCR_FIRMWARE: u8 = 0;
-    pub(crate) const PCR_OPTION_ROMS: u8 = 2;
-    pub(crate) const PCR_CONFIG: u8 = 4;
-    pub(crate) const PCR_KERNEL: u8 = 8;
-    pub(crate) const PCR_RAMDISK: u8 = 9;
-    pub(crate) const PCR_POLICY: u8 = 10;
-    pub(crate) const PCR_LAUNCHES: u8 = 11;
-    pub(crate) const PCR_AUDIT: u8 = 12;
+pub mod pcr {
+    pub const PCR_FIRMWARE: u8 = 0;
+    pub const PCR_OPTION_ROMS: u8 = 2;
+    pub const PCR_CONFIG: u8 = 4;
+    pub const PCR_KERNEL: u8 = 8;
+    pub const PCR_RAMDISK: u8 = 9;
+    pub const PCR_POLICY: u8 = 10;
+    pub const PCR_LAUNCHES: u8 = 11;
+    pub const PCR_AUDIT: u8 = 12;
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -439,7 +452,7 @@ impl MeasureError {
 
 /// A mismatch in the log, or between log and PCRs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum EventLogMismatch {
+pub enum EventLogMismatch {
     /// The log is unreadable from this event on.
     Damaged { event: usize, error: EventLogError },
     /// The event's data does not match its digest.
@@ -455,7 +468,7 @@ pub(crate) enum EventLogMismatch {
 
 impl EventLogMismatch {
     /// Returns the index of the event that does not match, if the mismatch concerns a specific event.
-    pub(crate) const fn event(&self) -> Option<usize> {
+    pub const fn event(&self) -> Option<usize> {
         match self {
             Self::Damaged { event, .. }
             | Self::ForgedData { event, .. }
@@ -465,7 +478,7 @@ impl EventLogMismatch {
         }
     }
 
-    pub(crate) const fn pcr(&self) -> Option<u32> {
+    pub const fn pcr(&self) -> Option<u32> {
         match self {
             Self::ForgedData { pcr, .. }
             | Self::ChangedEvent { pcr, .. }
@@ -474,7 +487,7 @@ impl EventLogMismatch {
         }
     }
 
-    pub(crate) const fn reason(&self) -> &'static str {
+    pub const fn reason(&self) -> &'static str {
         match self {
             Self::Damaged { error, .. } => error.reason(),
             Self::ForgedData { .. } => "its data does not match its digest",
@@ -488,7 +501,7 @@ impl EventLogMismatch {
 }
 
 /// Compares the log with the current PCRs.
-pub(crate) fn verify(log: &EventLog, live: &[Digest; PCRS_SHOWN]) -> Result<(), EventLogMismatch> {
+pub fn verify(log: &EventLog, live: &[Digest; PCRS_SHOWN]) -> Result<(), EventLogMismatch> {
     let damaged = |event, error| EventLogMismatch::Damaged { event, error };
     let events = format::read(log.as_bytes()).map_err(|error| damaged(0, error))?;
     let banks = events.banks().clone();

@@ -1,15 +1,11 @@
 //! The event log follows the TCG format, and every change to it is detected.
 
-use super::boot::MeasuredBoot;
 use super::format::{self, EV_ACTION, EV_IPL, EV_NO_ACTION, EV_SEPARATOR, EventLogError, LogBanks};
-use super::log::{EventLog, EventLogMismatch, FirmwareLogError, PcrBank, verify};
-use rayos_base::boot_inputs::{BootInputs, SizedDigest};
+use super::{EventLog, EventLogMismatch, FirmwareLogError, PcrBank, verify};
+use crate::limits::PCRS_SHOWN;
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::hash::HashAlgorithm;
 use rayos_base::prng::Prng;
-use rayos_base::time::{Duration, Instant};
-use rayos_policy::Policy;
-use rayos_tpm::limits::PCRS_SHOWN;
 use std::vec::Vec;
 
 /// A firmware log with SHA-1 and SHA-256 banks.
@@ -256,23 +252,4 @@ fn damage(bytes: &mut Vec<u8>, prng: &mut Prng) {
             }
         }
     }
-}
-
-#[test]
-fn a_slow_hash_of_the_code_does_not_keep_the_loop_awake() {
-    let inputs = BootInputs {
-        code: [b"", b""],
-        data: None,
-        command_line: SizedDigest::of(b""),
-        token: None,
-        ramdisk: None,
-        firmware_log: Default::default(),
-    };
-    let mut boot = MeasuredBoot::new(inputs, "pvh", [0; 32], 0);
-    let late = Instant::ZERO + Duration::from_secs(60);
-    for now in [Instant::ZERO, late] {
-        boot.step(now, None, &Policy::default());
-    }
-    assert!(boot.code_to_hash().is_some());
-    assert_eq!(boot.next_deadline(late), None);
 }

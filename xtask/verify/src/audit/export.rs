@@ -1,12 +1,12 @@
 //! Parses an exported audit trail: lines of JSON, exactly as the kernel writes them.
 
-use rayos_base::digest::{DIGEST_BYTES, Digest, parse_hex};
-use rayos_base::subject::Subject;
-use rayos_base::time::Instant;
-use rayos_kernel::security::audit::{
+use rayos_audit::{
     AuditEntry, AuditObject, AuditText, ChainBaseLine, ChainFinding, ChainHeadLine, ChainLink,
     ChainSource, EntryLine, Kind, Level, LinkedEntry, Outcome, SealedEntry, Verb,
 };
+use rayos_base::digest::{DIGEST_BYTES, Digest, parse_hex};
+use rayos_base::subject::Subject;
+use rayos_base::time::Instant;
 use serde_json::Value;
 
 /// One or more pages of an exported audit trail.

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context;
+use rayos_audit::verify;
 use rayos_base::digest::{Digest, Hex};
-use rayos_kernel::security::audit::verify;
 
 use self::export::Export;
 use xtask::outcome::{Outcome, UserError};

@@ -2,10 +2,10 @@
 
 use std::fmt::Write;
 
+use rayos_audit::{AuditTrail, Kind, Level, Outcome, TrailEvent, Verb};
 use rayos_base::prng::Prng;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
-use rayos_kernel::security::audit::{AuditTrail, Kind, Level, Outcome, TrailEvent, Verb};
 
 use super::{Export, verify_export};
 

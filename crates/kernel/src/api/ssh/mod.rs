@@ -10,7 +10,6 @@ mod sftp;
 use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::security::Security;
-use crate::security::audit::{self, Kind, Outcome, TrailEvent, Verb};
 use crate::security::users::Authenticator;
 use crate::storage::Storage;
 use crate::subsystem::{
@@ -21,6 +20,7 @@ use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use rayos_audit::{self as audit, Kind, Outcome, TrailEvent, Verb};
 use rayos_base::caller::Caller;
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::evidence::{self, Suspect, SuspectAction};

@@ -1,8 +1,8 @@
 //! Tests with hand-made logs: intact, damaged and hostile.
 
 use super::*;
-use crate::security::measured::format::EV_NO_ACTION;
 use rayos_base::prng::Prng;
+use rayos_tpm::event_log::format::EV_NO_ACTION;
 use std::vec::Vec as StdVec;
 
 const SHA1: (u16, u16) = (4, 20);

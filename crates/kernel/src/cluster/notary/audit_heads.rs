@@ -7,11 +7,11 @@
 use super::membership::hex_array;
 use super::{RunningLedger, sealing};
 use crate::security::Security;
-use crate::security::audit::AuditChain;
 use crate::security::measured::request::{TpmExchange, TpmRequest};
 use crate::subsystem::KernelContext;
 use alloc::format;
 use alloc::string::String;
+use rayos_audit::AuditChain;
 use rayos_base::digest::{Digest, Hex};
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::Instant;

@@ -9,10 +9,10 @@
 
 use super::OptimizeLevel;
 use crate::observe::history::{HISTORY_SECONDS, HistorySeries as History};
-use crate::security::audit::{AuditTrail, Kind, TrailEvent, Verb as AuditVerb};
 use alloc::boxed::Box;
 use core::hint::black_box;
 use ed25519_dalek::{Signature, Signer, SigningKey};
+use rayos_audit::{AuditTrail, Kind, TrailEvent, Verb as AuditVerb};
 use rayos_base::capability::{Capability, CapabilitySet, Grants};
 use rayos_base::fixed::Vec;
 use rayos_base::limits::BENCH_SAMPLES;

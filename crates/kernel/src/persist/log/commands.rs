@@ -4,10 +4,10 @@ use crate::persist::limits::CHRONICLE_SHOWN_MAX;
 use crate::persist::log::PersistentLog;
 use crate::persist::log::{self, LogQuery, LogQueryRequest};
 use crate::security::Security;
-use crate::security::audit::{AuditTrail, Kind, Level, Outcome as AuditOutcome, VERIFY_TIMEOUT};
 use crate::storage::Storage;
 use crate::storage::commands::files::is_storage_ready;
 use crate::subsystem::*;
+use rayos_audit::{AuditTrail, Kind, Level, Outcome as AuditOutcome, VERIFY_TIMEOUT};
 use rayos_base::digest::Hex;
 use rayos_base::oneshot::Sender;
 use rayos_base::report::Report;
@@ -44,7 +44,8 @@ pub(super) const COMMANDS: CommandTable = &[
 const COUNT_DEFAULT: u64 = 16;
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let trail = &cx.get::<Security>().audit;
+    let security = cx.get::<Security>();
+    let trail = &security.audit;
     let (head, retained) = (trail.head(), trail.chain().len() as u64);
     report
         .fields("audit")
@@ -53,8 +54,14 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .count("first", head.entries - retained)
         .value("head", format_args!("{}", Hex(&head.hash)))
         .text("kept_in", stored_in(cx))
-        .count("operations_denied", trail.operations_denied(&cx.handlers))
-        .count("device_records_missed", trail.device_records_missed());
+        .count(
+            "operations_denied",
+            security.operations_denied(&cx.handlers),
+        )
+        .count(
+            "device_records_missed",
+            security.device_audit.missed_count(),
+        );
     report_persisted(cx, report);
     report_verification(trail, report);
     report_anchors(trail, report);

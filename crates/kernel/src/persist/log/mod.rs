@@ -13,12 +13,10 @@ pub use query::{LogQuery, LogQueryRequest};
 pub use subsystem::ENTRY;
 
 use crate::persist::limits::CHRONICLE_SHOWN_MAX;
-use crate::security::audit::stored::{
-    StoredTrailSummary, TrailPosition, encode_entry, encode_start,
-};
-use crate::security::audit::{AuditTrail, ChainLink, TrailEvent};
 use crate::storage::SubsystemLogs;
 use query::LogQueryRange;
+use rayos_audit::stored::{StoredTrailSummary, TrailPosition, encode_entry, encode_start};
+use rayos_audit::{AuditTrail, ChainLink, TrailEvent};
 use rayos_base::fixed::Vec;
 use rayos_base::limits::LOG_TEXT_MAX;
 use rayos_base::log::{Level, Log as KernelLog, Record};

@@ -2,10 +2,10 @@
 
 use super::{PersistedMessage, PersistentLog};
 use crate::persist::limits::{CHRONICLE_ANSWER_BYTES, CHRONICLE_SHOWN_MAX};
-use crate::security::audit::AuditTrail;
-use crate::security::audit::stored::{StoredTrailCheck, StoredTrailFinding, TrailRecord};
 use crate::storage::SubsystemLogs;
 use alloc::vec::Vec;
+use rayos_audit::AuditTrail;
+use rayos_audit::stored::{StoredTrailCheck, StoredTrailFinding, TrailRecord};
 use rayos_base::heap::TryGrow;
 use rayos_base::oneshot::Sender;
 use rayos_base::report::{Report, Value};

@@ -1,9 +1,9 @@
 //! `audit`: searches, verifies and exports the audit trail.
 
 use crate::security::Security;
-use crate::security::audit::FILTER_CLAUSES;
-use crate::security::audit::{AuditEntry, AuditFilter};
 use crate::subsystem::*;
+use rayos_audit::FILTER_CLAUSES;
+use rayos_audit::{AuditEntry, AuditFilter};
 use rayos_base::digest::Hex;
 use rayos_base::limits::REPORT_TEXT_BYTES;
 use rayos_base::report::Report;

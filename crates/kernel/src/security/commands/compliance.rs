@@ -1,8 +1,8 @@
 //! `audit compliance`: the requirements, their state, and violations.
 
 use crate::security::Security;
-use crate::security::audit::compliance::{ComplianceStatus, RequirementState};
 use crate::subsystem::*;
+use rayos_audit::compliance::{ComplianceStatus, RequirementState};
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 

@@ -1,8 +1,8 @@
 //! `debug audit`: corrupts the trail to exercise its verification.
 
 use crate::security::Security;
-use crate::security::audit::TamperKind;
 use crate::subsystem::*;
+use rayos_audit::TamperKind;
 use rayos_base::report::Report;
 
 const NUMBER: ArgumentKind = ArgumentKind::Number {

@@ -1,8 +1,6 @@
 //! `tpm`: shows the measured boot, and requests PCRs, quotes and NV records.
 
-use crate::security::limits::EVENT_LOG_BYTES_MAX;
 use crate::security::measured::boot::RootOfTrust;
-use crate::security::measured::format::kind_name;
 use crate::security::measured::request::{self, TpmRequest};
 use crate::security::{Security, request_tpm};
 use crate::subsystem::*;
@@ -12,6 +10,8 @@ use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_tpm::client::Nonce;
 use rayos_tpm::codec::attest::NONCE_BYTES_MAX;
+use rayos_tpm::event_log::format::kind_name;
+use rayos_tpm::limits::EVENT_LOG_BYTES_MAX;
 
 const OFFSET: ArgumentKind = ArgumentKind::Number {
     min: 0,

@@ -8,7 +8,6 @@
 //! Limits: `EVENT_LOG_BYTES_MAX`; `TPM_JOBS_MAX` pending measurements.
 //! Invariants: no PCR is extended unless the log has space for the event; events are logged in measurement order.
 
-use super::log::{DATA_BYTES_MAX, EventLog, MeasureError, Measurement, pcr};
 use super::record::NvRecordState;
 use super::request::{NV_INDEX, Requests};
 use alloc::boxed::Box;
@@ -24,6 +23,9 @@ use rayos_base::tpm::TpmPort;
 use rayos_policy::Policy;
 use rayos_tpm::client::{TpmClient, TpmClientState, TpmError, TpmJob, TpmJobId, TpmOutput};
 use rayos_tpm::codec::pcr::BankDigests;
+use rayos_tpm::event_log::{
+    DATA_BYTES_MAX, EventLog, MeasureError, MeasuredPhase, Measurement, pcr,
+};
 use rayos_tpm::limits::{PCRS_SHOWN, TPM_JOBS_MAX};
 
 /// The maximum length of the text that explains why no TPM is in use.
@@ -592,17 +594,26 @@ impl MeasuredBoot {
     }
 }
 
-named_enum! {
-    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-    pub enum MeasuredPhase {
-        /// The firmware's log is adopted, or its absence is logged.
-        Firmware => "firmware",
-        /// The command line, and a fingerprint of the access token.
-        Configuration => "configuration",
-        Kernel => "kernel",
-        Ramdisk => "ramdisk",
-        Policy => "policy",
-        /// Commands are accepted, and workloads can be launched.
-        Running => "running",
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_hash_of_the_code_does_not_keep_the_loop_awake() {
+        let inputs = BootInputs {
+            code: [b"", b""],
+            data: None,
+            command_line: SizedDigest::of(b""),
+            token: None,
+            ramdisk: None,
+            firmware_log: Default::default(),
+        };
+        let mut boot = MeasuredBoot::new(inputs, "pvh", [0; 32], 0);
+        let late = Instant::ZERO + Duration::from_secs(60);
+        for now in [Instant::ZERO, late] {
+            boot.step(now, None, &Policy::default());
+        }
+        assert!(boot.code_to_hash().is_some());
+        assert_eq!(boot.next_deadline(late), None);
     }
 }

@@ -3,7 +3,6 @@
 //! Limits: `TPM_REQUESTS_MAX` at the same time.
 
 use super::boot::{MeasuredBoot, NOT_MEASURED, RootOfTrust};
-use super::log::{EventLogMismatch, verify};
 use super::record::{NvRecordState, PolicyRecord};
 use crate::security::limits::TPM_REQUESTS_MAX;
 use rayos_base::digest::{Digest, Hex};
@@ -16,6 +15,7 @@ use rayos_base::time::Duration;
 use rayos_base::token::Secret;
 use rayos_tpm::client::{Nonce, QuoteReport, TpmError, TpmJob, TpmJobId, TpmOutput};
 use rayos_tpm::codec::pcr::PcrSelection;
+use rayos_tpm::event_log::{EventLogMismatch, verify};
 use rayos_tpm::limits::{PCRS_SHOWN, TPM_NV_BYTES};
 
 /// The timeout of a request. It is long because TPMs are slow, and a quote may queue behind other requests.

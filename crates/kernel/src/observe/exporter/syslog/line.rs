@@ -1,7 +1,7 @@
 //! Formats a log record or an audit entry as a syslog message (RFC 5424).
 
-use crate::security::audit::{self, AuditEntry};
 use core::fmt::{self, Display, Write};
+use rayos_audit::{self as audit, AuditEntry};
 use rayos_base::log::{Level, Record};
 use rayos_base::wall_time::WallTime;
 
