@@ -18,7 +18,7 @@ use crate::table::Table;
 use crate::workspace::TempDir;
 use crate::{delegate, workspace};
 
-const WEIGHTS: &str = "crates/kernel/src/foresight/health/weights.rs";
+const WEIGHTS: &str = "crates/anomaly/src/health/weights.rs";
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Time for the injected leak to exhaust memory.

@@ -31,6 +31,7 @@ pub static REGISTRY: &[SubsystemEntry] = &[
     persist::log::ENTRY,
     update::ENTRY,
     crate::backup::ENTRY,
+    crate::subsystem::sampler::ENTRY,
     observe::history::ENTRY,
     observe::profile::ENTRY,
     api::web::ENTRY,

@@ -1,8 +1,8 @@
 //! Forecasts, warnings and recovery in whole kernels.
 
+use rayos_anomaly::health::signals::Signal;
 use rayos_base::machine::PowerAction;
 use rayos_base::time::Duration;
-use rayos_kernel::foresight::health::signals::Signal;
 use rayos_kernel::workloads::containers::Containers;
 use rayos_kernel::workloads::schedule::agent::ResourceGauge;
 use rayos_sim::drill::detection::{DetectionStats, GRADUAL_FAULTS, plan_run};

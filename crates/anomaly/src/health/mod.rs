@@ -3,7 +3,6 @@
 //! Limits: `WATCHES_MAX` signal trackers, and the last `WARNINGS_MAX` warnings. Invariant: trackers exist only for the
 //! signals read in the last sample.
 
-pub(crate) mod commands;
 pub mod signals;
 #[cfg(test)]
 mod tests;

@@ -3,7 +3,7 @@
 use super::signals::{SIGNAL_CATEGORIES, Signal};
 use super::watch::{Severity, SignalKey, SignalReading, SignalTracker};
 use super::{Health, WATCHES_MAX};
-use crate::foresight::SAMPLE_PERIOD;
+use crate::SAMPLE_PERIOD;
 use rayos_base::fixed::Text;
 use rayos_base::time::Instant;
 

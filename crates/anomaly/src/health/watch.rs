@@ -5,10 +5,10 @@
 
 use super::signals::{ModelFamily, Signal};
 use super::weights;
-use crate::foresight::{SAMPLE_PERIOD, push_bounded};
-use crate::workloads::name::Name;
+use crate::{SAMPLE_PERIOD, push_bounded};
 use alloc::collections::VecDeque;
 use core::fmt;
+use rayos_base::fixed::Text;
 use rayos_base::time::{Duration, Instant};
 
 /// A warning begins at this confidence, and ends below `WARN_UNTIL`.
@@ -35,7 +35,7 @@ pub const FEATURE_COUNT: usize = 7;
 pub struct SignalKey {
     pub signal: Signal,
     /// What the signal is about, such as `disk0`. It is empty for the node itself.
-    pub subject: Name,
+    pub subject: Text<32>,
 }
 
 /// One reading of a signal. Sums and counts are totals since boot.

@@ -5,7 +5,7 @@
 //!
 //! Invariant: a forecast is scored only against a sample that was unknown when the forecast was made.
 
-use crate::foresight::push_bounded;
+use crate::push_bounded;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 

@@ -3,13 +3,10 @@
 //! Limits: `RESOURCES_MAX` resources and `ANOMALIES_MAX` anomalies. Each resource keeps `FORECAST_SAMPLES` samples on
 //! each of two time scales. Memory is allocated as the samples arrive.
 
-pub(crate) mod commands;
 pub mod forecaster;
 
 use self::forecaster::{Anomaly, Forecaster, SeriesLengths};
 use super::{SAMPLE_PERIOD, push_bounded};
-use crate::net::network::Network;
-use crate::subsystem::KernelContext;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use rayos_base::measurement::{Measurement, Value};
@@ -245,14 +242,11 @@ impl Resource {
 pub struct ResourceTotals([Option<(u64, u64)>; RESOURCES_MAX]);
 
 impl ResourceTotals {
-    pub fn of_machine(cx: &KernelContext) -> Self {
-        let mut totals = Self::default();
-        let free = cx.machine.heap_free_bytes();
-        totals.0[MEMORY_INDEX] = Some((cx.memory().total_bytes.saturating_sub(free), 0));
-        let connections = cx.get::<Network>().tcp().view().connections;
-        totals.0[CONNECTIONS_INDEX] = connections.used.map(|used| (used, 0));
-        totals.0[JOBS] = Some((cx.jobs.pending_count() as u64, 0));
-        totals
+    /// Sets the resources that are not read from measurements.
+    pub fn set_machine(&mut self, memory_used_bytes: u64, connections: Option<u64>, jobs: u64) {
+        self.0[MEMORY_INDEX] = Some((memory_used_bytes, 0));
+        self.0[CONNECTIONS_INDEX] = connections.map(|used| (used, 0));
+        self.0[JOBS] = Some((jobs, 0));
     }
 
     pub fn add(&mut self, measurement: &Measurement<'_>) {

@@ -5,7 +5,7 @@
 //! Limits: `THREAT_TALLIES_MAX`. A full table evicts the lowest count, so one-off sources do not displace a persistent
 //! attacker.
 
-use super::sampling::BaselineThresholds;
+use super::baseline::BaselineThresholds;
 use alloc::vec::Vec;
 use rayos_base::evidence::Suspect;
 use rayos_base::time::{Duration, Instant};
@@ -34,7 +34,7 @@ impl ThreatResponse {
 }
 
 /// Threat categories and their signs.
-pub(super) const THREAT_CATEGORIES: [(&str, &[Sign]); 12] = [
+pub const THREAT_CATEGORIES: [(&str, &[Sign]); 12] = [
     ("unauthorised access", &[Sign::Guessing, Sign::Spraying]),
     ("memory corruption", &[Sign::MemoryTraps]),
     ("buffer overflow", &[Sign::BadBuffers]),
@@ -86,7 +86,7 @@ const fn baseline(floor: u64, budget: u64, learning_seconds: u32) -> DetectionMe
 /// this period.
 const LEARNING_SECONDS: u32 = 300;
 /// A client that holds fewer connections than this is never suspected of hoarding.
-pub(super) const HOARDING_CONNECTIONS_MIN: u64 = 256;
+pub const HOARDING_CONNECTIONS_MIN: u64 = 256;
 
 macro_rules! signs {
     ($( $sign:ident $name:literal $unit:literal $test:expr, $response:ident; )+) => {
@@ -165,7 +165,7 @@ pub struct TallyThreshold {
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum ThreatAttempt {
+pub enum ThreatAttempt {
     /// An attempt that is counted unless it repeats a recent one.
     Distinct(u32),
     Times(u16),
@@ -201,11 +201,11 @@ impl Tally {
 }
 
 #[derive(Default)]
-pub(super) struct SuspectTallies(Vec<Tally>);
+pub struct SuspectTallies(Vec<Tally>);
 
 impl SuspectTallies {
     /// Counts an attempt. Once the limit is reached, returns the count and resets it.
-    pub(super) fn add(
+    pub fn add(
         &mut self,
         now: Instant,
         sign: Sign,
@@ -245,11 +245,11 @@ impl SuspectTallies {
         }
     }
 
-    pub(super) fn forget(&mut self, suspect: &Suspect) {
+    pub fn forget(&mut self, suspect: &Suspect) {
         self.0.retain(|it| it.suspect != *suspect);
     }
 
-    pub(super) fn used(&self) -> usize {
+    pub fn used(&self) -> usize {
         self.0.len()
     }
 }

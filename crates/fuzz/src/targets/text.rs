@@ -8,10 +8,11 @@ use rayos_editor::parse::{ParsedLine, TokenBuffer};
 use rayos_editor::plain_text::PlainTextFilter;
 use rayos_kernel::api::agent::{AGENT_REQUEST_BYTES_MAX, GuestAgent};
 use rayos_kernel::boot::cloud;
-use rayos_kernel::config::{Config, alert_rule};
+use rayos_kernel::config::Config;
 use rayos_kernel::subsystem::ConfigState;
 use rayos_kernel::workloads::containers::compose;
 use rayos_kernel::workloads::vm;
+use rayos_monitoring::alert::rule::AlertRule;
 use rayos_objects::s3::S3Client;
 
 pub const HARNESSES: &[(&str, Harness)] = &[
@@ -41,9 +42,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         let [rule, ..] = rayos_policy::PolicyTable::ALL.map(|it| policy.parse_addition(it, &words));
         accepted(rule)
     }),
-    ("alert", |it| {
-        accepted(alert_rule::AlertRule::parse(text(it)?))
-    }),
+    ("alert", |it| accepted(AlertRule::parse(text(it)?))),
     ("shell", |it| {
         accepted(
             ParsedLine::parse(text(it)?, &mut TokenBuffer::default())

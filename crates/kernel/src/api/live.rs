@@ -5,13 +5,13 @@
 //! Limits: `LIVE_WATCHERS_MAX` watchers. Invariants: a client that stops reading is disconnected. When all slots are
 //! taken, the client with the most watchers loses one to a new client if it exceeds its fair share.
 
-use crate::observe::history::{HISTORY_SERIES_MAX, HistoryRow, LABEL_BYTES, MetricHistory};
 use crate::security::users::Authenticator;
 use rayos_base::caller::Caller;
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::metric::Usage;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
+use rayos_monitoring::history::{HISTORY_SERIES_MAX, HistoryRow, LABEL_BYTES, MetricHistory};
 use rayos_socket::fairness::{ClientKey, client_to_evict};
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 

@@ -5,7 +5,7 @@ use crate::api::limits::API_WORKERS_MAX;
 use crate::certificates::Certificates;
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
-use crate::observe::history::{self, MetricHistory};
+use crate::observe::history;
 use crate::security::Security;
 use crate::security::users::Authenticator;
 use crate::subsystem::{CommandRequest, KernelContext, SharedPipe, Subsystem, SubsystemEntry};
@@ -22,6 +22,7 @@ use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
 use rayos_http::limits::HTTP_CONNECTIONS_MAX;
 use rayos_http::{HttpServer, HttpServerView, IDLE_TIMEOUT};
+use rayos_monitoring::history::MetricHistory;
 use rayos_socket::stream::Alpn;
 use rayos_tcp::ServicePorts;
 

@@ -9,8 +9,6 @@ limits! {
     NATIVE_PROGRAMS_MAX = 24;
     /// Reverse proxy host names in the settings. Requests for these hosts are not treated as cross-site.
     HOST_NAMES_MAX = 4;
-    /// Length of an alert rule, in bytes.
-    ALERT_RULE_BYTES_MAX = 160;
     /// Alert rules in the settings; more can be added from the shell.
     ALERT_SETTINGS_MAX = 8;
     /// Length of a time server's name in the settings, in bytes.

@@ -6,7 +6,6 @@ use crate::config::limits::{
     ALERT_SETTINGS_MAX, CONFIG_PROBLEMS_MAX, HOST_NAMES_MAX, NATIVE_PROGRAMS_MAX,
     TIME_SERVER_NAME_MAX,
 };
-use alert_rule::{AlertRule, RuleLine};
 use capacity::CapacitySettings;
 use core::net::{IpAddr, Ipv4Addr, SocketAddr};
 use foresight::{ForesightSettings, ReservePolicy, StrategySet};
@@ -26,11 +25,11 @@ use rayos_base::token::{self, Secret, Token};
 use rayos_base::wall_time::WallTime;
 use rayos_dhcp::limits::LEASE_ADDRESSES_MAX;
 use rayos_dns::limits::DNS_NAME_MAX;
+use rayos_monitoring::alert::rule::{AlertRule, RuleLine};
 use rayos_socket::address::is_host_address;
 use rayos_ssh::Fingerprint;
 use values::{NtpKey, TestServiceSet};
 
-pub mod alert_rule;
 pub mod capacity;
 pub(crate) mod foresight;
 pub mod limits;

@@ -6,29 +6,28 @@
 //! Invariant: with the default settings, this subsystem only observes and logs.
 
 pub mod health;
-pub mod predict;
+mod predict;
 pub(crate) mod recover;
 
-use self::health::Health;
-use self::predict::Predictor;
 use self::recover::Recovery;
 use crate::config::foresight::ReservePolicy;
 use crate::mesh::gateway::Mesh;
 use crate::net::network::Network;
-use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{KernelContext, SampleSchedule, Subsystem, SubsystemEntry};
 use crate::workloads::containers::Containers;
 use alloc::boxed::Box;
 use health::commands::FaultInjection;
-use predict::{CONNECTIONS_INDEX, CONTAINER_CPU_INDEX, MEMORY_INDEX, ResourceTotals};
+use rayos_anomaly::SAMPLE_PERIOD;
+use rayos_anomaly::health::Health;
+use rayos_anomaly::predict::{
+    CONNECTIONS_INDEX, CONTAINER_CPU_INDEX, MEMORY_INDEX, Predictor, ResourceTotals,
+};
 use rayos_base::failure::Failure;
 use rayos_base::log::Level;
-use rayos_base::measurement::MeasurementVisitor;
+use rayos_base::measurement::{Measurement, MeasurementVisitor};
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
-
-/// The sampling interval.
-pub const SAMPLE_PERIOD: Duration = Duration::from_secs(5);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage", "Network", "NetClients", "Containers", "Mesh"],
@@ -37,7 +36,11 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         health::commands::COMMANDS,
         recover::commands::COMMANDS,
     ],
-    limits: &[predict::LIMITS, health::LIMITS, recover::LIMITS],
+    limits: &[
+        rayos_anomaly::predict::LIMITS,
+        rayos_anomaly::health::LIMITS,
+        recover::LIMITS,
+    ],
     controllers: &[
         predict::commands::PredictConfig::CONTROLLER,
         recover::commands::RecoverConfig::CONTROLLER,
@@ -52,12 +55,20 @@ pub struct Foresight {
     pub health: Health,
     pub recovery: Recovery,
     reserve: ReservePolicy,
-    /// Time of the next sample; `FAR_FUTURE` while disabled.
-    due: Instant,
-    sampler: health::signals::SignalSampler,
+    /// The sample that the models have not seen yet. They run in a tick of their own.
+    sample: Option<Sample>,
+    signals: health::signals::SignalReader,
     /// The running recovery action.
     action: Option<RunningTask>,
     injection: FaultInjection,
+}
+
+#[derive(Default)]
+struct Sample {
+    at: Instant,
+    late: Duration,
+    totals: ResourceTotals,
+    gauges: health::signals::SignalGauges,
 }
 
 impl Foresight {
@@ -68,11 +79,8 @@ impl Foresight {
             health: Health::default(),
             recovery: Recovery::new(settings.automatic),
             reserve: settings.reserve,
-            due: match settings.is_on {
-                true => cx.now().next_multiple(SAMPLE_PERIOD),
-                false => Instant::FAR_FUTURE,
-            },
-            sampler: health::signals::SignalSampler::default(),
+            sample: None,
+            signals: health::signals::SignalReader::default(),
             action: None,
             injection: FaultInjection::default(),
         }
@@ -87,22 +95,16 @@ impl Foresight {
     }
 
     #[inline(never)]
-    fn sample(&mut self, cx: &mut KernelContext) {
+    fn update_models(&mut self, cx: &mut KernelContext) {
+        let Some(mut sample) = self.sample.take() else {
+            return;
+        };
         let now = cx.now();
-        let late = now.since(self.due);
-        // Wait at least half a period, so that a late tick does not cause two samples in quick succession.
-        self.due =
-            (now + Duration::from_nanos(SAMPLE_PERIOD.as_nanos() / 2)).next_multiple(SAMPLE_PERIOD);
         self.injection.step(cx);
-        let mut totals = ResourceTotals::of_machine(cx);
-        let mut gauges = health::signals::SignalGauges::default();
-        cx.visit_without_limits(&mut |measurement| {
-            totals.add(measurement);
-            gauges.record(measurement);
-        });
-        self.predictor.sample(now, totals);
+        predict::read_machine(cx, &mut sample.totals);
+        self.predictor.sample(sample.at, sample.totals);
         self.apply_reserves(cx);
-        let readings = self.sampler.read(cx, &gauges, late);
+        let readings = self.signals.read(cx, &sample.gauges, sample.late);
         self.health
             .sample(now, readings, &mut |watch| match watch.is_warning() {
                 true => cx.write_log(Level::Warn, "health", format_args!("{watch}")),
@@ -138,16 +140,37 @@ impl Subsystem for Foresight {
         if self.action.is_some() {
             self.poll_action(cx);
         }
-        if cx.now() >= self.due && cx.maybe_claim_sampling() {
-            self.sample(cx);
+        if self.sample.is_some() && cx.maybe_claim_sampling() {
+            self.update_models(cx);
+        }
+    }
+
+    fn sample_schedule(&self, cx: &KernelContext) -> Option<SampleSchedule> {
+        let schedule = SampleSchedule::after(cx.now(), SAMPLE_PERIOD);
+        cx.boot_view().config.foresight.is_on.then_some(schedule)
+    }
+
+    fn begin_sample(&mut self, _: &mut KernelContext, _: Instant) {
+        self.sample = Some(Sample::default());
+    }
+
+    fn on_measurement(&mut self, measurement: &Measurement<'_>) {
+        if let Some(sample) = &mut self.sample {
+            sample.totals.add(measurement);
+            sample.gauges.record(measurement);
+        }
+    }
+
+    fn end_sample(&mut self, _: &mut KernelContext, at: Instant, late: Duration) {
+        if let Some(sample) = &mut self.sample {
+            sample.at = at;
+            sample.late = late;
         }
     }
 
     fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
-        match &self.action {
-            Some(action) if action.is_ready() => Some(Instant::ZERO),
-            _ => Some(self.due).filter(|due| *due != Instant::FAR_FUTURE),
-        }
+        let has_result = self.action.as_ref().is_some_and(Receiver::is_ready);
+        (has_result || self.sample.is_some()).then_some(Instant::ZERO)
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
@@ -171,12 +194,4 @@ impl Subsystem for Foresight {
         self.health.counters.visit(&[], visit);
         self.recovery.counters.visit(&[], visit);
     }
-}
-
-/// Appends `item` to `list`, dropping the oldest item if the list already holds `capacity` items.
-fn push_bounded<T>(list: &mut alloc::collections::VecDeque<T>, capacity: usize, item: T) {
-    if list.len() == capacity {
-        list.pop_front();
-    }
-    list.push_back(item);
 }

@@ -357,11 +357,41 @@ impl KernelContext {
         deadlines.chain(wake_set.next_deadline()).min()
     }
 
-    fn at(&mut self, index: usize, work: &mut impl FnMut(&mut dyn Subsystem, &mut Self)) {
+    pub(super) fn at(
+        &mut self,
+        index: usize,
+        work: &mut impl FnMut(&mut dyn Subsystem, &mut Self),
+    ) {
         if let Some(mut subsystem) = self.slots[index].subsystem.take() {
             work(&mut *subsystem, self);
             self.slots[index].subsystem = Some(subsystem);
         }
+    }
+
+    /// Wakes the subsystems at these registry indices, and runs `work` on all of them at once.
+    pub(super) fn with_several(
+        &mut self,
+        indices: &[usize],
+        work: fn(&mut [Box<dyn Subsystem>], &Self),
+    ) {
+        let mut taken = Vec::with_capacity(indices.len());
+        for &index in indices {
+            if !self.is_awake(index) {
+                self.wake_set.touch(index);
+            }
+            let subsystem = self.slots[index].subsystem.take();
+            taken.push(invariant!(some subsystem, "the subsystem is not running"));
+        }
+        work(&mut taken, self);
+        for (&index, subsystem) in indices.iter().zip(taken) {
+            self.slots[index].subsystem = Some(subsystem);
+        }
+    }
+
+    /// Like `subsystems`, with the registry index of each.
+    pub(super) fn indexed_subsystems(&self) -> impl Iterator<Item = (usize, &dyn Subsystem)> {
+        let slots = self.slots.iter().enumerate();
+        slots.filter_map(|(index, slot)| Some((index, slot.subsystem.as_deref()?)))
     }
 
     /// The subsystem at this registry index.

@@ -31,6 +31,21 @@ impl KernelContext {
         self.collect(visit, |_, _| {});
     }
 
+    /// Visits the measurements that `visit_without_limits` has just skipped, as part of the same collection.
+    pub fn visit_limit_measurements(&self, visit: &mut MeasurementVisitor<'_>) {
+        let start = self.now();
+        let mut stats = self.collection_stats.get();
+        visit_limits(self, &mut |measurement| {
+            stats.measurements += 1;
+            visit(measurement);
+        });
+        let took = self.now().since(start);
+        stats.last = stats.last.saturating_add(took);
+        stats.spent = stats.spent.saturating_add(took);
+        stats.longest = stats.longest.max(stats.last);
+        self.collection_stats.set(stats);
+    }
+
     fn collect(
         &self,
         visit: &mut MeasurementVisitor<'_>,

@@ -12,6 +12,7 @@ mod login;
 mod machine;
 mod measurements;
 mod renamed;
+pub(crate) mod sampler;
 mod sampling;
 mod saved;
 mod settings;
@@ -38,6 +39,7 @@ pub use machine::{DiskSummary, MachineSnapshot};
 pub use measurements::CollectionStats;
 pub use rayos_base::failure::{Failure, excerpt};
 pub use renamed::{RENAMED, former_names};
+pub use sampler::SampleSchedule;
 pub use saved::SavedSettings;
 pub(crate) use settings::settings;
 pub use settings::{
@@ -55,10 +57,10 @@ use core::any::Any;
 use rayos_base::caller::Caller;
 use rayos_base::console::Console;
 use rayos_base::limits::Limit;
-use rayos_base::measurement::MeasurementVisitor;
+use rayos_base::measurement::{Measurement, MeasurementVisitor};
 use rayos_base::metric::Usage;
 use rayos_base::subject::Subject;
-use rayos_base::time::Instant;
+use rayos_base::time::{Duration, Instant};
 use rayos_config::{Claims, Configuration};
 use rayos_wal::LogArea;
 
@@ -154,6 +156,20 @@ pub trait Subsystem: Any {
 
     /// Emits measurements for monitoring.
     fn visit_measurements(&self, _cx: &KernelContext, _visit: &mut MeasurementVisitor<'_>) {}
+
+    /// Subscribes to samples of the other subsystems' measurements. Called once, in the first tick.
+    fn sample_schedule(&self, _cx: &KernelContext) -> Option<SampleSchedule> {
+        None
+    }
+
+    /// Called before the measurements of a sample are collected.
+    fn begin_sample(&mut self, _cx: &mut KernelContext, _at: Instant) {}
+
+    /// Receives one measurement of a sample. Those of limits are left out.
+    fn on_measurement(&mut self, _measurement: &Measurement<'_>) {}
+
+    /// Called after the last measurement of a sample. `late` is the time since the sample was due.
+    fn end_sample(&mut self, _cx: &mut KernelContext, _at: Instant, _late: Duration) {}
 
     /// Stores state that is private to this node, such as its keys. Set `KernelContext::is_unsaved` when it changes.
     fn save(&self, _saved: &mut SavedSettings) {}

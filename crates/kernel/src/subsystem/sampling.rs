@@ -1,6 +1,7 @@
 //! Lets only one subsystem sample all others in a tick.
 //!
-//! The samplers' timers sometimes coincide, and together they would exceed the tick's budget.
+//! The sampler, the check for full tables and the health signals are sometimes due at once, and together they would
+//! exceed the tick's budget.
 
 use rayos_base::time::{Duration, Instant};
 

@@ -1,10 +1,10 @@
 //! `cpu`: the processor, its cores and security features.
 
-use crate::observe::history::MetricHistory;
 use crate::subsystem::*;
 use rayos_base::acceleration;
 use rayos_base::fixed::Text;
 use rayos_base::report::{Report, Value};
+use rayos_monitoring::history::MetricHistory;
 
 pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Machine,

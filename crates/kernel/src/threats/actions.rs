@@ -1,6 +1,5 @@
 //! Applies and undoes threat responses, with limits that prevent abuse.
 
-use super::signs::{Sign, ThreatResponse};
 use super::{THREAT_ACTIONS_MAX, ThreatMonitor};
 use crate::cluster::Cluster;
 use crate::net::network::Network;
@@ -12,6 +11,7 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::fmt;
 use core::net::IpAddr;
+use rayos_anomaly::threat::{Sign, ThreatResponse};
 use rayos_audit::{Kind, Level, TrailEvent, Verb};
 use rayos_base::evidence::{Suspect, ThreatMode};
 use rayos_base::machine::PowerAction;

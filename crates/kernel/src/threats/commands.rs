@@ -2,13 +2,13 @@
 
 use super::ThreatMonitor;
 use super::actions::ThreatRequest;
-use super::signs::{DetectionMethod, THREAT_CATEGORIES, ThreatResponse};
 use crate::net::network::Network;
 use crate::subsystem::*;
 use crate::workloads::name;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_anomaly::threat::{DetectionMethod, THREAT_CATEGORIES, ThreatResponse};
 use rayos_base::evidence::{Suspect, ThreatMode};
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;

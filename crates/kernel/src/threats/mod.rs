@@ -2,24 +2,23 @@
 //!
 //! Failures arrive as evidence in the tick in which they happen; rates are sampled without causing extra ticks.
 //!
-//! Limits: those below and in `signs.rs`.
+//! Limits: those below and in `rayos_anomaly::threat`.
 //! Invariant: evidence that can be forged leads to no action.
 
 mod actions;
 mod commands;
 mod sampling;
-mod signs;
-
-pub use signs::{Sign, ThreatResponse};
 
 use self::actions::{ThreatAction, ThreatRequest};
 use self::sampling::{PERIOD, ThreatWatch};
-use self::signs::DetectionMethod;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use rayos_anomaly::threat::{
+    self, DetectionMethod, Sign, SuspectTallies, THREAT_TALLIES_MAX, ThreatAttempt, ThreatResponse,
+};
 use rayos_base::evidence::{self, EVIDENCE_MAX, Evidence, Suspect, SuspectAction, ThreatMode};
 use rayos_base::log::Level;
 use rayos_base::measurement::MeasurementVisitor;
@@ -27,7 +26,6 @@ use rayos_base::metric::Usage;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::token_bucket::TokenBucket;
-use signs::{SuspectTallies, THREAT_TALLIES_MAX, ThreatAttempt};
 
 limits! {
     /// The maximum number of events kept for `threat events`. Older ones remain in the audit trail.
@@ -41,7 +39,7 @@ limits! {
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Network", "Cluster", "Containers", "Guests"],
     commands: &[commands::COMMANDS],
-    limits: &[LIMITS, signs::LIMITS, evidence::LIMITS],
+    limits: &[LIMITS, threat::LIMITS, evidence::LIMITS],
     controllers: &[commands::ThreatConfig::CONTROLLER],
     ..SubsystemEntry::with_constructor(|cx| Box::new(ThreatMonitor::new(cx)))
 };

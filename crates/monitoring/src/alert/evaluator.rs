@@ -6,9 +6,8 @@
 //! Limits: `ALERT_RULES_MAX` rules and `ALERT_SERIES_MAX` series. Invariant: every series belongs to an existing rule.
 
 use super::reading::{AlertReading, RawSample, TimedSample};
+use super::rule::{AlertCondition, AlertRule, RuleName, Severity, ThresholdScale};
 use super::{ALERT_RULES_MAX, ALERT_SERIES_MAX};
-use crate::config::alert_rule::{AlertCondition, AlertRule, RuleName, Severity, ThresholdScale};
-use crate::subsystem::KernelContext;
 use core::fmt::{self, Write};
 use rayos_base::closest::closest_match;
 use rayos_base::fixed::{Full, Table, Text};
@@ -17,20 +16,20 @@ use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::unit::Unit;
 
-pub(super) const EVALUATION_INTERVAL: Duration = Duration::from_secs(5);
+pub const EVALUATION_INTERVAL: Duration = Duration::from_secs(5);
 /// If no evaluation runs for this long, the timers for firing and resolving alerts restart.
 const GAP: Duration = Duration::from_secs(20);
 
 /// Where a rule comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum RuleOrigin {
+pub enum RuleOrigin {
     Shipped,
     Settings,
     /// Defined by a resource.
     Added,
 }
 
-pub(super) struct ActiveRule {
+pub struct ActiveRule {
     number: u64,
     pub rule: AlertRule,
     pub origin: RuleOrigin,
@@ -45,7 +44,7 @@ pub(super) struct ActiveRule {
 
 /// A state change of an alert.
 #[derive(Clone, Debug)]
-pub(super) struct AlertEvent {
+pub struct AlertEvent {
     /// Sequence number since boot.
     pub number: u64,
     pub at: Instant,
@@ -62,7 +61,7 @@ pub(super) struct AlertEvent {
 
 impl AlertEvent {
     /// A human-readable summary.
-    pub(super) fn summary(&self, rule: &AlertRule) -> impl fmt::Display {
+    pub fn summary(&self, rule: &AlertRule) -> impl fmt::Display {
         fmt::from_fn(move |f| {
             let (name, labels, measurement) = (&rule.name, &self.labels, &rule.measurement);
             let blank = if labels.is_empty() { "" } else { " " };
@@ -79,7 +78,7 @@ impl AlertEvent {
 }
 
 /// Callback that receives an event and its rule.
-pub(super) type AlertCallback<'t> = dyn FnMut(&AlertEvent, &AlertRule) + 't;
+pub type AlertCallback<'t> = dyn FnMut(&AlertEvent, &AlertRule) + 't;
 
 /// Finds the rules that may read a measurement, by the length of its name.
 ///
@@ -119,7 +118,7 @@ impl RuleIndex {
 }
 
 #[derive(Default)]
-pub(super) struct AlertEvaluator {
+pub struct AlertEvaluator {
     watches: Table<ActiveRule, ALERT_RULES_MAX>,
     /// Valid during an evaluation.
     index: RuleIndex,
@@ -131,7 +130,7 @@ pub(super) struct AlertEvaluator {
 
 impl AlertEvaluator {
     /// Adds a rule, replacing any rule of the same name.
-    pub(super) fn add(
+    pub fn add(
         &mut self,
         now: Instant,
         rule: AlertRule,
@@ -156,12 +155,7 @@ impl AlertEvaluator {
     }
 
     /// Removes a rule, which ends its alerts.
-    pub(super) fn remove(
-        &mut self,
-        now: Instant,
-        name: &str,
-        notify: &mut AlertCallback<'_>,
-    ) -> bool {
+    pub fn remove(&mut self, now: Instant, name: &str, notify: &mut AlertCallback<'_>) -> bool {
         let index = self
             .watches
             .iter()
@@ -181,19 +175,19 @@ impl AlertEvaluator {
         true
     }
 
-    pub(super) fn find(&self, name: &str) -> Option<&ActiveRule> {
+    pub fn find(&self, name: &str) -> Option<&ActiveRule> {
         self.watches.iter().find(|it| it.rule.name.as_str() == name)
     }
 
     /// Suppresses each rule's notifications until the time that `until` returns for its name.
-    pub(super) fn set_silences(&mut self, until: impl Fn(&str) -> Option<Instant>) {
+    pub fn set_silences(&mut self, until: impl Fn(&str) -> Option<Instant>) {
         for watch in self.watches.iter_mut() {
             watch.silent_until = until(&watch.rule.name);
         }
     }
 
     /// Acknowledges a rule's firing alerts, and returns how many were acknowledged.
-    pub(super) fn acknowledge(&mut self, name: &str) -> usize {
+    pub fn acknowledge(&mut self, name: &str) -> usize {
         let number = self.find(name).map(|watch| watch.number);
         let of_rule = self.series.iter_mut().filter(|it| Some(it.rule) == number);
         let firing = of_rule.filter_map(|it| match &mut it.phase {
@@ -203,24 +197,14 @@ impl AlertEvaluator {
         firing.map(|firing| firing.is_acknowledged = true).count()
     }
 
-    pub(super) fn is_evaluation_due(&self, now: Instant) -> bool {
-        let is_due = |at| now < at || now >= at + EVALUATION_INTERVAL;
-        self.evaluated_at.is_none_or(is_due)
-    }
-
-    pub(super) fn begin_evaluation(&mut self, now: Instant) {
+    pub fn begin_evaluation(&mut self, now: Instant) {
         self.index = RuleIndex::of(&self.watches);
         if self.evaluated_at.is_some_and(|at| now.since(at) >= GAP) {
             self.series.iter_mut().for_each(|it| it.on_gap(now));
         }
     }
 
-    pub(super) fn next_evaluation(&self) -> Instant {
-        self.evaluated_at
-            .map_or(Instant::ZERO, |at| at + EVALUATION_INTERVAL)
-    }
-
-    pub(super) fn record(&mut self, measurement: &Measurement<'_>) {
+    pub fn record(&mut self, measurement: &Measurement<'_>) {
         for index in self.index.candidates(measurement.name) {
             let watch = &mut self.watches[index];
             let rule = &watch.rule;
@@ -248,7 +232,7 @@ impl AlertEvaluator {
     }
 
     /// Ends an evaluation and reports the state changes.
-    pub(super) fn end_evaluation(&mut self, now: Instant, notify: &mut AlertCallback<'_>) {
+    pub fn end_evaluation(&mut self, now: Instant, notify: &mut AlertCallback<'_>) {
         for watch in self.watches.iter_mut() {
             let is_absent = watch.rule.condition == AlertCondition::Absent && !watch.is_measured;
             if is_absent {
@@ -284,12 +268,12 @@ impl AlertEvaluator {
         self.evaluated_at = Some(now);
     }
 
-    pub(super) fn rules(&self) -> &[ActiveRule] {
+    pub fn rules(&self) -> &[ActiveRule] {
         &self.watches
     }
 
     /// The pending and firing alerts, each with its rule.
-    pub(super) fn alerts(&self) -> impl Iterator<Item = (&ActiveRule, &AlertSeries)> {
+    pub fn alerts(&self) -> impl Iterator<Item = (&ActiveRule, &AlertSeries)> {
         let active = self
             .series
             .iter()
@@ -301,12 +285,12 @@ impl AlertEvaluator {
     }
 
     /// Returns the number of firing alerts with the given severity.
-    pub(super) fn firing_count(&self, severity: Severity) -> usize {
+    pub fn firing_count(&self, severity: Severity) -> usize {
         let firing = self.series.iter().filter_map(AlertSeries::firing);
         firing.filter(|it| it.severity == severity).count()
     }
 
-    pub(super) fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
+    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         visit(&self.watches.usage("ALERT_RULES_MAX"));
         visit(&self.series.usage("ALERT_SERIES_MAX"));
     }
@@ -411,23 +395,23 @@ fn find_or_add<'s>(
 }
 
 /// The labels of a series, such as `disk=0`; empty if the metric has only one series.
-pub(super) type AlertLabels = Text<48>;
+pub type AlertLabels = Text<48>;
 
 #[derive(Default)]
-pub(super) struct AlertSeries {
+pub struct AlertSeries {
     /// The number of the rule that the series belongs to.
     pub rule: u64,
     pub labels: AlertLabels,
     /// The sample of the current evaluation.
-    pub sample: Option<RawSample>,
-    pub total: Option<u64>,
-    pub previous: Option<TimedSample>,
+    sample: Option<RawSample>,
+    total: Option<u64>,
+    previous: Option<TimedSample>,
     pub reading: Option<AlertReading>,
     pub phase: AlertPhase,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) enum AlertPhase {
+pub enum AlertPhase {
     #[default]
     Inactive,
     /// The condition holds, but has not yet held long enough for the alert to fire.
@@ -438,7 +422,7 @@ pub(super) enum AlertPhase {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct FiringAlert {
+pub struct FiringAlert {
     pub since: Instant,
     pub severity: Severity,
     pub is_acknowledged: bool,
@@ -458,7 +442,7 @@ named_enum! {
 }
 
 impl AlertSeries {
-    pub(super) const fn firing(&self) -> Option<&FiringAlert> {
+    pub const fn firing(&self) -> Option<&FiringAlert> {
         match &self.phase {
             AlertPhase::Firing(firing) => Some(firing),
             _ => None,
@@ -519,7 +503,7 @@ impl AlertSeries {
         };
         self.phase = match is_breached {
             false => AlertPhase::Inactive,
-            true if now.since(since) < rule.hold => AlertPhase::Pending { since },
+            true if elapsed(since, now) < rule.hold => AlertPhase::Pending { since },
             true => AlertPhase::Firing(FiringAlert {
                 since: now,
                 severity: rule.severity,
@@ -544,19 +528,25 @@ impl AlertSeries {
 impl FiringAlert {
     fn has_recovered(&mut self, now: Instant, rule: &AlertRule, is_recovered: bool) -> bool {
         self.recovered_at = is_recovered.then(|| self.recovered_at.unwrap_or(now));
-        let recovered_for = self.recovered_at.map(|since| now.since(since));
+        let recovered_for = self.recovered_at.map(|since| elapsed(since, now));
         recovered_for.is_some_and(|recovered_for| recovered_for >= rule.quiet)
     }
 
     fn maybe_escalate(&mut self, now: Instant, rule: &AlertRule) -> bool {
-        let late = rule.critical_after.map(|after| self.since + after);
-        let is_late = late.is_some_and(|late| now >= late);
+        let firing_for = elapsed(self.since, now);
+        let is_late = rule.critical_after.is_some_and(|after| firing_for >= after);
         let escalates = is_late && !self.is_acknowledged && self.severity < Severity::Critical;
         if escalates {
             self.severity = Severity::Critical;
         }
         escalates
     }
+}
+
+/// The time between two evaluations, rounded to seconds. Otherwise a timer that was started in a slightly late
+/// evaluation would run for one more interval.
+fn elapsed(since: Instant, now: Instant) -> Duration {
+    Duration::from_secs((now.since(since).as_millis() + 500) / 1000)
 }
 
 /// Returns whether a series must be created for the sample. A counter at 0 is tracked only if the rule requires it.
@@ -571,11 +561,11 @@ pub(super) fn needs_series(rule: &AlertRule, sample: &RawSample) -> bool {
     }
 }
 
-pub(super) type RuleDiagnostic = Text<200>;
+pub type RuleDiagnostic = Text<200>;
 
 /// The current state of the metrics that a rule refers to.
 #[derive(Default)]
-pub(super) struct RuleMetrics {
+pub struct RuleMetrics {
     measured: Option<RawSample>,
     /// The denominator, if the rule tests a ratio.
     total: Option<RawSample>,
@@ -584,13 +574,7 @@ pub(super) struct RuleMetrics {
 }
 
 impl RuleMetrics {
-    pub(super) fn look_up(cx: &KernelContext, rule: &AlertRule) -> Self {
-        let mut metrics = Self::default();
-        cx.visit_measurements(&mut |it| metrics.record(it, rule));
-        metrics
-    }
-
-    fn record(&mut self, it: &Measurement<'_>, rule: &AlertRule) {
+    pub fn record(&mut self, it: &Measurement<'_>, rule: &AlertRule) {
         let measured = rule.measurement.as_str();
         if it.name == measured {
             self.measured = Some(RawSample::of(it));
@@ -604,7 +588,7 @@ impl RuleMetrics {
     }
 
     /// A hint for the user if the metric does not currently exist.
-    pub(super) fn missing_metric_hint(&self, rule: &AlertRule) -> Option<RuleDiagnostic> {
+    pub fn missing_metric_hint(&self, rule: &AlertRule) -> Option<RuleDiagnostic> {
         let (measured, mut hint) = (&rule.measurement, RuleDiagnostic::new());
         if self.measured.is_none() {
             hint = Text::format(format_args!("there is no measurement {measured} now"));
@@ -618,7 +602,7 @@ impl RuleMetrics {
     }
 
     /// An error message if the threshold's unit does not match the metric.
-    pub(super) fn unit_mismatch(&self, rule: &AlertRule) -> Option<RuleDiagnostic> {
+    pub fn unit_mismatch(&self, rule: &AlertRule) -> Option<RuleDiagnostic> {
         let (AlertCondition::Beyond(bound), Some(sample)) = (&rule.condition, self.measured) else {
             return None;
         };

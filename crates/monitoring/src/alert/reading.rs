@@ -2,7 +2,7 @@
 //!
 //! A counter that has decreased was reset, so its whole value counts as the increase.
 
-use crate::config::alert_rule::{AlertThreshold, ThresholdScale};
+use super::rule::{AlertThreshold, ThresholdScale};
 use core::fmt;
 use rayos_base::measurement::{Measurement, Value};
 use rayos_base::time::{Duration, Instant};
@@ -30,7 +30,7 @@ pub(super) struct TimedSample {
 
 /// The value that is compared with a threshold, as a fraction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct AlertReading {
+pub struct AlertReading {
     of: u64,
     to: u64,
     unit: Unit,

@@ -3,7 +3,7 @@
 //! Example: `memory-low memory_free_bytes < 10% of memory_total_bytes for 30s critical`. Settings and the shell use the
 //! same syntax. Commas count as spaces, because settings cannot contain spaces.
 
-use crate::config::limits::ALERT_RULE_BYTES_MAX;
+use super::ALERT_RULE_BYTES_MAX;
 use core::iter::Peekable;
 use core::str::Split;
 use rayos_base::fixed::Text;

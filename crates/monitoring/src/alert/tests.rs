@@ -1,8 +1,8 @@
 //! Tests of the conditions under which alerts fire and resolve.
 
-use crate::config::alert_rule::{AlertRule, Severity};
-use crate::observe::monitor::watcher::{AlertEvaluator, EVALUATION_INTERVAL, RuleOrigin};
-use crate::observe::monitor::{ALERT_RULES_MAX, ALERT_SERIES_MAX};
+use super::rule::{AlertRule, Severity};
+use super::{ALERT_RULES_MAX, ALERT_SERIES_MAX};
+use super::{AlertEvaluator, EVALUATION_INTERVAL, RuleOrigin};
 use rayos_base::histogram::Histogram;
 use rayos_base::measurement::{Labels, Measurement, Value};
 use rayos_base::time::{Duration, Instant};
@@ -41,7 +41,6 @@ impl Rig {
     /// Runs one evaluation; returns its events.
     fn evaluate(&mut self, measured: &[Synthetic<'_>]) -> Vec<String> {
         self.now = self.now + EVALUATION_INTERVAL;
-        assert!(self.watcher.is_evaluation_due(self.now));
         self.watcher.begin_evaluation(self.now);
         for (name, labels, value) in measured {
             self.watcher.record(&Measurement {
@@ -325,4 +324,12 @@ fn a_rule_that_is_removed_ends_its_alerts() {
     assert_eq!((removed, events), (true, std::vec!["resolved"]));
     assert_eq!(rig.watcher.alerts().count(), 1);
     assert!(!rig.watcher.remove(rig.now, "r", &mut |_, _| {}));
+}
+
+#[test]
+fn jitter_does_not_delay_an_alert_by_an_interval() {
+    let mut rig = Rig::new(&["high a > 1 for 10s"]);
+    assert!(rig.level(2, 5).is_empty());
+    rig.now = Instant::from_nanos(rig.now.as_nanos() - 1_000_000);
+    assert_eq!(rig.level(1, 5).len(), 1);
 }

@@ -3,22 +3,20 @@
 //! Limits: `HISTORY_SERIES_MAX` series, `HISTORY_SECONDS` and `HISTORY_TENS` rows. Invariant: a series has a value or
 //! `UNKNOWN` for every row. Rows expire, but series do not.
 
-pub(crate) mod commands;
 mod packed;
 
-use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::ops::Range;
 use packed::PackedU64;
 use rayos_base::fixed::Text;
 use rayos_base::histogram::Histogram;
-use rayos_base::measurement::{Measurement, MeasurementVisitor, Value};
+use rayos_base::measurement::{Measurement, Value};
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 
 /// The maximum length of a series' label, such as an interface name. Labels distinguish the series of one metric.
-pub(crate) const LABEL_BYTES: usize = 24;
+pub const LABEL_BYTES: usize = 24;
 
 limits! {
     /// The maximum number of series in the history (3 KiB each). Enough for 32 cores, 4 disks and 8 ports.
@@ -30,7 +28,7 @@ limits! {
 }
 
 /// The names of the metrics whose history is recorded.
-const RECORDED: &[&str] = &[
+pub const RECORDED: &[&str] = &[
     "cpu_busy",
     "memory_total_bytes",
     "memory_free_bytes",
@@ -56,19 +54,12 @@ const RECORDED: &[&str] = &[
     "alerts_active",
 ];
 
-const PERIOD: Duration = Duration::from_secs(1);
-/// Minimum duration of a row, so that a late tick does not write two rows at once.
-const PERIOD_MIN: Duration = Duration::from_millis(500);
+/// How often `MetricHistory::end_row` is to be called.
+pub const ROW_PERIOD: Duration = Duration::from_secs(1);
 /// The number of 1 s rows that are combined into one 10 s row.
 const DOWNSAMPLE_FACTOR: usize = 10;
 const SLOTS: usize = HISTORY_SECONDS + HISTORY_TENS;
 const _: () = assert!(HISTORY_SECONDS.is_multiple_of(DOWNSAMPLE_FACTOR));
-
-pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
-    commands: &[commands::COMMANDS],
-    limits: &[LIMITS],
-    ..SubsystemEntry::with_constructor(|_| Box::<MetricHistory>::default())
-};
 
 /// A time interval for which every series has a value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -88,7 +79,6 @@ pub struct MetricHistory {
     tens: usize,
     /// End of the newest row.
     seen: Option<Instant>,
-    due: Instant,
 }
 
 impl Default for MetricHistory {
@@ -100,15 +90,13 @@ impl Default for MetricHistory {
             seconds: 0,
             tens: 0,
             seen: None,
-            due: Instant::ZERO,
         }
     }
 }
 
 impl MetricHistory {
-    /// Appends a row to the history. `measure` must pass each current measurement to the visitor.
-    pub fn record_row(&mut self, now: Instant, measure: impl FnOnce(&mut MeasurementVisitor<'_>)) {
-        measure(&mut |measurement| self.record(measurement));
+    /// Appends a row with the measurements recorded since the previous row.
+    pub fn end_row(&mut self, now: Instant) {
         // The first sample only sets the counters' baselines.
         let Some(from) = self.seen.replace(now) else {
             return;
@@ -141,7 +129,7 @@ impl MetricHistory {
         self.tens += 1;
     }
 
-    fn record(&mut self, measurement: &Measurement<'_>) {
+    pub fn record(&mut self, measurement: &Measurement<'_>) {
         if !RECORDED.contains(&measurement.name) {
             return;
         }
@@ -192,34 +180,8 @@ impl MetricHistory {
         let mut rows = has_newer.then(|| self.rows())?;
         rows.find(|row| row.from >= seen)
     }
-}
 
-impl HistoryRow {
-    /// The value of `series` in this row.
-    pub fn value(&self, series: &HistorySeries) -> Option<u64> {
-        series.value_at(self.slot)
-    }
-}
-
-impl Subsystem for MetricHistory {
-    fn step(&mut self, cx: &mut KernelContext) {
-        let now = cx.now();
-        if now < self.due || !cx.is_observing() || !cx.maybe_claim_sampling() {
-            return;
-        }
-        self.due = (self.due + PERIOD).max(now + PERIOD_MIN);
-        self.record_row(now, |visit| cx.visit_without_limits(visit));
-    }
-
-    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
-        cx.is_observing().then_some(self.due)
-    }
-
-    fn is_idle(&self, _: &KernelContext) -> bool {
-        true
-    }
-
-    fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
+    pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         let (seconds, tens) = (
             self.seconds.min(HISTORY_SECONDS),
             self.tens.min(HISTORY_TENS),
@@ -227,6 +189,13 @@ impl Subsystem for MetricHistory {
         visit(&usage!(HISTORY_SERIES_MAX, used: self.series.len(), refused: self.refused));
         visit(&usage!(HISTORY_SECONDS, used: seconds).evicting());
         visit(&usage!(HISTORY_TENS, used: tens).evicting());
+    }
+}
+
+impl HistoryRow {
+    /// The value of `series` in this row.
+    pub fn value(&self, series: &HistorySeries) -> Option<u64> {
+        series.value_at(self.slot)
     }
 }
 

@@ -2,12 +2,21 @@
 
 use super::*;
 use rayos_base::histogram::Histogram;
-use rayos_base::measurement::{Value, emit};
+use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use std::string::ToString;
 use std::vec::Vec;
 
 fn at(seconds: usize) -> Instant {
     Instant::ZERO + Duration::from_secs(seconds as u64)
+}
+
+fn record_row(
+    history: &mut MetricHistory,
+    now: Instant,
+    measure: impl FnOnce(&mut MeasurementVisitor<'_>),
+) {
+    measure(&mut |measurement| history.record(measurement));
+    history.end_row(now);
 }
 
 fn values(history: &MetricHistory) -> Vec<Option<u64>> {
@@ -20,7 +29,7 @@ fn counting(seconds: usize) -> MetricHistory {
     let mut history = MetricHistory::default();
     for second in 0..=seconds {
         let count = Value::Counter(7 * second as u64);
-        history.record_row(at(second), |visit| {
+        record_row(&mut history, at(second), |visit| {
             emit(&[], visit, &[("store_commands", "", count)])
         });
     }
@@ -74,7 +83,7 @@ fn a_missing_or_reset_counter_is_unknown() {
         .into_iter()
         .enumerate()
     {
-        history.record_row(at(second), |visit| {
+        record_row(&mut history, at(second), |visit| {
             if let Some(count) = count {
                 emit(&[], visit, &[("http_requests", "", Value::Counter(count))]);
             }
@@ -93,7 +102,7 @@ fn latencies_cover_only_their_own_row() {
             times.add(Duration::from_millis(millis));
         }
         let times = Value::Distribution(&times);
-        history.record_row(at(second), |visit| {
+        record_row(&mut history, at(second), |visit| {
             emit(&[], visit, &[("store_latency", "", times)])
         });
     }
@@ -106,7 +115,7 @@ fn latencies_cover_only_their_own_row() {
 fn series_over_the_limit_are_refused_and_counted() {
     let mut history = MetricHistory::default();
     for second in 0..3 {
-        history.record_row(at(second), |visit| {
+        record_row(&mut history, at(second), |visit| {
             for disk in 0..HISTORY_SERIES_MAX + 1 {
                 let disk = disk.to_string();
                 emit(

@@ -2,8 +2,8 @@
 
 use super::{AttackRig, SYN, TCP, TOKEN, UDP, host_address, script_call, script_repeat};
 use crate::segment::Faults;
+use rayos_anomaly::threat::Sign;
 use rayos_base::time::Duration;
-use rayos_kernel::threats::Sign;
 use std::net::Ipv4Addr;
 use std::ops::Range;
 

@@ -1,13 +1,13 @@
 //! Scores failure prediction, and trains the models on separate seeds.
 
 use super::rig::{self, CurveShape, DrillFault, DrillPlan, DrillRecord};
+use rayos_anomaly::health::signals::ModelFamily;
+use rayos_anomaly::health::watch::{
+    FEATURE_COUNT, FEATURE_LABELS, FIXED_ONE, FeatureWeights, SignalFeatures,
+};
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
 use rayos_base::{cells, columns};
-use rayos_kernel::foresight::health::signals::ModelFamily;
-use rayos_kernel::foresight::health::watch::{
-    FEATURE_COUNT, FEATURE_LABELS, FIXED_ONE, FeatureWeights, SignalFeatures,
-};
 use std::fmt::Write;
 use std::ops::Range;
 
@@ -231,7 +231,7 @@ fn solve(mut system: [[f64; SIZE + 1]; SIZE]) -> [f64; SIZE] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rayos_kernel::foresight::health::watch::confidence;
+    use rayos_anomaly::health::watch::confidence;
 
     #[test]
     fn the_kernels_confidence_is_the_share_of_examples_that_failed() {

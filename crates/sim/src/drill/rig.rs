@@ -9,6 +9,8 @@ use super::programs::{self, PAGES_MAX};
 use crate::peer::Peer;
 use crate::segment::{Faults, Segment};
 use crate::{DiskFaults, DiskMode, DiskSettings, Settings, World};
+use rayos_anomaly::health::signals::{ModelFamily, Signal};
+use rayos_anomaly::health::watch::SignalFeatures;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
 use rayos_base::measurement::Value;
@@ -17,10 +19,7 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::{IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
 use rayos_kernel::foresight::Foresight;
-use rayos_kernel::foresight::health::signals::{
-    FAILED_PER_MILLE_LIMIT, HEAT_RANGE, LATENCY_LIMIT, ModelFamily, Signal,
-};
-use rayos_kernel::foresight::health::watch::SignalFeatures;
+use rayos_kernel::foresight::health::signals::{FAILED_PER_MILLE_LIMIT, HEAT_RANGE, LATENCY_LIMIT};
 use rayos_kernel::storage::Storage;
 use rayos_kernel::workloads::containers::Containers;
 use smoltcp::iface::SocketHandle;

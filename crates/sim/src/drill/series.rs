@@ -1,8 +1,8 @@
 //! Runs the kernel's forecasting and anomaly detection on a recorded series.
 
+use rayos_anomaly::predict::TIME_SCALES;
+use rayos_anomaly::predict::forecaster::{Forecaster, SeriesLengths};
 use rayos_base::report::{Report, Value};
-use rayos_kernel::foresight::predict::TIME_SCALES;
-use rayos_kernel::foresight::predict::forecaster::{Forecaster, SeriesLengths};
 use std::ops::RangeInclusive;
 
 /// Replays a recorded series. The last field of each line is a sample, and the line is skipped if that field is not a

@@ -47,3 +47,22 @@ fn each_measurement_comes_once_and_its_name_means_one_thing() {
         assert!(meanings.contains_key(name), "{name} is missing");
     }
 }
+
+#[test]
+fn history_alerts_and_forecasts_share_one_collection_a_second() {
+    let mut world = world_with_disks(Vec::new());
+    world.exec_ok(0, "monitor add forecasting predict_samples > 0");
+    world.run_for(Duration::from_millis(10_500));
+    let before = world.kernel(0).cx().collection_stats().collections;
+    world.run_for(Duration::from_secs(10));
+    let after = world.kernel(0).cx().collection_stats().collections;
+    assert_eq!(after - before, 10);
+    // Subscribers of the same sample see each other's measurements.
+    let alerts = world.exec_ok(0, "monitor alerts");
+    assert!(alerts.contains("predict_samples has reached"), "{alerts}");
+    let history = world.exec_ok(0, "observe history alerts_active");
+    assert!(
+        history.contains("warning") && !history.contains("unknown"),
+        "{history}"
+    );
+}

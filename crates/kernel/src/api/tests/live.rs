@@ -28,14 +28,13 @@ fn watch(rig: &mut Rig) -> StreamId {
 fn advance_secs(rig: &mut Rig, seconds: u64) {
     for _ in 0..seconds {
         rig.wait(1);
-        rig.history.record_row(rig.now, |visit| {
-            visit(&Measurement {
-                name: "raft_leader",
-                help: "",
-                value: Value::Gauge(2),
-                labels: &[],
-            });
+        rig.history.record(&Measurement {
+            name: "raft_leader",
+            help: "",
+            value: Value::Gauge(2),
+            labels: &[],
         });
+        rig.history.end_row(rig.now);
         rig.step();
     }
 }

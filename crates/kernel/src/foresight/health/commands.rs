@@ -1,8 +1,6 @@
 //! `health`: signals, predicted failures, and fault injection.
 
-use super::signals::{SIGNAL_CATEGORIES, Signal};
-use super::watch::{FIXED_ONE, Severity, SignalTracker};
-use crate::foresight::{Foresight, RunningTask, SAMPLE_PERIOD};
+use crate::foresight::{Foresight, RunningTask};
 use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::*;
@@ -10,6 +8,9 @@ use crate::subsystem::{KernelContext, TaskContext};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_anomaly::SAMPLE_PERIOD;
+use rayos_anomaly::health::signals::{SIGNAL_CATEGORIES, Signal};
+use rayos_anomaly::health::watch::{FIXED_ONE, Severity, SignalTracker};
 use rayos_base::failure::Failure;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;

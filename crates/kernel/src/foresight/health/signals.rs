@@ -1,31 +1,19 @@
-//! Defines the health signals, and reads their values and limits.
+//! Reads the values and limits of the health signals.
 
-use super::watch::{SignalKey, SignalReading};
 use crate::net::network::Network;
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::Containers;
 use crate::workloads::name::Name;
 use alloc::vec::Vec;
+use rayos_anomaly::health::signals::Signal;
+use rayos_anomaly::health::watch::{SignalKey, SignalReading};
 use rayos_base::fixed::Text;
 use rayos_base::limits::DISKS_MAX;
 use rayos_base::measurement::{Measurement, Value};
 use rayos_base::time::Duration;
 use rayos_block::limits::IO_REQUESTS_MAX;
 use rayos_drivers::devices::entry::DeviceStatus;
-
-pub const SIGNAL_CATEGORIES: [&str; 10] = [
-    "stability",
-    "memory",
-    "cpu",
-    "storage",
-    "network",
-    "gpu",
-    "thermal",
-    "power",
-    "security",
-    "analysis",
-];
 
 pub const LATENCY_LIMIT: Duration = Duration::from_secs(1);
 /// The failure rate at which a signal reaches its limit, in failures per thousand transfers or segments.
@@ -35,69 +23,6 @@ pub const HEAT_RANGE: u8 = 60;
 const LATE_LIMIT: Duration = Duration::from_secs(30);
 const MINUTE_SAMPLES: u64 = 12;
 const DAY_SAMPLES: u64 = 24 * 60 * MINUTE_SAMPLES;
-
-/// Selects the model weights for a signal.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ModelFamily {
-    /// A resource with a hard limit fills up.
-    Filling,
-    /// A noisy average, such as a latency, gradually gets worse.
-    Degrading,
-}
-
-macro_rules! signals {
-    ($( $signal:ident $name:literal $category:literal $kind:literal $family:expr; )+) => {
-        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-        pub enum Signal { $( $signal, )+ }
-
-        impl Signal {
-            pub const ALL: &[Self] = &[$( Self::$signal, )+];
-
-            pub const fn name(self) -> &'static str {
-                [$( $name, )+][self as usize]
-            }
-
-            pub const fn category(self) -> &'static str {
-                [$( $category, )+][self as usize]
-            }
-
-            /// The failure that the signal predicts.
-            pub const fn kind(self) -> &'static str {
-                [$( $kind, )+][self as usize]
-            }
-
-            /// Returns the signal's model family. A signal without one warns only when it reaches its limit.
-            pub const fn family(self) -> Option<ModelFamily> {
-                [$( $family, )+][self as usize]
-            }
-        }
-    };
-}
-
-const FILLING: Option<ModelFamily> = Some(ModelFamily::Filling);
-const DEGRADING: Option<ModelFamily> = Some(ModelFamily::Degrading);
-
-signals! {
-    ContainerMemory "container-memory" "stability" "container crash" FILLING;
-    StoreQuota "store-quota" "stability" "exhaustion" FILLING;
-    Memory "memory" "memory" "kernel panic" FILLING;
-    CorrectedErrors "corrected-errors" "memory" "memory corruption" None;
-    SlowTicks "slow-ticks" "cpu" "overload" None;
-    MissedDeadlines "missed-deadlines" "cpu" "overload" None;
-    FileSpace "file-space" "storage" "exhaustion" FILLING;
-    DiskLatency "disk-latency" "storage" "storage failure" DEGRADING;
-    DiskErrors "disk-errors" "storage" "storage failure" DEGRADING;
-    DiskQueue "disk-queue" "storage" "overload" DEGRADING;
-    DiskStall "disk-stall" "storage" "deadlock" None;
-    DiskWear "disk-wear" "storage" "storage failure" None;
-    Retransmits "retransmits" "network" "network loss" DEGRADING;
-    Connections "connections" "network" "exhaustion" FILLING;
-    Link "link" "network" "network loss" None;
-    Display "display" "gpu" "gpu failure" None;
-    Heat "heat" "thermal" "overheating" FILLING;
-    Audit "audit" "security" "security breach" None;
-    LateSamples "late-samples" "analysis" "analysis failure" None;
-}
 
 /// Values copied from the metrics, for the signals that cannot be read directly from their subsystem.
 #[derive(Default)]
@@ -128,7 +53,7 @@ impl SignalGauges {
 }
 
 #[derive(Default)]
-pub struct SignalSampler {
+pub struct SignalReader {
     /// The largest amount of spare memory seen so far. Memory use is measured relative to it.
     spare_peak: u64,
     corrected_errors: u64,
@@ -146,7 +71,7 @@ impl Readings {
     }
 }
 
-impl SignalSampler {
+impl SignalReader {
     pub fn read(
         &mut self,
         cx: &mut KernelContext,

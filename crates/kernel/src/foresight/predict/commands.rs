@@ -1,12 +1,12 @@
 //! The `predict` command, which shows forecasts and their accuracy.
 
-use super::forecaster::{Forecaster, Model};
-use super::{Predictor, RESOURCE_NAMES, RESOURCES, TIME_SCALES};
 use crate::config::foresight::ReservePolicy;
 use crate::foresight::Foresight;
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::String;
+use rayos_anomaly::predict::forecaster::{Forecaster, Model};
+use rayos_anomaly::predict::{Predictor, RESOURCE_NAMES, RESOURCES, TIME_SCALES};
 use rayos_base::report::{Report, Value};
 
 const RESOURCE: Argument = optional("RESOURCE", ArgumentKind::Keyword(&RESOURCE_NAMES));

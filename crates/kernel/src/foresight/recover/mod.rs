@@ -6,19 +6,18 @@
 mod actions;
 pub(crate) mod commands;
 
-use super::health::Health;
-use super::health::watch::{FIXED_ONE, Severity, SignalKey, SignalTracker};
-use super::push_bounded;
 use crate::config::foresight::RecoveryStrategy::*;
 use crate::config::foresight::{RecoveryStrategy, StrategySet};
 use crate::foresight::Foresight;
-use crate::foresight::health::signals::Signal;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::Containers;
 use crate::workloads::name::Name;
 use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_anomaly::health::Health;
+use rayos_anomaly::health::signals::Signal;
+use rayos_anomaly::health::watch::{FIXED_ONE, Severity, SignalKey, SignalTracker};
 use rayos_base::failure::Failure;
 use rayos_base::log::Level;
 use rayos_base::metric::Usage;
@@ -264,7 +263,10 @@ impl Recovery {
             took: None,
             outcome: AttemptOutcome::Running,
         };
-        push_bounded(&mut self.history, RECOVERIES_MAX, attempt);
+        if self.history.len() == RECOVERIES_MAX {
+            self.history.pop_front();
+        }
+        self.history.push_back(attempt);
     }
 
     /// Records the result of the running action.

@@ -2,9 +2,9 @@
 
 use super::{AttemptOutcome, Recovery, RecoveryDecision};
 use crate::config::foresight::StrategySet;
-use crate::foresight::health::Health;
-use crate::foresight::health::signals::Signal::{self, *};
-use crate::foresight::health::watch::{SignalKey, SignalReading};
+use rayos_anomaly::health::Health;
+use rayos_anomaly::health::signals::Signal::{self, *};
+use rayos_anomaly::health::watch::{SignalKey, SignalReading};
 use rayos_base::fixed::Text;
 use rayos_base::time::{Duration, Instant};
 

@@ -1,9 +1,11 @@
 //! `observe history`: shows the key metrics over time.
 
-use super::{HISTORY_SECONDS, HistoryRow, HistorySeries, MetricHistory, RECORDED, SeriesKind};
 use crate::subsystem::*;
 use rayos_base::fixed::Text;
 use rayos_base::report::{Report, Value};
+use rayos_monitoring::history::{
+    HISTORY_SECONDS, HistoryRow, HistorySeries, MetricHistory, RECORDED, SeriesKind,
+};
 
 pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "observe",

@@ -1,11 +1,8 @@
 //! `monitor`: alerts, alert rules and the webhook.
 
-use super::Monitor;
-use super::reading::AlertReading;
 use super::resources::{AlertConfig, OFF, SilenceConfig, boot_rules};
 use super::summary::AlertSummary;
-use super::watcher::{AlertPhase, RuleMetrics, RuleOrigin};
-use crate::config::alert_rule::AlertRule;
+use super::{Monitor, look_up_metrics};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -16,6 +13,8 @@ use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
 use rayos_base::token::REDACTED;
 use rayos_http::Url;
+use rayos_monitoring::alert::rule::AlertRule;
+use rayos_monitoring::alert::{AlertPhase, AlertReading, RuleOrigin};
 
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 const COUNT: ArgumentKind = ArgumentKind::Number {
@@ -157,7 +156,7 @@ fn history(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
 fn add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let rule = AlertRule::parse(&call.arguments.join(" "))
         .map_err(|reason| Failure::malformed(format_args!("{reason}")))?;
-    let metrics = RuleMetrics::look_up(cx, &rule);
+    let metrics = look_up_metrics(cx, &rule);
     if let Some(reason) = metrics.unit_mismatch(&rule) {
         return Err(Failure::malformed(format_args!("{reason}")));
     }

@@ -1,16 +1,14 @@
 //! Monitoring: alert rules over metrics, and alert delivery.
 //!
-//! `watcher` evaluates rules, `sinks` delivers alerts, and `resources` follows the configuration.
+//! `rayos_monitoring` evaluates rules, `sinks` delivers alerts, and `resources` follows the configuration.
 
 mod commands;
 mod legacy;
-mod reading;
 mod resources;
 mod shipped;
 mod sinks;
 mod subsystem;
 mod summary;
-mod watcher;
 
 pub(crate) use commands::add_firing_alerts;
 pub(crate) use subsystem::ENTRY;
@@ -23,14 +21,11 @@ use rayos_base::sorted::SortedMap;
 use rayos_base::time::Duration;
 use rayos_base::wall_time::WallTime;
 use rayos_http::Url;
+use rayos_monitoring::alert::rule::AlertRule;
+use rayos_monitoring::alert::{AlertEvaluator, RuleMetrics};
 use sinks::AlertSinks;
-use watcher::AlertEvaluator;
 
 limits! {
-    /// The maximum number of alert rules, including the built-in ones.
-    ALERT_RULES_MAX = 36;
-    /// The maximum number of series that alert rules track, such as one per limit, service, disk or core.
-    ALERT_SERIES_MAX = 512;
     /// The maximum number of alert events kept for `monitor history`.
     ALERT_EVENTS_MAX = 1024;
     /// The maximum number of alert notifications queued for the webhook.
@@ -70,6 +65,12 @@ impl Monitor {
             });
         }
     }
+}
+
+fn look_up_metrics(cx: &KernelContext, rule: &AlertRule) -> RuleMetrics {
+    let mut metrics = RuleMetrics::default();
+    cx.visit_measurements(&mut |it| metrics.record(it, rule));
+    metrics
 }
 
 #[cfg(test)]

@@ -1,14 +1,14 @@
 //! Alert rules and silences as resources.
 
-use super::watcher::RuleOrigin;
-use super::{ALERT_RULES_MAX, Monitor, shipped};
-use crate::config::alert_rule::AlertRule;
+use super::{Monitor, shipped};
 use crate::subsystem::{Controller, KernelContext, parse_time};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::wall_time::WallTime;
 use rayos_config::{Claim, Configuration, Kind, Resource, ResourceError, Schema};
+use rayos_monitoring::alert::rule::AlertRule;
+use rayos_monitoring::alert::{ALERT_RULES_MAX, RuleOrigin};
 use serde::{Deserialize, Serialize};
 
 const TOO_MANY: &str = "too many rules; see monitor rules and monitor remove";

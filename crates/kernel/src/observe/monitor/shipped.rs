@@ -1,6 +1,6 @@
 //! Built-in alert rules.
 
-use crate::config::alert_rule::AlertRule;
+use rayos_monitoring::alert::rule::AlertRule;
 
 /// The built-in rules, each with what is wrong and the command that shows more.
 #[rustfmt::skip]

@@ -7,11 +7,9 @@
 //!
 //! Payload format: <https://prometheus.io/docs/alerting/latest/configuration/#webhook_config>
 
-use super::watcher::{AlertEvent, AlertTransition};
 use super::{ALERT_EVENTS_MAX, ALERT_NOTICES_MAX};
 use crate::clients::delivery::{DeliveryOutcome, HttpDelivery};
 use crate::cluster::Cluster;
-use crate::config::alert_rule::{AlertRule, Severity};
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use alloc::format;
@@ -24,6 +22,8 @@ use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use rayos_base::wall_clock::WallClock;
 use rayos_http::{PostBody, Url};
+use rayos_monitoring::alert::rule::{AlertRule, Severity};
+use rayos_monitoring::alert::{AlertEvent, AlertTransition};
 
 /// The value that stands for an unknown time in the webhook payload.
 const NO_TIME: &str = "0001-01-01T00:00:00Z";

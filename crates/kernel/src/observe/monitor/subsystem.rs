@@ -1,21 +1,21 @@
 //! The monitor's subsystem and its registry entry.
 
 use super::legacy::{IMPORTED_LIST, LOG};
-use super::watcher::{RuleMetrics, RuleOrigin};
-use super::{LIMITS, Monitor, commands, resources};
-use crate::config::alert_rule::Severity;
-use crate::subsystem::{KernelContext, SavedSettings, Subsystem, SubsystemEntry};
+use super::{LIMITS, Monitor, commands, look_up_metrics, resources};
+use crate::subsystem::{KernelContext, SampleSchedule, SavedSettings, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use rayos_base::log::Level;
 use rayos_base::measurement::{Measurement, MeasurementVisitor, Value};
 use rayos_base::metric::Usage;
-use rayos_base::time::Instant;
+use rayos_base::time::{Duration, Instant};
 use rayos_http::Url;
+use rayos_monitoring::alert::rule::Severity;
+use rayos_monitoring::alert::{self, EVALUATION_INTERVAL, RuleOrigin};
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Storage", "Network", "Cluster"],
     commands: &[commands::COMMANDS],
-    limits: &[LIMITS],
+    limits: &[alert::LIMITS, LIMITS],
     logs: &[LOG],
     controllers: &[resources::CONTROLLER, commands::WebhookConfig::CONTROLLER],
     ..SubsystemEntry::with_constructor(new)
@@ -42,7 +42,7 @@ impl Monitor {
         }
         let watches = self.watcher.rules().iter();
         for watch in watches.filter(|watch| watch.origin != RuleOrigin::Shipped) {
-            if let Some(reason) = RuleMetrics::look_up(cx, &watch.rule).unit_mismatch(&watch.rule) {
+            if let Some(reason) = look_up_metrics(cx, &watch.rule).unit_mismatch(&watch.rule) {
                 let name = &watch.rule.name;
                 cx.write_log(
                     Level::Warn,
@@ -57,25 +57,32 @@ impl Monitor {
 impl Subsystem for Monitor {
     fn step(&mut self, cx: &mut KernelContext) {
         self.legacy.step(cx);
-        let now = cx.now();
-        if cx.is_observing() && self.watcher.is_evaluation_due(now) && cx.maybe_claim_sampling() {
-            self.watcher.begin_evaluation(now);
-            cx.refresh_snapshot();
-            self.update_silences(cx);
-            let (watcher, sinks) = (&mut self.watcher, &mut self.sinks);
-            cx.visit_measurements(&mut |measurement| watcher.record(measurement));
-            watcher.end_evaluation(now, &mut |event, rule| sinks.notify(cx, event, rule));
-            self.maybe_check_settings(cx);
-        }
         self.sinks.post_next(cx);
     }
 
-    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
-        let evaluation = cx.is_observing().then(|| self.watcher.next_evaluation());
-        evaluation
-            .into_iter()
-            .chain(self.sinks.next_deadline())
-            .min()
+    fn sample_schedule(&self, _: &KernelContext) -> Option<SampleSchedule> {
+        Some(SampleSchedule::while_observing(EVALUATION_INTERVAL))
+    }
+
+    fn begin_sample(&mut self, cx: &mut KernelContext, at: Instant) {
+        self.watcher.begin_evaluation(at);
+        cx.refresh_snapshot();
+        self.update_silences(cx);
+    }
+
+    fn on_measurement(&mut self, measurement: &Measurement<'_>) {
+        self.watcher.record(measurement);
+    }
+
+    fn end_sample(&mut self, cx: &mut KernelContext, at: Instant, _late: Duration) {
+        cx.visit_limit_measurements(&mut |measurement| self.watcher.record(measurement));
+        self.watcher
+            .end_evaluation(at, &mut |event, rule| self.sinks.notify(cx, event, rule));
+        self.maybe_check_settings(cx);
+    }
+
+    fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
+        self.sinks.next_deadline()
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {

@@ -1,11 +1,11 @@
 //! Alerts as sentences, for `monitor alerts` and `status`.
 
-use super::watcher::AlertSeries;
 use super::{Monitor, shipped};
-use crate::config::alert_rule::{AlertRule, Severity};
 use crate::subsystem::KernelContext;
 use alloc::format;
 use alloc::string::String;
+use rayos_monitoring::alert::AlertSeries;
+use rayos_monitoring::alert::rule::{AlertRule, Severity};
 
 pub(crate) struct AlertSummary {
     pub text: String,

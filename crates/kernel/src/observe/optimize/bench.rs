@@ -8,7 +8,6 @@
 //! per tick.
 
 use super::OptimizeLevel;
-use crate::observe::history::{HISTORY_SECONDS, HistorySeries as History};
 use alloc::boxed::Box;
 use core::hint::black_box;
 use ed25519_dalek::{Signature, Signer, SigningKey};
@@ -24,6 +23,7 @@ use rayos_base::span::{SpanKind, SpanRecorder, TraceContext};
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_firewall::{Firewall, workload};
+use rayos_monitoring::history::{HISTORY_SECONDS, HistorySeries as History};
 use rayos_policy::limits::POLICY_RULES_MAX;
 use rayos_policy::{Object, ObjectClass, Policy, Verb};
 use rayos_proxy::gateway::registry::MeshRegistry;

@@ -6,7 +6,6 @@ mod all;
 mod problems;
 
 use crate::cluster::kv::Database;
-use crate::config::alert_rule::Severity;
 use crate::observe::monitor::firing_alerts;
 use crate::storage::Storage;
 use crate::subsystem::*;
@@ -16,6 +15,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use problems::Problem;
 use rayos_base::report::{Report, Table};
+use rayos_monitoring::alert::rule::Severity;
 
 pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Observe,

@@ -4,7 +4,6 @@ use super::all::{visit_device_faults, visit_storage_faults, visit_store_faults, 
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::cluster::objects::ObjectStore;
-use crate::config::alert_rule::Severity::{self, Critical, Info, Warning};
 use crate::observe::Observer;
 use crate::observe::monitor::firing_alerts;
 use crate::observe::rejections::LimitName;
@@ -17,6 +16,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use rayos_base::sort::IndirectSort;
 use rayos_base::time::Duration;
+use rayos_monitoring::alert::rule::Severity::{self, Critical, Info, Warning};
 use rayos_objects::node::StorageHealth;
 use rayos_partition::{DiskContents, DiskState};
 use rayos_raft::MemberRole;

@@ -1,14 +1,14 @@
 //! Tests of webhook payloads, ordering, retries and overflow.
 
-use crate::config::alert_rule::{AlertRule, Severity};
 use crate::observe::monitor::ALERT_NOTICES_MAX;
 use crate::observe::monitor::sinks::{AlertNotice, AlertPayload, Webhook};
-use crate::observe::monitor::watcher::{AlertEvent, AlertTransition};
 use rayos_base::fixed::Text;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_clock::{TimeSource, WallClock};
 use rayos_base::wall_time::WallTime;
 use rayos_http::{FetchError, FetchSummary, Url};
+use rayos_monitoring::alert::rule::{AlertRule, Severity};
+use rayos_monitoring::alert::{AlertEvent, AlertTransition};
 use std::string::{String, ToString};
 
 fn at(seconds: u64) -> Instant {

@@ -1,0 +1,4 @@
+//! Failure prediction: the readings of the node, and the commands.
+
+pub(crate) mod commands;
+pub mod signals;

@@ -1,0 +1,38 @@
+//! The subsystem that records the history of the key metrics.
+
+pub(crate) mod commands;
+
+use crate::subsystem::{KernelContext, SampleSchedule, Subsystem, SubsystemEntry};
+use alloc::boxed::Box;
+use rayos_base::measurement::Measurement;
+use rayos_base::metric::Usage;
+use rayos_base::time::{Duration, Instant};
+use rayos_monitoring::history::{LIMITS, MetricHistory, ROW_PERIOD};
+
+pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
+    commands: &[commands::COMMANDS],
+    limits: &[LIMITS],
+    ..SubsystemEntry::with_constructor(|_| Box::<MetricHistory>::default())
+};
+
+impl Subsystem for MetricHistory {
+    fn sample_schedule(&self, _: &KernelContext) -> Option<SampleSchedule> {
+        Some(SampleSchedule::while_observing(ROW_PERIOD))
+    }
+
+    fn on_measurement(&mut self, measurement: &Measurement<'_>) {
+        self.record(measurement);
+    }
+
+    fn end_sample(&mut self, _: &mut KernelContext, at: Instant, _late: Duration) {
+        self.end_row(at);
+    }
+
+    fn is_idle(&self, _: &KernelContext) -> bool {
+        true
+    }
+
+    fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
+        MetricHistory::visit_usages(self, visit);
+    }
+}

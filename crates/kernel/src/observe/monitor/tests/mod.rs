@@ -1,4 +1,0 @@
-//! Monitoring tests with synthetic measurements.
-
-mod watcher;
-mod webhook;
