@@ -13,4 +13,17 @@ pub(crate) mod rejections;
 mod subsystem;
 mod tracing;
 
-pub use subsystem::{ENTRY, Observer};
+pub use subsystem::ENTRY;
+
+use panel::PanelWriter;
+use rayos_drivers::input_queue::InputQueue;
+use rejections::RejectionTracker;
+
+#[derive(Default)]
+pub struct Observer {
+    /// Events from pointing devices and touch screens.
+    pub pointers: InputQueue,
+    /// Which tables were full, and since when.
+    pub rejections: RejectionTracker,
+    panel: PanelWriter,
+}

@@ -2,10 +2,9 @@
 //!
 //! Checks for full tables, updates the display's status panel and collects unclaimed input.
 
+use super::Observer;
 use super::commands::log::LogConfig;
 use super::commands::metrics;
-use super::panel::PanelWriter;
-use super::rejections::RejectionTracker;
 use super::tracing::{TraceConfig, apply_sampling};
 use crate::subsystem::{CommandRoute, KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
@@ -14,7 +13,6 @@ use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::metric::Usage;
 use rayos_base::span;
 use rayos_base::time::Instant;
-use rayos_drivers::input_queue::InputQueue;
 
 const LOG: CommandRoute = CommandRoute {
     path: "/log",
@@ -42,15 +40,6 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         Box::<Observer>::default()
     })
 };
-
-#[derive(Default)]
-pub struct Observer {
-    /// Events from pointing devices and touch screens.
-    pub pointers: InputQueue,
-    /// Which tables were full, and since when.
-    pub rejections: RejectionTracker,
-    panel: PanelWriter,
-}
 
 impl Subsystem for Observer {
     fn receive(&mut self, cx: &mut KernelContext) {

@@ -1,16 +1,13 @@
 //! Who may use the store and S3: users, and the containers on this node.
 
 use super::Security;
-use super::users::commands::edit_user;
-use super::users::{Revocation, Role, SecretHash, User};
-use crate::subsystem::*;
-use alloc::format;
+use super::users::{Revocation, Role, S3Key, User};
+use crate::subsystem::{Controller, KernelContext};
 use alloc::rc::Rc;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::digest::{Hex, sha256};
-use rayos_base::report::Report;
 use rayos_config::{Configuration, Kind, Resource, Schema};
 use rayos_objects::s3::{AccessKey, AccessKeys};
 use rayos_redis::acl::{StoreUser, StoreUsers};
@@ -30,29 +27,6 @@ pub(super) const CONTROLLER: Controller = Controller {
     },
     import: None,
 };
-
-const NAME: Argument = required("NAME", ArgumentKind::Text);
-
-pub(super) const COMMANDS: CommandTable = &[extend_command(
-    "user",
-    actions! {
-        "store-password" [NAME, flag("--revoke")]
-            "generate a user's password for Redis clients, or revoke it", ADMINISTER, mutating(store_password);
-        "store-logins" [] "list the users and containers that can log in to the store here", AUDIT, read_only(logins);
-    },
-)];
-
-/// An access key. A signature can only be checked with the secret itself, so a hash is not enough.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct S3Key {
-    pub secret: String,
-    /// A key without a user may do everything.
-    pub user: Option<String>,
-}
-
-impl Resource for S3Key {
-    const KIND: Kind = Kind::named("s3-key").secret();
-}
 
 /// Records that the cluster has imported the keys that older kernels kept in the catalog.
 #[derive(Serialize, Deserialize)]
@@ -186,31 +160,6 @@ fn account_of(prefixes: &[String], user_prefixes: &[String]) -> String {
 /// Generates a password or a secret key. It has 40 characters, like those of AWS.
 pub(crate) fn generate_secret(cx: &mut KernelContext) -> String {
     Hex(&cx.random_bytes::<20>()).to_string()
-}
-
-fn logins(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let mut table = report.table("logins", columns![user access key_prefixes]);
-    for user in cx.get::<Security>().accounts.store.values() {
-        let access = if user.can_write { "write" } else { "read" };
-        let prefixes = user
-            .prefixes
-            .as_ref()
-            .map_or("all".into(), |it| it.join(","));
-        table.row(cells! { user.name.as_str(), access, prefixes.as_str() });
-    }
-    Ok(())
-}
-
-fn store_password(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let password = call.text(1).is_none().then(|| generate_secret(cx));
-    edit_user(call, cx, move |user| {
-        user.store_password = password.as_ref().map(|it| SecretHash::of(it.as_bytes()));
-        Ok(password
-            .as_ref()
-            .map_or("revoked the store password".into(), |it| {
-                format!("password = {it}")
-            }))
-    })
 }
 
 #[cfg(test)]

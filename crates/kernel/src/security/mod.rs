@@ -2,18 +2,20 @@
 
 pub mod accounts;
 mod audit_share;
-mod commands;
+pub(crate) mod commands;
 mod device_audit;
 mod facts;
 pub(crate) mod gate;
 pub(crate) mod limits;
 pub mod measured;
+mod parse;
 mod resources;
 mod subsystem;
 pub mod users;
 mod workloads;
 
 use crate::handlers::DeviceHandlers;
+use crate::subsystem::KernelContext;
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use device_audit::DeviceCursor;
@@ -21,17 +23,18 @@ use gate::GateCounts;
 use measured::MeasuredBoot;
 use measured::boot::MeasurementNumber;
 use measured::record::PolicyRecord;
+use measured::request::{TpmExchange, TpmRequest};
 use rayos_audit::compliance::{ComplianceMonitor, SecretFacts};
 use rayos_audit::{Anchor, AuditTrail};
 use rayos_base::boot_inputs::{BootInputs, SizedDigest};
 use rayos_base::digest::Digest;
-use rayos_base::oneshot::Receiver;
+use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::pause::PauseCursor;
 use rayos_base::sorted::SortedSet;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_policy::Policy;
-pub use subsystem::{ENTRY, request_tpm};
+pub use subsystem::ENTRY;
 
 /// The security state of a machine.
 pub struct Security {
@@ -119,6 +122,21 @@ impl Security {
             stored: 0,
         }
     }
+}
+
+/// Starts a TPM request, with the owner secret from the settings.
+pub fn request_tpm(
+    cx: &mut KernelContext,
+    request: TpmRequest,
+    reply: Sender<TpmExchange>,
+) -> Result<(), &'static str> {
+    cx.with(|security: &mut Security, cx| {
+        let current = security.policy_record();
+        let owner = cx.boot_view().config.tpm_owner.as_ref();
+        security
+            .measured
+            .start_request(reply, request, &current, owner)
+    })
 }
 
 /// Derives a separate seed for each purpose, so that one does not reveal another.

@@ -3,7 +3,7 @@
 //! Invariant: no change is accepted after which no console, and not the API either, would have an administrator.
 
 use super::Security;
-use super::commands::cap::{parse_capabilities, parse_subject};
+use super::parse::{parse_capabilities, parse_subject};
 use super::users::{self, ConsoleSettings, User, UserTable};
 use crate::subsystem::{Controller, Failure, KernelContext};
 use alloc::rc::Rc;

@@ -2,7 +2,6 @@
 
 use super::gate::GateRequest;
 use super::measured::boot::RootOfTrust;
-use super::measured::request::{TpmExchange, TpmRequest};
 use super::{Security, SecuritySetup};
 use crate::handlers::DeviceHandlers;
 use crate::subsystem::{
@@ -22,7 +21,6 @@ use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
 use rayos_base::measurement::{MeasurementVisitor, Value, emit, emit_counters};
 use rayos_base::metric::Usage;
-use rayos_base::oneshot::Sender;
 use rayos_base::share::share_is_busy;
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
@@ -52,21 +50,6 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ],
     ..SubsystemEntry::with_constructor(new)
 };
-
-/// Starts a TPM request, with the owner secret from the settings.
-pub fn request_tpm(
-    cx: &mut KernelContext,
-    request: TpmRequest,
-    reply: Sender<TpmExchange>,
-) -> Result<(), &'static str> {
-    cx.with(|security: &mut Security, cx| {
-        let current = security.policy_record();
-        let owner = cx.boot_view().config.tpm_owner.as_ref();
-        security
-            .measured
-            .start_request(reply, request, &current, owner)
-    })
-}
 
 fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
     let setup = setup(cx);

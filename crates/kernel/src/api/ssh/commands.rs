@@ -2,7 +2,7 @@
 
 use super::{PORT, Ssh, State, cluster_seed, tag};
 use crate::security::Security;
-use crate::security::users::commands::{COMMENT, KEY, add_key, remove_key};
+use crate::security::commands::user::{COMMENT, KEY, add_key, remove_key};
 use crate::security::users::{Role, SshKey, User};
 use crate::subsystem::*;
 use alloc::string::ToString;

@@ -4,7 +4,8 @@
 
 use super::commands::catalog_of;
 use crate::cluster::kv::{self, TableUpdate};
-use crate::security::accounts::{S3Key, S3KeysImported};
+use crate::security::accounts::S3KeysImported;
+use crate::security::users::S3Key;
 use crate::subsystem::{CONFIGURE_TIMEOUT, ConfigChange, Failure, KernelContext};
 use alloc::string::String;
 use rayos_base::log::Level;

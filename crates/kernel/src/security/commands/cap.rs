@@ -1,6 +1,7 @@
 //! `cap`: shows, grants, delegates and revokes capabilities.
 
 use crate::security::Security;
+use crate::security::parse::{ParseResult, invalid, parse_capabilities, parse_subject};
 use crate::security::resources::{StandingCapabilities, is_leased};
 use crate::subsystem::*;
 use alloc::format;
@@ -278,15 +279,6 @@ fn audit(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
     Ok(())
 }
 
-type ParseResult<T> = Result<T, Failure>;
-
-fn invalid(what: &'static str, word: &str, usage: &'static str) -> Failure {
-    Failure::malformed(format_args!(
-        "invalid {what} \"{}\"; {usage}",
-        excerpt(word)
-    ))
-}
-
 /// Parses `SUBJECT CAPABILITIES TTL [CONSTRAINT...]`.
 pub(crate) fn parse_grant(arguments: &[&str]) -> ParseResult<GrantRequest> {
     let word = |index: usize| arguments.get(index).copied().unwrap_or_default();
@@ -296,37 +288,6 @@ pub(crate) fn parse_grant(arguments: &[&str]) -> ParseResult<GrantRequest> {
         time_to_live: parse_ttl(word(2))?,
         constraints: parse_constraints(arguments.get(3..).unwrap_or_default())?,
     })
-}
-
-pub(crate) fn parse_subject(word: &str) -> ParseResult<Subject> {
-    Subject::parse(word).ok_or_else(|| {
-        invalid(
-            "subject",
-            word,
-            "use kernel, tenant-NUMBER, user-NAME, serial, screen, display, console, ssh, api or visitor",
-        )
-    })
-}
-
-/// Parses `all`, `none`, or capability names separated by commas or bars.
-pub(crate) fn parse_capabilities(word: &str) -> ParseResult<CapabilitySet> {
-    match word {
-        "all" => return Ok(CapabilitySet::ALL),
-        "none" => return Ok(CapabilitySet::NONE),
-        _ => {}
-    }
-    let mut set = CapabilitySet::NONE;
-    for name in word.split([',', '|']) {
-        let capability = Capability::parse(name).ok_or_else(|| {
-            invalid(
-                "capability",
-                name,
-                "use NET, DISK_R, DISK_W, GPU, INPUT, CONSOLE_R, CONSOLE_W, AUDIT or ADMIN",
-            )
-        })?;
-        set = set.with(capability);
-    }
-    Ok(set)
 }
 
 fn parse_ttl(word: &str) -> ParseResult<Duration> {

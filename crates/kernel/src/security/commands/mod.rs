@@ -1,5 +1,6 @@
 //! The shell commands of the security subsystem.
 
+mod accounts;
 pub(crate) mod audit;
 pub(crate) mod cap;
 pub(crate) mod change;
@@ -8,6 +9,7 @@ pub(crate) mod compliance;
 pub(crate) mod policy;
 pub(crate) mod tamper;
 pub(crate) mod tpm;
+pub(crate) mod user;
 
 use crate::subsystem::CommandTable;
 
@@ -16,8 +18,8 @@ pub(super) const COMMANDS: &[CommandTable] = &[
     check::COMMANDS,
     change::COMMANDS,
     cap::COMMANDS,
-    super::users::commands::COMMANDS,
-    super::accounts::COMMANDS,
+    user::COMMANDS,
+    accounts::COMMANDS,
     tpm::COMMANDS,
     audit::COMMANDS,
     compliance::COMMANDS,

@@ -1,6 +1,5 @@
 //! Named users: their roles, credentials and limits.
 
-pub(crate) mod commands;
 pub(super) mod legacy;
 mod revocation;
 mod roles;
@@ -12,3 +11,4 @@ pub use revocation::{describe_revived, exclude_revoked};
 pub use roles::{is_public_key, is_url};
 pub use table::{Authenticator, UserTable};
 pub use user::{ConsoleSettings, Role, SecretHash, SshKey, User};
+pub(crate) use user::{NEVER, S3Key};

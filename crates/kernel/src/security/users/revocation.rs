@@ -6,8 +6,7 @@
 //!
 //! Limits: the latest `REVOCATIONS_MAX` credentials.
 
-use super::{SshKey, User};
-use crate::security::accounts::S3Key;
+use super::{S3Key, SshKey, User};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;

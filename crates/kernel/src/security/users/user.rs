@@ -34,7 +34,7 @@ impl SecretHash {
     }
 
     /// The digits by which commands name a token.
-    pub(super) fn id(&self) -> String {
+    pub(crate) fn id(&self) -> String {
         Hex(&self.0[..4]).to_string()
     }
 }
@@ -94,7 +94,7 @@ impl User {
         !(self.key_prefixes.is_empty() && self.buckets.is_empty() && self.services.is_empty())
     }
 
-    pub(super) const fn limits(&self) -> [&Vec<String>; 3] {
+    pub(crate) const fn limits(&self) -> [&Vec<String>; 3] {
         [&self.key_prefixes, &self.buckets, &self.services]
     }
 
@@ -147,7 +147,7 @@ impl SshKey {
         })
     }
 
-    pub(super) fn matches(&self, line: &str) -> bool {
+    pub(crate) fn matches(&self, line: &str) -> bool {
         Self::parse(line).is_ok_and(|it| it.fingerprint == self.fingerprint)
     }
 }
@@ -159,7 +159,7 @@ impl fmt::Display for SshKey {
     }
 }
 
-pub(super) const NEVER: &str = "never";
+pub(crate) const NEVER: &str = "never";
 
 /// Parses the time at which a token expires.
 pub(super) fn parse_expiry(text: &str) -> Result<Option<WallTime>, &'static str> {
@@ -168,4 +168,16 @@ pub(super) fn parse_expiry(text: &str) -> Result<Option<WallTime>, &'static str>
         _ if text == NEVER => Ok(None),
         _ => Err("invalid expiry; use never, or a time such as 2030-01-31T12:00:00Z"),
     }
+}
+
+/// An access key. A signature can only be checked with the secret itself, so a hash is not enough.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct S3Key {
+    pub secret: String,
+    /// A key without a user may do everything.
+    pub user: Option<String>,
+}
+
+impl Resource for S3Key {
+    const KIND: Kind = Kind::named("s3-key").secret();
 }

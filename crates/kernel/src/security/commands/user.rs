@@ -1,10 +1,10 @@
 //! `user`: manages users, their SSH keys and their tokens.
 
-use super::user::NEVER;
-use super::{ConsoleSettings, Role, SecretHash, SshKey, User, record_revocations};
 use crate::security::Security;
-use crate::security::accounts::S3Key;
 use crate::security::resources::StandingCapabilities;
+use crate::security::users::{
+    ConsoleSettings, NEVER, Role, S3Key, SecretHash, SshKey, User, record_revocations,
+};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
