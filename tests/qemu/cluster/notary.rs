@@ -5,7 +5,7 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use rayos_kernel::cluster::notary::NotaryDocument;
+use rayos_pbft::NotaryDocument;
 use rayos_pbft::{ByzantineFault, QuorumSizes};
 use rayos_tests::report::Report;
 use rayos_tests::{poll, xtask_binary};

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::Subcommand;
-use rayos_kernel::cluster::notary::NotaryDocument;
+use rayos_pbft::NotaryDocument;
 
 use xtask::outcome::{Outcome, UserError};
 use xtask_attest::bank::{hex, parse_hex};

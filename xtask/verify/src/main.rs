@@ -1,4 +1,4 @@
-//! The `cargo xtask` subcommands that depend on the kernel's code.
+//! The `cargo xtask` subcommands that depend on the kernel's engines.
 
 mod audit;
 mod bft;

@@ -107,7 +107,7 @@ fn pbft(input: &[u8]) -> Option<()> {
     accepted(rayos_pbft::BftEnvelope::parse(input))
         .or(accepted(rayos_pbft::BftMessage::parse(input)))
         .or(accepted(rayos_pbft::BftRecord::parse(input)))
-        .or(accepted(notary::NotaryDocument::parse(input)))
+        .or(accepted(rayos_pbft::NotaryDocument::parse(input)))
 }
 
 fn diststore_peer(input: &[u8]) -> Option<()> {

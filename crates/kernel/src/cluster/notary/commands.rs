@@ -1,7 +1,6 @@
 //! The `bft` and `audit notary` commands.
 
 use super::Notary;
-use super::document::NotaryDocument;
 use crate::security::Security;
 use crate::security::measured::boot::RootOfTrust;
 use crate::storage::Storage;
@@ -13,7 +12,7 @@ use rayos_base::digest::{Hex, sha256};
 use rayos_base::fixed::Text;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::{Duration, Instant};
-use rayos_pbft::{Bft, BftError, ByzantineConfig, ByzantineFault};
+use rayos_pbft::{Bft, BftError, ByzantineConfig, ByzantineFault, NotaryDocument};
 
 pub(super) const NODE: ArgumentKind = ArgumentKind::Number { min: 1, max: 254 };
 const COUNT: ArgumentKind = ArgumentKind::Number { min: 1, max: 256 };

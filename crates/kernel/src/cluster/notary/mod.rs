@@ -8,13 +8,10 @@
 mod audit_heads;
 pub mod bootstrap;
 mod commands;
-mod document;
-mod keys;
 mod membership;
 mod sealing;
 mod subsystem;
 
-pub use document::NotaryDocument;
 pub use subsystem::ENTRY;
 
 use crate::cluster::Cluster;
@@ -26,7 +23,6 @@ use alloc::vec::Vec;
 use audit_heads::AuditHeads;
 use bootstrap::{KeyAnnouncement, LedgerBootstrap};
 use ed25519_dalek::SigningKey;
-use keys::Ed25519Keyring;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::failure::Failure;
@@ -35,8 +31,8 @@ use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::pause::PauseCursor;
 use rayos_base::time::{Duration, Instant};
 use rayos_pbft::{
-    BftConfig, BftNode, BftRecovery, BftStartup, EntryCertificate, Keyring, LedgerMember,
-    LedgerMembers, PublicKey, Sequence, Signer, VerifiedMessages,
+    BftConfig, BftNode, BftRecovery, BftStartup, Ed25519Keyring, EntryCertificate, Keyring,
+    LedgerMember, LedgerMembers, NotaryDocument, PublicKey, Sequence, Signer, VerifiedMessages,
 };
 use rayos_peer::ClusterChannel;
 use rayos_wal::{Log, Lsn};

@@ -1,15 +1,15 @@
 //! A self-contained certificate that includes the members' keys.
 
 use super::keys::Ed25519Keyring;
+use crate::{
+    CertificateError, EntryCertificate, EpochChain, Keyring, LedgerCheckpoint, LedgerMembers,
+};
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::digest::{Hex, parse_hex};
 use rayos_base::report::Report;
-use rayos_pbft::{
-    CertificateError, EntryCertificate, EpochChain, Keyring, LedgerCheckpoint, LedgerMembers,
-};
 
 const VERSION: u8 = 1;
 /// Bytes per line of hexadecimal output.
@@ -122,12 +122,10 @@ fn read(digits: &str) -> Result<NotaryDocument, DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{BftConfig, BftNode, BftRecovery, BftStartup, LedgerMember, LedgerMemberChange};
     use alloc::rc::Rc;
     use ed25519_dalek::SigningKey;
     use rayos_base::time::Instant;
-    use rayos_pbft::{
-        BftConfig, BftNode, BftRecovery, BftStartup, LedgerMember, LedgerMemberChange,
-    };
     use rayos_wal::LogModel;
 
     /// Builds the document for an entry of a ledger whose founder has admitted another node.

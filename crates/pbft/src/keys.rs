@@ -1,17 +1,17 @@
 //! Ed25519 signatures and pairwise MACs.
 
+use crate::{
+    Keyring, LedgerEpoch, MacTag, MemberKeys, Signature, Signer, Statement, StatementVerifier,
+};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use ed25519_dalek::{Signer as _, SigningKey, VerifyingKey};
 use hmac::{Hmac, KeyInit, Mac};
 use rayos_base::digest::{Digest, sha256};
-use rayos_pbft::{
-    Keyring, LedgerEpoch, MacTag, MemberKeys, Signature, Signer, Statement, StatementVerifier,
-};
 use sha2::Sha256;
 
 /// A keyring that holds this node's secret key. Without a key, it can only verify signatures.
-pub(super) struct Ed25519Keyring(pub Option<SigningKey>);
+pub struct Ed25519Keyring(pub Option<SigningKey>);
 
 struct Keys {
     own: Option<SigningKey>,
@@ -76,7 +76,7 @@ impl MemberKeys for Keys {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rayos_pbft::{EpochChain, LedgerMember, LedgerMembers};
+    use crate::{EpochChain, LedgerMember, LedgerMembers};
 
     #[test]
     fn only_its_two_members_can_make_a_tag() {
