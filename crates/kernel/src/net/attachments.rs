@@ -10,7 +10,7 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_ip::floating::FloatingRoutes;
 use rayos_ip::nics::Nics;
-use rayos_ip::vm_nics::VmFrame;
+use rayos_socket::packet_buffer::VmFrame;
 
 impl Network {
     /// Adds an interface for a tenant, unless it has one on this port. Returns its index.

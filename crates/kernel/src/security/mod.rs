@@ -1,35 +1,40 @@
 //! The gate, users, the policy, the audit trail and the measured boot.
 
 pub mod accounts;
-pub mod audit;
 mod audit_share;
-mod commands;
+pub(crate) mod commands;
+mod device_audit;
 mod facts;
 pub(crate) mod gate;
 pub(crate) mod limits;
 pub mod measured;
+mod parse;
 mod resources;
 mod subsystem;
 pub mod users;
 mod workloads;
 
+use crate::handlers::DeviceHandlers;
+use crate::subsystem::KernelContext;
 use alloc::boxed::Box;
 use alloc::rc::Rc;
-use audit::compliance::{ComplianceMonitor, SecretFacts};
-use audit::{Anchor, AuditTrail};
+use device_audit::DeviceCursor;
 use gate::GateCounts;
 use measured::MeasuredBoot;
 use measured::boot::MeasurementNumber;
 use measured::record::PolicyRecord;
+use measured::request::{TpmExchange, TpmRequest};
+use rayos_audit::compliance::{ComplianceMonitor, SecretFacts};
+use rayos_audit::{Anchor, AuditTrail};
 use rayos_base::boot_inputs::{BootInputs, SizedDigest};
 use rayos_base::digest::Digest;
-use rayos_base::oneshot::Receiver;
+use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::pause::PauseCursor;
 use rayos_base::sorted::SortedSet;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_policy::Policy;
-pub use subsystem::{ENTRY, request_tpm};
+pub use subsystem::ENTRY;
 
 /// The security state of a machine.
 pub struct Security {
@@ -37,6 +42,7 @@ pub struct Security {
     pub(crate) accounts: accounts::DataAccounts,
     pub users: Rc<users::UserTable>,
     pub audit: Box<AuditTrail>,
+    pub(crate) device_audit: Box<DeviceCursor>,
     /// A test that needs more commands than a user's share allows sets this to zero.
     pub audit_share_window: Duration,
     pub compliance: ComplianceMonitor,
@@ -83,6 +89,7 @@ impl Security {
             accounts: accounts::DataAccounts::default(),
             users: Rc::default(),
             audit,
+            device_audit: Box::default(),
             audit_share_window: audit_share::AUDIT_SHARE_WINDOW,
             compliance: ComplianceMonitor::new(),
             measured: MeasuredBoot::new(setup.inputs, setup.path, seed, setup.heap_bytes),
@@ -99,6 +106,11 @@ impl Security {
         })
     }
 
+    /// Returns the number of denied operations in the audit trail, including repeats that have no entry yet.
+    pub fn operations_denied(&self, handlers: &DeviceHandlers) -> u64 {
+        self.audit.operations_denied() + self.device_audit.uncopied_denials(handlers)
+    }
+
     /// The active policy and the audit head, in the form stored in the TPM.
     pub fn policy_record(&self) -> PolicyRecord {
         let head = self.audit.head();
@@ -110,6 +122,21 @@ impl Security {
             stored: 0,
         }
     }
+}
+
+/// Starts a TPM request, with the owner secret from the settings.
+pub fn request_tpm(
+    cx: &mut KernelContext,
+    request: TpmRequest,
+    reply: Sender<TpmExchange>,
+) -> Result<(), &'static str> {
+    cx.with(|security: &mut Security, cx| {
+        let current = security.policy_record();
+        let owner = cx.boot_view().config.tpm_owner.as_ref();
+        security
+            .measured
+            .start_request(reply, request, &current, owner)
+    })
 }
 
 /// Derives a separate seed for each purpose, so that one does not reveal another.

@@ -1,11 +1,9 @@
 //! Applies and undoes threat responses, with limits that prevent abuse.
 
-use super::signs::{Sign, ThreatResponse};
 use super::{THREAT_ACTIONS_MAX, ThreatMonitor};
 use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::security::Security;
-use crate::security::audit::{Kind, Level, TrailEvent, Verb};
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::Containers;
 use crate::workloads::vm::Guests;
@@ -13,6 +11,8 @@ use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::fmt;
 use core::net::IpAddr;
+use rayos_anomaly::threat::{Sign, ThreatResponse};
+use rayos_audit::{Kind, Level, TrailEvent, Verb};
 use rayos_base::evidence::{Suspect, ThreatMode};
 use rayos_base::machine::PowerAction;
 use rayos_base::subject::Subject;

@@ -14,8 +14,6 @@ use core::cmp::Reverse;
 use rayos_base::network_port::Offload;
 use rayos_base::tenant::Tenant;
 use rayos_firewall::{PacketTuple, Rule, Verdict};
-use rayos_ip::frame_port::remote_port;
-use rayos_ip::vm_nics::VmFrame;
 use rayos_platform::memory::guest::GuestMemory;
 use rayos_socket::packet::Direction;
 use rayos_socket::packet::protocol::{TCP, UDP};

@@ -5,7 +5,6 @@
 use alloc::vec::Vec;
 use core::net::Ipv4Addr;
 use rayos_base::network_port::Offload;
-use rayos_ip::header::IpHeader;
 use rayos_socket::checksum::{InternetChecksum, checksum};
 use rayos_socket::ip::IpHeader;
 use rayos_socket::packet::protocol::{TCP, UDP};

@@ -7,7 +7,6 @@ use super::*;
 use rayos_base::network_port::Offload;
 use rayos_base::prng::Prng;
 use rayos_firewall::parser::parse_rule;
-use rayos_ip::vm_nics::VmFrame;
 use rayos_socket::packet::Direction;
 use rayos_socket::packet_buffer::VmFrame;
 use smoltcp::wire::{Ipv4Packet, TcpPacket};

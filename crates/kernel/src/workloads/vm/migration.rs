@@ -38,7 +38,6 @@ use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
-use rayos_ip::vm_nics::VmFrame;
 use rayos_peer::bulk::{BulkService, BulkStreamId, BulkStreams};
 use rayos_platform::memory::guest::{PAGE_BYTES, PageBatch};
 use rayos_socket::packet_buffer::VmFrame;
