@@ -336,7 +336,7 @@ impl CgiExchange {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{HostCall, HostLookup, WasiArguments, WasiConfig, WasiStop, poll};
+    use crate::{GuestMemory, HostLookup, WasiArguments, WasiConfig, WasiStop, poll};
 
     fn context_at(nanos: u64) -> WasiContext {
         WasiContext::new(WasiConfig {
@@ -359,7 +359,7 @@ mod tests {
                 .find(|it| (it.0, it.1.name) == ("wasi_unstable", name))
                 .unwrap();
             let arguments = WasiArguments::new(arguments.iter().copied());
-            (import.function)(&mut wasi, &mut HostCall::new(memory, &arguments))
+            (import.function)(&mut wasi, memory, &arguments)
         };
         let mut memory = [b'f'; 56];
         call(&mut memory, "path_open", &[3, 0, 0, 1, 1, !0, 0, 0, 8]).unwrap();
@@ -398,9 +398,8 @@ mod tests {
     fn clock_and_sleep_continue_on_a_node_that_booted_later() {
         let mut memory = [0; 128];
         memory[24] = 100;
-        let call = WasiArguments::new([0, 64, 1, 96].into_iter());
         let mut wait = |wasi: &mut WasiContext| {
-            poll::poll_oneoff::<1>(wasi, &mut HostCall::new(&mut memory, &call))
+            poll::poll_oneoff::<1>(wasi, &mut GuestMemory::new(&mut memory), 0, 64, 1, 96)
         };
         let until = |nanos| Err(WasiStop::Blocked(Some(Instant::from_nanos(nanos))));
         let (mut source, mut destination) = (context_at(9_000), context_at(5));

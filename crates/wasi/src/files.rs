@@ -4,7 +4,7 @@ use crate::context::{WasiContext, WasiResult, WasiStop};
 use crate::descriptor::{DescriptorTarget, FdFlags};
 use crate::errno::Errno;
 use crate::filesystem::FileType;
-use crate::guest::{HostCall, copy_prefix};
+use crate::guest::{GuestMemory, GuestSlice, copy_prefix};
 use crate::tree::InodeId;
 use core::mem::take;
 
@@ -29,24 +29,33 @@ const SET_ACCESSED_NOW: u32 = 2;
 const SET_MODIFIED: u32 = 4;
 const SET_MODIFIED_NOW: u32 = 8;
 
-pub(crate) fn fd_close(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let closed = wasi.descriptors.remove(call.int(0))?;
+pub(crate) fn fd_close(wasi: &mut WasiContext, _: &mut GuestMemory, fd: u32) -> WasiResult {
+    let closed = wasi.descriptors.remove(fd)?;
     wasi.on_closed(closed);
     Ok(())
 }
 
-pub(crate) fn fd_renumber(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let (from, to) = (call.int(0), call.int(1));
-    wasi.descriptors.get(from)?;
-    if from != to {
-        let closed = wasi.descriptors.renumber(from, to)?;
+pub(crate) fn fd_renumber(
+    wasi: &mut WasiContext,
+    _: &mut GuestMemory,
+    fd: u32,
+    to: u32,
+) -> WasiResult {
+    wasi.descriptors.get(fd)?;
+    if fd != to {
+        let closed = wasi.descriptors.renumber(fd, to)?;
         wasi.on_closed(closed);
     }
     Ok(())
 }
 
-pub(crate) fn fd_fdstat_get(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let descriptor = wasi.descriptors.get(call.int(0))?;
+pub(crate) fn fd_fdstat_get(
+    wasi: &mut WasiContext,
+    memory: &mut GuestMemory,
+    fd: u32,
+    fdstat_out: u32,
+) -> WasiResult {
+    let descriptor = wasi.descriptors.get(fd)?;
     let (kind, mut rights) = match descriptor.target {
         DescriptorTarget::Input | DescriptorTarget::Output | DescriptorTarget::Response => {
             (CHARACTER_DEVICE, 0)
@@ -68,26 +77,38 @@ pub(crate) fn fd_fdstat_get(wasi: &mut WasiContext, call: &mut HostCall) -> Wasi
     bytes[2..4].copy_from_slice(&descriptor.flags.bits().to_le_bytes());
     bytes[8..16].copy_from_slice(&rights.to_le_bytes());
     bytes[16..].copy_from_slice(&inherited.to_le_bytes());
-    Ok(call.write_bytes(call.int(1), &bytes)?)
+    Ok(memory.write_bytes(fdstat_out, &bytes)?)
 }
 
-pub(crate) fn fd_fdstat_set_flags(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let flags = u16::try_from(call.int(1)).map_err(|_| Errno::Invalid)?;
+pub(crate) fn fd_fdstat_set_flags(
+    wasi: &mut WasiContext,
+    _: &mut GuestMemory,
+    fd: u32,
+    flags: u32,
+) -> WasiResult {
+    let flags = u16::try_from(flags).map_err(|_| Errno::Invalid)?;
     let flags = FdFlags::from_bits(flags).ok_or(Errno::Invalid)?;
-    wasi.descriptors.get_mut(call.int(0))?.flags = flags;
+    wasi.descriptors.get_mut(fd)?.flags = flags;
     Ok(())
 }
 
-pub(crate) fn fd_advise(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    wasi.file(call.int(0))?;
-    match call.int(3) {
+pub(crate) fn fd_advise(
+    wasi: &mut WasiContext,
+    _: &mut GuestMemory,
+    fd: u32,
+    _offset: u64,
+    _len: u64,
+    advice: u32,
+) -> WasiResult {
+    wasi.file(fd)?;
+    match advice {
         0..=5 => Ok(()),
         _ => Err(Errno::Invalid.into()),
     }
 }
 
-pub(crate) fn fd_sync(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let descriptor = wasi.descriptors.get(call.int(0))?;
+pub(crate) fn fd_sync(wasi: &mut WasiContext, _: &mut GuestMemory, fd: u32) -> WasiResult {
+    let descriptor = wasi.descriptors.get(fd)?;
     sync(wasi, descriptor.target.node().ok_or(Errno::Invalid)?)
 }
 
@@ -98,11 +119,17 @@ fn sync(wasi: &mut WasiContext, node: InodeId) -> WasiResult {
     result
 }
 
-pub(crate) fn fd_allocate(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let node = wasi.writable_file(call.int(0))?;
-    let end = call.long(1).checked_add(call.long(2));
+pub(crate) fn fd_allocate(
+    wasi: &mut WasiContext,
+    _: &mut GuestMemory,
+    fd: u32,
+    offset: u64,
+    len: u64,
+) -> WasiResult {
+    let node = wasi.writable_file(fd)?;
+    let end = offset.checked_add(len);
     let end = end.ok_or(Errno::FileTooBig)?;
-    if call.long(2) == 0 {
+    if len == 0 {
         return Err(Errno::Invalid.into());
     }
     // A copy-on-write pool cannot promise that a later write will fit.
@@ -115,24 +142,31 @@ pub(crate) fn fd_allocate(wasi: &mut WasiContext, call: &mut HostCall) -> WasiRe
     Ok(())
 }
 
-pub(crate) fn fd_filestat_set_size(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let node = wasi.writable_file(call.int(0))?;
-    wasi.set_size(node, call.long(1))
+pub(crate) fn fd_filestat_set_size(
+    wasi: &mut WasiContext,
+    _: &mut GuestMemory,
+    fd: u32,
+    size: u64,
+) -> WasiResult {
+    let node = wasi.writable_file(fd)?;
+    wasi.set_size(node, size)
 }
 
 pub(crate) fn fd_filestat_get<const SNAPSHOT: u8>(
     wasi: &mut WasiContext,
-    call: &mut HostCall,
+    memory: &mut GuestMemory,
+    fd: u32,
+    filestat_out: u32,
 ) -> WasiResult {
     let of_kind = |kind| [0, 0, u64::from(kind), 0, 0, 0, 0, 0];
-    let fields = match wasi.descriptors.get(call.int(0))?.target {
+    let fields = match wasi.descriptors.get(fd)?.target {
         DescriptorTarget::File { node, .. } | DescriptorTarget::Directory { node, .. } => {
             filestat(wasi, node)?
         }
         DescriptorTarget::Listener(_) | DescriptorTarget::Connection(_) => of_kind(SOCKET),
         _ => of_kind(CHARACTER_DEVICE),
     };
-    write_filestat::<SNAPSHOT>(fields, call, call.int(1))
+    write_filestat::<SNAPSHOT>(fields, memory, filestat_out)
 }
 
 pub(crate) fn filestat(wasi: &WasiContext, id: InodeId) -> WasiResult<[u64; 8]> {
@@ -151,7 +185,7 @@ pub(crate) fn filestat(wasi: &WasiContext, id: InodeId) -> WasiResult<[u64; 8]> 
 
 pub(crate) fn write_filestat<const SNAPSHOT: u8>(
     mut fields: [u64; 8],
-    call: &mut HostCall,
+    memory: &mut GuestMemory,
     at: u32,
 ) -> WasiResult {
     let mut count = fields.len();
@@ -161,7 +195,7 @@ pub(crate) fn write_filestat<const SNAPSHOT: u8>(
         fields.copy_within(4.., 3);
         count -= 1;
     }
-    Ok(call.write_bytes(at, fields.map(u64::to_le_bytes)[..count].as_flattened())?)
+    Ok(memory.write_bytes(at, fields.map(u64::to_le_bytes)[..count].as_flattened())?)
 }
 
 const fn kind(file_type: FileType) -> u8 {
@@ -172,9 +206,16 @@ const fn kind(file_type: FileType) -> u8 {
     }
 }
 
-pub(crate) fn fd_filestat_set_times(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let node = wasi.inode(call.int(0))?;
-    set_times(wasi, node, call.long(1), call.long(2), call.int(3))
+pub(crate) fn fd_filestat_set_times(
+    wasi: &mut WasiContext,
+    _: &mut GuestMemory,
+    fd: u32,
+    atim: u64,
+    mtim: u64,
+    fst_flags: u32,
+) -> WasiResult {
+    let node = wasi.inode(fd)?;
+    set_times(wasi, node, atim, mtim, fst_flags)
 }
 
 pub(crate) fn set_times(
@@ -198,23 +239,39 @@ pub(crate) fn set_times(
     wasi.set_times(node, accessed, modified)
 }
 
-pub(crate) fn fd_pread(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let count = read_file(wasi, call, call.long(3))?;
-    Ok(call.write_u32(call.int(4), count)?)
+pub(crate) fn fd_pread(
+    wasi: &mut WasiContext,
+    memory: &mut GuestMemory,
+    fd: u32,
+    iovs: GuestSlice,
+    offset: u64,
+    nread_out: u32,
+) -> WasiResult {
+    let count = read_file(wasi, memory, fd, iovs, offset)?;
+    Ok(memory.write_u32(nread_out, count)?)
 }
 
-pub(crate) fn fd_pwrite(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let count = write_file(wasi, call, Some(call.long(3)))?;
-    Ok(call.write_u32(call.int(4), count)?)
+pub(crate) fn fd_pwrite(
+    wasi: &mut WasiContext,
+    memory: &mut GuestMemory,
+    fd: u32,
+    iovs: GuestSlice,
+    offset: u64,
+    nwritten_out: u32,
+) -> WasiResult {
+    let count = write_file(wasi, memory, fd, iovs, Some(offset))?;
+    Ok(memory.write_u32(nwritten_out, count)?)
 }
 
 pub(crate) fn read_file(
     wasi: &mut WasiContext,
-    call: &mut HostCall,
+    memory: &mut GuestMemory,
+    fd: u32,
+    iovs: GuestSlice,
     offset: u64,
 ) -> WasiResult<u32> {
-    let node = wasi.readable_file(call.int(0))?;
-    transfer(wasi, call, node, |wasi, done, into| {
+    let node = wasi.readable_file(fd)?;
+    transfer(wasi, memory, iovs, node, |wasi, done, into| {
         wasi.read_at(node, offset + done, into)
     })?;
     Ok(take(&mut wasi.transferred) as u32)
@@ -223,16 +280,18 @@ pub(crate) fn read_file(
 /// Writes at `offset`, or appends if that is `None`.
 pub(crate) fn write_file(
     wasi: &mut WasiContext,
-    call: &mut HostCall,
+    memory: &mut GuestMemory,
+    fd: u32,
+    iovs: GuestSlice,
     offset: Option<u64>,
 ) -> WasiResult<u32> {
-    let node = wasi.writable_file(call.int(0))?;
+    let node = wasi.writable_file(fd)?;
     if wasi.sync_version.is_none() {
-        transfer(wasi, call, node, |wasi, done, bytes| {
+        transfer(wasi, memory, iovs, node, |wasi, done, bytes| {
             wasi.write_at(node, offset.map(|it| it + done), bytes)
         })?;
     }
-    if wasi.descriptors.get(call.int(0))?.is_synced() {
+    if wasi.descriptors.get(fd)?.is_synced() {
         sync(wasi, node)?;
     }
     Ok(take(&mut wasi.transferred) as u32)
@@ -242,12 +301,13 @@ pub(crate) fn write_file(
 /// the disk. The count is in `wasi.transferred`.
 fn transfer(
     wasi: &mut WasiContext,
-    call: &mut HostCall,
+    memory: &mut GuestMemory,
+    iovs: GuestSlice,
     node: InodeId,
     mut step: impl FnMut(&mut WasiContext, u64, &mut [u8]) -> WasiResult<usize>,
 ) -> WasiResult {
     let (mut position, pause_at) = (0, wasi.transferred + BYTES_PER_SLICE);
-    let result = call.for_each_iovec(|buffer| {
+    let result = memory.for_each_iovec(iovs, |buffer| {
         let length = buffer.len().min(i32::MAX as usize - position);
         while let Some(rest @ [_, ..]) = buffer.get_mut(wasi.transferred - position..length) {
             if node.tree() > 0 && wasi.transferred >= pause_at {
@@ -269,33 +329,49 @@ fn transfer(
 
 pub(crate) fn fd_seek<const SNAPSHOT: u8>(
     wasi: &mut WasiContext,
-    call: &mut HostCall,
+    memory: &mut GuestMemory,
+    fd: u32,
+    delta: u64,
+    whence: u32,
+    offset_out: u32,
 ) -> WasiResult {
-    let (node, offset) = wasi.file(call.int(0))?;
-    let start = match (SNAPSHOT, call.int(2)) {
+    let (node, offset) = wasi.file(fd)?;
+    let start = match (SNAPSHOT, whence) {
         (1, 0) | (0, 2) => 0,
         (1, 1) | (0, 0) => offset,
         (1, 2) | (0, 1) => wasi.stat(node)?.size,
         _ => return Err(Errno::Invalid.into()),
     };
-    let offset = start.checked_add_signed(call.long(1) as i64);
+    let offset = start.checked_add_signed(delta as i64);
     let offset = offset.filter(|offset| i64::try_from(*offset).is_ok());
     let offset = offset.ok_or(Errno::Invalid)?;
-    wasi.descriptors.get_mut(call.int(0))?.target = DescriptorTarget::File { node, offset };
-    Ok(call.write_u64(call.int(3), offset)?)
+    wasi.descriptors.get_mut(fd)?.target = DescriptorTarget::File { node, offset };
+    Ok(memory.write_u64(offset_out, offset)?)
 }
 
-pub(crate) fn fd_tell(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let (_, offset) = wasi.file(call.int(0))?;
-    Ok(call.write_u64(call.int(1), offset)?)
+pub(crate) fn fd_tell(
+    wasi: &mut WasiContext,
+    memory: &mut GuestMemory,
+    fd: u32,
+    offset_out: u32,
+) -> WasiResult {
+    let (_, offset) = wasi.file(fd)?;
+    Ok(memory.write_u64(offset_out, offset)?)
 }
 
 /// Lists a directory, starting at the position given by the cookie. The last entry is truncated if it does not fit in
 /// the buffer.
-pub(crate) fn fd_readdir(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let node = wasi.descriptors.get(call.int(0))?.directory()?;
-    let first = usize::try_from(call.long(3)).map_err(|_| Errno::Invalid)?;
-    let buffer = call.bytes_mut(call.int(1), call.int(2))?;
+pub(crate) fn fd_readdir(
+    wasi: &mut WasiContext,
+    memory: &mut GuestMemory,
+    fd: u32,
+    buf: GuestSlice,
+    cookie: u64,
+    bufused_out: u32,
+) -> WasiResult {
+    let node = wasi.descriptors.get(fd)?.directory()?;
+    let first = usize::try_from(cookie).map_err(|_| Errno::Invalid)?;
+    let buffer = memory.bytes_mut(buf.address, buf.length)?;
     let own = [(".", node), ("..", node)];
     let entries = wasi.files.entries(node)?.iter();
     let entries = own
@@ -314,15 +390,20 @@ pub(crate) fn fd_readdir(wasi: &mut WasiContext, call: &mut HostCall) -> WasiRes
             break;
         }
     }
-    Ok(call.write_u32(call.int(4), used as u32)?)
+    Ok(memory.write_u32(bufused_out, used as u32)?)
 }
 
 const PREOPEN_DIRECTORY: u8 = 0;
 /// The preopen type reported for a port. WASI does not define it, so libraries skip to the following directories.
 const PREOPEN_PORT: u8 = 1;
 
-pub(crate) fn fd_prestat_get(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let (kind, length) = match wasi.descriptors.get(call.int(0))?.target {
+pub(crate) fn fd_prestat_get(
+    wasi: &mut WasiContext,
+    memory: &mut GuestMemory,
+    fd: u32,
+    prestat_out: u32,
+) -> WasiResult {
+    let (kind, length) = match wasi.descriptors.get(fd)?.target {
         DescriptorTarget::Directory {
             node,
             is_preopened: true,
@@ -333,18 +414,23 @@ pub(crate) fn fd_prestat_get(wasi: &mut WasiContext, call: &mut HostCall) -> Was
     let mut bytes = [0; 8];
     bytes[0] = kind;
     bytes[4..].copy_from_slice(&(length as u32).to_le_bytes());
-    Ok(call.write_bytes(call.int(1), &bytes)?)
+    Ok(memory.write_bytes(prestat_out, &bytes)?)
 }
 
-pub(crate) fn fd_prestat_dir_name(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    match wasi.descriptors.get(call.int(0))?.target {
+pub(crate) fn fd_prestat_dir_name(
+    wasi: &mut WasiContext,
+    memory: &mut GuestMemory,
+    fd: u32,
+    path: GuestSlice,
+) -> WasiResult {
+    match wasi.descriptors.get(fd)?.target {
         DescriptorTarget::Directory {
             node,
             is_preopened: true,
         } => {
             let name = wasi.files.name_of(node).as_bytes();
-            match name.len() <= call.int(2) as usize {
-                true => Ok(call.write_bytes(call.int(1), name)?),
+            match name.len() <= path.length as usize {
+                true => Ok(memory.write_bytes(path.address, name)?),
                 false => Err(Errno::NameTooLong.into()),
             }
         }

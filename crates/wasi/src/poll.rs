@@ -3,7 +3,7 @@
 use crate::context::{WasiContext, WasiResult, WasiStop};
 use crate::descriptor::DescriptorTarget;
 use crate::errno::Errno;
-use crate::guest::HostCall;
+use crate::guest::GuestMemory;
 use rayos_base::time::{Duration, Instant};
 
 const SUBSCRIPTION_BYTES: u32 = 48;
@@ -33,9 +33,12 @@ enum State {
 
 pub(crate) fn poll_oneoff<const SNAPSHOT: u8>(
     wasi: &mut WasiContext,
-    call: &mut HostCall,
+    memory: &mut GuestMemory,
+    subscriptions: u32,
+    events: u32,
+    count: u32,
+    nevents_out: u32,
 ) -> WasiResult {
-    let (subscriptions, events, count) = (call.int(0), call.int(1), call.int(2));
     if count == 0 || count > SUBSCRIPTIONS_MAX {
         return Err(Errno::Invalid.into());
     }
@@ -47,17 +50,17 @@ pub(crate) fn poll_oneoff<const SNAPSHOT: u8>(
     let mut ready = 0;
     for index in 0..count {
         let subscription = subscriptions.saturating_add(index * (SUBSCRIPTION_BYTES + extra_bytes));
-        let tag = call.bytes(subscription.saturating_add(8), 1)?[0];
+        let tag = memory.bytes(subscription.saturating_add(8), 1)?[0];
         let state = match tag {
             CLOCK => clock(
                 wasi,
-                call,
+                memory,
                 subscription.saturating_add(extra_bytes),
                 since,
                 now,
             )?,
             READ | WRITE => {
-                let number = call.read_u32(subscription.saturating_add(16))?;
+                let number = memory.read_u32(subscription.saturating_add(16))?;
                 descriptor(wasi, number, tag == READ).unwrap_or_else(|errno| {
                     State::Ready(Event {
                         errno: errno as u16,
@@ -70,7 +73,7 @@ pub(crate) fn poll_oneoff<const SNAPSHOT: u8>(
         match state {
             State::Ready(event) => {
                 let at = events.saturating_add(ready * EVENT_BYTES);
-                write(call, at, call.read_u64(subscription)?, tag, &event)?;
+                write(memory, at, memory.read_u64(subscription)?, tag, &event)?;
                 ready += 1;
             }
             State::Pending(at) => until = until.into_iter().chain(at).min(),
@@ -80,20 +83,23 @@ pub(crate) fn poll_oneoff<const SNAPSHOT: u8>(
         0 => Err(WasiStop::Blocked(
             until.map(|at| wasi.now() + at.since(now)),
         )),
-        _ => Ok(call.write_u32(call.int(3), ready)?),
+        _ => Ok(memory.write_u32(nevents_out, ready)?),
     }
 }
 
 fn clock(
     wasi: &WasiContext,
-    call: &HostCall,
+    memory: &GuestMemory,
     subscription: u32,
     since: Instant,
     now: Instant,
 ) -> Result<State, Errno> {
-    let time = call.read_u64(subscription.saturating_add(24))?;
-    let is_absolute = call.read_u32(subscription.saturating_add(40))? & IS_ABSOLUTE != 0;
-    let until = match (is_absolute, call.read_u32(subscription.saturating_add(16))?) {
+    let time = memory.read_u64(subscription.saturating_add(24))?;
+    let is_absolute = memory.read_u32(subscription.saturating_add(40))? & IS_ABSOLUTE != 0;
+    let until = match (
+        is_absolute,
+        memory.read_u32(subscription.saturating_add(16))?,
+    ) {
         (false, _) => since + Duration::from_nanos(time),
         (true, REALTIME) => now + Duration::from_nanos(time.saturating_sub(wasi.wall_time_ns())),
         (true, _) => Instant::from_nanos(time),
@@ -132,12 +138,18 @@ fn descriptor(wasi: &mut WasiContext, number: u32, is_read: bool) -> Result<Stat
     Ok(State::Ready(event))
 }
 
-fn write(call: &mut HostCall, at: u32, user: u64, tag: u8, event: &Event) -> Result<(), Errno> {
+fn write(
+    memory: &mut GuestMemory,
+    at: u32,
+    user: u64,
+    tag: u8,
+    event: &Event,
+) -> Result<(), Errno> {
     let mut bytes = [0; EVENT_BYTES as usize];
     bytes[..8].copy_from_slice(&user.to_le_bytes());
     bytes[8..10].copy_from_slice(&event.errno.to_le_bytes());
     bytes[10] = tag;
     bytes[16..24].copy_from_slice(&event.bytes.to_le_bytes());
     bytes[24] = u8::from(event.has_hung_up);
-    call.write_bytes(at, &bytes)
+    memory.write_bytes(at, &bytes)
 }

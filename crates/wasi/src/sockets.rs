@@ -6,7 +6,7 @@ use crate::connections::{DialState, WasiConnection};
 use crate::context::{WasiContext, WasiResult, WasiStop};
 use crate::descriptor::{DescriptorTarget, FdFlags, FileDescriptor};
 use crate::errno::Errno;
-use crate::guest::HostCall;
+use crate::guest::{GuestMemory, GuestSlice};
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_socket::packet::Endpoint;
@@ -83,18 +83,29 @@ impl WasiContext {
     }
 }
 
-pub(crate) fn sock_open(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    if !matches!((call.int(0), call.int(1)), (INET4 | INET6, STREAM)) {
+pub(crate) fn sock_open(
+    wasi: &mut WasiContext,
+    memory: &mut GuestMemory,
+    family: u32,
+    socket_type: u32,
+    fd_out: u32,
+) -> WasiResult {
+    if !matches!((family, socket_type), (INET4 | INET6, STREAM)) {
         return Err(Errno::NotSupported.into());
     }
-    Ok(call.write_u32(call.int(2), wasi.open_socket()?)?)
+    Ok(memory.write_u32(fd_out, wasi.open_socket()?)?)
 }
 
-pub(crate) fn sock_connect(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let fd = call.int(0);
+pub(crate) fn sock_connect(
+    wasi: &mut WasiContext,
+    memory: &mut GuestMemory,
+    fd: u32,
+    address: u32,
+    port: u32,
+) -> WasiResult {
     let flags = wasi.descriptors.get(fd)?.flags;
     let result = match wasi.connection(fd)?.dial {
-        DialState::Unconnected => wasi.connect(fd, destination(call)?),
+        DialState::Unconnected => wasi.connect(fd, destination(memory, address, port)?),
         _ => wasi.finish_connect(fd),
     };
     match result {
@@ -105,35 +116,52 @@ pub(crate) fn sock_connect(wasi: &mut WasiContext, call: &mut HostCall) -> WasiR
     }
 }
 
-fn destination(call: &HostCall) -> Result<Endpoint, Errno> {
-    let at = call.int(1);
-    let bytes = call.bytes(call.read_u32(at)?, call.read_u32(at.saturating_add(4))?)?;
+fn destination(memory: &GuestMemory, at: u32, port: u32) -> Result<Endpoint, Errno> {
+    let bytes = memory.bytes(memory.read_u32(at)?, memory.read_u32(at.saturating_add(4))?)?;
     let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     let address = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
     Ok(Endpoint {
         address: address.map_err(|_| Errno::Invalid)?,
-        port: u16::try_from(call.int(2)).map_err(|_| Errno::Invalid)?,
+        port: u16::try_from(port).map_err(|_| Errno::Invalid)?,
     })
 }
 
-pub(crate) fn sock_getsockopt(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let connection = wasi.connection(call.int(0))?;
-    let value = match (call.int(1), call.int(2)) {
+pub(crate) fn sock_getsockopt(
+    wasi: &mut WasiContext,
+    memory: &mut GuestMemory,
+    fd: u32,
+    level: u32,
+    name: u32,
+    value_out: u32,
+    size_out: u32,
+) -> WasiResult {
+    let connection = wasi.connection(fd)?;
+    let value = match (level, name) {
         OPTION_TYPE => STREAM,
         OPTION_ERROR => connection.error.map_or(0, |errno| errno as u32),
         _ => return Err(Errno::NotSupported.into()),
     };
-    call.write_u32(call.int(3), value)?;
-    Ok(call.write_u32(call.int(4), 4)?)
+    memory.write_u32(value_out, value)?;
+    Ok(memory.write_u32(size_out, 4)?)
 }
 
 /// Writes one address into the first entry of a list that the program has allocated.
-pub(crate) fn sock_getaddrinfo(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    if call.int(1).max(call.int(3)) > HOST_BYTES_MAX || call.int(6) == 0 {
+#[expect(clippy::too_many_arguments, reason = "the ABI defines them")]
+pub(crate) fn sock_getaddrinfo(
+    wasi: &mut WasiContext,
+    memory: &mut GuestMemory,
+    node: GuestSlice,
+    service: GuestSlice,
+    _hints: u32,
+    results: u32,
+    results_max: u32,
+    count_out: u32,
+) -> WasiResult {
+    if node.length.max(service.length) > HOST_BYTES_MAX || results_max == 0 {
         return Err(Errno::Invalid.into());
     }
-    let host = call.str_argument(0)?.trim_end_matches('\0');
-    let port: u16 = match call.str_argument(2)?.trim_end_matches('\0') {
+    let host = memory.read_str(node)?.trim_end_matches('\0');
+    let port: u16 = match memory.read_str(service)?.trim_end_matches('\0') {
         "http" => 80,
         "https" => 443,
         number => number.parse().unwrap_or(0),
@@ -147,13 +175,13 @@ pub(crate) fn sock_getaddrinfo(wasi: &mut WasiContext, call: &mut HostCall) -> W
     let data = [&port.to_be_bytes()[..], &octets].concat();
     // An entry starts with its flags. The family is at offset 2, the type at 3, the address length at 8 and the address
     // pointer at 12.
-    let entry = call.read_u32(call.int(5))?;
-    call.write_bytes(entry.saturating_add(2), &[family, STREAM as u8])?;
-    call.write_u32(entry.saturating_add(8), data.len() as u32)?;
+    let entry = memory.read_u32(results)?;
+    memory.write_bytes(entry.saturating_add(2), &[family, STREAM as u8])?;
+    memory.write_u32(entry.saturating_add(8), data.len() as u32)?;
     // An address starts with its family. The data length is at offset 4 and the data pointer at 8.
-    let address = call.read_u32(entry.saturating_add(12))?;
-    call.write_bytes(address, &[family])?;
-    call.write_u32(address.saturating_add(4), data.len() as u32)?;
-    call.write_bytes(call.read_u32(address.saturating_add(8))?, &data)?;
-    Ok(call.write_u32(call.int(7), 1)?)
+    let address = memory.read_u32(entry.saturating_add(12))?;
+    memory.write_bytes(address, &[family])?;
+    memory.write_u32(address.saturating_add(4), data.len() as u32)?;
+    memory.write_bytes(memory.read_u32(address.saturating_add(8))?, &data)?;
+    Ok(memory.write_u32(count_out, 1)?)
 }

@@ -4,22 +4,33 @@ use crate::context::{WasiContext, WasiResult, WasiStop};
 use crate::descriptor::{DescriptorTarget, FdFlags, FileDescriptor};
 use crate::errno::Errno;
 use crate::files::{read_file, write_file};
-use crate::guest::{HostCall, copy_prefix};
+use crate::guest::{GuestMemory, GuestSlice, copy_prefix};
 
 const RECV_PEEK: u32 = 1;
 const SHUTDOWN_WRITE: u32 = 2;
 
-pub(crate) fn fd_read(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let count = read(wasi, call)?;
-    Ok(call.write_u32(call.int(3), count)?)
+pub(crate) fn fd_read(
+    wasi: &mut WasiContext,
+    memory: &mut GuestMemory,
+    fd: u32,
+    iovs: GuestSlice,
+    nread_out: u32,
+) -> WasiResult {
+    let count = read(wasi, memory, fd, iovs)?;
+    Ok(memory.write_u32(nread_out, count)?)
 }
 
-fn read(wasi: &mut WasiContext, call: &mut HostCall) -> Result<u32, WasiStop> {
-    let descriptor = wasi.descriptors.get(call.int(0))?;
+fn read(
+    wasi: &mut WasiContext,
+    memory: &mut GuestMemory,
+    fd: u32,
+    iovs: GuestSlice,
+) -> Result<u32, WasiStop> {
+    let descriptor = wasi.descriptors.get(fd)?;
     match descriptor.target {
         DescriptorTarget::Directory { .. } => Err(Errno::IsDirectory.into()),
         _ if !descriptor.can_read => Err(Errno::BadDescriptor.into()),
-        DescriptorTarget::Input => call.for_each_iovec(|into| Ok(wasi.exchange.read(into))),
+        DescriptorTarget::Input => memory.for_each_iovec(iovs, |into| Ok(wasi.exchange.read(into))),
         DescriptorTarget::Output | DescriptorTarget::Response | DescriptorTarget::Listener(_) => {
             Err(Errno::BadDescriptor.into())
         }
@@ -28,33 +39,44 @@ fn read(wasi: &mut WasiContext, call: &mut HostCall) -> Result<u32, WasiStop> {
             if !connection.is_readable() {
                 return Err(wait(descriptor));
             }
-            call.for_each_iovec(|into| Ok(connection.read(into)))
+            memory.for_each_iovec(iovs, |into| Ok(connection.read(into)))
         }
         DescriptorTarget::File { node, offset } => {
-            let count = read_file(wasi, call, offset)?;
+            let count = read_file(wasi, memory, fd, iovs, offset)?;
             let offset = offset + u64::from(count);
-            wasi.descriptors.get_mut(call.int(0))?.target = DescriptorTarget::File { node, offset };
+            wasi.descriptors.get_mut(fd)?.target = DescriptorTarget::File { node, offset };
             Ok(count)
         }
     }
 }
 
-pub(crate) fn fd_write(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let count = write(wasi, call)?;
-    Ok(call.write_u32(call.int(3), count)?)
+pub(crate) fn fd_write(
+    wasi: &mut WasiContext,
+    memory: &mut GuestMemory,
+    fd: u32,
+    iovs: GuestSlice,
+    nwritten_out: u32,
+) -> WasiResult {
+    let count = write(wasi, memory, fd, iovs)?;
+    Ok(memory.write_u32(nwritten_out, count)?)
 }
 
-fn write(wasi: &mut WasiContext, call: &mut HostCall) -> Result<u32, WasiStop> {
-    let descriptor = wasi.descriptors.get(call.int(0))?;
+fn write(
+    wasi: &mut WasiContext,
+    memory: &mut GuestMemory,
+    fd: u32,
+    iovs: GuestSlice,
+) -> Result<u32, WasiStop> {
+    let descriptor = wasi.descriptors.get(fd)?;
     match descriptor.target {
         DescriptorTarget::Directory { .. } => Err(Errno::IsDirectory.into()),
         _ if !descriptor.can_write => Err(Errno::BadDescriptor.into()),
         DescriptorTarget::Input | DescriptorTarget::Listener(_) => Err(Errno::BadDescriptor.into()),
         DescriptorTarget::Response => {
-            call.for_each_iovec(|bytes| Ok(wasi.exchange.write(bytes)?))
+            memory.for_each_iovec(iovs, |bytes| Ok(wasi.exchange.write(bytes)?))
         }
         DescriptorTarget::Output => {
-            let count = call.for_each_iovec(|bytes| Ok(wasi.output.push_partial(bytes)))?;
+            let count = memory.for_each_iovec(iovs, |bytes| Ok(wasi.output.push_partial(bytes)))?;
             match count {
                 0 if wasi.output.free_space() == 0 => Err(wait(descriptor)),
                 _ => Ok(count),
@@ -68,13 +90,13 @@ fn write(wasi: &mut WasiContext, call: &mut HostCall) -> Result<u32, WasiStop> {
             if connection.sent.free_space() == 0 {
                 return Err(wait(descriptor));
             }
-            call.for_each_iovec(|bytes| Ok(connection.sent.push_partial(bytes)))
+            memory.for_each_iovec(iovs, |bytes| Ok(connection.sent.push_partial(bytes)))
         }
         DescriptorTarget::File { node, offset } => {
             let offset = Some(offset).filter(|_| !descriptor.flags.contains(FdFlags::APPEND));
-            let count = write_file(wasi, call, offset)?;
+            let count = write_file(wasi, memory, fd, iovs, offset)?;
             let offset = offset.map_or(wasi.stat(node)?.size, |it| it + u64::from(count));
-            wasi.descriptors.get_mut(call.int(0))?.target = DescriptorTarget::File { node, offset };
+            wasi.descriptors.get_mut(fd)?.target = DescriptorTarget::File { node, offset };
             Ok(count)
         }
     }
@@ -87,8 +109,14 @@ const fn wait(descriptor: FileDescriptor) -> WasiStop {
     }
 }
 
-pub(crate) fn sock_accept(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let descriptor = wasi.descriptors.get(call.int(0))?;
+pub(crate) fn sock_accept(
+    wasi: &mut WasiContext,
+    memory: &mut GuestMemory,
+    fd: u32,
+    flags: u32,
+    fd_out: u32,
+) -> WasiResult {
+    let descriptor = wasi.descriptors.get(fd)?;
     let DescriptorTarget::Listener(port) = descriptor.target else {
         return Err(Errno::NotSocket.into());
     };
@@ -96,37 +124,57 @@ pub(crate) fn sock_accept(wasi: &mut WasiContext, call: &mut HostCall) -> WasiRe
         Err(WasiStop::Blocked(_)) => return Err(wait(descriptor)),
         result => result?,
     };
-    wasi.descriptors.get_mut(number)?.flags = FdFlags::from_bits_truncate(call.int(1) as u16);
-    Ok(call.write_u32(call.int(2), number)?)
+    wasi.descriptors.get_mut(number)?.flags = FdFlags::from_bits_truncate(flags as u16);
+    Ok(memory.write_u32(fd_out, number)?)
 }
 
-pub(crate) fn sock_recv(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let descriptor = wasi.descriptors.get(call.int(0))?;
-    let connection = wasi.connection(call.int(0))?;
-    let count = match call.int(3) & RECV_PEEK != 0 {
-        false => read(wasi, call)?,
+pub(crate) fn sock_recv(
+    wasi: &mut WasiContext,
+    memory: &mut GuestMemory,
+    fd: u32,
+    ri_data: GuestSlice,
+    ri_flags: u32,
+    datalen_out: u32,
+    flags_out: u32,
+) -> WasiResult {
+    let descriptor = wasi.descriptors.get(fd)?;
+    let connection = wasi.connection(fd)?;
+    let count = match ri_flags & RECV_PEEK != 0 {
+        false => read(wasi, memory, fd, ri_data)?,
         true if !connection.is_readable() => return Err(wait(descriptor)),
         true => {
             let mut rest = connection.received.front_slice();
-            call.for_each_iovec(|into| {
+            memory.for_each_iovec(ri_data, |into| {
                 let count = copy_prefix(rest, into);
                 rest = &rest[count..];
                 Ok(count)
             })?
         }
     };
-    call.write_u32(call.int(4), count)?;
-    Ok(call.write_bytes(call.int(5), &[0, 0])?)
+    memory.write_u32(datalen_out, count)?;
+    Ok(memory.write_bytes(flags_out, &[0, 0])?)
 }
 
-pub(crate) fn sock_send(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    wasi.connection(call.int(0))?;
-    let count = write(wasi, call)?;
-    Ok(call.write_u32(call.int(4), count)?)
+pub(crate) fn sock_send(
+    wasi: &mut WasiContext,
+    memory: &mut GuestMemory,
+    fd: u32,
+    si_data: GuestSlice,
+    _si_flags: u32,
+    datalen_out: u32,
+) -> WasiResult {
+    wasi.connection(fd)?;
+    let count = write(wasi, memory, fd, si_data)?;
+    Ok(memory.write_u32(datalen_out, count)?)
 }
 
-pub(crate) fn sock_shutdown(wasi: &mut WasiContext, call: &mut HostCall) -> WasiResult {
-    let connection = wasi.connection(call.int(0))?;
-    connection.is_finished |= call.int(1) & SHUTDOWN_WRITE != 0;
+pub(crate) fn sock_shutdown(
+    wasi: &mut WasiContext,
+    _: &mut GuestMemory,
+    fd: u32,
+    how: u32,
+) -> WasiResult {
+    let connection = wasi.connection(fd)?;
+    connection.is_finished |= how & SHUTDOWN_WRITE != 0;
     Ok(())
 }

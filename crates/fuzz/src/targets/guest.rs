@@ -18,7 +18,7 @@ use rayos_kernel::workloads::vm::settings::VmSettings;
 use rayos_platform::memory::guest::GuestMemory;
 use rayos_volumes::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use rayos_volumes::{BLOCK_BYTES, VolumeId, VolumeOperation};
-use rayos_wasi::{HostCall, IMPORTS, WasiArguments, WasiConfig, WasiContext};
+use rayos_wasi::{IMPORTS, WasiArguments, WasiConfig, WasiContext};
 use std::hint::black_box;
 
 pub const HARNESSES: &[(&str, Harness)] = &[
@@ -54,7 +54,7 @@ fn wasi(input: &[u8]) -> Option<()> {
             u64::from_le_bytes(padded(bytes.split_off(..width).unwrap_or_default()))
         });
         let arguments = WasiArguments::new(values);
-        outcome = (import.function)(&mut world, &mut HostCall::new(&mut memory, &arguments)).ok();
+        outcome = (import.function)(&mut world, &mut memory, &arguments).ok();
     }
     accepted(outcome)
 }

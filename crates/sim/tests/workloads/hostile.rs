@@ -9,7 +9,7 @@ use rayos_base::time::Duration;
 use rayos_kernel::workloads::containers::program::{Program, SliceOutcome};
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, World, hostile, programs};
-use rayos_wasi::{Errno, HostCall, IMPORTS, InodeContent, InodeId, WasiArguments, WasiStop};
+use rayos_wasi::{Errno, IMPORTS, InodeContent, InodeId, WasiArguments, WasiStop};
 use std::collections::BTreeMap;
 
 struct Node(World);
@@ -141,7 +141,7 @@ fn no_arguments_make_a_function_of_wasi_panic() {
                 continue;
             }
             let arguments = WasiArguments::new(values.into_iter());
-            let outcome = (import.function)(&mut wasi, &mut HostCall::new(&mut memory, &arguments));
+            let outcome = (import.function)(&mut wasi, &mut memory, &arguments);
             faults += usize::from(outcome == Err(Errno::Fault.into()));
             successes += usize::from(outcome.is_ok());
         }
@@ -177,8 +177,7 @@ fn a_link_cannot_blow_a_path_up() {
     wasi.files.create(InodeId::ROOT, "a", link, 0).unwrap();
     let stat = IMPORTS.iter().find(|it| it.name == "path_filestat_get");
     let arguments = WasiArguments::new([3, 1, 0, 1, 0].into_iter());
-    let outcome =
-        (stat.unwrap().function)(&mut wasi, &mut HostCall::new(&mut [b'a'; 64], &arguments));
+    let outcome = (stat.unwrap().function)(&mut wasi, &mut [b'a'; 64], &arguments);
     assert_eq!(outcome, Err(WasiStop::Failed(Errno::NameTooLong)));
 }
 

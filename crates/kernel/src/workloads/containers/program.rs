@@ -20,7 +20,7 @@ use rayos_base::digest::Hex;
 use rayos_base::digest::{Digest, HashedBytes};
 use rayos_base::time::Duration;
 pub use rayos_wasi::SliceOutcome;
-use rayos_wasi::{HostCall, HostFunction, WasiArguments, WasiContext, WasiStop};
+use rayos_wasi::{HostFunction, WasiArguments, WasiContext, WasiStop};
 
 /// Approximate length of a slice.
 pub(super) const SLICE: Duration = Duration::from_millis(2);
@@ -288,7 +288,7 @@ pub(super) fn call_host(
     function: HostFunction,
     arguments: &WasiArguments,
 ) -> Result<i32, WasiStop> {
-    let result = function(wasi, &mut HostCall::new(memory, arguments));
+    let result = function(wasi, memory, arguments);
     if !matches!(result, Err(WasiStop::Blocked(_))) {
         wasi.waits_since = None;
     }
