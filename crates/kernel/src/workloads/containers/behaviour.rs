@@ -72,7 +72,8 @@ impl Container {
                 &mut wasi.bad_buffers,
             )));
         }
-        let since = now.since(core::mem::replace(&mut self.behaviour.slice_ended, now));
+        let since = now.since(self.behaviour.slice_ended);
+        self.behaviour.slice_ended = now;
         let cpu_time = match &slice.outcome {
             SliceOutcome::MemoryTrap(_) => {
                 report(SuspectAction::MemoryTrap);
@@ -85,8 +86,10 @@ impl Container {
             _ => slice.elapsed,
         };
         self.behaviour.cpu_time = self.behaviour.cpu_time.saturating_add(cpu_time);
-        let pause = |cap| cpu_time.as_nanos() * (100 - cap) / cap;
-        Duration::from_nanos(self.behaviour.cpu_cap.map_or(0, pause))
+        match self.behaviour.cpu_cap {
+            Some(cap) => Duration::from_nanos(cpu_time.as_nanos() * (100 - cap) / cap),
+            None => Duration::ZERO,
+        }
     }
 
     pub(super) fn report_mining(&mut self, now: Instant, evidence: &mut EvidenceQueue) {

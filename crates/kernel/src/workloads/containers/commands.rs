@@ -196,7 +196,7 @@ pub(crate) async fn resolve_image(
         if !settings
             .volumes
             .iter()
-            .any(|it| directory(&path).starts_with(&directory(&it.1)))
+            .any(|(_, mount_point)| directory(&path).starts_with(&directory(mount_point)))
         {
             cx.print_line(format_args!(
                 "warning: {} loses the files in {path} when it stops; add --volume NAME:{path}",
@@ -229,13 +229,10 @@ async fn image_of(
     argument: &str,
     container: &Name,
 ) -> Result<Image, Failure> {
+    let image_stem = stem(argument.split('@').next().unwrap_or_default());
+    let reserved = stem(RUNTIME_IMAGE);
     // A Compose file must not replace the runtime in passing.
-    if [
-        stem(argument.split('@').next().unwrap_or_default()),
-        container,
-    ]
-    .contains(&stem(RUNTIME_IMAGE))
-    {
+    if image_stem == reserved || container.as_str() == reserved {
         return Err(images::RUNTIME_RESERVED.into());
     }
     let known = cx.with(|kernel, _| images::find(kernel.config.current(), argument));
@@ -247,10 +244,8 @@ async fn image_of(
             .with(|kernel, _| ImageReference::resolve(kernel, argument))
             .ok_or(Containers::NO_IMAGE)?;
         let name = images::canonical_name(&reference.name)?;
-        return cx
-            .with(|kernel, _| RegistryClient::new(kernel, subject, None))?
-            .pull(cx, change, name, &reference)
-            .await;
+        let registry = cx.with(|kernel, _| RegistryClient::new(kernel, subject, None))?;
+        return registry.pull(cx, change, name, &reference).await;
     }
     let bytes = images::read_program(cx, argument).await?;
     let name = parse_name(stem(argument)).or_else(|| parse_name(container));
@@ -269,9 +264,11 @@ pub(super) fn run_container(
                 table, counters, ..
             },
         ) = (kernel.now(), kernel.get_mut());
-        let container = table
-            .add(now, settings)
-            .inspect_err(|_| counters.refused += 1)?;
+        let added = table.add(now, settings);
+        if added.is_err() {
+            counters.refused += 1;
+        }
+        let container = added?;
         container.is_provisional = true;
         container.start(now, Some(reply)).map_err(Failure::from)
     })

@@ -55,10 +55,11 @@ pub(crate) async fn fetch_file(
     let name = HashedBytes::new(name.as_bytes()).digest();
     let verify = move || -> Result<_, ProgramError> {
         let (file, signature) = response.split_last_chunk().ok_or(UNSIGNED)?;
-        CodeSignature(*signature)
-            .verify(&[0; 32], &HashedBytes::new(file).digest(), &service.key)
-            .filter(|signed| *signed == name)
-            .ok_or(UNSIGNED)?;
+        let digest = HashedBytes::new(file).digest();
+        let signed_name = CodeSignature(*signature).verify(&[0; 32], &digest, &service.key);
+        if signed_name != Some(name) {
+            return Err(UNSIGNED.into());
+        }
         response.truncate(file.len());
         Ok(response)
     };

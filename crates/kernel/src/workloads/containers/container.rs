@@ -328,17 +328,15 @@ impl Container {
     }
 
     pub fn stop(&mut self, now: Instant) -> Result<(), &'static str> {
-        match (self.state, &self.instance) {
-            (State::Running | State::Paused, slot)
-                if matches!(slot, InstanceSlot::OnWorker(_)) || self.linux.maybe_signal(now) =>
-            {
-                self.state = State::Stopping
-            }
-            (State::Starting | State::Running | State::Paused | State::Restarting, _) => {
-                self.state = State::Stopping;
-                self.on_program_ended(now, State::Stopped, format_args!("stopped"));
-            }
+        let must_wait = match (self.state, &self.instance) {
+            (State::Running | State::Paused, InstanceSlot::OnWorker(_)) => true,
+            (State::Running | State::Paused, _) => self.linux.maybe_signal(now),
+            (State::Starting | State::Restarting, _) => false,
             _ => return Err("the container is not running"),
+        };
+        self.state = State::Stopping;
+        if !must_wait {
+            self.on_program_ended(now, State::Stopped, format_args!("stopped"));
         }
         Ok(())
     }
@@ -410,16 +408,17 @@ impl Container {
         match (self.state, &self.instance) {
             (_, InstanceSlot::OnWorker(receiver)) => receiver.is_ready().then_some(Instant::ZERO),
             _ if self.lacks_volume || self.is_waiting => None,
-            (State::Starting, _) => self
-                .due
-                .filter(|_| self.program.is_some())
-                .or(self.linux.next_deadline()),
+            (State::Starting, _) if self.program.is_none() => self.linux.next_deadline(),
+            (State::Starting, _) => self.due.or(self.linux.next_deadline()),
             (State::Running | State::Stopping, _) => {
+                let next_probe = if self.state == State::Running {
+                    self.probes.next_deadline()
+                } else {
+                    None
+                };
                 let deadlines = [
                     self.next_slice(),
-                    self.probes
-                        .next_deadline()
-                        .filter(|_| self.state == State::Running),
+                    next_probe,
                     self.linux.next_deadline(),
                     self.outgoing.next_deadline(),
                     self.links.meter.held_until,

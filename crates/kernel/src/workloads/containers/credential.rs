@@ -26,10 +26,9 @@ const NODE_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
 impl ContainerSettings {
     /// The host names and ports of the node's services that the container may use.
     fn node_services(&self) -> impl Iterator<Item = (&'static str, u16)> {
-        let store = self.key_prefixes.first().map(|_| ("store", REDIS_PORT));
-        store
-            .into_iter()
-            .chain(self.buckets.first().map(|_| ("s3", s3::PORT)))
+        let store = (!self.key_prefixes.is_empty()).then_some(("store", REDIS_PORT));
+        let objects = (!self.buckets.is_empty()).then_some(("s3", s3::PORT));
+        store.into_iter().chain(objects)
     }
 
     pub(super) fn needs_credential(&self) -> bool {
@@ -38,12 +37,12 @@ impl ContainerSettings {
 
     pub(super) fn resolve_node_service(&self, host: &str) -> Option<IpAddr> {
         self.node_services()
-            .any(|it| it.0 == host)
+            .any(|(name, _)| name == host)
             .then_some(NODE_ADDRESS)
     }
 
     pub(super) fn is_node_service(&self, to: Endpoint) -> bool {
-        to.address == NODE_ADDRESS && self.node_services().any(|it| it.1 == to.port)
+        to.address == NODE_ADDRESS && self.node_services().any(|(_, port)| port == to.port)
     }
 }
 
@@ -78,8 +77,10 @@ impl Container {
                 "AWS_REGION=us-east-1".into(),
             ]);
         }
-        let given = || settings.environment.iter().map(|it| it.split('=').next());
-        variables.retain(|own| given().all(|it| it != own.split('=').next()));
+        for given in &settings.environment {
+            let given_name = given.split('=').next();
+            variables.retain(|own| own.split('=').next() != given_name);
+        }
         let credential = Rc::new(WorkloadCredential {
             name,
             secret: secret.into(),
@@ -118,7 +119,9 @@ impl Container {
         let variables = self.issue_credential(secret, cx);
         if let Some(instance) = self.instance() {
             let environment = instance.wasi_mut().environment.iter_mut();
-            environment.zip(variables).for_each(|(old, new)| *old = new);
+            for (old, new) in environment.zip(variables) {
+                *old = new;
+            }
         }
     }
 }

@@ -51,9 +51,12 @@ impl DiskKey {
 
     /// Returns the bytes before the tag, if the tag is valid.
     pub(super) fn verify(self, file: &[u8]) -> Option<HashedBytes<'_>> {
-        let (bytes, &(mut tag)) = file.split_last_chunk::<{ cipher::TAG_BYTES }>()?;
+        let (bytes, tag) = file.split_last_chunk::<{ cipher::TAG_BYTES }>()?;
+        let mut tag = *tag;
         let hashed = HashedBytes::new(bytes);
-        cipher::open(&self.derive(&hashed.digest()).0, 0, &[], &mut tag).map(|_| hashed)
+        let key = self.derive(&hashed.digest());
+        cipher::open(&key.0, 0, &[], &mut tag)?;
+        Some(hashed)
     }
 }
 
@@ -130,7 +133,10 @@ impl DiskKeyLookup {
             None => TpmRequest::LoadKey(KeySlot::Disk),
         };
         let (sender, receiver) = channel();
-        request_tpm(cx, request, sender).map_or(Self::Needed, |()| Self::Requested(receiver, new))
+        match request_tpm(cx, request, sender) {
+            Ok(()) => Self::Requested(receiver, new),
+            Err(_) => Self::Needed,
+        }
     }
 
     fn on_response(

@@ -20,11 +20,12 @@ pub(super) fn split_image<'a>(arguments: &[&'a str]) -> Option<(&'a str, Vec<&'a
         at += if is_whole { 1 } else { 2 };
     }
     let rest = &arguments[at + 1..];
-    let separator = (at > 0 && rest.first() != Some(&"--")).then_some("--");
-    Some((
-        arguments[at],
-        [&arguments[..at], separator.as_slice(), rest].concat(),
-    ))
+    let mut words = arguments[..at].to_vec();
+    if at > 0 && rest.first() != Some(&"--") {
+        words.push("--");
+    }
+    words.extend_from_slice(rest);
+    Some((arguments[at], words))
 }
 
 /// Returns the container's name and the command. Options precede the name, because later ones are the command's.
@@ -68,30 +69,39 @@ pub(super) fn native_name(option: &str) -> &str {
 /// Returns a predicate for `str::split` that ignores separators in single or double quotes.
 pub(super) fn unquoted(is_separator: fn(char) -> bool) -> impl FnMut(char) -> bool {
     let mut quote = None;
-    move |it| !toggle_quote(&mut quote, it) && quote.is_none() && is_separator(it)
+    move |character| {
+        let is_quote = toggle_quote(&mut quote, character);
+        !is_quote && quote.is_none() && is_separator(character)
+    }
 }
 
 /// Returns whether the character opens or closes a quotation.
 fn toggle_quote(quote: &mut Option<char>, character: char) -> bool {
-    let is_quote = quote.map_or(matches!(character, '"' | '\''), |it| it == character);
-    *quote = quote.xor(is_quote.then_some(character));
-    is_quote
+    match *quote {
+        None if matches!(character, '"' | '\'') => *quote = Some(character),
+        Some(open) if open == character => *quote = None,
+        _ => return false,
+    }
+    true
 }
 
 /// Splits a command at blanks and removes its quotes, as a shell does. There are no escapes.
 pub(super) fn split_words(text: &str) -> Vec<String> {
-    let (words, mut quote) = (
-        text.split(unquoted(char::is_whitespace))
-            .filter(|it| !it.is_empty()),
-        None,
-    );
+    let mut words = Vec::new();
+    let mut quote = None;
+    for part in text.split(unquoted(char::is_whitespace)) {
+        if part.is_empty() {
+            continue;
+        }
+        let mut word = String::new();
+        for character in part.chars() {
+            if !toggle_quote(&mut quote, character) {
+                word.push(character);
+            }
+        }
+        words.push(word);
+    }
     words
-        .map(|word| {
-            word.chars()
-                .filter(|it| !toggle_quote(&mut quote, *it))
-                .collect()
-        })
-        .collect()
 }
 
 /// Quotes a word for `split_words` and for a probe, if necessary.
@@ -108,7 +118,8 @@ pub(super) fn parse_go_duration(mut text: &str) -> Option<Duration> {
     loop {
         let unit = text.find(char::is_alphabetic)?;
         let rest = text[unit..].trim_start_matches(char::is_alphabetic);
-        nanos = nanos.checked_add(parse_duration(text.strip_suffix(rest)?)?.as_nanos())?;
+        let part = parse_duration(text.strip_suffix(rest)?)?;
+        nanos = nanos.checked_add(part.as_nanos())?;
         if rest.is_empty() {
             return Some(Duration::from_nanos(nanos));
         }

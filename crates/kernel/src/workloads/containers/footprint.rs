@@ -148,7 +148,9 @@ impl Scan {
             let (offset, operator) = (reader.original_position(), reader.read_operator()?);
             // An instruction without an arity is invalid; `validator.op` below returns the error.
             let arity = operator.operator_arity(&validator.visitor(offset));
-            let (inputs, outputs) = arity.map_or((0, 0), |it| (it.0 as usize, it.1 as usize));
+            let (inputs, outputs) = arity.unwrap_or((0, 0));
+            let inputs = inputs as usize;
+            let outputs = outputs as usize;
             let (bytes, new_labels) = instruction_cost(&operator, inputs, outputs);
             code_bytes += bytes;
             labels += new_labels;
@@ -226,12 +228,8 @@ fn section_bytes(module: &[u8], payload: &Payload<'_>) -> Result<usize, ScanErro
                     DataKind::Passive => 32,
                     // A single instruction and its `end` are stored inline.
                     DataKind::Active { offset_expr, .. } => {
-                        EXPRESSION_BYTES
-                            * offset_expr
-                                .get_operators_reader()
-                                .into_iter()
-                                .skip(2)
-                                .count()
+                        let operators = offset_expr.get_operators_reader().into_iter();
+                        EXPRESSION_BYTES * operators.skip(2).count()
                     }
                 };
             }

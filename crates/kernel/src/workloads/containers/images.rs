@@ -130,7 +130,7 @@ fn all(config: &Configuration) -> impl Iterator<Item = Image> {
 /// Returns what the cluster's images say about a program.
 pub(crate) fn image_with_digest(config: &Configuration, digest: Digest) -> Option<ImageResource> {
     let config = config.for_node(0);
-    let images = config.all::<ImageResource>().map(|it| it.1);
+    let images = config.all::<ImageResource>().map(|(_, image)| image);
     images
         .filter(|it| digest_of(&it.sha256) == Some(digest))
         .max_by_key(|it| it.memory_mib)
@@ -177,7 +177,8 @@ pub(crate) fn resolve_reference(config: &Configuration, text: &str) -> Result<Im
 pub(crate) fn configured_digests(config: &Configuration) -> SortedSet<Digest> {
     let used = config
         .all::<ContainerResource>()
-        .filter_map(|it| resolve_reference(config, &it.1.run.image?).ok());
+        .filter_map(|(_, container)| container.run.image)
+        .filter_map(|reference| resolve_reference(config, &reference).ok());
     all(config).chain(used).map(|it| it.digest).collect()
 }
 
@@ -189,12 +190,14 @@ pub(super) fn digest_of(text: &str) -> Option<Digest> {
 pub(super) fn parse_name(text: &str) -> Option<ImageName> {
     let (name, tag) = text.split_once(':').unwrap_or((text, DEFAULT_TAG));
     let is_valid = |part: &str, punctuation: &[u8]| {
-        let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || punctuation.contains(&byte);
-        !part.is_empty() && part.bytes().all(is_valid)
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || punctuation.contains(&byte);
+        !part.is_empty() && part.bytes().all(is_allowed)
     };
     let fits = name.len() + 1 + tag.len() <= NAME_BYTES_MAX;
-    let is_valid = fits && is_valid(name, b"-_./") && is_valid(tag, b"-_.");
-    is_valid.then(|| Text::format(format_args!("{name}:{tag}")))
+    if !fits || !is_valid(name, b"-_./") || !is_valid(tag, b"-_.") {
+        return None;
+    }
+    Some(Text::format(format_args!("{name}:{tag}")))
 }
 
 /// The last component of a file or image name, without extension and tag.
@@ -290,10 +293,13 @@ pub(super) async fn remove_unused(
     change: &ConfigChange,
 ) -> Result<(), Failure> {
     let mut edit = |config: &mut Configuration, kernel: &KernelContext| {
-        let removed = unused(config, kernel)
-            .into_iter()
-            .filter(|it| config.remove::<ImageResource>(&it.name));
-        Ok(removed.map(|it| format!("removed {}\n", it.name)).collect())
+        let mut answer = String::new();
+        for image in unused(config, kernel) {
+            if config.remove::<ImageResource>(&image.name) {
+                answer += &format!("removed {}\n", image.name);
+            }
+        }
+        Ok(answer)
     };
     change.commit(cx, &mut edit).await?;
     // Ignore the error, because a node without a disk has nothing to delete.
@@ -323,10 +329,8 @@ impl Containers {
             Object::command("containers.receive"),
         );
         let held = cx.handlers.grants().held_capabilities(subject);
-        ADMINISTER_TO_FILE
-            .required_capabilities()
-            .without(held)
-            .is_empty()
+        let missing = ADMINISTER_TO_FILE.required_capabilities().without(held);
+        missing.is_empty()
             && policy
                 .check(subject, Verb::Administer, &command)
                 .is_allowed()
@@ -371,9 +375,9 @@ pub(super) async fn store_image(
                             .into(),
                     );
                 }
-                if !(bytes.starts_with(rayos_oci::RUNTIME_SIGNATURE)
-                    || has_compiler && Program::can_be_compiled(&bytes))
-                {
+                let skips_validation = bytes.starts_with(rayos_oci::RUNTIME_SIGNATURE)
+                    || (has_compiler && Program::can_be_compiled(&bytes));
+                if !skips_validation {
                     Program::validate(&bytes, budget_bytes)?;
                 }
                 Ok((digest, ProgramShape::parse(&bytes), bytes))
@@ -384,7 +388,9 @@ pub(super) async fn store_image(
     let (digest, shape, bytes) =
         checked.map_err(|why| Failure::new(format_args!("{name}: {why}")))?;
     let memory_bytes = shape.and_then(|it| it.default_memory_bytes());
-    let memory_mib = memory_bytes.and_then(|it| NonZeroU32::new((it >> 20).try_into().ok()?));
+    let memory_mib = memory_bytes
+        .and_then(|bytes| u32::try_from(bytes >> 20).ok())
+        .and_then(NonZeroU32::new);
     let resource = ImageResource {
         memory_mib,
         ..ImageResource::default()

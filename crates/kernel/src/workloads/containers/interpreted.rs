@@ -219,7 +219,7 @@ fn linker(program: &Module) -> Result<Linker<HostState>, Error> {
     let mut linker = Linker::new(program.engine());
     // Each program has a linker of its own, so unused versions of WASI would cost heap.
     let is_used = |module: &str| program.imports().any(|it| it.module() == module);
-    for (module, import) in rayos_wasi::imports().filter(|it| is_used(it.0)) {
+    for (module, import) in rayos_wasi::imports().filter(|(module, _)| is_used(module)) {
         let function = import.function;
         let kinds = import.arguments.chars().map(|letter| match letter {
             'I' => ValType::I64,
@@ -253,11 +253,8 @@ fn call(
     };
     let (bytes, host) = memory.data_and_store_mut(&mut caller);
     // A migration needs the whole instance, so defer the call to `advance`.
-    if host
-        .wasi
-        .transit
-        .as_ref()
-        .is_some_and(|it| it.intercepts_host_call())
+    if let Some(transit) = &host.wasi.transit
+        && transit.intercepts_host_call()
         && !outputs.is_empty()
     {
         host.waiting = Some((function, arguments));
@@ -338,9 +335,8 @@ impl Instance {
             // Code that runs before the entry point cannot block, and must finish within one slice of fuel.
             store.set_fuel(SLICE_FUEL)?;
             let Program { linker, module, .. } = &self.program;
-            let instance = self
-                .instantiated
-                .insert(linker.instantiate_and_start(&mut *store, module)?);
+            let instance = linker.instantiate_and_start(&mut *store, module)?;
+            self.instantiated = Some(instance);
             store.data_mut().memory = instance.get_memory(&*store, "memory");
         }
         if self.with_transit(EngineMigration::on_entry)? {
@@ -369,8 +365,14 @@ impl Instance {
         else {
             return Ok(false);
         };
-        let result = hook(&mut transit, &mut WasmiState(instantiated, &mut self.store));
-        self.wasi_mut().transit = Some(transit).filter(|it| !it.has_resumed());
+        let mut state = WasmiState {
+            instance: instantiated,
+            store: &mut self.store,
+        };
+        let result = hook(&mut transit, &mut state);
+        if !transit.has_resumed() {
+            self.wasi_mut().transit = Some(transit);
+        }
         result.ok_or_else(|| Error::new(transit::MIGRATION_FAILED))
     }
 
@@ -422,10 +424,12 @@ impl Instance {
             let unwinds = self.with_transit(|it, instance| it.on_call(instance, &mut arguments))?;
             let store = &mut self.store;
             let (bytes, host) = memory.data_and_store_mut(&mut *store);
-            called = match unwinds
-                .then_some(0)
-                .or_else(|| host.try_call(bytes, function, arguments))
-            {
+            let errno = if unwinds {
+                Some(0)
+            } else {
+                host.try_call(bytes, function, arguments)
+            };
+            called = match errno {
                 Some(errno) => call.resume(&mut *store, &[Val::I32(errno)], &mut [])?,
                 None => ResumableCall::HostTrap(call),
             };

@@ -163,7 +163,10 @@ impl ProgramLoader {
                 .loads
                 .iter()
                 .all(|it| it.stage.get() != LoadStage::Reading);
-        (has_room && cx.machine.are_devices_started() && !key.is_pending()).then_some(digest)
+        if !has_room || !cx.machine.are_devices_started() || key.is_pending() {
+            return None;
+        }
+        Some(digest)
     }
 
     pub(super) fn step(
@@ -176,11 +179,15 @@ impl ProgramLoader {
         self.preloads.retain(|it| it.strong_count() > 0);
         if let Some(index) = self.loads.iter().position(|it| it.result.is_ready()) {
             let load = self.loads.remove(index);
-            let result = load.result.try_recv().and_then(Result::ok);
-            let mut result = result.unwrap_or_else(|| Err(CHECK_FAILED.into()));
+            let mut result = match load.result.try_recv() {
+                Some(Ok(result)) => result,
+                _ => Err(CHECK_FAILED.into()),
+            };
             if let Ok(Some(code)) = result.as_ref().map(Program::code_digest) {
                 let measured = cx.get_mut::<Security>().measure_program(now, "code", &code);
-                result = measured.map_err(ProgramError::from).and(result);
+                if let Err(error) = measured {
+                    result = Err(error.into());
+                }
             }
             self.deliver(table, load.digest, &result, cx);
         } else if let Some(digest) = self.next(table, key, cx) {
@@ -220,8 +227,10 @@ impl ProgramLoader {
         cx: &mut KernelContext,
     ) -> Option<DiskKey> {
         let compiler = cx.boot_view().config.compiler?;
-        let key = key.key().unwrap_or_default();
-        let key = key.unwrap_or_else(|| *self.boot_key.get_or_insert_with(|| DiskKey::random(cx)));
+        let key = match key.key() {
+            Ok(Some(key)) => key,
+            _ => *self.boot_key.get_or_insert_with(|| DiskKey::random(cx)),
+        };
         Some(key.derive(b"code").derive(&compiler).derive(module))
     }
 }
@@ -250,11 +259,13 @@ struct Load {
 impl Load {
     async fn run(&self, cx: &mut TaskContext) -> Result<Program, ProgramError> {
         let size = cx.with(|kernel, _| kernel.get::<Containers>().programs.size(&self.digest));
-        if size.is_none_or(|it| it <= LinuxImage::FILE_BYTES_MAX)
-            && let Some(image) = LinuxImage::decode(&self.read_module(cx).await?)
-                .filter(|it| it.digest() == self.digest)
-        {
-            return Ok(Program::from_linux_image(image));
+        if size.is_none_or(|it| it <= LinuxImage::FILE_BYTES_MAX) {
+            let file = self.read_module(cx).await?;
+            if let Some(image) = LinuxImage::decode(&file)
+                && image.digest() == self.digest
+            {
+                return Ok(Program::from_linux_image(image));
+            }
         }
         if let Some(program) = self.load_cached(cx).await {
             return Ok(program);
@@ -268,7 +279,8 @@ impl Load {
             let module = self.read_module(cx).await?;
             // The code of a module with too many declarations would exhaust the heap, too.
             let check = self.verified(module, |file| Ok(sections::check(file.bytes()).is_ok()));
-            if let (true, module) = run_job(cx, check).await? {
+            let (is_within_limits, module) = run_job(cx, check).await?;
+            if is_within_limits {
                 self.stage.set(LoadStage::Compiling);
                 match compile_service::compile(cx, service, self.digest, module).await {
                     Ok(program) => return Ok(program),
@@ -301,9 +313,10 @@ impl Load {
         let file = read_cached(cx, &self.digest).await.ok()?;
         let load = move || Program::from_trusted_code(key.verify(&file).ok_or(FOREIGN_CODE)?);
         let result = run_job(cx, load).await;
-        result
-            .inspect_err(|why| self.log(cx, Level::Warn, format_args!("cached code: {why}")))
-            .ok()
+        if let Err(why) = &result {
+            self.log(cx, Level::Warn, format_args!("cached code: {why}"));
+        }
+        result.ok()
     }
 
     async fn load_from_peers(&self, cx: &mut TaskContext, compiler: Digest) -> Option<Program> {
@@ -384,13 +397,11 @@ impl Load {
 
     /// Writes the code and its tag to the disk. The program can run even if that fails.
     async fn cache(&self, cx: &mut TaskContext, program: &Program, mut code: Vec<u8>) {
-        let tag = self
-            .key
-            .zip(program.code_digest())
-            .map(|(key, digest)| key.tag(&digest));
-        if let Some(tag) = tag
-            && code.try_grow_exact(tag.len()).is_ok()
-        {
+        let (Some(key), Some(digest)) = (self.key, program.code_digest()) else {
+            return;
+        };
+        let tag = key.tag(&digest);
+        if code.try_grow_exact(tag.len()).is_ok() {
             code.extend(tag);
             Containers::make_room(cx, code.len()).await;
             let path = code_path_of(&self.digest);
@@ -485,7 +496,10 @@ pub(super) async fn run_job<T: Send + 'static>(
     };
     let deadline = cx.with(|kernel, _| kernel.now() + LOAD_TIMEOUT);
     let job = cx.retry(RETRY_INTERVAL, deadline, start).await?;
-    job.await.ok().flatten().ok_or(CHECK_FAILED)?
+    match job.await {
+        Ok(Some(result)) => result,
+        _ => Err(CHECK_FAILED.into()),
+    }
 }
 
 /// Runs a file operation to its end.

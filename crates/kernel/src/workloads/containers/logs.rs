@@ -63,8 +63,10 @@ impl Terminal for Follower {
         let count = capacity / PlainTextFilter::EXPANSION_MAX;
         let output = container.stdout.read_from(&mut self.offset, count);
         let is_over = !container.state.is_alive() && output.is_empty() && count > 0;
-        let is_leaving = is_over || keys.contains(&CTRL_C);
-        (!is_leaving).then(|| TerminalOutput {
+        if is_over || keys.contains(&CTRL_C) {
+            return None;
+        }
+        Some(TerminalOutput {
             consumed: keys.len(),
             output: self.plain.filter(&output).replace('\n', "\r\n").into(),
         })

@@ -265,13 +265,12 @@ impl ContainerTable {
     /// Heap budget for loading another program. Leaves room for loaded programs to grow to their footprints, and for
     /// other services to allocate.
     fn load_budget_bytes(&self, cx: &KernelContext) -> usize {
-        let loaded = self.all.iter().filter_map(|it| {
-            Some((
-                it.settings.digest,
-                it.program.as_ref()?.footprint().total_bytes(),
-            ))
-        });
-        let loaded: SortedMap<_, _> = loaded.collect();
+        let mut loaded = SortedMap::new();
+        for container in &self.all {
+            if let Some(program) = &container.program {
+                loaded.insert(container.settings.digest, program.footprint().total_bytes());
+            }
+        }
         cx.spare_heap_bytes().saturating_sub(loaded.values().sum()) / 4 * 3
     }
 

@@ -289,12 +289,18 @@ fn with_transit(
     let Some((instance, mut transit)) = take(store.as_context().data()) else {
         return Ok(false);
     };
-    let result = hook(&mut transit, &mut WasmtimeState(instance, &mut store));
+    let mut state = WasmtimeState {
+        instance,
+        store: &mut store,
+    };
+    let result = hook(&mut transit, &mut state);
     if fiber::has_lost_pages() {
         return Err(Error::msg(LOST));
     }
-    if let Some(wasi) = &mut store.as_context().data().shared.lock().wasi {
-        wasi.transit = Some(transit).filter(|it| !it.has_resumed());
+    if let Some(wasi) = &mut store.as_context().data().shared.lock().wasi
+        && !transit.has_resumed()
+    {
+        wasi.transit = Some(transit);
     }
     result.ok_or_else(|| Error::msg(transit::MIGRATION_FAILED))
 }
@@ -320,9 +326,10 @@ fn linker(engine: &Engine) -> wasmtime::Result<Linker<HostState>> {
                     _ => 0,
                 }));
                 loop {
-                    if with_transit(&mut caller, |it, instance| {
+                    let unwinds = with_transit(&mut caller, |it, instance| {
                         it.on_call(instance, &mut arguments)
-                    })? {
+                    })?;
+                    if unwinds {
                         outputs.fill(Val::I32(0));
                         return Ok(());
                     }
@@ -416,7 +423,8 @@ impl EngineInstance for Instance {
 
     fn run(&mut self) -> SliceOutcome {
         sync_tlb();
-        if !core::mem::replace(&mut self.has_begun, true) {
+        if !self.has_begun {
+            self.has_begun = true;
             let host = HostState {
                 shared: self.shared.clone(),
                 instance: None,

@@ -82,7 +82,7 @@ impl Containers {
         let is_same_compiler = cx.boot_view().config.compiler == Some(message.compiler);
         if let Some(response) = message.response {
             let request = self.peer_code.requests.get_mut(&message.module)?;
-            if is_same_compiler && (request.node, request.offset) == (from, message.offset) {
+            if is_same_compiler && request.node == from && request.offset == message.offset {
                 request.response = Some((response, part.into()));
             }
             return None;
@@ -103,8 +103,9 @@ impl Containers {
 
     fn offer(&mut self, module: Digest, cx: &mut KernelContext) -> (CodeResponse, &[u8]) {
         let key = self.loader.cache_key(&self.secrets.key, &module, cx);
-        let Some(key) = key.filter(|_| self.programs.contains(&module)) else {
-            return (CodeResponse::Missing, &[]);
+        let key = match key {
+            Some(key) if self.programs.contains(&module) => key,
+            _ => return (CodeResponse::Missing, &[]),
         };
         let offer = self.peer_code.offer.get_or_insert_with(|| CodeOffer {
             module,
@@ -136,8 +137,18 @@ async fn hold_offer(cx: &mut TaskContext, module: Digest, key: DiskKey) {
             (offer.response, offer.code) = read.unwrap_or((CodeResponse::Missing, Vec::new()));
         }
     });
-    let is_unused = |it: &mut CodeOffer| !core::mem::take(&mut it.is_in_use);
-    while cx.with(|kernel, _| state(kernel).offer.take_if(is_unused).is_none()) {
+    let withdraw_if_unused = |peer_code: &mut PeerCode| {
+        let Some(offer) = &mut peer_code.offer else {
+            return false;
+        };
+        if offer.is_in_use {
+            offer.is_in_use = false;
+            return false;
+        }
+        peer_code.offer = None;
+        true
+    };
+    while !cx.with(|kernel, _| withdraw_if_unused(state(kernel))) {
         cx.sleep(OFFER_TIMEOUT).await;
     }
 }
@@ -159,9 +170,12 @@ async fn read_verified(
 
 /// Forgets that a module's code was missing, now that it is cached.
 pub(super) fn on_cached(cx: &mut KernelContext) {
-    state(cx)
-        .offer
-        .take_if(|it| matches!(it.response, CodeResponse::Missing));
+    let peer_code = state(cx);
+    if let Some(offer) = &peer_code.offer
+        && matches!(offer.response, CodeResponse::Missing)
+    {
+        peer_code.offer = None;
+    }
 }
 
 /// Returns the first peer that has the module's code, with the program and the code.
@@ -185,9 +199,13 @@ pub(super) async fn fetch(
         let Some((digest, bytes)) = downloaded else {
             continue;
         };
-        let load = move || match HashedBytes::new(&bytes) {
-            code if code.digest() == digest => Ok((node, Program::from_trusted_code(code)?, bytes)),
-            _ => Err("the code changed during the transfer".into()),
+        let load = move || {
+            let code = HashedBytes::new(&bytes);
+            if code.digest() != digest {
+                return Err("the code changed during the transfer".into());
+            }
+            let program = Program::from_trusted_code(code)?;
+            Ok((node, program, bytes))
         };
         if let Ok(loaded) = run_job(cx, load).await {
             return Some(loaded);
@@ -209,7 +227,7 @@ async fn download(
         match call(cx, node, request).await? {
             (CodeResponse::Busy, _) => cx.sleep(RESEND_INTERVAL).await,
             (CodeResponse::Part(digest, size), part)
-                if !part.is_empty() && (code.len() + part.len()..=bytes_max).contains(&size) =>
+                if !part.is_empty() && code.len() + part.len() <= size && size <= bytes_max =>
             {
                 // With room for its tag, the code is cached without a copy.
                 code.try_grow_exact(size + rayos_peer::cipher::TAG_BYTES - code.len())

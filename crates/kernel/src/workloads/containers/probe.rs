@@ -132,14 +132,18 @@ impl Probes {
     pub fn step(&mut self, now: Instant, begin: &mut BeginAttempt<'_>) -> u64 {
         let (is_starting, mut failed) = (self.is_starting(), 0);
         for probe in &mut self.0 {
-            probe.draining.take_if(|pipe| {
+            if let Some(pipe) = &mut probe.draining {
                 pipe.read(<[u8]>::len);
-                pipe.is_at_eof() || now >= probe.due
-            });
+                if pipe.is_at_eof() || now >= probe.due {
+                    probe.draining = None;
+                }
+            }
             if probe.is_startup() == is_starting
                 && let Some(result) = probe.step(now, begin)
             {
-                failed += u64::from(matches!(result, ProbeResult::Failed(_)));
+                if matches!(result, ProbeResult::Failed(_)) {
+                    failed += 1;
+                }
                 probe.on_result(now, result);
             }
         }
@@ -191,7 +195,9 @@ impl Probe {
         let (rise, fall) = (1, self.settings.failure_threshold);
         self.health
             .on_check(has_passed, HealthThresholds { rise, fall });
-        self.last_passed = has_passed.then_some(now).or(self.last_passed);
+        if has_passed {
+            self.last_passed = Some(now);
+        }
     }
 
     fn on_result(&mut self, now: Instant, result: ProbeResult) {
@@ -373,8 +379,11 @@ impl ContainerTable {
         self.all.retain(|container| {
             let is_over =
                 !container.state.is_alive() && matches!(container.instance, InstanceSlot::Empty);
-            let (Some(prober), true) = (&container.prober, is_over) else {
-                return !(is_over && container.is_abandoned());
+            if !is_over {
+                return true;
+            }
+            let Some(prober) = &container.prober else {
+                return !container.is_abandoned();
             };
             let why = container.exit_reason.as_str().into();
             prober.send_replace(match container.state {
@@ -395,9 +404,8 @@ impl Container {
     fn step_probes(&mut self, now: Instant, added: &mut Vec<Self>) -> u64 {
         self.probes.step(now, &mut |probe| {
             let ProbeAction::Exec(arguments) = &probe.action else {
-                let pipe = self
-                    .links
-                    .connect(probe.listener_index(self.settings.listening_ports())?, None)?;
+                let listener = probe.listener_index(self.settings.listening_ports())?;
+                let pipe = self.links.connect(listener, None)?;
                 return Some(ProbeAttempt::from_pipe(pipe, now, probe));
             };
             // This name cannot clash with that of an ordinary container, which never contains a space.

@@ -83,9 +83,11 @@ pub(super) trait EngineInstance: Send {
 impl Program {
     /// Validates a program for a node without a compiler. The interpreter gets at most `budget_bytes` of the heap.
     pub fn validate(bytes: &[u8], budget_bytes: usize) -> Result<(), ProgramError> {
-        let interpreted = interpreted::Program::new(bytes, budget_bytes).map(drop);
+        if interpreted::Program::new(bytes, budget_bytes).is_ok() {
+            return Ok(());
+        }
         // It may be machine code.
-        interpreted.or_else(|_| Self::load(HashedBytes::new(bytes), budget_bytes).map(drop))
+        Self::load(HashedBytes::new(bytes), budget_bytes).map(drop)
     }
 
     /// Whether the file is a complete module or component. A compiler checks the rest when the program first starts.

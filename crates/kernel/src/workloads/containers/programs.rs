@@ -28,10 +28,15 @@ const QUICK_HASH_BYTES_MAX: usize = 1 << 20;
 const LISTING_BYTES_MAX: usize = 1 << 20;
 const LISTING_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
+pub(super) struct StoredProgram {
+    size_bytes: u64,
+    /// When the file was last needed.
+    needed_at: Instant,
+}
+
 #[derive(Default)]
 pub(crate) struct ProgramFiles {
-    /// Each file's size, and when it was last needed.
-    pub(super) stored: BTreeMap<Digest, (u64, Instant)>,
+    pub(super) stored: BTreeMap<Digest, StoredProgram>,
     /// The programs of the images and containers of all nodes.
     configured: SortedSet<Digest>,
     /// The programs of services, including the versions to which they can roll back.
@@ -50,7 +55,7 @@ impl ProgramFiles {
     }
 
     pub(crate) fn size(&self, digest: &Digest) -> Option<u64> {
-        self.stored.get(digest).map(|it| it.0)
+        self.stored.get(digest).map(|it| it.size_bytes)
     }
 
     pub(crate) fn needed(&self) -> impl Iterator<Item = &Digest> {
@@ -64,21 +69,24 @@ impl ProgramFiles {
         let old = self
             .stored
             .iter()
-            .filter(move |it| it.1.1 <= time)
-            .map(|it| *it.0);
+            .filter(move |(_, file)| file.needed_at <= time)
+            .map(|(digest, _)| *digest);
         old.filter(|it| !self.configured.contains(it) && !self.scheduled.contains(it))
     }
 
     /// Follows the disk, and the resources of other nodes, for which no controller runs here.
     pub(crate) fn step(&mut self, cx: &mut KernelContext) {
         let config = cx.config.current();
-        if self.source.replace(config.clone()).as_ref() != Some(config) {
+        let previous = self.source.replace(config.clone());
+        if previous.as_ref() != Some(config) {
             self.configured = node_views(config)
                 .flat_map(|it| images::configured_digests(&it))
                 .collect();
         }
         if !cx.get::<Storage>().files.is_mounted() {
-            (self.stored, self.listing, self.is_listed) = Default::default();
+            self.stored.clear();
+            self.listing = None;
+            self.is_listed = false;
         } else if self.listing.is_none() && self.needed().next().is_some() {
             self.listing = Some(cx.start_task(LOAD_TIMEOUT, async |mut cx| {
                 while list(&mut cx).await.is_err() {
@@ -92,14 +100,15 @@ impl ProgramFiles {
     /// Deletes the programs that have been unused for `RETENTION`. Time counts only while `is_current`.
     pub(crate) fn expire(&mut self, is_current: bool, cx: &mut KernelContext) {
         let (now, mut expired) = (cx.now(), None);
-        for (digest, (_, needed_at)) in &mut self.stored {
+        for (digest, StoredProgram { needed_at, .. }) in &mut self.stored {
             if !is_current || self.configured.contains(digest) || self.scheduled.contains(digest) {
                 *needed_at = now;
             } else if now >= *needed_at + RETENTION {
                 expired = Some(*needed_at);
             }
         }
-        if let Some(time) = expired.filter(|_| self.removal.as_ref().is_none_or(Receiver::is_ready))
+        if let Some(time) = expired
+            && self.removal.as_ref().is_none_or(Receiver::is_ready)
         {
             self.removal = Some(cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
                 remove_unused(&mut cx, Some(time)).await;
@@ -126,10 +135,13 @@ pub(super) async fn list(cx: &mut TaskContext) -> Result<(), FileError> {
     cx.with(|kernel, _| {
         let (now, programs) = (kernel.now(), &mut kernel.get_mut::<Containers>().programs);
         for row in listing::parse_rows(&rows) {
-            let digest = row.name.strip_suffix(".wasm").and_then(digest_of);
-            programs
-                .stored
-                .extend(digest.map(|it| (it, (row.size.into(), now))));
+            if let Some(digest) = row.name.strip_suffix(".wasm").and_then(digest_of) {
+                let file = StoredProgram {
+                    size_bytes: row.size.into(),
+                    needed_at: now,
+                };
+                programs.stored.insert(digest, file);
+            }
         }
         programs.is_listed = true;
         kernel.wake_all();
@@ -142,7 +154,8 @@ pub(super) async fn remove_unused(cx: &mut TaskContext, time: Option<Instant>) {
     let take = |Containers { programs, .. }: &mut Containers, kernel: &mut KernelContext| {
         programs.step(kernel);
         let digest = programs.unused_since(time.unwrap_or(kernel.now())).next()?;
-        programs.stored.remove(&digest).map(|_| digest)
+        programs.stored.remove(&digest);
+        Some(digest)
     };
     while let Some(digest) = cx.with(|kernel, _| kernel.with(take)) {
         for path in [code_path_of(&digest), path_of(&digest)] {
@@ -189,7 +202,10 @@ pub(super) async fn write(
     .await;
     write_file(cx, &digest, &path_of(&digest), bytes).await?;
     cx.with(|kernel, _| {
-        let file = (bytes.len() as u64, kernel.now());
+        let file = StoredProgram {
+            size_bytes: bytes.len() as u64,
+            needed_at: kernel.now(),
+        };
         kernel
             .get_mut::<Containers>()
             .programs

@@ -89,13 +89,11 @@ impl Default for DefaultRegistry {
 impl DefaultRegistry {
     pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
         let example = ImageReference::parse(&format!("{}/a", config.singleton::<Self>().host));
-        let url = example.and_then(|it| Url::parse(&it.base).ok());
-        url.map(drop).ok_or_else(|| {
-            config.error::<Self>(
-                "",
-                "invalid host; expected one such as registry.example:5000",
-            )
-        })
+        if example.is_some_and(|it| Url::parse(&it.base).is_ok()) {
+            return Ok(());
+        }
+        let why = "invalid host; expected one such as registry.example:5000";
+        Err(config.error::<Self>("", why))
     }
 }
 
@@ -147,22 +145,23 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     let mut client = RegistryClient::new(kernel, call.subject, secret.as_ref())?;
     let source = Box::<str>::from(call.arguments[0]);
     // A bare name is looked up as a file first, and then in the registry.
-    let reference = match source.contains(':') {
-        true => ImageReference::resolve(kernel, &source),
-        false => ImageReference::parse(&source),
+    let mut reference = if is_program_file(&source) {
+        None
+    } else if source.contains(':') {
+        ImageReference::resolve(kernel, &source)
+    } else {
+        ImageReference::parse(&source)
     };
-    let mut reference = reference.filter(|_| !is_program_file(&source));
     let default_name = reference.as_ref().map_or(stem(&source), |it| &it.name);
     let name = images::new_name(kernel, call.subject, call.text(1).unwrap_or(default_name))?;
     let change = ConfigChange::by_caller(call, kernel);
     image_task(async move |mut cx| {
         let is_bare = reference.is_none() && !source.contains(['.', ':', '/']) && *source != *STDIN;
-        if is_bare
-            && access_file(&mut cx, &source, FileAction::List, Vec::new())
-                .await?
-                .is_none()
-        {
-            reference = cx.with(|kernel, _| ImageReference::resolve(kernel, &source));
+        if is_bare {
+            let file = access_file(&mut cx, &source, FileAction::List, Vec::new()).await?;
+            if file.is_none() {
+                reference = cx.with(|kernel, _| ImageReference::resolve(kernel, &source));
+            }
         }
         let image = if let Some(reference) = reference {
             client.pull(&mut cx, &change, name, &reference).await?
@@ -238,14 +237,17 @@ impl RegistryClient {
                 if sha256(&[&bytes]) != config.digest {
                     return Err("the image's configuration does not match its digest".into());
                 }
+                let secret = match &self.secret {
+                    Some(RegistrySecret::Token(name) | RegistrySecret::Login(name)) => {
+                        Some(name.clone())
+                    }
+                    None => None,
+                };
                 let resource = ImageResource {
                     memory_mib: NonZeroU32::new((linux::MEMORY_BYTES_DEFAULT >> 20) as u32),
                     is_linux: true,
                     volumes: linux::image::declared_volumes(&bytes),
-                    secret: self
-                        .secret
-                        .clone()
-                        .map(|(RegistrySecret::Token(it) | RegistrySecret::Login(it))| it),
+                    secret,
                     ..ImageResource::default()
                 };
                 let linux = LinuxImage {
@@ -352,7 +354,10 @@ impl RegistryClient {
                 &mut consume,
             )
             .await?;
-            let (Some(challenge), false) = (&fetched.challenge, has_logged_in) else {
+            if has_logged_in {
+                break fetched;
+            }
+            let Some(challenge) = &fetched.challenge else {
                 break fetched;
             };
             match answer_challenge(cx, &url, challenge, self.login.as_deref()).await? {
@@ -433,14 +438,14 @@ impl Blob {
 impl ImageReference {
     /// Like `parse`, with the default registry for a name without a host.
     pub(super) fn resolve(cx: &KernelContext, text: &str) -> Option<Self> {
-        Self::parse(text).or_else(|| {
-            let host = cx.config.current().singleton::<DefaultRegistry>().host;
-            let name = parse_name(text.split('@').next()?)?.as_str().into();
-            Some(Self {
-                name,
-                ..Self::parse(&format!("{host}/{text}"))?
-            })
-        })
+        if let Some(reference) = Self::parse(text) {
+            return Some(reference);
+        }
+        let host = cx.config.current().singleton::<DefaultRegistry>().host;
+        let name = parse_name(text.split('@').next()?)?;
+        let mut reference = Self::parse(&format!("{host}/{text}"))?;
+        reference.name = name.as_str().into();
+        Some(reference)
     }
 
     /// Parses a reference. As in Docker, the first component is a host only if it contains a dot or a colon.
@@ -455,10 +460,10 @@ impl ImageReference {
         };
         let name = parse_name(name)?;
         let (repository, tag) = name.split_once(':')?;
-        let scheme = match host
+        let port = host
             .rsplit_once(':')
-            .and_then(|it| it.1.parse::<u16>().ok())
-        {
+            .and_then(|(_, port)| port.parse::<u16>().ok());
+        let scheme = match port {
             None | Some(443) => "https",
             Some(_) => "http",
         };
@@ -513,19 +518,20 @@ pub fn parse_manifest(bytes: &[u8]) -> Result<ManifestTarget, &'static str> {
     {
         return blob(layer).map(ManifestTarget::Module);
     }
-    let is_archive = |it: &Value| {
-        it["mediaType"]
-            .as_str()
-            .is_some_and(|it| it.contains(".tar"))
+    let is_archive = |layer: &Value| {
+        let media_type = layer["mediaType"].as_str().unwrap_or_default();
+        media_type.contains(".tar")
     };
-    match layers.len() {
-        _ if layers.is_empty() || !layers.iter().all(is_archive) => Err(NO_PROGRAM),
-        ..=LAYERS_MAX => Ok(ManifestTarget::Linux {
-            config: blob(&manifest["config"])?,
-            layers: layers.iter().map(blob).collect::<Result<_, _>>()?,
-        }),
-        _ => Err("the image has more than 128 layers"),
+    if layers.is_empty() || !layers.iter().all(is_archive) {
+        return Err(NO_PROGRAM);
     }
+    if layers.len() > LAYERS_MAX {
+        return Err("the image has more than 128 layers");
+    }
+    Ok(ManifestTarget::Linux {
+        config: blob(&manifest["config"])?,
+        layers: layers.iter().map(blob).collect::<Result<_, _>>()?,
+    })
 }
 
 /// The manifest under which this node serves an image.
@@ -600,13 +606,14 @@ pub async fn answer_challenge(
 pub fn token_url(parameters: &str) -> Option<Url> {
     let value = |name: &str| {
         let (_, rest) = parameters.split_once(&format!("{name}=\""))?;
-        Some(rest.split_once('"')?.0)
+        let (value, _) = rest.split_once('"')?;
+        Some(value)
     };
     let mut url = String::from(value("realm").filter(|it| it.contains("://"))?);
-    for (name, value) in ["service", "scope"]
-        .into_iter()
-        .filter_map(|it| Some((it, value(it)?)))
-    {
+    for name in ["service", "scope"] {
+        let Some(value) = value(name) else {
+            continue;
+        };
         let separator = if url.contains('?') { '&' } else { '?' };
         url += &format!("{separator}{name}=");
         for byte in value.bytes() {

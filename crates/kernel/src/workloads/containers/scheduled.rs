@@ -52,10 +52,9 @@ impl ContainerTable {
 
     /// Ends a Linux container without a grace period. Other programs never have one.
     pub fn kill(&mut self, now: Instant, name: &str) {
-        if let Some(container) = self
-            .find(name)
-            .ok()
-            .filter(|it| it.is_linux() && it.is_serving())
+        if let Ok(container) = self.find(name)
+            && container.is_linux()
+            && container.is_serving()
         {
             container.on_program_ended(now, State::Stopped, format_args!("killed"));
         }
@@ -65,6 +64,9 @@ impl ContainerTable {
     pub fn maybe_stop_and_remove(&mut self, now: Instant, name: &str) -> bool {
         // Ignore the error, because the container may be stopping already.
         let _ = self.find(name).and_then(|it| it.stop(now));
-        self.has_ended(name) && self.remove(name).is_ok()
+        if !self.has_ended(name) {
+            return false;
+        }
+        self.remove(name).is_ok()
     }
 }

@@ -186,7 +186,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
                 .get(name)
                 .into_iter()
                 .flatten()
-                .map(|it| it.1.as_str()),
+                .map(|(_, user)| user.as_str()),
         );
         let is_encrypted = secret.is_sealed || cx.get::<Storage>().is_encrypted();
         table.row(

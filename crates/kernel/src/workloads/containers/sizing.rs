@@ -25,7 +25,8 @@ impl ProgramShape {
     /// Reads a module or a component. The scheduler needs a limit before any node has compiled it.
     pub fn parse(file: &[u8]) -> Option<Self> {
         let mut shape = Self::default();
-        shape.add(file, 0).map(|()| shape)
+        shape.add(file, 0)?;
+        Some(shape)
     }
 
     fn add(&mut self, file: &[u8], depth: usize) -> Option<()> {
@@ -63,11 +64,17 @@ impl ProgramShape {
 
     /// Returns the default limit, or `None` for a small module.
     pub fn default_memory_bytes(&self) -> Option<usize> {
+        if !self.is_component && self.size_bytes < LARGE_MODULE_BYTES {
+            return None;
+        }
         let growth = GROWTH_BYTES_MAX.min(GROWTH_BYTES_MIN + 2 * self.size_bytes);
-        let instances = 1 + EXTRA_INSTANCES * usize::from(self.is_http_handler);
+        let instances = if self.is_http_handler {
+            1 + EXTRA_INSTANCES
+        } else {
+            1
+        };
         let initial = self.initial_memory_bytes.saturating_mul(instances);
-        (self.is_component || self.size_bytes >= LARGE_MODULE_BYTES)
-            .then_some(initial.saturating_add(growth))
+        Some(initial.saturating_add(growth))
     }
 }
 

@@ -40,9 +40,8 @@ pub(crate) fn start_timer() -> Result<(), SpawnError> {
 /// Marks the start of a slice.
 pub(crate) fn begin_slice() {
     RUNNING.fetch_add(1, SeqCst);
-    if !IS_TICKING.swap(true, SeqCst)
-        && let Some(thread) = THREAD.get()
-    {
+    let was_ticking = IS_TICKING.swap(true, SeqCst);
+    if !was_ticking && let Some(thread) = THREAD.get() {
         unpark(*thread);
     }
 }
@@ -62,7 +61,8 @@ pub(crate) fn length() -> Duration {
 
 /// Selects long or short slices. Switching to short ones also shortens a slice in progress.
 pub(crate) fn set_alone(is_alone: bool) {
-    if IS_ALONE.swap(is_alone, SeqCst)
+    let was_alone = IS_ALONE.swap(is_alone, SeqCst);
+    if was_alone
         && !is_alone
         && let Some(thread) = THREAD.get()
     {

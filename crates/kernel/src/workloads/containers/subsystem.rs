@@ -61,8 +61,10 @@ impl Containers {
             } else if container.is_waiting {
                 container.exit_reason = Text::new();
             }
-            self.table.is_dirty |= container.is_waiting != missing.is_some();
-            container.is_waiting = missing.is_some();
+            if container.is_waiting != missing.is_some() {
+                container.is_waiting = missing.is_some();
+                self.table.is_dirty = true;
+            }
         }
     }
 
@@ -70,11 +72,14 @@ impl Containers {
     fn start_programs(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         for index in 0..self.table.all.len() {
-            if self.table.all[index].prepare_start(now)
-                && let Some(instance) = self.prepare(index, cx).transpose()
-            {
+            if !self.table.all[index].prepare_start(now) {
+                continue;
+            }
+            if let Some(instance) = self.prepare(index, cx).transpose() {
                 let container = &mut self.table.all[index];
-                self.counters.started += u64::from(instance.is_ok() && container.prober.is_none());
+                if instance.is_ok() && container.prober.is_none() {
+                    self.counters.started += 1;
+                }
                 container.finish_start(now, instance);
             }
         }
@@ -96,9 +101,12 @@ impl Containers {
             table.all[index].check_rights(cx)?;
         }
         let container = &mut table.all[index];
-        if !container.is_linux() && !self.volumes.open_all(container, cx)? {
-            container.due = None;
-            return Ok(None);
+        if !container.is_linux() {
+            let are_mounted = self.volumes.open_all(container, cx)?;
+            if !are_mounted {
+                container.due = None;
+                return Ok(None);
+            }
         }
         let program = container.program.clone().ok_or("its program is missing")?;
         let free = self.free_bytes(program.is_compiled()) + self.table.all[index].reserved_bytes;
@@ -177,8 +185,9 @@ impl ContainerNetwork {
     fn exchange(&self, all: &mut [Container], cx: &mut KernelContext) {
         let now = cx.now();
         cx.with(|network: &mut Network, cx| {
-            all.iter_mut()
-                .for_each(|it| it.accept_from_virtual_network(now, network));
+            for container in all.iter_mut() {
+                container.accept_from_virtual_network(now, network);
+            }
             let handlers = &mut *cx.handlers;
             network.with_open_streams(now, &self.ports, |streams| {
                 for container in all {
@@ -253,7 +262,7 @@ impl SliceScheduler {
             instance.wasi_mut().files.bytes_max = container.disk_bytes_max(cx);
             let order = JobOptions {
                 tenant: container.tenant(),
-                priority: (!container.is_cpu_bound()).into(),
+                priority: if container.is_cpu_bound() { 0 } else { 1 },
                 ..JobOptions::normal(SLICE)
             };
             has_urgent |= order.priority > 0;
@@ -303,7 +312,9 @@ impl Containers {
         {
             container.has_unreported_exit = false;
             if !container.state.is_alive() {
-                self.table.is_dirty |= !container.settings.is_scheduled;
+                if !container.settings.is_scheduled {
+                    self.table.is_dirty = true;
+                }
                 container.reserved_bytes = 0;
                 container.close_ports(cx.now(), cx.get_mut(), &mut self.network.ports);
             }
@@ -312,7 +323,9 @@ impl Containers {
                 continue;
             }
             let has_failed = container.ended_as == Some(State::Failed);
-            self.counters.failed += u64::from(has_failed);
+            if has_failed {
+                self.counters.failed += 1;
+            }
             let level = if has_failed { Level::Warn } else { Level::Info };
             let (name, why) = (&container.settings.name, &container.exit_reason);
             cx.write_log(level, "containers", format_args!("{name}: {why}"));
@@ -384,7 +397,10 @@ impl Subsystem for Containers {
     fn step(&mut self, cx: &mut KernelContext) {
         self.import_legacy_log(cx);
         self.programs.step(cx);
-        cx.is_unsaved |= core::mem::take(&mut self.table.is_dirty);
+        if self.table.is_dirty {
+            self.table.is_dirty = false;
+            cx.is_unsaved = true;
+        }
         let has_programs = self.programs.needed().next().is_some();
         if self.secrets.has_sealed || has_programs && cx.boot_view().config.compiler.is_some() {
             self.secrets.key.begin(cx);
@@ -471,8 +487,12 @@ impl Subsystem for Containers {
         // Wasmtime copies the arguments of a component's calls without asking whether the heap has room.
         let mut alive = self.table.all.iter().filter(|it| it.state.is_alive());
         let has_component = alive.any(|it| it.program.as_ref().is_some_and(Program::is_component));
-        self.free_bytes(false)
-            .max(usize::from(has_component) * 2 * ARGUMENT_BYTES_MAX) as u64
+        let argument_bytes = if has_component {
+            2 * ARGUMENT_BYTES_MAX
+        } else {
+            0
+        };
+        self.free_bytes(false).max(argument_bytes) as u64
     }
 
     fn visit_usages(&self, cx: &KernelContext, visit: &mut dyn FnMut(&Usage)) {

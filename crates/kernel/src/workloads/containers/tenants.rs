@@ -70,10 +70,10 @@ impl Container {
                 self.check_policy(cx, verb, Object::new(ObjectClass::File, &folder))?;
             }
         }
-        let mut secrets = settings.secrets.iter();
-        secrets.try_for_each(|name| {
-            self.check_policy(cx, Verb::Read, Object::new(ObjectClass::Key, name))
-        })
+        for name in &settings.secrets {
+            self.check_policy(cx, Verb::Read, Object::new(ObjectClass::Key, name))?;
+        }
+        Ok(())
     }
 
     /// Ends the program before its next slice if its tenant has lost a right that the program needs.
@@ -110,11 +110,9 @@ impl Container {
     pub fn disk_bytes_max(&self, cx: &KernelContext) -> usize {
         let mut quotas = cx.handlers.quotas(self.tenant());
         let quota = quotas.find(|it| it.resource == Resource::BlockSpace);
-        let limits = quota
-            .and_then(|it| it.limit)
-            .into_iter()
-            .chain(self.settings.disk_bytes);
-        limits.min().map_or(usize::MAX, |bytes| bytes as usize)
+        let quota_bytes = quota.and_then(|it| it.limit).unwrap_or(u64::MAX);
+        let own_bytes = self.settings.disk_bytes.unwrap_or(u64::MAX);
+        quota_bytes.min(own_bytes) as usize
     }
 
     fn rights(&self, cx: &KernelContext) -> RightsSnapshot {
@@ -175,7 +173,10 @@ impl TenantLeases {
         let mut pod = all.iter().filter(|it| it.settings.shares_with(settings));
         let shared = pod.find_map(|it| it.lease.clone());
         let brings_rights = shared.is_none() || settings.parent.is_none();
-        let lease = shared.map_or_else(|| self.lease(cx), Ok)?;
+        let lease = match shared {
+            Some(lease) => lease,
+            None => self.lease(cx)?,
+        };
         if brings_rights {
             let (now, subject) = (cx.now(), Subject::Tenant(*lease));
             let grants = cx.handlers.grants_mut();

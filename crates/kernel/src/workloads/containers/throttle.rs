@@ -99,10 +99,13 @@ impl Containers {
     /// Restores CPU shares, resumes the containers that were paused to shed load, and allows new containers again.
     /// Returns whether anything changed.
     pub fn lift_throttle(&mut self, now: Instant) -> bool {
-        let mut was_any = core::mem::take(&mut self.throttle.is_closed);
-        was_any |= core::mem::take(&mut self.throttle.halvings) > 0;
+        let mut was_any = self.throttle.is_closed || self.throttle.halvings > 0;
+        self.throttle.is_closed = false;
+        self.throttle.halvings = 0;
         for container in self.table.all.iter_mut().filter(|it| it.is_shed) {
-            was_any |= container.resume(now).is_ok();
+            if container.resume(now).is_ok() {
+                was_any = true;
+            }
         }
         was_any
     }

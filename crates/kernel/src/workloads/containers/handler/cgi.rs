@@ -43,13 +43,16 @@ pub fn request_variables(
 ) -> Result<Vec<String>, HttpError> {
     let version = if head.is_version_1_1 { "1" } else { "0" };
     let host = head.host.unwrap_or_default();
-    let with_port = host.rsplit_once(':').filter(|_| !host.ends_with(']'));
+    let server_name = match host.rsplit_once(':') {
+        Some((name, _port)) if !host.ends_with(']') => name,
+        _ => host,
+    };
     let mut all = Vec::from([
         "GATEWAY_INTERFACE=CGI/1.1".into(),
         "SERVER_SOFTWARE=RayOS".into(),
         "SCRIPT_NAME=".into(),
         ["SERVER_PROTOCOL=HTTP/1.", version].concat(),
-        ["SERVER_NAME=", with_port.map_or(host, |(name, _)| name)].concat(),
+        ["SERVER_NAME=", server_name].concat(),
         ["REQUEST_METHOD=", head.method.name()].concat(),
         ["PATH_INFO=", &decode(head.path).ok_or(BAD_PATH)?].concat(),
         ["QUERY_STRING=", head.query.unwrap_or_default()].concat(),
@@ -81,7 +84,11 @@ fn add_header(all: &mut Vec<String>, name: &str, value: &str) {
     let mut key = [prefix, &name.replace('-', "_"), "="].concat();
     key.make_ascii_uppercase();
     match all.iter_mut().find(|it| it.starts_with(&key)) {
-        Some(known) => known.extend([if key == "HTTP_COOKIE=" { "; " } else { ", " }, value]),
+        Some(known) => {
+            let separator = if key == "HTTP_COOKIE=" { "; " } else { ", " };
+            known.push_str(separator);
+            known.push_str(value);
+        }
         None => all.push(key + value),
     }
 }
@@ -89,7 +96,10 @@ fn add_header(all: &mut Vec<String>, name: &str, value: &str) {
 /// Percent-decodes a path. Rejects `..`, because programs append the path to a directory name.
 fn decode(path: &str) -> Option<String> {
     let path = String::from_utf8(percent_decode(path)).ok()?;
-    (!path.contains('\0') && path.split('/').all(|it| it != "..")).then_some(path)
+    if path.contains('\0') || path.split('/').any(|segment| segment == "..") {
+        return None;
+    }
+    Some(path)
 }
 
 /// Builds a response from a program's output. `date` is a header line, or empty.
@@ -128,7 +138,10 @@ pub fn build_response(
     if find("date").is_none() {
         add(&[date.as_bytes()]);
     }
-    let body = (!matches!(code, b"204" | b"304")).then_some(&output[end..]);
+    let body = match code {
+        b"204" | b"304" => None,
+        _ => Some(&output[end..]),
+    };
     Ok(complete(response, body, options))
 }
 
@@ -141,13 +154,19 @@ pub fn error_response(problem: HttpError, options: ResponseOptions, date: &str) 
 
 fn complete(mut response: Vec<u8>, body: Option<&[u8]>, options: ResponseOptions) -> Vec<u8> {
     // If the program omits the body for HEAD, the length is unknown.
-    if let Some(body) = body.filter(|it| !(options.omits_body && it.is_empty())) {
+    if let Some(body) = body
+        && !(options.omits_body && body.is_empty())
+    {
         response.extend_from_slice(format!("Content-Length: {}\r\n", body.len()).as_bytes());
     }
     if !options.keeps_alive {
         response.extend_from_slice(b"Connection: close\r\n");
     }
     response.extend_from_slice(b"\r\n");
-    response.extend_from_slice(body.filter(|_| !options.omits_body).unwrap_or_default());
+    if let Some(body) = body
+        && !options.omits_body
+    {
+        response.extend_from_slice(body);
+    }
     response
 }

@@ -164,7 +164,8 @@ impl HttpHandler {
         match expect_instance(&mut self.instance).run() {
             SliceOutcome::Preempted => return Some(SliceOutcome::Preempted),
             SliceOutcome::Blocked(at) => {
-                return Some(self.blocked_until(Some(at.map_or(until, |at| at.min(until)))));
+                let deadline = at.unwrap_or(until).min(until);
+                return Some(self.blocked_until(Some(deadline)));
             }
             SliceOutcome::Exited(0) => self.finish(now, Ok(())),
             SliceOutcome::Exited(code) => {
@@ -223,8 +224,10 @@ impl HttpHandler {
     }
 
     fn blocked_until(&mut self, until: Option<Instant>) -> SliceOutcome {
-        let shed = self.wasi_mut().connections.shed_deadline();
-        let shed = shed.filter(|_| self.is_crowded());
+        let shed = match self.wasi_mut().connections.shed_deadline() {
+            Some(deadline) if self.is_crowded() => Some(deadline),
+            _ => None,
+        };
         let deadlines = self.clients.iter().filter_map(HandlerConnection::deadline);
         SliceOutcome::Blocked(deadlines.chain(until).chain(shed).min())
     }
@@ -320,7 +323,10 @@ impl HandlerConnection {
     }
 
     pub fn deadline(&self) -> Option<Instant> {
-        (!matches!(self.stage, Stage::Complete)).then_some(self.deadline)
+        match self.stage {
+            Stage::Complete => None,
+            _ => Some(self.deadline),
+        }
     }
 
     /// Sends and receives pending data, and closes the connection when it is finished.
@@ -340,8 +346,9 @@ impl HandlerConnection {
             // Mark the connection as broken. Otherwise a client that never reads would keep its slot.
             connection.is_broken = true;
         }
-        connection.is_closed |=
-            connection.is_broken || (connection.is_ended && self.is_receiving());
+        if connection.is_broken || (connection.is_ended && self.is_receiving()) {
+            connection.is_closed = true;
+        }
         Ok(())
     }
 
@@ -417,8 +424,10 @@ impl HandlerConnection {
     /// Takes the CGI variables and the body of a fully received request.
     pub fn take_request(&mut self) -> Option<(Vec<String>, Vec<u8>)> {
         use core::mem::take;
-        matches!(self.stage, Stage::Complete)
-            .then(|| (take(&mut self.variables), take(&mut self.bytes)))
+        match self.stage {
+            Stage::Complete => Some((take(&mut self.variables), take(&mut self.bytes))),
+            _ => None,
+        }
     }
 
     pub fn respond(&mut self, now: Instant, response: Vec<u8>) {

@@ -62,7 +62,12 @@ async fn connect_pipes(cx: &mut TaskContext, stream: VsockStream) -> Result<(), 
     let pipe = cx.pipe()?;
     cx.poll_each_tick(|cx| {
         let mut pipe = pipe.borrow_mut();
-        while let count @ 1.. = stream.write(pipe.input.as_slices().0) {
+        loop {
+            let (front, _) = pipe.input.as_slices();
+            let count = stream.write(front);
+            if count == 0 {
+                break;
+            }
             pipe.input.drain(..count);
             cx.wake_all();
         }
@@ -112,12 +117,12 @@ impl Terminal for ExecTerminal {
         if output_max > 0 && !self.unsent.is_empty() {
             cx.wake_all();
         }
-        Some(TerminalOutput {
-            consumed: self.stream.as_ref().map_or(0, |it| it.write(keys)),
-            output: self
-                .unsent
-                .drain(..output_max.min(self.unsent.len()))
-                .collect(),
-        })
+        let consumed = match &self.stream {
+            Some(stream) => stream.write(keys),
+            None => 0,
+        };
+        let count = output_max.min(self.unsent.len());
+        let output = self.unsent.drain(..count).collect();
+        Some(TerminalOutput { consumed, output })
     }
 }

@@ -84,11 +84,11 @@ impl ImageProcess {
             Some(text) => (docker::split_words(text), None),
             None => (self.entrypoint.unwrap_or_default(), self.cmd),
         };
-        arguments.extend(
-            command
-                .filter(|_| settings.arguments.is_empty())
-                .unwrap_or_else(|| settings.arguments.clone()),
-        );
+        if settings.arguments.is_empty() {
+            arguments.extend(command.unwrap_or_default());
+        } else {
+            arguments.extend_from_slice(&settings.arguments);
+        }
         ContainerSpec {
             hostname: settings.name.as_str().into(),
             arguments,
@@ -100,7 +100,11 @@ impl ImageProcess {
                 .or(self.working_dir)
                 .unwrap_or_default(),
             stop_signal: self.stop_signal.unwrap_or_default(),
-            volumes: settings.volumes.iter().map(|it| it.1.clone()).collect(),
+            volumes: settings
+                .volumes
+                .iter()
+                .map(|(_, path)| path.clone())
+                .collect(),
             secrets: Vec::new(),
             is_in_pod: settings.pod.is_some(),
         }
@@ -115,8 +119,9 @@ pub fn declared_volumes(config: &[u8]) -> Vec<String> {
         .as_object()
         .into_iter()
         .flat_map(|it| it.keys());
-    let plain =
-        paths.filter(|it| it.len() <= PATH_BYTES_MAX && it.bytes().all(|it| it.is_ascii_graphic()));
+    let plain = paths.filter(|path| {
+        path.len() <= PATH_BYTES_MAX && path.bytes().all(|byte| byte.is_ascii_graphic())
+    });
     plain.take(super::VOLUMES_MAX).cloned().collect()
 }
 
@@ -151,7 +156,9 @@ pub fn unpacked_bytes(cx: &KernelContext, digest: &Digest) -> Option<u64> {
     cx.get::<Storage>()
         .volumes
         .visit_snapshots(VolumeOwner::Containers, &mut |it| {
-            bytes = bytes.or((*it.name == name).then_some(it.referenced_bytes));
+            if bytes.is_none() && *it.name == name {
+                bytes = Some(it.referenced_bytes);
+            }
         });
     bytes
 }
@@ -170,14 +177,13 @@ pub(super) async fn runtime(cx: &mut TaskContext) -> Result<(String, Digest), Fa
         }
     };
     let deadline = cx.with(|cx, _| cx.now() + super::INIT_TIMEOUT);
-    cx.poll_each_tick(
-        |cx| match cx.get::<Containers>().programs.contains(&image.digest) {
-            true => Some(Ok((images::path_of(&image.digest), image.digest))),
-            false => (cx.now() >= deadline)
-                .then(|| Err("the image linux-runtime has not reached this node; pull it".into())),
-        },
-    )
-    .await
+    let has_arrived = |cx: &KernelContext| cx.get::<Containers>().programs.contains(&image.digest);
+    cx.poll_each_tick(|cx| (has_arrived(cx) || cx.now() >= deadline).then_some(()))
+        .await;
+    if !cx.with(|cx, _| has_arrived(cx)) {
+        return Err("the image linux-runtime has not reached this node; pull it".into());
+    }
+    Ok((images::path_of(&image.digest), image.digest))
 }
 
 impl LinuxImage {
@@ -210,9 +216,11 @@ impl LinuxImage {
                 return Some(true);
             }
             let holder = &mut cx.get_mut::<Containers>().unpacking;
-            (holder.strong_count() == 0)
-                .then(|| *holder = Rc::downgrade(&turn))
-                .map(|()| false)
+            if holder.strong_count() > 0 {
+                return None;
+            }
+            *holder = Rc::downgrade(&turn);
+            Some(false)
         });
         if is_unpacked.await {
             return Ok(());
@@ -237,10 +245,10 @@ impl LinuxImage {
         .await?;
         init.boot(cx, UNPACK_MEMORY_BYTES, Vec::new()).await?;
         let stream = init.request(&HostRequest::Unpack { layer_sizes });
-        for (number, layer) in (1..)
-            .zip(&self.layers)
-            .take_while(|_| !stream.is_peer_finished())
-        {
+        for (number, layer) in (1..).zip(&self.layers) {
+            if stream.is_peer_finished() {
+                break;
+            }
             let result = self
                 .send_layer(cx, &mut registry, &init, &stream, layer)
                 .await;
@@ -274,9 +282,10 @@ impl LinuxImage {
             size += chunk.len() as u64;
             if size > layer.size {
                 return Err(MISMATCH.into());
-            } else if cx.with(|cx, _| cx.now())
-                > start + super::INIT_TIMEOUT + Duration::from_secs(size / BYTES_PER_S_MIN)
-            {
+            }
+            let deadline =
+                start + super::INIT_TIMEOUT + Duration::from_secs(size / BYTES_PER_S_MIN);
+            if cx.with(|cx, _| cx.now()) > deadline {
                 return Err("the registry is too slow".into());
             }
             if !stream.is_peer_finished() {
@@ -290,9 +299,10 @@ impl LinuxImage {
         registry
             .stream(cx, &layer.url(&self.repository), "", send)
             .await?;
-        Ok(((hasher.finish(), size) == (layer.digest, layer.size))
-            .then_some(())
-            .ok_or(MISMATCH)?)
+        if hasher.finish() != layer.digest || size != layer.size {
+            return Err(MISMATCH.into());
+        }
+        Ok(())
     }
 }
 

@@ -21,7 +21,7 @@ use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::mem::{replace, take};
+use core::mem::take;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::{Duration, Instant};
 use rayos_editor::plain_text::PlainTextFilter;
@@ -89,11 +89,15 @@ fn receive<T: DeserializeOwned>(stream: &VsockStream) -> Result<Option<T>, &'sta
     let mut decoded = Ok(None);
     stream.read(|bytes| {
         decoded = decode(bytes);
-        decoded.iter().flatten().map(|it| it.1).sum()
+        match decoded {
+            Ok(Some((_, length))) => length,
+            _ => 0,
+        }
     });
     match decoded.map_err(|_| PROTOCOL_ERROR)? {
         None if stream.is_peer_finished() => Err("the container's init has ended"),
-        message => Ok(message.map(|it| it.0)),
+        None => Ok(None),
+        Some((message, _)) => Ok(Some(message)),
     }
 }
 
@@ -191,7 +195,10 @@ impl Init {
         expected: Event,
     ) -> Result<(), Failure> {
         let event = self.wait(cx, || next_event(stream)).await?;
-        Ok((event == expected).then_some(()).ok_or(PROTOCOL_ERROR)?)
+        if event != expected {
+            return Err(PROTOCOL_ERROR.into());
+        }
+        Ok(())
     }
 }
 
@@ -255,7 +262,9 @@ impl LinuxState {
         let request = HostRequest::Stop {
             grace_seconds: GRACE_SECONDS,
         };
-        process.notice = process.init.as_ref().map(|it| (it.request(&request), now));
+        if let Some(init) = &process.init {
+            process.notice = Some((init.request(&request), now));
+        }
         process.kill_at = Some(now + STOP_TIMEOUT);
         process.init.is_some()
     }
@@ -268,10 +277,13 @@ impl LinuxState {
                 process,
                 task,
             } if task.is_ready() => {
-                let result = task.try_recv().and_then(Result::ok);
-                result.transpose().map_err(|it| it.text)?;
-                let process = process.try_recv().and_then(Result::ok);
-                *self = Self::Running(Box::new(process.ok_or("the start was cancelled")?));
+                if let Some(Ok(Err(failure))) = task.try_recv() {
+                    return Err(failure.text);
+                }
+                let Some(Ok(process)) = process.try_recv() else {
+                    return Err("the start was cancelled".into());
+                };
+                *self = Self::Running(Box::new(process));
                 Ok(Some(instance))
             }
             other => {
@@ -332,9 +344,9 @@ impl ContainerTable {
         let (image, limits, (sender, process)) =
             (image.clone(), container.sandbox_limits(0), channel());
         let task = cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
-            LinuxProcess::start(&mut cx, image, settings, spec, limits)
-                .await
-                .map(|it| sender.send(it))
+            let process = LinuxProcess::start(&mut cx, image, settings, spec, limits).await?;
+            sender.send(process);
+            Ok(())
         });
         (container.linux, container.due) = (
             LinuxState::Starting {
@@ -352,13 +364,14 @@ impl ContainerTable {
             (None, ExecIo::Log) => HostRequest::Exec(spec.arguments),
             _ => HostRequest::ExecWith(spec),
         };
-        let init = self.get(name).and_then(|it| match (&it.linux, it.state) {
-            (LinuxState::Running(process), State::Running) => process.init.as_ref(),
-            _ => None,
-        });
-        Ok(init
-            .ok_or("the container is not running")?
-            .request(&request))
+        if let Some(container) = self.get(name)
+            && container.state == State::Running
+            && let LinuxState::Running(process) = &container.linux
+            && let Some(init) = &process.init
+        {
+            return Ok(init.request(&request));
+        }
+        Err("the container is not running")
     }
 
     /// Serves the Linux containers that run. The CPU shares are halved `halvings` times.
@@ -423,15 +436,16 @@ impl Container {
         else {
             return Ok(None);
         };
-        let is_due = self.due.take_if(|it| *it <= now).is_some();
-        if let Some(init) = process
-            .init
-            .as_ref()
-            .filter(|it| it.sandbox.vsock.take_activity() || is_due)
-        {
-            self.due = process
-                .relay
-                .step(cx, init, &mut instance.wasi_mut().connections);
+        let is_due = self.due.is_some_and(|due| due <= now);
+        if is_due {
+            self.due = None;
+        }
+        if let Some(init) = &process.init {
+            let has_activity = init.sandbox.vsock.take_activity();
+            if has_activity || is_due {
+                let connections = &mut instance.wasi_mut().connections;
+                self.due = process.relay.step(cx, init, connections);
+            }
         }
         while process.exit_code.is_none()
             && let Some(event) = next_event(&process.events)?
@@ -452,10 +466,8 @@ impl Container {
             return Ok(None);
         };
         let (busy, memory_bytes) = init.sandbox.supervise(cx, limits)?;
-        let elapsed = Duration::from_nanos(
-            busy.as_nanos()
-                .saturating_sub(replace(&mut process.busy, busy).as_nanos()),
-        );
+        let elapsed = Duration::from_nanos(busy.as_nanos().saturating_sub(process.busy.as_nanos()));
+        process.busy = busy;
         (self.busy, self.memory_bytes) = (self.busy.saturating_add(elapsed), memory_bytes);
         self.behaviour.cpu_time = self.busy;
         if is_overdue {
@@ -465,8 +477,12 @@ impl Container {
                 "killed for filling the pool; keep large files in a --volume instead".into(),
             );
         }
+        let notified_at = match process.notice {
+            Some((_, sent_at)) => sent_at,
+            None => self.started,
+        };
         if self.state == State::Running
-            && now >= process.notice.as_ref().map_or(self.started, |it| it.1) + CLOCK_INTERVAL
+            && now >= notified_at + CLOCK_INTERVAL
             && let Some(time) = cx.clock.at(now)
         {
             process.notice = Some((init.request(&HostRequest::SetTime(time.as_nanos())), now));

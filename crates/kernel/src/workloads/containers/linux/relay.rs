@@ -67,54 +67,52 @@ impl ConnectionRelay {
                     continue;
                 }
                 self.accepting.insert(slot);
-                let (client, port) = connections
-                    .get(slot)
-                    .ok()
-                    .and_then(|it| it.endpoints)
-                    .unzip();
-                let port = connections.ports.get(index).copied().or(port).unwrap_or(0);
-                self.streams.push((
-                    init.request(&HostRequest::Connect { port, client })
-                        .with_buffers(),
-                    Accepting(slot),
-                ));
+                let endpoints = connections.get(slot).ok().and_then(|it| it.endpoints);
+                let (client, dialed_port) = endpoints.unzip();
+                let declared_port = connections.ports.get(index).copied();
+                let port = declared_port.or(dialed_port).unwrap_or(0);
+                let stream = init.request(&HostRequest::Connect { port, client });
+                self.streams.push((stream.with_buffers(), Accepting(slot)));
             }
         }
         let requests = self
             .streams
             .iter()
-            .filter(|it| matches!(it.1, AwaitingRequest | Resolving(_) | Answered));
-        let accepted = (requests.count()..REQUESTS_MAX)
-            .map_while(|_| init.sandbox.vsock.accept())
-            .filter(|_| has_room());
-        self.streams
-            .extend(accepted.map(|it| (it.with_buffers(), AwaitingRequest)));
+            .filter(|(_, state)| matches!(state, AwaitingRequest | Resolving(_) | Answered))
+            .count();
+        for _ in requests..REQUESTS_MAX {
+            let Some(stream) = init.sandbox.vsock.accept() else {
+                break;
+            };
+            if has_room() {
+                self.streams.push((stream.with_buffers(), AwaitingRequest));
+            }
+        }
         let (now, mut has_changed) = (cx.now(), false);
         let is_crowded = !connections.has_free_slot();
         self.is_crowded = is_crowded;
         self.streams.retain_mut(|(stream, state)| {
             let mut has_moved = false;
             while let Some(next) = state.step(now, stream, connections, &mut has_moved) {
-                match core::mem::replace(state, next) {
+                match *state {
                     Accepting(slot) => {
                         self.accepting.remove(&slot);
-                        connections
-                            .waiting
-                            .iter_mut()
-                            .for_each(|it| it.retain(|it| *it != slot));
-                        self.silent
-                            .extend((*state != Closed).then_some((slot, now + CROWDED_TIMEOUT)));
+                        for queue in &mut connections.waiting {
+                            queue.retain(|waiting| *waiting != slot);
+                        }
+                        if next != Closed {
+                            self.silent.insert(slot, now + CROWDED_TIMEOUT);
+                        }
                     }
                     Open(slot) => _ = self.silent.remove(&slot),
                     _ => {}
                 }
+                *state = next;
                 has_changed = true;
             }
             if let Open(slot) = *state
-                && self
-                    .silent
-                    .get(&slot)
-                    .is_some_and(|at| has_moved || is_crowded && *at <= now)
+                && let Some(&evict_at) = self.silent.get(&slot)
+                && (has_moved || (is_crowded && evict_at <= now))
             {
                 self.silent.remove(&slot);
                 if !has_moved {
@@ -125,8 +123,13 @@ impl ConnectionRelay {
             has_changed |= has_moved;
             *state != Closed
         });
-        let eviction = self.silent.values().take_while(|_| is_crowded).min();
-        has_changed.then_some(now).or(eviction.copied())
+        if has_changed {
+            Some(now)
+        } else if is_crowded {
+            self.silent.values().min().copied()
+        } else {
+            None
+        }
     }
 }
 
@@ -180,7 +183,12 @@ impl RelayState {
                 Ok(None) if !connection.is_broken => return None,
                 _ => connection.reset_at = Some(now),
             },
-            Self::Open(_) => transfer(stream, connection, has_moved).then_some(())?,
+            Self::Open(_) => {
+                let is_over = transfer(stream, connection, has_moved);
+                if !is_over {
+                    return None;
+                }
+            }
             _ => connection.reset_at = Some(now),
         }
         connections.close(slot);
@@ -190,15 +198,28 @@ impl RelayState {
 
 /// Moves bytes both ways, and returns whether the connection is over.
 fn transfer(stream: &VsockStream, connection: &mut WasiConnection, has_moved: &mut bool) -> bool {
-    while let count @ 1.. = stream.write(connection.received.front_slice()) {
+    loop {
+        let count = stream.write(connection.received.front_slice());
+        if count == 0 {
+            break;
+        }
         connection.received.skip(count);
         *has_moved = true;
     }
-    *has_moved |= 0 < stream.read(|bytes| match connection.is_broken {
+    let read_bytes = stream.read(|bytes| match connection.is_broken {
         true => bytes.len(),
         false => connection.sent.push_partial(bytes),
     });
-    *has_moved |= stream.is_at_eof() && !core::mem::replace(&mut connection.is_finished, true);
-    let is_delivered = connection.is_ended && connection.received.is_empty() && stream.finish();
+    if read_bytes > 0 {
+        *has_moved = true;
+    }
+    if stream.is_at_eof() && !connection.is_finished {
+        connection.is_finished = true;
+        *has_moved = true;
+    }
+    let mut is_delivered = false;
+    if connection.is_ended && connection.received.is_empty() {
+        is_delivered = stream.finish();
+    }
     (is_delivered || stream.is_broken()) && (connection.is_finished || connection.is_broken)
 }

@@ -142,10 +142,11 @@ impl MigrationSlot {
     }
 
     pub fn take_outcome(&mut self) -> Option<MigrationOutcome> {
-        let over = self
-            .0
-            .take_if(|it| it.transfer.outcome.is_some() && !it.transfer.must_remove);
-        over?.transfer.outcome
+        let transfer = &self.0.as_ref()?.transfer;
+        if transfer.outcome.is_none() || transfer.must_remove {
+            return None;
+        }
+        self.0.take()?.transfer.outcome
     }
 
     /// Advances the migration. Call after starting programs and before running their slices.
@@ -158,10 +159,12 @@ impl MigrationSlot {
             migration.step(container, cx);
         }
         let name = &migration.transfer.ticket.container;
-        if migration.transfer.must_remove
-            && (table.find_scheduled(name).is_none() || table.maybe_stop_and_remove(cx.now(), name))
-        {
-            migration.transfer.must_remove = false;
+        if migration.transfer.must_remove {
+            let is_removed = match table.find_scheduled(name) {
+                Some(_) => table.maybe_stop_and_remove(cx.now(), name),
+                None => true,
+            };
+            migration.transfer.must_remove = !is_removed;
         }
     }
 }
@@ -205,7 +208,7 @@ impl Migration {
         let is_on_worker = container
             .as_ref()
             .is_some_and(|it| matches!(it.instance, InstanceSlot::OnWorker(_)));
-        if let Some(why) = transfer.failure.take_if(|_| !is_on_worker) {
+        if !is_on_worker && let Some(why) = transfer.failure.take() {
             transfer
                 .wire
                 .send(&MigrationMessage::Failed(why.clone()), &[]);
@@ -219,10 +222,9 @@ impl Migration {
             transfer.outcome = Some(outcome);
             cx.with(Network::release_held_segments);
         }
-        transfer.must_remove |= matches!(
-            transfer.outcome,
-            Some(MigrationOutcome::Left(_) | MigrationOutcome::Missed(_))
-        );
+        if let Some(MigrationOutcome::Left(_) | MigrationOutcome::Missed(_)) = transfer.outcome {
+            transfer.must_remove = true;
+        }
         match transfer.outcome {
             None => transfer.flush(cx),
             Some(_) => transfer.wire.close(cx),
@@ -241,10 +243,11 @@ impl Transfer {
         &mut self,
         cx: &mut KernelContext,
     ) -> Result<Option<(MigrationMessage, Vec<u8>)>, ProgramError> {
-        Ok(self
-            .wire
-            .receive(cx)?
-            .inspect(|_| self.progress_at = cx.now()))
+        let message = self.wire.receive(cx)?;
+        if message.is_some() {
+            self.progress_at = cx.now();
+        }
+        Ok(message)
     }
 
     fn suspend_probes(&mut self, container: &mut Container) {
@@ -305,11 +308,8 @@ impl MigrationSource {
         let now = cx.now();
         transfer.wire.accept(transfer.ticket.other_node, cx)?;
         let message = transfer.receive(cx)?.map(|(message, _)| message);
-        match (
-            self.stage,
-            message,
-            container.filter(|it| it.state == State::Running),
-        ) {
+        let running = container.filter(|it| it.state == State::Running);
+        match (self.stage, message, running) {
             (Stage::HandedOver, Some(MigrationMessage::Running), _) => {
                 transfer.outcome = Some(MigrationOutcome::Left(Some(MigrationStats {
                     pause_ns: now.since(self.ran_at).as_nanos(),
@@ -412,8 +412,11 @@ impl MigrationSource {
                 Stage::Stopped
             }
             Stage::Copying | Stage::Stopped => {
-                if !is_handler && !self.maybe_end_pass(transfer, container, cx)? {
-                    return Ok(false);
+                if !is_handler {
+                    let has_pass_ended = self.maybe_end_pass(transfer, container, cx)?;
+                    if !has_pass_ended {
+                        return Ok(false);
+                    }
                 }
                 self.on_pass(transfer, container, cx)?
             }
@@ -441,7 +444,8 @@ impl MigrationSource {
             }
         }
         transfer.flush(cx);
-        if transfer.wire.is_flushed() && !core::mem::replace(&mut transit.wants_batch, true) {
+        if transfer.wire.is_flushed() && !transit.wants_batch {
+            transit.wants_batch = true;
             container.run_now(cx.now());
         }
         Ok(false)
@@ -513,9 +517,11 @@ impl MigrationDestination {
             (_, State::Paused | State::Stopping) => return Err(ENDED.into()),
             _ => return Err(format!("at the destination: {}", container.exit_reason)),
         }
-        while !matches!(self, Self::Resuming { .. })
-            && self.maybe_receive(transfer, container, cx)?
-        {}
+        while !matches!(self, Self::Resuming { .. }) {
+            if !self.maybe_receive(transfer, container, cx)? {
+                break;
+            }
+        }
         if let Self::Resuming { broken } = *self
             && container
                 .instance()
@@ -563,11 +569,13 @@ impl MigrationDestination {
         cx: &mut KernelContext,
     ) -> Result<bool, ProgramError> {
         let now = cx.now();
-        let transit = container.instance().map(|it| &mut it.wasi_mut().transit);
-        let Some(transit) = transit.filter(|it| it.as_ref().is_none_or(|it| it.batch.is_none()))
-        else {
+        let Some(instance) = container.instance() else {
             return Ok(false);
         };
+        let transit = &mut instance.wasi_mut().transit;
+        if transit.as_ref().is_some_and(|it| it.batch.is_some()) {
+            return Ok(false);
+        }
         let Some((message, payload)) = transfer.receive(cx)? else {
             return Ok(false);
         };

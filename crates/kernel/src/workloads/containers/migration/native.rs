@@ -4,30 +4,34 @@ use rayos_wasi::transit::InstanceState;
 use wasmtime::{AsContextMut, Instance, Val};
 
 /// An instance with its store.
-pub(crate) struct WasmtimeState<Store>(pub Instance, pub Store);
+pub(crate) struct WasmtimeState<Store> {
+    pub instance: Instance,
+    pub store: Store,
+}
 
 impl<Store: AsContextMut> InstanceState for WasmtimeState<Store> {
     fn memory(&mut self) -> Option<&mut [u8]> {
-        let memory = self.0.get_memory(&mut self.1, "memory")?;
-        Some(memory.data_mut(self.1.as_context_mut()))
+        let memory = self.instance.get_memory(&mut self.store, "memory")?;
+        Some(memory.data_mut(self.store.as_context_mut()))
     }
 
     fn grow(&mut self, pages: u64) -> Option<()> {
-        let memory = self.0.get_memory(&mut self.1, "memory")?;
-        memory.grow(&mut self.1, pages).ok().map(drop)
+        let memory = self.instance.get_memory(&mut self.store, "memory")?;
+        memory.grow(&mut self.store, pages).ok().map(drop)
     }
 
     fn global(&mut self, name: &str, new: Option<u64>) -> Option<u64> {
-        let global = self.0.get_global(&mut self.1, name)?;
-        let (old, new) = match global.get(&mut self.1) {
+        let global = self.instance.get_global(&mut self.store, name)?;
+        let (old, new) = match global.get(&mut self.store) {
             Val::I32(old) => (old as u64, new.map(|it| Val::I32(it as i32))),
             Val::I64(old) => (old as u64, new.map(|it| Val::I64(it as i64))),
             Val::F32(old) => (old.into(), new.map(|it| Val::F32(it as u32))),
             Val::F64(old) => (old, new.map(Val::F64)),
             _ => return None,
         };
-        new.map_or(Ok(()), |new| global.set(&mut self.1, new))
-            .ok()?;
+        if let Some(new) = new {
+            global.set(&mut self.store, new).ok()?;
+        }
         Some(old)
     }
 }

@@ -52,12 +52,14 @@ impl ConnectionLinks {
             let is_floating = tcp
                 .endpoints(link.stream)
                 .is_some_and(|(own, _)| own.address == address);
-            let saved = is_floating
-                .then(|| tcp.save_connection(now, link.stream))
-                .flatten();
-            saved
-                .map(|it| used.push((link.slot, link.port, it)))
-                .is_none()
+            if !is_floating {
+                return true;
+            }
+            let Some(saved) = tcp.save_connection(now, link.stream) else {
+                return true;
+            };
+            used.push((link.slot, link.port, saved));
+            false
         });
         let ports = ports
             .iter()
@@ -77,10 +79,9 @@ impl ConnectionLinks {
                 None => self.add_broken(slot),
             }
         }
-        saved
-            .ports
-            .iter()
-            .for_each(|port| tcp.restore_port(now, port));
+        for port in &saved.ports {
+            tcp.restore_port(now, port);
+        }
         before + saved.used.len() - self.streams.len()
     }
 
@@ -144,10 +145,8 @@ impl Container {
             size_of::<SavedConnection>() + it.send_queue_bytes + it.receive_queue_bytes
         });
         let buffered = instance.handler().map_or(0, |it| it.buffered_bytes());
-        if STATE_COPIES
-            * (queued.sum::<usize>() + buffered + instance.wasi_mut().saved_state_size())
-            > spare_bytes
-        {
+        let state_bytes = queued.sum::<usize>() + buffered + instance.wasi_mut().saved_state_size();
+        if STATE_COPIES * state_bytes > spare_bytes {
             return Err(super::SHORT_OF_MEMORY.into());
         }
         network.hold_segments(address);
@@ -196,12 +195,15 @@ impl Container {
                 }
             }
         }
-        for probe in self.probes.0.iter_mut().filter(|_| metadata.is_ready) {
-            probe.record_result(now, true);
+        if metadata.is_ready {
+            for probe in &mut self.probes.0 {
+                probe.record_result(now, true);
+            }
         }
         self.restarts = metadata.restarts;
         self.outgoing.resolved = metadata.resolved;
         self.started = Instant::from_nanos(now.as_nanos().saturating_sub(metadata.uptime_ns));
-        metadata.broken.len() + self.links.restore(now, &links, tcp)
+        let lost_links = self.links.restore(now, &links, tcp);
+        metadata.broken.len() + lost_links
     }
 }

@@ -44,9 +44,15 @@ pub enum MigrationMessage {
 pub struct MigrationStream {
     pub stream: Option<BulkStreamId>,
     pub sent_bytes: u64,
-    /// The outgoing and incoming buffers, each with the number of bytes written or read so far.
-    outgoing: (Vec<u8>, usize),
-    incoming: (Vec<u8>, usize),
+    outgoing: WireBuffer,
+    incoming: WireBuffer,
+}
+
+#[derive(Default)]
+struct WireBuffer {
+    bytes: Vec<u8>,
+    /// The number of bytes written or read so far.
+    position: usize,
 }
 
 pub fn bulk_streams(cx: &mut KernelContext) -> Result<&mut BulkStreams, ProgramError> {
@@ -85,7 +91,7 @@ impl MigrationStream {
         let head = encode(message);
         let length = ((head.len() + payload.len()) as u32).to_le_bytes();
         for part in [&length[..], &head, payload] {
-            self.outgoing.0.extend_from_slice(part);
+            self.outgoing.bytes.extend_from_slice(part);
         }
     }
 
@@ -93,27 +99,29 @@ impl MigrationStream {
     ///
     /// Stream errors are reported by `receive`, after it has returned the peer's last messages.
     pub fn flush(&mut self, cx: &mut KernelContext) -> bool {
-        let (bytes, written) = &mut self.outgoing;
-        let stream = self.stream.zip(bulk_streams(cx).ok());
-        let count = stream
-            .and_then(|(id, bulk)| bulk.write(id, &bytes[*written..]).ok())
-            .unwrap_or(0);
-        *written += count;
+        let WireBuffer { bytes, position } = &mut self.outgoing;
+        let count = match (self.stream, bulk_streams(cx)) {
+            (Some(id), Ok(bulk)) => bulk.write(id, &bytes[*position..]).unwrap_or(0),
+            _ => 0,
+        };
+        *position += count;
         self.sent_bytes += count as u64;
-        if *written == bytes.len() {
+        if *position == bytes.len() {
             self.outgoing = Default::default();
         }
         count > 0
     }
 
     pub const fn is_flushed(&self) -> bool {
-        self.outgoing.0.is_empty()
+        self.outgoing.bytes.is_empty()
     }
 
     /// Whether the peer has acknowledged everything sent.
     pub fn is_acknowledged(&self, cx: &mut KernelContext) -> bool {
-        let stream = self.stream.zip(bulk_streams(cx).ok());
-        self.is_flushed() && stream.is_some_and(|(id, bulk)| bulk.unacked_bytes(id) == 0)
+        let (Some(id), Ok(bulk)) = (self.stream, bulk_streams(cx)) else {
+            return false;
+        };
+        self.is_flushed() && bulk.unacked_bytes(id) == 0
     }
 
     /// The next message with its payload.
@@ -124,16 +132,13 @@ impl MigrationStream {
         if !self.fill(LENGTH_BYTES, cx)? {
             return Ok(None);
         }
-        let length = self
-            .incoming
-            .0
-            .first_chunk()
-            .copied()
-            .map_or(0, u32::from_le_bytes);
+        let prefix = self.incoming.bytes.first_chunk().copied();
+        let length = prefix.map_or(0, u32::from_le_bytes);
         if !self.fill(LENGTH_BYTES + length as usize, cx)? {
             return Ok(None);
         }
-        match decode(&core::mem::take(&mut self.incoming).0[LENGTH_BYTES..])? {
+        let received = core::mem::take(&mut self.incoming);
+        match decode(&received.bytes[LENGTH_BYTES..])? {
             (MigrationMessage::Failed(why), _) => Err(why),
             (message, payload) => Ok(Some((message, payload.into()))),
         }
@@ -141,7 +146,7 @@ impl MigrationStream {
 
     /// Returns whether `wanted` bytes of the next message have arrived.
     fn fill(&mut self, wanted: usize, cx: &mut KernelContext) -> Result<bool, ProgramError> {
-        let (bytes, read) = &mut self.incoming;
+        let WireBuffer { bytes, position } = &mut self.incoming;
         if bytes.len() < wanted {
             // Short messages skip the memory check: they decide which node runs the container, so they must not be
             // refused.
@@ -150,17 +155,19 @@ impl MigrationStream {
             }
             bytes.resize(wanted, 0);
         }
-        if let Some(id) = self.stream.filter(|_| *read < wanted) {
-            *read += bulk_streams(cx)?
-                .read(id, &mut bytes[*read..])
+        if let Some(id) = self.stream
+            && *position < wanted
+        {
+            *position += bulk_streams(cx)?
+                .read(id, &mut bytes[*position..])
                 .map_err(|it| it.to_string())?;
         }
-        Ok(*read >= wanted)
+        Ok(*position >= wanted)
     }
 
     pub fn close(&mut self, cx: &mut KernelContext) {
         self.flush(cx);
-        if let Some((id, bulk)) = self.stream.take().zip(bulk_streams(cx).ok()) {
+        if let (Some(id), Ok(bulk)) = (self.stream.take(), bulk_streams(cx)) {
             bulk.close(id);
         }
     }

@@ -41,9 +41,11 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
             .strip_prefix(PREFIX)
             .or(name.strip_prefix(LINUX_PREFIX))
         {
-            let users = users
-                .iter()
-                .filter(|it| it.volumes.iter().any(|it| it.0.as_str() == name));
+            let users = users.iter().filter(|user| {
+                user.volumes
+                    .iter()
+                    .any(|(volume, _)| volume.as_str() == name)
+            });
             let users = Vec::from_iter(users.map(|it| it.name.as_str()));
             table.row(cells! { name, location, used_bytes, users.join(" ").as_str() });
         }
@@ -52,8 +54,9 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     volumes.visit_volumes(VolumeOwner::Users, &mut |it| {
         add(it.name, "local", Some(it.referenced_bytes))
     });
-    let distributed = volumes.distributed.volumes.iter().flatten();
-    distributed.for_each(|it| add(&it.name, "distributed", None));
+    for volume in volumes.distributed.volumes.iter().flatten() {
+        add(&volume.name, "distributed", None);
+    }
     Ok(())
 }
 
@@ -82,8 +85,11 @@ fn with_volume(
     let handle =
         cx.with(|it: &mut Containers, cx| it.volumes.open(&name, VolumeLocation::Any, None, cx))?;
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        cx.poll_each_tick(|_| Some(handle.poll_ready()).filter(|it| *it != Ok(false)))
-            .await?;
+        cx.poll_each_tick(|_| match handle.poll_ready() {
+            Ok(false) => None,
+            result => Some(result),
+        })
+        .await?;
         work(&mut cx, &TreeAccess::new(&handle.volume), &path).await
     }))
 }

@@ -24,8 +24,11 @@ const CHUNK_BYTES: usize = 64 << 10;
 pub(super) struct TreeAccess(Weak<RefCell<OpenVolume>>);
 
 fn join(directory: &str, name: &str) -> Result<String, Failure> {
-    let path = Some(format!("{directory}/{name}")).filter(|it| it.len() <= PATH_BYTES_MAX);
-    Ok(path.ok_or("a path is longer than 4096 bytes")?)
+    let path = format!("{directory}/{name}");
+    if path.len() > PATH_BYTES_MAX {
+        return Err("a path is longer than 4096 bytes".into());
+    }
+    Ok(path)
 }
 
 async fn wait_for_slot(cx: &mut TaskContext) {
@@ -40,8 +43,10 @@ impl TreeAccess {
 
     pub(super) fn volume(&self) -> Result<SharedVolume, Failure> {
         let volume = self.0.upgrade().ok_or("the volume was unmounted")?;
-        let failure = volume.borrow().failure.clone();
-        Ok(failure.map_or(Ok(volume), Err)?)
+        if let Some(failure) = &volume.borrow().failure {
+            return Err(failure.clone().into());
+        }
+        Ok(volume)
     }
 
     /// Repeats `operation`, which also gets the time of day, until it does not block.
@@ -55,9 +60,12 @@ impl TreeAccess {
             let volume = self.volume()?;
             let mut volume = volume.borrow_mut();
             volume.is_claimed = volume.tree().is_none();
-            let why = match volume.tree().map(|tree| operation(tree, now)) {
-                Some(Ok(value)) => return Ok(Some(value)),
-                Some(Err(WasiStop::Failed(errno))) => match errno {
+            let Some(tree) = volume.tree() else {
+                return Ok(None);
+            };
+            let why = match operation(tree, now) {
+                Ok(value) => return Ok(Some(value)),
+                Err(WasiStop::Failed(errno)) => match errno {
                     Errno::NoEntry => "no such file or directory",
                     Errno::NotDirectory => "not a directory",
                     Errno::IsDirectory => "not a file",
@@ -69,8 +77,10 @@ impl TreeAccess {
             };
             Err(format!("/{}: {why}", path.trim_start_matches('/')).into())
         };
-        cx.poll_each_tick(|it| {
-            attempt(it.clock.at(it.now()).map_or(0, |it| it.as_nanos())).transpose()
+        cx.poll_each_tick(|kernel| {
+            let wall_time = kernel.clock.at(kernel.now());
+            let now = wall_time.map_or(0, |time| time.as_nanos());
+            attempt(now).transpose()
         })
         .await
     }
@@ -134,11 +144,12 @@ impl TreeAccess {
         wait_for_slot(cx).await;
         stream_chunks(cx, source, async |cx, bytes| {
             for chunk in bytes.chunks(CHUNK_BYTES) {
-                offset += self
+                let count = self
                     .run(cx, path, |tree, now| {
                         tree.write(tree.lookup(path)?, offset, chunk, now)
                     })
-                    .await? as u64;
+                    .await?;
+                offset += count as u64;
             }
             Ok(())
         })
@@ -158,22 +169,22 @@ impl TreeAccess {
         loop {
             let next = self.run(cx, &directory, |tree, _| {
                 let rest = (Excluded(&*last_name), Unbounded);
-                for (name, id) in tree
-                    .entries(tree.lookup(&directory)?)?
-                    .range::<str, _>(rest)
-                {
-                    match tree.node(*id)? {
-                        node if matches!(node.content, InodeContent::Link(_)) => links += 1,
-                        node => return Ok(Some((String::from(&**name), node.is_directory()))),
+                let entries = tree.entries(tree.lookup(&directory)?)?;
+                for (name, id) in entries.range::<str, _>(rest) {
+                    let node = tree.node(*id)?;
+                    if !matches!(node.content, InodeContent::Link(_)) {
+                        return Ok(Some((String::from(&**name), node.is_directory())));
                     }
+                    links += 1;
                 }
                 Ok(None)
             });
             let Some((name, is_directory)) = next.await? else {
-                match directory.rsplit_once('/') {
-                    Some((parent, name)) => (directory, last_name) = (parent.into(), name.into()),
-                    None => return Ok((files, links)),
-                }
+                let Some((parent, name)) = directory.rsplit_once('/') else {
+                    return Ok((files, links));
+                };
+                last_name = name.into();
+                directory = parent.into();
                 continue;
             };
             let path = join(&directory, &name)?;
@@ -186,7 +197,8 @@ impl TreeAccess {
             } else {
                 self.export_file(cx, &path, &format!("{target}{path}"))
                     .await?;
-                (files, last_name) = (files + 1, name);
+                files += 1;
+                last_name = name;
             }
         }
     }
@@ -224,7 +236,8 @@ impl TreeAccess {
 
 async fn create_directory(cx: &mut TaskContext, path: &str) -> Result<(), Failure> {
     let created = access_file(cx, path, FileAction::MakeDirectory, Vec::new()).await?;
-    Ok(created
-        .map(drop)
-        .ok_or_else(|| format!("{path}: no such file or directory"))?)
+    if created.is_none() {
+        return Err(format!("{path}: no such file or directory").into());
+    }
+    Ok(())
 }

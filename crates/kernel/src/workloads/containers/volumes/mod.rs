@@ -22,7 +22,6 @@ use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::RefCell;
-use core::mem::take;
 use mount::VolumeLocation;
 pub(super) use mount::{prepare_disk, user_of};
 use rayos_base::log::Level;
@@ -91,10 +90,10 @@ impl VolumeHandle {
     /// Returns whether the volume is mounted yet.
     fn poll_ready(&self) -> Result<bool, String> {
         let volume = self.volume.borrow();
-        volume
-            .failure
-            .clone()
-            .map_or(Ok(volume.mounting.is_none()), Err)
+        match &volume.failure {
+            Some(failure) => Err(failure.clone()),
+            None => Ok(volume.mounting.is_none()),
+        }
     }
 
     /// Returns whether there is nothing more to wait for.
@@ -104,10 +103,11 @@ impl VolumeHandle {
             return true;
         }
         let mut volume = self.volume.borrow_mut();
-        let is_synced = volume.tree().is_some_and(|tree| {
-            tree.sync(*self.last_version.get_or_insert(tree.version()))
-                .is_ok()
-        });
+        let Some(tree) = volume.tree() else {
+            return false;
+        };
+        let version = *self.last_version.get_or_insert(tree.version());
+        let is_synced = tree.sync(version).is_ok();
         // The last user also waits for the discards, so that the next command finds the volume unmounted.
         is_synced && (Rc::strong_count(&self.volume) > 2 || volume.is_saved())
     }
@@ -132,7 +132,7 @@ impl super::Containers {
             .flat_map(|it| it.settings.volumes.clone())
             .chain(services.flat_map(|it| it.volumes));
         let mounted = self.volumes.open.iter().map(|it| it.borrow().name.clone());
-        mounted.chain(wanted.map(|it| it.0)).next()
+        mounted.chain(wanted.map(|(name, _)| name)).next()
     }
 }
 
@@ -161,7 +161,10 @@ impl ContainerVolumes {
 
     /// The heap that interpreted programs must leave to volumes.
     pub(super) fn reserved_bytes(&self) -> usize {
-        self.open.len().min(1) * self.cache_bytes() + self.tree_bytes()
+        if self.open.is_empty() {
+            return 0;
+        }
+        self.cache_bytes() + self.tree_bytes()
     }
 
     fn count_max(&self) -> usize {
@@ -210,14 +213,21 @@ impl ContainerVolumes {
         let handles = container
             .volumes
             .iter()
-            .map(|it| self.open(&it.0, location, user, cx));
+            .map(|(name, _)| self.open(name, location, user, cx));
         container.mounts = handles.collect::<Result<_, _>>()?;
-        container.mounts.iter().try_fold(true, |is_ready, handle| {
+        let mut are_ready = true;
+        for handle in &container.mounts {
             let volume = handle.volume.borrow();
-            let checked = volume.id.map_or(Ok(()), |id| location.check(id));
-            checked.map_err(|why| format!("volume {}: {why}", volume.name))?;
-            Ok(handle.poll_ready()? && is_ready)
-        })
+            if let Some(id) = volume.id
+                && let Err(why) = location.check(id)
+            {
+                return Err(format!("volume {}: {why}", volume.name));
+            }
+            if !handle.poll_ready()? {
+                are_ready = false;
+            }
+        }
+        Ok(are_ready)
     }
 
     /// Does the volumes' I/O, wakes their programs, and unmounts those that are no longer used.
@@ -311,7 +321,9 @@ impl OpenVolume {
     }
 
     fn request_commit(&mut self) {
-        let _ = self.tree().map(|it| it.sync(it.version()));
+        if let Some(tree) = self.tree() {
+            let _ = tree.sync(tree.version());
+        }
     }
 
     fn is_saved(&self) -> bool {
@@ -326,7 +338,7 @@ impl OpenVolume {
         cx: &mut KernelContext,
     ) -> Result<(), Failure> {
         if self.failure.is_some() {
-            self.requests.retain(|it| !it.1.is_ready());
+            self.requests.retain(|(_, receiver)| !receiver.is_ready());
             return Ok(());
         }
         if let Some(result) = self.mounting.as_ref().and_then(Receiver::try_recv) {
@@ -336,17 +348,23 @@ impl OpenVolume {
         if self.is_frozen {
             self.request_commit();
         }
-        self.is_withheld = self.tree().is_some() && take(&mut self.is_claimed);
+        self.is_withheld = self.is_claimed && self.tree().is_some();
+        if self.is_withheld {
+            self.is_claimed = false;
+        }
         let (Some(files), Some(volume)) = (&mut self.files, self.id) else {
             return Ok(());
         };
         cx.get::<Storage>().volumes.check_lock(volume)?;
-        for (request, receiver) in self.requests.extract_if(.., |it| it.1.is_ready()) {
-            match receiver
-                .try_recv()
-                .and_then(Result::ok)
-                .unwrap_or(Err(VolumeError::Gone))
-            {
+        let finished = self
+            .requests
+            .extract_if(.., |(_, receiver)| receiver.is_ready());
+        for (request, receiver) in finished {
+            let result = match receiver.try_recv() {
+                Some(Ok(result)) => result,
+                _ => Err(VolumeError::Gone),
+            };
+            match result {
                 Err(VolumeError::Damaged { .. }) if request.operation == BlockOperation::Read => {
                     files.on_unreadable(request.blocks);
                 }
@@ -367,8 +385,9 @@ impl OpenVolume {
             };
             let transfer = VolumeTransfer::new(volume, operation, &request.blocks);
             let receiver = client.submit(cx, transfer, |buffer| {
-                let blocks = buffer.chunks_mut(PAGE_BYTES).zip(&request.pages);
-                blocks.for_each(|(block, page)| block.copy_from_slice(&**page));
+                for (block, page) in buffer.chunks_mut(PAGE_BYTES).zip(&request.pages) {
+                    block.copy_from_slice(&**page);
+                }
             });
             self.requests.push((request, receiver));
         }
@@ -389,7 +408,7 @@ impl OpenVolume {
 impl Container {
     pub(super) fn mount_points(&self) -> Vec<Mount> {
         let numbers = self.mounts.iter().map(|it| it.volume.borrow().number);
-        let paths = self.volumes.iter().map(|it| it.1.clone());
+        let paths = self.volumes.iter().map(|(_, path)| path.clone());
         numbers
             .zip(paths)
             .map(|(number, path)| Mount { number, path })
@@ -397,9 +416,10 @@ impl Container {
     }
 
     fn check_mounts(&self) -> Result<(), String> {
-        self.mounts
-            .iter()
-            .try_for_each(|it| it.poll_ready().map(drop))
+        for handle in &self.mounts {
+            handle.poll_ready()?;
+        }
+        Ok(())
     }
 
     fn needs_mounts(&self) -> bool {
@@ -432,8 +452,12 @@ pub(super) fn lend(mounts: &[VolumeHandle], wasi: &mut WasiContext) -> bool {
     if volumes().any(|mut it| it.is_withheld || it.is_frozen || it.tree().is_none()) {
         return false;
     }
-    for tree in volumes().filter_map(|mut it| it.files.as_mut()?.tree.take()) {
-        wasi.files.lend_volume(tree);
+    for mut volume in volumes() {
+        if let Some(files) = &mut volume.files
+            && let Some(tree) = files.tree.take()
+        {
+            wasi.files.lend_volume(tree);
+        }
     }
     true
 }

@@ -110,12 +110,9 @@ pub(super) fn start(
         if cx.with(|kernel, _| starts_with_directory(kernel, &name)) {
             access.import(&mut cx, &name).await?;
         }
-        access
-            .volume()?
-            .borrow_mut()
-            .files
-            .iter_mut()
-            .for_each(FileVolume::set_populated);
+        if let Some(files) = &mut access.volume()?.borrow_mut().files {
+            files.set_populated();
+        }
         commit(&mut cx, &access).await
     })
 }
@@ -205,14 +202,23 @@ async fn find_or_create(
     })
     .await;
     let found = cx
-        .poll_each_tick(|it| Some(look_up(it)).filter(|it| *it != Err(VolumeError::Mounting)))
+        .poll_each_tick(|kernel| match look_up(kernel) {
+            Err(VolumeError::Mounting) => None,
+            found => Some(found),
+        })
         .await;
-    found.as_ref().map_or(Ok(()), |id| location.check(*id))?;
+    if let Ok(id) = found {
+        location.check(id)?;
+    }
     let pool = cx.with(|kernel, _| kernel.get::<Storage>().volumes.view());
-    let free = pool.free_bytes / user.map_or(1, |_| USER_FREE_DIVISOR);
+    let free = if user.is_some() {
+        pool.free_bytes / USER_FREE_DIVISOR
+    } else {
+        pool.free_bytes
+    };
     match (found, location) {
         (Err(VolumeError::NoVolume), VolumeLocation::Pool) => {
-            let created = cx.poll_each_tick(|kernel| {
+            let submitted = cx.poll_each_tick(|kernel| {
                 if !kernel.get::<Storage>().volumes.can_submit_change() {
                     return None;
                 }
@@ -224,7 +230,8 @@ async fn find_or_create(
                         .submit_change(kernel, VolumeOwner::Users, change)
                 }))
             });
-            created.await.await??;
+            let created = submitted.await;
+            created.await??;
         }
         (found @ (Ok(_) | Err(VolumeError::NoVolume)), VolumeLocation::Cluster(bytes)) => {
             // A program gets ENOSPC only if its volume is full before the pool is.
@@ -245,7 +252,8 @@ async fn find_or_create(
             cx.wait_until(|it| volume_client::find(it, VolumeOwner::Users, name).is_ok())
                 .await;
         }
-        (found, _) => found.map(drop)?,
+        (Err(error), _) => return Err(error.into()),
+        (Ok(_), _) => {}
     }
     cx.with(|kernel, _| volume_client::find(kernel, VolumeOwner::Users, name))
 }
@@ -261,16 +269,16 @@ async fn replay(
         let transfer = VolumeTransfer::new(volume.id, VolumeOperation::Read, &blocks);
         let submit = |it: &mut Containers, kernel: &mut KernelContext| {
             let client = &mut it.volumes.client;
-            client
-                .has_capacity(kernel)
-                .then(|| client.submit(kernel, transfer, |_| {}))
+            if !client.has_capacity(kernel) {
+                return None;
+            }
+            Some(client.submit(kernel, transfer, |_| {}))
         };
         let read = cx.poll_each_tick(|kernel| kernel.with(submit)).await;
         mount.on_read(read.await??.bytes())?;
     }
     cx.wait_until(|it| it.jobs.has_capacity()).await;
     let options = JobOptions::normal(Duration::from_millis(1));
-    Ok(cx
-        .with(|kernel, _| kernel.start_job(options, || mount.finish()))?
-        .await??)
+    let job = cx.with(|kernel, _| kernel.start_job(options, || mount.finish()))?;
+    Ok(job.await??)
 }
