@@ -683,7 +683,7 @@ missing:
 
     #[test]
     fn the_page_has_the_same_headings() {
-        let page = include_str!("../../../kernel/src/api/page/reports.js");
+        let page = include_str!("../../../kernel/src/api/web/page/reports.js");
         for (key, heading) in HEADINGS {
             let entry = std::format!("{key}: \"{}\",", heading.replace('_', " "));
             assert!(page.contains(&entry), "{entry}");

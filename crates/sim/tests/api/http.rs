@@ -2,7 +2,7 @@
 
 use super::lab::Lab;
 use rayos_http::limits::HTTP_CONNECTIONS_MAX;
-use rayos_kernel::api::limits::API_WORKERS_MAX;
+use rayos_kernel::api::web::limits::API_WORKERS_MAX;
 
 const SETTINGS: &str = "token=correct-horse";
 

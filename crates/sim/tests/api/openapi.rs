@@ -1,7 +1,7 @@
 //! The OpenAPI description that a node serves.
 
 use super::lab::Lab;
-use rayos_kernel::api::limits::API_WORKERS_MAX;
+use rayos_kernel::api::web::limits::API_WORKERS_MAX;
 use rayos_kernel::shell::catalog::commands;
 use rayos_kernel::subsystem::FullCommandName;
 use serde_json::{Value, json};

@@ -2,13 +2,12 @@
 //!
 //! Limits: `TERMINALS_MAX`. Every terminal needs a valid token, and holds a worker only while a command runs.
 
-use super::Api;
-use super::credentials::ApiAccess;
-use super::line::{self, ApiCommandLine};
-use super::live::LIVE_WATCHERS_MAX;
-use super::service::{ApiResult, reject};
-use super::worker::WorkerOutcome;
-use crate::api::limits::{API_ANSWER_BYTES, API_WORKERS_MAX};
+use super::{Api, ApiResult, reject};
+use crate::api::web::credentials::ApiAccess;
+use crate::api::web::limits::{API_ANSWER_BYTES, API_WORKERS_MAX};
+use crate::api::web::line::{self, ApiCommandLine};
+use crate::api::web::live::LIVE_WATCHERS_MAX;
+use crate::api::web::worker::WorkerOutcome;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::caller::Caller;

@@ -4,8 +4,8 @@ mod guarantees;
 mod live;
 mod terminal;
 
-use crate::api::Api;
-use crate::api::limits::API_WORKERS_MAX;
+use crate::api::web::Api;
+use crate::api::web::limits::API_WORKERS_MAX;
 use crate::api::web::{HTTP_PORT, PORTS};
 use crate::config::HostNames;
 use crate::observe::history::MetricHistory;

@@ -2,16 +2,18 @@
 //!
 //! Limits: `API_WORKERS_MAX` commands at a time, of which a user gets a share; more requests wait for a worker.
 
+pub(super) mod terminal;
+
+use self::terminal::{FIRST_TERMINAL_JOB, WebTerminals};
+use super::METRICS_PORT;
 use super::credentials::{ApiAccess, ApiAuthError, Credentials};
 use super::line::{self, ApiCommandLine, ApiQuery};
 use super::live::LiveViews;
 use super::openapi;
 use super::origin::{self, OriginError};
 use super::route::{self, ApiRoute};
-use super::terminal::{FIRST_TERMINAL_JOB, WebTerminals};
-use super::web::METRICS_PORT;
 use super::worker::{ApiWorker, WorkerOutcome};
-use crate::api::limits::{API_DENIALS_MAX, API_WORKERS_MAX};
+use crate::api::web::limits::{API_DENIALS_MAX, API_WORKERS_MAX};
 use crate::certificates::Certificates;
 use crate::config::HostNames;
 use crate::subsystem::{self, CommandCatalog, OCTET_STREAM};
@@ -69,7 +71,7 @@ const SECRET_TOO_LONG: &str = "the secret is larger than 4 KiB";
 /// The action for a request. It is an `Err` if the request is rejected or must wait.
 pub(super) type ApiResult = Result<HttpAction, HttpAction>;
 
-pub(super) const fn reject(status: StatusCode, message: &'static str) -> HttpAction {
+const fn reject(status: StatusCode, message: &'static str) -> HttpAction {
     HttpAction::Response(HttpResponse::error(status, message))
 }
 
@@ -101,7 +103,7 @@ pub struct Api {
     pub(super) catalog: Option<CommandCatalog>,
     pub(super) workers: Vec<ApiWorker>,
     pub live: LiveViews,
-    pub(super) terminals: WebTerminals,
+    terminals: WebTerminals,
     high_water: usize,
     counters: ApiCounters,
     /// Maximum size of an uploaded image.
@@ -223,7 +225,7 @@ impl Api {
         })
     }
 
-    pub(super) fn check_credentials(
+    fn check_credentials(
         &mut self,
         now: Instant,
         request: &HttpRequest<'_>,

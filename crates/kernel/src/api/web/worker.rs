@@ -4,7 +4,7 @@
 //! serial protocol.
 
 use super::line::ApiCommandLine;
-use crate::api::limits::API_ANSWER_BYTES;
+use crate::api::web::limits::API_ANSWER_BYTES;
 use crate::subsystem::OCTET_STREAM;
 use crate::subsystem::SharedPipe;
 use alloc::boxed::Box;

@@ -1,8 +1,8 @@
 //! The API's guarantees to its clients.
 
 use super::{HOST, OTHER_HOST, Rig, body, status};
-use crate::api::limits::{API_ANSWER_BYTES, API_WORKERS_MAX};
 use crate::api::web::METRICS_PORT;
+use crate::api::web::limits::{API_ANSWER_BYTES, API_WORKERS_MAX};
 use rayos_base::caller::Caller;
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;

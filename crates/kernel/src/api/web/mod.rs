@@ -1,7 +1,26 @@
 //! The web subsystem: the HTTP server and the API service.
+//!
+//! Each request becomes a command line, which a worker feeds to its own shell session, relaying the response. The shell
+//! and the API therefore share the same handlers.
 
-use super::{Api, ApiAuthError};
-use crate::api::limits::API_WORKERS_MAX;
+mod commands;
+mod credentials;
+pub mod limits;
+pub mod line;
+mod live;
+mod openapi;
+mod origin;
+mod page;
+mod route;
+mod service;
+#[cfg(test)]
+mod tests;
+mod worker;
+
+pub use credentials::ApiAuthError;
+pub use service::Api;
+
+use self::limits::API_WORKERS_MAX;
 use crate::certificates::Certificates;
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
@@ -27,12 +46,12 @@ use rayos_tcp::ServicePorts;
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     uses: &["Security", "Network", "Containers", "MetricHistory"],
-    commands: &[super::commands::COMMANDS],
+    commands: &[commands::COMMANDS],
     limits: &[
-        crate::api::limits::LIMITS,
+        limits::LIMITS,
         rayos_http::limits::LIMITS,
-        super::live::LIMITS,
-        super::terminal::LIMITS,
+        live::LIMITS,
+        service::terminal::LIMITS,
     ],
     consoles: API_WORKERS_MAX,
     service: Some(("web", HTTP_PORT)),
@@ -48,8 +67,8 @@ pub(crate) const PORTS: [u16; 2] = [HTTP_PORT, METRICS_PORT];
 const HTTP3_REQUESTS: usize = HTTP_CONNECTIONS_MAX / 4;
 
 pub(crate) struct Web {
-    pub(super) server: HttpServer,
-    pub(super) api: Api,
+    server: HttpServer,
+    api: Api,
     ports: ServicePorts,
     is_open: bool,
 }

@@ -1,7 +1,7 @@
 //! Commands over a WebSocket.
 
 use super::{HOST, Rig, status};
-use crate::api::terminal::TERMINALS_MAX;
+use crate::api::web::service::terminal::TERMINALS_MAX;
 use rayos_socket::stream::{StreamId, Streams};
 use std::string::String;
 use std::vec::Vec;

@@ -1,8 +1,8 @@
 //! Tests of live views: admission, events and disconnection.
 
 use super::{HOST, OTHER_HOST, Rig, body, status};
-use crate::api::limits::API_WORKERS_MAX;
-use crate::api::live::LIVE_WATCHERS_MAX;
+use crate::api::web::limits::API_WORKERS_MAX;
+use crate::api::web::live::LIVE_WATCHERS_MAX;
 use rayos_base::measurement::{Measurement, Value};
 use rayos_base::subject::Subject;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
