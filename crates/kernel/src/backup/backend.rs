@@ -8,7 +8,9 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_backup::{Backend, FILE_BYTES_MAX, KeyFile, Repository, Result};
+use rayos_backup::{
+    ArchiveReader, ArchiveWriter, Backend, FILE_BYTES_MAX, KeyFile, Repository, Result,
+};
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::job::JobOptions;
 use rayos_base::sorted::SortedSet;
@@ -17,6 +19,9 @@ use rayos_fat::FatError;
 use rayos_fat::files::{FileAction, listing};
 use rayos_http::{Fetch, PostBody};
 use rayos_objects::s3::S3Client;
+
+pub(super) type Writer<'a> = ArchiveWriter<'a, TargetBackend>;
+pub(super) type Reader<'a> = ArchiveReader<'a, TargetBackend>;
 
 /// How often a request is tried. The pause starts at a second and doubles.
 const ATTEMPTS: u32 = 5;

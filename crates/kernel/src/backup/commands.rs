@@ -1,6 +1,7 @@
 //! The `backup` command.
 
-use super::{BackupTarget, Backups, TIMEOUT, backend, operations};
+use super::operations::{self, RestoreOptions};
+use super::{BackupTarget, Backups, TIMEOUT, backend};
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use alloc::format;
@@ -39,13 +40,13 @@ const SCHEDULE: Choices = choices! { it, word;
 };
 const SELECT: Choices = choices! { it, word;
     "--id NUMBER" "which backup of backup list; by default the newest",
-        "a number from backup list" => it.number = Some(word.parse().ok()?);
+        "a number from backup list" => it.restore.number = Some(word.parse().ok()?);
 };
 const RESTORE: Choices = choices! { it, word;
     "--local-volumes" "restore local volumes",
-        "" => it.is_local = true;
+        "" => it.restore.is_local = true;
     "--force" as "force" "overwrite existing data",
-        "" => it.is_forced = true;
+        "" => it.restore.is_forced = true;
 };
 
 pub(super) const COMMANDS: CommandTable = &[command(
@@ -67,14 +68,11 @@ pub(super) const COMMANDS: CommandTable = &[command(
 ).with_examples(&["backup target add daily backups --every 24h --keep 7", "backup create daily", "backup list daily"])];
 
 #[derive(Default)]
-pub(super) struct BackupOptions {
+struct BackupOptions {
     target: BackupTarget,
     keys: KeyFile,
     key_files: SortedSet<String>,
-    pub number: Option<u64>,
-    /// Whether only this node's volumes are restored.
-    pub is_local: bool,
-    pub is_forced: bool,
+    restore: RestoreOptions,
 }
 
 fn first_argument(call: &Call) -> String {
@@ -244,7 +242,7 @@ fn verify(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     let options = BackupOptions::parse(call, cx, &[ACCESS, SELECT])?;
     run("the verification", options, async |mut task, options| {
         let repository = backend::open(&mut task, &options.target, options.keys.clone()).await?;
-        operations::verify(repository, options).await
+        operations::verify(repository, options.restore.number).await
     })
 }
 
@@ -253,7 +251,7 @@ fn restore(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
     let change = ConfigChange::by_caller(call, cx);
     run("the restore", options, async |mut task, options| {
         let repository = backend::open(&mut task, &options.target, options.keys.clone()).await?;
-        operations::restore(&mut task, repository, options, change).await
+        operations::restore(&mut task, repository, options.restore, change).await
     })
 }
 

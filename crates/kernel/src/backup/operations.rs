@@ -1,7 +1,6 @@
 //! Creates, prunes, verifies and restores backups.
 
-use super::backend::{self, TargetBackend};
-use super::commands::BackupOptions;
+use super::backend::{self, Reader, TargetBackend, Writer};
 use super::{BackupTarget, volumes};
 use crate::cluster::kv::backup as store;
 use crate::cluster::objects::{self, ObjectStore, catalog_of};
@@ -13,9 +12,7 @@ use crate::workloads::containers::Containers;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_backup::{
-    ArchiveEntry, ArchiveReader, ArchiveWriter, KeyFile, Manifest, Repository, Result, distributed,
-};
+use rayos_backup::{ArchiveEntry, KeyFile, Manifest, Repository, Result, distributed};
 use rayos_base::digest::Hex;
 use rayos_base::report::ByteCount;
 use rayos_base::sorted::SortedMap;
@@ -24,13 +21,18 @@ use rayos_config::{CONFIG_BYTES_MAX, Configuration, Visibility};
 use rayos_fat::files::FileAction;
 use rayos_objects::node::ObjectNode;
 
-pub(super) type Writer<'a> = ArchiveWriter<'a, TargetBackend>;
-pub(super) type Reader<'a> = ArchiveReader<'a, TargetBackend>;
-
 const NEVER_SAVED: [&str; 2] = [
     "boot settings, node keys, membership, logs, the audit trail and the notary's ledger",
     "snapshots, unfinished uploads, and files outside the volumes of containers",
 ];
+
+#[derive(Default)]
+pub(super) struct RestoreOptions {
+    pub number: Option<u64>,
+    /// Whether only this node's volumes are restored.
+    pub is_local: bool,
+    pub is_forced: bool,
+}
 
 fn describe(what: &str, number: u64, manifest: &Manifest) -> String {
     let (node, time) = (manifest.node, WallTime::from_secs(manifest.unix_secs));
@@ -152,15 +154,15 @@ async fn select(
 
 pub(super) async fn verify(
     mut repository: Repository<TargetBackend>,
-    options: BackupOptions,
+    number: Option<u64>,
 ) -> Result<String> {
-    let (number, manifest) = select(&mut repository, options.number, None).await?;
+    let (number, manifest) = select(&mut repository, number, None).await?;
     Reader::new(&mut repository, &manifest).verify().await?;
     Ok(describe("verified", number, &manifest))
 }
 
 /// Fails if the restore could overwrite data.
-async fn check_blank(task: &mut TaskContext, options: &BackupOptions) -> Result {
+async fn check_blank(task: &mut TaskContext, options: &RestoreOptions) -> Result {
     let has_keys = !options.is_local && store::count_keys(task).await? > 0;
     let node = object_node(task).await?.filter(|_| !options.is_local);
     let list = async |it: ObjectNode| it.list_records("o/", String::new(), String::new()).await;
@@ -192,7 +194,7 @@ async fn check_blank(task: &mut TaskContext, options: &BackupOptions) -> Result 
 pub(super) async fn restore(
     task: &mut TaskContext,
     mut repository: Repository<TargetBackend>,
-    options: BackupOptions,
+    options: RestoreOptions,
     change: ConfigChange,
 ) -> Result<String> {
     let node = task.with(|cx, _| options.is_local.then_some(cx.config.current().node()));
