@@ -11,4 +11,16 @@ pub mod overlays;
 mod subsystem;
 pub mod traces;
 
-pub use subsystem::{Cluster, ENTRY};
+pub use subsystem::Cluster;
+
+use crate::subsystem::SubsystemEntry;
+use alloc::boxed::Box;
+use rayos_peer::bulk;
+
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    uses: &["Network"],
+    commands: &[commands::COMMANDS],
+    controllers: &[subsystem::CONTROLLER],
+    limits: &[rayos_peer::LIMITS, traces::LIMITS, bulk::LIMITS],
+    ..SubsystemEntry::with_constructor(|cx| Box::new(Cluster::new(cx)))
+};

@@ -6,9 +6,7 @@ use super::links::TcpLinks;
 use super::traces::{self, ClusterTraces, CollectedTrace, NodeSpan};
 use crate::net::network::Network;
 use crate::net::udp::UdpSocket;
-use crate::subsystem::{
-    ConfigDisk, Controller, KernelContext, SavedSettings, Subsystem, SubsystemEntry,
-};
+use crate::subsystem::{ConfigDisk, Controller, KernelContext, SavedSettings, Subsystem};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::net::IpAddr;
@@ -22,7 +20,7 @@ use rayos_base::pause::PauseCursor;
 use rayos_base::span::{SpanRecorder, TraceId};
 use rayos_base::time::{Duration, Instant};
 use rayos_config::Schema;
-use rayos_peer::bulk::{self, BulkStreams};
+use rayos_peer::bulk::BulkStreams;
 use rayos_peer::link::DataLinks;
 use rayos_peer::{
     CLUSTER_PORT, ClusterChannel, ClusterKeyring, ClusterPeerStatus, ClusterSendError,
@@ -31,15 +29,7 @@ use rayos_peer::{
 use rayos_socket::stream::Streams;
 use rayos_tcp::segment::SendError;
 
-pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Network"],
-    commands: &[super::commands::COMMANDS],
-    controllers: &[CONTROLLER],
-    limits: &[rayos_peer::LIMITS, traces::LIMITS, bulk::LIMITS],
-    ..SubsystemEntry::with_constructor(|cx| Box::new(Cluster::new(cx)))
-};
-
-const CONTROLLER: Controller = Controller {
+pub(super) const CONTROLLER: Controller = Controller {
     kinds: &[Schema::of::<ClusterKeyring>()],
     check: |_| Ok(()),
     apply: |config, cx| {
@@ -90,7 +80,7 @@ struct Member {
 }
 
 impl Cluster {
-    fn new(cx: &mut KernelContext) -> Self {
+    pub(super) fn new(cx: &mut KernelContext) -> Self {
         let config = &cx.boot_view().config.cluster;
         let node = config.node;
         let key = config.key.as_ref();
@@ -307,7 +297,12 @@ impl Member {
         }
     }
 
-    fn new(cx: &mut KernelContext, node: u8, key: Key, contact: Option<IpAddr>) -> Option<Self> {
+    pub(super) fn new(
+        cx: &mut KernelContext,
+        node: u8,
+        key: Key,
+        contact: Option<IpAddr>,
+    ) -> Option<Self> {
         let setup = TransportConfig {
             node,
             key,

@@ -1,6 +1,7 @@
 //! Reads files from a boot partition, which is never mounted.
 
-use super::raw_runner::{SECTORS_MAX, run_raw_request};
+use super::raw_runner::SECTORS_MAX;
+use super::run_raw_request;
 use crate::subsystem::{Failure, TaskContext};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;

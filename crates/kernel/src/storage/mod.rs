@@ -17,7 +17,30 @@ mod system_disk;
 pub(crate) mod volume_client;
 
 pub use state::Storage;
-pub use subsystem::ENTRY;
+pub(crate) use state::run_raw_request;
 pub use system_disk::SubsystemLogs;
 pub use system_disk::SystemDisk;
 pub use volume_client::{VolumeClient, VolumeTransfer};
+
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use alloc::boxed::Box;
+
+pub const ENTRY: SubsystemEntry = SubsystemEntry {
+    commands: commands::COMMANDS,
+    limits: &[
+        limits::LIMITS,
+        rayos_block::limits::LIMITS,
+        rayos_partition::limits::LIMITS,
+        rayos_fat::limits::LIMITS,
+        rayos_wal::limits::LIMITS,
+        rayos_volumes::limits::LIMITS,
+    ],
+    controllers: &[queue_config::CONTROLLER],
+    ..SubsystemEntry::with_constructor(new)
+};
+
+fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
+    let areas = cx.log_areas().collect();
+    let seed = u64::from_le_bytes(cx.random_bytes());
+    Box::new(Storage::new(seed, areas, &mut cx.machine))
+}

@@ -1,12 +1,12 @@
 //! The settings of disk queues, and tenants' bandwidth limits, as resources.
 
 use super::Storage;
-use super::commands::volumes::limit;
 use crate::subsystem::{Controller, Failure, KernelContext, number_in, tenant_named};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::limits::{BLOCK_REQUESTS_MAX, DISKS_MAX};
+use rayos_base::quantity::Quantity;
 use rayos_base::sorted::SortedMap;
 use rayos_base::tenant::Tenant;
 use rayos_base::unit::Unit;
@@ -52,7 +52,7 @@ impl IoLimitConfig {
     fn parse(&self, name: &str) -> Result<Option<u64>, Failure> {
         match (tenant_named(name)?, &self.rate) {
             (Tenant::KERNEL, _) => Err("the kernel cannot be limited".into()),
-            (_, Some(rate)) => limit(rate, Unit::Bytes, "bytes/s"),
+            (_, Some(rate)) => parse_rate_limit(rate, Unit::Bytes, "bytes/s"),
             (_, None) => Ok(None),
         }
     }
@@ -102,4 +102,27 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
     }
     let absent = |name| config.error::<QueueConfig>(name, "there is no such disk; see disk list");
     Vec::from_iter(unused.into_keys().map(absent).chain(check(config).err()))
+}
+
+pub(super) fn to_integer(quantity: Quantity) -> Option<u64> {
+    let denominator = i128::from(quantity.denominator);
+    let is_whole = quantity.numerator % denominator == 0;
+    is_whole.then(|| u64::try_from(quantity.numerator / denominator).ok())?
+}
+
+/// Parses a rate limit, which is a positive integer or `none`. Zero is rejected because no request would ever complete.
+pub(super) fn parse_rate_limit(
+    word: &str,
+    unit: Unit,
+    name: &'static str,
+) -> Result<Option<u64>, Failure> {
+    if word == "none" {
+        return Ok(None);
+    }
+    let limit = Quantity::parse(word, unit)
+        .and_then(to_integer)
+        .filter(|limit| *limit > 0);
+    limit
+        .map(Some)
+        .ok_or_else(|| Failure::invalid_limit(word, name))
 }

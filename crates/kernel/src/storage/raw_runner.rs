@@ -4,9 +4,7 @@
 //! Invariants: a buffer is owned by either the disk or its slot; a cancelled command keeps its slot until the disk has
 //! returned the buffer.
 
-use super::Storage;
 use crate::storage::limits::{DISK_COMMAND_BYTES, DISK_COMMANDS_MAX};
-use crate::subsystem::TaskContext;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
@@ -22,20 +20,6 @@ pub(crate) const SECTORS_MAX: u64 = (DISK_COMMAND_BYTES / SECTOR_BYTES) as u64;
 
 /// The bytes that were read or written, or the disk's error.
 pub(crate) type RawDiskResult = Result<Box<[u8]>, Failure>;
-
-/// Runs a request; fails if it cannot be started. A write stores `bytes`, padded with zeroes.
-pub(crate) async fn run_raw_request(
-    cx: &mut TaskContext,
-    request: IoRequest,
-    bytes: &[u8],
-) -> Result<RawDiskResult, Failure> {
-    let result = cx.request(|kernel, reply| {
-        let (now, storage) = (kernel.now(), kernel.get_mut::<Storage>());
-        let io = &mut storage.queues;
-        storage.raw_runner.start(now, reply, request, bytes, io)
-    });
-    result.await
-}
 
 #[derive(Default)]
 pub struct RawDiskRunner {
@@ -67,7 +51,7 @@ impl RawDiskRunner {
         }
     }
 
-    fn start(
+    pub(super) fn start(
         &mut self,
         now: Instant,
         reply: Sender<RawDiskResult>,

@@ -6,7 +6,7 @@
 use super::benchmark::DiskBenchmark;
 use super::buffer_pool::DmaBufferPool;
 use super::pool::DiskPool;
-use super::raw_runner::RawDiskRunner;
+use super::raw_runner::{RawDiskResult, RawDiskRunner};
 use super::system_disk::{SubsystemLogs, SystemDisk, SystemDiskChange};
 use crate::storage::limits::LOAD_BUFFERS_MAX;
 use crate::subsystem::{Failure, RequestHealth, TaskContext};
@@ -20,7 +20,7 @@ use rayos_base::log::LogFn;
 use rayos_base::metric::Usage;
 use rayos_base::task::LocalBoxFuture;
 use rayos_base::time::Instant;
-use rayos_block::{BlockQueues, IoCompletion, IoMemory, IoOwner};
+use rayos_block::{BlockQueues, IoCompletion, IoMemory, IoOwner, IoRequest};
 use rayos_fat::files::Files;
 use rayos_partition::keys::DiskKeys;
 use rayos_partition::{DiskLayouts, DiskState};
@@ -274,4 +274,18 @@ impl Storage {
             logs.visit_usages(visit);
         }
     }
+}
+
+/// Runs a request; fails if it cannot be started. A write stores `bytes`, padded with zeroes.
+pub(crate) async fn run_raw_request(
+    cx: &mut TaskContext,
+    request: IoRequest,
+    bytes: &[u8],
+) -> Result<RawDiskResult, Failure> {
+    let result = cx.request(|kernel, reply| {
+        let (now, storage) = (kernel.now(), kernel.get_mut::<Storage>());
+        let io = &mut storage.queues;
+        storage.raw_runner.start(now, reply, request, bytes, io)
+    });
+    result.await
 }

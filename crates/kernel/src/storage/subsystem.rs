@@ -1,7 +1,7 @@
-//! The `Subsystem` implementation and registry entry of storage.
+//! The `Subsystem` implementation of storage.
 
 use super::Storage;
-use crate::subsystem::{KernelContext, Machine, RequestHealth, Subsystem, SubsystemEntry};
+use crate::subsystem::{KernelContext, Machine, RequestHealth, Subsystem};
 use alloc::boxed::Box;
 use rayos_base::buffer::Buffer;
 use rayos_base::fixed::Text;
@@ -10,26 +10,6 @@ use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use rayos_block::IoMemory;
 use rayos_volumes::VolumeOwner;
-
-pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    commands: super::commands::COMMANDS,
-    limits: &[
-        crate::storage::limits::LIMITS,
-        rayos_block::limits::LIMITS,
-        rayos_partition::limits::LIMITS,
-        rayos_fat::limits::LIMITS,
-        rayos_wal::limits::LIMITS,
-        rayos_volumes::limits::LIMITS,
-    ],
-    controllers: &[super::queue_config::CONTROLLER],
-    ..SubsystemEntry::with_constructor(new)
-};
-
-fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
-    let areas = cx.log_areas().collect();
-    let seed = u64::from_le_bytes(cx.random_bytes());
-    Box::new(Storage::new(seed, areas, &mut cx.machine))
-}
 
 impl IoMemory for Box<dyn Machine> {
     fn take_buffer(&mut self, bytes: usize) -> Option<Buffer> {

@@ -5,9 +5,8 @@
 //! confirmed itself. Invariant: the slot of `good` is never written.
 
 use crate::security::measured::log::KernelDigests;
-use crate::storage::Storage;
 use crate::storage::limits::DISK_COMMAND_BYTES;
-use crate::storage::raw_runner::run_raw_request;
+use crate::storage::{Storage, run_raw_request};
 use crate::subsystem::{KernelContext, TaskContext};
 use alloc::boxed::Box;
 use core::ops::Range;

@@ -2,7 +2,7 @@
 
 use crate::storage::Storage;
 use crate::storage::limits::MEASURE_DEPTH_MAX;
-use crate::storage::{benchmark, raw_runner};
+use crate::storage::{benchmark, raw_runner, run_raw_request};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::String;
@@ -229,7 +229,7 @@ fn submit(call: &Call, kernel: &KernelContext, operation: DiskOperation) -> Comm
     let request = IoRequest::for_kernel(IoOwner::Raw(permit), disk, operation, first, count);
     let text = String::from(text);
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        let bytes = match raw_runner::run_raw_request(&mut cx, request, text.as_bytes()).await? {
+        let bytes = match run_raw_request(&mut cx, request, text.as_bytes()).await? {
             Ok(bytes) => bytes,
             Err(failure) => {
                 cx.with_report(|report| report.fail(format_args!("{}", failure.text)));

@@ -1,11 +1,10 @@
 //! `io`: disk queues and their schedulers.
 
 use super::disk::{disk_argument, run_benchmark};
-use super::volumes::limit;
 use crate::storage::Storage;
 use crate::storage::benchmark;
 use crate::storage::limits::MEASURE_DEPTH_MAX;
-use crate::storage::queue_config::{IoLimitConfig, QueueConfig};
+use crate::storage::queue_config::{IoLimitConfig, QueueConfig, parse_rate_limit};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::String;
@@ -203,7 +202,7 @@ fn set_depth(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResu
 fn set_limit(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let tenant = invariant!(some call.tenant(0), "the argument was validated");
     let word = call.text(1).unwrap_or_default();
-    let bytes_per_s = limit(word, Unit::Bytes, "bytes/s")?;
+    let bytes_per_s = parse_rate_limit(word, Unit::Bytes, "bytes/s")?;
     let shown = bytes_per_s.map_or("none".into(), |it| format!("{it} bytes/s"));
     let answer = format!("limit of tenant {tenant} set to {shown}");
     if tenant.is_leased() {

@@ -2,6 +2,7 @@
 
 use super::pool::PoolProblem;
 use crate::storage::Storage;
+use crate::storage::queue_config::parse_rate_limit;
 use crate::subsystem::*;
 use alloc::boxed::Box;
 use rayos_base::quantity::Quantity;
@@ -264,8 +265,9 @@ fn system_delete(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandR
 }
 
 fn qos(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let requests_per_s = limit(call.text(1).unwrap_or_default(), Unit::Plain, "requests/s")?;
-    let bytes_per_s = limit(call.text(2).unwrap_or_default(), Unit::Bytes, "bytes/s")?;
+    let requests_per_s =
+        parse_rate_limit(call.text(1).unwrap_or_default(), Unit::Plain, "requests/s")?;
+    let bytes_per_s = parse_rate_limit(call.text(2).unwrap_or_default(), Unit::Bytes, "bytes/s")?;
     submit_change(VolumeChange::Limit {
         volume: name_argument(call, 0)?,
         limits: VolumeLimits {
@@ -346,24 +348,5 @@ pub(super) fn name_argument(call: &Call, index: usize) -> Result<VolumeName, Fai
 }
 
 pub(super) fn parse_size(word: &str) -> Option<u64> {
-    to_integer(Quantity::parse(word, Unit::Bytes)?)
-}
-
-fn to_integer(quantity: Quantity) -> Option<u64> {
-    let denominator = i128::from(quantity.denominator);
-    let is_whole = quantity.numerator % denominator == 0;
-    is_whole.then(|| u64::try_from(quantity.numerator / denominator).ok())?
-}
-
-/// Parses a rate limit, which is a positive integer or `none`. Zero is rejected because no request would ever complete.
-pub(crate) fn limit(word: &str, unit: Unit, name: &'static str) -> Result<Option<u64>, Failure> {
-    if word == "none" {
-        return Ok(None);
-    }
-    let limit = Quantity::parse(word, unit)
-        .and_then(to_integer)
-        .filter(|limit| *limit > 0);
-    limit
-        .map(Some)
-        .ok_or_else(|| Failure::invalid_limit(word, name))
+    crate::storage::queue_config::to_integer(Quantity::parse(word, Unit::Bytes)?)
 }
