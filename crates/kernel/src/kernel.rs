@@ -6,7 +6,7 @@
 
 use crate::config::ShellMode;
 use crate::registry::REGISTRY;
-use crate::shell::catalog;
+use crate::shell::CATALOG;
 use crate::shell::session::{RemoteSession, ShellSession};
 use crate::subsystem::{ContextOwner, KernelContext, Machine, PhaseView};
 use alloc::boxed::Box;
@@ -94,7 +94,7 @@ impl Kernel {
             (session, attachment)
         });
         let sessions = sessions.collect();
-        let mut cx = KernelContext::new(Box::new(machine), REGISTRY, catalog::CATALOG);
+        let mut cx = KernelContext::new(Box::new(machine), REGISTRY, CATALOG);
         cx.tick.phases = PHASES.map(|(name, budget)| PhaseView {
             name,
             budget,

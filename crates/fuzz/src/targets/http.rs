@@ -7,7 +7,7 @@ use rayos_editor::parse::{ParsedLine, TokenBuffer};
 use rayos_http::message::HeadReader;
 use rayos_http::{ChunkedDecoder, Url, client, find_head_end, parse_head, websocket};
 use rayos_kernel::api::web::line;
-use rayos_kernel::shell::catalog::CATALOG;
+use rayos_kernel::shell::CATALOG;
 use rayos_kernel::workloads::containers::handler::cgi;
 use rayos_objects::s3;
 use rayos_proxy::gateway::message::{MeshRequest, MeshResponse};

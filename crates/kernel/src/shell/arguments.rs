@@ -3,7 +3,7 @@
 //! This happens before authorisation, so that a role's check and the handler see the same values.
 
 use super::catalog;
-use super::suggest::{did_you_mean, expected};
+use super::catalog::suggest::{did_you_mean, expected};
 use crate::subsystem::{Action, Argument, ArgumentKind, Failure, UsageLine, excerpt};
 use alloc::borrow::Cow;
 use alloc::format;

@@ -1,8 +1,8 @@
 //! Resolves a command line to an action and its arguments.
 
-use super::aliases::{self, Candidate};
 use super::arguments::bind;
-use super::suggest::{did_you_mean, unknown_name};
+use super::catalog::aliases::{self, Candidate};
+use super::catalog::suggest::{did_you_mean, unknown_name};
 use crate::subsystem::{Action, ArgumentKind, Call, Command, Failure, FullCommandName, UsageLine};
 use alloc::borrow::Cow;
 use alloc::format;

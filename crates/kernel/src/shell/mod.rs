@@ -2,10 +2,15 @@
 //!
 //! Line editing, parsing, paging and report rendering are in `rayos_editor`.
 
-pub mod aliases;
 mod arguments;
 pub mod catalog;
 pub(crate) mod commands;
 pub mod invocation;
 pub(crate) mod session;
-pub(crate) mod suggest;
+
+use crate::subsystem::CommandCatalog;
+
+pub const CATALOG: CommandCatalog = CommandCatalog {
+    commands: || catalog::commands().collect(),
+    find_action: |words| Some(invocation::candidates(words).first()?.action),
+};

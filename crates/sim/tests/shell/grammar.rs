@@ -1,6 +1,6 @@
 //! The lint of the shell's grammar, and the other spellings that it accepts. See docs/guide/shell.md.
 
-use rayos_kernel::shell::aliases::{HABITS, LISTED, subcommands};
+use rayos_kernel::shell::catalog::aliases::{HABITS, LISTED, subcommands};
 use rayos_kernel::shell::catalog::{commands, find};
 use rayos_kernel::shell::invocation::resolve;
 use rayos_kernel::subsystem::{Action, ArgumentKind, Command, FullCommandName, RENAMED};

@@ -1,7 +1,6 @@
 //! The shell's built-in commands.
 
 pub(crate) mod echo;
-pub(crate) mod help;
 pub(crate) mod session;
 pub(crate) mod tour;
 pub(crate) mod watch;
@@ -9,7 +8,6 @@ pub(crate) mod watch;
 use crate::subsystem::CommandTable;
 
 pub(crate) const COMMANDS: &[CommandTable] = &[
-    help::COMMANDS,
     tour::COMMANDS,
     echo::COMMANDS,
     session::COMMANDS,

@@ -1,10 +1,10 @@
 //! Completion of commands, arguments, file names and columns.
 
 use super::editing::FileNameCache;
-use crate::shell::aliases::expand_noun;
 use crate::shell::catalog;
+use crate::shell::catalog::aliases::expand_noun;
+use crate::shell::catalog::suggest::next_words;
 use crate::shell::invocation::{candidates, resolve};
-use crate::shell::suggest::next_words;
 use crate::subsystem::{Action, ActionHandler, ArgumentKind, KernelContext, READ_ONLY};
 use alloc::string::String;
 use core::cell::RefCell;

@@ -1,7 +1,7 @@
 //! Suggestions for unknown commands.
 
 use super::aliases::{HABITS, expand_noun, find_command, rest_of_name, subcommands};
-use super::catalog::commands;
+use super::commands;
 use crate::subsystem::{Command, Failure, excerpt};
 use alloc::format;
 use alloc::string::String;
@@ -67,7 +67,7 @@ fn closest_command(word: &str) -> Option<&'static str> {
 }
 
 /// Returns the error for a line that names no action.
-pub(super) fn unknown_name(words: &[&str]) -> Failure {
+pub(crate) fn unknown_name(words: &[&str]) -> Failure {
     let unknown = |text: String| Failure {
         verdict: Verdict::Unknown,
         text,
@@ -103,7 +103,7 @@ pub(super) fn unknown_name(words: &[&str]) -> Failure {
 }
 
 /// Returns the words that can continue the name of a subcommand.
-pub(super) fn next_words(command: &'static Command, words: &[&str]) -> Vec<&'static str> {
+pub(crate) fn next_words(command: &'static Command, words: &[&str]) -> Vec<&'static str> {
     let mut all = Vec::new();
     for (name, _) in subcommands(command) {
         let next = rest_of_name(name, words).and_then(|mut it| it.next());
@@ -112,11 +112,11 @@ pub(super) fn next_words(command: &'static Command, words: &[&str]) -> Vec<&'sta
     all
 }
 
-pub(super) fn did_you_mean(suggestion: &str) -> String {
+pub(crate) fn did_you_mean(suggestion: &str) -> String {
     format!("did you mean \"{suggestion}\"?")
 }
 
-pub(super) fn expected(words: &[&str]) -> String {
+pub(crate) fn expected(words: &[&str]) -> String {
     format!("expected one of {}", words.join(", "))
 }
 
@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn commands_of_other_systems_suggest_their_equivalents() {
         let is_known = |line: &str| {
-            !crate::shell::aliases::candidates(&Vec::from_iter(line.split(' '))).is_empty()
+            !crate::shell::catalog::aliases::candidates(&Vec::from_iter(line.split(' '))).is_empty()
         };
         for (name, ours) in EQUIVALENTS {
             assert!(!is_known(name) && is_known(ours), "{name}");

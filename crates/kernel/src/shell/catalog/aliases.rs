@@ -2,7 +2,7 @@
 //!
 //! Invariant: an alias only selects an action. Roles, the policy and the audit trail see that action's own name.
 
-use super::catalog;
+use crate::shell::catalog;
 use crate::subsystem::{Action, Command, RENAMED};
 use alloc::vec::Vec;
 use rayos_base::sort::IndirectSort;
@@ -79,7 +79,7 @@ const DEPTH_MAX: usize = 2;
 
 /// An action that a command line may mean.
 #[derive(Clone, Copy)]
-pub(super) struct Candidate {
+pub(crate) struct Candidate {
     pub command: &'static Command,
     pub action: &'static Action,
     /// How many words at the end of the line are its arguments.
@@ -89,7 +89,7 @@ pub(super) struct Candidate {
 }
 
 /// Returns the actions whose names match most of `words`, the best one first.
-pub(super) fn candidates(words: &[&str]) -> Vec<Candidate> {
+pub(crate) fn candidates(words: &[&str]) -> Vec<Candidate> {
     let mut all = Vec::new();
     collect(words, true, DEPTH_MAX, &mut all);
     let fewest = all.iter().map(|it| it.argument_count).min();
@@ -134,13 +134,13 @@ fn collect(words: &[&str], is_exact: bool, depth: usize, all: &mut Vec<Candidate
 }
 
 /// Finds a command. One with subcommands may be named in the singular or the plural.
-pub(super) fn find_command(noun: &str) -> Option<&'static Command> {
+pub(crate) fn find_command(noun: &str) -> Option<&'static Command> {
     let mut all = catalog::commands();
     all.find(|it| it.name == noun || it.has_subcommands() && is_same_noun(it.name, noun))
 }
 
 /// Replaces a first word such as `secrets` by the words that it stands for.
-pub(super) fn expand_noun<'a>(words: &[&'a str]) -> Vec<&'a str> {
+pub(crate) fn expand_noun<'a>(words: &[&'a str]) -> Vec<&'a str> {
     let Some((noun, rest)) = words.split_first() else {
         return Vec::new();
     };
@@ -189,7 +189,7 @@ fn is_same_noun(one: &str, other: &str) -> bool {
     one.strip_suffix('s').unwrap_or(one) == other.strip_suffix('s').unwrap_or(other)
 }
 
-pub(super) fn ends_with_view(action: &Action) -> bool {
+pub(crate) fn ends_with_view(action: &Action) -> bool {
     action.words().last().is_some_and(|it| VIEWS.contains(&it))
 }
 

@@ -1,8 +1,8 @@
 //! `help`: lists, explains and searches commands.
 
-use crate::shell::aliases::{candidates, expand_noun, rest_of_name, subcommands};
+use super::aliases::{candidates, expand_noun, rest_of_name, subcommands};
+use super::suggest::{next_words, unknown_name};
 use crate::shell::catalog::{self, commands};
-use crate::shell::suggest::{next_words, unknown_name};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};

@@ -1,16 +1,15 @@
 //! The command table, merged from the shell and all subsystems.
 
+pub mod aliases;
+mod help;
+pub(super) mod suggest;
+
 use super::commands;
 use crate::registry::REGISTRY;
-use crate::subsystem::{Command, CommandCatalog};
+use crate::subsystem::Command;
 use alloc::vec::Vec;
 use rayos_base::sort::IndirectSort;
 use spin::Once;
-
-pub const CATALOG: CommandCatalog = CommandCatalog {
-    commands: || commands().collect(),
-    find_action: |words| Some(super::invocation::candidates(words).first()?.action),
-};
 
 /// All commands, by group, in the order that `help` lists them.
 pub fn commands() -> impl Iterator<Item = &'static Command> + Clone {
@@ -22,8 +21,8 @@ pub fn commands() -> impl Iterator<Item = &'static Command> + Clone {
 fn merge_rows() -> Vec<Command> {
     let registered = REGISTRY.iter().flat_map(|entry| entry.commands);
     let rows = || {
-        commands::COMMANDS
-            .iter()
+        core::iter::once(&help::COMMANDS)
+            .chain(commands::COMMANDS)
             .chain(registered.clone())
             .copied()
             .flat_map(|rows| rows.iter())
