@@ -4,8 +4,8 @@
 //! screen, and into memory where the next boot finds it. Nothing here allocates, waits for a
 //! lock or relies on what may be broken.
 
-use crate::boot;
 use crate::config::OnPanic;
+use crate::records::{CRASH_GUARD, LOG, TRACE};
 use crate::sched::{self, ThreadId};
 use core::fmt::{self, Write};
 use core::panic::PanicInfo;
@@ -43,6 +43,20 @@ static REPORTER: AtomicUsize = AtomicUsize::new(NONE);
 static BANKS: [Once<BankErrors>; CORES_MAX] = [const { Once::new() }; _];
 static HALTS: AtomicBool = AtomicBool::new(false);
 static IS_BOOTING: AtomicBool = AtomicBool::new(true);
+static HOOKS: Once<FailureHooks> = Once::new();
+
+type WithScreen = fn(&mut dyn FnMut(&mut dyn Write));
+
+/// The devices that a report needs besides the serial line.
+pub(crate) struct FailureHooks {
+    /// Calls its argument with a writer for the screen, if there is one.
+    pub with_screen: WithScreen,
+    pub reboot: fn() -> !,
+}
+
+pub(crate) fn set_hooks(hooks: FailureHooks) {
+    HOOKS.call_once(|| hooks);
+}
 
 /// Sets whether the machine halts or reboots after printing a panic report.
 pub fn set_panic_action(end: OnPanic) {
@@ -87,7 +101,7 @@ pub fn on_panic(info: &PanicInfo<'_>) -> ! {
     if sched::jobs::is_job_running() {
         let location = info.location().map_or("?", |location| location.file());
         let text = format_args!("a job has failed: {} ({location})", info.message());
-        boot::LOG.write(clock::now(), Level::Error, "jobs", text);
+        LOG.write(clock::now(), Level::Error, "jobs", text);
         sched::jobs::abort_current_job();
     }
     let fault = FaultContext {
@@ -105,7 +119,7 @@ pub fn on_panic(info: &PanicInfo<'_>) -> ! {
 pub fn on_exception(frame: &TrapFrame) -> ! {
     let fault = FaultContext::of(frame);
     let core = core_local::index() as u8;
-    boot::TRACE.push(
+    TRACE.push(
         clock::now(),
         core,
         TraceEventKind::Exception,
@@ -223,7 +237,7 @@ fn report_and_end(reason: fmt::Arguments<'_>, fault: &FaultContext<'_>) -> ! {
         let core = core_local::index();
         let writer = crash_record::take().and_then(|memory| {
             let (rest, record) = memory.split_last_chunk_mut()?;
-            *record = boot::CRASH_GUARD.save();
+            *record = CRASH_GUARD.save();
             Some(rest)
         });
         let writer =
@@ -234,11 +248,13 @@ fn report_and_end(reason: fmt::Arguments<'_>, fault: &FaultContext<'_>) -> ! {
             let _ = report(&mut writer, reason, fault, TRACE_TAIL);
             writer.seal();
         }
-        boot::write_to_screen_in_emergency(&mut |screen| {
-            // The screen is small, and the log that follows the trace says more.
-            let _ = report(screen, reason, fault, 2);
-            let _ = writeln!(screen, "{end}");
-        });
+        if let Some(hooks) = HOOKS.get() {
+            (hooks.with_screen)(&mut |screen| {
+                // The screen is small, and the log that follows the trace says more.
+                let _ = report(screen, reason, fault, 2);
+                let _ = writeln!(screen, "{end}");
+            });
+        }
     }
     serial::write_unlocked(END);
     serial::wait_until_sent();
@@ -249,7 +265,10 @@ fn report_and_end(reason: fmt::Arguments<'_>, fault: &FaultContext<'_>) -> ! {
             if is_booting {
                 pause_for_reader();
             }
-            boot::reboot()
+            match HOOKS.get() {
+                Some(hooks) => (hooks.reboot)(),
+                None => cpu::triple_fault(),
+            }
         }
     }
 }
@@ -367,7 +386,7 @@ fn write_frame(out: &mut dyn Write, location: Option<Location<'_>>, address: u64
 
 fn write_recent_events(out: &mut dyn Write, now: Instant, trace_events: usize) -> fmt::Result {
     writeln!(out, "trace:")?;
-    for event in boot::TRACE.tail(trace_events) {
+    for event in TRACE.tail(trace_events) {
         let ago = now.since(event.at);
         let kind = event.kind.name();
         writeln!(
@@ -377,7 +396,7 @@ fn write_recent_events(out: &mut dyn Write, now: Instant, trace_events: usize) -
         )?;
     }
     let mut records = Ring::<_, LOG_TAIL>::new();
-    boot::LOG.try_visit_from(0, |it| {
+    LOG.try_visit_from(0, |it| {
         records.push((it.at, it.level, it.source, it.text.clone()))
     });
     if !records.is_empty() {

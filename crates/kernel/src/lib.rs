@@ -28,6 +28,8 @@ pub mod mesh;
 pub mod net;
 pub mod observe;
 pub mod persist;
+#[cfg(target_os = "none")]
+mod records;
 pub mod registry;
 pub mod sched;
 pub mod security;

@@ -23,7 +23,10 @@ const LAYERS: [(&str, &[&str]); 10] = [
     ("7", &["api", "system"]),
     ("7b", &["registry"]),
     ("7c", &["shell"]),
-    ("8", &["kernel", "boot", "failure", "main", "lib"]),
+    (
+        "8",
+        &["kernel", "boot", "failure", "records", "main", "lib"],
+    ),
 ];
 
 pub fn check(tree: &SourceTree) -> anyhow::Result<Vec<Finding>> {

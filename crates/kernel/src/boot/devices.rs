@@ -1,8 +1,9 @@
 //! The devices of this machine: PCI configuration access and interrupts.
 
 use super::control;
-use super::notes::{LOG, MissingDevices, note_missing};
+use super::notes::{MissingDevices, note_missing};
 use crate::config::Config;
+use crate::records::LOG;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use core::fmt;

@@ -1,9 +1,10 @@
 //! Implements the trait `Machine` for bare metal, with `arch` and `drivers`.
 
-use super::notes::{CRASH_GUARD, LOG, TRACE, note_missing};
+use super::notes::note_missing;
 use super::screen::{self, ScreenHandle};
 use super::{cloud, power, progress};
 use crate::config::BootView;
+use crate::records::{CRASH_GUARD, LOG, TRACE};
 use crate::sched;
 use crate::sched::view::ThreadsView;
 use crate::subsystem::Machine;

@@ -34,10 +34,4 @@ mod tpm;
 #[cfg(target_os = "none")]
 mod watchdog;
 #[cfg(target_os = "none")]
-pub use notes::{CRASH_GUARD, LOG, TRACE};
-#[cfg(target_os = "none")]
-pub use power::reboot;
-#[cfg(target_os = "none")]
-pub use screen::with_panic_writer as write_to_screen_in_emergency;
-#[cfg(target_os = "none")]
 pub use start::{from_loader, from_pvh};

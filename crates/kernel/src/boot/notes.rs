@@ -1,15 +1,9 @@
-//! The log and the trace ring, and the list of missing devices.
+//! Log messages of the boot, and the list of missing devices.
 
-use rayos_base::crash_guard::CrashGuard;
+use crate::records::LOG;
 use rayos_base::fixed::Vec;
-use rayos_base::log::{Level, Log};
-use rayos_base::trace::TraceRing;
+use rayos_base::log::Level;
 use rayos_platform::arch::clock;
-
-/// The kernel log of this machine.
-pub static LOG: Log = Log::new();
-pub static TRACE: TraceRing = TraceRing::new();
-pub static CRASH_GUARD: CrashGuard = CrashGuard::new(None);
 
 /// Missing devices and features, each with the reason; shown by `status all`.
 pub(super) type MissingDevices = Vec<(&'static str, &'static str), 16>;

@@ -75,7 +75,7 @@ impl Target {
 }
 
 /// Restarts the machine by the first method that works.
-pub fn reboot() -> ! {
+pub(super) fn reboot() -> ! {
     const RESET_CONTROL: u16 = 0xcf9;
     const HARD_RESET: u8 = 1 << 1;
     const RESET_CPU: u8 = 1 << 2;

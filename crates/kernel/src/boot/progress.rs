@@ -2,9 +2,10 @@
 //!
 //! A stage is logged before it starts. A verbose boot prints the log synchronously, so the last line locates a hang.
 
-use super::notes::{LOG, TRACE, log};
+use super::notes::log;
 use super::screen;
 use crate::failure::EmergencySerial;
+use crate::records::{LOG, TRACE};
 use core::fmt::{self, Write};
 use core::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use rayos_base::log::{Level, Record};

@@ -156,7 +156,7 @@ pub(crate) fn poll() -> bool {
 }
 
 /// Runs `body` with the console's panic writer, if there is a screen.
-pub fn with_panic_writer(body: &mut dyn FnMut(&mut dyn Write)) {
+pub(super) fn with_panic_writer(body: &mut dyn FnMut(&mut dyn Write)) {
     if let Some(mut console) = CONSOLE.try_lock()
         && let Some(console) = console.as_mut()
     {

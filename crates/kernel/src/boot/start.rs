@@ -4,10 +4,11 @@ use super::description::{BootDescription, BootError};
 use super::devices::route_legacy_irq;
 use super::firmware_log::{self, FirmwareLog};
 use super::machine::Metal;
-use super::notes::{CRASH_GUARD, LOG, MissingDevices, TRACE, log, note_missing};
+use super::notes::{MissingDevices, log, note_missing};
 use super::progress::{self, stage};
 use super::{control, cores, devices, loader, power, pvh, screen, tpm, watchdog};
 use crate::config::{BootView, Config};
+use crate::records::{CRASH_GUARD, LOG, TRACE};
 use crate::{failure, sched};
 use bootloader_api::BootInfo;
 use core::sync::atomic::Ordering::{Relaxed, Release};
@@ -77,6 +78,10 @@ extern "C" fn on_early_stack(info: &'static mut BootInfo) -> ! {
 
 /// Sets up the boot core and the serial line, so that failures are reported. Must precede any step that can fail.
 fn prepare_core() -> MissingDevices {
+    failure::set_hooks(failure::FailureHooks {
+        with_screen: screen::with_panic_writer,
+        reboot: power::reboot,
+    });
     core_local::install(0);
     gdt::load_early();
     traps::set_hooks(traps::TrapHooks {
