@@ -26,8 +26,6 @@ pub(super) const CONTROLLER: Controller = Controller {
     },
 };
 
-}
-
 impl S3Key {
     /// Returns `None` unless the key's user lists it, so a new user does not inherit the keys of a removed namesake.
     pub(crate) fn resolve(&self, name: &str, config: &Configuration) -> Option<AccessKey> {

@@ -20,7 +20,7 @@ use rayos_base::digest::Hex;
 use rayos_base::digest::{Digest, HashedBytes};
 use rayos_base::time::Duration;
 pub use rayos_wasi::SliceOutcome;
-use rayos_wasi::{HostCall, HostFunction, WasiArguments, WasiContext, WasiStop};
+use rayos_wasi::{HostFunction, WasiArguments, WasiContext, WasiStop};
 
 /// Approximate length of a slice.
 pub(super) const SLICE: Duration = Duration::from_millis(2);
@@ -83,9 +83,11 @@ pub(super) trait EngineInstance: Send {
 impl Program {
     /// Validates a program for a node without a compiler. The interpreter gets at most `budget_bytes` of the heap.
     pub fn validate(bytes: &[u8], budget_bytes: usize) -> Result<(), ProgramError> {
-        let interpreted = interpreted::Program::new(bytes, budget_bytes).map(drop);
+        if interpreted::Program::new(bytes, budget_bytes).is_ok() {
+            return Ok(());
+        }
         // It may be machine code.
-        interpreted.or_else(|_| Self::load(HashedBytes::new(bytes), budget_bytes).map(drop))
+        Self::load(HashedBytes::new(bytes), budget_bytes).map(drop)
     }
 
     /// Whether the file is a complete module or component. A compiler checks the rest when the program first starts.
@@ -288,7 +290,7 @@ pub(super) fn call_host(
     function: HostFunction,
     arguments: &WasiArguments,
 ) -> Result<i32, WasiStop> {
-    let result = function(wasi, &mut HostCall::new(memory, arguments));
+    let result = function(wasi, memory, arguments);
     if !matches!(result, Err(WasiStop::Blocked(_))) {
         wasi.waits_since = None;
     }

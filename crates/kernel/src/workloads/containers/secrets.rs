@@ -142,7 +142,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
                 .get(name)
                 .into_iter()
                 .flatten()
-                .map(|it| it.1.as_str()),
+                .map(|(_, user)| user.as_str()),
         );
         table.row(
             cells! { name, if is_encrypted { "yes" } else { "no" }, users.join(" ").as_str() },
