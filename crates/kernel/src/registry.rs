@@ -1,112 +1,70 @@
 //! All subsystems in execution order; each may use those before it.
 
-use crate::subsystem::SubsystemEntry;
-use crate::workloads::{containers, load, real_time, reclaim, schedule, vm};
-use crate::{
-    api, certificates, clients, cluster, mesh, net, observe, persist, security, storage, system,
-    threats, update,
-};
+use crate::subsystem::{Registered, SubsystemEntry, define_lookup};
 
-pub static REGISTRY: &[SubsystemEntry] = &[
-    security::ENTRY,
-    storage::ENTRY,
-    crate::encryption::ENTRY,
-    net::ENTRY,
-    load::ENTRY,
-    clients::ENTRY,
-    cluster::ENTRY,
-    vm::ENTRY,
-    containers::ENTRY,
-    real_time::ENTRY,
-    reclaim::ENTRY,
-    cluster::kv::ENTRY,
-    persist::settings::ENTRY,
-    cluster::notary::ENTRY,
-    cluster::overlays::ENTRY,
-    cluster::objects::ENTRY,
-    certificates::ENTRY,
-    schedule::ENTRY,
-    mesh::balancer::ENTRY,
-    mesh::gateway::ENTRY,
-    persist::log::ENTRY,
-    update::ENTRY,
-    crate::backup::ENTRY,
-    crate::subsystem::sampler::ENTRY,
-    observe::history::ENTRY,
-    observe::profile::ENTRY,
-    api::web::ENTRY,
-    api::ssh::ENTRY,
-    threats::ENTRY,
-    api::agent::ENTRY,
-    observe::exporter::ENTRY,
-    observe::monitor::ENTRY,
-    observe::optimize::ENTRY,
-    observe::ENTRY,
-    system::ENTRY,
-    crate::foresight::ENTRY,
-];
+/// Defines `REGISTRY` from modules, each with an `ENTRY` and the type of its subsystem.
+macro_rules! registry {
+    ($( $($module:ident)::+ => $subsystem:ident, )+) => {
+        pub static REGISTRY: &[SubsystemEntry] = &[$( crate::$($module)::+::ENTRY ),+];
+
+        enum Position {
+            $( $subsystem ),+
+        }
+
+        $(
+            impl Registered for crate::$($module)::+::$subsystem {
+                const INDEX: usize = Position::$subsystem as usize;
+            }
+        )+
+    };
+}
+
+registry! {
+    security => Security,
+    storage => Storage,
+    encryption => Encryption,
+    net => Network,
+    workloads::load => Loads,
+    clients => NetClients,
+    cluster => Cluster,
+    workloads::vm => Guests,
+    workloads::containers => Containers,
+    workloads::real_time => RealTime,
+    workloads::reclaim => Reclaim,
+    cluster::kv => Database,
+    persist::settings => SettingsStore,
+    cluster::notary => Notary,
+    cluster::overlays => Overlays,
+    cluster::objects => ObjectStore,
+    certificates => Certificates,
+    workloads::schedule => Scheduler,
+    mesh::balancer => Balancers,
+    mesh::gateway => Mesh,
+    persist::log => PersistentLog,
+    update => Updates,
+    backup => Backups,
+    subsystem::sampler => Sampler,
+    observe::history => MetricHistory,
+    observe::profile => Profiles,
+    api::web => Web,
+    api::ssh => Ssh,
+    threats => ThreatMonitor,
+    api::agent => GuestAgent,
+    observe::exporter => Exporter,
+    observe::monitor => Monitor,
+    observe::optimize => Optimizer,
+    observe => Observer,
+    system => System,
+    foresight => Foresight,
+}
+
+// The shell and the simulator run between the subsystems' turns, so they may look up all of them.
+define_lookup!(pub Registered);
 
 #[cfg(test)]
 mod tests {
     use super::REGISTRY;
     use rayos_wal::LogArea;
-    use std::collections::BTreeSet;
-    use std::fs;
-    use std::path::{Path, PathBuf};
-
-    /// Returns the source code of each subsystem, excluding any subsystems nested inside it.
-    fn sources() -> Vec<String> {
-        let workspace = Path::new("../..");
-        let roots = Vec::from_iter(REGISTRY.iter().map(|entry| {
-            let mut path = workspace.join(entry.file);
-            if path.ends_with("mod.rs") || path.ends_with("subsystem.rs") {
-                path.pop();
-            }
-            path
-        }));
-        roots.iter().map(|root| read(root, &roots)).collect()
-    }
-
-    fn read(path: &Path, excluded: &[PathBuf]) -> String {
-        if path.is_file() {
-            return fs::read_to_string(path).unwrap();
-        }
-        fs::read_dir(path)
-            .unwrap()
-            .map(|it| it.unwrap().path())
-            .filter(|it| it.is_dir() || it.extension() == Some("rs".as_ref()))
-            .filter(|it| !excluded.contains(it))
-            .map(|it| read(&it, excluded))
-            .collect()
-    }
-
-    fn words_after<'a>(source: &'a str, prefix: &str) -> impl Iterator<Item = &'a str> {
-        let rests = source.split(prefix).skip(1);
-        rests.filter_map(|rest| rest.split(|it: char| !it.is_alphanumeric()).next())
-    }
-
-    #[test]
-    fn subsystems_declare_what_they_use_and_come_after_it() {
-        let sources = sources();
-        let names: Vec<_> = sources
-            .iter()
-            .map(|it| words_after(it, "impl Subsystem for ").next().unwrap())
-            .collect();
-        for (index, entry) in REGISTRY.iter().enumerate() {
-            let name = names[index];
-            // A subsystem lookup names the type either in a turbofish or in a parameter's type annotation.
-            let found: BTreeSet<_> = ["::<", ": &", ": &mut "]
-                .into_iter()
-                .flat_map(|prefix| words_after(&sources[index], prefix))
-                .filter(|it| *it != name && names.contains(it))
-                .collect();
-            let declared = BTreeSet::from_iter(entry.uses.iter().copied());
-            assert_eq!(declared, found, "`uses` in {} is wrong", entry.file);
-            for used in declared {
-                assert!(names[..index].contains(&used), "{name} precedes {used}");
-            }
-        }
-    }
 
     #[test]
     fn every_hint_is_for_a_limit() {

@@ -7,6 +7,7 @@ use crate::wire::Wire;
 use rayos_base::file_sink::FileSink;
 use rayos_base::time::{Duration, Instant};
 use rayos_fat::files::{FileAction, FileOwner, FileRequest};
+use rayos_kernel::registry::Lookup;
 use rayos_kernel::kernel::Kernel;
 use rayos_kernel::storage::Storage;
 use rayos_kernel::subsystem::Machine;

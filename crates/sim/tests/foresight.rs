@@ -3,6 +3,7 @@
 use rayos_anomaly::health::signals::Signal;
 use rayos_base::machine::PowerAction;
 use rayos_base::time::Duration;
+use rayos_kernel::registry::Lookup;
 use rayos_kernel::workloads::containers::Containers;
 use rayos_kernel::workloads::schedule::agent::ResourceGauge;
 use rayos_sim::drill::detection::{DetectionStats, GRADUAL_FAULTS, plan_run};

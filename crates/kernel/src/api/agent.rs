@@ -7,7 +7,7 @@
 use crate::config::VERSION;
 use crate::net::network::Network;
 use crate::security::Security;
-use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{uses, KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -20,13 +20,14 @@ use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::time::Instant;
 use serde_json::{Deserializer, Value, json};
 
+uses!(GuestAgent: Security, Network);
+
 limits! {
     /// The maximum size of a request to the guest agent. Supported requests are under 100 bytes.
     AGENT_REQUEST_BYTES_MAX = 512;
 }
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Security", "Network"],
     limits: &[LIMITS],
     ..SubsystemEntry::with_constructor(|cx| {
         Box::new(GuestAgent {

@@ -1,6 +1,6 @@
 //! Where a repository is kept: the exchange partition, or an S3 server.
 
-use super::BackupTarget;
+use super::{Lookup, BackupTarget};
 use crate::clients::NetClients;
 use crate::storage::commands::files::access_file;
 use crate::subsystem::{Failure, TaskContext};

@@ -1,7 +1,7 @@
 //! The `backup` command.
 
 use super::operations::{self, RestoreOptions};
-use super::{BackupTarget, Backups, TIMEOUT, backend};
+use super::{Lookup, BackupTarget, Backups, TIMEOUT, backend};
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use alloc::format;

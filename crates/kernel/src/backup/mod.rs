@@ -8,6 +8,10 @@ mod commands;
 mod operations;
 mod volumes;
 
+use crate::cluster::objects::ObjectStore;
+use crate::workloads::containers::Containers;
+use crate::clients::NetClients;
+use crate::storage::Storage;
 use crate::cluster::kv::{Database, FieldCondition, TableUpdate};
 use crate::subsystem::*;
 use alloc::boxed::Box;
@@ -24,14 +28,9 @@ use rayos_base::time::{Duration, Instant};
 use rayos_config::{Configuration, Kind, Resource, ResourceError, Schema};
 use serde::{Deserialize, Serialize};
 
+uses!(Backups: Storage, NetClients, Containers, Database, ObjectStore);
+
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &[
-        "Storage",
-        "NetClients",
-        "Containers",
-        "Database",
-        "ObjectStore",
-    ],
     commands: &[commands::COMMANDS],
     controllers: &[Controller {
         kinds: &[Schema::of::<BackupTarget>(), Schema::of::<KeyFile>()],

@@ -1,7 +1,7 @@
 //! Creates, prunes, verifies and restores backups.
 
 use super::backend::{self, Reader, TargetBackend, Writer};
-use super::{BackupTarget, volumes};
+use super::{Lookup, BackupTarget, volumes};
 use crate::cluster::kv::backup as store;
 use crate::cluster::objects::{self, ObjectStore, catalog_of};
 use crate::security::users::{describe_revived, exclude_revoked};

@@ -1,5 +1,6 @@
 //! Saves and restores this node's volumes, and their containers' directories.
 
+use super::Lookup;
 use super::backend::{Reader, Writer};
 use crate::storage::Storage;
 use crate::storage::commands::files::access_file;

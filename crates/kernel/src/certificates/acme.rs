@@ -4,7 +4,7 @@
 //! answer the challenge, and the back-off outlasts reboots and elections.
 
 use super::commands::date;
-use super::{Certificates, NO_CLOCK, TaskHandle, current_bundle, run_job, unix_secs};
+use super::{Lookup, Certificates, NO_CLOCK, TaskHandle, current_bundle, run_job, unix_secs};
 use crate::clients::{NetClients, report};
 use crate::cluster::kv::{Database, TableUpdate, update};
 use crate::net::network::Network;

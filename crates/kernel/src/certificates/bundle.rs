@@ -1,6 +1,6 @@
 //! Builds the TLS configuration from the resources.
 
-use super::{Certificates, NO_CLOCK, run_job, unix_secs};
+use super::{Lookup, Certificates, NO_CLOCK, run_job, unix_secs};
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::net::network::Network;

@@ -1,6 +1,6 @@
 //! `tls`: connections, certificates and the authority.
 
-use super::{
+use super::{Lookup, 
     CertificateBundle, Certificates, NO_CLOCK, TLS_PEM_BYTES_MAX, current_bundle, run_job,
     unix_secs,
 };

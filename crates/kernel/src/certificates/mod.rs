@@ -10,10 +10,12 @@ mod acme;
 mod bundle;
 mod commands;
 
+use crate::cluster::kv::Database;
+use crate::clients::NetClients;
 use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::net::tls::{NODE_TLS_PORT, TlsPort};
-use crate::subsystem::{
+use crate::subsystem::{uses, 
     ConfigDisk, Controller, KernelContext, Subsystem, SubsystemEntry, TaskContext,
 };
 use alloc::boxed::Box;
@@ -35,6 +37,8 @@ use rayos_tls::{
     ImportedRoots, Provider, TlsError, TrustedRoots, is_valid_server_name,
 };
 
+uses!(Certificates: Network, NetClients, Cluster, Database);
+
 /// Retry interval while the disk or its files are busy.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// The timeout for loading the certificates. It is in effect unlimited, because the background job may have to wait for
@@ -50,7 +54,6 @@ limits! {
 }
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Network", "NetClients", "Cluster", "Database"],
     commands: &[commands::COMMANDS, acme::COMMANDS],
     controllers: &[Controller {
         kinds: &[

@@ -1,5 +1,6 @@
 //! The commands `net ping`, `net dns`, `net names` and `net fetch`.
 
+use super::Lookup;
 use crate::clients::NetClients;
 use crate::clients::{FETCH_TIMEOUT, LOOKUP_TIMEOUT, report};
 use crate::net::network::Network;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the delay between attempts doubles up to `BACKOFF_MAX`, and honours the receiver's `Retry-After`.
 
-use super::NetClients;
+use super::{Lookup, NetClients};
 use crate::subsystem::KernelContext;
 use alloc::boxed::Box;
 use rayos_base::fixed::Text;

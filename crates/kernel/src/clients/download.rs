@@ -1,6 +1,6 @@
 //! Streams the body of a URL to a task, no faster than the task takes it.
 
-use super::{NetClients, PendingFetch, report};
+use super::{Lookup, NetClients, PendingFetch, report};
 use crate::net::network::Network;
 use crate::subsystem::{Failure, TaskContext};
 use alloc::boxed::Box;

@@ -12,6 +12,10 @@ mod subsystem;
 
 pub use subsystem::ENTRY;
 
+use crate::subsystem::uses;
+use crate::net::Network;
+use crate::storage::Storage;
+use crate::security::Security;
 use crate::clients::limits::HTTP_FETCHES_MAX;
 use crate::config::BootView;
 use alloc::boxed::Box;
@@ -28,6 +32,8 @@ use rayos_ntp::{NtpContext, TimeKeeper};
 use rayos_socket::datagram::DatagramSockets;
 use rayos_socket::stream::Streams;
 use rayos_socket::stream::TlsMode;
+
+uses!(NetClients: Security, Storage, Network);
 
 /// How long a command waits for the answer to a DNS lookup.
 pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(20);

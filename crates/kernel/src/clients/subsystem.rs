@@ -1,6 +1,6 @@
 //! The network clients' `Subsystem` implementation and registry entry.
 
-use super::NetClients;
+use super::{Lookup, NetClients};
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::storage::Storage;
@@ -18,7 +18,6 @@ use rayos_tcp::ServicePorts;
 const STEP_WARNING_THRESHOLD: Duration = Duration::from_secs(86_400);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Security", "Storage", "Network"],
     commands: &[super::commands::COMMANDS],
     limits: &[
         crate::clients::limits::LIMITS,

@@ -1,6 +1,6 @@
 //! The `cluster` command: status of this node and its peers.
 
-use super::Cluster;
+use super::{Lookup, Cluster};
 use super::echo::{ECHO_BYTES_MIN, ECHO_TIMEOUT};
 use crate::subsystem::*;
 use rayos_base::report::Report;

@@ -1,5 +1,6 @@
 //! Requests the cluster key over UDP on behalf of `cluster join`.
 
+use super::Lookup;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use core::net::IpAddr;

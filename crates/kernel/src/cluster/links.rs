@@ -1,5 +1,6 @@
 //! Lends the network to the TCP connections that carry long messages.
 
+use super::Lookup;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use rayos_base::log::Level;

@@ -13,12 +13,14 @@ pub mod traces;
 
 pub use subsystem::Cluster;
 
-use crate::subsystem::SubsystemEntry;
+use crate::net::Network;
+use crate::subsystem::{uses, SubsystemEntry};
 use alloc::boxed::Box;
 use rayos_peer::bulk;
 
+uses!(Cluster: Network);
+
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Network"],
     commands: &[commands::COMMANDS],
     controllers: &[subsystem::CONTROLLER],
     limits: &[rayos_peer::LIMITS, traces::LIMITS, bulk::LIMITS],

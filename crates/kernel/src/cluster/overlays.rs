@@ -7,7 +7,7 @@
 
 use super::Cluster;
 use crate::net::network::Network;
-use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{uses, KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
@@ -23,8 +23,9 @@ use rayos_peer::cipher::{self, Key, TAG_BYTES};
 use rayos_peer::session::ReplayWindow;
 use serde::{Deserialize, Serialize};
 
+uses!(Overlays: Network, Cluster);
+
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Network", "Cluster"],
     ..SubsystemEntry::with_constructor(|_| Box::<Overlays>::default())
 };
 

@@ -1,5 +1,6 @@
 //! The cluster subsystem, which runs the transport over UDP and TCP.
 
+use super::Lookup;
 use super::echo::EchoService;
 use super::join_client::JoinClient;
 use super::links::TcpLinks;

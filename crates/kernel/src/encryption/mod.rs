@@ -19,8 +19,9 @@ use rayos_base::report::Report;
 use rayos_base::time::{Duration, Instant};
 use rayos_partition::keys::RecoveryKey;
 
+uses!(Encryption: Security, Storage);
+
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Security", "Storage"],
     commands: &[COMMANDS],
     ..SubsystemEntry::with_constructor(new)
 };
@@ -37,7 +38,7 @@ const COMMANDS: CommandTable = &[extend_command(
 )];
 
 #[derive(Default)]
-struct Encryption {
+pub(crate) struct Encryption {
     unlocking: Option<Receiver<Result<(), Failure>>>,
     /// The locked disks, and whether the TPM had failed. Each change is worth an attempt to unlock them.
     conditions: (Vec<usize>, bool),

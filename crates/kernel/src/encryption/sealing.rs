@@ -2,6 +2,7 @@
 //!
 //! An update is sealed for by the kernel before it, so `PCRS` and `slot_secret` are part of the disk's format.
 
+use super::Lookup;
 use crate::security::measured::boot::RootOfTrust;
 use crate::security::measured::request::TpmRequest;
 use crate::security::{Security, request_tpm};

@@ -10,10 +10,12 @@ mod predict;
 pub(crate) mod recover;
 
 use self::recover::Recovery;
+use crate::clients::NetClients;
+use crate::storage::Storage;
 use crate::config::foresight::ReservePolicy;
 use crate::mesh::gateway::Mesh;
 use crate::net::network::Network;
-use crate::subsystem::{KernelContext, SampleSchedule, Subsystem, SubsystemEntry};
+use crate::subsystem::{uses, KernelContext, SampleSchedule, Subsystem, SubsystemEntry};
 use crate::workloads::containers::Containers;
 use alloc::boxed::Box;
 use health::commands::FaultInjection;
@@ -29,8 +31,9 @@ use rayos_base::metric::Usage;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
 
+uses!(Foresight: Storage, Network, NetClients, Containers, Mesh);
+
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Storage", "Network", "NetClients", "Containers", "Mesh"],
     commands: &[
         predict::commands::COMMANDS,
         health::commands::COMMANDS,

@@ -22,5 +22,8 @@ pub mod services;
 mod subsystem;
 pub mod tls;
 
+use crate::subsystem::uses;
 pub use commands::ping::report as report_ping;
 pub use subsystem::ENTRY;
+
+uses!(Network);

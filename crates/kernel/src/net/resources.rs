@@ -1,5 +1,6 @@
 //! The resources `firewall` and `test-services`.
 
+use super::Lookup;
 use super::network::Network;
 use crate::config::values::TestServiceSet;
 use crate::subsystem::{Controller, KernelContext};

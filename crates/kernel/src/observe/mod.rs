@@ -13,11 +13,22 @@ pub(crate) mod rejections;
 mod subsystem;
 mod tracing;
 
+use crate::subsystem::uses;
+use crate::observe::exporter::Exporter;
+use crate::cluster::objects::ObjectStore;
+use crate::cluster::notary::Notary;
+use crate::cluster::kv::Database;
+use crate::cluster::Cluster;
+use crate::net::Network;
+use crate::storage::Storage;
+use crate::security::Security;
 pub use subsystem::ENTRY;
 
 use panel::PanelWriter;
 use rayos_drivers::input_queue::InputQueue;
 use rejections::RejectionTracker;
+
+uses!(Observer: Security, Storage, Network, Cluster, Database, Notary, ObjectStore, Exporter);
 
 #[derive(Default)]
 pub struct Observer {

@@ -1,5 +1,6 @@
 //! Updates the status panel of the virtual display once a second.
 
+use super::Lookup;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use core::fmt;

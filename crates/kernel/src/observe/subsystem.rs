@@ -21,16 +21,6 @@ const LOG: CommandRoute = CommandRoute {
 };
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &[
-        "Security",
-        "Storage",
-        "Network",
-        "Cluster",
-        "Database",
-        "Notary",
-        "ObjectStore",
-        "Exporter",
-    ],
     routes: &[LOG, metrics::OPENMETRICS_ROUTE, metrics::PROMETHEUS_ROUTE],
     commands: super::commands::COMMANDS,
     limits: &[span::LIMITS],

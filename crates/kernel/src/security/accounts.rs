@@ -1,6 +1,6 @@
 //! Who may use the store and S3: users, and the containers on this node.
 
-use super::Security;
+use super::{Lookup, Security};
 use super::users::{Revocation, Role, S3Key, User};
 use crate::subsystem::{Controller, KernelContext};
 use alloc::rc::Rc;

@@ -15,7 +15,7 @@ pub mod users;
 mod workloads;
 
 use crate::handlers::DeviceHandlers;
-use crate::subsystem::KernelContext;
+use crate::subsystem::{uses, KernelContext};
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use device_audit::DeviceCursor;
@@ -35,6 +35,8 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 use rayos_policy::Policy;
 pub use subsystem::ENTRY;
+
+uses!(Security);
 
 /// The security state of a machine.
 pub struct Security {

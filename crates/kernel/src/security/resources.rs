@@ -2,7 +2,7 @@
 //!
 //! Invariant: no change is accepted after which no console, and not the API either, would have an administrator.
 
-use super::Security;
+use super::{Lookup, Security};
 use super::parse::{parse_capabilities, parse_subject};
 use super::users::{ConsoleSettings, User, UserTable};
 use crate::subsystem::{Controller, Failure, KernelContext};

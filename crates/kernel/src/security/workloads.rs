@@ -2,7 +2,7 @@
 //!
 //! Invariant: a leased tenant inherits no capability or quota from its previous lease.
 
-use super::Security;
+use super::{Lookup, Security};
 use crate::handlers::DeviceHandlers;
 use crate::subsystem::KernelContext;
 use alloc::format;

@@ -22,8 +22,10 @@ pub use system_disk::SubsystemLogs;
 pub use system_disk::SystemDisk;
 pub use volume_client::{VolumeClient, VolumeTransfer};
 
-use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{uses, KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
+
+uses!(Storage);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: commands::COMMANDS,

@@ -1,6 +1,6 @@
 //! The settings of disk queues, and tenants' bandwidth limits, as resources.
 
-use super::Storage;
+use super::{Lookup, Storage};
 use crate::subsystem::{Controller, Failure, KernelContext, number_in, tenant_named};
 use alloc::format;
 use alloc::string::String;

@@ -3,6 +3,7 @@
 //! In a tick, `receive` collects the disks' completions, `step` dispatches them to their owners and runs each owner,
 //! and `send_requests` passes new requests to the disks.
 
+use super::Lookup;
 use super::benchmark::DiskBenchmark;
 use super::buffer_pool::DmaBufferPool;
 use super::pool::DiskPool;

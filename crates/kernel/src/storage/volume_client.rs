@@ -2,6 +2,7 @@
 //!
 //! Limits: `BUFFERS` concurrent requests; further ones wait at their source.
 
+use super::Lookup;
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
 use alloc::rc::Rc;

@@ -11,14 +11,14 @@ use super::shares::ShareRefusals;
 use super::tick::TickView;
 use super::user_commands::UserCommands;
 use super::wake_set::WakeSet;
-use super::{CommandRoute, ConfigState, Login, SavedSettings, Subsystem, SubsystemEntry, Task};
+use super::{CommandRoute, ConfigState, Login, Registered, SavedSettings, Subsystem, SubsystemEntry, Task};
 use crate::config::BootView;
 use crate::config::capacity::Capacity;
 use crate::handlers::DeviceHandlers;
 use crate::sched::view::ThreadsView;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use core::any::{Any, TypeId, type_name};
+use core::any::{Any, type_name};
 use core::cell::Cell;
 use core::fmt;
 use rayos_base::entropy::{SeedSource, SystemRng};
@@ -92,7 +92,8 @@ pub struct KernelContext {
     pub(super) collection_stats: Cell<CollectionStats>,
     pub(super) share_refusals: ShareRefusals,
     registry: &'static [SubsystemEntry],
-    slots: Vec<Slot>,
+    /// The subsystems in registry order. A slot is empty while its subsystem is running.
+    slots: Vec<Option<Box<dyn Subsystem>>>,
     wake_set: WakeSet,
     has_started: bool,
     is_observing: bool,
@@ -101,12 +102,6 @@ pub struct KernelContext {
     /// The requested power action and its deadline. The action runs when all subsystems are quiesced or the deadline
     /// passes. There is no deadline until the workloads have stopped.
     pending_power: Option<(PowerAction, Option<Instant>)>,
-}
-
-struct Slot {
-    type_id: TypeId,
-    /// The subsystem, or `None` while it is running.
-    subsystem: Option<Box<dyn Subsystem>>,
 }
 
 impl KernelContext {
@@ -148,10 +143,7 @@ impl KernelContext {
         });
         for entry in registry {
             let subsystem = (entry.new)(&mut cx);
-            cx.slots.push(Slot {
-                type_id: (&*subsystem as &dyn Any).type_id(),
-                subsystem: Some(subsystem),
-            });
+cx.slots.push(Some(subsystem));
         }
         let seed = cx.random_bytes();
         cx.spans.reseed(u64::from_le_bytes(seed));
@@ -161,9 +153,7 @@ impl KernelContext {
     /// Appends a subsystem that is not in the registry, with which a test can observe or veto commands.
     #[cfg(not(target_os = "none"))]
     pub fn add_subsystem(&mut self, subsystem: Box<dyn Subsystem>) {
-        let type_id = (&*subsystem as &dyn Any).type_id();
-        let subsystem = Some(subsystem);
-        self.slots.push(Slot { type_id, subsystem });
+self.slots.push(Some(subsystem));
         self.wake_set = WakeSet::new(self.slots.len());
     }
 
@@ -242,37 +232,30 @@ impl KernelContext {
         }
     }
 
-    /// Returns another subsystem.
-    pub fn get<S: Subsystem>(&self) -> &S {
-        let subsystem = self.slots[self.index_of::<S>()].subsystem.as_deref();
+    /// Only for `uses!`, like the next two methods. Other code calls those of `Lookup`.
+pub(crate) fn get_undeclared<S: Registered>(&self) -> &S {
+        let subsystem = self.slots[S::INDEX].as_deref();
         let subsystem = subsystem.and_then(|it| (it as &dyn Any).downcast_ref());
         subsystem.unwrap_or_else(|| absent::<S>())
     }
 
-    pub fn get_mut<S: Subsystem>(&mut self) -> &mut S {
-        let index = self.index_of::<S>();
+    pub(crate) fn get_undeclared_mut<S: Registered>(&mut self) -> &mut S {
+        let index = S::INDEX;
         self.wake_set.touch(index);
-        let subsystem = self.slots[index].subsystem.as_deref_mut();
+        let subsystem = self.slots[index].as_deref_mut();
         let subsystem = subsystem.and_then(|it| (it as &mut dyn Any).downcast_mut());
         subsystem.unwrap_or_else(|| absent::<S>())
     }
 
-    /// Runs `work` with mutable access to both a subsystem and the rest of the context.
-    pub fn with<S: Subsystem, R>(&mut self, work: impl FnOnce(&mut S, &mut Self) -> R) -> R {
-        let index = self.index_of::<S>();
+    pub(crate) fn with_undeclared<S: Registered, R>(&mut self, work: impl FnOnce(&mut S, &mut Self) -> R) -> R {
+        let index = S::INDEX;
         self.wake_set.touch(index);
-        let mut subsystem = self.slots[index].subsystem.take();
+        let mut subsystem = self.slots[index].take();
         let own = subsystem.as_deref_mut();
         let own = own.and_then(|it| (it as &mut dyn Any).downcast_mut());
         let result = work(own.unwrap_or_else(|| absent::<S>()), self);
-        self.slots[index].subsystem = subsystem;
+        self.slots[index] = subsystem;
         result
-    }
-
-    fn index_of<S: Subsystem>(&self) -> usize {
-        let mut slots = self.slots.iter();
-        let found = slots.position(|slot| slot.type_id == TypeId::of::<S>());
-        found.unwrap_or_else(|| absent::<S>())
     }
 
     /// Wakes all subsystems and runs `work` on each, in registry order.
@@ -337,7 +320,7 @@ impl KernelContext {
         let mut next = 0;
         while let Some(index) = self.wake_set.awake_from(next) {
             if !self.wake_set.is_touched(index)
-                && let Some(subsystem) = &self.slots[index].subsystem
+                && let Some(subsystem) = &self.slots[index]
                 && subsystem.is_idle(self)
             {
                 let deadline = subsystem.next_deadline(self);
@@ -353,7 +336,7 @@ impl KernelContext {
         let awake =
             core::iter::successors(wake_set.awake_from(0), |it| wake_set.awake_from(it + 1));
         let deadlines =
-            awake.filter_map(|it| self.slots[it].subsystem.as_ref()?.next_deadline(self));
+            awake.filter_map(|it| self.slots[it].as_ref()?.next_deadline(self));
         deadlines.chain(wake_set.next_deadline()).min()
     }
 
@@ -362,9 +345,9 @@ impl KernelContext {
         index: usize,
         work: &mut impl FnMut(&mut dyn Subsystem, &mut Self),
     ) {
-        if let Some(mut subsystem) = self.slots[index].subsystem.take() {
+        if let Some(mut subsystem) = self.slots[index].take() {
             work(&mut *subsystem, self);
-            self.slots[index].subsystem = Some(subsystem);
+            self.slots[index] = Some(subsystem);
         }
     }
 
@@ -379,24 +362,24 @@ impl KernelContext {
             if !self.is_awake(index) {
                 self.wake_set.touch(index);
             }
-            let subsystem = self.slots[index].subsystem.take();
+            let subsystem = self.slots[index].take();
             taken.push(invariant!(some subsystem, "the subsystem is not running"));
         }
         work(&mut taken, self);
         for (&index, subsystem) in indices.iter().zip(taken) {
-            self.slots[index].subsystem = Some(subsystem);
+            self.slots[index] = Some(subsystem);
         }
     }
 
     /// Like `subsystems`, with the registry index of each.
     pub(super) fn indexed_subsystems(&self) -> impl Iterator<Item = (usize, &dyn Subsystem)> {
         let slots = self.slots.iter().enumerate();
-        slots.filter_map(|(index, slot)| Some((index, slot.subsystem.as_deref()?)))
+        slots.filter_map(|(index, slot)| Some((index, slot.as_deref()?)))
     }
 
     /// The subsystem at this registry index.
     pub fn subsystem_at(&mut self, index: usize) -> Option<&mut dyn Subsystem> {
-        self.slots.get_mut(index)?.subsystem.as_deref_mut()
+        self.slots.get_mut(index)?.as_deref_mut()
     }
 
     /// The registry index and port of the restartable service `name`.
@@ -411,19 +394,19 @@ impl KernelContext {
     }
 
     pub fn is_subsystem_idle(&self, index: usize) -> bool {
-        let subsystem = self.slots[index].subsystem.as_ref();
+        let subsystem = self.slots[index].as_ref();
         subsystem.is_some_and(|it| it.is_idle(self))
     }
 
     /// Replaces a retired subsystem with a new instance and restores its saved settings.
     pub fn restart_subsystem(&mut self, index: usize) {
         let mut saved = SavedSettings::default();
-        if let Some(old) = self.slots[index].subsystem.take() {
+        if let Some(old) = self.slots[index].take() {
             old.save(&mut saved);
         }
         let mut new = (self.registry[index].new)(self);
         new.restore(self, &saved);
-        self.slots[index].subsystem = Some(new);
+        self.slots[index] = Some(new);
         self.forget_applied(self.registry[index].controllers);
         self.wake_all();
     }
@@ -455,7 +438,7 @@ impl KernelContext {
     pub fn subsystems(&self) -> impl Iterator<Item = &dyn Subsystem> {
         self.slots
             .iter()
-            .filter_map(|slot| slot.subsystem.as_deref())
+            .filter_map(|slot| slot.as_deref())
     }
 
     /// The capacities of the kernel and of its subsystems.
@@ -567,7 +550,7 @@ fn boxed_view<V: Default>(fill: impl FnOnce(&mut V)) -> Box<V> {
 #[cold]
 fn absent<S>() -> ! {
     panic!(
-        "{} is not registered, or is already borrowed",
+        "{} is not created yet, or is already borrowed",
         type_name::<S>()
     )
 }

@@ -9,6 +9,7 @@ mod context;
 mod health;
 mod jobs;
 mod login;
+mod lookup;
 mod machine;
 mod measurements;
 pub(crate) mod sampler;
@@ -33,6 +34,8 @@ pub use context::{CommandCatalog, KernelContext};
 pub(crate) use health::RequestHealth;
 pub use jobs::{JobSiteStats, Jobs};
 pub use login::{Login, Pipe, SharedPipe};
+pub use lookup::Registered;
+pub(crate) use lookup::{define_lookup, uses};
 pub use machine::Machine;
 pub use machine::{DiskSummary, MachineSnapshot};
 pub use measurements::CollectionStats;
@@ -77,11 +80,6 @@ pub const OCTET_STREAM: &str = "application/octet-stream";
 pub struct SubsystemEntry {
     /// Creates the subsystem and allocates all its memory. Earlier subsystems in the registry already exist.
     pub new: fn(&mut KernelContext) -> Box<dyn Subsystem>,
-    /// The types of the subsystems that this one uses. They must precede it in the registry.
-    pub uses: &'static [&'static str],
-    /// The source file that defines the entry.
-    #[cfg(test)]
-    pub file: &'static str,
     pub commands: &'static [CommandTable],
     /// The subsystem's part of the configuration. Controllers are applied in registry order.
     pub controllers: &'static [Controller],
@@ -99,13 +97,9 @@ pub struct SubsystemEntry {
 
 impl SubsystemEntry {
     /// Creates an entry with the given constructor and default values for the other fields.
-    #[track_caller]
     pub const fn with_constructor(new: fn(&mut KernelContext) -> Box<dyn Subsystem>) -> Self {
         Self {
             new,
-            uses: &[],
-            #[cfg(test)]
-            file: core::panic::Location::caller().file(),
             commands: &[],
             controllers: &[],
             limits: &[],

@@ -3,11 +3,14 @@
 //! Samples are due at multiples of a subscriber's period, so a subscriber with a longer period causes no collection of
 //! its own. Invariant: a subscriber gets the measurements of every subsystem but itself.
 
+use crate::subsystem::uses;
 use super::{KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::measurement::Measurement;
 use rayos_base::time::{Duration, Instant};
+
+uses!(Sampler);
 
 pub(crate) const ENTRY: SubsystemEntry =
     SubsystemEntry::with_constructor(|_| Box::<Sampler>::default());
@@ -55,7 +58,7 @@ struct Subscription {
 }
 
 #[derive(Default)]
-struct Sampler {
+pub(crate) struct Sampler {
     /// `None` until the first tick, when all subsystems exist.
     subscriptions: Option<Vec<Subscription>>,
 }

@@ -3,7 +3,7 @@
 //! Invariant: only the data of that file is overwritten, so the stick can be pulled at any time. `install` may copy the
 //! stick meanwhile, because it reads each sector of it only once.
 
-use super::device_report;
+use super::{Lookup, device_report};
 use crate::config::VERSION;
 use crate::net::network::Network;
 use crate::observe::commands::log::{text_line, visit};

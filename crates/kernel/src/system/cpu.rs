@@ -1,5 +1,6 @@
 //! `cpu`: the processor, its cores and security features.
 
+use super::Lookup;
 use crate::subsystem::*;
 use rayos_base::acceleration;
 use rayos_base::fixed::Text;

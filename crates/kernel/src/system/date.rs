@@ -1,5 +1,6 @@
 //! `date`: the time of day, and where it comes from.
 
+use super::Lookup;
 use crate::clients::NetClients;
 use crate::subsystem::*;
 use rayos_base::report::Report;

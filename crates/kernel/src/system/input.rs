@@ -1,5 +1,6 @@
 //! `input`: events from mice, tablets and touch screens.
 
+use super::Lookup;
 use crate::observe::Observer;
 use crate::subsystem::*;
 use rayos_base::input::event;

@@ -18,20 +18,20 @@ pub(crate) mod threads;
 pub(crate) mod uptime;
 pub(crate) mod version;
 
-use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use crate::observe::Observer;
+use crate::observe::history::MetricHistory;
+use crate::cluster::kv::Database;
+use crate::clients::NetClients;
+use crate::net::Network;
+use crate::storage::Storage;
+use crate::subsystem::{uses, KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use rayos_base::failure::Failure;
 use rayos_base::oneshot::Receiver;
 
+uses!(System: Storage, Network, NetClients, Database, MetricHistory, Observer);
+
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &[
-        "Storage",
-        "Network",
-        "NetClients",
-        "Database",
-        "MetricHistory",
-        "Observer",
-    ],
     commands: &[
         version::COMMANDS,
         uptime::COMMANDS,
@@ -54,7 +54,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 };
 
 #[derive(Default)]
-struct System {
+pub(crate) struct System {
     /// The task that saves the boot log. It runs once, for the first boot stick that is found.
     boot_log: Option<Receiver<Result<(), Failure>>>,
     /// The task that applies `rayos.toml`, and why it has failed.

@@ -1,5 +1,6 @@
 //! `reboot` and `poweroff`; both send their response first.
 
+use super::Lookup;
 use crate::cluster::kv::Database;
 use crate::subsystem::*;
 use crate::workloads::schedule;

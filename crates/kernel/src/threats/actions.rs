@@ -1,6 +1,6 @@
 //! Applies and undoes threat responses, with limits that prevent abuse.
 
-use super::{THREAT_ACTIONS_MAX, ThreatMonitor};
+use super::{Lookup, THREAT_ACTIONS_MAX, ThreatMonitor};
 use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::security::Security;

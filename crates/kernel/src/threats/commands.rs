@@ -1,6 +1,6 @@
 //! `threat`: shows suspected attacks and manages responses.
 
-use super::ThreatMonitor;
+use super::{Lookup, ThreatMonitor};
 use super::actions::ThreatRequest;
 use crate::net::network::Network;
 use crate::subsystem::*;

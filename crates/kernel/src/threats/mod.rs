@@ -11,7 +11,12 @@ mod sampling;
 
 use self::actions::{ThreatAction, ThreatRequest};
 use self::sampling::{PERIOD, ThreatWatch};
-use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use crate::workloads::vm::Guests;
+use crate::workloads::containers::Containers;
+use crate::cluster::Cluster;
+use crate::net::Network;
+use crate::security::Security;
+use crate::subsystem::{uses, KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -27,6 +32,8 @@ use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::token_bucket::TokenBucket;
 
+uses!(ThreatMonitor: Security, Network, Cluster, Containers, Guests);
+
 limits! {
     /// The maximum number of events kept for `threat events`. Older ones remain in the audit trail.
     THREAT_EVENTS_MAX = 128;
@@ -37,7 +44,6 @@ limits! {
 }
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Security", "Network", "Cluster", "Containers", "Guests"],
     commands: &[commands::COMMANDS],
     limits: &[LIMITS, threat::LIMITS, evidence::LIMITS],
     controllers: &[commands::ThreatConfig::CONTROLLER],

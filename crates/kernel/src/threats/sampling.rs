@@ -1,6 +1,6 @@
 //! Compares other subsystems' counters with their baselines, once a second.
 
-use super::ThreatMonitor;
+use super::{Lookup, ThreatMonitor};
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::subsystem::KernelContext;

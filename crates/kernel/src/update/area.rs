@@ -4,6 +4,7 @@
 //! trial that has already been started as failed. A new kernel is therefore loaded a second time only if it has
 //! confirmed itself. Invariant: the slot of `good` is never written.
 
+use super::Lookup;
 use crate::storage::limits::DISK_COMMAND_BYTES;
 use crate::storage::{Storage, run_raw_request};
 use crate::subsystem::{KernelContext, TaskContext};

@@ -1,6 +1,6 @@
 //! `update`: installs a signed kernel beside the running one.
 
-use super::Updates;
+use super::{Lookup, Updates};
 use super::area::UpdateArea;
 use crate::encryption::sealing;
 use crate::storage::commands::files::{is_storage_ready, stream_chunks};

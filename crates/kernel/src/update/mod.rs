@@ -10,7 +10,7 @@ use self::area::UpdateArea;
 use crate::encryption::sealing;
 use crate::net::network::Network;
 use crate::storage::Storage;
-use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, TaskContext};
+use crate::subsystem::{uses, KernelContext, Subsystem, SubsystemEntry, TaskContext};
 use alloc::boxed::Box;
 use alloc::rc::Weak;
 use rayos_base::boot_inputs::SizedDigest;
@@ -23,8 +23,9 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::time::Duration;
 use rayos_boot::TrialState;
 
+uses!(Updates: Storage, Network);
+
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Storage", "Network"],
     commands: &[commands::COMMANDS],
     ..SubsystemEntry::with_constructor(|_| Box::<Updates>::default())
 };

@@ -14,6 +14,7 @@ use rayos_anomaly::threat::ThreatResponse;
 use rayos_base::invariant;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
+use rayos_kernel::registry::Lookup;
 use rayos_kernel::threats::{ThreatEvent, ThreatMonitor};
 use smoltcp::iface::SocketHandle;
 use smoltcp::socket::tcp::{Socket, SocketBuffer};

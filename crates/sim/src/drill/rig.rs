@@ -18,6 +18,7 @@ use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::{IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
+use rayos_kernel::registry::Lookup;
 use rayos_kernel::foresight::Foresight;
 use rayos_kernel::foresight::health::signals::{FAILED_PER_MILLE_LIMIT, HEAT_RANGE, LATENCY_LIMIT};
 use rayos_kernel::storage::Storage;

@@ -4,6 +4,7 @@ use super::faults::redis;
 use super::s3::{Key, boot, signed_head, signed_head_for};
 use crate::api::lab::{Lab, Stream};
 use crate::assert_contains;
+use rayos_kernel::registry::Lookup;
 use rayos_kernel::workloads::containers::Containers;
 use rayos_sim::{Settings, programs};
 

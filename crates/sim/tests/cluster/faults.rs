@@ -4,6 +4,7 @@ use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::Duration;
 use rayos_base::wall_clock::TimeSource;
 use rayos_base::wall_time::WallTime;
+use rayos_kernel::registry::Lookup;
 use rayos_kernel::cluster::kv::{ApplyError, Database};
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, InjectedPanic, Settings, World};

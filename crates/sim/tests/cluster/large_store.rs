@@ -3,6 +3,7 @@
 use super::faults::{cluster_with, database, redis, send, wait};
 use crate::assert_contains;
 use rayos_base::time::Duration;
+use rayos_kernel::registry::Lookup;
 use rayos_kernel::storage::Storage;
 use rayos_sim::{DiskSettings, World};
 use rayos_volumes::{VolumeError, VolumeOperation, VolumeOwner};

@@ -4,6 +4,7 @@ use crate::api::lab::{Lab, Stream};
 use crate::assert_contains;
 use rayos_base::digest::{Hex, sha256};
 use rayos_base::time::Duration;
+use rayos_kernel::registry::Lookup;
 use rayos_kernel::cluster::kv::Database;
 use rayos_sim::{DiskSettings, Settings, programs};
 

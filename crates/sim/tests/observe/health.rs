@@ -7,6 +7,7 @@ use crate::security::ways::{create_user, http};
 use rayos_base::disk::{Disk, SECTOR_BYTES};
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::Duration;
+use rayos_kernel::registry::Lookup;
 use rayos_kernel::cluster::kv::Database;
 use rayos_kernel::storage::Storage;
 use rayos_redis::resp::encode_request;

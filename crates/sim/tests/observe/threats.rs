@@ -1,5 +1,6 @@
 //! The threat monitor on whole kernels: what it notices, what it does, and what it refuses to do.
 
+use rayos_kernel::registry::Lookup;
 use rayos_base::machine::PowerAction;
 use rayos_base::time::Duration;
 use rayos_sim::attacks::{

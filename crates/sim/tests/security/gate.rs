@@ -3,6 +3,7 @@
 use rayos_base::capability::Capability;
 use rayos_base::digest::Digest;
 use rayos_base::time::Duration;
+use rayos_kernel::registry::Lookup;
 use rayos_kernel::security::Security;
 use rayos_kernel::shell::catalog::commands;
 use rayos_kernel::subsystem::{Action, Argument, ArgumentKind, Command};

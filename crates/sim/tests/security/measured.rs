@@ -2,6 +2,7 @@
 
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::time::Duration;
+use rayos_kernel::registry::Lookup;
 use rayos_kernel::security::Security;
 use rayos_kernel::security::measured::record::PolicyRecord;
 use rayos_kernel::security::measured::request::NV_INDEX;

@@ -9,6 +9,7 @@ use crate::cluster::s3::{Key, signed_head_for};
 use rayos_base::oneshot::channel;
 use rayos_base::seeds::short_or_long;
 use rayos_base::time::Duration;
+use rayos_kernel::registry::Lookup;
 use rayos_kernel::cluster::kv::{Database, TableUpdate};
 use rayos_kernel::security::Security;
 use rayos_kernel::storage::Storage;

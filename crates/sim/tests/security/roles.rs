@@ -8,6 +8,7 @@ use super::ways::*;
 use crate::api::lab::Lab;
 use crate::api::ssh_logins::strings;
 use rayos_base::time::Duration;
+use rayos_kernel::registry::{Lookup, REGISTRY};
 use rayos_kernel::security::Security;
 use rayos_kernel::subsystem::*;
 
@@ -128,6 +129,10 @@ fn boot(user: &str) -> (Lab, String) {
 /// A last subsystem. It sees only the commands that all others have allowed.
 #[derive(Default)]
 struct Veto(Vec<String>);
+
+impl Registered for Veto {
+const INDEX: usize = REGISTRY.len();
+}
 
 impl Subsystem for Veto {
     fn authorize(

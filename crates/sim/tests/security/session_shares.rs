@@ -8,6 +8,7 @@ use rayos_audit::TrailEvent;
 use rayos_base::job::JobOptions;
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
+use rayos_kernel::registry::Lookup;
 use rayos_kernel::security::Security;
 use rayos_sim::{DiskMode, Settings};
 

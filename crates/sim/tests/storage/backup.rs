@@ -4,6 +4,7 @@ use crate::{assert_contains, lan_node};
 use rayos_base::oneshot::channel;
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
+use rayos_kernel::registry::Lookup;
 use rayos_kernel::cluster::kv::Database;
 use rayos_kernel::subsystem::ConfigChange;
 use rayos_redis::resp::encode_request;

@@ -3,6 +3,7 @@
 use rayos_base::digest::{Hex, sha256};
 use rayos_base::time::Duration;
 use rayos_boot::{BootState, TrialState, UpdatePackage};
+use rayos_kernel::registry::Lookup;
 use rayos_kernel::storage::Storage;
 use rayos_sim::{DiskSettings, Settings, SimTpm, TpmSettings, World};
 

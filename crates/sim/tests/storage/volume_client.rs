@@ -1,5 +1,6 @@
 //! The buffers that the disks of all guests share. The simulator runs no guest, so the test acts as their disks.
 
+use rayos_kernel::registry::Lookup;
 use rayos_kernel::storage::{Storage, VolumeClient, VolumeTransfer};
 use rayos_kernel::subsystem::KernelContext;
 use rayos_volumes::{VolumeCompletion, VolumeId, VolumeOperation, VolumeOwner, VolumeRequest};

@@ -1,6 +1,6 @@
 //! `ssh`: the server, its clients, and the keys that may log in.
 
-use super::{PORT, Ssh, State, cluster_seed, tag};
+use super::{Lookup, PORT, Ssh, State, cluster_seed, tag};
 use crate::security::Security;
 use crate::security::commands::user::{COMMENT, KEY, add_key, remove_key};
 use crate::security::users::{Role, SshKey, User};

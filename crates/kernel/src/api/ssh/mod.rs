@@ -12,7 +12,7 @@ use crate::net::network::Network;
 use crate::security::Security;
 use crate::security::users::Authenticator;
 use crate::storage::Storage;
-use crate::subsystem::{
+use crate::subsystem::{uses, 
     KernelContext, Login, SavedSettings, SharedPipe, Subsystem, SubsystemEntry,
 };
 use alloc::boxed::Box;
@@ -37,6 +37,8 @@ use rayos_tcp::ServicePorts;
 use server::{SshNotice, SshServer};
 use sftp::SftpTransfers;
 
+uses!(Ssh: Security, Storage, Network, Cluster);
+
 limits! {
     /// Concurrent SSH shells, commands and transfers. The same limit applies to logged-in connections.
     SSH_SESSIONS_MAX = 16;
@@ -52,7 +54,6 @@ const _: () = assert!(
 );
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Security", "Storage", "Network", "Cluster"],
     commands: &[commands::COMMANDS],
     limits: &[LIMITS],
     service: Some(("ssh", PORT)),

@@ -1,5 +1,6 @@
 //! `api`: the HTTP server, its requests and errors.
 
+use super::Lookup;
 use crate::api::web::limits::API_WORKERS_MAX;
 use crate::api::web::{HTTP_PORT, METRICS_PORT, Web};
 use crate::net::network::Network;

@@ -27,7 +27,7 @@ use crate::net::tls::TlsPort;
 use crate::observe::history;
 use crate::security::Security;
 use crate::security::users::Authenticator;
-use crate::subsystem::{CommandRequest, KernelContext, SharedPipe, Subsystem, SubsystemEntry};
+use crate::subsystem::{uses, CommandRequest, KernelContext, SharedPipe, Subsystem, SubsystemEntry};
 use crate::workloads::containers::Containers;
 use alloc::boxed::Box;
 use core::task::Poll;
@@ -45,8 +45,9 @@ use rayos_monitoring::history::MetricHistory;
 use rayos_socket::stream::Alpn;
 use rayos_tcp::ServicePorts;
 
+uses!(Web: Security, Network, Containers, MetricHistory);
+
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Security", "Network", "Containers", "MetricHistory"],
     commands: &[commands::COMMANDS],
     limits: &[
         limits::LIMITS,

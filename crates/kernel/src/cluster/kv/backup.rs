@@ -5,7 +5,7 @@
 
 use super::replica::Replica;
 use super::snapshots::StateReader;
-use super::{Database, TableUpdate, kv_commands};
+use super::{Lookup, Database, TableUpdate, kv_commands};
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use alloc::string::{String, ToString};

@@ -1,6 +1,6 @@
 //! The `raft` command: leadership, replication progress and membership.
 
-use super::Database;
+use super::{Lookup, Database};
 use super::admin::{ADMIN_TIMEOUT, RaftAdminRequest};
 use super::progress::is_responsive;
 use crate::subsystem::*;

@@ -1,6 +1,6 @@
 //! The `dtxn` command: shell access to `DTXN` transactions.
 
-use super::Database;
+use super::{Lookup, Database};
 use super::kv_commands;
 use super::shard_commands::shards;
 use super::shards::{Isolation, Shards, TransactionSummary};

@@ -4,7 +4,7 @@
 //!
 //! A joined node stores the cluster key in Raft's log, which it needs for its membership anyway.
 
-use super::{Database, FieldCondition, SystemResult, TableUpdate, update};
+use super::{Lookup, Database, FieldCondition, SystemResult, TableUpdate, update};
 use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::storage::Storage;

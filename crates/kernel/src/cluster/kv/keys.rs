@@ -3,7 +3,7 @@
 //! Each member registers its own key, once that is on its disk. The leader records who is a member, and replaces the
 //! shared secrets when one has left. It keeps no state, so the next leader completes what a power cut has interrupted.
 
-use super::Database;
+use super::{Lookup, Database};
 use crate::cluster::Cluster;
 use crate::subsystem::*;
 use alloc::format;

@@ -46,7 +46,11 @@ pub use subsystem::ENTRY;
 pub(crate) use system::to_failure;
 pub use system::update;
 
-use crate::subsystem::RequestHealth;
+use crate::cluster::Cluster;
+use crate::net::Network;
+use crate::storage::Storage;
+use crate::security::Security;
+use crate::subsystem::{uses, RequestHealth};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -75,6 +79,8 @@ use running::RunningStore;
 use server::RedisServer;
 use shards::RecoveredReplicas;
 use snapshot_volume::SnapshotVolume;
+
+uses!(Database: Security, Storage, Network, Cluster);
 
 limits! {
     /// Bytes of data in the store. The limit follows the memory and disk of the smallest node, or `store-memory=`.

@@ -1,6 +1,6 @@
 //! The `shard` command: splits the store and shows where its keys are.
 
-use super::Database;
+use super::{Lookup, Database};
 use super::shards::{SHARDS_MAX, ShardAdminRequest, Shards};
 use crate::storage::Storage;
 use crate::subsystem::*;

@@ -7,7 +7,7 @@ use super::running::{ReplyContext, RunningStore};
 use super::server::{REDIS_PORT, REDIS_TLS_PORT, RedisServer};
 use super::shards::{self, RecoveredReplicas};
 use super::snapshot_volume::SnapshotVolume;
-use super::{Database, NodeInfo, Stage};
+use super::{Lookup, Database, NodeInfo, Stage};
 use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
@@ -37,7 +37,6 @@ use rayos_wal::{Log, LogArea, Lsn};
 const LOG: LogArea = LogArea::STORE;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Security", "Storage", "Network", "Cluster"],
     commands: &[
         super::commands::COMMANDS,
         super::join::COMMANDS,

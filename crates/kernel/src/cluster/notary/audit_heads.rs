@@ -5,7 +5,7 @@
 //! the anchor was in the TPM.
 
 use super::membership::hex_array;
-use super::{RunningLedger, sealing};
+use super::{Lookup, RunningLedger, sealing};
 use crate::security::Security;
 use crate::security::measured::request::{TpmExchange, TpmRequest};
 use crate::subsystem::KernelContext;

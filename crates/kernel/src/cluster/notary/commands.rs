@@ -1,6 +1,6 @@
 //! The `bft` and `audit notary` commands.
 
-use super::Notary;
+use super::{Lookup, Notary};
 use crate::security::Security;
 use crate::security::measured::boot::RootOfTrust;
 use crate::storage::Storage;

@@ -1,7 +1,7 @@
 //! Membership commands: `bft members`, `join`, `admit` and `remove`.
 
 use super::commands::{NODE, TIMEOUT, is_loaded, show, submit};
-use super::{Notary, RunningLedger, Stage};
+use super::{Lookup, Notary, RunningLedger, Stage};
 use crate::subsystem::*;
 use ed25519_dalek::VerifyingKey;
 use rayos_base::digest::{Hex, parse_hex};

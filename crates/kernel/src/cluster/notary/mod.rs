@@ -14,9 +14,11 @@ mod subsystem;
 
 pub use subsystem::ENTRY;
 
+use crate::storage::Storage;
+use crate::security::Security;
 use crate::cluster::Cluster;
 use crate::security::measured::request::TpmExchange;
-use crate::subsystem::KernelContext;
+use crate::subsystem::{uses, KernelContext};
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
@@ -38,6 +40,8 @@ use rayos_peer::ClusterChannel;
 use rayos_wal::{Log, Lsn};
 use sealing::NotaryKey;
 use subsystem::NotaryReplay;
+
+uses!(Notary: Security, Storage, Cluster);
 
 /// The version byte of the notary's records. It distinguishes them from consensus records, which have version 1.
 const VERSION: u8 = 2;

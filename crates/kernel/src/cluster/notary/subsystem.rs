@@ -3,7 +3,7 @@
 use super::audit_heads::AuditHeads;
 use super::bootstrap::{KeyAnnouncement, LedgerBootstrap};
 use super::sealing::{self, NotaryKey};
-use super::{CRASHED, Notary, NotaryRecord, RunningLedger, Stage};
+use super::{Lookup, CRASHED, Notary, NotaryRecord, RunningLedger, Stage};
 use crate::cluster::Cluster;
 use crate::security::Security;
 use crate::security::measured::boot::RootOfTrust;
@@ -33,7 +33,6 @@ const _: () = assert!(BFT_BATCH_BYTES + 4096 <= LOG_SMALL_BATCH_BYTES);
 const CRASH_GUARD_ID: u64 = u64::from_le_bytes(*b"notary\0\0");
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Security", "Storage", "Cluster"],
     commands: &[
         super::commands::COMMANDS,
         super::membership::COMMANDS,

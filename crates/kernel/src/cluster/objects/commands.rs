@@ -1,6 +1,6 @@
 //! `diststore`: the state of distributed storage, its objects and its nodes.
 
-use super::ObjectStore;
+use super::{Lookup, ObjectStore};
 use crate::cluster::Cluster;
 use crate::cluster::kv;
 use crate::cluster::kv::Database;

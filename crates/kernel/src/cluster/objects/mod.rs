@@ -16,7 +16,7 @@ use crate::net::network::Network;
 use crate::net::tls::TlsPort;
 use crate::security::Security;
 use crate::storage::Storage;
-use crate::subsystem::{KernelContext, Machine, RequestHealth, Subsystem, SubsystemEntry};
+use crate::subsystem::{uses, KernelContext, Machine, RequestHealth, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -46,8 +46,9 @@ use rayos_volumes::{
     VolumeOwner, VolumeRequest, VolumeState, Volumes,
 };
 
+uses!(ObjectStore: Security, Storage, Network, Cluster, Database);
+
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Security", "Storage", "Network", "Cluster", "Database"],
     commands: &[commands::COMMANDS],
     limits: &[LIMITS],
     ..SubsystemEntry::with_constructor(|_| Box::new(ObjectStore::new()))

@@ -1,5 +1,6 @@
 //! Reads the values and limits of the health signals.
 
+use crate::foresight::Lookup;
 use crate::net::network::Network;
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;

@@ -1,7 +1,7 @@
 //! The `predict` command, which shows forecasts and their accuracy.
 
 use crate::config::foresight::ReservePolicy;
-use crate::foresight::Foresight;
+use crate::foresight::{Lookup, Foresight};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::String;

@@ -2,6 +2,7 @@
 
 pub(super) mod commands;
 
+use super::Lookup;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use rayos_anomaly::predict::ResourceTotals;

@@ -1,5 +1,6 @@
 //! The strategies: their preconditions, actions and verified effects.
 
+use crate::foresight::Lookup;
 use crate::clients::NetClients;
 use crate::config::foresight::RecoveryStrategy::{self, *};
 use crate::mesh::gateway::Mesh;

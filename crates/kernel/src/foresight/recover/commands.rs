@@ -3,7 +3,7 @@
 use super::{AttemptOutcome, actions, cool_down, describe_effect, remedies};
 use crate::config::foresight::RecoveryStrategy::{Degrade, ShedLoad, Throttle};
 use crate::config::foresight::{RecoveryStrategy, StrategySet};
-use crate::foresight::Foresight;
+use crate::foresight::{Lookup, Foresight};
 use crate::subsystem::*;
 use crate::workloads::containers::Containers;
 use crate::workloads::name::Name;

@@ -6,6 +6,7 @@
 mod actions;
 pub(crate) mod commands;
 
+use super::Lookup;
 use crate::config::foresight::RecoveryStrategy::*;
 use crate::config::foresight::{RecoveryStrategy, StrategySet};
 use crate::foresight::Foresight;

@@ -1,6 +1,6 @@
 //! `lb`: load balancers and their back ends.
 
-use super::{Balancer, Balancers, UNKNOWN};
+use super::{Lookup, Balancer, Balancers, UNKNOWN};
 use crate::mesh::overview;
 use crate::subsystem::*;
 use alloc::format;

@@ -9,6 +9,8 @@ mod flows;
 mod reconcile;
 mod subsystem;
 
+use crate::subsystem::uses;
+use crate::net::Network;
 pub(crate) use subsystem::ENTRY;
 
 use self::flows::UdpFlows;
@@ -24,6 +26,8 @@ use rayos_proxy::settings::{Name, ProxySettings};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{ConnectError, SocketOwner, StreamId, StreamState, Streams};
 use rayos_tcp::ServicePorts;
+
+uses!(Balancers: Network);
 
 /// The timeout for connecting to a back end. It is long enough for one retransmission of the SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,6 +1,6 @@
 //! Brings the load balancers in line with the configuration.
 
-use super::{BACKLOG, Balancer, Balancers, Counters};
+use super::{Lookup, BACKLOG, Balancer, Balancers, Counters};
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
 use crate::subsystem::{Controller, Failure, KernelContext};

@@ -1,6 +1,6 @@
 //! The load balancer subsystem and its registry entry.
 
-use super::Balancers;
+use super::{Lookup, Balancers};
 use crate::mesh::overview::BackendGroups;
 use crate::net::network::Network;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
@@ -15,7 +15,6 @@ use rayos_proxy::backend::BackendState;
 use rayos_proxy::group::BackendGroup;
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Network"],
     commands: &[super::commands::COMMANDS],
     controllers: &[super::reconcile::CONTROLLER],
     limits: &[rayos_proxy::LIMITS, super::LIMITS],

@@ -1,6 +1,6 @@
 //! `mesh`: services, their instances, and the routes to them.
 
-use super::Mesh;
+use super::{Lookup, Mesh};
 use crate::mesh::overview;
 use crate::subsystem::*;
 use alloc::format;

@@ -8,7 +8,7 @@ mod commands;
 use crate::mesh::overview::BackendGroups;
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
-use crate::subsystem::{Controller, KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{uses, Controller, KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -30,8 +30,9 @@ use rayos_proxy::resources::{MeshResource, MeshRouteResource, mesh_fields};
 use rayos_socket::stream::{Alpn, SocketOwner};
 use rayos_tcp::ServicePorts;
 
+uses!(Mesh: Network);
+
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Network"],
     commands: &[commands::COMMANDS],
     controllers: &[CONTROLLER],
     limits: &[rayos_proxy::gateway::LIMITS, rayos_http::http2::LIMITS],

@@ -1,5 +1,6 @@
 //! `dhcp`: leases, the state of each client, and its errors.
 
+use crate::net::Lookup;
 use crate::net::network::Network;
 use crate::subsystem::*;
 use alloc::format;

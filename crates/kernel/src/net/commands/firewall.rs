@@ -1,5 +1,6 @@
 //! `firewall`: packet rules and tracked flows.
 
+use crate::net::Lookup;
 use crate::net::network::Network;
 use crate::net::resources::FirewallResource;
 use crate::subsystem::*;

@@ -1,6 +1,7 @@
 //! `net`: interfaces, routes, neighbours, ping.
 
 use super::display_or;
+use crate::net::Lookup;
 use crate::net::network::Network;
 use crate::subsystem::*;
 use rayos_base::report::{Report, Value};

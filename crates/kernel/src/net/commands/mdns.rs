@@ -1,5 +1,6 @@
 //! `net mdns`: the node's name on its links.
 
+use crate::net::Lookup;
 use crate::net::network::Network;
 use crate::subsystem::*;
 use rayos_base::report::Report;

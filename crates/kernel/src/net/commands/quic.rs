@@ -1,5 +1,6 @@
 //! `net quic`: ports, connections and counters of QUIC and HTTP/3.
 
+use crate::net::Lookup;
 use crate::net::network::Network;
 use crate::subsystem::*;
 use alloc::format;

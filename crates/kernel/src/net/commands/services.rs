@@ -1,5 +1,6 @@
 //! `net services` and `net serve`: the services for tests and benchmarks.
 
+use crate::net::Lookup;
 use crate::config::values::TestService;
 use crate::net::network::Network;
 use crate::net::resources::TestServicesResource;

@@ -1,6 +1,7 @@
 //! `net sockets` and `net close`: open ports and connections.
 
 use super::display_or;
+use crate::net::Lookup;
 use crate::net::network::Network;
 use crate::subsystem::*;
 use alloc::vec::Vec;

@@ -4,6 +4,7 @@
 
 use super::commands::check_memory;
 use super::resources::*;
+use crate::net::Lookup;
 use crate::net::netio::path::DataPath;
 use crate::net::network::Network;
 use crate::subsystem::{Controller, KernelContext};

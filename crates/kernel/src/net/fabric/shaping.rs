@@ -1,6 +1,7 @@
 //! The resource `netio`: a node's queues, polled cards and forwarding cores.
 
 use super::resources::{RATE, parse_map, parse_rate};
+use crate::net::Lookup;
 use crate::net::netio::PortTuning;
 use crate::net::network::Network;
 use crate::subsystem::{Controller, Failure, KernelContext};

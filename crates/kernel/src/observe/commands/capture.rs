@@ -1,5 +1,6 @@
 //! `network capture`: exports the frames of a mirror port as pcap.
 
+use crate::observe::Lookup;
 use crate::net::network::Network;
 use crate::observe::profile::pprof::HexLines;
 use crate::storage::commands::files::write_file;

@@ -1,5 +1,6 @@
 //! `observe`: shows and exports metrics.
 
+use crate::observe::Lookup;
 use crate::net::network::Network;
 use crate::observe::metrics::{Exposition, ExpositionFormat, MetricsSnapshot, SampleValue};
 use crate::subsystem::*;

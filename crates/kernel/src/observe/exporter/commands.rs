@@ -1,6 +1,6 @@
 //! `log syslog` and `trace export`: set the export destinations.
 
-use super::Exporter;
+use super::{Lookup, Exporter};
 use super::spans::parse_url;
 use super::syslog::{SyslogTarget, end_cursor};
 use crate::subsystem::*;

@@ -10,7 +10,11 @@ pub(crate) mod syslog;
 #[cfg(test)]
 mod tests;
 
-use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use crate::cluster::Cluster;
+use crate::clients::NetClients;
+use crate::net::Network;
+use crate::security::Security;
+use crate::subsystem::{uses, KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use rayos_base::log::Level;
 use rayos_base::measurement::MeasurementVisitor;
@@ -18,8 +22,9 @@ use rayos_base::time::Instant;
 use spans::SpanExport;
 use syslog::{Syslog, SyslogTarget};
 
+uses!(Exporter: Security, Network, NetClients, Cluster);
+
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Security", "Network", "NetClients", "Cluster"],
     commands: &[commands::COMMANDS],
     controllers: &[
         commands::SyslogConfig::CONTROLLER,

@@ -2,7 +2,7 @@
 //!
 //! Invariant: every span before `next` has been accepted by the collector, rejected by it, or dropped.
 
-use super::otlp;
+use super::{Lookup, otlp};
 use crate::clients::delivery::{DeliveryOutcome, HttpDelivery};
 use crate::cluster::Cluster;
 use crate::net::network::Network;

@@ -1,5 +1,6 @@
 //! `observe history`: shows the key metrics over time.
 
+use super::Lookup;
 use crate::subsystem::*;
 use rayos_base::fixed::Text;
 use rayos_base::report::{Report, Value};

@@ -2,12 +2,14 @@
 
 pub(crate) mod commands;
 
-use crate::subsystem::{KernelContext, SampleSchedule, Subsystem, SubsystemEntry};
+use crate::subsystem::{uses, KernelContext, SampleSchedule, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use rayos_base::measurement::Measurement;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_monitoring::history::{LIMITS, MetricHistory, ROW_PERIOD};
+
+uses!(MetricHistory);
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::COMMANDS],

@@ -2,7 +2,7 @@
 
 use super::resources::{AlertConfig, OFF, SilenceConfig, boot_rules};
 use super::summary::AlertSummary;
-use super::{Monitor, look_up_metrics};
+use super::{Lookup, Monitor, look_up_metrics};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};

@@ -13,7 +13,9 @@ pub(crate) use commands::add_firing_alerts;
 pub(crate) use subsystem::ENTRY;
 pub(crate) use summary::firing_alerts;
 
-use crate::subsystem::KernelContext;
+use crate::cluster::Cluster;
+use crate::net::Network;
+use crate::subsystem::{uses, KernelContext};
 use alloc::string::String;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::Duration;
@@ -22,6 +24,8 @@ use rayos_http::Url;
 use rayos_monitoring::alert::rule::AlertRule;
 use rayos_monitoring::alert::{AlertEvaluator, RuleMetrics};
 use sinks::AlertSinks;
+
+uses!(Monitor: Network, Cluster);
 
 limits! {
     /// The maximum number of alert events kept for `monitor history`.

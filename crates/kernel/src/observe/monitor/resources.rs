@@ -1,6 +1,6 @@
 //! Alert rules and silences as resources.
 
-use super::{Monitor, shipped};
+use super::{Lookup, Monitor, shipped};
 use crate::subsystem::{Controller, KernelContext, parse_time};
 use alloc::format;
 use alloc::string::String;

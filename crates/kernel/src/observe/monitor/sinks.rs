@@ -7,7 +7,7 @@
 //!
 //! Payload format: <https://prometheus.io/docs/alerting/latest/configuration/#webhook_config>
 
-use super::{ALERT_EVENTS_MAX, ALERT_NOTICES_MAX};
+use super::{Lookup, ALERT_EVENTS_MAX, ALERT_NOTICES_MAX};
 use crate::clients::delivery::{DeliveryOutcome, HttpDelivery};
 use crate::cluster::Cluster;
 use crate::net::network::Network;

@@ -12,7 +12,6 @@ use rayos_monitoring::alert::rule::Severity;
 use rayos_monitoring::alert::{self, EVALUATION_INTERVAL, RuleOrigin};
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Network", "Cluster"],
     commands: &[commands::COMMANDS],
     limits: &[alert::LIMITS, LIMITS],
     controllers: &[resources::CONTROLLER, commands::WebhookConfig::CONTROLLER],

@@ -1,6 +1,6 @@
 //! Alerts as sentences, for `monitor alerts` and `status`.
 
-use super::{Monitor, shipped};
+use super::{Lookup, Monitor, shipped};
 use crate::subsystem::KernelContext;
 use alloc::format;
 use alloc::string::String;

@@ -1,7 +1,7 @@
 //! `optimize`: sets the optimisation level and measures fast paths.
 
 use super::bench::{self, percentile};
-use super::{OptimizeLevel, Optimizer};
+use super::{Lookup, OptimizeLevel, Optimizer};
 use crate::net::network::Network;
 use crate::subsystem::*;
 use alloc::format;

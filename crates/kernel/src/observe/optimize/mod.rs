@@ -6,13 +6,14 @@ mod commands;
 pub use bench::BenchResults;
 
 use crate::net::network::Network;
-use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{uses, KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use bench::Bench;
 use rayos_base::time::{Duration, Instant};
 
+uses!(Optimizer: Network);
+
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Network"],
     commands: &[commands::COMMANDS],
     controllers: &[commands::OptimizeConfig::CONTROLLER],
     ..SubsystemEntry::with_constructor(|cx| {

@@ -3,7 +3,7 @@
 use super::pprof::{HexLines, encode};
 use super::rule::{self, ProfileTrigger};
 use super::tree::{CallTree, FoldedStacks, ProfileDifference, SHARE_SCALE, Symbolizer, compare};
-use super::{Profile, Profiles, RATE_DEFAULT};
+use super::{Lookup, Profile, Profiles, RATE_DEFAULT};
 use crate::subsystem::*;
 use alloc::boxed::Box;
 use alloc::rc::Rc;

@@ -11,7 +11,7 @@ mod tree;
 
 pub(crate) use rule::ProfileTrigger;
 
-use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{uses, KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::rc::Rc;
@@ -20,6 +20,8 @@ use rayos_base::metric::Usage;
 use rayos_base::profiler::Profiler;
 use rayos_base::time::{Duration, Instant};
 use tree::{CallNode, CallTree, Symbolizer};
+
+uses!(Profiles);
 
 limits! {
     /// The maximum number of profiles kept in memory. At 20 seconds each, they cover about three hours.

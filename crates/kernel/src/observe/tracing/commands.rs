@@ -3,6 +3,7 @@
 //! Each node's clock counts from its own boot. A node's first span is centred in its parent, assuming equal latency in
 //! both directions; the node's other spans use the same offset.
 
+use crate::observe::Lookup;
 use crate::cluster::Cluster;
 use crate::cluster::traces::{CollectedTrace, NodeSpan};
 use crate::subsystem::*;

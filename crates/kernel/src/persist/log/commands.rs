@@ -1,5 +1,6 @@
 //! Commands for persisted logs: `log previous` and parts of `audit`.
 
+use super::Lookup;
 use crate::persist::limits::CHRONICLE_SHOWN_MAX;
 use crate::persist::log::PersistentLog;
 use crate::persist::log::{self, LogQuery, LogQueryRequest};

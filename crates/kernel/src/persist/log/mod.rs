@@ -12,6 +12,9 @@ mod subsystem;
 pub use query::{LogQuery, LogQueryRequest};
 pub use subsystem::ENTRY;
 
+use crate::subsystem::uses;
+use crate::storage::Storage;
+use crate::security::Security;
 use crate::persist::limits::CHRONICLE_SHOWN_MAX;
 use crate::storage::SubsystemLogs;
 use query::LogQueryRange;
@@ -23,6 +26,8 @@ use rayos_base::log::{Level, Log as KernelLog, Record};
 use rayos_base::oneshot::Sender;
 use rayos_base::time::{Duration, Instant};
 use rayos_wal::{Log, LogArea, Lsn};
+
+uses!(PersistentLog: Security, Storage);
 
 /// Timeout for reading from the disk.
 pub const TIMEOUT: Duration = Duration::from_secs(30);

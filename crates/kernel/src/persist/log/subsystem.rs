@@ -1,6 +1,6 @@
 //! The persistent log's subsystem and its registry entry.
 
-use super::PersistentLog;
+use super::{Lookup, PersistentLog};
 use crate::security::Security;
 use crate::storage::Storage;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
@@ -9,7 +9,6 @@ use rayos_base::time::Instant;
 use rayos_wal::LogArea;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Security", "Storage"],
     commands: &[super::commands::COMMANDS],
     logs: &[LogArea::AUDIT, LogArea::MESSAGES],
     limits: &[crate::persist::limits::LIMITS],

@@ -1,6 +1,6 @@
 //! `config`: the whole configuration as one file, and its history.
 
-use super::SettingsStore;
+use super::{Lookup, SettingsStore};
 use super::confirmation;
 use crate::security::users::{describe_revived, exclude_revoked};
 use crate::storage::commands::files;

@@ -8,6 +8,7 @@ mod confirmation;
 mod replication;
 mod snapshots;
 
+use crate::cluster::kv::Database;
 use crate::cluster::Cluster;
 use crate::storage::Storage;
 use crate::subsystem::*;
@@ -25,8 +26,9 @@ use rayos_config::CONFIG_BYTES_MAX;
 use replication::Replication;
 use snapshots::SnapshotLog;
 
+uses!(SettingsStore: Storage, Cluster, Database);
+
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Storage", "Cluster", "Database"],
     commands: &[commands::COMMANDS],
     controllers: &[confirmation::CONTROLLER],
     routes: &[CommandRoute {
@@ -49,7 +51,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const WRITE_EVERY: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
-struct SettingsStore {
+pub(crate) struct SettingsStore {
     log: SnapshotLog,
     replication: Replication,
     confirmation: ConfirmationTimer,

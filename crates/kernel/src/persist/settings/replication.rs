@@ -1,5 +1,6 @@
 //! Exchanges revisions with the table `config` of the store.
 
+use super::Lookup;
 use crate::cluster::kv::{self, Database, FieldCondition, SystemResult, TableUpdate};
 use crate::subsystem::{CommitRequest, ConfigChange, ConfigDisk, Failure, KernelContext};
 use alloc::vec::Vec;

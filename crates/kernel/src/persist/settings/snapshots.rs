@@ -3,6 +3,7 @@
 //! Everything is logged as one snapshot in several parts, and the newest complete snapshot is used. A power cut
 //! therefore never leaves a virtual machine without its network, or a port forward without its firewall rule.
 
+use super::Lookup;
 use crate::storage::Storage;
 use crate::subsystem::{KernelContext, SavedSettings};
 use alloc::collections::VecDeque;

@@ -1,7 +1,7 @@
 //! `user store-password` and `user store-logins`: the accounts of the store.
 
 use super::user::edit_user;
-use crate::security::Security;
+use crate::security::{Lookup, Security};
 use crate::security::accounts::generate_secret;
 use crate::security::users::SecretHash;
 use crate::subsystem::*;

@@ -1,6 +1,6 @@
 //! `audit`: searches, verifies and exports the audit trail.
 
-use crate::security::Security;
+use crate::security::{Lookup, Security};
 use crate::subsystem::*;
 use rayos_audit::FILTER_CLAUSES;
 use rayos_audit::{AuditEntry, AuditFilter};

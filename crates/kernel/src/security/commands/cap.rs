@@ -1,6 +1,6 @@
 //! `cap`: shows, grants, delegates and revokes capabilities.
 
-use crate::security::Security;
+use crate::security::{Lookup, Security};
 use crate::security::parse::{ParseResult, invalid, parse_capabilities, parse_subject};
 use crate::security::resources::{StandingCapabilities, is_leased};
 use crate::subsystem::*;

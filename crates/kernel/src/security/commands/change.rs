@@ -1,7 +1,7 @@
 //! `security rule`, `label`, `context`, `transition`: change the policy.
 
 use super::check::{malformed, read_object};
-use crate::security::Security;
+use crate::security::{Lookup, Security};
 use crate::security::resources::PolicyResource;
 use crate::subsystem::*;
 use alloc::format;

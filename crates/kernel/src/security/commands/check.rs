@@ -1,6 +1,6 @@
 //! `security check`: whether the policy allows an access, and why.
 
-use crate::security::Security;
+use crate::security::{Lookup, Security};
 use crate::subsystem::*;
 use rayos_base::fixed::Text;
 use rayos_base::report::Report;

@@ -1,6 +1,6 @@
 //! `audit compliance`: the requirements, their state, and violations.
 
-use crate::security::Security;
+use crate::security::{Lookup, Security};
 use crate::subsystem::*;
 use rayos_audit::compliance::{ComplianceStatus, RequirementState};
 use rayos_base::report::Report;

@@ -1,6 +1,6 @@
 //! `security`: shows the security policy.
 
-use crate::security::Security;
+use crate::security::{Lookup, Security};
 use crate::subsystem::*;
 use rayos_base::digest::Hex;
 use rayos_base::fixed::Text;

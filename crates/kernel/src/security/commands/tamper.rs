@@ -1,6 +1,6 @@
 //! `debug audit`: corrupts the trail to exercise its verification.
 
-use crate::security::Security;
+use crate::security::{Lookup, Security};
 use crate::subsystem::*;
 use rayos_audit::TamperKind;
 use rayos_base::report::Report;

@@ -2,7 +2,7 @@
 
 use crate::security::measured::boot::RootOfTrust;
 use crate::security::measured::request::{self, TpmRequest};
-use crate::security::{Security, request_tpm};
+use crate::security::{Lookup, Security, request_tpm};
 use crate::subsystem::*;
 use rayos_base::digest::{Hex, parse_hex};
 use rayos_base::hash::HashAlgorithm;

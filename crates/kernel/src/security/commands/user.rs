@@ -1,6 +1,6 @@
 //! `user`: manages users, their SSH keys and their tokens.
 
-use crate::security::Security;
+use crate::security::{Lookup, Security};
 use crate::security::resources::StandingCapabilities;
 use crate::security::users::{
     ConsoleSettings, NEVER, Role, S3Key, SecretHash, SshKey, User, record_revocations,

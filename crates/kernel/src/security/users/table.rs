@@ -5,7 +5,7 @@
 
 use super::user::parse_expiry;
 use super::{ConsoleSettings, Role, SecretHash, SshKey, User};
-use crate::security::Security;
+use crate::security::{Lookup, Security};
 use crate::security::limits::USER_CREDENTIALS_MAX;
 use crate::subsystem::{Failure, KernelContext};
 use alloc::rc::Rc;

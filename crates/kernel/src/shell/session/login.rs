@@ -5,6 +5,7 @@
 use super::frontend::{CLEAR_SCREEN, InputOutcome, ShellFrontend};
 use super::run::CommandExecution;
 use super::{ShellSession, State, framed};
+use crate::registry::Lookup;
 use crate::security::Security;
 use crate::security::users::Authenticator;
 use crate::subsystem::KernelContext;

@@ -1,6 +1,6 @@
 //! `disk`: the disks, and commands on single sectors.
 
-use crate::storage::Storage;
+use crate::storage::{Lookup, Storage};
 use crate::storage::limits::MEASURE_DEPTH_MAX;
 use crate::storage::{benchmark, raw_runner, run_raw_request};
 use crate::subsystem::*;

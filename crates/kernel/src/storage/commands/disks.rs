@@ -1,7 +1,7 @@
 //! `storage status`, `storage format` and `install`.
 
 use super::disk::disk_argument;
-use crate::storage::Storage;
+use crate::storage::{Lookup, Storage};
 use crate::subsystem::*;
 use rayos_base::disk::{BLOCK_BYTES, SECTOR_BYTES};
 use rayos_base::report::Report;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a function that takes no `FileOwner` has only the rights of its task's caller.
 
-use crate::storage::Storage;
+use crate::storage::{Lookup, Storage};
 use crate::subsystem::*;
 use alloc::boxed::Box;
 use alloc::format;

@@ -1,7 +1,7 @@
 //! `io`: disk queues and their schedulers.
 
 use super::disk::{disk_argument, run_benchmark};
-use crate::storage::Storage;
+use crate::storage::{Lookup, Storage};
 use crate::storage::benchmark;
 use crate::storage::limits::MEASURE_DEPTH_MAX;
 use crate::storage::queue_config::{IoLimitConfig, QueueConfig, parse_rate_limit};

@@ -1,7 +1,7 @@
 //! `storage logs` and `storage accept-loss`.
 
 use super::pool::PoolProblem;
-use crate::storage::{Storage, SubsystemLogs};
+use crate::storage::{Lookup, Storage, SubsystemLogs};
 use crate::subsystem::*;
 use alloc::vec::Vec;
 use core::fmt;

@@ -1,7 +1,7 @@
 //! `storage join`, `storage degraded`, and the pool in `storage status`.
 
 use super::disk::disk_argument;
-use crate::storage::Storage;
+use crate::storage::{Lookup, Storage};
 use crate::storage::pool::MountDecision;
 use crate::subsystem::*;
 use rayos_base::report::Report;

@@ -1,7 +1,7 @@
 //! Commands that list and manage volumes and snapshots.
 
 use super::pool::PoolProblem;
-use crate::storage::Storage;
+use crate::storage::{Lookup, Storage};
 use crate::storage::queue_config::parse_rate_limit;
 use crate::subsystem::*;
 use alloc::boxed::Box;

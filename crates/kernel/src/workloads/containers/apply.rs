@@ -10,7 +10,7 @@ use super::compose::{self, Dependency, DependencyCondition, LocalProject, LocalS
 use super::container::{Container, State};
 use super::images::command_task;
 use super::settings::{ContainerSettings, RestartPolicy};
-use super::{ContainerTable, Containers};
+use super::{Lookup, ContainerTable, Containers};
 use crate::subsystem::*;
 use crate::workloads::name::Name;
 use alloc::format;

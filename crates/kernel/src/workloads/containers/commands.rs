@@ -1,6 +1,6 @@
 //! `containers`: commands to run and inspect containers.
 
-use super::Containers;
+use super::{Lookup, Containers};
 use super::container::Container;
 use super::images::{self, Image, ImageResource, command_task, parse_name, stem};
 use super::linux::image::RUNTIME_IMAGE;

@@ -1,5 +1,6 @@
 //! Client of the service that the setting `compile-service` names.
 
+use super::Lookup;
 use super::loader::{code_bytes_max, run_job};
 use super::program::{Program, ProgramError};
 use crate::clients::{NetClients, report};

@@ -3,6 +3,7 @@
 //! Each start generates a credential, which migrates with the program and ends with it. It is never stored or
 //! replicated, so it needs no quorum and is in no export or backup.
 
+use super::Lookup;
 use super::container::Container;
 use super::settings::ContainerSettings;
 use crate::cluster::kv::REDIS_PORT;

@@ -5,6 +5,7 @@
 //!
 //! Invariant: a key in the TPM is never replaced.
 
+use super::Lookup;
 use crate::security::measured::boot::RootOfTrust;
 use crate::security::measured::request::{KeySlot, TpmExchange, TpmRequest};
 use crate::security::{Security, request_tpm};

@@ -7,7 +7,7 @@ use super::loader::CHECK_ESTIMATE;
 use super::program::Program;
 use super::resource::{ContainerResource, all_containers, remove_everywhere};
 use super::sizing::ProgramShape;
-use super::{Containers, programs};
+use super::{Lookup, Containers, programs};
 use crate::security::Security;
 use crate::storage::commands::files;
 use crate::subsystem::*;

@@ -10,7 +10,7 @@ use super::disk_key::{DiskKey, DiskKeyLookup};
 use super::images::{SHORT_DIGEST_BYTES, code_path_of, path_of};
 use super::linux::image::LinuxImage;
 use super::program::{Program, ProgramError, install_compiler};
-use super::{ContainerTable, Containers, compile_service, peer_code, sections};
+use super::{Lookup, ContainerTable, Containers, compile_service, peer_code, sections};
 use crate::cluster::Cluster;
 use crate::security::Security;
 use crate::storage::Storage;

@@ -1,6 +1,6 @@
 //! `containers logs`: shows or follows a program's output.
 
-use super::Containers;
+use super::{Lookup, Containers};
 use crate::subsystem::*;
 use crate::workloads::name::Name;
 use alloc::boxed::Box;

@@ -70,7 +70,13 @@ pub(super) use settings::ContainerOptions;
 use self::container::State;
 use self::loader::{PROGRAM_BYTES_MAX, ProgramLoader};
 use self::volumes::ContainerVolumes;
-use crate::subsystem::{Call, KernelContext, SubsystemEntry};
+use crate::workloads::vm::Guests;
+use crate::cluster::Cluster;
+use crate::clients::NetClients;
+use crate::net::Network;
+use crate::storage::Storage;
+use crate::security::Security;
+use crate::subsystem::{uses, Call, KernelContext, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -79,20 +85,14 @@ use rayos_base::failure::Failure;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::Instant;
 
+uses!(Containers: Security, Storage, Network, NetClients, Cluster, Guests);
+
 limits! {
     /// The maximum number of containers on a node, including stopped ones.
     CONTAINERS_MAX = 128;
 }
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &[
-        "Security",
-        "Storage",
-        "Network",
-        "NetClients",
-        "Cluster",
-        "Guests",
-    ],
     commands: &[
         commands::COMMANDS,
         logs::COMMANDS,

@@ -4,7 +4,7 @@ use super::container::{Container, InstanceSlot, State};
 use super::links::{Link, Pipe};
 use super::program::ProgramError;
 use super::service::exposed_port;
-use super::{ContainerSettings, Counters};
+use super::{Lookup, ContainerSettings, Counters};
 use crate::clients::NetClients;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;

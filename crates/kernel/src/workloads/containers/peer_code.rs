@@ -6,7 +6,7 @@
 //! Limits: a node holds the code of one module in memory for its peers.
 //! Invariant: code is sent only after its tag was verified, so access to one disk gives no access to other nodes.
 
-use super::Containers;
+use super::{Lookup, Containers};
 use super::disk_key::DiskKey;
 use super::loader::{FOREIGN_CODE, LOAD_TIMEOUT, LoadStage, code_bytes_max, read_cached, run_job};
 use super::program::{Program, ProgramError};

@@ -7,7 +7,7 @@
 use super::commands::Operation;
 use super::container::{Container, State};
 use super::settings::ContainerSettings;
-use super::{ContainerTable, Containers};
+use super::{Lookup, ContainerTable, Containers};
 use crate::subsystem::*;
 use crate::workloads::name::Name;
 use alloc::format;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a program's file is named after its SHA-256, so reassigning a name never affects a running container.
 
-use super::Containers;
+use super::{Lookup, Containers};
 use super::images::{self, FOLDER, code_path_of, digest_of, path_of};
 use super::loader::{CHECK_ESTIMATE, LOAD_TIMEOUT, run_file_task};
 use super::resource::node_views;

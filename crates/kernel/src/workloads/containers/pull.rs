@@ -1,6 +1,6 @@
 //! `containers pull` and `serve`: downloads and serves images.
 
-use super::Containers;
+use super::{Lookup, Containers};
 use super::images::{
     self, Image, ImageName, ImageResource, command_task, image_task, parse_name, path_of,
     read_program, report_stored, stem, store_image,

@@ -7,7 +7,7 @@ use super::images::{self, ImageResource};
 use super::pull::DefaultRegistry;
 use super::secrets::{self, Secret};
 use super::settings::{ContainerOptions, ContainerSettings, RestartPolicy};
-use super::{ContainerTable, Containers};
+use super::{Lookup, ContainerTable, Containers};
 use crate::subsystem::{Controller, Failure, KernelContext};
 use crate::workloads::demand::{Demand, is_uncharged};
 use alloc::format;

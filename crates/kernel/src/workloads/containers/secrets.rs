@@ -4,6 +4,7 @@
 //!
 //! Limits: `CONTAINER_SECRETS_MAX`, each of `SECRET_BYTES_MAX`.
 
+use super::Lookup;
 use super::images::{ImageResource, command_task};
 use super::program::ProgramError;
 use super::resource::{all_containers, remove_everywhere};

@@ -7,7 +7,7 @@ use super::network::ContainerNetwork;
 use super::program::{Instance, Program, ProgramError, SLICE, end_slices, set_alone};
 use super::secrets::{self, Secret};
 use super::sizing::ProgramShape;
-use super::{CONTAINERS_MAX, Containers, images, volumes};
+use super::{Lookup, CONTAINERS_MAX, Containers, images, volumes};
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::security::accounts::generate_secret;

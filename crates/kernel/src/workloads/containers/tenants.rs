@@ -6,6 +6,7 @@
 //! Rights are checked at each start, and again when the policy or the tenant's capabilities change. `links.rs` checks
 //! the traffic.
 
+use super::Lookup;
 use super::container::{Container, InstanceSlot, State};
 use super::program::ProgramError;
 use crate::handlers::Resource;

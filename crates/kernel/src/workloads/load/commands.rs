@@ -1,5 +1,6 @@
 //! `device load`: generates and measures load on devices for tenants.
 
+use super::Lookup;
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::subsystem::*;

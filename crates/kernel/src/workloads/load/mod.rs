@@ -12,6 +12,9 @@ mod subsystem;
 
 pub use subsystem::ENTRY;
 
+use crate::subsystem::uses;
+use crate::storage::Storage;
+use crate::security::Security;
 use crate::handlers::{DeviceClass, DeviceHandlers, InputKind, Operation};
 use crate::net::network::Network;
 use crate::storage::limits::LOAD_BUFFERS_MAX;
@@ -30,6 +33,8 @@ use rayos_ip::nics::Nics;
 use rayos_ip::tx::Tx;
 use rayos_ip::udp::UdpSocket;
 use rayos_socket::packet::Endpoint;
+
+uses!(Loads: Security, Storage, Network);
 
 /// How often loads check whether operations are due.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);

@@ -1,6 +1,6 @@
 //! The load generator's subsystem and its registry entry.
 
-use super::{LoadContext, Loads, READ_BYTES};
+use super::{Lookup, LoadContext, Loads, READ_BYTES};
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::storage::Storage;
@@ -12,7 +12,6 @@ use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Security", "Storage", "Network"],
     commands: &[super::commands::COMMANDS],
     limits: &[crate::workloads::limits::LIMITS],
     controllers: &[super::commands::CONTROLLER],

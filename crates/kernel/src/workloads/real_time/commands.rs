@@ -1,7 +1,7 @@
 //! `rt`: creates real-time tasks and measures the scheduler.
 
 use super::resources::{CoresConfig, TaskConfig};
-use super::{Client, NO_TASK, Probe, RESERVE_PERCENT_MAX, RealTime, cores, reports};
+use super::{Lookup, Client, NO_TASK, Probe, RESERVE_PERCENT_MAX, RealTime, cores, reports};
 use crate::subsystem::*;
 use crate::workloads::name::{self, Name};
 use alloc::format;

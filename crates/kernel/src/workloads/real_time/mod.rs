@@ -11,7 +11,7 @@ use super::containers::Containers;
 use super::name::Name;
 use super::vm::Guests;
 use crate::storage::Storage;
-use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{uses, KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -28,6 +28,8 @@ use rayos_realtime::analysis::{SchedulabilityCheck, SchedulabilityTest, analyze}
 use rayos_realtime::spec::{PERIOD_MAX, RealTimeSpec, RealTimeWork, Resource, Strictness};
 use rayos_realtime::task::{DeadlineMiss, RealTimeStatistics};
 use rayos_realtime::{CORE_TASKS_MAX, RealTimeCores, TaskId};
+
+uses!(RealTime: Storage, Containers, Guests);
 
 pub(crate) const NO_CORE: &str = "no such core; see cpu";
 const NO_TASK: &str = "no task has that name; see rt tasks";
@@ -46,7 +48,6 @@ limits! {
 const _: () = assert!(REAL_TIME_TASKS_MAX + 2 * CORES_MAX + 16 <= THREADS_MAX);
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Storage", "Containers", "Guests"],
     commands: &[commands::COMMANDS],
     limits: &[LIMITS, rayos_realtime::LIMITS],
     controllers: &[resources::CONTROLLER],

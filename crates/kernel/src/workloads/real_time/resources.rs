@@ -1,7 +1,7 @@
 //! Real-time tasks, isolated cores and the reserve as resources.
 
 use super::commands::{TASK_SPECS, TaskOptions, parse_name};
-use super::{
+use super::{Lookup, 
     NO_CORE, NamedTask, REAL_TIME_TASKS_MAX, RESERVE_PERCENT_DEFAULT, RESERVE_PERCENT_MAX,
     RealTime, TOO_MANY, cores, online_cores,
 };

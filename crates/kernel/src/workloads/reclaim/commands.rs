@@ -1,6 +1,6 @@
 //! `compress`, `mem frag` and `mem defrag`.
 
-use super::{JOB, Reclaim, ReclaimPolicy};
+use super::{Lookup, JOB, Reclaim, ReclaimPolicy};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::String;

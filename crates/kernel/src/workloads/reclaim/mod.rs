@@ -9,7 +9,7 @@ pub(crate) use self::commands::defragment;
 
 use super::containers::Containers;
 use super::vm::Guests;
-use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{uses, KernelContext, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use core::fmt;
 use rayos_base::job::JobOptions;
@@ -22,8 +22,9 @@ use rayos_platform::memory::control::control;
 use rayos_platform::memory::sweep::{SweepMode, SweepProgress};
 use rayos_platform::memory::view::MemoryView;
 
+uses!(Reclaim: Containers, Guests);
+
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Containers", "Guests"],
     commands: &[commands::COMMANDS],
     controllers: &[commands::CompressConfig::CONTROLLER],
     ..SubsystemEntry::with_constructor(|cx| Box::new(Reclaim::new(cx)))

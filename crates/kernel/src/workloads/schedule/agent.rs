@@ -1,5 +1,6 @@
 //! Starts and stops this node's containers as the plan says.
 
+use super::Lookup;
 use super::logs::{ServiceLogs, log_of};
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;

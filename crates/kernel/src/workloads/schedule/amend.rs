@@ -1,5 +1,6 @@
 //! Commands that show or change single options of a service.
 
+use super::Lookup;
 use super::changes::{commit, deploy, revise, run_options};
 use super::commands::{NO_SERVICE, SERVICE};
 use crate::storage::commands::files::owner_for;

@@ -2,7 +2,7 @@
 
 use super::commands::{NO_SERVICE, SERVICE};
 use super::resource::SchedulerResource;
-use super::Scheduler;
+use super::{Lookup, Scheduler};
 use crate::cluster::kv::{self, Database, TableUpdate};
 use crate::storage::Storage;
 use crate::storage::commands::files;

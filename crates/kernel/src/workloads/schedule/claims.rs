@@ -4,7 +4,7 @@
 //! own containers and machines; those of other nodes are missing from the capacities that these report.
 
 use super::resource::options_bytes_max;
-use super::{Scheduler, agent};
+use super::{Lookup, Scheduler, agent};
 use crate::cluster::kv::Database;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::service::ServiceResource;

@@ -1,6 +1,6 @@
 //! `schedule`: what runs where, and why.
 
-use super::Scheduler;
+use super::{Lookup, Scheduler};
 use super::changes::RUN_OPTIONS;
 use super::images::{FetchFailure, nodes_with_image};
 use super::overview::ServiceState;

@@ -3,6 +3,7 @@
 //! Limits: a node fetches one image at a time, and holds one image in memory to serve to other nodes. Invariant: an
 //! image is stored only if it matches its digest.
 
+use super::Lookup;
 use super::logs::ServiceLogs;
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;

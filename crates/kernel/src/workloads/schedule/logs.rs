@@ -2,7 +2,7 @@
 //!
 //! Limits: a node remembers `ENDED_REPLICAS_MAX` replicas until it reboots, and answers with `REPLY_BYTES_MAX`.
 
-use super::Scheduler;
+use super::{Lookup, Scheduler};
 use super::commands::{SERVICE, service};
 use super::subsystem::node;
 use crate::cluster::Cluster;

@@ -1,5 +1,6 @@
 //! Starts, stops and moves this node's virtual machines as the plan says.
 
+use super::Lookup;
 use super::agent::{DRAIN_MAX, crash_status, status_after_failed_start};
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::Guests;

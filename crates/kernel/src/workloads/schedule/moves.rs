@@ -2,7 +2,7 @@
 
 use super::changes::{commit, refreshed_state, store, store_and_report};
 use super::resource::SchedulerResource;
-use super::{Scheduler, subsystem};
+use super::{Lookup, Scheduler, subsystem};
 use crate::cluster::kv::Database;
 use crate::subsystem::*;
 use crate::workloads::containers::command_task;

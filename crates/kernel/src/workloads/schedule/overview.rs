@@ -2,7 +2,7 @@
 //!
 //! Nodes report only their replicas, so what was started by hand on another node is not included.
 
-use super::Scheduler;
+use super::{Lookup, Scheduler};
 use super::commands::{replica_state, service_state, warn};
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;

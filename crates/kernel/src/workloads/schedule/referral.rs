@@ -1,5 +1,6 @@
 //! Says where a workload runs when `containers` or `vm` cannot find it here.
 
+use super::Lookup;
 use super::subsystem::node;
 use crate::subsystem::{CommandRequest, KernelContext};
 use crate::workloads::containers::Containers;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: the desired state depends only on replicated data, so every leader plans the same.
 
-use super::Scheduler;
+use super::{Lookup, Scheduler};
 use crate::subsystem::{Controller, Failure, KernelContext};
 use crate::workloads::containers::ImageResource;
 use crate::workloads::containers::service::{ServiceResource, ServiceSpec, has_exclusive_resource};

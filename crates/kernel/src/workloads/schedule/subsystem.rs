@@ -5,7 +5,7 @@
 use super::agent::{ContainerAgent, ContainerMover, ResourceGauge};
 use super::images::{ImageReplicator, reported_images};
 use super::machines::{MachineAgent, MachineMover};
-use super::referral;
+use super::{Lookup, referral};
 use super::resource::{self, ConfiguredService};
 use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, SystemResult, TableUpdate};
@@ -35,14 +35,6 @@ use rayos_workloads::state::{
 use rayos_workloads::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, planner};
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &[
-        "Storage",
-        "Network",
-        "Cluster",
-        "Containers",
-        "Guests",
-        "Database",
-    ],
     commands: &[
         super::commands::COMMANDS,
         super::logs::COMMANDS,

@@ -2,7 +2,7 @@
 //!
 //! Invariant: one command at a time may claim a VM. Dropping the claim, as on Ctrl-C, resumes the VM.
 
-use super::Guests;
+use super::{Lookup, Guests};
 use super::bios::BiosLoader;
 use super::running::{ClaimMode, RunningVm, VmStatistics};
 use super::settings::VmSettings;

@@ -19,7 +19,7 @@ use super::records::{
 use super::resources::VmConfig;
 use super::settings::VmSettings;
 use super::zones::parse_rules;
-use super::{Guests, scheduled};
+use super::{Lookup, Guests, scheduled};
 use crate::cluster::Cluster;
 use crate::storage::volume_client::{
     self, CHUNK_BLOCKS, SizedVolume, VolumeTransfer, VolumeTransferResult, WRITE,

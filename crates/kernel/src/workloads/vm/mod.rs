@@ -27,9 +27,13 @@ use self::running::RunningVm;
 use self::screen::VmScreen;
 use self::settings::VmSettings;
 use self::zones::Zones;
+use crate::cluster::Cluster;
+use crate::clients::NetClients;
+use crate::net::Network;
+use crate::storage::Storage;
 use crate::security::Security;
 use crate::storage::volume_client::{self, VolumeClient};
-use crate::subsystem::{
+use crate::subsystem::{uses, 
     CommandRequest, ConfigChange, KernelContext, SavedSettings, Subsystem, SubsystemEntry,
 };
 use crate::workloads::name::Name;
@@ -55,6 +59,8 @@ use rayos_platform::memory::sweep::{SweepMode, SweepProgress};
 use rayos_vmm::devices::DISKS;
 use rayos_vmm::{SliceOutcome, VmParts};
 
+uses!(Guests: Security, Storage, Network, NetClients, Cluster);
+
 /// The saved list whose only item holds the names of the machines that start at boot.
 const MACHINES_ON_LIST: &str = "machines on";
 
@@ -64,7 +70,6 @@ limits! {
 }
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    uses: &["Security", "Storage", "Network", "NetClients", "Cluster"],
     commands: &[commands::COMMANDS, zones::COMMANDS],
     limits: &[LIMITS, zones::LIMITS],
     controllers: &[resources::CONTROLLER],

@@ -1,5 +1,6 @@
 //! A running VM: schedules its vCPUs and serves its devices.
 
+use super::Lookup;
 use super::devices::console::GuestConsole;
 use super::devices::disk::{self, GuestDisk};
 use super::devices::gpu_quota::GpuResourceQuota;

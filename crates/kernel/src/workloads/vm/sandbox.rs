@@ -3,7 +3,7 @@
 //! Invariant: dropping a [`Sandbox`] kills its machine and deletes its root disk. Root disks that a power cut has left
 //! are deleted when the next sandbox starts or ends.
 
-use super::Guests;
+use super::{Lookup, Guests};
 use super::guest::{
     COPY_TIMEOUT, Guest, GuestPhase, assemble, change_volumes, next_tick, with_guests,
 };

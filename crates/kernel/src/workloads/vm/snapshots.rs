@@ -1,6 +1,6 @@
 //! `vm clone`, `snapshot` and `restore`: copies of a running machine.
 
-use super::Guests;
+use super::{Lookup, Guests};
 use super::commands::name_argument;
 use super::guest::{
     COPY_TIMEOUT, VmClaim, change_volumes, next_tick, read_chunk, transfer, with_guests,

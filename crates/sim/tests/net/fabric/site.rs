@@ -2,6 +2,7 @@
 
 use rayos_base::time::Duration;
 use rayos_ip::transport::fill_checksum;
+use rayos_kernel::registry::Lookup;
 use rayos_kernel::net::network::Network;
 use rayos_sim::segment::{Segment, SegmentPort};
 use rayos_sim::{DiskSettings, Settings, World};

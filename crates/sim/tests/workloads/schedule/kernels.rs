@@ -1,6 +1,7 @@
 //! Tests an exclusive container whose node is cut off or loses power.
 
 use rayos_base::time::Duration;
+use rayos_kernel::registry::Lookup;
 use rayos_kernel::workloads::containers::Containers;
 use rayos_sim::segment::Segment;
 use rayos_sim::{Settings, World, programs};

@@ -2,6 +2,7 @@
 
 use super::kernels::{containers, empty_cluster};
 use rayos_base::time::Duration;
+use rayos_kernel::registry::Lookup;
 use rayos_kernel::cluster::Cluster;
 use rayos_sim::segment::{Faults, Segment};
 use rayos_sim::{World, programs};

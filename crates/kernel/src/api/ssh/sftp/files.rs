@@ -1,6 +1,7 @@
 //! SFTP access to the files of the exchange partition.
 
 use super::error::SftpError;
+use crate::api::ssh::Lookup;
 use crate::storage::Storage;
 use crate::storage::commands::files::{file_request, is_storage_ready, task_owner};
 use crate::subsystem::TaskContext;

@@ -2,6 +2,7 @@
 
 use super::error::SftpError;
 use super::location::{SftpLocation, directory_entry};
+use crate::api::ssh::Lookup;
 use crate::storage::Storage;
 use crate::storage::commands::files::is_storage_ready;
 use crate::subsystem::TaskContext;

@@ -4,6 +4,7 @@ pub(crate) mod netio;
 pub(crate) mod network;
 mod tables;
 
+use crate::net::Lookup;
 use crate::config::capacity::Capacity;
 use crate::net::netio::Netio;
 use crate::net::netio::cores::ForwardingCore;

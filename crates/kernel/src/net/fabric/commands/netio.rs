@@ -2,6 +2,7 @@
 
 use super::network::ON_OR_OFF;
 use super::{NO_MEMORY, check_memory, fabric, required_arguments};
+use crate::net::Lookup;
 use crate::net::fabric::bench;
 use crate::net::fabric::shaping::{NetioResource, SHAPE_OPTIONS, SHARE_OPTIONS};
 use crate::net::netio::{Netio, PathCounters};

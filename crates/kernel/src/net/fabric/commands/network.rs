@@ -1,6 +1,7 @@
 //! `network`: creates virtual networks and changes them.
 
 use super::{check_memory, fabric, required_arguments, tables};
+use crate::net::Lookup;
 use crate::net::fabric::resources::*;
 use crate::net::fabric::shaping::NetioResource;
 use crate::net::network::Network;

@@ -1,6 +1,7 @@
 //! The read-only actions of the `network` command.
 
 use super::fabric;
+use crate::net::Lookup;
 use crate::net::network::Network;
 use crate::subsystem::{Call, KernelContext};
 use alloc::format;

@@ -2,6 +2,7 @@
 
 mod filter;
 
+use crate::observe::Lookup;
 use crate::observe::exporter::Exporter;
 use crate::subsystem::*;
 use alloc::format;

@@ -5,7 +5,7 @@ use crate::cluster::notary::Notary;
 use crate::config::ShellMode;
 use crate::config::VERSION;
 use crate::net::network::Network;
-use crate::observe::Observer;
+use crate::observe::{Lookup, Observer};
 use crate::observe::monitor::add_firing_alerts;
 use crate::observe::rejections::LimitName;
 use crate::security::Security;

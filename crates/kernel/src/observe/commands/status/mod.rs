@@ -5,6 +5,7 @@
 mod all;
 mod problems;
 
+use crate::observe::Lookup;
 use crate::cluster::kv::Database;
 use crate::observe::monitor::firing_alerts;
 use crate::storage::Storage;

@@ -4,7 +4,7 @@ use super::all::{visit_device_faults, visit_storage_faults, visit_store_faults, 
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::cluster::objects::ObjectStore;
-use crate::observe::Observer;
+use crate::observe::{Lookup, Observer};
 use crate::observe::monitor::firing_alerts;
 use crate::observe::rejections::LimitName;
 use crate::storage::Storage;

@@ -5,6 +5,7 @@
 
 mod line;
 
+use super::Lookup;
 use crate::clients::NetClients;
 use crate::clients::report::UnresolvedHost;
 use crate::net::network::Network;

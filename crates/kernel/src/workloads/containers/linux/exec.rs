@@ -4,7 +4,7 @@ use super::next_event;
 use crate::subsystem::{
     CommandOutcome, CommandResult, Failure, KernelContext, TaskContext, Terminal, TerminalOutput,
 };
-use crate::workloads::containers::{Containers, command_task};
+use crate::workloads::containers::{Lookup, Containers, command_task};
 use crate::workloads::stdout::StdoutBuffer;
 use alloc::boxed::Box;
 use alloc::format;

@@ -8,7 +8,7 @@
 use super::{Init, MEMORY_BYTES_MIN, SandboxLimits};
 use crate::storage::{Storage, volume_client};
 use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
-use crate::workloads::containers::images;
+use crate::workloads::containers::{Lookup, images};
 use crate::workloads::containers::program::{
     EngineInstance, EngineModule, ProgramError, SliceOutcome,
 };

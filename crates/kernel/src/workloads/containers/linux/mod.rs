@@ -10,7 +10,7 @@ use self::image::LinuxImage;
 use self::relay::ConnectionRelay;
 use super::container::{Container, InstanceSlot, State};
 use super::program::{Instance, ProgramError};
-use super::{ContainerSettings, ContainerTable, LOAD_TIMEOUT, volumes};
+use super::{Lookup, ContainerSettings, ContainerTable, LOAD_TIMEOUT, volumes};
 use crate::storage::Storage;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::vm::Guests;

@@ -16,7 +16,7 @@ pub mod saved;
 pub mod wire;
 
 use self::wire::{MigrationMessage, MigrationStream};
-use super::ContainerTable;
+use super::{Lookup, ContainerTable};
 use super::container::{Container, InstanceSlot};
 use super::probe::Probes;
 use super::program::ProgramError;

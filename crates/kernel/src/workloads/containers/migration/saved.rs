@@ -1,6 +1,7 @@
 //! Serialisable state of a stopped container, except its memory.
 
 use super::wire::{STATE_COPIES, encode};
+use crate::workloads::containers::Lookup;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::container::{Container, InstanceSlot};

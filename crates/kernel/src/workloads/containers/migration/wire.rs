@@ -1,5 +1,6 @@
 //! The migration protocol between two nodes.
 
+use crate::workloads::containers::Lookup;
 use crate::cluster::Cluster;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::program::ProgramError;

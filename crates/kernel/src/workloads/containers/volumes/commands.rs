@@ -4,7 +4,7 @@ use super::copy::TreeAccess;
 use super::mount::{LINUX_PREFIX, PREFIX, TIMEOUT, VolumeLocation};
 use crate::storage::Storage;
 use crate::subsystem::*;
-use crate::workloads::containers::Containers;
+use crate::workloads::containers::{Lookup, Containers};
 use crate::workloads::containers::service::all_services;
 use crate::workloads::name;
 use alloc::format;

@@ -3,6 +3,7 @@
 //! Programs may change the volume meanwhile, so every step resolves its path again.
 
 use super::{OpenVolume, SharedVolume};
+use crate::workloads::containers::Lookup;
 use crate::storage::Storage;
 use crate::storage::commands::files::{access_file, stream_chunks, task_owner, write_chunks};
 use crate::subsystem::{Failure, TaskContext};

@@ -9,6 +9,7 @@ pub(super) mod commands;
 mod copy;
 mod mount;
 
+use super::Lookup;
 use super::container::{Container, InstanceSlot, State};
 use crate::storage::Storage;
 use crate::storage::volume_client::{

@@ -8,7 +8,7 @@ use crate::storage::volume_client::{self, SizedVolume, VolumeTransfer};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::resource::ContainerResource;
 use crate::workloads::containers::service::service_key;
-use crate::workloads::containers::{ContainerSettings, Containers};
+use crate::workloads::containers::{Lookup, ContainerSettings, Containers};
 use alloc::format;
 use alloc::string::String;
 use rayos_base::job::JobOptions;

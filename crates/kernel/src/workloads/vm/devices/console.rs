@@ -1,6 +1,7 @@
 //! One terminal for the serial line and virtio console (virtio 1.2, 5.3).
 
 use super::VmAccount;
+use crate::workloads::vm::Lookup;
 use crate::handlers::Operation;
 use crate::security::Security;
 use crate::subsystem::KernelContext;

@@ -4,6 +4,7 @@
 //! so a later flush covers it.
 
 use super::{AdmittedOperation, VmAccount, VmDenial};
+use crate::workloads::vm::Lookup;
 use crate::handlers::Operation;
 use crate::handlers::limits::BLOCK_TENANT_REQUESTS_MAX;
 use crate::storage::Storage;

@@ -1,6 +1,7 @@
 //! Connects a guest's network card to a port or a virtual network.
 
 use super::{VmAccount, VmDenial};
+use crate::workloads::vm::Lookup;
 use crate::handlers::Operation;
 use rayos_ip::frame_port::remote_port;
 use crate::net::network::Network;

@@ -12,7 +12,7 @@ use crate::storage::volume_client::{
     self, CHUNK_BLOCKS, CHUNK_BYTES, SizedVolume, VolumeTransfer, VolumeTransferResult, WRITE,
 };
 use crate::subsystem::{Call, CommandOutcome, CommandResult, Failure, KernelContext, TaskContext};
-use crate::workloads::vm::Guests;
+use crate::workloads::vm::{Lookup, Guests};
 use crate::workloads::vm::guest::{
     COPY_TIMEOUT, next_tick, read_chunk, submit_transfer, transfer, with_guests,
 };

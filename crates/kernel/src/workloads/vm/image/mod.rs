@@ -5,7 +5,7 @@ mod rollback;
 
 use self::import::{ChunkCursor, DiskImageSource, StagedImage};
 use self::rollback::ImportRollback;
-use super::Guests;
+use super::{Lookup, Guests};
 use super::commands::{add_machine, launch, new_settings};
 use super::guest::{COPY_TIMEOUT, assemble, poll_guests};
 use super::settings::{VmSettings, size_or_mib};

@@ -3,6 +3,7 @@
 //! Ctrl-C drops the command's task, so a background task does the removal. After a power cut the pool does it:
 //! the volumes belong to `VolumeOwner::Import` until they are complete.
 
+use crate::workloads::vm::Lookup;
 use crate::storage::Storage;
 use crate::storage::volume_client::{self, SizedVolume};
 use crate::subsystem::{ConfigChange, Failure, TaskContext};

@@ -4,6 +4,7 @@ use super::super::Guests;
 use super::super::commands::name_argument;
 use super::super::resources::{ZoneConfig, edit_rules};
 use super::{NAME_TAKEN, Zone, ZoneRule, parse_rules};
+use crate::workloads::vm::Lookup;
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
