@@ -14,7 +14,8 @@ const STORE: [u8; 4] = [127, 0, 0, 2];
 fn main() -> Result<(), Box<dyn Error>> {
     let motto = fs::read_to_string("/run/secrets/motto")
         .map_err(|error| format!("cannot read the secret motto: {error}"))?;
-    let (user, password) = (env::var("REDIS_USERNAME")?, env::var("REDIS_PASSWORD")?);
+    let user = env::var("REDIS_USERNAME")?;
+    let password = env::var("REDIS_PASSWORD")?;
     let store = connect(STORE, 6379)?;
     request(&store, &format!("AUTH {user} {password}"))?;
     let visits = request(&store, "INCR guestbook:visits")?;

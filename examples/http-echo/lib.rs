@@ -18,7 +18,8 @@ impl Guest for Echo {
 
 fn echo(request: IncomingRequest, out: ResponseOutparam) -> Result<(), ()> {
     let response = OutgoingResponse::new(Fields::new());
-    let (incoming, outgoing) = (request.consume()?, response.body()?);
+    let incoming = request.consume()?;
+    let outgoing = response.body()?;
     ResponseOutparam::set(out, Ok(response));
     std::io::copy(&mut incoming.stream()?, &mut outgoing.write()?).map_err(drop)?;
     OutgoingBody::finish(outgoing, None).map_err(drop)

@@ -110,9 +110,10 @@ impl Bochs {
         let panic = lines.iter().position(|line| line.contains(">>PANIC<<"));
         let end = panic.map_or(lines.len(), |index| index + 1);
         let tail = lines[end.saturating_sub(30)..end].join("\n");
-        match tail.contains("exception with no resolution") {
-            true => format!("triple fault; Bochs's log ends with\n{tail}"),
-            false => format!("Bochs's log ends with\n{tail}"),
+        if tail.contains("exception with no resolution") {
+            format!("triple fault; Bochs's log ends with\n{tail}")
+        } else {
+            format!("Bochs's log ends with\n{tail}")
         }
     }
 }

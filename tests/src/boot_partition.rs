@@ -26,7 +26,8 @@ pub fn delete_config(image: &Path, firmware: Firmware) -> anyhow::Result<()> {
 }
 
 pub fn fsck(image: &Path, firmware: Firmware) -> anyhow::Result<()> {
-    let (bytes, volume) = (fs::read(image)?, image.with_extension("fat"));
+    let bytes = fs::read(image)?;
+    let volume = image.with_extension("fat");
     fs::write(
         &volume,
         &bytes[partition_start(&bytes, firmware)? as usize..],

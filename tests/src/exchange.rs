@@ -50,10 +50,12 @@ impl ExchangePartition {
 
     /// Creates a new file system with the host's `mkfs.fat`.
     pub fn format(&self, bits: u32, sectors_per_cluster: u32) -> anyhow::Result<()> {
-        let (size, first) = (self.sector_bytes, FIRST_BYTE / self.sector_bytes);
+        let size = self.sector_bytes;
+        let first = FIRST_BYTE / self.sector_bytes;
         let options =
             format!("-F {bits} -S {size} -s {sectors_per_cluster} -n HOST --offset {first}");
-        let (image, blocks) = (self.image.to_string_lossy(), self.bytes / 1024);
+        let image = self.image.to_string_lossy();
+        let blocks = self.bytes / 1024;
         run(
             "mkfs.fat",
             options.split(' ').chain([&*image, &blocks.to_string()]),
@@ -63,14 +65,16 @@ impl ExchangePartition {
 
     /// Copies a host file into the partition.
     pub fn copy_in(&self, file: &Path, path: &str) -> anyhow::Result<()> {
-        let (file, path) = (file.display().to_string(), format!("::{path}"));
+        let file = file.display().to_string();
+        let path = format!("::{path}");
         self.mtools("mcopy", &[&file, &path]).map(|_| ())
     }
 
     /// Returns the contents of a file.
     pub fn copy_out(&self, path: &str) -> anyhow::Result<Vec<u8>> {
         let copy = self.image.with_extension("copied");
-        let (file, path) = (copy.display().to_string(), format!("::{path}"));
+        let file = copy.display().to_string();
+        let path = format!("::{path}");
         self.mtools("mcopy", &["-n", &path, &file])?;
         let bytes = fs::read(&copy)?;
         fs::remove_file(&copy)?;
@@ -89,10 +93,12 @@ impl ExchangePartition {
     /// Runs a read-only `fsck.fat`, which must find no errors, and sectors as large as the disk's.
     pub fn fsck(&self) -> anyhow::Result<()> {
         let part = self.image.with_extension("part");
-        let (image, copy) = (File::open(&self.image)?, File::create(&part)?);
+        let image = File::open(&self.image)?;
+        let copy = File::create(&part)?;
         copy.set_len(self.bytes)?;
         // The copy is as sparse as the image, which may have gigabytes.
-        let (mut buffer, zeros) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
+        let mut buffer = vec![0; CHUNK_BYTES];
+        let zeros = vec![0; CHUNK_BYTES];
         for at in (0..self.bytes).step_by(CHUNK_BYTES) {
             let length = CHUNK_BYTES.min(usize::try_from(self.bytes - at)?);
             image.read_exact_at(&mut buffer[..length], FIRST_BYTE + at)?;
@@ -102,7 +108,8 @@ impl ExchangePartition {
         }
         let output = run("fsck.fat", ["-n", "-v", &part.to_string_lossy()]);
         fs::remove_file(&part)?;
-        let (output, size) = (output?, self.sector_bytes);
+        let output = output?;
+        let size = self.sector_bytes;
         ensure!(
             output.contains(&format!(" {size} bytes per logical sector")),
             "{output}"

@@ -32,7 +32,8 @@ impl Screenshot {
             word
         };
         let header = [word(), word(), word(), word()].map(Option::unwrap_or_default);
-        let (width, height): (usize, usize) = (header[1].parse()?, header[2].parse()?);
+        let width: usize = header[1].parse()?;
+        let height: usize = header[2].parse()?;
         if header[0] != "P6" || header[3] != "255" || rest.len() < width * height * 3 {
             bail!("the screendump is no PPM picture of {width}x{height}");
         }
@@ -133,10 +134,8 @@ pub fn wait_for_text(
 ) -> anyhow::Result<String> {
     let directory = workspace::cache_root().join("screens");
     std::fs::create_dir_all(&directory)?;
-    let (dump, screenshot) = (
-        directory.join(format!("{name}.ppm")),
-        directory.join(format!("{name}.png")),
-    );
+    let dump = directory.join(format!("{name}.ppm"));
+    let screenshot = directory.join(format!("{name}.png"));
     let mut seen = String::new();
     let found = poll::until(&format!("{wanted:?} on the screen"), within, || {
         let answer = machine.qmp().screendump(&dump);

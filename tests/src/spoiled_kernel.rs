@@ -35,7 +35,8 @@ pub fn write(kernel: &Path, section: KernelSection, directory: &Path) -> anyhow:
 fn find(bytes: &[u8], section: KernelSection) -> anyhow::Result<usize> {
     let mut segments = program_headers(bytes).filter(|it| it.kind == PT_LOAD);
     let found = segments.find_map(|segment| {
-        let (is_executable, is_writable) = (segment.flags & 1 != 0, segment.flags & 2 != 0);
+        let is_executable = segment.flags & 1 != 0;
+        let is_writable = segment.flags & 2 != 0;
         let inside = &bytes[segment.file.clone()];
         let at = match (section, is_executable, is_writable) {
             (KernelSection::Text, true, _) => {

@@ -25,7 +25,8 @@ pub fn build() -> Result<PathBuf> {
     let (kernel, version) = linux::kernel_path()
         .zip(linux::kernel_version())
         .context("the Linux kernel is missing")?;
-    let (init, order) = (build_init()?, linux::CONTAINER_MODULES.join("\n"));
+    let init = build_init()?;
+    let order = linux::CONTAINER_MODULES.join("\n");
     let inputs = [fs::read(&init)?, fs::read(MKE2FS)?, order.clone().into()].concat();
     let name = format!("{FILE}-{version}-{}", hex(&sha256(&inputs)[..8]));
     let directory = workspace::cached_dir(&name, |directory| {

@@ -88,9 +88,10 @@ pub fn build(source: &str, directory: &Path) -> anyhow::Result<PathBuf> {
         ),
         _ => bail!("no compiler is known for {source}"),
     };
-    match source.ends_with(".zig") {
-        true => command.arg(format!("-femit-bin={output}")),
-        false => command.args(["-o", &output]),
+    if source.ends_with(".zig") {
+        command.arg(format!("-femit-bin={output}"));
+    } else {
+        command.args(["-o", &output]);
     };
     run_checked(command.arg(source).current_dir(workspace::root()))?;
     Ok(module)
@@ -128,9 +129,10 @@ fn build_crate(directory: &Path, output: &Path) -> anyhow::Result<()> {
 
 fn build_python(source: &Path, output: &Path) -> anyhow::Result<()> {
     // componentize-py looks for a class that is named after the world's export.
-    let world = match fs::read_to_string(source)?.contains("IncomingHandler") {
-        true => "wasi:http/proxy",
-        false => "wasi:cli/command",
+    let world = if fs::read_to_string(source)?.contains("IncomingHandler") {
+        "wasi:http/proxy"
+    } else {
+        "wasi:cli/command"
     };
     let package = install_python_package(COMPONENTIZE_PY)?;
     let mut command = Command::new(package.join("bin/componentize-py"));

@@ -29,7 +29,8 @@ const SOURCES: &[&str] = &["Cargo.toml", "Cargo.lock", ".cargo", "rust-toolchain
 
 /// The folders below `crates` that are compiled into the kernel.
 pub fn crates() -> BTreeSet<String> {
-    let (mut found, mut pending) = (BTreeSet::new(), vec!["kernel".to_string()]);
+    let mut found = BTreeSet::new();
+    let mut pending = vec!["kernel".to_string()];
     while let Some(name) = pending.pop() {
         let path = workspace::root().join(format!("crates/{name}/Cargo.toml"));
         if found.insert(name) {

@@ -166,9 +166,10 @@ impl Guest {
         make: impl FnOnce(&str) -> anyhow::Result<PathBuf>,
     ) -> anyhow::Result<Guest> {
         let missing = "the Linux guest is missing; `cargo xtask doctor --install` fetches it";
-        let (kernel, version) = match has_hardware() {
-            true => generic_kernel()?,
-            false => kernel_path().zip(kernel_version()).context(missing)?,
+        let (kernel, version) = if has_hardware() {
+            generic_kernel()?
+        } else {
+            kernel_path().zip(kernel_version()).context(missing)?
         };
         Ok(Guest {
             initramfs: make(&version)?,

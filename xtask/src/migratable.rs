@@ -74,7 +74,8 @@ pub fn prepare(module: &Path, output: &Path) -> anyhow::Result<()> {
 
 /// Exports the mutable globals. Relies on Binaryen starting a new line for each global and instruction.
 fn export_globals(text: &str) -> anyhow::Result<String> {
-    let (mut result, mut numbers) = (String::new(), (0..).map(|it| format!("global.{it}")));
+    let mut result = String::new();
+    let mut numbers = (0..).map(|it| format!("global.{it}"));
     for line in text.lines() {
         result.extend([line, "\n"]);
         let words: Vec<_> = line

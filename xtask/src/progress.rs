@@ -128,7 +128,8 @@ pub fn run_with_output(
         .env("CARGO_TERM_COLOR", "never");
     let (mut child, lines) = spawn(command)?;
     let mut task = Task::start(label);
-    let (mut output, mut detail) = (String::new(), String::new());
+    let mut output = String::new();
+    let mut detail = String::new();
     while !deadline.is_expired() {
         match lines.recv_timeout(REFRESH_INTERVAL) {
             Ok(line) => {

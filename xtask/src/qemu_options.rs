@@ -120,9 +120,10 @@ impl MachineOptions {
             .memory_mib(self.mem.unwrap_or(256))
             .platform(self.machine);
         config.initrd = self.initrd.clone();
-        config.build = match self.release {
-            true => BuildProfile::Release,
-            false => BuildProfile::Quick,
+        config.build = if self.release {
+            BuildProfile::Release
+        } else {
+            BuildProfile::Quick
         };
         if self.count_instructions {
             config = config.qemu_args(&ICOUNT_ARGS);

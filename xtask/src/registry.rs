@@ -27,10 +27,8 @@ impl StockRegistry {
             TIMEOUT,
         )?;
         let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-        let (config, root) = (
-            storage.path().join("registry.yml"),
-            storage.path().display(),
-        );
+        let config = storage.path().join("registry.yml");
+        let root = storage.path().display();
         let text = format!(
             "version: 0.1\nstorage: {{filesystem: {{rootdirectory: '{root}'}}}}\nhttp: {{addr: '{address}'}}\n"
         );

@@ -30,7 +30,8 @@ pub fn serve_once_at(address: Ipv4Addr, bytes: Vec<u8>) -> anyhow::Result<(u16, 
 
 /// Reads an HTTP message whose body is delimited by `Content-Length`, and returns its head and body.
 pub fn read_message(mut reader: impl BufRead) -> anyhow::Result<(String, Vec<u8>)> {
-    let (mut head, mut length) = (String::new(), 0);
+    let mut head = String::new();
+    let mut length = 0;
     while reader.read_line(&mut head)? > 2 {
         let line = head.lines().last().unwrap_or_default().to_lowercase();
         if let Some(value) = line.strip_prefix("content-length:") {

@@ -86,10 +86,8 @@ pub fn cached_dir(
     make: impl FnOnce(&Path) -> anyhow::Result<()>,
 ) -> anyhow::Result<PathBuf> {
     let _lock = lock(name)?;
-    let (whole, part) = (
-        cache_root().join(name),
-        cache_root().join(format!("{name}.part")),
-    );
+    let whole = cache_root().join(name);
+    let part = cache_root().join(format!("{name}.part"));
     if !whole.exists() {
         if part.exists() {
             fs::remove_dir_all(&part)?;
@@ -198,7 +196,8 @@ mod tests {
 
     #[test]
     fn of_several_threads_one_fills_a_cached_directory_and_a_failure_leaves_nothing() {
-        let (name, made) = (unique_name(), AtomicU32::new(0));
+        let name = unique_name();
+        let made = AtomicU32::new(0);
         let failed = cached_dir(&name, |part| {
             fs::write(part.join("half"), "")?;
             anyhow::bail!("interrupted")

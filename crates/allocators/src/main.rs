@@ -98,7 +98,8 @@ impl Region for InFrames<FrameAllocator> {
 }
 
 fn main() -> std::io::Result<()> {
-    let (mut memory, begun) = (vec![1; REGION_BYTES / 8], Instant::now());
+    let mut memory = vec![1; REGION_BYTES / 8];
+    let begun = Instant::now();
     for file in std::env::args().skip(1) {
         let bytes = std::fs::read(&file)?;
         let trace =
@@ -117,10 +118,8 @@ fn main() -> std::io::Result<()> {
             else {
                 return println!("{name:24} the trace does not fit");
             };
-            let (median, waste) = (
-                cost.median_ps as f64 / 1000.0,
-                (cost.touched_bytes - trace.peak_bytes) >> 10,
-            );
+            let median = cost.median_ps as f64 / 1000.0;
+            let waste = (cost.touched_bytes - trace.peak_bytes) >> 10;
             println!("{name:24}{median:10.1}{:10}{waste:10}", cost.worst_ns);
         };
         for strategy in STRATEGIES {
@@ -142,7 +141,8 @@ fn main() -> std::io::Result<()> {
         }
         show("mimalloc", &mut mimalloc::MiMalloc);
         let mut tables = [0; BuddyAllocator::words_for(FRAMES.end)];
-        let (mut ours, mut peer) = (BuddyAllocator::new(&mut tables), FrameAllocator::new());
+        let mut ours = BuddyAllocator::new(&mut tables);
+        let mut peer = FrameAllocator::new();
         ours.mark(FRAMES, true);
         peer.insert(FRAMES);
         show("buddy, in frames", &mut InFrames(ours));

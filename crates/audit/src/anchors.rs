@@ -108,9 +108,10 @@ impl Anchors {
             return Some(Instant::ZERO);
         }
         let is_many = self.entries_unanchored(head) >= ANCHOR_ENTRIES;
-        let at = match is_many {
-            true => Instant::ZERO,
-            false => self.anchored_at() + ANCHOR_PERIOD,
+        let at = if is_many {
+            Instant::ZERO
+        } else {
+            self.anchored_at() + ANCHOR_PERIOD
         };
         Some(at.max(self.retry_at))
     }
@@ -151,9 +152,10 @@ impl Anchors {
         self.next += 1;
         let was_failing = core::mem::replace(&mut self.is_failing, result.is_err());
         // Consecutive failures share one record, so that they do not evict successful anchors.
-        match was_failing && self.is_failing {
-            true => self.records.replace_newest(record),
-            false => self.records.push(record),
+        if was_failing && self.is_failing {
+            self.records.replace_newest(record);
+        } else {
+            self.records.push(record);
         }
         if result.is_ok() {
             self.newest = Some(record);

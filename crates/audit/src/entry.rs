@@ -202,12 +202,13 @@ pub struct ShortText<const N: usize> {
 impl<const N: usize> ShortText<N> {
     pub fn new(text: &str) -> Self {
         const { assert!(N < 256 && N > ELLIPSIS.len()) };
-        let (prefix, mark) = match text.len() <= N {
-            true => (text, ""),
-            false => (
+        let (prefix, mark) = if text.len() <= N {
+            (text, "")
+        } else {
+            (
                 &text[..text.floor_char_boundary(N - ELLIPSIS.len())],
                 ELLIPSIS,
-            ),
+            )
         };
         let length = prefix.len() + mark.len();
         let mut bytes = [0; N];
@@ -357,9 +358,10 @@ impl TrailEvent {
     /// Creates the event for a change of the TPM's state.
     pub fn tpm_state(state: &str, is_healthy: bool, why: fmt::Arguments<'_>) -> Self {
         let event = Self::new(Kind::Security, Verb::Tpm, state).with_text(why);
-        match is_healthy {
-            true => event.with_level(Level::Notice),
-            false => event.with_level(Level::Error).with_outcome(Outcome::Failed),
+        if is_healthy {
+            event.with_level(Level::Notice)
+        } else {
+            event.with_level(Level::Error).with_outcome(Outcome::Failed)
         }
     }
 
@@ -418,7 +420,8 @@ impl TrailEvent {
 
     /// Redacts everything that looks like a secret.
     pub(super) fn without_secrets(self) -> Self {
-        let (object, text) = (self.object.as_str(), self.text.as_str());
+        let object = self.object.as_str();
+        let text = self.text.as_str();
         if !contains_secret(object) && !contains_secret(text) {
             return self;
         }

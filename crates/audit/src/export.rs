@@ -104,16 +104,21 @@ impl fmt::Display for LinkJson<'_> {
 impl fmt::Display for EntryLine<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let entry = &self.sealed.entry;
-        let (number, at, times) = (entry.number, entry.at.as_nanos(), entry.times);
+        let number = entry.number;
+        let at = entry.at.as_nanos();
+        let times = entry.times;
         write!(f, "{{\"number\":{number},\"at_ns\":{at},\"times\":{times}")?;
-        let (level, kind) = (entry.level.name(), entry.kind.name());
+        let level = entry.level.name();
+        let kind = entry.kind.name();
         write!(f, ",\"level\":\"{level}\",\"kind\":\"{kind}\"")?;
-        let (subject, verb) = (entry.subject, entry.verb.name());
+        let subject = entry.subject;
+        let verb = entry.verb.name();
         write!(f, ",\"subject\":\"{subject}\",\"verb\":\"{verb}\"")?;
         write!(f, ",\"object\":{}", Quoted(entry.object.as_str()))?;
         write!(f, ",\"outcome\":\"{}\"", entry.outcome.name())?;
         write!(f, ",\"text\":{}", Quoted(entry.text.as_str()))?;
-        let (previous, hash) = (Hex(self.previous), Hex(&self.sealed.hash));
+        let previous = Hex(self.previous);
+        let hash = Hex(&self.sealed.hash);
         write!(f, ",\"prev\":\"{previous}\",\"hash\":\"{hash}\"}}")
     }
 }

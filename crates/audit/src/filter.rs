@@ -70,7 +70,8 @@ impl AuditFilter {
 
 /// Whether `text` contains `wanted`, ignoring ASCII case.
 fn contains(text: &str, wanted: &str) -> bool {
-    let (text, wanted) = (text.as_bytes(), wanted.as_bytes());
+    let text = text.as_bytes();
+    let wanted = wanted.as_bytes();
     let mut windows = text.windows(wanted.len().max(1));
     wanted.is_empty() || windows.any(|window| window.eq_ignore_ascii_case(wanted))
 }

@@ -265,9 +265,10 @@ impl AuditChain {
 
     /// Appends an entry; returns the evicted entry, if any.
     pub fn push(&mut self, entry: AuditEntry) -> Option<AuditEntry> {
-        let evicted = match self.entries.len() == self.capacity {
-            true => self.entries.pop_front(),
-            false => None,
+        let evicted = if self.entries.len() == self.capacity {
+            self.entries.pop_front()
+        } else {
+            None
         };
         if let Some(evicted) = &evicted {
             self.base = ChainLink::after(&evicted.entry, evicted.hash);

@@ -85,9 +85,10 @@ pub enum ChainFinding {
 }
 
 fn fmt_missing(first: &u64, last: &u64, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    match first == last {
-        true => write!(f, "entry {first} is missing"),
-        false => write!(f, "entries {first} to {last} are missing"),
+    if first == last {
+        write!(f, "entry {first} is missing")
+    } else {
+        write!(f, "entries {first} to {last} are missing")
     }
 }
 
@@ -124,7 +125,10 @@ impl ChainCheck {
     fn on_evicted(&mut self, base: ChainLink) {
         match self.index {
             // The next entry itself was evicted: continue at the new first entry.
-            0 => (self.at, self.after) = (base, None),
+            0 => {
+                self.at = base;
+                self.after = None;
+            }
             _ => self.index -= 1,
         }
     }
@@ -151,12 +155,13 @@ impl ChainCheck {
         if self.at == *head {
             return Ok(());
         }
-        match self.at.hash != head.hash && entries < head.entries {
-            true => Err(ChainFinding::Missing {
+        if self.at.hash != head.hash && entries < head.entries {
+            Err(ChainFinding::Missing {
                 first: entries,
                 last: head.entries - 1,
-            }),
-            false => Err(ChainFinding::Head { entries }),
+            })
+        } else {
+            Err(ChainFinding::Head { entries })
         }
     }
 
@@ -203,7 +208,8 @@ impl ChainCheck {
 
     /// Diagnoses an entry with an unexpected number.
     fn out_of_order(&self, linked: &LinkedEntry<'_>, source: &dyn ChainSource) -> ChainFinding {
-        let (expected, number) = (self.at.entries, linked.entry.number);
+        let expected = self.at.entries;
+        let number = linked.entry.number;
         let is_later = |wanted: u64| {
             let mut later = (self.index + 1..).map_while(|index| source.number(index));
             later.any(|number| number == wanted)
@@ -214,12 +220,13 @@ impl ChainCheck {
         }
         if is_later(expected) {
             let is_in_range = (expected..source.head().entries).contains(&number);
-            return match is_in_range && !is_later(number) {
-                true => ChainFinding::Reordered {
+            return if is_in_range && !is_later(number) {
+                ChainFinding::Reordered {
                     number,
                     instead_of: expected,
-                },
-                false => self.inserted(linked),
+                }
+            } else {
+                self.inserted(linked)
             };
         }
         // The expected number does not occur: either this entry was renumbered, or the expected
@@ -429,7 +436,8 @@ impl AuditTrail {
         run.slices += 1;
         for _ in 0..SLICE_ENTRIES {
             if let Some(result) = run.check.step(&self.chain) {
-                let (checked, slices) = (run.check.checked, run.slices);
+                let checked = run.check.checked;
+                let slices = run.slices;
                 let result = result.and_then(|()| self.check_anchors(checked));
                 self.on_verified(now, slices, result);
                 return;
@@ -439,7 +447,8 @@ impl AuditTrail {
 
     /// Compares the chain with the anchors, after its hashes have been verified.
     fn check_anchors(&self, checked: u64) -> Result<IntactChain, ChainFinding> {
-        let (mut anchors, mut anchors_evicted) = (0, 0);
+        let mut anchors = 0;
+        let mut anchors_evicted = 0;
         for record in self
             .anchors
             .records()

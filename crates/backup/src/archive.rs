@@ -105,7 +105,8 @@ pub struct ArchiveWriter<'a, B> {
 impl<'a, B: Backend> ArchiveWriter<'a, B> {
     /// Starts a backup in a locked repository.
     pub async fn new(repository: &'a mut Repository<B>, node: u8) -> Result<Self> {
-        let (key, unix_secs) = (repository.key, repository.backend.unix_secs());
+        let key = repository.key;
+        let unix_secs = repository.backend.unix_secs();
         let gear = move || Vec::from_iter((0..=255).map(|it| key.hash("gear", &[it]) as u64));
         Ok(Self {
             manifest: Manifest {
@@ -134,7 +135,8 @@ impl<'a, B: Backend> ArchiveWriter<'a, B> {
         }
         self.chunk.extend((2 * bytes.len() as u32).to_le_bytes());
         self.chunk.extend(bytes);
-        (self.data_frame, self.next_block) = (None, None);
+        self.data_frame = None;
+        self.next_block = None;
         Ok(())
     }
 
@@ -186,7 +188,8 @@ impl<'a, B: Backend> ArchiveWriter<'a, B> {
             self.end_index().await?;
         }
         let chunk = take(&mut self.chunk);
-        (self.data_frame, self.hash) = (None, 0);
+        self.data_frame = None;
+        self.hash = 0;
         self.manifest.size_bytes += chunk.len() as u64;
         self.store(chunk).await.map(|id| self.index.push(id))
     }
@@ -199,13 +202,15 @@ impl<'a, B: Backend> ArchiveWriter<'a, B> {
     }
 
     async fn store(&mut self, chunk: Vec<u8>) -> Result<ChunkId> {
-        let (key, repository) = (self.repository.key, &mut *self.repository);
+        let key = self.repository.key;
+        let repository = &mut *self.repository;
         let hash = move || (key.hash("chunk", &chunk), chunk);
         let (id, chunk) = repository.backend.compute(hash).await?;
         repository.refresh_lock().await?;
-        let is_stored = match self.stored.len() >= CHUNK_IDS_MAX && self.stored.last() < Some(&id) {
-            true => repository.chunks(id - 1, 1).await?.contains(&id),
-            false => self.stored.contains(&id),
+        let is_stored = if self.stored.len() >= CHUNK_IDS_MAX && self.stored.last() < Some(&id) {
+            repository.chunks(id - 1, 1).await?.contains(&id)
+        } else {
+            self.stored.contains(&id)
         };
         if !is_stored {
             self.manifest.added_bytes += repository.write(&chunk_name(id), chunk).await?;
@@ -267,7 +272,8 @@ impl<'a, B: Backend> ArchiveReader<'a, B> {
                 self.offset += HEADER_BYTES + length - self.data_bytes;
                 self.entry = entry;
             } else if let Some(id) = self.index.pop_front() {
-                (self.chunk, self.offset) = (self.repository.read(&chunk_name(id)).await?, 0);
+                self.chunk = self.repository.read(&chunk_name(id)).await?;
+                self.offset = 0;
             } else if let Some(id) = self.pages.pop_front() {
                 self.index = self.repository.read_value(&chunk_name(id)).await?;
             } else {
@@ -304,7 +310,8 @@ impl<'a, B: Backend> ArchiveReader<'a, B> {
             let Some(ArchiveEntry::Extent(block)) = self.entry else {
                 return Ok(None);
             };
-            (self.entry, self.next_block) = (None, block);
+            self.entry = None;
+            self.next_block = block;
         }
         let first = self.next_block;
         self.next_block = first.saturating_add(EXTENT_BLOCKS as u64);

@@ -21,7 +21,8 @@ async fn run<T: 'static>(
 
 pub async fn save(node: &ObjectNode, archive: &mut ArchiveWriter<'_, impl Backend>) -> Result {
     run(node, async |node| node.catalog.refresh().await).await?;
-    let (map, replicas) = (node.map(), node.map().replicas);
+    let map = node.map();
+    let replicas = node.map().replicas;
     archive
         .add(ArchiveEntry::DistributedStorage { replicas })
         .await?;

@@ -31,7 +31,8 @@ impl KeyFile {
     /// Takes the values of `NAME = VALUE` pairs. Other text is ignored, so that a saved answer is a valid file.
     pub fn merge(&mut self, file: &[u8]) -> Result {
         let text = String::from_utf8_lossy(file);
-        let (mut rest, mut is_found) = (&*text, false);
+        let mut rest = &*text;
+        let mut is_found = false;
         while let Some((before, after)) = rest.split_once('=') {
             rest = after;
             let field = match before.split_whitespace().last() {

@@ -90,7 +90,8 @@ impl<B: Backend> Repository<B> {
     pub(crate) async fn read(&mut self, name: &str) -> Result<Vec<u8>> {
         let file = self.backend.get(name).await?;
         let file = file.ok_or_else(|| format!("{name} is missing"))?;
-        let (key, owned) = (self.key, String::from(name));
+        let key = self.key;
+        let owned = String::from(name);
         let plain = self.backend.compute(move || key.open(&owned, file)).await?;
         Ok(plain.ok_or_else(|| format!("{name} is damaged; delete it and back up again"))?)
     }
@@ -102,7 +103,9 @@ impl<B: Backend> Repository<B> {
 
     /// Writes a file, and returns its size.
     pub(crate) async fn write(&mut self, name: &str, plain: Vec<u8>) -> Result<u64> {
-        let (key, salt, owned) = (self.key, self.backend.random(), String::from(name));
+        let key = self.key;
+        let salt = self.backend.random();
+        let owned = String::from(name);
         let file = self.backend.compute(move || key.seal(&owned, salt, &plain));
         let file = file.await?.ok_or_else(|| format!("{name} is too large"))?;
         let size = file.len() as u64;
@@ -172,7 +175,8 @@ impl<B: Backend> Repository<B> {
     ) -> Result {
         while found.len() < wanted {
             let (mut names, has_more) = self.backend.list(folder, &after).await?;
-            let (before, parse) = (found.len(), |it: &String| u128::from_str_radix(it, radix));
+            let before = found.len();
+            let parse = |it: &String| u128::from_str_radix(it, radix);
             found.extend(names.iter().flat_map(parse));
             match names.pop_last() {
                 _ if !has_more => break,
@@ -191,7 +195,8 @@ impl<B: Backend> Repository<B> {
     ) -> Result<BTreeSet<ChunkId>> {
         let mut ids = BTreeSet::new();
         for digit in after >> 124..16 {
-            let (folder, after) = (format!("data/{digit:x}"), format!("{after:032x}"));
+            let folder = format!("data/{digit:x}");
+            let after = format!("{after:032x}");
             self.list_numbers((&folder, 16), after, wanted, &mut ids)
                 .await?;
         }
@@ -231,14 +236,16 @@ impl<B: Backend> Repository<B> {
     ///
     /// No chunk is removed while a manifest or an index is unreadable.
     pub async fn prune(&mut self, node: u8, keep: usize) -> Result<usize> {
-        let (mut kept, mut own_count) = (Vec::new(), 0_usize);
+        let mut kept = Vec::new();
+        let mut own_count = 0_usize;
         for number in self.backups().await? {
             let is_own = self.manifest(number).await?.node == node;
             own_count += usize::from(is_own);
             self.refresh_lock().await?;
-            match is_own && own_count > keep {
-                true => self.backend.remove(&format!("backups/{number}")).await?,
-                false => kept.push(number),
+            if is_own && own_count > keep {
+                self.backend.remove(&format!("backups/{number}")).await?
+            } else {
+                kept.push(number)
             }
         }
         let mut next = Some(0);

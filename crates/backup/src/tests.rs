@@ -36,7 +36,8 @@ impl Backend for &Memory {
     }
 
     async fn list(&mut self, folder: &str, after: &str) -> Result<(SortedSet<String>, bool)> {
-        let (files, prefix) = (self.files.borrow(), format!("{folder}/"));
+        let files = self.files.borrow();
+        let prefix = format!("{folder}/");
         let mut names = files
             .keys()
             .filter_map(|it| it.strip_prefix(&prefix))
@@ -99,7 +100,8 @@ impl Memory {
 
 #[test]
 fn an_insertion_adds_only_the_chunks_around_it() {
-    let (memory, mut data) = (Memory::default(), noise(1, 100_000));
+    let memory = Memory::default();
+    let mut data = noise(1, 100_000);
     assert!(memory.back_up(1, &data).unwrap().added_bytes > 100_000);
     assert_eq!(memory.back_up(1, &data).unwrap().added_bytes, 0);
     data.insert(5000, 1);
@@ -146,7 +148,8 @@ fn every_changed_truncated_or_swapped_file_is_detected() {
 
 #[test]
 fn an_interruption_at_any_point_damages_nothing_and_its_chunks_are_pruned() {
-    let (start, data) = (Memory::default(), [1, 2].map(|seed| noise(seed, 12_000)));
+    let start = Memory::default();
+    let data = [1, 2].map(|seed| noise(seed, 12_000));
     start.back_up(1, &data[0]).unwrap();
     for changes in 0.. {
         let memory = start.clone();

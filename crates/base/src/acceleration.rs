@@ -116,20 +116,21 @@ fn compare_all(
             measure(now, [&|it| work(&SOFTWARE, it), &|it| work(&offered, it)]);
         Comparison {
             algorithm,
-            outcome: match is_offered {
-                false => Outcome::NotOffered,
-                true if answer != expected => Outcome::Wrong,
-                true if hardware < software => Outcome::Slower,
-                true => Outcome::Used,
+            outcome: if !is_offered {
+                Outcome::NotOffered
+            } else if answer != expected {
+                Outcome::Wrong
+            } else if hardware < software {
+                Outcome::Slower
+            } else {
+                Outcome::Used
             },
             software_bytes_per_s: software,
             hardware_bytes_per_s: hardware.filter(|_| is_offered),
         }
     };
-    let (gcm, aes256) = (
-        Aes128Gcm::new(&[1; 16].into()),
-        Aes256::new(&[2; 32].into()),
-    );
+    let gcm = Aes128Gcm::new(&[1; 16].into());
+    let aes256 = Aes256::new(&[2; 32].into());
     let aes = compare("aes", offered.aes.is_some(), &|with, sample| {
         let (front, back) = sample.split_at_mut(SAMPLE_BYTES / 2 - 16);
         gcm.cipher

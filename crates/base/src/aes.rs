@@ -70,7 +70,8 @@ impl<C: SoftwareAes> Aes<C> {
 fn expand_key(key: &[u8], round_keys: &mut [Block]) {
     let bytes = round_keys.as_flattened_mut();
     bytes[..key.len()].copy_from_slice(key);
-    let (words, key_words) = (bytes.as_chunks_mut().0, key.len() / 4);
+    let words = bytes.as_chunks_mut().0;
+    let key_words = key.len() / 4;
     let mut round_constant = 1;
     for index in key_words..words.len() {
         let mut word = u32::from_le_bytes(words[index - 1]);

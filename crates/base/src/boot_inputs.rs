@@ -41,9 +41,10 @@ impl SizedDigest {
         };
         // A secret never spans whitespace, so the text can be redacted word by word.
         for word in text.split_inclusive(char::is_whitespace) {
-            match word.contains('=') && word.len() <= COMMAND_LINE_MAX {
-                true => add(&token::redacted::<{ 2 * COMMAND_LINE_MAX }>(word)),
-                false => add(word),
+            if word.contains('=') && word.len() <= COMMAND_LINE_MAX {
+                add(&token::redacted::<{ 2 * COMMAND_LINE_MAX }>(word))
+            } else {
+                add(word)
             }
         }
         Self {
@@ -95,7 +96,8 @@ mod tests {
     #[test]
     fn long_settings_are_redacted_too() {
         let line = "token=secret-secret ";
-        let (given, shown) = (line.repeat(5000), "token=(hidden) ".repeat(5000));
+        let given = line.repeat(5000);
+        let shown = "token=(hidden) ".repeat(5000);
         assert_eq!(
             SizedDigest::of_settings(given.as_bytes()),
             SizedDigest::of(shown.as_bytes())

@@ -19,7 +19,8 @@ pub fn measure_rate(
     let mut rate = None;
     for _ in 0..ATTEMPTS_MAX {
         let (first, start) = read_together(&ticks, &timer)?;
-        let (mut end, mut longest_step) = (start, 0);
+        let mut end = start;
+        let mut longest_step = 0;
         let counted = (0..POLLS_MAX).find_map(|_| {
             let (count, now) = read_together(&ticks, &timer)?;
             longest_step = now.wrapping_sub(end).max(longest_step);
@@ -41,7 +42,8 @@ pub fn measure_rate(
 /// longer than the whole measurement, so slow readings are discarded.
 fn read_together(ticks: &impl Fn() -> u64, timer: &impl Fn() -> u64) -> Option<(u64, u64)> {
     let readings = (0..READINGS).map(|_| {
-        let (before, count) = (ticks(), timer());
+        let before = ticks();
+        let count = timer();
         let took = ticks().wrapping_sub(before);
         (took, count, before.wrapping_add(took / 2))
     });
@@ -61,7 +63,8 @@ mod tests {
         // Each reading takes 5 us, so one measurement consists of about 400 readings.
         let pauses = [4_000, MASK + 100, 3 * MASK + 4_000];
         for (paused_at, pause) in (0..500).flat_map(|at| pauses.map(|pause| (at, pause))) {
-            let (readings, micros) = (Cell::new(0), Cell::new(MASK - 1_000));
+            let readings = Cell::new(0);
+            let micros = Cell::new(MASK - 1_000);
             let read = || {
                 let is_paused = readings.replace(readings.get() + 1) == paused_at;
                 micros.set(micros.get() + if is_paused { pause } else { 5 });

@@ -101,9 +101,10 @@ impl<'a> WireReader<'a> {
     /// Reads a Raft term or log index.
     pub fn term_or_index(&mut self) -> Result<u64, DecodeError> {
         let number = self.u64()?;
-        match number < NUMBER_MAX {
-            true => Ok(number),
-            false => Err(DecodeError::Malformed),
+        if number < NUMBER_MAX {
+            Ok(number)
+        } else {
+            Err(DecodeError::Malformed)
         }
     }
 
@@ -126,9 +127,10 @@ impl<'a> WireReader<'a> {
     }
 
     pub fn expect_end(&self) -> Result<(), DecodeError> {
-        match self.is_empty() {
-            true => Ok(()),
-            false => Err(DecodeError::Malformed),
+        if self.is_empty() {
+            Ok(())
+        } else {
+            Err(DecodeError::Malformed)
         }
     }
 }

@@ -80,7 +80,8 @@ mod tests {
 
     #[test]
     fn waits_are_counted_per_call_site() {
-        let (here, there) = (Location::caller(), there());
+        let here = Location::caller();
+        let there = there();
         for (location, millis) in [(here, 1), (there, 5), (here, 2)] {
             record(location, Duration::from_millis(millis));
         }
@@ -89,7 +90,8 @@ mod tests {
                 .find(|site| site.location == Some(location))
                 .unwrap()
         };
-        let (here, there) = (at(here), at(there));
+        let here = at(here);
+        let there = at(there);
         assert_eq!((here.waits, there.waits), (2, 1));
         assert_eq!(here.waited, Duration::from_millis(3));
         assert_eq!(here.longest, Duration::from_millis(2));

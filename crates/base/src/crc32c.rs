@@ -111,7 +111,8 @@ mod tests {
         let mut prng = crate::prng::Prng::new(1);
         let words = [(); 512].map(|()| prng.next_u64().to_le_bytes());
         for count in 0..=words.len() {
-            let (value, words) = (prng.next_u64() as u32, &words[..count]);
+            let value = prng.next_u64() as u32;
+            let words = &words[..count];
             assert_eq!(
                 update_by_folding(value, words),
                 update_by_tables(value, words)

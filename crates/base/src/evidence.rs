@@ -100,13 +100,14 @@ pub struct EvidenceQueue {
 
 impl EvidenceQueue {
     pub fn push(&mut self, at: Instant, suspect: Suspect, action: SuspectAction) {
-        match self.waiting.len() < EVIDENCE_MAX {
-            true => self.waiting.push_back(Evidence {
+        if self.waiting.len() < EVIDENCE_MAX {
+            self.waiting.push_back(Evidence {
                 at,
                 suspect,
                 action,
-            }),
-            false => self.lost += 1,
+            });
+        } else {
+            self.lost += 1;
         }
     }
 

@@ -73,9 +73,10 @@ impl<C: SoftwareAes> AeadInOut for Gcm<C> {
         tag: &Tag<Self>,
     ) -> aead::Result<()> {
         let expected = self.tag(&nonce.0, associated, buffer.get_in());
-        match expected.ct_eq(&u128::from_be_bytes(tag.0)).into() {
-            true => self.apply_keystream(&nonce.0, buffer.into_out_with_copied_in()),
-            false => Err(aead::Error),
+        if expected.ct_eq(&u128::from_be_bytes(tag.0)).into() {
+            self.apply_keystream(&nonce.0, buffer.into_out_with_copied_in())
+        } else {
+            Err(aead::Error)
         }
     }
 }

@@ -106,7 +106,8 @@ const fn upper_bound(index: usize) -> u64 {
     if index < STEPS {
         return index;
     }
-    let (doubling, step) = (index / STEPS, index % STEPS);
+    let doubling = index / STEPS;
+    let step = index % STEPS;
     ((STEPS + step + 1) << (doubling - 1)) - 1
 }
 
@@ -149,7 +150,8 @@ mod tests {
     #[test]
     fn since_contains_only_later_samples() {
         let mut histogram = Histogram::default();
-        let (early, late) = (Duration::from_millis(10), Duration::from_micros(10));
+        let early = Duration::from_millis(10);
+        let late = Duration::from_micros(10);
         histogram.add(early);
         let before = histogram.clone();
         assert_eq!(histogram.since(&before).quantile_per_mille(990), None);

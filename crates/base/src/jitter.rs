@@ -16,7 +16,8 @@ const LAG_MAX: usize = 64;
 
 /// Times a loop with the cycle counter. Returns `None` if the timings are predictable, as in a deterministic emulator.
 pub fn collect_seed(mut counter: impl FnMut() -> u64) -> Option<Seed> {
-    let (mut memory, mut index) = (vec![0_u8; MEMORY_BYTES], 0);
+    let mut memory = vec![0_u8; MEMORY_BYTES];
+    let mut index = 0;
     let mut samples = vec![[0; 2]; SAMPLES];
     ACCESSES.into_iter().find_map(|accesses| {
         for sample in &mut samples {
@@ -47,7 +48,8 @@ mod tests {
     use crate::prng::Prng;
 
     fn with_steps(mut step: impl FnMut(u64) -> u64) -> Option<Seed> {
-        let (mut now, mut calls) = (0, 0);
+        let mut now = 0;
+        let mut calls = 0;
         collect_seed(|| {
             calls += 1;
             now += step(calls);

@@ -116,9 +116,10 @@ impl JobQueue {
         let is_oldest_next = self.taken >= OLDEST_EVERY;
         let jobs = self.waiting.iter().enumerate();
         let mut jobs = jobs.filter(|(_, job)| accepts(&job.options));
-        let next = match is_oldest_next {
-            true => jobs.next(),
-            false => jobs.min_by_key(|(index, job)| {
+        let next = if is_oldest_next {
+            jobs.next()
+        } else {
+            jobs.min_by_key(|(index, job)| {
                 let options = &job.options;
                 (
                     !options.priority,
@@ -127,7 +128,7 @@ impl JobQueue {
                     options.deadline,
                     *index,
                 )
-            }),
+            })
         };
         let index = next?.0;
         self.taken = if is_oldest_next { 0 } else { self.taken + 1 };
@@ -177,7 +178,10 @@ mod tests {
             job(0, |order| order.tenant = greedy),
             job(1, |order| order.tenant = greedy),
             job(2, |order| order.tenant = other),
-            job(3, |order| (order.tenant, order.deadline) = (other, at(9))),
+            job(3, |order| {
+                order.tenant = other;
+                order.deadline = at(9);
+            }),
             job(4, |order| order.priority = 1),
         ] {
             assert!(queue.push(job).is_ok());

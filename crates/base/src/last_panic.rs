@@ -100,7 +100,8 @@ impl<'a> PanicRecordWriter<'a> {
     /// Updates the checksum and length to cover everything written so far.
     pub fn seal(&mut self) {
         let sealed = self.memory.get(FIELDS_AT..self.end).unwrap_or_default();
-        let (sum, length) = (crc32(sealed), sealed.len() as u32);
+        let sum = crc32(sealed);
+        let length = sealed.len() as u32;
         self.put_at(CHECKSUM_AT, &sum.to_le_bytes());
         self.put_at(LENGTH_AT, &length.to_le_bytes());
     }

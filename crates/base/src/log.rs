@@ -75,9 +75,10 @@ impl LogFilter {
     /// levels are replaced. Otherwise, only the sources that it names change.
     pub fn with_directives(&self, text: &str) -> Result<Self, &'static str> {
         let has_default = text.split(',').any(|part| !part.contains('='));
-        let mut levels = match has_default {
-            true => Self::new(),
-            false => self.clone(),
+        let mut levels = if has_default {
+            Self::new()
+        } else {
+            self.clone()
         };
         for part in text.split(',') {
             let (source, name) = match part.split_once('=') {
@@ -384,8 +385,9 @@ impl LogSite {
 
 impl fmt::Display for LogSite {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (suppressed, file, line) =
-            (self.suppressed, self.location.file(), self.location.line());
+        let suppressed = self.suppressed;
+        let file = self.location.file();
+        let line = self.location.line();
         write!(f, "left out {suppressed} more messages of {file}:{line}")
     }
 }

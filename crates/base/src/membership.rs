@@ -78,9 +78,10 @@ pub fn parse_bootstrap_nodes(value: &str) -> Result<u8, &'static str> {
 pub fn parse_region(value: &str) -> Result<Region, &'static str> {
     let region = Region::truncated(value);
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
-    match !value.is_empty() && !region.is_truncated() && value.bytes().all(is_valid) {
-        true => Ok(region),
-        false => Err("must be at most 32 letters, digits and -"),
+    if !value.is_empty() && !region.is_truncated() && value.bytes().all(is_valid) {
+        Ok(region)
+    } else {
+        Err("must be at most 32 letters, digits and -")
     }
 }
 

@@ -53,9 +53,10 @@ impl LoginThrottle {
         let address = client_prefix(address);
         let mut known = self.known.iter_mut();
         if let Some(offender) = known.find(|offender| offender.address == address) {
-            let failures = match now < offender.last + RESET_AFTER {
-                true => offender.failures,
-                false => 0,
+            let failures = if now < offender.last + RESET_AFTER {
+                offender.failures
+            } else {
+                0
             };
             offender.last = now;
             offender.failures = failures.saturating_add(1);
@@ -116,10 +117,8 @@ mod tests {
 
     #[test]
     fn an_address_is_throttled_after_five_wrong_passwords() {
-        let (mut offenders, bad) = (
-            LoginThrottle::default(),
-            IpAddr::V4(Ipv4Addr::new(1, 2, 3, 4)),
-        );
+        let mut offenders = LoginThrottle::default();
+        let bad = IpAddr::V4(Ipv4Addr::new(1, 2, 3, 4));
         for _ in 0..5 {
             assert_eq!(offenders.next_attempt_at(bad, at(0)), None);
             assert!(!offenders.on_failure(bad, at(0)));

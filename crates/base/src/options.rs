@@ -72,7 +72,8 @@ pub fn parse_options<T>(
         let value =
             value.ok_or_else(|| Failure::malformed(format_args!("{name} needs a value")))?;
         (choice.set)(settings, value).ok_or_else(|| {
-            let (value, expected) = (excerpt(value), choice.expected);
+            let value = excerpt(value);
+            let expected = choice.expected;
             Failure::malformed(format_args!(
                 "invalid {name} \"{value}\"; expected {expected}"
             ))

@@ -97,7 +97,8 @@ mod tests {
 
     #[test]
     fn a_sleep_that_ends_in_time_is_not_a_pause() {
-        let (detector, cursor) = (PauseDetector::default(), &mut PauseCursor::default());
+        let detector = PauseDetector::default();
+        let cursor = &mut PauseCursor::default();
         assert_eq!(take(&detector, 5_000, cursor), None);
         detector.on_sleep(Some(at(60_000)));
         assert_eq!(take(&detector, 60_020, cursor), None);
@@ -121,12 +122,16 @@ mod tests {
 
     #[test]
     fn a_timeout_expires_although_every_wake_up_is_late() {
-        let (detector, cursor) = (PauseDetector::default(), &mut PauseCursor::default());
-        let (mut now, mut deadline, mut wake_ups) = (at(0), at(100), 0);
+        let detector = PauseDetector::default();
+        let cursor = &mut PauseCursor::default();
+        let mut now = at(0);
+        let mut deadline = at(100);
+        let mut wake_ups = 0;
         detector.pause_since(now, cursor);
         while now < deadline {
             detector.on_sleep(Some(deadline));
-            (now, wake_ups) = (deadline + Duration::from_secs(1), wake_ups + 1);
+            now = deadline + Duration::from_secs(1);
+            wake_ups = wake_ups + 1;
             detector
                 .pause_since(now, cursor)
                 .unwrap()

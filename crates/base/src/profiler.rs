@@ -118,7 +118,8 @@ mod tests {
     fn samples_come_out_whole_and_in_order_however_often_the_ring_is_full() {
         let ring = SampleRing::default();
         let mut frames = [0; SAMPLE_FRAMES_MAX];
-        let (mut pushed, mut popped) = (0, 0);
+        let mut pushed = 0;
+        let mut popped = 0;
         for round in 0..40u32 {
             let lost = ring.lost_count();
             while ring.lost_count() == lost {

@@ -11,18 +11,23 @@ pub struct Sensors {
 
 /// Decodes the number of corrected errors from `IA32_MCi_STATUS` (Intel SDM 3B, 17.3.2.2).
 pub const fn decode_corrected_errors(status: u64, has_counter: bool) -> u64 {
-    let (is_valid, has_overflowed) = (status >> 63 != 0, status >> 62 & 1 != 0);
-    let (is_uncorrected, counted) = (status >> 61 & 1 != 0, status >> 38 & 0x7fff);
-    match is_valid && !is_uncorrected {
-        false => 0,
-        true if has_counter && counted > 0 => counted,
-        true => 1 + has_overflowed as u64,
+    let is_valid = status >> 63 != 0;
+    let has_overflowed = status >> 62 & 1 != 0;
+    let is_uncorrected = status >> 61 & 1 != 0;
+    let counted = status >> 38 & 0x7fff;
+    if !is_valid || is_uncorrected {
+        0
+    } else if has_counter && counted > 0 {
+        counted
+    } else {
+        1 + has_overflowed as u64
     }
 }
 
 /// Decodes the degrees left before throttling from `IA32_THERM_STATUS` (Intel SDM 3B, 16.8.5.2).
 pub fn decode_thermal_margin(status: u64) -> Option<u8> {
-    let (is_valid, is_throttling) = (status >> 31 & 1 != 0, status & 1 != 0);
+    let is_valid = status >> 31 & 1 != 0;
+    let is_throttling = status & 1 != 0;
     is_valid.then_some(if is_throttling {
         0
     } else {

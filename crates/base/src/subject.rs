@@ -73,9 +73,10 @@ impl Subject {
 
     /// Returns the subject for the console at `index`, or `None` if the index is out of range.
     pub const fn console(index: usize) -> Option<Self> {
-        match index < CONSOLES_MAX {
-            true => Some(Self::Console(ConsoleIndex(index as u8))),
-            false => None,
+        if index < CONSOLES_MAX {
+            Some(Self::Console(ConsoleIndex(index as u8)))
+        } else {
+            None
         }
     }
 

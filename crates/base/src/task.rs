@@ -142,9 +142,10 @@ impl ExecutorHandle {
     /// When the next task becomes ready.
     pub fn next_deadline(&self) -> Option<Instant> {
         let shared = self.0.borrow();
-        match shared.ready.is_empty() {
-            true => shared.timers.first().map(|(at, _)| *at),
-            false => Some(shared.now),
+        if shared.ready.is_empty() {
+            shared.timers.first().map(|(at, _)| *at)
+        } else {
+            Some(shared.now)
         }
     }
 

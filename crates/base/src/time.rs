@@ -134,7 +134,9 @@ impl fmt::Display for Duration {
 }
 
 fn fmt_long(secs: u64, tenths: u64, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    let (days, hours, minutes) = (secs / 86_400, secs / 3_600 % 24, secs / 60 % 60);
+    let days = secs / 86_400;
+    let hours = secs / 3_600 % 24;
+    let minutes = secs / 60 % 60;
     match secs {
         0..60 => write!(f, "{secs}.{tenths} s"),
         60..3_600 => write!(f, "{minutes} min {} s", secs % 60),

@@ -111,7 +111,8 @@ pub fn contains_secret(text: &str) -> bool {
 
 /// Returns the settings with the value of each secret replaced.
 pub fn redacted<const N: usize>(settings: &str) -> Text<N> {
-    let (mut shown, mut rest) = (Text::new(), settings);
+    let mut shown = Text::new();
+    let mut rest = settings;
     while let Some(at) = first_secret(rest) {
         let (before, secret) = rest.split_at(at);
         let end = secret.find(char::is_whitespace).unwrap_or(secret.len());

@@ -81,7 +81,8 @@ mod tests {
     fn no_window_of_time_sees_more_than_its_share_and_one_burst() {
         for seed in 0..40 {
             let mut prng = Prng::new(seed);
-            let (rate, burst) = (1 + prng.below(1 << 24), 1 + prng.below(1 << 18));
+            let rate = 1 + prng.below(1 << 24);
+            let burst = 1 + prng.below(1 << 18);
             let mut bucket = TokenBucket::new(rate, burst);
             let mut now = 0;
             let mut taken: Vec<(u64, u64)> = Vec::new();
@@ -106,7 +107,8 @@ mod tests {
     #[test]
     fn a_day_of_small_steps_gives_exactly_what_one_large_step_gives() {
         // The bucket gains 7 tokens per second and is polled every 1.000003 ms, so any rounding error would accumulate.
-        let (step, steps) = (1_000_003, 86_400_000);
+        let step = 1_000_003;
+        let steps = 86_400_000;
         let mut bucket = TokenBucket::new(7, 1);
         let mut taken: u128 = 0;
         let mut now = 0;
@@ -126,7 +128,8 @@ mod tests {
     fn the_retry_time_is_the_earliest_that_succeeds() {
         let mut prng = Prng::new(3);
         for _ in 0..2_000 {
-            let (rate, burst) = (1 + prng.below(1 << 30), 1 + prng.below(1 << 20));
+            let rate = 1 + prng.below(1 << 30);
+            let burst = 1 + prng.below(1 << 20);
             let mut bucket = TokenBucket::new(rate, burst);
             assert_eq!(bucket.take(at(5), burst), Ok(()));
             let amount = 1 + prng.below(burst);

@@ -74,7 +74,8 @@ mod tests {
 
     #[test]
     fn the_first_failure_decides() {
-        let (fine, unknown) = (Verdict::Succeeded, Verdict::Unknown);
+        let fine = Verdict::Succeeded;
+        let unknown = Verdict::Unknown;
         assert_eq!(fine.and(unknown).and(Verdict::Failed), unknown);
         assert_eq!(fine.and(fine), fine);
     }

@@ -71,12 +71,11 @@ impl WallTime {
     }
 
     pub const fn to_calendar(self) -> CalendarTime {
-        let (days, second) = (
-            self.as_secs() / SECONDS_PER_DAY,
-            self.as_secs() % SECONDS_PER_DAY,
-        );
+        let days = self.as_secs() / SECONDS_PER_DAY;
+        let second = self.as_secs() % SECONDS_PER_DAY;
         let days = days + DAYS_BEFORE_1970;
-        let (cycle, day) = (days / DAYS_PER_CYCLE, days % DAYS_PER_CYCLE);
+        let cycle = days / DAYS_PER_CYCLE;
+        let day = days % DAYS_PER_CYCLE;
         let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
         let day = day - (365 * year + year / 4 - year / 100);
         let month = (5 * day + 2) / 153;

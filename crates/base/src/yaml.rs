@@ -88,9 +88,10 @@ impl<'a, E, V: FnMut(&[YamlSegment<'a>], YamlEvent<'a>) -> Result<(), E>> Scanne
         } else {
             self.emit(YamlEvent::Scalar(scalar(&mut value, &[])))?;
         }
-        match is_blank(value) {
-            true => Ok(()),
-            false => self.emit(YamlEvent::Invalid("put the whole value in quotes")),
+        if is_blank(value) {
+            Ok(())
+        } else {
+            self.emit(YamlEvent::Invalid("put the whole value in quotes"))
         }
     }
 
@@ -112,7 +113,8 @@ impl<'a, E, V: FnMut(&[YamlSegment<'a>], YamlEvent<'a>) -> Result<(), E>> Scanne
 
     /// Scans a list or a map in brackets, over any number of lines.
     fn flow(&mut self) -> Result<(), E> {
-        let (depth, mut index) = (self.path.len(), 0);
+        let depth = self.path.len();
+        let mut index = 0;
         if depth >= DEPTH_MAX {
             self.rest = "";
             return self.emit(TOO_DEEP);

@@ -72,11 +72,13 @@ impl EmulatedDisk<'_> {
         active: &mut EmulatedRequest,
         done: DiskCompletion,
     ) -> Result<bool, DiskError> {
-        let (request, mut window) = (&mut active.request, done.request);
+        let request = &mut active.request;
+        let mut window = done.request;
         // A restart may have lost earlier windows, which the queue does not know as unflushed writes yet.
-        let result = match self.info().starts == active.starts {
-            true => done.result,
-            false => Err(DiskError::Gone),
+        let result = if self.info().starts == active.starts {
+            done.result
+        } else {
+            Err(DiskError::Gone)
         };
         if result.is_ok() && window.operation == Read {
             copy_overlap(request, &mut window);
@@ -88,9 +90,10 @@ impl EmulatedDisk<'_> {
         self.state.bounce = window.data.into_single();
         result?;
         let next = window.sector + window.sectors;
-        match next < request.sector + request.sectors {
-            true => self.read_window(request, next).map(|()| false),
-            false => Ok(true),
+        if next < request.sector + request.sectors {
+            self.read_window(request, next).map(|()| false)
+        } else {
+            Ok(true)
         }
     }
 }
@@ -126,7 +129,8 @@ impl Disk for EmulatedDisk<'_> {
             };
             let result = self.on_window_done(&mut active, done);
             if result != Ok(false) {
-                let (request, result) = (active.request, result.map(drop));
+                let request = active.request;
+                let result = result.map(drop);
                 return Some(DiskCompletion { request, result });
             }
             self.state.active = Some(active);

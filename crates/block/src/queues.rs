@@ -151,9 +151,10 @@ impl BlockQueues {
 
     /// A tenant's default priority.
     pub fn default_priority(&self, tenant: Tenant) -> IoPriority {
-        match self.real_time_tenants.contains(&tenant) {
-            true => IoPriority::REAL_TIME,
-            false => IoPriority::DEFAULT,
+        if self.real_time_tenants.contains(&tenant) {
+            IoPriority::REAL_TIME
+        } else {
+            IoPriority::DEFAULT
         }
     }
 
@@ -174,7 +175,8 @@ impl BlockQueues {
         let queues = self.queues.iter().enumerate();
         for (index, queue) in queues.filter_map(|(index, queue)| Some((index, queue.as_ref()?))) {
             let name = Text::<8>::format(format_args!("disk{index}"));
-            let (labels, counts) = (&[("disk", name.as_str())], queue.counts());
+            let labels = &[("disk", name.as_str())];
+            let counts = queue.counts();
             counts.visit(labels, visit);
             let latency = counts.latency();
             let help = "From the arrival of a request to its answer.";

@@ -40,7 +40,8 @@ impl RamDisks {
     }
 
     pub fn execute(&mut self, mut request: IoRequest) -> IoCompletion {
-        let (first, end) = (request.sector, request.sector + request.sectors);
+        let first = request.sector;
+        let end = request.sector + request.sectors;
         self.done.push((request.operation, first, request.sectors));
         if let Some(sector) = self
             .bad_sectors

@@ -6,7 +6,8 @@ use crate::record;
 
 /// Fletcher's two sums over 64-bit words, and a mark. A stripped kernel consists of whole words.
 pub fn trailer(kernel: &[u8]) -> [u8; 24] {
-    let (mut sum, mut sum_of_sums) = (0_u64, 0_u64);
+    let mut sum = 0_u64;
+    let mut sum_of_sums = 0_u64;
     for word in kernel.as_chunks().0 {
         sum = sum.wrapping_add(u64::from_le_bytes(*word));
         sum_of_sums = sum_of_sums.wrapping_add(sum);

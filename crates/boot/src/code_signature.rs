@@ -16,10 +16,8 @@ impl CodeSignature {
 
     /// Returns the compiler's digest, if the owner of `key` has compiled `module` to `code`.
     pub fn verify(&self, module: &Digest, code: &Digest, key: &[u8; 32]) -> Option<Digest> {
-        let (compiler, signature) = (
-            field(&self.0, 0),
-            Signature::from_bytes(&field(&self.0, 32)),
-        );
+        let compiler = field(&self.0, 0);
+        let signature = Signature::from_bytes(&field(&self.0, 32));
         let key = VerifyingKey::from_bytes(key).ok()?;
         let verified = key.verify_strict(&message(&compiler, module, code), &signature);
         verified.is_ok().then_some(compiler)

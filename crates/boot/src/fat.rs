@@ -71,9 +71,11 @@ impl RootFile {
 
     /// Fills `buffer` from the start of the file. Adjacent clusters are read together, because BIOS calls are slow.
     pub fn read(&self, disk: ReadDisk<'_>, buffer: &mut [u8]) -> Result<(), LoadError> {
-        let (table, mut cached) = (&mut [0; SECTOR_BYTES], None);
-        let (mut cluster, mut run_cluster, mut run_start) =
-            (self.first_cluster, self.first_cluster, 0);
+        let table = &mut [0; SECTOR_BYTES];
+        let mut cached = None;
+        let mut cluster = self.first_cluster;
+        let mut run_cluster = self.first_cluster;
+        let mut run_start = 0;
         for start in (0..buffer.len()).step_by(self.cluster_bytes) {
             if !DATA_CLUSTERS.contains(&cluster) {
                 return Err(DAMAGED);
@@ -91,7 +93,8 @@ impl RootFile {
                     self.data_offset + skipped as u64,
                     &mut buffer[run_start..end],
                 )?;
-                (run_cluster, run_start) = (next, end);
+                run_cluster = next;
+                run_start = end;
             }
             cluster = next;
         }

@@ -113,7 +113,8 @@ pub fn load(
 }
 
 fn update_key(config: &[u8]) -> Option<[u8; 32]> {
-    let (hex, mut key) = (setting(config, "update-key")?, [0; 32]);
+    let hex = setting(config, "update-key")?;
+    let mut key = [0; 32];
     for (index, byte) in key.iter_mut().enumerate() {
         *byte = u8::from_str_radix(hex.get(2 * index..2 * index + 2)?, 16).ok()?;
     }
@@ -135,9 +136,10 @@ fn load_update<F: Firmware>(
         let offset = slot.sector.checked_mul(SECTOR_BYTES as u64);
         let kernel = firmware.allocate(slot.package.bytes as usize)?;
         firmware.read_disk(offset.ok_or(LoadError::Damaged("the boot state"))?, kernel)?;
-        match is_trusted(&slot.package, kernel) {
-            true => Ok(&*kernel),
-            false => Err(LoadError::NotSigned("its kernel")),
+        if is_trusted(&slot.package, kernel) {
+            Ok(&*kernel)
+        } else {
+            Err(LoadError::NotSigned("its kernel"))
         }
     };
     let skip = |firmware: &mut F, slot: &KernelSlot, error| {

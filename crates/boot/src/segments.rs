@@ -24,12 +24,14 @@ impl KernelSegments {
         let table = start.get(usize::try_from(number(header, 32)).ok()?..)?;
         let count = usize::from(u16::from_le_bytes(field(header, 56)));
         let entries = table.as_chunks::<PROGRAM_HEADER_BYTES>().0.get(..count)?;
-        let (mut code_bytes, mut data) = (0_u64, None);
+        let mut code_bytes = 0_u64;
+        let mut data = None;
         for entry in entries
             .iter()
             .filter(|it| it.starts_with(&PT_LOAD.to_le_bytes()))
         {
-            let (offset, bytes) = (number(entry, 8), number(entry, 32));
+            let offset = number(entry, 8);
+            let bytes = number(entry, 32);
             if entry[4] & PF_W == 0 {
                 code_bytes = code_bytes.checked_add(bytes)?;
             } else if bytes > 0 && data.replace(offset..offset.checked_add(bytes)?).is_some() {

@@ -72,9 +72,10 @@ impl BootState {
     /// Parses the boot state. A sector that is not from this installation means that there is no update.
     pub fn parse(table_header: &[u8], sector: &[u8]) -> Option<Self> {
         let guid = *table_header.get(GUID_AT..)?.first_chunk()?;
-        let sector = match sector.starts_with([*MAGIC, guid].as_flattened()) {
-            true => sector.first_chunk()?,
-            false => &[0; SECTOR_BYTES],
+        let sector = if sector.starts_with([*MAGIC, guid].as_flattened()) {
+            sector.first_chunk()?
+        } else {
+            &[0; SECTOR_BYTES]
         };
         Some(Self {
             guid,

@@ -46,7 +46,8 @@ impl OptionMap {
         settings: &mut T,
     ) -> Result<Self, Failure> {
         parse_options(words, choices, settings)?;
-        let (mut map, mut words) = (SortedMap::new(), words.iter());
+        let mut map = SortedMap::new();
+        let mut words = words.iter();
         while let Some((name, attached)) = words.next().map(|word| split_option(word)) {
             let value = match find(choices, key_of(name))?.expected {
                 "" => Value::Bool(true),
@@ -89,9 +90,10 @@ impl OptionMap {
                     (_, Value::Number(number)) => number.to_string(),
                     _ => return Err(invalid(key, expected)),
                 };
-                match name.ends_with('=') {
-                    true => words.push(format!("{name}{text}")),
-                    false => words.extend([name.into(), text]),
+                if name.ends_with('=') {
+                    words.push(format!("{name}{text}"))
+                } else {
+                    words.extend([name.into(), text])
                 }
             }
         }

@@ -111,17 +111,23 @@ impl<'a> ConfigFile<'a> {
     }
 
     fn check_bounds(&self, heap_bytes: usize) -> Result<(), Failure> {
-        let (mut brackets, mut dots, mut needed) = (0_usize, 0, self.text.len() * HEAP_PER_BYTE);
+        let mut brackets = 0_usize;
+        let mut dots = 0;
+        let mut needed = self.text.len() * HEAP_PER_BYTE;
         for token in toml_parser::Source::new(self.text).lex() {
             needed += HEAP_PER_TOKEN;
             match token.kind() {
                 TokenKind::LeftSquareBracket | TokenKind::LeftCurlyBracket => {
-                    (brackets, needed) = (brackets + 1, needed + HEAP_PER_TABLE)
+                    brackets = brackets + 1;
+                    needed = needed + HEAP_PER_TABLE;
                 }
                 TokenKind::RightSquareBracket | TokenKind::RightCurlyBracket => {
                     brackets = brackets.saturating_sub(1)
                 }
-                TokenKind::Dot => (dots, needed) = (dots + 1, needed + HEAP_PER_TABLE),
+                TokenKind::Dot => {
+                    dots = dots + 1;
+                    needed = needed + HEAP_PER_TABLE;
+                }
                 TokenKind::Equals | TokenKind::Comma | TokenKind::Newline => dots = 0,
                 _ => {}
             }
@@ -129,9 +135,10 @@ impl<'a> ConfigFile<'a> {
                 return Err(self.error_at(token.span().start(), "nested too deeply"));
             }
         }
-        match needed > heap_bytes {
-            true => Err("not enough free memory to read the file; see mem".into()),
-            false => Ok(()),
+        if needed > heap_bytes {
+            Err("not enough free memory to read the file; see mem".into())
+        } else {
+            Ok(())
         }
     }
 

@@ -42,7 +42,8 @@ fn diff_lines(old: &str, new: &str, text: &mut String) {
     }
     let mut write =
         |sign: &str, lines: &[&str]| text.extend(lines.iter().flat_map(|line| [sign, *line, "\n"]));
-    let (mut next, mut added) = (0, Vec::new());
+    let mut next = 0;
+    let mut added = Vec::new();
     for line in new.lines() {
         let mut equal = core::iter::from_fn(|| positions.get_mut(line)?.pop_front());
         let Some(index) = equal.find(|index| *index >= next) else {
@@ -111,12 +112,13 @@ fn inline(value: &Value) -> String {
 
 /// Quotes a key unless it can be bare.
 pub(crate) fn key(name: &str) -> String {
-    match !name.is_empty()
+    if !name.is_empty()
         && name
             .bytes()
             .all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
     {
-        true => name.into(),
-        false => inline(&name.into()),
+        name.into()
+    } else {
+        inline(&name.into())
     }
 }

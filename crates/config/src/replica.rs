@@ -168,7 +168,8 @@ impl ConfigReplica {
         changes: &[ResourceChange],
         keeps_history: bool,
     ) -> ConfigProposal {
-        let (number, record) = (self.revision + 1, self.record(info, changes));
+        let number = self.revision + 1;
+        let record = self.record(info, changes);
         let mut writes =
             Vec::from_iter(changes.iter().map(|ResourceChange { key, new, .. }| {
                 let field = format!("{}/{}/{}", key.node.unwrap_or(0), key.kind, key.name);
@@ -245,7 +246,8 @@ impl ConfigReplica {
 
     /// Moves the pending revisions on top of `base`. Returns the resources whose pending change lost a conflict.
     pub fn rebase(&mut self, base: Self) -> Vec<ResourceKey> {
-        let (node, mut conflicts) = (Some(self.current.node()), Vec::new());
+        let node = Some(self.current.node());
+        let mut conflicts = Vec::new();
         for mut revision in core::mem::replace(self, base).pending {
             let is_stale = |it: &ResourceChange| self.current.raw(&it.key) != it.old.as_deref();
             if self

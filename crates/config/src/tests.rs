@@ -36,7 +36,8 @@ fn server(port: u16, rules: &[&str]) -> Server {
 
 #[test]
 fn an_export_reads_back_without_its_secrets() {
-    let (mut config, mut blank) = (Configuration::new(1), Configuration::new(1));
+    let mut config = Configuration::new(1);
+    let mut blank = Configuration::new(1);
     config.put("a.b \"c\"", &server(1, &["\\ \n \x7f \x1b é ]"]));
     config.put(
         "db",
@@ -97,7 +98,8 @@ fn errors_name_their_line() {
 
 #[test]
 fn a_diff_shows_only_the_lines_that_change() {
-    let (mut old, mut new) = (Configuration::new(1), Configuration::new(1));
+    let mut old = Configuration::new(1);
+    let mut new = Configuration::new(1);
     old.put("a", &server(1, &["x", "y", "z"]));
     new.put("a", &server(1, &["x", "w", "z"]));
     assert_eq!(
@@ -151,10 +153,8 @@ fn port(config: &Configuration) -> u16 {
 
 #[test]
 fn a_pending_change_never_overwrites_a_newer_one() {
-    let (mut table, [mut one, mut two]) = (
-        Table::default(),
-        [1, 2].map(|it| ConfigReplica::new(it, SCHEMAS.into())),
-    );
+    let mut table = Table::default();
+    let [mut one, mut two] = [1, 2].map(|it| ConfigReplica::new(it, SCHEMAS.into()));
     set_port(&mut one, 1);
     set_port(&mut two, 2);
     table.publish(&one);
@@ -168,7 +168,8 @@ fn a_pending_change_never_overwrites_a_newer_one() {
 
 #[test]
 fn history_and_pending_revisions_are_bounded() {
-    let (mut table, mut replica) = (Table::default(), ConfigReplica::new(1, SCHEMAS.into()));
+    let mut table = Table::default();
+    let mut replica = ConfigReplica::new(1, SCHEMAS.into());
     (1..=1000).for_each(|port| set_port(&mut replica, port));
     assert!(replica.pending().len() < 500);
     while !replica.pending().is_empty() {

@@ -278,7 +278,8 @@ impl DhcpClient {
         let message = self.identity.request_offered(&exchange, &offer);
         self.broadcast(message, out);
         exchange.on_sent(now, &mut self.prng);
-        let (address, server) = (Some(offer.address), Some(offer.server));
+        let address = Some(offer.address);
+        let server = Some(offer.server);
         self.record_exchange(now, DhcpEventKind::Requested, &exchange, address, server);
         State::Requesting { exchange, offer }
     }
@@ -330,7 +331,8 @@ impl DhcpClient {
         self.failed_server = None;
         self.failures = 0;
         put(out, DhcpOutput::Configure(lease.clone()));
-        let (address, server) = (Some(lease.address), Some(lease.server));
+        let address = Some(lease.address);
+        let server = Some(lease.server);
         self.record(now, DhcpEventKind::Bound, address, server);
         let defence = Defence::begin(now);
         State::Bound {
@@ -345,7 +347,9 @@ impl DhcpClient {
         now: Instant,
         out: &mut DhcpOutputs,
     ) -> State {
-        let (times, address, server) = (held.lease.times, held.lease.address, held.lease.server);
+        let times = held.lease.times;
+        let address = held.lease.address;
+        let server = held.lease.server;
         exchange.stamp_seconds(now);
         let message = self.identity.request_extension(&exchange, address);
         self.send(address, server, message, out);
@@ -357,7 +361,8 @@ impl DhcpClient {
             // This renewal was requested on demand, before the renewal time T1.
             None => exchange.on_sent(now, &mut self.prng),
         }
-        let (address, server) = (Some(address), Some(server));
+        let address = Some(address);
+        let server = Some(server);
         self.record_exchange(now, DhcpEventKind::Requested, &exchange, address, server);
         State::Renewing { held, exchange }
     }
@@ -390,7 +395,8 @@ impl DhcpClient {
         let Some(lease) = lease.filter(|lease| lease.times.is_expired(now)) else {
             return;
         };
-        let (address, server) = (lease.address, lease.server);
+        let address = lease.address;
+        let server = lease.server;
         if self.state.active_lease().is_some() {
             put(out, DhcpOutput::Deconfigure { address });
         }
@@ -475,7 +481,8 @@ impl DhcpClient {
             let Some(held) = state.active_lease() else {
                 return State::Released;
             };
-            let (address, server) = (held.lease.address, held.lease.server);
+            let address = held.lease.address;
+            let server = held.lease.server;
             let transaction = client.new_transaction();
             let message = client.identity.release(transaction, address, server);
             client.send(address, server, message, out);
@@ -518,7 +525,8 @@ impl DhcpClient {
         self.send(inform.address, Ipv4Addr::BROADCAST, message, out);
         inform.exchange.on_sent(now, &mut self.prng);
         self.inform = Some(inform);
-        let (kind, address) = (DhcpEventKind::Informed, Some(inform.address));
+        let kind = DhcpEventKind::Informed;
+        let address = Some(inform.address);
         self.record_exchange(now, kind, &inform.exchange, address, None);
     }
 
@@ -567,7 +575,8 @@ impl DhcpClient {
     /// Sends a DECLINE for an address in use, and waits before requesting another.
     #[inline(never)]
     fn decline(&mut self, lease: &Lease, now: Instant, out: &mut DhcpOutputs) -> State {
-        let (address, server) = (lease.address, lease.server);
+        let address = lease.address;
+        let server = lease.server;
         self.record(now, DhcpEventKind::Conflict, Some(address), None);
         let transaction = self.new_transaction();
         let message = self.identity.decline(transaction, address, server);

@@ -65,13 +65,10 @@ impl Probe {
         self.sent += 1;
         let is_last = self.sent == self.schedule.probes;
         self.next_at = now
-            + match is_last {
-                true => self.schedule.announce_wait,
-                false => timing::random_between(
-                    self.schedule.interval_min,
-                    self.schedule.interval_max,
-                    prng,
-                ),
+            + if is_last {
+                self.schedule.announce_wait
+            } else {
+                timing::random_between(self.schedule.interval_min, self.schedule.interval_max, prng)
             };
         ProbeStep::Send
     }
@@ -131,9 +128,10 @@ impl Defence {
             .last_conflict
             .is_some_and(|before| now.since(before) < DEFEND_INTERVAL);
         self.last_conflict = Some(now);
-        match now < self.defend_from || is_repeated {
-            true => ConflictAction::Abandon,
-            false => ConflictAction::Defend,
+        if now < self.defend_from || is_repeated {
+            ConflictAction::Abandon
+        } else {
+            ConflictAction::Defend
         }
     }
 }

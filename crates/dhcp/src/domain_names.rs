@@ -49,7 +49,8 @@ fn parse_one(bytes: &[u8], mut at: usize) -> Result<(LeaseName, usize), DhcpErro
                     return Err(DhcpError::OptionText);
                 }
                 next.get_or_insert(at + 2);
-                (at, lowest) = (target, target);
+                at = target;
+                lowest = target;
             }
             _ => return Err(DhcpError::OptionText),
         }

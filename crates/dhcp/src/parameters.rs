@@ -26,9 +26,10 @@ pub struct LeasedRoute {
 impl fmt::Display for LeasedRoute {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{} ", self.destination, self.prefix)?;
-        match self.router.is_unspecified() {
-            true => f.write_str("on the link"),
-            false => write!(f, "over {}", self.router),
+        if self.router.is_unspecified() {
+            f.write_str("on the link")
+        } else {
+            write!(f, "over {}", self.router)
         }
     }
 }

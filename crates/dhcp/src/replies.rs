@@ -76,7 +76,8 @@ impl DhcpClient {
             server: lease.server,
             hardware_address: reply.sender.hardware_address,
         };
-        let (address, server) = (Some(offer.address), Some(offer.server));
+        let address = Some(offer.address);
+        let server = Some(offer.server);
         self.record_exchange(now, DhcpEventKind::Offered, &exchange, address, server);
         if self.failed_server == Some(offer.server) {
             let fallback = fallback.or(Some(offer));
@@ -100,9 +101,10 @@ impl DhcpClient {
             State::InitReboot { .. } | State::Rebinding { .. } => None,
             _ => return Err(DhcpError::Unexpected),
         };
-        match expected.is_none_or(|expected| expected == server) {
-            true => Ok(()),
-            false => Err(DhcpError::Server),
+        if expected.is_none_or(|expected| expected == server) {
+            Ok(())
+        } else {
+            Err(DhcpError::Server)
         }
     }
 
@@ -123,7 +125,8 @@ impl DhcpClient {
             // The lease expired before its ACK arrived.
             return self.reject(DhcpError::LeaseTime, state);
         }
-        let (address, server) = (Some(lease.address), Some(lease.server));
+        let address = Some(lease.address);
+        let server = Some(lease.server);
         self.record_exchange(now, DhcpEventKind::Acknowledged, &exchange, address, server);
         match state {
             State::Renewing { held, .. } | State::Rebinding { held, .. } => {
@@ -150,7 +153,8 @@ impl DhcpClient {
         if !lease.has_same_config(&held.lease) {
             put(out, DhcpOutput::Configure(lease.clone()));
         }
-        let (address, server) = (Some(lease.address), Some(lease.server));
+        let address = Some(lease.address);
+        let server = Some(lease.server);
         self.record(now, DhcpEventKind::Renewed, address, server);
         let defence = held.defence;
         State::Bound {
@@ -201,7 +205,8 @@ impl DhcpClient {
             return self.errors.increment(DhcpError::Server);
         };
         self.inform = None;
-        let (kind, address) = (DhcpEventKind::Acknowledged, Some(inform.address));
+        let kind = DhcpEventKind::Acknowledged;
+        let address = Some(inform.address);
         let server = reply.message.server;
         self.record_exchange(now, kind, &inform.exchange, address, server);
         let parameters = reply.message.parameters.clone();

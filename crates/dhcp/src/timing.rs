@@ -90,7 +90,8 @@ pub(crate) fn nak_backoff(failures: u32) -> Duration {
 
 /// A uniformly random duration in `min..=max`.
 pub(crate) fn random_between(min: Duration, max: Duration, prng: &mut Prng) -> Duration {
-    let (min, max) = (min.as_nanos(), max.as_nanos());
+    let min = min.as_nanos();
+    let max = max.as_nanos();
     Duration::from_nanos(min + prng.below(max.saturating_sub(min) + 1))
 }
 

@@ -112,10 +112,15 @@ impl DhcpMessage {
     pub fn parse(bytes: &[u8], errors: &mut DhcpErrorCounts) -> Result<Self, DhcpError> {
         let mut reader = Reader::over(bytes);
         let [operation, hardware_type, hardware_length, _hops] = reader.array()?;
-        let (transaction, seconds, flags) = (reader.u32()?, reader.u16()?, reader.u16()?);
+        let transaction = reader.u32()?;
+        let seconds = reader.u16()?;
+        let flags = reader.u16()?;
         let addresses = [reader.u32()?, reader.u32()?, reader.u32()?, reader.u32()?];
-        let (hardware_address, _padding) = (reader.array()?, reader.bytes(10)?);
-        let (server_name, file, cookie) = (reader.bytes(64)?, reader.bytes(128)?, reader.bytes(4)?);
+        let hardware_address = reader.array()?;
+        let _padding = reader.bytes(10)?;
+        let server_name = reader.bytes(64)?;
+        let file = reader.bytes(128)?;
+        let cookie = reader.bytes(4)?;
         let is_ethernet = (hardware_type, hardware_length) == (1, 6);
         if !is_ethernet || !matches!(operation, 1 | 2) || cookie != MAGIC_COOKIE {
             return Err(DhcpError::NotDhcp);
@@ -466,7 +471,8 @@ mod tests {
     #[test]
     fn parts_of_an_option_are_joined_over_all_fields_in_their_order() {
         let options = [15, 2, b'a', b'b', 0, 52, 1, 3, 15, 1, b'c', 255, 15, 9];
-        let (file, name) = ([15, 1, b'd', 255], [0, 15, 1, b'e']);
+        let file = [15, 1, b'd', 255];
+        let name = [0, 15, 1, b'e'];
         let options = checked(&options, &file, &name);
         let value = options.value(15, &mut DhcpErrorCounts::default()).unwrap();
         assert_eq!(&value[..], b"abcde");

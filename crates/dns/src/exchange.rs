@@ -129,9 +129,10 @@ impl Exchange {
             return Err(DnsError::NoServer);
         }
         if self.tries >= (ROUNDS * count).max(TRIES_MIN) {
-            return Err(match self.has_refused {
-                true => DnsError::ServersFailed,
-                false => DnsError::TimedOut,
+            return Err(if self.has_refused {
+                DnsError::ServersFailed
+            } else {
+                DnsError::TimedOut
             });
         }
         let server = cx.servers[self.tries % count];
@@ -158,7 +159,8 @@ impl Exchange {
 
     fn receive(&mut self, socket: SocketId, cx: &mut DnsContext<'_>) -> Option<DnsReply> {
         for _ in 0..REPLIES_PER_STEP {
-            let (mut reply, mut from) = (Err(DnsReplyError::Malformed), None);
+            let mut reply = Err(DnsReplyError::Malformed);
+            let mut from = None;
             let has_received = cx.datagrams.receive(socket, &mut |sender, bytes| {
                 reply = message::parse(bytes, self.id, &self.name, self.kind);
                 from = Some(sender);

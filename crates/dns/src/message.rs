@@ -82,10 +82,13 @@ impl<'a> DnsQuestion<'a> {
     /// reply could start an endless loop.
     pub fn parse(bytes: &'a [u8]) -> Option<Self> {
         let mut reader = Reader::over(bytes);
-        let (id, flags, count) = (reader.u16().ok()?, reader.u16().ok()?, reader.u16().ok()?);
+        let id = reader.u16().ok()?;
+        let flags = reader.u16().ok()?;
+        let count = reader.u16().ok()?;
         reader.0 = bytes.get(HEADER..)?;
         let name = read_name(&mut reader, bytes).ok()?;
-        let (record_type, class) = (reader.u16().ok()?, reader.u16().ok()?);
+        let record_type = reader.u16().ok()?;
+        let class = reader.u16().ok()?;
         let echo = bytes.get(HEADER..bytes.len() - reader.0.len())?;
         let is_query = flags & (IS_REPLY | OPCODE) == 0 && count == 1 && class == CLASS_IN;
         is_query.then_some(Self {
@@ -226,9 +229,12 @@ impl Section {
         queried: &DomainName,
         kind: DnsRecordType,
     ) -> Result<DnsReply, DnsReplyError> {
-        let (mut name, mut ttl_secs) = (queried.clone(), u32::MAX);
+        let mut name = queried.clone();
+        let mut ttl_secs = u32::MAX;
         for _ in 0..=ALIASES_MAX {
-            let (mut addresses, mut omitted, mut alias) = (Vec::new(), 0, None);
+            let mut addresses = Vec::new();
+            let mut omitted = 0;
+            let mut alias = None;
             let mut reader = Reader::over(&bytes[self.start..]);
             for _ in 0..self.count {
                 let record = read_record(&mut reader, bytes)?;
@@ -352,7 +358,9 @@ fn read_record<'a>(
     message: &'a [u8],
 ) -> Result<Record<'a>, DnsReplyError> {
     let owner = read_name(reader, message)?;
-    let (record_type, class, ttl_secs) = (reader.u16()?, reader.u16()?, reader.u32()?);
+    let record_type = reader.u16()?;
+    let class = reader.u16()?;
+    let ttl_secs = reader.u32()?;
     let length = usize::from(reader.u16()?);
     Ok(Record {
         owner,

@@ -109,7 +109,8 @@ async fn run(host: &Host) -> Result {
         let _ = host.wait_for_zero("hand-over", 2000, (OWNERSHIP, 1)).await;
     }
     host.write(CONTROL, ENABLED);
-    let (capabilities, ports) = (host.read(CAPABILITIES), host.read(PORTS));
+    let capabilities = host.read(CAPABILITIES);
+    let ports = host.read(PORTS);
     if capabilities & HAS_64_BITS == 0 {
         return Err(Error::Lacks("64-bit addresses"));
     }
@@ -126,7 +127,8 @@ async fn run(host: &Host) -> Result {
 
     let events = [const { Cell::new(0) }; 32];
     let tasks = set_bits(ports).map(|number| {
-        let (events, page) = (&events[number], host.allocate(PAGE_BYTES)?);
+        let events = &events[number];
+        let page = host.allocate(PAGE_BYTES)?;
         Ok(Box::pin(
             Port {
                 host,
@@ -175,7 +177,8 @@ impl Port<'_> {
     }
 
     async fn run(self) -> Result {
-        let (host, page) = (self.host, self.page.device_address());
+        let host = self.host;
+        let page = self.page.device_address();
         host.write_address(register(self.number, COMMAND_LIST), page);
         host.write_address(register(self.number, FIS_BASE), page + FIS_AT as u64);
         self.write(
@@ -227,9 +230,10 @@ impl Port<'_> {
     }
 
     fn check_link(&self) -> Result {
-        (self.read(LINK_STATUS) & 15 == 3)
-            .then_some(())
-            .ok_or(Error::Gone)
+        if self.read(LINK_STATUS) & 15 != 3 {
+            return Err(Error::Gone);
+        }
+        Ok(())
     }
 
     async fn restart(&self) -> Result {
@@ -334,7 +338,9 @@ impl Port<'_> {
         let can_queue =
             |it: DiskOperation| disk.geometry.slots > 1 && !matches!(it, Flush | Discard);
         let mut segments = ScatterList::new();
-        let (mut active, mut is_queued, mut suspects) = (0_u32, false, 0_u32);
+        let mut active = 0_u32;
+        let mut is_queued = false;
+        let mut suspects = 0_u32;
         loop {
             if self.take_completions(disk, &mut active, is_queued)? {
                 // An error aborts all queued commands. Retry them one by one, so that only the bad one fails.
@@ -349,7 +355,8 @@ impl Port<'_> {
             if active == 0 && self.host.is_powering_off.get() {
                 return Ok(());
             }
-            let (now, before) = (self.host.now.get(), active);
+            let now = self.host.now.get();
+            let before = active;
             disk.check_timeouts(now)?;
             while (active == 0
                 || is_queued && suspects == 0 && disk.next_operation().is_some_and(can_queue))
@@ -357,7 +364,8 @@ impl Port<'_> {
             {
                 let bit = 1 << command.slot;
                 is_queued = can_queue(command.operation) && suspects & bit == 0;
-                (active, suspects) = (active | bit, suspects & !bit);
+                active = active | bit;
+                suspects = suspects & !bit;
                 let encoded = self.encode(command, is_queued, &mut segments);
                 self.prepare(tables, command.slot, &encoded, &segments);
             }
@@ -399,11 +407,9 @@ impl Port<'_> {
     }
 
     fn encode(&self, command: Command, is_queued: bool, segments: &mut ScatterList) -> AtaCommand {
-        let (block, blocks, tag) = (
-            command.block,
-            command.blocks as u16,
-            (command.slot << 3) as u16,
-        );
+        let block = command.block;
+        let blocks = command.blocks as u16;
+        let tag = (command.slot << 3) as u16;
         let (code, features, block, count) = match command.operation {
             Flush => (FLUSH, 0, 0, 0),
             Discard => {
@@ -436,7 +442,8 @@ impl Port<'_> {
         segments: &[(u64, u32)],
     ) {
         let at = slot * TABLE_BYTES;
-        let (block, features) = (it.block.to_le_bytes(), it.features.to_le_bytes());
+        let block = it.block.to_le_bytes();
+        let features = it.features.to_le_bytes();
         let first = [
             0x27,
             0x80,

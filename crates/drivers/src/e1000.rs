@@ -215,9 +215,10 @@ async fn run(host: &Host) -> Result {
         context: None,
         continued_at: None,
     };
-    let specific = match is_advanced {
-        true => &IGB_QUEUES[..],
-        false => &[SEND_GAPS, SEND_WRITE_BACK, (THROTTLE, 0)],
+    let specific = if is_advanced {
+        &IGB_QUEUES[..]
+    } else {
+        &[SEND_GAPS, SEND_WRITE_BACK, (THROTTLE, 0)]
     };
     let common = [
         (CONTROL, host.read(CONTROL) & !OVERRIDES | SET_LINK_UP),
@@ -329,9 +330,10 @@ impl NicRings for Descriptors {
         if status & END_OF_FRAME == 0 {
             self.continued_at = Some(at + 1);
         }
-        let errors = match self.chip.is_advanced() {
-            true => self.receive.read_u16(offset + 10) >> 15,
-            false => status & FRAME_ERRORS,
+        let errors = if self.chip.is_advanced() {
+            self.receive.read_u16(offset + 10) >> 15
+        } else {
+            status & FRAME_ERRORS
         };
         let is_whole = errors == 0 && self.continued_at < Some(at);
         Ok(Some(if is_whole {
@@ -348,18 +350,21 @@ impl NicRings for Descriptors {
         tcp: Option<TcpOffload>,
     ) -> usize {
         let bytes = frame.len();
-        let (mut command, segment) = match self.chip.is_advanced() {
-            true => (ADVANCED_DATA, ADVANCED_SEGMENT),
-            false => (DATA, SEGMENT),
+        let (mut command, segment) = if self.chip.is_advanced() {
+            (ADVANCED_DATA, ADVANCED_SEGMENT)
+        } else {
+            (DATA, SEGMENT)
         };
-        let (mut options, mut payload) = (0, bytes as u32);
+        let mut options = 0;
+        let mut payload = bytes as u32;
         if let Some(tcp) = tcp {
             let is_segmented = tcp.segment_bytes > 0;
             if self.context.replace(tcp) != Some(tcp) || is_segmented {
                 self.write_context(&mut at, tcp, bytes);
             }
             if is_segmented {
-                (command, payload) = (command | segment, payload - tcp.payload);
+                command = command | segment;
+                payload = payload - tcp.payload;
             }
             // Insert the TCP and IPv4 checksums.
             options = 1 << 9 | u32::from(is_segmented && !tcp.is_ipv6) << 8;

@@ -106,7 +106,8 @@ impl HealthLog {
             && let Some((_, status)) = admin.take_completion()
         {
             admin.ring_doorbells();
-            let (is_critical, used) = (self.page.read_u8(0) != 0, self.page.read_u8(5));
+            let is_critical = self.page.read_u8(0) != 0;
+            let used = self.page.read_u8(5);
             let wear = if is_critical { 100 } else { used };
             host.wear_percent.set((status == 0).then_some(wear));
             self.due = (status == 0).then(|| host.now.get() + HEALTH_INTERVAL);
@@ -115,12 +116,14 @@ impl HealthLog {
 }
 
 async fn run(host: &Host) -> Result {
-    let (low, high) = (host.read(CAPABILITIES), host.read(CAPABILITIES + 4));
+    let low = host.read(CAPABILITIES);
+    let high = host.read(CAPABILITIES + 4);
     if high & 1 << 5 == 0 || high >> 16 & 15 != 0 {
         return Err(Error::Lacks("the NVM command set with pages of 4 KiB"));
     }
     let entries = ((low & 0xffff) as usize + 1).min(ENTRIES_MAX);
-    let (stride, timeout) = (4 << (high & 15), 500 * (u64::from(low >> 24) + 1));
+    let stride = 4 << (high & 15);
+    let timeout = 500 * (u64::from(low >> 24) + 1);
     if entries < 2 {
         return invalid("queue size", entries as u64);
     }
@@ -182,7 +185,8 @@ async fn find_namespaces(admin: &mut NvmeQueuePair<'_>, slots: usize) -> Result<
     let page = host.allocate(PAGE_BYTES)?;
     let text = |range: core::ops::Range<usize>| sanitize_string(range.map(|at| page.read_u8(at)));
     admin.execute(IDENTIFY, 0, page.device_address(), 1).await?;
-    let (model, count) = (text(24..64), page.read_u32(516));
+    let model = text(24..64);
+    let count = page.read_u32(516);
     let common = DiskGeometry {
         serial: text(4..24),
         has_write_cache: page.read_u8(525) & 1 != 0,
@@ -214,7 +218,8 @@ async fn find_namespaces(admin: &mut NvmeQueuePair<'_>, slots: usize) -> Result<
         let unit = host.start_unit(&[id]);
         unit.set_description("NVMe namespace", model.clone());
         let format = page.read_u32(128 + 4 * usize::from(page.read_u8(26) & 15));
-        let (metadata_bytes, shift) = (format as u16, (format >> 16) as u8);
+        let metadata_bytes = format as u16;
+        let shift = (format >> 16) as u8;
         if metadata_bytes != 0 || !(9..=12).contains(&shift) {
             host.on_unit_error(
                 &unit,
@@ -254,7 +259,8 @@ impl<'a> NvmeQueuePair<'a> {
     }
 
     fn submit(&mut self, it: &Submission) {
-        let (memory, at) = (&self.submissions, self.counts[0] % self.entries * 64);
+        let memory = &self.submissions;
+        let at = self.counts[0] % self.entries * 64;
         memory.write_u32(at, u32::from(it.id) << 16 | u32::from(it.opcode));
         memory.write_u32(at + 4, it.namespace);
         memory.write_u64(at + 24, it.data[0]);
@@ -266,10 +272,8 @@ impl<'a> NvmeQueuePair<'a> {
 
     /// Takes the next completion and returns its command ID and status.
     fn take_completion(&mut self) -> Option<(u16, u16)> {
-        let (round, at) = (
-            self.counts[1] / self.entries,
-            self.counts[1] % self.entries * 16,
-        );
+        let round = self.counts[1] / self.entries;
+        let at = self.counts[1] % self.entries * 16;
         let status = self.completions.read_u16_acquire(at + 14);
         (usize::from(status & 1) != round & 1).then(|| {
             self.counts[1] += 1;
@@ -291,7 +295,8 @@ impl<'a> NvmeQueuePair<'a> {
 
     /// Runs an admin command.
     async fn execute(&mut self, opcode: u8, namespace: u32, address: u64, argument: u64) -> Result {
-        let (host, id) = (self.host, self.counts[0] as u16);
+        let host = self.host;
+        let id = self.counts[0] as u16;
         self.submit(&Submission {
             opcode,
             id,

@@ -142,7 +142,8 @@ fn halt(host: &Host) {
 }
 
 async fn run(host: &Host) -> Result {
-    let (registers, chip) = (&host.bars[0], Chip::of(host));
+    let registers = &host.bars[0];
+    let chip = Chip::of(host);
     host.is_model_only.set(chip != Chip::Rtl8139);
     reset(host, chip).await?;
     host.enable_dma().await;

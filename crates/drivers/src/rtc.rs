@@ -51,12 +51,14 @@ fn measure_rate(ticks: &dyn Fn() -> u64, register: &dyn Fn(u8) -> u8) -> Option<
         (0..UPDATE_READS_MAX).find(|_| register(STATUS_A) & UPDATING == 0)?;
         Some(register(SECONDS))
     };
-    let (mut seen_at, mut seen) = (ticks(), second()?);
+    let mut seen_at = ticks();
+    let mut seen = second()?;
     // Returns when the next second began, and by how much that reading may be late.
     let mut next_second = || {
         let start = seen_at;
         while seen_at.wrapping_sub(start) < TICKS_MAX {
-            let (before_at, before) = (seen_at, seen);
+            let before_at = seen_at;
+            let before = seen;
             seen_at = ticks();
             seen = second()?;
             if seen != before {
@@ -66,10 +68,12 @@ fn measure_rate(ticks: &dyn Fn() -> u64, register: &dyn Fn(u8) -> u8) -> Option<
         }
         None
     };
-    let (mut start, mut best) = (next_second()?, (u64::MAX, 0));
+    let mut start = next_second()?;
+    let mut best = (u64::MAX, 0);
     for _ in 0..ATTEMPTS_MAX {
         let end = next_second()?;
-        let (error, rate) = (start.1.max(end.1), end.0.wrapping_sub(start.0));
+        let error = start.1.max(end.1);
+        let rate = end.0.wrapping_sub(start.0);
         best = best.min((error, rate));
         // An update hides the seconds for 2 ms. A longer gap is a pause of the machine.
         if error < rate / 400 {

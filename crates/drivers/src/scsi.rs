@@ -44,7 +44,9 @@ impl ScsiStatus {
 /// Builds a CDB with the 6-byte layout.
 pub(crate) const fn cdb6(code: u8, page: u8, bytes: u8) -> Cdb {
     let mut cdb = [0; 16];
-    (cdb[0], cdb[2], cdb[4]) = (code, page, bytes);
+    cdb[0] = code;
+    cdb[2] = page;
+    cdb[4] = bytes;
     cdb
 }
 
@@ -126,12 +128,15 @@ pub(crate) async fn identify(
         "capacity status",
         execute(cdb6(0x25, 0, 0), &mut data[..8]).await?,
     )?;
-    let (mut last, mut block_bytes) = (number(&data[..4]), number(&data[4..8]));
+    let mut last = number(&data[..4]);
+    let mut block_bytes = number(&data[4..8]);
     if last == u64::from(u32::MAX) {
         let mut long = cdb6(0x9e, 0, 0);
-        (long[1], long[13]) = (0x10, 32);
+        long[1] = 0x10;
+        long[13] = 32;
         expect_good("capacity status", execute(long, &mut data[..32]).await?)?;
-        (last, block_bytes) = (number(&data[..8]), number(&data[8..12]));
+        last = number(&data[..8]);
+        block_bytes = number(&data[8..12]);
     }
     // Request all mode pages with a length of 192 bytes. Windows does the same, so every USB stick tolerates this
     // request.

@@ -190,9 +190,10 @@ impl Line {
     fn control_flow(&mut self) {
         let is_full = self.received.free_space() == 0;
         if is_full != self.is_full {
-            match is_full {
-                true => self.uart.disable_interrupts(RECEIVE_INTERRUPTS),
-                false => self.uart.enable_interrupts(RECEIVE_INTERRUPTS),
+            if is_full {
+                self.uart.disable_interrupts(RECEIVE_INTERRUPTS);
+            } else {
+                self.uart.enable_interrupts(RECEIVE_INTERRUPTS);
             }
             self.is_full = is_full;
         }
@@ -221,9 +222,10 @@ impl Line {
         }
         let has_tx_interrupt = self.may_send() || self.urgent.is_some();
         if has_tx_interrupt != self.has_tx_interrupt {
-            match has_tx_interrupt {
-                true => self.uart.enable_interrupts(IER::THR_EMPTY),
-                false => self.uart.disable_interrupts(IER::THR_EMPTY),
+            if has_tx_interrupt {
+                self.uart.enable_interrupts(IER::THR_EMPTY);
+            } else {
+                self.uart.disable_interrupts(IER::THR_EMPTY);
             }
             self.has_tx_interrupt = has_tx_interrupt;
         }

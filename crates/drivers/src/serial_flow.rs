@@ -39,9 +39,10 @@ impl SerialFlow {
 
     /// Returns the signal to send if the number of queued bytes has crossed a water mark.
     pub(crate) fn on_queue_level(&mut self, bytes: usize) -> Option<FlowSignal> {
-        let is_stopped = match self.is_stopped {
-            true => bytes > RESUME_AT,
-            false => bytes >= STOP_AT,
+        let is_stopped = if self.is_stopped {
+            bytes > RESUME_AT
+        } else {
+            bytes >= STOP_AT
         };
         if is_stopped == self.is_stopped {
             return None;

@@ -121,10 +121,8 @@ fn init_shared(host: &Host, shared: &SharedMemory) -> Result<Descriptors> {
     // Fill `vfTable` with ones to accept all VLANs.
     shared.write_bytes(136, &[0xff; 512]);
     let ring = |queue: usize, index: usize, entries: usize, entry_bytes: usize| -> Result<_> {
-        let (memory, at) = (
-            host.allocate(entries * entry_bytes)?,
-            QUEUES_AT + queue * QUEUE_BYTES,
-        );
+        let memory = host.allocate(entries * entry_bytes)?;
+        let at = QUEUES_AT + queue * QUEUE_BYTES;
         shared.write_u64(at + 16 + 8 * index, memory.device_address());
         shared.write_u32(at + 56 + 4 * index, entries as u32);
         Ok(memory)
@@ -170,10 +168,8 @@ impl NicRings for Descriptors {
         let Some(offset) = completion(&self.received, at, RECEIVED_ENTRIES) else {
             return Ok(None);
         };
-        let (index, length) = (
-            self.received.read_u16(offset),
-            self.received.read_u16(offset + 8),
-        );
+        let index = self.received.read_u16(offset);
+        let length = self.received.read_u16(offset + 8);
         if usize::from(index & 0xfff) != at % RECEIVE_ENTRIES {
             return invalid("received descriptor", index & 0xfff);
         }

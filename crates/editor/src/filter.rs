@@ -288,9 +288,10 @@ fn check(filter: Filter<'_>, report: &Report) -> Result<(), String> {
             return Err(invalid_number(value, block.key(0, position)));
         }
     }
-    is_known
-        .then_some(())
-        .ok_or_else(|| unknown_column(column, report))
+    if !is_known {
+        return Err(unknown_column(column, report));
+    }
+    Ok(())
 }
 
 fn unknown_column(column: &str, report: &Report) -> String {
@@ -394,7 +395,8 @@ mod tests {
 
     /// Applies the filters of the report's command. Returns the names that are left in the table, or the error.
     fn names(report: &mut Report) -> Result<Vec<String>, String> {
-        let (text, mut scratch) = (report.command().to_string(), TokenBuffer::default());
+        let text = report.command().to_string();
+        let mut scratch = TokenBuffer::default();
         let line = ParsedLine::parse(&text, &mut scratch).unwrap();
         apply(line.commands().next().unwrap().filters, report);
         if let Some(error) = report.error() {

@@ -20,12 +20,11 @@ impl History {
     /// redacted, because other users may read the history later.
     pub(crate) fn add(&mut self, line: &str) {
         let redacted: Text<{ 2 * LINE_MAX }>;
-        let line = match token::contains_secret(line) {
-            true => {
-                redacted = token::redacted(line);
-                &redacted
-            }
-            false => line,
+        let line = if token::contains_secret(line) {
+            redacted = token::redacted(line);
+            &redacted
+        } else {
+            line
         };
         if line.is_empty() || line.starts_with([' ', '\t']) || self.get(0) == Some(line) {
             return;

@@ -50,9 +50,10 @@ struct Parts<'a> {
 
 impl<'a> ParsedLine<'a> {
     pub fn parse(text: &'a str, scratch: &'a mut TokenBuffer) -> Result<Self, ParseError> {
-        let text = match text.trim_start().starts_with('#') {
-            true => "",
-            false => text,
+        let text = if text.trim_start().starts_with('#') {
+            ""
+        } else {
+            text
         };
         match scratch.tokenize(text)? {
             LexerState::Normal => {}

@@ -145,7 +145,9 @@ impl FlowCache {
             now + VERDICT_TTL
         };
         if let Some(flow) = self.entries.get_mut(usize::from(tag.slot)) {
-            (flow.verdict, flow.epoch, flow.expires_at) = (verdict, self.epoch, expires_at);
+            flow.verdict = verdict;
+            flow.epoch = self.epoch;
+            flow.expires_at = expires_at;
             return;
         }
         let Some(slot) = self.allocate_slot(now) else {
@@ -181,7 +183,8 @@ impl FlowCache {
         }
         self.hand = (self.hand + 1) % CACHED_FLOWS_MAX;
         let flow = &self.entries[self.hand];
-        let (hash, next) = (flow.hash, flow.next);
+        let hash = flow.hash;
+        let next = flow.next;
         if now < flow.seen_at + IDLE_AFTER {
             return None;
         }
@@ -266,7 +269,8 @@ impl ControlPlane<'_> {
         packet: &mut FabricPacket,
         verdict: &mut FlowVerdict,
     ) -> Result<FlowAction, FabricDrop> {
-        let (key, origin) = (&headers.key, headers.key.origin);
+        let key = &headers.key;
+        let origin = headers.key.origin;
         let is_member = self.fabric.ports[origin.index()].network.is_some();
         verdict.is_shared =
             is_member && key.to.is_multicast() && key.vlan == 0 && key.to != BRIDGE_GROUP_MAC;
@@ -306,7 +310,8 @@ impl ControlPlane<'_> {
         packet: &mut FabricPacket,
         verdict: &mut FlowVerdict,
     ) -> Result<FlowAction, FabricDrop> {
-        let (key, from) = (&headers.key, headers.key.origin.index());
+        let key = &headers.key;
+        let from = headers.key.origin.index();
         let port = &self.fabric.ports[from];
         let network = port.network.ok_or(FabricDrop::Blocked)?;
         // A switch without STP forwards BPDUs, so that other bridges detect loops.
@@ -338,7 +343,8 @@ impl ControlPlane<'_> {
 
     /// Validates the source address and the port state, and learns the address.
     fn admit(&mut self, network: usize, key: &FrameKey, vlan: u16) -> Result<(), FabricDrop> {
-        let (fabric, from) = (&mut *self.fabric, key.origin.index());
+        let fabric = &mut *self.fabric;
+        let from = key.origin.index();
         let is_uplink = fabric.ports[from].is_uplink();
         let expected_owner = if is_uplink { None } else { Some(from) };
         if key.from.is_multicast()
@@ -360,9 +366,10 @@ impl ControlPlane<'_> {
                 fabric.flows.invalidate();
             }
         }
-        (state == PortState::Forwarding)
-            .then_some(())
-            .ok_or(FabricDrop::Blocked)
+        if state != PortState::Forwarding {
+            return Err(FabricDrop::Blocked);
+        }
+        Ok(())
     }
 
     /// Computes the verdict for a frame addressed to the gateway. Returns `None` for any other frame.
@@ -373,7 +380,8 @@ impl ControlPlane<'_> {
         packet: &mut FabricPacket,
         verdict: &mut FlowVerdict,
     ) -> Result<Option<FlowAction>, FabricDrop> {
-        let (key, fabric) = (&headers.key, &*self.fabric);
+        let key = &headers.key;
+        let fabric = &*self.fabric;
         let gateway = fabric.switches[network].gateway.as_ref();
         let Some(gateway) =
             gateway.filter(|it| fabric.can_forward(key.origin.index(), it.port, verdict.vlan))
@@ -402,10 +410,8 @@ impl ControlPlane<'_> {
             }
             _ => {}
         }
-        let (interface, own) = (
-            gateway.interface,
-            FlowAction::Port(PortPeer::at(gateway.port)),
-        );
+        let interface = gateway.interface;
+        let own = FlowAction::Port(PortPeer::at(gateway.port));
         let routed = self.route(interface, headers, packet, target, verdict)?;
         Ok(Some(routed.unwrap_or(own)))
     }
@@ -420,7 +426,8 @@ impl ControlPlane<'_> {
     ) -> Result<FlowAction, FabricDrop> {
         let Some(at) = self.fabric.locate(network, verdict.vlan, to) else {
             if !to.is_multicast() {
-                (verdict.queue, verdict.is_uncacheable) = (UNKNOWN_UNICAST_QUEUE, true);
+                verdict.queue = UNKNOWN_UNICAST_QUEUE;
+                verdict.is_uncacheable = true;
             }
             return Ok(FlowAction::Flood(from as u8));
         };

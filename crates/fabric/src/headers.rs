@@ -158,19 +158,18 @@ impl FrameHeaders {
         // firewall has checked them.
         let is_harmless =
             |(start, at)| start >= self.transport && at >= self.transport + 4 && at + 2 <= self.end;
-        frame
-            .pending
-            .checksum_offsets()
-            .is_none_or(is_harmless)
-            .then_some(())
-            .ok_or(FabricDrop::Malformed)
+        if !frame.pending.checksum_offsets().is_none_or(is_harmless) {
+            return Err(FabricDrop::Malformed);
+        }
+        Ok(())
     }
 
     #[inline]
     fn read_ethernet(&mut self, bytes: &[u8]) -> Option<()> {
         let rest = u64::from_be_bytes(array_at(bytes, 6)?);
         self.key.to = Mac(u64::from_be_bytes(array_at(bytes, 0)?) >> 16);
-        (self.key.from, self.key.ether_type) = (Mac(rest >> 16), rest as u16);
+        self.key.from = Mac(rest >> 16);
+        self.key.ether_type = rest as u16;
         self.ip = ETHERNET_BYTES;
         if self.key.ether_type == VLAN_TAG {
             self.key.vlan = be16_at(bytes, 14)? & 0xfff;
@@ -196,8 +195,11 @@ impl FrameHeaders {
         let ip: &[u8; 20] = bytes.get(self.ip..)?.first_chunk()?;
         self.transport = self.ip + usize::from(ip[0] & 0xf) * 4;
         self.end = self.ip + usize::from(be16_at(ip, 2)?);
-        let (key, fragment) = (&mut self.key, be16_at(ip, 6)?);
-        (key.dscp, key.protocol, key.is_fragment) = (ip[1] >> 2, ip[9], fragment & 0x3fff != 0);
+        let key = &mut self.key;
+        let fragment = be16_at(ip, 6)?;
+        key.dscp = ip[1] >> 2;
+        key.protocol = ip[9];
+        key.is_fragment = fragment & 0x3fff != 0;
         key.source = u32::from_be_bytes(array_at(ip, 12)?).into();
         key.destination = u32::from_be_bytes(array_at(ip, 16)?).into();
         if !matches!(ip[0], 0x45..=0x4f) {
@@ -210,10 +212,12 @@ impl FrameHeaders {
     fn read_ipv6(&mut self, bytes: &[u8]) -> Option<bool> {
         let ip = bytes.get(self.ip..)?;
         let header = IpHeader::parse(ip).ok().filter(IpHeader::is_ipv6)?;
-        (self.transport, self.end) = (self.ip + header.payload_start, self.ip + header.end);
+        self.transport = self.ip + header.payload_start;
+        self.end = self.ip + header.end;
         let key = &mut self.key;
         key.dscp = (be16_at(ip, 0)? >> 6) as u8 & 0x3f;
-        (key.protocol, key.is_fragment) = (header.protocol, header.fragment.is_some());
+        key.protocol = header.protocol;
+        key.is_fragment = header.fragment.is_some();
         key.source = u128::from_be_bytes(array_at(ip, 8)?);
         key.destination = u128::from_be_bytes(array_at(ip, 24)?);
         Some(header.fragment.is_none_or(|it| it.offset == 0))

@@ -36,7 +36,8 @@ impl<'a> NameQuery<'a> {
         if be16_at(message, 2)? & 0xf800 != 0 || be16_at(message, 4)? != 1 {
             return None;
         }
-        let (mut labels, mut at) = (Vec::new(), HEADER_BYTES);
+        let mut labels = Vec::new();
+        let mut at = HEADER_BYTES;
         while let length @ 1.. = usize::from(*message.get(at)?) {
             if length >= 64 || at > NAME_BYTES_MAX {
                 return None;
@@ -67,7 +68,8 @@ impl<'a> NameQuery<'a> {
         };
         let mut answer = self.bytes.to_vec();
         // Flags: response, authoritative, recursion available.
-        (answer[2], answer[3]) = (answer[2] & 1 | 0x84, 0x80 | code);
+        answer[2] = answer[2] & 1 | 0x84;
+        answer[3] = 0x80 | code;
         answer[6..HEADER_BYTES].fill(0);
         if let Some(address) = found
             && self.bytes.ends_with(&TYPE_A_IN)

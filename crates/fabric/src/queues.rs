@@ -137,9 +137,10 @@ impl PortQueues {
     ) -> Result<(), FabricPacket> {
         let class = usize::from(packet.metadata.queue);
         let index =
-            match self.discipline == QueueDiscipline::FqCodel && class != usize::from(BPDU_QUEUE) {
-                true => PORT_QUEUES + packet.metadata.flow.hash as usize % FLOW_QUEUES,
-                false => class,
+            if self.discipline == QueueDiscipline::FqCodel && class != usize::from(BPDU_QUEUE) {
+                PORT_QUEUES + packet.metadata.flow.hash as usize % FLOW_QUEUES
+            } else {
+                class
             };
         if index >= self.queues.len() {
             let flows = if index < PORT_QUEUES { 0 } else { FLOW_QUEUES };
@@ -151,7 +152,8 @@ impl PortQueues {
             queue.start = self.virtual_time;
         }
         if index >= PORT_QUEUES && !queue.is_listed {
-            (queue.is_listed, queue.deficit) = (true, FRAME_BYTES as i64);
+            queue.is_listed = true;
+            queue.deficit = FRAME_BYTES as i64;
             self.new_flows.push_back(index);
         }
         self.count += 1;
@@ -196,7 +198,8 @@ impl PortQueues {
             self.queues[index].start = self.virtual_time;
         }
         let packet = self.take(store, index)?;
-        let (queue, bytes) = (&mut self.queues[index], packet.frame.len());
+        let queue = &mut self.queues[index];
+        let bytes = packet.frame.len();
         if index >= PORT_QUEUES {
             let sojourn = now.since(packet.metadata.arrived_at);
             let is_last = queue.packets.count == 0;
@@ -439,7 +442,8 @@ impl Codel {
     /// Whether to drop the packet that was just dequeued.
     pub(super) fn should_drop(&mut self, now: Instant, sojourn: Duration, is_last: bool) -> bool {
         if sojourn < TARGET || is_last {
-            (self.above_since, self.is_dropping) = (None, false);
+            self.above_since = None;
+            self.is_dropping = false;
             return false;
         }
         let above_since = *self.above_since.get_or_insert(now);
@@ -460,7 +464,8 @@ impl Codel {
                 } else {
                     1
                 };
-                (self.count_at_start, self.is_dropping) = (self.count, true);
+                self.count_at_start = self.count;
+                self.is_dropping = true;
                 now
             }
         };

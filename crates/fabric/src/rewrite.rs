@@ -7,8 +7,8 @@ use super::headers::{
 use super::router::NatTuple;
 use core::net::SocketAddrV4;
 use rayos_base::network_port::{Frame, Offload};
-use rayos_socket::ip::{HOP_LIMIT, IPV4_HEADER_BYTES, OutgoingIpHeader};
 use rayos_socket::checksum::checksum;
+use rayos_socket::ip::{HOP_LIMIT, IPV4_HEADER_BYTES, OutgoingIpHeader};
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 
 /// The total size of the Ethernet, IPv4 and UDP headers.

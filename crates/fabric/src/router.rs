@@ -140,8 +140,10 @@ impl ControlPlane<'_> {
         packet: &FabricPacket,
         target: Option<SocketAddrV4>,
     ) -> Result<Option<InterfaceTuple>, FabricDrop> {
-        let (interface, mut tuple) = (usize::from(ingress.interface), ingress.tuple);
-        let (outside, fabric) = (self.interface_of(EXTERNAL_NIC), &*self.fabric);
+        let interface = usize::from(ingress.interface);
+        let mut tuple = ingress.tuple;
+        let outside = self.interface_of(EXTERNAL_NIC);
+        let fabric = &*self.fabric;
         let owner = self
             .stack
             .interfaces
@@ -354,7 +356,8 @@ impl RoutedConnection {
     fn on_packet(&mut self, now: Instant, is_reply: bool, flags: u8) {
         let is_tcp = self.egress.tuple.protocol == TCP;
         if is_tcp && flags & SYN != 0 && !is_reply {
-            (self.has_seen_reply, self.is_closed) = (false, [false; 2]);
+            self.has_seen_reply = false;
+            self.is_closed = [false; 2];
         }
         self.has_seen_reply |= is_reply;
         if is_tcp && flags & FIN != 0 {

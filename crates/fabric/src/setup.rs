@@ -114,7 +114,8 @@ impl Fabric {
             .iter_mut()
             .find(|it| it.kind == PortKind::Workload && it.mac == Some(Mac::from_bytes(mac)))
         {
-            (port.mac, port.is_up) = (None, false);
+            port.mac = None;
+            port.is_up = false;
             self.is_changed = true;
         }
     }
@@ -215,7 +216,8 @@ impl ControlPlane<'_> {
             .fabric
             .add_port(network, PortKind::Gateway, "gateway")?;
         self.fabric.ports[port].mac = Some(mac);
-        let (switch, stack) = (&mut self.fabric.switches[network], &mut *self.stack);
+        let switch = &mut self.fabric.switches[network];
+        let stack = &mut *self.stack;
         let mut own = Interface::new(
             &switch.name,
             Medium::Port(NIC_COUNT + network),
@@ -223,10 +225,12 @@ impl ControlPlane<'_> {
             EthernetAddress(mac.bytes()),
         );
         let prefix = Prefix::new(address.into(), subnet.length);
-        (own.is_up, own.port_mtu) = (true, switch.mtu());
+        own.is_up = true;
+        own.port_mtu = switch.mtu();
         own.ipv4.push(prefix).map_err(|_| TABLE_FULL)?;
         let interface = stack.add_interface(own).map_err(|_| TABLE_FULL)?;
-        let (block, mtu) = (block.unwrap_or(0), switch.mtu());
+        let block = block.unwrap_or(0);
+        let mtu = switch.mtu();
         let leases = (!spec.is_dhcp_disabled)
             .then(|| LeasePool::new(address, subnet.length, block, &switch.name, mtu));
         switch.gateway = Some(Gateway {
@@ -258,7 +262,8 @@ impl ControlPlane<'_> {
             _ => self.fabric.add_port(network, PortKind::Workload, name)?,
         };
         let port = &mut self.fabric.ports[index];
-        (port.network, port.is_persistent) = (Some(network), true);
+        port.network = Some(network);
+        port.is_persistent = true;
         if port.settings != settings {
             port.settings = settings;
             self.fabric.switches[network]

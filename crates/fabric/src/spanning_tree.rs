@@ -145,7 +145,8 @@ impl SpanningTree {
         let role = message.flags >> ROLE_SHIFT & 3;
         match message.kind {
             BpduKind::Tcn if port.role == PortRole::Designated => {
-                (port.pending_flags, port.has_new_info) = (FLAG_TOPOLOGY_CHANGE_ACK, true);
+                port.pending_flags = FLAG_TOPOLOGY_CHANGE_ACK;
+                port.has_new_info = true;
                 self.signal_change(now, index);
                 self.propagate_change(now, index);
             }
@@ -183,7 +184,8 @@ impl SpanningTree {
         if port.role == PortRole::Designated {
             port.has_new_info = true;
         } else if message.flags & FLAG_PROPOSAL != 0 {
-            (port.pending_flags, port.has_new_info) = (FLAG_AGREEMENT, true);
+            port.pending_flags = FLAG_AGREEMENT;
+            port.has_new_info = true;
             if port.role == PortRole::Root {
                 self.sync_ports(now);
             }
@@ -264,7 +266,9 @@ impl SpanningTree {
                 port.is_synced &= self.path <= before;
             }
             if port.role != role {
-                (port.role, port.since, port.pending_flags) = (role, now, 0);
+                port.role = role;
+                port.since = now;
+                port.pending_flags = 0;
                 self.set_state(now, index, state);
             }
         }
@@ -276,7 +280,9 @@ impl SpanningTree {
         if port.state == state {
             return;
         }
-        (port.state, port.since, port.has_new_info) = (state, now, true);
+        port.state = state;
+        port.since = now;
+        port.has_new_info = true;
         self.stale[index] = true;
         if state == PortState::Forwarding && port.is_rapid.is_some() {
             self.changes += 1;
@@ -292,7 +298,8 @@ impl SpanningTree {
             _ => self.times.hello + 1,
         };
         if port.change_until <= now {
-            (port.change_until, port.has_new_info) = (now + seconds(lifetime), true);
+            port.change_until = now + seconds(lifetime);
+            port.has_new_info = true;
         }
     }
 
@@ -359,7 +366,8 @@ impl SpanningTree {
     fn message(&mut self, now: Instant, index: usize) -> Option<Bpdu> {
         let path = self.designated_vector(index);
         let port = &mut self.ports[index];
-        (port.sent_at, port.has_new_info) = (now, false);
+        port.sent_at = now;
+        port.has_new_info = false;
         let is_changing = now < port.change_until && port.role != PortRole::Alternate;
         let mut flags = core::mem::take(&mut port.pending_flags);
         if is_changing {

@@ -173,7 +173,8 @@ impl Fabric {
     /// Whether a frame in `vlan` may be forwarded between the two ports.
     pub fn can_forward(&self, from: usize, to: usize, vlan: u16) -> bool {
         use PortKind::{Gateway, Tunnel};
-        let (one, other) = (&self.ports[from], &self.ports[to]);
+        let one = &self.ports[from];
+        let other = &self.ports[to];
         // Never forward between the gateway and the tunnel: every node of an overlay has an identical gateway that
         // serves only local hosts.
         from != to

@@ -200,7 +200,8 @@ impl Fabric {
         headers: &FrameHeaders,
         packet: &mut FabricPacket,
     ) -> Result<PortPeer, FabricDrop> {
-        let (frame, tuple) = (&mut packet.frame, headers.key.tuple());
+        let frame = &mut packet.frame;
+        let tuple = headers.key.tuple();
         let vni = match *headers.datagram(frame) {
             [flags, _, _, _, a, b, c, _, ..] if flags & HAS_VNI != 0 => {
                 u32::from_be_bytes([0, a, b, c])

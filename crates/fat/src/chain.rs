@@ -17,13 +17,14 @@ pub struct ClusterChain {
 
 impl ClusterChain {
     pub(crate) fn new(geometry: &FatGeometry, first: u32) -> Result<Self, FatError> {
-        match geometry.has_cluster(first) {
-            true => Ok(Self {
+        if geometry.has_cluster(first) {
+            Ok(Self {
                 cluster: first,
                 walked: 1,
                 mark: first,
-            }),
-            false => Err(FatError::BrokenChain { cluster: first }),
+            })
+        } else {
+            Err(FatError::BrokenChain { cluster: first })
         }
     }
 
@@ -178,7 +179,8 @@ pub(crate) fn extend(
                     set_link(fat, new_chain.last, next, CommitStage::Unreferenced)?;
                 }
             }
-            (new_chain.last, new_chain.last_used) = (cluster, 0);
+            new_chain.last = cluster;
+            new_chain.last_used = 0;
         }
         let sector = fat.geometry.sector_of(new_chain.last) + u64::from(new_chain.last_used) / 512;
         let (chunk, rest) = left.split_at(left.len().min(SECTOR_BYTES));

@@ -65,8 +65,11 @@ impl FatTimestamp {
 
 impl core::fmt::Display for FatTimestamp {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
-        let (year, month, day) = (self.date >> 9, self.date >> 5 & 0xf, self.date & 0x1f);
-        let (hour, minute) = (self.time >> 11, self.time >> 5 & 0x3f);
+        let year = self.date >> 9;
+        let month = self.date >> 5 & 0xf;
+        let day = self.date & 0x1f;
+        let hour = self.time >> 11;
+        let minute = self.time >> 5 & 0x3f;
         let year = year + 1980;
         write!(f, "{year}-{month:02}-{day:02} {hour:02}:{minute:02}")
     }

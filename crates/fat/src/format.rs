@@ -58,7 +58,8 @@ impl FatFormat {
         let (_, mut kind, default) = *DEFAULTS.iter().find(|(limit, ..)| sectors < *limit)?;
         let mut sectors_per_cluster = default.max(block_sectors);
         if kind == FatType::Fat16 && sectors / sectors_per_cluster < FAT16_CLUSTERS_MIN {
-            (kind, sectors_per_cluster) = (FatType::Fat12, 2 * sectors_per_cluster);
+            kind = FatType::Fat12;
+            sectors_per_cluster = 2 * sectors_per_cluster;
         }
         Some(Self::with_type(
             kind,
@@ -87,9 +88,10 @@ impl FatFormat {
             sectors_per_cluster,
             reserved: block_sectors * if is_fat32 { 32 } else { 1 },
             table_sectors: block_sectors,
-            root_sectors: match is_fat32 {
-                true => 0,
-                false => ROOT_ENTRIES * SLOT_BYTES as u64 / SECTOR_BYTES as u64,
+            root_sectors: if is_fat32 {
+                0
+            } else {
+                ROOT_ENTRIES * SLOT_BYTES as u64 / SECTOR_BYTES as u64
             },
             clusters: 0,
             hidden: u32::try_from(hidden / block_sectors).unwrap_or(u32::MAX),
@@ -233,7 +235,8 @@ impl FatFormat {
 /// Converts the boot sector of a FAT12 or FAT16 volume from 512-byte sectors to logical blocks of `block_sectors`, for
 /// a copy at sector `hidden`. Returns `None` unless all parts of the volume are aligned to such blocks.
 pub fn rescale_boot_sector(old: &Sector, block_sectors: u8, hidden: u32) -> Option<Sector> {
-    let (mut new, scale) = (*old, u16::from(block_sectors));
+    let mut new = *old;
+    let scale = u16::from(block_sectors);
     put(
         &mut new,
         11,

@@ -106,10 +106,12 @@ impl FatGeometry {
             return invalid("it has no clusters");
         }
         // A 16-bit table size of zero means the FAT32 layout.
-        let kind = match is_fat32 {
-            true => FatType::Fat32,
-            false if clusters <= FAT12_CLUSTERS_MAX => FatType::Fat12,
-            false => FatType::Fat16,
+        let kind = if is_fat32 {
+            FatType::Fat32
+        } else if clusters <= FAT12_CLUSTERS_MAX {
+            FatType::Fat12
+        } else {
+            FatType::Fat16
         };
         if clusters > kind.clusters_max() {
             return invalid("it has more clusters than its tables can address");
@@ -135,10 +137,10 @@ impl FatGeometry {
             info_sector: None,
             label: label(sector, if is_fat32 { 71 } else { 43 }),
         };
-        match is_fat32 {
-            true => geometry.parse_fat32(sector, reserved, scale)?,
-            false if root_sectors == 0 => return invalid("it has no root directory"),
-            false => {}
+        if is_fat32 {
+            geometry.parse_fat32(sector, reserved, scale)?;
+        } else if root_sectors == 0 {
+            return invalid("it has no root directory");
         }
         Ok(geometry)
     }
@@ -174,9 +176,10 @@ impl FatGeometry {
     }
 
     pub(crate) fn check_cluster(&self, cluster: u32) -> Result<(), FatError> {
-        match self.has_cluster(cluster) {
-            true => Ok(()),
-            false => Err(FatError::BrokenChain { cluster }),
+        if self.has_cluster(cluster) {
+            Ok(())
+        } else {
+            Err(FatError::BrokenChain { cluster })
         }
     }
 

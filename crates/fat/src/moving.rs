@@ -25,10 +25,12 @@ pub(crate) fn rename(
     name: &LongName,
     found: &FatLookupResult,
 ) -> Result<Option<SlotLocation>, FatAbort> {
-    let (first, size) = (item.first, item.size);
-    let entry = match item.is_directory {
-        true => EntryTarget::Directory { first },
-        false => EntryTarget::File { first, size },
+    let first = item.first;
+    let size = item.size;
+    let entry = if item.is_directory {
+        EntryTarget::Directory { first }
+    } else {
+        EntryTarget::File { first, size }
     };
     let Some(at) = publish(fat, search, name, found, entry)? else {
         return Ok(None);
@@ -41,9 +43,10 @@ pub(crate) fn rename(
     slot[CONTENTS_AT..].copy_from_slice(&old[CONTENTS_AT..]);
     // An empty file needs no mark, because it has no clusters that both entries could claim.
     set_moving(slot, !is_one_write && first != 0);
-    let stage = match is_one_write {
-        true => CommitStage::Visible,
-        false => CommitStage::Last,
+    let stage = if is_one_write {
+        CommitStage::Visible
+    } else {
+        CommitStage::Last
     };
     remove(fat.sectors, item, stage)?;
     if item.is_directory {

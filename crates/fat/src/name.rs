@@ -63,9 +63,10 @@ impl LongName {
         if self.units.len() > WRITTEN_UNITS_MAX {
             return Err(FileNameError::TooLong);
         }
-        match self.is_device_name() {
-            true => Err(FileNameError::Device),
-            false => Ok(()),
+        if self.is_device_name() {
+            Err(FileNameError::Device)
+        } else {
+            Ok(())
         }
     }
 
@@ -133,9 +134,10 @@ fn upper(character: char) -> char {
         return character;
     };
     let is_reversible = character == 'ς' || capital.to_lowercase().eq([character]);
-    match capital.len_utf16() == 1 && is_reversible {
-        true => capital,
-        false => character,
+    if capital.len_utf16() == 1 && is_reversible {
+        capital
+    } else {
+        character
     }
 }
 
@@ -188,7 +190,8 @@ impl LongNameBuilder {
     }
 
     pub(crate) fn clear(&mut self) {
-        (self.parts, self.next) = (0, 0);
+        self.parts = 0;
+        self.next = 0;
     }
 
     /// Whether the long name is complete and belongs to `short`.
@@ -239,10 +242,14 @@ fn is_allowed(byte: u8) -> bool {
 /// Returns the name in 8.3 form if that is lossless, so that no long name is needed.
 pub(crate) fn exact_short_name(name: &LongName) -> Option<ShortName> {
     let mut short = [b' '; 11];
-    let (mut at, mut end) = (0, 8);
+    let mut at = 0;
+    let mut end = 8;
     for unit in name.units() {
         match u8::try_from(*unit).ok()? {
-            b'.' if end == 8 && at > 0 => (at, end) = (8, 11),
+            b'.' if end == 8 && at > 0 => {
+                at = 8;
+                end = 11;
+            }
             byte if is_allowed(byte) && at < end => {
                 short[at] = byte;
                 at += 1;
@@ -320,7 +327,8 @@ pub(crate) fn display_name(short: &ShortName, lower: (bool, bool)) -> LongName {
         last.map_or(0, |last| last + 1)
     };
     let (base, extension) = short.split_at(8);
-    let (base, extension) = (&base[..end(base)], &extension[..end(extension)]);
+    let base = &base[..end(base)];
+    let extension = &extension[..end(extension)];
     let dot = (!extension.is_empty()).then_some(u16::from(b'.'));
     let base = base.iter().map(|byte| unit(byte, lower.0));
     let extension = extension.iter().map(|byte| unit(byte, lower.1));

@@ -116,9 +116,10 @@ impl Tree {
 
     /// The first cluster of the current entry's directory; 0 for the root.
     fn parent(&self) -> u32 {
-        match self.parents.is_empty() {
-            true => 0,
-            false => self.walk.slots().first_cluster(),
+        if self.parents.is_empty() {
+            0
+        } else {
+            self.walk.slots().first_cluster()
         }
     }
 }
@@ -298,7 +299,8 @@ impl ClusterReclaimer {
         marks: &mut [u8],
         fat: &mut FatVolume<'_>,
     ) -> Result<Option<ReclaimedClusters>, FatAbort> {
-        let (mut changes, mut seen) = (0, None);
+        let mut changes = 0;
+        let mut seen = None;
         for _ in 0..SCANS_PER_STEP {
             let cluster = sweep.next;
             if !fat.geometry.has_cluster(cluster) {
@@ -321,7 +323,8 @@ impl ClusterReclaimer {
             if matches!(link, FatLink::Next(_) | FatLink::End) && !is_used {
                 set_link(fat, cluster, FatLink::Free, CommitStage::After)?;
                 sweep.totals.clusters += 1;
-                (link, is_changed) = (FatLink::Free, true);
+                link = FatLink::Free;
+                is_changed = true;
             }
             sweep.totals.free +=
                 u32::from(link == FatLink::Free && is_usable(fat.geometry, cluster));

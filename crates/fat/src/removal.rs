@@ -14,9 +14,10 @@ pub(crate) fn remove(
 ) -> Result<(), FatAbort> {
     item.at.modify(sectors, stage)?[0] = DELETED;
     for part in &item.parts {
-        let stage = match part.sector == item.at.sector {
-            true => stage,
-            false => stage.max(CommitStage::After),
+        let stage = if part.sector == item.at.sector {
+            stage
+        } else {
+            stage.max(CommitStage::After)
         };
         part.modify(sectors, stage)?[0] = DELETED;
     }
@@ -63,11 +64,15 @@ impl ChainToFree {
 
     /// Frees part of the chain; returns the remainder and the number of usable clusters freed. Stops at a damaged link.
     pub(crate) fn step(mut self, fat: &mut FatVolume<'_>) -> Result<(Self, u32), FatAbort> {
-        let (mut freed, mut usable, mut changes, mut sector) = (0, 0, 0, 0);
+        let mut freed = 0;
+        let mut usable = 0;
+        let mut changes = 0;
+        let mut sector = 0;
         while fat.geometry.has_cluster(self.next) && freed < Self::CLUSTERS_PER_CALL {
             let at = sector_of_link(fat.geometry, self.next);
             if at != sector {
-                (sector, changes) = (at, changes + 1);
+                sector = at;
+                changes = changes + 1;
             }
             if changes > Self::SECTORS_PER_CALL {
                 break;

@@ -117,9 +117,10 @@ pub(crate) fn set_link(
             let [low_mask, high_mask] = mask.to_le_bytes();
             let first = &mut fat.sectors.modify(sector, stage)?[at];
             *first = (*first & !low_mask) | low;
-            let second = match at + 1 < SECTOR_BYTES {
-                true => &mut fat.sectors.modify(sector, stage)?[at + 1],
-                false => &mut fat.sectors.modify(sector + 1, stage)?[0],
+            let second = if at + 1 < SECTOR_BYTES {
+                &mut fat.sectors.modify(sector, stage)?[at + 1]
+            } else {
+                &mut fat.sectors.modify(sector + 1, stage)?[0]
             };
             *second = (*second & !high_mask) | high;
         }

@@ -94,7 +94,8 @@ fn a_new_volume_with_large_sectors_has_the_type_that_its_cluster_count_implies()
             .chain((20..=1024).map(|it| it << 11))
         {
             let format = FatFormat::new(sectors, block_sectors, 2048, 1).unwrap();
-            let (geometry, mut bytes) = (geometry_of(&format).unwrap(), [0; 512]);
+            let geometry = geometry_of(&format).unwrap();
+            let mut bytes = [0; 512];
             format.fill_sector(0, &mut bytes);
             assert_eq!(u64::from(crate::u16_at(&bytes, 11)), 512 * block_sectors);
             assert!(
@@ -117,7 +118,8 @@ fn no_damaged_link_makes_another_files_sectors_overwritable() {
     let geometry = &geometry_of(&FatFormat::with_type(FatType::Fat16, 1, 9000, 1, 0, 1)).unwrap();
     let root = geometry.table_first + 2 * geometry.table_sectors;
     let locate = |damage: Option<(u32, FatLink)>| {
-        let (sectors, stage) = (&mut Memory::default(), CommitStage::Visible);
+        let sectors = &mut Memory::default();
+        let stage = CommitStage::Visible;
         for (sector, slot, name, first, size) in [
             (root, 0, b"BOOT    LOG\x20", 2, 1536_u32),
             (root, 1, b"EFI        \x10", 8, 0),
@@ -191,7 +193,8 @@ fn setting_a_link_preserves_its_neighbours_and_updates_all_tables() {
         let format = FatFormat::with_type(kind, per_cluster, sectors, 1, 0, 1);
         let geometry = geometry_of(&format).expect("it is one");
         assert_eq!(geometry.kind, kind);
-        let (sectors, geometry) = (&mut Memory::default(), &geometry);
+        let sectors = &mut Memory::default();
+        let geometry = &geometry;
         let fat = &mut FatVolume { sectors, geometry };
         let mut model = BTreeMap::new();
         let mut prng = Prng::new(5);

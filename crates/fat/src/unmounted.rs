@@ -60,7 +60,8 @@ pub fn overwritable_sectors(
     name: &str,
     sectors_max: usize,
 ) -> Result<Vec<u64>, FatAbort> {
-    let (geometry, mut sectors) = (fat.geometry, Vec::new());
+    let geometry = fat.geometry;
+    let mut sectors = Vec::new();
     if geometry.kind == FatType::Fat32 {
         return Ok(sectors);
     }
@@ -70,7 +71,8 @@ pub fn overwritable_sectors(
     while let Some(directory) = directories.pop() {
         let mut walk = DirectoryWalk::new(directory);
         while let Some(entry) = walk.next_entry(fat)? {
-            let (clusters, cluster) = (claim_chain(fat, entry.first, &mut is_used)?, entry.first);
+            let clusters = claim_chain(fat, entry.first, &mut is_used)?;
+            let cluster = entry.first;
             if entry.is_directory {
                 geometry.check_cluster(cluster)?;
                 directories.push(cluster);

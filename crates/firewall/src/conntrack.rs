@@ -327,7 +327,8 @@ impl Flow {
         self.packets += 1;
         self.bytes += facts.bytes as u64;
         self.last_at = self.last_at.max(now);
-        let (progress, flags) = (&mut self.progress, facts.tcp_flags);
+        let progress = &mut self.progress;
+        let flags = facts.tcp_flags;
         if self.key.protocol != protocol::TCP {
             progress.is_open |= facts.direction != self.origin;
             progress.has_lasted |= progress.is_open && now.since(self.started_at) >= STREAM_AFTER;

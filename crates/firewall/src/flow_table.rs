@@ -114,12 +114,11 @@ impl FlowTable {
         let before = flow.state() as usize;
         change(flow);
         let after = flow.state() as usize;
-        match before == after {
-            true => self.order.move_to_back(&mut self.by_state[after], slot),
-            false => {
-                self.order.remove(&mut self.by_state[before], slot);
-                self.order.append(&mut self.by_state[after], slot);
-            }
+        if before == after {
+            self.order.move_to_back(&mut self.by_state[after], slot);
+        } else {
+            self.order.remove(&mut self.by_state[before], slot);
+            self.order.append(&mut self.by_state[after], slot);
         }
         self.shares.touch(slot);
     }
@@ -525,12 +524,11 @@ mod tests {
             match list.iter().position(|(own, _)| *own == flow) {
                 Some(index) => {
                     let entry = list.remove(index);
-                    match prng.one_in(2) {
-                        true => shares.remove(flow),
-                        false => {
-                            shares.touch(flow);
-                            list.push(entry);
-                        }
+                    if prng.one_in(2) {
+                        shares.remove(flow)
+                    } else {
+                        shares.touch(flow);
+                        list.push(entry);
                     }
                 }
                 None => {
@@ -549,7 +547,8 @@ mod tests {
             assert_eq!(number.map(count).unwrap_or_default(), max);
             let oldest = |number| list.iter().find(|(_, own)| *own == number);
             assert_eq!(heaviest, number.and_then(oldest).map(|(flow, _)| *flow));
-            let (oldest, count) = (oldest(1).map(|(flow, _)| *flow), count(1));
+            let oldest = oldest(1).map(|(flow, _)| *flow);
+            let count = count(1);
             assert_eq!(shares.of_tenant(Tenant::new(3).unwrap()), (oldest, count));
             assert!(
                 shares

@@ -351,7 +351,8 @@ impl Firewall {
 
     pub fn visit_measurements(&self, visit: &mut MeasurementVisitor<'_>) {
         self.flows.counts().visit(&[], visit);
-        let (counts, help) = (&self.counts, "Packets by what the firewall decided.");
+        let counts = &self.counts;
+        let help = "Packets by what the firewall decided.";
         let decided = [
             ("allow", counts.allowed),
             ("deny", counts.denied),

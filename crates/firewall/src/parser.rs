@@ -42,10 +42,12 @@ pub struct PortableRule {
 impl PortableRule {
     /// Like [`parse_rule`], but also accepts `interface NAME`. Returns the rule and its requested position.
     pub fn parse(args: &[&str]) -> Result<(Self, Option<usize>), RuleParseError> {
-        let (mut parser, mut interface) = (RuleParser::new(RuleSyntax::Rule), None);
+        let mut parser = RuleParser::new(RuleSyntax::Rule);
+        let mut interface = None;
         for &word in args {
             if parser.state == State::Interface && is_interface_name(word) {
-                (parser.state, interface) = (State::Clause, Some(word.into()));
+                parser.state = State::Clause;
+                interface = Some(word.into());
             } else {
                 parser.feed(word)?;
             }
@@ -202,7 +204,8 @@ impl RuleParser {
     /// Consumes the next word.
     fn feed(&mut self, word: &str) -> Result<(), RuleParseError> {
         use RuleParseError::*;
-        let (rule, text) = (&mut self.rule, excerpt(word));
+        let rule = &mut self.rule;
+        let text = excerpt(word);
         match core::mem::replace(&mut self.state, State::Clause) {
             State::Verdict => rule.verdict = Verdict::parse(word).ok_or(InvalidVerdict(text))?,
             State::Clause => self.state = self.begin_clause(word)?,
@@ -320,7 +323,8 @@ impl RuleParser {
             return Err(RuleParseError::ProtocolHasNoPorts);
         }
         let family = |side: &EndpointMatch| side.prefix.map(|prefix| prefix.address.is_ipv6());
-        let (source, destination) = (family(&rule.source), family(&rule.destination));
+        let source = family(&rule.source);
+        let destination = family(&rule.destination);
         let protocol_family = match rule.protocol {
             Some(protocol::ICMP) => Some(false),
             Some(protocol::ICMPV6) => Some(true),
@@ -396,12 +400,13 @@ fn parse_prefix(syntax: RuleSyntax, word: &str) -> Result<Option<Prefix>, RulePa
     let address: IpAddr = address.parse().map_err(|_| error())?;
     let length = length.parse().map_err(|_| error())?;
     let network = Prefix::containing(address, length).ok_or_else(error)?;
-    match network.address == address {
-        true => Ok(Some(network)),
-        false => Err(RuleParseError::HostBitsSet {
+    if network.address == address {
+        Ok(Some(network))
+    } else {
+        Err(RuleParseError::HostBitsSet {
             word: excerpt(word),
             suggestion: network,
-        }),
+        })
     }
 }
 

@@ -119,9 +119,10 @@ impl DefaultPolicy {
 }
 
 pub(crate) fn set_bit(set: &mut u64, interface: usize, is_set: bool) {
-    match is_set {
-        true => *set |= bit_of(interface),
-        false => *set &= !bit_of(interface),
+    if is_set {
+        *set |= bit_of(interface);
+    } else {
+        *set &= !bit_of(interface);
     }
 }
 
@@ -144,9 +145,10 @@ pub(crate) mod icmp {
     /// Whether the ICMP type is an error report, which counts as part of the quoted packet's flow. Redirects are
     /// excluded.
     pub(crate) const fn is_error(kind: u8, is_ipv6: bool) -> bool {
-        match is_ipv6 {
-            false => matches!(kind, 3 | 11 | 12),
-            true => matches!(kind, 1..=4),
+        if is_ipv6 {
+            matches!(kind, 1..=4)
+        } else {
+            matches!(kind, 3 | 11 | 12)
         }
     }
 }

@@ -27,7 +27,8 @@ pub fn firewall(seed: u64) -> Firewall {
     scanner.source.prefix = Some(Prefix::host(SCANNER));
     let ports = (DENIED_PORTS..).map(|port| {
         let mut rule = Rule::catch_all(Verdict::Deny);
-        (rule.direction, rule.protocol) = (Some(Direction::In), Some(protocol::TCP));
+        rule.direction = Some(Direction::In);
+        rule.protocol = Some(protocol::TCP);
         rule.destination.ports = PortRange::new(port, port);
         rule
     });
@@ -40,14 +41,17 @@ pub fn firewall(seed: u64) -> Firewall {
 
 /// Generates packet `number` of the workload.
 pub fn packet(number: u32) -> PacketInfo {
-    let (round, step) = (number / 12, number % 12);
+    let round = number / 12;
+    let step = number % 12;
     match step {
         10 => incoming(SCANNER, 7, round as u16, SYN),
         11 => incoming(unknown_host(round), 9, 22, SYN),
         _ => {
             let exchange = round * 5 + step / 2;
-            let (cycle, connection) = (exchange / CONNECTIONS, exchange % CONNECTIONS);
-            let (opened, sent) = (cycle / PACKETS_EACH_WAY, cycle % PACKETS_EACH_WAY);
+            let cycle = exchange / CONNECTIONS;
+            let connection = exchange % CONNECTIONS;
+            let opened = cycle / PACKETS_EACH_WAY;
+            let sent = cycle % PACKETS_EACH_WAY;
             let port = 40_000 + (connection + CONNECTIONS * (opened % 8)) as u16;
             let reply = incoming(SERVER, 80, port, ACK);
             match (step % 2, sent) {

@@ -51,9 +51,12 @@ impl Target {
         let ((name, _), bytes) = self.select(input);
         let is_text =
             |byte: &u8| matches!(byte, b' '..=b'~' | b'\r' | b'\n') && !b"'\"\\".contains(byte);
-        let format_run = |run: &[u8]| match run.len() > 3 && is_text(&run[0]) {
-            true => format!(" '{}' ", run.escape_ascii()),
-            false => run.iter().map(|byte| format!("{byte:02x}")).collect(),
+        let format_run = |run: &[u8]| {
+            if run.len() > 3 && is_text(&run[0]) {
+                format!(" '{}' ", run.escape_ascii())
+            } else {
+                run.iter().map(|byte| format!("{byte:02x}")).collect()
+            }
         };
         let messages: Vec<String> = messages(bytes)
             .map(|it| {

@@ -57,7 +57,8 @@ fn messages(input: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 /// Truncates `bytes`, or pads them with zeros.
 fn padded<const N: usize>(bytes: &[u8]) -> [u8; N] {
-    let (mut array, length) = ([0; N], bytes.len().min(N));
+    let mut array = [0; N];
+    let length = bytes.len().min(N);
     array[..length].copy_from_slice(&bytes[..length]);
     array
 }

@@ -229,7 +229,8 @@ pub fn swap_registers(value: u64) -> Vec<u64> {
         }};
     }
     let components = __cpuid_count(0xd, 0).eax;
-    let (has_avx_512, has_keys) = (components & 1 << 7 != 0, components & 1 << 9 != 0);
+    let has_avx_512 = components & 1 << 7 != 0;
+    let has_keys = components & 1 << 9 != 0;
     // This happens only once, so that a lost XCR0 is noticed. PKRU works without its bit there.
     if __cpuid_count(1, 0).ecx & 1 << 27 == 0 {
         let cr4 = 1 << 5 | 1 << 9 | 1 << 18 | u64::from(has_keys) << 22;

@@ -123,10 +123,8 @@ impl Devices {
 
     /// Prompts for a line on the virtio console and returns it.
     pub fn ask(&self) -> Result<String> {
-        let (mut console, mut line) = (
-            VirtIOConsole::<Direct, _>::new(present(transport(CONSOLE))?)?,
-            String::new(),
-        );
+        let mut console = VirtIOConsole::<Direct, _>::new(present(transport(CONSOLE))?)?;
+        let mut line = String::new();
         console.send_bytes(b"type a line\r\n")?;
         loop {
             console.ack_interrupt()?;

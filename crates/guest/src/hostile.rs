@@ -32,14 +32,12 @@ struct Liar {
 /// Attacks each device until it has completed or rejected `count` requests.
 pub fn attack(count: u64, memory_bytes: u64) {
     for slot in (NETWORK..=KEYBOARD).filter(|slot| peek(registers(*slot) + 8) != 0) {
-        let (mut liar, mut seen) = (
-            Liar {
-                random: count | 1,
-                slot,
-                memory_bytes,
-            },
-            0,
-        );
+        let mut liar = Liar {
+            random: count | 1,
+            slot,
+            memory_bytes,
+        };
+        let mut seen = 0;
         while seen < count {
             seen += u64::from(liar.round());
         }
@@ -147,10 +145,8 @@ impl Liar {
         let last = 2 * (REQUESTS - 1);
         let descriptor = DESCRIPTORS + 16 * u64::from(last);
         let end = self.memory_bytes as u32;
-        let (far, word) = (
-            self.pick(&[end - 1, end, 0xfeb0_0050, u32::MAX]),
-            self.pick(&WORDS),
-        );
+        let far = self.pick(&[end - 1, end, 0xfeb0_0050, u32::MAX]);
+        let word = self.pick(&WORDS);
         match self.below(12) {
             0 => poke(descriptor, far),
             1 => [0, 4]

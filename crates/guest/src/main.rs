@@ -28,7 +28,8 @@ fn main(command_line: &str, memory_bytes: usize) -> ! {
     let subnet = command_line
         .split(' ')
         .find_map(|word| word.strip_prefix("subnet=")?.parse().ok());
-    let (mut devices, mut line) = (Devices::new(subnet, memory_bytes), String::new());
+    let mut devices = Devices::new(subnet, memory_bytes);
+    let mut line = String::new();
     say!("guest program runs");
     loop {
         while let Some(key) = arch::typed() {

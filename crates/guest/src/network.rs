@@ -42,10 +42,8 @@ impl Network {
         let hardware = card.0.mac_address();
         let mut config = Config::new(EthernetAddress(hardware).into());
         config.random_seed = arch::now_us();
-        let (mut interface, mut sockets) = (
-            Interface::new(config, &mut card, now()),
-            SocketSet::new(Vec::new()),
-        );
+        let mut interface = Interface::new(config, &mut card, now());
+        let mut sockets = SocketSet::new(Vec::new());
         match subnet {
             Some(subnet) => set_address(
                 &mut interface,

@@ -53,9 +53,11 @@ pub fn check(rounds: usize) -> Result<usize> {
     let mut disk = BatchDriver(registers, queue);
     assert_eq!(disk.run(vec![request(GET_ID, 0, &[], 20)])?[..2], *b"0\0");
     let read_all = || vec![request(READ, FIRST, &[], COUNT * SECTOR_SIZE)];
-    let (mut model, mut right) = (disk.run(read_all())?, 0);
+    let mut model = disk.run(read_all())?;
+    let mut right = 0;
     for round in 0..rounds {
-        let (mut batch, mut sector) = (Vec::new(), round % 8);
+        let mut batch = Vec::new();
+        let mut sector = round % 8;
         for (index, count) in [1, 1, 2, 300, 1, 8, 3, 1, 16, 7, 1, 1]
             .into_iter()
             .enumerate()

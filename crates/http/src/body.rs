@@ -244,9 +244,10 @@ impl ChunkedDecoder {
 
     fn ignore(&mut self, state: ChunkState) -> Result<ChunkState, BadChunk> {
         self.ignored += 1;
-        match self.ignored <= self.ignored_max {
-            true => Ok(state),
-            false => Err(BadChunk),
+        if self.ignored <= self.ignored_max {
+            Ok(state)
+        } else {
+            Err(BadChunk)
         }
     }
 }
@@ -265,7 +266,8 @@ mod tests {
             (BodyFraming::Length(9), &plain[..]),
         ] {
             let mut streams = MemoryStreams::default();
-            let (client, server) = (streams.dial(1), streams.dial(2));
+            let client = streams.dial(1);
+            let server = streams.dial(2);
             let near = streams.accept(1).expect("it was dialled");
             let far = streams.accept(2).expect("it was dialled");
             streams.write(client, bytes);

@@ -78,9 +78,10 @@ fn check_length(length: usize, bytes: &[u8]) -> Result<usize, HttpError> {
     if length > HTTP_REQUEST_LINE_MAX && !line.any(|byte| *byte == b'\n') {
         return Err(LINE_TOO_LONG);
     }
-    match length <= HTTP_HEADER_BYTES_MAX {
-        true => Ok(length),
-        false => Err(HEAD_TOO_LONG),
+    if length <= HTTP_HEADER_BYTES_MAX {
+        Ok(length)
+    } else {
+        Err(HEAD_TOO_LONG)
     }
 }
 
@@ -226,7 +227,8 @@ impl<'a> RequestHead<'a> {
     }
 
     fn add_header(&mut self, header: &Header<'a>, has_trace: &mut bool) -> Result<(), HttpError> {
-        let (name, value) = (header.name, header.value.trim_ascii());
+        let name = header.name;
+        let value = header.value.trim_ascii();
         // Matching on the length first avoids most comparisons.
         let is = |other: &str| name.eq_ignore_ascii_case(other);
         match name.len() {
@@ -266,12 +268,13 @@ impl<'a> RequestHead<'a> {
 
     fn set_expectation(&mut self, value: &[u8]) -> Result<(), HttpError> {
         self.expects_continue = value.eq_ignore_ascii_case(b"100-continue");
-        match self.expects_continue {
-            true => Ok(()),
-            false => Err(http_error(
+        if self.expects_continue {
+            Ok(())
+        } else {
+            Err(http_error(
                 StatusCode::EXPECTATION_FAILED,
                 "the only supported expectation is 100-continue",
-            )),
+            ))
         }
     }
 }
@@ -381,7 +384,8 @@ pub struct HttpRequest<'a> {
 
 /// Percent-decodes `path`. A `%` that is not followed by two hex digits is left unchanged.
 pub fn percent_decode(path: &str) -> Vec<u8> {
-    let (mut rest, mut bytes) = (path.as_bytes(), Vec::new());
+    let mut rest = path.as_bytes();
+    let mut bytes = Vec::new();
     while let [first, more @ ..] = rest {
         let digit = |index: usize| char::from(*more.get(index)?).to_digit(16);
         let (byte, length) = match (first, digit(0), digit(1)) {

@@ -79,9 +79,10 @@ impl MessageHead<'_, '_> {
     /// Returns the framing of a response's body. `is_head` says whether the request's method was HEAD.
     pub fn response_framing(&self, status: u16, is_head: bool) -> Result<BodyFraming, HttpError> {
         let announced = framing(self.headers, self.is_version_1_1)?;
-        match is_head || matches!(status, 100..200 | 204 | 304) {
-            true => Ok(BodyFraming::NONE),
-            false => Ok(announced.unwrap_or(BodyFraming::Stream)),
+        if is_head || matches!(status, 100..200 | 204 | 304) {
+            Ok(BodyFraming::NONE)
+        } else {
+            Ok(announced.unwrap_or(BodyFraming::Stream))
         }
     }
 }
@@ -91,7 +92,8 @@ pub(crate) fn framing(
     headers: &[Header<'_>],
     is_version_1_1: bool,
 ) -> Result<Option<BodyFraming>, HttpError> {
-    let (mut length, mut is_chunked) = (None, false);
+    let mut length = None;
+    let mut is_chunked = false;
     for header in headers {
         if header.name.eq_ignore_ascii_case("content-length") {
             if length.replace(header.value.trim_ascii()).is_some() {

@@ -63,9 +63,10 @@ impl Fields {
         {
             return Err(FieldError::Invalid);
         }
-        match FORBIDDEN.iter().any(|it| it.eq_ignore_ascii_case(name)) {
-            true => Err(FieldError::Forbidden),
-            false => Ok(()),
+        if FORBIDDEN.iter().any(|it| it.eq_ignore_ascii_case(name)) {
+            Err(FieldError::Forbidden)
+        } else {
+            Ok(())
         }
     }
 
@@ -480,9 +481,10 @@ impl MessageWriter {
             let is_chunked = self.stage == WriterStage::Chunked;
             if let Some(chunk) = self.chunks.pop_front() {
                 self.buffered_bytes -= chunk.len();
-                self.framed = match is_chunked {
-                    true => [format!("{:x}\r\n", chunk.len()).as_bytes(), &chunk, b"\r\n"].concat(),
-                    false => chunk,
+                self.framed = if is_chunked {
+                    [format!("{:x}\r\n", chunk.len()).as_bytes(), &chunk, b"\r\n"].concat()
+                } else {
+                    chunk
                 };
                 continue;
             }
@@ -529,12 +531,13 @@ impl MessageWriter {
                 self.stage = WriterStage::Chunked;
             }
         }
-        self.framed
-            .extend_from_slice(match self.options.keeps_alive {
-                false => b"Connection: close\r\n\r\n",
-                true if self.options.is_version_1_0 => b"Connection: keep-alive\r\n\r\n",
-                true => b"\r\n",
-            });
+        self.framed.extend_from_slice(if !self.options.keeps_alive {
+            b"Connection: close\r\n\r\n"
+        } else if self.options.is_version_1_0 {
+            b"Connection: keep-alive\r\n\r\n"
+        } else {
+            b"\r\n"
+        });
     }
 }
 
@@ -560,11 +563,13 @@ mod tests {
     fn a_request_with_trailers_passes_through_a_small_window() {
         let mut fields = Fields::default();
         fields.append("sum", b"a:b").unwrap();
-        let (mut writer, mut window) = (MessageWriter::new(None), Queue::<u8, 3>::new());
+        let mut writer = MessageWriter::new(None);
+        let mut window = Queue::<u8, 3>::new();
         writer.write(b"hello").unwrap();
         writer.finish(fields.clone()).unwrap();
         writer.start_request("PURGE", "a", "/b?c", &fields);
-        let (mut reader, mut data) = (HeadReader::default(), Vec::new());
+        let mut reader = HeadReader::default();
+        let mut data = Vec::new();
         let request = (0..99).find_map(|_| {
             writer.flush(&mut window);
             reader.read_request(&mut window).unwrap()
@@ -585,7 +590,9 @@ mod tests {
     #[test]
     fn a_response_is_framed_as_its_request_and_status_require() {
         let complete = |keeps_alive| FlushOutcome::Complete { keeps_alive };
-        let (get, open, cut) = ("GET / HTTP/1.1", complete(true), FlushOutcome::Truncated);
+        let get = "GET / HTTP/1.1";
+        let open = complete(true);
+        let cut = FlushOutcome::Truncated;
         let old = "GET / HTTP/1.0\r\nConnection: keep-alive";
         let chunked = "Transfer-Encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n\r\n";
         let check = |line: &str, status, length, is_streamed, expected: &str, outcome| {

@@ -141,9 +141,10 @@ impl ServerHealth {
     /// Records a result. Returns whether `is_healthy` changed.
     pub const fn on_check(&mut self, has_passed: bool, thresholds: HealthThresholds) -> bool {
         let is_first = self.successes == 0 && self.failures == 0;
-        (self.successes, self.failures) = match has_passed {
-            true => (self.successes.saturating_add(1), 0),
-            false => (0, self.failures.saturating_add(1)),
+        (self.successes, self.failures) = if has_passed {
+            (self.successes.saturating_add(1), 0)
+        } else {
+            (0, self.failures.saturating_add(1))
         };
         let is_decisive =
             is_first || self.successes >= thresholds.rise || self.failures >= thresholds.fall;

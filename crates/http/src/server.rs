@@ -135,7 +135,8 @@ impl Slots {
     fn step(&mut self, cx: &mut ConnectionContext<'_>) {
         let now = cx.now;
         if now.since(self.last_round) >= ROUND_INTERVAL {
-            (self.deferred, self.last_round) = (0, now);
+            self.deferred = 0;
+            self.last_round = now;
         }
         self.has_more = self.accept(cx);
         if let Some(index) = self.next_waiting() {

@@ -79,7 +79,9 @@ impl WebSocketFrame {
         let [first, second, rest @ ..] = bytes else {
             return Ok(None);
         };
-        let (opcode, is_final, length) = (first & !FINAL, first & FINAL != 0, second & !MASKED);
+        let opcode = first & !FINAL;
+        let is_final = first & FINAL != 0;
+        let length = second & !MASKED;
         let is_valid = match opcode {
             CONTINUATION | TEXT | BINARY => true,
             CLOSE | PING | PONG => is_final && length < 126,

@@ -63,7 +63,8 @@ pub fn run(stream: &NodeStream, spec: ContainerSpec) -> Result<u8> {
     let streams = StandardStreams::open(ExecIo::Log, stream)?;
     sys::unshare(UnshareFlags::NEWPID)?;
     let process = ContainerProcess::spawn(&spec, &user, &cgroup, &spec.arguments, streams)?;
-    let (pidfd, volume_count) = (process.pidfd.try_clone()?, spec.volumes.len());
+    let pidfd = process.pidfd.try_clone()?;
+    let volume_count = spec.volumes.len();
     CONTAINER.get_or_init(|| StartedContainer {
         spec,
         user,

@@ -62,7 +62,8 @@ fn configure_loopback() -> io::Result<()> {
     };
     let attribute =
         |kind: u16, value: &[u8]| [&[4 + value.len() as u8, 0, kind as u8, 0], value].concat();
-    let (index, up) = (LOOPBACK_INDEX.to_le_bytes(), libc::IFF_UP.to_le_bytes());
+    let index = LOOPBACK_INDEX.to_le_bytes();
+    let up = libc::IFF_UP.to_le_bytes();
     request(libc::RTM_SETLINK, &[&[0; 4], &index, &up, &up])?;
     for (family, own) in [
         (libc::AF_INET, &OWN_V4.octets()[..]),

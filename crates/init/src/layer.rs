@@ -79,7 +79,8 @@ fn decompress<'a>(mut layer: impl Read + 'a) -> Result<Box<dyn Read + 'a>> {
 }
 
 fn apply(tar: impl Read) -> Result<()> {
-    let (mut archive, mut changes) = (Archive::new(tar), Changeset::default());
+    let mut archive = Archive::new(tar);
+    let mut changes = Changeset::default();
     for entry in archive.entries()? {
         let mut entry = entry.context("invalid archive")?;
         if entry.header().entry_type() != EntryType::XGlobalHeader {
@@ -120,10 +121,8 @@ fn is_directory(path: &Path) -> bool {
 
 impl Changeset {
     fn add(&mut self, path: &Path, entry: &mut Entry<impl Read>) -> Result<()> {
-        let (parent, name) = (
-            path.parent().unwrap_or(path),
-            path.file_name().unwrap_or_default(),
-        );
+        let parent = path.parent().unwrap_or(path);
+        let name = path.file_name().unwrap_or_default();
         match name.as_bytes().strip_prefix(b".wh.") {
             Some(b"" | b"." | b"..") => bail!("invalid whiteout"),
             Some(b".wh..opq") => {
@@ -158,10 +157,12 @@ impl Changeset {
     }
 
     fn hide(&self, path: &Path) -> io::Result<()> {
-        match self.paths.contains(&self.paths.hasher().hash_one(path)) {
-            true if is_directory(path) => self.hide_children(path),
-            true => Ok(()),
-            false => remove(path),
+        if !self.paths.contains(&self.paths.hasher().hash_one(path)) {
+            remove(path)
+        } else if is_directory(path) {
+            self.hide_children(path)
+        } else {
+            Ok(())
         }
     }
 
@@ -173,10 +174,8 @@ impl Changeset {
 fn create(path: &Path, kind: EntryType, entry: &mut Entry<impl Read>) -> Result<()> {
     let target = || entry.link_name()?.context("the link has no target");
     let make_device = |kind| {
-        let (major, minor) = (
-            entry.header().device_major()?,
-            entry.header().device_minor()?,
-        );
+        let major = entry.header().device_major()?;
+        let minor = entry.header().device_minor()?;
         let number = makedev(major.unwrap_or(0), minor.unwrap_or(0));
         anyhow::Ok(mknodat(CWD, path, kind, Mode::empty(), number)?)
     };
@@ -234,12 +233,14 @@ impl<R: BufRead> Read for ZstdFrames<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let Self { source, decoder } = self;
         while decoder.can_collect() == 0 {
-            let result = match decoder.is_finished() {
-                true if source.fill_buf()?.is_empty() => return Ok(0),
-                true => decoder.reset(&mut *source),
-                false => decoder
+            let result = if !decoder.is_finished() {
+                decoder
                     .decode_blocks(&mut *source, BlockDecodingStrategy::UptoBlocks(1))
-                    .map(drop),
+                    .map(drop)
+            } else if source.fill_buf()?.is_empty() {
+                return Ok(0);
+            } else {
+                decoder.reset(&mut *source)
             };
             match result {
                 Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame {

@@ -85,14 +85,16 @@ fn answer(stream: &NodeStream) -> Result<()> {
 fn watch_power_button() -> Result<()> {
     // The button is the only input device.
     File::open("/dev/input/event0")?.read_exact(&mut [0; size_of::<libc::input_event>()])?;
-    match container::has_started() {
-        true => container::stop(POWER_BUTTON_GRACE),
-        false => Ok(reboot(RebootCommand::PowerOff)?),
+    if container::has_started() {
+        container::stop(POWER_BUTTON_GRACE)
+    } else {
+        Ok(reboot(RebootCommand::PowerOff)?)
     }
 }
 
 fn set_limit(resource: Resource, limit: u64) -> Result<()> {
-    let (current, maximum) = (Some(limit), Some(limit));
+    let current = Some(limit);
+    let maximum = Some(limit);
     Ok(setrlimit(resource, Rlimit { current, maximum })?)
 }
 

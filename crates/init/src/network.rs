@@ -63,7 +63,8 @@ pub fn drain() {
 
 fn forward_outgoing((socket, guard): (TcpStream, DrainGuard)) -> Result<()> {
     let local = socket.local_addr()?;
-    let (address, port) = (local.ip().to_canonical(), local.port());
+    let address = local.ip().to_canonical();
+    let port = local.port();
     if address == Ipv4Addr::LOCALHOST
         && let Some(server) = connect(address, address, port)
     {

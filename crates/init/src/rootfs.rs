@@ -79,11 +79,13 @@ pub fn enter(spec: &ContainerSpec) -> Result<()> {
 /// Mounts a volume. A new one gets a copy of its mount point, atomically.
 fn prepare_volume(path: &Path, index: usize) -> Result<()> {
     make_directory(path)?;
-    let (source, top) = (path.canonicalize()?, disk::mount_point(index));
+    let source = path.canonicalize()?;
+    let top = disk::mount_point(index);
     ensure!(source.parent().is_some(), "it would hide the image");
     disk::mount(index)?;
     if !top.join(DATA).try_exists()? {
-        let (partial, volume) = (top.join(".rayos-partial"), File::open(&top)?);
+        let partial = top.join(".rayos-partial");
+        let volume = File::open(&top)?;
         remove(&partial)?;
         copy_tree(&source, &partial)?;
         syncfs(&volume)?;
@@ -125,7 +127,8 @@ fn mount_system() -> io::Result<()> {
         mount(kind, path, kind, MountFlags::NOSUID, options)?;
     }
     for (name, major, minor) in DEVICES {
-        let (path, number) = (format!("/dev/{name}"), makedev(major, minor));
+        let path = format!("/dev/{name}");
+        let number = makedev(major, minor);
         mknodat(CWD, &path, FileType::CharacterDevice, Mode::empty(), number)?;
         chmod(path, 0o666.into())?;
     }
@@ -171,10 +174,13 @@ pub fn make_directory(path: &Path) -> io::Result<()> {
                 Err(_) => fs::create_dir_all(path),
             }
         }
-        (metadata, _) => metadata?
-            .is_dir()
-            .then_some(())
-            .ok_or(ErrorKind::NotADirectory.into()),
+        (metadata, _) => {
+            if metadata?.is_dir() {
+                Ok(())
+            } else {
+                Err(ErrorKind::NotADirectory.into())
+            }
+        }
     }
 }
 

@@ -41,8 +41,9 @@ impl StandardStreams {
                 )
             }
             ExecIo::Pipes => {
-                let ((stdin, input), (output, stdout), (errors, stderr)) =
-                    (pipe()?, pipe()?, pipe()?);
+                let (stdin, input) = pipe()?;
+                let (output, stdout) = pipe()?;
+                let (errors, stderr) = pipe()?;
                 forward_input(stream, input.into())?;
                 ([stdin, stdout, stderr], vec![output, errors])
             }

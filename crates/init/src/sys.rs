@@ -41,7 +41,8 @@ fn vsock(call: AddressCall, cid: u32) -> io::Result<OwnedFd> {
     };
     // The default of 2 s is too short for a machine that is paused or has a small share of a core.
     const CONNECT_TIMEOUT: c_int = 6;
-    let (fd, timeval) = (socket.as_raw_fd(), [60_i64, 0]);
+    let fd = socket.as_raw_fd();
+    let timeval = [60_i64, 0];
     // SAFETY: both calls only read their argument, which has the given size.
     unsafe {
         check(libc::setsockopt(
@@ -139,7 +140,8 @@ pub fn attach_socket_lookup(
             unsafe { libc::syscall(libc::SYS_bpf, command, fields.as_ptr(), size_of_val(fields)) };
         check(result as c_int).map(|it| it as u64)
     };
-    let (key, value) = (0_u32, listener.as_raw_fd() as u64);
+    let key = 0_u32;
+    let value = listener.as_raw_fd() as u64;
     let map = bpf(MAP_CREATE, &[pair(MAP_TYPE_SOCKMAP, 4), pair(8, 1)])?;
     bpf(
         MAP_UPDATE_ELEM,

@@ -36,7 +36,8 @@ impl Tx<'_> {
 
     /// Sends an ARP probe with sender address 0.0.0.0 (RFC 5227 2.1).
     pub(super) fn send_arp_probe(&mut self, interface: usize, address: Ipv4Addr) {
-        let (to, source) = (EthernetAddress::BROADCAST, Ipv4Addr::UNSPECIFIED);
+        let to = EthernetAddress::BROADCAST;
+        let source = Ipv4Addr::UNSPECIFIED;
         self.send_arp(interface, to, ArpOperation::Request, source, address);
     }
 
@@ -55,7 +56,8 @@ impl Tx<'_> {
         target: Ipv4Addr,
     ) {
         let iface = &self.stack.interfaces[interface];
-        let (own, tenant) = (iface.mac, iface.tenant);
+        let own = iface.mac;
+        let tenant = iface.tenant;
         let frame_bytes = ETHERNET_HEADER_BYTES + ARP_BYTES;
         let Ok(mut buffer) = self.allocate(interface, frame_bytes) else {
             return;

@@ -16,7 +16,8 @@ const LINK_LOCAL_LENGTH: u8 = 16;
 impl Rx<'_> {
     /// Passes an input to the interface's DHCP client. Returns `false` if the interface has no client.
     pub(super) fn step_dhcp(&mut self, interface: usize, input: rayos_dhcp::DhcpInput<'_>) -> bool {
-        let (now, stack) = (self.tx.now, &mut *self.tx.stack);
+        let now = self.tx.now;
+        let stack = &mut *self.tx.stack;
         let has_client = stack
             .dhcp
             .step(interface, now, input, &mut stack.dhcp_outputs);
@@ -63,7 +64,8 @@ impl Rx<'_> {
             IpAddr::V6(_) => None,
         });
         let now = self.tx.now;
-        let (dhcp, outputs) = (&mut self.tx.stack.dhcp, &mut self.tx.stack.dhcp_outputs);
+        let dhcp = &mut self.tx.stack.dhcp;
+        let outputs = &mut self.tx.stack.dhcp_outputs;
         dhcp.run_command(interface, command, static_address, now, outputs)?;
         self.apply_dhcp_outputs(interface);
         Ok(())
@@ -112,7 +114,8 @@ impl Rx<'_> {
 
     fn dhcp_path(&self, interface: usize, source: Ipv4Addr, destination: Ipv4Addr) -> TxPath {
         let entry = &self.tx.stack.interfaces[interface];
-        let (source, destination) = (IpAddr::V4(source), IpAddr::V4(destination));
+        let source = IpAddr::V4(source);
+        let destination = IpAddr::V4(destination);
         let routed = self
             .tx
             .path(entry.tenant, None, destination, Some(interface));

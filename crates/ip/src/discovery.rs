@@ -1,6 +1,5 @@
 //! Neighbour discovery: hosts and routers on a link (RFC 4861).
 
-use rayos_socket::ip::IpHeader;
 use super::neighbours::NeighbourClaim;
 use super::routers::{RouterAdvertisement, link_layer_address, visit_options};
 use super::rx::{Ingress, Rx};
@@ -9,6 +8,7 @@ use core::net::{IpAddr, Ipv6Addr};
 use rayos_socket::address::{
     ALL_NODES, ALL_ROUTERS, is_link_local, multicast_mac, solicited_node_group,
 };
+use rayos_socket::ip::IpHeader;
 use rayos_socket::packet::protocol;
 use rayos_tcp::segment::SendError;
 use smoltcp::phy::ChecksumCapabilities;
@@ -214,7 +214,8 @@ impl Rx<'_> {
         destination: Ipv6Addr,
         packet: &Icmpv6Packet<&[u8]>,
     ) -> bool {
-        let (target, flags) = (packet.target_addr(), packet.neighbor_flags());
+        let target = packet.target_addr();
+        let flags = packet.neighbor_flags();
         let is_solicited = flags.contains(NdiscNeighborFlags::SOLICITED);
         if target.is_multicast() || (is_solicited && destination.is_multicast()) {
             return false;

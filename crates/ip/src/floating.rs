@@ -6,7 +6,6 @@
 //! Limits: `HELD_BYTES_MAX` for one address at a time.
 
 use super::counters::DropReason;
-use rayos_socket::ip::IpHeader;
 use super::interface::LOOPBACK;
 use super::rx::{Ingress, Rx};
 use super::stack::{ETHERNET_HEADER_BYTES, Stack};
@@ -16,6 +15,7 @@ use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::sorted::SortedMap;
 use rayos_base::tenant::Tenant;
+use rayos_socket::ip::IpHeader;
 use rayos_socket::packet::protocol;
 use rayos_tcp::Tcp;
 
@@ -46,7 +46,8 @@ impl Stack {
         own: IpAddr,
         change: impl FnOnce(&mut FloatingRoutes),
     ) {
-        let (floating, interfaces) = (&mut self.floating, &mut self.interfaces);
+        let floating = &mut self.floating;
+        let interfaces = &mut self.interfaces;
         if let Some(index) = interfaces.find_by_address(Tenant::KERNEL, own)
             && let Some(interface) = interfaces.get_mut(index)
         {
@@ -88,7 +89,8 @@ impl Rx<'_> {
         header: &IpHeader,
         packet: &[u8],
     ) -> bool {
-        let (stack, to) = (&mut *self.tx.stack, header.destination);
+        let stack = &mut *self.tx.stack;
+        let to = header.destination;
         let applies = stack.floating.routes.contains_key(&to)
             && [LOOPBACK, stack.floating.interface].contains(&ingress.interface)
             && (header.protocol, ingress.tenant) == (protocol::TCP, Tenant::KERNEL)

@@ -1,7 +1,7 @@
 //! The remote port of a frame, for permissions limited to port ranges.
 
-use rayos_socket::ip::IpHeader;
 use super::stack::ETHERNET_HEADER_BYTES;
+use rayos_socket::ip::IpHeader;
 use rayos_socket::packet::{Direction, protocol};
 use smoltcp::wire::{EthernetFrame, EthernetProtocol};
 

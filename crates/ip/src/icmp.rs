@@ -1,6 +1,5 @@
 //! ICMP and ICMPv6: echo, and sending and receiving errors.
 
-use rayos_socket::ip::IpHeader;
 use super::ping::EchoRequest;
 use super::rx::{Ingress, Rx};
 use super::transport;
@@ -8,6 +7,7 @@ use super::tx::{Hop, IpParameters, Tx, TxPath, Unreachable};
 use core::net::IpAddr;
 use rayos_base::tenant::Tenant;
 use rayos_socket::address::is_valid_source;
+use rayos_socket::ip::IpHeader;
 use rayos_socket::packet::{Endpoint, QuotedPacket, protocol};
 use rayos_tcp::Flow;
 use rayos_tcp::segment::SendError;
@@ -64,9 +64,10 @@ impl Tx<'_> {
             return;
         }
         let is_ipv6 = path.source.is_ipv6();
-        let (max_bytes, header_bytes, number) = match is_ipv6 {
-            true => (IPV6_ERROR_BYTES, 40, protocol::ICMPV6),
-            false => (IPV4_ERROR_BYTES, 20, protocol::ICMP),
+        let (max_bytes, header_bytes, number) = if is_ipv6 {
+            (IPV6_ERROR_BYTES, 40, protocol::ICMPV6)
+        } else {
+            (IPV4_ERROR_BYTES, 20, protocol::ICMP)
         };
         let quote_max = max_bytes
             .min(path.mtu)
@@ -139,7 +140,8 @@ impl Tx<'_> {
             IpAddr::V6(_) => (protocol::ICMPV6, u8::from(Icmpv6Message::EchoRequest)),
         };
         let content = IpParameters::new(number, ICMP_HEADER_BYTES + due.size);
-        let (identifier, sequence) = (due.identifier.to_be_bytes(), due.sequence.to_be_bytes());
+        let identifier = due.identifier.to_be_bytes();
+        let sequence = due.sequence.to_be_bytes();
         self.send_packet(&path, content, &mut |bytes| {
             let (head, body) = bytes.split_at_mut(ICMP_HEADER_BYTES);
             head[..4].copy_from_slice(&[kind, 0, 0, 0]);
@@ -220,9 +222,10 @@ impl Rx<'_> {
     }
 
     fn reply_to_echo(&mut self, ingress: &Ingress, header: &IpHeader, bytes: &[u8], kind: u8) {
-        let own = match header.destination.is_multicast() {
-            false => Some(header.destination),
-            true => self.tx.stack.interfaces[ingress.interface].source_address_for(header.source),
+        let own = if header.destination.is_multicast() {
+            self.tx.stack.interfaces[ingress.interface].source_address_for(header.source)
+        } else {
+            Some(header.destination)
         };
         let path = own.and_then(|own| self.tx.reply_path(ingress, own, header.source));
         let Some(path) = path else {
@@ -269,7 +272,8 @@ impl Rx<'_> {
     ) {
         match quoted.protocol {
             protocol::TCP => {
-                let (flow, end) = (flow_of(tenant, quoted), reason.close_reason());
+                let flow = flow_of(tenant, quoted);
+                let end = reason.close_reason();
                 self.tcp.on_unreachable(self.tx.now, flow, sequence, end);
             }
             protocol::ICMP | protocol::ICMPV6 => {

@@ -254,7 +254,8 @@ impl Interfaces {
     /// Removes an interface. The other interfaces keep their indices.
     pub fn remove(&mut self, index: usize) {
         if let Some(iface) = self.entries.get_mut(index) {
-            (iface.is_removed, iface.is_up) = (true, false);
+            iface.is_removed = true;
+            iface.is_up = false;
             iface.ipv4.clear();
             iface.floating.clear();
         }
@@ -410,7 +411,8 @@ impl NicLinks {
             if let Some(gateway) = self.config.gateway
                 && port == EXTERNAL_NIC
             {
-                let (all, via) = (Prefix::new(Ipv4Addr::UNSPECIFIED.into(), 0), gateway.into());
+                let all = Prefix::new(Ipv4Addr::UNSPECIFIED.into(), 0);
+                let via = gateway.into();
                 let _ = stack.routes.add(index, all, Some(via), RouteSource::Static);
             }
         } else if port == EXTERNAL_NIC && self.config.address == AddressSource::Dhcp {
@@ -423,7 +425,8 @@ impl NicLinks {
     fn add_dhcp(&self, stack: &mut Stack, index: usize, machine: [u8; 6]) -> Result<(), Full> {
         let iface = &stack.interfaces[index];
         let identity = DhcpIdentity::new(iface.mac.0, machine, index as u32, &self.host_name);
-        let (name, tenant) = (iface.name.clone(), iface.tenant);
+        let name = iface.name.clone();
+        let tenant = iface.tenant;
         let seed = stack.prng.next_u64();
         stack.dhcp.add(index, &name, tenant, identity, seed)?;
         stack.firewall.set_dhcp_client(index, true);

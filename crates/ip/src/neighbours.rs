@@ -229,7 +229,8 @@ impl NeighbourCache {
             return entry.on_claim(now, &claim);
         }
         if claim.may_add {
-            let (interface, address) = (claim.interface, claim.address);
+            let interface = claim.interface;
+            let address = claim.address;
             let state = NeighbourState::Stale;
             self.add(now, interface, address, claim.mac, state);
         }
@@ -241,7 +242,8 @@ impl NeighbourCache {
         let is_due = |entry: &Neighbour| entry.state.deadline().is_some_and(|at| at <= now);
         let index = self.entries.iter().position(is_due)?;
         let entry = self.entries.get_mut(index)?;
-        let (interface, address) = (entry.interface, entry.address);
+        let interface = entry.interface;
+        let address = entry.address;
         match entry.next_solicitation(now) {
             Some(unicast) => Some(NeighbourTimeout::Solicit {
                 interface,

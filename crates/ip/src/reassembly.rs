@@ -3,13 +3,13 @@
 //! Limits: `REASSEMBLIES_MAX` (the oldest is evicted), `DATAGRAM_BYTES_MAX` and `REASSEMBLY_PIECES_MAX`. Overlapping
 //! fragments invalidate their datagram: none of it is delivered, and its buffer is freed at once.
 
-use rayos_socket::ip::{Fragment, IpHeader, OutgoingIpHeader};
 use super::limits::{DATAGRAM_BYTES_MAX, REASSEMBLIES_MAX, REASSEMBLY_PIECES_MAX};
 use core::net::IpAddr;
 use core::ops::Range;
 use rayos_base::fixed::{Table, Vec};
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
+use rayos_socket::ip::{Fragment, IpHeader, OutgoingIpHeader};
 use rayos_socket::packet_buffer::{PacketBuffer, PacketPool};
 
 /// How long to wait for a datagram's remaining fragments. RFC 8200 requires 60 s, but a shorter time, as in RFC 791,
@@ -271,7 +271,8 @@ impl Datagram {
     fn abandon(self) -> Option<AbandonedDatagram> {
         let begin = self.ranges.first().filter(|range| range.start == 0);
         let begin = begin.map_or(0, |range| range.end);
-        let (interface, header_bytes) = (self.key.interface, self.header_bytes);
+        let interface = self.key.interface;
+        let header_bytes = self.header_bytes;
         let buffer = self.write_header(begin);
         Some(AbandonedDatagram {
             interface,

@@ -152,9 +152,10 @@ impl RouterList {
         if router.is_useless() {
             return Ok(None);
         }
-        let displaced = match self.known.is_full() {
-            true => Some(self.displace().ok_or(Full)?),
-            false => None,
+        let displaced = if self.known.is_full() {
+            Some(self.displace().ok_or(Full)?)
+        } else {
+            None
         };
         self.known.push(router)?;
         Ok(displaced)
@@ -388,11 +389,10 @@ impl RouterAdvertisement {
 }
 
 fn parse_prefix(option: &NdiscOption<&[u8]>) -> AdvertisedPrefix {
-    let (flags, length) = (option.prefix_flags(), option.prefix_len());
-    let (preferred_seconds, valid_seconds) = (
-        seconds(option.preferred_lifetime().secs()),
-        seconds(option.valid_lifetime().secs()),
-    );
+    let flags = option.prefix_flags();
+    let length = option.prefix_len();
+    let preferred_seconds = seconds(option.preferred_lifetime().secs());
+    let valid_seconds = seconds(option.valid_lifetime().secs());
     AdvertisedPrefix {
         address: option.prefix(),
         length,

@@ -186,7 +186,8 @@ mod tests {
     #[test]
     fn a_path_mtu_only_decreases_and_expires() {
         let mut paths = PathMtuCache::default();
-        let (now, to) = (Instant::ZERO, "192.0.2.1".parse().unwrap());
+        let now = Instant::ZERO;
+        let to = "192.0.2.1".parse().unwrap();
         assert_eq!(paths.on_packet_too_big(now, to, 1400), 1400);
         assert_eq!(paths.on_packet_too_big(now, to, 1450), 1400);
         assert_eq!(paths.on_packet_too_big(now, to, 0), IPV4_MTU_MIN);

@@ -1,7 +1,6 @@
 //! The receive path: from a frame to its protocol, without copying.
 
 use super::counters::DropReason;
-use rayos_socket::ip::{Fragment, IpError, IpHeader};
 use super::icmp::IcmpError;
 use super::interface::{Interface, LOOPBACK, Medium};
 use super::limits::LOOPBACK_FRAMES_MAX;
@@ -18,6 +17,7 @@ use rayos_base::network_port::ChecksumStatus;
 use rayos_base::tenant::Tenant;
 use rayos_firewall::Verdict;
 use rayos_socket::address::is_valid_source;
+use rayos_socket::ip::{Fragment, IpError, IpHeader};
 use rayos_socket::packet::{Direction, Endpoint, protocol};
 use rayos_socket::packet_buffer::PacketBuffer;
 use rayos_tcp::segment::IncomingSegment;
@@ -135,7 +135,8 @@ impl Rx<'_> {
     /// Finds the first interface that accepts the frame, searching from index `next`.
     fn next_recipient(&self, port: usize, next: usize, buffer: &PacketBuffer) -> Option<Ingress> {
         let frame = EthernetFrame::new_checked(buffer.bytes()).ok()?;
-        let (to, from) = (frame.dst_addr(), frame.src_addr());
+        let to = frame.dst_addr();
+        let from = frame.src_addr();
         let accepts = |iface: &Interface| {
             iface.medium == Medium::Port(port) && iface.is_up && iface.accepts_mac(to)
         };
@@ -156,9 +157,10 @@ impl Rx<'_> {
         let is_on_port = |iface: &Interface| iface.medium == Medium::Port(port);
         let found = interfaces.iter().find(|(_, iface)| is_on_port(iface));
         let found = found.map(|(index, _)| index);
-        let reason = match bytes.len() < ETHERNET_HEADER_BYTES {
-            true => DropReason::Frame,
-            false => DropReason::NotForUs,
+        let reason = if bytes.len() < ETHERNET_HEADER_BYTES {
+            DropReason::Frame
+        } else {
+            DropReason::NotForUs
         };
         if let Some(index) = found {
             self.drop_at(index, reason);
@@ -215,9 +217,10 @@ impl Rx<'_> {
         let packet = bytes.get(start..).unwrap_or_default();
         let is_ipv6 = packet.first().is_some_and(|first| first >> 4 == 6);
         let protocols = &mut self.tx.stack.protocols;
-        let counters = match is_ipv6 {
-            true => &mut protocols.ipv6,
-            false => &mut protocols.ipv4,
+        let counters = if is_ipv6 {
+            &mut protocols.ipv6
+        } else {
+            &mut protocols.ipv4
         };
         counters.received += 1;
         let header = match IpHeader::parse(packet) {
@@ -261,7 +264,8 @@ impl Rx<'_> {
             return None;
         }
         let interface = self.tx.stack.interfaces.get(ingress.interface)?;
-        let (source, destination) = (header.source, header.destination);
+        let source = header.source;
+        let destination = header.destination;
         // DHCP and duplicate address detection send without a source address.
         let is_unspecified = source.is_unspecified();
         let may_be_unspecified = match header.protocol {
@@ -272,10 +276,12 @@ impl Rx<'_> {
         // A segment that we sent is forwarded back to us if its destination address has just moved to this node.
         let is_floating =
             header.protocol == protocol::TCP && interface.floating.contains(&destination);
-        let is_source_valid = match is_unspecified {
-            true => may_be_unspecified,
-            false if is_floating => is_valid_source(source),
-            false => is_valid_source(source) && !interface.has_address(source),
+        let is_source_valid = if is_unspecified {
+            may_be_unspecified
+        } else if is_floating {
+            is_valid_source(source)
+        } else {
+            is_valid_source(source) && !interface.has_address(source)
         };
         if !is_source_valid || destination.is_loopback() {
             return Some(DropReason::Source);
@@ -289,9 +295,10 @@ impl Rx<'_> {
         }
         // A DHCP offer comes to an address that we do not have yet.
         let is_for_client = header.protocol == protocol::UDP && destination.is_ipv4();
-        match is_for_client && !ingress.is_multicast && !destination.is_multicast() {
-            true => None,
-            false => Some(DropReason::NotForUs),
+        if is_for_client && !ingress.is_multicast && !destination.is_multicast() {
+            None
+        } else {
+            Some(DropReason::NotForUs)
         }
     }
 
@@ -302,7 +309,8 @@ impl Rx<'_> {
         fragment: Fragment,
         packet: &[u8],
     ) {
-        let (now, index) = (self.tx.now, ingress.interface);
+        let now = self.tx.now;
+        let index = ingress.interface;
         let stack = &mut self.tx.stack;
         let evicted = stack
             .reassembly
@@ -567,7 +575,8 @@ impl Rx<'_> {
             return;
         };
         let content = IpParameters::new(protocol::TCP, TCP_HEADER_BYTES);
-        let (from, to) = (parsed.destination_port, parsed.source_port);
+        let from = parsed.destination_port;
+        let to = parsed.source_port;
         self.tx.send_best_effort(&path, content, &mut |bytes| {
             bytes.fill(0);
             let mut reset = TcpPacket::new_unchecked(bytes);

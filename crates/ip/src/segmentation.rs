@@ -4,7 +4,6 @@
 //! acknowledged it.
 
 use super::counters::DropReason;
-use rayos_socket::ip::{IPV4_HEADER_BYTES, IPV6_HEADER_BYTES, OutgoingIpHeader};
 use super::nics::{NIC_COUNT, Nics};
 use super::stack::ETHERNET_HEADER_BYTES;
 use super::transport;
@@ -15,6 +14,7 @@ use rayos_base::network_port::{Frame, NicInfo, Offload};
 use rayos_base::tenant::Tenant;
 use rayos_socket::checksum::InternetChecksum;
 use rayos_socket::ip::OutgoingIpHeader;
+use rayos_socket::ip::{IPV4_HEADER_BYTES, IPV6_HEADER_BYTES, OutgoingIpHeader};
 use rayos_socket::packet::protocol;
 use rayos_tcp::Tcp;
 use rayos_tcp::limits::TCP_CHUNK_BYTES;

@@ -326,7 +326,8 @@ impl Slaac {
 
     fn on_address_prefix(&mut self, now: Instant, option: &AdvertisedPrefix) {
         let prefix = option.address;
-        let (preferred, valid) = (option.preferred_seconds, option.valid_seconds);
+        let preferred = option.preferred_seconds;
+        let valid = option.valid_seconds;
         let address = eui64_address(prefix, self.mac);
         let mut own = self.addresses.iter_mut();
         let Some(own) = own.find(|own| own.address == address) else {

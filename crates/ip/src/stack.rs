@@ -213,7 +213,8 @@ impl Stack {
 
     pub fn visit_measurements(&self, visit: &mut MeasurementVisitor<'_>) {
         for (_, interface) in self.interfaces.iter() {
-            let (labels, counters) = (&[("interface", &*interface.name)], &interface.counters);
+            let labels = &[("interface", &*interface.name)];
+            let counters = &interface.counters;
             counters.visit(labels, visit);
             let dropped = counters.received_drops.total() + counters.sent_drops.total();
             let overflows =

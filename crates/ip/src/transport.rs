@@ -1,11 +1,11 @@
 //! Transport headers: ports, flags, ICMP types and checksums.
 
-use rayos_socket::ip::IpHeader;
 use super::icmp::word;
 use core::net::IpAddr;
 use rayos_base::network_port::Offload;
 use rayos_base::tenant::Tenant;
 use rayos_socket::checksum::InternetChecksum;
+use rayos_socket::ip::IpHeader;
 use rayos_socket::packet::{Direction, Endpoint, PacketInfo, QuotedPacket, protocol};
 use smoltcp::wire::{Icmpv4Message, Icmpv6Message, Ipv4Packet, Ipv6Packet, TcpPacket, UdpPacket};
 
@@ -61,7 +61,8 @@ impl TransportHeader {
 
     fn parse_icmp(number: u8, bytes: &[u8]) -> Option<Self> {
         let (head, quoted) = bytes.split_at_checked(ICMP_HEADER_BYTES)?;
-        let (kind, identifier) = (head[0], word(head, 4)?);
+        let kind = head[0];
+        let identifier = word(head, 4)?;
         let (is_echo, is_error) = match number {
             protocol::ICMP => {
                 let kind = Icmpv4Message::from(kind);
@@ -164,7 +165,8 @@ pub fn verify_checksum(header: &IpHeader, bytes: &[u8]) -> bool {
         protocol::ICMP => InternetChecksum::new(),
         protocol::UDP if !header.is_ipv6() && bytes.get(6..8) == Some(&[0, 0]) => return true,
         protocol::TCP | protocol::UDP | protocol::ICMPV6 => {
-            let (source, destination) = (header.source, header.destination);
+            let source = header.source;
+            let destination = header.destination;
             InternetChecksum::pseudo_header(source, destination, header.protocol, bytes.len())
         }
         _ => return true,
@@ -206,7 +208,8 @@ pub fn fill_checksum(
         _ => InternetChecksum::pseudo_header(source, destination, number, bytes.len()),
     };
     if can_offload {
-        let (start, offset) = (start as u16, at as u16);
+        let start = start as u16;
+        let offset = at as u16;
         bytes[at..at + 2].copy_from_slice(&sum.partial_sum().to_be_bytes());
         return Offload::Checksum { start, offset };
     }

@@ -2,7 +2,6 @@
 
 use super::counters::DropReason;
 use super::handoff::POOL_OWNER;
-use rayos_socket::ip::{Fragment, HOP_LIMIT, OutgoingIpHeader};
 use super::interface::{LOOPBACK, Medium};
 use super::limits::LOOPBACK_FRAMES_MAX;
 use super::neighbours::{NeighbourLookup, PendingPacket};
@@ -15,6 +14,7 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_firewall::Verdict;
 use rayos_socket::address::multicast_mac;
+use rayos_socket::ip::{Fragment, HOP_LIMIT, OutgoingIpHeader};
 use rayos_socket::packet::{Direction, protocol};
 use rayos_socket::packet_buffer::PacketBuffer;
 use rayos_tcp::TcpCloseReason;
@@ -240,9 +240,10 @@ impl Tx<'_> {
     ) -> Result<(), SendError> {
         let Some(mut whole) = self.stack.pools.long.take(content.bytes) else {
             let is_too_large = content.bytes > self.stack.pools.long.frame_bytes();
-            return Err(match is_too_large {
-                true => self.count_drop(path.interface, DropReason::TooLarge),
-                false => self.count_drop(path.interface, DropReason::NoFrame),
+            return Err(if is_too_large {
+                self.count_drop(path.interface, DropReason::TooLarge)
+            } else {
+                self.count_drop(path.interface, DropReason::NoFrame)
             });
         };
         fill(whole.bytes_mut());

@@ -5,7 +5,6 @@
 //! consumers cannot hold all of a NIC's buffers.
 
 use super::dhcp::write_udp;
-use rayos_socket::ip::HOP_LIMIT;
 use super::limits::{UDP_HELD_MAX, UDP_QUEUE_MAX, UDP_SOCKETS_MAX};
 use super::tx::{IpParameters, Tx};
 use alloc::collections::VecDeque;
@@ -16,6 +15,7 @@ use rayos_base::fixed::{Full, Handle, Pool};
 use rayos_base::metric::Usage;
 use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
+use rayos_socket::ip::HOP_LIMIT;
 use rayos_socket::packet::{Endpoint, protocol};
 use rayos_socket::packet_buffer::PacketBuffer;
 use rayos_tcp::segment::SendError;

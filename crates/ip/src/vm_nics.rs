@@ -69,7 +69,8 @@ impl VmNics {
         let Ok(frame) = EthernetFrame::new_checked(bytes) else {
             return false;
         };
-        let (to, from) = (frame.dst_addr(), frame.src_addr());
+        let to = frame.dst_addr();
+        let from = frame.src_addr();
         let is_multicast = to.is_multicast();
         let mut is_consumed = false;
         for vm_nic in self.entries.iter_mut().filter(|it| it.port == port) {
@@ -168,7 +169,8 @@ impl Rx<'_> {
         let Ok(frame) = EthernetFrame::new_checked(bytes) else {
             return true;
         };
-        let (to, from) = (frame.dst_addr(), frame.src_addr());
+        let to = frame.dst_addr();
+        let from = frame.src_addr();
         let mut vm_nics = self.tx.stack.vm_nics.entries.iter();
         let Some(port) = vm_nics.find(|it| it.mac == from).map(|it| it.port) else {
             return true;
@@ -187,9 +189,10 @@ impl Rx<'_> {
                 None => return to.is_multicast(),
             }
         }
-        let frame = match is_ours || to.is_multicast() {
-            true => self.tx.nics.port(port).and_then(|port| copy(port, bytes)),
-            false => None,
+        let frame = if is_ours || to.is_multicast() {
+            self.tx.nics.port(port).and_then(|port| copy(port, bytes))
+        } else {
+            None
         };
         if let Some(mut frame) = frame {
             if offload != Offload::None {

@@ -74,7 +74,8 @@ fn pause_for_reader() {
     const SECONDS: u64 = 30;
     /// The clock may not be calibrated yet.
     const TYPICAL_HZ: u64 = 2_000_000_000;
-    let (start, ticks) = (clock::ticks(), SECONDS * clock::hz().max(TYPICAL_HZ));
+    let start = clock::ticks();
+    let ticks = SECONDS * clock::hz().max(TYPICAL_HZ);
     while clock::ticks().wrapping_sub(start) < ticks {}
 }
 
@@ -139,9 +140,10 @@ pub fn on_exception(frame: &TrapFrame) -> ! {
         (true, _) => "write to",
         (false, _) => "read of",
     };
-    let cause = match frame.error & 1 != 0 {
-        true => "protection violation",
-        false => "not mapped",
+    let cause = if frame.error & 1 != 0 {
+        "protection violation"
+    } else {
+        "not mapped"
     };
     let region = memory::classify_address(address);
     report_and_end(
@@ -217,7 +219,8 @@ static IS_REPORTING: AtomicBool = AtomicBool::new(false);
 
 fn report_and_end(reason: fmt::Arguments<'_>, fault: &FaultContext<'_>) -> ! {
     become_reporter();
-    let (is_halting, is_booting) = (HALTS.load(Relaxed), IS_BOOTING.load(Relaxed));
+    let is_halting = HALTS.load(Relaxed);
+    let is_booting = IS_BOOTING.load(Relaxed);
     let end = match (is_halting, is_booting) {
         (true, _) => "halted",
         (false, true) => "rebooting after a pause",
@@ -258,17 +261,16 @@ fn report_and_end(reason: fmt::Arguments<'_>, fault: &FaultContext<'_>) -> ! {
     }
     serial::write_unlocked(END);
     serial::wait_until_sent();
-    match is_halting {
-        true => cpu::halt_forever(),
-        false => {
-            cpu::write_back_caches();
-            if is_booting {
-                pause_for_reader();
-            }
-            match HOOKS.get() {
-                Some(hooks) => (hooks.reboot)(),
-                None => cpu::triple_fault(),
-            }
+    if is_halting {
+        cpu::halt_forever()
+    } else {
+        cpu::write_back_caches();
+        if is_booting {
+            pause_for_reader();
+        }
+        match HOOKS.get() {
+            Some(hooks) => (hooks.reboot)(),
+            None => cpu::triple_fault(),
         }
     }
 }
@@ -346,7 +348,9 @@ fn write_backtrace(out: &mut dyn Write, fault: &FaultContext<'_>) -> fmt::Result
         );
     }
     // Endless recursion is shown as one frame with a count.
-    let (mut last, mut repeats, mut shown) = (0, 0u64, 0);
+    let mut last = 0;
+    let mut repeats = 0u64;
+    let mut shown = 0;
     backtrace::walk(fault.frame, is_mapped, |address| {
         if address == last {
             repeats += 1;
@@ -363,9 +367,10 @@ fn write_backtrace(out: &mut dyn Write, fault: &FaultContext<'_>) -> fmt::Result
         }
     });
     write_repeats(out, repeats);
-    match shown > FRAMES_SHOWN_MAX {
-        true => writeln!(out, "  ... and {} more", shown - FRAMES_SHOWN_MAX),
-        false => Ok(()),
+    if shown > FRAMES_SHOWN_MAX {
+        writeln!(out, "  ... and {} more", shown - FRAMES_SHOWN_MAX)
+    } else {
+        Ok(())
     }
 }
 

@@ -178,7 +178,8 @@ impl Kernel {
         phase.recent.push(saturating_nanos(used));
         if used > phase.budget {
             phase.overruns += 1;
-            let (used, budget) = (used.as_nanos(), phase.budget.as_nanos());
+            let used = used.as_nanos();
+            let budget = phase.budget.as_nanos();
             let trace = self.cx.trace_ring();
             trace.push(now, 0, TraceEventKind::SlowTick, used, budget);
         }

@@ -64,7 +64,8 @@ impl Lua {
     /// The kind and name of the variable that an operand of the current instruction came from.
     fn origin(&self, operand: Operand) -> Option<(&'static str, String)> {
         let frame = self.frame_at(1)?;
-        let (chunk, pc) = (&self.chunks[frame.chunk], frame.pc.checked_sub(1)? as u32);
+        let chunk = &self.chunks[frame.chunk];
+        let pc = frame.pc.checked_sub(1)? as u32;
         let origins = &chunk.origins[chunk.origins.partition_point(|entry| entry.0 < pc)..];
         let (_, _, origin) = origins
             .iter()

@@ -263,7 +263,8 @@ impl Heap {
 
 impl Lua {
     pub(crate) fn collect(&mut self) -> Result<()> {
-        let (heap, meter) = (&mut self.heap, &mut self.meter);
+        let heap = &mut self.heap;
+        let meter = &mut self.meter;
         self.stack[self.top.max(self.frame.end)..].fill(Value::Nil);
         let mut work = heap.mark(self.stack.iter().copied());
         work += heap.mark(

@@ -22,7 +22,8 @@ pub fn parse_number(text: &[u8]) -> Option<Value> {
     }
     let x = match text.strip_prefix(['-', '+']).unwrap_or(text).as_bytes() {
         [b'0', b'x' | b'X', digits @ ..] if !digits.is_empty() => {
-            let (mut head, mut scale) = (0u128, 0i32);
+            let mut head = 0u128;
+            let mut scale = 0i32;
             for &digit in digits {
                 let digit = char::from(digit).to_digit(16)?;
                 match head.checked_mul(16) {

@@ -243,7 +243,8 @@ impl Lua {
         if last == first {
             return Ok(());
         }
-        let (a, b) = (self.stack[last - 1], self.stack[last]);
+        let a = self.stack[last - 1];
+        let b = self.stack[last];
         let handler = self.either_metamethod(a, b, "__concat")?;
         if handler.is_nil() {
             let culprit = if is_text(a) { last } else { last - 1 };
@@ -298,7 +299,10 @@ impl Lua {
                 (handler, _) if handler.is_function() => {
                     return Ok(Lookup::Call { handler, object });
                 }
-                (parent, _) => (object, operand) = (parent, None),
+                (parent, _) => {
+                    object = parent;
+                    operand = None;
+                }
             }
         }
         Err(self.error("loop in gettable"))
@@ -353,7 +357,8 @@ impl Lua {
             if handler.is_function() {
                 return self.enter_metamethod(handler, &[object, key, value], Results::Discard);
             }
-            (object, operand) = (handler, None);
+            object = handler;
+            operand = None;
         }
         Err(self.error("loop in settable"))
     }

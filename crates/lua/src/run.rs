@@ -144,7 +144,8 @@ impl Lua {
 
     fn start_slice(&mut self) {
         let mailbox = self.mailbox.lock();
-        (self.meter.fuel_used, self.pause_at) = (mailbox.fuel_used, mailbox.pause_at);
+        self.meter.fuel_used = mailbox.fuel_used;
+        self.pause_at = mailbox.pause_at;
     }
 
     async fn suspend(&mut self) {
@@ -216,7 +217,8 @@ impl Lua {
     }
 
     pub fn set_global(&mut self, name: &str, value: impl Into<Value>) -> Result<()> {
-        let (globals, name) = (self.library(&GLOBALS)?, self.string(name.as_bytes())?);
+        let globals = self.library(&GLOBALS)?;
+        let name = self.string(name.as_bytes())?;
         self.store(globals, name, value.into())
     }
 }

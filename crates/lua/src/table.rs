@@ -63,7 +63,8 @@ impl TableData {
     }
 
     fn link(&mut self, key: Value, value: Value, hash: u32) {
-        let (next, bucket) = (self.chain(hash), self.bucket(hash));
+        let next = self.chain(hash);
+        let bucket = self.bucket(hash);
         if let Some(head) = self.buckets.get_mut(bucket) {
             *head = self.nodes.len() as u32;
         }
@@ -158,7 +159,8 @@ impl Lua {
         }
         let table = self.table(0)?;
         let data = &mut self.heap.tables[table.0];
-        (data.lazy_fields, data.is_readonly) = (Some(library), true);
+        data.lazy_fields = Some(library);
+        data.is_readonly = true;
         self.libraries.push((library, table));
         Ok(table)
     }
@@ -184,7 +186,8 @@ impl Lua {
     ) -> Result<Option<usize>> {
         let mut index = self.heap.tables[table.0].chain(hash) as usize;
         while let Some(node) = self.heap.tables[table.0].nodes.get(index) {
-            let (key, next) = (node.key, node.next);
+            let key = node.key;
+            let next = node.next;
             self.meter.charge(1)?;
             if node.hash == hash && is_key(self, key)? {
                 return Ok(Some(index));
@@ -274,7 +277,8 @@ impl Lua {
     /// Like `set`, but also for a read-only table.
     pub(crate) fn store(&mut self, table: Table, key: Value, value: Value) -> Result<()> {
         self.charge(2)?;
-        let (index, length) = (array_index(key), self.heap.tables[table.0].array.len());
+        let index = array_index(key);
+        let length = self.heap.tables[table.0].array.len();
         match key {
             _ if index < length || (index == length && !value.is_nil()) => {
                 return self.store_item(table, index, value);
@@ -334,7 +338,8 @@ impl Lua {
         }
         self.meter.charge(array.len().ilog2() as usize)?;
         // Not `partition_point`: with holes, its result could change with the Rust version.
-        let (mut present, mut absent) = (0, array.len());
+        let mut present = 0;
+        let mut absent = array.len();
         while present + 1 < absent {
             let middle = usize::midpoint(present, absent);
             if array[middle - 1].is_nil() {

@@ -106,7 +106,8 @@ impl Lua {
         while self.frame.native_depth == self.native_depth {
             self.pop_frame();
         }
-        (self.top, self.pending) = (function, None);
+        self.top = function;
+        self.pending = None;
     }
 
     /// Starts a call of a function with the values above it. Only a plain native has finished on return.
@@ -179,7 +180,8 @@ impl Lua {
         }
         self.meter.grow(&mut self.callers, depth, FRAME_BYTES)?;
         let prototype = &self.chunks[chunk].prototypes[prototype];
-        let (first, parameters) = (args.function + 1, prototype.parameters);
+        let first = args.function + 1;
+        let parameters = prototype.parameters;
         let base = if prototype.is_vararg { self.top } else { first };
         let frame = Frame {
             function: args.function,
@@ -333,7 +335,8 @@ impl Lua {
             }
             Op::TailCall => self.tail_call(slot, end_of(slot + 1))?,
             Op::Return => {
-                let (values, frame) = (slot..end_of(slot), self.pop_frame());
+                let values = slot..end_of(slot);
+                let frame = self.pop_frame();
                 self.deliver(values, frame.function, frame.results)?;
             }
             Op::Jump => self.jump_if(true, c),
@@ -391,7 +394,8 @@ impl Lua {
 
     #[inline(always)]
     fn for_loop(&mut self, slot: usize, target: u32) -> Result<()> {
-        let (limit, step) = (self.stack[slot + 1], self.stack[slot + 2]);
+        let limit = self.stack[slot + 1];
+        let step = self.stack[slot + 2];
         let (counter, continues) = match (self.stack[slot], limit, step) {
             (Value::Int(n), Value::Int(limit), Value::Int(step)) => {
                 let n = n + step;
@@ -403,12 +407,14 @@ impl Lua {
             (counter, ..) => {
                 self.charge(4)?;
                 let counter = self.calculate(Op::Add, counter, step)?;
-                let (x, limit, ascends) =
-                    (counter.as_f64(), limit.as_f64(), step.as_f64() > Some(0.0));
+                let x = counter.as_f64();
+                let limit = limit.as_f64();
+                let ascends = step.as_f64() > Some(0.0);
                 (counter, if ascends { x <= limit } else { x >= limit })
             }
         };
-        (self.stack[slot], self.stack[slot + 3]) = (counter, counter);
+        self.stack[slot] = counter;
+        self.stack[slot + 3] = counter;
         self.jump_if(continues, target);
         Ok(())
     }

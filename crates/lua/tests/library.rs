@@ -16,7 +16,8 @@ fn outcome(source: &str, fuel: u64) -> String {
         })
     });
     loop {
-        let (before, step) = (run.fuel_used(), run.resume(1000));
+        let before = run.fuel_used();
+        let step = run.resume(1000);
         assert!(run.fuel_used() - before < 100_000, "{source}");
         if let Step::Done(outcome) = step {
             return outcome;

@@ -26,7 +26,8 @@ async fn upper(lua: &mut Lua, args: Args) -> Result<usize> {
 }
 
 async fn evaluate(lua: &mut Lua) -> String {
-    let (host, main) = (lua.library(&HOST).unwrap(), lua.main().unwrap());
+    let host = lua.library(&HOST).unwrap();
+    let main = lua.main().unwrap();
     lua.set_global("host", host).unwrap();
     match lua.call(main, &[]).await {
         Ok(Value::Str(text)) | Err(LuaError::Thrown(Value::Str(text))) => {
@@ -45,7 +46,8 @@ fn run(source: &str, limits: RunLimits, slice: u64) -> (String, u64, u64) {
     };
     let mut longest = 0;
     loop {
-        let (before, step) = (run.fuel_used(), run.resume(slice));
+        let before = run.fuel_used();
+        let step = run.resume(slice);
         longest = longest.max(run.fuel_used() - before);
         match step {
             Step::Paused => {}

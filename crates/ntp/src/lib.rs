@@ -187,9 +187,10 @@ impl NtpClient {
     }
 
     pub const fn status(&self) -> NtpStatus {
-        match self.has_server {
-            true => self.status,
-            false => NtpStatus::NoServer,
+        if self.has_server {
+            self.status
+        } else {
+            NtpStatus::NoServer
         }
     }
 
@@ -308,7 +309,8 @@ impl NtpClient {
                 }
             });
             if reply == Err(NtpError::Unauthenticated) {
-                (self.has_forgery, reply) = (true, Err(NtpError::Mismatched));
+                self.has_forgery = true;
+                reply = Err(NtpError::Mismatched);
             }
             if !has_datagram || reply != Err(NtpError::Mismatched) {
                 break;

@@ -80,10 +80,15 @@ pub fn parse_signed(bytes: &[u8], cookie: u64, key: Option<&NtpKey>) -> Result<N
 pub fn parse(bytes: &[u8], cookie: u64) -> Result<NtpReply, NtpError> {
     let mut reader = ByteReader::<NtpError, BIG_ENDIAN>::over(bytes);
     let [flags, stratum, _poll, _precision] = reader.array()?;
-    let (root_delay, root_dispersion) = (u64::from(reader.u32()?), u64::from(reader.u32()?));
-    let (reference_id, _reference_time) = (reader.bytes(4)?, reader.u64()?);
-    let (origin, received, sent) = (reader.u64()?, reader.u64()?, reader.u64()?);
-    let (leap, mode) = (flags >> 6, flags & 7);
+    let root_delay = u64::from(reader.u32()?);
+    let root_dispersion = u64::from(reader.u32()?);
+    let reference_id = reader.bytes(4)?;
+    let _reference_time = reader.u64()?;
+    let origin = reader.u64()?;
+    let received = reader.u64()?;
+    let sent = reader.u64()?;
+    let leap = flags >> 6;
+    let mode = flags & 7;
     if mode != SERVER || origin != cookie {
         return Err(NtpError::Mismatched);
     }
@@ -94,7 +99,8 @@ pub fn parse(bytes: &[u8], cookie: u64) -> Result<NtpReply, NtpError> {
         _ => return Err(NtpError::Unsynchronized),
     }
     let has_time = sent != 0;
-    let (received, sent) = (wall_time(received), wall_time(sent));
+    let received = wall_time(received);
+    let sent = wall_time(sent);
     let is_near = root_delay / 2 + root_dispersion < ROOT_DISTANCE_MAX;
     if !is_near || !has_time || received < WallTime::EARLIEST_PLAUSIBLE || sent < received {
         return Err(NtpError::Unsynchronized);
@@ -109,7 +115,8 @@ pub fn parse(bytes: &[u8], cookie: u64) -> Result<NtpReply, NtpError> {
 /// Converts an NTP timestamp, which counts seconds since 1900 in 32.32 fixed point. A clear top bit means a time after
 /// the wrap in 2036 (RFC 4330, 3).
 fn wall_time(timestamp: u64) -> WallTime {
-    let (secs, fraction) = (timestamp >> 32, timestamp & 0xffff_ffff);
+    let secs = timestamp >> 32;
+    let fraction = timestamp & 0xffff_ffff;
     let era = if secs >> 31 == 1 { 0 } else { 1 << 32 };
     let nanos = (fraction * 1_000_000_000) >> 32;
     WallTime::from_secs((era + secs).saturating_sub(SECONDS_BEFORE_1970))

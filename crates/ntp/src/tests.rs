@@ -138,7 +138,9 @@ fn a_configured_name_is_resolved_and_overrides_the_lease() {
     let mut rig = Rig::new(Some(names), &[FIRST]);
     assert_eq!(rig.step(), None);
     let servers = [rig::FIRST_SERVER];
-    let (now, wire, streams) = (rig.now, &mut rig.wire, &mut rig.streams);
+    let now = rig.now;
+    let wire = &mut rig.wire;
+    let streams = &mut rig.streams;
     rig.resolver.step(now, &servers, wire, streams);
     let (socket, to, request) = wire.sent.pop_front().unwrap();
     assert_eq!(to.port, 53);

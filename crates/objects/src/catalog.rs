@@ -210,13 +210,11 @@ impl CatalogEdit<'_> {
             let free = Some(self.space.borrow().largest_free()?)
                 .filter(|it| count <= it.end - it.start)
                 .ok_or(ObjectStoreError::Full)?;
-            (first, map.arena) = (
-                free.start,
-                ChunkArena {
-                    end: free.end,
-                    epoch: map.epoch,
-                },
-            );
+            first = free.start;
+            map.arena = ChunkArena {
+                end: free.end,
+                epoch: map.epoch,
+            };
         }
         let count = (count + spare).min(map.arena.end - first);
         // Store the epoch too, so that a compare-and-swap cannot mistake a reused position for an unchanged one.
@@ -286,9 +284,12 @@ impl CatalogClient {
         &self,
         read: impl Fn(&Catalog<'_>) -> ObjectStoreResult<T> + 'static,
     ) -> ObjectStoreResult<T> {
-        let (read, mut pins) = (Rc::new(read), PagePins::default());
+        let read = Rc::new(read);
+        let mut pins = PagePins::default();
         loop {
-            let ((sender, receiver), read, count) = (channel(), read.clone(), pins.load_count);
+            let (sender, receiver) = channel();
+            let read = read.clone();
+            let count = pins.load_count;
             self.lookups.borrow_mut().push(Box::new(move |mut catalog| {
                 catalog.load_count = count;
                 sender.send((read(&catalog), catalog.missed.get()));
@@ -360,7 +361,8 @@ impl CatalogClient {
         let deadline = self.tasks.now() + REQUEST_TIMEOUT;
         let mut may_stall = true;
         while self.tasks.now() < deadline {
-            let (editor, space) = (editor.clone(), self.space.clone());
+            let editor = editor.clone();
+            let space = self.space.clone();
             let store_bytes = self.store_bytes.get();
             let swap = self.look_up(move |catalog| {
                 let mut edit = CatalogEdit {

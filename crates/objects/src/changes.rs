@@ -129,7 +129,8 @@ impl ObjectNode {
         shards: ShardSet,
         checkpoint: &Checkpoint,
     ) -> VolumeChanges {
-        let (mut chunks, mut listed) = (ChunkSet::default(), Checkpoint::new());
+        let mut chunks = ChunkSet::default();
+        let mut listed = Checkpoint::new();
         for member in members.into_iter().filter(|it| self.is_up(*it)) {
             let since = checkpoint.get(&member).copied().unwrap_or(0);
             let list = self.list_changes_of(member, shards, since, &mut chunks);
@@ -147,7 +148,8 @@ impl ObjectNode {
         since: u64,
         changed: &mut ChunkSet,
     ) -> Option<u64> {
-        let (map, mut generation) = (self.map(), None);
+        let map = self.map();
+        let mut generation = None;
         for mut rest in map.volumes.values().map(|it| it.extent.chunks()) {
             while !rest.is_empty() {
                 let query = ChangeQuery {

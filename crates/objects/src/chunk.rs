@@ -203,7 +203,8 @@ impl StampedBlocks {
     }
 
     pub(crate) fn slice(self, span: ChunkSpan) -> Self {
-        let (first, end) = (span.first, span.first + span.count);
+        let first = span.first;
+        let end = span.first + span.count;
         if span.count == self.stamps.len() {
             return self;
         }
@@ -226,7 +227,8 @@ impl StampedBlocks {
             own.zip(other.stamps.iter().zip(other.data.chunks(BLOCK_BYTES)))
         {
             if *newer > *stamp {
-                (*stamp, has_changed) = (*newer, true);
+                *stamp = *newer;
+                has_changed = true;
                 block.copy_from_slice(data);
             }
         }

@@ -61,7 +61,8 @@ impl OldPage {
 fn next_entries(catalog: &Catalog<'_>, first: &[u8]) -> ObjectStoreResult<(String, Entries)> {
     let mut rows = fields_from(catalog.table, first).peekable();
     let page_field = catalog.find_page(rows.peek().map_or(first, |it| it.0))?.0;
-    let (mut entries, mut bytes) = (Vec::new(), 0);
+    let mut entries = Vec::new();
+    let mut bytes = 0;
     while let Some(row) = rows.next_if(|it| it.0 < page_end(page_field) && bytes < MERGE_BYTES) {
         bytes += CatalogPage::row_bytes(&row);
         entries.push((field_name(row.0)?.into(), row.1.into()));
@@ -73,7 +74,8 @@ fn next_entries(catalog: &Catalog<'_>, first: &[u8]) -> ObjectStoreResult<(Strin
 /// larger than `bytes_max` gets a page of its own.
 fn take_page<'a, 'r>(rows: &mut &'a [Row<'r>], bytes_max: usize) -> &'a [Row<'r>] {
     let total: usize = rows.iter().map(CatalogPage::row_bytes).sum();
-    let (share, mut bytes) = (total / total.div_ceil(bytes_max).max(1), 0);
+    let share = total / total.div_ceil(bytes_max).max(1);
+    let mut bytes = 0;
     let fitting = rows.iter().take_while(|row| {
         let before = bytes;
         bytes += CatalogPage::row_bytes(row);
@@ -118,11 +120,13 @@ impl ObjectNode {
 
     /// Errors are ignored, since the next round retries.
     pub(crate) async fn compact(self) {
-        let (mut cursor, mut merges) = (OBJECTS.to_vec(), SortedMap::<_, Receiver<()>>::new());
+        let mut cursor = OBJECTS.to_vec();
+        let mut merges = SortedMap::<_, Receiver<()>>::new();
         loop {
             let is_due = || {
                 merges.retain(|_, it| !it.is_ready());
-                let (state, space) = (self.state(), self.catalog.space.borrow());
+                let state = self.state();
+                let space = self.catalog.space.borrow();
                 let is_full = space.memtable_bytes > state.memtable_bytes_max;
                 (state.is_leader && is_full && merges.len() < MERGES_MAX).then_some(())
             };
@@ -197,7 +201,8 @@ impl ObjectNode {
         let replaced = [old].into_iter().chain(&next);
         expected.extend(replaced.map(|it| (it.field.clone(), it.value.clone())));
         let mut writes = SortedMap::from_iter(expected.iter().map(|it| (it.0.clone(), Vec::new())));
-        let (mut rest, mut writers) = (&rows[..], Vec::new());
+        let mut rest = &rows[..];
+        let mut writers = Vec::new();
         while writers.is_empty() || !rest.is_empty() {
             let rows = take_page(&mut rest, bytes_max);
             let mut unconfirmed = cover_unconfirmed(rows)?;

@@ -43,7 +43,8 @@ impl ObjectNode {
     async fn next_unconfirmed(&self, after: Box<[u8]>) -> ObjectStoreResult<Batch> {
         let space = self.catalog.space.clone();
         let find = move |catalog: &Catalog<'_>| {
-            let (space, mut bytes) = (space.borrow(), 0);
+            let space = space.borrow();
+            let mut bytes = 0;
             let fields = (space.unconfirmed_fields)
                 .range((Bound::Excluded(after.clone()), Bound::Unbounded));
             let records =
@@ -83,7 +84,8 @@ impl ObjectNode {
 
     /// Rewrites a page, which also gives it to the replicas that have missed it.
     async fn confirm_page(&self, field: String) -> ObjectStoreResult<()> {
-        let (compared, mut confirmed) = (self.read_page(field.clone()).await?, SortedMap::new());
+        let compared = self.read_page(field.clone()).await?;
+        let mut confirmed = SortedMap::new();
         for (_, record) in compared.rows() {
             confirmed.extend(self.confirmed(record).await.map(|it| (record, encode(&it))));
         }

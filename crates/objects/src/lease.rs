@@ -43,7 +43,8 @@ impl Lease {
         let extent = ChunkExtent { bytes, ..self.rest };
         let taken_bytes = bytes.checked_next_multiple_of(CHUNK_BYTES as u64)?;
         self.rest.bytes = self.rest.bytes.checked_sub(taken_bytes)?;
-        (self.rest.first, self.is_used) = (extent.chunks().end, true);
+        self.rest.first = extent.chunks().end;
+        self.is_used = true;
         Some((self.field.clone(), extent))
     }
 }
@@ -108,8 +109,10 @@ impl ObjectNode {
     }
 
     async fn acquire_lease(&self, bytes: u64) -> ObjectStoreResult<Lease> {
-        let (field, allocated) = (self.new_lease_field(), self.state().leases.allocated_chunks);
-        let (count, name) = (bytes.div_ceil(CHUNK_BYTES as u64), field.clone());
+        let field = self.new_lease_field();
+        let allocated = self.state().leases.allocated_chunks;
+        let count = bytes.div_ceil(CHUNK_BYTES as u64);
+        let name = field.clone();
         let spare = allocated.clamp(SPARE_CHUNKS_MIN, SPARE_CHUNKS_MAX);
         let edit = self.catalog.edit(move |edit| {
             edit.change_map(&mut |edit, map| {
@@ -148,7 +151,8 @@ impl ObjectNode {
         else {
             return Ok(());
         };
-        let (old, node) = (String::clone(&field), self.clone());
+        let old = String::clone(&field);
+        let node = self.clone();
         drop(field);
         let field = self.new_lease_field();
         let new = field.clone();
@@ -168,7 +172,8 @@ impl ObjectNode {
 
     /// Removes this node's leases that have no writer left, and on the leader those of nodes that are out.
     fn remove_leases(&self, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<()> {
-        let (map, mut state) = (self.map(), self.state());
+        let map = self.map();
+        let mut state = self.state();
         state.leases.held.retain(|it| it.strong_count() > 0);
         let is_abandoned = |field: &String| {
             let owner = field.split('/').nth(1).and_then(|it| it.parse().ok());

@@ -46,7 +46,9 @@ impl ObjectNode {
     }
 
     pub(crate) fn broadcast_heartbeat(&self) {
-        let (map, now, state) = (self.map(), self.now(), &mut *self.state());
+        let map = self.map();
+        let now = self.now();
+        let state = &mut *self.state();
         state.own.damaged = ShardSet::default();
         state
             .replica
@@ -130,7 +132,8 @@ impl PlacementPlanner<'_> {
         let mut planned = 0;
         loop {
             let _ = self.register().await;
-            let (epoch, is_leader) = (self.node.map().epoch, self.node.state().is_leader);
+            let epoch = self.node.map().epoch;
+            let is_leader = self.node.state().is_leader;
             // Any node could plan the moves. The leader does so because it can reach a majority.
             if is_leader
                 && (epoch != planned || !self.liveness_changes(OUT_AFTER).is_empty())
@@ -143,7 +146,9 @@ impl PlacementPlanner<'_> {
     }
 
     async fn register(&self) -> ObjectStoreResult<()> {
-        let (number, own, map) = (self.node.number, self.node.state().own, self.node.map());
+        let number = self.node.number;
+        let own = self.node.state().own;
+        let map = self.node.map();
         let known = map.nodes.get(&number);
         let is_wanted = own.disk.filter(|disk| match known {
             Some(it) => (it.disk, it.boot) != (disk.id, own.boot),
@@ -154,7 +159,8 @@ impl PlacementPlanner<'_> {
             edit.change_map(&mut |_, map| {
                 if map.nodes.len() < DISTSTORE_NODES_MAX || map.nodes.contains_key(&number) {
                     let record = map.nodes.entry(number).or_default();
-                    (record.disk, record.boot) = (disk.id, own.boot);
+                    record.disk = disk.id;
+                    record.boot = own.boot;
                 }
                 Ok(())
             })
@@ -164,7 +170,8 @@ impl PlacementPlanner<'_> {
 
     /// The nodes whose state must change: `true` to mark a node as out, `false` to bring it back in.
     fn liveness_changes(&self, timeout: Duration) -> Vec<(u8, bool)> {
-        let (map, now) = (self.node.map(), self.node.now());
+        let map = self.node.map();
+        let now = self.node.now();
         let liveness_changes = map.nodes.iter().filter_map(|(&node, record)| {
             let is_writable = self
                 .node
@@ -205,9 +212,11 @@ impl PlacementPlanner<'_> {
                 .values()
                 .filter(|it| !it.is_out && !it.is_drained)
                 .count();
-            (!is_drained || others >= map.replicas)
-                .then_some(())
-                .ok_or(ObjectStoreError::TooFewNodes)
+            if !is_drained || others >= map.replicas {
+                Ok(())
+            } else {
+                Err(ObjectStoreError::TooFewNodes)
+            }
         });
         edit.await
     }
@@ -250,9 +259,11 @@ impl GarbageCollector {
     /// Discards the free chunks in `chunks`. After a failure, `chunks` is the part that remains.
     async fn discard_free(&self, chunks: &mut Range<u64>) -> Option<()> {
         while !chunks.is_empty() {
-            let (window, catalog) = (chunks.clone(), &self.node.catalog);
+            let window = chunks.clone();
+            let catalog = &self.node.catalog;
             let free = catalog.look_up_space(move |it| it.find_free(window.clone()));
-            let (free, replica) = (free.await.ok()?, self.node.replica());
+            let free = free.await.ok()?;
+            let replica = self.node.replica();
             for range in free.ranges {
                 replica
                     .discard(range, &|map| map.arena == free.arena)

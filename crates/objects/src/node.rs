@@ -202,13 +202,14 @@ impl ObjectNode {
     /// Returns a node's latest heartbeat, or `None` if the node is down.
     pub fn heartbeat_of(&self, node: u8) -> Option<ReplicaHeartbeat> {
         let state = self.state();
-        match node == self.number {
-            true => Some(state.own),
-            false => state
+        if node == self.number {
+            Some(state.own)
+        } else {
+            state
                 .peers
                 .get(&node)
                 .filter(|it| it.is_up)
-                .map(|it| it.heartbeat),
+                .map(|it| it.heartbeat)
         }
     }
 
@@ -219,7 +220,8 @@ impl ObjectNode {
     }
 
     pub fn spawn<T: 'static>(&self, work: impl AsyncFnOnce(Self) -> T + 'static) -> Receiver<T> {
-        let ((sender, receiver), node) = (channel(), self.clone());
+        let (sender, receiver) = channel();
+        let node = self.clone();
         let task = async move { sender.send(work(node).await) };
         self.tasks.spawn(Box::pin(task));
         receiver
@@ -238,9 +240,11 @@ impl ObjectNode {
     /// Handles a message fragment from another node.
     pub fn receive_fragment(&self, now: Instant, from: u8, fragment: &[u8]) {
         let mut state = self.state();
-        let (has_memory, peer) = (state.has_memory(), state.peer(from));
+        let has_memory = state.has_memory();
+        let peer = state.peer(from);
         let is_back = now >= peer.last_seen + LONG_ABSENCE;
-        (peer.is_up, peer.last_seen) = (true, now);
+        peer.is_up = true;
+        peer.last_seen = now;
         let message = peer.receive(fragment, has_memory);
         if is_back {
             state.own.stale = ShardSet::ALL;
@@ -253,7 +257,8 @@ impl ObjectNode {
 
     /// Handles the long messages that have arrived over TCP.
     pub fn receive_links(&self, links: &mut DataLinks, streams: &mut dyn Streams) {
-        let (channel, has_memory) = (ClusterChannel::Diststore, self.state().has_memory());
+        let channel = ClusterChannel::Diststore;
+        let has_memory = self.state().has_memory();
         links.receive(streams, channel, has_memory, &mut |from, bytes| {
             if let Some(message) = ReplicaMessage::parse(bytes) {
                 self.receive_message(from, message);
@@ -316,9 +321,8 @@ impl ObjectNode {
     /// The node and state of each replica of a shard.
     pub fn replica_states(&self, index: usize) -> Vec<(u8, ReplicaState)> {
         let map = self.map();
-        let (shard, heartbeat) = (&map.shards[index], |node| {
-            self.heartbeat_of(node).unwrap_or_default()
-        });
+        let shard = &map.shards[index];
+        let heartbeat = |node| self.heartbeat_of(node).unwrap_or_default();
         let state = |member: ShardMember| match (
             shard.moving.filter(|it| it.to == member),
             heartbeat(member.node),
@@ -473,10 +477,8 @@ impl ObjectStoreEngine {
 
     /// Adopts a newer map. Returns `None` if the catalog is older than this node's map.
     fn update_map(&self, catalog: &CatalogTable) -> Option<()> {
-        let ((id, epoch), known) = (
-            catalog::get_record::<(u32, u64)>(catalog, MAP_FIELD).ok()??,
-            self.node.map(),
-        );
+        let (id, epoch) = catalog::get_record::<(u32, u64)>(catalog, MAP_FIELD).ok()??;
+        let known = self.node.map();
         if id == known.id && epoch > known.epoch {
             self.node.shared.1.replace(map_of(catalog)?);
             let fence = &mut self.node.state().replica.fence;

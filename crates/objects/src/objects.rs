@@ -83,9 +83,10 @@ pub fn check_name(name: &str) -> ObjectStoreResult<()> {
     let is_valid = name
         .bytes()
         .all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'.' | b'-'));
-    (is_valid && (3..=63).contains(&name.len()))
-        .then_some(())
-        .ok_or(ObjectStoreError::BadName)
+    if !is_valid || !(3..=63).contains(&name.len()) {
+        return Err(ObjectStoreError::BadName);
+    }
+    Ok(())
 }
 
 impl ObjectName {
@@ -111,11 +112,10 @@ impl ObjectName {
     }
 
     pub(crate) fn check_bucket(&self, catalog: &Catalog<'_>) -> ObjectStoreResult<()> {
-        catalog
-            .table
-            .contains(self.bucket_field().as_bytes())
-            .then_some(())
-            .ok_or(ObjectStoreError::NoBucket)
+        if !catalog.table.contains(self.bucket_field().as_bytes()) {
+            return Err(ObjectStoreError::NoBucket);
+        }
+        Ok(())
     }
 
     pub fn find_record(&self, catalog: &Catalog<'_>) -> ObjectStoreResult<ObjectRecord> {
@@ -181,7 +181,8 @@ impl ListingQuery<'_> {
         catalog: &Catalog<'a>,
         folder: &str,
     ) -> ObjectStoreResult<(ListedNames<'a>, bool)> {
-        let (mut names, prefix) = (SortedMap::new(), [folder, self.prefix].concat());
+        let mut names = SortedMap::new();
+        let prefix = [folder, self.prefix].concat();
         let mut first = [folder, self.after].concat().into_bytes();
         loop {
             let stop = catalog.find_map(prefix.as_bytes(), &first, |(field, record)| {
@@ -319,8 +320,8 @@ impl ObjectWriter {
     ) -> ObjectStoreResult<()> {
         let put: Rc<PublishFn> = Rc::new(move |node, edit, written| {
             let mut object = original.clone();
-            (object.extents, object.is_replicated) =
-                (written.extents.clone(), written.is_replicated);
+            object.extents = written.extents.clone();
+            object.is_replicated = written.is_replicated;
             name.put(node, edit, &object)
         });
         self.publish(String::new(), put).await.map(drop)
@@ -333,7 +334,8 @@ impl ObjectWriter {
         name: Rc<PublishFn>,
     ) -> ObjectStoreResult<ObjectRecord> {
         self.wait_for_writes(0).await?;
-        let (etag, modified_secs) = (Hex(&self.md5()).to_string(), self.node.state().wall_secs);
+        let etag = Hex(&self.md5()).to_string();
+        let modified_secs = self.node.state().wall_secs;
         let object = ObjectRecord {
             extents: [self.extent].into(),
             etag,
@@ -342,7 +344,9 @@ impl ObjectWriter {
             is_replicated: self.is_replicated(),
             attributes: ObjectAttributes::default(),
         };
-        let (node, lease, published) = (self.node.clone(), self.lease.clone(), object.clone());
+        let node = self.node.clone();
+        let lease = self.lease.clone();
+        let published = object.clone();
         let publish = move |edit: &mut CatalogEdit<'_>| {
             edit.require(&lease, ObjectStoreError::NoCatalog)?;
             name(&node, edit, &object)
@@ -398,7 +402,8 @@ impl ObjectReader {
                     _ => break,
                 }
             }
-            let (offset, skipped) = (start as usize % CHUNK_BYTES, start as usize % BLOCK_BYTES);
+            let offset = start as usize % CHUNK_BYTES;
+            let skipped = start as usize % BLOCK_BYTES;
             let length = (CHUNK_BYTES - offset).min((end.min(extent.bytes) - start) as usize);
             let span = ChunkSpan {
                 chunk: extent.first + start / CHUNK_BYTES as u64,
@@ -487,7 +492,8 @@ impl ObjectNode {
         object: &ObjectRecord,
         bytes_max: u64,
     ) -> ObjectStoreResult<Vec<u8>> {
-        let (mut reader, mut data) = (ObjectReader::new(self, object, 0..bytes_max), Vec::new());
+        let mut reader = ObjectReader::new(self, object, 0..bytes_max);
+        let mut data = Vec::new();
         while let Some(chunk) = reader.next().await? {
             data.extend_from_slice(&chunk);
         }

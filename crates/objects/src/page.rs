@@ -78,7 +78,8 @@ fn take_row<'a>(bytes: &mut &'a [u8]) -> Option<Row<'a>> {
 impl CatalogPage {
     pub fn parse(bytes: Vec<u8>) -> Option<Self> {
         let mut rest = bytes.strip_prefix(&[FORMAT])?;
-        let (mut row_offsets, mut previous) = (Vec::new(), &[][..]);
+        let mut row_offsets = Vec::new();
+        let mut previous = &[][..];
         while !rest.is_empty() {
             row_offsets.push(u32::try_from(bytes.len() - rest.len()).ok()?);
             previous = take_row(&mut rest).filter(|it| it.0 > previous)?.0;
@@ -115,7 +116,8 @@ pub(crate) fn overlay<'a>(
     paged: impl Iterator<Item = Row<'a>>,
     entries: impl Iterator<Item = Row<'a>>,
 ) -> impl Iterator<Item = Row<'a>> {
-    let (mut paged, mut entries) = (paged.peekable(), entries.peekable());
+    let mut paged = paged.peekable();
+    let mut entries = entries.peekable();
     let rows = core::iter::from_fn(move || {
         let is_next = |entry: &Row<'_>| paged.peek().is_none_or(|it| entry.0 <= it.0);
         let Some((field, value)) = entries.next_if(is_next) else {
@@ -234,7 +236,8 @@ impl<'a> Catalog<'a> {
         first: &[u8],
         mut visit: impl FnMut(Row<'a>) -> Option<T>,
     ) -> ObjectStoreResult<Option<T>> {
-        let (mut start, has_prefix) = (first.max(prefix), |it: &Row<'_>| it.0.starts_with(prefix));
+        let mut start = first.max(prefix);
+        let has_prefix = |it: &Row<'_>| it.0.starts_with(prefix);
         if !prefix.starts_with(OBJECTS) {
             let rows = fields_from(self.table, start);
             return Ok(rows.take_while(has_prefix).find_map(visit));

@@ -180,7 +180,8 @@ impl OutgoingMessage {
     fn next_fragment<'a>(&self, buffer: &'a mut [u8; FRAGMENT_BYTES]) -> &'a [u8] {
         let index = self.sent_bytes / DATA_BYTES;
         let header = [self.number, self.len() as u32, index as u32].map(u32::to_le_bytes);
-        let ([head, data], mut length) = (self.unsent(), 0);
+        let [head, data] = self.unsent();
+        let mut length = 0;
         for part in [header.as_flattened(), head, data] {
             let count = part.len().min(FRAGMENT_BYTES - length);
             buffer[length..][..count].copy_from_slice(&part[..count]);

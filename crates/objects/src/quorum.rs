@@ -97,7 +97,8 @@ impl QuorumRound {
 
     /// Collects responses until `is_enough` returns `true` or no more can arrive. Returns whether there were enough.
     pub(crate) async fn collect(&mut self, is_enough: &dyn Fn(&Self) -> bool) -> bool {
-        let (node, deadline) = (self.node.clone(), self.deadline);
+        let node = self.node.clone();
+        let deadline = self.deadline;
         while !is_enough(self) {
             let first_ready = || self.waiting.iter().position(|(_, it)| it.is_ready());
             if self.waiting.is_empty() {
@@ -194,7 +195,8 @@ impl QuorumRound {
     /// Waits for the remaining replicas to acknowledge a write, so that they do not fall behind. Records which replicas
     /// missed the write.
     pub(crate) async fn finish(&mut self) {
-        let (node, now) = (self.node.clone(), self.node.now());
+        let node = self.node.clone();
+        let now = self.node.now();
         let is_slow = |member: &ShardMember| {
             node.state()
                 .peers
@@ -222,11 +224,14 @@ impl QuorumRound {
             2 * self.errors.iter().filter(|it| **it == error).count()
                 >= self.shard().holders().count().max(1)
         };
-        match self.node.now() >= deadline {
-            _ if blocks_majority(ChunkError::Full) => return Err(ObjectStoreError::Full),
-            true if blocks_majority(ChunkError::Damaged) => return Err(ObjectStoreError::Lost),
-            true => return Err(ObjectStoreError::NoQuorum),
-            false => self.node.state().counters.retries += 1,
+        if blocks_majority(ChunkError::Full) {
+            return Err(ObjectStoreError::Full);
+        } else if self.node.now() < deadline {
+            self.node.state().counters.retries += 1;
+        } else if blocks_majority(ChunkError::Damaged) {
+            return Err(ObjectStoreError::Lost);
+        } else {
+            return Err(ObjectStoreError::NoQuorum);
         }
         self.node.tasks.sleep(RETRY_AFTER).await;
         Ok(())
@@ -237,9 +242,10 @@ impl ObjectNode {
     /// Has the replica on `node` compare a shard in which it has missed a write.
     pub(crate) fn record_miss(&self, node: u8, shard: usize) {
         let mut state = self.state();
-        match node == self.number {
-            true => state.own.stale.set(shard, true),
-            false => state.peer(node).missed.set(shard, true),
+        if node == self.number {
+            state.own.stale.set(shard, true)
+        } else {
+            state.peer(node).missed.set(shard, true)
         }
     }
 
@@ -258,7 +264,9 @@ impl ObjectNode {
         if Some(member) == self.member() {
             return self.spawn(async move |node| node.replica().serve(request).await);
         }
-        let ((sender, receiver), is_up, mut state) = (channel(), self.is_up(member), self.state());
+        let (sender, receiver) = channel();
+        let is_up = self.is_up(member);
+        let mut state = self.state();
         let call = state.unique_id();
         if is_up && state.send(member.node, ReplicaMessage::Request(call, request)) {
             state.peer(member.node).calls.push((call, sender));
@@ -336,7 +344,8 @@ impl QuorumClient<'_> {
     pub(crate) async fn transfer_slot(&self, is_write: bool) -> ObjectStoreResult<TransferSlot> {
         let ticket = self.node.state().transfers.queue(is_write).join();
         let permit = self.node.tasks.timeout(REQUEST_TIMEOUT, || {
-            let (window, transfers) = (self.window(), &mut self.node.state().transfers);
+            let window = self.window();
+            let transfers = &mut self.node.state().transfers;
             transfers.used_at = self.node.now();
             transfers.queue(is_write).try_acquire(&ticket, window)
         });
@@ -348,7 +357,8 @@ impl QuorumClient<'_> {
 
     /// Ends a transfer, and adapts the window to the time that it took.
     pub(crate) fn release(&self, slot: TransferSlot) {
-        let (window, transfers) = (self.window(), &mut self.node.state().transfers);
+        let window = self.window();
+        let transfers = &mut self.node.state().transfers;
         let in_flight =
             transfers.reads.slots.used_permits() + transfers.writes.slots.used_permits();
         if self.node.now().since(slot.started_at) > LATENCY_TARGET {
@@ -360,7 +370,8 @@ impl QuorumClient<'_> {
 
     /// Lets a reader fetch one more chunk ahead. The permit is held until the chunk is consumed.
     pub(crate) fn try_read_ahead(&self) -> Option<SemaphorePermit> {
-        let (window, state) = (self.window(), self.node.state());
+        let window = self.window();
+        let state = self.node.state();
         let permits = &state.transfers.read_ahead;
         permits
             .try_acquire()
@@ -465,7 +476,8 @@ impl QuorumClient<'_> {
         let started_at = self.node.now();
         let deadline = started_at + REQUEST_TIMEOUT;
         loop {
-            let (all, mut lacking) = (QuorumRound::new(self.node, span.chunk), 0);
+            let all = QuorumRound::new(self.node, span.chunk);
+            let mut lacking = 0;
             for source in all.sources() {
                 let mut round = QuorumRound::new(self.node, span.chunk);
                 round.send(
@@ -497,9 +509,10 @@ impl QuorumClient<'_> {
 
     pub(crate) fn count_write(&self, is_done: bool, span: ChunkSpan) {
         let counters = &mut self.node.state().counters;
-        match is_done {
-            true => counters.written_bytes += (span.count * BLOCK_BYTES) as u64,
-            false => counters.failed += 1,
+        if is_done {
+            counters.written_bytes += (span.count * BLOCK_BYTES) as u64;
+        } else {
+            counters.failed += 1;
         }
     }
 }

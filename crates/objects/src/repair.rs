@@ -56,7 +56,9 @@ impl ShardCursor {
 
     async fn next(&mut self, node: &ObjectNode) -> ObjectStoreResult<Option<Range<u64>>> {
         if self.ranges.len() == 0 {
-            let (coverage, shard, chunk) = (self.coverage, self.shard, self.next_chunk);
+            let coverage = self.coverage;
+            let shard = self.shard;
+            let chunk = self.next_chunk;
             let changed = self.changed.clone();
             let find = move |space: &SpaceMap| space.next_stripe(coverage, &changed, shard, chunk);
             self.ranges = node.catalog.look_up_space(find).await?.into_iter();
@@ -72,11 +74,13 @@ pub(crate) struct Repairer {
 
 impl Repairer {
     pub(crate) async fn maintain_shards(self) {
-        let (mut epoch, mut failures) = (0, 0);
+        let mut epoch = 0;
+        let mut failures = 0;
         loop {
             self.node.tasks.sleep(POLL_INTERVAL.doubled(failures)).await;
             self.resume_comparisons();
-            let (own, now_epoch) = (self.node.state().own, self.node.map().epoch);
+            let own = self.node.state().own;
+            let now_epoch = self.node.map().epoch;
             let has_work = own.stale.count() + own.unscrubbed.count() > 0
                 || epoch != now_epoch
                 || self.archived_shards().count() > 0;
@@ -93,7 +97,8 @@ impl Repairer {
 
     /// The shards that this node stores although they are not assigned to it. A late write or repair can cause this.
     fn archived_shards(&self) -> ShardSet {
-        let (map, stored) = (self.node.map(), self.node.state().own.stored);
+        let map = self.node.map();
+        let stored = self.node.state().own.stored;
         ShardSet::from_fn(|it| {
             stored.contains(it) && !map.shards[it].has_replica_on(self.node.number)
         })
@@ -101,7 +106,8 @@ impl Repairer {
 
     /// Repeats the comparisons that omitted a replica, if all replicas are now up.
     fn resume_comparisons(&self) {
-        let (map, partly) = (self.node.map(), self.node.state().replica.partly_compared);
+        let map = self.node.map();
+        let partly = self.node.state().replica.partly_compared;
         for (index, shard) in map.shards.iter().enumerate() {
             if partly.contains(index)
                 && shard.moving.is_none()
@@ -117,7 +123,9 @@ impl Repairer {
     /// Syncs, scrubs or drops each shard as needed; returns whether all work is done.
     async fn visit_shards(&self) -> Option<bool> {
         // Read the sets of shards before the extents, so that the extents include every write that the shards missed.
-        let (map, member, before) = (self.node.map(), self.node.member()?, self.node.state().own);
+        let map = self.node.map();
+        let member = self.node.member()?;
+        let before = self.node.state().own;
         self.node.state().own.syncing = before.stale;
         self.node.state().own.stale = Default::default();
         self.node.catalog.refresh().await.ok()?;
@@ -129,29 +137,32 @@ impl Repairer {
                 && (is_full(index) || before.stale.contains(index))
         };
         let listed = ShardSet::from_fn(|it| is_due(it) && self.node.map().has_volumes_in(it));
-        let since = match listed.iter().any(is_full) {
-            true => Checkpoint::new(),
-            false => self.node.read_checkpoint().await,
+        let since = if listed.iter().any(is_full) {
+            Checkpoint::new()
+        } else {
+            self.node.read_checkpoint().await
         };
         let changes = self
             .node
             .list_changes(map.holders_of(listed), listed, &since)
             .await;
-        let (mut moved, mut commit_at) = (Vec::new(), self.node.now() + COMMIT_INTERVAL);
+        let mut moved = Vec::new();
+        let mut commit_at = self.node.now() + COMMIT_INTERVAL;
         for (index, shard) in map.shards.iter().enumerate() {
-            let (moving, scrubs) = (move_of(index), before.unscrubbed.contains(index));
+            let moving = move_of(index);
+            let scrubs = before.unscrubbed.contains(index);
             let coverage = if is_full(index) {
                 Coverage::Used
             } else {
                 Coverage::Unconfirmed
             };
             let cursor = ShardCursor::new(coverage, &changes, index);
-            let visited = match is_due(index) {
-                true if listed.contains(index) && !self.accept_changes(&changes, index, shard) => {
-                    false
-                }
-                true => self.sync_shard(member, cursor, scrubs).await,
-                false => true,
+            let visited = if !is_due(index) {
+                true
+            } else if listed.contains(index) && !self.accept_changes(&changes, index, shard) {
+                false
+            } else {
+                self.sync_shard(member, cursor, scrubs).await
             };
             is_done &= visited;
             if visited {
@@ -203,7 +214,8 @@ impl Repairer {
     }
 
     async fn drop_shards(&self, own: ShardMember) -> Option<()> {
-        let (epoch, shards) = (self.node.map().epoch, self.archived_shards());
+        let epoch = self.node.map().epoch;
+        let shards = self.archived_shards();
         if shards.count() == 0 {
             return Some(());
         }
@@ -237,11 +249,14 @@ impl Repairer {
 
     /// Compares the changes since the last checkpoint with all replicas. Gives up if the map changes.
     async fn make_checkpoint(&self, map: &PlacementMap) -> Option<()> {
-        let (node, own, epoch) = (&self.node, self.node.member()?, map.epoch);
+        let node = &self.node;
+        let own = self.node.member()?;
+        let epoch = map.epoch;
         let shards = ShardSet::from_fn(|it| {
             map.shards[it].has_replica_on(own.node) && map.has_volumes_in(it)
         });
-        let (holders, since) = (map.holders_of(shards), node.read_checkpoint().await);
+        let holders = map.holders_of(shards);
+        let since = node.read_checkpoint().await;
         let changes = node.list_changes(holders.clone(), shards, &since).await;
         if changes.chunks.is_empty() || changes.listed.len() < holders.len() {
             return None;
@@ -273,7 +288,8 @@ impl Repairer {
         mut cursor: ShardCursor,
         checks_data: bool,
     ) -> bool {
-        let (mut is_whole, shard) = (true, cursor.shard);
+        let mut is_whole = true;
+        let shard = cursor.shard;
         loop {
             let stripe = match cursor.next(&self.node).await {
                 Ok(Some(stripe)) => stripe,
@@ -282,7 +298,8 @@ impl Repairer {
             if !self.node.map().shards[shard].intersects_quorums(&|it| self.node.is_up(it)) {
                 return false;
             }
-            let (started_at, mut tries) = (self.node.now(), 0);
+            let started_at = self.node.now();
+            let mut tries = 0;
             while tries < TRIES
                 && self.sync_stripe(own, stripe.clone(), checks_data).await != Some(true)
             {
@@ -436,7 +453,8 @@ impl Repairer {
             .node
             .catalog
             .look_up_space(move |space| space.epoch_at(chunk));
-        let (object, map) = (object.await.ok()?, self.node.map());
+        let object = object.await.ok()?;
+        let map = self.node.map();
         let mut volumes = map.volumes.values();
         Some(match object {
             Some(object_epoch) => object_epoch == epoch,

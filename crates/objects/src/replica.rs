@@ -196,9 +196,10 @@ impl LocalReplica<'_> {
         let mut state = self.state();
         let fence = state.fence.as_mut().ok_or(ChunkError::Unavailable)?;
         *fence = epoch.max(*fence);
-        (epoch == *fence)
-            .then_some(())
-            .ok_or(ChunkError::StaleEpoch)
+        if epoch != *fence {
+            return Err(ChunkError::StaleEpoch);
+        }
+        Ok(())
     }
 
     /// Rejects older epochs, and waits for the requests in flight. A move must not miss a writer that is unaware of it.
@@ -279,7 +280,8 @@ impl LocalReplica<'_> {
 
     fn on_damage(&self, chunk: u64) -> ChunkError {
         self.node.state().counters.damaged += 1;
-        let (due, mut state) = (self.node.now() + REPAIR_AFTER, self.state());
+        let due = self.node.now() + REPAIR_AFTER;
+        let mut state = self.state();
         if state.damaged.len() < DISTSTORE_DAMAGED_MAX {
             state.damaged.insert(chunk, due);
         }
@@ -312,7 +314,8 @@ impl LocalReplica<'_> {
         count: u64,
         operation: ReplicaIoKind,
     ) -> Result<StampedBlocks, ChunkError> {
-        let ((sender, receiver), first) = (channel(), chunk * STORED_CHUNK_BLOCKS);
+        let (sender, receiver) = channel();
+        let first = chunk * STORED_CHUNK_BLOCKS;
         let request = ReplicaIo {
             disk: lock.disk,
             blocks: first..first + count,

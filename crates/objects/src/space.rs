@@ -38,7 +38,8 @@ impl ChunkSet {
             && other_start <= end
         {
             self.0.remove(&other_end);
-            (start, end) = (start.min(other_start), end.max(other_end));
+            start = start.min(other_start);
+            end = end.max(other_end);
         }
         self.0.insert(end, start);
     }
@@ -69,7 +70,8 @@ impl ChunkSet {
 
     /// The parts of `window` that are not in the set.
     fn gaps(&self, window: Range<u64>) -> Vec<Range<u64>> {
-        let (mut gaps, mut start) = (Vec::new(), window.start);
+        let mut gaps = Vec::new();
+        let mut start = window.start;
         let ranges = self.ranges_from(window.start);
         for range in ranges.take_while(|it| it.start < window.end) {
             gaps.extend((start < range.start).then_some(start..range.start));
@@ -95,11 +97,13 @@ struct ChunkRun {
 
 impl ExtentCounts {
     fn add(&mut self, extent: ChunkExtent, delta: i32) {
-        let (mut start, end) = (extent.first as u32, extent.chunks().end as u32);
+        let mut start = extent.first as u32;
+        let end = extent.chunks().end as u32;
         self.split_at(start);
         self.split_at(end);
         while start < end {
-            let (count, epoch) = (0, extent.epoch);
+            let count = 0;
+            let epoch = extent.epoch;
             let (run_end, mut run) = match self.0.range(start + 1..=end).next() {
                 Some((run_end, run)) if run.start == start => (*run_end, *run),
                 next => (
@@ -280,13 +284,15 @@ impl SpaceMap {
             self.table_scan.pass(field);
         }
         if fields.next().is_none() {
-            (self.table_scan.is_complete, self.may_have_orphans) = (true, true);
+            self.table_scan.is_complete = true;
+            self.may_have_orphans = true;
         }
     }
 
     /// Continues the scan of the objects. `catalog` must have the table of the last update.
     pub fn scan_objects(&mut self, catalog: &Catalog<'_>) -> ObjectStoreResult<()> {
-        let (first, mut count) = (self.object_scan.next_field.clone(), 0);
+        let first = self.object_scan.next_field.clone();
+        let mut count = 0;
         let stop = catalog.find_map(OBJECTS, &first, |(field, record)| {
             let extents = self.decode_counted(record, 1);
             self.count_data(field, extents, 1);
@@ -351,10 +357,8 @@ impl SpaceMap {
         if page.unconfirmed.is_empty() {
             return false;
         }
-        let (chunks, count) = (
-            &mut self.unconfirmed_in_pages,
-            &mut self.unconfirmed_page_count,
-        );
+        let chunks = &mut self.unconfirmed_in_pages;
+        let count = &mut self.unconfirmed_page_count;
         *count = count.saturating_add_signed(delta as isize);
         match count {
             0 => *chunks = ChunkSet::default(),
@@ -424,9 +428,10 @@ impl SpaceMap {
 
     /// Fails while a chunk without a known user may belong to an object.
     fn check_objects(&self) -> ObjectStoreResult<()> {
-        self.has_scanned_objects()
-            .then_some(())
-            .ok_or(ObjectStoreError::NoCatalog)
+        if !self.has_scanned_objects() {
+            return Err(ObjectStoreError::NoCatalog);
+        }
+        Ok(())
     }
 
     /// Fails unless the whole table is known.
@@ -494,7 +499,8 @@ impl SpaceMap {
                 None => return Ok(Vec::new()),
                 Some(start) if start >= stripe.end => chunk = start,
                 Some(_) => {
-                    let (mut covered, objects) = (ChunkSet::default(), objects());
+                    let mut covered = ChunkSet::default();
+                    let objects = objects();
                     for it in objects
                         .take_while(|it| it.start < stripe.end)
                         .chain(others())
@@ -510,7 +516,8 @@ impl SpaceMap {
     /// Examines a slice at the start of `window`. Returns the chunks that are in use there, and the end of the slice.
     fn used_slice(&self, window: Range<u64>) -> ObjectStoreResult<(ChunkSet, u64)> {
         self.check_objects()?;
-        let (mut used, mut end) = (ChunkSet::default(), window.end);
+        let mut used = ChunkSet::default();
+        let mut end = window.end;
         self.reservations()?.ranges().for_each(|it| used.insert(it));
         let objects = self.objects.extents_from(window.start).map(|it| it.0);
         for (index, chunks) in objects.take_while(|it| it.start < window.end).enumerate() {
@@ -537,7 +544,8 @@ impl SpaceMap {
 
     /// Finds the largest free range. This visits every extent, but is needed only when the arena is exhausted.
     pub fn largest_free(&self) -> ObjectStoreResult<Range<u64>> {
-        let (mut window, mut largest) = (0..self.reservations()?.chunk_count, 0..0);
+        let mut window = 0..self.reservations()?.chunk_count;
+        let mut largest = 0..0;
         while !window.is_empty() {
             // A slice ends with a used chunk, so it splits no free range.
             let (used, end) = self.used_slice(window.clone())?;

@@ -103,7 +103,8 @@ impl VolumeClient<'_> {
                 .get_mut(&name)
                 .ok_or(ObjectStoreError::NoVolume)?;
             if volume.writer != number {
-                (volume.writer, volume.attached_epoch) = (number, map.epoch);
+                volume.writer = number;
+                volume.attached_epoch = map.epoch;
             }
             map.nodes
                 .get(&number)
@@ -197,15 +198,16 @@ impl VolumeClient<'_> {
         blocks: Range<u64>,
         mut data: &[u8],
     ) -> ObjectStoreResult<()> {
-        let (volume, boot) = (self.begin_io(id).await?, self.node.state().own.boot);
+        let volume = self.begin_io(id).await?;
+        let boot = self.node.state().own.boot;
         let recorded = self.node.tasks.timeout(REQUEST_TIMEOUT, || {
             (self.node.map().nodes.get(&self.node.number)?.boot == boot).then_some(())
         });
         recorded.await.ok_or(ObjectStoreError::NoCatalog)?;
         let mut writes = Vec::new();
         for span in ChunkSpan::split(volume.extent.first, blocks) {
-            let (slot, (sender, receiver)) =
-                (self.node.quorum().transfer_slot(true).await?, channel());
+            let slot = self.node.quorum().transfer_slot(true).await?;
+            let (sender, receiver) = channel();
             let part = data
                 .split_off(..span.count * BLOCK_BYTES)
                 .unwrap_or_default()
@@ -242,9 +244,11 @@ impl VolumeClient<'_> {
             let now = map.volume(volume.id).ok_or(ObjectStoreError::NoVolume)?;
             // If another node has attached the volume in the meantime, these stamps may be older than that node's
             // stamps.
-            ((now.writer, now.attached_epoch) == (self.node.number, volume.attached_epoch))
-                .then_some(())
-                .ok_or(ObjectStoreError::NotAttached)
+            if (now.writer, now.attached_epoch) == (self.node.number, volume.attached_epoch) {
+                Ok(())
+            } else {
+                Err(ObjectStoreError::NotAttached)
+            }
         };
         let mut early = None;
         let mut on_first = || {

@@ -151,14 +151,16 @@ pub(crate) fn stash_primary(
 
 /// Arranges the buffer as `GptSectors` expects: the primary, then the backup. Returns the size of both.
 pub(crate) fn restore_primary(bytes: &mut [u8], geometry: GptGeometry) -> usize {
-    let (primary, backup) = (geometry.table_bytes(true), geometry.table_bytes(false));
+    let primary = geometry.table_bytes(true);
+    let backup = geometry.table_bytes(false);
     bytes[..primary + backup].rotate_left(backup);
     primary + backup
 }
 
 impl GptSectors<'_> {
     pub(crate) fn content(&self) -> DiskContents {
-        let (primary, backup) = (self.table(true), self.table(false));
+        let primary = self.table(true);
+        let backup = self.table(false);
         let damage = primary.as_ref().err().or(backup.as_ref().err()).copied();
         let backup = backup
             .ok()
@@ -214,10 +216,8 @@ impl GptSectors<'_> {
 
     fn table(&self, is_primary: bool) -> Result<PartitionTable, GptError> {
         let (first, _) = self.geometry.table_extent(is_primary);
-        let (copy, at) = (
-            self.copy(is_primary),
-            self.geometry.header_sector(is_primary),
-        );
+        let copy = self.copy(is_primary);
+        let at = self.geometry.header_sector(is_primary);
         let bytes_from = |sector: u64| {
             let start = usize::try_from(sector.checked_sub(first)?).ok()?;
             copy.get(start.checked_mul(SECTOR_BYTES)?..)

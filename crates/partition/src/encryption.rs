@@ -203,7 +203,8 @@ impl LayoutJob {
             cipher = Some(Box::new(keys.cipher(&header)));
         }
         let mut state = self.shared.encryption.borrow_mut();
-        (state.is_encrypted, state.keys) = (Some(cipher.is_some()), self.keys.clone());
+        state.is_encrypted = Some(cipher.is_some());
+        state.keys = self.keys.clone();
         Ok(cipher)
     }
 

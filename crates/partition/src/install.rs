@@ -66,14 +66,12 @@ impl BootImage {
                 (boot.first, 0, boot.sectors)
             }
         };
-        let (name, region) = (
-            facts.name,
-            DiskRegion {
-                disk,
-                first,
-                sectors,
-            },
-        );
+        let name = facts.name;
+        let region = DiskRegion {
+            disk,
+            first,
+            sectors,
+        };
         (first + sectors <= facts.sectors).then_some(Self {
             name,
             region,

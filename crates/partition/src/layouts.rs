@@ -438,7 +438,8 @@ impl LayoutJob {
             return Err(LayoutError::Foreign(DiskContents::Unsupported));
         }
         let geometry = GptGeometry::of(&self.facts);
-        let (disk, sectors) = (self.disk, geometry.sectors);
+        let disk = self.disk;
+        let sectors = geometry.sectors;
         loop {
             self.shared.is_outdated.set(false);
             let mut in_partition = None;
@@ -601,7 +602,8 @@ pub(crate) fn plan_format(
     job: &LayoutJob,
     content: DiskContents,
 ) -> Result<DiskLayout, LayoutError> {
-    let (disk, facts) = (job.disk, job.facts);
+    let disk = job.disk;
+    let facts = job.facts;
     if job.image.is_none()
         && !matches!(
             content,

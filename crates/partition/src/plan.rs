@@ -225,22 +225,25 @@ impl DiskLayout {
 
 /// The types of the log and pool partitions.
 const fn data_kinds(is_encrypted: bool) -> [Guid; 2] {
-    match is_encrypted {
-        true => [ENCRYPTED_LOG, ENCRYPTED_POOL],
-        false => [LOG, POOL],
+    if is_encrypted {
+        [ENCRYPTED_LOG, ENCRYPTED_POOL]
+    } else {
+        [LOG, POOL]
     }
 }
 
 /// Returns the parameters of the log in `area`.
 pub fn log_setup(layout: &DiskLayout, area: &LogArea) -> LogSetup {
     let region = layout.log_area(area);
-    let id = match *area == LogArea::VOLUMES {
-        true => LogId::for_volume_log(region.disk),
-        false => LogId::for_area(area),
+    let id = if *area == LogArea::VOLUMES {
+        LogId::for_volume_log(region.disk)
+    } else {
+        LogId::for_area(area)
     };
-    match area.is_large {
-        true => LogSetup::for_large_records(id, region),
-        false => LogSetup::for_small_records(id, region),
+    if area.is_large {
+        LogSetup::for_large_records(id, region)
+    } else {
+        LogSetup::for_small_records(id, region)
     }
 }
 

@@ -417,7 +417,8 @@ fn the_pool_partition_of_an_enlarged_disk_is_extended_whenever_the_power_is_cut(
     before.resize((SECTORS as usize + 4096) * SECTOR_BYTES, 0);
     before[..4].copy_from_slice(b"code");
     let extended = boot(&before);
-    let (mut layout, damage) = (old, None);
+    let mut layout = old;
+    let damage = None;
     layout.pool.sectors += 4096;
     let ours = DiskState::Known(DiskContents::Ours { layout, damage });
     assert_eq!(extended.layouts.state(0), ours);

@@ -156,7 +156,8 @@ impl Bft {
     }
 
     fn maybe_accept(&mut self, index: usize) {
-        let (sequence, leader) = (self.sequence_at(index), self.leader());
+        let sequence = self.sequence_at(index);
+        let leader = self.leader();
         let slot = &mut self.slots[index];
         let Some(batch) = slot.batch().filter(|_| !slot.is_accepted).cloned() else {
             return;
@@ -170,15 +171,17 @@ impl Bft {
         self.outbox
             .record(BftRecord::Accepted(self.view, sequence, batch.clone()));
         let vote = self.vote(StatementKind::Prepare, sequence, batch.digest());
-        let message = match leader == self.me {
-            true => BftMessage::Proposal(vote, batch),
-            false => BftMessage::Vote(vote),
+        let message = if leader == self.me {
+            BftMessage::Proposal(vote, batch)
+        } else {
+            BftMessage::Vote(vote)
         };
         self.outbox.send_when_durable(Recipients::All, message);
     }
 
     fn maybe_commit(&mut self, index: usize) {
-        let (sequence, view) = (self.sequence_at(index), self.view);
+        let sequence = self.sequence_at(index);
+        let view = self.view;
         let slot = &mut self.slots[index];
         let Some(digest) = slot.chosen.filter(|_| slot.is_accepted) else {
             return;
@@ -203,7 +206,8 @@ impl Bft {
     }
 
     fn maybe_execute(&mut self) -> bool {
-        let (sequence, quorum) = (self.state.sequence + 1, self.sizes.quorum);
+        let sequence = self.state.sequence + 1;
+        let quorum = self.sizes.quorum;
         let Some(slot) = self.slot(sequence) else {
             return false;
         };

@@ -136,9 +136,10 @@ impl ByzantineInjector {
             ByzantineFault::Silence => Vec::new(),
             ByzantineFault::Delay => {
                 remember(&mut self.held, bytes);
-                match self.held.len() == BFT_LIAR_MEMORY {
-                    true => self.held.pop_front().into_iter().collect(),
-                    false => Vec::new(),
+                if self.held.len() == BFT_LIAR_MEMORY {
+                    self.held.pop_front().into_iter().collect()
+                } else {
+                    Vec::new()
                 }
             }
             ByzantineFault::Replay => {

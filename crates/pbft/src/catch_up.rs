@@ -152,7 +152,9 @@ impl Bft {
 
     /// Resends this member's votes, and any batches that the peer lacks.
     fn send_votes(&mut self, to: Signer, status: &StatusMessage) {
-        let (me, leader, view) = (self.me, self.leader(), self.view);
+        let me = self.me;
+        let leader = self.leader();
+        let view = self.view;
         let is_replier = status.replier == me || leader == me;
         let base = self.ledger.sequence();
         for (sequence, slot) in (base + 1..).zip(&self.slots) {

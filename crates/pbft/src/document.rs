@@ -155,7 +155,8 @@ mod tests {
                 .expect("there is room");
         }
         for tick in 0..1000 {
-            let (now, from) = (Instant::from_nanos(tick * 10_000_000), tick as usize % 2);
+            let now = Instant::from_nanos(tick * 10_000_000);
+            let from = tick as usize % 2;
             let (consensus, log) = &mut nodes[from];
             consensus.bft.verify_inline();
             consensus.step(now, log.durable());

@@ -162,7 +162,8 @@ pub struct EpochChain {
 
 impl EpochChain {
     pub fn new(founders: LedgerMembers) -> Self {
-        let (domain, state) = (*founders.digest(), LedgerState::new(founders.list().len()));
+        let domain = *founders.digest();
+        let state = LedgerState::new(founders.list().len());
         Self {
             epochs: vec![LedgerEpoch::new(founders, domain, state)],
             handovers: Vec::new(),

@@ -332,9 +332,10 @@ impl EntryCertificate {
         let entry = entry_digest(self.author, self.number, &self.text);
         let all = [&entry].into_iter().chain(&self.following);
         let head = all.fold(self.before, |head, entry| chain(&head, entry));
-        match head == self.checkpoint.state.head {
-            true => Ok(()),
-            false => Err(CertificateError::Entry),
+        if head == self.checkpoint.state.head {
+            Ok(())
+        } else {
+            Err(CertificateError::Entry)
         }
     }
 
@@ -347,8 +348,10 @@ impl EntryCertificate {
     }
 
     pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
-        let (author, number) = (Signer(reader.u8()?), reader.term_or_index()?);
-        let (text, before) = (reader.length_prefixed()?, reader.array()?);
+        let author = Signer(reader.u8()?);
+        let number = reader.term_or_index()?;
+        let text = reader.length_prefixed()?;
+        let before = reader.array()?;
         if text.len() > BFT_TEXT_BYTES_MAX {
             return Err(DecodeError::Malformed);
         }
@@ -374,7 +377,8 @@ mod tests {
         let mut ledger = Ledger::default();
         let grow = |ledger: &mut Ledger, lsn: u64| {
             let before = ledger.newest().state.clone();
-            let (batch, mut state) = (RequestBatch::new(Vec::new()), before.clone());
+            let batch = RequestBatch::new(Vec::new());
+            let mut state = before.clone();
             state.apply(&batch);
             let proof = QuorumCertificate::default();
             let checkpoint = Arc::new(LedgerCheckpoint { state, proof });

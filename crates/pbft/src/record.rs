@@ -72,7 +72,8 @@ impl BftRecord {
         let record = match reader.u8()? {
             1 => Self::Request(LedgerRequest::parse(reader)?),
             2 => {
-                let (view, is_entered) = (reader.term_or_index()?, reader.flag()?);
+                let view = reader.term_or_index()?;
+                let is_entered = reader.flag()?;
                 let view_start = is_entered.then(|| ViewStart::parse(reader));
                 Self::View(view, view_start.transpose()?)
             }
@@ -83,7 +84,8 @@ impl BftRecord {
             ),
             4 => Self::Prepared(PreparedCertificate::parse(reader)?),
             7 => {
-                let (before, batch) = (LedgerState::parse(reader)?, RequestBatch::parse(reader)?);
+                let before = LedgerState::parse(reader)?;
+                let batch = RequestBatch::parse(reader)?;
                 let mut state = before.clone();
                 state.apply(&batch);
                 let proof = QuorumCertificate::parse(reader)?;
@@ -197,7 +199,8 @@ impl BftRecovery {
 
     fn begin_epoch(&mut self, first: Arc<LedgerCheckpoint>, me: Signer) {
         self.ledger.skip_to(first);
-        (self.view, self.view_start) = (0, Some(ViewStart::default()));
+        self.view = 0;
+        self.view_start = Some(ViewStart::default());
         self.accepted.clear();
         self.prepared.clear();
         self.requests.retain(|_| me != Signer::NON_MEMBER);

@@ -162,7 +162,8 @@ impl LedgerEntry {
 impl Bft {
     pub(crate) fn resume(recovered: RecoveredReplica, start: BftStartup, now: Instant) -> Self {
         let epoch = recovered.epochs.current();
-        let (me, members) = (epoch.signer_of(&start.own), epoch.members.list().len());
+        let me = epoch.signer_of(&start.own);
+        let members = epoch.members.list().len();
         let mut bft = Self {
             me,
             sizes: (start.settings.sizes)(members),
@@ -173,9 +174,10 @@ impl Bft {
             reads: QuorumReads::default(),
             now,
             view: recovered.view,
-            phase: match recovered.is_entered {
-                true => ViewPhase::Normal,
-                false => ViewPhase::Changing { quorum_since: None },
+            phase: if recovered.is_entered {
+                ViewPhase::Normal
+            } else {
+                ViewPhase::Changing { quorum_since: None }
             },
             view_start: recovered.view_start,
             installed_view: None,

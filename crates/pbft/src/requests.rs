@@ -125,7 +125,8 @@ impl RequestPool {
 
     /// Fills a batch with executable requests, round-robin across authors.
     pub(crate) fn next_batch(&self, mut numbers: Vec<u64>) -> Vec<LedgerRequest> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         loop {
             let before = batch.len();
             for (own, last) in self.waiting.iter().zip(&mut numbers) {
@@ -211,9 +212,10 @@ impl LedgerRequest {
             text: reader.length_prefixed()?,
             signature: reader.array()?,
         };
-        match request.text.len() <= BFT_TEXT_BYTES_MAX {
-            true => Ok(request),
-            false => Err(DecodeError::Malformed),
+        if request.text.len() <= BFT_TEXT_BYTES_MAX {
+            Ok(request)
+        } else {
+            Err(DecodeError::Malformed)
         }
     }
 }
@@ -266,9 +268,10 @@ impl RequestBatch {
         let count = reader.u32()?;
         let one = || LedgerRequest::parse(reader);
         let batch = Self::new(parse_list(count, BFT_BATCH_BYTES / FRAME_BYTES, one)?);
-        match batch.size_bytes() <= BFT_BATCH_BYTES {
-            true => Ok(batch),
-            false => Err(DecodeError::Malformed),
+        if batch.size_bytes() <= BFT_BATCH_BYTES {
+            Ok(batch)
+        } else {
+            Err(DecodeError::Malformed)
         }
     }
 }

@@ -76,7 +76,8 @@ impl Statement {
     /// Returns the bytes to sign. They include `ledger`, so the signature is not valid for any other ledger.
     pub fn bytes_to_sign(&self, ledger: &Digest) -> [u8; STATEMENT_BYTES] {
         let mut bytes = [0; STATEMENT_BYTES];
-        let (view, sequence) = (self.view.to_le_bytes(), self.sequence.to_le_bytes());
+        let view = self.view.to_le_bytes();
+        let sequence = self.sequence.to_le_bytes();
         let kind = [self.kind as u8];
         let parts: [&[u8]; 6] = [DOMAIN, ledger, &kind, &view, &sequence, &self.digest];
         let all = parts.into_iter().flatten();

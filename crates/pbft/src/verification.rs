@@ -93,7 +93,8 @@ impl Bft {
             self.counters.forged += 1;
             return false;
         }
-        let (claims, verified) = (claims.0.into_inner(), &self.verify_queue.verified);
+        let claims = claims.0.into_inner();
+        let verified = &self.verify_queue.verified;
         let is_verified = claims == *verified || claims.iter().all(|it| verified.contains(it));
         if !is_verified {
             self.verify_queue.unverified = claims;

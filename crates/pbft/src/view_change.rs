@@ -110,7 +110,8 @@ impl Bft {
 
     fn send_view_change(&mut self) {
         let prepared = self.slots.iter().filter_map(|slot| slot.prepared.clone());
-        let (newest, prepared) = (self.ledger.newest().clone(), prepared.collect());
+        let newest = self.ledger.newest().clone();
+        let prepared = prepared.collect();
         let change = ViewChange::new(self.me, self.view, newest, prepared, &*self.keys);
         let message = BftMessage::ViewChange(Arc::new(change));
         self.outbox.send_when_durable(Recipients::All, message);
@@ -257,7 +258,8 @@ impl Bft {
         self.record_view();
         self.requests.begin_view(self.now);
         self.slots.iter_mut().for_each(SequenceSlot::begin_view);
-        let (now, empty) = (self.now, RequestBatch::new(Vec::new()));
+        let now = self.now;
+        let empty = RequestBatch::new(Vec::new());
         for (sequence, digest) in self.view_start.chosen.clone() {
             if let Some(slot) = self.slot(sequence) {
                 slot.chosen = Some(digest);
@@ -501,7 +503,8 @@ impl ViewStart {
     }
 
     pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
-        let (through, count) = (reader.term_or_index()?, reader.u8()?);
+        let through = reader.term_or_index()?;
+        let count = reader.u8()?;
         let one = |_| Ok((reader.term_or_index()?, reader.array()?));
         Ok(Self {
             through,

@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn any_changed_bit_fails_authentication() {
-        let (key, header) = ([7; 32], [1, 2, 3]);
+        let key = [7; 32];
+        let header = [1, 2, 3];
         let mut sealed = *b"hello................";
         let (text, tag) = sealed.split_at_mut(5);
         tag.copy_from_slice(&seal(&key, 9, &header, text));

@@ -232,7 +232,8 @@ impl<'a> ClusterDatagram<'a> {
 
 impl Cookie {
     fn parse(reader: &mut Reader<'_>) -> Result<Self, ClusterDatagramError> {
-        let (boot_id, epoch) = (reader.u64()?, reader.u64()?);
+        let boot_id = reader.u64()?;
+        let epoch = reader.u64()?;
         Ok(Self { boot_id, epoch })
     }
 
@@ -244,7 +245,8 @@ impl Cookie {
 
 impl Cookies {
     fn parse(reader: &mut Reader<'_>) -> Result<Self, ClusterDatagramError> {
-        let (sender, echo) = (Cookie::parse(reader)?, Cookie::parse(reader)?);
+        let sender = Cookie::parse(reader)?;
+        let echo = Cookie::parse(reader)?;
         Ok(Self { sender, echo })
     }
 
@@ -319,7 +321,8 @@ mod tests {
             (DatagramBody::Admit(b"ab"), b"RN\x03\x07\x07\x00ab"),
         ];
         for (body, golden) in cases {
-            let (from, to) = (7, ANY_NODE);
+            let from = 7;
+            let to = ANY_NODE;
             let repr = ClusterDatagram {
                 from,
                 to,
@@ -346,7 +349,8 @@ mod tests {
 
     #[test]
     fn another_version_is_reported_and_its_reject_parsed() {
-        let (from, version) = (7, 2);
+        let from = 7;
+        let version = 2;
         let parse = ClusterDatagram::parse;
         let error = ClusterDatagramError::Version { from, version };
         assert_eq!(parse(b"RN\x02\x04\x07\x01what?"), Err(error));

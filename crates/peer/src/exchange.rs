@@ -163,7 +163,8 @@ impl ClusterTransport {
     }
 
     fn transmit_to(&mut self, now: Instant, index: usize, sink: &mut DatagramSink<'_>) -> bool {
-        let (own, peer) = (self.config.node, &mut self.peers[index]);
+        let own = self.config.node;
+        let peer = &mut self.peers[index];
         let Some(session) = peer.session.as_mut().filter(|it| it.auth.is_some()) else {
             return true;
         };

@@ -105,9 +105,10 @@ impl ClusterTransport {
         if sender.boot_id == self.boot_id || is_joined && to == ANY_NODE {
             return;
         }
-        match self.config.node < node {
-            true => self.announce_to(auth, at, node),
-            false => self.greet(auth, at, node, DatagramBody::Offer(self.cookies(sender))),
+        if self.config.node < node {
+            self.announce_to(auth, at, node)
+        } else {
+            self.greet(auth, at, node, DatagramBody::Offer(self.cookies(sender)))
         }
     }
 
@@ -121,7 +122,8 @@ impl ClusterTransport {
         node: u8,
         cookies: Cookies,
     ) -> Option<usize> {
-        let (Cookies { sender, echo }, peer) = (cookies, self.peer(node));
+        let Cookies { sender, echo } = cookies;
+        let peer = self.peer(node);
         // The cluster key can claim the number of a node that has lost its disk, but not of one that still answers.
         let is_downgrade = auth == PeerAuth::ClusterKey
             && peer.and_then(TransportPeer::auth) == Some(PeerAuth::NodeKey);
@@ -215,7 +217,8 @@ impl ClusterTransport {
     /// Sends the first handshake message, and retries until there is a response.
     pub(crate) fn maybe_retry_handshake(&mut self, now: Instant, index: usize) {
         let peer = &mut self.peers[index];
-        let (node, to) = (peer.node, peer.address);
+        let node = peer.node;
+        let to = peer.address;
         if let Some(handshake) = peer.initiated.as_mut().filter(|known| known.due <= now) {
             let doublings = handshake.tries.min(HELLO_DOUBLINGS_MAX);
             handshake.due = now + HELLO_INITIAL_INTERVAL.doubled(doublings);
@@ -231,7 +234,8 @@ impl ClusterTransport {
     fn maybe_send_hello(&mut self, index: usize) {
         let peer = &self.peers[index];
         if let (Some(handshake), Some((to, echo, auth))) = (&peer.initiated, peer.offer) {
-            let (node, message) = (peer.node, handshake.message.clone());
+            let node = peer.node;
+            let message = handshake.message.clone();
             self.send_control(
                 auth,
                 to,
@@ -264,7 +268,8 @@ impl ClusterTransport {
             return;
         }
         self.was_expensive = true;
-        let (secret, prologue) = (self.rng.bytes(), prologue(node, self.config.node));
+        let secret = self.rng.bytes();
+        let prologue = prologue(node, self.config.node);
         let Some(response) = self
             .pattern(auth, node)
             .and_then(|it| noise::respond(it, &prologue, &secret, &[], initiation))
@@ -330,8 +335,11 @@ impl ClusterTransport {
             peer.has_joined = false;
         }
         peer.send_queue.resend_all();
-        (peer.address, peer.boot_id) = (session.address, session.boot_id);
-        (peer.initiated, peer.accepted, peer.offer) = (None, None, None);
+        peer.address = session.address;
+        peer.boot_id = session.boot_id;
+        peer.initiated = None;
+        peer.accepted = None;
+        peer.offer = None;
         peer.session = Some(session);
         self.expire_cookies(index);
         self.counters.handshakes += 1;

@@ -69,7 +69,8 @@ impl ClusterTransport {
             .find(|it| it.initiation[..] == *initiation)
         {
             if let Stage::Admitted(response) = &join.stage {
-                let (key, response) = (self.join_token(join.token).key(), response.clone());
+                let key = self.join_token(join.token).key();
+                let response = response.clone();
                 self.send_control_with_key(key, at, node, DatagramBody::Admit(&response));
             }
             return;
@@ -130,7 +131,8 @@ impl ClusterTransport {
         if was_valid.is_some() {
             self.spent_tokens.push(token);
         }
-        let (key, prologue) = (self.join_token(token).key(), prologue(node, ANY_NODE));
+        let key = self.join_token(token).key();
+        let prologue = prologue(node, ANY_NODE);
         let initiation = &self.joins[index].initiation;
         if was_valid == Some(true)
             && let Some(response) = noise::respond(
@@ -238,7 +240,8 @@ impl JoinHandshake {
             token: self.token.id,
             initiation: &self.initiation,
         };
-        let (from, to) = (self.node, ANY_NODE);
+        let from = self.node;
+        let to = ANY_NODE;
         Some(
             ClusterDatagram {
                 from,

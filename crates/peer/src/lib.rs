@@ -312,7 +312,8 @@ impl ClusterTransport {
             self.counters.foreign += 1;
             return;
         }
-        let (node, auth) = (repr.from, repr.auth);
+        let node = repr.from;
+        let auth = repr.auth;
         if auth == PeerAuth::NodeKey && !self.check_node_key(from, datagram, &repr) {
             return;
         }
@@ -379,7 +380,8 @@ impl ClusterTransport {
 
     /// When `step` must next run, even without input.
     pub fn next_deadline(&self) -> Option<Instant> {
-        let (own, keepalive) = (self.config.node, PeerKeepalive::for_peers(self.peers.len()));
+        let own = self.config.node;
+        let keepalive = PeerKeepalive::for_peers(self.peers.len());
         let peers = self.peers.iter();
         let peers = peers.filter_map(|peer| peer.next_deadline(own < peer.node, keepalive));
         let others = [

@@ -51,16 +51,18 @@ pub struct LinkKey {
 
 impl LinkKey {
     fn seal(&self, number: u64, header: &[u8], text: &mut [u8]) -> [u8; TAG_BYTES] {
-        match self.is_aes_gcm {
-            true => cipher::seal_with::<Aes256Gcm>(&self.secret, number, header, text),
-            false => cipher::seal(&self.secret, number, header, text),
+        if self.is_aes_gcm {
+            cipher::seal_with::<Aes256Gcm>(&self.secret, number, header, text)
+        } else {
+            cipher::seal(&self.secret, number, header, text)
         }
     }
 
     fn open<'a>(&self, number: u64, header: &[u8], sealed: &'a mut [u8]) -> Option<&'a [u8]> {
-        match self.is_aes_gcm {
-            true => cipher::open_with::<Aes256Gcm>(&self.secret, number, header, sealed),
-            false => cipher::open(&self.secret, number, header, sealed),
+        if self.is_aes_gcm {
+            cipher::open_with::<Aes256Gcm>(&self.secret, number, header, sealed)
+        } else {
+            cipher::open(&self.secret, number, header, sealed)
         }
     }
 }
@@ -353,7 +355,8 @@ impl Outbound {
             };
             let offer = [&[channel, key.is_aes_gcm.into()][..], &key.secret].concat();
             if transport.send(node, ClusterChannel::Links, &offer).is_ok() {
-                (self.offered_key, self.offer_at) = (Some(key), now + OFFER_INTERVAL);
+                self.offered_key = Some(key);
+                self.offer_at = now + OFFER_INTERVAL;
             }
         }
         is_needed
@@ -380,7 +383,8 @@ impl RecordWriter {
         self.sent_bytes += streams.write(self.stream, &self.record.bytes[self.sent_bytes..]);
         self.unacked_bytes = streams.unacknowledged(self.stream);
         if self.sent_bytes == self.record.bytes.len() {
-            (self.record.bytes, self.sent_bytes) = (Vec::new(), 0);
+            self.record.bytes = Vec::new();
+            self.sent_bytes = 0;
         }
     }
 }
@@ -426,7 +430,8 @@ mod tests {
 
     /// Returns the number of messages in `input`, or `None` if it is refused.
     fn count_messages(key: LinkKey, input: &[u8], read_bytes: usize) -> Option<usize> {
-        let (mut receiver, mut count) = (RecordBuffer::new(key), 0);
+        let mut receiver = RecordBuffer::new(key);
+        let mut count = 0;
         for mut bytes in input.chunks(read_bytes) {
             while !bytes.is_empty() {
                 receiver.open(&mut bytes, |_| count += 1).ok()?;

@@ -63,7 +63,8 @@ impl ClusterTransport {
         let key = keyring.cluster_key.filter(|_| is_current).unwrap_or(given);
         let is_rotated = core::mem::replace(&mut self.config.key, key) != key;
         if is_rotated {
-            (self.announced, self.announce_at) = (0, self.now);
+            self.announced = 0;
+            self.announce_at = self.now;
         }
         self.keys.retired.clone_from(&keyring.retired);
         let others = keyring
@@ -113,7 +114,8 @@ impl ClusterTransport {
     }
 
     fn static_keys(&self, node: u8) -> Option<StaticKeys> {
-        let (own, peer) = (self.keys.own?, self.keys.peers.get(&node)?);
+        let own = self.keys.own?;
+        let peer = self.keys.peers.get(&node)?;
         Some(
             *peer
                 .shared
@@ -204,9 +206,10 @@ impl ClusterTransport {
             {
                 self.send_control_with_key(retired, at, node, DatagramBody::Introduce(own));
             }
-            match self.is_revoked(node) {
-                true => self.send_removal_notice(at, node),
-                false => self.announce_to(PeerAuth::NodeKey, at, node),
+            if self.is_revoked(node) {
+                self.send_removal_notice(at, node)
+            } else {
+                self.announce_to(PeerAuth::NodeKey, at, node)
             }
         }
         self.reject_peer(self.now, at, node, PeerRejection::KeyMismatch);

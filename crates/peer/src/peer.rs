@@ -151,7 +151,8 @@ impl TransportPeer {
         self.initiated.take_if(|it| it.auth == auth);
         self.accepted.take_if(|it| it.session.auth == Some(auth));
         if let Some(session) = self.session.as_mut().filter(|it| it.auth == Some(auth)) {
-            (session.auth, self.has_joined) = (None, false);
+            session.auth = None;
+            self.has_joined = false;
         }
     }
 
@@ -182,9 +183,10 @@ impl TransportPeer {
 
     fn ping_at(&self, keepalive: PeerKeepalive) -> Option<Instant> {
         self.session.as_ref()?.auth?;
-        let interval = match self.has_joined {
-            true => PING_INTERVAL,
-            false => keepalive.ping_after,
+        let interval = if self.has_joined {
+            PING_INTERVAL
+        } else {
+            keepalive.ping_after
         };
         Some((self.last_seen + keepalive.ping_after).max(self.pinged_at + interval))
     }
@@ -268,10 +270,12 @@ impl ClusterTransport {
                 auth: peer.auth(),
                 node: peer.node,
                 address: peer.address,
-                state: match peer.has_joined {
-                    true => PeerState::Joined,
-                    false if peer.session.is_some() => PeerState::Gone,
-                    false => PeerState::Handshaking,
+                state: if peer.has_joined {
+                    PeerState::Joined
+                } else if peer.session.is_some() {
+                    PeerState::Gone
+                } else {
+                    PeerState::Handshaking
                 },
                 round_trip: peer.send_queue.round_trip.smoothed(),
                 counters: peer.counters,
@@ -348,7 +352,8 @@ impl PeerNotice {
 
 impl fmt::Display for PeerNotice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (node, address) = (self.node, self.address.address);
+        let node = self.node;
+        let address = self.address.address;
         match self.event {
             PeerEvent::Joined => write!(f, "node {node} at {address} has joined"),
             PeerEvent::Gone => write!(f, "node {node} at {address} has stopped answering"),

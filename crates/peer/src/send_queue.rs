@@ -158,8 +158,11 @@ impl PeerSendQueue {
         received: &ReplayWindow,
         memory: &mut PacketPools,
     ) {
-        let (mut acked, mut newest, mut lost) = (0, None, None);
-        let (queue, resent) = (&mut self.queue, &mut self.resent);
+        let mut acked = 0;
+        let mut newest = None;
+        let mut lost = None;
+        let queue = &mut self.queue;
+        let resent = &mut self.resent;
         self.in_flight.retain(|sent| {
             let outgoing = sent
                 .fragment

@@ -105,9 +105,10 @@ impl PeerSession {
 
     /// Returns when the keys must be replaced. A time in the past means at once.
     pub(crate) fn rekey_at(&self) -> Instant {
-        match self.auth.is_some() && self.next.max(self.received.end) < DATAGRAMS_MAX {
-            true => self.since + REKEY_AFTER,
-            false => Instant::ZERO,
+        if self.auth.is_some() && self.next.max(self.received.end) < DATAGRAMS_MAX {
+            self.since + REKEY_AFTER
+        } else {
+            Instant::ZERO
         }
     }
 }
@@ -258,7 +259,8 @@ mod tests {
     #[test]
     fn behaves_like_a_set_within_its_span() {
         let mut prng = Prng::new(1);
-        let (mut window, mut set) = (ReplayWindow::default(), BTreeSet::new());
+        let mut window = ReplayWindow::default();
+        let mut set = BTreeSet::new();
         for _ in 0..20_000 {
             let number = window.end.saturating_sub(200) + prng.below(230);
             let expected = match window.end.saturating_sub(number) {

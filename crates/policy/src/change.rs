@@ -136,7 +136,9 @@ impl Policy {
             let old = self.rules.iter_mut().find(|it| it.rule == entry.rule);
             entry.hits = old.map_or(0, |it| core::mem::take(&mut it.hits));
         }
-        (new.version, new.epoch, new.counts) = (self.version + 1, self.epoch + 1, self.counts);
+        new.version = self.version + 1;
+        new.epoch = self.epoch + 1;
+        new.counts = self.counts;
         new.users = core::mem::take(&mut self.users);
         *self = new;
         Ok(())
@@ -179,7 +181,8 @@ impl Policy {
                 Ok(Undo::InsertRule { index, entry })
             }
             PolicyChange::MoveRule { number, to } => {
-                let (from, to) = (self.index_of(number)?, self.index_of(to)?);
+                let from = self.index_of(number)?;
+                let to = self.index_of(to)?;
                 self.move_rule(from, to);
                 Ok(Undo::MoveRule { from: to, to: from })
             }
@@ -279,7 +282,8 @@ impl Policy {
         object: ObjectName,
         to: &str,
     ) -> Result<Undo, PolicyError> {
-        let (from, to) = (self.id_of(from)?, self.id_of(to)?);
+        let from = self.id_of(from)?;
+        let to = self.id_of(to)?;
         if let (Some(old), Some(new)) = (self.contexts.get(from), self.contexts.get(to)) {
             check_escalation(old, new)?;
         }

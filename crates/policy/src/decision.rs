@@ -121,14 +121,16 @@ pub(crate) fn check_levels(
         };
     }
     if verb.is_read_access() {
-        return match context.level >= label.level {
-            true => Ok(()),
-            false => Err(DecisionReason::ReadUp),
+        return if context.level >= label.level {
+            Ok(())
+        } else {
+            Err(DecisionReason::ReadUp)
         };
     }
-    match context.is_trusted || context.level <= label.level {
-        true => Ok(()),
-        false => Err(DecisionReason::WriteDown),
+    if context.is_trusted || context.level <= label.level {
+        Ok(())
+    } else {
+        Err(DecisionReason::WriteDown)
     }
 }
 

@@ -36,7 +36,8 @@ const SUBJECTS: [&str; 7] = [
 pub fn parse_rule(arguments: &[&str]) -> Result<NewRule, PolicySyntaxError> {
     let mut words = arguments.iter().copied();
     let mut next = |part| words.next().ok_or(PolicySyntaxError::Missing(part));
-    let (mut word, mut number) = (next(MissingRulePart::Effect)?, None);
+    let mut word = next(MissingRulePart::Effect)?;
+    let mut number = None;
     if word == AT {
         number = Some(parse_number(next(MissingRulePart::Number)?)?);
         word = next(MissingRulePart::Effect)?;

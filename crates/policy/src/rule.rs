@@ -30,9 +30,10 @@ pub struct NamePattern {
 
 impl NamePattern {
     pub(crate) fn matches(&self, name: &str) -> bool {
-        match self.is_prefix {
-            true => name.starts_with(self.name.as_str()),
-            false => name == self.name.as_str(),
+        if self.is_prefix {
+            name.starts_with(self.name.as_str())
+        } else {
+            name == self.name.as_str()
         }
     }
 }

@@ -57,7 +57,8 @@ impl Policy {
     pub fn from_text(text: &PolicyText) -> Result<Self, PolicyLineError> {
         let mut policy = Self::builtin();
         policy.rules.clear();
-        (policy.labels, policy.transitions) = (Labels::new(), Transitions::default());
+        policy.labels = Labels::new();
+        policy.transitions = Transitions::default();
         for (table, lines) in PolicyTable::ALL.into_iter().zip(text) {
             for (index, line) in lines.iter().enumerate() {
                 let change = policy.parse_addition(table, &Vec::from_iter(line.split_whitespace()));
@@ -73,13 +74,14 @@ impl Policy {
         }
         policy.rebuild();
         policy.on_change();
-        match policy.can_be_administered() {
-            true => Ok(policy),
-            false => Err(PolicyLineError {
+        if policy.can_be_administered() {
+            Ok(policy)
+        } else {
+            Err(PolicyLineError {
                 table: PolicyTable::Rules,
                 index: 0,
                 failure: PolicyError::LocksOut.into(),
-            }),
+            })
         }
     }
 

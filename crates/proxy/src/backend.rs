@@ -175,7 +175,8 @@ impl Backend {
 
     /// Logs the current state under the name of the balancer or service.
     pub fn log_state(&self, now: Instant, name: &str, log: &mut LogFn<'_>) {
-        let (address, state) = (self.address, self.state(now));
+        let address = self.address;
+        let state = self.state(now);
         let (level, why) = match state {
             BackendState::Unhealthy => (Level::Warn, self.problem.as_str()),
             _ => (Level::Info, ""),

@@ -173,7 +173,8 @@ impl BackendGroup {
         now: Instant,
         tried: &'a [BackendId],
     ) -> impl Fn(&Backend) -> u64 + use<'a> {
-        let (best, slow_start) = (self.best_rank(now, tried), self.policy.slow_start);
+        let best = self.best_rank(now, tried);
+        let slow_start = self.policy.slow_start;
         move |backend| match best {
             _ if tried.contains(&backend.id) => 0,
             Some(best) if backend.rank() == best => backend.effective_weight(now, slow_start),
@@ -186,7 +187,8 @@ impl BackendGroup {
 
     /// Chooses a back end for a client's connection, skipping the back ends in `tried`.
     pub fn choose(&mut self, now: Instant, client: u64, tried: &[BackendId]) -> Option<BackendId> {
-        let (algorithm, stick) = (self.policy.algorithm, self.policy.stick);
+        let algorithm = self.policy.algorithm;
+        let stick = self.policy.stick;
         let share = self.shares(now, tried);
         let known = self.affinity.find(now, client, stick);
         let mut known = self
@@ -385,7 +387,8 @@ pub(crate) fn choose(
         BalanceAlgorithm::Source => rendezvous(backends, share, client),
         BalanceAlgorithm::Random => {
             let mut draw = || weighted_random(backends.iter().map(share), prng);
-            let (one, other) = (draw()?, draw()?);
+            let one = draw()?;
+            let other = draw()?;
             let load = |index: usize| {
                 let backend = &backends[index];
                 load(backend.open as u64 + 1, share(backend))
@@ -504,7 +507,8 @@ mod tests {
     #[test]
     fn a_check_without_a_free_connection_changes_nothing() {
         for is_reachable in [false, true] {
-            let (mut group, mut streams) = (group(1..=1), MemoryStreams::default());
+            let mut group = group(1..=1);
+            let mut streams = MemoryStreams::default();
             streams.is_reachable = is_reachable;
             for minute in 0..9 {
                 group.poll_health_checks(at(60 * minute), &mut streams);

@@ -137,7 +137,8 @@ mod tests {
             let outer = streams.dial(port);
             (outer, streams.accept(port).expect("it was dialled"))
         };
-        let ((client, near), (server, far)) = (pair(1), pair(2));
+        let (client, near) = pair(1);
+        let (server, far) = pair(2);
         [client, near, far, server]
     }
 
@@ -170,7 +171,8 @@ mod tests {
         streams.window = 1000;
         let [client, near, far, server] = ends(&mut streams);
         let mut pipe = Pipe::default();
-        let (mut sent, mut received) = (0, 0);
+        let mut sent = 0;
+        let mut received = 0;
         for round in 0..1000 {
             sent += streams.write(server, &[7; 700]);
             pipe.step(Instant::ZERO, near, far, &mut streams);

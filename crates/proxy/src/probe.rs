@@ -35,7 +35,8 @@ impl HealthProbe {
         policy: &BalancePolicy,
         streams: &mut dyn Streams,
     ) -> Option<Self> {
-        let (deadline, tls_mode) = (now + TIMEOUT, &policy.tls_mode);
+        let deadline = now + TIMEOUT;
+        let tls_mode = &policy.tls_mode;
         let (stream, exchange) = match &policy.check {
             HealthCheck::Http { path, expected } => {
                 let request = alloc::format!(
@@ -69,7 +70,8 @@ impl HealthProbe {
         let Some(stream) = self.stream else {
             return Some(Err("network is unreachable".into()));
         };
-        let (state, io) = (streams.state(stream), &mut StreamIo(streams, stream));
+        let state = streams.state(stream);
+        let io = &mut StreamIo(streams, stream);
         let result = self.exchange.poll(now, state, io)?;
         let result = result.map_err(|error| match (error, streams.failure(stream)) {
             (ProbeError::Closed, Some(reason)) => reason.into(),
@@ -119,7 +121,8 @@ mod tests {
             check,
             ..BalancePolicy::default()
         };
-        let (address, mut streams) = ([127, 0, 0, 1].into(), MemoryStreams::default());
+        let address = [127, 0, 0, 1].into();
+        let mut streams = MemoryStreams::default();
         let to = Endpoint { address, port: 80 };
         let probe = HealthProbe::begin(Instant::ZERO, to, &policy, &mut streams);
         (probe.unwrap(), streams)

@@ -22,7 +22,8 @@ impl EventRate {
     pub fn record_event(&mut self, now: Instant) {
         let second = second_of(now);
         if self.first.is_none() {
-            (self.first, self.newest) = (Some(second), second);
+            self.first = Some(second);
+            self.newest = second;
         }
         let skipped = (second - self.newest).min(BUCKETS as u64);
         for passed in 0..skipped {

@@ -71,12 +71,13 @@ impl BalancerResource {
         &'static [&'static [OptionSpec<ProxySettings>]],
         ProxySettings,
     ) {
-        match is_udp {
-            true => (&[SHARED_OPTIONS], ProxySettings::udp_defaults()),
-            false => (
+        if is_udp {
+            (&[SHARED_OPTIONS], ProxySettings::udp_defaults())
+        } else {
+            (
                 &[SHARED_OPTIONS, BALANCER_OPTIONS],
                 ProxySettings::default(),
-            ),
+            )
         }
     }
 
@@ -199,15 +200,18 @@ impl MeshResource {
 
 /// Returns the input of `MeshRegistry::reload`, and the errors of what it leaves out.
 pub fn mesh_fields(config: &Configuration) -> (Vec<(String, String)>, Vec<ResourceError>) {
-    let (mut fields, mut errors, mut instances) = (Vec::new(), Vec::new(), 0);
+    let mut fields = Vec::new();
+    let mut errors = Vec::new();
+    let mut instances = 0;
     for (index, (name, service)) in config.all::<MeshResource>().enumerate() {
         instances += service.instances.len();
-        let added = match index < SERVICES_MAX
+        let added = if index < SERVICES_MAX
             && instances <= INSTANCES_MAX
             && service.instances.len() <= BACKENDS_MAX
         {
-            true => service.add_fields(name, &mut fields),
-            false => Err("too many instances or services; see limits".into()),
+            service.add_fields(name, &mut fields)
+        } else {
+            Err("too many instances or services; see limits".into())
         };
         errors.extend(added.err().map(|it| config.error::<MeshResource>(name, it)));
     }
@@ -239,11 +243,12 @@ fn option_text<T>(
 ) -> Result<String, Failure> {
     options.parse_into(choices, settings)?;
     let words = options.to_words(choices)?;
-    match words
+    if words
         .iter()
         .any(|it| it.is_empty() || it.contains(char::is_whitespace))
     {
-        true => Err("the value of a mesh option must be one word".into()),
-        false => Ok(words.join(" ")),
+        Err("the value of a mesh option must be one word".into())
+    } else {
+        Ok(words.join(" "))
     }
 }

@@ -146,9 +146,10 @@ impl<S: Session> ProxySessions<S> {
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        match self.ready.is_empty() {
-            true => self.timers.first().map(|(at, _)| *at),
-            false => Some(Instant::ZERO),
+        if self.ready.is_empty() {
+            self.timers.first().map(|(at, _)| *at)
+        } else {
+            Some(Instant::ZERO)
         }
     }
 }

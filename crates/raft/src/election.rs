@@ -107,7 +107,8 @@ impl Raft {
         if !candidate.granted.contains(&self.me) {
             return None;
         }
-        let (kind, last) = (candidate.kind, self.log.last());
+        let kind = candidate.kind;
+        let last = self.log.last();
         Some((
             candidate.unsent.pop()?,
             RaftMessageBody::RequestVote { kind, last },

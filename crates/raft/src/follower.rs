@@ -270,17 +270,18 @@ impl Raft {
 
     fn continue_receiving(&mut self, mut receiving: IncomingSnapshot) {
         let snapshot = &receiving.builder.snapshot;
-        let (index, next) = (snapshot.at.index, snapshot.chunks);
+        let index = snapshot.at.index;
+        let next = snapshot.chunks;
         let is_complete = next == receiving.count;
         if (is_complete || receiving.builder.is_ready()) && receiving.owes_ack {
             receiving.owes_ack = false;
             self.reply(receiving.leader, RaftMessageBody::ChunkAck { index, next });
         }
-        match is_complete {
-            true => self
-                .snapshots
-                .begin_saving(receiving.builder, index > self.commit),
-            false => self.snapshots.receiving = Some(receiving),
+        if is_complete {
+            self.snapshots
+                .begin_saving(receiving.builder, index > self.commit);
+        } else {
+            self.snapshots.receiving = Some(receiving);
         }
     }
 }

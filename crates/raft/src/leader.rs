@@ -175,10 +175,13 @@ impl Raft {
         let Role::Leader(leader) = &self.role else {
             return 0;
         };
-        membership::quorum_value(self.log.members().1, |member| match member == self.me {
-            // The leader acknowledges its own heartbeats implicitly.
-            true => u64::MAX,
-            false => leader.peer(member).map_or(0, |peer| peer.acked_stamp),
+        membership::quorum_value(self.log.members().1, |member| {
+            if member == self.me {
+                // The leader acknowledges its own heartbeats implicitly.
+                u64::MAX
+            } else {
+                leader.peer(member).map_or(0, |peer| peer.acked_stamp)
+            }
         })
     }
 
@@ -235,11 +238,13 @@ impl Raft {
             return;
         }
         let own = self.log.stored(self.durable);
-        let agreed =
-            membership::quorum_value(self.log.members().1, |member| match member == self.me {
-                true => own.map_or(0, |own| own.get()),
-                false => leader.peer(member).map_or(0, |peer| peer.matched),
-            });
+        let agreed = membership::quorum_value(self.log.members().1, |member| {
+            if member == self.me {
+                own.map_or(0, |own| own.get())
+            } else {
+                leader.peer(member).map_or(0, |peer| peer.matched)
+            }
+        });
         if agreed > self.commit && agreed >= leader.term_start {
             self.commit = agreed;
             self.advance_membership_change(now);

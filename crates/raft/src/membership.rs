@@ -157,7 +157,8 @@ impl Membership {
         }
         // An `Unknown` error only means that the node ID is new, so ignore it.
         let _ = self.set(member.node, MemberRole::Absent);
-        let (role, old_role) = (MemberRole::Learner, MemberRole::Absent);
+        let role = MemberRole::Learner;
+        let old_role = MemberRole::Absent;
         let config = MemberConfig {
             member,
             role,
@@ -215,15 +216,17 @@ pub(crate) fn quorum_value(members: &Membership, reached: impl Fn(Member) -> u64
             }
         }
         let middle = values.len() / 2;
-        match values.is_empty() {
-            true => 0,
-            false => *values.select_nth_unstable_by(middle, |a, b| b.cmp(a)).1,
+        if values.is_empty() {
+            0
+        } else {
+            *values.select_nth_unstable_by(middle, |a, b| b.cmp(a)).1
         }
     };
     let new = majority(|config| config.role);
-    match members.is_joint() {
-        true => new.min(majority(|config| config.old_role)),
-        false => new,
+    if members.is_joint() {
+        new.min(majority(|config| config.old_role))
+    } else {
+        new
     }
 }
 
@@ -294,9 +297,10 @@ impl Raft {
         let (_, members) = self.log.members_at(self.commit);
         // A node with an empty disk knows no members, so it cannot tell whether the candidate was removed.
         let is_removed = !members.member_configs().is_empty() && !members.contains(from);
-        match is_removed {
-            true => self.reply(from, RaftMessageBody::Removed(self.commit)),
-            false => self.reply(from, RaftMessageBody::Rejected),
+        if is_removed {
+            self.reply(from, RaftMessageBody::Removed(self.commit))
+        } else {
+            self.reply(from, RaftMessageBody::Rejected)
         }
     }
 
@@ -312,7 +316,8 @@ impl Raft {
         }
         let voter = members.voters().nth(self.prng.below(count) as usize);
         let voter = invariant!(some voter, "the index is below the count");
-        let (kind, last) = (CampaignKind::PreVote, LogPosition::default());
+        let kind = CampaignKind::PreVote;
+        let last = LogPosition::default();
         let request = RaftMessageBody::RequestVote { kind, last };
         self.reply_in(self.term() + 1, voter, request);
     }

@@ -63,9 +63,10 @@ impl RaftLog {
 
     /// The membership in effect at `index`, and the index of its entry.
     pub(crate) fn members_at(&self, index: Index) -> (Index, Arc<Membership>) {
-        match self.members.0 <= index {
-            true => (self.members.0.max(self.base.index), self.members.1.clone()),
-            false => self.find_members(index),
+        if self.members.0 <= index {
+            (self.members.0.max(self.base.index), self.members.1.clone())
+        } else {
+            self.find_members(index)
         }
     }
 
@@ -93,9 +94,10 @@ impl RaftLog {
     }
 
     pub(crate) fn term_at(&self, index: Index) -> Option<Term> {
-        match index == self.base.index {
-            true => Some(self.base.term),
-            false => Some(self.slot(index)?.entry.term),
+        if index == self.base.index {
+            Some(self.base.term)
+        } else {
+            Some(self.slot(index)?.entry.term)
         }
     }
 

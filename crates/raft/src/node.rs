@@ -298,7 +298,8 @@ impl Raft {
     }
 
     const fn message(&self, to: Member, term: Term, body: RaftMessageBody) -> RaftMessage {
-        let (from, to) = (self.me.identity, to.identity);
+        let from = self.me.identity;
+        let to = to.identity;
         RaftMessage {
             from,
             to,
@@ -363,7 +364,8 @@ impl Raft {
     /// They can replace all earlier records of this Raft group. For that, no snapshot may be in the process of being
     /// saved, and `persist` must not be called until the returned records are written.
     pub fn to_records(&self) -> Vec<RaftRecord> {
-        let (identity, vote) = (self.me.identity, self.hard_state.vote());
+        let identity = self.me.identity;
+        let vote = self.hard_state.vote();
         let mut records = vec![RaftRecord::Vote { identity, vote }];
         if let Some(snapshot) = &self.snapshots.latest {
             let chunks = (0..).zip(snapshot.inline_chunks().iter().cloned());
@@ -431,9 +433,12 @@ impl Raft {
     pub fn update_timeout(&mut self, round_trip: impl Fn(NodeId) -> Option<Duration>) {
         let (_, members) = self.log.members();
         // Invert the times, because the quorum function finds the highest value and the shortest time is needed.
-        let inverted = |member: Member| match member == self.me {
-            true => u64::MAX,
-            false => round_trip(member.node).map_or(0, |span| u64::MAX - span.as_nanos()),
+        let inverted = |member: Member| {
+            if member == self.me {
+                u64::MAX
+            } else {
+                round_trip(member.node).map_or(0, |span| u64::MAX - span.as_nanos())
+            }
         };
         let needed = match membership::quorum_value(members, inverted) {
             // No majority is reachable, so no election can succeed; keep the timeout.

@@ -165,7 +165,10 @@ impl Raft {
         {
             match writes.sync(file) {
                 Ok(false) => {}
-                Ok(true) => (saving.writes, saving.chunks_written) = (None, saving.snapshot.chunks),
+                Ok(true) => {
+                    saving.writes = None;
+                    saving.chunks_written = saving.snapshot.chunks;
+                }
                 Err(_) => {
                     self.snapshots.saving = None;
                     self.snapshots.on_failure(now);
@@ -286,9 +289,10 @@ impl Raft {
         if fits {
             self.snapshots.needs_file = false;
         }
-        let data = match is_inline {
-            true => SnapshotData::Inline(Vec::new(), files.charge(bytes)),
-            false => SnapshotData::File(files.create(self.prng.next_u64())?),
+        let data = if is_inline {
+            SnapshotData::Inline(Vec::new(), files.charge(bytes))
+        } else {
+            SnapshotData::File(files.create(self.prng.next_u64())?)
         };
         let snapshot = RaftSnapshot {
             at,
@@ -315,7 +319,8 @@ impl Raft {
 
     /// Returns how much of the room that the log had when `builder` began has been used since, in percent.
     pub fn log_used_percent(&self, builder: &SnapshotBuilder) -> u64 {
-        let (since, last) = (self.snapshot_index(), self.log.last().index);
+        let since = self.snapshot_index();
+        let last = self.log.last().index;
         let at = builder.snapshot.at.index.clamp(since, last.max(since));
         let percent =
             |used: u64, before, max: usize| 100 * used / (max as u64).saturating_sub(before).max(1);
@@ -416,7 +421,8 @@ impl RaftRecord {
                 out.u8(6).u64(*index);
             }
         }
-        let (mut parts, mut start) = (Vec::with_capacity(2 * data_at.len() + 1), 0);
+        let mut parts = Vec::with_capacity(2 * data_at.len() + 1);
+        let mut start = 0;
         for (data, position) in data_at {
             parts.extend([&scratch[start..position], data]);
             start = position;
@@ -507,10 +513,12 @@ impl RaftRecovery {
     }
 
     fn replay_entries(&mut self, lsn: Lsn, first: Index, entries: Vec<RaftEntry>) {
-        let (base, last) = (self.log.base().index, self.log.last().index);
+        let base = self.log.base().index;
+        let last = self.log.last().index;
         if first <= base || first > last + 1 {
             // Earlier entries are gone; a later snapshot must cover them.
-            let (term, index) = (0, first.saturating_sub(1));
+            let term = 0;
+            let index = first.saturating_sub(1);
             let no_members = Arc::default();
             self.log
                 .rebase(LogPosition { term, index }, &no_members, lsn, false);

@@ -142,19 +142,19 @@ impl PeerProgress {
             self.in_flight.clear();
         }
         if let ProgressState::Snapshot(transfer) = &mut self.state {
-            return match is_heartbeat {
+            return if is_heartbeat {
                 // All logs match at index 0.
-                true => Some(append(LogPosition::default(), context, Vec::new())),
-                false => {
-                    let chunk = transfer.next_chunk()?;
-                    self.waiting_since = context.stamp;
-                    Some(chunk)
-                }
+                Some(append(LogPosition::default(), context, Vec::new()))
+            } else {
+                let chunk = transfer.next_chunk()?;
+                self.waiting_since = context.stamp;
+                Some(chunk)
             };
         }
-        let entries = match self.can_send(log) {
-            true => log.batch_from(self.next),
-            false => Vec::new(),
+        let entries = if self.can_send(log) {
+            log.batch_from(self.next)
+        } else {
+            Vec::new()
         };
         // Send a new commit index promptly: the peer's clients are waiting for it.
         let has_new_commit = matches!(self.state, ProgressState::Replicate)
@@ -205,7 +205,8 @@ impl PeerProgress {
     }
 
     pub(crate) fn on_append_response(&mut self, response: &AppendResponse, log: &RaftLog) {
-        let (verified, stored) = (response.verified, response.stored.get());
+        let verified = response.verified;
+        let stored = response.stored.get();
         if verified.max(stored) > log.last().index {
             return;
         }
@@ -299,18 +300,22 @@ impl SnapshotTransfer {
         } else {
             next
         };
-        (self.acked, self.has_advanced) = (next, is_pipelined);
-        self.window = match is_pipelined {
-            _ if next == self.chunks() => 0,
-            true => (self.window + 1).min(RAFT_CHUNKS_IN_FLIGHT_MAX as u32),
-            false => 1,
+        self.acked = next;
+        self.has_advanced = is_pipelined;
+        self.window = if next == self.chunks() {
+            0
+        } else if is_pipelined {
+            (self.window + 1).min(RAFT_CHUNKS_IN_FLIGHT_MAX as u32)
+        } else {
+            1
         };
     }
 
     /// Goes back to the first unacknowledged chunk, because the peer drops the chunks after a lost one.
     fn retry_if_stalled(&mut self) {
         if !core::mem::take(&mut self.has_advanced) {
-            (self.sent, self.window) = (self.acked, 1);
+            self.sent = self.acked;
+            self.window = 1;
         }
     }
 

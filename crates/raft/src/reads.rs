@@ -61,9 +61,10 @@ impl Raft {
             Role::Leader(leader) if ticket.term == self.term() => leader.reads.confirmed,
             _ => return ReadState::Aborted,
         };
-        match ticket.number <= confirmed.through && confirmed.index <= self.applied {
-            true => ReadState::Ready,
-            false => ReadState::Waiting,
+        if ticket.number <= confirmed.through && confirmed.index <= self.applied {
+            ReadState::Ready
+        } else {
+            ReadState::Waiting
         }
     }
 
@@ -99,9 +100,10 @@ impl Raft {
             return false;
         }
         let through = reads.requested;
-        let stamp = match self.has_lease(leader, now) {
-            true => 0,
-            false => self.broadcast_heartbeat(now),
+        let stamp = if self.has_lease(leader, now) {
+            0
+        } else {
+            self.broadcast_heartbeat(now)
         };
         if let Role::Leader(leader) = &mut self.role {
             leader.reads.round = Some(Round {

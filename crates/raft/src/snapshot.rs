@@ -181,9 +181,10 @@ impl SnapshotBuilder {
     pub fn write(&mut self, mut bytes: &[u8]) -> Result<(), SnapshotError> {
         self.writes.poll()?;
         let total = self.snapshot.bytes + (self.chunk.len() + bytes.len()) as u64;
-        let bytes_max = match self.snapshot.is_inline() {
-            true => self.inline_bytes_max,
-            false => u64::from(FILE_CHUNKS_MAX) * RAFT_CHUNK_BYTES as u64,
+        let bytes_max = if self.snapshot.is_inline() {
+            self.inline_bytes_max
+        } else {
+            u64::from(FILE_CHUNKS_MAX) * RAFT_CHUNK_BYTES as u64
         };
         if total > bytes_max {
             return Err(SnapshotError);

@@ -154,7 +154,8 @@ impl Level {
         let ahead = self.tasks.iter().filter(|(index, it)| {
             SchedulabilityTest::Response(*index) != test && it.fixed_rank() <= rank
         });
-        let (mut steps, mut needed) = (Vec::new(), None);
+        let mut steps = Vec::new();
+        let mut needed = None;
         let mut window = self.time_for(own.budget + blocking);
         while needed.is_none() && steps.len() < STEPS_MAX {
             steps.push(window);
@@ -181,7 +182,8 @@ impl Level {
         let per_second =
             |share: u128| (share * u128::from(PERIOD_MAX)).div_ceil(1 << FRACTION_BITS) as Nanos;
         let shares = || self.by_deadline().map(|it| share(it.budget, it.period));
-        let (used, supplied) = (shares().sum(), share(self.budget, self.period));
+        let used = shares().sum();
+        let supplied = share(self.budget, self.period);
         let is_required = self
             .by_deadline()
             .any(|it| it.strictness != Strictness::Soft);
@@ -224,7 +226,8 @@ impl Level {
             available: NEVER,
             is_required,
         };
-        let (mut below, mut min_slack) = (horizon + 1, Some(NEVER));
+        let mut below = horizon + 1;
+        let mut min_slack = Some(NEVER);
         while check.is_passed()
             && let Some(window) = self.deadline_before(below)
         {
@@ -236,7 +239,9 @@ impl Level {
             below = self.time_for(work + blocking);
             if window.checked_sub(below) < min_slack {
                 min_slack = window.checked_sub(below);
-                (check.needed, check.available, check.blocking) = (Some(below), window, blocking);
+                check.needed = Some(below);
+                check.available = window;
+                check.blocking = blocking;
             }
             check.steps.push(window);
             check.needed = check.needed.filter(|_| check.steps.len() < STEPS_MAX);

@@ -147,7 +147,8 @@ impl Schedule {
             return (Some(runner), event.min(now + span));
         }
         if others.is_in(PriorityBand::Share) && rank.is_in(PriorityBand::Share) {
-            (self.running, self.share_clock) = (Running::Workers, self.workers_pass);
+            self.running = Running::Workers;
+            self.share_clock = self.workers_pass;
             return (None, event.min(now + TIME_SLICE));
         }
         (None, event)
@@ -181,7 +182,8 @@ impl Schedule {
 
     /// Returns the rank and index of the most urgent task or group, and the time of the earliest upcoming event.
     fn update(&mut self, now: Nanos) -> (Rank, usize, Nanos) {
-        let (mut best, mut event) = ((Rank::NONE, NO_TASK), NEVER);
+        let mut best = (Rank::NONE, NO_TASK);
+        let mut event = NEVER;
         let mut busy_groups = 0_u64;
         // Groups come second, because they depend on their members.
         for is_group in [false, true] {
@@ -208,7 +210,8 @@ impl Schedule {
 
     /// Returns the task that runs on behalf of task `index`, and how long it may run.
     fn dispatch(&mut self, index: usize, now: Nanos) -> Option<(usize, Nanos)> {
-        let (mut chosen, mut span) = (self.task(index)?, NEVER);
+        let mut chosen = self.task(index)?;
+        let mut span = NEVER;
         if chosen.spec.work == RealTimeWork::Group {
             span = chosen.budget.left;
             let members = self.all().filter(|it| it.spec.group == Some(index));
@@ -294,7 +297,8 @@ impl Schedule {
     pub fn request_resource(&mut self, index: usize, message: u64, now: Nanos) {
         self.charge(now);
         if let Some(task) = self.task_mut(index) {
-            (task.claim, task.message) = (Claim::Wanted, message);
+            task.claim = Claim::Wanted;
+            task.message = message;
             // Wait for the next period rather than run out of budget while holding the resource.
             if task.budget.left < task.spec.hold {
                 task.budget.left = 0;

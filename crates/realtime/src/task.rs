@@ -318,7 +318,8 @@ impl Budget {
     /// Starts a new period.
     #[inline]
     pub(crate) fn renew(&mut self, spec: &RealTimeSpec, at: Nanos) {
-        (self.left, self.deadline) = (spec.budget, at + spec.deadline);
+        self.left = spec.budget;
+        self.deadline = at + spec.deadline;
     }
 
     /// Returns the deadline if this is an active constant-bandwidth server that did not get its budget by then.

@@ -131,10 +131,13 @@ impl StoreUser {
             | "sunsubscribe" | "script" | "wait" => return Ok(()),
             _ => return Err(denied()),
         };
-        is_allowed.then_some(()).ok_or_else(|| {
-            format!(
-                "NOPERM this user has no permissions to access one of the {what} used as arguments"
-            )
-        })
+        if !is_allowed {
+            return Err({
+                format!(
+                    "NOPERM this user has no permissions to access one of the {what} used as arguments"
+                )
+            });
+        }
+        Ok(())
     }
 }

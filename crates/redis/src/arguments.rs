@@ -62,9 +62,10 @@ impl<'a> Arguments<'a> {
 
     /// Consumes the `N` operands of an option.
     pub(crate) fn operands<const N: usize>(&mut self) -> RedisResult<[&'a [u8]; N]> {
-        match self.count >= N {
-            true => Ok(core::array::from_fn(|_| self.next().unwrap_or_default())),
-            false => Err(RedisError::Syntax),
+        if self.count >= N {
+            Ok(core::array::from_fn(|_| self.next().unwrap_or_default()))
+        } else {
+            Err(RedisError::Syntax)
         }
     }
 

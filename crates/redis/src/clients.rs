@@ -190,9 +190,10 @@ impl RedisClients {
         // `publish` has already charged for matching the remaining patterns.
         let unlimited = WorkBudget::new(usize::MAX);
         for ([channel, payload], is_sharded) in &core::mem::take(&mut self.messages) {
-            let channels = match is_sharded {
-                true => &mut self.shard_channels,
-                false => &mut self.channels,
+            let channels = if is_sharded {
+                &mut self.shard_channels
+            } else {
+                &mut self.channels
             };
             let direct = channels.0.get_mut(channel).map(|topic| (None, topic));
             let patterns = self.patterns.0.iter_mut().take_while(|_| !is_sharded);

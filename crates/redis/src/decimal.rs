@@ -11,7 +11,8 @@ const WHOLE_DIGITS: usize = 20;
 pub(crate) fn sum(one: &[u8], other: &[u8]) -> Option<Vec<u8>> {
     let sum = parse(one)? + parse(other)?;
     let scale = 10_i128.pow(FRACTION_DIGITS as u32);
-    let (whole, fraction) = (sum.abs() / scale, sum.abs() % scale);
+    let whole = sum.abs() / scale;
+    let fraction = sum.abs() % scale;
     let sign = if sum < 0 { "-" } else { "" };
     let mut text = alloc::format!("{sign}{whole}.{fraction:0FRACTION_DIGITS$}").into_bytes();
     let end = text.iter().rposition(|&byte| byte != b'0')?;

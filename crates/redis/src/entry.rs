@@ -85,7 +85,9 @@ pub fn is_shard_operation(entry: &[u8]) -> bool {
 
 pub(crate) const fn header(flags: u8, database: u8) -> [u8; HEADER_BYTES] {
     let mut header = [0; HEADER_BYTES];
-    (header[0], header[1], header[2]) = (FIRST_VERSION, flags, database);
+    header[0] = FIRST_VERSION;
+    header[1] = flags;
+    header[2] = database;
     header
 }
 

@@ -70,7 +70,8 @@ impl GeoPoint {
 
     /// The haversine formula.
     pub(crate) fn distance_m(self, other: Self) -> f64 {
-        let (from, to) = (self.latitude.to_radians(), other.latitude.to_radians());
+        let from = self.latitude.to_radians();
+        let to = other.latitude.to_radians();
         let north = sin((to - from) / 2.0);
         let east = sin((other.longitude.to_radians() - self.longitude.to_radians()) / 2.0);
         let haversine = north * north + cos(from) * cos(to) * east * east;

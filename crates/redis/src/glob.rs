@@ -44,13 +44,15 @@ pub fn is_match(
             return Ok(pattern.is_empty());
         };
         if let Some(tail) = match_one(pattern, byte, budget) {
-            (pattern, text) = (tail, rest);
+            pattern = tail;
+            text = rest;
             continue;
         }
         let Some((tail, [_, later @ ..])) = retry else {
             return Ok(false);
         };
-        (pattern, text) = (tail, later);
+        pattern = tail;
+        text = later;
         retry = Some((tail, later));
     }
 }

@@ -81,9 +81,10 @@ impl EventFlags {
 /// If channels that start with `start` can carry notifications, returns what all their keys start with.
 pub(crate) fn notified_prefix(start: &[u8]) -> Option<&[u8]> {
     let overlaps = |prefix: &str| prefix.bytes().zip(start).all(|(a, b)| a == *b);
-    match overlaps(KEYSPACE) {
-        true => Some(start.splitn(2, |it| *it == b':').nth(1).unwrap_or_default()),
-        false => overlaps(KEYEVENT).then_some(b""),
+    if overlaps(KEYSPACE) {
+        Some(start.splitn(2, |it| *it == b':').nth(1).unwrap_or_default())
+    } else {
+        overlaps(KEYEVENT).then_some(b"")
     }
 }
 

@@ -137,12 +137,14 @@ fn with_trailer(layout: Layout) -> Option<Layout> {
 }
 
 fn allocate(layout: Layout, is_zeroed: bool) -> Option<*mut u8> {
-    let (owner, whole) = (CURRENT.get(), with_trailer(layout)?);
+    let owner = CURRENT.get();
+    let whole = with_trailer(layout)?;
     // SAFETY: `whole` is not empty, and includes the trailer at `layout.size()`.
     unsafe {
-        let block = match is_zeroed {
-            true => System.alloc_zeroed(whole),
-            false => System.alloc(whole),
+        let block = if is_zeroed {
+            System.alloc_zeroed(whole)
+        } else {
+            System.alloc(whole)
         };
         if block.is_null() {
             return None;

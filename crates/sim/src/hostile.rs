@@ -81,7 +81,8 @@ fn mutate(bytes: &mut Vec<u8>, prng: &mut Prng) {
         let mut offset = || 8 + prng.below(bytes.len() as u64 - 8) as usize;
         // Prefer later offsets, where the code is. The earlier bytes hold import names, and mutating those always gets
         // the program rejected.
-        let (at, other) = (offset().max(offset()).max(offset()), offset());
+        let at = offset().max(offset()).max(offset());
+        let other = offset();
         match prng.below(16) {
             0 => drop(bytes.remove(at)),
             1 => bytes.insert(at, 0xff),

@@ -130,9 +130,10 @@ impl StorageState {
 
 /// Returns a random word, which is occasionally long.
 fn noise(prng: &mut Prng) -> String {
-    let length = match prng.one_in(4) {
-        true => 100 + prng.below(700),
-        false => 1 + prng.below(40),
+    let length = if prng.one_in(4) {
+        100 + prng.below(700)
+    } else {
+        1 + prng.below(40)
     };
     let letter = |_| char::from(b'a' + prng.below(26) as u8);
     (0..length).map(letter).collect()

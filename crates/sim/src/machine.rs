@@ -558,7 +558,8 @@ impl SimWorkers {
         while self.busy.len() < self.count
             && let Some(job) = self.queue.take_next(|_| true)
         {
-            let (number, order) = (job.number, job.options);
+            let number = job.number;
+            let order = job.options;
             // As on real hardware, a panic terminates only the job.
             let ended = catch_unwind(AssertUnwindSafe(|| job.run(now)));
             let ended = ended.unwrap_or(FinishedJob {

@@ -27,7 +27,8 @@ fn run(args: &[&str]) -> Result<(), String> {
         ["schedule"] => show(&packing::compare()),
         ["schedule", file] => show(&replay(file, packing::replay)?),
         ["drill", part, form] => {
-            let (is_wanted, is_long) = (|name| part == name || part == "all", form == "long");
+            let is_wanted = |name| part == name || part == "all";
+            let is_long = form == "long";
             if is_wanted("failures") {
                 show(&drill::run_failure_drill(is_long)?);
             }
@@ -52,7 +53,8 @@ fn run(args: &[&str]) -> Result<(), String> {
         ["io"] => return run(&["io", "all", "all"]),
         ["io", policy] => return run(&["io", policy, "all"]),
         ["io", policy, workload] => {
-            let (chosen, load) = (IoPolicy::parse(policy), Workload::parse(workload));
+            let chosen = IoPolicy::parse(policy);
+            let load = Workload::parse(workload);
             if chosen.is_none() && policy != "all" {
                 let names = IoPolicy::NAMES.join(", ");
                 return Err(format!(

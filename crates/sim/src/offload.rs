@@ -22,7 +22,8 @@ pub fn apply(frame: &mut [u8], offload: Offload, send: &mut dyn FnMut(&[u8])) {
             segment_bytes,
             is_ipv6,
         } => {
-            let (start, offset) = (usize::from(start), usize::from(offset));
+            let start = usize::from(start);
+            let offset = usize::from(offset);
             let (headers, payload) = frame.split_at(usize::from(headers_bytes));
             let size = usize::from(segment_bytes).max(1);
             for (index, chunk) in payload.chunks(size).enumerate() {

@@ -83,7 +83,9 @@ fn pack(workloads: &[(&str, Vec<Run>)]) -> Report {
     let mut table = report.table("packing", columns);
     for &(name, ref runs) in workloads {
         for strategy in PlacementStrategy::ALL {
-            let (mut nodes, mut bound, mut times) = (0, 0, Vec::new());
+            let mut nodes = 0;
+            let mut bound = 0;
+            let mut times = Vec::new();
             for run in runs {
                 let requests = requests(run);
                 let sum = requests.iter().fold(Resources::default(), |sum, it| {
@@ -136,7 +138,8 @@ fn fits(
         state.reports.entry(node).or_default().capacity = NODE;
     }
     for (id, needs) in (0..).zip(requests) {
-        let (service, began) = (&needs.group, Instant::now());
+        let service = &needs.group;
+        let began = Instant::now();
         let request = PlacementRequest {
             service,
             revision: 0,
@@ -146,7 +149,8 @@ fn fits(
             return false;
         };
         times.push(Duration::from_nanos(began.elapsed().as_nanos() as u64));
-        let (service, needs) = (service.clone(), needs.clone());
+        let service = service.clone();
+        let needs = needs.clone();
         state.plan.replicas.push(Replica {
             id,
             service,

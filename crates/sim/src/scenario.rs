@@ -104,7 +104,8 @@ impl Target for SimTarget {
             }
             ["at", node] => self.at = self.node(node)?,
             ["cut", one, other] => {
-                let (one, other) = (self.node(one)?, self.node(other)?);
+                let one = self.node(one)?;
+                let other = self.node(other)?;
                 self.lan.cut(one, other);
                 self.lan.cut(other, one);
             }

@@ -273,7 +273,8 @@ impl SegmentPort {
     fn broadcast(&mut self, frame: &mut Frame) {
         self.counters.sent_frames += 1;
         self.counters.sent_bytes += frame.len() as u64;
-        let (mut wire, pending) = (self.segment.lock(), frame.pending);
+        let mut wire = self.segment.lock();
+        let pending = frame.pending;
         uncharged(|| {
             offload::apply(frame.bytes_mut(), pending, &mut |bytes| {
                 wire.broadcast(self.index, bytes);

@@ -7,8 +7,8 @@ use crate::wire::Wire;
 use rayos_base::file_sink::FileSink;
 use rayos_base::time::{Duration, Instant};
 use rayos_fat::files::{FileAction, FileOwner, FileRequest};
-use rayos_kernel::registry::Lookup;
 use rayos_kernel::kernel::Kernel;
+use rayos_kernel::registry::Lookup;
 use rayos_kernel::storage::Storage;
 use rayos_kernel::subsystem::Machine;
 use std::collections::BTreeMap;
@@ -133,7 +133,8 @@ impl World {
 
     /// Powers a node on, or resets it if it is running. Its clock is not reset.
     pub fn restart(&mut self, node: usize) {
-        let (now, node) = (self.now, &mut self.nodes[node]);
+        let now = self.now;
+        let node = &mut self.nodes[node];
         let machine: &mut SimMachine = node.kernel.machine_mut();
         if !std::mem::replace(&mut node.is_off, false) {
             machine.disks.iter_mut().for_each(SimDisk::reset);
@@ -223,7 +224,8 @@ impl World {
 
     /// Waits for the answer to a line typed earlier.
     pub fn read_answer(&mut self, node: usize, within: Duration) -> Option<Answer> {
-        let (mut decoder, mut answer) = (Decoder::default(), None);
+        let mut decoder = Decoder::default();
+        let mut answer = None;
         self.run_until(within, |world| {
             let bytes = world.serial(node).take_output();
             answer = decoder.decode_answers(&bytes).pop().or(answer.take());
@@ -250,7 +252,8 @@ impl World {
             FileRequest::new(path, FileAction::Receive).map_err(|error| error.to_string())?;
         let files = &mut self.kernel(node).cx().get_mut::<Storage>().files;
         let file = files.start(FileOwner::KERNEL, request, None)?;
-        let (mut rest, mut outcome) = (bytes, None);
+        let mut rest = bytes;
+        let mut outcome = None;
         self.run_until(ANSWER_TIMEOUT, |world| {
             let files = &mut world.kernel(node).cx().get_mut::<Storage>().files;
             rest = &rest[files.write(file, rest)..];

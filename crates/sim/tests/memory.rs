@@ -96,7 +96,8 @@ fn ssh() -> Vec<u8> {
 }
 
 fn client_hello() -> Vec<u8> {
-    let (provider, authority) = (Provider::new([1; 32]), Authority::new(b"other").unwrap());
+    let provider = Provider::new([1; 32]);
+    let authority = Authority::new(b"other").unwrap();
     provider.set_time(1_800_000_000);
     let names = ["client".into()];
     let config = Config::new(

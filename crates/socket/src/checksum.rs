@@ -75,7 +75,8 @@ const fn fold(sum: u64) -> u16 {
 }
 
 fn sum_of(bytes: &[u8]) -> u64 {
-    let (mut first, mut second) = (0, 0);
+    let mut first = 0;
+    let mut second = 0;
     let (pairs, rest) = bytes.as_chunks::<16>();
     for pair in pairs {
         let (low, high) = pair.split_at(8);
@@ -139,7 +140,8 @@ mod tests {
             let source: IpAddr = source.parse().unwrap();
             let destination: IpAddr = destination.parse().unwrap();
             let sum = InternetChecksum::pseudo_header(source, destination, 17, 1234);
-            let (from, to) = (IpAddress::from(source), IpAddress::from(destination));
+            let from = IpAddress::from(source);
+            let to = IpAddress::from(destination);
             let expected = theirs::pseudo_header(&from, &to, IpProtocol::Udp, 1234);
             assert_eq!(sum.partial_sum(), expected);
         }

@@ -139,12 +139,14 @@ impl Cubic {
 
     fn avoid_congestion(&mut self, now: Instant, bytes: usize, mss: usize, round_trip: Duration) {
         let mut epoch = self.epoch.unwrap_or_else(|| self.begin_epoch(now, mss));
-        let (window, bytes_wide) = (self.window as u64, bytes as u64);
+        let window = self.window as u64;
+        let bytes_wide = bytes as u64;
         // Grow by 3 * (1 - beta) / (1 + beta) = 0.529 segments per round trip. Once the estimate reaches
         // `window_prior`, grow by one segment per round trip.
-        let alpha = match epoch.reno_millibytes / 1000 < self.window_prior as u64 {
-            true => 529,
-            false => 1000,
+        let alpha = if epoch.reno_millibytes / 1000 < self.window_prior as u64 {
+            529
+        } else {
+            1000
         };
         epoch.reno_millibytes += alpha * bytes_wide * mss as u64 / window.max(1);
         self.epoch = Some(epoch);
@@ -256,7 +258,11 @@ mod tests {
         for (one_in, expected) in [(100, 12), (1_000, 38), (10_000, 187), (100_000, 1_054)] {
             let mut cubic = Cubic::new(SEGMENT);
             cubic.on_loss(SEGMENT);
-            let (mut now, mut since_loss, mut losses, mut sum, mut rounds) = (0, 0, 0, 0, 0_usize);
+            let mut now = 0;
+            let mut since_loss = 0;
+            let mut losses = 0;
+            let mut sum = 0;
+            let mut rounds = 0_usize;
             while losses < 60 {
                 since_loss += run_round(&mut cubic, at(now), Duration::from_millis(100));
                 now += 100;

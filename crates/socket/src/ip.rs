@@ -99,7 +99,8 @@ fn parse_ipv4(bytes: &[u8]) -> Result<IpHeader, IpError> {
     if has_source_route(header.get(IPV4_HEADER_BYTES..).unwrap_or_default())? {
         return Err(IpError::Refused);
     }
-    let (offset, has_more) = (usize::from(packet.frag_offset()), packet.more_frags());
+    let offset = usize::from(packet.frag_offset());
+    let has_more = packet.more_frags();
     let fragment = (offset > 0 || has_more).then_some(Fragment {
         identification: u32::from(packet.ident()),
         offset,
@@ -197,7 +198,8 @@ impl IpHeader {
         let parts = rest.split_first_chunk::<FRAGMENT_HEADER_BYTES>();
         let ([next, _, header @ ..], body) = parts.ok_or(IpError::Malformed)?;
         let header = Ipv6FragmentHeader::new_checked(header).map_err(|_| IpError::Malformed)?;
-        let (units, has_more) = (usize::from(header.frag_offset()), header.more_frags());
+        let units = usize::from(header.frag_offset());
+        let has_more = header.more_frags();
         self.advance(*next, FRAGMENT_HEADER_BYTES);
         if units == 0 && !has_more {
             // An atomic fragment (RFC 6946).

@@ -110,7 +110,8 @@ mod tests {
         let mut models: [VecDeque<u16>; 3] = Default::default();
         let mut prng = Prng::new(1);
         for _ in 0..20_000 {
-            let (member, to) = (prng.below(64) as u16, prng.below(3) as usize);
+            let member = prng.below(64) as u16;
+            let to = prng.below(3) as usize;
             match models.iter().position(|model| model.contains(&member)) {
                 Some(from) if from == to => {
                     links.move_to_back(&mut lists[to], member);

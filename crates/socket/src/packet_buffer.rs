@@ -136,9 +136,10 @@ pub struct PacketPools {
 impl PacketPools {
     /// Takes the smallest buffer that can hold a frame of `length` bytes.
     pub fn take(&mut self, length: usize) -> Option<PacketBuffer> {
-        match length <= self.short.frame_bytes {
-            true => self.short.take(length),
-            false => self.long.take(length),
+        if length <= self.short.frame_bytes {
+            self.short.take(length)
+        } else {
+            self.long.take(length)
         }
     }
 

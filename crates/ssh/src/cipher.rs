@@ -72,7 +72,8 @@ impl CipherState {
     /// Strict key exchange also resets the sequence number. Otherwise an attacker could inject a packet before the
     /// switch and drop one afterwards without being detected (CVE-2023-48795).
     pub fn install_keys(&mut self, cipher: Cipher, is_strict: bool) {
-        (self.cipher, self.used_bytes) = (cipher, 0);
+        self.cipher = cipher;
+        self.used_bytes = 0;
         if is_strict {
             self.sequence = 0;
         }
@@ -124,9 +125,10 @@ impl CipherState {
         if length > max {
             return Err(SshError::TooLong);
         }
-        match length > PADDING_BYTES_MIN && (counted + length).is_multiple_of(block) {
-            true => Ok(LENGTH_BYTES + length + tag),
-            false => Err(SshError::Malformed),
+        if length > PADDING_BYTES_MIN && (counted + length).is_multiple_of(block) {
+            Ok(LENGTH_BYTES + length + tag)
+        } else {
+            Err(SshError::Malformed)
         }
     }
 
@@ -150,13 +152,12 @@ impl CipherState {
             }
         }
         self.advance(packet.len() - LENGTH_BYTES);
-        let (padding, rest) = (
-            usize::from(packet[LENGTH_BYTES]),
-            &packet[LENGTH_BYTES + 1..],
-        );
-        match (PADDING_BYTES_MIN..rest.len()).contains(&padding) {
-            true => Ok(&rest[..rest.len() - padding]),
-            false => Err(SshError::Malformed),
+        let padding = usize::from(packet[LENGTH_BYTES]);
+        let rest = &packet[LENGTH_BYTES + 1..];
+        if (PADDING_BYTES_MIN..rest.len()).contains(&padding) {
+            Ok(&rest[..rest.len() - padding])
+        } else {
+            Err(SshError::Malformed)
         }
     }
 
@@ -176,7 +177,8 @@ impl CipherState {
 
     /// Returns the payload's cipher and MAC. The first keystream block supplies the Poly1305 key.
     fn begin_payload(&self, key: &[u8; 32]) -> (ChaCha20, Poly1305) {
-        let (mut stream, mut block) = (self.stream(key), [[0; 32]; 2]);
+        let mut stream = self.stream(key);
+        let mut block = [[0; 32]; 2];
         stream.apply_keystream(block.as_flattened_mut());
         (stream, Poly1305::new(&block[0].into()))
     }

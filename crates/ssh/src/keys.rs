@@ -111,7 +111,8 @@ impl<'a> UserKey<'a> {
             ED25519 => Self::Ed25519(reader.string()?),
             ECDSA if reader.text()? == "nistp256" => Self::Ecdsa(reader.string()?),
             RSA => {
-                let (exponent, modulus) = (reader.mpint()?, reader.mpint()?);
+                let exponent = reader.mpint()?;
+                let modulus = reader.mpint()?;
                 let unused = modulus.first().map_or(0, |first| first.leading_zeros());
                 if !RSA_BITS.contains(&(8 * modulus.len() - unused as usize)) || exponent.len() > 4
                 {

@@ -57,7 +57,8 @@ impl<'a> Request<'a> {
     /// Returns the request id and the request; `None` if the id is missing.
     pub fn parse(packet: &'a [u8]) -> Option<(u32, Result<Self, SshError>)> {
         let mut reader = Reader::over(packet);
-        let (kind, id) = (reader.u8().ok()?, reader.u32().ok()?);
+        let kind = reader.u8().ok()?;
+        let id = reader.u32().ok()?;
         Some((id, Self::parse_fields(kind, &mut reader)))
     }
 
@@ -71,7 +72,8 @@ impl<'a> Request<'a> {
         Ok(match kind {
             1 => Self::Init,
             3 => {
-                let (path, flags) = (reader.text()?, reader.u32()?);
+                let path = reader.text()?;
+                let flags = reader.u32()?;
                 let [writes, appends, creates, truncates, is_exclusive] =
                     [2, 4, 8, 16, 32].map(|bit| flags & bit != 0);
                 Self::Open(

@@ -216,7 +216,8 @@ impl<'a> Symbols<'a> {
 
     /// Finds the last function that starts at or before `from_base`. Returns its start and the offset of its record.
     fn function_before(&self, from_base: u32) -> Option<(u32, usize)> {
-        let (mut low, mut high) = (0, self.function_count());
+        let mut low = 0;
+        let mut high = self.function_count();
         while low < high {
             let middle = low + (high - low) / 2;
             if u32_at(self.functions, middle * FUNCTION_ENTRY_BYTES)? <= from_base {
@@ -237,7 +238,8 @@ impl<'a> Symbols<'a> {
     fn source(&self, record: &mut Cursor<'a>, offset: u32) -> Option<SourceLine<'a>> {
         let row_count = record.varint()?;
         let mut row_offset = 0u32;
-        let (mut here, mut before) = (FileLine::default(), FileLine::default());
+        let mut here = FileLine::default();
+        let mut before = FileLine::default();
         let mut is_known = false;
         for _ in 0..row_count {
             let step = record.varint()?;

@@ -248,9 +248,10 @@ impl SmallBuffers {
     }
 
     pub(crate) const fn available_bytes(&self) -> usize {
-        match self.is_exhausted() {
-            true => 0,
-            false => TCP_SLIP_BYTES,
+        if self.is_exhausted() {
+            0
+        } else {
+            TCP_SLIP_BYTES
         }
     }
 

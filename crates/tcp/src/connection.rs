@@ -252,9 +252,10 @@ impl Connection {
 
     /// Maximum payload of a segment without SACK blocks.
     pub(crate) fn mss(&self) -> usize {
-        self.mss_with(match self.has_timestamps {
-            true => TIMESTAMPS_BYTES,
-            false => 0,
+        self.mss_with(if self.has_timestamps {
+            TIMESTAMPS_BYTES
+        } else {
+            0
         })
     }
 

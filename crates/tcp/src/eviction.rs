@@ -35,7 +35,10 @@ impl Connection {
         self.progress_at = now;
         match usize::from(self.busy_bytes) + bytes {
             total @ ..BUSY_BYTES => self.busy_bytes = total as u16,
-            _ => (self.busy_at, self.busy_bytes) = (now, 0),
+            _ => {
+                self.busy_at = now;
+                self.busy_bytes = 0;
+            }
         }
     }
 }
@@ -88,9 +91,11 @@ impl Tcp {
         // Received data will never be read, so free its memory.
         let unread = connection.receiver.readable;
         connection.receiver.consume(&mut self.pool, unread);
-        (connection.progress_at, connection.ranked_at) = (now, now);
+        connection.progress_at = now;
+        connection.ranked_at = now;
         connection.idle_timeout = Some(ORPHAN_TIMEOUT);
-        let (group, before) = (connection.group, connection.kind);
+        let group = connection.group;
+        let before = connection.kind;
         connection.kind = ConnectionKind::Orphan;
         self.leave_group(group, before, index);
         self.orphans.insert(group, index);
@@ -240,7 +245,8 @@ impl Tcp {
                 .map(|it| network_of(it.flow.remote.address))
         };
         // Several clients may share the group, so find the dominant one with the Boyer-Moore majority vote.
-        let (mut candidate, mut votes) = (clients().next()?, 0_usize);
+        let mut candidate = clients().next()?;
+        let mut votes = 0_usize;
         for client in clients() {
             (candidate, votes) = match votes {
                 _ if client == candidate => (candidate, votes + 1),

@@ -199,8 +199,10 @@ impl Tcp {
         if !is_plain_ack || now >= self.cookies_until {
             return None;
         }
-        let (syn_ack, syn) = (header.acknowledgement - 1, header.sequence - 1);
-        let (current, number) = (period(now), syn_ack.number());
+        let syn_ack = header.acknowledgement - 1;
+        let syn = header.sequence - 1;
+        let current = period(now);
+        let number = syn_ack.number();
         let is_valid = [current, current.wrapping_sub(1)]
             .into_iter()
             .any(|period| self.secret.cookie(&flow, syn, period) & !MSS_BITS == number & !MSS_BITS);
@@ -244,8 +246,9 @@ fn encode_options(clock: u32, shift: Option<u8>, has_sack: bool) -> u32 {
     let shift = shift.map_or(NO_SHIFT, u32::from);
     let sack = if has_sack { SACK_BIT } else { 0 };
     let value = clock & !CLOCK_BITS | shift | sack;
-    match value & CLOCK_BITS > clock & CLOCK_BITS {
-        true => value.wrapping_sub(CLOCK_BITS + 1),
-        false => value,
+    if value & CLOCK_BITS > clock & CLOCK_BITS {
+        value.wrapping_sub(CLOCK_BITS + 1)
+    } else {
+        value
     }
 }

@@ -145,7 +145,8 @@ impl Connection {
         if !header.has(flags::SYN) {
             return None;
         }
-        let (now, sent) = (context.now, self.sender.last_sent);
+        let now = context.now;
+        let sent = self.sender.last_sent;
         self.apply_syn(now, header);
         self.last_received = now;
         if !has_ack {
@@ -164,9 +165,10 @@ impl Connection {
     }
 
     fn enter_established(&mut self) {
-        self.state = match self.sender.is_finished {
-            true => State::FinWait1,
-            false => State::Established,
+        self.state = if self.sender.is_finished {
+            State::FinWait1
+        } else {
+            State::Established
         };
         self.sender.rtt.reset_backoff();
         self.notify(TcpEvent::Opened);

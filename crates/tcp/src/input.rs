@@ -17,7 +17,8 @@ impl Tcp {
     pub fn on_segment(&mut self, now: Instant, arrival: &IncomingSegment<'_>) {
         self.counters.segments_received += 1;
         self.now = now;
-        let (flow, payload) = (arrival.flow, arrival.payload);
+        let flow = arrival.flow;
+        let payload = arrival.payload;
         let (Ok(header), false) = (Header::parse(arrival.header), has_invalid_endpoint(&flow))
         else {
             self.counters.malformed += 1;
@@ -180,7 +181,8 @@ impl Tcp {
         let Some(listener) = self.listeners.get(half_open.listener) else {
             return;
         };
-        let (has_capacity, timeout) = (listener.has_capacity(), listener.idle_timeout);
+        let has_capacity = listener.has_capacity();
+        let timeout = listener.idle_timeout;
         if !has_capacity {
             self.counters.backlog_full += 1;
             return;
@@ -273,9 +275,10 @@ impl Tcp {
         let connection = self.table.get(index)?;
         let sequence = Sequence::new(sequence);
         let sender = &connection.sender;
-        let is_in_flight = match connection.state.is_opening() {
-            true => sequence == connection.initial_sequence,
-            false => !sequence.is_before(sender.unacked) && sequence.is_before(sender.next),
+        let is_in_flight = if connection.state.is_opening() {
+            sequence == connection.initial_sequence
+        } else {
+            !sequence.is_before(sender.unacked) && sequence.is_before(sender.next)
         };
         is_in_flight.then_some(index)
     }

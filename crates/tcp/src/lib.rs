@@ -296,7 +296,8 @@ impl Tcp {
                 }
             });
             let is_ack_due = connection.receiver.ack_due == AckDue::Now;
-            let (group, kind) = (connection.group, connection.kind);
+            let group = connection.group;
+            let kind = connection.kind;
             self.leave_group(group, kind, index);
             self.flows.remove(hash, FlowSlot::Connection(index));
             self.timers.disarm(index);
@@ -345,7 +346,8 @@ impl Tcp {
 
     #[cfg(test)]
     fn assert_consistent(&self) {
-        let (mut owned, mut by_kind) = (0, [0; 3]);
+        let mut owned = 0;
+        let mut by_kind = [0; 3];
         for (index, connection) in self.table.iter() {
             by_kind[connection.kind as usize] += usize::from(connection.is_in_flow_table);
             connection.assert_consistent();

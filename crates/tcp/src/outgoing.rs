@@ -116,7 +116,8 @@ impl Connection {
         if let State::SynSent { is_due, retry_at } | State::SynReceived { is_due, retry_at } =
             &mut self.state
         {
-            (*is_due, *retry_at) = (false, now + self.sender.rtt.rto());
+            *is_due = false;
+            *retry_at = now + self.sender.rtt.rto();
         }
         TransmitStatus::Done
     }
@@ -230,9 +231,10 @@ impl Connection {
         let sender = &self.sender;
         let bytes = length.min(sender.data_end().saturating_since(start));
         let reaches_end = start + bytes == sender.data_end();
-        let has_fin = match start.is_before(sender.next) {
-            true => length > bytes,
-            false => sender.is_finished && reaches_end,
+        let has_fin = if start.is_before(sender.next) {
+            length > bytes
+        } else {
+            sender.is_finished && reaches_end
         };
         SendRange {
             start,
@@ -291,9 +293,10 @@ impl Connection {
         let short = unsent % mss;
         let has_short_in_flight = sender.short_end.is_after(sender.unacked);
         let waits = short > 0 && has_short_in_flight && self.options.nagle && !sender.is_finished;
-        match waits {
-            false => Some(unsent),
-            true => (unsent > mss).then(|| unsent - short),
+        if waits {
+            (unsent > mss).then(|| unsent - short)
+        } else {
+            Some(unsent)
         }
     }
 
@@ -378,7 +381,8 @@ impl Connection {
         sender.window_probes_unanswered = 0;
         let receive_mss = self.receive_mss();
         self.receiver.on_ack_sent(context.pool, receive_mss);
-        let (mss, has_sack) = (self.mss(), self.has_sack);
+        let mss = self.mss();
+        let has_sack = self.has_sack;
         self.sender.arm_timers(now, mss, has_sack);
     }
 
@@ -410,7 +414,8 @@ impl Connection {
             let receive_mss = self.receive_mss();
             self.receiver.on_ack_sent(context.pool, receive_mss);
         }
-        let (mss, has_sack) = (self.mss(), self.has_sack);
+        let mss = self.mss();
+        let has_sack = self.has_sack;
         if self.sender.scoreboard.is_empty() {
             self.sender.arm_timers(context.now, mss, has_sack);
         }

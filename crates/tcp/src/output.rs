@@ -87,11 +87,10 @@ impl Tcp {
             });
         }
         while let Some(index) = self.half_opens.timers.pop_due(now) {
-            match self.half_opens.on_deadline(index) {
-                true => self.syn_ack_queue.push(index),
-                false => {
-                    self.drop_half_open(index);
-                }
+            if self.half_opens.on_deadline(index) {
+                self.syn_ack_queue.push(index)
+            } else {
+                self.drop_half_open(index);
             }
         }
         while let Some(index) = self.time_waits.due(now) {
@@ -104,7 +103,8 @@ impl Tcp {
             let mut reply = invariant!(some self.replies.queue.pop_front(), "length checked");
             if reply.header.has(flags::SYN) {
                 // A SYN-ACK that carries a cookie takes its MSS from the route.
-                let (tenant, local) = (reply.flow.tenant, reply.flow.local.address);
+                let tenant = reply.flow.tenant;
+                let local = reply.flow.local.address;
                 let remote = reply.flow.remote.address;
                 let route = sink.route(tenant, Some(local), remote);
                 reply.header.mss = route.map(|it| advertised_mss(it.mtu, remote));
@@ -226,9 +226,10 @@ impl ReplyQueue {
     /// Requeues a reply after the sink was busy. Half of the queue is reserved for new replies, because a flood from
     /// unreachable addresses would otherwise fill it permanently.
     pub(crate) fn requeue(&mut self, reply: StatelessReply) {
-        match self.queue.len() < TCP_REPLIES_MAX / 2 {
-            true => self.queue.push_back(reply),
-            false => self.dropped += 1,
+        if self.queue.len() < TCP_REPLIES_MAX / 2 {
+            self.queue.push_back(reply);
+        } else {
+            self.dropped += 1;
         }
     }
 

@@ -527,7 +527,9 @@ mod tests {
         let mut prng = Prng::new(9);
         let mut pool = VecPool::new(1, TCP_GAPS_MAX);
         for _ in 0..300 {
-            let (mut queue, mut model, mut next) = (ReassemblyQueue::default(), [false; 1000], 0);
+            let mut queue = ReassemblyQueue::default();
+            let mut model = [false; 1000];
+            let mut next = 0;
             for _ in 0..40 {
                 let start = next + 1 + prng.below(900 - next as u64) as usize;
                 let end = start + 1 + prng.below(60) as usize;

@@ -59,7 +59,8 @@ impl Ring {
             }
         }
         pool.rings.release(core::mem::take(&mut self.spilled));
-        (self.first, self.start) = (0, 0);
+        self.first = 0;
+        self.start = 0;
     }
 
     #[cfg(test)]
@@ -74,9 +75,10 @@ impl Ring {
 
     /// The size that the ring could grow to now. This is at least one chunk, which the pool keeps in reserve.
     pub(crate) fn max_capacity(&self, pool: &ChunkPool) -> usize {
-        let max = match self.spilled.is_empty() && pool.rings.is_empty() {
-            true => (INLINE - 1) * TCP_CHUNK_BYTES,
-            false => RING_BYTES_MAX,
+        let max = if self.spilled.is_empty() && pool.rings.is_empty() {
+            (INLINE - 1) * TCP_CHUNK_BYTES
+        } else {
+            RING_BYTES_MAX
         };
         let allocated = self.owned_bytes().max(TCP_CHUNK_BYTES);
         (allocated + pool.growth_bytes(self.group)).min(max)
@@ -159,7 +161,8 @@ impl Ring {
         length: usize,
     ) -> ([&'a [u8]; SLICES_MAX], usize) {
         let mut slices: [&[u8]; SLICES_MAX] = [&[]; SLICES_MAX];
-        let (mut count, mut done) = (0, 0);
+        let mut count = 0;
+        let mut done = 0;
         while done < length && count < SLICES_MAX {
             let slice = self.slice(pool, offset + done, length - done);
             if slice.is_empty() {
@@ -191,16 +194,18 @@ impl Ring {
     }
 
     fn slots(&self) -> &[Chunk] {
-        match self.spilled.is_empty() {
-            true => &self.inline,
-            false => &self.spilled,
+        if self.spilled.is_empty() {
+            &self.inline
+        } else {
+            &self.spilled
         }
     }
 
     fn slots_mut(&mut self) -> &mut [Chunk] {
-        match self.spilled.is_empty() {
-            true => &mut self.inline,
-            false => &mut self.spilled,
+        if self.spilled.is_empty() {
+            &mut self.inline
+        } else {
+            &mut self.spilled
         }
     }
 

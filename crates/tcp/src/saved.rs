@@ -151,10 +151,8 @@ impl Tcp {
             return None;
         }
         let flow = flow(saved.endpoints);
-        let (hash, group) = (
-            self.vacate(&flow)?,
-            self.secret.peer_group(flow.remote.address),
-        );
+        let hash = self.vacate(&flow)?;
+        let group = self.secret.peer_group(flow.remote.address);
         let connection = saved.to_empty_connection(now, hash, group)?;
         let index = self
             .ensure_slot(now, group)
@@ -299,16 +297,19 @@ impl SavedConnection {
     }
 
     fn to_empty_connection(&self, now: Instant, hash: u32, group: u16) -> Option<Connection> {
-        let (outgoing, incoming, first) = (&self.outgoing, &self.incoming, self.unacked);
+        let outgoing = &self.outgoing;
+        let incoming = &self.incoming;
+        let first = self.unacked;
         let mut connection =
             Connection::active_open(now, flow(self.endpoints), hash, first - 1, 0, 0, group);
         connection.state = *STATES.get(self.state)?;
         if !self.is_outbound {
             connection.kind = ConnectionKind::Inbound;
         }
-        (connection.has_sack, connection.has_timestamps) =
-            (self.has_sack, self.timestamps.is_some());
-        (connection.peer_mss, connection.mtu) = (self.peer_mss, self.mtu);
+        connection.has_sack = self.has_sack;
+        connection.has_timestamps = self.timestamps.is_some();
+        connection.peer_mss = self.peer_mss;
+        connection.mtu = self.mtu;
         if let Some((own, peer)) = self.timestamps {
             connection.clock_offset = clock_offset(now, own);
             connection.receiver.start_timestamps(now, peer);
@@ -318,14 +319,18 @@ impl SavedConnection {
             sender, receiver, ..
         } = &mut connection;
         receiver.restart(incoming.next, incoming.window);
-        (receiver.window_shift, receiver.ack_due) = (incoming.window_shift, AckDue::Now);
+        receiver.window_shift = incoming.window_shift;
+        receiver.ack_due = AckDue::Now;
         receiver.is_ended = incoming.is_ended;
         receiver.end = incoming.is_ended.then(|| incoming.next - 1);
-        (sender.next, sender.last_sent) = (outgoing.next, now);
-        (sender.is_finished, sender.has_sent_fin) = (outgoing.is_ended, self.has_sent_fin);
-        (sender.window, sender.window_max) = (outgoing.window, outgoing.window);
-        (sender.window_shift, sender.last_window_update) =
-            (outgoing.window_shift, self.last_window_update);
+        sender.next = outgoing.next;
+        sender.last_sent = now;
+        sender.is_finished = outgoing.is_ended;
+        sender.has_sent_fin = self.has_sent_fin;
+        sender.window = outgoing.window;
+        sender.window_max = outgoing.window;
+        sender.window_shift = outgoing.window_shift;
+        sender.last_window_update = self.last_window_update;
         sender.congestion = Cubic::new(mss);
         if let Some(nanos) = self.round_trip_ns {
             sender

@@ -89,7 +89,9 @@ impl Scoreboard {
     /// Clears the scoreboard and returns borrowed memory.
     pub(crate) fn release(&mut self, pool: &mut VecPool<SentRange>) {
         self.ranges.release(pool);
-        (self.in_flight, self.sacked, self.lost) = (0, 0, 0);
+        self.in_flight = 0;
+        self.sacked = 0;
+        self.lost = 0;
     }
 
     /// Records newly sent data. Once the list is half full, send times within `tolerance_ns` count as equal.
@@ -305,7 +307,8 @@ impl Scoreboard {
         if index == 0 {
             return;
         }
-        let (before, range) = (self.ranges[index - 1], self.ranges[index]);
+        let before = self.ranges[index - 1];
+        let range = self.ranges[index];
         if before.state == range.state && before.sent == range.sent && before.was_retransmitted {
             self.ranges[index - 1].end = range.end;
             self.ranges.remove(index);
@@ -314,7 +317,8 @@ impl Scoreboard {
 
     #[cfg(test)]
     pub(crate) fn assert_consistent(&self, start: Sequence, end: Sequence) {
-        let (mut at, mut sums) = (start, [0; 3]);
+        let mut at = start;
+        let mut sums = [0; 3];
         for range in self.ranges.iter() {
             assert_eq!(range.start, at, "a gap between flights");
             assert!(
@@ -348,7 +352,9 @@ mod tests {
         let mut prng = Prng::new(11);
         let mut pool = VecPool::new(1, TCP_FLIGHTS_MAX);
         for round in 0..200 {
-            let (mut scoreboard, mut una, mut next) = (Scoreboard::default(), 0, 0);
+            let mut scoreboard = Scoreboard::default();
+            let mut una = 0;
+            let mut next = 0;
             if round % 2 == 0 {
                 scoreboard.spill(&mut pool);
             }

@@ -256,9 +256,10 @@ impl Sender {
             && can_probe
             && has_sack
         {
-            let slack = match self.scoreboard.in_flight() <= mss {
-                true => DELAYED_ACKNOWLEDGEMENT.as_nanos(),
-                false => PROBE_SLACK,
+            let slack = if self.scoreboard.in_flight() <= mss {
+                DELAYED_ACKNOWLEDGEMENT.as_nanos()
+            } else {
+                PROBE_SLACK
             };
             let wait = Duration::from_nanos(2 * smoothed.as_nanos() + slack);
             self.probe_at = Some(now + wait).filter(|at| *at < self.retransmit_at());
@@ -286,9 +287,10 @@ impl Sender {
             !self.next.is_after(end),
             "more bytes were sent than are queued"
         );
-        match self.scoreboard.is_empty() {
-            true => assert_eq!(self.unacked, self.next),
-            false => self.scoreboard.assert_consistent(self.unacked, self.next),
+        if self.scoreboard.is_empty() {
+            assert_eq!(self.unacked, self.next);
+        } else {
+            self.scoreboard.assert_consistent(self.unacked, self.next);
         }
         assert!(self.queued <= RING_BYTES_MAX + TCP_CHUNK_BYTES);
     }
@@ -416,7 +418,8 @@ impl Sender {
         let mut outcome = AckOutcome::default();
         let minimum = self.rtt.minimum().unwrap_or_default();
         let echo = header.timestamps.map(|timestamps| timestamps.echo);
-        let (first, next) = (self.unacked, self.next);
+        let first = self.unacked;
+        let next = self.next;
         let rack = &mut self.rack;
         let mut visit = |range: &SentRange| {
             let sent = clock_at(range.sent, negotiated.clock_offset);

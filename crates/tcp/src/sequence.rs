@@ -74,7 +74,8 @@ mod tests {
 
     #[test]
     fn order_holds_across_the_wrap() {
-        let (before, after) = (Sequence::new(u32::MAX - 2), Sequence::new(u32::MAX - 2) + 5);
+        let before = Sequence::new(u32::MAX - 2);
+        let after = Sequence::new(u32::MAX - 2) + 5;
         assert_eq!(after.number(), 2);
         assert!(before.is_before(after) && after.is_after(before));
         assert_eq!((after.since(before), after - 5), (5, before));

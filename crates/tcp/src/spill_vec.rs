@@ -58,9 +58,10 @@ impl<T: Copy, const FEW: usize> SpillVec<T, FEW> {
     }
 
     pub(crate) const fn capacity(&self) -> usize {
-        match self.is_spilled() {
-            true => self.spilled.capacity(),
-            false => FEW,
+        if self.is_spilled() {
+            self.spilled.capacity()
+        } else {
+            FEW
         }
     }
 
@@ -93,26 +94,29 @@ impl<T: Copy, const FEW: usize> SpillVec<T, FEW> {
         if self.is_full() {
             return Err(Full);
         }
-        match self.is_spilled() {
-            true => self.spilled.insert(index, item),
-            false => self.inline.insert(index, item)?,
+        if self.is_spilled() {
+            self.spilled.insert(index, item);
+        } else {
+            self.inline.insert(index, item)?;
         }
         Ok(())
     }
 
     pub(crate) fn remove(&mut self, index: usize) {
-        match self.is_spilled() {
-            true => _ = self.spilled.remove(index),
-            false => _ = self.inline.remove(index),
+        if self.is_spilled() {
+            _ = self.spilled.remove(index);
+        } else {
+            _ = self.inline.remove(index);
         }
     }
 
     pub(crate) fn drop_first(&mut self, count: usize) {
         let length = self.len() - count;
         self.copy_within(count.., 0);
-        match self.is_spilled() {
-            true => self.spilled.truncate(length),
-            false => self.inline.truncate(length),
+        if self.is_spilled() {
+            self.spilled.truncate(length)
+        } else {
+            self.inline.truncate(length)
         }
     }
 }
@@ -144,7 +148,8 @@ mod tests {
     #[test]
     fn spilling_raises_the_capacity_and_keeps_the_items() {
         let mut pool = VecPool::new(1, 8);
-        let (mut list, mut other) = (SpillVec::<u8, 2>::default(), SpillVec::<u8, 2>::default());
+        let mut list = SpillVec::<u8, 2>::default();
+        let mut other = SpillVec::<u8, 2>::default();
         assert_eq!((list.push(2), list.insert(0, 1)), (Ok(()), Ok(())));
         assert_eq!(list.push(3), Err(Full));
         list.spill(&mut pool);

@@ -238,10 +238,8 @@ impl FlowTable {
         self.count -= 1;
         let mut index = self.next_index(hole);
         while let Some(entry) = self.entries[index] {
-            let (from_bucket, from_hole) = (
-                self.distance(self.bucket(entry.hash), index),
-                self.distance(hole, index),
-            );
+            let from_bucket = self.distance(self.bucket(entry.hash), index);
+            let from_hole = self.distance(hole, index);
             if from_bucket >= from_hole {
                 self.entries[hole] = self.entries[index].take();
                 hole = index;

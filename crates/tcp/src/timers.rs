@@ -110,7 +110,8 @@ mod tests {
 
     #[test]
     fn the_earliest_comes_first_whatever_was_armed_and_disarmed() {
-        let (mut timers, mut model) = (Timers::new(20), [None; 20]);
+        let mut timers = Timers::new(20);
+        let mut model = [None; 20];
         let mut prng = Prng::new(2);
         let mut now = 0;
         for _ in 0..20_000 {

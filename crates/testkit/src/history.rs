@@ -116,7 +116,8 @@ mod tests {
         let lost_write = [write(1, 0, 1), read(0, 2, 3)];
         let back_in_time = [write(1, 0, 9), read(1, 1, 2), read(0, 3, 4)];
         let invented = [write(1, 0, 1), read(7, 2, 3)];
-        let (old, new) = (0, 5);
+        let old = 0;
+        let new = 5;
         let swap = |at| {
             operation(
                 RegisterAction::Swap { old, new },

@@ -193,10 +193,8 @@ pub(crate) fn signing_request(
 }
 
 fn signed_sequence(key: &PrivateKey, fields: &[&[u8]]) -> Result<Vec<u8>, TlsError> {
-    let (signed, algorithm) = (
-        value(SEQUENCE, fields),
-        value(SEQUENCE, &[&alg_id::ECDSA_SHA256]),
-    );
+    let signed = value(SEQUENCE, fields);
+    let algorithm = value(SEQUENCE, &[&alg_id::ECDSA_SHA256]);
     let signature = value(BIT_STRING, &[&[0], &key.sign(&signed)?]);
     Ok(value(SEQUENCE, &[&signed, &algorithm, &signature]))
 }

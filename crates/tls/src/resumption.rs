@@ -36,7 +36,8 @@ impl ProducesTickets for TicketKey {
     }
 
     fn encrypt(&self, session: &[u8]) -> Option<Vec<u8>> {
-        let (nonce, mut text) = (self.1.bytes::<NONCE_BYTES>(), session.to_vec());
+        let nonce = self.1.bytes::<NONCE_BYTES>();
+        let mut text = session.to_vec();
         let tag = self
             .0
             .encrypt_inout_detached(&nonce.into(), &[], text.as_mut_slice().into());

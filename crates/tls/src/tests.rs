@@ -79,7 +79,8 @@ fn the_same_secret_gives_the_same_root() {
 
 #[test]
 fn a_session_is_resumed_until_the_server_has_new_keys() {
-    let (one, other) = (node_config(&OURS, 1, NOW), node_config(&OURS, 2, NOW));
+    let one = node_config(&OURS, 1, NOW);
+    let other = node_config(&OURS, 2, NOW);
     assert_eq!(connect(&one, "node1", &other), Ok(false));
     assert_eq!(connect(&one, "node1", &other), Ok(true));
     assert_eq!(
@@ -111,13 +112,12 @@ fn a_server_needs_the_right_name_time_and_authority() {
 
 #[test]
 fn only_nodes_of_one_authority_accept_each_other() {
-    let (one, server) = (node_config(&OURS, 1, NOW), node_config(&OURS, 2, NOW));
+    let one = node_config(&OURS, 1, NOW);
+    let server = node_config(&OURS, 2, NOW);
     let connect_node = |from, role| exchange([(from, role), (&server, Role::NodeServer)], |_| {});
     assert_eq!(connect_node(&one, Role::NodeClient), Ok(false));
-    let (foreign, old) = (
-        node_config(&THEIRS, 3, NOW),
-        node_config(&OURS, 4, NOW - DAY),
-    );
+    let foreign = node_config(&THEIRS, 3, NOW);
+    let old = node_config(&OURS, 4, NOW - DAY);
     assert_eq!(
         connect_node(&foreign, Role::NodeClient),
         Err(TlsError::UnknownAuthority)
@@ -134,7 +134,8 @@ fn only_nodes_of_one_authority_accept_each_other() {
 #[test]
 fn the_same_seed_gives_the_same_bytes() {
     let bytes = |seed| {
-        let (own, mut all) = (node_config(&OURS, seed, NOW), Vec::new());
+        let own = node_config(&OURS, seed, NOW);
+        let mut all = Vec::new();
         let sides = [(&own, Role::NodeClient), (&own, Role::NodeServer)];
         exchange(sides, |flight| all.extend_from_slice(flight)).unwrap();
         all
@@ -152,7 +153,8 @@ fn a_changed_byte_never_panics_and_never_changes_the_data() {
     };
     let offsets = (0..1100).step_by(step);
     let unnoticed = offsets.clone().filter(|offset: &usize| {
-        let (own, mut passed) = (node_config(&OURS, 1, NOW), 0);
+        let own = node_config(&OURS, 1, NOW);
+        let mut passed = 0;
         let sides = [(&own, client("node1")), (&own, Role::Server(Alpn::Http))];
         let wire = |flight: &mut Vec<u8>| {
             if let Some(byte) = flight.get_mut(offset.wrapping_sub(passed)) {

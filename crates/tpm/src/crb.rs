@@ -103,11 +103,15 @@ impl Crb<'_> {
         }
         self.set(register::REQUEST, request::COMMAND_READY);
         let is_ready = &mut || {
-            let (request, status) = (self.read(register::REQUEST)?, self.checked_status()?);
+            let request = self.read(register::REQUEST)?;
+            let status = self.checked_status()?;
             Ok(request & request::COMMAND_READY == 0 && status & status::IS_IDLE == 0)
         };
         let is_ready = self.exchange.wait(TIMEOUT_C, is_ready).await?;
-        is_ready.then_some(()).ok_or(not_ready("readiness"))
+        if !is_ready {
+            return Err(not_ready("readiness"));
+        }
+        Ok(())
     }
 
     async fn write_command(&self, buffer: Range<usize>) -> Result<(), TpmFault> {
@@ -188,9 +192,10 @@ impl Crb<'_> {
         let offset = usize::try_from(offset).map_err(|_| outside)?;
         let end = offset.checked_add(bytes).ok_or(outside)?;
         let is_inside = offset >= FIRST && end <= self.registers.bytes();
-        match is_inside && bytes >= HEADER_BYTES {
-            true => Ok(offset..end),
-            false => Err(outside),
+        if is_inside && bytes >= HEADER_BYTES {
+            Ok(offset..end)
+        } else {
+            Err(outside)
         }
     }
 }

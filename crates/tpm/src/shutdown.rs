@@ -19,7 +19,8 @@ const BYTES_MAX: usize = 64;
 /// Without a shutdown the TPM may count a failed authorisation attempt. A pending command
 /// is awaited first, because a TPM handles one at a time.
 pub fn shut_down(port: &mut dyn TpmPort, now: &mut dyn FnMut() -> Instant) -> bool {
-    let (mut command, mut buffer) = ([0; BYTES_MAX], [0; BYTES_MAX]);
+    let mut command = [0; BYTES_MAX];
+    let mut buffer = [0; BYTES_MAX];
     let request = Shutdown { is_clear: true };
     let length = emit(&request, &mut Authorisation::None, &mut command).unwrap_or_default();
     let mut time = now();

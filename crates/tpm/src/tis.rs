@@ -95,13 +95,17 @@ impl Tis<'_> {
             self.set_status(status::COMMAND_READY);
         }
         let is_ready = self.exchange.wait(TIMEOUT_B, is_ready).await?;
-        is_ready.then_some(()).ok_or(not_ready("readiness"))
+        if !is_ready {
+            return Err(not_ready("readiness"));
+        }
+        Ok(())
     }
 
     /// Writes everything but the last byte in bursts, then the last one alone.
     async fn write_command(&self) -> Result<(), TpmFault> {
         const ROOM: &str = "room for a command";
-        let (mut at, last) = (0, self.exchange.length() - 1);
+        let mut at = 0;
+        let last = self.exchange.length() - 1;
         while at < last {
             let (_, burst) = self.wait(TIMEOUT_A, ROOM, &|_, burst| burst > 0).await?;
             let end = last.min(at + burst.min(CHUNK_BYTES));
@@ -118,9 +122,10 @@ impl Tis<'_> {
             (flags, _) = self.status()?;
             Ok(is_valid(flags) && flags & status::EXPECT == 0)
         };
-        match self.exchange.wait(TIMEOUT_C, is_taken).await? {
-            true => Ok(()),
-            false => Err(invalid("expect behind the last byte", flags.into())),
+        if self.exchange.wait(TIMEOUT_C, is_taken).await? {
+            Ok(())
+        } else {
+            Err(invalid("expect behind the last byte", flags.into()))
         }
     }
 

@@ -64,7 +64,8 @@ impl TpmDevice {
 
     /// Runs one command after another. The port polls this only while it has a command.
     async fn serve(self, exchange: Rc<Exchange>) {
-        let (registers, exchange) = (&*self.registers, &*exchange);
+        let registers = &*self.registers;
+        let exchange = &*exchange;
         let tis = tis::Tis {
             registers,
             exchange,
@@ -162,7 +163,8 @@ impl Exchange {
         self.deadline.set(since + timeout);
         loop {
             next_step().await;
-            let (now, deadline) = (self.now.get(), self.deadline.get());
+            let now = self.now.get();
+            let deadline = self.deadline.get();
             let is_done = is_done()?;
             if is_done || now >= deadline {
                 return Ok(is_done);

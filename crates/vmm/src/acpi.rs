@@ -180,7 +180,8 @@ mod tests {
 
     #[test]
     fn tables_are_linked_and_have_valid_checksums() {
-        let (address, tables) = (0xe_0000, tables(0xe_0000, 2, &VmDeviceKind::ALL));
+        let address = 0xe_0000;
+        let tables = tables(0xe_0000, 2, &VmDeviceKind::ALL);
         let number = |at: usize, bytes: usize| read_little_endian(&tables[at..][..bytes]) as usize;
         let checked = |at: usize, name: &[u8]| {
             let table = &tables[at..at + number(at + 4, 4)];

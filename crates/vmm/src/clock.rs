@@ -11,7 +11,8 @@ const TSC_STABLE: u8 = 1;
 
 /// Returns `(factor, shift)` for a counter running at `hz`: nanoseconds = `(ticks << shift) * factor / 2^32`.
 fn scale(hz: u64) -> (u32, u8) {
-    let (mut hz, mut shift) = (hz.max(1), 0);
+    let mut hz = hz.max(1);
+    let mut shift = 0;
     while hz <= SECOND {
         hz *= 2;
         shift += 1;
@@ -26,7 +27,8 @@ pub(super) fn system_time(hz: u64) -> [u8; 32] {
     // An even version means that no update is in progress.
     page[..4].copy_from_slice(&2_u32.to_le_bytes());
     page[24..28].copy_from_slice(&factor.to_le_bytes());
-    (page[28], page[29]) = (shift, TSC_STABLE);
+    page[28] = shift;
+    page[29] = TSC_STABLE;
     page
 }
 

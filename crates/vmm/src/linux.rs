@@ -118,11 +118,9 @@ impl LinuxLoader {
         tables: &[u8],
         command_line: &str,
     ) -> Result<(), &'static str> {
-        let (header, initrd_address, end) = (
-            Header::read(&self.head)?,
-            self.initrd_address()?,
-            memory.ranges()[0].end as usize,
-        );
+        let header = Header::read(&self.head)?;
+        let initrd_address = self.initrd_address()?;
+        let end = memory.ranges()[0].end as usize;
         if self.kernel_bytes <= header.setup_bytes + ENTRY {
             return Err(NO_KERNEL);
         }
@@ -152,7 +150,8 @@ impl LinuxLoader {
         put(BOOT_PARAMS + E820_ENTRIES, &[map.len() as u8]);
         put(BOOT_PARAMS + E820_TABLE, map.as_flattened());
         // Identity-map the first GiB with 2 MiB pages.
-        let (next, last) = (PAGE_TABLES + PAGE, PAGE_TABLES + 2 * PAGE);
+        let next = PAGE_TABLES + PAGE;
+        let last = PAGE_TABLES + 2 * PAGE;
         put(PAGE_TABLES, &(next as u64 | 0b11).to_le_bytes());
         put(next, &(last as u64 | 0b11).to_le_bytes());
         for page in 0..512_u64 {
@@ -243,7 +242,8 @@ mod tests {
 
     fn prepared(kernel: &[u8], memory_bytes: usize) -> Result<(Vec<u8>, VcpuState), &'static str> {
         let mut memory = GuestMemory::new(memory_bytes)?;
-        let (mut loader, mut state) = (LinuxLoader::default(), VcpuState::default());
+        let mut loader = LinuxLoader::default();
+        let mut state = VcpuState::default();
         kernel
             .chunks(500)
             .try_for_each(|chunk| loader.add_kernel(&mut memory, chunk))?;

@@ -222,7 +222,8 @@ impl VmParts {
     /// Restores a saved state. The state is untrusted: a guest may have used the snapshot's volume as a disk.
     pub fn restore(&mut self, saved: &[u8]) -> Result<(), &'static str> {
         let saved: SavedVm<VmChipset> = postcard::from_bytes(saved).map_err(|_| STATE_DAMAGED)?;
-        let (own, count) = (&self.board.chipset, self.processors.len());
+        let own = &self.board.chipset;
+        let count = self.processors.len();
         if saved.processors.len() != count
             || saved.chipset.apics.len() != count
             || !saved.chipset.devices.can_replace(&own.devices)

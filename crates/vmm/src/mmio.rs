@@ -59,7 +59,9 @@ fn decode_bytes(
     general: &[u64; 16],
     mut address_bytes: usize,
 ) -> Option<MmioInstruction> {
-    let (mut at, mut is_16_bit, mut rex) = (0, false, 0);
+    let mut at = 0;
+    let mut is_16_bit = false;
+    let mut rex = 0;
     loop {
         match *code.get(at)? {
             0x66 => is_16_bit = true,
@@ -132,7 +134,8 @@ fn decode_bytes(
 /// Length of the memory operand: ModR/M, SIB and displacement.
 fn operand_length(code: &[u8]) -> Option<usize> {
     let modrm = *code.first()?;
-    let (mode, base) = (modrm >> 6, modrm & 7);
+    let mode = modrm >> 6;
+    let base = modrm & 7;
     if mode == 3 {
         return None;
     }

@@ -246,7 +246,8 @@ impl Vcpu {
     /// Handles a VM exit; an error ends the slice.
     fn handle_exit(&mut self, board: &mut VmBoard, exit: VmExit) -> Result<(), SliceOutcome> {
         self.count(board, exit);
-        let (state, apic) = (self.inner.state(), &mut board.chipset.apics[self.index]);
+        let state = self.inner.state();
+        let apic = &mut board.chipset.apics[self.index];
         match exit {
             VmExit::Halted if apic.activity == VcpuActivity::Runs => {
                 apic.activity = if state.is_interruptible {
@@ -261,7 +262,8 @@ impl Vcpu {
             | VmExit::SpinLoop
             | VmExit::Fault => {}
             VmExit::Cpuid => {
-                let (leaf, subleaf) = (state.general[RAX] as u32, state.general[RCX] as u32);
+                let leaf = state.general[RAX] as u32;
+                let subleaf = state.general[RCX] as u32;
                 let answer = self.cpuid(leaf, subleaf).map(u64::from);
                 let general = &mut self.inner.state().general;
                 [general[RAX], general[RBX], general[RCX], general[RDX]] = answer;
@@ -275,7 +277,8 @@ impl Vcpu {
                     EFER => state.efer,
                     register => apic.read(self.index, register),
                 };
-                (state.general[RAX], state.general[RDX]) = (value & 0xffff_ffff, value >> 32);
+                state.general[RAX] = value & 0xffff_ffff;
+                state.general[RDX] = value >> 32;
             }
             VmExit::WriteMsr => self.write_msr(board),
             VmExit::Port(access) if access.is_string => {
@@ -366,7 +369,8 @@ impl Vcpu {
 
     /// Emulates one round of the `rep insb` with which the BIOS reads fw_cfg, and no other string I/O.
     fn handle_string_io(&mut self, board: &mut VmBoard, access: PortAccess) -> Option<()> {
-        let (mode, state) = (self.inner.mode(), self.inner.state());
+        let mode = self.inner.mode();
+        let state = self.inner.state();
         let is_rep_insb = access.is_repeated && access.is_read && access.bytes == 1;
         let is_flat = !mode.has_paging && mode.address_bytes == 4 && mode.segment_bases[0] == 0;
         if access.port != firmware::DATA_PORT || !is_rep_insb || !is_flat || mode.is_direction_down
@@ -377,7 +381,8 @@ impl Vcpu {
             let address = state.general[RDI] & 0xffff_ffff;
             let byte = board.chipset.fw_cfg.read(&board.memory);
             board.memory.write(address, &[byte])?;
-            (state.general[RCX], state.general[RDI]) = (left.into(), address + 1);
+            state.general[RCX] = left.into();
+            state.general[RDI] = address + 1;
             if left > 0 {
                 state.ip = access.ip;
             }
@@ -387,7 +392,9 @@ impl Vcpu {
 
     /// Emulates an access to a device register or an unassigned address.
     fn handle_mmio(&mut self, board: &mut VmBoard, address: u64) -> Result<(), SliceOutcome> {
-        let (mode, state, chips) = (self.inner.mode(), self.inner.state(), &mut board.chipset);
+        let mode = self.inner.mode();
+        let state = self.inner.state();
+        let chips = &mut board.chipset;
         let instruction = mmio::decode(state, &mode, &board.memory);
         let instruction = instruction.ok_or(SliceOutcome::Failed(
             "unsupported instruction for memory-mapped I/O",
@@ -401,11 +408,12 @@ impl Vcpu {
                 .devices
                 .write(address.wrapping_sub(devices::BASE_ADDRESS), value as u32),
             MmioAccess::Read(target) => {
-                let value = match is_io_apic {
-                    true => chips.io_apic.read(offset).into(),
-                    false => chips
+                let value = if is_io_apic {
+                    chips.io_apic.read(offset).into()
+                } else {
+                    chips
                         .devices
-                        .read(address.wrapping_sub(devices::BASE_ADDRESS)),
+                        .read(address.wrapping_sub(devices::BASE_ADDRESS))
                 };
                 target.store_value(&mut state.general, value);
             }

@@ -398,9 +398,10 @@ impl BlockPool {
         if !is_valid_name(name) {
             return Err(VolumeError::BadName);
         }
-        match self.table.is_taken(owner, name) || distributed.has(owner, name) {
-            true => Err(VolumeError::NameTaken { name: name.clone() }),
-            false => Ok(()),
+        if self.table.is_taken(owner, name) || distributed.has(owner, name) {
+            Err(VolumeError::NameTaken { name: name.clone() })
+        } else {
+            Ok(())
         }
     }
 
@@ -761,7 +762,8 @@ impl BlockPool {
         snapshot: &VolumeName,
     ) -> Result<(), VolumeError> {
         let (_, from) = self.table.snapshot_named(owner, snapshot)?;
-        let (tree, id) = (from.tree, from.id);
+        let tree = from.tree;
+        let id = from.id;
         let (slot, row) = self.table.volume_named(owner, volume)?;
         let mut row = row.clone();
         self.drop_tree(TreeRoot::Volume(slot));

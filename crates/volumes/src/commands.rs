@@ -455,7 +455,8 @@ impl Volumes {
     }
 
     pub fn report_command(&self, completed: &CompletedVolumeCommand, report: &mut Report) {
-        let (listing, bytes) = (&completed.listing, &completed.bytes);
+        let listing = &completed.listing;
+        let bytes = &completed.bytes;
         let value = match &completed.result {
             Ok(value) => value,
             Err(error) => return report.fail(format_args!("{error}")),

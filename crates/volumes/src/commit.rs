@@ -224,7 +224,8 @@ impl BlockPool {
             self.fail(PoolFailure::Journal);
             return true;
         }
-        let (before, mut has_progressed) = (self.commit.stage, false);
+        let before = self.commit.stage;
+        let mut has_progressed = false;
         match before {
             Stage::Idle => self.maybe_begin_checkpoint(journal),
             Stage::Pages => {

@@ -165,7 +165,9 @@ impl VolumeError {
 
 impl fmt::Display for VolumeDamage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (block, sector, disk) = (self.block, self.sector, self.disk);
+        let block = self.block;
+        let sector = self.sector;
+        let disk = self.disk;
         match self.kind {
             DamageKind::Data => write!(
                 f,

@@ -307,7 +307,9 @@ impl Volumes {
     }
 
     fn work(&mut self, io: &mut dyn SubmitIo, journal: &mut dyn Journal) -> bool {
-        let (pool, changes, objects) = (&mut self.pool, &mut self.changes, &self.objects);
+        let pool = &mut self.pool;
+        let changes = &mut self.changes;
+        let objects = &self.objects;
         let durable = pool.commit.durable;
         let mut has_progressed = pool.advance_commit(journal);
         if pool.commit.durable != durable {

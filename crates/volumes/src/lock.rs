@@ -36,9 +36,10 @@ impl Volumes {
 
 impl BlockPool {
     pub(crate) fn check_unlocked(&self, volume: VolumeId) -> Result<(), VolumeError> {
-        match self.locked.contains(&volume) {
-            true => Err(VolumeError::Locked),
-            false => Ok(()),
+        if self.locked.contains(&volume) {
+            Err(VolumeError::Locked)
+        } else {
+            Ok(())
         }
     }
 

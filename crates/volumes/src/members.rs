@@ -109,7 +109,8 @@ impl PoolMembers {
     /// Maps a member's block to a disk and sector.
     pub(crate) fn locate(&self, member: usize, block: u32, blocks: u32) -> Option<(usize, u64)> {
         let region = self.get(member).region?;
-        let (first, count) = (u64::from(block), u64::from(blocks));
+        let first = u64::from(block);
+        let count = u64::from(blocks);
         let sector = region.absolute_sector(first * BLOCK_SECTORS, count * BLOCK_SECTORS)?;
         Some((region.disk, sector))
     }

@@ -314,7 +314,8 @@ impl MountProgress {
 
     /// Rewrites missing or damaged headers.
     fn write_headers(&mut self, pool: &mut BlockPool) {
-        let (headers, id) = (self.headers, pool.table.pool().map(|row| row.id));
+        let headers = self.headers;
+        let id = pool.table.pool().map(|row| row.id);
         for member in 0..VOLUME_REPLICAS_MAX {
             let is_written = headers
                 .iter()
@@ -468,7 +469,8 @@ impl BlockPool {
         self.reaper = Reaper::default();
         self.lost_blocks = Default::default();
         self.cache.clear_errors();
-        (self.lost_pages, self.needs_recount) = (0, false);
+        self.lost_pages = 0;
+        self.needs_recount = false;
     }
 
     fn end_counting(&mut self) {
@@ -482,9 +484,10 @@ impl BlockPool {
     fn end_mount(&mut self, scrub: &mut Scrub) {
         let is_degraded = self.is_degraded();
         for live in self.live.iter_mut().flatten() {
-            let event = match live.is_damaged || is_degraded {
-                true => VolumeEvent::Damage,
-                false => VolumeEvent::Counted,
+            let event = if live.is_damaged || is_degraded {
+                VolumeEvent::Damage
+            } else {
+                VolumeEvent::Counted
             };
             live.transition(event);
         }

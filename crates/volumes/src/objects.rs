@@ -145,7 +145,8 @@ impl Volumes {
         if let Err(error) = self.check_object(volume, &key, &operation, data.as_ref()) {
             return Err((error, data));
         }
-        let ((sender, requests), (completions, receiver)) = (channel(), channel());
+        let (sender, requests) = channel();
+        let (completions, receiver) = channel();
         let mut task = KeyTask {
             io: VolumeIo {
                 volume,
@@ -228,9 +229,10 @@ impl Volumes {
             ),
             KeyOperation::List | KeyOperation::Remove => (true, 0),
         };
-        match is_valid && end <= max {
-            true => Ok(()),
-            false => Err(VolumeError::BadRequest),
+        if is_valid && end <= max {
+            Ok(())
+        } else {
+            Err(VolumeError::BadRequest)
         }
     }
 }
@@ -345,7 +347,8 @@ impl KeyTask {
         let has_value = matches!(&old, Some(old) if old.state == KeyState::Complete);
         // Use the area that does not hold the current value.
         let is_second = old.as_ref().is_some_and(|old| old.is_second != has_value);
-        let (area, other_area) = (slot.value_at(is_second), slot.value_at(!is_second));
+        let area = slot.value_at(is_second);
+        let other_area = slot.value_at(!is_second);
         let bytes = offset + transferred as u64;
         if offset == 0 {
             // An unfinished put may have left parts here.
@@ -355,9 +358,10 @@ impl KeyTask {
         let mut written = self.write_value(at, transferred).await;
         if written.is_ok() && (is_last || old.is_none()) {
             let entry = KeyEntry {
-                state: match is_last {
-                    true => KeyState::Complete,
-                    false => KeyState::Unfinished,
+                state: if is_last {
+                    KeyState::Complete
+                } else {
+                    KeyState::Unfinished
                 },
                 is_second,
                 bytes,

@@ -67,7 +67,8 @@ impl Volumes {
     ) -> Result<(), VolumeError> {
         self.pool.check_ready()?;
         let live = self.pool.live_of(volume).ok_or(VolumeError::NoVolume)?;
-        let (root, levels) = (live.tree.root, live.levels);
+        let root = live.tree.root;
+        let levels = live.levels;
         match seek_written(&mut self.pool.cache, root, levels, blocks, since) {
             // A read at a bad page retries it, or reports the damage.
             Ok(()) | Err(TreeMiss::Bad(..)) => Ok(()),
@@ -98,7 +99,8 @@ impl Volumes {
         let mut buffer = buffer.ok_or(VolumeError::BadRequest)?;
         buffer.bytes_mut()[..data.len()].copy_from_slice(data);
         let (reply, receiver) = channel();
-        (self.raw.reply, self.has_more_work) = (Some(reply), true);
+        self.raw.reply = Some(reply);
+        self.has_more_work = true;
         let submitted = self.submit(VolumeRequest {
             volume,
             caller: VolumeCaller::Backup,

@@ -303,9 +303,10 @@ impl JournalRecord {
             let row = read_row(&mut reader)?;
             visit(generation, row)?;
         }
-        match reader.0.is_empty() {
-            true => Ok(generation),
-            false => Err(RowError::Length),
+        if reader.0.is_empty() {
+            Ok(generation)
+        } else {
+            Err(RowError::Length)
         }
     }
 }
@@ -442,7 +443,8 @@ fn read_volume(reader: &mut Reader<'_>) -> Result<VolumeRow, RowError> {
     let id = read_id(reader)?;
     let name = read_name(reader)?;
     let (kind, owner) = read_kind_and_owner(reader)?;
-    let (low, flags) = (usize::from(reader.u8()?), usize::from(reader.u8()?));
+    let low = usize::from(reader.u8()?);
+    let flags = usize::from(reader.u8()?);
     let tenant = (flags >> 1 << 8 | low).checked_sub(1);
     let tenant = tenant.map(|number| Tenant::new(number).ok_or(RowError::Value));
     Ok(VolumeRow {

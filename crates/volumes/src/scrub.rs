@@ -478,10 +478,11 @@ impl ScrubRun {
             return false;
         }
         if let Some(pinned) = pool.reaper.pinned.take() {
-            match pool.table.generation() == tree.since && !pool.open.has_changes() {
+            if pool.table.generation() == tree.since && !pool.open.has_changes() {
                 // The pin is the only delta, and was never committed.
-                true => pool.counts.forget_deltas(),
-                false => pool.release_tree(pinned),
+                pool.counts.forget_deltas()
+            } else {
+                pool.release_tree(pinned)
             }
         }
         self.tree = None;

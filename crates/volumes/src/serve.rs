@@ -46,9 +46,10 @@ impl Volumes {
             crate::distributed::SLOT => self.distributed.check(&request),
             _ => self.pool.check_request(&request),
         };
-        let checked = match request.operation.is_change() && request.caller != VolumeCaller::Files {
-            true => checked.and(self.pool.check_unlocked(request.volume)),
-            false => checked,
+        let checked = if request.operation.is_change() && request.caller != VolumeCaller::Files {
+            checked.and(self.pool.check_unlocked(request.volume))
+        } else {
+            checked
         };
         if let Err(error) = checked {
             return Err((error, request));
@@ -221,9 +222,10 @@ impl VolumeRequests {
             let running = self.get_mut(slot);
             let volume = running.request.volume.slot;
             let is_held = throttled.contains(&volume) && running.stage == RequestStage::Waiting;
-            let step = match is_held {
-                true => RequestStep::Blocked,
-                false => running.advance(pool, io),
+            let step = if is_held {
+                RequestStep::Blocked
+            } else {
+                running.advance(pool, io)
             };
             match step {
                 RequestStep::Progressed => has_progressed = true,
@@ -274,9 +276,10 @@ impl VolumeRequests {
                 | VolumeCaller::Files
         );
         let done = VolumeCompletion { request, result };
-        let is_queued = match is_internal {
-            true => self.internal_done.push(done).is_ok(),
-            false => self.done.push(done).is_ok(),
+        let is_queued = if is_internal {
+            self.internal_done.push(done).is_ok()
+        } else {
+            self.done.push(done).is_ok()
         };
         invariant!(is_queued, "more requests completed than were submitted");
     }
@@ -331,7 +334,8 @@ impl RunningRequest {
             _ => 0,
         };
         let is_write = matches!(operation, VolumeOperation::Write { .. });
-        let (volume, blocks) = (self.request.volume, self.request.blocks);
+        let volume = self.request.volume;
+        let blocks = self.request.blocks;
         // Directory writes are exempt from the size limit, so that keys can be deleted from a full volume.
         // A full volume can thus exceed the limit, so a restore is exempt too.
         let is_value =
@@ -355,7 +359,8 @@ impl RunningRequest {
         if is_write && let Err(miss) = pool.counts.prepare_run(blocks as u32) {
             return self.on_miss(pool, miss);
         }
-        let (now, live) = (pool.now, pool.live_mut(volume.slot));
+        let now = pool.now;
+        let live = pool.live_mut(volume.slot);
         if let Err(at) = live.admit(now, bytes) {
             if !core::mem::replace(&mut self.was_throttled, true) {
                 live.counters.throttled += 1;
@@ -456,7 +461,8 @@ impl RunningRequest {
 
     fn discard(&mut self, pool: &mut BlockPool, next: u64) -> RequestStep {
         let request = &self.request;
-        let (volume, end) = (request.volume.slot, request.block + request.blocks);
+        let volume = request.volume.slot;
+        let end = request.block + request.blocks;
         if next >= end {
             return RequestStep::Done(Ok(()));
         }
@@ -487,13 +493,15 @@ impl RunningRequest {
             VolumeCaller::Files => request.operation == VolumeOperation::Write { is_synced: true },
             _ => false,
         };
-        let reserve = match is_directory {
-            true => PAGES_PER_CHANGE as u32,
-            false => pool.reserve(),
+        let reserve = if is_directory {
+            PAGES_PER_CHANGE as u32
+        } else {
+            pool.reserve()
         };
-        let for_store = match is_directory || request.caller == VolumeCaller::Store {
-            true => 0,
-            false => pool.store_reserve,
+        let for_store = if is_directory || request.caller == VolumeCaller::Store {
+            0
+        } else {
+            pool.store_reserve
         };
         u64::from(pool.counts.free()) >= request.blocks + u64::from(reserve) + for_store
     }
@@ -518,7 +526,8 @@ impl RunningRequest {
         if pool.transfers.space() == 0 {
             return false;
         }
-        let (request, first) = (&mut self.request, self.next_segment);
+        let request = &mut self.request;
+        let first = self.next_segment;
         let (buffer, blocks) = if self.is_split {
             let Some(mut bounce) = pool.bounce_buffers.pop() else {
                 return false;
@@ -530,7 +539,8 @@ impl RunningRequest {
         } else {
             (request.data.take(), request.blocks as u32)
         };
-        let (slot, segment) = (self.slot, self.is_split.then_some(first));
+        let slot = self.slot;
+        let segment = self.is_split.then_some(first);
         let spec = TransferSpec {
             purpose: TransferPurpose::Request { slot, segment },
             operation,
@@ -570,7 +580,8 @@ impl RunningRequest {
 
     pub(crate) fn read_segments(&mut self, pool: &mut BlockPool) -> RequestStep {
         loop {
-            let (segment, blocks) = (self.next_segment, self.request.blocks as usize);
+            let segment = self.next_segment;
+            let blocks = self.request.blocks as usize;
             if segment == blocks || self.suspect.is_some() || self.error.is_some() {
                 break;
             }
@@ -723,7 +734,8 @@ impl RunningRequest {
             pool.bounce_buffers.push(buffer);
             return;
         };
-        let (pointer, request) = (self.pointers[segment], &self.request);
+        let pointer = self.pointers[segment];
+        let request = &self.request;
         let block = request.block + segment as u64;
         let volume = request.volume.slot;
         pool.live_mut(volume).counters.damaged += 1;

@@ -167,7 +167,8 @@ impl SpaceLayout {
 
     /// The number of blocks below `page` that are outside the area.
     pub(crate) fn capacity_of(self, page: SpacePage) -> u32 {
-        let (range, area) = (self.range_of(page), self.area_range());
+        let range = self.range_of(page);
+        let area = self.area_range();
         (range.len() - (range.start.max(area.start)..range.end.min(area.end)).len()) as u32
     }
 
@@ -193,11 +194,13 @@ impl SpaceState {
     /// Parses the root of the space map of a pool with `pool_blocks` blocks.
     pub fn parse(root: &[u8], pool_blocks: u32) -> Option<Self> {
         let mut reader = WireReader::over(root.get(ROOT_ENTRIES_BYTES..BLOCK_BYTES)?);
-        let (cursor, map_pages) = (reader.u32().ok()?, reader.u64().ok()?);
+        let cursor = reader.u32().ok()?;
+        let map_pages = reader.u64().ok()?;
         let count = reader.u16().ok()?;
         let read_tree = |_| {
             let pointer = BlockPointer::parse(&reader.array().ok()?);
-            let (first, level) = (reader.u32().ok()?.into(), reader.u8().ok()?);
+            let first = reader.u32().ok()?.into();
+            let level = reader.u8().ok()?;
             let next = usize::from(reader.u8().ok()?);
             let is_inside = (1..pool_blocks).contains(&pointer.block);
             (is_inside && level < LEVELS_MAX && next <= ENTRIES).then_some(PageCursor {

@@ -187,9 +187,10 @@ impl VolumeTable {
             return require(!is_part).and_then(|()| self.apply_record(bytes));
         };
         next.apply_record(bytes)?;
-        match is_last {
-            true => *self = *next,
-            false => self.next = Some(next),
+        if is_last {
+            *self = *next;
+        } else {
+            self.next = Some(next);
         }
         Ok(())
     }
@@ -225,7 +226,9 @@ impl VolumeTable {
 
     /// Returns whether the record is part of a checkpoint, and whether it is the last part.
     fn classify(&mut self, bytes: &[u8]) -> Result<(bool, bool), RowError> {
-        let (mut is_part, mut is_last, mut is_first) = (false, false, true);
+        let mut is_part = false;
+        let mut is_last = false;
+        let mut is_first = true;
         let before = self.generation;
         JournalRecord::parse(bytes, &mut |generation, row| {
             match row {
@@ -435,7 +438,10 @@ impl Default for VolumeTable {
 }
 
 fn require(is_consistent: bool) -> Result<(), RowError> {
-    is_consistent.then_some(()).ok_or(RowError::Inconsistent)
+    if !is_consistent {
+        return Err(RowError::Inconsistent);
+    }
+    Ok(())
 }
 
 #[cfg(test)]

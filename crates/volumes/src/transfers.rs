@@ -280,7 +280,8 @@ impl PoolTransfers {
         match io.submit(now, request) {
             Ok(()) => false,
             Err((error, request)) => {
-                (transfer.buffer, transfer.is_in_flight) = (request.data, false);
+                transfer.buffer = request.data;
+                transfer.is_in_flight = false;
                 if error == IoError::Full {
                     self.paused_until = Some(now + RETRY_DELAY);
                     return false;
@@ -293,14 +294,16 @@ impl PoolTransfers {
     /// Handles a completed disk request.
     pub(crate) fn on_done(&mut self, done: IoCompletion, members: &mut PoolMembers) {
         let number = done.request.tag.number;
-        let (slot, serial) = (number as u32 as usize, (number >> 32) as u32);
+        let slot = number as u32 as usize;
+        let serial = (number >> 32) as u32;
         let transfer = self.slots.get_mut(slot).and_then(Option::as_mut);
         let Some(transfer) = transfer.filter(|it| it.is_in_flight && self.serials[slot] == serial)
         else {
             self.stray_completions += 1;
             return;
         };
-        (transfer.buffer, transfer.is_in_flight) = (done.request.data, false);
+        transfer.buffer = done.request.data;
+        transfer.is_in_flight = false;
         self.on_member_result(slot, done.result, members);
     }
 
@@ -338,9 +341,10 @@ impl PoolTransfers {
         }
         let tried = transfer.tried;
         let is_untried = |other: &usize| tried & 1 << other == 0;
-        let next = match is_read {
-            true => members.healthy().find(is_untried),
-            false => members.writable().find(is_untried),
+        let next = if is_read {
+            members.healthy().find(is_untried)
+        } else {
+            members.writable().find(is_untried)
         };
         if let Some(next) = next {
             transfer.member = next;

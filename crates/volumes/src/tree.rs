@@ -67,16 +67,18 @@ pub(crate) fn look_up_run(
         let block = first + done as u64;
         let left = ENTRIES - (block % ENTRIES as u64) as usize;
         let count = left.min(found.len() - done);
-        let (mut pointer, mut position) = (root, PagePosition::root(levels));
+        let mut pointer = root;
+        let mut position = PagePosition::root(levels);
         while position.level > 0 && !pointer.is_none() {
             let frame = cache.find(pointer, position)?;
             let index = position.index_of(block);
             pointer = cache.entry(frame, index);
             position = position.child(index);
         }
-        let leaf = match pointer.is_none() {
-            true => None,
-            false => Some(cache.find(pointer, position)?),
+        let leaf = if pointer.is_none() {
+            None
+        } else {
+            Some(cache.find(pointer, position)?)
         };
         for (at, slot) in found[done..done + count].iter_mut().enumerate() {
             *slot = leaf.map_or(BlockPointer::NONE, |leaf| {
@@ -99,7 +101,8 @@ pub(crate) fn seek_written(
 ) -> Result<(), TreeMiss> {
     // No entry is newer than its page, so old subtrees are skipped unread.
     let is_newer = |it: BlockPointer| !it.is_none() && it.birth > since;
-    let (mut pointer, mut position) = (root, PagePosition::root(levels));
+    let mut pointer = root;
+    let mut position = PagePosition::root(levels);
     while is_newer(root) && !blocks.is_empty() {
         let frame = cache.find(pointer, position)?;
         let mut indexes = position.index_of(blocks.start)..ENTRIES;
@@ -158,7 +161,8 @@ impl TreeWriter<'_> {
     }
 
     fn load_path(&mut self, block: u64) -> Result<(), TreeMiss> {
-        let (mut pointer, mut position) = (self.tree.root, PagePosition::root(self.levels));
+        let mut pointer = self.tree.root;
+        let mut position = PagePosition::root(self.levels);
         for _ in 0..self.levels {
             if pointer.is_none() {
                 break;
@@ -168,7 +172,8 @@ impl TreeWriter<'_> {
                 self.counts.count(pointer.block)?;
             }
             let index = position.index_of(block);
-            (pointer, position) = (self.cache.entry(frame, index), position.child(index));
+            pointer = self.cache.entry(frame, index);
+            position = position.child(index);
         }
         Ok(())
     }
@@ -222,7 +227,8 @@ impl TreeWriter<'_> {
 
     /// Returns the end of the hole that contains `block`, or `None` if a leaf covers `block`.
     fn hole_at(&mut self, block: u64) -> Result<Option<u64>, TreeMiss> {
-        let (mut pointer, mut position) = (self.tree.root, PagePosition::root(self.levels));
+        let mut pointer = self.tree.root;
+        let mut position = PagePosition::root(self.levels);
         if pointer.is_none() {
             return Ok(Some(u64::MAX));
         }
@@ -250,7 +256,8 @@ impl TreeWriter<'_> {
     /// Makes all pages from the root to the leaf of `block` writable. Returns the leaf's frame.
     fn make_path_writable(&mut self, block: u64) -> Result<usize, TreeMiss> {
         let mut parent = None;
-        let (mut pointer, mut position) = (self.tree.root, PagePosition::root(self.levels));
+        let mut pointer = self.tree.root;
+        let mut position = PagePosition::root(self.levels);
         loop {
             let frame = self.make_writable(pointer, position, parent)?;
             if position.level == 0 {
@@ -270,9 +277,10 @@ impl TreeWriter<'_> {
         position: PagePosition,
         parent: Option<(usize, usize)>,
     ) -> Result<usize, TreeMiss> {
-        let old = match pointer.is_none() {
-            true => None,
-            false => Some(self.cache.find(pointer, position)?),
+        let old = if pointer.is_none() {
+            None
+        } else {
+            Some(self.cache.find(pointer, position)?)
         };
         if let Some(frame) = old
             && self.cache.is_dirty(frame)
@@ -320,8 +328,9 @@ impl TreeWriter<'_> {
     /// Removes the empty leaf of `block`, and any ancestors that become empty.
     fn prune(&mut self, block: u64) -> Result<(), TreeMiss> {
         for level in 0..self.levels {
-            let (mut parent, mut pointer, mut position) =
-                (None, self.tree.root, PagePosition::root(self.levels));
+            let mut parent = None;
+            let mut pointer = self.tree.root;
+            let mut position = PagePosition::root(self.levels);
             while position.level > level {
                 let frame = self.cache.find(pointer, position)?;
                 let index = position.index_of(block);
@@ -358,7 +367,8 @@ pub(crate) fn seal(
 ) {
     let (_, position) = cache.expected_page(frame);
     let sealed = cache.seal(frame, crc);
-    let (mut pointer, mut above) = (tree.root, PagePosition::root(levels));
+    let mut pointer = tree.root;
+    let mut above = PagePosition::root(levels);
     if above.level == position.level {
         tree.root = sealed;
         return;

@@ -87,7 +87,8 @@ impl TreeWalk {
         };
         let frame = cache.find(cursor.pointer, cursor.position)?;
         while cursor.next < ENTRIES {
-            let (index, position) = (cursor.next, cursor.position);
+            let index = cursor.next;
+            let position = cursor.position;
             cursor.next += 1;
             let entry = cache.entry(frame, index);
             if !entry.is_none() {

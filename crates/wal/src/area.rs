@@ -87,9 +87,10 @@ impl LogSetup {
             batch_sectors,
         };
         let is_usable = batch_sectors > 0 && area.sectors >= BATCHES_MIN * batch_sectors;
-        match is_usable && self.region.sectors < NUMBER_MAX {
-            true => Ok(area),
-            false => Err(LogError::RegionTooSmall),
+        if is_usable && self.region.sectors < NUMBER_MAX {
+            Ok(area)
+        } else {
+            Err(LogError::RegionTooSmall)
         }
     }
 }
@@ -118,9 +119,10 @@ impl LogGeometry {
     /// Returns the first position from `position` on where a batch may start. Wraps to the start of the ring if the
     /// largest batch would not fit before the end.
     pub(crate) const fn batch_start(&self, position: u64) -> u64 {
-        match self.sectors_to_end(position) < self.batch_sectors {
-            true => position + self.sectors_to_end(position),
-            false => position,
+        if self.sectors_to_end(position) < self.batch_sectors {
+            position + self.sectors_to_end(position)
+        } else {
+            position
         }
     }
 

@@ -230,9 +230,10 @@ impl BatchHeader {
             visit(lsn, bytes);
             at = end;
         }
-        match frames == self.frames && at == self.bytes as usize {
-            true => Ok(()),
-            false => Err(BadRecord { lsn: self.lsn, at }),
+        if frames == self.frames && at == self.bytes as usize {
+            Ok(())
+        } else {
+            Err(BadRecord { lsn: self.lsn, at })
         }
     }
 }
@@ -323,7 +324,8 @@ impl InFlightBatches {
     /// Queues the second copy.
     pub(crate) fn send_next(&mut self, number: u64, job: LogIo, buffer: Buffer) {
         let batch = invariant!(some self.find(number), "a written batch is in flight");
-        (batch.next_copy, batch.copies_unsent) = (Some((job, buffer)), 0);
+        batch.next_copy = Some((job, buffer));
+        batch.copies_unsent = 0;
     }
 
     /// Records that writing one copy of a batch failed. Returns whether another copy remains.
@@ -347,10 +349,12 @@ impl InFlightBatches {
     pub(crate) fn on_written(&mut self, number: u64, has_cache: bool) {
         if let Some(batch) = self.find(number) {
             batch.copies_unwritten -= 1;
-            batch.step = match has_cache {
-                _ if batch.copies_unwritten > 0 => Step::Writing,
-                true => Step::Written,
-                false => Step::Durable,
+            batch.step = if batch.copies_unwritten > 0 {
+                Step::Writing
+            } else if has_cache {
+                Step::Written
+            } else {
+                Step::Durable
             };
         }
     }

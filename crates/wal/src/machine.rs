@@ -249,13 +249,12 @@ impl Log {
         }
         self.superblock.keep_from = keep_from.0;
         let is_all = keep_from.0 >= self.next.lsn && self.truncate_after.is_none();
-        let head = match is_all {
-            true => Some(self.next),
+        let head = if is_all {
+            Some(self.next)
+        } else {
             // The head must not move past a pending truncation.
-            false => {
-                let end = self.truncate_after.map_or(u64::MAX, |last| last + 1);
-                self.index.find(keep_from.0.min(end))
-            }
+            let end = self.truncate_after.map_or(u64::MAX, |last| last + 1);
+            self.index.find(keep_from.0.min(end))
         };
         if let Some(head) = head.filter(|head| head.number > self.superblock.head.number) {
             self.superblock.head = head;
@@ -349,7 +348,8 @@ impl Log {
     }
 
     pub(crate) fn step_superblock_writer(&mut self, now: Instant, io: &mut dyn SubmitIo) {
-        let (requests, block) = (&mut self.requests, &mut self.block);
+        let requests = &mut self.requests;
+        let block = &mut self.block;
         let area = &self.area;
         let stepped = self
             .superblock_writer
@@ -425,7 +425,8 @@ impl Log {
             self.release_buffer(batch.buffer);
             return;
         }
-        let (identity, epoch) = (self.superblock.identity, self.superblock.epoch);
+        let identity = self.superblock.identity;
+        let epoch = self.superblock.epoch;
         let header = batch.seal(identity, epoch, self.next, self.synced.number);
         let sector = self.area.sector(0, header.position);
         let job = LogIo::write(LogIoPurpose::Batch(header.number), sector, header.sectors());
@@ -436,10 +437,8 @@ impl Log {
             self.next = header.after(&self.area);
             self.in_flight.push(header.number, self.next);
             if let Some(buffer) = second.take() {
-                let (sector, purpose) = (
-                    self.area.sector(1, header.position),
-                    LogIoPurpose::Batch(header.number),
-                );
+                let sector = self.area.sector(1, header.position);
+                let purpose = LogIoPurpose::Batch(header.number);
                 let job = LogIo::write(purpose, sector, header.sectors());
                 self.in_flight.send_next(header.number, job, buffer);
             }
@@ -457,7 +456,8 @@ impl Log {
         if !self.in_flight.is_empty() || self.buffers.len() <= 3 {
             return None;
         }
-        let (mut copy, bytes) = (self.buffers.pop()?, sectors as usize * SECTOR_BYTES);
+        let mut copy = self.buffers.pop()?;
+        let bytes = sectors as usize * SECTOR_BYTES;
         copy.bytes_mut()[..bytes].copy_from_slice(&batch.bytes()[..bytes]);
         Some(copy)
     }
@@ -524,8 +524,10 @@ impl Log {
         let Some(purpose) = self.requests.take(&done) else {
             return;
         };
-        let (sector, sectors) = (done.request.sector, done.request.sectors);
-        let (buffer, result) = (done.request.data, done.result);
+        let sector = done.request.sector;
+        let sectors = done.request.sectors;
+        let buffer = done.request.data;
+        let result = done.result;
         let failed = result.err();
         match purpose {
             LogIoPurpose::Superblock(slot) => self.on_superblock(slot, buffer, result),
@@ -681,7 +683,8 @@ impl Log {
         if appended != Err(LogError::Full) {
             return appended;
         }
-        let (first, next) = (self.first_lsn().0, self.next_lsn().0);
+        let first = self.first_lsn().0;
+        let next = self.next_lsn().0;
         let count = (next - first).div_ceil(EVICTION_DIVISOR);
         self.checkpoint(Lsn(first + count))?;
         self.counters.evicted += count;

@@ -132,7 +132,8 @@ impl Log {
 
     pub(crate) fn step_reader(&mut self, now: Instant, io: &mut dyn SubmitIo) {
         let rules = self.rules();
-        let (requests, block) = (&mut self.requests, &mut self.block);
+        let requests = &mut self.requests;
+        let block = &mut self.block;
         if let Some(reader) = self.reader.as_mut().filter(|reader| reader.end.is_none()) {
             let walker = Walker::Reader;
             reader.walk.step(now, &rules, walker, requests, block, io);
@@ -142,7 +143,8 @@ impl Log {
 
 impl LogReader {
     fn advance(&mut self, rules: &ChainRules, visit: &mut dyn FnMut(Lsn, &[u8])) {
-        let (from, through) = (self.from, self.through);
+        let from = self.from;
+        let through = self.through;
         let mut next = from;
         let step = self.walk.advance(rules, &mut |_| {}, &mut |lsn, record| {
             if (from..=through).contains(&lsn.0) {

@@ -192,7 +192,8 @@ impl Log {
         }
         if let Some(walk) = &mut recovery.walk {
             let rules = self.rules();
-            let (requests, block) = (&mut self.requests, &mut self.block);
+            let requests = &mut self.requests;
+            let block = &mut self.block;
             walk.step(now, &rules, Walker::Recovery, requests, block, io);
         }
         let broken = recovery.walk.as_ref().and_then(ChainWalk::error);
@@ -282,7 +283,8 @@ impl Log {
         let Some(walk) = recovery.walk.as_mut().filter(|walk| !walk.is_waiting()) else {
             return;
         };
-        let (index, counters) = (&mut self.index, &mut self.counters);
+        let index = &mut self.index;
+        let counters = &mut self.counters;
         let repairs = &mut recovery.repairs;
         let keep_from = self.superblock.keep_from;
         let step = walk.advance(
@@ -338,7 +340,8 @@ impl Log {
     }
 
     fn classify_break(&mut self, recovery: &mut LogRecovery, broken: ChainBreak) {
-        let (scan, number) = (recovery.scan, broken.at.number);
+        let scan = recovery.scan;
+        let number = broken.at.number;
         let superblock = &self.superblock;
         let proven = self
             .known_durable
@@ -426,7 +429,8 @@ impl Log {
             || !walk.is_waiting()
                 && !matches!(walk.advance(&rules, &mut |_| {}, lost), WalkStep::Read);
         if !has_ended {
-            let (requests, block) = (&mut self.requests, &mut self.block);
+            let requests = &mut self.requests;
+            let block = &mut self.block;
             walk.step(now, &rules, Walker::Survey, requests, block, io);
         } else if let Some(walk) = self.survey.take() {
             self.release_walk(Some(walk));

@@ -90,9 +90,10 @@ impl Log {
         let Some(walk) = recovery.walk.as_mut().filter(|walk| !walk.is_waiting()) else {
             return;
         };
-        match core::mem::take(&mut recovery.is_repair_read) {
-            true => walk.newest_mut().copy_over(),
-            false => self.repair_next(recovery, broken),
+        if core::mem::take(&mut recovery.is_repair_read) {
+            walk.newest_mut().copy_over()
+        } else {
+            self.repair_next(recovery, broken)
         }
     }
 

@@ -145,10 +145,12 @@ impl Superblock {
 
     /// Whether `head` and `fork` are consistent. A valid checksum does not rule out forgery.
     pub(crate) const fn is_consistent(&self, area: &LogGeometry) -> bool {
-        let (head, fork) = (&self.head, &self.fork);
-        let is_in_order = match head.number == fork.number {
-            true => head.position == fork.position && head.link == fork.link,
-            false => (head.number < fork.number) == (head.position < fork.position),
+        let head = &self.head;
+        let fork = &self.fork;
+        let is_in_order = if head.number == fork.number {
+            head.position == fork.position && head.link == fork.link
+        } else {
+            (head.number < fork.number) == (head.position < fork.position)
         };
         let is_in_reach = fork.position <= head.position.saturating_add(area.sectors);
         let may_begin = area.batch_start(head.position) == head.position

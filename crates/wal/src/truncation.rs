@@ -36,7 +36,8 @@ impl Log {
     /// Deletes all records after `keep_through`. Their LSNs are reused.
     pub fn truncate(&mut self, keep_through: Lsn) -> Result<(), LogError> {
         self.check_open()?;
-        let (keep, next) = (keep_through.0, self.next_lsn().0);
+        let keep = keep_through.0;
+        let next = self.next_lsn().0;
         if keep >= next || keep + 1 < self.superblock.keep_from {
             return Err(LogError::OutOfRange);
         }
@@ -103,7 +104,8 @@ impl Log {
                 WalkStep::Broken(_) => return self.fail_damaged(),
             }
         }
-        let (requests, block) = (&mut self.requests, &mut self.block);
+        let requests = &mut self.requests;
+        let block = &mut self.block;
         walk.step(now, &rules, Walker::Truncation, requests, block, io);
         let error = walk.error();
         self.fail_if(error);

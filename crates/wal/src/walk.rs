@@ -148,10 +148,11 @@ impl ChainWalk {
             return Inspection::Broken(ChainBreak::at(self.at, DamagedPart::Header));
         };
         if header.sectors() as usize * SECTOR_BYTES > batch.len() {
-            return match fetch.run().position == self.at.position {
+            return if fetch.run().position == self.at.position {
                 // No valid batch extends past the end of the ring.
-                true => Inspection::Broken(ChainBreak::at(self.at, DamagedPart::Header)),
-                false => Inspection::Unread,
+                Inspection::Broken(ChainBreak::at(self.at, DamagedPart::Header))
+            } else {
+                Inspection::Unread
             };
         }
         match header.visit_records(batch, |_, _| {}) {

@@ -146,7 +146,8 @@ impl WasiConnections {
     pub fn dial(&mut self, to: Endpoint) -> Option<usize> {
         let slot = self.slots.iter().rposition(Option::is_none)?;
         let connection = self.slots[slot].insert(Box::default());
-        (connection.dial, connection.is_outgoing) = (DialState::Requested, true);
+        connection.dial = DialState::Requested;
+        connection.is_outgoing = true;
         self.dialed.push_back((slot, to));
         Some(slot)
     }

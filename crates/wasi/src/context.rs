@@ -228,7 +228,9 @@ impl WasiContext {
     pub fn reset_descriptors(&mut self, descriptors: DescriptorTable) {
         let left = core::mem::replace(&mut self.descriptors, descriptors);
         left.iter().for_each(|it| self.on_closed(it));
-        (self.waits_since, self.sync_version, self.transferred) = (None, None, 0);
+        self.waits_since = None;
+        self.sync_version = None;
+        self.transferred = 0;
     }
 
     /// Releases the resources of a closed or replaced descriptor.
@@ -264,8 +266,10 @@ impl WasiContext {
     }
 
     pub fn restore(&mut self, saved: SavedWasiContext) {
-        (self.files.own, self.descriptors) = (saved.files, saved.descriptors);
-        (self.connections.waiting, self.connections.dialed) = (saved.waiting, saved.dialed);
+        self.files.own = saved.files;
+        self.descriptors = saved.descriptors;
+        self.connections.waiting = saved.waiting;
+        self.connections.dialed = saved.dialed;
         for (slot, saved) in self.connections.slots.iter_mut().zip(saved.slots) {
             *slot = saved.map(SavedSlot::restore);
         }
@@ -291,7 +295,9 @@ impl SavedSlot {
         it.received.push_partial(&self.received);
         it.sent.push_partial(&self.sent);
         [it.is_ended, it.is_broken, it.is_finished, it.is_closed] = self.flags;
-        (it.endpoints, it.dial, it.error) = (self.endpoints, self.dial, self.error);
+        it.endpoints = self.endpoints;
+        it.dial = self.dial;
+        it.error = self.error;
         it
     }
 }
@@ -324,7 +330,8 @@ impl CgiExchange {
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<usize, Errno> {
-        let (count, max_bytes) = (bytes.len(), self.output_budget_bytes.min(OUTPUT_BYTES_MAX));
+        let count = bytes.len();
+        let max_bytes = self.output_budget_bytes.min(OUTPUT_BYTES_MAX);
         self.output
             .take_if(|it| it.len() + count > max_bytes || it.try_grow(count).is_err());
         let output = self.output.as_mut().ok_or(Errno::FileTooBig)?;
@@ -371,7 +378,8 @@ mod tests {
             assert_eq!(memory[0], offset);
         }
         let mut timers = [0; 2 * 56];
-        (timers[32], timers[56 + 32]) = (90, 70);
+        timers[32] = 90;
+        timers[56 + 32] = 70;
         let blocked = WasiStop::Blocked(Some(Instant::from_nanos(70)));
         assert_eq!(
             call(&mut timers, "poll_oneoff", &[0, 0, 2, 0]),
@@ -381,7 +389,8 @@ mod tests {
 
     #[test]
     fn concurrent_and_abandoned_lookups_do_not_disturb_each_other() {
-        let (mut wasi, address) = (context_at(0), IpAddr::from([10, 0, 0, 1]));
+        let mut wasi = context_at(0);
+        let address = IpAddr::from([10, 0, 0, 1]);
         let blocked = Err(WasiStop::Blocked(None));
         for (host, answer) in [("abandoned", None), ("a", Some(address)), ("b", None)] {
             assert_eq!([host, "b"].map(|it| wasi.resolve(it)), [blocked; 2]);
@@ -402,7 +411,8 @@ mod tests {
             poll::poll_oneoff::<1>(wasi, &mut GuestMemory::new(&mut memory), 0, 64, 1, 96)
         };
         let until = |nanos| Err(WasiStop::Blocked(Some(Instant::from_nanos(nanos))));
-        let (mut source, mut destination) = (context_at(9_000), context_at(5));
+        let mut source = context_at(9_000);
+        let mut destination = context_at(5);
         assert_eq!(wait(&mut source), until(9_100));
         source.clock = context_at(9_060).clock;
         let bytes = postcard::to_allocvec(&source.save()).unwrap();

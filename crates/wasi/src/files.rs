@@ -306,7 +306,8 @@ fn transfer(
     node: InodeId,
     mut step: impl FnMut(&mut WasiContext, u64, &mut [u8]) -> WasiResult<usize>,
 ) -> WasiResult {
-    let (mut position, pause_at) = (0, wasi.transferred + BYTES_PER_SLICE);
+    let mut position = 0;
+    let pause_at = wasi.transferred + BYTES_PER_SLICE;
     let result = memory.for_each_iovec(iovs, |buffer| {
         let length = buffer.len().min(i32::MAX as usize - position);
         while let Some(rest @ [_, ..]) = buffer.get_mut(wasi.transferred - position..length) {
@@ -429,9 +430,10 @@ pub(crate) fn fd_prestat_dir_name(
             is_preopened: true,
         } => {
             let name = wasi.files.name_of(node).as_bytes();
-            match name.len() <= path.length as usize {
-                true => Ok(memory.write_bytes(path.address, name)?),
-                false => Err(Errno::NameTooLong.into()),
+            if name.len() <= path.length as usize {
+                Ok(memory.write_bytes(path.address, name)?)
+            } else {
+                Err(Errno::NameTooLong.into())
             }
         }
         _ => Err(Errno::BadDescriptor.into()),

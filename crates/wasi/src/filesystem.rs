@@ -62,12 +62,14 @@ impl WasiContext {
     }
 
     pub(crate) fn readable_file(&self, fd: u32) -> Result<InodeId, Errno> {
-        let (node, can_read) = (self.file(fd)?.0, self.descriptors.get(fd)?.can_read);
+        let node = self.file(fd)?.0;
+        let can_read = self.descriptors.get(fd)?.can_read;
         can_read.then_some(node).ok_or(Errno::BadDescriptor)
     }
 
     pub(crate) fn writable_file(&self, fd: u32) -> Result<InodeId, Errno> {
-        let (node, can_write) = (self.file(fd)?.0, self.descriptors.get(fd)?.can_write);
+        let node = self.file(fd)?.0;
+        let can_write = self.descriptors.get(fd)?.can_write;
         can_write.then_some(node).ok_or(Errno::BadDescriptor)
     }
 
@@ -87,7 +89,8 @@ impl WasiContext {
         offset: Option<u64>,
         bytes: &[u8],
     ) -> WasiResult<usize> {
-        let (now, tree) = (self.wall_time_ns(), self.files.tree_mut(node)?);
+        let now = self.wall_time_ns();
+        let tree = self.files.tree_mut(node)?;
         tree.write(node, offset.unwrap_or(tree.node(node)?.size()), bytes, now)
     }
 
@@ -142,10 +145,8 @@ impl WasiContext {
 
     pub(crate) fn create_directory(&mut self, path: PathAt) -> WasiResult {
         let lookup = self.find(path, false)?;
-        let (now, content) = (
-            self.wall_time_ns(),
-            InodeContent::Directory(BTreeMap::new()),
-        );
+        let now = self.wall_time_ns();
+        let content = InodeContent::Directory(BTreeMap::new());
         let files = &mut self.files;
         files.create(lookup.directory, lookup.new_name()?, content, now)?;
         Ok(())
@@ -156,7 +157,8 @@ impl WasiContext {
         if follow_links {
             return Err(Errno::Invalid.into());
         }
-        let (old, new) = (self.find(old, false)?, self.find(new, false)?);
+        let old = self.find(old, false)?;
+        let new = self.find(new, false)?;
         let node = old.existing()?;
         if self.files.node(node)?.is_directory() {
             return Err(Errno::NotPermitted.into());
@@ -264,7 +266,8 @@ impl WasiContext {
         if target.contains('\0') {
             return Err(Errno::Invalid.into());
         }
-        let (name, content) = (lookup.new_name()?, InodeContent::Link(target.into()));
+        let name = lookup.new_name()?;
+        let content = InodeContent::Link(target.into());
         if lookup.is_directory_wanted {
             return Err(Errno::NoEntry.into());
         }
@@ -274,7 +277,8 @@ impl WasiContext {
     }
 
     pub(crate) fn rename(&mut self, old: PathAt, new: PathAt) -> WasiResult {
-        let (old, new) = (self.find(old, false)?, self.find(new, false)?);
+        let old = self.find(old, false)?;
+        let new = self.find(new, false)?;
         let node = old.existing()?;
         if &*old.name == "." || &*new.name == "." {
             return Err(Errno::Invalid.into());

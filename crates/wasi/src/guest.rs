@@ -57,13 +57,15 @@ impl<'a> GuestMemory<'a> {
     }
 
     pub(crate) fn bytes(&self, at: u32, length: u32) -> Result<&[u8], Errno> {
-        let (start, length) = (at as usize, length as usize);
+        let start = at as usize;
+        let length = length as usize;
         let bytes = self.memory.get(start..).and_then(|rest| rest.get(..length));
         bytes.ok_or(Errno::Fault)
     }
 
     pub(crate) fn bytes_mut(&mut self, at: u32, length: u32) -> Result<&mut [u8], Errno> {
-        let (start, length) = (at as usize, length as usize);
+        let start = at as usize;
+        let length = length as usize;
         let rest = self.memory.get_mut(start..);
         let bytes = rest.and_then(|rest| rest.get_mut(..length));
         bytes.ok_or(Errno::Fault)

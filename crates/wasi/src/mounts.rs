@@ -59,11 +59,13 @@ impl MountTable {
     }
 
     pub(crate) fn tree_mut(&mut self, id: InodeId) -> Result<&mut FileTree, Errno> {
-        let (mut found, mut allowance) = (None, self.bytes_max);
+        let mut found = None;
+        let mut allowance = self.bytes_max;
         for tree in self.lent.iter_mut().chain([&mut self.own]) {
-            match tree.number() == id.tree() {
-                true => found = Some(tree),
-                false => allowance = allowance.saturating_sub(tree.used_bytes()),
+            if tree.number() == id.tree() {
+                found = Some(tree);
+            } else {
+                allowance = allowance.saturating_sub(tree.used_bytes());
             }
         }
         let tree = found.ok_or(Errno::BadDescriptor)?;

@@ -64,10 +64,8 @@ pub(crate) fn path_link(
     new_fd: u32,
     new_path: GuestSlice,
 ) -> WasiResult {
-    let (old, new) = (
-        path_at(wasi, memory, old_fd, old_path)?,
-        path_at(wasi, memory, new_fd, new_path)?,
-    );
+    let old = path_at(wasi, memory, old_fd, old_path)?;
+    let new = path_at(wasi, memory, new_fd, new_path)?;
     wasi.link(old, new, old_flags & FOLLOW != 0)
 }
 

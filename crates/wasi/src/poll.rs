@@ -104,9 +104,10 @@ fn clock(
         (true, REALTIME) => now + Duration::from_nanos(time.saturating_sub(wasi.wall_time_ns())),
         (true, _) => Instant::from_nanos(time),
     };
-    Ok(match until <= now {
-        true => State::Ready(Event::default()),
-        false => State::Pending(Some(until)),
+    Ok(if until <= now {
+        State::Ready(Event::default())
+    } else {
+        State::Pending(Some(until))
     })
 }
 

@@ -56,7 +56,8 @@ fn list(
         memory.write_bytes(at, text.as_bytes())?;
         let end = at.saturating_add(text.len() as u32);
         memory.write_bytes(end, &[0])?;
-        (pointer_at, at) = (pointer_at.saturating_add(4), end.saturating_add(1));
+        pointer_at = pointer_at.saturating_add(4);
+        at = end.saturating_add(1);
     }
     Ok(())
 }

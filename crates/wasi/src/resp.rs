@@ -32,12 +32,15 @@ impl ReplyDecoder {
         let mut rest = &self.partial[..];
         loop {
             let Some(end) = rest.iter().take(LINE_BYTES_MAX).position(|it| *it == b'\n') else {
-                (rest.len() < LINE_BYTES_MAX).then_some(())?;
+                if rest.len() >= LINE_BYTES_MAX {
+                    return None;
+                }
                 break;
             };
             let (kind, line) = rest[..end].strip_suffix(b"\r")?.split_first()?;
             let number = || str::from_utf8(line).ok()?.parse::<usize>().ok();
-            let (mut after, mut missing) = (&rest[end + 1..], self.missing_count.checked_sub(1)?);
+            let mut after = &rest[end + 1..];
+            let mut missing = self.missing_count.checked_sub(1)?;
             match kind {
                 b'+' | b':' => self.values.push(Some(line.into())),
                 b'-' => self.error = Some(String::from_utf8_lossy(line).into()),
@@ -52,7 +55,8 @@ impl ReplyDecoder {
                 b'*' => missing = missing.checked_add(number()?)?,
                 _ => return None,
             }
-            (rest, self.missing_count) = (after, missing);
+            rest = after;
+            self.missing_count = missing;
         }
         self.partial.drain(..self.partial.len() - rest.len());
         (self.missing_count > 0 || self.partial.is_empty()).then_some(self.missing_count == 0)

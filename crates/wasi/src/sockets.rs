@@ -44,7 +44,8 @@ impl WasiContext {
         let slot = self.slot(fd)?;
         let connection = self.connections.get(slot)?;
         if connection.dial == DialState::Unconnected {
-            (connection.dial, connection.is_outgoing) = (DialState::Requested, true);
+            connection.dial = DialState::Requested;
+            connection.is_outgoing = true;
             self.connections.dialed.push_back((slot, to));
         }
         self.finish_connect(fd)

@@ -103,9 +103,10 @@ fn write(
 }
 
 const fn wait(descriptor: FileDescriptor) -> WasiStop {
-    match descriptor.flags.contains(FdFlags::NON_BLOCKING) {
-        true => WasiStop::Failed(Errno::Again),
-        false => WasiStop::Blocked(None),
+    if descriptor.flags.contains(FdFlags::NON_BLOCKING) {
+        WasiStop::Failed(Errno::Again)
+    } else {
+        WasiStop::Blocked(None)
     }
 }
 
@@ -139,17 +140,17 @@ pub(crate) fn sock_recv(
 ) -> WasiResult {
     let descriptor = wasi.descriptors.get(fd)?;
     let connection = wasi.connection(fd)?;
-    let count = match ri_flags & RECV_PEEK != 0 {
-        false => read(wasi, memory, fd, ri_data)?,
-        true if !connection.is_readable() => return Err(wait(descriptor)),
-        true => {
-            let mut rest = connection.received.front_slice();
-            memory.for_each_iovec(ri_data, |into| {
-                let count = copy_prefix(rest, into);
-                rest = &rest[count..];
-                Ok(count)
-            })?
-        }
+    let count = if ri_flags & RECV_PEEK == 0 {
+        read(wasi, memory, fd, ri_data)?
+    } else if !connection.is_readable() {
+        return Err(wait(descriptor));
+    } else {
+        let mut rest = connection.received.front_slice();
+        memory.for_each_iovec(ri_data, |into| {
+            let count = copy_prefix(rest, into);
+            rest = &rest[count..];
+            Ok(count)
+        })?
     };
     memory.write_u32(datalen_out, count)?;
     Ok(memory.write_bytes(flags_out, &[0, 0])?)

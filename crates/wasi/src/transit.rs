@@ -136,7 +136,8 @@ impl EngineMigration {
             (Stage::Running, _) => self.scan(instance)?,
             (Stage::Rewinding(saved, buffer), _) => {
                 buffer.release(instance)?;
-                (*arguments, self.stage) = (*saved, Stage::Running);
+                *arguments = *saved;
+                self.stage = Stage::Running;
             }
             _ => return None,
         }
@@ -311,7 +312,8 @@ impl DirtyPageScanner {
             self.next += 1;
         }
         if self.next == pages.len() {
-            (batch.ends_pass, self.next) = (true, 0);
+            batch.ends_pass = true;
+            self.next = 0;
         }
         batch
     }
@@ -333,14 +335,17 @@ mod tests {
 
     #[test]
     fn a_pass_sends_the_changed_pages_and_no_others() {
-        let (mut scanner, mut prng) = (DirtyPageScanner::new(1), Prng::new(2));
-        let (mut memory, mut copy) = (Vec::new(), Vec::new());
+        let mut scanner = DirtyPageScanner::new(1);
+        let mut prng = Prng::new(2);
+        let mut memory = Vec::new();
+        let mut copy = Vec::new();
         for changed in 0..80 {
             memory.resize(memory.len() + 2 * PAGE_BYTES, 0);
             for page in memory.chunks_mut(2 * PAGE_BYTES).take(changed) {
                 page[prng.below(page.len() as u64) as usize] ^= 1 << prng.below(8);
             }
-            let (mut batch, mut sent) = (PageBatch::default(), 0);
+            let mut batch = PageBatch::default();
+            let mut sent = 0;
             while !batch.ends_pass {
                 batch = scanner.next_batch(&memory);
                 copy.resize(batch.memory_bytes, 0);

@@ -77,9 +77,10 @@ pub(crate) fn check_name(name: &str) -> Result<(), Errno> {
     if matches!(name, "" | "." | "..") || name.contains(['/', '\0']) {
         return Err(Errno::Invalid);
     }
-    (name.len() <= NAME_BYTES_MAX)
-        .then_some(())
-        .ok_or(Errno::NameTooLong)
+    if name.len() > NAME_BYTES_MAX {
+        return Err(Errno::NameTooLong);
+    }
+    Ok(())
 }
 
 impl InodeContent {
@@ -183,9 +184,10 @@ impl FileTree {
 
     fn check_room(&self, bytes: usize) -> Result<(), Errno> {
         let room = self.room();
-        (bytes <= room.memory_bytes.min(room.total_bytes))
-            .then_some(())
-            .ok_or(Errno::NoSpace)
+        if bytes > room.memory_bytes.min(room.total_bytes) {
+            return Err(Errno::NoSpace);
+        }
+        Ok(())
     }
 
     fn entry_bytes(&self, name: &str) -> usize {
@@ -242,7 +244,8 @@ impl FileTree {
             tree: self.number,
             index: self.first_free as u32,
         };
-        (node.times.accessed, node.times.modified) = (now, now);
+        node.times.accessed = now;
+        node.times.modified = now;
         if let Some(backing) = &mut self.backing {
             // The log may still have an earlier node of this number, which was open at a power cut.
             backing.transaction.push(Record::Remove { inode: id.index });
@@ -300,7 +303,9 @@ impl FileTree {
         let old = self.entries_mut(directory)?.remove(name);
         self.touch(directory, now)?.times.modified = now;
         if let Some(backing) = &mut self.backing {
-            let (inode, name, child) = (directory.index, name.into(), new.map(|it| it.index));
+            let inode = directory.index;
+            let name = name.into();
+            let child = new.map(|it| it.index);
             backing
                 .transaction
                 .push(Record::Entry { inode, name, child });
@@ -335,8 +340,10 @@ impl FileTree {
     /// Records a change to a node.
     fn touch(&mut self, id: InodeId, now: u64) -> Result<&mut Inode, Errno> {
         self.version += 1;
-        let (version, (node, backing)) = (self.version, self.node_and_backing(id)?);
-        (node.version, node.times.changed) = (version, now);
+        let version = self.version;
+        let (node, backing) = self.node_and_backing(id)?;
+        node.version = version;
+        node.times.changed = now;
         if let Some(backing) = backing {
             backing.transaction.touch(id.index, node);
         }
@@ -450,7 +457,8 @@ impl FileTree {
         if self.backing.is_none() && end > self.node(id)?.size() {
             self.set_size(id, end, now)?;
         }
-        let (room, (node, backing)) = (self.room(), self.node_and_backing(id)?);
+        let room = self.room();
+        let (node, backing) = self.node_and_backing(id)?;
         let count = match (&mut node.content, backing) {
             (InodeContent::Mapped(file), Some(backing)) => {
                 backing.write((id.index, file), offset, bytes, room)?
@@ -463,7 +471,8 @@ impl FileTree {
     }
 
     pub fn set_size(&mut self, id: InodeId, size: u64, now: u64) -> WasiResult {
-        let (old, new) = (self.node(id)?.size() as usize, size as usize);
+        let old = self.node(id)?.size() as usize;
+        let new = size as usize;
         let has_room = self.check_room(new.saturating_sub(old));
         let (node, backing) = self.node_and_backing(id)?;
         match (&mut node.content, backing) {

@@ -113,7 +113,8 @@ impl<'a> PlacementRequest<'a> {
                 .saturating_mul(state.desired.policy.cpu_percent)
                 / 100;
             if self.needs.is_machine() {
-                (capacity.memory_bytes, capacity.containers) = (report.machine_bytes, u64::MAX);
+                capacity.memory_bytes = report.machine_bytes;
+                capacity.containers = u64::MAX;
             } else if is_linux && let LinuxMemory::Separate(bytes) = report.linux_memory {
                 capacity.memory_bytes = bytes;
             }
@@ -182,7 +183,9 @@ impl<'a> PlacementRequest<'a> {
         candidate: &CandidateNode,
     ) -> Option<IneligibleReason> {
         use IneligibleReason::*;
-        let (node, capacity, used) = (candidate.node, &candidate.capacity, &candidate.used);
+        let node = candidate.node;
+        let capacity = &candidate.capacity;
+        let used = &candidate.used;
         let lacks = |of: Dimension| {
             let free = of(capacity).saturating_sub(of(used));
             (of(&self.needs.resources) > free).then_some(free)
@@ -226,7 +229,8 @@ impl<'a> PlacementRequest<'a> {
             (after.min(capacity).saturating_mul(WHOLE as u64) / capacity.max(1)) as i64
         };
         // Memory use never exceeds the reservation, so the measured load is not needed.
-        let (cpu, memory) = (share(CPU, CPU(&node.load)), share(MEMORY, 0));
+        let cpu = share(CPU, CPU(&node.load));
+        let memory = share(MEMORY, 0);
         let all =
             cpu + memory + share(NETWORK, NETWORK(&node.load)) + share(GPUS, 0) + share(DISK, 0);
         let by_group = match self.needs.placement {
@@ -273,7 +277,8 @@ mod tests {
             LinuxMemory::Separate(100),
         ]) {
             let report = state.reports.entry(node).or_default();
-            (report.capacity, report.linux_memory) = (resources(10, 9), memory);
+            report.capacity = resources(10, 9);
+            report.linux_memory = memory;
             for (service, bytes) in [("db", 1), ("wasm", 2)] {
                 state.plan.replicas.push(Replica {
                     service: service.into(),

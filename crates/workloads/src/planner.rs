@@ -166,10 +166,11 @@ impl Planner {
                 });
             }
             let is_gone = gone.contains(&replica.node) && replica.migration.is_none();
-            replica.phase = match is_gone || !desired.services.contains_key(&replica.service) {
-                true => ReplicaPhase::Leaving(plan.number + 1),
+            replica.phase = if is_gone || !desired.services.contains_key(&replica.service) {
+                ReplicaPhase::Leaving(plan.number + 1)
+            } else {
                 // `preempt` sets `Yielding` again if the capacity is still needed.
-                false => ReplicaPhase::Active,
+                ReplicaPhase::Active
             };
             true
         });
@@ -221,9 +222,12 @@ impl Planner {
             let has_too_many = self.count(service, ScheduleState::is_current) > wanted;
             let has_spare = self.count(service, ScheduleState::is_ready) > wanted;
             let staying = || state.plan.staying_replicas(service);
-            let spare = staying().filter(|it| match state.is_current(it) {
-                true => has_too_many,
-                false => has_spare || !state.is_ready(it),
+            let spare = staying().filter(|it| {
+                if state.is_current(it) {
+                    has_too_many
+                } else {
+                    has_spare || !state.is_ready(it)
+                }
             });
             let first = spare.min_by_key(|it| {
                 let neighbours = staying().filter(|other| other.node == it.node).count();
@@ -352,9 +356,10 @@ impl Planner {
                 None => PlacementRequest::for_replica(victim),
             };
             let can_move = own.count() > wanted || self.choose(replacement).is_some();
-            match can_move && !is_failing {
-                true => self.set_phase(victim.id, ReplicaPhase::Yielding),
-                false => self.stop(victim.id),
+            if can_move && !is_failing {
+                self.set_phase(victim.id, ReplicaPhase::Yielding)
+            } else {
+                self.stop(victim.id)
             }
         }
     }
@@ -406,7 +411,8 @@ impl Planner {
                 let replica = &mut self.state.plan.replicas[index];
                 match resolution {
                     MigrationResult::Migrated { .. } => {
-                        (replica.node, replica.failed_migrations) = (migration.to, 0)
+                        replica.node = migration.to;
+                        replica.failed_migrations = 0;
                     }
                     MigrationResult::Stayed(_) => {
                         if migration.request_id.is_none() {
@@ -460,7 +466,8 @@ impl Planner {
 
     /// The migration target for a replica that must leave its node.
     fn evacuation_target(&self, replica: &Replica) -> Option<NodeNumber> {
-        let (state, request) = (&self.state, PlacementRequest::for_replica(replica));
+        let state = &self.state;
+        let request = PlacementRequest::for_replica(replica);
         let is_possible = self.must_evacuate(replica)
             && replica.failed_migrations < TRIES_MAX
             && migration_blocker(state, replica).is_none();
@@ -476,7 +483,8 @@ impl Planner {
     }
 
     fn rejection_reason(&self, replica: &Replica, to: NodeNumber) -> Option<String> {
-        let (state, request) = (&self.state, PlacementRequest::for_replica(replica));
+        let state = &self.state;
+        let request = PlacementRequest::for_replica(replica);
         let why = if replica.node == to {
             "it is already there"
         } else if let Some(why) = migration_blocker(state, replica) {
@@ -523,7 +531,8 @@ impl Planner {
         resolution: MigrationResult,
     ) {
         let plan = &mut self.state.plan;
-        let (replica, past) = (&plan.replicas[index], &mut plan.past_migrations);
+        let replica = &plan.replicas[index];
+        let past = &mut plan.past_migrations;
         past.push(PastMigration {
             container: replica.name(),
             from: replica.node,

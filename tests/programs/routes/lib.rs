@@ -49,7 +49,8 @@ fn respond(out: ResponseOutparam, status: u16, content: &mut dyn Read) {
     response.set_status_code(status).unwrap();
     let body = response.body().unwrap();
     ResponseOutparam::set(out, Ok(response));
-    let (stream, mut buffer) = (body.write().unwrap(), [0; 4096]);
+    let stream = body.write().unwrap();
+    let mut buffer = [0; 4096];
     while let length @ 1.. = content.read(&mut buffer).unwrap() {
         stream.blocking_write_and_flush(&buffer[..length]).unwrap();
     }

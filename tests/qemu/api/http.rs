@@ -62,7 +62,8 @@ impl HttpServer {
     fn watch(&self, rows: usize) -> anyhow::Result<()> {
         let mut stream = self.connect()?;
         stream.write_all(b"GET /live HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
-        let (mut received, mut chunk) = (String::new(), [0; 4096]);
+        let mut received = String::new();
+        let mut chunk = [0; 4096];
         while received.matches("\n\ndata: [").count() < rows {
             let count = stream.read(&mut chunk)?;
             ensure!(count > 0, "the live view has ended: {received}");
@@ -93,9 +94,10 @@ impl HttpResponse {
         Ok(HttpResponse {
             status: status.parse()?,
             head: head.to_string(),
-            body: match head.contains("Transfer-Encoding: chunked") {
-                true => decode_chunked(body)?,
-                false => body.to_string(),
+            body: if head.contains("Transfer-Encoding: chunked") {
+                decode_chunked(body)?
+            } else {
+                body.to_string()
             },
         })
     }
@@ -239,7 +241,8 @@ fn requests_are_authorised_and_the_token_never_leaks() {
 
 #[test]
 fn without_a_token_the_api_is_read_only_and_exporters_work() {
-    let (collector, syslog) = (Collector::start().unwrap(), SyslogServer::start().unwrap());
+    let collector = Collector::start().unwrap();
+    let syslog = SyslogServer::start().unwrap();
     let settings = [collector.kernel_setting(), syslog.kernel_setting().unwrap()].join(" ");
     let mut server = HttpServer::boot(&settings).unwrap();
     prometheus_reads(&server).unwrap();
@@ -328,7 +331,8 @@ fn a_collector_misses_nothing(
 /// Checks that boot messages arrive, although they were logged before the network was up.
 fn a_syslog_server_gets_the_log(syslog: &SyslogServer) -> anyhow::Result<()> {
     const AUDIT: u8 = 13;
-    let (mut has_boot, mut has_audit) = (false, false);
+    let mut has_boot = false;
+    let mut has_audit = false;
     while !has_boot || !has_audit {
         let message = syslog.next_message()?;
         has_boot |= message.facility == 0 && message.id == "boot" && message.severity == 6;

@@ -80,7 +80,8 @@ fn stages_and_drivers_are_always_logged_and_printed_if_asked() {
         |(setting, is_printed)| {
             let config = config(Boot::Pvh, setting).with_device(Device::user_network());
             let mut session = Session::boot(&config)?;
-            let (log, printed) = (session.run("log")?.output, session.boot_log());
+            let log = session.run("log")?.output;
+            let printed = session.boot_log();
             for line in ["stage: boot information", "is starting", "stage: devices"] {
                 ensure!(log.contains(line), "{line}: {log}");
                 ensure!(printed.contains(line) == *is_printed, "{line}: {printed}");

@@ -93,10 +93,8 @@ mod needs_loop_device {
             screen.contains("comparing 100 %") && screen.contains("reads back as it was written"),
             "{screen}"
         );
-        let (image, written) = (
-            fs::read(device.image()).unwrap(),
-            fs::read(&device.device).unwrap(),
-        );
+        let image = fs::read(device.image()).unwrap();
+        let written = fs::read(&device.device).unwrap();
         assert!(
             written[..IMAGE_BYTES] == image,
             "the device holds something else than the image"

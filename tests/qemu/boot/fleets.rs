@@ -81,7 +81,8 @@ mod interop {
 
     fn seed(lab: &Lab, file_system: &str) -> PathBuf {
         let seed = lab.scratch_dir().path().join("node7-seed.img");
-        let (network, user) = (example(lab, "network-config"), example(lab, "user-data"));
+        let network = example(lab, "network-config");
+        let user = example(lab, "user-data");
         let arguments = [
             "-f",
             file_system,

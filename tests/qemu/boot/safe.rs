@@ -15,12 +15,11 @@ use crate::drivers::hardware::cards_of_every_qemu;
 /// Checks a machine with these models of disk and network card, or with virtio.
 fn works(models: &Option<(HardwareModel, HardwareModel)>) -> Result<()> {
     let scratch = TempDir::new()?;
-    let (mut disk, mut card) = (
-        Device::disk(blank_image(&scratch, 64)?),
-        Device::user_network(),
-    );
+    let mut disk = Device::disk(blank_image(&scratch, 64)?);
+    let mut card = Device::user_network();
     if let Some(models) = models {
-        (disk, card) = (disk.with_model(models.0), card.with_model(models.1));
+        disk = disk.with_model(models.0);
+        card = card.with_model(models.1);
     }
     let config = QemuConfig::new(Boot::Pvh).setting("safe=1");
     let mut guest = Guest::boot_plain(&config.with_device(disk).with_device(card))?;

@@ -52,7 +52,8 @@ fn reference_machine() -> &'static Machine {
 /// Checks that titles, keys, columns, units and machine-independent rows match those of `reference`.
 fn check_same_structure(machine: &Machine, reference: &Machine) -> anyhow::Result<()> {
     for (report, expected) in machine.reports.iter().zip(&reference.reports) {
-        let (outline, expected) = (report.schema(), expected.schema());
+        let outline = report.schema();
+        let expected = expected.schema();
         ensure!(
             outline == expected,
             "{}: {outline:#?}\ninstead of {expected:#?}",

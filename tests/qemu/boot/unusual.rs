@@ -138,7 +138,8 @@ fn machine(arguments: impl Into<String>) -> UnusualMachine {
 
 fn idle_functions(count: u8) -> String {
     let function = |index| {
-        let (device, function) = (2 + index / 8, index % 8);
+        let device = 2 + index / 8;
+        let function = index % 8;
         format!(" -device i6300esb,multifunction=on,addr={device:x}.{function}")
     };
     (0..count).map(function).collect()

@@ -48,7 +48,8 @@ mod interop {
             let key = bash(laptop, "cut -d' ' -f2 boot.pub")?;
             let mut plan =
                 ClusterConfig::bootstrapped(3, &format!("token=boot-token ssh-key={key}"));
-            (plan.has_tpm, plan.formats_disks) = (true, false);
+            plan.has_tpm = true;
+            plan.formats_disks = false;
             let mut site = Self {
                 cluster: Cluster::boot(&plan)?,
                 laptop,

@@ -175,9 +175,10 @@ mod interop {
             browser.run(&format!("judge {page}"))?;
         }
         browser.run(&format!("judge traces/{trace} trace"))?;
-        let (scrapes, within) = match form::is_long_run() {
-            true => (SCRAPES_LONG, Duration::from_secs(3000)),
-            false => (SCRAPES, SEEN_WITHIN),
+        let (scrapes, within) = if form::is_long_run() {
+            (SCRAPES_LONG, Duration::from_secs(3000))
+        } else {
+            (SCRAPES, SEEN_WITHIN)
         };
         poll::until("scrapes of all nodes", within, || {
             let has_scraped = prometheus.has_scraped(ports.len(), scrapes)?;

@@ -141,7 +141,8 @@ mod interop {
                 .metadata()?
                 .len()
                 .min(pool + ((2 * self.mebibytes + 64) << 20));
-            let (mut start, mut flipped) = ([0; 128], 0);
+            let mut start = [0; 128];
+            let mut flipped = 0;
             // A new pool starts to allocate near its end, and then wraps around.
             let bytes = disk.metadata()?.len();
             let tail = (bytes - (20 << 20)).max(end)..bytes;
@@ -246,7 +247,8 @@ mod interop {
         let boto3 = examples::python_package_with_dependencies("boto3==1.45.8")?;
         let awscli = examples::python_package_with_dependencies("awscli==1.46.3")?;
         let sdk = examples::install_npm_package("@aws-sdk/client-s3@3.1194.0")?;
-        let (mut site, scratch) = (Site::with_blank_disks(1, 16)?, TempDir::new()?);
+        let mut site = Site::with_blank_disks(1, 16)?;
+        let scratch = TempDir::new()?;
         let mut python = Command::new("python3");
         python.arg(workspace::root().join("tests/clients/s3/defaults.py"));
         for port in [80, 9000, 9443] {
@@ -307,7 +309,8 @@ echo load is over
 "#;
 
     fn disks_with_fio(plan: &ClusterConfig) -> Result<TempDir> {
-        let (disks, root) = (TempDir::new()?, TempDir::new()?);
+        let disks = TempDir::new()?;
+        let root = TempDir::new()?;
         guest::write_files(GuestOs::Debian, disks.path())?;
         linux::copy_with_libraries(root.path(), Path::new("/usr/bin/fio"))?;
         linux::write_executable(&root.path().join("load"), LOAD)?;

@@ -94,7 +94,8 @@ fn a_node_of_4_gib_holds_2_gib_and_has_them_after_a_power_cut() -> Result<()> {
             query(|| client.set::<_, _, ()>("churn", &long))?;
         }
     }
-    let (start, times) = (Instant::now(), time_writes(&mut client, 5000)?);
+    let start = Instant::now();
+    let times = time_writes(&mut client, 5000)?;
     ensure!(is_writing(cluster)?, "the snapshot ended before the writes");
     println!("during a snapshot: {}", describe(times));
     poll::until("a durable snapshot", LONG_TIMEOUT, || {

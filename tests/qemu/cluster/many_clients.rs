@@ -70,7 +70,9 @@ fn all_clients_that_send_at_once_are_answered() -> anyhow::Result<()> {
 fn describe(mut latencies: Vec<Duration>) -> String {
     latencies.sort_unstable();
     let percentile = |percent: usize| latencies[(latencies.len() - 1) * percent / 100];
-    let (median, p90, max) = (percentile(50), percentile(90), percentile(100));
+    let median = percentile(50);
+    let p90 = percentile(90);
+    let max = percentile(100);
     format!("half waited for {median:.1?} at most, 90 % for {p90:.1?}, the last for {max:.1?}")
 }
 
@@ -109,7 +111,8 @@ fn send_burst(clients: usize) -> anyhow::Result<Vec<Duration>> {
         });
         let connected: anyhow::Result<Vec<_>> = connected.collect();
         barrier.wait();
-        let (mut connected, began) = (connected?, Instant::now());
+        let mut connected = connected?;
+        let began = Instant::now();
         for (stream, sent) in &mut connected {
             stream.write_all(&SET[*sent..])?;
         }

@@ -189,10 +189,8 @@ mod interop {
 
     /// Boots a node that clients can reach at its cluster address.
     fn boot_in(lab: &Lab, node: u8) -> anyhow::Result<Session> {
-        let (tap, disk) = (
-            format!("node{node}"),
-            lab.scratch_dir().path().join(format!("disk{node}")),
-        );
+        let tap = format!("node{node}");
+        let disk = lab.scratch_dir().path().join(format!("disk{node}"));
         lab.namespace().add_tap(&tap)?;
         lab.namespace()
             .run_ip(&format!("link set {tap} master {BRIDGE}"))?;
@@ -220,7 +218,8 @@ mod interop {
     #[ignore = "it takes a minute"]
     fn redis_cli_finds_the_slots_and_the_shared_log_wraps() -> anyhow::Result<()> {
         let lab = Lab::new()?;
-        let (mut node, _other) = (boot_in(&lab, 2)?, boot_in(&lab, 3)?);
+        let mut node = boot_in(&lab, 2)?;
+        let _other = boot_in(&lab, 3)?;
         let redis_cli = |line: &str| {
             lab.try_run(
                 "redis-cli",

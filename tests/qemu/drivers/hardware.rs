@@ -135,7 +135,8 @@ fn a_machine_without_pci_has_the_disk_and_the_card_that_its_settings_name() -> R
         ]);
     // The third slot is empty.
     for slot in 0..3 {
-        let (address, line) = (0xfeb0_0000u32 + 512 * slot, 16 + slot);
+        let address = 0xfeb0_0000u32 + 512 * slot;
+        let line = 16 + slot;
         config = config.setting(&format!("virtio_mmio.device=512@{address:#x}:{line}"));
     }
     let mut guest = Guest::boot_plain(&config)?;

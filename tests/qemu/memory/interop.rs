@@ -93,7 +93,8 @@ fn overcommitted_containers_get_every_page_back() -> Result<()> {
     node.guest.run("compress level fast")?;
     node.guest.run("compress overcommit 500")?;
     (0..4).try_for_each(|number| start(&mut node, number, each, "0"))?;
-    let (begun, mut pages) = (Instant::now(), 0);
+    let begun = Instant::now();
+    let mut pages = 0;
     while pages == 0 || begun.elapsed() < Duration::from_secs(seconds) {
         node.guest.run("mem defrag")?;
         pages = expect_round(&mut node, 4, each)?;

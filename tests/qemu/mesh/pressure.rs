@@ -133,7 +133,8 @@ fn datagrams(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
         };
         let servers = [bind(7001)?, bind(7002)?];
         let send = |port: u16| -> anyhow::Result<_> {
-            let (client, mut bytes) = (bind(port)?, [0; 2]);
+            let client = bind(port)?;
+            let mut bytes = [0; 2];
             client.connect((GUEST, 7000))?;
             client.send(&port.to_be_bytes())?;
             let (_, flow) = servers[usize::from(port % 2)].recv_from(&mut bytes)?;
@@ -146,7 +147,8 @@ fn datagrams(lab: &Lab, guest: &mut Guest) -> anyhow::Result<()> {
         }
         // The node retains only the newest 256 flows.
         for port in 20_044..20_300 {
-            let ((client, flow), index) = (send(port)?, usize::from(port % 2));
+            let (client, flow) = send(port)?;
+            let index = usize::from(port % 2);
             let mut bytes = [0; 2];
             servers[1 - index].send_to(b"no", flow)?;
             servers[index].send_to(&port.to_be_bytes(), flow)?;

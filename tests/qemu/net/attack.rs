@@ -72,12 +72,14 @@ fn core_time_ns(report: &Report, column: &str) -> anyhow::Result<u64> {
 
 /// Waits until the server has stopped responding to the attacker and treats its connections as stalled.
 fn wait_until_stalled(guest: &mut Guest) -> anyhow::Result<()> {
-    let (mut last_count, mut since_ns) = (0, 0);
+    let mut last_count = 0;
+    let mut since_ns = 0;
     poll::until("the attacker's connections to stall", WITHIN, || {
         let count = guest.run("api status")?.number("requests", "requests")?;
         let now_ns = core_time_ns(&guest.run("cpu")?, "idle_ns")?;
         if count != last_count {
-            (last_count, since_ns) = (count, now_ns);
+            last_count = count;
+            since_ns = now_ns;
         }
         Ok((now_ns - since_ns > STALLED_AFTER_NS).then_some(()))
     })
@@ -90,7 +92,8 @@ fn instructions_per_request(lab: &Lab, guest: &mut Guest, syns: usize) -> anyhow
     let start = core_time_ns(&guest.run("cpu")?, "busy_ns")?;
     lab.in_namespace(|| {
         let raw = rustix::net::socket(AddressFamily::INET, SocketType::RAW, Some(ipproto::RAW))?;
-        let (to, mut prng) = (SocketAddrV4::new(GUEST, 0), Prng::new(1));
+        let to = SocketAddrV4::new(GUEST, 0);
+        let mut prng = Prng::new(1);
         (0..requests).try_for_each(|number| {
             for _ in 0..syns {
                 rustix::net::sendto(&raw, &syn(&mut prng), SendFlags::empty(), &to)?;

@@ -65,7 +65,8 @@ impl Site {
             sender.send_to(&[number], ("10.0.0.2", port))?;
         }
         for number in 0..DATAGRAMS {
-            let (mut got, lost) = ([0], || format!("port {port} has lost datagrams"));
+            let mut got = [0];
+            let lost = || format!("port {port} has lost datagrams");
             // Skip empty datagrams, which are left over from `wait_for_flow`.
             while receiver.recv(&mut got).with_context(lost)? == 0 {}
             ensure!(
@@ -119,14 +120,16 @@ impl Site {
         };
         let listener = self.hosts[1].run_inside(|| TcpListener::bind("10.0.0.2:0"))??;
         let mut sender = connect(&listener.local_addr()?.to_string())?;
-        let (mut receiver, mut got) = (listener.accept()?.0, vec![0; bytes.len()]);
+        let mut receiver = listener.accept()?.0;
+        let mut got = vec![0; bytes.len()];
         receiver.set_read_timeout(Some(WITHIN))?;
         std::thread::scope(|scope| {
             scope.spawn(|| sender.write_all(&bytes));
             receiver.read_exact(&mut got)
         })?;
         ensure!(got == bytes, "the stream was changed");
-        let (mut echo, mut line) = (connect("10.0.0.9:7")?, [0; 5]);
+        let mut echo = connect("10.0.0.9:7")?;
+        let mut line = [0; 5];
         echo.write_all(b"hello")?;
         echo.read_exact(&mut line)?;
         ensure!(line == *b"hello");

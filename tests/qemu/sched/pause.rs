@@ -54,7 +54,8 @@ fn a_tpm_command_survives_a_pause() {
     let mut session = Session::boot(&config.cores(1)).unwrap();
     session.run("tpm verify").unwrap();
     let machine = session.machine().unwrap();
-    let (qemu, tpm) = (machine.pid(), machine.tpm().unwrap().pid());
+    let qemu = machine.pid();
+    let tpm = machine.tpm().unwrap().pid();
     // Stop the TPM before the pause and resume it afterwards, so that the command spans the pause.
     signal("STOP", &[tpm]);
     let answer = thread::scope(|scope| {

@@ -253,7 +253,8 @@ fn a_reader_stops_at_once_when_its_capability_is_revoked() {
         .unwrap();
     wait_for(&mut guest, 3, |it| it.done > 10);
     guest.run("cap revoke 1").unwrap();
-    let (after, refused) = (load(&mut guest, 3).unwrap().done, forbidden(&mut guest));
+    let after = load(&mut guest, 3).unwrap().done;
+    let refused = forbidden(&mut guest);
     poll::until("refusals", ENDED_WITHIN, || {
         Ok((forbidden(&mut guest) > refused + 20).then_some(()))
     })

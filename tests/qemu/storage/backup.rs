@@ -10,7 +10,8 @@ mod interop {
     fn botocore_accepts_the_requests_of_a_backup() -> anyhow::Result<()> {
         let lab = Lab::new()?;
         let script = xtask::workspace::root().join("tests/clients/s3/server.py");
-        let (script, host) = (script.display().to_string(), HOST.to_string());
+        let script = script.display().to_string();
+        let host = HOST.to_string();
         let arguments = [script.as_str(), host.as_str(), "9000", "right"];
         let mut server = Server::start(&lab, "s3", "/usr/bin/python3", arguments)?;
         let mut guest = Guest::boot_with_disk(&lab, lab.machine(), 64)?;

@@ -18,7 +18,8 @@ const MARKER: &str = "marker-that-no-thief-finds";
 #[test]
 fn the_tpm_opens_the_disk_for_the_same_kernel_and_the_recovery_key_for_another()
 -> anyhow::Result<()> {
-    let (scratch, tpm) = (TempDir::new()?, TempDir::new()?);
+    let scratch = TempDir::new()?;
+    let tpm = TempDir::new()?;
     let image = blank_image(&scratch, 24)?;
     let config = QemuConfig::new(Boot::Pvh)
         .tpm(TpmInterface::Crb, tpm.path())

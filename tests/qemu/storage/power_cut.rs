@@ -54,9 +54,10 @@ fn wait_until_ready(guest: &mut Guest) -> anyhow::Result<()> {
 /// Formats the disk and creates an object volume.
 fn prepare(disk: &Device, is_encrypted: bool) -> anyhow::Result<()> {
     let mut guest = boot(disk)?;
-    match is_encrypted {
-        true => drop(guest.format_encrypted("disk0")?),
-        false => guest.format("disk0")?,
+    if is_encrypted {
+        drop(guest.format_encrypted("disk0")?);
+    } else {
+        guest.format("disk0")?;
     }
     wait_until_ready(&mut guest)?;
     guest.run(&format!("storage create {VOLUME} --type object --size 4M"))?;

@@ -17,7 +17,8 @@ mod interop {
 
     /// Creates a stick with the layout of the UEFI image, and one file of newlines.
     fn stick(scratch: &TempDir, file: &str) -> Result<PathBuf> {
-        let (path, file) = (scratch.path().join("stick"), scratch.path().join(file));
+        let path = scratch.path().join("stick");
+        let file = scratch.path().join(file);
         File::create(&path)?.set_len(18 << 20)?;
         fs::write(&file, [b'\n'; LOG_BYTES])?;
         let image = &*path.to_string_lossy();
@@ -39,10 +40,8 @@ mod interop {
     #[test]
     fn the_first_boot_file_is_applied_once_and_only_if_the_settings_name_it() -> Result<()> {
         let scratch = TempDir::new()?;
-        let (stick, file) = (
-            stick(&scratch, "boot.log")?,
-            scratch.path().join("rayos.toml"),
-        );
+        let stick = stick(&scratch, "boot.log")?;
+        let file = scratch.path().join("rayos.toml");
         fs::write(&file, "version = 1\n[user.bob]\nrole = 'reader'\n")?;
         let volume = format!("{}@@{VOLUME_AT}", stick.display());
         run("mcopy", ["-i", &volume, &file.to_string_lossy(), "::"])?;

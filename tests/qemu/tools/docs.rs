@@ -223,7 +223,8 @@ fn run_commands(interop: bool) {
                 .env("PATH", &path);
             let output = process::output(&mut shell, Deadline::after(COMMAND_WITHIN)).unwrap();
             if !output.success {
-                let (stdout, stderr) = (output.stdout, output.stderr);
+                let stdout = output.stdout;
+                let stderr = output.stderr;
                 problems.push(format!("{}: {command}\n{stdout}{stderr}", block.location));
             }
         }
@@ -284,9 +285,10 @@ fn the_documented_dependencies_match_the_manifests() {
         let rows = rows(&page, &format!("## {title}"));
         let listed: BTreeSet<String> = rows.iter().map(|row| row[0].clone()).collect();
         for name in used.symmetric_difference(&listed) {
-            let mismatch = match used.contains(name) {
-                true => "in its Cargo.toml and not in docs/contributing/dependencies.md",
-                false => "in docs/contributing/dependencies.md and not in its Cargo.toml",
+            let mismatch = if used.contains(name) {
+                "in its Cargo.toml and not in docs/contributing/dependencies.md"
+            } else {
+                "in docs/contributing/dependencies.md and not in its Cargo.toml"
             };
             problems.push(format!("{folder}: {name} is {mismatch}"));
         }

@@ -180,7 +180,8 @@ fn changes() -> Vec<(String, String)> {
 fn apply(text: &str, block: &CodeBlock) -> String {
     let mut text = text.to_string();
     for hunk in block.lines.split(|line| line == "@@") {
-        let (mut old, mut new) = (String::new(), String::new());
+        let mut old = String::new();
+        let mut new = String::new();
         for line in hunk {
             let rest = line.get(1..).unwrap_or("");
             if !line.starts_with('+') {

@@ -198,7 +198,8 @@ fn run_loses_no_line_of_a_long_script() {
     let script = scratch.path().join("script");
     let lines = (0..600).map(|number| format!("echo this is line {number} of them\n"));
     std::fs::write(&script, lines.collect::<String>()).unwrap();
-    let (xtask, script) = (xtask_binary::path().unwrap(), script.display().to_string());
+    let xtask = xtask_binary::path().unwrap();
+    let script = script.display().to_string();
     let mut shell = Command::new("sh");
     shell.args(["-c", "exec \"$0\" run < \"$1\""]);
     shell.arg(xtask).arg(script);

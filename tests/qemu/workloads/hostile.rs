@@ -81,7 +81,8 @@ mod interop {
     #[test]
     fn compiled_mutants_end_with_a_reason_and_a_handler_survives() -> anyhow::Result<()> {
         let rounds = form::select_cases((0..40).collect(), || (0..10_000).collect::<Vec<_>>());
-        let (scratch, mut outcomes) = (TempDir::new()?, BTreeMap::<&str, usize>::new());
+        let scratch = TempDir::new()?;
+        let mut outcomes = BTreeMap::<&str, usize>::new();
         let handler = compile_module(
             &scratch,
             "cgi",

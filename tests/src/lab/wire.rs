@@ -66,7 +66,8 @@ impl Wire {
             socket.set_write_timeout(Some(SEND_WITHIN))?;
             Ok(socket)
         };
-        let (guest, host) = (bind("wire-guest")?, bind("wire-host")?);
+        let guest = bind("wire-guest")?;
+        let host = bind("wire-host")?;
         let counters = Arc::new(Counters::default());
         let should_stop = Arc::new(AtomicBool::new(false));
         let to_guest = guest.try_clone()?;

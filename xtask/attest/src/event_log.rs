@@ -116,7 +116,8 @@ fn startup_locality(event: &Event<'_>) -> Option<u8> {
 
 /// Parses the first event, which has the legacy format and describes the format of the rest.
 fn header(reader: &mut WireReader<'_>) -> anyhow::Result<Vec<Algorithm>> {
-    let (pcr, kind) = (reader.u32()?, reader.u32()?);
+    let pcr = reader.u32()?;
+    let kind = reader.u32()?;
     ensure!(
         pcr == 0 && kind == EV_NO_ACTION,
         "the first event is not of the kind that describes a log"
@@ -136,7 +137,8 @@ fn header(reader: &mut WireReader<'_>) -> anyhow::Result<Vec<Algorithm>> {
     );
     let mut algorithms: Vec<Algorithm> = Vec::new();
     for _ in 0..count {
-        let (number, digest_bytes) = (data.u16()?, usize::from(data.u16()?));
+        let number = data.u16()?;
+        let digest_bytes = usize::from(data.u16()?);
         if let Some(bank) = Bank::from_algorithm_id(number) {
             ensure!(
                 digest_bytes == bank.digest_len(),

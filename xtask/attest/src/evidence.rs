@@ -206,7 +206,8 @@ fn registers_of(table: &Value) -> anyhow::Result<PcrValues> {
         let index = columns.and_then(|it| it.iter().position(|column| column == name));
         index.with_context(|| format!("the registers have no column {name}"))
     };
-    let (number_at, value_at) = (column("pcr")?, column("sha256")?);
+    let number_at = column("pcr")?;
+    let value_at = column("sha256")?;
     let rows = table["rows"]
         .as_array()
         .context("the registers have no rows")?;

@@ -244,7 +244,8 @@ fn compare(log: &EventLog<'_>, expected: &ExpectedMeasurement) -> MeasurementRes
             if measured == text {
                 Verdict::AsBuilt
             } else {
-                let (expected, measured) = (text.clone(), measured.to_string());
+                let expected = text.clone();
+                let measured = measured.to_string();
                 Verdict::Changed { expected, measured }
             }
         }

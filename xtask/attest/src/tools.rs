@@ -68,7 +68,8 @@ fn parse_registers(text: &str) -> anyhow::Result<ReplayedPcrs> {
         let (key, value) = line
             .split_once(':')
             .with_context(|| format!("no key: {line}"))?;
-        let (key, value) = (key.trim(), value.trim());
+        let key = key.trim();
+        let value = value.trim();
         if value.is_empty() {
             bank = Bank::parse(key);
             continue;

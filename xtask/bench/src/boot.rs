@@ -94,7 +94,8 @@ fn until(name: &str, config: QemuConfig, kernel: PathBuf, text: &'static str) ->
             &BootSource::Kernel(kernel.clone()),
             Deadline::after(START_TIMEOUT),
         )?;
-        let (started, command_line) = (machine.started_at(), machine.command_line().to_string());
+        let started = machine.started_at();
+        let command_line = machine.command_line().to_string();
         let mut terminal = Terminal::from_line(SerialLine::from_machine(machine)?);
         let serial_log = terminal.serial_log_path().to_path_buf();
         terminal

@@ -97,7 +97,8 @@ impl GuestCluster {
         let (plan, disks) = shape.plan(nodes, &settings, &linux_server::format_ext4)?;
         let directory = disks.directory.path();
         let switch = Switch::new(directory, nodes.into(), NetworkFaults::default(), plan.seed)?;
-        let (mut guests, mut ports) = (Vec::new(), Vec::new());
+        let mut guests = Vec::new();
+        let mut ports = Vec::new();
         for node in 1..=nodes {
             let config = plan.create_node(node, &switch, directory)?.config;
             let config = config.setting(&format!("eth1=10.77.0.{node}/24"));

@@ -310,7 +310,8 @@ mod tests {
     fn contender(name: &str, milliseconds: &[u64], turns: &Rc<RefCell<Vec<String>>>) -> Contender {
         let milliseconds = milliseconds.to_vec();
         let mut index = 0;
-        let (name, turns) = (name.to_string(), turns.clone());
+        let name = name.to_string();
+        let turns = turns.clone();
         let noted = name.clone();
         let measure = move || {
             turns.borrow_mut().push(noted.clone());

@@ -147,7 +147,8 @@ pub fn cell<'a>(table: &'a Value, key: (&str, &str), column: &str) -> Option<&'a
         let columns = table["columns"].as_array()?;
         columns.iter().position(|it| it == name)
     };
-    let (key_index, index) = (index(key.0)?, index(column)?);
+    let key_index = index(key.0)?;
+    let index = index(column)?;
     let rows = table["rows"].as_array()?;
     rows.iter().find(|row| row[key_index] == key.1)?.get(index)
 }

@@ -119,7 +119,8 @@ impl Consoles {
 
     fn read_until(&mut self, end: &str) -> anyhow::Result<String> {
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
-        let (mut output, mut bytes) = (String::new(), [0; 4096]);
+        let mut output = String::new();
+        let mut bytes = [0; 4096];
         while !ends_with_a_prompt(&output, end) {
             ensure!(Instant::now() < deadline, "no {end:?} in {output:?}");
             match self.console.read(&mut bytes) {

@@ -109,7 +109,8 @@ pub fn bench() -> anyhow::Result<Bench> {
 
 /// Times two `containers run` on a new node that has the runtime. The first one pulls and unpacks the image.
 fn second_container() -> anyhow::Result<Comparison> {
-    let (registry, first) = (StockRegistry::start()?, Rc::new(Cell::new(None)));
+    let registry = StockRegistry::start()?;
+    let first = Rc::new(Cell::new(None));
     registry.push_debian_images()?;
     let result = first.clone();
     let run_both = move || {
@@ -155,8 +156,10 @@ fn second_container() -> anyhow::Result<Comparison> {
 
 impl Host {
     fn boot(is_rayos: bool) -> anyhow::Result<Self> {
-        let (namespace, scratch) = (create_network()?, TempDir::new()?);
-        let (image, root) = (scratch.path().join("disk.img"), scratch.path().join("root"));
+        let namespace = create_network()?;
+        let scratch = TempDir::new()?;
+        let image = scratch.path().join("disk.img");
+        let root = scratch.path().join("root");
         guest::write_files(GuestOs::Debian, &root)?;
         let config = machine_config(&namespace)
             .memory_mib(768)
@@ -221,9 +224,10 @@ impl Host {
     }
 
     fn execute(&mut self, command: &str, linux_answer: &str) -> anyhow::Result<()> {
-        match self.machine.is_rayos() {
-            true => self.machine.run_rayos(command, TIMEOUT).map(drop),
-            false => self.machine.run_linux("", linux_answer, TIMEOUT).map(drop),
+        if self.machine.is_rayos() {
+            self.machine.run_rayos(command, TIMEOUT).map(drop)
+        } else {
+            self.machine.run_linux("", linux_answer, TIMEOUT).map(drop)
         }
     }
 

@@ -239,9 +239,10 @@ impl Backend {
 
 impl SystemUnderTest<Scenario> for Proxy {
     fn measure(&mut self, scenario: &Scenario) -> anyhow::Result<Report> {
-        let port = match self.tap.guest.is_rayos() {
-            true => scenario.rayos,
-            false => scenario.linux,
+        let port = if self.tap.guest.is_rayos() {
+            scenario.rayos
+        } else {
+            scenario.linux
         };
         self.tap.guest.resume()?;
         let https = format!("https://{GUEST}:{port}/");

@@ -72,7 +72,8 @@ pub fn compare<L: Copy + 'static>(
     peer: &NamedSystem<L>,
     values: &'static [Metric],
 ) -> Vec<Comparison> {
-    let (ours, peer) = (Runs::of(ours, load), Runs::of(peer, load));
+    let ours = Runs::of(ours, load);
+    let peer = Runs::of(peer, load);
     let comparisons = values.iter().enumerate().map(|(index, value)| Comparison {
         conditions: format!("{conditions}, {}", value.name),
         ours: ours.contender(index == 0, value.of),
@@ -99,7 +100,9 @@ impl<L: Copy + 'static> Runs<L> {
     }
 
     fn contender(&self, is_first: bool, value: fn(&Report) -> f64) -> Contender {
-        let ((name, server), load, latest) = (self.party.clone(), self.load, self.latest.clone());
+        let (name, server) = self.party.clone();
+        let load = self.load;
+        let latest = self.latest.clone();
         let measure = move || {
             let mut server = server.borrow_mut();
             let mut latest = latest.borrow_mut();

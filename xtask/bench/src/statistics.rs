@@ -34,7 +34,8 @@ impl Samples {
     /// The value below which `numerator / denominator` of the samples lie, interpolated between neighbours.
     pub fn quantile(&self, numerator: u32, denominator: u32) -> f64 {
         let steps = (self.0.len() - 1) as u32 * numerator;
-        let (index, rest) = ((steps / denominator) as usize, steps % denominator);
+        let index = (steps / denominator) as usize;
+        let rest = steps % denominator;
         let low = self.0[index];
         match self.0.get(index + 1) {
             Some(high) => low + (*high - low) * f64::from(rest) / f64::from(denominator),

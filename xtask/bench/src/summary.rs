@@ -76,7 +76,8 @@ fn chart(page: &str) -> anyhow::Result<String> {
         benches.entry(bench_of(line)).or_default().push(line);
     }
     let bottom = ROW_HEIGHT * (benches.len() + 2);
-    let (labels, height) = (bottom + 16, bottom + 28);
+    let labels = bottom + 16;
+    let height = bottom + 28;
     let mut svg = vec![
         format!("<svg xmlns='http://www.w3.org/2000/svg' width='760' height='{height}' font-family='sans-serif' font-size='13'>"),
         "<rect width='100%' height='100%' fill='white'/>".into(),
@@ -84,7 +85,8 @@ fn chart(page: &str) -> anyhow::Result<String> {
     ];
     for power in AXIS[0]..=AXIS[1] {
         let factor = 2_f64.powi(power);
-        let (x, color) = (x_of(factor), if power == 0 { "black" } else { "#ddd" });
+        let x = x_of(factor);
+        let color = if power == 0 { "black" } else { "#ddd" };
         svg.push(format!("<path d='M{x} 34V{bottom}' stroke='{color}'/><text x='{x}' y='{labels}' text-anchor='middle'>{factor}</text>"));
     }
     for (row, (bench, lines)) in (2..).zip(benches) {
@@ -94,13 +96,10 @@ fn chart(page: &str) -> anyhow::Result<String> {
         ));
         for line in lines {
             let x = x_of(advantage(line).with_context(|| format!("no ratio in {line}"))?);
-            svg.push(match line.contains("(missed)") {
-                true => {
-                    format!("<path d='M{x:.0} {y}m-5 -5h10v10h-10z' fill='#d55e00' opacity='0.8'/>")
-                }
-                false => {
-                    format!("<circle cx='{x:.0}' cy='{y}' r='5' fill='#0072b2' opacity='0.6'/>")
-                }
+            svg.push(if line.contains("(missed)") {
+                format!("<path d='M{x:.0} {y}m-5 -5h10v10h-10z' fill='#d55e00' opacity='0.8'/>")
+            } else {
+                format!("<circle cx='{x:.0}' cy='{y}' r='5' fill='#0072b2' opacity='0.6'/>")
             });
         }
     }

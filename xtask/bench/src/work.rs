@@ -108,9 +108,10 @@ const LOADS: &[Load] = &[
 /// Sets up the comparison. `against` is either another kernel executable or other settings for this kernel.
 pub fn bench(against: &str) -> anyhow::Result<Bench> {
     let kernel = kernel::ensure_built(BuildProfile::Release)?;
-    let (other, settings) = match against.contains('=') {
-        true => (kernel.clone(), against),
-        false => (PathBuf::from(against), ""),
+    let (other, settings) = if against.contains('=') {
+        (kernel.clone(), against)
+    } else {
+        (PathBuf::from(against), "")
     };
     ensure!(
         other.is_file(),

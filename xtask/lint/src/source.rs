@@ -69,9 +69,10 @@ impl SourceTree {
 impl SourceFile {
     pub fn new(path: &str, text: impl Into<String>) -> Self {
         let text = text.into();
-        let tokens = match path.ends_with(".rs") {
-            true => tokens::tokenize(&text, is_test_path(path)),
-            false => Vec::new(),
+        let tokens = if path.ends_with(".rs") {
+            tokens::tokenize(&text, is_test_path(path))
+        } else {
+            Vec::new()
         };
         Self {
             path: path.to_owned(),

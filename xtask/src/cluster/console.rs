@@ -97,12 +97,12 @@ impl Console {
             self.cluster.run(node, &format!("width {}", size.ws_col))?;
         }
         // A container may have to wait until the compiler is built.
-        let answer = match line.contains("containers ") && !line.contains(" logs ") {
-            true => self
-                .cluster
+        let answer = if line.contains("containers ") && !line.contains(" logs ") {
+            self.cluster
                 .session(node)?
-                .run_within(line, crate::compile::BUILD_TIMEOUT)?,
-            false => self.cluster.run(node, line)?,
+                .run_within(line, crate::compile::BUILD_TIMEOUT)?
+        } else {
+            self.cluster.run(node, line)?
         };
         show(&answer.output);
         // QEMU ends when its guest resets.
@@ -113,9 +113,10 @@ impl Console {
             self.cluster.start(&[node])?;
             self.width = None;
         }
-        Ok(match answer.ok {
-            true => LineOutcome::Succeeded,
-            false => LineOutcome::Failed,
+        Ok(if answer.ok {
+            LineOutcome::Succeeded
+        } else {
+            LineOutcome::Failed
         })
     }
 
@@ -213,7 +214,8 @@ fn parse_cut(text: &str) -> anyhow::Result<Directive<'static>> {
         return Ok(Directive::Cut(vec![(node(from)?, node(to)?)]));
     }
     if let Some((one, other)) = text.split_once(' ') {
-        let (one, other) = (node(one)?, node(other)?);
+        let one = node(one)?;
+        let other = node(other)?;
         return Ok(Directive::Cut(vec![(one, other), (other, one)]));
     }
     node(text).map(Directive::CutOff)

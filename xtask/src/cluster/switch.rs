@@ -252,7 +252,8 @@ impl Forwarder {
                 }
                 self.ports[from].input = rest.to_vec();
             }
-            let (now, mut refused) = (Instant::now(), 0);
+            let now = Instant::now();
+            let mut refused = 0;
             let next = self
                 .ports
                 .iter_mut()

@@ -87,9 +87,10 @@ impl Compiler {
         static DEBUG: OnceLock<Compiler> = OnceLock::new();
         static RELEASE: OnceLock<Compiler> = OnceLock::new();
         let optimised = target().join("release/rayos-compiler");
-        let (built, profile, path) = match module.len() > SMALL_MODULE_BYTES || optimised.exists() {
-            true => (&RELEASE, "release", optimised),
-            false => (&DEBUG, "dev", target().join("debug/rayos-compiler")),
+        let (built, profile, path) = if module.len() > SMALL_MODULE_BYTES || optimised.exists() {
+            (&RELEASE, "release", optimised)
+        } else {
+            (&DEBUG, "dev", target().join("debug/rayos-compiler"))
         };
         if let Some(compiler) = built.get() {
             return Ok(compiler);

@@ -62,7 +62,8 @@ impl ServiceOptions {
 
 /// Starts the service for machines that reach `listener` directly, and returns their boot setting.
 pub fn start(listener: TcpListener) -> Result<String> {
-    let (address, secret) = (listener.local_addr()?, secret()?);
+    let address = listener.local_addr()?;
+    let secret = secret()?;
     thread::spawn(move || serve(&listener, secret));
     Ok(setting_at(address, &secret))
 }

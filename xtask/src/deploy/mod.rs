@@ -56,9 +56,10 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     purposes.extend(examples::purpose(&path));
     doctor::ensure_installed(&purposes)?;
     let scratch = TempDir::new()?;
-    let program = match path.extension().is_some_and(|it| it == "wasm") {
-        true => path,
-        false => examples::build(&path.to_string_lossy(), scratch.path())?,
+    let program = if path.extension().is_some_and(|it| it == "wasm") {
+        path
+    } else {
+        examples::build(&path.to_string_lossy(), scratch.path())?
     };
     node.format_blank_disk()?;
     // A service pins its digest, so one tag serves all versions, and old ones expire.

@@ -62,9 +62,10 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     } else {
         print!("{}", as_table(&findings, &system));
     }
-    Ok(match missing(&findings).is_empty() {
-        true => Outcome::Success.into(),
-        false => Outcome::Unusable.into(),
+    Ok(if missing(&findings).is_empty() {
+        Outcome::Success.into()
+    } else {
+        Outcome::Unusable.into()
     })
 }
 

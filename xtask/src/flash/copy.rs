@@ -64,7 +64,8 @@ pub fn compare(image: &Path, device: &Path, mut progress: impl FnMut(u64)) -> an
     let mut source = open_image(image)?;
     let mut target =
         open_uncached(device).with_context(|| format!("cannot read {}", device.display()))?;
-    let (mut expected, mut found) = (Chunk::new(), Chunk::new());
+    let mut expected = Chunk::new();
+    let mut found = Chunk::new();
     let mut compared = 0;
     loop {
         let count = read_full(&mut source, expected.whole()).context("cannot read the image")?;
@@ -168,7 +169,8 @@ mod tests {
     #[test]
     fn what_was_written_is_read_back_and_a_changed_byte_is_found() {
         let scratch = TempDir::new().unwrap();
-        let (image, device) = (scratch.path().join("image"), scratch.path().join("device"));
+        let image = scratch.path().join("image");
+        let device = scratch.path().join("device");
         let bytes: Vec<u8> = (0..3 * CHUNK_BYTES / 2)
             .map(|index| (index % 251) as u8)
             .collect();
@@ -199,7 +201,8 @@ mod tests {
     #[test]
     fn a_device_that_ends_early_is_a_difference() {
         let scratch = TempDir::new().unwrap();
-        let (image, device) = (scratch.path().join("image"), scratch.path().join("device"));
+        let image = scratch.path().join("image");
+        let device = scratch.path().join("device");
         fs::write(&image, vec![1; 4096]).unwrap();
         fs::write(&device, vec![1; 1024]).unwrap();
         let message = compare(&image, &device, drop).unwrap_err().to_string();

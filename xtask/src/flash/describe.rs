@@ -80,9 +80,10 @@ fn model(entry: &Path) -> Option<String> {
         .iter()
         .filter_map(|file| text_in(entry, file))
         .collect();
-    match words.is_empty() {
-        false => Some(words.join(" ")),
-        true => text_in(entry, "loop/backing_file"),
+    if words.is_empty() {
+        text_in(entry, "loop/backing_file")
+    } else {
+        Some(words.join(" "))
     }
 }
 

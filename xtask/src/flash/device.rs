@@ -47,7 +47,9 @@ impl Device {
 
     /// The reason why this device must not be overwritten with an image of `needed_bytes`, or `None` if it may be.
     pub fn rejection_reason(&self, needed_bytes: u64, loop_is_allowed: bool) -> Option<String> {
-        let (name, size_bytes, sector_bytes) = (self.name(), self.size_bytes, self.sector_bytes);
+        let name = self.name();
+        let size_bytes = self.size_bytes;
+        let sector_bytes = self.sector_bytes;
         Some(match (&self.kind, self.uses.first()) {
             (BlockDeviceKind::Partition { disk }, _) => {
                 format!("{name} is a partition; the image needs the whole device, {disk}")
@@ -119,7 +121,9 @@ pub(super) mod tests {
 
     #[test]
     fn every_use_of_a_device_or_of_its_partitions_is_refused() {
-        let (part, on, by) = (|| "sdb1".into(), "/media".into(), "dm-0".into());
+        let part = || "sdb1".into();
+        let on = "/media".into();
+        let by = "dm-0".into();
         for (used, reason) in [
             (DeviceUse::Mounted { part: part(), on }, "mounted on /media"),
             (DeviceUse::Swap { part: part() }, "in use as swap"),
@@ -132,7 +136,8 @@ pub(super) mod tests {
     #[test]
     fn a_loop_device_wants_to_be_allowed_and_is_then_checked_like_a_stick() {
         let mut device = fake_usb_stick();
-        (device.kind, device.is_removable) = (BlockDeviceKind::Loop, false);
+        device.kind = BlockDeviceKind::Loop;
+        device.is_removable = false;
         assert!(
             device
                 .rejection_reason(0, false)

@@ -41,10 +41,8 @@ struct Clusters {
 impl Clusters {
     /// Appends a chain, and returns its first cluster.
     fn store(&mut self, contents: &[u8]) -> u16 {
-        let (first, count) = (
-            self.table.len() as u16,
-            contents.len().div_ceil(CLUSTER_BYTES) as u16,
-        );
+        let first = self.table.len() as u16;
+        let count = contents.len().div_ceil(CLUSTER_BYTES) as u16;
         if count == 0 {
             return 0;
         }
@@ -61,7 +59,8 @@ impl Clusters {
         match *node {
             Node::File(name, contents) => entry(name, 0, self.store(contents), contents.len()),
             Node::Directory(name, children) => {
-                let (at, cluster) = (self.data.len(), self.store(&[0]));
+                let at = self.data.len();
+                let cluster = self.store(&[0]);
                 let mut entries = [(".", cluster), ("..", parent)]
                     .map(|(name, to)| entry(name, ATTR_DIRECTORY, to, 0))
                     .concat();

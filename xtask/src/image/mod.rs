@@ -100,7 +100,8 @@ impl ContentOptions {
 }
 
 pub fn command(options: &Options) -> Result<ExitCode> {
-    let (mut contents, target) = (options.contents.clone(), workspace::target_dir());
+    let mut contents = options.contents.clone();
+    let target = workspace::target_dir();
     // The kernel cannot read files from these media.
     contents.no_compiler |= options.iso || options.pxe;
     let mut purposes = contents.purposes();
@@ -214,7 +215,8 @@ impl BootFiles {
     /// An entry cannot state a size above 32 MiB, so UEFI takes the volume to end with the ISO 9660 file system.
     /// `-partition_offset` makes that file system cover the appended volume.
     pub fn write_iso(&self, directory: &Path) -> Result<PathBuf> {
-        let (scratch, file) = (TempDir::new()?, directory.join("rayos.iso"));
+        let scratch = TempDir::new()?;
+        let file = directory.join("rayos.iso");
         write(&scratch.path().join("cd"), "loader.bin", &self.bios_loader)?;
         write(scratch.path(), "volume", &self.volume())?;
         let mut xorriso = tool(

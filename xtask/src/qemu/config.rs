@@ -155,9 +155,10 @@ impl QemuConfig {
     /// machines that no other host can reach.
     pub fn without_api_auth(self) -> Self {
         let keys = ["api", "token", "hosts", "cloud"];
-        match self.initrd.is_some() || keys.iter().any(|key| self.has_setting(key)) {
-            true => self,
-            false => self.setting("api=open"),
+        if self.initrd.is_some() || keys.iter().any(|key| self.has_setting(key)) {
+            self
+        } else {
+            self.setting("api=open")
         }
     }
 

@@ -218,7 +218,8 @@ impl Device {
             arguments.add(["-device", &port]);
         }
         if let Some(controller) = self.controller() {
-            let (name, bus) = (&self.name, self.bus(platform));
+            let name = &self.name;
+            let bus = self.bus(platform);
             arguments.add([
                 "-device",
                 &format!("{controller},id={name}-controller,bus={bus}"),

@@ -75,7 +75,8 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     }
     doctor::ensure_installed(&purposes)?;
     if let Some(program) = &options.app {
-        let (ports, arguments) = (&options.forward, &options.arguments);
+        let ports = &options.forward;
+        let arguments = &options.arguments;
         return Ok(app::run(
             &options.config,
             &options.compiler,
@@ -172,7 +173,8 @@ fn with_guest(mut options: MachineOptions, directory: &Path) -> anyhow::Result<Q
         options.bare_machine().build,
         &commands,
     )?;
-    (options.disk, options.mem) = (Some(disk.image), options.mem.max(Some(512)));
+    options.disk = Some(disk.image);
+    options.mem = options.mem.max(Some(512));
     let mut config = options.machine_with_devices()?;
     config.held.push(disk.lock);
     eprintln!("try: vm start guest; vm console guest");

@@ -134,9 +134,10 @@ impl Traffic {
             return &[];
         }
         let mut lines = self.to_kernel.split_inclusive(|byte| *byte == b'\n');
-        match self.goes_line_by_line() {
-            true => lines.next().unwrap_or_default(),
-            false => &self.to_kernel,
+        if self.goes_line_by_line() {
+            lines.next().unwrap_or_default()
+        } else {
+            &self.to_kernel
         }
     }
 

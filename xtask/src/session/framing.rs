@@ -65,7 +65,8 @@ impl Decoder {
                 );
             }
             State::Verdict(output) => {
-                let (output, ok) = (text(output), byte == b'0');
+                let output = text(output);
+                let ok = byte == b'0';
                 self.state = State::Log;
                 return Some(Event::Answer(Answer { output, ok }));
             }

@@ -161,9 +161,10 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     }
 
     fs::create_dir_all(workspace::cache_root())?;
-    let history = match options.long {
-        true => workspace::cache_root().join("test-times-long.json"),
-        false => workspace::cache_root().join("test-times.json"),
+    let history = if options.long {
+        workspace::cache_root().join("test-times-long.json")
+    } else {
+        workspace::cache_root().join("test-times.json")
     };
     let mut results = Results::new(tests, &history);
     let junit_report = Nextest::junit_report_path(options.long);
@@ -175,9 +176,10 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let default_junit = workspace::target_dir().join("junit.xml");
     let junit = options.junit.as_ref().unwrap_or(&default_junit);
     write_junit(&junit_report, &plan, junit)?;
-    Ok(match is_success {
-        true => Outcome::Success.into(),
-        false => Outcome::Failure.into(),
+    Ok(if is_success {
+        Outcome::Success.into()
+    } else {
+        Outcome::Failure.into()
     })
 }
 

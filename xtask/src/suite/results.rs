@@ -168,7 +168,8 @@ mod tests {
     #[test]
     fn the_estimate_uses_the_times_of_the_last_run() {
         let scratch = TempDir::new().unwrap();
-        let (tests, history) = (tests(1), scratch.path().join("times"));
+        let tests = tests(1);
+        let history = scratch.path().join("times");
         let mut first = Results::new(&tests, &history);
         assert_eq!(first.status(Duration::ZERO), "0/1, about 0:00 left");
         let time = Duration::from_secs_f64(90.5 * crate::suite::cores() as f64);

@@ -63,7 +63,8 @@ impl Selection {
                 filterset: "all()".to_string(),
             });
         }
-        let (mut packages, mut terms) = (Vec::new(), Vec::new());
+        let mut packages = Vec::new();
+        let mut terms = Vec::new();
         for filter in filters {
             if candidates.clone().any(|(name, _)| name == filter) {
                 packages.push(filter.clone());
@@ -73,12 +74,16 @@ impl Selection {
             let is_area = AREA_ROOTS
                 .iter()
                 .any(|it| has_module(&root.join(it), filter));
-            let may_match = |directory: &String| match is_area {
-                // Skip the benchmark crate: its modules are named after areas, but their tests only check the
-                // benchmarks.
-                true if directory.starts_with("xtask/bench") => false,
-                true => has_module(&root.join(directory), filter),
-                false => may_name_test(&root.join(directory), filter),
+            let may_match = |directory: &String| {
+                if !is_area {
+                    may_name_test(&root.join(directory), filter)
+                } else if directory.starts_with("xtask/bench") {
+                    // Skip the benchmark crate: its modules are named after areas, but their tests only check the
+                    // benchmarks.
+                    false
+                } else {
+                    has_module(&root.join(directory), filter)
+                }
             };
             let before = packages.len();
             let found = candidates
@@ -93,9 +98,10 @@ impl Selection {
             if packages.len() == before {
                 bail!(UserError(format!("no test matches \"{filter}\"")));
             }
-            terms.push(match is_area {
-                true => format!("test(/^{filter}::/)"),
-                false => format!("test(~{filter})"),
+            terms.push(if is_area {
+                format!("test(/^{filter}::/)")
+            } else {
+                format!("test(~{filter})")
             });
         }
         packages.sort_unstable();

@@ -50,9 +50,10 @@ pub fn collect(object: &object::File<'_>, root: &Path) -> anyhow::Result<Program
         !functions.is_empty(),
         "no symbol table; link it without stripping"
     );
-    let endian = match object.is_little_endian() {
-        true => gimli::RunTimeEndian::Little,
-        false => gimli::RunTimeEndian::Big,
+    let endian = if object.is_little_endian() {
+        gimli::RunTimeEndian::Little
+    } else {
+        gimli::RunTimeEndian::Big
     };
     let dwarf = gimli::Dwarf::load(|id| -> Result<_, object::Error> {
         let data = match object.section_by_name(id.name()) {
@@ -149,7 +150,8 @@ fn readable(symbol: &str) -> String {
 
 /// Removes generic arguments, so that all instances of a function share one string. Keeps `<Type as Trait>`.
 fn without_generics(name: &str) -> String {
-    let (mut kept, mut depth) = (String::new(), 0);
+    let mut kept = String::new();
+    let mut depth = 0;
     for (at, character) in name.char_indices() {
         let follows_path = || kept.ends_with(|it: char| it.is_alphanumeric() || it == ':');
         match character {

@@ -59,7 +59,8 @@ fn push_record(
     push_varint(records, narrow(function.rows.len() as u64)?);
     let mut address = function.address;
     // The latest line in the current source file, and in the previously used file.
-    let (mut here, mut before) = (None::<Line>, None::<Line>);
+    let mut here = None::<Line>;
+    let mut before = None::<Line>;
     for row in &function.rows {
         let distance = narrow((row.address - address) << ROW_KIND_BITS)?;
         address = row.address;

@@ -118,7 +118,8 @@ impl SignalTracker {
         let (used, limit) = self.used(reading);
         let level = u128::from(used.min(limit)) * FIXED_ONE as u128 / u128::from(limit.max(1));
         self.trend.push(level as i64);
-        (self.limit, self.read_at) = (limit, now);
+        self.limit = limit;
+        self.read_at = now;
         self.confidence = match (self.weights(), self.trend.features()) {
             _ if self.has_failed() => FIXED_ONE,
             (Some(weights), Some(features)) => confidence(weights, &features),
@@ -228,9 +229,10 @@ impl SignalTracker {
 
     /// Estimated time until the limit is reached, extrapolated from the last two minutes.
     pub fn time_to_limit(&self) -> Option<Duration> {
-        let samples = match self.has_failed() {
-            true => 0,
-            false => self.weights().and(self.trend.samples_to_limit())?,
+        let samples = if self.has_failed() {
+            0
+        } else {
+            self.weights().and(self.trend.samples_to_limit())?
         };
         Some(Duration::from_nanos(samples * SAMPLE_PERIOD.as_nanos()))
     }
@@ -312,7 +314,8 @@ impl Trend {
         let level = self.median_level();
         self.peak = self.peak.max(level);
         if level < self.peak * 2 / 3 {
-            (self.recovered_peak, self.peak) = (self.recovered_peak.max(self.peak), level);
+            self.recovered_peak = self.recovered_peak.max(self.peak);
+            self.peak = level;
         }
     }
 
@@ -347,7 +350,8 @@ impl Trend {
         if count < SAMPLES_MIN || self.rise() <= 0 {
             return None;
         }
-        let (slope, recent) = (self.slope(WINDOW), self.slope(WINDOW / 3).max(0));
+        let slope = self.slope(WINDOW);
+        let recent = self.slope(WINDOW / 3).max(0);
         if slope <= 0 {
             return None;
         }
@@ -396,10 +400,8 @@ pub fn confidence(weights: &FeatureWeights, features: &SignalFeatures) -> i64 {
     ];
     let logit = weights[0] + feature_contributions(weights, features).iter().sum::<i64>();
     let distance = logit.abs().min(599);
-    let (low, high) = (
-        CURVE[distance as usize / 50],
-        CURVE[distance as usize / 50 + 1],
-    );
+    let low = CURVE[distance as usize / 50];
+    let high = CURVE[distance as usize / 50 + 1];
     let upper = low + (high - low) * (distance % 50) / 50;
     if logit < 0 { FIXED_ONE - upper } else { upper }
 }

@@ -174,12 +174,11 @@ impl Forecaster {
         let usual = self.median_residual.max(noise).max(expected / 100).max(1);
         let score = (residual / usual) as u64;
         // Move the estimate towards each residual by a fixed fraction. Over time, it converges on the median residual.
-        self.median_residual = match self.scored < SCORED_MIN {
-            true => self.error,
-            false => {
-                let step = (self.median_residual / 32).max(noise / 32).max(1);
-                self.median_residual + step * (residual - self.median_residual).signum()
-            }
+        self.median_residual = if self.scored < SCORED_MIN {
+            self.error
+        } else {
+            let step = (self.median_residual / 32).max(noise / 32).max(1);
+            self.median_residual + step * (residual - self.median_residual).signum()
         };
         let is_outlier = score >= ANOMALY_SCORE && self.scored >= ANOMALY_SCORED_MIN;
         // An outlier distorts the next few forecasts, and those one season later. Do not report the resulting errors as
@@ -248,7 +247,8 @@ impl Forecaster {
     /// The least-squares line: its value at the last sample, and its slope.
     fn linear_fit(&self) -> Option<(i64, i64)> {
         let count = self.samples.len().min(LINE_SAMPLES) as i64;
-        let (mut sum, mut moment) = (0, 0);
+        let mut sum = 0;
+        let mut moment = 0;
         for (age, value) in (0..count).zip(self.samples.iter().rev()) {
             sum += value;
             moment += (count - 1 - 2 * age) * value;

@@ -118,7 +118,8 @@ impl Predictor {
             }))
         });
         for (scale, series) in all.iter_mut().enumerate() {
-            (series.sum, series.periods) = (series.sum.saturating_add(value), series.periods + 1);
+            series.sum = series.sum.saturating_add(value);
+            series.periods = series.periods + 1;
             if series.periods < TIME_SCALES[scale].periods {
                 continue;
             }
@@ -266,7 +267,8 @@ impl ResourceTotals {
     /// Computes a resource's sample from this snapshot and the earlier snapshot `before`. Returns `None` if either
     /// lacks the resource, or if it is a latency and no operation was timed.
     pub fn sample_since(&self, before: &Self, index: usize, span: Duration) -> Option<u64> {
-        let (now, before) = (self.0[index]?, before.0[index]?);
+        let now = self.0[index]?;
+        let before = before.0[index]?;
         let delta = now.0.saturating_sub(before.0);
         match RESOURCES[index].form {
             SampleKind::Level => Some(now.0),

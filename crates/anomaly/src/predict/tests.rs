@@ -6,7 +6,8 @@ use rayos_base::prng::Prng;
 
 /// Feeds 2000 samples; returns the forecaster and the indices of anomalies.
 fn fed(mut value: impl FnMut(u64, &mut Prng) -> u64) -> (Forecaster, Vec<u64>) {
-    let (mut forecaster, mut prng) = (Forecaster::new(TIME_SCALES[1].lengths), Prng::new(1));
+    let mut forecaster = Forecaster::new(TIME_SCALES[1].lengths);
+    let mut prng = Prng::new(1);
     let anomalies = (0..2000).filter(|at| forecaster.push(value(*at, &mut prng), 1).is_some());
     let anomalies = anomalies.collect();
     (forecaster, anomalies)

@@ -66,7 +66,8 @@ impl Baseline {
 
     /// Accepts the current level as normal, and restarts the learning period.
     pub fn accept_as_normal(&mut self) {
-        (self.normal, self.excess) = (self.normal.max(self.level), 0);
+        self.normal = self.normal.max(self.level);
+        self.excess = 0;
         self.watched = Duration::ZERO;
     }
 

@@ -292,9 +292,10 @@ impl ComplianceStatus {
     }
 
     fn of(is_met: bool, otherwise: &'static str) -> Self {
-        match is_met {
-            true => Self::Met,
-            false => Self::Violated(otherwise),
+        if is_met {
+            Self::Met
+        } else {
+            Self::Violated(otherwise)
         }
     }
 }
@@ -334,9 +335,10 @@ impl Requirement {
             }),
             Self::TrailVerified => facts.verification.map(|last| {
                 let is_fresh = now.since(last.at) <= VERIFIED_WITHIN;
-                match last.has_finding {
-                    true => ComplianceStatus::Violated("the last verification failed"),
-                    false => ComplianceStatus::of(is_fresh, "the last verification is too old"),
+                if last.has_finding {
+                    ComplianceStatus::Violated("the last verification failed")
+                } else {
+                    ComplianceStatus::of(is_fresh, "the last verification is too old")
                 }
             }),
             Self::TrailAnchored => return evaluate_anchors(now, facts),

@@ -90,7 +90,8 @@ const BAD: [(Requirement, Mutation); 14] = [
     }),
     (Requirement::TrailAnchored, |facts| {
         let anchors = facts.anchors.as_mut().unwrap();
-        (anchors.is_anchored, anchors.at) = (false, at(0));
+        anchors.is_anchored = false;
+        anchors.at = at(0);
     }),
 ];
 
@@ -135,7 +136,8 @@ fn unknown_facts_never_meet_a_requirement() {
 
 #[test]
 fn a_violation_has_one_beginning_and_one_end_and_an_entry_for_each() {
-    let (mut compliance, mut trail) = (ComplianceMonitor::new(), AuditTrail::default());
+    let mut compliance = ComplianceMonitor::new();
+    let mut trail = AuditTrail::default();
     let step = |compliance: &mut ComplianceMonitor, trail: &mut AuditTrail, second, admins| {
         let mut facts = good(at(second));
         facts.tenants_with_admin = admins;
@@ -158,16 +160,15 @@ fn a_violation_has_one_beginning_and_one_end_and_an_entry_for_each() {
     assert_eq!((row.violations, row.last_violation), (2, Some(at(7))));
     let entries = trail.chain().iter().map(|sealed| sealed.entry);
     let outcomes: Vec<_> = entries.map(|entry| (entry.verb, entry.outcome)).collect();
-    let (began, ended) = (
-        (Verb::Comply, Outcome::Failed),
-        (Verb::Comply, Outcome::Done),
-    );
+    let began = (Verb::Comply, Outcome::Failed);
+    let ended = (Verb::Comply, Outcome::Done);
     assert_eq!(outcomes, [began, ended, began, ended]);
 }
 
 #[test]
 fn evaluates_once_a_second_and_retains_the_newest_violations() {
-    let (mut compliance, mut trail) = (ComplianceMonitor::new(), AuditTrail::default());
+    let mut compliance = ComplianceMonitor::new();
+    let mut trail = AuditTrail::default();
     let mut facts = good(at(5));
     compliance.step(at(5), &facts, &mut trail);
     facts.tenants_with_admin = Some(1);

@@ -96,7 +96,8 @@ impl StoredTrailSummary {
     /// Returns the text of the `join` entry that links to `point`. The wording must never change, because it is
     /// compared with entries on disk.
     pub fn join_entry_text(point: &TrailPosition) -> Text<AUDIT_TEXT_MAX> {
-        let (hash, entries) = (Hex(&point.link.hash), point.link.entries);
+        let hash = Hex(&point.link.hash);
+        let entries = point.link.entries;
         Text::format(format_args!("{hash} behind {entries} entries"))
     }
 }

@@ -13,7 +13,8 @@ fn a_filter_finds_what_a_naive_one_finds() {
     let trail = random_trail(&mut random, 400);
     let now = at(400_000);
     for _ in 0..300 {
-        let (kind, level) = (pick(&mut random, Kind::ALL), pick(&mut random, Level::ALL));
+        let kind = pick(&mut random, Kind::ALL);
+        let level = pick(&mut random, Level::ALL);
         let outcome = pick(&mut random, Outcome::ALL);
         let minutes = random.below(8);
         let mut clauses = Vec::new();

@@ -25,7 +25,8 @@ fn numbers_have_no_gaps_and_the_ring_verifies_when_it_has_wrapped() {
 
 #[test]
 fn trails_of_two_boots_differ_from_the_first_hash_on() {
-    let (mut one, mut other) = (AuditTrail::new(&[1; 32]), AuditTrail::new(&[2; 32]));
+    let mut one = AuditTrail::new(&[1; 32]);
+    let mut other = AuditTrail::new(&[2; 32]);
     let event = TrailEvent::boot_phase("start", format_args!("the same"));
     one.append(at(0), event);
     other.append(at(0), event);

@@ -166,9 +166,10 @@ fn every_change_of_an_entry_is_found_and_named() {
             for entry in changes(&copy.entries[index].entry, &mut random) {
                 let mut broken = copy.clone();
                 broken.entries[index].entry = entry;
-                let named = match is_sure || entry.number != number {
-                    true => ChainFinding::Changed { number },
-                    false => ChainFinding::ChangedOrBase { number },
+                let named = if is_sure || entry.number != number {
+                    ChainFinding::Changed { number }
+                } else {
+                    ChainFinding::ChangedOrBase { number }
                 };
                 assert_eq!(verify(&broken), Err(named), "{entry:?}");
             }
@@ -203,7 +204,8 @@ fn every_missing_entry_is_named() {
     for copy in copies(&mut random) {
         for index in 0..copy.entries.len() {
             for count in 1..4.min(copy.entries.len() - index) {
-                let (first, last) = (copy.number(index), copy.number(index + count - 1));
+                let first = copy.number(index);
+                let last = copy.number(index + count - 1);
                 let mut broken = copy.clone();
                 (0..count).for_each(|_| broken.remove(index));
                 assert_eq!(verify(&broken), Err(ChainFinding::Missing { first, last }));
@@ -218,7 +220,8 @@ fn every_two_entries_that_were_swapped_are_named() {
     for copy in copies(&mut random) {
         for other in 1..copy.entries.len() {
             for one in 0..other {
-                let (instead_of, number) = (copy.number(one), copy.number(other));
+                let instead_of = copy.number(one);
+                let number = copy.number(other);
                 let mut broken = copy.clone();
                 broken.swap(one, other);
                 let named = ChainFinding::Reordered { number, instead_of };
@@ -233,7 +236,8 @@ fn the_first_of_several_modifications_is_reported() {
     let mut random = Prng::new(9);
     for copy in copies(&mut random) {
         for index in 1..copy.entries.len() - 3 {
-            let (first, number) = (copy.number(index), copy.number(index + 2));
+            let first = copy.number(index);
+            let number = copy.number(index + 2);
             let mut broken = copy.clone();
             broken.swap(index + 1, index + 2);
             let instead_of = first + 1;
@@ -245,9 +249,10 @@ fn the_first_of_several_modifications_is_reported() {
             broken.entries[index - 1].entry.times ^= 1;
             let number = copy.number(index - 1);
             let is_sure = index > 1 || copy.previous.is_some();
-            let named = match is_sure {
-                true => ChainFinding::Changed { number },
-                false => ChainFinding::ChangedOrBase { number },
+            let named = if is_sure {
+                ChainFinding::Changed { number }
+            } else {
+                ChainFinding::ChangedOrBase { number }
             };
             assert_eq!(verify(&broken), Err(named));
         }
@@ -260,7 +265,8 @@ fn every_doubled_entry_is_named_wherever_it_was_put() {
     for copy in copies(&mut random) {
         for from in 0..copy.entries.len() {
             for to in 0..=copy.entries.len() {
-                let (sealed, number) = (copy.entries[from], copy.number(from));
+                let sealed = copy.entries[from];
+                let number = copy.number(from);
                 let before = from.checked_sub(1).map(|index| copy.entries[index].hash);
                 let mut broken = copy.clone();
                 broken.insert(to, sealed, before.unwrap_or(copy.base.hash));
@@ -305,7 +311,8 @@ fn every_inserted_entry_is_named_whether_its_hash_fits_or_not() {
 fn a_base_or_a_head_that_does_not_fit_is_named() {
     let mut random = Prng::new(7);
     for copy in copies(&mut random) {
-        let (first, entries) = (copy.base.entries, copy.head.entries);
+        let first = copy.base.entries;
+        let entries = copy.head.entries;
         let mut broken = copy.clone();
         broken.head.hash[31] ^= 1;
         assert_eq!(verify(&broken), Err(ChainFinding::Head { entries }));
@@ -317,9 +324,10 @@ fn a_base_or_a_head_that_does_not_fit_is_named() {
         }
         let mut broken = copy.clone();
         broken.base.hash[0] ^= 1;
-        let named = match copy.previous.is_some() {
-            true => ChainFinding::Base { entries: first },
-            false => ChainFinding::ChangedOrBase { number: first },
+        let named = if copy.previous.is_some() {
+            ChainFinding::Base { entries: first }
+        } else {
+            ChainFinding::ChangedOrBase { number: first }
         };
         assert_eq!(verify(&broken), Err(named));
         let mut broken = copy.clone();

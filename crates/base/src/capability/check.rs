@@ -103,7 +103,8 @@ impl Grants {
         now: Instant,
         request: &CapabilityRequest,
     ) -> Result<CapabilityPermit, CapabilityDenial> {
-        let (subject, capability) = (request.subject, request.capability);
+        let subject = request.subject;
+        let capability = request.capability;
         if self.check_fast(now, subject, capability) {
             return Ok(CapabilityPermit {
                 basis: None,
@@ -130,7 +131,8 @@ impl Grants {
         now: Instant,
         request: &CapabilityRequest,
     ) -> Result<AccessBasis, CapabilityDenial> {
-        let (subject, capability) = (request.subject, request.capability);
+        let subject = request.subject;
+        let capability = request.capability;
         if !self.policy_limit(subject).contains(capability) {
             return Err(CapabilityDenial::Policy);
         }

@@ -28,9 +28,10 @@ pub struct PortRange {
 impl PortRange {
     /// Creates a range. Returns `None` if the range is empty or starts at 0, which is not a valid port.
     pub const fn new(low: u16, high: u16) -> Option<Self> {
-        match low > 0 && low <= high {
-            true => Some(Self { low, high }),
-            false => None,
+        if low > 0 && low <= high {
+            Some(Self { low, high })
+        } else {
+            None
         }
     }
 
@@ -45,9 +46,10 @@ impl PortRange {
 
 impl fmt::Display for PortRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.low == self.high {
-            true => write!(f, "{}", self.low),
-            false => write!(f, "{}-{}", self.low, self.high),
+        if self.low == self.high {
+            write!(f, "{}", self.low)
+        } else {
+            write!(f, "{}-{}", self.low, self.high)
         }
     }
 }

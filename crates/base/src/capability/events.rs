@@ -82,9 +82,10 @@ impl CapabilityEventLog {
         has_passed: bool,
         right: Option<u64>,
     ) {
-        let kind = match has_passed {
-            true => CapabilityEventKind::CheckPass,
-            false => CapabilityEventKind::CheckFail,
+        let kind = if has_passed {
+            CapabilityEventKind::CheckPass
+        } else {
+            CapabilityEventKind::CheckFail
         };
         let key = (subject.index(), capability.index(), usize::from(has_passed));
         let newest = self.newest[key.0][key.1][key.2];

@@ -180,7 +180,8 @@ impl Grants {
         self.expire_rights(now);
         let index = subject.index();
         let before = self.standing[index];
-        let (added, removed) = (capabilities.without(before), before.without(capabilities));
+        let added = capabilities.without(before);
+        let removed = before.without(capabilities);
         if removed.contains(Capability::Administer) && self.is_last_administrator(subject) {
             return self.count_if_refused(Err(GrantError::LastAdministrator));
         }
@@ -393,7 +394,8 @@ impl Grants {
 
     /// Removes a right and everything delegated from it; the caller updates the cache.
     fn end(&mut self, at: Instant, number: u64, kind: CapabilityEventKind, by: Option<Subject>) {
-        let (conditions, events) = (&mut self.conditions, &mut self.events);
+        let conditions = &mut self.conditions;
+        let events = &mut self.events;
         self.rights.remove_tree(number, &mut |right| {
             conditions.remove(&right.conditions);
             events.push(CapabilityEvent {

@@ -187,23 +187,25 @@ impl Report {
         title: &'static str,
         columns: &'static [&'static str],
     ) -> Table<'_> {
-        match self.is_newest(BlockKind::Table, title, columns) {
-            true => Table {
+        if self.is_newest(BlockKind::Table, title, columns) {
+            Table {
                 report: self,
                 is_open: true,
-            },
-            false => self.table(title, columns),
+            }
+        } else {
+            self.table(title, columns)
         }
     }
 
     /// Like `continue_table`, for lines.
     pub fn continue_text(&mut self, title: &'static str) -> Lines<'_> {
-        match self.is_newest(BlockKind::Text, title, TEXT_COLUMNS) {
-            true => Lines {
+        if self.is_newest(BlockKind::Text, title, TEXT_COLUMNS) {
+            Lines {
                 report: self,
                 is_open: true,
-            },
-            false => self.text(title),
+            }
+        } else {
+            self.text(title)
         }
     }
 
@@ -299,9 +301,10 @@ impl Report {
         let refused = (self.usage.cells_refused, self.usage.text_refused);
         if !self.add_row_or_roll_back(name, values) {
             let fits = self.try_reclaim() && self.add_row_or_roll_back(name, values);
-            match fits {
-                true => (self.usage.cells_refused, self.usage.text_refused) = refused,
-                false => self.is_truncated = true,
+            if fits {
+                (self.usage.cells_refused, self.usage.text_refused) = refused;
+            } else {
+                self.is_truncated = true;
             }
         }
         let usage = &mut self.usage;
@@ -310,7 +313,8 @@ impl Report {
     }
 
     fn add_row_or_roll_back(&mut self, name: Option<&'static str>, values: &[Value<'_>]) -> bool {
-        let (cells_before, text_before) = (self.cells.len(), self.text.len());
+        let cells_before = self.cells.len();
+        let text_before = self.text.len();
         let is_added = self.try_add_row(name, values).is_ok();
         if !is_added {
             self.cells.truncate(cells_before);
@@ -459,7 +463,9 @@ impl Report {
     /// Compacts the cells and text of the remaining rows, restoring their insertion order.
     fn compact(&mut self) {
         let mut bytes = core::mem::take(&mut self.text).into_bytes();
-        let (mut rows, mut cells, mut text) = (0, 0, 0);
+        let mut rows = 0;
+        let mut cells = 0;
+        let mut text = 0;
         for block in &mut self.blocks {
             let old = block.first_row..block.first_row + block.row_count;
             self.rows[old.clone()].sort_unstable();

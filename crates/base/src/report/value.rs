@@ -93,7 +93,8 @@ impl Value<'_> {
 
 /// Compares two fractions by cross-multiplying. Both denominators must be positive.
 fn compare_fractions(left: (i128, u64), right: (i128, u64)) -> Ordering {
-    let ((left, left_denominator), (right, right_denominator)) = (left, right);
+    let (left, left_denominator) = left;
+    let (right, right_denominator) = right;
     match (u128::try_from(left), u128::try_from(right)) {
         // The factors have 64 bits, so their products fit in 128.
         (Ok(left), Ok(right)) => {

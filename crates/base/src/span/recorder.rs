@@ -438,7 +438,8 @@ impl OpenSpan {
         span.follows = None;
         span.name = self.name;
         span.kind = self.kind;
-        (span.start, span.end) = (self.start, self.start);
+        span.start = self.start;
+        span.end = self.start;
         span.attributes.clear();
         span.events.clear();
         span.error = None;

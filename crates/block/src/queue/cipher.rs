@@ -45,7 +45,8 @@ impl CipherProgress {
     }
 
     fn advance(&mut self, request: &mut IoRequest, sectors: u64) {
-        let (operation, first) = (request.operation, request.sector + self.sectors_done);
+        let operation = request.operation;
+        let first = request.sector + self.sectors_done;
         let bytes = bytes_of(request, self.sectors_done..self.sectors_done + sectors);
         self.sectors_done += sectors;
         if operation == DiskOperation::Read {
@@ -62,9 +63,10 @@ impl CipherProgress {
         if request.operation == DiskOperation::Write {
             let first = request.sector;
             let bytes = bytes_of(request, 0..self.sectors_done);
-            match bytes.len() == self.plaintext.len() {
-                true => bytes.copy_from_slice(&self.plaintext),
-                false => self.cipher.decrypt(first, bytes),
+            if bytes.len() == self.plaintext.len() {
+                bytes.copy_from_slice(&self.plaintext)
+            } else {
+                self.cipher.decrypt(first, bytes)
             }
         }
     }

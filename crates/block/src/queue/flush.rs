@@ -20,7 +20,8 @@ impl BlockQueue {
         };
         let mut chain: Option<SlotIndex> = None;
         let mut transfer = BlockTransfer::of(&self.slots, first);
-        let (suspect, mut requesters) = (self.suspect, WriterSet::NONE);
+        let suspect = self.suspect;
+        let mut requesters = WriterSet::NONE;
         for index in (0..IO_REQUESTS_MAX as u16).rev() {
             let slot = SlotIndex(index);
             let Some(queued) = self.slots.get_mut(slot) else {

@@ -167,9 +167,10 @@ impl BlockQueue {
     /// Schedules a request, unless its tenant has used up its bandwidth.
     fn admit(&mut self, now: Instant, slot: SlotIndex) {
         let queued = self.slots.occupied_mut(slot);
-        match self.limits.try_admit(now, &queued.request) {
-            true => self.schedule(now, slot),
-            false => queued.stage = IoStage::Throttled,
+        if self.limits.try_admit(now, &queued.request) {
+            self.schedule(now, slot);
+        } else {
+            queued.stage = IoStage::Throttled;
         }
     }
 
@@ -485,7 +486,8 @@ impl BlockQueue {
                 self.counts
                     .on_completed(transfer.operation, sectors, latency);
                 if queued.cipher.is_some() && transfer.operation == DiskOperation::Read {
-                    (queued.stage, self.has_cipher_work) = (IoStage::AwaitingCipher, true);
+                    queued.stage = IoStage::AwaitingCipher;
+                    self.has_cipher_work = true;
                 } else {
                     self.complete(slot, Ok(()));
                 }

@@ -69,9 +69,10 @@ impl BlockTransfer {
             }
             scheduler.take(now, slot);
             slots.remove_from_index(waiting.sector, slot);
-            match waiting.sector < self.sector {
-                true => slots.occupied_mut(slot).next = Some(replace(&mut self.first, slot)),
-                false => slots.occupied_mut(replace(&mut self.last, slot)).next = Some(slot),
+            if waiting.sector < self.sector {
+                slots.occupied_mut(slot).next = Some(replace(&mut self.first, slot));
+            } else {
+                slots.occupied_mut(replace(&mut self.last, slot)).next = Some(slot);
             }
             self.sector = self.sector.min(waiting.sector);
             self.sectors += waiting.sectors;

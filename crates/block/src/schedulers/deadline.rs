@@ -335,9 +335,10 @@ mod tests {
         for millis in 0..60_000 {
             if let Some(slot) = free.pop() {
                 let sector = prng.below(DISK.sectors);
-                let request = match prng.one_in(2) {
-                    true => read(slot, sector),
-                    false => write(slot, sector),
+                let request = if prng.one_in(2) {
+                    read(slot, sector)
+                } else {
+                    write(slot, sector)
                 };
                 let arrived = at(millis);
                 scheduler.add(arrived, WaitingIo { arrived, ..request });

@@ -111,7 +111,8 @@ impl Kyber {
         let candidates = (1..=KINDS).map(|step| (self.current_kind + step) % KINDS);
         let found = candidates.filter_map(|kind| Some((kind, self.dispatchable(kind, disk)?)));
         let (kind, slot) = found.into_iter().next()?;
-        (self.current_kind, self.dispatched) = (kind, 1);
+        self.current_kind = kind;
+        self.dispatched = 1;
         Some(slot)
     }
 
@@ -127,12 +128,11 @@ impl Kyber {
             .fold(false, |a, b| a | b);
         for kind in &mut self.kinds {
             let fresh = kind.total.take_percentile(now, 99);
-            let p99 = match is_slow {
-                true => fresh.or(kind.last_p99.take()),
-                false => {
-                    kind.last_p99 = fresh.or(kind.last_p99);
-                    fresh
-                }
+            let p99 = if is_slow {
+                fresh.or(kind.last_p99.take())
+            } else {
+                kind.last_p99 = fresh.or(kind.last_p99);
+                fresh
             };
             let Some(p99) = p99 else {
                 continue;
@@ -140,10 +140,12 @@ impl Kyber {
             // Scale the tokens by latency / target. Round up when growing, or a kind with one token would never get
             // more.
             let scaled = kind.tokens.saturating_mul(p99 + 1);
-            let tokens = match p99 >= GOOD_BUCKETS {
-                true => scaled.div_ceil(GOOD_BUCKETS),
-                false if is_slow => scaled / GOOD_BUCKETS,
-                false => kind.tokens,
+            let tokens = if p99 >= GOOD_BUCKETS {
+                scaled.div_ceil(GOOD_BUCKETS)
+            } else if is_slow {
+                scaled / GOOD_BUCKETS
+            } else {
+                kind.tokens
             };
             kind.tokens = tokens.clamp(1, self.depth.max(1));
         }
@@ -263,7 +265,8 @@ mod tests {
     #[test]
     fn two_slow_samples_miss_the_target_but_one_in_a_hundred_does_not() {
         let target = TARGETS[0];
-        let (quick, slow) = (Duration::from_micros(100), Duration::from_millis(3));
+        let quick = Duration::from_micros(100);
+        let slow = Duration::from_millis(3);
         let mut latencies = Latencies::default();
         latencies.add(at(0), slow, target);
         assert_eq!(

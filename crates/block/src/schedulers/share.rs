@@ -191,9 +191,10 @@ impl AccessPattern {
     pub(crate) fn on_add(&mut self, now: Instant, waiting: &WaitingIo) {
         let is_ahead = (self.end..=self.end.saturating_add(GAP_SECTORS)).contains(&waiting.sector);
         self.is_reading = waiting.operation == DiskOperation::Read;
-        self.run = match is_ahead {
-            true => self.run.saturating_add(1),
-            false => 0,
+        self.run = if is_ahead {
+            self.run.saturating_add(1)
+        } else {
+            0
         };
         self.end = waiting.sector.saturating_add(waiting.sectors);
         if self.in_flight == 0

@@ -225,7 +225,9 @@ mod tests {
         for make in VARIANTS {
             let mut scheduler = make();
             let mut turns_at_arrival = [0; 200];
-            let (mut turns, mut before, mut position) = (0, 0, Position::Unknown);
+            let mut turns = 0;
+            let mut before = 0;
+            let mut position = Position::Unknown;
             for step in 0..5_000 {
                 if let Some(free) =
                     (0..200).find(|slot| scheduler.table.get(SlotIndex(*slot)).is_none())
@@ -239,12 +241,14 @@ mod tests {
                 let picked = scheduler.next(at(step), DISK).expect("some wait");
                 let was_up = !matches!(position, Position::Down(_));
                 let is_up = !matches!(scheduler.position, Position::Down(_));
-                let continues = match was_up {
-                    true => picked.sector >= before,
-                    false => picked.sector <= before,
+                let continues = if was_up {
+                    picked.sector >= before
+                } else {
+                    picked.sector <= before
                 };
                 turns += u32::from(!continues || was_up != is_up);
-                (before, position) = (picked.sector, scheduler.position);
+                before = picked.sector;
+                position = scheduler.position;
                 let waited = turns - turns_at_arrival[usize::from(picked.slot.0)];
                 assert!(waited <= 3, "{waited} turns");
             }

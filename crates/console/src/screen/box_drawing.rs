@@ -43,7 +43,8 @@ pub(crate) fn draw(character: char, canvas: &mut Canvas<'_>) -> bool {
 
 /// Draws the hollow box that stands for a character that the font lacks.
 pub(crate) fn draw_missing(canvas: &mut Canvas<'_>) {
-    let (left, top) = (1, canvas.height / 5);
+    let left = 1;
+    let top = canvas.height / 5;
     let width = canvas.width.saturating_sub(2);
     let height = canvas.height - 2 * top;
     canvas.fill(left, top, width, height, 0xa0);
@@ -91,7 +92,8 @@ fn draw_arms(arms: Arms, stroke: Stroke, canvas: &mut Canvas<'_>) {
         Stroke::Double => return draw_double(arms, light, canvas),
     };
     let (x, y) = middle(canvas, thickness);
-    let (width, height) = (canvas.width, canvas.height);
+    let width = canvas.width;
+    let height = canvas.height;
     if left {
         canvas.fill(0, y, x + thickness, thickness, 255);
     }
@@ -117,10 +119,13 @@ fn middle(canvas: &Canvas<'_>, thickness: usize) -> (usize, usize) {
 /// Draws each arm as two parallel strokes. A stroke stops at the near edge of the junction if a perpendicular arm is on
 /// its side, and otherwise extends to the far edge.
 fn draw_double([left, right, up, down]: [bool; 4], thickness: usize, canvas: &mut Canvas<'_>) {
-    let (width, height) = (canvas.width, canvas.height);
+    let width = canvas.width;
+    let height = canvas.height;
     let (x, y) = middle(canvas, 3 * thickness);
-    let (near_x, near_y) = (x, y);
-    let (far_x, far_y) = (x + 2 * thickness, y + 2 * thickness);
+    let near_x = x;
+    let near_y = y;
+    let far_x = x + 2 * thickness;
+    let far_y = y + 2 * thickness;
     for (stroke_y, is_blocked) in [(near_y, up), (far_y, down)] {
         if left {
             let end = if is_blocked { near_x } else { far_x };
@@ -144,7 +149,8 @@ fn draw_double([left, right, up, down]: [bool; 4], thickness: usize, canvas: &mu
 }
 
 fn draw_block(character: char, canvas: &mut Canvas<'_>) -> bool {
-    let (width, height) = (canvas.width, canvas.height);
+    let width = canvas.width;
+    let height = canvas.height;
     let eighths = |whole: usize, count: u32| (whole * count as usize + 4) / 8;
     let code = character as u32;
     let (x, y, fill_width, fill_height, coverage) = match code {

@@ -24,7 +24,8 @@ impl<M: AsMut<[u8]>> EarlyScreen<M> {
 
     /// Makes the next character start an empty screen.
     pub fn rewind(&mut self) {
-        (self.row, self.column) = (0, 0);
+        self.row = 0;
+        self.column = 0;
     }
 }
 
@@ -35,7 +36,8 @@ impl<M: AsMut<[u8]>> fmt::Write for EarlyScreen<M> {
                 self.painter.fill_band(0, usize::MAX, rgb(BACKGROUND));
             }
             if character == '\n' || self.column == self.painter.columns() {
-                (self.row, self.column) = (self.row + 1, 0);
+                self.row = self.row + 1;
+                self.column = 0;
             }
             if character != '\n' && self.row < self.painter.rows() {
                 let cell = Cell::new(character, Style::PLAIN);

@@ -71,7 +71,8 @@ impl Font {
         is_underlined: bool,
         buffer: &'a mut [u8; GLYPH_PIXELS_MAX],
     ) -> &'a [u8] {
-        let (width, height) = (self.glyph_width(), self.glyph_height());
+        let width = self.glyph_width();
+        let height = self.glyph_height();
         let pixels = &mut buffer[..width * height];
         if !self.draw_letter(character, pixels) {
             pixels.fill(0);

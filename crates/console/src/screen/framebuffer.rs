@@ -240,7 +240,8 @@ impl Rectangle {
 
     /// Returns the smallest rectangle that contains both rectangles.
     fn joined(self, other: Self) -> Self {
-        let (x, y) = (self.x.min(other.x), self.y.min(other.y));
+        let x = self.x.min(other.x);
+        let y = self.y.min(other.y);
         let right = (self.x + self.width).max(other.x + other.width);
         let bottom = (self.y + self.height).max(other.y + other.height);
         Self::new(x, y, right - x, bottom - y)
@@ -252,9 +253,10 @@ impl DirtyRectangles {
         if rectangle.width == 0 || rectangle.height == 0 {
             return;
         }
-        let bounds = match is_panel {
-            true => &mut self.panel,
-            false => &mut self.text,
+        let bounds = if is_panel {
+            &mut self.panel
+        } else {
+            &mut self.text
         };
         *bounds = Some(bounds.map_or(rectangle, |before| before.joined(rectangle)));
     }
@@ -312,7 +314,10 @@ mod tests {
         assert_eq!(refused(|it| it.bytes_per_pixel = 0), Some(PixelSize));
         assert_eq!(refused(|it| it.stride = 159), Some(Stride));
         assert_eq!(refused(|it| it.width = 8), Some(TooSmall));
-        let overflowing = refused(|it| (it.stride, it.height) = (usize::MAX, usize::MAX));
+        let overflowing = refused(|it| {
+            it.stride = usize::MAX;
+            it.height = usize::MAX;
+        });
         assert_eq!(overflowing, Some(MemoryTooShort));
     }
 
@@ -325,7 +330,8 @@ mod tests {
         framebuffer.fill(100, 50, 500, 500, Rgb(1, 2, 3));
         framebuffer.fill(170, 0, 1, 1, Rgb(1, 2, 3));
         for (pixel, bytes) in memory.chunks(3).enumerate() {
-            let (x, y) = (pixel % 163, pixel / 163);
+            let x = pixel % 163;
+            let y = pixel / 163;
             let is_inside = (100..160).contains(&x) && y >= 50;
             let expected = if is_inside { [1, 2, 3] } else { [0xa5; 3] };
             assert_eq!(bytes, expected, "at {x}, {y}");

@@ -275,7 +275,8 @@ pub(crate) fn reflow(
         column: 0,
         scrolled: 0,
     };
-    let (cursor_row, cursor_column) = (cursor.0 as isize, cursor.1);
+    let cursor_row = cursor.0 as isize;
+    let cursor_column = cursor.1;
     // The index of the cursor's line, where 0 is the oldest line.
     let mut cursor_line = 0;
     let mut new_column = 0;
@@ -509,7 +510,8 @@ mod tests {
             let mut bytes = [0; 60];
             prng.fill(&mut bytes);
             terminal.write(&bytes);
-            let (columns, rows) = (1 + prng.below(40) as usize, 1 + prng.below(12) as usize);
+            let columns = 1 + prng.below(40) as usize;
+            let rows = 1 + prng.below(12) as usize;
             terminal.resize(columns, rows);
             let (row, column) = terminal.cursor();
             assert!(row < rows && column < columns);

@@ -238,7 +238,8 @@ impl<M: AsMut<[u8]>> Painter<M> {
                 line_y += 1;
             }
         }
-        let (width, height) = (self.font.cell_width(), self.font.cell_height());
+        let width = self.font.cell_width();
+        let height = self.font.cell_height();
         self.mark_dirty(x, y, width, height);
     }
 

@@ -73,7 +73,8 @@ impl Panel {
                 continue;
             }
             *shown = (character, colour);
-            let (width, height) = (painter.font.cell_width(), painter.font.cell_height());
+            let width = painter.font.cell_width();
+            let height = painter.font.cell_height();
             let x = painter.margin + column * width;
             let y = painter.margin + row * height;
             let cell = Cell::new(character, Style::PLAIN);

@@ -245,7 +245,8 @@ mod tests {
 
     /// Returns the characters that `bytes` print.
     fn decode(bytes: &[u8]) -> String {
-        let (mut parser, mut text) = (Parser::default(), String::new());
+        let mut parser = Parser::default();
+        let mut text = String::new();
         for &byte in bytes {
             parser.feed(byte, |action| {
                 if let Action::Print(character) = action {

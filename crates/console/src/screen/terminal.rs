@@ -235,7 +235,8 @@ impl Page {
     }
 
     fn erase_display(&mut self, mode: u16) {
-        let (row, rows) = (self.cursor.row, self.grid.rows());
+        let row = self.cursor.row;
+        let rows = self.grid.rows();
         match mode {
             0 => {
                 self.erase_line(0);

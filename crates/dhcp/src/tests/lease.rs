@@ -75,7 +75,8 @@ fn invalid_addresses_and_masks_are_rejected() {
 #[test]
 fn a_router_outside_of_the_subnet_is_reached_over_a_route_of_its_own() {
     let mut message = ack([10, 0, 0, 9], [255, 255, 255, 255]);
-    let (any, router) = (Ipv4Addr::UNSPECIFIED, Ipv4Addr::new(10, 9, 9, 1));
+    let any = Ipv4Addr::UNSPECIFIED;
+    let router = Ipv4Addr::new(10, 9, 9, 1);
     message.parameters.routers.push(router).unwrap();
     let lease = accept(&message).unwrap();
     assert_eq!(routed(&lease), [(router, 32, any), (any, 0, router)]);
@@ -85,7 +86,8 @@ fn a_router_outside_of_the_subnet_is_reached_over_a_route_of_its_own() {
 #[test]
 fn classless_routes_replace_the_routers() {
     let mut message = ack([10, 0, 0, 9], [255, 255, 255, 0]);
-    let (any, router) = (Ipv4Addr::UNSPECIFIED, Ipv4Addr::new(10, 0, 0, 1));
+    let any = Ipv4Addr::UNSPECIFIED;
+    let router = Ipv4Addr::new(10, 0, 0, 1);
     let destination = Ipv4Addr::new(192, 168, 0, 0);
     message.parameters.routers.push(router).unwrap();
     let prefix = 16;

@@ -119,10 +119,8 @@ fn endless_alias_chains_are_rejected() {
     let mut rig = Rig::default();
     let id = rig.resolve("n0.example", DnsRecordType::A);
     for index in 0..9 {
-        let (owner, target) = (
-            format!("n{index}.example"),
-            format!("n{}.example", index + 1),
-        );
+        let owner = format!("n{index}.example");
+        let target = format!("n{}.example", index + 1);
         rig.answer_next(OK, &[cname_record(&owner, 60, &target)]);
     }
     assert_eq!(rig.result(id), Some(Err(DnsError::TooManyAliases)));

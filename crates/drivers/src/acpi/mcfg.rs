@@ -31,7 +31,8 @@ fn parse_entry(table: &Table, at: usize) -> Option<PciConfigRegion> {
     let address = table
         .u64_at(at)
         .filter(|it| *it != 0 && it.is_multiple_of(1 << 20))?;
-    let (first_bus, last_bus) = (table.u8_at(at + 10)?, table.u8_at(at + 11)?);
+    let first_bus = table.u8_at(at + 10)?;
+    let last_bus = table.u8_at(at + 11)?;
     let end = address.checked_add((u64::from(last_bus) + 1) << 20)?;
     // Some firmware claims 256 buses for a smaller region.
     let fits = end <= CHIPSET.start || address >= CHIPSET.end;

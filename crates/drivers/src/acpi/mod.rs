@@ -99,7 +99,8 @@ impl Acpi {
         let list = tables::list(root, read).ok_or(AcpiError::BadRoot)?;
         let mut acpi = Self::default();
         let mut has_madt = false;
-        let (mut fadt, mut aml) = (None, aml::AmlFacts::default());
+        let mut fadt = None;
+        let mut aml = aml::AmlFacts::default();
         for address in list.addresses() {
             let Some(table) = Table::read(address, read) else {
                 continue;

@@ -70,17 +70,20 @@ pub(crate) fn parse(table: &Table, acpi: &mut Acpi, sleep_types: Option<(u8, u8)
     acpi.pm_timer = pm_timer(table).filter(|_| !is_reduced);
     acpi.power_button =
         power_button(table).filter(|_| !is_reduced && flags & BUTTON_NEEDS_AML == 0);
-    acpi.power_off = sleep_types.and_then(|(type_a, type_b)| match is_reduced {
-        true => register_at(table, 244).map(|register| PowerOffMethod::Sleep {
-            register,
-            value: type_a << 2 | SLEEP_ENABLE_REDUCED,
-        }),
-        false => control_blocks(table).map(|(a, b)| PowerOffMethod::Control {
-            a,
-            value_a: u16::from(type_a) << 10 | SLEEP_ENABLE,
-            b,
-            value_b: u16::from(type_b) << 10 | SLEEP_ENABLE,
-        }),
+    acpi.power_off = sleep_types.and_then(|(type_a, type_b)| {
+        if is_reduced {
+            register_at(table, 244).map(|register| PowerOffMethod::Sleep {
+                register,
+                value: type_a << 2 | SLEEP_ENABLE_REDUCED,
+            })
+        } else {
+            control_blocks(table).map(|(a, b)| PowerOffMethod::Control {
+                a,
+                value_a: u16::from(type_a) << 10 | SLEEP_ENABLE,
+                b,
+                value_b: u16::from(type_b) << 10 | SLEEP_ENABLE,
+            })
+        }
     });
 }
 
@@ -107,7 +110,8 @@ fn control_blocks(table: &Table) -> Option<(u16, Option<u16>)> {
 
 fn power_button(table: &Table) -> Option<PowerButton> {
     let block = |port, length| {
-        let (port, bytes) = (port_at(table, port)?, u16::from(table.u8_at(length)?));
+        let port = port_at(table, port)?;
+        let bytes = u16::from(table.u8_at(length)?);
         port.checked_add(bytes)
             .filter(|_| bytes >= 2)
             .map(|_| (port, port + bytes / 2))

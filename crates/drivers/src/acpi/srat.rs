@@ -35,7 +35,8 @@ fn parse_entry(
                 .ok()
         }
         (1, 40..) if is_enabled(28) => {
-            let (start, bytes) = (table.u64_at(at + 8)?, table.u64_at(at + 16)?);
+            let start = table.u64_at(at + 8)?;
+            let bytes = table.u64_at(at + 16)?;
             let range = start..start.checked_add(bytes).filter(|_| bytes > 0)?;
             topology.ranges.push((range, table.u32_at(at + 2)?)).ok()
         }

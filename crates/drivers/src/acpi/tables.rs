@@ -36,7 +36,8 @@ impl<'a> Table<'a> {
     /// Iterates over entries that begin with a type and a length, as (offset, (type, length)).
     pub(crate) fn entries(&self, mut next: usize) -> impl Iterator<Item = (usize, (u8, usize))> {
         core::iter::from_fn(move || {
-            let (offset, length) = (next, usize::from(self.u8_at(next + 1)?));
+            let offset = next;
+            let length = usize::from(self.u8_at(next + 1)?);
             next += length;
             let is_whole = length >= 2 && next <= self.bytes().len();
             is_whole.then_some((offset, (self.u8_at(offset)?, length)))

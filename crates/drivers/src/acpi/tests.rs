@@ -153,7 +153,8 @@ fn a_pci_region_is_used_only_if_it_is_all_of_segment_0() {
         let acpi = read_tables(&[(b"MCFG", &body)]);
         (acpi.pci.map(|it| it.last_bus), acpi.has_other_pci_segments)
     };
-    let (low, high) = ((0xe000_0000, 0, 0, 127), (0xe000_0000, 0, 128, 255));
+    let low = (0xe000_0000, 0, 0, 127);
+    let high = (0xe000_0000, 0, 128, 255);
     assert_eq!(read(&[(1 << 40, 1, 0, 255), low]), (Some(127), true));
     assert_eq!(read(&[low, high]), (None, false));
     assert_eq!(read(&[high]), (None, false));

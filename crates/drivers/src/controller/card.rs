@@ -321,12 +321,13 @@ impl Session {
         }
         let has_next =
             self.buffers.len() > 1 && self.rings.received(self.receive_at + 1)?.is_some();
-        match has_next && self.peek()?.is_none() {
-            true => invalid(
+        if has_next && self.peek()?.is_none() {
+            invalid(
                 "skipped descriptor",
                 (self.receive_at % RECEIVE_ENTRIES) as u64,
-            ),
-            false => Ok(has_next),
+            )
+        } else {
+            Ok(has_next)
         }
     }
 

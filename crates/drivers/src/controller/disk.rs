@@ -124,7 +124,8 @@ impl DiskRequests {
         let mut state = self.state.borrow_mut();
         let index = state.waiting.pop_front()?;
         let slot = state.slots[index].as_mut()?;
-        let (request, geometry) = (&slot.request, &self.geometry);
+        let request = &slot.request;
+        let geometry = &self.geometry;
         let left = request.sectors * SECTOR - slot.done_bytes;
         let max_bytes = left.min(geometry.command_bytes_max as u64);
         segments.clear();
@@ -149,7 +150,8 @@ impl DiskRequests {
     }
 
     fn gather(&self, slot: &Slot, mut budget: u64, segments: &mut ScatterList) -> u64 {
-        let (mut skipped, mut gathered) = (slot.done_bytes, 0);
+        let mut skipped = slot.done_bytes;
+        let mut gathered = 0;
         let total = slot.request.sectors as usize * SECTOR_BYTES;
         slot.request.data.visit(total, &mut |buffer, bytes| {
             let start = skipped.min(bytes as u64);
@@ -181,12 +183,12 @@ impl DiskRequests {
         };
         let sector = slot.request.sector + slot.done_bytes / SECTOR;
         slot.done_bytes += bytes;
-        match is_ok {
-            true if slot.done_bytes < slot.request.sectors * SECTOR => {
-                state.waiting.push_back(index)
-            }
-            true => state.finish(index, Ok(())),
-            false => state.finish(index, Err(DiskError::Device { sector })),
+        if !is_ok {
+            state.finish(index, Err(DiskError::Device { sector }));
+        } else if slot.done_bytes < slot.request.sectors * SECTOR {
+            state.waiting.push_back(index)
+        } else {
+            state.finish(index, Ok(()));
         }
         Ok(())
     }
@@ -211,12 +213,13 @@ impl DiskRequests {
         }
         state.next_check = now + Duration::from_secs(1);
         let mut sent = state.slots.iter().flatten().filter_map(|slot| slot.sent);
-        match sent.any(|(_, since)| now.since(since).as_millis() >= COMMAND_TIMEOUT_MILLIS) {
-            true => Err(ProtocolError::Timeout {
+        if sent.any(|(_, since)| now.since(since).as_millis() >= COMMAND_TIMEOUT_MILLIS) {
+            Err(ProtocolError::Timeout {
                 name: "disk command",
             }
-            .into()),
-            false => Ok(()),
+            .into())
+        } else {
+            Ok(())
         }
     }
 
@@ -259,7 +262,8 @@ impl DiskRequests {
             is_aligned && sectors > 0 && sector.saturating_add(sectors) <= self.sectors()
         };
         let has_memory = || {
-            let (total, mut covered) = (sectors as usize * SECTOR_BYTES, 0);
+            let total = sectors as usize * SECTOR_BYTES;
+            let mut covered = 0;
             let mut are_buffers_valid = true;
             request.data.visit(total, &mut |buffer, bytes| {
                 are_buffers_valid &= bytes <= buffer.capacity()
@@ -286,7 +290,8 @@ pub(crate) struct SharedDisk(pub Rc<DiskRequests>);
 
 impl Disk for SharedDisk {
     fn info(&self) -> DiskInfo {
-        let (state, geometry) = (self.0.state.borrow(), &self.0.geometry);
+        let state = self.0.state.borrow();
+        let geometry = &self.0.geometry;
         DiskInfo {
             name: self.0.name.get(),
             sectors: self.0.sectors(),
@@ -325,9 +330,10 @@ impl Disk for SharedDisk {
         });
         state.view.in_flight += 1;
         state.view.in_flight_high_water = state.view.in_flight_high_water.max(state.view.in_flight);
-        match is_flush && !self.0.geometry.has_write_cache {
-            true => state.finish(index, Ok(())),
-            false => state.waiting.push_back(index),
+        if is_flush && !self.0.geometry.has_write_cache {
+            state.finish(index, Ok(()));
+        } else {
+            state.waiting.push_back(index);
         }
         self.0.driver_due.set(Instant::ZERO);
         Ok(())

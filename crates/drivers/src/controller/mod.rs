@@ -215,9 +215,10 @@ pub(crate) async fn try_join_all(mut tasks: Vec<Task<'_>>) -> Result {
                 Poll::Pending => index += 1,
             }
         }
-        match tasks.is_empty() {
-            true => Poll::Ready(Ok(())),
-            false => Poll::Pending,
+        if tasks.is_empty() {
+            Poll::Ready(Ok(()))
+        } else {
+            Poll::Pending
         }
     })
     .await

@@ -43,7 +43,8 @@ pub struct Unit {
 impl Unit {
     pub(crate) fn set_description(&self, description: &'static str, model: String) {
         let mut info = self.info.borrow_mut();
-        (info.description, info.model) = (description, model);
+        info.description = description;
+        info.model = model;
     }
 
     pub(crate) fn set_driven(&self) {

@@ -74,8 +74,10 @@ impl Devices {
     ) -> Result {
         let capabilities = self.prepare_function(entry);
         self.assign_addresses(entry)?;
-        let (config, platform) = (self.setup.config.as_ref(), self.setup.platform.as_mut());
-        let (function, bars) = (&self.entries[entry].function, &self.entries[entry].bars);
+        let config = self.setup.config.as_ref();
+        let platform = self.setup.platform.as_mut();
+        let function = &self.entries[entry].function;
+        let bars = &self.entries[entry].bars;
         function.update_command(config, COMMAND_MEMORY | COMMAND_INTX_DISABLE, 0);
         let map = &mut |physical, bytes| platform.map(physical, bytes);
         let mut host = Host {
@@ -131,7 +133,8 @@ impl Devices {
 
     /// Stops the driver and reclaims all memory; the driver restarts at the next poll.
     pub(super) fn reset_controller(&mut self, index: usize, is_present: bool) {
-        let (controller, config) = (&mut self.controllers[index], self.setup.config.as_ref());
+        let controller = &mut self.controllers[index];
+        let config = self.setup.config.as_ref();
         if is_present {
             let function = self.entries[controller.entry].function;
             (controller.kind.halt)(&controller.host);
@@ -187,9 +190,10 @@ impl Devices {
                 host.wake();
                 continue;
             }
-            let result = match is_check_due && !self.is_present(entry) {
-                true => Err(Error::Gone),
-                false => self.run(index, now, is_interrupted || is_check_due),
+            let result = if is_check_due && !self.is_present(entry) {
+                Err(Error::Gone)
+            } else {
+                self.run(index, now, is_interrupted || is_check_due)
             };
             result.unwrap_or_else(|error| self.on_controller_error(entry, error, now));
         }
@@ -232,13 +236,15 @@ impl Devices {
         if !is_interrupted && driver_now < controller.host.due.get() {
             return Ok(());
         }
-        let (host, entry) = (controller.host.clone(), controller.entry);
+        let host = controller.host.clone();
+        let entry = controller.entry;
         host.now.set(driver_now);
         host.due.set(Instant::FAR_FUTURE);
         host.is_interrupted.set(is_interrupted);
         let mut result = Ok(());
         if let Some(ended) = controller.task.as_mut().and_then(poll_once) {
-            (controller.task, result) = (None, ended);
+            controller.task = None;
+            result = ended;
         }
         if host.wants_dma.take() {
             self.entries[entry].function.update_command(

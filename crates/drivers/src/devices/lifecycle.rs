@@ -49,12 +49,11 @@ impl SlotEntry {
             .then_some(InterruptSignal::Slot(number))
             .and_then(|signal| platform.allocate_message("pcie slot", signal))
             .and_then(|message| {
-                match connect(config, platform, function, &capabilities, &message) {
-                    true => Some(message),
-                    false => {
-                        platform.release_message(message);
-                        None
-                    }
+                if connect(config, platform, function, &capabilities, &message) {
+                    Some(message)
+                } else {
+                    platform.release_message(message);
+                    None
                 }
             });
         slot.enable_events(config);
@@ -179,7 +178,8 @@ impl Devices {
 
     /// Undoes what the firmware may have left in a function and on the path to it. Returns its capabilities.
     pub(super) fn prepare_function(&self, index: usize) -> Capabilities {
-        let (config, function) = (self.setup.config.as_ref(), &self.entries[index].function);
+        let config = self.setup.config.as_ref();
+        let function = &self.entries[index].function;
         let bus = function.address.bus();
         let functions = self.entries.iter().map(|it| &it.function);
         for bridge in functions.filter(|it| it.header == HeaderType::Bridge) {
@@ -202,7 +202,8 @@ impl Devices {
     fn link_on_bus(&mut self, index: usize, source: &'static str) -> Result<(), StartError> {
         let capabilities = self.prepare_function(index);
         self.ensure_addresses(index, &capabilities)?;
-        let (config, platform) = (self.setup.config.as_ref(), self.setup.platform.as_mut());
+        let config = self.setup.config.as_ref();
+        let platform = self.setup.platform.as_mut();
         self.entries[index].link(config, platform, &capabilities, index, source)
     }
 
@@ -376,7 +377,8 @@ impl Devices {
         if let Some(driver) = driver {
             self.drivers[driver].driver.stop();
         }
-        let (config, platform) = (&self.setup.config, &mut self.setup.platform);
+        let config = &self.setup.config;
+        let platform = &mut self.setup.platform;
         let entry = &mut self.entries[index];
         if let Some(link) = entry.link.as_mut().filter(|_| is_present) {
             link.transport.set_status(0);
@@ -459,7 +461,8 @@ impl Devices {
     }
 
     fn become_polled(&mut self, index: usize, now: Instant) {
-        let (config, entry) = (self.setup.config.as_ref(), &mut self.entries[index]);
+        let config = self.setup.config.as_ref();
+        let entry = &mut self.entries[index];
         entry
             .function
             .update_command(config, COMMAND_INTX_DISABLE, 0);
@@ -519,7 +522,8 @@ impl Devices {
     ) {
         let entry = &self.entries[index];
         let label = self.label(index);
-        let (address, name) = (entry.function.address, super::description(&entry.function));
+        let address = entry.function.address;
+        let name = super::description(&entry.function);
         let separator = if label.is_empty() { "" } else { " " };
         let text = format_args!("{name} {address}{separator}{label} {message}");
         self.setup.platform.log(now, level, text);
@@ -534,7 +538,8 @@ impl Devices {
 
     fn watch_slot(&mut self, function: &PciFunction) {
         let number = self.slots.len();
-        let (config, platform) = (&self.setup.config, &mut self.setup.platform);
+        let config = &self.setup.config;
+        let platform = &mut self.setup.platform;
         let found = SlotEntry::find(config.as_ref(), platform.as_mut(), function, number);
         self.slots.extend(found);
     }
@@ -609,7 +614,8 @@ impl Devices {
         let mut found = Vec::new();
         visit_card(self.setup.config.as_ref(), bus, &mut |it| found.push(it));
         for function in &found {
-            let (address, description) = (function.address, super::description(function));
+            let address = function.address;
+            let description = super::description(function);
             let text = format_args!("{description} {address} was plugged in");
             self.setup.platform.log(now, Level::Info, text);
             self.add(*function, now);

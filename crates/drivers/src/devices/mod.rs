@@ -173,7 +173,8 @@ impl Devices {
                     self.start = ScanState::Probing {
                         until: now + PROBE_TIMEOUT,
                     };
-                    let (all, driven) = (self.entries.len(), self.drivers.len());
+                    let all = self.entries.len();
+                    let driven = self.drivers.len();
                     let text = format_args!("found {all} PCI functions, {driven} virtio devices");
                     self.setup.platform.log(now, Level::Debug, text);
                 }
@@ -212,9 +213,10 @@ impl Devices {
     pub fn poll(&mut self, now: Instant) {
         self.advance_scan(now);
         let is_check_due = now >= self.next_check;
-        let signals = match is_check_due {
-            true => self.take_signals_and_check_lines(now),
-            false => self.setup.platform.take_signals(),
+        let signals = if is_check_due {
+            self.take_signals_and_check_lines(now)
+        } else {
+            self.setup.platform.take_signals()
         };
         for index in 0..self.entries.len() {
             match self.entries[index].state {

@@ -44,9 +44,10 @@ pub fn read_assigned(config: &dyn ConfigSpace, function: &PciFunction) -> Bars {
     while index < count {
         let low = config.read_u32(function.address, offset(index));
         let is_64 = low & (IS_PORT | KIND) == KIND_64 && index + 1 < count;
-        let high = match is_64 {
-            true => config.read_u32(function.address, offset(index + 1)),
-            false => 0,
+        let high = if is_64 {
+            config.read_u32(function.address, offset(index + 1))
+        } else {
+            0
         };
         let start = u64::from(high) << 32 | u64::from(low & !0xf);
         if low & IS_PORT == 0 && start != 0 {
@@ -107,12 +108,11 @@ fn read_one(config: &dyn ConfigSpace, function: &PciFunction, index: u8, count: 
     }
     let is_64 = low & KIND == KIND_64 && index + 1 < count;
     let low_mask = probe(config, function, index) & !0xf;
-    let (high, high_mask) = match is_64 {
-        true => {
-            let high = config.read_u32(address, offset(index + 1));
-            (high, probe(config, function, index + 1))
-        }
-        false => (0, 0),
+    let (high, high_mask) = if is_64 {
+        let high = config.read_u32(address, offset(index + 1));
+        (high, probe(config, function, index + 1))
+    } else {
+        (0, 0)
     };
     let mask = u64::from(high_mask) << 32 | u64::from(low_mask);
     // The size is the lowest writable bit. A function that decodes fewer than 64 address bits hardwires the rest to 0.

@@ -162,7 +162,9 @@ impl fmt::Display for PciAddress {
         if self.is_mmio {
             return write!(f, "mmio{}", self.number);
         }
-        let (bus, device, function) = (self.bus, self.device(), self.function());
+        let bus = self.bus;
+        let device = self.device();
+        let function = self.function();
         write!(f, "{bus:02x}:{device:02x}.{function}")
     }
 }
@@ -174,7 +176,8 @@ mod tests {
     #[test]
     fn an_address_is_read_as_it_is_written() {
         for index in [0usize, 7, 0x1fff, 0xffff] {
-            let (bus, number) = ((index >> 8) as u8, index as u8);
+            let bus = (index >> 8) as u8;
+            let number = index as u8;
             let address = PciAddress::new(bus, number >> 3, number & 7).unwrap();
             assert_eq!(PciAddress::parse(&std::format!("{address}")), Some(address));
             assert_eq!(address.index(), index);

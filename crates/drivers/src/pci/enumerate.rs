@@ -20,7 +20,8 @@ impl BusRange {
     pub fn read(config: &dyn ConfigSpace, bridge: &PciFunction) -> Option<Self> {
         let buses = config.read_u32(bridge.address, BUSES);
         // The primary bus number is ignored, because some PCI Express ports hardwire it to 0.
-        let (first, last) = ((buses >> 8) as u8, (buses >> 16) as u8);
+        let first = (buses >> 8) as u8;
+        let last = (buses >> 16) as u8;
         let is_below = first > bridge.address.bus();
         let is_reachable = first <= last.min(config.last_bus());
         (is_below && is_reachable).then_some(Self { first, last })
@@ -71,10 +72,10 @@ fn visit_buses(
                 {
                     devices[usize::from(buses.first)..=usize::from(buses.last)].fill(0);
                     // The device on a link may respond to every device number.
-                    secondary[usize::from(buses.first)] = match is_point_to_point(config, &function)
-                    {
-                        true => Some(1),
-                        false => Some(PciAddress::DEVICES),
+                    secondary[usize::from(buses.first)] = if is_point_to_point(config, &function) {
+                        Some(1)
+                    } else {
+                        Some(PciAddress::DEVICES)
                     };
                 }
             });

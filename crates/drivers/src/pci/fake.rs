@@ -96,15 +96,16 @@ impl FakeFunction {
         let mut value = value;
         if is_device && (0x10..0x28).contains(&at) {
             let lower = bar_index > 0 && self.get(0x0c + 4 * bar_index) & 6 == 4;
-            let (size, flags) = match lower {
-                true => (
+            let (size, flags) = if lower {
+                (
                     (!(self.sizes[bar_index - 1].max(1) - 1) >> 32) as u32 & self.high_bits,
                     0,
-                ),
-                false => (
+                )
+            } else {
+                (
                     !(self.sizes[bar_index].max(1) - 1) as u32,
                     self.get(at) & 0xf,
-                ),
+                )
             };
             let is_present = lower || self.sizes[bar_index] > 0;
             value = if is_present {

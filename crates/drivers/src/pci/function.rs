@@ -59,7 +59,8 @@ impl PciFunction {
     /// Reads the identity of the function at `address`, if there is one.
     pub fn read(config: &dyn ConfigSpace, address: PciAddress) -> Option<Self> {
         let identity = config.read_u32(address, 0);
-        let (vendor, device) = (identity as u16, (identity >> 16) as u16);
+        let vendor = identity as u16;
+        let device = (identity >> 16) as u16;
         // An empty slot reads as ones; some old bridges return zeroes.
         if vendor == u16::MAX || vendor == 0 || identity == NOT_READY {
             return None;
@@ -119,7 +120,8 @@ impl PciFunction {
     /// The INTx line assigned by the firmware, if the function uses INTx.
     pub(crate) fn interrupt_line(&self, config: &dyn ConfigSpace) -> Option<u8> {
         let word = config.read_u32(self.address, INTERRUPT);
-        let (line, pin) = (word as u8, (word >> 8) as u8);
+        let line = word as u8;
+        let pin = (word >> 8) as u8;
         (pin != 0 && (1..16).contains(&line)).then_some(line)
     }
 

@@ -44,9 +44,11 @@ impl MsixTable {
         map: MapFn<'_>,
     ) -> Option<Self> {
         let found = capabilities.find(MSIX)?;
-        let (offset, count) = (found.offset, (found.head & 0x7ff) + 1);
+        let offset = found.offset;
+        let count = (found.head & 0x7ff) + 1;
         let table = found.words[0];
-        let (index, table_offset) = ((table & 7) as u8, u64::from(table & !7));
+        let index = (table & 7) as u8;
+        let table_offset = u64::from(table & !7);
         let bytes = usize::from(count) * ENTRY_BYTES;
         let bar = bars.iter().find(|bar| bar.index == index)?;
         let is_inside = table_offset + bytes as u64 <= bar.bytes && bar.start != 0;
@@ -83,7 +85,8 @@ impl MsixTable {
     }
 
     fn set_control(&self, config: &dyn ConfigSpace, bits: u16) {
-        let (address, offset) = (self.function.address, self.offset + CONTROL);
+        let address = self.function.address;
+        let offset = self.offset + CONTROL;
         let rest = config.read_u16(address, offset) & !(MSIX_ENABLED | MSIX_MASKED);
         config.write_u16(address, offset, rest | bits);
     }
@@ -118,13 +121,13 @@ pub fn enable_msi(
     let Some(found) = found.filter(|found| found.offset <= 0xf0) else {
         return false;
     };
-    let (offset, control) = (found.offset, found.head);
-    let data = match control & MSI_64 != 0 {
-        true => {
-            config.write_u32(address, offset + 8, (message.address >> 32) as u32);
-            offset + 12
-        }
-        false => offset + 8,
+    let offset = found.offset;
+    let control = found.head;
+    let data = if control & MSI_64 != 0 {
+        config.write_u32(address, offset + 8, (message.address >> 32) as u32);
+        offset + 12
+    } else {
+        offset + 8
     };
     config.write_u32(address, offset + 4, message.address as u32);
     config.write_u16(address, data, message.data as u16);

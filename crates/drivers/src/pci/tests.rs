@@ -227,7 +227,8 @@ fn a_surprise_removal_is_detected() {
 fn a_new_card_is_used_only_when_its_link_has_settled_and_it_is_ready() {
     let (config, mut slot) = slot(false);
     let mut poll = |millis| slot.poll(&config, Instant::ZERO + Duration::from_millis(millis));
-    let (port, card) = (at(0, 2, 0), at(1, 0, 0));
+    let port = at(0, 2, 0);
+    let card = at(1, 0, 0);
     config.write_u32(port, 0x4c, 1 << 20);
     config.space().plug(device());
     assert_eq!((poll(0), poll(500)), (None, None), "the link is down");

@@ -80,9 +80,10 @@ const fn request(kind: u8, index: u8, language: u16) -> UsbRequest {
 
 async fn read(device: &UsbDevice<'_>, kind: u8, index: u8, bytes: &mut [u8]) -> Result {
     device.request(request(kind, index, 0), bytes).await?;
-    match bytes[1] == kind {
-        true => Ok(()),
-        false => invalid("descriptor type", bytes[1]),
+    if bytes[1] == kind {
+        Ok(())
+    } else {
+        invalid("descriptor type", bytes[1])
     }
 }
 

@@ -77,7 +77,8 @@ impl<'a> UsbDevice<'a> {
         let xhci = port.xhci;
         let memory = xhci.host.allocate(4 * PAGE_BYTES)?;
         let completion = xhci.command(0, ENABLE_SLOT).await?;
-        let (slot, context) = (completion.slot, 8 * usize::from(completion.slot));
+        let slot = completion.slot;
+        let context = 8 * usize::from(completion.slot);
         // QEMU allocates more slots than the configured maximum.
         let is_excess = completion.code == SUCCESS && slot > xhci.slots;
         if is_excess {
@@ -214,7 +215,8 @@ impl<'a> UsbDevice<'a> {
     /// Initialises the slot and assigns the device an address (4.3.3).
     pub(crate) async fn assign_address(&mut self, speed: Speed) -> Result {
         self.speed = speed;
-        let (path, at) = (self.port.path(), self.input(0));
+        let path = self.port.path();
+        let at = self.input(0);
         let route = path[1..].iter().rfold(0, |route, port| route << 4 | port);
         self.memory.write_u32(at, 1 << 27 | speed.0 << 20 | route);
         self.memory.write_u32(at + 4, path[0] << 16);
@@ -256,7 +258,8 @@ impl<'a> UsbDevice<'a> {
         &self,
         endpoints: [Endpoint; COUNT],
     ) -> Result<[Pipe; COUNT]> {
-        let (mut contexts, mut ring_at) = (1_u32, RINGS_AT);
+        let mut contexts = 1_u32;
+        let mut ring_at = RINGS_AT;
         let pipes = endpoints.map(|it| {
             ring_at += RING_BYTES;
             let pipe = Pipe {
@@ -269,9 +272,10 @@ impl<'a> UsbDevice<'a> {
             if it.kind == Endpoint::INTERRUPT_IN {
                 // xHCI expects an interval of 125 us times a power of two, but low- and full-speed devices report
                 // theirs in milliseconds (6.2.3.6).
-                let exponent = match self.speed < Speed::HIGH {
-                    true => it.interval.max(1).ilog2() as u8 + 3,
-                    false => it.interval.clamp(1, 16) - 1,
+                let exponent = if self.speed < Speed::HIGH {
+                    it.interval.max(1).ilog2() as u8 + 3
+                } else {
+                    it.interval.clamp(1, 16) - 1
                 };
                 self.memory.write_u8(at + 2, exponent);
                 self.memory.write_u16(at + 18, it.packet_bytes);
@@ -312,7 +316,8 @@ impl<'a> UsbDevice<'a> {
         match completion.code {
             SUCCESS | SHORT => Ok(Some(completion.residue)),
             STALL => {
-                let (name, endpoint) = ("endpoint reset status", u32::from(pipe.index) << 16);
+                let name = "endpoint reset status";
+                let endpoint = u32::from(pipe.index) << 16;
                 self.command(name, 0, RESET_ENDPOINT | endpoint).await?;
                 self.command(name, pipe.ring.position(), SET_DEQUEUE | endpoint)
                     .await?;
@@ -359,9 +364,10 @@ impl<'a> UsbDevice<'a> {
 
     /// Like `try_request`, but a stall is an error.
     pub(crate) async fn request(&self, request: UsbRequest, data: &mut [u8]) -> Result {
-        match self.try_request(request, data).await? {
-            true => Ok(()),
-            false => invalid("refused request", request.0[1]),
+        if self.try_request(request, data).await? {
+            Ok(())
+        } else {
+            invalid("refused request", request.0[1])
         }
     }
 

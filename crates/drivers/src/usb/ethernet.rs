@@ -84,10 +84,8 @@ pub(crate) async fn run(
     let address = read_address(device, control).await?;
     let mut ncm = None;
     if control.class[1] == NCM {
-        let (request, mut bytes) = (
-            UsbRequest(GET_NTB_PARAMETERS, 0, control.number.into()),
-            [0; 28],
-        );
+        let request = UsbRequest(GET_NTB_PARAMETERS, 0, control.number.into());
+        let mut bytes = [0; 28];
         device.request(request, &mut bytes).await?;
         ncm = Some(NtbParameters::parse(&bytes)?);
         unit.info.borrow_mut().reason = MODEL_ONLY.into();
@@ -143,7 +141,8 @@ async fn read_address(device: &UsbDevice<'_>, control: &Interface) -> Result<u64
 
 impl Adapter<'_> {
     async fn receive(&self, pipe: &Pipe, bytes_max: usize) -> Result {
-        let (device, queue) = (self.device, &self.queues.received);
+        let device = self.device;
+        let queue = &self.queues.received;
         let buffer = (
             self.memory.device_address() + SEND_BYTES_MAX as u64,
             bytes_max as u32,
@@ -176,8 +175,11 @@ impl Adapter<'_> {
     }
 
     async fn send(&self, pipe: &Pipe, packet_bytes: usize) -> Result {
-        let (device, host, queue) = (self.device, self.device.host(), &self.queues.sending);
-        let (address, mut sequence) = (self.memory.device_address(), 0);
+        let device = self.device;
+        let host = self.device.host();
+        let queue = &self.queues.sending;
+        let address = self.memory.device_address();
+        let mut sequence = 0;
         while !device.is_gone() {
             wait_until(|| !queue.borrow().is_empty() || device.is_gone()).await;
             let block = match &self.ncm {
@@ -219,7 +221,8 @@ impl Adapter<'_> {
 
     /// Follows the notifications about the link (CDC, 6.3.1), and ignores those about its speed.
     async fn listen(&self, pipe: &Pipe, packet_bytes: u16) -> Result {
-        let (device, buffer) = (self.device, self.device.buffer(packet_bytes.max(8).into()));
+        let device = self.device;
+        let buffer = self.device.buffer(packet_bytes.max(8).into());
         loop {
             if let Some(8..) = device.transfer(pipe, buffer, None).await?
                 && device.memory.read_u16(BUFFER_AT) == NETWORK_CONNECTION

@@ -110,7 +110,8 @@ pub fn unpack(block: &[u8]) -> Option<Vec<&[u8]>> {
     };
     let mut table_at = word(block, 10).filter(|_| block.starts_with(HEADER_SIGNATURE))?;
     // Tables and frames do not overlap. Counting their bytes bounds the work, also for a chain that is a loop.
-    let (mut frames, mut unused) = (Vec::new(), block.len());
+    let mut frames = Vec::new();
+    let mut unused = block.len();
     while table_at != 0 {
         let table = block.get(table_at..table_at + word(block, table_at + 4)?)?;
         unused = unused.checked_sub(table.len())?;

@@ -94,7 +94,8 @@ impl<'a> UsbPort<'a> {
 
     /// Assigns the device an address and runs its driver. On return, the controller no longer uses the device's memory.
     async fn use_device(&self, unit: &Unit) -> Result {
-        let (xhci, mut device) = (self.xhci, UsbDevice::new(self).await?);
+        let xhci = self.xhci;
+        let mut device = UsbDevice::new(self).await?;
         let address = async || {
             let result = async { device.assign_address(self.reset().await?).await }.await;
             if result.is_err() {

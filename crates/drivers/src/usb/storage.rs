@@ -40,19 +40,20 @@ pub(crate) async fn run(
         interface.endpoint(Endpoint::BULK_OUT)?,
     ];
     let [input, output] = device.open_pipes(endpoints).await?;
-    let (host, mut transport) = (
-        device.host(),
-        Transport {
-            device,
-            input,
-            output,
-            tag: 0,
-        },
-    );
+    let host = device.host();
+    let mut transport = Transport {
+        device,
+        input,
+        output,
+        tag: 0,
+    };
     loop {
-        let execute = async |cdb, data: &mut [u8]| match transport.read(cdb, data).await? {
-            true => Ok(ScsiStatus::Good),
-            false => transport.sense().await,
+        let execute = async |cdb, data: &mut [u8]| {
+            if transport.read(cdb, data).await? {
+                Ok(ScsiStatus::Good)
+            } else {
+                transport.sense().await
+            }
         };
         if let Some(found) = scsi::identify(host, unit, "USB disk", execute).await? {
             let geometry = DiskGeometry {
@@ -78,7 +79,8 @@ pub(crate) async fn run(
 impl Transport<'_> {
     /// Serves requests until the medium may have changed.
     async fn serve(&mut self, disk: &DiskRequests) -> Result {
-        let (device, mut segments) = (self.device, ScatterList::new());
+        let device = self.device;
+        let mut segments = ScatterList::new();
         loop {
             wait_until(|| disk.next_operation().is_some() || device.is_gone()).await;
             let command = disk
@@ -125,11 +127,9 @@ impl Transport<'_> {
         segments: &[(u64, u32)],
         is_read: bool,
     ) -> Result<Option<u32>> {
-        let (device, memory, timeout) = (
-            self.device,
-            &self.device.memory,
-            Some(COMMAND_TIMEOUT_MILLIS),
-        );
+        let device = self.device;
+        let memory = &self.device.memory;
+        let timeout = Some(COMMAND_TIMEOUT_MILLIS);
         let mut missing = segments.iter().map(|(_, bytes)| bytes).sum();
         self.tag = self.tag.wrapping_add(1);
         memory.write_u32(BUFFER_AT, COMMAND_SIGNATURE);

@@ -128,15 +128,14 @@ impl Ring {
 
     /// The address of the next TRB, with its cycle bit.
     pub(crate) fn position(&self) -> u64 {
-        let (round, index) = (
-            self.count.get() / Self::USABLE,
-            self.count.get() % Self::USABLE,
-        );
+        let round = self.count.get() / Self::USABLE;
+        let index = self.count.get() % Self::USABLE;
         self.address() + (index * TRB_BYTES + (!round & 1)) as u64
     }
 
     fn push(&self, trb: Trb) -> u64 {
-        let (position, index) = (self.position(), self.count.get() % Self::USABLE);
+        let position = self.position();
+        let index = self.count.get() % Self::USABLE;
         let write = |index: usize, (parameter, status, control): Trb| {
             let at = self.start + index * TRB_BYTES;
             self.memory.write_u64(at, parameter);
@@ -196,7 +195,8 @@ async fn run(host: &Host) -> Result {
 async fn take_from_firmware(host: &Host) {
     const FIRMWARE_OWNS: u32 = 1 << 16;
     const SYSTEM_OWNS: u32 = 1 << 24;
-    let (mut at, mut step) = (0, host.read(HCCPARAMS1) >> 16);
+    let mut at = 0;
+    let mut step = host.read(HCCPARAMS1) >> 16;
     while step != 0 && at < host.bars[0].bytes() {
         at += 4 * step as usize;
         let capability = host.read(at);
@@ -218,11 +218,9 @@ async fn take_from_firmware(host: &Host) {
 
 impl<'a> Xhci<'a> {
     fn new(host: &'a Host) -> Result<Self> {
-        let (sizes, features, operational) = (
-            host.read(HCSPARAMS1),
-            host.read(HCCPARAMS1),
-            operational(host),
-        );
+        let sizes = host.read(HCSPARAMS1);
+        let features = host.read(HCCPARAMS1);
+        let operational = operational(host);
         if features & 1 == 0 || host.read(operational + PAGE_SIZES) & 1 == 0 {
             return Err(Error::Lacks("64-bit addresses with pages of 4 KiB"));
         }
@@ -256,8 +254,10 @@ impl<'a> Xhci<'a> {
 
     /// Resets and initialises the controller (4.2).
     async fn start(&self) -> Result {
-        let (host, page) = (self.host, self.page.device_address());
-        let (command, status) = (self.operational + COMMAND, self.operational + STATUS);
+        let host = self.host;
+        let page = self.page.device_address();
+        let command = self.operational + COMMAND;
+        let status = self.operational + STATUS;
         host.wait_for_zero("reset", 10_000, (status, NOT_READY))
             .await?;
         host.write(command, 0);
@@ -272,10 +272,8 @@ impl<'a> Xhci<'a> {
         // Scratchpad buffers (4.20).
         let sizes = host.read(HCSPARAMS2) as usize;
         if let count @ 1.. = (sizes >> 21 & 31) << 5 | sizes >> 27 {
-            let (list, pages) = (
-                host.allocate(8 * count)?,
-                host.allocate(count * PAGE_BYTES)?,
-            );
+            let list = host.allocate(8 * count)?;
+            let pages = host.allocate(count * PAGE_BYTES)?;
             for index in 0..count {
                 list.write_u64(
                     8 * index,
@@ -311,7 +309,8 @@ impl<'a> Xhci<'a> {
 
     fn collect_events(&self, ports: &[UsbPort<'_>]) -> Result {
         self.failure.get().map_or(Ok(()), Err)?;
-        let (host, first) = (self.host, self.event_count.get());
+        let host = self.host;
+        let first = self.event_count.get();
         if host.is_interrupted.get() {
             let status = host.read(self.operational + STATUS);
             if status & BROKEN != 0 {
@@ -341,7 +340,8 @@ impl<'a> Xhci<'a> {
     }
 
     fn on_event(&self, kind: u16, at: usize, ports: &[UsbPort<'_>]) -> Result {
-        let (pointer, status) = (self.events.read_u64(at), self.events.read_u32(at + 8));
+        let pointer = self.events.read_u64(at);
+        let status = self.events.read_u32(at + 8);
         let code = (status >> 24) as u8;
         match kind {
             TRANSFER_EVENT | COMMAND_EVENT => {
@@ -354,7 +354,8 @@ impl<'a> Xhci<'a> {
                     .find(|it| it.last == pointer || has_failed && it.ring == ring)
                 {
                     Some(it) => {
-                        let (residue, slot) = (status & 0xff_ffff, self.events.read_u8(at + 15));
+                        let residue = status & 0xff_ffff;
+                        let slot = self.events.read_u8(at + 15);
                         it.completion.get_or_insert(Completion {
                             code,
                             residue,

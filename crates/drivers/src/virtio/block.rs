@@ -198,12 +198,14 @@ impl Session {
         self.memory.write_u32(at + SEGMENT_AT + 12, 0);
         self.memory.write_u8(at + STATUS_AT, STATUS_UNWRITTEN);
         let region = |offset, bytes| DmaRegion::of(&self.memory, at + offset, bytes);
-        let (header, segment) = (region(0, HEADER_BYTES), region(SEGMENT_AT, SEGMENT_BYTES));
+        let header = region(0, HEADER_BYTES);
+        let segment = region(SEGMENT_AT, SEGMENT_BYTES);
         let status = region(STATUS_AT, 1);
         let total = request.sectors as usize * SECTOR_BYTES;
         let mut data: fixed::Vec<DmaRegion, { IO_PIECES_MAX + 1 }> = fixed::Vec::new();
         let is_write = request.operation == DiskOperation::Write;
-        let (queue, token) = (&mut self.queue, index as u32);
+        let queue = &mut self.queue;
+        let token = index as u32;
         if is_write {
             data.push(header)?;
         }
@@ -534,9 +536,10 @@ impl Config {
         };
         let is_valid = is_on_disk && is_aligned && has_length && has_payload();
         let sector = request.sector;
-        is_valid
-            .then_some(())
-            .ok_or(DiskError::OutOfRange { sector })
+        if !is_valid {
+            return Err(DiskError::OutOfRange { sector });
+        }
+        Ok(())
     }
 
     /// Whether the buffers match a transfer of `bytes` and are within the device's segment limits.

@@ -169,7 +169,8 @@ impl Driver for ConsoleDriver {
             let size = VIRTIO_CONSOLE_BUFFERS as u16;
             Virtqueue::start(transport.as_mut(), index, size, features)
         };
-        let (receive, transmit) = (queue(RECEIVE)?, queue(TRANSMIT)?);
+        let receive = queue(RECEIVE)?;
+        let transmit = queue(TRANSMIT)?;
         let ports = self
             .is_for_agent
             .then(|| ConsolePorts::new(transport.as_mut(), features));

@@ -78,8 +78,8 @@ impl EntropyDriver {
         session.memory.read_bytes(0, fresh);
         session.memory.fill_with_zeroes();
         if let Some(first) = fresh.first_chunk::<COMPARED_BYTES>() {
-            let (is_constant, is_repeated) =
-                (first == &[first[0]; COMPARED_BYTES], first == &self.last);
+            let is_constant = first == &[first[0]; COMPARED_BYTES];
+            let is_repeated = first == &self.last;
             self.last = *first;
             if is_constant || is_repeated {
                 fresh.fill(0);

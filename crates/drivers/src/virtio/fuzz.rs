@@ -107,7 +107,8 @@ fn drivers_survive_arbitrary_device_behaviour() {
         .filter(|kind| kind.number != network::KIND)
     {
         let mut prng = Prng::new(u64::from(kind.number));
-        let (mut attached, mut errors) = (0u32, 0u32);
+        let mut attached = 0u32;
+        let mut errors = 0u32;
         let mut driver: Box<dyn Driver> = (kind.make)(0).unwrap();
         for _ in 0..rounds {
             let device = device(&mut prng);

@@ -162,7 +162,8 @@ impl Transport for PciTransport {
     }
 
     fn start_queue(&mut self, queue: u16, layout: &QueueLayout) -> Result<(), StartError> {
-        let (common, message) = (self.common.clone(), self.message(QUEUES_MESSAGE));
+        let common = self.common.clone();
+        let message = self.message(QUEUES_MESSAGE);
         if self.notify_offsets.is_empty() {
             common.write_u16(CONFIG_VECTOR, self.message(CONFIG_MESSAGE));
         }

@@ -267,7 +267,8 @@ impl Virtqueue {
 
     /// Publishes all added requests; true if the device wants a notification.
     pub fn publish(&mut self) -> bool {
-        let (old, new) = (self.published, self.next_available);
+        let old = self.published;
+        let new = self.next_available;
         if old == new {
             return false;
         }
@@ -276,14 +277,13 @@ impl Virtqueue {
         // The index must be visible before the notification flag is read; otherwise both sides
         // could wait for each other.
         fence(SeqCst);
-        match self.has_event_index {
-            true => {
-                let event = self
-                    .memory
-                    .read_u16(self.used + 4 + USED_BYTES * self.entries());
-                is_passed(event, old, new)
-            }
-            false => self.memory.read_u16(self.used) & NO_NOTIFY == 0,
+        if self.has_event_index {
+            let event = self
+                .memory
+                .read_u16(self.used + 4 + USED_BYTES * self.entries());
+            is_passed(event, old, new)
+        } else {
+            self.memory.read_u16(self.used) & NO_NOTIFY == 0
         }
     }
 
@@ -312,7 +312,8 @@ impl Virtqueue {
         }
         let at = self.used + 4 + USED_BYTES * usize::from(self.next_used & self.mask);
         let element = self.memory.read_u64(at);
-        let (id, bytes) = (element as u32, (element >> 32) as u32);
+        let id = element as u32;
+        let bytes = (element >> 32) as u32;
         let queue = self.index;
         let Some(&slot) = self.slots.get(id as usize) else {
             return Err(ProtocolError::UsedId { queue, id });
@@ -381,9 +382,10 @@ impl Virtqueue {
     /// Writes `used_event` if the event index was negotiated, and the available ring's `flags` otherwise (2.7.7).
     fn set_suppression(&self, used_event: u16, flags: u16) {
         let event_at = self.available + 4 + 2 * self.entries();
-        match self.has_event_index {
-            true => self.memory.write_u16(event_at, used_event),
-            false => self.memory.write_u16(self.available, flags),
+        if self.has_event_index {
+            self.memory.write_u16(event_at, used_event)
+        } else {
+            self.memory.write_u16(self.available, flags)
         }
     }
 

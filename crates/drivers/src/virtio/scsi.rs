@@ -73,7 +73,8 @@ async fn run(host: &Host) -> Result {
     let mut queue = start(REQUEST_QUEUE, VIRTIO_QUEUE_ENTRIES_MAX)?;
     // QEMU includes the data of a write in the used length, which this driver ignores.
     queue.ignore_used_lengths();
-    let (segments_max, sectors_max) = (transport.config_u32(4), transport.config_u32(8));
+    let segments_max = transport.config_u32(4);
+    let sectors_max = transport.config_u32(8);
     if (segments_max as usize).min(queue.size().saturating_sub(2).into()) < IO_PIECES_MAX
         || sectors_max < 8
     {
@@ -104,9 +105,12 @@ impl Adapter<'_> {
         &mut self,
         command_bytes_max: usize,
     ) -> Result<Vec<(Lun, Rc<DiskRequests>)>> {
-        let (host, mut luns, mut disks) = (self.host, Vec::new(), Vec::new());
+        let host = self.host;
+        let mut luns = Vec::new();
+        let mut disks = Vec::new();
         for target in 0..TARGETS {
-            let (mut report, mut list) = (scsi::cdb6(0xa0, 0, 0), [0; 8 + 8 * DISKS_MAX]);
+            let mut report = scsi::cdb6(0xa0, 0, 0);
+            let mut list = [0; 8 + 8 * DISKS_MAX];
             report[9] = list.len() as u8;
             if self.execute((target, 0), report, &mut list).await? == ScsiStatus::Good {
                 let count = usize::from(u16::from_be_bytes([list[2], list[3]])) / 8;
@@ -125,7 +129,8 @@ impl Adapter<'_> {
             let execute = async |cdb, data: &mut [u8]| self.execute(lun, cdb, data).await;
             if let Some(found) = scsi::identify(host, &unit, "SCSI disk", execute).await? {
                 // Read the Device Identification page (0x83), which serves as the serial number.
-                let (mut inquiry, mut page) = (scsi::cdb6(0x12, 0x83, 64), [0; 64]);
+                let mut inquiry = scsi::cdb6(0x12, 0x83, 64);
+                let mut page = [0; 64];
                 inquiry[1] = 1;
                 self.execute(lun, inquiry, &mut page).await?;
                 let serial = sanitize_string(page.escape_ascii());
@@ -157,7 +162,8 @@ impl Adapter<'_> {
             false,
         );
         self.queue.flush(&mut self.transport);
-        let (host, mut completion) = (self.host, Ok(None));
+        let host = self.host;
+        let mut completion = Ok(None);
         let is_completed = || {
             completion = self.take_completion();
             completion != Ok(None)

@@ -39,7 +39,8 @@ impl Rig {
 
     /// A request that lets the device read 4 bytes and write 8.
     fn submit(&mut self, token: u32) -> Result<(), Full> {
-        let (readable, writable) = (self.region(4), self.region(8));
+        let readable = self.region(4);
+        let writable = self.region(8);
         self.queue.add(&[readable], &[writable], token)
     }
 }
@@ -179,13 +180,15 @@ fn requests_of_all_shapes_in_any_order_come_back_once() {
         let mut prng = Prng::new(11);
         let mut at_device = std::vec::Vec::new();
         let mut awaited = BTreeMap::new();
-        let (mut submitted, mut wakes) = (0u32, 0u64);
+        let mut submitted = 0u32;
+        let mut wakes = 0u64;
         for _ in 0..rounds {
             match prng.below(3) {
                 0 => {
                     let shape = [(); 2].map(|()| prng.below(4) as usize);
                     let regions = [rig.region(16); 4];
-                    let (readable, writable) = (&regions[..shape[0]], &regions[..shape[1]]);
+                    let readable = &regions[..shape[0]];
+                    let writable = &regions[..shape[1]];
                     if rig.queue.add(readable, writable, submitted).is_ok() {
                         awaited.insert(submitted, 16 * shape[1] as u32);
                         submitted += 1;

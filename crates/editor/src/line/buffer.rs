@@ -153,9 +153,10 @@ impl LineBuffer {
     /// Returns true on success.
     pub(crate) fn transpose(&mut self) -> bool {
         self.is_cutting = false;
-        let second_start = match self.cursor == self.text.len() {
-            true => self.previous_boundary(self.cursor),
-            false => self.cursor,
+        let second_start = if self.cursor == self.text.len() {
+            self.previous_boundary(self.cursor)
+        } else {
+            self.cursor
         };
         let first_start = self.previous_boundary(second_start);
         let second_end = self.next_boundary(second_start);

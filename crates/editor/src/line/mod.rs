@@ -214,7 +214,8 @@ impl LineEditor {
         let mut keys = self.decoder.step(now, byte);
         if let Some(&Key::CursorAt { row, column }) = keys.last() {
             keys.pop();
-            let (columns, rows) = (column, row);
+            let columns = column;
+            let rows = row;
             self.on_size(TerminalSize { columns, rows }, writer);
         }
         keys
@@ -301,7 +302,8 @@ impl LineEditor {
 
     fn show(&mut self, writer: &mut TerminalWriter<'_>) {
         let prompt = self.shown_prompt();
-        let (line, cursor) = (self.buffer.text(), self.buffer.cursor());
+        let line = self.buffer.text();
+        let cursor = self.buffer.cursor();
         self.display.show(&prompt, line, cursor, writer);
     }
 

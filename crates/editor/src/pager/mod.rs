@@ -170,11 +170,13 @@ impl Pager {
             writer.write_text("not found: ");
             writer.write_text(&self.pattern);
         } else {
-            let (line, count) = (self.lines.number, self.count);
+            let line = self.lines.number;
+            let count = self.count;
             writer.format(format_args!("line {line} of {count}"));
-            writer.write_text(match line == count {
-                true => " (end; space or q quits)",
-                false => " (q quits, space goes on)",
+            writer.write_text(if line == count {
+                " (end; space or q quits)"
+            } else {
+                " (q quits, space goes on)"
             });
         }
         writer.write_text(PLAIN);

@@ -108,7 +108,8 @@ fn write_ratio(of: u128, to: u128, out: &mut dyn Write) -> fmt::Result {
     const SCALE: u128 = 1_000_000;
     let millionths = (of * SCALE + to / 2) / to;
     write!(out, "{}", millionths / SCALE)?;
-    let (mut rest, mut width) = (millionths % SCALE, 6);
+    let mut rest = millionths % SCALE;
+    let mut width = 6;
     if rest == 0 {
         return Ok(());
     }

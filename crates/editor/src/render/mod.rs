@@ -36,15 +36,19 @@ enum ReportPart {
 
 impl ReportPart {
     fn next(self, report: &Report) -> Self {
-        let open = |index: usize| match index < report.block_count() {
-            true => Self::Open(index),
-            false => Self::End,
+        let open = |index: usize| {
+            if index < report.block_count() {
+                Self::Open(index)
+            } else {
+                Self::End
+            }
         };
         let row = |index: usize, row: usize| {
             let count = report.block(index).map_or(0, |block| block.row_count());
-            match row < count {
-                true => Self::Row(index, row),
-                false => Self::Close(index),
+            if row < count {
+                Self::Row(index, row)
+            } else {
+                Self::Close(index)
             }
         };
         match self {
@@ -109,7 +113,8 @@ impl ReportRenderer {
                 RenderMode::Text { .. } if self.part.is_json_only(report) => Ok(()),
                 RenderMode::Text { columns } => {
                     self.layout.prepare(report, self.part, columns);
-                    let (layout, out) = (&self.layout, &mut window);
+                    let layout = &self.layout;
+                    let out = &mut window;
                     text::TextWriter { layout, out }.write_part(report, self.part)
                 }
             };

@@ -77,9 +77,10 @@ impl ColumnLayout {
             return true;
         };
         let before: usize = others.iter().map(|column| column.width + GAP).sum();
-        let min_width = match last.is_number {
-            true => last.width,
-            false => last.width.min(WRAP_WIDTH_MIN),
+        let min_width = if last.is_number {
+            last.width
+        } else {
+            last.width.min(WRAP_WIDTH_MIN)
         };
         before + min_width <= line_width
     }
@@ -94,7 +95,8 @@ fn measure_column(block: &BlockView<'_>, column: usize) -> Column {
         width: heading_width,
         is_number: false,
     };
-    let (mut has_number, mut has_text) = (false, false);
+    let mut has_number = false;
+    let mut has_text = false;
     for row in 0..block.row_count() {
         let value = block.value(row, column);
         has_number |= value.is_number();
@@ -327,9 +329,10 @@ fn write_wrapped(
 fn fitting_prefix(text: &str, max_cells: usize) -> &str {
     let mut width = 0;
     for (at, character) in text.char_indices() {
-        width += match character.is_control() {
-            true => character.escape_default().len(),
-            false => char_width(character),
+        width += if character.is_control() {
+            character.escape_default().len()
+        } else {
+            char_width(character)
         };
         if width > max_cells && at > 0 {
             return &text[..at];
@@ -471,7 +474,8 @@ mod tests {
 
     fn render(report: &Report, columns: Option<u16>, chunk: usize) -> String {
         let mut renderer = ReportRenderer::new(RenderMode::Text { columns });
-        let (mut bytes, mut buffer) = (Vec::new(), std::vec![0; chunk]);
+        let mut bytes = Vec::new();
+        let mut buffer = std::vec![0; chunk];
         while !renderer.is_done() {
             let count = renderer.render(report, &mut buffer);
             bytes.extend_from_slice(&buffer[..count]);

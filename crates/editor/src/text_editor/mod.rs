@@ -103,9 +103,10 @@ impl TextEditor {
             text.contains("\r\n") && !text.replace("\r\n", "").contains('\n');
         Self {
             path: path.into(),
-            text: match has_carriage_returns {
-                true => text.replace("\r\n", "\n"),
-                false => text.to_string(),
+            text: if has_carriage_returns {
+                text.replace("\r\n", "\n")
+            } else {
+                text.to_string()
             },
             has_carriage_returns,
             size,
@@ -119,9 +120,10 @@ impl TextEditor {
 
     /// The text to save, with the file's original line endings.
     pub fn contents(&self) -> Box<str> {
-        match self.has_carriage_returns {
-            true => self.text.replace('\n', "\r\n").into(),
-            false => self.text.as_str().into(),
+        if self.has_carriage_returns {
+            self.text.replace('\n', "\r\n").into()
+        } else {
+            self.text.as_str().into()
         }
     }
 
@@ -223,13 +225,15 @@ impl TextEditor {
         let mut start = self.line_start(self.cursor);
         let column = column.unwrap_or_else(|| cell_at(&self.text[start..], self.cursor - start));
         for _ in 0..count.unsigned_abs() {
-            start = match count < 0 {
-                true if start == 0 => break,
-                true => self.line_start(start - 1),
-                false => match self.next_line(start) {
+            start = if count >= 0 {
+                match self.next_line(start) {
                     Some(next) => next,
                     None => break,
-                },
+                }
+            } else if start == 0 {
+                break;
+            } else {
+                self.line_start(start - 1)
             };
         }
         let line = &self.text[start..self.line_end(start)];
@@ -324,9 +328,10 @@ impl TextEditor {
 
     fn status(&self) -> String {
         let changed = if self.is_changed { " (changed)" } else { "" };
-        let status = match self.message.is_empty() {
-            true => format!("{}{changed}  {KEYS}", self.path),
-            false => String::from(&*self.message),
+        let status = if self.message.is_empty() {
+            format!("{}{changed}  {KEYS}", self.path)
+        } else {
+            String::from(&*self.message)
         };
         visible(&status, 0, self.width())
     }

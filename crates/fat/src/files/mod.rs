@@ -424,7 +424,8 @@ impl Files {
         else {
             return;
         };
-        let (operation, overlay) = (*operation, &self.overlay);
+        let operation = *operation;
+        let overlay = &self.overlay;
         let ended = commit.step(&mut CommitContext {
             now,
             io,
@@ -497,7 +498,8 @@ impl Files {
                     .at(now)
                     .map_or(FatTimestamp::EPOCH, FatTimestamp::from_wall_time),
             };
-            let (sectors, geometry) = (&mut view, &mounted.geometry);
+            let sectors = &mut view;
+            let geometry = &mounted.geometry;
             let status = operation.step(&mut FatContext {
                 fat: &mut FatVolume { sectors, geometry },
                 search: &mut mounted.search,
@@ -519,8 +521,8 @@ impl Files {
                 Err(FatAbort::CacheMiss(sector)) => {
                     self.overlay.clear();
                     operation.waits_for = Some(sector);
-                    let (volume, is_streaming) =
-                        (mounted.volume, operation.request.action == FileAction::Send);
+                    let volume = mounted.volume;
+                    let is_streaming = operation.request.action == FileAction::Send;
                     self.fetch(now, &volume, sector, io);
                     // Read ahead only if this is the sole operation, to avoid evicting cache lines that other
                     // operations are waiting for.
@@ -623,7 +625,8 @@ impl Files {
 
     /// Starts reclaiming when it is due, or aborts it when commands have waited long enough.
     fn maybe_reclaim(&mut self, now: Instant) {
-        let (may_begin, has_writers) = (self.may_reclaim(), self.has_writers());
+        let may_begin = self.may_reclaim();
+        let has_writers = self.has_writers();
         let State::Mounted(mounted) = &mut self.state else {
             return;
         };

@@ -33,7 +33,8 @@ impl FatPartition {
         range: Range<u64>,
         data: Option<Buffer>,
     ) -> Result<(), (IoError, Option<Buffer>)> {
-        let (sector, count) = (range.start, range.end - range.start);
+        let sector = range.start;
+        let count = range.end - range.start;
         let first = self.region.absolute_sector(sector, count);
         let (operation, first) = match tag {
             FileIoTag::Line(_) => (DiskOperation::Read, first),

@@ -23,9 +23,10 @@ pub(crate) fn finish(operation: &FileOperation, stats: Option<FatStats>, report:
     }
     let output = &operation.buffer.bytes()[..operation.filled];
     let source = &operation.request.path;
-    let old = match operation.has_replaced {
-        true => ", replacing the old file",
-        false => "",
+    let old = if operation.has_replaced {
+        ", replacing the old file"
+    } else {
+        ""
     };
     match operation.request.action {
         // The output was already streamed.
@@ -84,9 +85,10 @@ fn line(report: &mut Report, text: core::fmt::Arguments<'_>) {
 fn list(bytes: &[u8], report: &mut Report) -> Option<usize> {
     let mut table = report.continue_table("files", &listing::COLUMNS);
     for row in listing::parse_rows(bytes) {
-        let (size, kind) = match row.is_directory {
-            true => (Value::Unknown, "directory"),
-            false => (u64::from(row.size).into(), "file"),
+        let (size, kind) = if row.is_directory {
+            (Value::Unknown, "directory")
+        } else {
+            (u64::from(row.size).into(), "file")
         };
         let modified = Value::Format(format_args!("{}", row.timestamp));
         table.row(&[row.name.into(), size, kind.into(), modified]);
@@ -118,7 +120,8 @@ fn text(operation: &FileOperation, report: &mut Report) -> Option<usize> {
             report.continue_text("").line("... the rest is binary");
             return None;
         }
-        let (shown, size) = (bytes.len().min(DUMPED_BYTES), operation.size);
+        let shown = bytes.len().min(DUMPED_BYTES);
+        let size = operation.size;
         line(
             report,
             format_args!("binary file; the first {shown} of {size} bytes:"),

@@ -166,7 +166,8 @@ fn outbound_flows_are_evicted_when_there_are_no_others() {
 
 #[test]
 fn the_largest_table_fills_up_before_it_evicts() {
-    let (total, per_tenant) = (FLOWS_MAX, FLOWS_TENANT_MAX);
+    let total = FLOWS_MAX;
+    let per_tenant = FLOWS_TENANT_MAX;
     let mut firewall = Firewall::new(1, FlowLimits { total, per_tenant });
     let tenant = Tenant::new(1).unwrap();
     firewall.open_port(tenant, protocol::UDP, 9).unwrap();

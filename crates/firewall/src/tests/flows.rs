@@ -178,9 +178,10 @@ fn random_traffic_keeps_the_tables_consistent() {
             now = now + Duration::from_nanos(prng.below(40_000_000));
             if prng.one_in(500) {
                 let number = 1 + prng.below(20) as usize;
-                match prng.one_in(2) {
-                    true => drop(firewall.add_rule(any_rule(&mut prng), Some(number))),
-                    false => drop(firewall.remove_rule(number)),
+                if prng.one_in(2) {
+                    drop(firewall.add_rule(any_rule(&mut prng), Some(number)))
+                } else {
+                    drop(firewall.remove_rule(number))
                 }
             }
             if prng.one_in(100) {
@@ -253,7 +254,8 @@ fn an_outbound_connection_resumes_from_either_side() {
     for rules in [&[][..], &["deny in any"]] {
         let mut firewall = firewall(1);
         rules.iter().for_each(|rule| add(&mut firewall, rule));
-        let (data, own) = (tcp(In, 443, 40_000, ACK), tcp(Out, 443, 40_000, ACK));
+        let data = tcp(In, 443, 40_000, ACK);
+        let own = tcp(Out, 443, 40_000, ACK);
         // Without a TCP connection the segment counts as forged.
         assert!(!firewall.passes(at(1_000), &data));
         assert!(!passes_connected(&mut firewall, &tcp(In, 443, 40_000, SYN)));

@@ -120,13 +120,15 @@ pub(crate) fn any_rule(prng: &mut Prng) -> Rule {
 
 fn any_side(prng: &mut Prng, is_ipv6: bool, is_host: bool) -> EndpointMatch {
     let address = any_address(prng, is_ipv6);
-    let lengths: &[u8] = match is_ipv6 {
-        true => &[0, 1, 64, 96, 120, 127, 128],
-        false => &[0, 1, 8, 16, 24, 30, 31, 32],
+    let lengths: &[u8] = if is_ipv6 {
+        &[0, 1, 64, 96, 120, 127, 128]
+    } else {
+        &[0, 1, 8, 16, 24, 30, 31, 32]
     };
-    let length = match is_host {
-        true => lengths[lengths.len() - 1],
-        false => any_of(prng, lengths),
+    let length = if is_host {
+        lengths[lengths.len() - 1]
+    } else {
+        any_of(prng, lengths)
     };
     let first = any_port(prng);
     let ports = PortRange::new(first, first.saturating_add(prng.below(4) as u16));
@@ -152,13 +154,12 @@ fn any_address(prng: &mut Prng, is_ipv6: bool) -> IpAddr {
         ],
     );
     let low = low + prng.below(4) as u32;
-    match is_ipv6 {
+    if is_ipv6 {
         // The first prefix collides with IPv4 addresses widened to 128 bits.
-        true => {
-            let high: u128 = any_of(prng, &[0, 0xfd00 << 112, 0xfe80 << 112]);
-            Ipv6Addr::from_bits(high | u128::from(low)).into()
-        }
-        false => Ipv4Addr::from_bits(low).into(),
+        let high: u128 = any_of(prng, &[0, 0xfd00 << 112, 0xfe80 << 112]);
+        Ipv6Addr::from_bits(high | u128::from(low)).into()
+    } else {
+        Ipv4Addr::from_bits(low).into()
     }
 }
 

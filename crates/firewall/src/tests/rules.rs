@@ -63,9 +63,10 @@ fn lookups_agree_with_a_linear_scan_for_a_million_packets() {
                 list.remove(index);
                 assert!(rules.replace(&list));
             }
-            let facts = match prng.one_in(2) {
-                true => any_of(&mut prng, &known),
-                false => any_packet(&mut prng),
+            let facts = if prng.one_in(2) {
+                any_of(&mut prng, &known)
+            } else {
+                any_packet(&mut prng)
             };
             let expected = naive(&list, &facts);
             let found = rules.decide(&PacketTuple::from_packet(&facts));
@@ -176,7 +177,8 @@ fn neighbours_are_found_unless_a_rule_names_icmpv6() {
 #[test]
 fn dhcp_passes_unless_a_rule_names_its_ports() {
     let mut firewall = firewall(1);
-    let (request, answer) = (udp(Out, 67, 68), udp(In, 67, 68));
+    let request = udp(Out, 67, 68);
+    let answer = udp(In, 67, 68);
     assert!(!firewall.passes(at(0), &answer));
     firewall.set_dhcp_client(0, true);
     assert!(firewall.passes(at(0), &answer));

@@ -20,7 +20,8 @@ fn two_thirds_of_a_busy_node_s_packets_need_no_search() {
     assert!(firewall.lookup_counts().deny_list > 2_000);
     assert!(firewall.counts().allowed * 12 >= checks * 10);
     firewall.set_fast_paths_enabled(false);
-    let (searches, before) = (firewall.lookup_counts().search, firewall.counts().denied);
+    let searches = firewall.lookup_counts().search;
+    let before = firewall.counts().denied;
     let verdict = check(&mut firewall, at(0), &workload::last_rule_packet(1));
     assert_eq!(verdict, Verdict::Deny);
     assert_eq!(firewall.lookup_counts().search, searches + 1);

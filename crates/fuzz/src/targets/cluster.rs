@@ -77,7 +77,8 @@ fn raft_node(input: &[u8]) -> Option<()> {
         seed: 1,
         settings: rayos_raft::RaftConfig::default(),
     };
-    let (mut log, mut now) = (LogModel::default(), Instant::ZERO);
+    let mut log = LogModel::default();
+    let mut now = Instant::ZERO;
     let mut raft = Raft::new(RaftRecovery::default(), start, now, log.durable()).ok()?;
     let member = |number| Member {
         node: NodeId(number),
@@ -126,7 +127,8 @@ fn link_records(input: &[u8]) -> Option<()> {
         is_aes_gcm: input.len().is_multiple_of(2),
     };
     let [mut sender, mut receiver] = [key; 2].map(link::RecordBuffer::new);
-    let (mut messages, mut last) = (messages(input), None);
+    let mut messages = messages(input);
+    let mut last = None;
     let record = sender.seal(&[messages.next()?]);
     for mut bytes in [record].into_iter().chain(messages) {
         while !bytes.is_empty() {
@@ -179,7 +181,8 @@ fn schedule(input: &[u8]) -> Option<()> {
 /// request.
 fn mesh(input: &[u8]) -> Option<()> {
     let request = MeshRequest::parse(b"GET /api HTTP/1.1\r\nHost: web\r\nx: 1\r\n\r\n").ok()??;
-    let (mut registry, mut routed) = (MeshRegistry::new(1), None);
+    let mut registry = MeshRegistry::new(1);
+    let mut routed = None;
     for message in messages(input) {
         registry.reload(text(message)?.lines().filter_map(|it| it.split_once('=')));
         routed = accepted(registry.admit(Instant::ZERO, &request, [10, 0, 0, 2].into()));

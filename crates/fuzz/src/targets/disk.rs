@@ -101,10 +101,8 @@ fn file_system(input: &[u8]) -> Option<()> {
             .iter()
             .all(|it| (geometry.data_first..SECTORS).contains(it))
     );
-    let (mut walks, mut has_data) = (
-        vec![rayos_fat::DirectoryWalk::new(geometry.root_cluster())],
-        false,
-    );
+    let mut walks = vec![rayos_fat::DirectoryWalk::new(geometry.root_cluster())];
+    let mut has_data = false;
     // The loop is bounded, because directories may form a cycle.
     for _ in 0..64 {
         let Some(walk) = walks.last_mut() else { break };
@@ -176,7 +174,8 @@ fn key_header(input: &[u8]) -> Option<()> {
 }
 
 fn volume_page(input: &[u8]) -> Option<()> {
-    let (mut bytes, root) = (padded::<BLOCK_BYTES>(input), page::PagePosition::root(1));
+    let mut bytes = padded::<BLOCK_BYTES>(input);
+    let root = page::PagePosition::root(1);
     page::set_header(&mut bytes, root, 9);
     let pointer = BlockPointer {
         block: 1,

@@ -76,7 +76,8 @@ fn virtio(input: &[u8]) -> Option<()> {
         ],
         None,
     );
-    let (mut messages, mut memory) = (messages(input), GuestMemory::new(2 << 20).ok()?);
+    let mut messages = messages(input);
+    let mut memory = GuestMemory::new(2 << 20).ok()?;
     memory.write(0, messages.next()?)?;
     let mut has_sent = false;
     for (register, value) in writes(messages) {
@@ -92,13 +93,15 @@ fn virtio(input: &[u8]) -> Option<()> {
 
 /// Runs virtio-blk requests. The input is guest memory, with the available ring at 0 and 8 descriptors at 0x20.
 fn vm_disk(input: &[u8]) -> Option<()> {
-    let (mut transport, mut memory) = (GuestTransport::default(), GuestMemory::new(2 << 20).ok()?);
+    let mut transport = GuestTransport::default();
+    let mut memory = GuestMemory::new(2 << 20).ok()?;
     memory.write(0, input)?;
     for (register, value) in [(0x38, 8), (0x80, 0x20), (0xa0, 0x1000), (0x44, 1)] {
         transport.write(register, value);
     }
     transport.driver_features = u64::MAX;
-    let (mut disk, mut outcome) = (vec![0; 64 * BLOCK_BYTES], None);
+    let mut disk = vec![0; 64 * BLOCK_BYTES];
+    let mut outcome = None;
     for _ in 0..8 {
         let Some(chain) = transport.pop_available(0, &memory) else {
             break;
@@ -125,7 +128,8 @@ fn vm_disk(input: &[u8]) -> Option<()> {
 
 /// Each message is a GPU command's type followed by its body. Returns `Some` if a line was painted.
 fn vm_gpu(input: &[u8]) -> Option<()> {
-    let (mut gpu, memory) = (GuestGpu::new((64, 8)), GuestMemory::new(2 << 20).ok()?);
+    let mut gpu = GuestGpu::new((64, 8));
+    let memory = GuestMemory::new(2 << 20).ok()?;
     let mut painted = None;
     for message in messages(input).take(64) {
         let words: Vec<_> = message
@@ -145,14 +149,13 @@ fn vm_gpu(input: &[u8]) -> Option<()> {
 
 /// Fuzzes the emulated chips. Returns `Some` if one of them raises an interrupt.
 fn chips(input: &[u8]) -> Option<()> {
-    let (mut apic, mut io_apic, mut serial) =
-        (Apic::default(), IoApic::new(7), GuestUart::default());
+    let mut apic = Apic::default();
+    let mut io_apic = IoApic::new(7);
+    let mut serial = GuestUart::default();
     let mut state = VcpuState::default();
-    let (mut fw_cfg, mut pit, memory) = (
-        GuestFwCfg::default(),
-        GuestPit::default(),
-        GuestMemory::new(2 << 20).ok()?,
-    );
+    let mut fw_cfg = GuestFwCfg::default();
+    let mut pit = GuestPit::default();
+    let memory = GuestMemory::new(2 << 20).ok()?;
     for (register, value) in writes(messages(input)) {
         if value != 0 {
             fw_cfg.select(register);
@@ -180,7 +183,8 @@ fn chips(input: &[u8]) -> Option<()> {
 fn qcow2(input: &[u8]) -> Option<()> {
     let file = Vec::from_iter(messages(input).take(64).flat_map(padded::<512>));
     let read = |range: &std::ops::Range<u64>| &file[range.start as usize..range.end as usize];
-    let (mut map, mut end) = (ImageMap::new(&file, file.len() as u64).ok()?, 0);
+    let mut map = ImageMap::new(&file, file.len() as u64).ok()?;
+    let mut end = 0;
     while let Some(range) = map.next_read() {
         for extent in map.on_read(read(&range)).ok()? {
             assert!(end <= extent.disk.start && extent.disk.end <= map.disk_bytes);
@@ -193,7 +197,8 @@ fn qcow2(input: &[u8]) -> Option<()> {
 }
 
 fn saved_vm(input: &[u8]) -> Option<()> {
-    let (mut records, mut has_record) = (VmRecordBuffer::default(), false);
+    let mut records = VmRecordBuffer::default();
+    let mut has_record = false;
     for message in messages(input) {
         records.feed(message);
         while let Some((_, number, bytes)) = records.next_record().ok()? {

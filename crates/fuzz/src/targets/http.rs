@@ -57,7 +57,9 @@ fn request(input: &[u8]) -> Option<()> {
 /// Decodes a chunked body both whole and byte by byte, and asserts that the results are equal.
 fn chunked(input: &[u8]) -> Option<()> {
     let decode = |piece_bytes: usize| {
-        let (mut decoder, mut rest, mut data) = (ChunkedDecoder::default(), input, Vec::new());
+        let mut decoder = ChunkedDecoder::default();
+        let mut rest = input;
+        let mut data = Vec::new();
         while !decoder.is_done() && !rest.is_empty() {
             let (framing, length) = decoder.next(&rest[..rest.len().min(piece_bytes)]).ok()?;
             data.extend_from_slice(&rest[framing..][..length]);
@@ -72,17 +74,18 @@ fn chunked(input: &[u8]) -> Option<()> {
 
 /// Reads a component's request or response, which arrives in small pieces.
 fn message(input: &[u8]) -> Option<()> {
-    let (mut head, mut body) = (HeadReader::default(), None);
+    let mut head = HeadReader::default();
+    let mut body = None;
     let mut queue = Queue::<u8, 32>::new();
     for piece in input.chunks(32) {
         queue.push_partial(piece);
         if body.is_none() {
-            body = match input.starts_with(b"HTTP/") {
-                true => head
-                    .read_response(&mut queue, false)
+            body = if input.starts_with(b"HTTP/") {
+                head.read_response(&mut queue, false)
                     .ok()?
-                    .map(|it| it.body),
-                false => head.read_request(&mut queue).ok()?.map(|it| it.body),
+                    .map(|it| it.body)
+            } else {
+                head.read_request(&mut queue).ok()?.map(|it| it.body)
             };
         }
         if let Some(body) = &mut body {
@@ -93,7 +96,8 @@ fn message(input: &[u8]) -> Option<()> {
 }
 
 fn mesh_request(input: &[u8]) -> Option<()> {
-    let (mut request, mut head) = (MeshRequest::parse(input).ok()??, Vec::new());
+    let mut request = MeshRequest::parse(input).ok()??;
+    let mut head = Vec::new();
     accepted(request.cookie("id"));
     request.write_head([10, 0, 0, 2].into(), &mut head);
     assert_crlf(&head);
@@ -101,7 +105,8 @@ fn mesh_request(input: &[u8]) -> Option<()> {
 }
 
 fn mesh_response(input: &[u8]) -> Option<()> {
-    let (mut response, mut head) = (MeshResponse::parse(input, false).ok()??, Vec::new());
+    let mut response = MeshResponse::parse(input, false).ok()??;
+    let mut head = Vec::new();
     response.write_head("", &mut head);
     assert_crlf(&head);
     messages(&input[response.length..]).try_for_each(|it| accepted(response.body.advance(it)))
@@ -142,7 +147,8 @@ fn s3_body(input: &[u8]) -> Option<()> {
         body.expect_payload(&request, || signed.ok()?.chunk_signer("secret"))
             .ok()?;
         body.expect_checksum(&request, None).ok()?;
-        let (mut unread, mut data) = (Vec::new(), Vec::new());
+        let mut unread = Vec::new();
+        let mut data = Vec::new();
         for piece in wire.chunks(piece_bytes) {
             unread.extend_from_slice(piece);
             body.decode(&mut unread, &mut data, wire.len()).ok()?;

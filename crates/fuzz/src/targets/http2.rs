@@ -59,8 +59,10 @@ impl Application {
 /// Each message is a frame without its length field. A message too short for a frame is sent unchanged and advances
 /// time.
 fn run(input: &[u8], is_server: bool) -> Option<()> {
-    let (mut http2, mut tcp) = (Http2::new(8 << 20), MemoryStreams::default());
-    let (mut application, mut now) = (Application::default(), Instant::ZERO);
+    let mut http2 = Http2::new(8 << 20);
+    let mut tcp = MemoryStreams::default();
+    let mut application = Application::default();
+    let mut now = Instant::ZERO;
     tcp.window = 1 << 16;
     let peer = if is_server {
         let peer = tcp.dial(SERVER.port);

@@ -50,7 +50,8 @@ fn init_dns(query: &[u8]) -> Option<()> {
 }
 
 fn bzimage(input: &[u8]) -> Option<()> {
-    let (mut loader, memory) = (LinuxLoader::default(), &mut GuestMemory::new(4 << 20).ok()?);
+    let mut loader = LinuxLoader::default();
+    let memory = &mut GuestMemory::new(4 << 20).ok()?;
     messages(input)
         .try_for_each(|it| loader.add_kernel(memory, it))
         .ok()?;

@@ -86,10 +86,13 @@ fn frames(input: &[u8]) -> Option<()> {
         services: config.services,
     });
     let segment = Segment::new(0);
-    let (mut port, mut peer) = (OnePort(segment.add_port("eth0")), segment.add_port("peer"));
+    let mut port = OnePort(segment.add_port("eth0"));
+    let mut peer = segment.add_port("peer");
     let addresses = [port.0.hardware_address(), peer.hardware_address()];
-    let (mut handlers, mut now) = (DeviceHandlers::new(), Instant::ZERO);
-    let (mut initial_sequence, mut has_replied) = (0, false);
+    let mut handlers = DeviceHandlers::new();
+    let mut now = Instant::ZERO;
+    let mut initial_sequence = 0;
+    let mut has_replied = false;
     // Advance time first, so that the node can finish probing its addresses.
     for message in [&[][..]; 6].into_iter().chain(messages(input).take(64)) {
         if let Some((ether_type, packet)) = message.split_at_checked(2) {

@@ -46,7 +46,8 @@ impl Peer {
 
     /// Delivers `datagrams` to this endpoint, and returns the datagrams that it sends.
     fn exchange(&mut self, datagrams: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
-        let (quic, mut sent) = (&mut self.http3.quic, Vec::new());
+        let quic = &mut self.http3.quic;
+        let mut sent = Vec::new();
         quic.shared.now = quic.shared.now + Duration::from_millis(20);
         for mut datagram in datagrams {
             quic.receive(
@@ -78,7 +79,8 @@ fn streams(http3: &mut Http3) -> impl Streams {
 
 /// Sends each message to a server as the frames of an Initial packet, whose keys anybody can derive.
 fn initial(input: &[u8]) -> Option<()> {
-    let (mut server, destination) = (Peer::server(), &[1; 8]);
+    let mut server = Peer::server();
+    let destination = &[1; 8];
     let keys = KeyPair::initial(destination, true).local;
     for (number, frames) in (0..16).zip(messages(input)) {
         let header = OutgoingHeader {
@@ -99,7 +101,9 @@ fn initial(input: &[u8]) -> Option<()> {
 
 /// Completes a handshake, then sends each message as the frames of a 1-RTT packet.
 fn established(input: &[u8], is_server: bool) -> Option<()> {
-    let (mut client, mut server, mut flight) = (Peer::new(2), Peer::server(), Vec::new());
+    let mut client = Peer::new(2);
+    let mut server = Peer::server();
+    let mut flight = Vec::new();
     let id =
         streams(&mut client.http3).connect_with(SERVER, &TlsMode::Tls("node".into()), Alpn::Http3);
     for _ in 0..5 {

@@ -76,8 +76,9 @@ impl Cluster {
 
     /// Returns whether the session made progress.
     fn step(&mut self, client: usize, bytes: &mut &[u8]) -> bool {
-        let (session, clients, now_ms) =
-            (&mut self.sessions[client], &mut self.clients, self.now_ms);
+        let session = &mut self.sessions[client];
+        let clients = &mut self.clients;
+        let now_ms = self.now_ms;
         let taken = session.step(bytes, &node(&self.leader, now_ms), clients);
         *bytes = &bytes[taken..];
         let need = session.take_action();
@@ -148,7 +149,9 @@ fn restore(bytes: &[u8]) -> Option<StoreState> {
 
 /// Commands are separated by `;`. `>` switches the client, `+` lets a second pass, and `!` restarts the follower.
 fn commands(input: &[u8]) -> Option<()> {
-    let (mut cluster, mut client, mut free_bytes) = (Cluster::new(), 0, EXPANDED_BYTES_MAX);
+    let mut cluster = Cluster::new();
+    let mut client = 0;
+    let mut free_bytes = EXPANDED_BYTES_MAX;
     for line in String::from_utf8_lossy(input)
         .split_terminator(';')
         .take(24)
@@ -171,7 +174,8 @@ fn request(line: &str, free_bytes: &mut usize) -> Option<Vec<u8>> {
     let table = || COMMAND_GROUPS.iter().flat_map(|group| group.commands);
     let command =
         find_command(name).or_else(|| table().nth(crc32c(name) as usize % table().count()))?;
-    let (mut body, mut count) = (String::new(), 0);
+    let mut body = String::new();
+    let mut count = 0;
     let mut push = |word: &str| {
         let encoded = format!("${}\r\n{word}\r\n", word.len());
         *free_bytes = free_bytes.checked_sub(encoded.len())?;
@@ -205,7 +209,8 @@ fn request(line: &str, free_bytes: &mut usize) -> Option<Vec<u8>> {
 
 /// The first message is a script, and the others are its arguments.
 fn script(input: &[u8]) -> Option<()> {
-    let (mut cluster, mut args) = (Cluster::new(), messages(input));
+    let mut cluster = Cluster::new();
+    let mut args = messages(input);
     let start = [b"EVAL", args.next()?, b"0"];
     cluster.send(
         0,
@@ -221,7 +226,8 @@ fn resp(input: &[u8]) -> Option<()> {
 }
 
 fn entries(input: &[u8]) -> Option<()> {
-    let (mut state, mut clients) = (StoreState::default(), RedisClients::default());
+    let mut state = StoreState::default();
+    let mut clients = RedisClients::default();
     messages(input)
         .take(24)
         .try_for_each(|it| accepted(state.apply(it, &mut clients, None)))
@@ -241,7 +247,8 @@ fn snapshot_records(input: &[u8]) -> Option<()> {
 
 /// Converts an RDB file, which arrives in messages, and dumps its key `k`. `RESTORE` uses the same decoder.
 fn rdb(input: &[u8]) -> Option<()> {
-    let (mut converter, mut backup) = (RdbConverter::new(0, QUOTA_BYTES), Vec::new());
+    let mut converter = RdbConverter::new(0, QUOTA_BYTES);
+    let mut backup = Vec::new();
     converter.push(Some(b"REDIS"));
     for message in messages(input).map(Some).chain([None]) {
         converter.push(message);

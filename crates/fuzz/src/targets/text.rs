@@ -41,7 +41,8 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         accepted(rayos_firewall::parser::PortableRule::parse(&words(it)?))
     }),
     ("policy", |input| {
-        let (policy, words) = (rayos_policy::Policy::builtin(), words(input)?);
+        let policy = rayos_policy::Policy::builtin();
+        let words = words(input)?;
         let [rule, ..] = rayos_policy::PolicyTable::ALL.map(|it| policy.parse_addition(it, &words));
         accepted(rule)
     }),
@@ -99,7 +100,8 @@ fn keys(input: &[u8]) -> Option<()> {
 
 /// Reads the input as the guest agent reads its port. Returns `Some` if the last request is valid JSON.
 fn agent(mut input: &[u8]) -> Option<()> {
-    let (mut agent, mut last) = (GuestAgent::default(), None);
+    let mut agent = GuestAgent::default();
+    let mut last = None;
     while !input.is_empty() {
         let room = AGENT_REQUEST_BYTES_MAX - agent.input.len();
         assert!(room > 0, "the agent is stuck");

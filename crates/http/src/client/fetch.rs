@@ -240,7 +240,8 @@ impl Fetch {
         self.summary.looked_up = cx.now.since(self.began);
         self.last_progress = cx.now;
         let port = self.summary.url.port;
-        let (server, tls_mode) = (Endpoint { address, port }, self.summary.url.tls_mode());
+        let server = Endpoint { address, port };
+        let tls_mode = self.summary.url.tls_mode();
         let alpn = if self.summary.url.is_http3 {
             Alpn::Http3
         } else {
@@ -329,7 +330,8 @@ impl Fetch {
             Ok(None) => return Err(FetchError::Broken(LONG_HEAD)),
             Err(_) => return Err(FetchError::NotHttp),
         };
-        let (status, length) = (head.status, head.length);
+        let status = head.status;
+        let length = head.length;
         // Bytes after the head stay in the stream.
         cx.streams.consume(stream, length - before);
         if (100..200).contains(&status) {
@@ -341,7 +343,8 @@ impl Fetch {
             let next = next.map_err(FetchError::BadRedirect)?;
             if status == 303 {
                 // The POST was processed; fetch the result with GET (RFC 9110, 15.4.4).
-                (self.method, self.post_body) = (None, None);
+                self.method = None;
+                self.post_body = None;
             }
             return self.follow(next, stream, cx);
         }

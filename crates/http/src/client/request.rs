@@ -24,7 +24,8 @@ impl OutgoingRequest {
         headers: &str,
     ) -> Self {
         let method = method.unwrap_or(if post_body.is_some() { "POST" } else { "GET" });
-        let (path, host) = (&url.path, Authority(url));
+        let path = &url.path;
+        let host = Authority(url);
         let mut head = format!(
             "{method} {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: RayOS\r\nAccept: */*\r\nConnection: close\r\n"
         );

@@ -87,8 +87,11 @@ pub fn parse(bytes: &[u8]) -> Result<Option<ResponseHead<'_>>, BadResponse> {
     let Some((status, reason, head)) = parsed else {
         return Ok(None);
     };
-    let (mut content_type, mut location, mut retry_after) = (None, None, None);
-    let (mut challenge, mut replay_nonce) = (None, None);
+    let mut content_type = None;
+    let mut location = None;
+    let mut retry_after = None;
+    let mut challenge = None;
+    let mut replay_nonce = None;
     for header in head.headers {
         let text = core::str::from_utf8(header.value).ok().map(str::trim);
         let is = |name: &str| header.name.eq_ignore_ascii_case(name);

@@ -92,9 +92,10 @@ impl Url {
     pub(crate) fn join(&self, location: &str) -> Result<Self, &'static str> {
         if split_scheme(location).is_some() {
             let next = Self::parse(location)?;
-            return match self.is_https && !next.is_https {
-                true => Err("a redirect from https to http is not allowed"),
-                false => Ok(next),
+            return if self.is_https && !next.is_https {
+                Err("a redirect from https to http is not allowed")
+            } else {
+                Ok(next)
             };
         }
         if location.starts_with("//") {
@@ -110,12 +111,13 @@ impl Url {
         path.push_str(location.split('#').next().unwrap_or_default());
         let is_valid =
             path.len() <= HTTP_URL_MAX && path.bytes().all(|byte| byte.is_ascii_graphic());
-        match is_valid {
-            true => Ok(Self {
+        if is_valid {
+            Ok(Self {
                 path: path.into(),
                 ..self.clone()
-            }),
-            false => Err("the new location is not a valid URL"),
+            })
+        } else {
+            Err("the new location is not a valid URL")
         }
     }
 }

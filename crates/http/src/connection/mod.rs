@@ -191,7 +191,8 @@ impl Connection {
     ) {
         self.stream = stream;
         self.send_capacity = send_capacity;
-        (self.peer, self.port) = (peer, port);
+        self.peer = peer;
+        self.port = port;
         self.client = ClientKey::of(peer);
         self.enter_phase(Phase::Idle, now);
         self.clear_request();
@@ -235,10 +236,7 @@ impl Connection {
             self.phase,
             Phase::Idle | Phase::Waiting | Phase::Working(_, None)
         );
-        let span = match is_greedy {
-            true => GREEDY_TIME,
-            false => SLOW_TIME,
-        };
+        let span = if is_greedy { GREEDY_TIME } else { SLOW_TIME };
         awaits_client && now.since(self.since) >= span
     }
 
@@ -348,9 +346,10 @@ impl Connection {
         let is_late = self
             .next_deadline()
             .is_some_and(|deadline| deadline <= cx.now);
-        match transition == Transition::Pending && is_late {
-            true => self.on_timeout(cx),
-            false => transition,
+        if transition == Transition::Pending && is_late {
+            self.on_timeout(cx)
+        } else {
+            transition
         }
     }
 
@@ -433,9 +432,10 @@ impl Connection {
     }
 
     fn begin_response(&mut self, response: &HttpResponse, cx: &mut ConnectionContext<'_>) {
-        let framing = match response.status.is_bodiless() {
-            true => ResponseFraming::NoBody,
-            false => ResponseFraming::Length(response.length()),
+        let framing = if response.status.is_bodiless() {
+            ResponseFraming::NoBody
+        } else {
+            ResponseFraming::Length(response.length())
         };
         self.write_header(response, framing, cx.date);
         let has_body = framing != ResponseFraming::NoBody && !self.is_head();
@@ -483,7 +483,8 @@ impl Connection {
             }
         }
         let output = cx.service.output(job);
-        let (length, is_complete) = (output.bytes.len(), output.is_complete);
+        let length = output.bytes.len();
+        let is_complete = output.is_complete;
         let Some(framing) = framing else {
             let Some(head) = output.head else {
                 return Transition::Pending;
@@ -600,7 +601,8 @@ impl Connection {
     fn record(&mut self, cx: &mut ConnectionContext<'_>) {
         let exchange = &mut self.exchange;
         if let Some(open) = exchange.span.take() {
-            let (spans, status) = (&mut *cx.spans, exchange.status);
+            let spans = &mut *cx.spans;
+            let status = exchange.status;
             spans.set_attribute(&open, "status", u64::from(status.code()));
             match status.class() {
                 5 => spans.fail(cx.now, open, format_args!("status {}", status.code())),

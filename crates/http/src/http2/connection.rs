@@ -411,9 +411,10 @@ impl Connection {
         let window = self
             .send_window
             .min(self.peer_initial_window + stream.send_credit);
-        match stream.outgoing.is_in_data() {
-            true => (window.max(0) as usize).min(frame::PAYLOAD_BYTES_MAX),
-            false => frame::PAYLOAD_BYTES_MAX,
+        if stream.outgoing.is_in_data() {
+            (window.max(0) as usize).min(frame::PAYLOAD_BYTES_MAX)
+        } else {
+            frame::PAYLOAD_BYTES_MAX
         }
     }
 
@@ -425,9 +426,10 @@ impl Connection {
             }
             _ => usize::MAX,
         };
-        match self.out.len() < FLUSH_BYTES {
-            true => space.min(self.allowance(stream)),
-            false => 0,
+        if self.out.len() < FLUSH_BYTES {
+            space.min(self.allowance(stream))
+        } else {
+            0
         }
     }
 
@@ -447,7 +449,8 @@ impl Connection {
                 break;
             };
             if limit == 0 {
-                (stream.is_blocked, self.has_blocked) = (true, true);
+                stream.is_blocked = true;
+                self.has_blocked = true;
                 break;
             }
             let Some((count, part)) =
@@ -531,8 +534,8 @@ impl Connection {
         let writable = blocked.filter(|(_, it)| self.allowance(it) > 0);
         let is_owed = |it: &Stream| it.quota > 0 && it.outgoing.is_in_data();
         let is_round_over = !writable.clone().any(|(_, it)| is_owed(it));
-        let (writable, quota): (Vec<u32>, _) =
-            (writable.map(|(key, _)| *key).collect(), self.quota());
+        let writable: Vec<u32> = writable.map(|(key, _)| *key).collect();
+        let quota = self.quota();
         for key in writable {
             let Some(stream) = self.streams.get_mut(&key) else {
                 continue;

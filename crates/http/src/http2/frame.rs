@@ -117,7 +117,9 @@ impl<'a> Http2Frame<'a> {
             return Ok(None);
         };
         let length = u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize;
-        let (kind, flags, stream) = (header[3], header[4], read_u31(&header[5..]));
+        let kind = header[3];
+        let flags = header[4];
+        let stream = read_u31(&header[5..]);
         let (has_right_length, has_right_stream) = match kind {
             DATA | HEADERS | CONTINUATION => (true, stream != 0),
             PRIORITY => (length == 5, stream != 0),

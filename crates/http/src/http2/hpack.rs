@@ -154,16 +154,18 @@ impl HpackDecoder {
             }
             _ => (false, false, 0x0f),
         };
-        let (index, bytes) = (read_integer(block, prefix)?, &mut fields.bytes);
+        let index = read_integer(block, prefix)?;
+        let bytes = &mut fields.bytes;
         let name = bytes.len();
         match index {
             0 if !is_indexed => read_string(block, 0x7f, bytes)?,
             _ => bytes.extend_from_slice(self.entry(index)?.0),
         }
         let value = bytes.len();
-        match is_indexed {
-            true => bytes.extend_from_slice(self.entry(index)?.1),
-            false => read_string(block, 0x7f, bytes)?,
+        if is_indexed {
+            bytes.extend_from_slice(self.entry(index)?.1);
+        } else {
+            read_string(block, 0x7f, bytes)?;
         }
         fields.bounds.push([name, value, bytes.len()]);
         if adds_to_table {
@@ -217,9 +219,10 @@ pub(crate) fn read_string(
     let is_huffman = block.0.first()? & (prefix + 1) != 0;
     let length = read_integer(block, prefix)?;
     let bytes = block.bytes(length).ok()?;
-    match is_huffman {
-        true => huffman::decode(bytes, out)?,
-        false => out.extend_from_slice(bytes),
+    if is_huffman {
+        huffman::decode(bytes, out)?;
+    } else {
+        out.extend_from_slice(bytes);
     }
     Some(())
 }

@@ -37,7 +37,9 @@ static CODE: Code = {
         ends: [0; LONGEST + 1],
         counts: [0; LONGEST + 1],
     };
-    let (mut length, mut next, mut count) = (SHORTEST, 0, 0);
+    let mut length = SHORTEST;
+    let mut next = 0;
+    let mut count = 0;
     while length <= LONGEST {
         let mut symbol = 0;
         while symbol < LENGTHS.len() {
@@ -59,12 +61,15 @@ static CODE: Code = {
 pub(crate) fn decode(bytes: &[u8], out: &mut Vec<u8>) -> Option<()> {
     out.reserve(bytes.len() * 8 / SHORTEST);
     // The lowest `count` bits are not decoded yet, and the next code has at least `length` bits.
-    let (mut bits, mut count, mut length) = (0u64, 0, SHORTEST);
+    let mut bits = 0u64;
+    let mut count = 0;
+    let mut length = SHORTEST;
     for byte in bytes {
         bits = bits << 8 | u64::from(*byte);
         count += 8;
         while length <= count {
-            let (value, end) = ((bits >> (count - length)) as u32, *CODE.ends.get(length)?);
+            let value = (bits >> (count - length)) as u32;
+            let end = *CODE.ends.get(length)?;
             if value >= end {
                 length += 1;
                 continue;

@@ -39,9 +39,10 @@ pub(crate) struct IncomingMessage {
 
 impl IncomingMessage {
     pub(crate) fn on_head(&mut self, head: Http1Head) {
-        match self.text.is_empty() {
-            true => self.text = head.text.into(),
-            false => self.text.extend(&head.text),
+        if self.text.is_empty() {
+            self.text = head.text.into();
+        } else {
+            self.text.extend(&head.text);
         }
         if !head.is_interim {
             self.has_head = true;
@@ -99,9 +100,10 @@ impl IncomingMessage {
     }
 
     pub(crate) fn readable(&self) -> &[u8] {
-        let (run, limit) = match self.text.is_empty() {
-            true => (self.data.as_slices().0, self.chunk.unwrap_or(usize::MAX)),
-            false => (self.text.as_slices().0, usize::MAX),
+        let (run, limit) = if self.text.is_empty() {
+            (self.data.as_slices().0, self.chunk.unwrap_or(usize::MAX))
+        } else {
+            (self.text.as_slices().0, usize::MAX)
         };
         let holds_last_byte = self.missing == Some(0) && self.chunk.is_none() && !self.has_ended;
         let all = (self.text.len() + self.data.len()).saturating_sub(usize::from(holds_last_byte));
@@ -184,9 +186,10 @@ impl OutgoingMessage {
                 let count = bytes.len().min(HEAD_BYTES_MAX - known);
                 head.extend_from_slice(&bytes[..count]);
                 let mut block = Vec::with_capacity(head.len());
-                let parsed = match is_request {
-                    true => encode_request(head, request, encode, &mut block)?,
-                    false => encode_response(head, *request, encode, &mut block)?,
+                let parsed = if is_request {
+                    encode_request(head, request, encode, &mut block)?
+                } else {
+                    encode_response(head, *request, encode, &mut block)?
                 };
                 let Status::Complete((length, body)) = parsed else {
                     return (count > 0).then_some((count, MessagePart::Nothing));

@@ -133,9 +133,10 @@ impl Http2 {
 
     pub fn next_deadline(&self) -> Option<Instant> {
         let shared = &self.shared;
-        match self.unread.is_empty() && shared.events.is_empty() && shared.requests.is_empty() {
-            true => (!self.connections.is_empty()).then_some(self.sweep_at),
-            false => Some(Instant::ZERO),
+        if self.unread.is_empty() && shared.events.is_empty() && shared.requests.is_empty() {
+            (!self.connections.is_empty()).then_some(self.sweep_at)
+        } else {
+            Some(Instant::ZERO)
         }
     }
 
@@ -195,7 +196,8 @@ impl<'a> Http2Streams<'a> {
         for serial in core::mem::take(&mut self.http2.unread) {
             self.serve(serial, true);
         }
-        let (now, http2) = (self.http2.shared.now, &mut *self.http2);
+        let now = self.http2.shared.now;
+        let http2 = &mut *self.http2;
         if now >= http2.sweep_at {
             http2.sweep_at = now + SWEEP_INTERVAL;
             let all = http2.connections.iter();
@@ -243,7 +245,10 @@ impl<'a> Http2Streams<'a> {
             .memory
             .try_reserve(account, bytes, ReservePurpose::Start);
         shared.counters.out_of_memory += u64::from(!is_granted);
-        is_granted.then_some(()).ok_or(ConnectError::Full)
+        if !is_granted {
+            return Err(ConnectError::Full);
+        }
+        Ok(())
     }
 
     /// Takes over a transport, or drops it if there is no memory.
@@ -345,9 +350,10 @@ impl<'a> Http2Streams<'a> {
 
     /// The underlying connection of a stream.
     fn transport(&self, id: StreamId) -> Option<StreamId> {
-        match is_plain(id) {
-            true => Some(id),
-            false => self.find(id)?.0.transport,
+        if is_plain(id) {
+            Some(id)
+        } else {
+            self.find(id)?.0.transport
         }
     }
 
@@ -359,7 +365,8 @@ impl<'a> Http2Streams<'a> {
         id: StreamId,
         act: impl FnOnce(&mut Connection, u32, &mut dyn Streams, &mut Shared) -> T,
     ) -> T {
-        let (serial, http2) = (id.slot() as u32, &mut *self.http2);
+        let serial = id.slot() as u32;
+        let http2 = &mut *self.http2;
         let Some(connection) = http2.connections.get_mut(&serial) else {
             return T::default();
         };
@@ -379,16 +386,18 @@ impl Drop for Http2Streams<'_> {
 impl Streams for Http2Streams<'_> {
     fn accept(&mut self, port: u16) -> Option<StreamId> {
         self.prefers_stream = !self.prefers_stream && !self.http2.shared.requests.is_empty();
-        match self.prefers_stream {
-            true => self.accept_stream(port).or_else(|| self.accept_plain(port)),
-            false => self.accept_plain(port).or_else(|| self.accept_stream(port)),
+        if self.prefers_stream {
+            self.accept_stream(port).or_else(|| self.accept_plain(port))
+        } else {
+            self.accept_plain(port).or_else(|| self.accept_stream(port))
         }
     }
 
     fn park(&mut self, id: StreamId, port: u16) {
-        match is_plain(id) {
-            true => self.below.park(id, port),
-            false => self.release(id),
+        if is_plain(id) {
+            self.below.park(id, port)
+        } else {
+            self.release(id)
         }
     }
 
@@ -453,18 +462,19 @@ impl Streams for Http2Streams<'_> {
     }
 
     fn state(&self, id: StreamId) -> StreamState {
-        match is_plain(id) {
-            true => self.below.state(id),
-            false => self
-                .find(id)
-                .map_or(StreamState::Closed, |(it, stream)| it.state(stream)),
+        if is_plain(id) {
+            self.below.state(id)
+        } else {
+            self.find(id)
+                .map_or(StreamState::Closed, |(it, stream)| it.state(stream))
         }
     }
 
     fn failure(&self, id: StreamId) -> Option<&'static str> {
-        match is_plain(id) {
-            true => self.below.failure(id),
-            false => self.find(id)?.1.failure,
+        if is_plain(id) {
+            self.below.failure(id)
+        } else {
+            self.find(id)?.1.failure
         }
     }
 
@@ -477,25 +487,27 @@ impl Streams for Http2Streams<'_> {
     }
 
     fn readable(&self, id: StreamId) -> &[u8] {
-        match is_plain(id) {
-            true => self.below.readable(id),
-            false => self.find(id).map_or(&[], |(_, it)| it.incoming.readable()),
+        if is_plain(id) {
+            self.below.readable(id)
+        } else {
+            self.find(id).map_or(&[], |(_, it)| it.incoming.readable())
         }
     }
 
     fn consume(&mut self, id: StreamId, count: usize) {
-        match is_plain(id) {
-            true => self.below.consume(id, count),
-            false => self.with_stream(id, |it, key, _, shared| it.consume(key, count, shared)),
+        if is_plain(id) {
+            self.below.consume(id, count)
+        } else {
+            self.with_stream(id, |it, key, _, shared| it.consume(key, count, shared))
         }
     }
 
     fn write_space(&self, id: StreamId) -> usize {
-        match is_plain(id) {
-            true => self.below.write_space(id),
-            false => self
-                .find(id)
-                .map_or(0, |(it, stream)| it.write_space(stream, self.below)),
+        if is_plain(id) {
+            self.below.write_space(id)
+        } else {
+            self.find(id)
+                .map_or(0, |(it, stream)| it.write_space(stream, self.below))
         }
     }
 
@@ -506,32 +518,36 @@ impl Streams for Http2Streams<'_> {
     }
 
     fn write(&mut self, id: StreamId, bytes: &[u8]) -> usize {
-        match is_plain(id) {
-            true => self.below.write(id, bytes),
-            false => self.with_stream(id, |it, key, below, shared| {
+        if is_plain(id) {
+            self.below.write(id, bytes)
+        } else {
+            self.with_stream(id, |it, key, below, shared| {
                 it.write(key, bytes, below, shared)
-            }),
+            })
         }
     }
 
     fn finish(&mut self, id: StreamId) {
-        match is_plain(id) {
-            true => self.below.finish(id),
-            false => self.with_stream(id, |it, key, _, _| it.finish(key)),
+        if is_plain(id) {
+            self.below.finish(id)
+        } else {
+            self.with_stream(id, |it, key, _, _| it.finish(key))
         }
     }
 
     fn abort(&mut self, id: StreamId) {
-        match is_plain(id) {
-            true => self.below.abort(id),
-            false => self.with_stream(id, |it, key, _, shared| it.abort(key, shared)),
+        if is_plain(id) {
+            self.below.abort(id)
+        } else {
+            self.with_stream(id, |it, key, _, shared| it.abort(key, shared))
         }
     }
 
     fn release(&mut self, id: StreamId) {
-        match is_plain(id) {
-            true => self.below.release(id),
-            false => self.with_stream(id, |it, key, _, shared| it.release(key, shared)),
+        if is_plain(id) {
+            self.below.release(id)
+        } else {
+            self.with_stream(id, |it, key, _, shared| it.release(key, shared))
         }
     }
 }

@@ -85,7 +85,9 @@ impl FrameReceiver {
     }
 
     pub(crate) fn clear(&mut self) {
-        (self.input, self.block, self.decoder) = (Vec::new(), None, HpackDecoder::new());
+        self.input = Vec::new();
+        self.block = None;
+        self.decoder = HpackDecoder::new();
     }
 
     pub(crate) fn on_content_sent(&mut self) {
@@ -240,7 +242,8 @@ impl Connection {
     }
 
     fn on_data(&mut self, frame: &Http2Frame<'_>, shared: &mut Shared) -> Result<(), Http2Reason> {
-        let (content, key) = (frame.content()?, self.find_for_content(frame.stream)?);
+        let content = frame.content()?;
+        let key = self.find_for_content(frame.stream)?;
         self.receiver.received += frame.payload.len() as u32;
         if self.receiver.received >= CONNECTION_WINDOW / 2 {
             let increment = core::mem::take(&mut self.receiver.received).to_be_bytes();
@@ -303,7 +306,8 @@ impl Connection {
         frame: &Http2Frame<'_>,
         shared: &mut Shared,
     ) -> Result<(), Http2Reason> {
-        let (number, ends_stream) = (frame.stream, frame.has(frame::END_STREAM));
+        let number = frame.stream;
+        let ends_stream = frame.has(frame::END_STREAM);
         if frame.has(frame::END_HEADERS) {
             return self.on_block(number, ends_stream, frame.content()?, shared);
         }
@@ -403,7 +407,9 @@ impl Connection {
         )?;
         let number = self.last_number;
         let (key, stream) = self.add_stream(self.account, charged);
-        (stream.number, stream.request, stream.incoming) = (number, request, incoming);
+        stream.number = number;
+        stream.request = request;
+        stream.incoming = incoming;
         self.open.insert(number, key);
         shared.counters.streams_accepted += 1;
         Ok(key)

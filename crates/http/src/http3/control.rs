@@ -36,7 +36,8 @@ impl ControlStreams {
         if self.local_stream.is_none()
             && let Some(id) = connection.streams.open(UNIDIRECTIONAL, shared)
         {
-            let (mut settings, mut out) = (Vec::new(), Vec::new());
+            let mut settings = Vec::new();
+            let mut out = Vec::new();
             put_varints(
                 &mut settings,
                 &[MAX_FIELD_SECTION_SIZE, HTTP3_HEADER_BYTES_MAX as u64],
@@ -57,7 +58,8 @@ impl ControlStreams {
             if self.local_stream == Some(id) {
                 return frame::CLOSED_STREAM.unless(!stream.is_cancelled());
             }
-            let (bytes, is_over) = (stream.readable(), stream.is_reset || stream.is_fully_read());
+            let bytes = stream.readable();
+            let is_over = stream.is_reset || stream.is_fully_read();
             match (self.streams.entry(id).or_default().0, is_over) {
                 (Some(CONTROL | ENCODER | DECODER), true) => return Err(frame::CLOSED_STREAM),
                 (Some(UNKNOWN..), _) | (None, true) => {

@@ -284,21 +284,21 @@ impl<Inner: Streams> Streams for Http3Streams<'_, Inner> {
             return self.below.accept(port);
         }
         self.prefers_request = !self.prefers_request;
-        match self.prefers_request {
-            true => self
-                .accept_request(port)
-                .or_else(|| self.below.accept(port)),
-            false => self
-                .below
+        if self.prefers_request {
+            self.accept_request(port)
+                .or_else(|| self.below.accept(port))
+        } else {
+            self.below
                 .accept(port)
-                .or_else(|| self.accept_request(port)),
+                .or_else(|| self.accept_request(port))
         }
     }
 
     fn park(&mut self, id: StreamId, port: u16) {
-        match is_plain(id) {
-            true => self.below.park(id, port),
-            false => self.http3.release(id),
+        if is_plain(id) {
+            self.below.park(id, port)
+        } else {
+            self.http3.release(id)
         }
     }
 
@@ -358,43 +358,46 @@ impl<Inner: Streams> Streams for Http3Streams<'_, Inner> {
     }
 
     fn state(&self, id: StreamId) -> StreamState {
-        match is_plain(id) {
-            true => self.below.state(id),
-            false => self
-                .http3
+        if is_plain(id) {
+            self.below.state(id)
+        } else {
+            self.http3
                 .find(id)
-                .map_or(StreamState::Closed, |(it, connection)| it.state(connection)),
+                .map_or(StreamState::Closed, |(it, connection)| it.state(connection))
         }
     }
 
     fn failure(&self, id: StreamId) -> Option<&'static str> {
-        match is_plain(id) {
-            true => self.below.failure(id),
-            false => self.http3.find(id)?.0.failure,
+        if is_plain(id) {
+            self.below.failure(id)
+        } else {
+            self.http3.find(id)?.0.failure
         }
     }
 
     fn local(&self, id: StreamId) -> Option<Endpoint> {
-        match is_plain(id) {
-            true => self.below.local(id),
-            false => Some(self.http3.find(id)?.1.path.local),
+        if is_plain(id) {
+            self.below.local(id)
+        } else {
+            Some(self.http3.find(id)?.1.path.local)
         }
     }
 
     fn remote(&self, id: StreamId) -> Option<Endpoint> {
-        match is_plain(id) {
-            true => self.below.remote(id),
-            false => Some(self.http3.find(id)?.1.validated_remote),
+        if is_plain(id) {
+            self.below.remote(id)
+        } else {
+            Some(self.http3.find(id)?.1.validated_remote)
         }
     }
 
     fn readable(&self, id: StreamId) -> &[u8] {
-        match is_plain(id) {
-            true => self.below.readable(id),
-            false => self
-                .http3
+        if is_plain(id) {
+            self.below.readable(id)
+        } else {
+            self.http3
                 .find(id)
-                .map_or(&[], |(it, _)| it.incoming.readable()),
+                .map_or(&[], |(it, _)| it.incoming.readable())
         }
     }
 
@@ -410,12 +413,12 @@ impl<Inner: Streams> Streams for Http3Streams<'_, Inner> {
     }
 
     fn write_space(&self, id: StreamId) -> usize {
-        match is_plain(id) {
-            true => self.below.write_space(id),
-            false => self
-                .http3
+        if is_plain(id) {
+            self.below.write_space(id)
+        } else {
+            self.http3
                 .find(id)
-                .map_or(0, |(it, connection)| it.write_space(connection)),
+                .map_or(0, |(it, connection)| it.write_space(connection))
         }
     }
 
@@ -431,34 +434,37 @@ impl<Inner: Streams> Streams for Http3Streams<'_, Inner> {
     }
 
     fn write(&mut self, id: StreamId, bytes: &[u8]) -> usize {
-        match is_plain(id) {
-            true => self.below.write(id, bytes),
-            false => self.http3.with_request(id, |it, connection, shared| {
+        if is_plain(id) {
+            self.below.write(id, bytes)
+        } else {
+            self.http3.with_request(id, |it, connection, shared| {
                 it.write(bytes, connection, shared)
-            }),
+            })
         }
     }
 
     fn finish(&mut self, id: StreamId) {
-        match is_plain(id) {
-            true => self.below.finish(id),
-            false => self
-                .http3
-                .with_request(id, |it, connection, _| it.finish(connection)),
+        if is_plain(id) {
+            self.below.finish(id)
+        } else {
+            self.http3
+                .with_request(id, |it, connection, _| it.finish(connection))
         }
     }
 
     fn abort(&mut self, id: StreamId) {
-        match is_plain(id) {
-            true => self.below.abort(id),
-            false => self.http3.with_request(id, RequestStream::abort),
+        if is_plain(id) {
+            self.below.abort(id)
+        } else {
+            self.http3.with_request(id, RequestStream::abort)
         }
     }
 
     fn release(&mut self, id: StreamId) {
-        match is_plain(id) {
-            true => self.below.release(id),
-            false => self.http3.release(id),
+        if is_plain(id) {
+            self.below.release(id)
+        } else {
+            self.http3.release(id)
         }
     }
 }

@@ -128,7 +128,8 @@ pub(crate) fn decode(block: &[u8], size_max: usize) -> Option<HeaderFields> {
     let mut fields = HeaderFields::new();
     while let Some(&first) = block.0.first() {
         let bytes = &mut fields.bytes;
-        let (name, mut known_value) = (bytes.len(), None);
+        let name = bytes.len();
+        let mut known_value = None;
         match first {
             0xc0.. => {
                 let (name, value) = STATIC_TABLE.get(read_integer(block, 0x3f)?)?;

@@ -193,7 +193,8 @@ impl RequestStream {
         connection: &mut QuicConnection,
         shared: &mut QuicShared,
     ) -> usize {
-        let (mut rest, mut header) = (bytes, Vec::new());
+        let mut rest = bytes;
+        let mut header = Vec::new();
         // A frame's header has at most nine bytes.
         while let limit @ 1.. = self
             .stream_space(connection)

@@ -68,17 +68,16 @@ impl QuicReceiveBuffer {
     /// Stores received bytes. Returns false if they could not be stored. The caller must have checked that the bytes
     /// fit in the receive window.
     pub(crate) fn try_insert(&mut self, offset: u64, bytes: &[u8]) -> bool {
-        let (contiguous_end, end) = (self.arrived.contiguous_end(), offset + bytes.len() as u64);
+        let contiguous_end = self.arrived.contiguous_end();
+        let end = offset + bytes.len() as u64;
         if end <= contiguous_end || bytes.is_empty() {
             return true;
         }
         if offset > contiguous_end && self.arrived.0.len() >= GAPS_MAX {
             return false;
         }
-        let (from, to) = (
-            (offset.max(contiguous_end) - self.read) as usize,
-            (end - self.read) as usize,
-        );
+        let from = (offset.max(contiguous_end) - self.read) as usize;
+        let to = (end - self.read) as usize;
         if to > self.data.len() {
             // Windows are powers of two, so the buffer does not outgrow what was reserved.
             self.data
@@ -155,7 +154,8 @@ impl QuicSendBuffer {
 
     /// Appends the bytes of a range returned by `take`.
     pub(crate) fn copy(&self, range: &Range<u64>, out: &mut Vec<u8>) {
-        let (start, (front, back)) = (self.acknowledged.contiguous_end(), self.data.as_slices());
+        let start = self.acknowledged.contiguous_end();
+        let (front, back) = self.data.as_slices();
         let range = (range.start - start) as usize..(range.end - start) as usize;
         let (in_front, in_back) = split(range, front.len());
         out.extend_from_slice(&front[in_front]);

@@ -192,10 +192,8 @@ impl QuicConnection {
     pub(super) fn take_job(&mut self) -> Option<QuicHandshakeJob> {
         let has_job = self.has_job();
         let handshake = self.handshake.take_if(|_| has_job)?;
-        let (inbox, mut bytes) = (
-            &mut self.spaces[handshake.level() as usize].crypto_in,
-            Vec::new(),
-        );
+        let inbox = &mut self.spaces[handshake.level() as usize].crypto_in;
+        let mut bytes = Vec::new();
         while let count @ 1.. = inbox.readable().len() {
             bytes.extend_from_slice(inbox.readable());
             inbox.consume(count);
@@ -298,7 +296,8 @@ impl QuicConnection {
         shared: &QuicShared,
     ) {
         let until = shared.now + self.three_ptos().min(IDLE_TIMEOUT);
-        let (owes_close, arrivals) = (true, 0);
+        let owes_close = true;
+        let arrivals = 0;
         self.closing.get_or_insert(Closing {
             reason,
             close,
@@ -324,9 +323,10 @@ impl QuicConnection {
     }
 
     fn idle_at(&self) -> Instant {
-        match self.is_established() {
-            true => self.received_at + self.idle_timeout(),
-            false => self.used_at + IDLE_TIMEOUT,
+        if self.is_established() {
+            self.received_at + self.idle_timeout()
+        } else {
+            self.used_at + IDLE_TIMEOUT
         }
     }
 

@@ -9,7 +9,8 @@ impl Quic {
     pub fn forge_packet(&mut self, payload: &[u8]) -> Option<Vec<u8>> {
         let connection = &mut self.slots.values_mut().next()?.connection;
         let space = &mut connection.spaces[EncryptionLevel::Application as usize];
-        let (keys, mut out) = (&space.keys.as_ref()?.local, Vec::new());
+        let keys = &space.keys.as_ref()?.local;
+        let mut out = Vec::new();
         let header = OutgoingHeader {
             level: EncryptionLevel::Application,
             destination: &connection.peer_ids.get(&0)?.id,

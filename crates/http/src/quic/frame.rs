@@ -212,7 +212,8 @@ impl<'a> QuicFrame<'a> {
             PATH_CHALLENGE => Self::PathChallenge(bytes.array()?),
             PATH_RESPONSE => Self::PathResponse(bytes.array()?),
             kind @ (CLOSE | APPLICATION_CLOSE) => {
-                let (code, is_application) = (bytes.varint()?, kind != CLOSE);
+                let code = bytes.varint()?;
+                let is_application = kind != CLOSE;
                 if !is_application {
                     bytes.varint()?;
                 }

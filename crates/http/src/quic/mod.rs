@@ -139,7 +139,8 @@ impl QuicShared {
 
     /// Builds an address validation token, bound to the retry id and the original id.
     fn token(&self, at: Instant, path: QuicPath, [id, original_id]: [&[u8]; 2]) -> Vec<u8> {
-        let (time, client) = (at.as_nanos().to_be_bytes(), path.remote.to_string());
+        let time = at.as_nanos().to_be_bytes();
+        let client = path.remote.to_string();
         let lengths = [client.len() as u8, id.len() as u8];
         let tag = self
             .secret
@@ -303,9 +304,10 @@ impl Quic {
             self.waiting
                 .insert((ClientKey::of(connection.path.remote.address), serial));
         }
-        match connection.amplification_credit.is_some() && !connection.is_established() {
-            true => self.unvalidated.insert(serial),
-            false => self.unvalidated.remove(&serial),
+        if connection.amplification_credit.is_some() && !connection.is_established() {
+            self.unvalidated.insert(serial);
+        } else {
+            self.unvalidated.remove(&serial);
         };
     }
 
@@ -326,9 +328,10 @@ impl Quic {
         };
         connection.receive(path, datagram, shared);
         // An undecryptable first packet must leave no state.
-        match known.is_none() && connection.peer_ids.is_empty() {
-            true => self.remove(serial),
-            false => self.track_handshake(serial),
+        if known.is_none() && connection.peer_ids.is_empty() {
+            self.remove(serial)
+        } else {
+            self.track_handshake(serial)
         }
     }
 
@@ -388,7 +391,8 @@ impl Quic {
             self.shared.counters.datagrams_sent += 1;
             send(path, &reply);
         }
-        let (mut budget, mut datagram) = (QUIC_DATAGRAMS_A_TICK, Vec::new());
+        let mut budget = QUIC_DATAGRAMS_A_TICK;
+        let mut datagram = Vec::new();
         while budget >= DATAGRAMS_PER_BURST
             && let Some(&serial) = self
                 .dirty
@@ -407,7 +411,8 @@ impl Quic {
                 }
                 send(slot.connection.path, &datagram);
                 self.shared.counters.datagrams_sent += 1;
-                (burst, budget) = (burst - 1, budget - 1);
+                burst = burst - 1;
+                budget = budget - 1;
             }
             if burst > 0 {
                 self.park(serial);
@@ -432,9 +437,10 @@ impl Quic {
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        match self.dirty.is_empty() && self.woken.is_empty() {
-            true => self.timers.first().map(|(at, _)| *at),
-            false => Some(Instant::ZERO),
+        if self.dirty.is_empty() && self.woken.is_empty() {
+            self.timers.first().map(|(at, _)| *at)
+        } else {
+            Some(Instant::ZERO)
         }
     }
 
@@ -443,7 +449,8 @@ impl Quic {
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        let (memory, counters) = (&self.shared.memory, &self.shared.counters);
+        let memory = &self.shared.memory;
+        let counters = &self.shared.counters;
         visit(
             &memory
                 .usage("QUIC_MEMORY_BYTES_MAX")

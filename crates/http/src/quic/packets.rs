@@ -73,7 +73,9 @@ impl QuicConnection {
     ) {
         let is_padded = rest.len() >= DATAGRAM_BYTES;
         while let Some(header) = QuicHeader::parse(rest).filter(|_| self.closing.is_none()) {
-            let (kind, number_at, length) = (header.kind, header.number_at, header.length);
+            let kind = header.kind;
+            let number_at = header.number_at;
+            let length = header.length;
             let source = ConnectionId::new(header.source);
             let is_new = self.is_client && self.peer_ids.is_empty() && self.retry_id.is_none();
             match kind {
@@ -119,9 +121,12 @@ impl QuicConnection {
         let Some(id) = id.filter(|_| (1..=TOKEN_BYTES_MAX).contains(&header.token.len())) else {
             return;
         };
-        (self.retry_id, self.token) = (Some(id), header.token.to_vec());
+        self.retry_id = Some(id);
+        self.token = header.token.to_vec();
         self.spaces[0].keys = Some(KeyPair::initial(&id, true));
-        (self.in_flight, self.pto_count, self.congestion) = (0, 0, Congestion::new());
+        self.in_flight = 0;
+        self.pto_count = 0;
+        self.congestion = Congestion::new();
         for packet in core::mem::take(&mut self.spaces[0].sent).into_values() {
             self.retransmit(EncryptionLevel::Initial, packet.frames);
         }
@@ -138,7 +143,8 @@ impl QuicConnection {
         shared: &mut QuicShared,
     ) -> Result<bool, QuicError> {
         let is_ahead = level != EncryptionLevel::Initial && !self.is_established();
-        let (space, length) = (&mut self.spaces[level as usize], packet.len());
+        let space = &mut self.spaces[level as usize];
+        let length = packet.len();
         let Some(keys) = &space.keys else {
             let is_buffered = is_ahead
                 && self.early_packets.len() < EARLY_PACKETS_MAX
@@ -155,7 +161,8 @@ impl QuicConnection {
         ) else {
             return Ok(false);
         };
-        let (number, has_reserved_bits) = (packet.number, packet.has_reserved_bits());
+        let number = packet.number;
+        let has_reserved_bits = packet.has_reserved_bits();
         let Some((payload, is_update)) = space.open(packet) else {
             self.decrypt_failures += 1;
             return QuicError::AEAD_LIMIT
@@ -181,8 +188,10 @@ impl QuicConnection {
             self.amplification_credit = None;
             self.discard_space(EncryptionLevel::Initial);
         }
-        (self.received_at, self.has_pinged) = (shared.now, false);
-        let (mut elicits_ack, mut is_probing) = (false, true);
+        self.received_at = shared.now;
+        self.has_pinged = false;
+        let mut elicits_ack = false;
+        let mut is_probing = true;
         let mut payload = QuicReader::over(payload);
         while !payload.is_empty() && self.closing.is_none() {
             let frame = QuicFrame::parse(&mut payload)?;
@@ -207,7 +216,8 @@ impl QuicConnection {
         if path.remote.address != self.path.remote.address {
             self.congestion = Congestion::new();
         }
-        (self.path, self.amplification_credit) = (path, Some(AMPLIFICATION * received_bytes));
+        self.path = path;
+        self.amplification_credit = Some(AMPLIFICATION * received_bytes);
         self.challenge = Some(shared.random_bytes());
         self.streams.controls.insert(ControlFrame::Challenge);
         shared.counters.address_changes += 1;
@@ -269,11 +279,9 @@ impl QuicConnection {
             }
             QuicFrame::PathChallenge(data) => self.response = Some(data),
             QuicFrame::PathResponse(data) if self.challenge == Some(data) => {
-                (
-                    self.challenge,
-                    self.amplification_credit,
-                    self.validated_remote,
-                ) = (None, None, self.path.remote);
+                self.challenge = None;
+                self.amplification_credit = None;
+                self.validated_remote = self.path.remote;
             }
             QuicFrame::PathResponse(_) => {}
             QuicFrame::Close {
@@ -380,7 +388,8 @@ impl QuicConnection {
     }
 
     fn header(&self, level: EncryptionLevel) -> OutgoingHeader<'_> {
-        let (space, known) = (&self.spaces[level as usize], self.peer_ids.values().next());
+        let space = &self.spaces[level as usize];
+        let known = self.peer_ids.values().next();
         OutgoingHeader {
             level,
             destination: known
@@ -510,12 +519,14 @@ impl QuicConnection {
     }
 
     fn seal(&mut self, packet: PendingPacket, now: Instant, out: &mut Vec<u8>) {
-        let (index, start) = (packet.level as usize, out.len());
+        let index = packet.level as usize;
+        let start = out.len();
         if let Some(keys) = &self.spaces[index].keys {
             self.header(packet.level)
                 .seal(&packet.payload, &keys.local, out);
         }
-        let (space, bytes) = (&mut self.spaces[index], out.len() - start);
+        let space = &mut self.spaces[index];
+        let bytes = out.len() - start;
         if !packet.frames.is_empty() {
             space.sent.insert(
                 space.next_number,

@@ -57,9 +57,11 @@ impl TransportParameters {
 
     pub fn parse(bytes: &[u8], is_from_server: bool) -> Option<Self> {
         let mut bytes = QuicReader::over(bytes);
-        let (mut all, mut seen) = (Self::DEFAULT, 0_u32);
+        let mut all = Self::DEFAULT;
+        let mut seen = 0_u32;
         while !bytes.is_empty() {
-            let (kind, value) = (bytes.varint().ok()?, bytes.varint_prefixed().ok()?);
+            let kind = bytes.varint().ok()?;
+            let value = bytes.varint_prefixed().ok()?;
             if kind > RETRY_ID {
                 continue;
             }

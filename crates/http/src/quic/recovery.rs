@@ -64,8 +64,9 @@ impl Congestion {
         let min_rtt = self.min_rtt.map_or(sample, |it| it.min(sample));
         self.latest_rtt = sample;
         if self.min_rtt.replace(min_rtt).is_none() {
-            (self.smoothed_rtt, self.rtt_variation, self.next_at) =
-                (sample, sample / 2, Instant::ZERO);
+            self.smoothed_rtt = sample;
+            self.rtt_variation = sample / 2;
+            self.next_at = Instant::ZERO;
             return;
         }
         let adjusted = sample
@@ -100,7 +101,8 @@ impl QuicConnection {
         ack: Ack<'_>,
         shared: &mut QuicShared,
     ) -> Result<(), QuicError> {
-        let (now, space) = (shared.now, &mut self.spaces[level as usize]);
+        let now = shared.now;
+        let space = &mut self.spaces[level as usize];
         QuicError::PROTOCOL.unless(ack.largest < space.next_number)?;
         space.largest_acknowledged = space.largest_acknowledged.max(Some(ack.largest));
         let sample = space.sent.get(&ack.largest).map(|it| now.since(it.at));
@@ -111,7 +113,8 @@ impl QuicConnection {
                 .update_rtt(sample.as_nanos(), delay_us * 1000);
         }
         let is_window_used = 2 * self.in_flight >= self.congestion.window();
-        let (mut grown, mut newest) = (0, None);
+        let mut grown = 0;
+        let mut newest = None;
         for range in ack {
             while let Some(packet) = {
                 let mut acknowledged = self.spaces[level as usize]

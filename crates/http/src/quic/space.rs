@@ -97,7 +97,8 @@ impl PacketSpace {
                 replace(&mut update.next, after),
             ));
             update.phase = !update.phase;
-            (update.first_received, update.first_sent) = (u64::MAX, self.next_number);
+            update.first_received = u64::MAX;
+            update.first_sent = self.next_number;
         }
     }
 
@@ -107,7 +108,8 @@ impl PacketSpace {
 
     /// Decrypts a packet. Returns the payload and whether it started a key update.
     pub(crate) fn open<'a>(&mut self, packet: UnmaskedPacket<'a>) -> Option<(&'a [u8], bool)> {
-        let (number, current) = (packet.number, &self.keys.as_ref()?.remote.packet);
+        let number = packet.number;
+        let current = &self.keys.as_ref()?.remote.packet;
         let (payload, is_update) = match &self.update {
             Some(it) if packet.key_phase() != it.phase && number < it.first_received => {
                 return Some((packet.open(it.previous.as_ref()?)?, false));

@@ -60,14 +60,18 @@ fn varints_match_the_rfc_examples() {
 
 #[test]
 fn range_set_matches_a_plain_set() {
-    let (mut prng, mut ranges, mut plain) = (Prng::new(1), RangeSet::default(), [false; 80]);
+    let mut prng = Prng::new(1);
+    let mut ranges = RangeSet::default();
+    let mut plain = [false; 80];
     for _ in 0..5000 {
-        let (start, is_added) = (prng.below(70), prng.one_in(2));
+        let start = prng.below(70);
+        let is_added = prng.one_in(2);
         let range = start..start + prng.below(10);
         plain[range.start as usize..range.end as usize].fill(is_added);
-        match is_added {
-            true => ranges.insert(range),
-            false => ranges.remove(range),
+        if is_added {
+            ranges.insert(range);
+        } else {
+            ranges.remove(range);
         }
         assert_eq!(core::array::from_fn(|it| ranges.contains(it as u64)), plain);
         assert!(ranges.0.windows(2).all(|pair| pair[0].end < pair[1].start));

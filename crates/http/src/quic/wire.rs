@@ -238,7 +238,8 @@ impl OutgoingHeader<'_> {
 
     /// Encrypts `payload` and appends the complete packet to `out`.
     pub fn seal(&self, payload: &[u8], keys: &DirectionalKeys, out: &mut Vec<u8>) {
-        let (start, first) = (out.len(), FIXED | (NUMBER_BYTES as u8 - 1));
+        let start = out.len();
+        let first = FIXED | (NUMBER_BYTES as u8 - 1);
         if self.level == EncryptionLevel::Application {
             out.push(first | (u8::from(self.key_phase) * KEY_PHASE));
             out.extend_from_slice(self.destination);

@@ -39,7 +39,8 @@ pub(crate) struct Echo {
 
 impl HttpService for Echo {
     fn request(&mut self, _: Instant, request: &HttpRequest<'_>) -> HttpAction {
-        let (method, path) = (request.head.method, request.head.path);
+        let method = request.head.method;
+        let path = request.head.path;
         let bytes = match (method, path) {
             (Method::Get | Method::Head, "/") => {
                 self.requests.push("/".into());

@@ -210,7 +210,8 @@ fn client_that_stops_reading_is_dropped() {
 #[test]
 fn a_job_that_times_out_while_streaming_does_not_look_complete() {
     let mut rig = Rig::new();
-    (rig.service.chunk_size, rig.streams.window) = (1000, 500);
+    rig.service.chunk_size = 1000;
+    rig.streams.window = 500;
     let client = rig.send(b"GET /job/5000 HTTP/1.1\r\nHost: x\r\n\r\n");
     rig.step();
     rig.service.status = Some(crate::response::StatusCode::GATEWAY_TIMEOUT);

@@ -55,7 +55,8 @@ pub struct MdnsMessage {
 
 pub fn parse(bytes: &[u8], own: &DomainName, label: &str) -> Result<MdnsMessage, DnsReplyError> {
     let mut reader = Reader::over(bytes);
-    let (_id, flags) = (reader.u16()?, reader.u16()?);
+    let _id = reader.u16()?;
+    let flags = reader.u16()?;
     if flags & UNUSED != 0 {
         return Err(DnsReplyError::Malformed);
     }
@@ -65,7 +66,9 @@ pub fn parse(bytes: &[u8], own: &DomainName, label: &str) -> Result<MdnsMessage,
         ..MdnsMessage::default()
     };
     for _ in 0..counts[0] {
-        let (name, kind, class) = (any_name(&mut reader, bytes)?, reader.u16()?, reader.u16()?);
+        let name = any_name(&mut reader, bytes)?;
+        let kind = reader.u16()?;
+        let class = reader.u16()?;
         let rest = name
             .as_str()
             .strip_suffix(".local")
@@ -78,8 +81,11 @@ pub fn parse(bytes: &[u8], own: &DomainName, label: &str) -> Result<MdnsMessage,
     }
     for (section, count) in counts.into_iter().enumerate().skip(1) {
         for _ in 0..count {
-            let (name, kind, class) = (any_name(&mut reader, bytes)?, reader.u16()?, reader.u16()?);
-            let (ttl_secs, length) = (reader.u32()?, reader.u16()?);
+            let name = any_name(&mut reader, bytes)?;
+            let kind = reader.u16()?;
+            let class = reader.u16()?;
+            let ttl_secs = reader.u32()?;
+            let length = reader.u16()?;
             let data = reader.bytes(length.into())?;
             if name != *own || class & !TOP_BIT != CLASS_IN || kind == TYPE_NSEC {
                 continue;

@@ -134,9 +134,10 @@ impl MdnsResponder {
     }
 
     fn start_probing(&mut self, earliest: Instant) {
-        let pause = match self.conflicts_in_a_row < CONFLICTS_BEFORE_BACKOFF {
-            true => Duration::from_nanos(self.prng.below(PROBE_INTERVAL.as_nanos())),
-            false => CONFLICT_BACKOFF,
+        let pause = if self.conflicts_in_a_row < CONFLICTS_BEFORE_BACKOFF {
+            Duration::from_nanos(self.prng.below(PROBE_INTERVAL.as_nanos()))
+        } else {
+            CONFLICT_BACKOFF
         };
         self.state = MdnsState::Probing(0, earliest + pause);
         for link in &mut self.links {
@@ -245,10 +246,8 @@ impl MdnsResponder {
         received: &MdnsMessage,
     ) -> Option<Vec<u8>> {
         let question = DnsQuestion::parse(bytes).filter(|it| it.name == self.name)?;
-        let (addresses, wants_ipv6) = (
-            &self.links[index].addresses,
-            received.queried_types == [DnsRecordType::Aaaa.number()],
-        );
+        let addresses = &self.links[index].addresses;
+        let wants_ipv6 = received.queried_types == [DnsRecordType::Aaaa.number()];
         let address = *addresses
             .iter()
             .find(|it| it.is_ipv6() == wants_ipv6)
@@ -277,7 +276,8 @@ impl MdnsResponder {
                 self.state = MdnsState::Probing(sent + 1, now + PROBE_INTERVAL);
             }
             MdnsState::Probing(..) => {
-                (self.state, self.conflicts_in_a_row) = (MdnsState::Claimed(0, now), 0)
+                self.state = MdnsState::Claimed(0, now);
+                self.conflicts_in_a_row = 0;
             }
             MdnsState::Silent | MdnsState::Claimed(..) => {}
         }

@@ -43,7 +43,8 @@ fn names(hosts: &[MdnsResponder]) -> Vec<&str> {
 
 #[test]
 fn nothing_is_sent_before_a_question_and_no_answer_before_three_probes() {
-    let (mut hosts, mut now) = ([host(2, false)], Instant::ZERO);
+    let mut hosts = [host(2, false)];
+    let mut now = Instant::ZERO;
     hosts[0].receive(now, 1, PORT, &query("rayosx.local"));
     assert_eq!(run_until_idle(&mut hosts, &mut now), []);
     assert_eq!(hosts[0].receive(now, 1, 40_000, &question()), None);
@@ -64,8 +65,8 @@ fn nothing_is_sent_before_a_question_and_no_answer_before_three_probes() {
 
 #[test]
 fn hosts_that_start_together_get_different_names_and_keep_them() {
-    let (mut hosts, mut now): (Vec<_>, _) =
-        ((1..=8).map(|it| host(it, true)).collect(), Instant::ZERO);
+    let mut hosts: Vec<_> = (1..=8).map(|it| host(it, true)).collect();
+    let mut now = Instant::ZERO;
     run_until_idle(&mut hosts, &mut now);
     let before: Vec<String> = names(&hosts).into_iter().map(String::from).collect();
     let distinct: alloc::collections::BTreeSet<_> = before.iter().collect();
@@ -78,7 +79,8 @@ fn hosts_that_start_together_get_different_names_and_keep_them() {
 
 #[test]
 fn joining_two_links_resolves_a_name_conflict() {
-    let (mut hosts, mut now) = ([host(1, true), host(2, true)], Instant::ZERO);
+    let mut hosts = [host(1, true), host(2, true)];
+    let mut now = Instant::ZERO;
     hosts
         .chunks_mut(1)
         .for_each(|alone| _ = run_until_idle(alone, &mut now));
@@ -89,9 +91,11 @@ fn joining_two_links_resolves_a_name_conflict() {
 
 #[test]
 fn answers_are_rate_limited_and_known_answers_suppressed() {
-    let (mut hosts, mut now) = ([host(2, true)], Instant::ZERO);
+    let mut hosts = [host(2, true)];
+    let mut now = Instant::ZERO;
     let answer = run_until_idle(&mut hosts, &mut now).pop().unwrap().1;
-    let (start, mut with_known_answer) = (now, [&question(), &answer[12..39]].concat());
+    let start = now;
+    let mut with_known_answer = [&question(), &answer[12..39]].concat();
     with_known_answer[7] = 1;
     hosts[0].receive(now, 1, PORT, &with_known_answer);
     assert_eq!(run_until_idle(&mut hosts, &mut now), []);
@@ -104,7 +108,9 @@ fn answers_are_rate_limited_and_known_answers_suppressed() {
 
 #[test]
 fn service_names_are_skipped_and_malformed_messages_counted() {
-    let (mut hosts, mut now, mut prng) = ([host(2, true)], Instant::ZERO, Prng::new(1));
+    let mut hosts = [host(2, true)];
+    let mut now = Instant::ZERO;
+    let mut prng = Prng::new(1);
     let answer = run_until_idle(&mut hosts, &mut now).pop().unwrap().1;
     let both = [
         &b"\0\0\0\0\0\x02\0\0\0\0\0\0\x03a b\0\0\x0c\0\x01"[..],

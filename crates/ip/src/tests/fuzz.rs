@@ -32,7 +32,8 @@ pub(super) fn ipv6(protocol: u8, hop_limit: u8, chain: &[u8], payload: &[u8]) ->
 }
 
 pub(super) fn icmpv6(mut message: Vec<u8>) -> Vec<u8> {
-    let (source, destination) = (IpAddr::V6(peer_ipv6()), IpAddr::V6(own_ipv6()));
+    let source = IpAddr::V6(peer_ipv6());
+    let destination = IpAddr::V6(own_ipv6());
     let mut sum = InternetChecksum::pseudo_header(source, destination, 58, message.len());
     sum.add(&message);
     message[2..4].copy_from_slice(&sum.checksum().to_be_bytes());
@@ -125,7 +126,8 @@ fn repair(frame: &mut [u8]) {
     frame[24..26].fill(0);
     let sum = checksum(&frame[14..14 + header_bytes]);
     frame[24..26].copy_from_slice(&sum.to_be_bytes());
-    let (start, end) = (14 + header_bytes, (14 + total).min(frame.len()));
+    let start = 14 + header_bytes;
+    let end = (14 + total).min(frame.len());
     let at = start + if frame[23] == 6 { 16 } else { 2 };
     if !matches!(frame[23], 1 | 6) || at + 2 > end || start >= end {
         return;

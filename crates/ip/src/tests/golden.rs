@@ -224,7 +224,8 @@ fn with_tso_the_device_gets_one_large_frame() {
     let route = rig.tx().route(TENANT, None, PEER_IP.into()).unwrap();
     assert_eq!(route.source, IpAddr::from(OWN_IP));
     assert_eq!(route.payload_bytes_max, 2000 - 14 - 20 - 60);
-    let (data, header) = ([9; 250], tcp_header());
+    let data = [9; 250];
+    let header = tcp_header();
     rig.tx().send(&segment(&[&data], &header)).unwrap();
     let sent = core::mem::take(&mut rig.port.sent);
     assert_eq!((sent.len(), sent[0].0.len()), (1, 54 + 250));

@@ -21,7 +21,8 @@ fn ip(text: &str) -> Ipv6Addr {
 /// An ICMPv6 message from a neighbour, with a valid checksum.
 fn message(source: Ipv6Addr, destination: Ipv6Addr, hop_limit: u8, bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
-    let (from, to) = (IpAddr::V6(source), IpAddr::V6(destination));
+    let from = IpAddr::V6(source);
+    let to = IpAddr::V6(destination);
     let mut sum = InternetChecksum::pseudo_header(from, to, 58, bytes.len());
     sum.add(&bytes);
     bytes[2..4].copy_from_slice(&sum.checksum().to_be_bytes());
@@ -30,9 +31,10 @@ fn message(source: Ipv6Addr, destination: Ipv6Addr, hop_limit: u8, bytes: &[u8])
     packet.extend_from_slice(&destination.octets());
     packet.extend_from_slice(&bytes);
     let [.., a, b] = source.octets();
-    let to = match destination.is_multicast() {
-        true => [0x33, 0x33, 0, 0, 0, 1],
-        false => OWN_MAC,
+    let to = if destination.is_multicast() {
+        [0x33, 0x33, 0, 0, 0, 1]
+    } else {
+        OWN_MAC
     };
     ethernet(to, [2, 0, 0, 0, a, b], 0x86dd, &packet)
 }

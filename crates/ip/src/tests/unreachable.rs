@@ -17,7 +17,8 @@ fn ping(rig: &mut Rig, target: [u8; 4], span: Duration) -> PingView {
 /// Connects, waits for `span` and returns why the connection ended, if it did.
 fn connect(rig: &mut Rig, to: [u8; 4], span: Duration) -> Option<TcpCloseReason> {
     let remote = Endpoint::new(to.into(), 80);
-    let (now, source) = (rig.now, OWN_IP.into());
+    let now = rig.now;
+    let source = OWN_IP.into();
     let id = rig.tcp.connect(now, TENANT, source, remote);
     let id = id.unwrap();
     rig.run_for(span);

@@ -7,7 +7,7 @@
 use crate::config::VERSION;
 use crate::net::network::Network;
 use crate::security::Security;
-use crate::subsystem::{uses, KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, uses};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -192,10 +192,8 @@ fn shut_down(arguments: &Value, cx: &mut KernelContext) -> Result<Value, &'stati
         Some("reboot") => (PowerAction::Reboot, "reboot"),
         Some(_) => return Err("mode must be powerdown, halt or reboot"),
     };
-    let (now, text) = (
-        cx.now(),
-        format_args!("{name} requested by the host through the guest agent"),
-    );
+    let now = cx.now();
+    let text = format_args!("{name} requested by the host through the guest agent");
     cx.write_log(Level::Warn, "power", text);
     let event = TrailEvent::new(Kind::System, Verb::Perform, name).with_text(text);
     cx.get_mut::<Security>().audit.append(now, event);

@@ -1,6 +1,6 @@
 //! Where a repository is kept: the exchange partition, or an S3 server.
 
-use super::{Lookup, BackupTarget};
+use super::{BackupTarget, Lookup};
 use crate::clients::NetClients;
 use crate::storage::commands::files::access_file;
 use crate::subsystem::{Failure, TaskContext};
@@ -54,12 +54,14 @@ pub(super) async fn open(
     target: &BackupTarget,
     keys: KeyFile,
 ) -> Result<Repository<TargetBackend>> {
-    let (mut location, key) = (Location::parse(&target.location)?, keys.repository_key()?);
+    let mut location = Location::parse(&target.location)?;
+    let key = keys.repository_key()?;
     if let Location::Bucket(client) = &mut location {
         if keys.access_key.is_empty() || keys.secret_key.is_empty() {
             return Err("S3 needs an access_key and a secret_key; add --credentials FILE".into());
         }
-        (client.access_key, client.secret_key) = (keys.access_key, keys.secret_key);
+        client.access_key = keys.access_key;
+        client.secret_key = keys.secret_key;
         client.region = target.region.clone();
     }
     if task.with(|cx, _| cx.spare_heap_bytes()) < MEMORY_BYTES_MIN {
@@ -95,7 +97,8 @@ impl TargetBackend {
             let (url, headers) = signed.ok_or("invalid S3 request")?;
             let mut fetch = Fetch::new(now, url).with_headers(headers);
             if !body.is_empty() {
-                let (content_type, body) = (crate::subsystem::OCTET_STREAM, body[..].into());
+                let content_type = crate::subsystem::OCTET_STREAM;
+                let body = body[..].into();
                 fetch = fetch.with_body(PostBody { content_type, body });
             }
             let fetch = fetch.with_method(method).keeping_body(FILE_BYTES_MAX);

@@ -1,7 +1,7 @@
 //! The `backup` command.
 
 use super::operations::{self, RestoreOptions};
-use super::{Lookup, BackupTarget, Backups, TIMEOUT, backend};
+use super::{BackupTarget, Backups, Lookup, TIMEOUT, backend};
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use alloc::format;
@@ -88,7 +88,8 @@ pub(super) fn find_target(cx: &KernelContext, name: &str) -> Result<(BackupTarge
 impl BackupOptions {
     /// Parses the options. Their defaults come from the target that the first argument names, if it is one.
     fn parse(call: &Call, cx: &KernelContext, choices: &[Choices]) -> Result<Self> {
-        let (config, name) = (cx.config.current(), first_argument(call));
+        let config = cx.config.current();
+        let name = first_argument(call);
         let mut options = Self {
             keys: config.get(&name).unwrap_or_default(),
             target: config.get(&name).unwrap_or(BackupTarget {
@@ -133,13 +134,12 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result {
 }
 
 fn add_target(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (name, change) = (first_argument(call), ConfigChange::by_caller(call, cx));
+    let name = first_argument(call);
+    let change = ConfigChange::by_caller(call, cx);
     let mut options = BackupOptions::parse(call, cx, &[ACCESS, SCHEDULE])?;
     options.target.location = call.text(1).unwrap_or_default().into();
-    let (old_key, new_key) = (
-        options.keys.backup_key.clone(),
-        Hex(&cx.random_bytes::<32>()).to_string(),
-    );
+    let old_key = options.keys.backup_key.clone();
+    let new_key = Hex(&cx.random_bytes::<32>()).to_string();
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut task| {
         options.read_keys(&mut task).await?;
         let mut answer = format!("saved target {name}");
@@ -165,9 +165,10 @@ fn add_target(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandRes
 fn remove_target(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = first_argument(call);
     configure(call, cx, move |config, _| {
-        match config.remove::<BackupTarget>(&name) | config.remove::<KeyFile>(&name) {
-            true => Ok(format!("removed target {name}")),
-            false => Err(NO_TARGET.into()),
+        if config.remove::<BackupTarget>(&name) | config.remove::<KeyFile>(&name) {
+            Ok(format!("removed target {name}"))
+        } else {
+            Err(NO_TARGET.into())
         }
     })
 }

@@ -8,12 +8,12 @@ mod commands;
 mod operations;
 mod volumes;
 
-use crate::cluster::objects::ObjectStore;
-use crate::workloads::containers::Containers;
 use crate::clients::NetClients;
-use crate::storage::Storage;
 use crate::cluster::kv::{Database, FieldCondition, TableUpdate};
+use crate::cluster::objects::ObjectStore;
+use crate::storage::Storage;
 use crate::subsystem::*;
+use crate::workloads::containers::Containers;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -234,7 +234,8 @@ impl Backups {
                     if let Some(state) = cx.get_mut::<Self>().targets.get_mut(&name) {
                         state.failure = result.as_ref().err().map(|it| it.text.clone());
                         if is_recorded {
-                            (state.is_overdue, state.retry_at) = (false, Instant::ZERO);
+                            state.is_overdue = false;
+                            state.retry_at = Instant::ZERO;
                         }
                     }
                 });
@@ -251,7 +252,8 @@ impl Subsystem for Backups {
             return;
         }
         self.check_at = cx.now() + CHECK_INTERVAL;
-        let (now_secs, mut due) = (unix_secs(cx), None);
+        let now_secs = unix_secs(cx);
+        let mut due = None;
         for (name, state) in &mut self.targets {
             state.is_overdue = false;
             let Some(interval) = state.target.interval_secs() else {

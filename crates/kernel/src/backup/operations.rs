@@ -1,7 +1,7 @@
 //! Creates, prunes, verifies and restores backups.
 
 use super::backend::{self, Reader, TargetBackend, Writer};
-use super::{Lookup, BackupTarget, volumes};
+use super::{BackupTarget, Lookup, volumes};
 use crate::cluster::kv::backup as store;
 use crate::cluster::objects::{self, ObjectStore, catalog_of};
 use crate::security::users::{describe_revived, exclude_revoked};
@@ -35,7 +35,8 @@ pub(super) struct RestoreOptions {
 }
 
 fn describe(what: &str, number: u64, manifest: &Manifest) -> String {
-    let (node, time) = (manifest.node, WallTime::from_secs(manifest.unix_secs));
+    let node = manifest.node;
+    let time = WallTime::from_secs(manifest.unix_secs);
     let [size, added] = [manifest.size_bytes, manifest.added_bytes].map(ByteCount);
     let counted = |(label, &count): (&String, &u64)| {
         format!("{count} {label}{}", if count == 1 { "" } else { "s" })
@@ -202,7 +203,8 @@ pub(super) async fn restore(
         Reader::new(&mut repository, &manifest).verify().await?;
     }
     let mut archive = Reader::new(&mut repository, &manifest);
-    let (mut resources, mut config_bytes) = (Vec::new(), 0);
+    let mut resources = Vec::new();
+    let mut config_bytes = 0;
     manifest.contents = SortedMap::new();
     while let Some(entry) = archive.next_entry().await? {
         let label = entry.label();

@@ -173,7 +173,8 @@ pub(super) async fn restore(
         change(task, owner, VolumeChange::Detach { volume: own() }).await?;
         change(task, owner, VolumeChange::Delete { name: own() }).await?;
     }
-    let (name, bytes) = (own(), saved.bytes);
+    let name = own();
+    let bytes = saved.bytes;
     let creation = VolumeChange::Create {
         name,
         kind,

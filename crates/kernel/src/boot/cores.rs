@@ -130,7 +130,8 @@ fn start_listed(ids: &[u32]) -> Result<(), MemoryError> {
 
 /// Waits until `others` cores besides the boot core are online. Returns `false` on timeout.
 fn wait_for(others: usize, timeout: Duration) -> bool {
-    let (pauses, mut cursor) = (PauseDetector::default(), PauseCursor::default());
+    let pauses = PauseDetector::default();
+    let mut cursor = PauseCursor::default();
     let mut deadline = None;
     while core_local::online_cores().count() <= others {
         let now = clock::now();

@@ -286,8 +286,9 @@ pub(super) fn route_line(
         is_active_low: line.is_active_low,
         is_level: line.is_level,
     };
-    match io_apic::route(line.line, vector, apic::id(), signal) {
-        true => Ok(()),
-        false => Err("no I/O APIC handles its interrupt"),
+    if io_apic::route(line.line, vector, apic::id(), signal) {
+        Ok(())
+    } else {
+        Err("no I/O APIC handles its interrupt")
     }
 }

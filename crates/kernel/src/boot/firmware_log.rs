@@ -66,10 +66,11 @@ pub fn with_final_events<'a>(
     };
     let (last, warning) = final_events(&events, location, read);
     let capacity = FIRMWARE_LOG_BYTES_MAX - known.bytes.len();
-    let (length, too_long) = match last.len() <= capacity {
-        true => (last.len(), None),
+    let (length, too_long) = if last.len() <= capacity {
+        (last.len(), None)
+    } else {
         // Drop all final events, because an incomplete list cannot be verified.
-        false => (0, Some(TOO_LONG)),
+        (0, Some(TOO_LONG))
     };
     FirmwareLog {
         bytes: [&known.bytes, &last[..length]].concat().into(),

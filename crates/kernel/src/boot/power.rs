@@ -164,7 +164,8 @@ pub(crate) fn enable_power_button(acpi: &Acpi, missing: &mut MissingDevices) {
     let mut line = acpi.route_of_irq(button.irq);
     // Unlike other legacy interrupts, the SCI is level-triggered and active low unless overridden (5.2.9).
     if !acpi.overrides.contains(&line) {
-        (line.is_level, line.is_active_low) = (true, true);
+        line.is_level = true;
+        line.is_active_low = true;
     }
     if let Err(reason) = route_line(line, "power button", on_interrupt) {
         note_missing(missing, "power button", reason);

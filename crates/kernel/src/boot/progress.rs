@@ -51,7 +51,8 @@ pub(super) fn print_log() {
 fn print_from(next: &AtomicU64, print: fn(fmt::Arguments<'_>)) {
     LOG.visit_from(next.load(Relaxed), |record| {
         let Record { at, source, .. } = record;
-        let (level, text) = (record.level.name(), EscapedText(&record.text));
+        let level = record.level.name();
+        let text = EscapedText(&record.text);
         print(format_args!("{at} {level} {source}: {text}\n"));
         next.store(record.number + 1, Relaxed);
     });

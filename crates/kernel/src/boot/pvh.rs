@@ -46,11 +46,13 @@ pub fn parse_start_info(
     };
     description.missing_config = warning.map(|reason| ("ramdisk", reason));
     description.acpi_root = Some(word(info, 32)?).filter(|root| *root != 0);
-    let (map, count) = (word(info, 40)?, (word(info, 48)? as u32) as usize);
+    let map = word(info, 40)?;
+    let count = (word(info, 48)? as u32) as usize;
     let bytes =
         (read.bytes)(map, count.min(ENTRIES_MAX) * ENTRY_BYTES).ok_or(BootError::NoMemoryMap)?;
     for entry in bytes.chunks_exact(ENTRY_BYTES) {
-        let (start, length) = (word(entry, 0)?, word(entry, 8)?);
+        let start = word(entry, 0)?;
+        let length = word(entry, 8)?;
         let kind = kind_of(word(entry, 16)? as u32);
         description.add_memory(MemoryRange {
             start,

@@ -324,7 +324,8 @@ fn start_clock(acpi: &Acpi, missing: &mut MissingDevices) {
             "no HPET, ACPI timer, PIT or RTC; assuming 1 GHz, so time may run fast or slow";
         note_missing(missing, "clock source", reason);
     }
-    let (hz, source) = (clock::hz(), clock::calibration_source());
+    let hz = clock::hz();
+    let source = clock::calibration_source();
     log(Level::Info, format_args!("TSC at {hz} Hz ({source})"));
     contention::set_clock(clock::now);
 }

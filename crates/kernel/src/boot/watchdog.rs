@@ -38,7 +38,8 @@ pub(crate) fn start() {
 }
 
 fn run(_: usize) {
-    let (mut watched, mut intervals) = (None, 0);
+    let mut watched = None;
+    let mut intervals = 0;
     loop {
         let start = control::tick_started_at();
         let is_same_tick = start.is_some() && start == watched;

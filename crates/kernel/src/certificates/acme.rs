@@ -4,7 +4,7 @@
 //! answer the challenge, and the back-off outlasts reboots and elections.
 
 use super::commands::date;
-use super::{Lookup, Certificates, NO_CLOCK, TaskHandle, current_bundle, run_job, unix_secs};
+use super::{Certificates, Lookup, NO_CLOCK, TaskHandle, current_bundle, run_job, unix_secs};
 use crate::clients::{NetClients, report};
 use crate::cluster::kv::{Database, TableUpdate, update};
 use crate::net::network::Network;
@@ -168,7 +168,8 @@ impl AcmeRenewal {
                 && self.order.is_none()
                 && failure.is_none_or(|it| it.retry_unix_secs <= now)
             {
-                let (first, domain) = (name.clone(), domain.clone());
+                let first = name.clone();
+                let domain = domain.clone();
                 let task = cx.start_task(STEP_TIMEOUT, async move |mut task| {
                     order(&mut task, &first, &domain, secret).await
                 });
@@ -229,7 +230,8 @@ async fn order(
     secret: [u8; 32],
 ) -> Result<(), Failure> {
     let bundle = current_bundle(task, false).await?;
-    let (provider, names) = (bundle.provider.clone(), domain.names(name));
+    let provider = bundle.provider.clone();
+    let names = domain.names(name);
     let mut order = run_job(task, move || AcmeOrder::new(provider, secret, names)).await?;
     let mut request = AcmeRequest {
         url: domain.directory.clone(),
@@ -321,9 +323,10 @@ fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     let name = call.text(0).unwrap_or_default().to_ascii_lowercase();
     reset_backoff(cx, &name);
     configure(call, cx, move |config, _| {
-        match config.remove::<AcmeDomain>(&name) | config.remove::<AcmeCertificate>(&name) {
-            true => Ok(format!("removed {name}")),
-            false => Err("no such name; see tls status".into()),
+        if config.remove::<AcmeDomain>(&name) | config.remove::<AcmeCertificate>(&name) {
+            Ok(format!("removed {name}"))
+        } else {
+            Err("no such name; see tls status".into())
         }
     })
 }

@@ -1,6 +1,6 @@
 //! Builds the TLS configuration from the resources.
 
-use super::{Lookup, Certificates, NO_CLOCK, run_job, unix_secs};
+use super::{Certificates, Lookup, NO_CLOCK, run_job, unix_secs};
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::net::network::Network;
@@ -111,11 +111,9 @@ async fn store_authority(task: &mut TaskContext) {
 pub(super) async fn load(task: &mut TaskContext, provider: Provider) -> LoadResult {
     store_authority(task).await;
     let sources = task.with(|cx, _| {
-        let (own, config, unix_secs) = (
-            cx.get::<Certificates>(),
-            cx.config.current(),
-            unix_secs(cx)?,
-        );
+        let own = cx.get::<Certificates>();
+        let config = cx.config.current();
+        let unix_secs = unix_secs(cx)?;
         provider.set_time(unix_secs);
         Some(BundleSources {
             provider,
@@ -171,8 +169,9 @@ impl BundleSources {
                 .map(|it| Authority::new(it))
                 .collect::<Result<_, _>>()?,
         };
-        let (mut certificates, mut roots, mut problems) =
-            (SortedMap::new(), TrustedRoots::mozilla(), Vec::new());
+        let mut certificates = SortedMap::new();
+        let mut roots = TrustedRoots::mozilla();
+        let mut problems = Vec::new();
         for (name, pem) in self.certificates {
             match Certificate::from_pem(pem.as_bytes(), &provider) {
                 Ok(certificate) => drop(certificates.insert(name, certificate)),
@@ -185,7 +184,8 @@ impl BundleSources {
                 Err(why) => problems.push(format!("{name}: {}", why.text())),
             }
         }
-        let (root_count, all) = (roots.count(), certificates.values().cloned().collect());
+        let root_count = roots.count();
+        let all = certificates.values().cloned().collect();
         let config = Config::new(
             &provider,
             &authorities,

@@ -1,7 +1,7 @@
 //! `tls`: connections, certificates and the authority.
 
-use super::{Lookup, 
-    CertificateBundle, Certificates, NO_CLOCK, TLS_PEM_BYTES_MAX, current_bundle, run_job,
+use super::{
+    CertificateBundle, Certificates, Lookup, NO_CLOCK, TLS_PEM_BYTES_MAX, current_bundle, run_job,
     unix_secs,
 };
 use crate::net::network::Network;
@@ -65,7 +65,8 @@ fn certificates(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResul
     Ok(with_bundle(false, |bundle, cx, report| {
         let mut table = report.table("certificates", columns![source key expires names]);
         let mut row = |source: &str, certificate: &Certificate, names: &[String]| {
-            let (expires, names) = (date(certificate.expires_unix_secs), names.join(" "));
+            let expires = date(certificate.expires_unix_secs);
+            let names = names.join(" ");
             table.row(cells! { source, certificate.key_kind, expires.as_str(), names.as_str() });
         };
         row("authority", &bundle.config.identity, &bundle.inputs.names);
@@ -162,7 +163,8 @@ fn rotate(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
         let stored = config
             .get::<AuthoritySecret>("")
             .ok_or("the authority is not stored yet; see raft status")?;
-        let (mut authority, from) = (stored.at(now), now + overlap.as_nanos() / 1_000_000_000);
+        let mut authority = stored.at(now);
+        let from = now + overlap.as_nanos() / 1_000_000_000;
         // Clients may have fetched a successor already, so only its date changes. `now` is for a leak, which includes it.
         let next = authority
             .successor
@@ -170,12 +172,13 @@ fn rotate(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
             .map_or(random, |it| it.0);
         authority.successor = Some((next, from));
         config.put("", &authority.at(now));
-        Ok(match from > now {
-            true => format!(
+        Ok(if from > now {
+            format!(
                 "a new authority takes over at {}; give clients both roots from tls authority",
                 date(from)
-            ),
-            false => "replaced the authority; give clients its root from tls authority".into(),
+            )
+        } else {
+            "replaced the authority; give clients its root from tls authority".into()
         })
     }))
 }

@@ -10,13 +10,13 @@ mod acme;
 mod bundle;
 mod commands;
 
-use crate::cluster::kv::Database;
 use crate::clients::NetClients;
 use crate::cluster::Cluster;
+use crate::cluster::kv::Database;
 use crate::net::network::Network;
 use crate::net::tls::{NODE_TLS_PORT, TlsPort};
-use crate::subsystem::{uses, 
-    ConfigDisk, Controller, KernelContext, Subsystem, SubsystemEntry, TaskContext,
+use crate::subsystem::{
+    ConfigDisk, Controller, KernelContext, Subsystem, SubsystemEntry, TaskContext, uses,
 };
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -123,7 +123,8 @@ impl Certificates {
 
     /// The loaded bundle, unless it is due for renewal.
     fn current(&self, cx: &KernelContext) -> Option<Arc<CertificateBundle>> {
-        let (bundle, secs) = (self.bundle.as_ref()?, unix_secs(cx)?);
+        let bundle = self.bundle.as_ref()?;
+        let secs = unix_secs(cx)?;
         let is_fresh = secs.abs_diff(bundle.issued_unix_secs) < RENEW_AFTER_SECS;
         (is_fresh && bundle.inputs == IssueInputs::of(self, cx, secs)?).then(|| bundle.clone())
     }
@@ -321,7 +322,8 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
     let own = cx.get_mut::<Certificates>();
     own.acme.apply(config);
     let before = core::mem::replace(&mut own.authority, config.get(""));
-    (own.generation, own.check_at) = (own.generation + 1, Instant::ZERO);
+    own.generation = own.generation + 1;
+    own.check_at = Instant::ZERO;
     if before.map(|it| it.secret) != own.authority.map(|it| it.secret) {
         // A removed node must not keep the connections that it has opened under the old authority.
         let peers = cx.get::<Cluster>().peers().map(|it| it.address.address);

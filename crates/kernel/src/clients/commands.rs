@@ -115,7 +115,8 @@ pub(crate) async fn fetch_url(
     file: Option<FileRequest>,
     more_headers: &str,
 ) -> Result<Box<Fetch>, Failure> {
-    let (address, is_saved) = (url.address(), file.is_some());
+    let address = url.address();
+    let is_saved = file.is_some();
     cx.wait_until(|kernel| {
         kernel.get::<Network>().stack().is_ready_for(address)
             && (!is_saved || files::is_storage_ready(kernel))
@@ -148,7 +149,8 @@ pub(crate) async fn fetch_url(
 
 /// Starts a span for the request within the command's trace. The remote server may add its own spans to that trace.
 fn begin_span(cx: &mut KernelContext, url: &Url) -> Option<OpenSpan> {
-    let (now, cause) = (cx.now(), cx.spans.current_context()?);
+    let now = cx.now();
+    let cause = cx.spans.current_context()?;
     let open = cx.spans.begin(now, "fetch", span::SpanKind::Client, cause);
     let url = alloc::format!("{url}");
     cx.spans.set_attribute(&open, "url", &*redacted::<64>(&url));
@@ -156,7 +158,8 @@ fn begin_span(cx: &mut KernelContext, url: &Url) -> Option<OpenSpan> {
 }
 
 fn end_span(cx: &mut KernelContext, span: Option<OpenSpan>, fetched: &Result<Box<Fetch>, Failure>) {
-    let (now, spans) = (cx.now(), &mut cx.spans);
+    let now = cx.now();
+    let spans = &mut cx.spans;
     let Some(open) = span else { return };
     match fetched.as_ref().map(|fetch| fetch.result()) {
         Ok(Some(Ok(fetched))) => {

@@ -49,7 +49,8 @@ pub(crate) async fn stream_url(
 ) -> Result<Box<Fetch>, Failure> {
     cx.wait_until(|kernel| kernel.get::<Network>().stack().is_ready_for(url.address()))
         .await;
-    let (bytes, (notifier, mut arrivals)) = (Rc::new(RefCell::new(Vec::new())), channel());
+    let bytes = Rc::new(RefCell::new(Vec::new()));
+    let (notifier, mut arrivals) = channel();
     let finished = cx.start_request(|kernel, reply| {
         let fetch = Box::new(
             Fetch::new(kernel.now(), url)

@@ -12,12 +12,12 @@ mod subsystem;
 
 pub use subsystem::ENTRY;
 
-use crate::subsystem::uses;
-use crate::net::Network;
-use crate::storage::Storage;
-use crate::security::Security;
 use crate::clients::limits::HTTP_FETCHES_MAX;
 use crate::config::BootView;
+use crate::net::Network;
+use crate::security::Security;
+use crate::storage::Storage;
+use crate::subsystem::uses;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
@@ -127,7 +127,8 @@ impl NetClients {
 
     /// Starts a fetch. The finished `Fetch` is sent to `reply`.
     pub fn fetch(&mut self, fetch: Fetch, reply: Sender<Box<Fetch>>) -> Result<(), &'static str> {
-        let (fetch, pipe) = (Box::new(fetch), None);
+        let fetch = Box::new(fetch);
+        let pipe = None;
         let pushed = self.fetches.push(PendingFetch { reply, fetch, pipe });
         pushed.map_err(|_| Self::BUSY_MESSAGE)
     }
@@ -184,9 +185,10 @@ impl NetClients {
                 },
                 released: release,
             };
-            match reply.is_closed() {
-                true => fetch.abort(cx),
-                false => self.has_more |= fetch.step(cx),
+            if reply.is_closed() {
+                fetch.abort(cx);
+            } else {
+                self.has_more |= fetch.step(cx);
             }
         }
         let is_over = |pending: &PendingFetch| pending.fetch.result().is_some();

@@ -73,7 +73,8 @@ pub(crate) struct UnresolvedHost<H>(pub H, pub DnsError);
 
 /// Returns the error message for a failed fetch.
 pub(crate) fn failure(error: FetchError, fetch: &Fetch) -> String {
-    let (host, port) = (&fetch.url().host, fetch.url().port);
+    let host = &fetch.url().host;
+    let port = fetch.url().port;
     match error {
         FetchError::Name(failure) => UnresolvedHost(host, failure).to_string(),
         FetchError::NotConnected(reason) => {
@@ -89,7 +90,8 @@ pub(crate) fn failure(error: FetchError, fetch: &Fetch) -> String {
 
 /// The transfer rate of the body, measured from the first response byte.
 fn rate(fetched: &FetchSummary) -> Option<u64> {
-    let (first, last) = (fetched.first_byte.as_nanos(), fetched.total.as_nanos());
+    let first = fetched.first_byte.as_nanos();
+    let last = fetched.total.as_nanos();
     let scaled = u128::from(fetched.body_bytes) * u128::from(Duration::from_secs(1).as_nanos());
     let rate = scaled.checked_div(last.saturating_sub(first).into())?;
     Some(rate.try_into().unwrap_or(u64::MAX))

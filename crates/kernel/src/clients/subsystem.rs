@@ -92,7 +92,9 @@ impl Subsystem for NetClients {
 }
 
 fn on_clock_set(cx: &mut KernelContext, setting: &ClockAdjustment) {
-    let (now, time, source) = (cx.now(), setting.time, setting.source);
+    let now = cx.now();
+    let time = setting.time;
+    let source = setting.source;
     let offset_us = setting.offset_ns.unwrap_or(0) / 1_000;
     if !setting.is_step() {
         let text = format_args!("{source}: the clock is {offset_us} us off and is slewed");
@@ -100,9 +102,10 @@ fn on_clock_set(cx: &mut KernelContext, setting: &ClockAdjustment) {
     }
     let text = format_args!("set to {time} from {source}");
     // With an offset this large, the time server may be the one that is wrong.
-    let level = match offset_us.unsigned_abs() < STEP_WARNING_THRESHOLD.as_micros() {
-        true => Level::Info,
-        false => Level::Warn,
+    let level = if offset_us.unsigned_abs() < STEP_WARNING_THRESHOLD.as_micros() {
+        Level::Info
+    } else {
+        Level::Warn
     };
     cx.write_log(level, "clock", text);
     let trail = &mut cx.get_mut::<Security>().audit;

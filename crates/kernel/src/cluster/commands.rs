@@ -1,7 +1,7 @@
 //! The `cluster` command: status of this node and its peers.
 
-use super::{Lookup, Cluster};
 use super::echo::{ECHO_BYTES_MIN, ECHO_TIMEOUT};
+use super::{Cluster, Lookup};
 use crate::subsystem::*;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;

@@ -65,7 +65,8 @@ impl EchoService {
             else {
                 continue;
             };
-            let (kind, number) = (*kind, u64::from_le_bytes(*number));
+            let kind = *kind;
+            let number = u64::from_le_bytes(*number);
             let is_answered = |echo: &Echo| (echo.node, echo.number) == (from, number);
             if kind == REQUEST {
                 let mut response = [REPLY; ECHO_BYTES_MIN];

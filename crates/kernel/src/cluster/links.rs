@@ -50,7 +50,8 @@ impl TcpLinks {
     }
 
     fn update_port(&mut self, cx: &mut KernelContext) {
-        let (network, ports) = (cx.get_mut::<Network>(), &mut self.ports);
+        let network = cx.get_mut::<Network>();
+        let ports = &mut self.ports;
         if self.is_active {
             if let Err(reason) = network.open_service(ports, CLUSTER_PORT, GREETING_TIMEOUT) {
                 let text = format_args!("transfers cannot use TCP port {CLUSTER_PORT}: {reason}");
@@ -66,7 +67,8 @@ impl TcpLinks {
         cx: &mut KernelContext,
         work: impl FnOnce(&mut DataLinks, &mut dyn Streams),
     ) {
-        let (now, network) = (cx.now(), cx.get_mut::<Network>());
+        let now = cx.now();
+        let network = cx.get_mut::<Network>();
         network.with_open_streams(now, &self.ports, |streams| work(&mut self.links, streams));
     }
 }

@@ -14,7 +14,7 @@ pub mod traces;
 pub use subsystem::Cluster;
 
 use crate::net::Network;
-use crate::subsystem::{uses, SubsystemEntry};
+use crate::subsystem::{SubsystemEntry, uses};
 use alloc::boxed::Box;
 use rayos_peer::bulk;
 

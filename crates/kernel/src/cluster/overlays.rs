@@ -7,7 +7,7 @@
 
 use super::Cluster;
 use crate::net::network::Network;
-use crate::subsystem::{uses, KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, uses};
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
@@ -128,16 +128,15 @@ impl Overlays {
                     keys: Rc::default(),
                 }
             });
-        (pairing.address, pairing.last_seen) = (address, now);
+        pairing.address = address;
+        pairing.last_seen = now;
         let share = announcement.share?;
         let secret = cx.get::<Cluster>().shared_secret()?;
         if pairing.peer_share.replace((share, secret)) != Some((share, secret)) {
             let key = |from: &Key, to: &Key| sha256(&[b"rayos overlay", &secret, from, to]);
             let mut keys = pairing.keys.borrow_mut();
-            (keys.sending, keys.receiving) = (
-                key(&pairing.own_share, &share),
-                key(&share, &pairing.own_share),
-            );
+            keys.sending = key(&pairing.own_share, &share);
+            keys.receiving = key(&share, &pairing.own_share);
             keys.received = Default::default();
         }
         let peer = cx.get_mut::<Network>().fabric_mut()?.on_hosts_announced(

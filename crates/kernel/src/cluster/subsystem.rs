@@ -6,7 +6,6 @@ use super::join_client::JoinClient;
 use super::links::TcpLinks;
 use super::traces::{self, ClusterTraces, CollectedTrace, NodeSpan};
 use crate::net::network::Network;
-use rayos_ip::udp::UdpSocket;
 use crate::subsystem::{ConfigDisk, Controller, KernelContext, SavedSettings, Subsystem};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -21,6 +20,7 @@ use rayos_base::pause::PauseCursor;
 use rayos_base::span::{SpanRecorder, TraceId};
 use rayos_base::time::{Duration, Instant};
 use rayos_config::Schema;
+use rayos_ip::udp::UdpSocket;
 use rayos_peer::bulk::BulkStreams;
 use rayos_peer::link::DataLinks;
 use rayos_peer::{
@@ -244,7 +244,8 @@ impl Cluster {
         reply: Sender<Option<Duration>>,
     ) -> Result<(), ClusterSendError> {
         let member = self.member.as_mut().ok_or(ClusterSendError::NoCluster)?;
-        let (echoes, transport) = (&mut member.echoes, &mut member.transport);
+        let echoes = &mut member.echoes;
+        let transport = &mut member.transport;
         echoes.ping(now, transport, node, bytes, reply)
     }
 
@@ -368,7 +369,8 @@ impl Subsystem for Cluster {
         if let Some(Member { transport, tcp, .. }) = &self.member {
             transport.counters().visit(&[], visit);
             let gone = self.peers().filter(|peer| peer.state == PeerState::Gone);
-            let (gone, help) = (gone.count() as u64, "Nodes that have stopped answering.");
+            let gone = gone.count() as u64;
+            let help = "Nodes that have stopped answering.";
             emit(
                 &[],
                 visit,

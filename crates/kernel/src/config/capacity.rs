@@ -93,7 +93,8 @@ impl CapacitySettings {
     }
 
     pub fn value(&self, capacity: Capacity, memory_bytes: u64) -> usize {
-        let (memory, (min, max)) = (memory_bytes as usize, capacity.range().into_inner());
+        let memory = memory_bytes as usize;
+        let (min, max) = capacity.range().into_inner();
         let default = capacity.default_for(memory).clamp(min, max);
         let affordable = capacity.affordable(memory).max(default);
         self.0[capacity as usize].map_or(default, |it| it.min(affordable))

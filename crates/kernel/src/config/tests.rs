@@ -18,7 +18,8 @@ fn invalid_settings_are_recorded_and_not_fatal() {
 #[test]
 fn addresses_must_be_host_addresses() {
     let config = Config::parse("ip=10.0.0.2/24 gateway=10.0.0.1 dns=10.0.0.3,fd00::3");
-    let (address, prefix) = (Ipv4Addr::new(10, 0, 0, 2), 24);
+    let address = Ipv4Addr::new(10, 0, 0, 2);
+    let prefix = 24;
     assert_eq!(config.ip, AddressSource::Fixed { address, prefix });
     assert_eq!(config.gateway, Some(Ipv4Addr::new(10, 0, 0, 1)));
     assert_eq!((config.dns.len(), config.problems.len()), (2, 0));

@@ -24,9 +24,10 @@ pub(super) fn parse_on_off(value: &str) -> Result<bool, &'static str> {
 pub(super) fn parse_digest(value: &str) -> Result<Digest, &'static str> {
     let mut digest = Digest::default();
     let bytes = parse_hex(value, &mut digest).map_or(0, |bytes| bytes.len());
-    match bytes == digest.len() {
-        true => Ok(digest),
-        false => Err("must be a SHA-256: 64 hexadecimal digits"),
+    if bytes == digest.len() {
+        Ok(digest)
+    } else {
+        Err("must be a SHA-256: 64 hexadecimal digits")
     }
 }
 
@@ -73,9 +74,10 @@ pub(super) fn parse_cloud(value: &str) -> Result<bool, &'static str> {
 pub(super) fn parse_name(value: &str) -> Result<HostName, &'static str> {
     let name = HostName::truncated(value);
     let is_name_char = |byte: u8| byte.is_ascii_alphanumeric() || b"-.".contains(&byte);
-    match !value.is_empty() && !name.is_truncated() && value.bytes().all(is_name_char) {
-        true => Ok(name),
-        false => Err("must be at most 63 letters, digits, - and ."),
+    if !value.is_empty() && !name.is_truncated() && value.bytes().all(is_name_char) {
+        Ok(name)
+    } else {
+        Err("must be at most 63 letters, digits, - and .")
     }
 }
 
@@ -104,9 +106,10 @@ pub(super) fn parse_api(value: &str) -> Result<bool, &'static str> {
 pub(super) fn parse_url(value: &str) -> Result<Text<URL_BYTES_MAX>, &'static str> {
     let url = Text::truncated(value);
     let has_scheme = value.starts_with("http://") || value.starts_with("https://");
-    match has_scheme && !url.is_truncated() {
-        true => Ok(url),
-        false => Err("must be a URL such as http://10.0.0.3:9093/alerts"),
+    if has_scheme && !url.is_truncated() {
+        Ok(url)
+    } else {
+        Err("must be a URL such as http://10.0.0.3:9093/alerts")
     }
 }
 
@@ -116,9 +119,10 @@ pub(super) fn parse_syslog(value: &str) -> Result<Text<SYSLOG_BYTES_MAX>, &'stat
     if let Some((_, levels)) = value.split_once(',') {
         LogFilter::parse(levels)?;
     }
-    match target.is_truncated() {
-        true => Err("is too long"),
-        false => Ok(target),
+    if target.is_truncated() {
+        Err("is too long")
+    } else {
+        Ok(target)
     }
 }
 
@@ -144,9 +148,10 @@ fn parse_fixed(value: &str) -> Result<AddressSource, &'static str> {
     let (address, prefix) = value.split_once('/').ok_or(reason)?;
     let address = address.parse().map_err(|_| reason)?;
     let prefix = prefix.parse().map_err(|_| reason)?;
-    match is_host_address(address) && (1..=32).contains(&prefix) {
-        true => Ok(AddressSource::Fixed { address, prefix }),
-        false => Err("not a host address"),
+    if is_host_address(address) && (1..=32).contains(&prefix) {
+        Ok(AddressSource::Fixed { address, prefix })
+    } else {
+        Err("not a host address")
     }
 }
 

@@ -62,7 +62,8 @@ impl Encryption {
         if conditions == self.conditions || !layouts.is_idle() {
             return;
         }
-        (self.conditions, self.warning) = (conditions, None);
+        self.conditions = conditions;
+        self.warning = None;
         match layouts.locked_slots() {
             Err(reason) => self.warn(cx, reason),
             Ok(_) if self.has_run_commands => {

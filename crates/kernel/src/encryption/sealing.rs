@@ -58,9 +58,10 @@ pub(super) async fn seal(
         let measured = &kernel.get::<Security>().measured;
         *measured.root_of_trust() == RootOfTrust::Tpm || measured.has_tpm_failed()
     });
-    keys.boot_slot = match has_tpm {
-        true => Some(new_slot(cx, keys, None).await?),
-        false => None,
+    keys.boot_slot = if has_tpm {
+        Some(new_slot(cx, keys, None).await?)
+    } else {
+        None
     };
     keys.slots.tpm = Vec::from_iter(keys.boot_slot.clone());
     // An installed disk holds its own boot settings, in plain text.

@@ -11,11 +11,11 @@ pub(crate) mod recover;
 
 use self::recover::Recovery;
 use crate::clients::NetClients;
-use crate::storage::Storage;
 use crate::config::foresight::ReservePolicy;
 use crate::mesh::gateway::Mesh;
 use crate::net::network::Network;
-use crate::subsystem::{uses, KernelContext, SampleSchedule, Subsystem, SubsystemEntry};
+use crate::storage::Storage;
+use crate::subsystem::{KernelContext, SampleSchedule, Subsystem, SubsystemEntry, uses};
 use crate::workloads::containers::Containers;
 use alloc::boxed::Box;
 use health::commands::FaultInjection;
@@ -91,9 +91,10 @@ impl Foresight {
 
     /// Returns the subsystem, or an error if it is disabled.
     fn of(cx: &KernelContext) -> Result<&Self, &'static str> {
-        match cx.boot_view().config.foresight.is_on {
-            true => Ok(cx.get()),
-            false => Err("foresight is off; boot without foresight=off"),
+        if cx.boot_view().config.foresight.is_on {
+            Ok(cx.get())
+        } else {
+            Err("foresight is off; boot without foresight=off")
         }
     }
 
@@ -108,15 +109,17 @@ impl Foresight {
         self.predictor.sample(sample.at, sample.totals);
         self.apply_reserves(cx);
         let readings = self.signals.read(cx, &sample.gauges, sample.late);
-        self.health
-            .sample(now, readings, &mut |watch| match watch.is_warning() {
-                true => cx.write_log(Level::Warn, "health", format_args!("{watch}")),
-                false => cx.write_log(
+        self.health.sample(now, readings, &mut |watch| {
+            if watch.is_warning() {
+                cx.write_log(Level::Warn, "health", format_args!("{watch}"))
+            } else {
+                cx.write_log(
                     Level::Info,
                     "health",
                     format_args!("{}: cleared", watch.key),
-                ),
-            });
+                )
+            }
+        });
         self.recover(cx);
     }
 
@@ -129,7 +132,8 @@ impl Foresight {
     fn apply_reserves(&self, cx: &mut KernelContext) {
         let [bytes, connections, cpu_percent] = self.reserves();
         let throttle = &mut cx.get_mut::<Containers>().throttle;
-        (throttle.reserve_bytes, throttle.reserve_cpu_percent) = (bytes, cpu_percent);
+        throttle.reserve_bytes = bytes;
+        throttle.reserve_cpu_percent = cpu_percent;
         let table = cx.get::<Network>().tcp().view().connections;
         let free = table.capacity.saturating_sub(table.used.unwrap_or(0));
         let gateway = &mut cx.get_mut::<Mesh>().gateway;

@@ -161,7 +161,8 @@ impl DeviceHandlers {
         operation: Operation,
         port: impl FnOnce() -> Option<u16>,
     ) -> Result<Option<ConcurrencyTicket>, AdmitError> {
-        let (subject, capability) = (Subject::Tenant(tenant), operation.capability());
+        let subject = Subject::Tenant(tenant);
+        let capability = operation.capability();
         let cost = QuotaCharges::of(operation);
         let state = &mut self.tenants[tenant.index()];
         if self.grants.check_fast(now, subject, capability) {
@@ -234,7 +235,8 @@ impl DeviceHandlers {
             .zip(Resource::ALL)
         {
             let default = QuotaState::new(template, resource);
-            (quota.limit, quota.bucket) = (default.limit, default.bucket);
+            quota.limit = default.limit;
+            quota.bucket = default.bucket;
         }
     }
 
@@ -489,7 +491,8 @@ pub struct CapabilityError {
 
 impl fmt::Display for CapabilityError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (tenant, name) = (self.tenant, self.capability.name());
+        let tenant = self.tenant;
+        let name = self.capability.name();
         let subject = Subject::Tenant(tenant);
         match self.reason {
             CapabilityDenial::NotHeld => write!(

@@ -70,7 +70,9 @@ impl Mdns {
         let Mdns::On(responder, socket) = self else {
             return;
         };
-        let (now, socket, was_claimed) = (cx.now(), *socket, responder.claimed_name().is_some());
+        let now = cx.now();
+        let socket = *socket;
+        let was_claimed = responder.claimed_name().is_some();
         let mut tx = stack.tx(now, &mut cx.machine, &mut *cx.handlers);
         // Send errors are ignored, since queriers retry.
         let send = |tx: &mut Tx<'_>, interface, to, bytes: &[u8]| {
@@ -78,8 +80,9 @@ impl Mdns {
         };
         while let Some(datagram) = tx.take_udp(socket) {
             responder.set_addresses(now, addresses(tx.stack));
-            let (interface, from, interfaces) =
-                (datagram.interface, datagram.remote, &tx.stack.interfaces);
+            let interface = datagram.interface;
+            let from = datagram.remote;
+            let interfaces = &tx.stack.interfaces;
             let is_on_link = interfaces
                 .get(interface)
                 .is_some_and(|it| it.ipv4.iter().any(|own| own.contains(from.address)));

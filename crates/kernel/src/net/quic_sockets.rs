@@ -60,7 +60,8 @@ impl QuicSockets {
         let mut bytes = Vec::new();
         for socket in self.sockets.iter().map(|(_, it)| *it).chain(self.client) {
             while let Some(datagram) = tx.take_udp(socket) {
-                let (local, remote) = (datagram.local, datagram.remote);
+                let local = datagram.local;
+                let remote = datagram.remote;
                 datagram.payload().clone_into(&mut bytes);
                 tx.release_udp(datagram);
                 let guard = &mut tx.stack.firewall.guard;

@@ -85,7 +85,6 @@ fn apply_rules(config: &Configuration, cx: &mut KernelContext) -> Result<(), Res
     Ok(())
 }
 
-
 fn parse_services(config: &Configuration) -> Result<Option<TestServiceSet>, ResourceError> {
     let parsed = config
         .get::<TestServicesResource>("")

@@ -13,15 +13,15 @@ pub(crate) mod rejections;
 mod subsystem;
 mod tracing;
 
-use crate::subsystem::uses;
-use crate::observe::exporter::Exporter;
-use crate::cluster::objects::ObjectStore;
-use crate::cluster::notary::Notary;
-use crate::cluster::kv::Database;
 use crate::cluster::Cluster;
+use crate::cluster::kv::Database;
+use crate::cluster::notary::Notary;
+use crate::cluster::objects::ObjectStore;
 use crate::net::Network;
-use crate::storage::Storage;
+use crate::observe::exporter::Exporter;
 use crate::security::Security;
+use crate::storage::Storage;
+use crate::subsystem::uses;
 pub use subsystem::ENTRY;
 
 use panel::PanelWriter;

@@ -61,7 +61,9 @@ impl PanelWriter {
     }
 
     fn items(&mut self, cx: &mut KernelContext) -> PanelItems {
-        let (now, cpu, memory) = (cx.now(), cx.cpu(), cx.memory());
+        let now = cx.now();
+        let cpu = cx.cpu();
+        let memory = cx.memory();
         self.update_load(&cpu);
         let cores = cpu.cores.len();
         let plural = if cores == 1 { "" } else { "s" };
@@ -71,7 +73,8 @@ impl PanelWriter {
         let address = address.map(|(ip, length)| Text::format(format_args!("{ip}/{length}")));
         let port = cx.machine.port(0).map(|port| port.info());
         let seconds = now.as_nanos() / 1_000_000_000;
-        let (hours, minutes) = (seconds / 3600, seconds / 60 % 60);
+        let hours = seconds / 3600;
+        let minutes = seconds / 60 % 60;
         let uptime = format_args!("{hours}:{minutes:02}:{:02}", seconds % 60);
         let item = |label, value| PanelItem { label, value };
         let text = |text: fmt::Arguments<'_>| Some(Text::format(text));

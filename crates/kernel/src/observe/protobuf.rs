@@ -27,7 +27,8 @@ pub(crate) struct Writer<'a> {
 
 impl<'a> Writer<'a> {
     pub(crate) const fn new(bytes: &'a mut [u8]) -> Self {
-        let (len, limit) = (0, bytes.len());
+        let len = 0;
+        let limit = bytes.len();
         Self { bytes, len, limit }
     }
 
@@ -79,7 +80,8 @@ impl<'a> Writer<'a> {
     ) -> Result<(), Full> {
         self.atomically(|out| {
             out.key(field, WireType::Bytes)?;
-            let (start, limit) = (out.len, out.limit);
+            let start = out.len;
+            let limit = out.limit;
             out.limit = limit.saturating_sub(LENGTH_MAX);
             let filled = fill(out);
             out.limit = limit;

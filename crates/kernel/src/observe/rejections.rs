@@ -115,7 +115,8 @@ impl RejectionTracker {
     pub fn end_check(&mut self, now: Instant, write: &mut dyn FnMut(&RejectionNotice<'_>)) {
         for entry in &mut self.entries {
             if entry.sum > entry.count {
-                (entry.count, entry.last_at) = (entry.sum, now);
+                entry.count = entry.sum;
+                entry.last_at = now;
             }
             let count = entry.count - entry.logged;
             let is_due = entry.logged_at.is_none_or(|at| now >= at + LOG_INTERVAL);
@@ -124,7 +125,8 @@ impl RejectionTracker {
                     rejections: entry,
                     count,
                 });
-                (entry.logged, entry.logged_at) = (entry.count, Some(now));
+                entry.logged = entry.count;
+                entry.logged_at = Some(now);
             }
         }
     }
@@ -137,19 +139,14 @@ impl RejectionTracker {
 impl fmt::Display for RejectionNotice<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let usage = &self.rejections.usage;
-        let (name, capacity, detail_command) = (
-            LimitName(usage.name),
-            usage.capacity,
-            self.rejections.detail_command(),
-        );
+        let name = LimitName(usage.name);
+        let capacity = usage.capacity;
+        let detail_command = self.rejections.detail_command();
         let more = match self.rejections.logged {
             0 => "",
             _ => " more",
         };
-        let what = match usage.is_ring {
-            true => "dropped",
-            false => "refused",
-        };
+        let what = if usage.is_ring { "dropped" } else { "refused" };
         let count = self.count;
         write!(
             f,

@@ -90,9 +90,10 @@ impl VirtualProcessor for Guest {
         // Disable interrupts, because an alarm handled before VM entry would never stop the guest.
         without_interrupts(|| {
             set_alarm(until);
-            match clock::now() < until {
-                true => self.processor.run(&self.doorbell),
-                false => VmExit::Paused,
+            if clock::now() < until {
+                self.processor.run(&self.doorbell)
+            } else {
+                VmExit::Paused
             }
         })
     }

@@ -38,7 +38,8 @@ pub(crate) fn evict_threads(core: usize) {
                 .policy
                 .evict(|it| THREADS[it.slot].context.is_saved())?
                 .slot;
-            let (thread, target) = (&THREADS[slot], last_shared_core());
+            let thread = &THREADS[slot];
+            let target = last_shared_core();
             if thread.is_pinned.swap(false, Relaxed) {
                 thread.evicted_from.store(core, Relaxed);
             }

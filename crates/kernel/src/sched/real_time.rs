@@ -241,7 +241,8 @@ fn load_heap(load: usize) {
     let mut prng = Prng::new(1);
     let mut blocks: [Vec<u8>; 16] = Default::default();
     while LOAD.load(Relaxed) == load {
-        let (mut block, bytes) = (Vec::new(), 16 << prng.below(13));
+        let mut block = Vec::new();
+        let bytes = 16 << prng.below(13);
         if block.try_reserve_exact(bytes).is_ok() {
             block.resize(bytes, 1);
         }

@@ -83,15 +83,12 @@ fn set_name(name: &'static str) {
 }
 
 fn record(is_passed: bool, subject: u64) {
-    match is_passed {
-        true => {
-            PASSED.fetch_add(1, Relaxed);
-        }
-        false => {
-            FAILED.fetch_add(1, Relaxed);
-            // Only the first failure is kept.
-            let _ = FIRST_FAILURE.compare_exchange(NO_FAILURE, subject, AcqRel, Acquire);
-        }
+    if is_passed {
+        PASSED.fetch_add(1, Relaxed);
+    } else {
+        FAILED.fetch_add(1, Relaxed);
+        // Only the first failure is kept.
+        let _ = FIRST_FAILURE.compare_exchange(NO_FAILURE, subject, AcqRel, Acquire);
     }
 }
 
@@ -214,12 +211,14 @@ fn open_ring() {
 /// Starts the test when all threads are ready; ends it if there is no progress.
 fn supervise(_: usize) {
     open_ring();
-    let (mut seen, mut stalled_checks) = (0, 0);
+    let mut seen = 0;
+    let mut stalled_checks = 0;
     while TURN.load(Acquire) < GOAL.load(Acquire) {
         let turn = TURN.load(Acquire);
         stalled_checks += 1;
         if turn != seen {
-            (seen, stalled_checks) = (turn, 0);
+            seen = turn;
+            stalled_checks = 0;
         } else if stalled_checks > STALLED_CHECKS_MAX {
             record(false, turn);
             GOAL.store(0, Release);

@@ -461,9 +461,10 @@ fn choose(queue: &mut RunQueue, core: usize, from: usize, idle: usize, now: Inst
 
 fn account(core: usize, slot: usize, ran: Duration) {
     THREADS[slot].run_nanos.fetch_add(ran.as_nanos(), Relaxed);
-    let sum = match CORES[core].idle() == Some(slot) {
-        true => &CORES[core].idle_nanos,
-        false => &CORES[core].busy_nanos,
+    let sum = if CORES[core].idle() == Some(slot) {
+        &CORES[core].idle_nanos
+    } else {
+        &CORES[core].busy_nanos
     };
     sum.fetch_add(ran.as_nanos(), Relaxed);
 }
@@ -483,9 +484,10 @@ pub fn core_usage(core: usize, now: Instant) -> CoreUsage {
     let running_for = now
         .since(Instant::from_nanos(RUNNING_SINCE[core].load(Relaxed)))
         .as_nanos();
-    match is_idle(core) {
-        true => idle += running_for,
-        false => busy += running_for,
+    if is_idle(core) {
+        idle += running_for;
+    } else {
+        busy += running_for;
     }
     CoreUsage {
         busy: Duration::from_nanos(busy),

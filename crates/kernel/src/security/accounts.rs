@@ -1,7 +1,7 @@
 //! Who may use the store and S3: users, and the containers on this node.
 
-use super::{Lookup, Security};
 use super::users::{Revocation, Role, S3Key, User};
+use super::{Lookup, Security};
 use crate::subsystem::{Controller, KernelContext};
 use alloc::rc::Rc;
 use alloc::string::{String, ToString};

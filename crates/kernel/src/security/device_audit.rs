@@ -49,7 +49,8 @@ fn from_device_record(record: &AuditRecord) -> Option<TrailEvent> {
             requested,
             ..
         } => {
-            let (event, unit) = (denied(resource.name()), resource.unit());
+            let event = denied(resource.name());
+            let unit = resource.unit();
             Some(match resource.kind() {
                 QuotaKind::Rate => event.with_text(format_args!("exceeded {limit} {unit}")),
                 QuotaKind::Held | QuotaKind::Bound => {
@@ -73,7 +74,8 @@ fn from_device_record(record: &AuditRecord) -> Option<TrailEvent> {
         } => {
             // `subject` is the owner of the quota. The record does not say who changed the quota.
             let limit = |limit| Limit(limit, resource.unit());
-            let (before, after) = (limit(*before), limit(*after));
+            let before = limit(*before);
+            let after = limit(*after);
             let event = TrailEvent::new(Kind::System, Verb::SetQuota, resource.name())
                 .with_level(Level::Notice)
                 .with_text(format_args!("{subject}: changed from {before} to {after}"));
@@ -207,7 +209,8 @@ mod tests {
 
     #[test]
     fn records_of_devices_are_copied_once_and_every_denial_is_accounted_for() {
-        let (mut handlers, mut trail) = (DeviceHandlers::new(), AuditTrail::default());
+        let mut handlers = DeviceHandlers::new();
+        let mut trail = AuditTrail::default();
         let mut cursor = DeviceCursor::default();
         let mut random = Prng::new(2);
         let far = Operation::BlockRead {
@@ -250,7 +253,8 @@ mod tests {
             (cursor.missed_count(), verify(trail.chain()).is_ok()),
             (0, true)
         );
-        let (before, head) = (trail.counts().operations_denied, trail.head());
+        let before = trail.counts().operations_denied;
+        let head = trail.head();
         cursor.copy_records(at(200_000), &handlers, &mut trail);
         assert_eq!(
             (trail.counts().operations_denied, trail.head()),
@@ -260,7 +264,8 @@ mod tests {
 
     #[test]
     fn records_overwritten_before_being_copied_are_counted() {
-        let (mut handlers, mut trail) = (DeviceHandlers::new(), AuditTrail::default());
+        let mut handlers = DeviceHandlers::new();
+        let mut trail = AuditTrail::default();
         let mut cursor = DeviceCursor::default();
         for number in 0..300 {
             handlers.set_quota(at(number), tenant(1), Resource::GpuQueue, Some(number));

@@ -112,7 +112,8 @@ impl Security {
         grants: &mut Grants,
         request: &GateRequest<'_>,
     ) -> Result<Effect, GateDenial> {
-        let (subject, verb) = (request.subject, request.verb());
+        let subject = request.subject;
+        let verb = request.verb();
         let decision = self.check_policy(request);
         self.policy.record_decision(&decision);
         if !decision.is_allowed() {
@@ -122,9 +123,10 @@ impl Security {
                 decision,
             });
         }
-        let supplied = match request.is_in_role {
-            true => grants.policy_limit(subject),
-            false => CapabilitySet::NONE,
+        let supplied = if request.is_in_role {
+            grants.policy_limit(subject)
+        } else {
+            CapabilitySet::NONE
         };
         for capability in request.needs.without(supplied).iter() {
             let checked = grants.check(now, &CapabilityRequest::of(subject, capability));

@@ -15,7 +15,7 @@ pub mod users;
 mod workloads;
 
 use crate::handlers::DeviceHandlers;
-use crate::subsystem::{uses, KernelContext};
+use crate::subsystem::{KernelContext, uses};
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use device_audit::DeviceCursor;

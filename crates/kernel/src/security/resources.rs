@@ -2,9 +2,9 @@
 //!
 //! Invariant: no change is accepted after which no console, and not the API either, would have an administrator.
 
-use super::{Lookup, Security};
 use super::parse::{parse_capabilities, parse_subject};
 use super::users::{ConsoleSettings, User, UserTable};
+use super::{Lookup, Security};
 use crate::subsystem::{Controller, Failure, KernelContext};
 use alloc::rc::Rc;
 use alloc::string::{String, ToString};
@@ -145,10 +145,12 @@ fn apply(
     config: &Configuration,
     cx: &mut KernelContext,
 ) -> Vec<ResourceError> {
-    let (now, grants) = (cx.now(), cx.handlers.grants_mut());
+    let now = cx.now();
+    let grants = cx.handlers.grants_mut();
     let (users, mut errors) = security.users.updated(config);
     let old = core::mem::replace(&mut security.users, Rc::new(users));
-    let (users, policy) = (&security.users, &mut security.policy);
+    let users = &security.users;
+    let policy = &mut security.policy;
     for removed in old.subjects().filter(|it| users.user(*it).is_none()) {
         grants.remove_user(now, removed);
     }

@@ -307,7 +307,8 @@ impl Subsystem for Security {
         cx: &mut KernelContext,
         request: &CommandRequest<'_>,
     ) -> Result<(), Failure> {
-        let (command, action) = (request.command, request.action);
+        let command = request.command;
+        let action = request.action;
         let full = FullCommandName { command, action };
         let full_name: Text<POLICY_NAME_MAX> = Text::format(format_args!("{full}"));
         let name = command_name(&full_name);

@@ -59,7 +59,8 @@ impl Security {
         workload: &str,
     ) -> Result<(), String> {
         self.sync_capability_masks(handlers);
-        let (subject, name) = (request.subject, request.capability.name());
+        let subject = request.subject;
+        let name = request.capability.name();
         let why = match handlers.grants().access_basis(now, request) {
             // Concurrency and bandwidth denials are temporary, so the subject does hold the capability.
             Ok(_) | Err(CapabilityDenial::Concurrency | CapabilityDenial::Bandwidth { .. }) => {
@@ -189,7 +190,8 @@ impl Security {
 }
 
 fn reset(cx: &mut KernelContext, tenant: Tenant, capabilities: CapabilitySet) {
-    let (now, subject) = (cx.now(), Subject::Tenant(tenant));
+    let now = cx.now();
+    let subject = Subject::Tenant(tenant);
     let grants = cx.handlers.grants_mut();
     grants.revoke_all(now, subject);
     let set = grants.set_standing_capabilities(now, Subject::KERNEL, subject, capabilities);

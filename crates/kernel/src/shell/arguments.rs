@@ -26,9 +26,10 @@ const SHORT_OPTIONS: [(&str, &str); 6] = [
 /// Returns the validated arguments in the order of their declaration.
 pub(super) fn bind<'a>(usage: &UsageLine, words: &[&'a str]) -> Result<Vec<Cow<'a, str>>, Failure> {
     let action = usage.action;
-    let slots = match action.has_named_arguments() {
-        true => sort_into_slots(usage, words)?,
-        false => names_first(usage, words).into_iter().map(Some).collect(),
+    let slots = if action.has_named_arguments() {
+        sort_into_slots(usage, words)?
+    } else {
+        names_first(usage, words).into_iter().map(Some).collect()
     };
     for (index, word) in slots.iter().enumerate() {
         match (word, argument_at(action, index)) {
@@ -50,7 +51,8 @@ pub(super) fn bind<'a>(usage: &UsageLine, words: &[&'a str]) -> Result<Vec<Cow<'
 
 /// Moves the required arguments in front of the options that the handler parses.
 fn names_first<'a>(usage: &UsageLine, words: &[&'a str]) -> Vec<&'a str> {
-    let (table, mut words) = (usage.action.option_table(), words.to_vec());
+    let table = usage.action.option_table();
+    let mut words = words.to_vec();
     // These follow Docker, for which the order matters.
     if matches!(
         (usage.command.name, usage.action.name),
@@ -92,7 +94,8 @@ fn sort_into_slots<'a>(
 ) -> Result<Vec<Option<&'a str>>, Failure> {
     let declared = usage.action.arguments;
     let mut slots = vec![None; declared.iter().filter(|it| !it.is_repeated).count()];
-    let (mut words, mut bare) = (words.iter().copied(), Vec::new());
+    let mut words = words.iter().copied();
+    let mut bare = Vec::new();
     while let Some(word) = words.next().filter(|it| *it != "--") {
         let (name, attached) = split_value(word);
         let is_named =
@@ -146,15 +149,17 @@ fn respell_options<'a>(action: &Action, words: &[&'a str]) -> Vec<Cow<'a, str>> 
     } else {
         Vec::new()
     };
-    let (mut words, mut out) = (words.iter().copied().peekable(), Vec::new());
+    let mut words = words.iter().copied().peekable();
+    let mut out = Vec::new();
     while let Some(word) = words.next_if(|it| *it != "--") {
         let (name, attached) = split_value(word);
         match table.iter().find(|it| it.long_name() == name) {
             Some(option) if option.value_name().is_some() => {
                 let value = attached.or_else(|| words.next());
-                match option.name.ends_with('=') {
-                    true => out.push([option.name, value.unwrap_or_default()].concat().into()),
-                    false => out.extend([option.name].into_iter().chain(value).map(Cow::from)),
+                if option.name.ends_with('=') {
+                    out.push([option.name, value.unwrap_or_default()].concat().into())
+                } else {
+                    out.extend([option.name].into_iter().chain(value).map(Cow::from))
                 }
             }
             Some(flag) if attached.is_none() => out.push(flag.name.into()),

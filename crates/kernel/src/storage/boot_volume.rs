@@ -47,7 +47,8 @@ pub(crate) async fn read_file(
     let Some((first, size)) = found.await?.filter(|it| it.1 as usize <= bytes_max) else {
         return Ok(None);
     };
-    let (mut reader, mut bytes) = (FatReader::new(first, size), Vec::new());
+    let mut reader = FatReader::new(first, size);
+    let mut bytes = Vec::new();
     bytes
         .try_grow_exact(size as usize)
         .or(Err(FileError::NoMemory))?;

@@ -79,7 +79,8 @@ mod tests {
 
     #[test]
     fn released_buffers_are_reused_if_they_fit() {
-        let (mut pool, mut machine) = (DmaBufferPool::default(), RamDisks::default());
+        let mut pool = DmaBufferPool::default();
+        let mut machine = RamDisks::default();
         for bytes in [65_536, 8192, 4096] {
             pool.put(buffer(bytes));
         }

@@ -22,7 +22,7 @@ pub use system_disk::SubsystemLogs;
 pub use system_disk::SystemDisk;
 pub use volume_client::{VolumeClient, VolumeTransfer};
 
-use crate::subsystem::{uses, KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, uses};
 use alloc::boxed::Box;
 
 uses!(Storage);

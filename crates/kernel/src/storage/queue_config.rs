@@ -77,7 +77,8 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
 }
 
 fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
-    let (now, queues) = (cx.now(), &mut cx.get_mut::<Storage>().queues);
+    let now = cx.now();
+    let queues = &mut cx.get_mut::<Storage>().queues;
     for tenant in Tenant::all().filter(|it| !it.is_leased()) {
         let name = format!("tenant-{tenant}");
         let wanted: IoLimitConfig = config.get(&name).unwrap_or_default();

@@ -65,9 +65,10 @@ impl RawDiskRunner {
         let is_free = |slot: &Slot| slot.running.is_none();
         let Some(index) = self.slots.iter().position(is_free) else {
             self.refused += 1;
-            return Err(match self.slots.is_empty() {
-                true => Self::NO_MEMORY_MESSAGE,
-                false => Self::BUSY_MESSAGE,
+            return Err(if self.slots.is_empty() {
+                Self::NO_MEMORY_MESSAGE
+            } else {
+                Self::BUSY_MESSAGE
             });
         };
         let slot = &mut self.slots[index];
@@ -81,10 +82,10 @@ impl RawDiskRunner {
             buffer.bytes_mut()[..bytes.len()].copy_from_slice(bytes);
         }
         let sector = request.sector;
-        let submitted = match request.data.is_none() || (1..=SECTORS_MAX).contains(&request.sectors)
-        {
-            true => io.submit(now, request),
-            false => Err((IoError::Disk(DiskError::OutOfRange { sector }), request)),
+        let submitted = if request.data.is_none() || (1..=SECTORS_MAX).contains(&request.sectors) {
+            io.submit(now, request)
+        } else {
+            Err((IoError::Disk(DiskError::OutOfRange { sector }), request))
         };
         if let Err((error, request)) = submitted {
             let result = Err(error);

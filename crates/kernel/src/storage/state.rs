@@ -152,7 +152,9 @@ impl Storage {
 
     /// Runs the volumes and the pool.
     pub(super) fn step_pool(&mut self, now: Instant, memory: &mut dyn IoMemory) {
-        let (pool, volumes, queues) = (&mut *self.pool, &mut *self.volumes, &mut self.queues);
+        let pool = &mut *self.pool;
+        let volumes = &mut *self.volumes;
+        let queues = &mut self.queues;
         pool.step(now, &self.layouts, &mut self.buffers, memory, queues);
         let layout = self.system_disk.layout();
         let system_disk = layout.map(|layout| layout.pool.disk);
@@ -280,7 +282,8 @@ pub(crate) async fn run_raw_request(
     bytes: &[u8],
 ) -> Result<RawDiskResult, Failure> {
     let result = cx.request(|kernel, reply| {
-        let (now, storage) = (kernel.now(), kernel.get_mut::<Storage>());
+        let now = kernel.now();
+        let storage = kernel.get_mut::<Storage>();
         let io = &mut storage.queues;
         storage.raw_runner.start(now, reply, request, bytes, io)
     });

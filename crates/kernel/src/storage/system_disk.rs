@@ -69,9 +69,10 @@ impl SystemDisk {
                 Some(SystemDiskChange::Closed)
             }
             Self::Closing(logs) => {
-                match logs.are_idle() {
-                    true => logs.close(&mut |buffer| buffers.put(buffer)),
-                    false => *self = Self::Closing(logs),
+                if logs.are_idle() {
+                    logs.close(&mut |buffer| buffers.put(buffer));
+                } else {
+                    *self = Self::Closing(logs);
                 }
                 None
             }
@@ -217,10 +218,11 @@ struct OpenLog {
 
 impl OpenLog {
     fn next_deadline(&self) -> Option<Instant> {
-        match self.log.may_reopen() {
+        if self.log.may_reopen() {
             // If no retry is scheduled yet, request an immediate step to schedule one.
-            true => self.retry.next_deadline().or(Some(Instant::ZERO)),
-            false => self.log.next_deadline(),
+            self.retry.next_deadline().or(Some(Instant::ZERO))
+        } else {
+            self.log.next_deadline()
         }
     }
 }

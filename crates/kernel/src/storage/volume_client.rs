@@ -150,7 +150,8 @@ impl VolumeClient {
         transfer: VolumeTransfer,
         fill: impl FnOnce(&mut [u8]),
     ) -> Receiver<VolumeTransferResult> {
-        let (operation, blocks) = (transfer.operation, transfer.blocks);
+        let operation = transfer.operation;
+        let blocks = transfer.blocks;
         let mut data = self
             .free
             .borrow_mut()
@@ -158,8 +159,10 @@ impl VolumeClient {
         if let Some(buffer) = data.as_mut().filter(|_| operation.is_change()) {
             fill(&mut buffer.bytes_mut()[..blocks as usize * BLOCK_BYTES]);
         }
-        let ((sender, receiver), number) = (channel(), self.next_number);
-        (self.next_number, self.has_submitted) = (number + 1, true);
+        let (sender, receiver) = channel();
+        let number = self.next_number;
+        self.next_number = number + 1;
+        self.has_submitted = true;
         self.pending.insert(number, sender);
         self.distributed_count += usize::from(transfer.volume.is_distributed());
         let request = VolumeRequest {
@@ -268,7 +271,8 @@ pub(crate) fn find(
 
 /// The change that creates a block volume.
 pub(crate) fn creation(name: &str, bytes: u64, user: Option<UserId>) -> VolumeChange {
-    let (name, kind) = (VolumeName::truncated(name), VolumeKind::Block);
+    let name = VolumeName::truncated(name);
+    let kind = VolumeKind::Block;
     VolumeChange::Create {
         name,
         kind,

@@ -313,9 +313,10 @@ pub struct FullCommandName<'a> {
 impl fmt::Display for FullCommandName<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.command.name)?;
-        match self.command.has_subcommands() {
-            true => write!(f, " {}", self.action.name),
-            false => Ok(()),
+        if self.command.has_subcommands() {
+            write!(f, " {}", self.action.name)
+        } else {
+            Ok(())
         }
     }
 }
@@ -328,7 +329,8 @@ pub struct UsageLine<'a> {
 
 impl fmt::Display for UsageLine<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (command, action) = (self.command, self.action);
+        let command = self.command;
+        let action = self.action;
         FullCommandName { command, action }.fmt(f)?;
         action.syntax(|_| true).fmt(f)
     }
@@ -481,7 +483,8 @@ impl<'a> Call<'a> {
 
     /// Returns the error for an argument that is normally optional, but is required in this call.
     pub fn missing_argument(&self, index: usize) -> Failure {
-        let (command, action) = (self.command, self.action);
+        let command = self.command;
+        let action = self.action;
         UsageLine { command, action }.error(format_args!("missing {}", action.arguments[index]))
     }
 }

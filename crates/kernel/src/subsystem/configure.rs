@@ -161,7 +161,8 @@ impl ConfigState {
         // Node 0 stands for the nodes that have no resources of their own.
         let nodes = SortedSet::from_iter(draft.iter().filter_map(|(key, _)| key.node).chain([0]));
         for node in nodes {
-            let (old, new) = (self.current().for_node(node), draft.for_node(node));
+            let old = self.current().for_node(node);
+            let new = draft.for_node(node);
             for controller in self
                 .controllers
                 .iter()
@@ -278,9 +279,10 @@ impl KernelContext {
                     )
                 }));
             }
-            match errors.is_empty() {
-                true => self.config.errors.remove(&index),
-                false => self.config.errors.insert(index, errors),
+            if errors.is_empty() {
+                self.config.errors.remove(&index);
+            } else {
+                self.config.errors.insert(index, errors);
             };
         }
         self.wake_all();
@@ -419,11 +421,10 @@ impl ConfigChange {
 
     /// Waits until this node's disk, if it has one, has stored all changes.
     pub async fn flush(task: &mut TaskContext) -> Result<(), Failure> {
-        match wait_until_durable(task).await {
-            true => Ok(()),
-            false => Err(
-                "the change is in force, but the disk has not stored it; see storage logs".into(),
-            ),
+        if wait_until_durable(task).await {
+            Ok(())
+        } else {
+            Err("the change is in force, but the disk has not stored it; see storage logs".into())
         }
     }
 
@@ -583,10 +584,8 @@ async fn commit_locally(
     keeps_errors: bool,
 ) -> Result<(), ChangeError> {
     task.with(|cx, _| {
-        let (before, known) = (
-            cx.config.replica.clone(),
-            Vec::from_iter(cx.config.errors().map(describe)),
-        );
+        let before = cx.config.replica.clone();
+        let known = Vec::from_iter(cx.config.errors().map(describe));
         cx.push_revision(revision.clone());
         cx.apply_config(false);
         if keeps_errors {

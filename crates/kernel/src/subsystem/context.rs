@@ -11,7 +11,9 @@ use super::shares::ShareRefusals;
 use super::tick::TickView;
 use super::user_commands::UserCommands;
 use super::wake_set::WakeSet;
-use super::{CommandRoute, ConfigState, Login, Registered, SavedSettings, Subsystem, SubsystemEntry, Task};
+use super::{
+    CommandRoute, ConfigState, Login, Registered, SavedSettings, Subsystem, SubsystemEntry, Task,
+};
 use crate::config::BootView;
 use crate::config::capacity::Capacity;
 use crate::handlers::DeviceHandlers;
@@ -143,7 +145,7 @@ impl KernelContext {
         });
         for entry in registry {
             let subsystem = (entry.new)(&mut cx);
-cx.slots.push(Some(subsystem));
+            cx.slots.push(Some(subsystem));
         }
         let seed = cx.random_bytes();
         cx.spans.reseed(u64::from_le_bytes(seed));
@@ -153,7 +155,7 @@ cx.slots.push(Some(subsystem));
     /// Appends a subsystem that is not in the registry, with which a test can observe or veto commands.
     #[cfg(not(target_os = "none"))]
     pub fn add_subsystem(&mut self, subsystem: Box<dyn Subsystem>) {
-self.slots.push(Some(subsystem));
+        self.slots.push(Some(subsystem));
         self.wake_set = WakeSet::new(self.slots.len());
     }
 
@@ -233,7 +235,7 @@ self.slots.push(Some(subsystem));
     }
 
     /// Only for `uses!`, like the next two methods. Other code calls those of `Lookup`.
-pub(crate) fn get_undeclared<S: Registered>(&self) -> &S {
+    pub(crate) fn get_undeclared<S: Registered>(&self) -> &S {
         let subsystem = self.slots[S::INDEX].as_deref();
         let subsystem = subsystem.and_then(|it| (it as &dyn Any).downcast_ref());
         subsystem.unwrap_or_else(|| absent::<S>())
@@ -247,7 +249,10 @@ pub(crate) fn get_undeclared<S: Registered>(&self) -> &S {
         subsystem.unwrap_or_else(|| absent::<S>())
     }
 
-    pub(crate) fn with_undeclared<S: Registered, R>(&mut self, work: impl FnOnce(&mut S, &mut Self) -> R) -> R {
+    pub(crate) fn with_undeclared<S: Registered, R>(
+        &mut self,
+        work: impl FnOnce(&mut S, &mut Self) -> R,
+    ) -> R {
         let index = S::INDEX;
         self.wake_set.touch(index);
         let mut subsystem = self.slots[index].take();
@@ -335,8 +340,7 @@ pub(crate) fn get_undeclared<S: Registered>(&self) -> &S {
         let wake_set = &self.wake_set;
         let awake =
             core::iter::successors(wake_set.awake_from(0), |it| wake_set.awake_from(it + 1));
-        let deadlines =
-            awake.filter_map(|it| self.slots[it].as_ref()?.next_deadline(self));
+        let deadlines = awake.filter_map(|it| self.slots[it].as_ref()?.next_deadline(self));
         deadlines.chain(wake_set.next_deadline()).min()
     }
 
@@ -436,9 +440,7 @@ pub(crate) fn get_undeclared<S: Registered>(&self) -> &S {
 
     /// Returns all subsystems except those that are currently executing.
     pub fn subsystems(&self) -> impl Iterator<Item = &dyn Subsystem> {
-        self.slots
-            .iter()
-            .filter_map(|slot| slot.as_deref())
+        self.slots.iter().filter_map(|slot| slot.as_deref())
     }
 
     /// The capacities of the kernel and of its subsystems.

@@ -195,7 +195,8 @@ impl MachineSnapshot {
         self.disks.clear();
         for index in 0..DISKS_MAX {
             if let Some(disk) = machine.disk(index) {
-                let (info, view) = (disk.info(), disk.view());
+                let info = disk.info();
+                let view = disk.view();
                 self.disks.push(DiskSummary { index, info, view });
             }
         }

@@ -51,7 +51,8 @@ impl KernelContext {
         visit: &mut MeasurementVisitor<'_>,
         visit_more: fn(&Self, &mut MeasurementVisitor<'_>),
     ) {
-        let (start, mut measurements) = (self.now(), 0);
+        let start = self.now();
+        let mut measurements = 0;
         let visit: &mut MeasurementVisitor<'_> = &mut |measurement| {
             measurements += 1;
             visit(measurement);
@@ -80,7 +81,8 @@ impl KernelContext {
 }
 
 fn visit_machine(cx: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
-    let (memory, tick) = (cx.memory(), &cx.tick);
+    let memory = cx.memory();
+    let tick = &cx.tick;
     let uptime = cx.now().since(Instant::ZERO);
     let own = [
         ("uptime", "Time since boot.", TimeGauge(uptime)),

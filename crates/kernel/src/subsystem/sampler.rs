@@ -3,8 +3,8 @@
 //! Samples are due at multiples of a subscriber's period, so a subscriber with a longer period causes no collection of
 //! its own. Invariant: a subscriber gets the measurements of every subsystem but itself.
 
-use crate::subsystem::uses;
 use super::{KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::uses;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::measurement::Measurement;

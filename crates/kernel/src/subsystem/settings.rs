@@ -63,13 +63,16 @@ pub fn change_setting<T: Resource + Default + PartialEq>(
 
 /// Returns a parser that accepts the numbers in `range`.
 pub fn number_in(range: RangeInclusive<u64>) -> impl Fn(&u64) -> Result<u64, Failure> {
-    move |number| match range.contains(number) {
-        true => Ok(*number),
-        false => Err(Failure::malformed(format_args!(
-            "expected a number from {} to {}",
-            range.start(),
-            range.end()
-        ))),
+    move |number| {
+        if range.contains(number) {
+            Ok(*number)
+        } else {
+            Err(Failure::malformed(format_args!(
+                "expected a number from {} to {}",
+                range.start(),
+                range.end()
+            )))
+        }
     }
 }
 

@@ -198,9 +198,10 @@ impl Task {
 
     /// When the task must next be advanced.
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        match self.wake_flag.0.load(Relaxed) {
-            true => Some(now),
-            false => self.shared.polls_until.get().or(self.deadline),
+        if self.wake_flag.0.load(Relaxed) {
+            Some(now)
+        } else {
+            self.shared.polls_until.get().or(self.deadline)
         }
     }
 }

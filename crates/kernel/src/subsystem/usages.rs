@@ -51,7 +51,8 @@ impl KernelContext {
 
 fn visit_machine(cx: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
     let cpu = cx.cpu();
-    let (online, present) = (cpu.cores.len() as u64, cpu.cores_present as u64);
+    let online = cpu.cores.len() as u64;
+    let present = cpu.cores_present as u64;
     visit(&usage!(CORES_MAX, used: online, refused: present.saturating_sub(CORES_MAX as u64)));
     let ranges = cx.memory().ranges.len() as u64;
     visit(&usage!(MEMORY_RANGES_MAX, used: ranges));

@@ -58,9 +58,12 @@ impl WakeSet {
             || self.short_ticks > SHORT_TICKS_MAX
             || now >= self.due.min(self.last_round + ROUND_INTERVAL)
         {
-            (self.awake, self.due) = (self.all, Instant::FAR_FUTURE);
-            (self.last_round, self.short_ticks) = (now, 0);
-            (self.sweep, self.ends_round) = ((0, now + SWEEP_STEP), true);
+            self.awake = self.all;
+            self.due = Instant::FAR_FUTURE;
+            self.last_round = now;
+            self.short_ticks = 0;
+            self.sweep = (0, now + SWEEP_STEP);
+            self.ends_round = true;
         } else {
             self.ends_round = now >= self.sweep.1 && self.advance_sweep(now);
         }
@@ -76,7 +79,8 @@ impl WakeSet {
         let is_last = self.all >> index == 1;
         self.sweep = (if is_last { 0 } else { index + 1 }, now + SWEEP_STEP);
         if is_last {
-            (self.last_round, self.short_ticks) = (self.sweep_start, 1);
+            self.last_round = self.sweep_start;
+            self.short_ticks = 1;
         }
         is_last
     }
@@ -111,7 +115,8 @@ impl WakeSet {
     }
 
     pub(super) const fn touch_all(&mut self) {
-        (self.awake, self.touched) = (self.all, self.all);
+        self.awake = self.all;
+        self.touched = self.all;
     }
 
     pub(super) const fn is_touched(&self, index: usize) -> bool {
@@ -162,7 +167,8 @@ mod tests {
 
     #[test]
     fn frequent_ticks_sweep_idle_subsystems_without_a_full_round() {
-        let (mut wake_set, mut visits) = (with_one_idle(None), 0);
+        let mut wake_set = with_one_idle(None);
+        let mut visits = 0;
         for millis in 101..161 {
             wake_set.set_idle(1, None);
             wake_set.set_idle(2, None);

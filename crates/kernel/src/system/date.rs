@@ -16,7 +16,8 @@ pub(crate) const COMMANDS: CommandTable = &[command(
 ).with_examples(&["date"])];
 
 fn run(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let (now, keeper) = (cx.now(), &cx.get::<NetClients>().time);
+    let now = cx.now();
+    let keeper = &cx.get::<NetClients>().time;
     let time = keeper.clock.at(now);
     let text = time.map(WallTime::text);
     let mut fields = report.fields("date");

@@ -91,7 +91,8 @@ fn set(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResul
     let resource = call.text(1).and_then(Resource::parse);
     let resource = resource.ok_or_else(|| call.missing_argument(1))?;
     let limit = parse_limit(word, resource)?;
-    let (key, shown) = (resource.name(), describe_limit(limit, resource));
+    let key = resource.name();
+    let shown = describe_limit(limit, resource);
     let answer = format!("{key} of tenant {tenant} set to {shown}");
     if tenant.is_leased() {
         let now = cx.now();
@@ -214,7 +215,8 @@ fn describe(event: &AuditEvent) -> (&'static str, Description, u64) {
             requested,
             times,
         } => {
-            let (name, unit) = (resource.name(), resource.unit());
+            let name = resource.name();
+            let unit = resource.unit();
             let what = match resource.kind() {
                 QuotaKind::Rate => Text::format(format_args!("{name}: exceeded {limit} {unit}")),
                 QuotaKind::Held | QuotaKind::Bound => Text::format(format_args!(

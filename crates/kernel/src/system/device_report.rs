@@ -42,8 +42,12 @@ fn save(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
 }
 
 pub(super) fn lines(cx: &KernelContext) -> Vec<String> {
-    let (boot, cpu, view) = (cx.boot_view(), cx.cpu(), cx.devices());
-    let (mut working, mut missing, mut unused) = (Vec::new(), Vec::new(), Vec::new());
+    let boot = cx.boot_view();
+    let cpu = cx.cpu();
+    let view = cx.devices();
+    let mut working = Vec::new();
+    let mut missing = Vec::new();
+    let mut unused = Vec::new();
     for it in &view.devices {
         let [class, subclass, interface] = it.class;
         let name = format!(

@@ -49,18 +49,14 @@ pub(super) fn maybe_start(cx: &mut KernelContext) -> Option<Receiver<Result<(), 
 }
 
 fn apply(cx: &mut KernelContext, text: &str) -> Result<(), Failure> {
-    let (schemas, current) = (
-        cx.config.replica.schemas().clone(),
-        cx.config.current().clone(),
-    );
+    let schemas = cx.config.replica.schemas().clone();
+    let current = cx.config.current().clone();
     // The node may have joined a cluster while the file was read.
     if current.contains::<Applied>("") {
         return Ok(());
     }
-    let (file, mut draft) = (
-        ConfigFile::parse(text, &schemas, cx.spare_heap_bytes())?,
-        current.clone(),
-    );
+    let file = ConfigFile::parse(text, &schemas, cx.spare_heap_bytes())?;
+    let mut draft = current.clone();
     file.apply_to(&mut draft);
     // Nobody has seen a diff, so what exists is neither changed nor removed.
     for (key, json) in current.iter() {

@@ -99,7 +99,8 @@ fn pools(_: &Call, _: &KernelContext, report: &mut Report) -> Result<(), Failure
         columns![owner object_bytes objects size_bytes used_ratio],
     );
     visit_pools(&mut |pool| {
-        let (of, to) = ((pool.objects * pool.object_bytes) as u64, pool.bytes as u64);
+        let of = (pool.objects * pool.object_bytes) as u64;
+        let to = pool.bytes as u64;
         if to > 0 {
             table.row(
                 cells! { pool.owner, pool.object_bytes, pool.objects, to, Value::Ratio { of, to } },
@@ -154,10 +155,8 @@ fn strategies(_: &Call, _: &KernelContext, report: &mut Report) -> Result<(), Fa
 /// Benchmarks the allocation strategies. Each strategy handles the same random sequence of calls.
 fn bench(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     control()?;
-    let (bytes, clock) = (
-        (call.number(0).unwrap_or(2) as usize) << 20,
-        kernel.machine.clock_handle(),
-    );
+    let bytes = (call.number(0).unwrap_or(2) as usize) << 20;
+    let clock = kernel.machine.clock_handle();
     let mut memory = Vec::new();
     // The allocation trace and its timings need less than 1 MiB of extra memory.
     if bytes + (1 << 20) > kernel.spare_heap_bytes() || memory.try_reserve_exact(bytes / 8).is_err()

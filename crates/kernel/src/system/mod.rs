@@ -18,13 +18,13 @@ pub(crate) mod threads;
 pub(crate) mod uptime;
 pub(crate) mod version;
 
+use crate::clients::NetClients;
+use crate::cluster::kv::Database;
+use crate::net::Network;
 use crate::observe::Observer;
 use crate::observe::history::MetricHistory;
-use crate::cluster::kv::Database;
-use crate::clients::NetClients;
-use crate::net::Network;
 use crate::storage::Storage;
-use crate::subsystem::{uses, KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, uses};
 use alloc::boxed::Box;
 use rayos_base::failure::Failure;
 use rayos_base::oneshot::Receiver;

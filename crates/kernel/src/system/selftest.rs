@@ -101,7 +101,8 @@ fn jobs(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     let count = kernel.cpu().cores.len();
     let mut pending = VecDeque::with_capacity(count);
     Ok(CommandOutcome::wait(limit, async move |mut cx| {
-        let (mut passed, mut failed) = (0_u64, 0_u64);
+        let mut passed = 0_u64;
+        let mut failed = 0_u64;
         let mut expected = None;
         loop {
             while pending.len() < count && cx.with(|kernel, _| kernel.now()) < end {

@@ -76,13 +76,11 @@ fn audit(
     text: fmt::Arguments<'_>,
 ) {
     let event = TrailEvent::new(Kind::Security, verb, &suspect.to_string());
-    let (now, event) = (
-        cx.now(),
-        event
-            .with_level(Level::Warning)
-            .with_subject(by)
-            .with_text(text),
-    );
+    let now = cx.now();
+    let event = event
+        .with_level(Level::Warning)
+        .with_subject(by)
+        .with_text(text);
     cx.get_mut::<Security>().audit.append(now, event);
 }
 
@@ -146,7 +144,8 @@ impl ThreatMonitor {
         cx: &KernelContext,
         request: &ThreatRequest,
     ) -> Result<(), &'static str> {
-        let (response, suspect) = (request.response, &request.suspect);
+        let response = request.response;
+        let suspect = &request.suspect;
         // A spoofed port scan triggers `Monitor`, so give that response only a small share of the table.
         let capacity = match response {
             ThreatResponse::Log | ThreatResponse::Alert => return Ok(()),
@@ -175,7 +174,8 @@ impl ThreatMonitor {
         cx: &mut KernelContext,
         request: &ThreatRequest,
     ) -> Result<(), &'static str> {
-        let (response, suspect) = (request.response, &request.suspect);
+        let response = request.response;
+        let suspect = &request.suspect;
         if matches!(response, ThreatResponse::Log | ThreatResponse::Alert) {
             return Ok(());
         }
@@ -239,9 +239,10 @@ impl ThreatMonitor {
             response, suspect, ..
         } = self.actions.remove(index);
         let is_workload = matches!(suspect, Suspect::Container(_) | Suspect::Machine(_));
-        let error = match is_workload && response.affects_suspect() {
-            true => apply_to_workload(cx, by, response, &suspect, None).err(),
-            false => None,
+        let error = if is_workload && response.affects_suspect() {
+            apply_to_workload(cx, by, response, &suspect, None).err()
+        } else {
+            None
         };
         self.accept_as_normal(&suspect);
         self.on_actions_changed(cx);
@@ -304,7 +305,8 @@ impl ThreatMonitor {
                 _ => None,
             });
         let guard = &mut cx.get_mut::<Network>().firewall_mut().guard;
-        (guard.hosts, guard.allow_list) = (hosts.collect(), only);
+        guard.hosts = hosts.collect();
+        guard.allow_list = only;
     }
 }
 
@@ -316,7 +318,8 @@ fn apply_to_workload(
     suspect: &Suspect,
     rate: Option<u64>,
 ) -> Result<(), &'static str> {
-    let (now, is_on) = (cx.now(), rate.is_some());
+    let now = cx.now();
+    let is_on = rate.is_some();
     match (response, suspect) {
         (ThreatResponse::Throttle, Suspect::Container(name)) => {
             cx.get_mut::<Containers>().table.cap_cpu(name, rate)

@@ -1,7 +1,7 @@
 //! `threat`: shows suspected attacks and manages responses.
 
-use super::{Lookup, ThreatMonitor};
 use super::actions::ThreatRequest;
+use super::{Lookup, ThreatMonitor};
 use crate::net::network::Network;
 use crate::subsystem::*;
 use crate::workloads::name;
@@ -115,10 +115,12 @@ fn baselines(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     for watch in &cx.get::<ThreatMonitor>().watches {
         if let DetectionMethod::Baseline(allowance) = watch.sign.detection_method() {
             let [level, usual, limit] = watch.baseline.levels(allowance);
-            let state = match watch.baseline.is_learning(allowance) {
-                true => "learning",
-                false if level > limit => "above",
-                false => "normal",
+            let state = if watch.baseline.is_learning(allowance) {
+                "learning"
+            } else if level > limit {
+                "above"
+            } else {
+                "normal"
             };
             table.row(cells! {
                 format_args!("{}", watch.suspect), watch.sign.name(), level, usual, limit,
@@ -163,7 +165,8 @@ fn respond(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandR
     cx.with(|threats: &mut ThreatMonitor, cx| {
         threats.apply(cx, &request)?;
         let number = threats.next_number();
-        let (response, suspect) = (request.response, &request.suspect);
+        let response = request.response;
+        let suspect = &request.suspect;
         let hint = threats
             .find_action(response, suspect)
             .map(|_| format!(" (temporary); to end it: threat undo {number}"));

@@ -11,12 +11,12 @@ mod sampling;
 
 use self::actions::{ThreatAction, ThreatRequest};
 use self::sampling::{PERIOD, ThreatWatch};
-use crate::workloads::vm::Guests;
-use crate::workloads::containers::Containers;
 use crate::cluster::Cluster;
 use crate::net::Network;
 use crate::security::Security;
-use crate::subsystem::{uses, KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, uses};
+use crate::workloads::containers::Containers;
+use crate::workloads::vm::Guests;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -281,7 +281,8 @@ impl ThreatMonitor {
         request: ThreatRequest,
         withheld: Option<&'static str>,
     ) {
-        let (number, response) = (self.next_number(), request.response);
+        let number = self.next_number();
+        let response = request.response;
         request.audit(cx, number);
         let latency = cx.now().since(request.at);
         self.counters.alerts += u64::from(response != ThreatResponse::Log);
@@ -316,7 +317,8 @@ impl Subsystem for ThreatMonitor {
             .iter()
             .filter(|it| it.response.affects_suspect())
         {
-            let (response, suspect) = (action.response.name(), &action.suspect);
+            let response = action.response.name();
+            let suspect = &action.suspect;
             visit(
                 "threat status",
                 format_args!("{response} {suspect} is in force"),
@@ -339,9 +341,10 @@ impl Subsystem for ThreatMonitor {
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
-        match cx.evidence.is_empty() {
-            true => self.expires_at,
-            false => Some(Instant::ZERO),
+        if cx.evidence.is_empty() {
+            self.expires_at
+        } else {
+            Some(Instant::ZERO)
         }
     }
 

@@ -97,7 +97,8 @@ impl Round<'_> {
     }
 
     fn network(&mut self, network: &Network, handshakes: &mut (u64, u64)) {
-        let (node, program) = (&Suspect::Node, &Digest::default());
+        let node = &Suspect::Node;
+        let program = &Digest::default();
         let (begun, completed) = network.tcp().handshake_counts();
         let unfinished = (begun - handshakes.0).saturating_sub(completed - handshakes.1);
         *handshakes = (begun, completed);

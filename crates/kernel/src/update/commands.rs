@@ -1,7 +1,7 @@
 //! `update`: installs a signed kernel beside the running one.
 
-use super::{Lookup, Updates};
 use super::area::UpdateArea;
+use super::{Lookup, Updates};
 use crate::encryption::sealing;
 use crate::storage::commands::files::{is_storage_ready, stream_chunks};
 use crate::storage::limits::DISK_COMMAND_BYTES;
@@ -47,7 +47,8 @@ fn status(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
         let BootState {
             trial, good, new, ..
         } = area.read_boot_state(&mut cx).await?;
-        let (good, new) = (good.package, new.package);
+        let good = good.package;
+        let new = new.package;
         cx.with_report(|report| {
             let mut table = report.table("kernels", columns![name state digest]);
             let code = |it: &UpdatePackage| alloc::format!("{}", Hex(&it.code[..8]));
@@ -109,8 +110,10 @@ async fn write(cx: &mut TaskContext, path: &str, key: &[u8; 32]) -> Result<Updat
     if state.trial == TrialState::Started {
         return Err("the last update is still on trial; see update status".into());
     }
-    let (first, mut buffer, mut written, mut package) =
-        (area.spare_slot_sector(&state), Vec::new(), 0, None);
+    let first = area.spare_slot_sector(&state);
+    let mut buffer = Vec::new();
+    let mut written = 0;
+    let mut package = None;
     stream_chunks(cx, path, async |cx, chunk| {
         buffer.extend_from_slice(chunk);
         if let (None, Some(header)) = (&package, buffer.first_chunk()) {

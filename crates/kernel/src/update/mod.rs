@@ -10,7 +10,7 @@ use self::area::UpdateArea;
 use crate::encryption::sealing;
 use crate::net::network::Network;
 use crate::storage::Storage;
-use crate::subsystem::{uses, KernelContext, Subsystem, SubsystemEntry, TaskContext};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, TaskContext, uses};
 use alloc::boxed::Box;
 use alloc::rc::Weak;
 use rayos_base::boot_inputs::SizedDigest;
@@ -105,7 +105,8 @@ async fn run_trial(mut cx: TaskContext, area: UpdateArea) -> Result<(), Failure>
         }
         cx.wait_until(&is_ready).await;
     }
-    (state.good, state.trial) = (state.new, TrialState::None);
+    state.good = state.new;
+    state.trial = TrialState::None;
     area.write_boot_state(&mut cx, &state).await?;
     note(
         &mut cx,

@@ -113,7 +113,8 @@ mod tests {
 
     #[test]
     fn log_lines_have_no_escape_sequences() {
-        let (mut output, mut lines) = (StdoutBuffer::default(), Vec::new());
+        let mut output = StdoutBuffer::default();
+        let mut lines = Vec::new();
         output.append(b"[\x1b[32m OK \x1b[0m] up\r\n\xff\n");
         output.visit_lines(2, |line| lines.push(String::from(line)));
         assert_eq!(lines, ["[ OK ] up", "\u{fffd}"]);

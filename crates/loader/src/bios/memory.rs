@@ -21,7 +21,8 @@ pub struct Memory {
 
 impl Memory {
     pub fn detect(real_mode: &mut RealMode) -> Result<Self, LoadError> {
-        let (mut regions, mut continuation) = (heapless::Vec::new(), 0);
+        let mut regions = heapless::Vec::new();
+        let mut continuation = 0;
         loop {
             let reply = real_mode.interrupt(0x15, Registers::new(0xe820, continuation, 20, SMAP));
             if reply.has_carry() || reply.eax != SMAP {
@@ -83,7 +84,8 @@ fn free_part(regions: &[MemoryRegion], index: usize) -> Option<Range<u64>> {
 pub fn final_map(bios: &mut Bios) -> Result<&'static mut [MemoryRegion], LoadError> {
     let count = bios.memory.regions.len();
     let map = rayos_loader::allocate_array(bios, count + 2, MemoryRegion::empty)?;
-    let (Range { start, end }, source) = (bios.memory.allocated.clone(), bios.memory.source);
+    let Range { start, end } = bios.memory.allocated.clone();
+    let source = bios.memory.source;
     map[..count].copy_from_slice(&bios.memory.regions);
     let kind = MemoryRegionKind::Bootloader;
     map[count] = MemoryRegion { start, end, kind };

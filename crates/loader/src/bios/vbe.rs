@@ -42,7 +42,9 @@ fn describe(
     real_mode.buffer()[..256].fill(0);
     call(real_mode, MODE_INFO, 0, mode.into())?;
     let mut field = |at, bytes| real_mode.number(at, bytes) as usize;
-    let (width, height, bytes_per_pixel) = (field(18, 2), field(20, 2), field(25, 1) / 8);
+    let width = field(18, 2);
+    let height = field(20, 2);
+    let bytes_per_pixel = field(25, 1) / 8;
     let line_bytes = match field(50, 2) {
         linear @ 1.. if has_version_3 => linear,
         _ => field(16, 2),

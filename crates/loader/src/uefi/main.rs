@@ -140,7 +140,8 @@ fn frame_buffer(handle: Handle) -> Option<FrameBuffer> {
         ),
         _ => return None,
     };
-    let ((width, height), bytes_per_pixel) = (mode.resolution(), bits as usize / 8);
+    let (width, height) = mode.resolution();
+    let bytes_per_pixel = bits as usize / 8;
     let info = FrameBufferInfo {
         byte_len: mode.stride() * height * bytes_per_pixel,
         width,
@@ -172,7 +173,8 @@ fn find_map<P: ProtocolPointer, T>(map: impl FnMut(Handle) -> Option<T>) -> Opti
 }
 
 fn is_secure_boot_on() -> bool {
-    let (name, value) = (uefi::cstr16!("SecureBoot"), &mut [0]);
+    let name = uefi::cstr16!("SecureBoot");
+    let value = &mut [0];
     runtime::get_variable(name, &VariableVendor::GLOBAL_VARIABLE, value).is_ok() && *value == [1]
 }
 

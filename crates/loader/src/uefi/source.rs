@@ -32,7 +32,8 @@ impl Source {
     pub fn find() -> Option<Self> {
         let device = open::<LoadedImage>(boot::image_handle())?.device()?;
         let disk = find_map::<BlockIO, _>(|handle| {
-            let (partition, path) = (open::<DevicePath>(device)?, open::<DevicePath>(handle)?);
+            let partition = open::<DevicePath>(device)?;
+            let path = open::<DevicePath>(handle)?;
             let parent = partition
                 .node_iter()
                 .take(partition.node_iter().count().checked_sub(1)?);
@@ -57,7 +58,8 @@ impl Source {
         let unsupported = LoadError::Unsupported("the boot device is neither a FAT volume nor PXE");
         let mut volume = open::<SimpleFileSystem>(self.device).ok_or(unsupported)?;
         let mut root = volume.open_volume().map_err(io_error)?;
-        let (not_found, buffer) = (LoadError::NotFound(name), &mut [0; 16]);
+        let not_found = LoadError::NotFound(name);
+        let buffer = &mut [0; 16];
         let path = CStr16::from_str_with_buf(name, buffer).map_err(|_| not_found)?;
         let mut file = match root.open(path, FileMode::Read, FileAttribute::empty()) {
             Err(error) if error.status() == Status::NOT_FOUND => return Err(not_found),
@@ -70,9 +72,10 @@ impl Source {
             .map_err(io_error)?;
         let contents = self.allocate(file.get_position().map_err(io_error)? as usize)?;
         file.set_position(0).map_err(io_error)?;
-        match file.read(contents).map_err(io_error)? == contents.len() {
-            true => Ok(contents),
-            false => Err(LoadError::Damaged(name)),
+        if file.read(contents).map_err(io_error)? == contents.len() {
+            Ok(contents)
+        } else {
+            Err(LoadError::Damaged(name))
         }
     }
 
@@ -96,7 +99,8 @@ impl Source {
             .ok_or(LoadError::Unsupported(
                 "network boot needs an IPv4 server that names the boot file",
             ))?;
-        let (address, not_found) = (server.address.into(), LoadError::NotFound(name));
+        let address = server.address.into();
+        let not_found = LoadError::NotFound(name);
         self.print(format_args!("fetching {name} from {}", server.address));
         let mut fetch = |file: fmt::Arguments<'_>| {
             let path = heapless::format!(PATH_BYTES_MAX; "{}{file}\0", server.directory)
@@ -147,9 +151,10 @@ impl Source {
             .iter()
             .rposition(|it| *it != 0xff)
             .map_or(0, |last| last + 1);
-        match size.is_none_or(|size| size == written) {
-            true => Ok(&contents[..written]),
-            false => Err(LoadError::Damaged(name)),
+        if size.is_none_or(|size| size == written) {
+            Ok(&contents[..written])
+        } else {
+            Err(LoadError::Damaged(name))
         }
     }
 }
@@ -179,10 +184,8 @@ fn tftp_read(pxe: &mut BaseCode, server: IpAddr, path: &CStr8, buffer: &mut [u8]
 
 impl Firmware for Source {
     fn allocate(&mut self, bytes: usize) -> Result<&'static mut [u8], LoadError> {
-        let (below, pages) = (
-            AllocateType::MaxAddress(u32::MAX.into()),
-            bytes.div_ceil(boot::PAGE_SIZE),
-        );
+        let below = AllocateType::MaxAddress(u32::MAX.into());
+        let pages = bytes.div_ceil(boot::PAGE_SIZE);
         let start = u32::try_from(bytes)
             .ok()
             .and_then(|_| boot::allocate_pages(below, MemoryType::LOADER_DATA, pages.max(1)).ok())

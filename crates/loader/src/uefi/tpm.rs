@@ -54,7 +54,8 @@ pub fn handover(config: &[u8]) -> UefiHandover<'_> {
 /// The log's bytes, and whether it is truncated. `uefi` gives only the events, so the start needs a raw call.
 fn event_log<'a>(tcg: &mut Tcg) -> Option<(&'a [u8], bool)> {
     let raw = core::ptr::from_mut(tcg).cast::<Tcg2Protocol>();
-    let (mut start, mut is_truncated) = (0, false.into());
+    let mut start = 0;
+    let mut is_truncated = false.into();
     // SAFETY: `Tcg` is a transparent wrapper of the protocol.
     let status = unsafe {
         ((*raw).get_event_log)(

@@ -301,7 +301,8 @@ impl Compiler<'_> {
     /// Pushes a method and its object.
     fn method(&mut self, object: Expression) -> Parsed<u32> {
         self.advance()?;
-        let (name, object) = (self.name()?, self.register(object)?);
+        let name = self.name()?;
+        let object = self.register(object)?;
         self.release(object);
         let function = self.function.free;
         self.load(Expression::Value(object), function + 1);
@@ -337,14 +338,18 @@ impl Compiler<'_> {
     }
 
     fn constructor(&mut self) -> Parsed<Expression> {
-        let (line, table) = (self.cursor.line, self.reserve(1)?);
+        let line = self.cursor.line;
+        let table = self.reserve(1)?;
         self.advance()?;
         let creation = self.emit(Op::NewTable, table, 0, 0);
-        let (mut stored, mut waiting, mut has_more) = (0, 0, !self.is("}"));
+        let mut stored = 0;
+        let mut waiting = 0;
+        let mut has_more = !self.is("}");
         while has_more {
             if waiting == LIST_BATCH {
                 self.emit(Op::SetList, table, waiting, stored);
-                (stored, waiting) = (stored + waiting, 0);
+                stored = stored + waiting;
+                waiting = 0;
             }
             self.function.free = table + 1 + waiting;
             let item = self.constructor_field(table)?;

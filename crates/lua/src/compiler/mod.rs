@@ -190,7 +190,8 @@ impl Compiler<'_> {
 
     /// Takes free registers and returns the first.
     fn reserve(&mut self, count: u32) -> Parsed<u32> {
-        let (first, end) = (self.function.free, self.function.free + count);
+        let first = self.function.free;
+        let end = self.function.free + count;
         if end > REGISTERS_MAX {
             return Err(self.error_near("function or expression too complex"));
         }

@@ -108,14 +108,17 @@ impl Compiler<'_> {
     }
 
     fn while_loop(&mut self) -> Parsed<()> {
-        let (start, exit) = (self.pc(), self.conditional_block("do")?);
+        let start = self.pc();
+        let exit = self.conditional_block("do")?;
         self.emit(Op::Jump, 0, 0, start);
         self.land(exit);
         Ok(())
     }
 
     fn repeat_loop(&mut self) -> Parsed<()> {
-        let (line, start, first_local) = (self.cursor.previous_line, self.pc(), self.local_count());
+        let line = self.cursor.previous_line;
+        let start = self.pc();
+        let first_local = self.local_count();
         self.statements()?;
         self.require_closing("until", "repeat", line)?;
         let condition = self.read_operand(0)?;
@@ -134,7 +137,8 @@ impl Compiler<'_> {
 
     /// Both kinds keep their state in three hidden variables, which the visible ones follow.
     fn for_loop(&mut self) -> Parsed<()> {
-        let (mut line, state) = (self.cursor.previous_line, self.local_count());
+        let mut line = self.cursor.previous_line;
+        let state = self.local_count();
         let names = self.names()?;
         let is_numeric = names.len() == 1 && self.accept("=")?;
         let last = if is_numeric {
@@ -174,7 +178,8 @@ impl Compiler<'_> {
     }
 
     fn return_statement(&mut self) -> Parsed<()> {
-        let (first, mut count) = (self.function.free, 0);
+        let first = self.function.free;
+        let mut count = 0;
         if !self.is_block_end() && !self.is(";") {
             let last = self.list()?;
             count = self.push_all(last, first)?;
@@ -191,7 +196,8 @@ impl Compiler<'_> {
 
     fn function_statement(&mut self) -> Parsed<()> {
         let line = self.cursor.previous_line;
-        let (mut target, mut is_method) = (self.variable()?, false);
+        let mut target = self.variable()?;
+        let mut is_method = false;
         while !is_method && (self.is(".") || self.is(":")) {
             is_method = self.is(":");
             target = self.field(target)?;
@@ -204,7 +210,8 @@ impl Compiler<'_> {
 
     fn local_statement(&mut self) -> Parsed<()> {
         if self.accept("function")? {
-            let (name, register) = (self.name()?, self.reserve(1)?);
+            let name = self.name()?;
+            let register = self.reserve(1)?;
             self.declare(name)?;
             let function = self.function_body(false, self.cursor.line)?;
             return self.assign(Expression::Local(register), function);
@@ -241,7 +248,8 @@ impl Compiler<'_> {
             target = self.suffixed()?;
         }
         self.require("=")?;
-        let (first, mut last) = (self.function.free, self.expression()?);
+        let first = self.function.free;
+        let mut last = self.expression()?;
         if self.accept(",")? {
             self.push(last)?;
             last = self.list()?;

@@ -70,7 +70,8 @@ fn assert(lua: &mut Lua, args: Args) -> Result<usize> {
 }
 
 fn error(lua: &mut Lua, args: Args) -> Result<usize> {
-    let (value, level) = (lua.arg(args, 1), lua.opt_int(args, 2, 1)?);
+    let value = lua.arg(args, 1);
+    let level = lua.opt_int(args, 2, 1)?;
     Err(match lua.to_str(value)? {
         Some(text) if level > 0 => lua.error_at(level as usize, &lua.share(text)),
         _ => LuaError::Thrown(value),
@@ -101,7 +102,8 @@ async fn pcall(lua: &mut Lua, args: Args) -> Result<usize> {
 
 /// The handler runs after the stack is unwound, since there is no debug library to inspect it with.
 async fn xpcall(lua: &mut Lua, args: Args) -> Result<usize> {
-    let (handler, function) = (lua.check_any(args, 2)?, lua.top);
+    let handler = lua.check_any(args, 2)?;
+    let function = lua.top;
     lua.push(lua.arg(args, 1))?;
     let error = match lua.call_slot(function, ALL).await {
         Err(LuaError::Thrown(error)) => error,
@@ -208,18 +210,21 @@ fn loadstring(lua: &mut Lua, args: Args) -> Result<usize> {
 }
 
 fn rawequal(lua: &mut Lua, args: Args) -> Result<usize> {
-    let (a, b) = (lua.check_any(args, 1)?, lua.check_any(args, 2)?);
+    let a = lua.check_any(args, 1)?;
+    let b = lua.check_any(args, 2)?;
     lua.raw_equal(a, b).and_then(|equal| lua.ret(equal))
 }
 
 fn rawget(lua: &mut Lua, args: Args) -> Result<usize> {
-    let (table, key) = (lua.check_table(args, 1)?, lua.check_any(args, 2)?);
+    let table = lua.check_table(args, 1)?;
+    let key = lua.check_any(args, 2)?;
     lua.get(table, key).and_then(|value| lua.ret(value))
 }
 
 fn rawset(lua: &mut Lua, args: Args) -> Result<usize> {
     let table = lua.check_table(args, 1)?;
-    let (key, value) = (lua.check_any(args, 2)?, lua.check_any(args, 3)?);
+    let key = lua.check_any(args, 2)?;
+    let value = lua.check_any(args, 3)?;
     lua.set(table, key, value)?;
     lua.ret(table)
 }
@@ -291,7 +296,8 @@ fn type_of(lua: &mut Lua, args: Args) -> Result<usize> {
 fn unpack(lua: &mut Lua, args: Args) -> Result<usize> {
     let table = lua.check_table(args, 1)?;
     let length = lua.length(table)? as i64;
-    let (first, last) = (lua.opt_int(args, 2, 1)?, lua.opt_int(args, 3, length)?);
+    let first = lua.opt_int(args, 2, 1)?;
+    let last = lua.opt_int(args, 3, length)?;
     let count = last.saturating_sub(first).saturating_add(1).max(0) as usize;
     if count + args.len() > LUA_RESULTS_MAX {
         return Err(lua.error("too many results to unpack"));

@@ -39,7 +39,8 @@ fn unary(lua: &mut Lua, args: Args, operation: fn(u32) -> u32) -> Result<usize> 
 }
 
 fn shift(lua: &mut Lua, args: Args, operation: fn(u32, u32) -> u32) -> Result<usize> {
-    let (x, count) = (bits(lua, args, 1)?, bits(lua, args, 2)?);
+    let x = bits(lua, args, 1)?;
+    let count = bits(lua, args, 2)?;
     lua.ret(operation(x, count % 32) as i32)
 }
 

@@ -218,7 +218,8 @@ impl Encoder<'_> {
     }
 
     async fn open_table(&mut self, table: Table) -> Result<()> {
-        let (settings, depth) = (self.settings, self.open.len() as i64 + 1);
+        let settings = self.settings;
+        let depth = self.open.len() as i64 + 1;
         if depth > settings.encode_depth_max {
             return Err(self.lua.error(format_args!(
                 "Cannot serialise, excessive nesting ({depth})"
@@ -287,7 +288,8 @@ async fn decode(lua: &mut Lua, args: Args) -> Result<usize> {
         if decoder.token == Token::Punctuation(partial.closer) {
             open.pop();
         } else {
-            let (table, key) = (partial.table, decoder.key(partial).await?);
+            let table = partial.table;
+            let key = decoder.key(partial).await?;
             let value = decoder.value(&mut open)?;
             decoder.lua.set(table, key, value)?;
         }
@@ -308,7 +310,8 @@ impl Decoder<'_> {
             Token::Punctuation(b'{') => b'}',
             _ => return Err(self.unexpected("value")),
         };
-        let (depth, position) = (open.len() as i64 + 1, self.position);
+        let depth = open.len() as i64 + 1;
+        let position = self.position;
         if depth > self.lua.state::<Settings>().decode_depth_max {
             return Err(self.lua.error(format_args!(
                 "Found too many nested data structures ({depth}) at character {position}"
@@ -388,7 +391,8 @@ impl Decoder<'_> {
             _ if self.rest.starts_with(b"null") => (Token::Scalar(Value::Null), 4),
             _ => self.number()?,
         };
-        (self.token, self.rest) = (token, &self.rest[size..]);
+        self.token = token;
+        self.rest = &self.rest[size..];
         Ok(())
     }
 
@@ -414,7 +418,8 @@ impl Decoder<'_> {
     }
 
     async fn string(&mut self) -> Result<Token> {
-        let (mut out, mut rest) = (Vec::new(), &self.rest[1..]);
+        let mut out = Vec::new();
+        let mut rest = &self.rest[1..];
         let reason = loop {
             let plain;
             (plain, rest) = self

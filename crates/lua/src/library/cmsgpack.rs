@@ -21,7 +21,8 @@ async fn pack(lua: &mut Lua, args: Args) -> Result<usize> {
     if args.is_empty() {
         return Err(lua.arg_error(args, 0, "MessagePack pack needs input."));
     }
-    let (mut out, mut positions) = (Vec::new(), 1..=args.len());
+    let mut out = Vec::new();
+    let mut positions = 1..=args.len();
     // The tables being packed, each with the value that follows the current key.
     let mut open: Vec<(Entries, Option<Value>)> = Vec::new();
     loop {
@@ -38,9 +39,10 @@ async fn pack(lua: &mut Lua, args: Args) -> Result<usize> {
         match next {
             Some(Value::Table(table)) if open.len() < PACK_DEPTH_MAX => {
                 let (count, highest) = shape(lua, table).await?;
-                let (entries, short, long) = match highest == Some(count) {
-                    true => (Entries::Array(table, 1..=count), 0x90, 0xdc),
-                    false => (Entries::Map(table, Value::Nil), 0x80, 0xde),
+                let (entries, short, long) = if highest == Some(count) {
+                    (Entries::Array(table, 1..=count), 0x90, 0xdc)
+                } else {
+                    (Entries::Map(table, Value::Nil), 0x80, 0xde)
                 };
                 match count {
                     ..16 => lua.write(&mut out, &[short | count as u8])?,
@@ -108,14 +110,16 @@ async fn unpack_one(lua: &mut Lua, args: Args) -> Result<usize> {
 }
 
 async fn unpack_limit(lua: &mut Lua, args: Args) -> Result<usize> {
-    let (limit, offset) = (lua.check_int(args, 2)?, lua.opt_int(args, 3, 0)?);
+    let limit = lua.check_int(args, 2)?;
+    let offset = lua.opt_int(args, 3, 0)?;
     unpack(lua, args, limit, offset).await
 }
 
 /// Returns the next offset (-1 at the end) and the values; with no limit and no offset, just all values.
 async fn unpack(lua: &mut Lua, args: Args, limit: i64, offset: i64) -> Result<usize> {
     let data = lua.check_bytes(args, 1)?;
-    let (size, all) = (data.len(), limit == 0 && offset == 0);
+    let size = data.len();
+    let all = limit == 0 && offset == 0;
     if limit < 0 || offset < 0 {
         return Err(lua.error(format_args!(
             "Invalid request to unpack with offset of {offset} and limit of {limit}."

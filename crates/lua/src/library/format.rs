@@ -16,7 +16,9 @@ struct Spec<'a> {
 
 pub(super) async fn format(lua: &mut Lua, args: Args) -> Result<usize> {
     let template = lua.check_bytes(args, 1)?;
-    let (mut rest, mut out, mut n) = (&*template, Vec::new(), 1);
+    let mut rest = &*template;
+    let mut out = Vec::new();
+    let mut n = 1;
     loop {
         let text;
         (text, rest) = lua.scan(rest, |byte| byte == b'%').await?;
@@ -144,11 +146,14 @@ impl<'a> Spec<'a> {
     }
 
     fn sign(&self, negative: bool) -> &'static str {
-        match negative {
-            true => "-",
-            false if self.has(b'+') => "+",
-            false if self.has(b' ') => " ",
-            false => "",
+        if negative {
+            "-"
+        } else if self.has(b'+') {
+            "+"
+        } else if self.has(b' ') {
+            " "
+        } else {
+            ""
         }
     }
 
@@ -214,7 +219,8 @@ impl<'a> Spec<'a> {
         zeros_allowed: bool,
     ) -> Result<()> {
         let count = self.width.saturating_sub(prefix.len() + body.len());
-        let (prefix, spaces) = (prefix.as_bytes(), &[b' '; WIDTH_MAX][..count]);
+        let prefix = prefix.as_bytes();
+        let spaces = &[b' '; WIDTH_MAX][..count];
         let parts = if self.has(b'-') {
             [prefix, body, spaces]
         } else if self.has(b'0') && zeros_allowed {

@@ -59,7 +59,8 @@ fn unary(lua: &mut Lua, args: Args, function: fn(f64) -> f64) -> Result<usize> {
 
 fn binary(lua: &mut Lua, args: Args, function: fn(f64, f64) -> f64) -> Result<usize> {
     lua.charge(SERIES_FUEL)?;
-    let (x, y) = (lua.check_number(args, 1)?, lua.check_number(args, 2)?);
+    let x = lua.check_number(args, 1)?;
+    let y = lua.check_number(args, 2)?;
     lua.ret(function(x, y))
 }
 

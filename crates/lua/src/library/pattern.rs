@@ -202,7 +202,8 @@ impl Matcher {
         let Capture::Text(range) = closed.ok_or(BAD_CAPTURE)? else {
             return Ok(false);
         };
-        let (text, rest) = (&subject[range.clone()], &subject[self.cursor.at..]);
+        let text = &subject[range.clone()];
+        let rest = &subject[self.cursor.at..];
         self.steps += text.len() / 16;
         self.advance(2, text.len());
         Ok(rest.starts_with(text))

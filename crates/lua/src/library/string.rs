@@ -51,7 +51,8 @@ fn sub(lua: &mut Lua, args: Args) -> Result<usize> {
 }
 
 fn byte(lua: &mut Lua, args: Args) -> Result<usize> {
-    let (text, first) = (lua.check_bytes(args, 1)?, lua.opt_int(args, 2, 1)?);
+    let text = lua.check_bytes(args, 1)?;
+    let first = lua.opt_int(args, 2, 1)?;
     let bytes = &text[span(&text, first, lua.opt_int(args, 3, first)?)];
     if bytes.len() > LUA_RESULTS_MAX {
         return Err(lua.error("stack overflow (string slice too long)"));
@@ -71,7 +72,8 @@ fn char(lua: &mut Lua, args: Args) -> Result<usize> {
 }
 
 fn map(lua: &mut Lua, args: Args, change: fn(&mut [u8])) -> Result<usize> {
-    let (text, mut out) = (lua.check_bytes(args, 1)?, Vec::new());
+    let text = lua.check_bytes(args, 1)?;
+    let mut out = Vec::new();
     lua.write(&mut out, &text)?;
     lua.charge(out.len() / 4)?;
     change(&mut out);
@@ -95,7 +97,8 @@ struct Matches {
 
 impl Matches {
     fn new(lua: &mut Lua, args: Args) -> Result<Self> {
-        let (subject, pattern) = (lua.check_bytes(args, 1)?, lua.check_bytes(args, 2)?);
+        let subject = lua.check_bytes(args, 1)?;
+        let pattern = lua.check_bytes(args, 2)?;
         let matcher = Matcher::new(pattern.starts_with(b"^"));
         Ok(Self {
             subject,
@@ -120,7 +123,8 @@ impl Matches {
     }
 
     async fn search_plain(&self, lua: &mut Lua, start: usize) -> Result<Option<Range<usize>>> {
-        let (mut rest, needle) = (&self.subject[start..], &*self.pattern);
+        let mut rest = &self.subject[start..];
+        let needle = &*self.pattern;
         while !rest.starts_with(needle) {
             if rest.len() <= needle.len() {
                 return Ok(None);
@@ -230,7 +234,8 @@ async fn first_match(lua: &mut Lua, args: Args) -> Result<usize> {
 }
 
 fn gmatch(lua: &mut Lua, args: Args) -> Result<usize> {
-    let (subject, pattern) = (lua.check_str(args, 1)?, lua.check_str(args, 2)?);
+    let subject = lua.check_str(args, 1)?;
+    let pattern = lua.check_str(args, 2)?;
     let state = lua.table(3)?;
     lua.set(state, 1, subject)?;
     lua.set(state, 2, pattern)?;
@@ -267,12 +272,17 @@ async fn gsub(lua: &mut Lua, args: Args) -> Result<usize> {
     if template.is_none() && !source.is_function() && !matches!(source, Value::Table(_)) {
         return Err(lua.arg_error(args, 3, "string/function/table expected"));
     }
-    let (mut out, mut count, mut copied, mut start) = (Vec::new(), 0, 0, 0);
+    let mut out = Vec::new();
+    let mut count = 0;
+    let mut copied = 0;
+    let mut start = 0;
     while count < count_max
         && let Some(found) = matches.search(lua, start).await?
     {
         lua.write(&mut out, &matches.subject[copied..found.start])?;
-        (count, copied, start) = (count + 1, found.end, found.end.max(found.start + 1));
+        count = count + 1;
+        copied = found.end;
+        start = found.end.max(found.start + 1);
         let whole = &matches.subject[found];
         if let Some(template) = &template {
             matches.expand(lua, &mut out, template, whole).await?;

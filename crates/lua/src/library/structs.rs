@@ -100,9 +100,10 @@ impl<'a> Format<'a> {
 
     fn decode_number(&self, option: u8, bytes: &[u8]) -> Value {
         let append = |bits: u64, byte: &u8| bits << 8 | u64::from(*byte);
-        let bits = match self.big_endian {
-            true => bytes.iter().fold(0, append),
-            false => bytes.iter().rfold(0, append),
+        let bits = if self.big_endian {
+            bytes.iter().fold(0, append)
+        } else {
+            bytes.iter().rfold(0, append)
         };
         let unused = 64 - 8 * bytes.len().clamp(1, 8);
         match option {
@@ -116,7 +117,9 @@ impl<'a> Format<'a> {
 
 async fn pack(lua: &mut Lua, args: Args) -> Result<usize> {
     let text = lua.check_bytes(args, 1)?;
-    let (mut format, mut out, mut n) = (Format::new(&text), Vec::new(), 1);
+    let mut format = Format::new(&text);
+    let mut out = Vec::new();
+    let mut n = 1;
     while let Some(item) = format.next(lua, args, out.len()).await? {
         let mut bytes = [0; INTEGER_SIZE_MAX];
         lua.write(&mut out, &bytes[..item.padding])?;
@@ -153,12 +156,15 @@ async fn pack(lua: &mut Lua, args: Args) -> Result<usize> {
 }
 
 async fn unpack(lua: &mut Lua, args: Args) -> Result<usize> {
-    let (text, data) = (lua.check_bytes(args, 1)?, lua.check_bytes(args, 2)?);
+    let text = lua.check_bytes(args, 1)?;
+    let data = lua.check_bytes(args, 2)?;
     let position @ 1.. = lua.opt_int(args, 3, 1)? else {
         return Err(lua.arg_error(args, 3, "offset must be 1 or greater"));
     };
     let too_short = |lua: &mut Lua| lua.arg_error(args, 2, "data string too short");
-    let (mut format, mut offset, base) = (Format::new(&text), position as usize - 1, lua.top());
+    let mut format = Format::new(&text);
+    let mut offset = position as usize - 1;
+    let base = lua.top();
     while let Some(mut item) = format.next(lua, args, offset).await? {
         offset += item.padding;
         let rest = data.get(offset..).ok_or_else(|| too_short(lua))?;
@@ -195,7 +201,8 @@ async fn unpack(lua: &mut Lua, args: Args) -> Result<usize> {
 
 async fn size(lua: &mut Lua, args: Args) -> Result<usize> {
     let text = lua.check_bytes(args, 1)?;
-    let (mut format, mut total) = (Format::new(&text), 0);
+    let mut format = Format::new(&text);
+    let mut total = 0;
     while let Some(item) = format.next(lua, args, total).await? {
         match (item.option, item.size) {
             (b's', _) => return Err(lua.arg_error(args, 1, "option 's' has no fixed size")),

@@ -40,7 +40,9 @@ impl Entries {
 
 /// The number of entries, and the highest key if all keys are positive integers.
 pub(super) async fn shape(lua: &mut Lua, table: Table) -> Result<(i64, Option<i64>)> {
-    let (mut entries, mut count, mut highest) = (Entries::Map(table, Value::Nil), 0, Some(0));
+    let mut entries = Entries::Map(table, Value::Nil);
+    let mut count = 0;
+    let mut highest = Some(0);
     while let Some((key, _)) = entries.next(lua)? {
         lua.work(2).await?;
         count += 1;
@@ -64,7 +66,8 @@ async fn concat(lua: &mut Lua, args: Args) -> Result<usize> {
         Value::Nil => None,
         _ => Some(lua.check_bytes(args, 2)?),
     };
-    let (first, last) = (lua.opt_int(args, 3, 1)?, lua.opt_int(args, 4, length)?);
+    let first = lua.opt_int(args, 3, 1)?;
+    let last = lua.opt_int(args, 4, length)?;
     let mut out = Vec::new();
     for index in first..=last {
         lua.work(4).await?;
@@ -84,10 +87,12 @@ async fn concat(lua: &mut Lua, args: Args) -> Result<usize> {
 }
 
 async fn foreach(lua: &mut Lua, args: Args, by_index: bool) -> Result<usize> {
-    let ((table, length), function) = (list(lua, args)?, lua.check_function(args, 2)?);
-    let mut entries = match by_index {
-        true => Entries::Array(table, 1..=length),
-        false => Entries::Map(table, Value::Nil),
+    let (table, length) = list(lua, args)?;
+    let function = lua.check_function(args, 2)?;
+    let mut entries = if by_index {
+        Entries::Array(table, 1..=length)
+    } else {
+        Entries::Map(table, Value::Nil)
     };
     while let Some((key, value)) = entries.next(lua)? {
         lua.work(2).await?;
@@ -166,11 +171,13 @@ async fn sort(lua: &mut Lua, args: Args) -> Result<usize> {
     while width < length {
         for start in (1..=length).step_by(2 * width as usize) {
             let [middle, end] = [1, 2].map(|runs| (start + runs * width).min(length + 1));
-            let (mut left, mut right) = (start, middle);
+            let mut left = start;
+            let mut right = middle;
             for index in start..end {
                 lua.work(4).await?;
                 let right_is_next = if left < middle && right < end {
-                    let (a, b) = (lua.get(table, right)?, lua.get(table, left)?);
+                    let a = lua.get(table, right)?;
+                    let b = lua.get(table, left)?;
                     match order {
                         Some(order) => lua.call(order, &[a, b]).await?.is_true(),
                         None => lua.less_than(a, b).await?,

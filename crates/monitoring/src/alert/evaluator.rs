@@ -63,7 +63,9 @@ impl AlertEvent {
     /// A human-readable summary.
     pub fn summary(&self, rule: &AlertRule) -> impl fmt::Display {
         fmt::from_fn(move |f| {
-            let (name, labels, measurement) = (&rule.name, &self.labels, &rule.measurement);
+            let name = &rule.name;
+            let labels = &self.labels;
+            let measurement = &rule.measurement;
             let blank = if labels.is_empty() { "" } else { " " };
             write!(f, "{name}{blank}{labels}: {measurement} is ")?;
             let is_back = rule.condition == AlertCondition::Absent
@@ -501,16 +503,18 @@ impl AlertSeries {
             AlertPhase::Pending { since } => since,
             _ => now,
         };
-        self.phase = match is_breached {
-            false => AlertPhase::Inactive,
-            true if elapsed(since, now) < rule.hold => AlertPhase::Pending { since },
-            true => AlertPhase::Firing(FiringAlert {
+        self.phase = if !is_breached {
+            AlertPhase::Inactive
+        } else if elapsed(since, now) < rule.hold {
+            AlertPhase::Pending { since }
+        } else {
+            AlertPhase::Firing(FiringAlert {
                 since: now,
                 severity: rule.severity,
                 is_acknowledged: false,
                 is_notified: false,
                 recovered_at: None,
-            }),
+            })
         };
         self.firing().map(|_| AlertTransition::Fired)
     }
@@ -589,7 +593,8 @@ impl RuleMetrics {
 
     /// A hint for the user if the metric does not currently exist.
     pub fn missing_metric_hint(&self, rule: &AlertRule) -> Option<RuleDiagnostic> {
-        let (measured, mut hint) = (&rule.measurement, RuleDiagnostic::new());
+        let measured = &rule.measurement;
+        let mut hint = RuleDiagnostic::new();
         if self.measured.is_none() {
             hint = Text::format(format_args!("there is no measurement {measured} now"));
             if let Some(suggestion) = self.suggestion {
@@ -606,11 +611,13 @@ impl RuleMetrics {
         let (AlertCondition::Beyond(bound), Some(sample)) = (&rule.condition, self.measured) else {
             return None;
         };
-        let (name, unit) = (&rule.measurement, sample.unit);
+        let name = &rule.measurement;
+        let unit = sample.unit;
         if let ThresholdScale::FractionOf(total) = &bound.scale {
             let other = self.total.map(|total| total.unit);
             let other = other.filter(|other| *other != unit)?;
-            let (unit, other) = (describe(unit), describe(other));
+            let unit = describe(unit);
+            let other = describe(other);
             return Some(Text::format(format_args!(
                 "{name} {unit}, and {total} {other}: their units must match"
             )));

@@ -46,9 +46,10 @@ impl RawSample {
     };
 
     pub(super) fn of(measurement: &Measurement<'_>) -> Self {
-        let unit = match measurement.name.ends_with("_bytes") {
-            true => Unit::Bytes,
-            false => Unit::Plain,
+        let unit = if measurement.name.ends_with("_bytes") {
+            Unit::Bytes
+        } else {
+            Unit::Plain
         };
         let (amount, events, is_counter, unit) = match measurement.value {
             Value::Counter(count) => (count, None, true, unit),
@@ -86,9 +87,10 @@ impl RawSample {
     }
 
     fn growth(&self, before: &Self) -> u64 {
-        match self.is_counter {
-            true => increase(self.amount, before.amount),
-            false => self.amount.saturating_sub(before.amount),
+        if self.is_counter {
+            increase(self.amount, before.amount)
+        } else {
+            self.amount.saturating_sub(before.amount)
         }
     }
 }
@@ -141,18 +143,20 @@ impl AlertReading {
     /// Whether the reading violates the threshold.
     pub(super) fn is_breached(&self, bound: &AlertThreshold) -> bool {
         let (reading, limit) = self.cross_multiply(bound.limit.numerator, bound.limit.denominator);
-        match bound.is_above {
-            true => reading > limit,
-            false => reading < limit,
+        if bound.is_above {
+            reading > limit
+        } else {
+            reading < limit
         }
     }
 
     /// Whether the reading has recovered enough for an alert to resolve.
     pub(super) fn is_recovered(&self, bound: &AlertThreshold) -> bool {
         let (reading, until) = self.cross_multiply(bound.until.numerator, bound.until.denominator);
-        match bound.is_above {
-            true => reading <= until,
-            false => reading >= until,
+        if bound.is_above {
+            reading <= until
+        } else {
+            reading >= until
         }
     }
 
@@ -172,7 +176,8 @@ impl fmt::Display for AlertReading {
             ("KiB", 1 << 10),
             ("B", 1),
         ];
-        let (of, to) = (u128::from(self.of), u128::from(self.to));
+        let of = u128::from(self.of);
+        let to = u128::from(self.to);
         let suffix = match self.unit {
             Unit::BytesPerSecond | Unit::PerSecond => "/s",
             _ => "",

@@ -152,17 +152,18 @@ impl AlertThreshold {
                 ThresholdScale::FractionOf(_) => Kind::Share,
             };
         let product = |a: Quantity, b: Quantity| a.numerator.saturating_mul(b.denominator.into());
-        let (scaled_until, scaled_limit) = (product(until, self.limit), product(self.limit, until));
-        let is_on_healthy_side = match self.is_above {
-            true => scaled_until <= scaled_limit,
-            false => scaled_until >= scaled_limit,
+        let scaled_until = product(until, self.limit);
+        let scaled_limit = product(self.limit, until);
+        let is_on_healthy_side = if self.is_above {
+            scaled_until <= scaled_limit
+        } else {
+            scaled_until >= scaled_limit
         };
         self.until = until;
-        match is_same_kind && is_on_healthy_side && unit == self.unit {
-            true => Ok(()),
-            false => {
-                Err("until needs a value in the limit's unit, on the side where the alert ends")
-            }
+        if is_same_kind && is_on_healthy_side && unit == self.unit {
+            Ok(())
+        } else {
+            Err("until needs a value in the limit's unit, on the side where the alert ends")
         }
     }
 }
@@ -190,9 +191,10 @@ fn parse_name(name: &str) -> Result<RuleName, &'static str> {
         |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let is_name = !name.is_empty() && name.bytes().all(is_name_char);
     let name = RuleName::truncated(name);
-    match is_name && !name.is_truncated() {
-        true => Ok(name),
-        false => Err("a rule name has up to 24 lower-case letters, digits and hyphens"),
+    if is_name && !name.is_truncated() {
+        Ok(name)
+    } else {
+        Err("a rule name has up to 24 lower-case letters, digits and hyphens")
     }
 }
 
@@ -208,10 +210,12 @@ fn parse_measurement(token: &str) -> Result<(MeasurementName, MeasurementName), 
     let is_name_char =
         |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
     let is_name = !name.is_empty() && name.bytes().all(is_name_char);
-    let (name, label) = (Text::truncated(name), Text::truncated(label));
-    match is_name && !name.is_truncated() && !label.is_truncated() {
-        true => Ok((name, label)),
-        false => Err("the first word must be a measurement, such as memory_free_bytes"),
+    let name = Text::truncated(name);
+    let label = Text::truncated(label);
+    if is_name && !name.is_truncated() && !label.is_truncated() {
+        Ok((name, label))
+    } else {
+        Err("the first word must be a measurement, such as memory_free_bytes")
     }
 }
 

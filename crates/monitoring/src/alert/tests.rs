@@ -53,7 +53,8 @@ impl Rig {
         let mut events = Vec::new();
         self.watcher.end_evaluation(self.now, &mut |event, _| {
             let reading = event.reading.map_or("unknown".into(), |it| it.to_string());
-            let (change, severity) = (event.change.name(), event.severity.name());
+            let change = event.change.name();
+            let severity = event.severity.name();
             let silent = if event.is_silent { " silently" } else { "" };
             let labels = &event.labels;
             events.push(
@@ -117,7 +118,8 @@ fn an_alert_keeps_firing_inside_the_hysteresis_band() {
 #[test]
 fn a_ratio_uses_the_total_with_the_same_label() {
     let mut rig = Rig::new(&["r used > 90% of capacity"]);
-    let (one, two): (Labels<'_>, Labels<'_>) = (&[("limit", "ONE")], &[("limit", "TWO")]);
+    let one: Labels<'_> = &[("limit", "ONE")];
+    let two: Labels<'_> = &[("limit", "TWO")];
     let events = rig.evaluate(&[
         ("used", one, Value::Gauge(91)),
         ("capacity", one, Value::Gauge(100)),
@@ -151,7 +153,8 @@ fn a_ratio_uses_the_total_with_the_same_label() {
 fn counter_ratios_use_the_increase_since_the_last_evaluation() {
     let mut rig = Rig::new(&["r slow > 10% of all quiet 0s"]);
     let mut evaluate = |slow, all| {
-        let (slow, all) = (Value::Counter(slow), Value::Counter(all));
+        let slow = Value::Counter(slow);
+        let all = Value::Counter(all);
         rig.evaluate(&[("slow", &[], slow), ("all", &[], all)])
     };
     assert_eq!(evaluate(900, 1000), NOTHING);

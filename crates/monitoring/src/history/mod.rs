@@ -182,10 +182,8 @@ impl MetricHistory {
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        let (seconds, tens) = (
-            self.seconds.min(HISTORY_SECONDS),
-            self.tens.min(HISTORY_TENS),
-        );
+        let seconds = self.seconds.min(HISTORY_SECONDS);
+        let tens = self.tens.min(HISTORY_TENS);
         visit(&usage!(HISTORY_SERIES_MAX, used: self.series.len(), refused: self.refused));
         visit(&usage!(HISTORY_SECONDS, used: seconds).evicting());
         visit(&usage!(HISTORY_TENS, used: tens).evicting());

@@ -69,9 +69,11 @@ fn rows_cover_the_last_hour_without_gaps_or_overlaps() {
 #[test]
 fn a_follower_sees_every_row_once() {
     let history = counting(900);
-    let (mut seen, mut count) = (Instant::ZERO, 0);
+    let mut seen = Instant::ZERO;
+    let mut count = 0;
     while let Some(row) = history.row_after(seen) {
-        (seen, count) = (row.to, count + 1);
+        seen = row.to;
+        count = count + 1;
     }
     assert_eq!((seen, count), (at(900), history.rows().count()));
 }

@@ -28,7 +28,8 @@ impl AccessKey {
     }
 
     pub(super) fn allows(&self, request: &S3Request) -> bool {
-        let (method, bucket) = (&*request.method, &*request.name.bucket);
+        let method = &*request.method;
+        let bucket = &*request.name.bucket;
         // The list of buckets is filtered instead.
         let lists_buckets = (method, bucket, &*request.name.key) == ("GET", "", "");
         (self.can_write || matches!(method, "GET" | "HEAD"))

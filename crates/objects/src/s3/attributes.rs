@@ -36,17 +36,19 @@ impl ObjectAttributes {
     }
 
     pub(super) const fn checksum_type(&self) -> &'static str {
-        match self.is_composite {
-            true => "COMPOSITE",
-            false => "FULL_OBJECT",
+        if self.is_composite {
+            "COMPOSITE"
+        } else {
+            "FULL_OBJECT"
         }
     }
 
     /// A composite checksum ends with the number of parts, which tells clients not to compare it with the data.
     pub(super) fn checksum_text(&self, checksum: &Checksum) -> String {
-        match self.is_composite {
-            true => format!("{}-{}", checksum.text(), self.parts.len()),
-            false => checksum.text(),
+        if self.is_composite {
+            format!("{}-{}", checksum.text(), self.parts.len())
+        } else {
+            checksum.text()
         }
     }
 
@@ -57,7 +59,8 @@ impl ObjectAttributes {
             None => (self.checksum.as_ref()).map(|it| (it, self.checksum_text(it))),
         };
         found.map_or_else(String::new, |(checksum, text)| {
-            let (name, kind) = (checksum.algorithm.header(), self.checksum_type());
+            let name = checksum.algorithm.header();
+            let kind = self.checksum_type();
             format!("{name}: {text}\r\nx-amz-checksum-type: {kind}\r\n")
         })
     }
@@ -114,10 +117,8 @@ impl S3Exchange {
         let wanted = request.header("x-amz-object-attributes");
         let wanted = wanted.ok_or(INVALID_ARGUMENT)?;
         let is_wanted = |name| wanted.split(',').any(|it| it.trim() == name);
-        let (attributes, mut xml) = (
-            &object.attributes,
-            XmlWriter::new("GetObjectAttributesResponse"),
-        );
+        let attributes = &object.attributes;
+        let mut xml = XmlWriter::new("GetObjectAttributesResponse");
         if is_wanted("ETag") {
             xml.add("ETag", &object.etag);
         }

@@ -77,9 +77,10 @@ enum AwsChunkState {
 impl S3Body {
     pub fn new(request: &S3Request) -> Self {
         Self {
-            framing: match request.is_chunked {
-                true => BodyFraming::Chunks(ChunkedDecoder::new()),
-                false => BodyFraming::Length(request.length),
+            framing: if request.is_chunked {
+                BodyFraming::Chunks(ChunkedDecoder::new())
+            } else {
+                BodyFraming::Length(request.length)
             },
             remaining: (!request.is_chunked).then_some(request.length),
             chunks: None,
@@ -134,7 +135,9 @@ impl S3Body {
 
     /// Moves payload from `input` to `data`, until `data` has `count` bytes or the input or the body ends.
     pub fn decode(&mut self, input: &mut Vec<u8>, data: &mut Vec<u8>, count: usize) -> S3Result {
-        let (start, mut used, mut result) = (data.len(), 0, Ok(()));
+        let start = data.len();
+        let mut used = 0;
+        let mut result = Ok(());
         while result.is_ok() && data.len() < count && used < input.len() && !self.is_done() {
             // Decoding only removes bytes, so this piece cannot overfill `data`.
             let piece = &input[used..input.len().min(used + count - data.len())];
@@ -181,9 +184,10 @@ impl S3Body {
             let trailing = trailer.as_ref().filter(|it| it.0 == name).map(|it| &*it.1);
             (trailing.or(request.header(&name))).is_some_and(|it| it != checksum.text())
         };
-        match checksum.as_ref().is_some_and(is_wrong) {
-            true => Err(BAD_CHECKSUM),
-            false => Ok(checksum),
+        if checksum.as_ref().is_some_and(is_wrong) {
+            Err(BAD_CHECKSUM)
+        } else {
+            Ok(checksum)
         }
     }
 }
@@ -224,7 +228,9 @@ impl AwsChunks {
         let line = (str::from_utf8(&text).ok()).and_then(|it| it.strip_suffix("\r\n"));
         let line = line.ok_or(BAD_CHUNK)?;
         if self.state == AwsChunkState::DataEnd {
-            line.is_empty().then_some(()).ok_or(BAD_CHUNK)?;
+            if !line.is_empty() {
+                return Err(BAD_CHUNK);
+            }
             return self.end_chunk(AwsChunkState::Header);
         }
         let (digits, signature) = line.split_once(";chunk-signature=").unwrap_or((line, ""));
@@ -262,9 +268,10 @@ impl AwsChunks {
             let digest = sha256(&[String::from_iter(signed).as_bytes()]);
             signer.check_trailer(&digest, &signature.ok_or(BAD_TRAILER)?.1)?;
         }
-        match fields.len() <= usize::from(self.has_trailer) {
-            true => Ok(fields.pop()),
-            false => Err(BAD_TRAILER),
+        if fields.len() <= usize::from(self.has_trailer) {
+            Ok(fields.pop())
+        } else {
+            Err(BAD_TRAILER)
         }
     }
 }
@@ -306,7 +313,8 @@ mod tests {
             x-amz-decoded-content-length: 66560\r\nAuthorization: AWS4-HMAC-SHA256 \
             Credential=key/20130524/us-east-1/s3/aws4_request,SignedHeaders=host,Signature={seed}\r\n"
         );
-        let (long, short) = ("a".repeat(65536), "a".repeat(1024));
+        let long = "a".repeat(65536);
+        let short = "a".repeat(1024);
         let body = format!(
             "10000;chunk-signature={first}\r\n{long}\r\n400;chunk-signature={second}\r\n{short}\r\n\
             0;chunk-signature={last}\r\n{trailer}\r\n"
@@ -323,7 +331,8 @@ mod tests {
             signed.chunk_signer("wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY")
         })?;
         body.expect_checksum(&request, None)?;
-        let (mut input, mut data) = (Vec::new(), Vec::new());
+        let mut input = Vec::new();
+        let mut data = Vec::new();
         for piece in [wire, b"GET"].concat().chunks(piece_bytes) {
             input.extend_from_slice(piece);
             let result = body.decode(&mut input, &mut data, 1 << 20);

@@ -35,7 +35,8 @@ pub(crate) fn list_buckets(
         limit: request.page_limit("max-buckets")?,
         ..ListingQuery::default()
     };
-    let (mut buckets, mut has_more) = (SortedMap::<String, u64>::new(), false);
+    let mut buckets = SortedMap::<String, u64>::new();
+    let mut has_more = false;
     // A key with limits must not learn of other buckets, not even from the token.
     if let Some(allowed) = &key.buckets {
         let is_listed = |it: &&String| it.starts_with(page.prefix) && it.as_str() > page.after;
@@ -50,7 +51,8 @@ pub(crate) fn list_buckets(
             buckets.insert(name.into(), decode(record.unwrap_or_default())?.0);
         }
     }
-    let (mut xml, mut last) = (XmlWriter::new("ListAllMyBucketsResult"), page.after);
+    let mut xml = XmlWriter::new("ListAllMyBucketsResult");
+    let mut last = page.after;
     xml.add_owner().open("Buckets");
     for (name, created_secs) in buckets.iter().take(page.limit) {
         xml.open("Bucket")
@@ -138,11 +140,13 @@ impl S3Exchange {
 
     /// Takes keys with their entries in the request, and returns the error of each that it has handled.
     async fn delete_batch(&self, batch: Vec<(String, String)>) -> S3Result<Vec<Option<S3Error>>> {
-        let (request, errors) = (self.request.clone(), Rc::<Cell<Vec<_>>>::default());
+        let request = self.request.clone();
+        let errors = Rc::<Cell<Vec<_>>>::default();
         let result = errors.clone();
         let delete = move |edit: &mut CatalogEdit<'_>| {
             request.name.check_bucket(edit.catalog)?;
-            let (mut errors, mut bytes) = (Vec::new(), 0);
+            let mut errors = Vec::new();
+            let mut bytes = 0;
             for (key, entry) in &batch {
                 let field = request.name.catalog_field() + key;
                 let error = deletion_error(entry, &field, edit)?;
@@ -251,8 +255,9 @@ pub(crate) fn list_objects(
     let shown = |text: &str| request.listed_key(text);
     let has_owners = kind != ListingKind::V2 || request.parameter("fetch-owner") == "true";
     let mut xml = echo_listing(request, kind, page.limit);
-    let ((mut names, has_more), mut last, mut count) =
-        (page.list(catalog, &request.name.catalog_field())?, "", 0);
+    let (mut names, has_more) = page.list(catalog, &request.name.catalog_field())?;
+    let mut last = "";
+    let mut count = 0;
     while !xml.is_full()
         && let Some((name, record)) = names.pop_first()
     {
@@ -274,7 +279,8 @@ pub(crate) fn list_objects(
             xml.open("CommonPrefixes").add("Prefix", &shown(name));
         }
         xml.close();
-        (last, count) = (name, count + 1);
+        last = name;
+        count = count + 1;
     }
     let has_more = has_more || !names.is_empty();
     if kind == ListingKind::V2 {
@@ -304,7 +310,8 @@ mod tests {
     #[test]
     fn a_deletion_of_many_long_records_fits_into_store_commands() {
         let mut sim = Simulation::new(1, 1, &PlacementMap::new(1, 1, 1));
-        let (mut swap, mut body) = (CatalogSwap::default(), String::new());
+        let mut swap = CatalogSwap::default();
+        let mut body = String::new();
         swap.writes.push(("b/bucket".into(), catalog::encode(&0)));
         for key in 0..DELETIONS_MAX {
             let headers = "h".repeat(if key < 4 { 300_000 } else { 0 });
@@ -320,7 +327,8 @@ mod tests {
         sim.commit(swap);
         sim.catch_up(0, sim.log.len());
         let result = sim.run_on(0, async move |node| {
-            let (mut exchange, length) = (S3Exchange::new(node, Rc::default()), body.len());
+            let mut exchange = S3Exchange::new(node, Rc::default());
+            let length = body.len();
             let head = format!("POST /bucket?delete HTTP/1.1\r\nContent-Length: {length}\r\n\r\n");
             exchange.request = S3Request::parse(head.as_bytes()).unwrap().into();
             exchange.body = S3Body::new(&exchange.request);

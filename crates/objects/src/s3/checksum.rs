@@ -161,7 +161,8 @@ impl Checksum {
         let number =
             |checksum: &Self| (checksum.digest.iter()).fold(0, |sum, it| sum << 8 | u64::from(*it));
         // Multiply by x^(8 * bytes), by repeated squaring.
-        let (mut value, mut power) = (number(self), one >> 8);
+        let mut value = number(self);
+        let mut power = one >> 8;
         for bit in 0..u64::BITS - bytes.leading_zeros() {
             if bytes >> bit & 1 == 1 {
                 value = multiply(value, power);

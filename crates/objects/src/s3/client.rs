@@ -48,10 +48,8 @@ impl S3Client {
 
     /// The path and query of a ListObjectsV2 request.
     pub fn listing_path(&self, folder: &str, after: &str) -> String {
-        let (bucket, prefix) = (
-            &self.root.bucket,
-            encode(&format!("{}{folder}/", self.root.key)),
-        );
+        let bucket = &self.root.bucket;
+        let prefix = encode(&format!("{}{folder}/", self.root.key));
         let after = encode(after);
         format!("/{bucket}?list-type=2&max-keys=500&prefix={prefix}&start-after={prefix}{after}")
     }
@@ -83,7 +81,8 @@ impl S3Client {
         payload: &Digest,
         now: WallTime,
     ) -> Option<(Url, String)> {
-        let (time, payload) = (signature::timestamp(now), Hex(payload));
+        let time = signature::timestamp(now);
+        let payload = Hex(payload);
         let headers = format!("x-amz-content-sha256: {payload}\r\nx-amz-date: {time}\r\n");
         let host = Authority(&self.url);
         let head = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\n{headers}\r\n");

@@ -10,7 +10,8 @@ pub fn parse_http_date(text: &str) -> Option<u64> {
     const MONTHS: &str = "Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec";
     let mut words = text.split([' ', ':']).skip(1);
     let mut next = || words.next();
-    let (day, month) = (next()?.parse().ok()?, next()?);
+    let day = next()?.parse().ok()?;
+    let month = next()?;
     let calendar = CalendarTime {
         day,
         month: MONTHS.split(' ').position(|it| it == month)? as u8 + 1,

@@ -123,7 +123,8 @@ impl S3Exchange {
             }
         }
         // Drain the request body first: closing with unread input resets the connection, and the response may be lost.
-        let (mut unread, deadline) = (self.body.framing.clone(), self.node.now() + SHORT_TIMEOUT);
+        let mut unread = self.body.framing.clone();
+        let deadline = self.node.now() + SHORT_TIMEOUT;
         let drain = || {
             let mut socket = self.socket.borrow_mut();
             if !unread.is_done() {
@@ -231,9 +232,10 @@ impl S3Exchange {
     /// Sends `100 Continue` if the client expects it.
     pub(crate) async fn send_continue(&self) -> S3Result {
         let expectation = self.request.header("expect").unwrap_or_default();
-        match expectation.eq_ignore_ascii_case("100-continue") {
-            true => self.send(b"HTTP/1.1 100 Continue\r\n\r\n".into()).await,
-            false => Ok(()),
+        if expectation.eq_ignore_ascii_case("100-continue") {
+            self.send(b"HTTP/1.1 100 Continue\r\n\r\n".into()).await
+        } else {
+            Ok(())
         }
     }
 
@@ -302,7 +304,10 @@ impl S3Exchange {
         let sent = self.wait(REQUEST_TIMEOUT, |socket| {
             (socket.output.is_empty() || socket.is_gone).then_some(!socket.is_gone)
         });
-        sent.await?.then_some(()).ok_or(TIMEOUT)
+        if !sent.await? {
+            return Err(TIMEOUT);
+        }
+        Ok(())
     }
 
     /// Sends the response head and the start of the body. The head announces the body's full length.
@@ -433,9 +438,10 @@ pub(crate) fn decode(text: &str) -> Option<String> {
 pub(crate) fn encode(text: &str) -> String {
     let mut encoded = String::new();
     for byte in text.bytes() {
-        match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            true => encoded.push(byte.into()),
-            false => drop(write!(encoded, "%{byte:02X}")),
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+            encoded.push(byte.into())
+        } else {
+            drop(write!(encoded, "%{byte:02X}"))
         }
     }
     encoded

@@ -187,7 +187,8 @@ impl S3Exchange {
         let operation = (&*request.method, request.subresource()?);
         match (&*request.name.bucket, &*request.name.key) {
             ("", "") if operation == ("GET", "") => {
-                let (catalog, request) = (&self.node.catalog, request.clone());
+                let catalog = &self.node.catalog;
+                let request = request.clone();
                 let xml = catalog
                     .look_up(move |it| buckets::list_buckets(&key, &request, it))
                     .await?;

@@ -87,7 +87,8 @@ fn check_source(request: &S3Request, object: &ObjectRecord) -> ObjectStoreResult
 
 /// Copies an object. The copy shares its data with the source, and keeps its ETag, checksum and parts.
 pub(crate) fn copy(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWriter> {
-    let (request, source) = (&call.request, source(&call.request)?);
+    let request = &call.request;
+    let source = source(&call.request)?;
     source.check_bucket(edit.catalog)?;
     let mut object: ObjectRecord = edit
         .get_record(&source.catalog_field())?
@@ -149,7 +150,8 @@ pub(super) fn last_modified(object: &ObjectRecord) -> String {
 
 /// The header lines that describe an object. A parameter such as `response-content-type` replaces a stored header.
 fn object_headers(request: &S3Request, object: &ObjectRecord) -> S3Result<String> {
-    let (etag, modified) = (&object.etag, last_modified(object));
+    let etag = &object.etag;
+    let modified = last_modified(object);
     let mut headers = format!("ETag: \"{etag}\"\r\n{modified}Accept-Ranges: bytes\r\n");
     let replacement = |name: &str| request.query.get(&format!("response-{name}"));
     for line in object.headers.split_inclusive('\n') {
@@ -177,7 +179,8 @@ fn select(
     object: &ObjectRecord,
     headers: &mut String,
 ) -> S3Result<Option<Range<u64>>> {
-    let (size, wanted) = (object.size_bytes(), request.header("range"));
+    let size = object.size_bytes();
+    let wanted = request.header("range");
     let (bytes, part) = match request.query.get("partNumber") {
         Some(_) if wanted.is_some() => return Err(MALFORMED),
         Some(number) => {
@@ -261,7 +264,8 @@ impl S3Exchange {
         (writer, checksum): Received,
         publish: Publish,
     ) -> S3Result<ObjectRecord> {
-        let (request, stored) = (self.request.clone(), checksum.clone());
+        let request = self.request.clone();
+        let stored = checksum.clone();
         let publish: Rc<PublishFn> = Rc::new(move |node, edit, written| {
             let mut object = written.clone();
             object.attributes.checksum.clone_from(&stored);
@@ -325,7 +329,8 @@ impl S3Exchange {
         )?;
         let mut hasher = algorithm.map(ChecksumAlgorithm::hasher);
         let mut writer = self.begin_writer(bytes.end - bytes.start).await?;
-        let (mut reader, mut data) = (ObjectReader::new(&self.node, &object, bytes), Vec::new());
+        let mut reader = ObjectReader::new(&self.node, &object, bytes);
+        let mut data = Vec::new();
         while let Some(count) = writer.next_chunk_len() {
             while data.len() < count {
                 data.append(&mut reader.next().await?.ok_or(ObjectStoreError::Lost)?);

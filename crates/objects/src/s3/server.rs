@@ -112,7 +112,8 @@ pub fn answer_loading(streams: &mut dyn Streams) {
 impl S3Socket {
     /// Moves bytes in both directions; returns whether the task needs polling.
     fn pump(&mut self, now: Instant, stream: StreamId, streams: &mut dyn Streams) -> bool {
-        let (before, sent) = (self.progress(), self.sent);
+        let before = self.progress();
+        let sent = self.sent;
         while self.input.len() < self.wanted
             && let bytes @ [_, ..] = streams.readable(stream)
         {
@@ -126,7 +127,8 @@ impl S3Socket {
             self.sent += streams.write(stream, &self.output[self.sent..]);
         }
         if self.sent == self.output.len() {
-            (self.output, self.sent) = (Vec::new(), 0);
+            self.output = Vec::new();
+            self.sent = 0;
         }
         self.is_gone = streams.state(stream) == StreamState::Closed;
         self.has_ended =
@@ -140,7 +142,8 @@ impl S3Socket {
     }
 
     fn progress(&self) -> (usize, usize, bool, bool) {
-        let (input, output) = (self.input.len(), self.output.len());
+        let input = self.input.len();
+        let output = self.output.len();
         (input, output, self.has_ended, self.is_gone)
     }
 
@@ -170,7 +173,8 @@ impl Connection {
         streams.abort(self.stream);
         streams.release(self.stream);
         let mut socket = self.socket.borrow_mut();
-        (socket.has_ended, socket.is_gone) = (true, true);
+        socket.has_ended = true;
+        socket.is_gone = true;
         node.tasks.notify();
     }
 }

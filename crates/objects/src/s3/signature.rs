@@ -112,10 +112,9 @@ impl<'a> SigV4<'a> {
 
     fn mac(&self, request: &S3Request, secret: &str) -> Option<Hmac<Sha256>> {
         // Reject repeated names, which could inflate the canonical request.
-        self.headers
-            .split(';')
-            .is_sorted_by(|a, b| a < b)
-            .then_some(())?;
+        if !self.headers.split(';').is_sorted_by(|a, b| a < b) {
+            return None;
+        }
         let mut query = BTreeMap::new();
         for (name, value) in request
             .query
@@ -186,7 +185,8 @@ impl ChunkSigner {
 
 /// Returns the `Authorization` header for a request.
 pub(super) fn sign(request: &S3Request, client: &S3Client) -> Option<String> {
-    let (time, access_key) = (request.header("x-amz-date")?, &client.access_key);
+    let time = request.header("x-amz-date")?;
+    let access_key = &client.access_key;
     let scope = &format!("{}/{}/s3/aws4_request", time.get(..8)?, client.region);
     let headers = "host;x-amz-content-sha256;x-amz-date";
     let unsigned = SigV4 {

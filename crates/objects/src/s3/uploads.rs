@@ -88,7 +88,8 @@ impl S3Exchange {
     pub(crate) async fn create_upload(&mut self) -> S3Result {
         let attributes = requested_attributes(&self.request)?;
         let headers = attributes.algorithm().map_or_else(String::new, |it| {
-            let (name, kind) = (it.name(), attributes.checksum_type());
+            let name = it.name();
+            let kind = attributes.checksum_type();
             format!("x-amz-checksum-algorithm: {name}\r\nx-amz-checksum-type: {kind}\r\n")
         });
         let xml = self.edit(create).await?;
@@ -108,9 +109,10 @@ impl S3Exchange {
         });
         let algorithm = algorithm.await?;
         let is_copy = self.request.header(objects::COPY_SOURCE).is_some();
-        let received = match is_copy {
-            true => self.copy_part(algorithm).await?,
-            false => self.receive(algorithm).await?,
+        let received = if is_copy {
+            self.copy_part(algorithm).await?
+        } else {
+            self.receive(algorithm).await?
         };
         let part = self.publish(received, put_part).await?;
         let checksum = part.attributes.checksum.as_ref();
@@ -195,17 +197,20 @@ fn is_named_part(entry: &str, part: &ObjectRecord) -> bool {
 
 /// Computes an object's checksum from those of its parts. Returns `None` if one of them has no such checksum.
 fn join_checksums(attributes: &ObjectAttributes, algorithm: ChecksumAlgorithm) -> Option<Checksum> {
-    let (mut composite, mut whole) = (algorithm.hasher(), algorithm.hasher().finish());
+    let mut composite = algorithm.hasher();
+    let mut whole = algorithm.hasher().finish();
     for part in &attributes.parts {
         let checksum = (part.checksum.as_ref()).filter(|it| it.algorithm == algorithm)?;
-        match attributes.is_composite {
-            true => composite.update(&checksum.digest),
-            false => whole.append(checksum, part.bytes)?,
+        if attributes.is_composite {
+            composite.update(&checksum.digest)
+        } else {
+            whole.append(checksum, part.bytes)?
         }
     }
-    Some(match attributes.is_composite {
-        true => composite.finish(),
-        false => whole,
+    Some(if attributes.is_composite {
+        composite.finish()
+    } else {
+        whole
     })
 }
 
@@ -216,7 +221,8 @@ fn join_parts(
     edit: &mut CatalogEdit<'_>,
     object: &mut ObjectRecord,
 ) -> ObjectStoreResult<()> {
-    let (upload, mut joined) = (upload(request), Vec::new());
+    let upload = upload(request);
+    let mut joined = Vec::new();
     let named = ChecksumAlgorithm::of_request(request)?;
     let algorithm = object.attributes.algorithm().or(named);
     object.is_replicated = true;
@@ -239,7 +245,8 @@ fn join_parts(
         return Err(TOO_SMALL.into());
     }
     let attributes = &mut object.attributes;
-    (attributes.parts, attributes.upload_id) = (joined, request.parameter("uploadId").into());
+    attributes.parts = joined;
+    attributes.upload_id = request.parameter("uploadId").into();
     if let Some(algorithm) = algorithm {
         let checksum = join_checksums(attributes, algorithm).ok_or(BAD_CHECKSUM)?;
         if parts.len() * checksum.digest.len() > PART_CHECKSUMS_BYTES_MAX {
@@ -262,25 +269,32 @@ fn check_object(request: &S3Request, object: &ObjectRecord) -> S3Result {
     let Some(algorithm) = ChecksumAlgorithm::of_request(request)? else {
         return Ok(());
     };
-    let (attributes, named) = (&object.attributes, request.header(&algorithm.header()));
+    let attributes = &object.attributes;
+    let named = request.header(&algorithm.header());
     let checksum = attributes.checksum.as_ref();
     let checksum = (checksum.filter(|it| it.algorithm == algorithm)).ok_or(BAD_CHECKSUM)?;
     // Some clients leave out the number of parts.
     let forms = [checksum.text(), attributes.checksum_text(checksum)];
     let is_right = forms.iter().any(|it| named == Some(it));
-    is_right.then_some(()).ok_or(BAD_CHECKSUM)
+    if !is_right {
+        return Err(BAD_CHECKSUM);
+    }
+    Ok(())
 }
 
 pub(crate) fn complete(call: &S3Call, edit: &mut CatalogEdit<'_>) -> ObjectStoreResult<XmlWriter> {
-    let (request, upload) = (&call.request, upload(&call.request));
-    let (parts, mut md5) = (named_parts(&call.body)?, Md5::new());
+    let request = &call.request;
+    let upload = upload(&call.request);
+    let parts = named_parts(&call.body)?;
+    let mut md5 = Md5::new();
     for entry in parts.values() {
         md5.update(parse_hex(&named_etag(entry), &mut [0; 16]).unwrap_or_default());
     }
     let etag = format!("{}-{}", Hex(&md5.finalize()), parts.len());
     let object = if let Some(mut object) = edit.get_record::<ObjectRecord>(&upload)? {
         join_parts(request, &parts, edit, &mut object)?;
-        (object.etag, object.modified_secs) = (etag, call.node.state().wall_secs);
+        object.etag = etag;
+        object.modified_secs = call.node.state().wall_secs;
         // The garbage collector removes the records of the upload's parts.
         edit.remove(&upload);
         objects::put(&call.node, request, edit, &object)?;
@@ -309,7 +323,8 @@ pub(crate) fn list_parts(
     request: &S3Request,
     catalog: &Catalog<'_>,
 ) -> ObjectStoreResult<XmlWriter> {
-    let (upload, mut xml) = (upload(request), result_xml("ListPartsResult", request));
+    let upload = upload(request);
+    let mut xml = result_xml("ListPartsResult", request);
     let ObjectRecord { attributes, .. } = catalog
         .get_record(&upload)?
         .ok_or(ObjectStoreError::NoUpload)?;
@@ -320,7 +335,8 @@ pub(crate) fn list_parts(
             .parse()
             .ok()
     });
-    let (highest, mut left) = (numbers.max().unwrap_or(0), request.page_limit("max-parts")?);
+    let highest = numbers.max().unwrap_or(0);
+    let mut left = request.page_limit("max-parts")?;
     let mut number = request.parameter("part-number-marker").parse().unwrap_or(0);
     xml.add("UploadId", &request.parameter("uploadId"))
         .add("PartNumberMarker", &number)
@@ -369,7 +385,9 @@ pub(crate) fn list_uploads(
         ..ListingQuery::default()
     };
     let (uploads, has_more) = page.list(catalog, &format!("u/{}/", request.name.bucket))?;
-    let (mut xml, mut id, mut key) = (XmlWriter::new("ListMultipartUploadsResult"), "", "");
+    let mut xml = XmlWriter::new("ListMultipartUploadsResult");
+    let mut id = "";
+    let mut key = "";
     for (name, record) in uploads {
         (id, key) = name.split_once('/').unwrap_or_default();
         if key.starts_with(request.parameter("prefix")) {
@@ -419,18 +437,23 @@ mod tests {
     fn uploaded(count: u32) -> (Simulation, String) {
         let mut sim = Simulation::new(1, 2, &PlacementMap::new(1, 1, CHUNK_COUNT));
         let checksum = ChecksumAlgorithm::Sha256.hasher().finish();
-        let (etag, text) = ("ab".repeat(16), checksum.text());
+        let etag = "ab".repeat(16);
+        let text = checksum.text();
         let mut record = ObjectRecord {
             etag: etag.clone(),
             is_replicated: true,
             ..ObjectRecord::default()
         };
-        (record.attributes.checksum, record.attributes.is_composite) = (Some(checksum), true);
-        let (mut swap, mut document) = (CatalogSwap::default(), String::new());
+        record.attributes.checksum = Some(checksum);
+        record.attributes.is_composite = true;
+        let mut swap = CatalogSwap::default();
+        let mut document = String::new();
         swap.writes.push(("b/bucket".into(), encode(&0)));
         swap.writes.push((UPLOAD.into(), encode(&record)));
         for number in 1..=count {
-            let (first, bytes, epoch) = (100 * u64::from(number), PART_BYTES_MIN, 1);
+            let first = 100 * u64::from(number);
+            let bytes = PART_BYTES_MIN;
+            let epoch = 1;
             record.extents = vec![ChunkExtent {
                 first,
                 bytes,
@@ -490,7 +513,8 @@ mod tests {
         let (mut sim, document) = uploaded(2);
         sim.hosts[0].is_cut_from_store = true;
         let replaced = sim.run_on(1, async |node| {
-            let (own, request) = (node.clone(), request("uploadId=1&partNumber=2", 0));
+            let own = node.clone();
+            let request = request("uploadId=1&partNumber=2", 0);
             let edit = node
                 .catalog
                 .edit(move |it| put_part(&own, &request, it, &ObjectRecord::default()));

@@ -53,9 +53,10 @@ impl XmlWriter {
     pub(crate) fn add(&mut self, name: &'static str, value: &dyn Display) -> &mut Self {
         self.open(name);
         for character in value.to_string().chars() {
-            match matches!(character, '&' | '<' | '>' | '\0'..' ') {
-                true => drop(write!(self.text, "&#{};", u32::from(character))),
-                false => self.text.push(character),
+            if matches!(character, '&' | '<' | '>' | '\0'..' ') {
+                drop(write!(self.text, "&#{};", u32::from(character)))
+            } else {
+                self.text.push(character)
             }
         }
         self.close()
@@ -104,7 +105,8 @@ impl XmlWriter {
 
 /// Returns the contents of all elements called `name`.
 pub fn elements<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
-    let (start, end) = (format!("<{name}>"), format!("</{name}>"));
+    let start = format!("<{name}>");
+    let end = format!("</{name}>");
     text.split(&*start)
         .skip(1)
         .filter_map(|it| Some(it.split_once(&*end)?.0))

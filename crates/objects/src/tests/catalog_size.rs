@@ -117,8 +117,11 @@ fn pages_list_each_name_and_common_prefix_once_for_any_seed() {
                 .map(|_| ["a", "/", "0", "\u{10ffff}"][prng.below(4) as usize])
                 .collect()
         };
-        let (prefix, delimiter, mut after) = (text(2), text(2), text(2));
-        let (mut catalog, mut expected) = (CatalogTable::ordered_by_name(), BTreeSet::new());
+        let prefix = text(2);
+        let delimiter = text(2);
+        let mut after = text(2);
+        let mut catalog = CatalogTable::ordered_by_name();
+        let mut expected = BTreeSet::new();
         for key in (0..100).map(|_| text(5)) {
             for folder in ["o/a/", "o/b/", "o/c/"] {
                 catalog.insert([folder, &key].concat().as_bytes(), [1].into());
@@ -154,14 +157,17 @@ fn pages_list_each_name_and_common_prefix_once_for_any_seed() {
 fn the_space_map_follows_changes_during_and_after_its_scan_for_any_seed() {
     const SLOTS: u64 = 2000;
     for seed in seeds(0..4) {
-        let (mut prng, mut catalog) = (Prng::new(seed), CatalogTable::ordered_by_name());
+        let mut prng = Prng::new(seed);
+        let mut catalog = CatalogTable::ordered_by_name();
         let map = PlacementMap::new(1, 1, 3 * SLOTS);
         catalog.insert(MAP_FIELD.as_bytes(), encode(&map).into());
         catalog.insert(NEXT_FIELD.as_bytes(), encode(&map.chunks).into());
-        let (mut space, mut changes) = (SpaceMap::default(), CatalogChanges::new());
+        let mut space = SpaceMap::default();
+        let mut changes = CatalogChanges::new();
         let mut slots = BTreeMap::new();
         for step in 0..8000 {
-            let (field, slot) = (format!("o/b/{}", prng.below(SLOTS)), prng.below(SLOTS));
+            let field = format!("o/b/{}", prng.below(SLOTS));
+            let slot = prng.below(SLOTS);
             let record = if prng.one_in(4) {
                 slots.remove(&field);
                 Vec::new()
@@ -202,7 +208,8 @@ fn the_space_map_follows_changes_during_and_after_its_scan_for_any_seed() {
         }
         assert!(space.find_free(0..map.chunks).unwrap().ranges.is_empty());
         assert_eq!(space.garbage.pop_first(), Some(0..map.chunks));
-        let (mut free, mut next) = (Vec::new(), 0);
+        let mut free = Vec::new();
+        let mut next = 0;
         while next < map.chunks {
             let found = space.find_free(next..map.chunks).unwrap();
             next = found.end;

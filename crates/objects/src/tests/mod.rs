@@ -150,7 +150,8 @@ fn a_former_writer_is_fenced_even_if_the_volume_comes_back_to_it() {
 fn sixteen_nodes_replace_a_dead_one_and_take_it_back() {
     let (mut sim, id) = sim_with_volume(DISTSTORE_NODES_MAX);
     assert_eq!(write(&mut sim, 0, id, 7), Ok(()));
-    let (before, mut seen) = (sim.node(0).map(), BTreeSet::new());
+    let before = sim.node(0).map();
+    let mut seen = BTreeSet::new();
     let dead = before.shards[0].holders().map(|it| it.node).max().unwrap();
     let mut watch = |sim: &mut Simulation| {
         for _ in 0..200 {
@@ -248,7 +249,8 @@ fn an_object_is_compared_no_more_once_all_replicas_have_it() {
     sim.bug = Some(Bug::NeverCatchesUp);
     sim.run_for(100_000);
     assert!(!is_confirmed(&sim));
-    (sim.bug, sim.hosts[2].is_full) = (None, false);
+    sim.bug = None;
+    sim.hosts[2].is_full = false;
     assert!(sim.run_until(100, is_confirmed));
     assert!(sim.hosts[2].blocks == sim.hosts[0].blocks);
     sim.crash(2);

@@ -32,7 +32,8 @@ fn get(sim: &mut Simulation, host: usize, key: u8) -> ObjectStoreResult<u8> {
 fn copy(sim: &mut Simulation, host: usize, from: u8, to: u8, header_bytes: usize) {
     let copied = sim.run_on(host, async move |node| {
         let edit = node.catalog.edit(move |edit| {
-            let (field, headers) = (name(to).catalog_field(), "h".repeat(header_bytes));
+            let field = name(to).catalog_field();
+            let headers = "h".repeat(header_bytes);
             match edit.get_record(&name(from).catalog_field())? {
                 Some(object) => edit.set(&field, &ObjectRecord { headers, ..object }),
                 None => edit.remove(&field),
@@ -88,7 +89,8 @@ fn the_disks_keep_exactly_the_objects_of_a_model_for_any_seed() {
         sim.memtable_bytes_max = 600;
         for byte in 0..=u8::MAX {
             let [key, other] = [0; 2].map(|_| sim.prng.below(60) as u8);
-            let (host, choice) = (sim.prng.below(3) as usize, sim.prng.below(20));
+            let host = sim.prng.below(3) as usize;
+            let choice = sim.prng.below(20);
             sim.node(host).state().spare_bytes = 8 * CHUNK_BYTES;
             if choice < 10 {
                 put(&mut sim, host, key, byte);

@@ -158,11 +158,13 @@ fn a_late_or_partial_write_does_not_damage_an_object() {
     let old = put(&mut sim, 0, "old", b"old").extents[0];
     delete(&mut sim, "o/bucket/old");
     sim.run_for(7000);
-    let (old_epoch, data) = (sim.node(0).map().epoch, vec![7; 2 * BLOCK_BYTES]);
+    let old_epoch = sim.node(0).map().epoch;
+    let data = vec![7; 2 * BLOCK_BYTES];
     // Host 2 learns of the new arena only from the epoch of the writes.
     sim.hosts[2].is_cut_from_store = true;
     let new = put(&mut sim, 0, "new", &data);
-    let (epoch, span) = (sim.node(0).map().epoch, ChunkSpan::new(0, 0, 1));
+    let epoch = sim.node(0).map().epoch;
+    let span = ChunkSpan::new(0, 0, 1);
     let late = StampedBlocks::of_object(old.epoch, b"old".into());
     let partial = StampedBlocks::of_object(new.extents[0].epoch, data.clone()).slice(span);
     let before = sim.hosts[0].blocks.clone();

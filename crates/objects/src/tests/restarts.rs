@@ -97,10 +97,12 @@ fn an_idle_volume_causes_no_reads_and_no_commits() {
 #[test]
 fn a_checkpoint_does_not_pass_a_chunk_that_could_not_be_copied() {
     let mut sim = cluster(1, 3, 1 << 30);
-    (sim.bug, sim.hosts[2].is_full) = (Some(Bug::NeverCatchesUp), true);
+    sim.bug = Some(Bug::NeverCatchesUp);
+    sim.hosts[2].is_full = true;
     write(&mut sim, [0]);
     sim.run_for(CHECKPOINT_MILLIS);
-    (sim.bug, sim.hosts[2].is_full) = (None, false);
+    sim.bug = None;
+    sim.hosts[2].is_full = false;
     restart(&mut sim);
     assert!(sim.hosts[2].blocks == sim.hosts[0].blocks);
 }
@@ -142,7 +144,8 @@ fn a_replica_lists_no_changes_while_an_earlier_write_is_in_flight() {
         since: 0,
     };
     let errors = [1, 2].map(|host| {
-        let (node, operation) = (sim.node(host), ChunkOperation::ListChanges(query.clone()));
+        let node = sim.node(host);
+        let operation = ChunkOperation::ListChanges(query.clone());
         let call = node.call_replica(node.member().unwrap(), sim.node(0).map().epoch, operation);
         assert!(sim.run_until(10, |_| call.is_ready()));
         call.try_recv().unwrap().unwrap().err()
@@ -176,7 +179,8 @@ fn too_many_ranges_are_joined_across_the_smallest_gaps() {
 fn replicas_converge_after_faults_around_checkpoints_for_any_seed() {
     for seed in seeds(0..8) {
         let hosts = 3 + seed as usize % 2;
-        let (mut sim, mut writes) = (cluster(seed, hosts, 64 << 20), Vec::new());
+        let mut sim = cluster(seed, hosts, 64 << 20);
+        let mut writes = Vec::new();
         let mut write_next = |sim: &Simulation| {
             let chunk = 21 * writes.len() as u64;
             writes.push((chunk, start_write(sim, chunk)));
@@ -192,7 +196,8 @@ fn replicas_converge_after_faults_around_checkpoints_for_any_seed() {
             sim.boot(0);
             // An idle cluster uses its disks when a checkpoint begins.
             sim.run_for(20_000);
-            let (before, deadline) = (sim.disk_operations, sim.now + Duration::from_secs(12));
+            let before = sim.disk_operations;
+            let deadline = sim.now + Duration::from_secs(12);
             while sim.disk_operations == before && sim.now < deadline {
                 sim.run_for(5);
             }

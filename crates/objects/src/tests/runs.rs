@@ -158,7 +158,8 @@ impl Run {
             let mut prng = Prng::new(self.sim.prng.next_u64());
             self.sim.node(host).spawn(async move |node| {
                 while fault_phase.strong_count() > 0 {
-                    let (offset, key) = (OFFSETS[prng.below(3) as usize], prng.below(OBJECTS));
+                    let offset = OFFSETS[prng.below(3) as usize];
+                    let key = prng.below(OBJECTS);
                     // Under faults anything may fail.
                     let _ = match role {
                         0 | 1 => user.write(VOLUMES[role], offset).await,
@@ -190,7 +191,8 @@ impl Run {
 
     /// Injects a random fault. Only host 1 loses data, since a write may have just two copies.
     fn inject_fault(&mut self) {
-        let (count, sim) = (self.sim.hosts.len(), &mut self.sim);
+        let count = self.sim.hosts.len();
+        let sim = &mut self.sim;
         let [host, other] = [0; 2].map(|_| sim.prng.below(count as u64) as usize);
         match sim.prng.below(21) {
             0..3 => self.heal(),
@@ -318,7 +320,9 @@ pub(crate) fn run_with_memtable(seed: u64, bug: Option<Bug>, bytes: usize) -> Re
             .await
             .unwrap();
     });
-    (sim.bug, sim.is_lossy, sim.memtable_bytes_max) = (bug, true, bytes);
+    sim.bug = bug;
+    sim.is_lossy = true;
+    sim.memtable_bytes_max = bytes;
     let mut run = Run {
         sim,
         history: Rc::default(),
@@ -332,7 +336,8 @@ pub(crate) fn run_with_memtable(seed: u64, bug: Option<Bug>, bytes: usize) -> Re
         run.inject_fault();
     }
     run.heal();
-    (run.fault_phase, run.sim.is_lossy) = (Rc::default(), false);
+    run.fault_phase = Rc::default();
+    run.sim.is_lossy = false;
     run.history.borrow().check()?;
     run.check_recovery()?;
     Ok(run.history.borrow().operations)

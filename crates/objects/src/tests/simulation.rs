@@ -91,9 +91,10 @@ pub(crate) struct Simulation {
 pub(crate) fn apply(catalog: &mut CatalogTable, swap: &CatalogSwap, changes: &mut CatalogChanges) {
     let mut update = Vec::new();
     for (field, value) in &swap.writes {
-        let old = match value.is_empty() {
-            true => catalog.remove(field.as_bytes()),
-            false => catalog.insert(field.as_bytes(), value[..].into()),
+        let old = if value.is_empty() {
+            catalog.remove(field.as_bytes())
+        } else {
+            catalog.insert(field.as_bytes(), value[..].into())
         };
         update.push(FieldChange {
             field: field.as_bytes().into(),
@@ -168,7 +169,8 @@ impl Simulation {
             .applied
             .saturating_sub(self.prng.below(30) as usize)
             .max(1);
-        (self.hosts[host].catalog, self.hosts[host].applied) = (CatalogTable::ordered_by_name(), 0);
+        self.hosts[host].catalog = CatalogTable::ordered_by_name();
+        self.hosts[host].applied = 0;
         self.catch_up(host, length);
         self.hosts[host].changes.clear();
         let boot = if self.bug == Some(Bug::KeepsEpochOverReboot) {
@@ -188,7 +190,8 @@ impl Simulation {
 
     pub(crate) fn crash(&mut self, host: usize) {
         let host = &mut self.hosts[host];
-        (host.engine, host.boots) = (None, host.boots + 1);
+        host.engine = None;
+        host.boots = host.boots + 1;
         if self.bug == Some(Bug::AnswersBeforeDurable) {
             host.blocks = host.flushed.clone();
         }
@@ -382,7 +385,8 @@ impl Simulation {
 
     /// Delivers the fragments in random order, dropping some if the network is lossy.
     fn deliver(&mut self, from: usize, to: usize, millis_max: u64, message: ReplicaMessage) {
-        let (mut sender, mut fragments) = (ReplicaPeer::default(), Vec::new());
+        let mut sender = ReplicaPeer::default();
+        let mut fragments = Vec::new();
         sender.send(self.prng.next_u64() as u32, message);
         sender.transmit(&mut |_| Err(NotConnected), &mut |fragment| {
             if !(self.is_lossy && self.prng.one_in(3000)) {

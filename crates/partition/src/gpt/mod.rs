@@ -167,8 +167,11 @@ impl Guid {
 
     /// Builds a GUID from the five groups of its text form.
     pub(crate) const fn new(a: u32, b: u16, c: u16, d: u16, e: u64) -> Self {
-        let (a, b, c) = (a.to_le_bytes(), b.to_le_bytes(), c.to_le_bytes());
-        let (d, e) = (d.to_be_bytes(), e.to_be_bytes());
+        let a = a.to_le_bytes();
+        let b = b.to_le_bytes();
+        let c = c.to_le_bytes();
+        let d = d.to_be_bytes();
+        let e = e.to_be_bytes();
         Self([
             a[0], a[1], a[2], a[3], b[0], b[1], c[0], c[1], d[0], d[1], e[2], e[3], e[4], e[5],
             e[6], e[7],
@@ -232,7 +235,8 @@ impl GptHeader {
         if revision >> 16 != REVISION >> 16 {
             return field("revision", u64::from(revision));
         }
-        let (entries, entry_bytes) = (read_u32(sector, 80), read_u32(sector, 84));
+        let entries = read_u32(sector, 80);
+        let entry_bytes = read_u32(sector, 84);
         if !(1..=ENTRIES_MAX).contains(&entries) {
             return field("number of entries", u64::from(entries));
         }
@@ -316,16 +320,18 @@ impl GptGeometry {
     }
 
     pub(crate) const fn header_sector(self, is_primary: bool) -> u64 {
-        match is_primary {
-            true => self.block_sectors,
-            false => self.sectors - self.block_sectors,
+        if is_primary {
+            self.block_sectors
+        } else {
+            self.sectors - self.block_sectors
         }
     }
 
     const fn entries_sector(self, is_primary: bool) -> u64 {
-        match is_primary {
-            true => 2 * self.block_sectors,
-            false => self.table_extent(false).0,
+        if is_primary {
+            2 * self.block_sectors
+        } else {
+            self.table_extent(false).0
         }
     }
 
@@ -354,9 +360,10 @@ pub fn emit(table: &PartitionTable, geometry: GptGeometry, is_primary: bool, byt
     bytes.fill(0);
     let entries_length = ENTRY_SECTORS as usize * SECTOR_BYTES;
     let block_bytes = geometry.block_sectors as usize * SECTOR_BYTES;
-    let (entries_start, header_start) = match is_primary {
-        true => (2 * block_bytes, block_bytes),
-        false => (0, entries_length),
+    let (entries_start, header_start) = if is_primary {
+        (2 * block_bytes, block_bytes)
+    } else {
+        (0, entries_length)
     };
     if is_primary {
         emit_protective(
@@ -408,12 +415,11 @@ pub(crate) fn extend(
             &mut bytes[..SECTOR_BYTES],
         );
     }
-    let header_start = match is_primary {
-        true => block_bytes,
-        false => {
-            bytes.copy_within(entries.clone(), 0);
-            entries.len()
-        }
+    let header_start = if is_primary {
+        block_bytes
+    } else {
+        bytes.copy_within(entries.clone(), 0);
+        entries.len()
     };
     let header = &mut bytes[header_start..header_start + block_bytes];
     header.fill(0);

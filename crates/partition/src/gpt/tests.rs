@@ -35,7 +35,8 @@ fn reread(bytes: &[u8], is_primary: bool) -> Result<PartitionTable, GptError> {
     let sector = |sector: u64| (sector - first) as usize * SECTOR_BYTES;
     let header: &[u8; SECTOR_BYTES] = bytes[sector(at)..].first_chunk().unwrap();
     let header = GptHeader::parse(header, GEOMETRY, is_primary)?;
-    let (start, sectors) = (header.entries_at, header.entry_sectors());
+    let start = header.entries_at;
+    let sectors = header.entry_sectors();
     let entries = start
         .checked_sub(first)
         .and_then(|start| bytes.get(start as usize * SECTOR_BYTES..))
@@ -95,9 +96,10 @@ fn hostile_tables_are_rejected_or_stay_within_the_disk() {
         let mut prng = Prng::new(seed);
         let mut bytes: Vec<u8> = whole.clone();
         for _ in 0..1 + prng.below(4) {
-            let at = match prng.one_in(2) {
-                true => SECTOR_BYTES + prng.below(92) as usize,
-                false => 2 * SECTOR_BYTES + prng.below(512) as usize,
+            let at = if prng.one_in(2) {
+                SECTOR_BYTES + prng.below(92) as usize
+            } else {
+                2 * SECTOR_BYTES + prng.below(512) as usize
             };
             bytes[at] = [0, 1, 0x7f, 0xff, prng.below(256) as u8][prng.below(5) as usize];
         }

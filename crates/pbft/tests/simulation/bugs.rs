@@ -94,7 +94,8 @@ fn find(seed: u64, bug: Bug, is_planted: bool) -> Option<String> {
         ..runs::random_plan(&mut prng, members, sizes.faulty)
     };
     if is_large {
-        (plan.crashes, plan.lost) = (0, 0);
+        plan.crashes = 0;
+        plan.lost = 0;
         if is_planted {
             plan.settings.sizes = |members| QuorumSizes {
                 quorum: 21,

@@ -56,9 +56,10 @@ impl Checks {
 
     fn on_state(&mut self, state: &LedgerState) -> Result<(), String> {
         let known = self.states.entry((state.epoch, state.sequence));
-        match known.or_insert_with(|| state.clone()) == state {
-            true => Ok(()),
-            false => Err(format!("two states behind batch {}", state.sequence)),
+        if known.or_insert_with(|| state.clone()) == state {
+            Ok(())
+        } else {
+            Err(format!("two states behind batch {}", state.sequence))
         }
     }
 

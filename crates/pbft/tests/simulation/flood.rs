@@ -20,12 +20,16 @@ fn cost(floods: usize) -> (u64, u64) {
         ByzantineFault::Impersonate,
     ];
     plan.lies.extend(vec![ByzantineFault::Flood; floods]);
-    (plan.lost, plan.duplicated, plan.crashes) = (0, 0, 0);
+    plan.lost = 0;
+    plan.duplicated = 0;
+    plan.crashes = 0;
     let mut world = World::new(prng, plan);
     let run = world.run_until(SECONDS * SECOND);
     run.expect("one of four may lie");
-    let (node, entries) = (&world.nodes[0], world.checks.entries);
-    let (received, checked) = (node.received, node.ring.checked.load(Ordering::Relaxed));
+    let node = &world.nodes[0];
+    let entries = world.checks.entries;
+    let received = node.received;
+    let checked = node.ring.checked.load(Ordering::Relaxed);
     println!(
         "{floods} floods: {received} messages, {checked} signatures checked, {entries} entries"
     );

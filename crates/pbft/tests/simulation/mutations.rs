@@ -19,7 +19,9 @@ fn mutated_messages_break_no_invariant_for_any_seed() {
 fn mutate(seed: u64, messages: u64) {
     let mut prng = Prng::new(seed);
     let mut plan = runs::random_plan(&mut prng, 4, 0);
-    (plan.bug, plan.spares, plan.crashes) = (Some(Bug::NothingIsChecked), 2, 0);
+    plan.bug = Some(Bug::NothingIsChecked);
+    plan.spares = 2;
+    plan.crashes = 0;
     let mut world = World::new(prng, plan);
     world.recorded = Some(Vec::new());
     world.power_off(0);

@@ -46,7 +46,8 @@ impl World {
     }
 
     pub fn read(&mut self, index: usize) -> Result<(), String> {
-        let (now, number) = (Instant::from_nanos(self.now), self.now);
+        let now = Instant::from_nanos(self.now);
+        let number = self.now;
         if self.nodes[index].read.is_none()
             && self
                 .bft(index)
@@ -70,28 +71,31 @@ impl World {
         bft.end_read(number);
         let entries = bft.status().entries;
         self.nodes[index].read = None;
-        match entries >= min_entries {
-            true => Ok(()),
-            false => Err(format!(
+        if entries >= min_entries {
+            Ok(())
+        } else {
+            Err(format!(
                 "node {index} has read {entries} of {min_entries} entries"
-            )),
+            ))
         }
     }
 
     /// Honest members consent to the planned change; Byzantine ones try to remove an honest member.
     pub fn consent(&mut self) -> Result<(), String> {
-        let (now, plan) = (Instant::from_nanos(self.now), self.plan.clone());
+        let now = Instant::from_nanos(self.now);
+        let plan = self.plan.clone();
         for index in 0..self.nodes.len() {
             let Some(bft) = self.bft(index) else {
                 continue;
             };
             let epoch = bft.epochs().current();
             let mut nodes = epoch.members.list().iter().map(|it| it.node);
-            let change = match plan.is_honest(index) {
-                true => planned_change(&plan, epoch),
-                false => nodes
+            let change = if plan.is_honest(index) {
+                planned_change(&plan, epoch)
+            } else {
+                nodes
                     .find(|it| plan.is_honest((*it).into()))
-                    .map(LedgerMemberChange::Remove),
+                    .map(LedgerMemberChange::Remove)
             };
             if bft.consent_to(now, change).is_ok() {
                 self.tick(index)?;
@@ -108,7 +112,8 @@ impl World {
         let end = self.now + timeout;
         while self.now < end {
             self.run_until(self.now + SECOND)?;
-            let (epoch, entries) = (self.checks.lineage.current().clone(), self.checks.entries);
+            let epoch = self.checks.lineage.current().clone();
+            let entries = self.checks.entries;
             let mut is_served = true;
             for index in epoch.members.list().iter().map(|it| usize::from(it.node)) {
                 if !self.plan.is_honest(index) {
@@ -138,7 +143,8 @@ impl World {
         for index in 0..self.nodes.len() {
             let read = self.nodes[index].read;
             if let Some(bft) = self.bft(index) {
-                let (epoch, view) = (bft.state().epoch, bft.status());
+                let epoch = bft.state().epoch;
+                let view = bft.status();
                 let slots: Vec<_> = bft.open_slots().collect();
                 text += &format!("\n{index} in era {epoch}: {view:?} {slots:?} {read:?}");
             }

@@ -70,7 +70,8 @@ fn run(seed: u64) -> Result<[u64; 2], String> {
 
 #[test]
 fn honest_members_keep_one_ledger_for_any_seed() {
-    let (mut entries, mut changes) = (0, 0);
+    let mut entries = 0;
+    let mut changes = 0;
     for seed in seeds(0..30) {
         let counts = run(seed).unwrap_or_else(|why| panic!("{why}"));
         entries += counts[0];
@@ -122,7 +123,8 @@ fn members_decide_within_300_ms() -> Result<(), String> {
         let mut slowest = 0;
         for round in 0..50 {
             let text = world.append(round % members)?;
-            let (text, began) = (text.ok_or("refused")?, world.now);
+            let text = text.ok_or("refused")?;
+            let began = world.now;
             while !world.checks.is_found(&text) {
                 world.run_until(world.now + MILLISECOND)?;
             }

@@ -132,7 +132,8 @@ impl World {
 
     pub fn start_node(&mut self, index: usize) {
         let node = &mut self.nodes[index];
-        (node.ring.node, node.ring.bug) = (index, self.plan.bug);
+        node.ring.node = index;
+        node.ring.bug = self.plan.bug;
         let mut recovery = BftRecovery::default();
         for (lsn, record) in node.disk.records() {
             let read = recovery.replay(lsn, record);
@@ -213,9 +214,10 @@ impl World {
             }
             Event::Crash => self.crash(),
             Event::Cut => {
-                self.partition = match self.prng.one_in(2) {
-                    true => 0,
-                    false => self.prng.next_u64() as u32,
+                self.partition = if self.prng.one_in(2) {
+                    0
+                } else {
+                    self.prng.next_u64() as u32
                 };
                 let wait = self.prng.below(3 * SECOND);
                 self.after(wait, Event::Cut);
@@ -277,12 +279,13 @@ impl World {
         let messages: Vec<_> = std::iter::from_fn(|| party.next_message()).collect();
         let bft = &mut party.bft;
         let disk = &mut node.disk;
-        bft.persist(
-            &mut |record| match bug.is_none_or(|bug| bug.stores_record(record)) {
-                true => Some(disk.append(record)),
-                false => Some(disk.last_lsn()),
-            },
-        );
+        bft.persist(&mut |record| {
+            if bug.is_none_or(|bug| bug.stores_record(record)) {
+                Some(disk.append(record))
+            } else {
+                Some(disk.last_lsn())
+            }
+        });
         if let Some(needed) = bft.oldest_needed_lsn(disk.durable()) {
             disk.checkpoint(needed);
         }
@@ -339,9 +342,10 @@ impl World {
 
     fn write(&mut self) -> Result<(), String> {
         let index = self.prng.below(self.nodes.len() as u64) as usize;
-        match self.prng.one_in(4) {
-            true => self.read(index)?,
-            false => drop(self.append(index)?),
+        if self.prng.one_in(4) {
+            self.read(index)?;
+        } else {
+            drop(self.append(index)?);
         }
         let pause = [MILLISECOND, 20 * MILLISECOND, 300 * MILLISECOND];
         let pause = pause[self.prng.below(3) as usize];
@@ -368,7 +372,8 @@ impl World {
         node.party = None;
         node.flushing = None;
         node.read = None;
-        let (durable, last) = (node.disk.durable().last_lsn().0, node.disk.last_lsn().0);
+        let durable = node.disk.durable().last_lsn().0;
+        let last = node.disk.last_lsn().0;
         let survivor = durable + self.prng.below(last - durable + 1);
         node.disk.crash(Lsn(survivor));
         if self.plan.bug == Some(Bug::FlushesAreIgnored) {
@@ -378,7 +383,8 @@ impl World {
 
     pub fn end_faults(&mut self) {
         self.is_healed = true;
-        (self.plan.lost, self.plan.duplicated) = (0, 0);
+        self.plan.lost = 0;
+        self.plan.duplicated = 0;
         self.plan.delay = (MILLISECOND, 2 * MILLISECOND);
         for index in 0..self.nodes.len() {
             self.after(0, Event::Start(index));

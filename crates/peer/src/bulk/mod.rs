@@ -404,12 +404,16 @@ impl BulkStream {
         match (self.state, header.kind) {
             (State::Failed(_), _) => return,
             (_, BulkMessageKind::Closed) => return self.state = State::Failed(BulkError::Closed),
-            _ => (self.state, self.last_seen) = (State::Open, now),
+            _ => {
+                self.state = State::Open;
+                self.last_seen = now;
+            }
         }
         let newly_acked = header.received.saturating_sub(self.acked);
         if (1..=self.outgoing.len() as u64).contains(&newly_acked) {
             self.outgoing.drain(..newly_acked as usize);
-            (self.acked, self.resend_at) = (header.received, now + RESEND_TIMEOUT);
+            self.acked = header.received;
+            self.resend_at = now + RESEND_TIMEOUT;
             self.sent = self.sent.max(self.acked);
         }
         self.send_limit = self.send_limit.max(header.read.saturating_add(WINDOW));
@@ -448,14 +452,16 @@ impl BulkStream {
             self.state = State::Failed(BulkError::TimedOut);
         }
         if now >= self.ack_at {
-            (self.must_ack, self.ack_at) = (true, now + ACK_INTERVAL);
+            self.must_ack = true;
+            self.ack_at = now + ACK_INTERVAL;
         }
         self.avoids_link_until.take_if(|until| now >= *until);
         if now >= self.resend_at && self.sent > self.acked {
             self.avoids_link_until = Some(now + STALL_TIMEOUT);
         }
         if now >= self.resend_at || self.sent == self.acked {
-            (self.sent, self.resend_at) = (self.acked, now + RESEND_TIMEOUT);
+            self.sent = self.acked;
+            self.resend_at = now + RESEND_TIMEOUT;
         }
         // A closed stream discards its input. Otherwise the two ends would deadlock if both closed while their windows
         // were full.
@@ -488,7 +494,8 @@ impl BulkStream {
             if !sink(self.id.node, message) {
                 return;
             }
-            (self.sent, self.must_ack) = (self.sent + count as u64, false);
+            self.sent = self.sent + count as u64;
+            self.must_ack = false;
         }
     }
 

@@ -71,7 +71,9 @@ fn a_slow_reader_gets_all_bytes_in_order_and_then_the_end() {
         pair.loss_percent = seed;
         let mut bytes = vec![0; 500_000];
         pair.prng.fill(&mut bytes);
-        let (mut rest, mut read, mut part) = (&bytes[..], Vec::new(), [0; 3000]);
+        let mut rest = &bytes[..];
+        let mut read = Vec::new();
+        let mut part = [0; 3000];
         while let Ok(count) = pair.nodes[1].read(reader, &mut part) {
             read.extend_from_slice(&part[..count]);
             match rest {

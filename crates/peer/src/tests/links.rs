@@ -37,7 +37,8 @@ impl Pair {
         }
         self.sim.run_for(Duration::from_millis(10));
         for (at, transport) in self.sim.nodes.iter_mut().enumerate() {
-            let (now, links) = (self.sim.now, &mut self.links[at]);
+            let now = self.sim.now;
+            let links = &mut self.links[at];
             if self.ignores_offers {
                 transport.next_message(ClusterChannel::Links);
             }
@@ -51,12 +52,15 @@ impl Pair {
 
     /// Sends a stream, with `fault` in its second half. Returns the number of bytes sent as datagrams.
     fn transfer(&mut self, fault: fn(&mut Self)) -> usize {
-        let (start, mut bytes) = (self.sim.now, vec![0; STREAM_BYTES]);
+        let start = self.sim.now;
+        let mut bytes = vec![0; STREAM_BYTES];
         self.sim.prng.fill(&mut bytes);
         let writer = self.bulk[0].open(start, 2, BulkService::Machines).unwrap();
         self.tick();
         let reader = self.bulk[1].accept(BulkService::Machines).unwrap();
-        let (mut written, mut read, mut copy) = (0, 0, vec![0; STREAM_BYTES]);
+        let mut written = 0;
+        let mut read = 0;
+        let mut copy = vec![0; STREAM_BYTES];
         while read < STREAM_BYTES {
             written += self.bulk[0].write(writer, &bytes[written..]).unwrap();
             self.tick();

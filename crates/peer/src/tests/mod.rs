@@ -243,7 +243,8 @@ fn try_join(
 #[test]
 fn the_key_is_sent_only_for_a_consumed_token() {
     let mut sim = Simulation::new(10, 1);
-    let (node, mut now) = (&mut sim.nodes[0], Instant::ZERO);
+    let node = &mut sim.nodes[0];
+    let mut now = Instant::ZERO;
     let token = node.join_token(*b"abcd");
     let mut joiners = [1, 2].map(|secret| JoinHandshake::new(now, 9, &token, [secret; 32]));
     for joiner in &mut joiners {
@@ -273,7 +274,8 @@ fn the_key_is_sent_only_for_a_consumed_token() {
 fn rejects_a_foreign_token_and_a_duplicate_node_id() {
     let mut sim = Simulation::new(11, 2);
     sim.run_for(SECOND);
-    let (now, node) = (sim.now, &mut sim.nodes[0]);
+    let now = sim.now;
+    let node = &mut sim.nodes[0];
     let foreign = JoinToken::parse("61626364.00112233445566778899aabbccddeeff").unwrap();
     for (number, token, reason) in [
         (9, foreign, PeerRejection::BadToken),

@@ -18,7 +18,8 @@ fn keyring(nodes: &[u8]) -> ClusterKeyring {
 }
 
 fn without_node_2() -> ClusterKeyring {
-    let (mut keyring, members) = (keyring(&[1, 2, 3]), [(1, 0), (3, 0)].into());
+    let mut keyring = keyring(&[1, 2, 3]);
+    let members = [(1, 0), (3, 0)].into();
     keyring.set_members(&members);
     keyring.maybe_rotate(&members, [7; 32], [8; 32]).unwrap();
     keyring
@@ -121,7 +122,8 @@ fn a_member_that_missed_a_rotation_returns_even_if_it_knows_no_other_key() {
 #[test]
 fn the_key_is_not_rotated_while_a_member_depends_on_it() {
     // Node 3 has a new disk.
-    let (mut keyring, members) = (keyring(&[1, 2, 3]), [(1, 0), (3, 5)].into());
+    let mut keyring = keyring(&[1, 2, 3]);
+    let members = [(1, 0), (3, 5)].into();
     keyring.set_members(&members);
     assert!(keyring.maybe_rotate(&members, [7; 32], [8; 32]).is_none());
     keyring.register(3, 5, Some([9; 32]));

@@ -177,7 +177,8 @@ impl Simulation {
             let faults = self.faults;
             let mut chance = |percent| self.prng.below(100) < percent;
             let copies = u64::from(!chance(faults.lost)) + u64::from(chance(faults.duplicated));
-            let (is_damaged, is_recorded) = (chance(faults.damaged), chance(10));
+            let is_damaged = chance(faults.damaged);
+            let is_recorded = chance(10);
             if chance(faults.replayed) && !self.recorded.is_empty() {
                 let index = self.prng.below(self.recorded.len() as u64) as usize;
                 let (from, _, bytes) = self.recorded[index].clone();

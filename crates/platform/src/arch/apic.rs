@@ -72,9 +72,12 @@ pub fn start(registers: u64, apic_ids: &[u32]) {
     let is_x2apic = is_in_x2apic_mode() || is_needed && cpu::has(|it| it.has_x2apic());
     // A handler must not use the x2APIC's registers before they exist.
     without_interrupts(|| {
-        ACCESS.call_once(|| match is_x2apic {
-            true => Access::X2apic,
-            false => Access::Memory(registers),
+        ACCESS.call_once(|| {
+            if is_x2apic {
+                Access::X2apic
+            } else {
+                Access::Memory(registers)
+            }
         });
         enable();
     });
@@ -166,11 +169,14 @@ pub fn enable() {
 /// Selects the timer mode and calibrates it if needed. Called once, after the clock is
 /// calibrated.
 pub fn choose_timer() {
-    let kind = TIMER_KIND.call_once(|| match cpu::has_tsc_deadline() {
-        true => TimerKind::Deadline,
-        false => TimerKind::OneShot {
-            hz: measure_timer(),
-        },
+    let kind = TIMER_KIND.call_once(|| {
+        if cpu::has_tsc_deadline() {
+            TimerKind::Deadline
+        } else {
+            TimerKind::OneShot {
+                hz: measure_timer(),
+            }
+        }
     });
     set_timer_mode(*kind);
 }

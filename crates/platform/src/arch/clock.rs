@@ -75,9 +75,10 @@ pub fn now() -> Instant {
     if let Some(offset) = rate.kvmclock_offset {
         return Instant::from_nanos(kvmclock::nanos().saturating_add_signed(offset));
     }
-    let ticks = match USES_SYNC.load(Relaxed) {
-        true => synchronized_ticks(),
-        false => ticks(),
+    let ticks = if USES_SYNC.load(Relaxed) {
+        synchronized_ticks()
+    } else {
+        ticks()
     };
     let elapsed = ticks.saturating_sub(zero().load(Relaxed));
     Instant::from_nanos(to_nanos(elapsed, rate.nanos_per_tick))

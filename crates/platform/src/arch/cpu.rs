@@ -78,7 +78,8 @@ pub fn enable_hwp() {
             && msr::write(PM_ENABLE, 1)
             && let Some(levels) = msr::read(HWP_CAPABILITIES)
         {
-            let (highest, lowest) = (levels & 0xff, levels >> 24 & 0xff);
+            let highest = levels & 0xff;
+            let lowest = levels >> 24 & 0xff;
             let preference = if features.has_hwp_energy_performance_preference() {
                 BALANCED
             } else {
@@ -138,7 +139,8 @@ pub fn features() -> Vec<FeatureView, 16> {
     for (name, flag, is_supported) in cr4_features() {
         add(name, is_supported, Cr4::read().contains(flag));
     }
-    let (has_deadline, has_rdrand) = (has_tsc_deadline(), has(|it| it.has_rdrand()));
+    let has_deadline = has_tsc_deadline();
+    let has_rdrand = has(|it| it.has_rdrand());
     add("tsc-deadline", has_deadline, has_deadline);
     add(
         "x2apic",

@@ -158,9 +158,10 @@ pub fn suspend() -> Result<(), Cancelled> {
         }
         !control.is_cancelled.load(Relaxed)
     });
-    (should_continue == Some(true))
-        .then_some(())
-        .ok_or(Cancelled)
+    if should_continue != Some(true) {
+        return Err(Cancelled);
+    }
+    Ok(())
 }
 
 /// Advances the tick counter and interrupts the cores that run a fiber.

@@ -58,7 +58,8 @@ fn read() -> (u64, u64, u8) {
             let ticks = clock::ordered_ticks().saturating_sub(stamp);
             // The version is odd while the host writes.
             if before & 1 == 0 && version.load(Acquire) == before {
-                let (factor, shift) = (u64::from(scale as u32), (scale >> 32) as i8);
+                let factor = u64::from(scale as u32);
+                let shift = (scale >> 32) as i8;
                 let factor = match shift {
                     0.. => factor.unbounded_shl(shift.unsigned_abs().into()),
                     _ => factor.unbounded_shr(shift.unsigned_abs().into()),

@@ -27,7 +27,8 @@ pub(super) unsafe fn write(register: u32, value: u64) -> bool {
 ///
 /// `stub` is `rdmsr` or `wrmsr`, and the access must not break memory safety.
 unsafe fn execute(stub: unsafe extern "C" fn(), register: u32, value: u64) -> Option<u64> {
-    let (mut low, mut high) = (value as u32, (value >> 32) as u32);
+    let mut low = value as u32;
+    let mut high = (value >> 32) as u32;
     let mut has_faulted = 0u64;
     // SAFETY: the stubs and `handle_fault` change only the declared registers.
     unsafe {
@@ -65,7 +66,8 @@ pub(super) fn handle_fault(frame: &mut TrapFrame) -> bool {
     let stubs = [rdmsr as *const () as u64, wrmsr as *const () as u64];
     let is_own = frame.vector == GENERAL_PROTECTION && stubs.contains(&frame.rip);
     if is_own {
-        (frame.rip, frame.rsi) = (frame.rip + INSTRUCTION_BYTES, 1);
+        frame.rip = frame.rip + INSTRUCTION_BYTES;
+        frame.rsi = 1;
     }
     is_own
 }

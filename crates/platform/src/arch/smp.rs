@@ -172,7 +172,8 @@ impl TrampolineParameters {
 fn trampoline() -> &'static [u8] {
     // SAFETY: the two symbols delimit the code above, in one section and in this order.
     unsafe {
-        let (start, end) = (&raw const trampoline_start, &raw const trampoline_end);
+        let start = &raw const trampoline_start;
+        let end = &raw const trampoline_end;
         core::slice::from_raw_parts(start, end as usize - start as usize)
     }
 }

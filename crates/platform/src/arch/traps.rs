@@ -165,12 +165,13 @@ fn handle_page_fault(frame: &mut TrapFrame) -> bool {
     let copy = (frame.rsp - size_of::<TrapFrame>() as u64) & !15;
     // SAFETY: the memory below the stack pointer is unused, because no code is compiled with a red zone.
     unsafe { (copy as *mut TrapFrame).write(*frame) };
-    (frame.rsp, frame.rbp, frame.rbx) = (copy, copy, copy);
-    (frame.rdi, frame.rsi) = (address, u64::from(frame.error & WAS_WRITE != 0));
-    (frame.rax, frame.rip) = (
-        hooks.page_in as *const () as u64,
-        call_and_leave as *const () as u64,
-    );
+    frame.rsp = copy;
+    frame.rbp = copy;
+    frame.rbx = copy;
+    frame.rdi = address;
+    frame.rsi = u64::from(frame.error & WAS_WRITE != 0);
+    frame.rax = hooks.page_in as *const () as u64;
+    frame.rip = call_and_leave as *const () as u64;
     true
 }
 

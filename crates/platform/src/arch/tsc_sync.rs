@@ -28,7 +28,8 @@ impl TscSync {
 
     /// Reads the `counter` of `core` on the scale of core 0, which must be the first to read.
     pub(super) fn read(&self, core: usize, counter: impl FnOnce() -> u64) -> u64 {
-        let (latest_raw, latest) = (self.latest_raw.load(SeqCst), self.latest.load(SeqCst));
+        let latest_raw = self.latest_raw.load(SeqCst);
+        let latest = self.latest.load(SeqCst);
         let raw = counter();
         if raw < latest_raw {
             self.has_skew.store(true, SeqCst);

@@ -42,7 +42,9 @@ pub(super) fn handle_fault(frame: &mut TrapFrame) -> bool {
 
 /// Ends an interrupted program as if it had called the function at `trap`.
 pub(super) fn force_trap(frame: &mut TrapFrame, trap: &Range<u64>) {
-    (frame.rdi, frame.rsi, frame.rdx) = (trap.start, trap.end, frame.rbp);
+    frame.rdi = trap.start;
+    frame.rsi = trap.end;
+    frame.rdx = frame.rbp;
     return_into(frame, end_by_trap as *const ());
 }
 

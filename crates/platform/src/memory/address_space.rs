@@ -183,14 +183,17 @@ impl AddressSpace {
 /// Returns the first used entry in `pages` with its page size, and advances `pages` past that entry. Takes no lock.
 pub(super) fn next_entry(pages: &mut Range<u64>) -> Option<(&'static AtomicU64, u64)> {
     let root = Cr3::read().0.start_address().as_u64();
-    let (mut table, mut level) = (root, 4);
+    let mut table = root;
+    let mut level = 4;
     while pages.start < pages.end {
         let index = index_at(pages.start, level);
         // SAFETY: an entry is a word, and tables are never freed.
         let entry = unsafe { AtomicU64::from_ptr(entry_at(table, index).cast()) };
-        let (value, bytes) = (entry.load(SeqCst), PAGE_BYTES << (9 * (level - 1)));
+        let value = entry.load(SeqCst);
+        let bytes = PAGE_BYTES << (9 * (level - 1));
         if value != 0 && level > 1 && value & Flags::HUGE_PAGE.bits() == 0 {
-            (table, level) = (value & FRAME_MASK, level - 1);
+            table = value & FRAME_MASK;
+            level = level - 1;
             continue;
         }
         pages.start = (pages.start | (bytes - 1)) + 1;
@@ -198,7 +201,8 @@ pub(super) fn next_entry(pages: &mut Range<u64>) -> Option<(&'static AtomicU64, 
             return Some((entry, bytes));
         }
         if index_at(pages.start, level) == 0 {
-            (table, level) = (root, 4);
+            table = root;
+            level = 4;
         }
     }
     None
@@ -235,7 +239,8 @@ pub struct Translation {
 pub fn translate(address: u64) -> Option<Translation> {
     let (root, _) = Cr3::read();
     let mut table = root.start_address().as_u64();
-    let (mut is_writable, mut is_executable) = (true, true);
+    let mut is_writable = true;
+    let mut is_executable = true;
     for level in (1..=4).rev() {
         // SAFETY: the tables in use are mapped in the direct map; entries are
         // words that are read whole.
@@ -310,9 +315,10 @@ pub fn map_direct(
         while page + PAGE_BYTES <= ram.end {
             let huge_end = page + HUGE_PAGE_BYTES;
             let fits_huge = page.is_multiple_of(HUGE_PAGE_BYTES) && huge_end <= ram.end;
-            let protection = match read_only.iter().any(|it| it.contains(&page)) {
-                true => PageProtection::Read,
-                false => PageProtection::Write,
+            let protection = if read_only.iter().any(|it| it.contains(&page)) {
+                PageProtection::Read
+            } else {
+                PageProtection::Write
             };
             let mut bounds = read_only.iter().flat_map(|it| [it.start, it.end]);
             if fits_huge && bounds.all(|it| it <= page || huge_end <= it) {

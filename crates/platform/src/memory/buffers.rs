@@ -9,7 +9,8 @@ use rayos_base::buffer::Buffer;
 /// Allocates at least `bytes` in whole pages, which are not cleared.
 pub fn allocate_buffer(bytes: usize) -> Result<Buffer, MemoryError> {
     let backing = DmaPages::allocate(bytes, false)?;
-    let (address, length) = (backing.address(), backing.bytes());
+    let address = backing.address();
+    let length = backing.bytes();
     let device_address = backing.device_address();
     core::mem::forget(backing);
     // SAFETY: the pages are mapped and owned by this buffer alone, until `release_buffer` consumes the only slice of
@@ -43,7 +44,8 @@ pub fn release_buffer(buffer: Buffer) -> Result<(), Buffer> {
 #[cfg(target_os = "none")]
 pub fn release_buffer(buffer: Buffer) -> Result<(), Buffer> {
     use super::layout::{PAGE_BYTES, to_direct};
-    let (physical, bytes) = (buffer.device_address(), buffer.capacity() as u64);
+    let physical = buffer.device_address();
+    let bytes = buffer.capacity() as u64;
     // Only `allocate_buffer` hands out static slices of the direct map. A buffer that covers whole pages of the direct
     // map must therefore have come from that function.
     let is_own = buffer.bytes().as_ptr() as u64 == to_direct(physical)

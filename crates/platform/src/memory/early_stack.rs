@@ -43,7 +43,8 @@ pub fn unmap_guard() {
     match next_entry(&mut (guard..guard + PAGE_BYTES)) {
         Some((entry, PAGE_BYTES)) => entry.store(0, SeqCst),
         Some((entry, HUGE_PAGE_BYTES)) => {
-            let (first, hole) = (frame_of(guard - guard % HUGE_PAGE_BYTES), frame_of(guard));
+            let first = frame_of(guard - guard % HUGE_PAGE_BYTES);
+            let hole = frame_of(guard);
             for (slot, frame) in TABLE.0.iter().zip((first..).step_by(PAGE_BYTES as usize)) {
                 slot.store(if frame == hole { 0 } else { frame | FLAGS }, SeqCst);
             }

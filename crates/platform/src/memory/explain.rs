@@ -75,10 +75,13 @@ fn kind_of(memory: &Memory, address: u64) -> AddressKind {
             None => AddressKind::UnusedStackSlot,
         },
         PROGRAMS_BASE..STACKS_BASE => AddressKind::Program,
-        HEAP_BASE..PROGRAMS_BASE => match super::address_space::is_mapped(address, 1) {
-            true => AddressKind::Heap,
-            false => AddressKind::Unmapped("the heap"),
-        },
+        HEAP_BASE..PROGRAMS_BASE => {
+            if super::address_space::is_mapped(address, 1) {
+                AddressKind::Heap
+            } else {
+                AddressKind::Unmapped("the heap")
+            }
+        }
         DEVICES_BASE.. => {
             let mut ranges = memory.devices.ranges().iter();
             let range = ranges
@@ -87,10 +90,13 @@ fn kind_of(memory: &Memory, address: u64) -> AddressKind {
                 AddressKind::Device(range.name)
             })
         }
-        DIRECT_BASE..HEAP_BASE => match super::address_space::is_mapped(address, 1) {
-            true => AddressKind::DirectMap,
-            false => AddressKind::Unmapped("the direct map"),
-        },
+        DIRECT_BASE..HEAP_BASE => {
+            if super::address_space::is_mapped(address, 1) {
+                AddressKind::DirectMap
+            } else {
+                AddressKind::Unmapped("the direct map")
+            }
+        }
         _ => AddressKind::NoArea,
     }
 }

@@ -80,8 +80,8 @@ impl FrameAllocator {
     }
 
     pub const fn set_heap_reserve(&mut self, share_bytes: u64, margin_bytes: u64) {
-        (self.heap_share, self.heap_margin) =
-            (share_bytes / FRAME_BYTES, margin_bytes / FRAME_BYTES);
+        self.heap_share = share_bytes / FRAME_BYTES;
+        self.heap_margin = margin_bytes / FRAME_BYTES;
     }
 
     /// Marks the whole frames in `start..end` as free. Returns the number that were not free before.
@@ -146,11 +146,11 @@ impl FrameAllocator {
     ) -> Result<u64, MemoryError> {
         // Use a buddy block only if alignment is needed. Buddy blocks can leave large gaps: for example, 17 frames need
         // a block of 32.
-        let first = match align > FRAME_BYTES {
-            true => self
-                .buddy
-                .first_free_block(count.max(align / FRAME_BYTES) as usize),
-            false => self.buddy.first_free_run(count as usize),
+        let first = if align > FRAME_BYTES {
+            self.buddy
+                .first_free_block(count.max(align / FRAME_BYTES) as usize)
+        } else {
+            self.buddy.first_free_run(count as usize)
         };
         self.take(first, count, purpose)
     }
@@ -338,7 +338,8 @@ mod tests {
 
     #[test]
     fn movable_frames_prefer_the_local_node_and_stay_on_it() {
-        let (mut frames, half) = (frames(256), 128 * FRAME_BYTES);
+        let mut frames = frames(256);
+        let half = 128 * FRAME_BYTES;
         let mut topology = NumaTopology::default();
         for (node, range) in [(5, 0..half), (6, half..2 * half)] {
             topology.ranges.push((range, node)).unwrap();

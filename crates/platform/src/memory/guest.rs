@@ -194,7 +194,8 @@ impl GuestMemory {
         let mut done = 0;
         self.contains(address, length)
             .then_some(core::iter::from_fn(move || {
-                let (start, at) = (done, address as usize + done);
+                let start = done;
+                let at = address as usize + done;
                 done = length.min(start + PAGE_BYTES - at % PAGE_BYTES);
                 (start < length).then_some((at / PAGE_BYTES, at % PAGE_BYTES, start..done))
             }))
@@ -223,7 +224,8 @@ impl GuestMemory {
 
     pub fn write(&mut self, address: u64, bytes: &[u8]) -> Option<()> {
         for (index, offset, part) in self.chunks(address, bytes.len())? {
-            let (page, part) = (self.make_writable(index)?, &bytes[part]);
+            let page = self.make_writable(index)?;
+            let part = &bytes[part];
             // SAFETY: the chunk ends within the page, which is not shared with another VM.
             unsafe {
                 page.add(offset)
@@ -450,7 +452,8 @@ impl GuestMemory {
 
     /// Sweeps one batch, starting at page `from`. Skips pages that are shared with clones.
     pub fn sweep(&mut self, mode: SweepMode, from: u64) -> SweepProgress {
-        let (mut swept, mut batch) = (SweepProgress::default(), Vec::new());
+        let mut swept = SweepProgress::default();
+        let mut batch = Vec::new();
         let start =
             (from as usize / ENTRIES..self.tables.len()).find(|it| self.tables[*it].is_some());
         let start = (start.unwrap_or(self.tables.len()) * ENTRIES).max(from as usize);
@@ -525,7 +528,8 @@ impl GuestMemory {
     /// Decompresses a page into a new frame. If no frame is free, other pages of the VM are compressed first.
     #[cold]
     fn restore(&mut self, index: usize) -> Option<()> {
-        let (mut laps, mut steps) = (0, 0);
+        let mut laps = 0;
+        let mut steps = 0;
         // A clone starts with a reservation for every page.
         while self.reserved + self.compressed <= self.page_count {
             if page::source::try_reserve_for_restore() {
@@ -533,7 +537,9 @@ impl GuestMemory {
                 break;
             }
             if laps == 4 {
-                (self.reserved > self.present).then_some(())?;
+                if self.reserved <= self.present {
+                    return None;
+                }
                 break;
             }
             let mode = SweepMode::Compress {
@@ -542,7 +548,8 @@ impl GuestMemory {
             };
             steps += 1;
             let next = self.sweep(mode, self.clock_hand).next;
-            (self.clock_hand, laps) = (next.unwrap_or(0), laps + u32::from(next.is_none()));
+            self.clock_hand = next.unwrap_or(0);
+            laps = laps + u32::from(next.is_none());
         }
         let page = Page::allocate()?;
         if let GuestPage::Compressed(stored) = self.page(index) {
@@ -600,7 +607,8 @@ mod tests {
 
     #[test]
     fn memory_continues_above_the_hole_and_unused_parts_cost_no_work() {
-        let (mut memory, end) = (GuestMemory::new(600 << 30).unwrap(), 601 << 30);
+        let mut memory = GuestMemory::new(600 << 30).unwrap();
+        let end = 601 << 30;
         for address in [HOLE.start - 1, HOLE.end - 1, end - 1] {
             assert_eq!(memory.write(address, b"ab"), None);
         }

@@ -111,14 +111,15 @@ impl Lease {
 impl Drop for Lease {
     fn drop(&mut self) {
         let Self(area, spares) = *self;
-        let surplus = match area.mapped > SPARE_BYTES_MAX || has_lost_pages(area.start) {
-            true => Some(area),
+        let surplus = if area.mapped > SPARE_BYTES_MAX || has_lost_pages(area.start) {
+            Some(area)
+        } else {
             // Replace the oldest, which may have a size that no program needs any more.
-            false => spares.with(|spares| {
+            spares.with(|spares| {
                 let oldest = (spares.len() == SPARES_MAX).then(|| spares.remove(0));
                 let _ = spares.push(area);
                 oldest.flatten()
-            }),
+            })
         };
         if let Some(area) = surplus {
             release(area.start - area.guard);

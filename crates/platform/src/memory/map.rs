@@ -45,7 +45,8 @@ impl MemoryMap {
         self.0.retain(|it| {
             let is_merged = it.kind == kind && (it.end == start || it.start == end);
             if is_merged {
-                (start, end) = (start.min(it.start), end.max(it.end));
+                start = start.min(it.start);
+                end = end.max(it.end);
             }
             !is_merged
         });
@@ -76,7 +77,8 @@ mod tests {
 
     #[test]
     fn unsorted_and_overlapping_ranges_give_each_byte_its_greatest_kind() {
-        let (mut map, mut prng) = (MemoryMap::default(), Prng::new(7));
+        let mut map = MemoryMap::default();
+        let mut prng = Prng::new(7);
         let mut expected = [None; 512];
         for _ in 0..2 * MEMORY_RANGES_MAX {
             let start = prng.below(500);

@@ -92,7 +92,8 @@ fn map_range(
     protection: PageProtection,
 ) -> Result<u64, MemoryError> {
     try_with(|memory| {
-        let (start, end) = (range.0, range.0.saturating_add(range.1));
+        let start = range.0;
+        let end = range.0.saturating_add(range.1);
         if memory
             .ranges
             .ram()

@@ -96,7 +96,8 @@ pub(super) fn sweep(mode: SweepMode, from: u64) -> SweepProgress {
         .flatten()
         .unwrap_or(0);
     let mut pages = PROGRAMS_BASE + from..STACKS_BASE;
-    let (mut swept, mut batch) = (SweepProgress::default(), Vec::<_, BATCH_MAX>::new());
+    let mut swept = SweepProgress::default();
+    let mut batch = Vec::<_, BATCH_MAX>::new();
     while swept.scanned < SCANNED_MAX
         && batch.len() < mode.batch_size()
         && let Some((entry, _)) = next_entry(&mut pages)
@@ -177,7 +178,8 @@ pub(super) fn try_reclaim(bytes: u64) -> bool {
     compression::update_statistics(|it| it.counters.stalls += 1);
     // Use the fast level: the caller is waiting, and a program's stack is too small for deflate.
     let level = CompressionLevel::Fast;
-    let (mut laps, mut hand) = (0, CLOCK_HAND.load(SeqCst));
+    let mut laps = 0;
+    let mut hand = CLOCK_HAND.load(SeqCst);
     // The first pass starts at the clock hand, so it covers only some of the pages.
     while laps < 4 && free_bytes() < bytes && interrupts::are_enabled() {
         let swept = sweep(

@@ -20,11 +20,13 @@ pub fn firmware_bytes(start: u64, length: usize) -> Option<&'static [u8]> {
     if start == 0 || start.checked_add(bytes)? > HEAP_BASE - DIRECT_BASE {
         return None;
     }
-    let address = match is_mapped(to_direct(start), bytes) {
-        true => to_direct(start),
+    let address = if is_mapped(to_direct(start), bytes) {
+        to_direct(start)
+    } else if bytes <= TABLE_BYTES_MAX {
         // A reserved range may hold registers as well as tables, so it is mapped uncached.
-        false if bytes <= TABLE_BYTES_MAX => map_device(start, bytes, "firmware table").ok()?,
-        false => return None,
+        map_device(start, bytes, "firmware table").ok()?
+    } else {
+        return None;
     };
     // SAFETY: the range is mapped and readable, and nobody writes to it while the
     // caller reads: it belongs to the firmware or to the loader, which have ended.

@@ -89,9 +89,12 @@ pub(super) fn populate(
 
 /// Maps frames to unmapped pages. TLBs do not cache missing pages, so no flush is needed.
 pub(super) fn extend(start: u64, bytes: u64, is_movable: bool) -> Result<(), MemoryError> {
-    map(start, bytes, |page| match is_movable {
-        true => paging::map_movable(page),
-        false => map_fixed(page, PageProtection::Write),
+    map(start, bytes, |page| {
+        if is_movable {
+            paging::map_movable(page)
+        } else {
+            map_fixed(page, PageProtection::Write)
+        }
     })
 }
 

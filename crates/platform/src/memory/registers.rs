@@ -52,9 +52,10 @@ fn physical_end() -> u64 {
     const ADDRESS_SIZES: u32 = 0x8000_0008;
     const LARGEST: u64 = 52;
     let has_sizes = core::arch::x86_64::__cpuid(0x8000_0000).eax >= ADDRESS_SIZES;
-    let bits = match has_sizes {
-        true => u64::from(core::arch::x86_64::__cpuid(ADDRESS_SIZES).eax & 0xff),
-        false => 36,
+    let bits = if has_sizes {
+        u64::from(core::arch::x86_64::__cpuid(ADDRESS_SIZES).eax & 0xff)
+    } else {
+        36
     };
     1 << bits.clamp(32, LARGEST)
 }
@@ -138,9 +139,10 @@ impl MmioMappings {
         }
         let is_huge =
             first.is_multiple_of(HUGE_PAGE_BYTES) && length.is_multiple_of(HUGE_PAGE_BYTES);
-        let address = match is_huge {
-            true => self.next.next_multiple_of(HUGE_PAGE_BYTES),
-            false => self.next,
+        let address = if is_huge {
+            self.next.next_multiple_of(HUGE_PAGE_BYTES)
+        } else {
+            self.next
         };
         let mapped = MmioMapping {
             name,
@@ -154,10 +156,12 @@ impl MmioMappings {
             .map_err(|_| MemoryError::TableFull("device ranges"))?;
         let step = if is_huge { HUGE_PAGE_BYTES } else { PAGE_BYTES };
         for offset in (0..length).step_by(step as usize) {
-            let (page, frame) = (address + offset, first + offset);
-            match is_huge {
-                true => space.map_huge(frames, page, frame, protection)?,
-                false => space.map(frames, page, frame, protection)?,
+            let page = address + offset;
+            let frame = first + offset;
+            if is_huge {
+                space.map_huge(frames, page, frame, protection)?
+            } else {
+                space.map(frames, page, frame, protection)?
             }
         }
         // An unmapped page separates two devices.

@@ -48,7 +48,8 @@ impl Stack {
         let is_used = |start: &u64| {
             // The compiler unrolls this loop even without link-time optimisation. It does not do so for iterator
             // adapters.
-            let (mut all, mut offset) = (0, 0);
+            let mut all = 0;
+            let mut offset = 0;
             while offset < STRIDE as u64 {
                 all |= word(start.wrapping_add(offset));
                 offset += 8;

@@ -15,8 +15,10 @@ fn after_every_change_the_serial_console_can_still_change_the_policy() {
     for _ in 0..200 {
         let mut policy = Policy::default();
         for _ in 0..40 {
-            let (before, digest) = (dump(&policy), *policy.digest());
-            let (version, epoch) = (policy.version(), policy.epoch());
+            let before = dump(&policy);
+            let digest = *policy.digest();
+            let version = policy.version();
+            let epoch = policy.epoch();
             let change = any_change(&mut prng, &policy);
             let result = policy.apply(change);
             lock_outs += u64::from(result == Err(PolicyError::LocksOut));

@@ -166,9 +166,10 @@ fn a_subject_may_only_read_down_and_write_up() {
             set_label(&mut policy, "file:a", object_level, "7:7", "rwxrwxrwx").unwrap();
             for verb in Verb::ALL {
                 let decision = policy.check_in(id, verb, &object("file:a").as_object());
-                let expected = match verb.is_read_access() {
-                    true => own >= object_level,
-                    false => own <= object_level,
+                let expected = if verb.is_read_access() {
+                    own >= object_level
+                } else {
+                    own <= object_level
                 };
                 assert_eq!(
                     decision.is_allowed(),

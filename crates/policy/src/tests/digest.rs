@@ -14,13 +14,15 @@ fn digests_are_equal_exactly_when_policies_are() {
     let mut prng = Prng::new(99);
     let mut by_dump: BTreeMap<Vec<String>, Digest> = BTreeMap::new();
     let mut by_digest: BTreeMap<Digest, Vec<String>> = BTreeMap::new();
-    let (mut repeats, mut states) = (0, 0);
+    let mut repeats = 0;
+    let mut states = 0;
     for _ in 0..150 {
         let mut policy = Policy::default();
         for _ in 0..30 {
             let change = any_change(&mut prng, &policy);
             let _ = policy.apply(change);
-            let (dump, digest) = (dump(&policy), *policy.digest());
+            let dump = dump(&policy);
+            let digest = *policy.digest();
             states += 1;
             if let Some(known) = by_dump.insert(dump.clone(), digest) {
                 assert_eq!(known, digest, "{dump:#?}");

@@ -123,9 +123,10 @@ pub(crate) fn any_object(prng: &mut Prng) -> ObjectName {
 
 pub(crate) fn any_rule(prng: &mut Prng) -> Rule {
     let effect = pick(prng, &Effect::ALL);
-    let verbs = match prng.one_in(3) {
-        true => VerbSet::ALL,
-        false => VerbSet::of(pick(prng, &Verb::ALL)).with(pick(prng, &Verb::ALL)),
+    let verbs = if prng.one_in(3) {
+        VerbSet::ALL
+    } else {
+        VerbSet::of(pick(prng, &Verb::ALL)).with(pick(prng, &Verb::ALL))
     };
     let class = pick(prng, &ObjectClass::ALL);
     let object = match prng.below(4) {
@@ -145,9 +146,10 @@ fn any_label(prng: &mut Prng) -> Label {
             uid: id(prng),
             gid: id(prng),
         },
-        mode: PermissionMode::from_bits(match prng.one_in(3) {
-            true => prng.next_u64() as u16,
-            false => 0o777,
+        mode: PermissionMode::from_bits(if prng.one_in(3) {
+            prng.next_u64() as u16
+        } else {
+            0o777
         }),
     }
 }
@@ -225,7 +227,8 @@ pub(crate) fn dump(policy: &Policy) -> Vec<String> {
     rest.extend(labels.map(|label| format!("{label:?}")));
     let name = |id| policy.context(id).unwrap().name.to_string();
     rest.extend(policy.transitions().iter().map(|transition| {
-        let (from, to) = (name(transition.from), name(transition.to));
+        let from = name(transition.from);
+        let to = name(transition.to);
         format!("{from} {} {to}", transition.object)
     }));
     rest.sort();

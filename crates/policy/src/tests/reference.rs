@@ -80,7 +80,8 @@ fn evaluate(
     let deny = |reason: &str| ("deny".to_string(), reason.to_string());
     let (class, name) = object.split_once(':').unwrap();
     let (level, owner, mode) = label_of(policy, class, object);
-    let (own, object_rank) = (rank(context.level.name()), rank(&level));
+    let own = rank(context.level.name());
+    let object_rank = rank(&level);
     let writes = matches!(verb, "write" | "create" | "delete" | "administer");
     if level == "isolated" {
         if !context.is_trusted && context.owner.uid != owner.uid {
@@ -204,7 +205,8 @@ fn the_mask_agrees_with_the_mandatory_stages() {
         let policy = any_policy(&mut prng, 40);
         for who in ["tenant-1", "visitor", "api", "tenant-2"] {
             let subject = subject(who);
-            let (mask, audited) = (policy.mandatory_mask(subject), policy.audited_mask(subject));
+            let mask = policy.mandatory_mask(subject);
+            let audited = policy.audited_mask(subject);
             for (capability, verbs, name) in operations {
                 let object = object(name);
                 let checked = verbs.iter().map(|verb| {

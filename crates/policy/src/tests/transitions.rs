@@ -93,8 +93,11 @@ fn a_transition_is_taken_only_where_it_is_listed_and_may_be_executed() {
 fn a_subject_has_the_rights_of_an_entered_context_until_it_leaves() {
     let mut policy = Policy::default();
     add_rule(&mut policy, "deny load write device:disk", Some(1)).unwrap();
-    let (tenant, load) = (subject("tenant-1"), policy.find_context("load").unwrap());
-    let (version, digest, epoch) = (policy.version(), *policy.digest(), policy.epoch());
+    let tenant = subject("tenant-1");
+    let load = policy.find_context("load").unwrap();
+    let version = policy.version();
+    let digest = *policy.digest();
+    let epoch = policy.epoch();
     let before = policy.mandatory_mask(tenant);
     assert!(before.contains(Capability::DiskWrite));
     let entered = policy.transition_on_exec(tenant, &object("file:other").as_object());

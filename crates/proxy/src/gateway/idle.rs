@@ -102,7 +102,8 @@ mod tests {
 
     #[test]
     fn connections_beyond_what_the_reserve_leaves_are_closed() {
-        let (mut idle, mut streams) = (IdleConnectionPool::default(), MemoryStreams::default());
+        let mut idle = IdleConnectionPool::default();
+        let mut streams = MemoryStreams::default();
         for _ in 0..5 {
             let stream = streams.dial(80);
             idle.put(Instant::ZERO, (0, BackendId(0)), stream, &mut streams);

@@ -229,7 +229,8 @@ impl<'a> MeshResponse<'a> {
 
     /// Writes the response head to send to the client.
     pub fn write_head(&self, connection: &str, out: &mut Vec<u8>) {
-        let (status, reason) = (self.status, self.reason);
+        let status = self.status;
+        let reason = self.reason;
         out.extend_from_slice(alloc::format!("HTTP/1.1 {status} {reason}\r\n").as_bytes());
         write_headers(&self.headers, status == 101, out);
         out.extend_from_slice(connection.as_bytes());

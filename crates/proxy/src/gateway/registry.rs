@@ -98,10 +98,8 @@ impl MeshRegistry {
         let mut settings: Vec<(String, ProxySettings)> = Vec::new();
         self.routes.clear();
         for (field, value) in fields {
-            let (field, value): (Vec<_>, Vec<_>) = (
-                field.split(' ').collect(),
-                value.split_whitespace().collect(),
-            );
+            let field: Vec<_> = field.split(' ').collect();
+            let value: Vec<_> = value.split_whitespace().collect();
             match field[..] {
                 ["service", name] => {
                     let mut wanted = ProxySettings::service_defaults();
@@ -152,7 +150,8 @@ impl MeshRegistry {
                     .2
                     .clone()
             };
-            (service.canary, service.mirror) = (find("canary"), find("mirror"));
+            service.canary = find("canary");
+            service.mirror = find("mirror");
         }
     }
 

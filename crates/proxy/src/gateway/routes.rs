@@ -60,7 +60,8 @@ pub(crate) fn normalized(path: &str) -> Cow<'_, str> {
     if !pairs.any(|pair| matches!(pair, [b'%', _] | [b'/', b'/' | b'.'])) {
         return path.into();
     }
-    let (bytes, mut plain) = (percent_decode(path), String::new());
+    let bytes = percent_decode(path);
+    let mut plain = String::new();
     for part in String::from_utf8_lossy(&bytes).split('/') {
         match part {
             "" | "." => {}
@@ -89,7 +90,8 @@ impl MeshRoute {
         if !self.host.is_empty() && !self.host.eq_ignore_ascii_case(query.host) {
             return Some("other host");
         }
-        let (path, prefix) = (query.path.as_bytes(), self.path.trim_end_matches('/'));
+        let path = query.path.as_bytes();
+        let prefix = self.path.trim_end_matches('/');
         let is_whole_part = matches!(path.get(prefix.len()), None | Some(b'/'));
         if !is_whole_part || !path.starts_with(prefix.as_bytes()) {
             return Some("other path");
@@ -178,10 +180,8 @@ fn with_canaries<'a>(registry: &'a MeshRegistry, to: &'a [(Box<str>, u8)]) -> Ve
             .service_named(name)
             .and_then(|it| it.canary.as_ref());
         let canary = canary.filter(|it| registry.service_named(&it.to).is_some());
-        let (weight, percent) = (
-            u64::from(*weight),
-            canary.map_or(0, |it| u64::from(it.percent)),
-        );
+        let weight = u64::from(*weight);
+        let percent = canary.map_or(0, |it| u64::from(it.percent));
         shares.push((&**name, weight * (100 - percent)));
         shares.extend(canary.map(|it| (it.to.as_str(), weight * percent)));
     }
@@ -201,7 +201,8 @@ fn instances(registry: &MeshRegistry, now: Instant, to: &[(&str, u64)], report: 
             table.row(cells! { *name, share, Value::Unknown, "no such service", Value::Unknown });
             continue;
         };
-        let (backends, part_of) = (service.group.backends(), service.group.shares(now, &[]));
+        let backends = service.group.backends();
+        let part_of = service.group.shares(now, &[]);
         let sum = backends.iter().map(&part_of).sum();
         for backend in backends {
             let address = Text::<64>::format(format_args!("{}", backend.address));
@@ -270,7 +271,8 @@ mod tests {
         let prng = &mut Prng::new(1);
         const REQUESTS: u64 = 100_000;
         let drawn = (0..REQUESTS).filter(|_| route.pick(prng) == Some("canary"));
-        let (canary, expected) = (drawn.count() as f64, REQUESTS as f64 / 10.0);
+        let canary = drawn.count() as f64;
+        let expected = REQUESTS as f64 / 10.0;
         // With one degree of freedom, chi-square exceeds 10.8 by chance only once in a thousand times.
         let square = (canary - expected).powi(2);
         let chi_square = square / expected + square / (REQUESTS as f64 - expected);

@@ -181,7 +181,9 @@ impl Session {
             && streams
                 .local(self.client)
                 .is_some_and(|it| it.port == super::MESH_TLS_PORT);
-        let (now, peer, registry) = (cx.now, self.peer, &mut *cx.registry);
+        let now = cx.now;
+        let peer = self.peer;
+        let registry = &mut *cx.registry;
         let read = read_head(&mut self.head_buffer, self.client, streams, |bytes| {
             let Some(mut request) = MeshRequest::parse(bytes)? else {
                 return Ok(None);
@@ -311,7 +313,8 @@ impl Session {
         cx: &mut GatewayContext<'_>,
         streams: &mut dyn Streams,
     ) -> Option<SessionPoll> {
-        let (now, server) = (cx.now, upstream.server);
+        let now = cx.now;
+        let server = upstream.server;
         let pending = self.pending.as_mut()?;
         let Ok(forwarded) = pending.forward(self.client, upstream, cx.registry, streams) else {
             self.release_upstream(upstream, cx, streams);
@@ -324,7 +327,8 @@ impl Session {
         if forwarded > 0 {
             pending.has_sent_body = true;
             // The response timeout starts once the instance has the request.
-            (pending.since, self.active_at) = (now, now);
+            pending.since = now;
+            self.active_at = now;
         }
         let has_more = forwarded > 0 && !pending.body.is_done();
         let awaits_body = !pending.body.is_done() && streams.readable(self.client).is_empty();
@@ -336,7 +340,8 @@ impl Session {
             ));
             return None;
         }
-        let (pending, out) = (self.pending.as_ref()?, &mut self.out);
+        let pending = self.pending.as_ref()?;
+        let out = &mut self.out;
         let read = read_head(&mut self.head_buffer, server, streams, |bytes| {
             let Some(response) = MeshResponse::parse(bytes, pending.is_head)? else {
                 return Ok(None);
@@ -452,7 +457,8 @@ impl Session {
     }
 
     fn reject(&mut self, MeshRejection(status, message): MeshRejection) {
-        let (line, length) = (status.line(), message.len() + 1);
+        let line = status.line();
+        let length = message.len() + 1;
         let text = alloc::format!(
             "{line}Content-Type: text/plain\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{message}\n"
         );
@@ -503,7 +509,8 @@ impl Session {
     ) {
         let now = cx.now;
         let Some(pending) = &self.pending else { return };
-        let (latency, may_retry) = (now.since(pending.since), pending.may_retry());
+        let latency = now.since(pending.since);
+        let may_retry = pending.may_retry();
         match response.status {
             101 => {
                 self.stage = GatewayStage::Upgraded(upstream, Pipe::default());
@@ -532,11 +539,12 @@ impl Session {
                 service.counters.errors += u64::from(response.status >= 500);
                 backend.on_response(now, latency);
             }
-            match has_failed {
-                true => service
+            if has_failed {
+                service
                     .group
-                    .on_failure(now, upstream.backend, "it answers with errors"),
-                false => service.group.on_success(now, upstream.backend),
+                    .on_failure(now, upstream.backend, "it answers with errors")
+            } else {
+                service.group.on_success(now, upstream.backend)
             }
         }
         self.active_at = now;
@@ -580,9 +588,10 @@ impl Session {
                 backend.counters.received_bytes += down as u64;
                 backend.on_connection_closed();
             }
-            match keeps_server {
-                true => cx.idle.put(cx.now, key, upstream.server, streams),
-                false => drop_server(upstream, streams),
+            if keeps_server {
+                cx.idle.put(cx.now, key, upstream.server, streams);
+            } else {
+                drop_server(upstream, streams);
             }
             if keeps_client {
                 streams.park(self.client, MESH_PORT);
@@ -613,9 +622,10 @@ impl Session {
         if let Some(backend) = cx.registry.backend(pending.service, upstream.backend) {
             backend.counters.received_bytes += down as u64;
         }
-        Some(match up + down > 0 {
-            true => SessionPoll::Again,
-            false => SessionPoll::Wait(deadline),
+        Some(if up + down > 0 {
+            SessionPoll::Again
+        } else {
+            SessionPoll::Wait(deadline)
         })
     }
 

@@ -279,7 +279,8 @@ fn mirror_gets_the_same_request_and_its_response_is_discarded() {
     let (prefix, last) = POST.split_at(POST.len() - 1);
     let client = rig.send_request(prefix);
     rig.write(client, last);
-    let (server, mirror) = (rig.server(1), rig.server(3));
+    let server = rig.server(1);
+    let mirror = rig.server(3);
     assert_eq!(rig.read(mirror), rig.read(server));
     rig.write(
         mirror,
@@ -339,10 +340,8 @@ fn cookie_affinity_ignores_other_cookies() {
 #[test]
 fn the_canary_of_a_service_gets_its_share() {
     let mut registry = Rig::with(&[("canary web", "other 10")]).gateway.registry;
-    let (query, other) = (
-        super::routes::RouteQuery::new("web", "/", &|_| None),
-        registry.index_of_host("other"),
-    );
+    let query = super::routes::RouteQuery::new("web", "/", &|_| None);
+    let other = registry.index_of_host("other");
     let canary = (0..100_000).filter(|_| registry.route_request(&query) == other);
     // This bound corresponds to a chi-square of 10.8, which is exceeded by chance once in 1,000 runs.
     assert!(canary.count().abs_diff(10_000) < 312);

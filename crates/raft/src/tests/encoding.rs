@@ -42,7 +42,8 @@ const ENTRIES: &str = "0600000000000000 00
 
 /// Returns sample messages. Each has a type code, a body, and the bytes expected after the header.
 fn messages() -> Vec<(&'static str, RaftMessageBody, &'static str)> {
-    let (previous, last) = (position(6, 9), position(6, 9));
+    let previous = position(6, 9);
+    let last = position(6, 9);
     let kind = CampaignKind::Transfer;
     let hint = position(5, 8);
     let response = |reject| {
@@ -67,7 +68,8 @@ fn messages() -> Vec<(&'static str, RaftMessageBody, &'static str)> {
         stamp: 3,
         entries: entries(),
     };
-    let (index, next) = (9, 2);
+    let index = 9;
+    let next = 2;
     vec![
         (
             "01",
@@ -156,8 +158,10 @@ fn record_encoding_is_stable() {
         file: Some((0x7703, 70_000)),
         ..end.clone()
     };
-    let (number, bytes) = (1, Arc::from(*b"xyz"));
-    let (first, entries) = (8, entries());
+    let number = 1;
+    let bytes = Arc::from(*b"xyz");
+    let first = 8;
+    let entries = entries();
     let records = [
         (vote(None), "01 0101000000000000 0700000000000000 00".into()),
         (

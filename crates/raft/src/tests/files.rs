@@ -19,7 +19,8 @@ struct Node {
 
 impl Node {
     fn new(number: u8) -> Self {
-        let (log, files) = (LogModel::default(), SnapshotFiles::default());
+        let log = LogModel::default();
+        let files = SnapshotFiles::default();
         let start = RaftStartup {
             node: member(number).node,
             new_identity: member(number).identity,
@@ -48,7 +49,8 @@ impl Node {
 
     fn serve_files(&mut self) {
         while let Some(request) = self.files.next_request() {
-            let (slot, mut stored) = (request.slot(), std::vec![0; STORED_CHUNK_BYTES]);
+            let slot = request.slot();
+            let mut stored = std::vec![0; STORED_CHUNK_BYTES];
             request.emit(&mut stored);
             match request.operation {
                 FileOperation::Read(number) => stored = self.chunks[&(slot, number)].clone(),
@@ -262,13 +264,15 @@ fn a_leader_does_not_send_a_snapshot_that_it_would_not_load() {
 
 #[test]
 fn a_file_is_sent_in_a_window_and_no_faster_than_the_follower_writes_it() {
-    let (mut leader, mut new) = (Node::leader(), Node::new(2));
+    let mut leader = Node::leader();
+    let mut new = Node::new(2);
     leader.snapshot(0);
     leader.raft.propose([0; 2000].into()).unwrap();
     leader.snapshot(CHUNKS);
     let change = [MembershipChange::Add(member(2))];
     leader.raft.change_membership(&change).unwrap();
-    let (mut now, mut burst) = (Instant::ZERO, 0);
+    let mut now = Instant::ZERO;
+    let mut burst = 0;
     for is_disk_stalled in [true, false] {
         for _ in 0..500 {
             now = now + Duration::from_millis(1);
@@ -297,7 +301,8 @@ fn a_full_log_has_room_for_the_first_entry_of_a_new_leader() {
     raft.set_log_bytes_max(10_000);
     // Returns whether the entry was taken.
     let mut append = |term, commit| {
-        let (previous, payload) = (raft.status().last, EntryPayload::Noop);
+        let previous = raft.status().last;
+        let payload = EntryPayload::Noop;
         let message = RaftMessage {
             from: member(2).identity,
             to: member(1).identity,

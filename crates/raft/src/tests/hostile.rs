@@ -16,7 +16,8 @@ fn number(prng: &mut Prng) -> u64 {
 }
 
 fn position(prng: &mut Prng) -> LogPosition {
-    let (term, index) = (number(prng), number(prng));
+    let term = number(prng);
+    let index = number(prng);
     LogPosition { term, index }
 }
 
@@ -83,8 +84,10 @@ fn body(prng: &mut Prng) -> RaftMessageBody {
 fn invalid_messages_never_undo_a_commit_for_any_seed() {
     for seed in seeds(0..2_000) {
         let mut prng = Prng::new(seed);
-        let (mut raft, mut log) = (follower(3), LogModel::default());
-        let (mut now, mut commit) = (Instant::ZERO, 0);
+        let mut raft = follower(3);
+        let mut log = LogModel::default();
+        let mut now = Instant::ZERO;
+        let mut commit = 0;
         for _ in 0..50 {
             let from = member(2 + prng.below(2) as u8);
             let message = RaftMessage {

@@ -51,7 +51,8 @@ fn a_change_needs_majorities_of_old_and_new_voters() {
     assert!(is_quorum(&before, &[1, 2]));
     assert!(!is_quorum(&before, &[1, 4, 5]));
 
-    let (out, new) = (MembershipChange::Remove, MembershipChange::Promote);
+    let out = MembershipChange::Remove;
+    let new = MembershipChange::Promote;
     let changes = [
         out(NodeId(1)),
         out(NodeId(2)),
@@ -161,7 +162,8 @@ fn recovers_after_truncation_at_any_unneeded_record() {
     let mut raft = start(&log).unwrap();
     raft.bootstrap(&[member(1)]).unwrap();
     run(&mut raft, &mut log);
-    let (mut state, mut needed) = (std::vec::Vec::new(), Lsn(1));
+    let mut state = std::vec::Vec::new();
+    let mut needed = Lsn(1);
     for letter in b'a'..=b'z' {
         raft.propose(Arc::from([letter])).unwrap();
         if letter % 5 == 0 {

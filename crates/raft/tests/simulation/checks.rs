@@ -41,9 +41,10 @@ impl SafetyChecker {
 
     /// Log matching: entries with the same term and index have the same entries before them.
     pub fn on_entry(&mut self, position: Position, chain: u64) -> Result<(), String> {
-        match *self.chains.entry(position).or_insert(chain) == chain {
-            true => Ok(()),
-            false => Err(format!("two logs differ before entry {position:?}")),
+        if *self.chains.entry(position).or_insert(chain) == chain {
+            Ok(())
+        } else {
+            Err(format!("two logs differ before entry {position:?}"))
         }
     }
 

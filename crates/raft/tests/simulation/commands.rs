@@ -46,13 +46,15 @@ impl Target for ScenarioCluster {
                 .cut
                 .extend([(node(1)?, node(2)?), (node(2)?, node(1)?)]),
             "isolate" => {
-                let (alone, all) = (node(1)?, 1..=self.nodes.len() as u8);
+                let alone = node(1)?;
+                let all = 1..=self.nodes.len() as u8;
                 self.cut
                     .extend(all.flat_map(|other| [(alone, other), (other, alone)]));
             }
             // The node can send but not receive.
             "deafen" => {
-                let (deaf, all) = (node(1)?, 1..=self.nodes.len() as u8);
+                let deaf = node(1)?;
+                let all = 1..=self.nodes.len() as u8;
                 self.cut.extend(all.map(|other| (other, deaf)));
             }
             "heal" => self.cut.clear(),
@@ -81,7 +83,8 @@ impl ScenarioCluster {
     fn execute(&mut self, args: &[&str]) -> StepResult {
         let number = |at: usize| args.get(at).and_then(|arg| arg.parse::<u64>().ok());
         let first = number(1).unwrap_or(0) as u8;
-        let (second, third) = (number(2).unwrap_or(0), number(3).unwrap_or(0));
+        let second = number(2).unwrap_or(0);
+        let third = number(3).unwrap_or(0);
         match args[0] {
             "nodes" => self.bootstrap(first, &args[2..]),
             "silence" => self.silence(args),
@@ -217,7 +220,8 @@ impl ScenarioCluster {
 
     fn snapshot(&mut self, number: u8, padding: usize) -> StepResult {
         let node = self.node(number)?;
-        let (now, state) = (node.now, node.state.clone());
+        let now = node.now;
+        let state = node.state.clone();
         let raft = self.raft(number)?;
         let mut builder = raft.begin_snapshot(now, 0).ok_or("nothing was applied")?;
         let written = builder.write(state.as_bytes());
@@ -256,7 +260,8 @@ impl ScenarioCluster {
                 Some(raft) => {
                     let view = raft.status();
                     let role = view.role;
-                    let (term, members) = (view.term, describe_members(raft.membership()));
+                    let term = view.term;
+                    let members = describe_members(raft.membership());
                     writeln!(
                         self.output,
                         "{number}  {role:9}  term {term}  last {}  committed {}  {members}  \"{}\"",

@@ -62,9 +62,10 @@ impl Disk {
             return Ok(());
         };
         let is_own = |stored: &&Rc<Vec<u8>>| stored.starts_with(&id.to_le_bytes());
-        match self.chunks.values().filter(is_own).count() == end.chunks as usize {
-            true => Ok(()),
-            false => Err(format!("the file of snapshot {} is incomplete", end.at)),
+        if self.chunks.values().filter(is_own).count() == end.chunks as usize {
+            Ok(())
+        } else {
+            Err(format!("the file of snapshot {} is incomplete", end.at))
         }
     }
 
@@ -125,7 +126,8 @@ impl Disk {
 
     /// Simulates a power cut: truncates the unflushed tail at a random point.
     pub fn crash(&mut self, prng: &mut Prng, checks: &mut SafetyChecker) -> Result<(), String> {
-        let (durable, last) = (self.log.durable().last_lsn().0, self.log.last_lsn().0);
+        let durable = self.log.durable().last_lsn().0;
+        let last = self.log.last_lsn().0;
         self.flushing = None;
         self.log
             .crash(Lsn(durable + prng.below(last - durable + 1)));

@@ -234,7 +234,8 @@ fn lose_disk(world: &mut World, any: usize) -> Result<(), String> {
     let Some(raft) = &world.nodes[leader].raft else {
         return Ok(());
     };
-    let (view, members) = (raft.status(), raft.membership());
+    let view = raft.status();
+    let members = raft.membership();
     let is_calm = view.role == RaftRole::Leader
         && view.commit == view.last.index
         && !members.is_joint()

@@ -69,7 +69,8 @@ impl ScenarioCluster {
             }
         }
         for number in 1..=count {
-            let (node, identity) = (NodeId(number), number.into());
+            let node = NodeId(number);
+            let identity = number.into();
             self.nodes.push(Node {
                 member: Member { node, identity },
                 ..Node::default()
@@ -118,7 +119,8 @@ impl ScenarioCluster {
     /// Crashes the node, losing all unflushed records.
     pub fn crash(&mut self, number: u8) -> StepResult {
         let node = self.node(number)?;
-        (node.raft, node.last_printed) = (None, None);
+        node.raft = None;
+        node.last_printed = None;
         node.reads.clear();
         node.log.crash(Lsn(0));
         node.entries.clear();

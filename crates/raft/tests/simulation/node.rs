@@ -99,7 +99,8 @@ impl Node {
     }
 
     pub fn member(&self) -> Member {
-        let (node, identity) = (self.node, self.identity);
+        let node = self.node;
+        let identity = self.identity;
         Member { node, identity }
     }
 
@@ -126,7 +127,8 @@ impl Node {
     pub fn crash(&mut self, cx: &mut SimContext) -> Result<(), String> {
         self.raft = None;
         (self.state, self.stale) = Default::default();
-        (self.builder, self.elected) = (None, None);
+        self.builder = None;
+        self.elected = None;
         (self.loading, self.files, self.in_flight) = Default::default();
         self.writes.clear();
         self.reads.clear();
@@ -281,14 +283,16 @@ impl Node {
                 Committed::Snapshot(snapshot) => {
                     let (_, bytes) = self.loading.take().ok_or("no snapshot was loaded")?;
                     self.state = State::parse(&bytes);
-                    let (index, chain) = (self.state.index, self.state.chain);
+                    let index = self.state.index;
+                    let chain = self.state.chain;
                     cx.checks.on_snapshot(snapshot.at.index, chain)?;
                     // The outcome of these writes is unknown.
                     self.writes = self.writes.split_off(&(index + 1));
                 }
             }
         }
-        let (state, answers) = (&self.state, &mut cx.answers);
+        let state = &self.state;
+        let answers = &mut cx.answers;
         self.reads.retain(|&(ticket, request, register)| {
             let value = state.registers.get(&register).copied().unwrap_or(0);
             answers.push(match raft.read_state(ticket) {
@@ -446,7 +450,8 @@ impl State {
             return None;
         };
         let register = number(&data[1..5]) as u32;
-        let (old, new) = (number(&data[5..13]), number(&data[13..21]));
+        let old = number(&data[5..13]);
+        let new = number(&data[13..21]);
         let action = match data[0] {
             0 => RegisterAction::Write(new),
             _ => RegisterAction::Swap { old, new },

@@ -90,7 +90,8 @@ fn distant_nodes_elect_a_leader_and_keep_it() -> Result<(), String> {
 fn a_new_leader_is_there_within_100_ms() -> Result<(), String> {
     for size in [3, 5, 32] {
         let mut world = World::new(Prng::new(1), size, Faults::none(), None)?;
-        let (mut elections, mut gaps) = (Vec::new(), Vec::new());
+        let mut elections = Vec::new();
+        let mut gaps = Vec::new();
         for _ in 0..40 {
             world.run_until(world.now + 2 * SECOND)?;
             let leader = world.leader().ok_or("nobody leads")?;

@@ -20,17 +20,20 @@ pub fn describe(message: &RaftMessage) -> String {
         RaftMessageBody::VoteGranted(_) => format!("you have my vote in term {term}"),
         RaftMessageBody::Rejected => format!("no; my term is {term}"),
         RaftMessageBody::AppendEntries(append) => {
-            let (before, commit) = (append.previous, append.commit);
+            let before = append.previous;
+            let commit = append.commit;
             let entries: Vec<_> = append.entries.iter().map(describe_entry).collect();
-            let entries = match entries.is_empty() {
-                true => "nothing".to_string(),
-                false => entries.join(", "),
+            let entries = if entries.is_empty() {
+                "nothing".to_string()
+            } else {
+                entries.join(", ")
             };
             let beat = if append.stamp > 0 { ", answer" } else { "" };
             format!("after {before}: {entries}; committed {commit}{beat}")
         }
         RaftMessageBody::AppendResponse(appended) => {
-            let (verified, stored) = (appended.verified, appended.stored.get());
+            let verified = appended.verified;
+            let stored = appended.stored.get();
             let rejection = match appended.reject {
                 None => String::new(),
                 Some(AppendReject::Mismatch { previous, hint }) => {
@@ -41,7 +44,9 @@ pub fn describe(message: &RaftMessage) -> String {
             format!("same through {verified}, stored {stored}{rejection}")
         }
         RaftMessageBody::SnapshotChunk(chunk) => {
-            let (number, count, bytes) = (chunk.number, chunk.count, chunk.bytes.len());
+            let number = chunk.number;
+            let count = chunk.count;
+            let bytes = chunk.bytes.len();
             format!(
                 "snapshot {}, part {number} of {count}, {bytes} bytes",
                 chunk.at
@@ -78,8 +83,9 @@ pub fn describe_members(members: &Membership) -> String {
         });
         names.collect::<Vec<_>>().join(" ")
     };
-    match members.is_joint() {
-        true => format!("[{} => {}]", side(|it| it.old_role), side(|it| it.role)),
-        false => format!("[{}]", side(|it| it.role)),
+    if members.is_joint() {
+        format!("[{} => {}]", side(|it| it.old_role), side(|it| it.role))
+    } else {
+        format!("[{}]", side(|it| it.role))
     }
 }

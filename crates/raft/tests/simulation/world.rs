@@ -246,13 +246,15 @@ impl World {
             Event::Call { client } => {
                 let request = self.clients.start_request(self.now, &mut self.cx.prng);
                 self.pending[client] = Some(request);
-                let (node, delay) = (self.targets[client], self.delay());
+                let node = self.targets[client];
+                let delay = self.delay();
                 self.schedule(delay, Event::Request { request, node });
                 self.schedule(300 * MILLISECOND, Event::Timeout { client, request });
             }
             Event::Request { request, node } => {
                 if let Some((register, action)) = self.clients.action(request) {
-                    let (now, cx) = (self.now, &mut self.cx);
+                    let now = self.now;
+                    let cx = &mut self.cx;
                     self.nodes[node].request(now, request, register as u32, action, cx);
                 }
                 self.tick_soon(node)?;

@@ -55,7 +55,8 @@ fn is_admitted(specs: &[RealTimeSpec], reserve: Nanos) -> bool {
 impl Core {
     /// Creates a core whose tasks start at random offsets, or all together if `seed` is 0.
     fn new(specs: &[RealTimeSpec], seed: u64) -> Self {
-        let (mut schedule, mut prng) = (Schedule::default(), Prng::new(seed));
+        let mut schedule = Schedule::default();
+        let mut prng = Prng::new(seed);
         for (index, spec) in specs.iter().enumerate() {
             let start = if seed == 0 || spec.work == RealTimeWork::Group {
                 0
@@ -117,7 +118,9 @@ impl Core {
 
     /// Runs a thread until `next`, or until its next call.
     fn execute(&mut self, index: usize, next: Nanos) {
-        let (spec, schedule, step) = (self.specs[index], &mut self.schedule, self.steps[index]);
+        let spec = self.specs[index];
+        let schedule = &mut self.schedule;
+        let step = self.steps[index];
         if let Step::Request(goal) | Step::Release(goal) | Step::Finish(goal) = step {
             let left = schedule
                 .cpu_time(index, self.now)

@@ -176,7 +176,8 @@ impl BitField {
 }
 
 fn parse_operations(mut args: Arguments) -> RedisResult<Vec<(BitField, FieldOperation)>> {
-    let (mut operations, mut overflow) = (Vec::new(), Overflow::Wrap);
+    let mut operations = Vec::new();
+    let mut overflow = Overflow::Wrap;
     while let Some(name) = args.next() {
         if is(name, "overflow") {
             overflow = match args.operands()? {
@@ -286,7 +287,8 @@ fn parse_range(mut args: Arguments, bytes: &[u8]) -> RedisResult<Range<usize>> {
 /// The bytes that hold a range of bits, and the masks of the other bits in the first and in the last of them.
 fn covering<'a>(bytes: &'a [u8], bits: &Range<usize>) -> (&'a [u8], u8, u8) {
     let end = bits.end.div_ceil(8);
-    let (before, after) = (!(0xff >> (bits.start % 8)), !(0xff << (8 * end - bits.end)));
+    let before = !(0xff >> (bits.start % 8));
+    let after = !(0xff << (8 * end - bits.end));
     (&bytes[bits.start / 8..end], before, after)
 }
 
@@ -335,7 +337,8 @@ fn position(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> Redi
 }
 
 fn combine(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let (from, keys) = (to.as_read(), args.after(3));
+    let from = to.as_read();
+    let keys = args.after(3);
     let result = match args.at(1) {
         name if is(name, "and") => fold(&from, keys, 0xff, |one, other| one & other),
         name if is(name, "or") => fold(&from, keys, 0, |one, other| one | other),

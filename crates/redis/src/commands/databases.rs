@@ -43,8 +43,11 @@ fn in_database<R>(
 }
 
 fn copy(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let (source, name, mut options) = (args.at(1), args.at(2), args.after(3));
-    let (mut target, mut replaces) = (to.database, false);
+    let source = args.at(1);
+    let name = args.at(2);
+    let mut options = args.after(3);
+    let mut target = to.database;
+    let mut replaces = false;
     while let Some(option) = options.next() {
         if is(option, "replace") {
             replaces = true;
@@ -68,7 +71,8 @@ fn copy(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Redis
     };
     to.check_quota(Item::ENTRY + name.len() + item.weight())?;
     to.budget.charge(TREE_WORK * item.weight())?;
-    let (value, expires) = (item.value.clone(), item.expires);
+    let value = item.value.clone();
+    let expires = item.expires;
     in_database(to, target, |to| {
         to.remove(name);
         to.put(name, value, expires);
@@ -82,7 +86,8 @@ fn move_key(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> R
     if to.has_other_shards() {
         return Err(RedisError::Other("ERR MOVE is not allowed in cluster mode"));
     }
-    let (key, target) = (args.at(1), database(integer(args.at(2))?)?);
+    let key = args.at(1);
+    let target = database(integer(args.at(2))?)?;
     if target == to.database {
         return Err(SAME);
     }

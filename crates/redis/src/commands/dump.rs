@@ -41,8 +41,12 @@ fn restore(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Re
     const BAD_IDLE: RedisError = RedisError::Other("ERR Invalid IDLETIME value, must be >= 0");
     const BAD_FREQ: RedisError =
         RedisError::Other("ERR Invalid FREQ value, must be >= 0 and <= 255");
-    let (key, mut options) = (args.at(1), args.after(4));
-    let (mut replaces, mut unit, mut idle, mut frequency) = (false, MILLISECONDS, None, None);
+    let key = args.at(1);
+    let mut options = args.after(4);
+    let mut replaces = false;
+    let mut unit = MILLISECONDS;
+    let mut idle = None;
+    let mut frequency = None;
     while let Some(option) = options.next() {
         let mut number = || integer(options.next().ok_or(RedisError::Syntax)?);
         match option {

@@ -131,7 +131,8 @@ impl Conditions {
             };
             *condition = true;
         }
-        let (is_later, is_earlier) = (conditions.is_later, conditions.is_earlier);
+        let is_later = conditions.is_later;
+        let is_earlier = conditions.is_earlier;
         if conditions.has_none && (conditions.has_one || is_later || is_earlier) {
             let text = "ERR NX and XX, GT or LT options at the same time are not compatible";
             return Err(RedisError::Other(text));

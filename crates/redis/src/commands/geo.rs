@@ -61,7 +61,8 @@ const POINT_WORK: usize = 512;
 const DISTANCE_WORK: usize = 2048;
 
 fn parse_point([longitude, latitude]: [&[u8]; 2]) -> RedisResult<GeoPoint> {
-    let (longitude, latitude) = (float(longitude)?, float(latitude)?);
+    let longitude = float(longitude)?;
+    let latitude = float(latitude)?;
     let point = GeoPoint {
         longitude,
         latitude,
@@ -104,7 +105,8 @@ fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisR
     if !rest.len().is_multiple_of(3) || has("nx") && has("xx") {
         return Err(RedisError::Syntax);
     }
-    let (points, mut encoded) = (rest.len() / 3, Vec::new());
+    let points = rest.len() / 3;
+    let mut encoded = Vec::new();
     to.budget.charge(POINT_WORK * points)?;
     args.first(start).for_each(|it| push_arg(&mut encoded, it));
     while let Ok([longitude, latitude, member]) = rest.operands() {
@@ -121,7 +123,8 @@ fn each_point(
     reply: &mut RespWriter,
     write: fn(Option<GeoPoint>, &mut RespWriter),
 ) -> RedisResult {
-    let (index, members) = (from.get(args.at(1))?, args.after(2));
+    let index = from.get(args.at(1))?;
+    let members = args.after(2);
     from.budget.charge(2 * POINT_WORK * members.len())?;
     reply.begin_array(members.len());
     members.for_each(|member| write(point_of(index, member), reply));
@@ -180,18 +183,19 @@ impl<'a> GeoQuery<'a> {
         syntax: SearchSyntax,
         index: Option<&'a SortedSet>,
     ) -> RedisResult<Self> {
-        let (mut query, mut rest) = (
-            Self {
-                index,
-                ..Self::default()
-            },
-            args.after(2),
-        );
+        let mut query = Self {
+            index,
+            ..Self::default()
+        };
+        let mut rest = args.after(2);
         match syntax {
             Radius => query.centre = Some(parse_point(rest.operands()?)?),
             RadiusByMember => query.set_member(rest.operands()?)?,
             Search => {}
-            SearchStore => (query.target, rest) = (Some(1), args.after(3)),
+            SearchStore => {
+                query.target = Some(1);
+                rest = args.after(3);
+            }
         }
         let is_radius = matches!(syntax, Radius | RadiusByMember);
         if is_radius {
@@ -234,9 +238,10 @@ impl<'a> GeoQuery<'a> {
             ))
         };
         if self.target.is_some() && self.details() > 0 {
-            let what = match is_radius {
-                true => "STORE option in GEORADIUS",
-                false => "GEOSEARCHSTORE",
+            let what = if is_radius {
+                "STORE option in GEORADIUS"
+            } else {
+                "GEOSEARCHSTORE"
             };
             return Err(RedisError::format(format_args!(
                 "ERR {what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
@@ -245,11 +250,12 @@ impl<'a> GeoQuery<'a> {
         self.centre
             .ok_or_else(|| missing("FROMMEMBER or FROMLONLAT"))?;
         self.shape.ok_or_else(|| missing("BYRADIUS and BYBOX"))?;
-        match self.takes_any && self.count.is_none() {
-            true => Err(RedisError::Other(
+        if self.takes_any && self.count.is_none() {
+            Err(RedisError::Other(
                 "ERR the ANY argument requires COUNT argument",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 
@@ -300,7 +306,8 @@ impl<'a> GeoQuery<'a> {
             return Ok(Vec::new());
         };
         budget.charge(2 * DISTANCE_WORK)?;
-        let (mut matches, count) = (Vec::new(), self.count.unwrap_or(usize::MAX));
+        let mut matches = Vec::new();
+        let count = self.count.unwrap_or(usize::MAX);
         let rank = |bound: u64| index.count_while(|score, _| score < bound as f64);
         'tiles: for tile in shape.tiles(centre) {
             for (member, score) in index.range(rank(tile.first)..rank(tile.last + 1)) {
@@ -381,14 +388,16 @@ fn store(
     let bytes = matches.iter().map(|it| SortedSet::weight_of(it.0)).sum();
     to.check_quota(bytes)?;
     to.budget.charge(TREE_WORK * bytes)?;
-    let (mut result, length) = (SortedSet::default(), matches.len());
+    let mut result = SortedSet::default();
+    let length = matches.len();
     let mut editor = result.edit(length, to.budget)?;
     for (member, score, distance) in matches {
         let distance = query.stores_distance.then_some(distance);
         editor.set(member, distance.or(Some(score)));
     }
     drop(editor);
-    let (key, value) = (args.at(target), result.into_value());
+    let key = args.at(target);
+    let value = result.into_value();
     to.store(key, value, EventClass::Sorted, event);
     reply.unsigned_integer(length);
     Ok(())

@@ -144,9 +144,12 @@ fn add_float(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> 
         let not_float = RedisError::Other("ERR hash value is not a float");
         add_floats(to.budget, old.unwrap_or(b"0"), args.at(3), not_float)
     });
-    let sum = sum.map_err(|error| match is_infinite {
-        true => RedisError::Other("ERR value is NaN or Infinity"),
-        false => error,
+    let sum = sum.map_err(|error| {
+        if is_infinite {
+            RedisError::Other("ERR value is NaN or Infinity")
+        } else {
+            error
+        }
     })?;
     reply.bulk(&sum);
     put(to, args, sum.into(), "hincrbyfloat")

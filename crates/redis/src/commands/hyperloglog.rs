@@ -82,13 +82,16 @@ fn load<'a>(from: &ReadContext<'a>, key: &[u8]) -> RedisResult<Sketch<'a>> {
 }
 
 fn decode_sparse(bytes: &[u8]) -> Option<Vec<Register>> {
-    let (mut bytes, mut registers, mut index) = (bytes.iter(), Vec::new(), 0);
+    let mut bytes = bytes.iter();
+    let mut registers = Vec::new();
+    let mut index = 0;
     while index < REGISTERS {
         index += 1 + match *bytes.next()? {
             byte @ ..0x40 => byte.into(),
             byte @ ..0x80 => u16::from_be_bytes([byte & 0x3f, *bytes.next()?]),
             byte => {
-                let (rank, more) = ((byte >> 2 & 0x1f) + 1, u16::from(byte & 3));
+                let rank = (byte >> 2 & 0x1f) + 1;
+                let more = u16::from(byte & 3);
                 registers.extend((index..=index + more).map(|index| (index, rank)));
                 more
             }
@@ -103,7 +106,8 @@ fn encode_sparse(registers: &[Register]) -> Vec<u8> {
         1..=64 => bytes.push(count as u8 - 1),
         _ => bytes.extend((0x4000 | (count - 1)).to_be_bytes()),
     };
-    let (mut bytes, mut next) = (SPARSE_HEADER.to_vec(), 0);
+    let mut bytes = SPARSE_HEADER.to_vec();
+    let mut next = 0;
     let runs = registers.chunk_by(|one, other| (one.0 + 1, one.1) == *other);
     for run in runs.flat_map(|run| run.chunks(4)) {
         let (index, rank) = run[0];

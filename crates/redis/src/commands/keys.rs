@@ -128,9 +128,10 @@ fn flush(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter, all: bo
     if args.len() > 2 || !args.after(1).all(|arg| is(arg, "async") || is(arg, "sync")) {
         return Err(RedisError::Syntax);
     }
-    match all {
-        true => (0..crate::STORE_DATABASES).for_each(|number| to.clear_database(number)),
-        false => to.clear_database(to.database.into()),
+    if all {
+        (0..crate::STORE_DATABASES).for_each(|number| to.clear_database(number));
+    } else {
+        to.clear_database(to.database.into());
     }
     reply.ok();
     Ok(())

@@ -19,8 +19,13 @@ pub(super) fn lcs(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -
         Ok(string) => Ok(string.map_or(&[][..], StringValue::get)),
         Err(_) => Err(NOT_STRING),
     };
-    let (one, other, mut options) = (string(1)?, string(2)?, args.after(3));
-    let (mut wants_length, mut wants_runs, mut has_lengths, mut run_min) = (false, false, false, 0);
+    let one = string(1)?;
+    let other = string(2)?;
+    let mut options = args.after(3);
+    let mut wants_length = false;
+    let mut wants_runs = false;
+    let mut has_lengths = false;
+    let mut run_min = 0;
     while let Some(option) = options.next() {
         match &*option.to_ascii_lowercase() {
             b"len" => wants_length = true,
@@ -60,9 +65,10 @@ pub(super) fn lcs(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -
         }
         reply.bulk(b"len");
     }
-    match wants_length || wants_runs {
-        true => reply.unsigned_integer(pairs.len()),
-        false => reply.bulk(&Vec::from_iter(pairs.iter().rev().map(|it| one[it[0]]))),
+    if wants_length || wants_runs {
+        reply.unsigned_integer(pairs.len());
+    } else {
+        reply.bulk(&Vec::from_iter(pairs.iter().rev().map(|it| one[it[0]])));
     }
     Ok(())
 }
@@ -71,9 +77,11 @@ pub(super) fn lcs(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -
 fn common_indexes(one: &[u8], other: &[u8]) -> Vec<[usize; 2]> {
     // A cell's bit is set if dropping the last byte of `one` leaves a longer subsequence than dropping that of `other`.
     let mut table = vec![0_u8; (one.len() * other.len()).div_ceil(8)];
-    let (mut lengths, mut cell) = (vec![0_u16; other.len()], 0);
+    let mut lengths = vec![0_u16; other.len()];
+    let mut cell = 0;
     for byte in one {
-        let (mut left, mut diagonal) = (0, 0);
+        let mut left = 0;
+        let mut diagonal = 0;
         for (above, other) in lengths.iter_mut().zip(other) {
             table[cell / 8] |= u8::from(*above > left) << (cell % 8);
             left = left.max(*above).max(diagonal + u16::from(byte == other));
@@ -81,12 +89,15 @@ fn common_indexes(one: &[u8], other: &[u8]) -> Vec<[usize; 2]> {
             cell += 1;
         }
     }
-    let (mut pairs, mut rows, mut columns) = (Vec::new(), one.len(), other.len());
+    let mut pairs = Vec::new();
+    let mut rows = one.len();
+    let mut columns = other.len();
     while let (Some(row), Some(column)) = (rows.checked_sub(1), columns.checked_sub(1)) {
         let cell = row * other.len() + column;
         if one[row] == other[column] {
             pairs.push([row, column]);
-            (rows, columns) = (row, column);
+            rows = row;
+            columns = column;
         } else if table[cell / 8] >> (cell % 8) & 1 == 1 {
             rows = row;
         } else {

@@ -207,7 +207,8 @@ fn move_element(
     from: ListEnd,
     into: ListEnd,
 ) -> RedisResult {
-    let (source, target) = (args.at(1), args.at(2));
+    let source = args.at(1);
+    let target = args.at(2);
     if to.get::<List>(source)?.is_none() {
         reply.null();
         return Ok(());
@@ -243,7 +244,8 @@ fn index(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisRe
 }
 
 fn range(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let (first, last) = (integer(args.at(2))?, integer(args.at(3))?);
+    let first = integer(args.at(2))?;
+    let last = integer(args.at(3))?;
     let Some(list) = from.get::<List>(args.at(1))? else {
         reply.begin_array(0);
         return Ok(());
@@ -292,7 +294,8 @@ fn insert(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Red
 }
 
 fn remove(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let (count, element) = (integer(args.at(2))?, args.at(3));
+    let count = integer(args.at(2))?;
+    let element = args.at(3);
     charge_search(&to.as_read(), args.at(1), element, usize::MAX)?;
     let removed = to.change(args.at(1), |list: &mut List| {
         let all = list.iter().filter(|other| *other == element).count() as u64;
@@ -319,7 +322,8 @@ fn remove(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Red
 }
 
 fn trim(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let (first, last) = (integer(args.at(2))?, integer(args.at(3))?);
+    let first = integer(args.at(2))?;
+    let last = integer(args.at(3))?;
     let exists = to.contains(args.at(1));
     to.change(args.at(1), |list: &mut List| {
         let retained = span(first, last, list.len());
@@ -339,7 +343,9 @@ fn trim(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Redis
 }
 
 fn position(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let (mut rank, mut count, mut max_len) = (1, None, 0);
+    let mut rank = 1;
+    let mut count = None;
+    let mut max_len = 0;
     let mut options = args.after(3);
     while let Some(option) = options.next() {
         let value = options.next().ok_or(RedisError::Syntax)?;

@@ -69,7 +69,8 @@ const MEMBER_SCRATCH_BYTES: usize = 112;
 
 impl<'a> Merge<'a> {
     fn of(from: &ReadContext<'a>, keys: Arguments, operation: SetOperation) -> RedisResult<Self> {
-        let (mut sources, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+        let mut sources = Vec::with_capacity(keys.len());
+        let mut bytes = 0;
         for key in keys {
             let source = from.item(key).map(|item| &item.value);
             bytes += match source {
@@ -135,7 +136,8 @@ impl<'a> Merge<'a> {
                 let score = nan_to_zero(score * weight);
                 match members.get_mut(member) {
                     Some((old, count)) => {
-                        (*old, *count) = ((self.aggregate)(*old, score), *count + 1)
+                        *old = (self.aggregate)(*old, score);
+                        *count = *count + 1;
                     }
                     None if operation == Union || index == 0 => {
                         members.insert(member, (score, 1));

@@ -121,7 +121,8 @@ impl<'a> Selection<'a> {
         mut is_reversed: bool,
         is_general: bool,
     ) -> RedisResult<Self> {
-        let (mut limit, mut has_scores) = (None, false);
+        let mut limit = None;
+        let mut has_scores = false;
         let mut options = args.after(2);
         while let Some(option) = options.next() {
             if is(option, "withscores") {
@@ -149,7 +150,8 @@ impl<'a> Selection<'a> {
                 "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
             ));
         }
-        let (mut first, mut last) = (args.at(0), args.at(1));
+        let mut first = args.at(0);
+        let mut last = args.at(1);
         if is_reversed && by != By::Index {
             core::mem::swap(&mut first, &mut last);
         }
@@ -205,9 +207,10 @@ fn range(
     };
     let ranks = selection.ranks(sorted);
     let write_score = selection.has_scores.then_some(RespWriter::double);
-    match selection.is_reversed {
-        true => reply.entries(ranks.len(), sorted.range(ranks).rev(), write_score),
-        false => reply.entries(ranks.len(), sorted.range(ranks), write_score),
+    if selection.is_reversed {
+        reply.entries(ranks.len(), sorted.range(ranks).rev(), write_score);
+    } else {
+        reply.entries(ranks.len(), sorted.range(ranks), write_score);
     }
     Ok(())
 }

@@ -66,7 +66,8 @@ impl<'a> Scan<'a> {
         reply: &mut RespWriter,
         mut write: impl FnMut(&[u8], &V, &mut RespWriter) -> usize,
     ) -> RedisResult {
-        let (mut visited, mut found) = (Vec::new(), Vec::new());
+        let mut visited = Vec::new();
+        let mut found = Vec::new();
         let next = table.map_or(0, |table| {
             table.scan(self.cursor, self.count, &mut |name, value| {
                 visited.push((name, value))

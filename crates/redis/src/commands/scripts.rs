@@ -116,17 +116,18 @@ fn function(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> R
             reply.ok();
         }
         (b"list", _) => {
-            let (mut options, mut pattern, mut has_code, budget) =
-                (args.after(2), &b"*"[..], false, to.budget);
+            let mut options = args.after(2);
+            let mut pattern = &b"*"[..];
+            let mut has_code = false;
+            let budget = to.budget;
             while let Some(option) = options.next() {
-                match is(option, "withcode") {
-                    true => has_code = true,
-                    false => {
-                        pattern = options
-                            .next()
-                            .filter(|_| is(option, "libraryname"))
-                            .ok_or(RedisError::Syntax)?
-                    }
+                if is(option, "withcode") {
+                    has_code = true;
+                } else {
+                    pattern = options
+                        .next()
+                        .filter(|_| is(option, "libraryname"))
+                        .ok_or(RedisError::Syntax)?
                 }
             }
             let libraries = to.scripts().libraries();

@@ -217,7 +217,9 @@ fn random(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisR
 }
 
 fn move_member(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let (source, target, member) = (args.at(1), args.at(2), args.at(3));
+    let source = args.at(1);
+    let target = args.at(2);
+    let member = args.at(3);
     let Some(set) = to.get::<Set>(source)? else {
         reply.integer(0);
         return Ok(());

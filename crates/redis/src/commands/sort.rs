@@ -61,7 +61,8 @@ enum SortKey<'a> {
 
 impl<'a> SortOptions<'a> {
     fn parse(args: Arguments<'a>) -> RedisResult<Self> {
-        let (mut options, mut rest) = (Self::default(), args.after(2));
+        let mut options = Self::default();
+        let mut rest = args.after(2);
         while let Some(option) = rest.next() {
             match &*option.to_ascii_lowercase() {
                 b"asc" | b"desc" => options.is_descending = is(option, "desc"),
@@ -175,14 +176,19 @@ fn look_up<'a>(
 }
 
 fn sort(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let (options, mut result) = (SortOptions::parse(args)?, Ok(()));
+    let options = SortOptions::parse(args)?;
+    let mut result = Ok(());
     reply.array_of(|reply| {
         let mut count = 0;
         result = options.run(from, args.at(1), &mut |value| {
             reply.bulk_or_null(value);
             count += 1;
             let fits = reply.reply_weight() <= crate::STORE_REPLY_BYTES_MAX;
-            fits.then_some(()).ok_or(RedisError::LongReply)
+            if fits {
+                Ok(())
+            } else {
+                Err(RedisError::LongReply)
+            }
         });
         count
     });
@@ -194,7 +200,8 @@ fn store(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Redi
     let Some(target) = options.target else {
         return sort(&to.as_read(), args, reply);
     };
-    let (mut list, mut bytes) = (List::default(), 0);
+    let mut list = List::default();
+    let mut bytes = 0;
     options.run(&to.as_read(), args.at(1), &mut |value| {
         let value = value.unwrap_or_default();
         let size = ELEMENT_OVERHEAD + value.len();
@@ -206,7 +213,9 @@ fn store(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Redi
         to.budget.charge(BYTE_WORK * size)
     })?;
     to.check_quota(bytes)?;
-    let (key, length, value) = (args.at(target), list.len(), list.into_value());
+    let key = args.at(target);
+    let length = list.len();
+    let value = list.into_value();
     to.store(key, value, EventClass::List, "sortstore");
     reply.unsigned_integer(length);
     Ok(())

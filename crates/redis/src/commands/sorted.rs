@@ -152,7 +152,8 @@ fn increment(
     conditions: &Conditions,
     reply: &mut RespWriter,
 ) -> RedisResult {
-    let (amount, member) = (float(pair.at(0))?, pair.at(1));
+    let amount = float(pair.at(0))?;
+    let member = pair.at(1);
     let has_changed = to.change(key, |sorted: &mut SortedSet| {
         let old = sorted.score(member);
         let new = conditions.apply(old, amount)?;

@@ -99,7 +99,8 @@ impl SetOptions {
 }
 
 fn set(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let (key, value) = (args.at(1), args.at(2));
+    let key = args.at(1);
+    let value = args.at(2);
     let options = SetOptions::parse(args.after(3), to.now)?;
     if options.returns_old {
         reply.bulk_or_null(to.get::<StringValue>(key)?.map(StringValue::get));
@@ -252,7 +253,8 @@ fn length(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisR
 }
 
 fn range(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let (first, last) = (integer(args.at(2))?, integer(args.at(3))?);
+    let first = integer(args.at(2))?;
+    let last = integer(args.at(3))?;
     let value = from
         .get::<StringValue>(args.at(1))?
         .map_or(&[][..], StringValue::get);
@@ -270,7 +272,8 @@ fn range(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisRe
 }
 
 fn set_range(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let (key, bytes) = (args.at(1), args.at(3));
+    let key = args.at(1);
+    let bytes = args.at(3);
     let at = usize::try_from(integer(args.at(2))?);
     let at = at.map_err(|_| RedisError::Other("ERR offset is out of range"))?;
     if bytes.is_empty() {

@@ -37,7 +37,8 @@ impl RespValue {
             (b'-', _) => {
                 let line = String::from_utf8_lossy(line);
                 let (code, message) = line.split_once(' ')?;
-                let (code, message) = (code.into(), message.into());
+                let code = code.into();
+                let message = message.into();
                 Self::Error { code, message }
             }
             (_, b'_') => Self::Null,
@@ -79,10 +80,12 @@ impl<'a> Iterator for RespReplies<'a> {
     type Item = &'a [u8];
 
     fn next(&mut self) -> Option<&'a [u8]> {
-        let (mut rest, mut missing) = (self.0, 1_usize);
+        let mut rest = self.0;
+        let mut missing = 1_usize;
         while missing > 0 {
             let (kind, number, after) = head(rest)?;
-            (rest, missing) = (after, missing - 1);
+            rest = after;
+            missing = missing - 1;
             match kind {
                 b'$' => rest = rest.get(number + 2..)?,
                 b'*' | b'~' => missing = missing.checked_add(number)?,

@@ -87,12 +87,12 @@ impl<'a> RespWriter<'a> {
 
     /// Ends the reply. It is replaced by an error if the command failed or the reply is too long.
     pub fn end_reply(&mut self, result: Result<(), RedisError>) -> Result<(), RedisError> {
-        let result = match self.reply_weight() > self.bytes_max {
-            true if self.bytes_max < STORE_REPLY_BYTES_MAX => {
-                result.and(Err(RedisError::NoReplyMemory))
-            }
-            true => result.and(Err(RedisError::LongReply)),
-            false => result,
+        let result = if self.reply_weight() <= self.bytes_max {
+            result
+        } else if self.bytes_max < STORE_REPLY_BYTES_MAX {
+            result.and(Err(RedisError::NoReplyMemory))
+        } else {
+            result.and(Err(RedisError::LongReply))
         };
         let dropped = core::mem::take(&mut self.is_dropped).then_some(RedisError::ReplyDropped);
         if let Some(reason) = result.as_ref().err().or(dropped.as_ref()) {

@@ -43,7 +43,8 @@ pub(super) fn from_reply(lua: &mut Lua, bytes: &mut &[u8]) -> Result<Value> {
     let Some((kind, count, rest)) = head(bytes) else {
         return Ok(Value::Nil);
     };
-    let (first, line) = (bytes[0], &bytes[1..bytes.len() - rest.len() - 2]);
+    let first = bytes[0];
+    let line = &bytes[1..bytes.len() - rest.len() - 2];
     *bytes = rest;
     let (tag, value) = match first {
         b':' => return Ok(integer(line).unwrap_or(0).into()),
@@ -100,7 +101,8 @@ impl Elements {
                 .inspect(|it| *key = *it),
             Self::Map(_, _, due @ Some(_)) => due.take(),
             Self::Map(table, key, due) => lua.next(*table, *key)?.map(|pair| {
-                (*key, *due) = (pair.0, Some(pair.1));
+                *key = pair.0;
+                *due = Some(pair.1);
                 pair.0
             }),
         })
@@ -113,7 +115,9 @@ pub(super) async fn to_reply(
     result: Value,
     protocol: RespVersion,
 ) -> Result<Vec<u8>> {
-    let (mut out, mut open, mut next) = (Vec::new(), Vec::new(), Some(result));
+    let mut out = Vec::new();
+    let mut open = Vec::new();
+    let mut next = Some(result);
     let mut reply = RespWriter::new(protocol, Some(&mut out));
     loop {
         lua.charge(ELEMENT_FUEL)?;
@@ -124,7 +128,8 @@ pub(super) async fn to_reply(
             }
             Some(value) => {
                 if let Some(elements) = write_scalar(lua, value, protocol, &mut reply)? {
-                    let (mut counted, mut count) = (elements, 0);
+                    let mut counted = elements;
+                    let mut count = 0;
                     while counted.next(lua)?.is_some() {
                         count += 1;
                         lua.pause().await;

@@ -172,8 +172,9 @@ fn set_protocol(lua: &mut Lua, args: Args) -> Result<usize> {
 }
 
 fn register_function(lua: &mut Lua, args: Args) -> Result<usize> {
-    let (mut name, mut callback, mut flags) =
-        (lua.arg(args, 1), lua.arg(args, 2), ScriptFlags::default());
+    let mut name = lua.arg(args, 1);
+    let mut callback = lua.arg(args, 2);
+    let mut flags = ScriptFlags::default();
     if let Value::Table(named) = name {
         name = lua.get_field(named, "function_name")?;
         callback = lua.get_field(named, "callback")?;

@@ -196,10 +196,8 @@ impl Script {
             limits,
             ..
         } = *call;
-        let (name, is_library) = (
-            String::from_utf8_lossy(call.name).into_owned(),
-            !self.functions.is_empty(),
-        );
+        let name = String::from_utf8_lossy(call.name).into_owned();
+        let is_library = !self.functions.is_empty();
         let mut encoded = Vec::with_capacity(call.args.size());
         call.args.write_to(&mut encoded);
         Run::new(self.chunk.clone(), limits, move |lua| {
@@ -211,7 +209,8 @@ impl Script {
                     Err(error) => Err(error),
                 };
                 result.map_err(|error| {
-                    let (line, text) = (lua.error_line(), error_text(lua, error));
+                    let line = lua.error_line();
+                    let text = error_text(lua, error);
                     let chunk = if is_library { "function" } else { "script" };
                     RedisError::format(format_args!(
                         "{text} script: {name}, on @user_{chunk}:{line}."
@@ -249,7 +248,8 @@ async fn run(
         None => library::open(lua)?,
     };
     lua.seed_random(seed);
-    let (keys, args) = (convert::list(lua, keys)?, convert::list(lua, args)?);
+    let keys = convert::list(lua, keys)?;
+    let args = convert::list(lua, args)?;
     if function.is_some() {
         return lua.call(callee, &[keys, args]).await;
     }

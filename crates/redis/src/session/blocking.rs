@@ -68,7 +68,8 @@ impl Wait {
     fn push_probes(&self, builder: &mut EntryBuilder) {
         let unprobed = self.keys.clone().skip(self.probed.len());
         for at in unprobed.take(PROBES_PER_BATCH) {
-            let (key, id) = (&self.args[at], || &self.args[at + self.keys.len()]);
+            let key = &self.args[at];
+            let id = || &self.args[at + self.keys.len()];
             match &self.interest {
                 Interest::Element(_) => builder.push_args(&[b"type", key]),
                 Interest::Entries => builder.push_args(&[b"rayos.xpeek", key, id()]),
@@ -176,7 +177,10 @@ impl RedisSession {
     fn on_probed(&mut self, replies: &[u8], node: &SessionContext<'_>, clients: &mut RedisClients) {
         match self.next_batch(replies, node, clients) {
             Ok(None) => self.sleep(node, clients),
-            Ok(batch) => (self.batch, self.phase) = (batch, Phase::Ready),
+            Ok(batch) => {
+                self.batch = batch;
+                self.phase = Phase::Ready;
+            }
             Err(error) => {
                 self.reject(&error, clients);
                 self.end_wait(clients);
@@ -200,7 +204,8 @@ impl RedisSession {
             kind,
         };
         while wait.is_probing() {
-            let (mut batch, mut replies) = (new_batch(BatchKind::Reads), Vec::new());
+            let mut batch = new_batch(BatchKind::Reads);
+            let mut replies = Vec::new();
             wait.push_probes(&mut batch.builder);
             if node.state.is_split()
                 || node.state.is_paused()
@@ -261,9 +266,10 @@ impl RedisSession {
     fn sleep(&mut self, node: &SessionContext<'_>, clients: &mut RedisClients) {
         let Some(wait) = &mut self.wait else { return };
         if wait.until <= node.now {
-            match wait.is_timeout_error {
-                true => self.reject(&"UNBLOCKED client unblocked via CLIENT UNBLOCK", clients),
-                false => self.reply().null_array(),
+            if wait.is_timeout_error {
+                self.reject(&"UNBLOCKED client unblocked via CLIENT UNBLOCK", clients);
+            } else {
+                self.reply().null_array();
             }
             return self.end_wait(clients);
         }
@@ -310,7 +316,8 @@ impl RedisSession {
             && matches!(self.phase, Phase::Blocked { .. } | Phase::Ready)
             && is_gone()
         {
-            (self.batch, self.phase) = (None, Phase::Closing);
+            self.batch = None;
+            self.phase = Phase::Closing;
         }
     }
 
@@ -325,7 +332,8 @@ impl RedisSession {
     /// Makes the command time out now. An attempt in flight may still succeed.
     pub(super) const fn unblock(&mut self, is_error: bool) {
         if let Some(wait) = &mut self.wait {
-            (wait.until, wait.is_timeout_error) = (Instant::ZERO, is_error);
+            wait.until = Instant::ZERO;
+            wait.is_timeout_error = is_error;
         }
         if let Phase::Blocked { is_woken, .. } = &mut self.phase {
             *is_woken = true;

@@ -116,13 +116,18 @@ impl RedisSession {
         };
         info.connected_at.get_or_insert(node.now);
         if is_active {
-            (info.active_at, info.command) = (node.now, Some(self.command));
+            info.active_at = node.now;
+            info.command = Some(self.command);
         }
         info.user.clone_from(&self.user);
-        (info.peer, info.protocol, info.database) = (self.peer, self.protocol, self.database);
-        (info.is_blocked, info.subscriptions) = (is_blocked, self.subscriptions.counts());
+        info.peer = self.peer;
+        info.protocol = self.protocol;
+        info.database = self.database;
+        info.is_blocked = is_blocked;
+        info.subscriptions = self.subscriptions.counts();
         info.queued = self.transaction.as_ref().map(|it| it.len() as u32);
-        (info.output_bytes, info.total_bytes) = (self.output.len() as u32, self.accounted as u32);
+        info.output_bytes = self.output.len() as u32;
+        info.total_bytes = self.accounted as u32;
     }
 
     /// Sets the name of the connection, or the name or version of its library.
@@ -218,7 +223,9 @@ fn parse_id(arg: &[u8], error: &'static str) -> RedisResult<ClientId> {
 }
 
 pub(super) fn client(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
-    let (id, args, clients) = (session.id, call.args.after(2), call.clients);
+    let id = session.id;
+    let args = call.args.after(2);
+    let clients = call.clients;
     session.update_info(true, call.node, clients);
     match (&*call.args.at(1).to_ascii_lowercase(), args.len()) {
         (b"id", 0) => session.reply().integer(id as i64),
@@ -246,7 +253,8 @@ pub(super) fn client(session: &mut RedisSession, call: SessionCall<'_>) -> Redis
         (b"reply", 1) if is(args.at(0), "off") => session.is_reply_off = true,
         (b"reply", 1) if is(args.at(0), "skip") => session.skips_reply = true,
         (b"reply", 1) if is(args.at(0), "on") => {
-            (session.is_reply_off, session.output.is_muted) = (false, false);
+            session.is_reply_off = false;
+            session.output.is_muted = false;
             session.reply().ok();
         }
         (b"reply", 1) => return Err(RedisError::Syntax),
@@ -303,10 +311,12 @@ fn kill(
     clients: &mut RedisClients,
 ) -> RedisResult {
     const BAD_ID: &str = "ERR client-id should be greater than 0";
-    let (mut filter, is_old_form) = (ClientFilter::default(), args.len() == 1);
-    match is_old_form {
-        true => filter.peer = args.next().map(parse_address),
-        false => filter.except = Some(session.id),
+    let mut filter = ClientFilter::default();
+    let is_old_form = args.len() == 1;
+    if is_old_form {
+        filter.peer = args.next().map(parse_address);
+    } else {
+        filter.except = Some(session.id);
     }
     while let Some(option) = args.next() {
         let value = args.next().ok_or(RedisError::Syntax)?;
@@ -335,9 +345,10 @@ fn kill(
     }
     for id in ids {
         clients.connections.remove(&id);
-        match id == session.id {
-            true => session.phase = Phase::Closing,
-            false => clients.signals.push((id, RedisClientEvent::Killed)),
+        if id == session.id {
+            session.phase = Phase::Closing;
+        } else {
+            clients.signals.push((id, RedisClientEvent::Killed));
         }
     }
     Ok(())
@@ -348,7 +359,8 @@ fn unblock(
     args: Arguments<'_>,
     clients: &mut RedisClients,
 ) -> RedisResult {
-    let (id, is_error) = (integer(args.at(0))? as ClientId, is(args.at(1), "error"));
+    let id = integer(args.at(0))? as ClientId;
+    let is_error = is(args.at(1), "error");
     if args.len() == 2 && !is_error && !is(args.at(1), "timeout") {
         return Err(RedisError::Other(
             "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR",

@@ -148,7 +148,8 @@ impl RedisSession {
             // The previous user's subscriptions could no longer be revoked.
             self.unsubscribe_all(clients);
         }
-        (self.is_authenticated, self.user) = (true, named);
+        self.is_authenticated = true;
+        self.user = named;
         Ok(())
     }
 }
@@ -188,7 +189,8 @@ fn hello(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     let mut name = None;
     while let Some(option) = options.next() {
         if is(option, "auth") && options.len() >= 2 {
-            let (user, password) = (options.at(0), options.at(1));
+            let user = options.at(0);
+            let password = options.at(1);
             options = options.after(2);
             session.log_in(user, password, call.node, call.clients)?;
         } else if is(option, "setname") && options.len() >= 1 {
@@ -261,8 +263,10 @@ fn reset(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     session.database = 0;
     session.protocol = RespVersion::Resp2;
     session.set_label(|it| &mut it.name, b"", call.clients)?;
-    (session.is_reply_off, session.output.is_muted) = (false, false);
-    (session.is_authenticated, session.user) = (false, None);
+    session.is_reply_off = false;
+    session.output.is_muted = false;
+    session.is_authenticated = false;
+    session.user = None;
     // Until the next login, the account goes on paying for the replies that it has not read.
     if !session.needs_login(call.node, call.clients) {
         session.switch_account(None, call.clients)?;

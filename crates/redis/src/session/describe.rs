@@ -76,17 +76,16 @@ fn describe_commands(
     budget: &WorkBudget,
 ) -> RedisResult {
     let all = || COMMAND_GROUPS.iter().flat_map(|group| group.commands);
-    let (action, names) = (args.at(1), args.after(2));
+    let action = args.at(1);
+    let names = args.after(2);
     if args.len() == 1 || (is(action, "info") && names.len() == 0) {
         reply.begin_array(all().count());
         all().for_each(|command| describe(command, reply));
     } else if is(action, "count") {
         reply.unsigned_integer(all().count());
     } else if is(action, "list") {
-        let (all, value) = (
-            all().map(|it| it.name.as_bytes()),
-            names.at(2).to_ascii_lowercase(),
-        );
+        let all = all().map(|it| it.name.as_bytes());
+        let value = names.at(2).to_ascii_lowercase();
         match &*names.at(1).to_ascii_lowercase() {
             _ if names.len() == 0 => reply.texts(all),
             _ if names.len() != 3 || !is(names.at(0), "filterby") => {

@@ -49,7 +49,8 @@ impl RedisSession {
         clients: &mut RedisClients,
     ) {
         let Some(batch) = &self.batch else { return };
-        let (mut replies, mut count) = (RespReplies(self.output.latest()), executed.commands);
+        let mut replies = RespReplies(self.output.latest());
+        let mut count = executed.commands;
         if batch.kind == BatchKind::Transaction && !replies.0.starts_with(b"-") {
             replies = RespReplies::elements(replies.0);
             // There are no replies if a watched key has changed.
@@ -59,7 +60,8 @@ impl RedisSession {
                 batch.builder.len()
             };
         }
-        let (stats, elapsed) = (&mut clients.stats, node.now.since(self.started_at));
+        let stats = &mut clients.stats;
+        let elapsed = node.now.since(self.started_at);
         stats.lookups.hits += executed.lookups.hits;
         stats.lookups.misses += executed.lookups.misses;
         let time_ns = elapsed.as_nanos() / count.max(1) as u64;
@@ -142,7 +144,8 @@ fn memory(node: &SessionContext<'_>, clients: &RedisClients) -> String {
             format!("{scaled:.2}{}", ['K', 'M', 'G', 'T'][power - 1])
         }
     };
-    let (used, config) = (node.state.data_bytes(), node.state.config());
+    let used = node.state.data_bytes();
+    let config = node.state.config();
     lines(&[
         ("used_memory", &used),
         ("used_memory_human", &human(used)),
@@ -200,7 +203,8 @@ fn persistence(_: &SessionContext<'_>, clients: &RedisClients) -> String {
 }
 
 fn totals(node: &SessionContext<'_>, clients: &RedisClients) -> String {
-    let (state, stats) = (node.state, &clients.stats);
+    let state = node.state;
+    let stats = &clients.stats;
     let commands: u64 = stats.commands().map(|(_, it)| it.calls).sum();
     let expired = state.expired_keys().saturating_sub(stats.expired_before);
     let evicted = state.evicted_keys().saturating_sub(stats.evicted_before);
@@ -230,7 +234,10 @@ fn replication(node: &SessionContext<'_>, _: &RedisClients) -> String {
 
 fn command_stats(_: &SessionContext<'_>, clients: &RedisClients) -> String {
     String::from_iter(clients.stats.commands().map(|(name, it)| {
-        let (calls, usec, rejected, failed) = (it.calls, it.time_ns / 1000, it.rejected, it.failed);
+        let calls = it.calls;
+        let usec = it.time_ns / 1000;
+        let rejected = it.rejected;
+        let failed = it.failed;
         let mean = usec as f64 / calls.max(1) as f64;
         format!(
             "cmdstat_{name}:calls={calls},usec={usec},usec_per_call={mean:.2},\

@@ -234,7 +234,8 @@ impl RedisSession {
         if self.phase == Phase::Submitted && self.output.len() == 0 && self.is_info_settled {
             return 0;
         }
-        let (mut rest, mut is_active) = (input, false);
+        let mut rest = input;
+        let mut is_active = false;
         let held_before = self.accounted;
         self.node = node.number;
         if let Phase::Open | Phase::Blocked { .. } = self.phase {
@@ -266,7 +267,8 @@ impl RedisSession {
                 self.output.is_muted = is_muted;
             }
             if self.output.is_muted != is_muted || !self.dispatch(&mut next, node, clients) {
-                (self.held, self.skips_reply) = (Some(next), skips_reply);
+                self.held = Some(next);
+                self.skips_reply = skips_reply;
                 break;
             }
             is_active = true;
@@ -784,9 +786,10 @@ impl Output {
     }
 
     pub(crate) fn unsent(&self) -> &[u8] {
-        let end = match self.is_latest_muted {
-            true => self.start,
-            false => self.bytes.len(),
+        let end = if self.is_latest_muted {
+            self.start
+        } else {
+            self.bytes.len()
         };
         self.bytes.get(self.sent..end).unwrap_or_default()
     }
@@ -798,15 +801,17 @@ impl Output {
 
     fn begin(&mut self, is_muted: bool) -> &mut Vec<u8> {
         self.drop_muted();
-        (self.start, self.is_latest_muted) = (self.bytes.len(), is_muted);
+        self.start = self.bytes.len();
+        self.is_latest_muted = is_muted;
         &mut self.bytes
     }
 
     /// Removes the latest reply if it is muted. Returns the number of bytes removed.
     fn drop_muted(&mut self) -> usize {
-        match core::mem::take(&mut self.is_latest_muted) {
-            true => self.bytes.drain(self.start..).len(),
-            false => 0,
+        if core::mem::take(&mut self.is_latest_muted) {
+            self.bytes.drain(self.start..).len()
+        } else {
+            0
         }
     }
 

@@ -71,7 +71,8 @@ impl RedisSession {
         else {
             return;
         };
-        let (log, mut texts) = (&mut clients.slow_log, Vec::with_capacity(128));
+        let log = &mut clients.slow_log;
+        let mut texts = Vec::with_capacity(128);
         push_arg(&mut texts, client.name.as_bytes());
         push_shortened(args, &mut texts);
         let entry = SlowRequest {
@@ -123,7 +124,8 @@ fn push_shortened(args: Arguments<'_>, out: &mut Vec<u8>) {
 
 pub(super) fn slowlog(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
     const BAD_COUNT: &str = "ERR count should be greater than or equal to -1";
-    let (log, mut args) = (&mut call.clients.slow_log, call.args.after(2));
+    let log = &mut call.clients.slow_log;
+    let mut args = call.args.after(2);
     match (&*call.args.at(1).to_ascii_lowercase(), args.len()) {
         (b"len", 0) => session.reply().unsigned_integer(log.entries.len()),
         (b"reset", 0) => {

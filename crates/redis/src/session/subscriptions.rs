@@ -137,7 +137,8 @@ impl RedisSession {
     }
 
     fn acknowledge(&mut self, kind: SubscriptionKind, name: Option<&[u8]>) {
-        let (command, sharded) = (self.command, self.subscriptions.of(Shard).len());
+        let command = self.command;
+        let sharded = self.subscriptions.of(Shard).len();
         let count = match kind {
             Shard => sharded,
             Channel | Pattern => self.subscriptions.len() - sharded,
@@ -202,9 +203,10 @@ fn pubsub(
     budget: &WorkBudget,
 ) -> RedisResult {
     let action = args.at(1).to_ascii_lowercase();
-    let channels = match action.starts_with(b"shard") {
-        true => &clients.shard_channels,
-        false => &clients.channels,
+    let channels = if action.starts_with(b"shard") {
+        &clients.shard_channels
+    } else {
+        &clients.channels
     };
     match &*action {
         b"channels" | b"shardchannels" => {

@@ -119,8 +119,10 @@ impl RedisSession {
         let Some((b'*', count, _)) = head(self.output.latest()) else {
             return;
         };
-        let (logged, work_end) = (self.output.take_latest(), clients.work_slice_end());
-        let (mut replies, mut copied) = (RespReplies::elements(&logged), 0);
+        let logged = self.output.take_latest();
+        let work_end = clients.work_slice_end();
+        let mut replies = RespReplies::elements(&logged);
+        let mut copied = 0;
         let added = deferred
             .iter()
             .filter(|it| !is(it.1.at(0), "select"))

@@ -65,7 +65,8 @@ impl RedisSession {
         self.update_info(true, node, clients);
         let context = self.transaction.as_ref().map_or("toplevel", |_| "multi");
         let fields = [reason, context, object, user].map(String::from);
-        let (log, client) = (&mut clients.denials, clients.connections.get(&self.id));
+        let log = &mut clients.denials;
+        let client = clients.connections.get(&self.id);
         let earlier = log.iter().position(|it| it.fields == fields);
         let earlier = earlier.and_then(|at| log.remove(at));
         log.truncate(DENIALS_MAX - 1);
@@ -137,7 +138,8 @@ fn rules(
 }
 
 pub(super) fn acl(session: &mut RedisSession, call: SessionCall<'_>) -> RedisResult {
-    let (action, args) = (call.args.at(1), call.args.after(2));
+    let action = call.args.at(1);
+    let args = call.args.after(2);
     if is(action, "whoami") && args.len() == 0 {
         let user = session.user.clone();
         let name = user.as_ref().map_or(DEFAULT_USER, |it| &it.name);

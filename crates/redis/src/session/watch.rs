@@ -22,7 +22,9 @@ impl RedisSession {
         if self.transaction.is_none() || command.name != "exec" {
             return false;
         }
-        let (protocol, mut args, mut database) = (self.protocol, vec![&b"watch"[..]], None);
+        let protocol = self.protocol;
+        let mut args = vec![&b"watch"[..]];
+        let mut database = None;
         for watched in self.unchecked() {
             database = Some(watched.database);
             args.push(&watched.key);

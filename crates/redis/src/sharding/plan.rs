@@ -137,7 +137,8 @@ impl<'a> TransactionPlan<'a> {
         while let (Some(key), Some((database, version))) =
             (args.next(), args.next().and_then(watched_version))
         {
-            let (shard, key) = (self.directory.owner_of(key), key.into());
+            let shard = self.directory.owner_of(key);
+            let key = key.into();
             watched.entry(shard).or_default().push(WatchedKey {
                 key,
                 database,
@@ -233,12 +234,14 @@ impl<'a> TransactionPlan<'a> {
 
     /// Runs the commands on the gathered values, and adds the changes to the participants' work.
     pub fn run_gathered(&mut self, items: &[u8], stamp: EntryStamp) -> Option<()> {
-        let (mut state, database) = (StoreState::gathered(), self.database);
+        let mut state = StoreState::gathered();
+        let database = self.database;
         state.load_items(database, items, &mut |_| {}).ok()?;
         let keys = core::mem::take(&mut self.gathered);
         let version = |state: &StoreState, key| state.key_version(database, key, stamp.now_ms);
         let before: Vec<_> = keys.iter().map(|key| version(&state, key)).collect();
-        let (work, mut replies) = (self.work_for(COORDINATOR), Vec::new());
+        let work = self.work_for(COORDINATOR);
+        let mut replies = Vec::new();
         state
             .run_work(
                 &work,

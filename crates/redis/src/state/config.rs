@@ -83,7 +83,8 @@ impl StoreConfig {
     /// Returns the settings after a `CONFIG SET` with these names and values.
     pub(crate) fn with(&self, mut pairs: Arguments<'_>) -> RedisResult<Self> {
         let mut config = self.clone();
-        let (names, mut seen) = (self.settings().map(|it| it.0), Vec::new());
+        let names = self.settings().map(|it| it.0);
+        let mut seen = Vec::new();
         while let Some(arg) = pairs.next() {
             let value = pairs.next().ok_or(RedisError::Syntax)?;
             let name = names.into_iter().find(|it| is(arg, it)).ok_or_else(|| {
@@ -162,7 +163,8 @@ impl StoreState {
     /// Builds the entry that gives this shard the settings of the first one, if those are newer.
     pub fn config_entry(&self, first: &Self) -> Option<Vec<u8>> {
         (first.config.revision > self.config.revision).then(|| {
-            let (revision, settings) = (first.config.revision.to_string(), first.config.settings());
+            let revision = first.config.revision.to_string();
+            let settings = first.config.settings();
             let mut args = vec![b"rayos.config", revision.as_bytes()];
             args.extend(
                 settings

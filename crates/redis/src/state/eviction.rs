@@ -376,7 +376,8 @@ impl WriteContext<'_> {
         }
         eviction.pinned.extend(keys_of(args).map(key_hash));
         eviction.refused_bytes.set(0);
-        let (quota, mut wanted) = (self.quota, 0);
+        let quota = self.quota;
+        let mut wanted = 0;
         // Only the command knows what it needs. It checks the quota before it changes anything, so it can run again.
         let result = loop {
             let result = run(self, reply);
@@ -392,7 +393,8 @@ impl WriteContext<'_> {
         };
         self.quota = quota;
         if policy.counts(command) {
-            let (now, mut prng) = (self.now, Prng::new(self.seed));
+            let now = self.now;
+            let mut prng = Prng::new(self.seed);
             keys_of(args).for_each(|key| self.keys().touch(key, |it| it.touched(now, &mut prng)));
         }
         result
@@ -401,7 +403,8 @@ impl WriteContext<'_> {
 
 /// Handles `RAYOS.TOUCH`. Its argument has a database, a count and a 6-byte hash for each key.
 pub(crate) fn touch(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let (now, mut prng) = (to.now, Prng::new(to.seed));
+    let now = to.now;
+    let mut prng = Prng::new(to.seed);
     for &word @ [database, count, ..] in args.at(1).as_chunks::<8>().0 {
         let Some(keys) = to.state.databases[..SYSTEM].get_mut(usize::from(database)) else {
             continue;

@@ -203,7 +203,8 @@ impl StoreState {
             outcome.commands += 1;
             *executed_bytes += args.size();
         }
-        (outcome.work, outcome.lookups) = (budget.spent(), budget.lookups.get());
+        outcome.work = budget.spent();
+        outcome.lookups = budget.lookups.get();
         Poll::Ready(())
     }
 }

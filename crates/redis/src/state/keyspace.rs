@@ -239,8 +239,9 @@ impl Keyspace {
         core::mem::swap(&mut self.changed_keys, &mut other.changed_keys);
         let version = self.changes.max(other.changes) + 1;
         for keys in [self, other] {
-            (keys.changes, keys.swapped_at, keys.absent) =
-                (version, version, AbsentKeys::default());
+            keys.changes = version;
+            keys.swapped_at = version;
+            keys.absent = AbsentKeys::default();
             keys.changed_keys
                 .iter_mut()
                 .for_each(|it| it.is_cleared = true);

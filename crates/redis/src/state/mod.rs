@@ -141,11 +141,10 @@ impl StoreState {
                 self.admit(StoreEntry { stamp, ..entry }, clients, out)
             }
             None if part.is_last => {
-                let error = match part.exceeds(stamp.quota) {
-                    true => {
-                        RedisError::Other("OOM the command is larger than a quarter of 'maxmemory'")
-                    }
-                    false => RedisError::Interrupted,
+                let error = if part.exceeds(stamp.quota) {
+                    RedisError::Other("OOM the command is larger than a quarter of 'maxmemory'")
+                } else {
+                    RedisError::Interrupted
                 };
                 RespWriter::new(RespVersion::Resp2, out).error(&error);
                 Ok(EntryOutcome {
@@ -167,12 +166,13 @@ impl StoreState {
         if !entry.is_system {
             entry.stamp.quota = self.config.cap(entry.stamp.quota);
         }
-        match self.can_run(&entry) {
-            true => self.apply_whole(entry, clients, out),
-            false => Ok(EntryOutcome {
+        if self.can_run(&entry) {
+            self.apply_whole(entry, clients, out)
+        } else {
+            Ok(EntryOutcome {
                 is_deferred: true,
                 ..EntryOutcome::default()
-            }),
+            })
         }
     }
 
@@ -543,16 +543,20 @@ impl WriteContext<'_> {
     pub(crate) fn check_quota(&self, bytes: usize) -> Result<(), RedisError> {
         let bytes_max = self.quota.min(self.ceiling.soft_bytes);
         let is_enough = self.state.data_bytes().saturating_add(bytes as u64) <= bytes_max;
-        is_enough
-            .then_some(())
-            .ok_or_else(|| self.refuse(bytes as u64))
+        if !is_enough {
+            return Err(self.refuse(bytes as u64));
+        }
+        Ok(())
     }
 
     /// Like `check_quota`, but checks the hard quota, which is slightly higher.
     pub(crate) fn check_hard_quota(&self, bytes: u64) -> Result<(), RedisError> {
         let bytes_max = hard_quota(self.quota).min(self.ceiling.hard_bytes);
         let fits = self.state.data_bytes() + bytes <= bytes_max;
-        fits.then_some(()).ok_or_else(|| self.refuse(bytes))
+        if !fits {
+            return Err(self.refuse(bytes));
+        }
+        Ok(())
     }
 
     fn refuse(&self, bytes: u64) -> RedisError {
@@ -642,8 +646,10 @@ impl WriteContext<'_> {
     /// Runs `act`, which writes `key`, and publishes `expired` and `new` if they apply.
     fn observe<R>(&mut self, key: &[u8], act: impl FnOnce(&mut Keyspace) -> R) -> R {
         self.state.limit_snapshot();
-        let (now, keys) = (self.now, self.keys());
-        let (expired, mut count) = (keys.expired_version(key, now), keys.len());
+        let now = self.now;
+        let keys = self.keys();
+        let expired = keys.expired_version(key, now);
+        let mut count = keys.len();
         let result = act(keys);
         if expired.is_some() && expired != keys.expired_version(key, now) {
             count -= 1;

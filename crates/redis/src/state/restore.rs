@@ -202,7 +202,8 @@ impl SnapshotLoader {
                     .state
                     .pending_restore
                     .get_or_insert_with(PendingRestore::default);
-                (pending.name, pending.since) = (name, since);
+                pending.name = name;
+                pending.since = since;
                 pending.push(rest.0);
             }
             (SHARD, None) => self.shard.extend_from_slice(rest.0),

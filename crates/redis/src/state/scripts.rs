@@ -140,11 +140,10 @@ impl Scripts {
 
     /// Adds a script or a library from a snapshot.
     pub(super) fn restore(&mut self, source: &[u8], is_library: bool) -> RedisResult {
-        match is_library {
-            true => {
-                Script::load_library(source, &mut 0).map(|(name, it)| self.insert_library(name, it))
-            }
-            false => Script::compile(source).map(|it| self.insert(script_digest(source), it)),
+        if is_library {
+            Script::load_library(source, &mut 0).map(|(name, it)| self.insert_library(name, it))
+        } else {
+            Script::compile(source).map(|it| self.insert(script_digest(source), it))
         }
     }
 
@@ -213,7 +212,8 @@ impl WriteContext<'_> {
 
     /// Adds a script to the cache. This works in a full store too, where a script may be needed to delete keys.
     pub(crate) fn load_script(&mut self, source: &[u8]) -> RedisResult<ScriptDigest> {
-        let (digest, bytes_max) = (script_digest(source), self.scripts_bytes_max());
+        let digest = script_digest(source);
+        let bytes_max = self.scripts_bytes_max();
         if self.scripts().touch(&digest).is_none() {
             self.charge_compilation(source)?;
             let script = Script::compile(source)?;
@@ -237,7 +237,8 @@ impl WriteContext<'_> {
         let mut fuel = 0;
         let loaded = Script::load_library(source, &mut fuel);
         self.budget.record(FUEL_WORK * fuel as usize);
-        let ((name, library), scripts) = (loaded?, &self.state.scripts);
+        let (name, library) = loaded?;
+        let scripts = &self.state.scripts;
         let old = scripts.libraries.get(name);
         if old.is_some() && !replaces {
             return Err(RedisError::format(format_args!(
@@ -309,7 +310,8 @@ impl WriteContext<'_> {
         if slots.any(|it| Some(it) != slot) {
             return Err(RedisError::CrossSlot);
         }
-        let (limits, scripts) = (self.script_limits(), &mut self.state.scripts);
+        let limits = self.script_limits();
+        let scripts = &mut self.state.scripts;
         let (name, script, flags) = match name {
             ScriptName::Digest(digest) => {
                 let script = scripts.touch(digest).ok_or(RedisError::Other(
@@ -367,7 +369,8 @@ impl WriteContext<'_> {
             Some(flags) if !flags.allows_oom => self.check_quota(0)?,
             _ => {}
         }
-        let (database, has_margin) = (self.database, flags.is_some_and(|it| it.allows_oom));
+        let database = self.database;
+        let has_margin = flags.is_some_and(|it| it.allows_oom);
         self.scripts().running = Some(Box::new(RunningScript {
             run,
             identity,
@@ -390,7 +393,8 @@ impl WriteContext<'_> {
         slice_end: usize,
         reply: &mut RespWriter<'_>,
     ) -> Poll<RedisResult> {
-        let (start, mut output) = (self.budget.spent(), None);
+        let start = self.budget.spent();
+        let mut output = None;
         while self.budget.spent() < slice_end && output.is_none() {
             let before = script.run.fuel_used();
             let step = script
@@ -456,9 +460,12 @@ impl WriteContext<'_> {
 
     fn serve_request(&mut self, script: &mut RunningScript, request: &[u8], is_counted: bool) {
         let request = invariant!(some ScriptRequest::parse(request), "`redis.call` has encoded it");
-        let (before, quota, mut response) = (self.budget.spent(), self.quota, Vec::new());
+        let before = self.budget.spent();
+        let quota = self.quota;
+        let mut response = Vec::new();
         let mut reply = RespWriter::new(request.protocol, Some(&mut response));
-        (self.database, self.seed) = (script.database, script.prng.next_u64());
+        self.database = script.database;
+        self.seed = script.prng.next_u64();
         if script.has_margin && self.config().policy.order().is_none() {
             self.quota = quota.saturating_add((quota / 16).clamp(64 << 10, 4 << 20));
         }
@@ -470,10 +477,8 @@ impl WriteContext<'_> {
             && !request.is_dry_run
             && let Some(command) = find_command(request.args.at(0))
         {
-            let (stats, error) = (
-                &mut self.clients.stats,
-                result.is_err().then(|| response.clone()),
-            );
+            let stats = &mut self.clients.stats;
+            let error = result.is_err().then(|| response.clone());
             core::mem::replace(&mut script.uncounted_error, error)
                 .inspect(|it| stats.record_error(it));
             match result {
@@ -496,11 +501,11 @@ impl WriteContext<'_> {
         reply: &mut RespWriter<'_>,
     ) -> RedisResult {
         let args = request.args;
-        let command =
-            find_command(args.at(0)).ok_or(RedisError::Other(match request.is_dry_run {
-                true => "ERR Invalid command passed to redis.acl_check_cmd()",
-                false => "ERR Unknown Redis command called from script",
-            }))?;
+        let command = find_command(args.at(0)).ok_or(RedisError::Other(if request.is_dry_run {
+            "ERR Invalid command passed to redis.acl_check_cmd()"
+        } else {
+            "ERR Unknown Redis command called from script"
+        }))?;
         command.check_arity(args.len()).or(Err(RedisError::Other(
             "ERR Wrong number of args calling Redis command from script",
         )))?;
@@ -577,11 +582,12 @@ impl WriteContext<'_> {
             ));
         }
         // Only a script in a transaction across shards can meet a lock. Others wait before they start.
-        match shard.transactions.blocks_command(args) {
-            true => Err(RedisError::Other(
+        if shard.transactions.blocks_command(args) {
+            Err(RedisError::Other(
                 "TRYAGAIN The script uses a key that it did not declare and that is locked",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 }

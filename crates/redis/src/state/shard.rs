@@ -338,7 +338,8 @@ impl StoreState {
     /// Removes a long operation's buffer and returns it with this part appended. `None` if the sender has to start
     /// again.
     fn add_part(&mut self, name: u64, offset: usize, bytes: &[u8], quota: u64) -> Option<Blob> {
-        let (clock, parts) = (self.clock, &mut self.shard().parts);
+        let clock = self.clock;
+        let parts = &mut self.shard().parts;
         let index = parts.iter().position(|it| it.0 == name);
         let mut whole = index.map_or_else(Blob::default, |index| parts.remove(index).2);
         parts.retain(|it| clock - it.1 < PART_TIMEOUT_MS);
@@ -368,7 +369,8 @@ impl StoreState {
         /// For short commands that create larger values, such as `PFADD`.
         const SHARE_MARGIN_BYTES: u64 = 64 << 10;
         let entry = StoreEntry::parse(&work.entry.0)?;
-        let (database, is_transaction) = (entry.database, entry.is_transaction);
+        let database = entry.database;
+        let is_transaction = entry.is_transaction;
         let mut admitted_bytes = 0;
         // `check` reserves space only for `may_grow` commands. Others, such as `RENAME`, get no extra quota, or they
         // could grow the data without limit.
@@ -432,10 +434,12 @@ impl StoreState {
                 {
                     return Ok(rejection);
                 }
-                let version = |key| match entry.commands.into_iter().any(|it| it.at(0) == b"watch")
-                {
-                    true => self.watch(entry.database, key, stamp.now_ms),
-                    false => self.key_version(entry.database, key, stamp.now_ms),
+                let version = |key| {
+                    if entry.commands.into_iter().any(|it| it.at(0) == b"watch") {
+                        self.watch(entry.database, key, stamp.now_ms)
+                    } else {
+                        self.key_version(entry.database, key, stamp.now_ms)
+                    }
                 };
                 ShardResponse::Inspected {
                     reply: read(work, STORE_REPLY_BYTES_MAX)?,
@@ -509,7 +513,8 @@ impl StoreState {
         work: ShardWork,
         wants_items: bool,
     ) -> Result<ShardResponse, EntryError> {
-        let (entry, mut items) = (StoreEntry::parse(&work.entry.0)?, Blob::default());
+        let entry = StoreEntry::parse(&work.entry.0)?;
+        let mut items = Blob::default();
         if wants_items {
             let keys = || entry.commands.flat_map(keys_of);
             let values =
@@ -519,7 +524,8 @@ impl StoreState {
             }
             keys().for_each(|key| self.dump_item(entry.database, key, &mut items.0));
         }
-        let (clock, transactions) = (self.clock, &mut self.shard().transactions);
+        let clock = self.clock;
+        let transactions = &mut self.shard().transactions;
         transactions.locks.extend(entry.keys().map(Vec::from));
         transactions.is_all_locked |= entry.locks_all_keys();
         transactions.prepared.insert(id, (primary, work));
@@ -581,9 +587,10 @@ impl StoreState {
             .iter()
             .filter(|it| !transfer.blocks.has(*it))
             .collect();
-        match shard.transactions.has_locks_in(&transfer.blocks) {
-            true => ShardResponse::Busy,
-            false => ShardResponse::Done,
+        if shard.transactions.has_locks_in(&transfer.blocks) {
+            ShardResponse::Busy
+        } else {
+            ShardResponse::Done
         }
     }
 
@@ -665,7 +672,8 @@ impl StoreState {
         let is_new = !self.has_ended(transfer);
         if is_new {
             let shard = self.shard();
-            (shard.epoch, shard.is_moving) = (transfer.number, false);
+            shard.epoch = transfer.number;
+            shard.is_moving = false;
         }
         is_new
     }

@@ -223,7 +223,8 @@ impl StoreState {
             write_record(&mut ready, LIBRARY, &[&library.source]);
         }
         for ((node, client), bytes) in &self.parts.incomplete {
-            let (node, client) = (node.to_le_bytes(), client.to_le_bytes());
+            let node = node.to_le_bytes();
+            let client = client.to_le_bytes();
             write_record(&mut ready, PART, &[&node, &client, bytes]);
         }
         ready
@@ -386,7 +387,8 @@ impl KeyExport {
                 return Ok(true);
             };
             self.ready.write(header);
-            (self.has_header, rest) = (true, tail);
+            self.has_header = true;
+            rest = tail;
         }
         while let Some((record, tail)) = split_record(rest)? {
             match *record {

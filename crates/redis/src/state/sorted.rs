@@ -112,7 +112,8 @@ impl SortedSet {
         if old.map(f64::to_bits) == new.map(f64::to_bits) {
             return 0;
         }
-        let (mut moved, mut removed) = (0, None);
+        let mut moved = 0;
+        let mut removed = None;
         if let Some(score) = old {
             let index = self.position(score, member);
             moved += index.min(self.len() - index);

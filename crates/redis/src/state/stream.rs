@@ -361,7 +361,9 @@ impl Stream {
         match record {
             Record::Entry(id) => self.append(id, Arguments::take(&mut rest)?).ok(),
             Record::Counters(last, deleted, added) => (last >= self.last_id).then(|| {
-                (self.last_id, self.max_deleted_id, self.entries_added) = (last, deleted, added);
+                self.last_id = last;
+                self.max_deleted_id = deleted;
+                self.entries_added = added;
             }),
             Record::Group(id, read) => self.add_group(rest, ConsumerGroup::new(id, read)).ok(),
             Record::Consumer(seen_ms) => {

@@ -183,7 +183,8 @@ impl StoreState {
         if !update.conditions.iter().all(holds) {
             return Ok(false);
         }
-        let (mut added_bytes, mut added_fields) = (0, 0);
+        let mut added_bytes = 0;
+        let mut added_fields = 0;
         for (field, new) in &update.writes {
             let size = |value: &[u8]| (<Box<[u8]>>::ENTRY + field.len() + value.len()) as i64;
             added_bytes += new.as_deref().map_or(0, size) - old(field).map_or(0, size);

@@ -125,9 +125,10 @@ impl<V: QuotaSize> Table<V> {
     }
 
     fn key<'a>(&self, name: &'a [u8]) -> (u64, &'a [u8]) {
-        match self.is_ordered_by_name() {
-            true => (0, name),
-            false => (key_hash(name), name),
+        if self.is_ordered_by_name() {
+            (0, name)
+        } else {
+            (key_hash(name), name)
         }
     }
 

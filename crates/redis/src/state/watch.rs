@@ -38,7 +38,8 @@ impl StoreState {
         if all().map(|it| it[0].len()).sum::<usize>() >= STORE_ABSENT_WATCHED_MAX {
             all().for_each(|mut it| it[1] = core::mem::take(&mut it[0]));
         }
-        let ([young, old], hash) = (&mut *keys.absent.0.borrow_mut(), key_hash(key));
+        let [young, old] = &mut *keys.absent.0.borrow_mut();
+        let hash = key_hash(key);
         ABSENT
             | *young
                 .entry(hash)

@@ -34,10 +34,8 @@ fn no_command_reads_or_changes_a_key_outside_the_prefix() {
                 !["echo", "ping"].contains(&command.name) && !command.name.ends_with("unsubscribe")
             }) {
                 rig.ask(admin, &format!("DEL a\r\n{} own", fill.replace('_', "a")));
-                let (client, line) = (
-                    log_in(&mut rig, true, Some("a")),
-                    format!("{} {form}", command.name),
-                );
+                let client = log_in(&mut rig, true, Some("a"));
+                let line = format!("{} {form}", command.name);
                 let reply = rig.ask(client, &line);
                 let copied = rig.ask(
                     admin,

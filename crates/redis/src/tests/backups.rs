@@ -40,7 +40,8 @@ fn filled() -> Rig {
 fn a_backup_replaces_the_data_of_another_cluster() {
     let backup = snapshot(&mut filled().state, CHUNK);
     let mut rig = Rig::new();
-    let (client, watcher) = (rig.connect(), rig.connect());
+    let client = rig.connect();
+    let watcher = rig.connect();
     rig.ask(
         client,
         "SET old 1\r\nSET late 2\r\nSELECT 5\r\nSET old 1\r\nSELECT 0",

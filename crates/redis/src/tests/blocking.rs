@@ -38,13 +38,15 @@ fn only_the_awaited_change_ends_a_wait_or_costs_a_log_entry() {
         (READ_GROUP, "FLUSHALL", "-UNBLOCKED", 0),
     ] {
         let (mut rig, other) = with_stream();
-        let (client, mut entries) = (rig.connect(), rig.log.len());
+        let client = rig.connect();
+        let mut entries = rig.log.len();
         let mut output = rig.ask(client, command);
         for change in changes.split_terminator(';') {
             rig.now_ms += 5000;
             assert_eq!(output + &readable(&rig.send(client, b"")), "", "{command}");
             rig.ask(other, change);
-            (output, entries) = (readable(&rig.send(client, b"")), entries + 1);
+            output = readable(&rig.send(client, b""));
+            entries = entries + 1;
         }
         assert!(output.starts_with(reply), "{command}: {output}");
         assert_eq!(

@@ -67,7 +67,10 @@ fn a_cache_keeps_its_hot_keys_and_its_replicas_agree() {
             client,
             &numbered("SET hot# 1 EX 1000\r\nSET kept# 1", 0..25),
         );
-        let (mut hits, mut bytes, mut start, mut expected) = (0, Vec::new(), 0, Vec::new());
+        let mut hits = 0;
+        let mut bytes = Vec::new();
+        let mut start = 0;
+        let mut expected = Vec::new();
         for round in 0..40 {
             rig.now_ms += 100;
             hits += rig
@@ -82,7 +85,8 @@ fn a_cache_keeps_its_hot_keys_and_its_replicas_agree() {
             assert!(!rig.ask(client, &writes).contains('-'), "{policy}");
             assert!(rig.state.data_bytes() < 50_500);
             if round == 30 {
-                (start, expected) = (rig.log.len(), snapshot(&mut rig.state, 4096));
+                start = rig.log.len();
+                expected = snapshot(&mut rig.state, 4096);
                 rig.state.begin_snapshot();
             }
             bytes.extend(rig.state.next_snapshot_chunk(500).unwrap_or_default());
@@ -188,7 +192,8 @@ fn a_shard_evicts_neither_locked_nor_moving_keys() {
 
 #[test]
 fn a_shard_takes_only_newer_settings() {
-    let ((mut rig, client), mut shard) = (cache("volatile-ttl"), StoreState::new_shard());
+    let (mut rig, client) = cache("volatile-ttl");
+    let mut shard = StoreState::new_shard();
     let old = shard.config_entry(&rig.state).unwrap();
     rig.ask(
         client,

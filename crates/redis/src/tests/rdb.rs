@@ -28,7 +28,8 @@ fn with_checksum(parts: &[&[u8]]) -> Vec<u8> {
 }
 
 fn restore(rig: &mut Rig, value: &[u8]) -> String {
-    let (client, payload) = (rig.connect(), with_checksum(&[value, &[6, 0]]));
+    let client = rig.connect();
+    let payload = with_checksum(&[value, &[6, 0]]);
     rig.call(client, &[b"RESTORE", b"k", b"0", &payload])
 }
 
@@ -67,8 +68,8 @@ fn the_encodings_of_other_versions_are_read() {
         ),
     ];
     for (kind, parts, (read, expected)) in cases {
-        let ((mut rig, client), value) =
-            (Rig::connected(), [&[kind][..], &parts.concat()].concat());
+        let (mut rig, client) = Rig::connected();
+        let value = [&[kind][..], &parts.concat()].concat();
         for cut in 0..value.len() {
             assert_eq!(restore(&mut rig, &value[..cut]), "-ERR Bad data format");
         }
@@ -108,7 +109,8 @@ fn a_hostile_payload_is_refused() {
 #[test]
 fn a_file_is_restored_completely_or_the_error_says_why_not() {
     let file = |more: &[u8]| with_checksum(&[b"VALKEY080\xfe\x02\0\x01a\x01b", more, b"\xff"]);
-    let (good, mut flipped) = (file(b""), file(b""));
+    let good = file(b"");
+    let mut flipped = file(b"");
     flipped[15] ^= 1;
     let cases: [(&[u8], &str); _] = [
         (&file(b"\xfd\x01\0\0\0\xf8\x01\0\x01c\0\x02\x01d\0"), ":1"),

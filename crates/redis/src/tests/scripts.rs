@@ -78,10 +78,8 @@ fn an_endless_script_fails_and_no_slice_is_long() {
 #[test]
 fn a_script_that_was_stopped_is_refused_for_a_while_but_not_for_other_users() {
     let (mut rig, client) = Rig::connected();
-    let (other, line) = (
-        log_in(&mut rig, true, Some("a")),
-        "EVAL 'while ARGV[1] do end' 0",
-    );
+    let other = log_in(&mut rig, true, Some("a"));
+    let line = "EVAL 'while ARGV[1] do end' 0";
     rig.expect_prefix(
         other,
         &format!("{line} loop"),
@@ -156,10 +154,8 @@ fn a_script_has_the_rights_of_its_user() {
         (false, "'del', 'a:1'", "-NOPERM"),
     ] {
         let mut rig = Rig::new();
-        let (client, source) = (
-            log_in(&mut rig, can_write, Some("a:")),
-            format!("return redis.call({command})"),
-        );
+        let client = log_in(&mut rig, can_write, Some("a:"));
+        let source = format!("return redis.call({command})");
         assert!(rig.eval(client, &source).starts_with(reply), "{command}");
         rig.ask(client, "MULTI");
         rig.eval(client, &source);

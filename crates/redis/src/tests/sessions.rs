@@ -45,7 +45,8 @@ fn without_the_password_nothing_is_possible() {
 #[test]
 fn a_transaction_fails_if_a_watched_key_has_changed() {
     let mut rig = Rig::new();
-    let (client, other) = (rig.connect(), rig.connect());
+    let client = rig.connect();
+    let other = rig.connect();
     assert_eq!(rig.ask(client, "WATCH a b"), "+OK");
     assert_eq!(
         rig.ask(client, "MULTI\r\nSET a 1\r\nINCR a\r\nGET a"),
@@ -76,7 +77,9 @@ fn a_transaction_with_a_refused_command_is_discarded() {
 #[test]
 fn messages_reach_subscribers() {
     let mut rig = Rig::new();
-    let (one, other, sender) = (rig.connect(), rig.connect(), rig.connect());
+    let one = rig.connect();
+    let other = rig.connect();
+    let sender = rig.connect();
     assert_eq!(rig.ask(one, "SUBSCRIBE news"), "*3 $9 subscribe $4 news :1");
     assert_eq!(
         rig.ask(other, "HELLO 3\r\nPSUBSCRIBE n*s")
@@ -106,7 +109,8 @@ fn messages_reach_subscribers() {
 #[test]
 fn a_subscriber_that_does_not_read_is_dropped() {
     let mut rig = Rig::new();
-    let (lazy, sender) = (rig.connect(), rig.connect());
+    let lazy = rig.connect();
+    let sender = rig.connect();
     rig.ask(lazy, "SUBSCRIBE news");
     let message = "x".repeat(3000);
     for _ in 0..400 {
@@ -151,7 +155,9 @@ fn long_replies_are_batched_and_oversized_ones_are_rejected() {
 #[test]
 fn blocked_clients_get_elements_in_arrival_order() {
     let mut rig = Rig::new();
-    let (first, second, sender) = (rig.connect(), rig.connect(), rig.connect());
+    let first = rig.connect();
+    let second = rig.connect();
+    let sender = rig.connect();
     assert_eq!(rig.ask(first, "BLPOP none queue 0"), "");
     assert_eq!(rig.ask(second, "BLMOVE queue done LEFT RIGHT 5"), "");
     assert_eq!((rig.log.len(), rig.clients.blocked()), (0, 2));
@@ -172,7 +178,8 @@ fn blocked_clients_get_elements_in_arrival_order() {
 #[test]
 fn a_blocked_client_times_out_with_null_and_continues() {
     let mut rig = Rig::new();
-    let (client, sender) = (rig.connect(), rig.connect());
+    let client = rig.connect();
+    let sender = rig.connect();
     assert_eq!(rig.ask(client, "BZPOPMIN scores 0.5"), "");
     let deadline = rig.sessions[&client].next_deadline();
     assert_eq!(
@@ -187,7 +194,8 @@ fn a_blocked_client_times_out_with_null_and_continues() {
 #[test]
 fn a_closing_client_passes_its_wake_up_to_the_next() {
     let mut rig = Rig::new();
-    let (first, second) = (rig.connect(), rig.connect());
+    let first = rig.connect();
+    let second = rig.connect();
     rig.ask(first, "BRPOP queue 0");
     rig.ask(second, "BRPOP queue 0");
     // The first client is woken, but disconnects before it can retry.
@@ -205,7 +213,8 @@ fn a_closing_client_passes_its_wake_up_to_the_next() {
 #[test]
 fn a_missed_wake_up_is_recovered_by_polling() {
     let mut rig = Rig::new();
-    let (client, sender) = (rig.connect(), rig.connect());
+    let client = rig.connect();
+    let sender = rig.connect();
     rig.ask(client, "BLPOP queue 0");
     // Simulate another client that was woken but could not take the element.
     let clients = core::mem::take(&mut rig.clients);

@@ -28,7 +28,8 @@ pub(crate) fn restore(bytes: &[u8], chunk: usize) -> Result<StoreState, RestoreE
 }
 
 pub(super) fn random_command(prng: &mut Prng) -> String {
-    let (key, value) = (prng.below(60), prng.below(1000));
+    let key = prng.below(60);
+    let value = prng.below(1000);
     match prng.below(12) {
         0 => format!("DEL {key}"),
         1 => format!("EXPIRE {key} {value}"),
@@ -156,7 +157,8 @@ fn a_full_store_rejects_growth_and_stays_usable() {
 #[test]
 fn a_long_command_is_split_into_parts_that_survive_a_snapshot() {
     let mut rig = Rig::new();
-    let (client, other) = (rig.connect(), rig.connect());
+    let client = rig.connect();
+    let other = rig.connect();
     let value = "0123456789".repeat(30_000);
     let set = encode_request(&[b"SET", b"a", value.as_bytes()]);
     rig.ask(other, "SET a short");
@@ -218,7 +220,8 @@ fn abandoned_parts_are_evicted_and_a_late_last_part_is_rejected() {
         // This part's stamp has no quota.
         (ends.len() - 1, "-OOM command not allowed"),
     ] {
-        let (end, mut reply) = (&ends[index], Vec::new());
+        let end = &ends[index];
+        let mut reply = Vec::new();
         let executed = rig.state.apply(end, &mut rig.clients, Some(&mut reply));
         assert!(executed.is_ok() && reply.starts_with(error.as_bytes()));
     }

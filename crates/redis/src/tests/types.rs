@@ -34,18 +34,17 @@ fn hyperloglogs_have_the_bytes_and_counts_that_redis_gives_them() {
 fn one_tile_covers_each_point_of_a_shape_for_any_seed() {
     for seed in seeds(0..500) {
         let mut prng = Prng::new(seed);
-        let (origin, bits) = (prng.below(1 << 52), 52 - 2 * (seed % 26));
+        let origin = prng.below(1 << 52);
+        let bits = 52 - 2 * (seed % 26);
         let [east_m, north_m] = [(); 2].map(|()| prng.below(1 << (bits / 2 - 1)) as f64);
         let is_box = prng.one_in(2);
         let north_m = if is_box { north_m } else { east_m };
-        let (centre, shape) = (
-            GeoPoint::from_score(origin as f64),
-            GeoShape {
-                east_m,
-                north_m,
-                is_box,
-            },
-        );
+        let centre = GeoPoint::from_score(origin as f64);
+        let shape = GeoShape {
+            east_m,
+            north_m,
+            is_box,
+        };
         let tiles = shape.tiles(centre);
         for score in (0..100).map(|_| origin ^ prng.below(1 << bits)) {
             if shape
@@ -102,14 +101,12 @@ fn sort_patterns_read_neither_locked_keys_nor_part_of_a_split_store() {
     rig.ask(client, "RPUSH l 1");
     let mut builder = EntryBuilder::transaction(RespVersion::Resp2, 0, &[]);
     builder.push_args(&[b"DEL", b"w1"]);
-    let (id, work) = (
-        TransactionId {
-            node: 1,
-            boot: 1,
-            number: 1,
-        },
-        ShardWork::from_entry(builder.as_bytes()),
-    );
+    let id = TransactionId {
+        node: 1,
+        boot: 1,
+        number: 1,
+    };
+    let work = ShardWork::from_entry(builder.as_bytes());
     let blocks = [block_of(b"w1")].into_iter().collect();
     for (operation, reply) in [
         (

@@ -195,7 +195,8 @@ pub const BENIGN_CASES: &[ThreatCase] = &[
     }),
     case("office that mistypes now and then", &[], |s| {
         for _ in 0..30 {
-            let (user, tries) = (s.random_in(100..110), s.random_in(0..3));
+            let user = s.random_in(100..110);
+            let tries = s.random_in(0..3);
             mistype(s, user as u8, tries);
             s.wait_random(1000..120_000);
         }
@@ -224,10 +225,8 @@ pub const BENIGN_CASES: &[ThreatCase] = &[
     }),
     case("background noise of the internet", &[], |s| {
         s.repeat_until_threat(2000, |s, _| {
-            let (source, port) = (
-                random_source(s),
-                [22, 23, 80, 445, 3389, 8080][s.random_in(0..6) as usize],
-            );
+            let source = random_source(s);
+            let port = [22, 23, 80, 445, 3389, 8080][s.random_in(0..6) as usize];
             s.send_spoofed(source, (TCP, port), SYN);
             s.wait_random(1..400);
         });
@@ -237,7 +236,8 @@ pub const BENIGN_CASES: &[ThreatCase] = &[
         probe_rights(s, commands, 5);
     }),
     case("backups of varying size", &[], |s| {
-        let (size, pause) = (s.random_in(2000..6000), s.random_in(100..280));
+        let size = s.random_in(2000..6000);
+        let pause = s.random_in(100..280);
         let mut backup = || {
             [
                 script_call("dial", 9),
@@ -297,7 +297,8 @@ pub const BENIGN_CASES: &[ThreatCase] = &[
     }),
     case("noise at all ports, one every 5 s", &[], |s| {
         s.repeat_until_threat(300, |s, _| {
-            let (source, port) = (random_source(s), s.random_in(1024..32_768) as u16);
+            let source = random_source(s);
+            let port = s.random_in(1024..32_768) as u16;
             s.send_spoofed(source, (TCP, port), SYN);
             s.wait_random(1..10_000);
         });

@@ -83,8 +83,10 @@ pub fn report(long: bool) -> String {
 }
 
 fn score(training: Range<u64>, scored: Range<u64>) -> String {
-    let (tried, runs) = (training.clone().count(), scored.clone().count());
-    let (mut text, mut slowest) = (String::new(), Duration::ZERO);
+    let tried = training.clone().count();
+    let runs = scored.clone().count();
+    let mut text = String::new();
+    let mut slowest = Duration::ZERO;
     let tables = [
         ("attack", "detected", ATTACKS),
         ("honest use", "flagged", BENIGN_CASES),
@@ -113,10 +115,8 @@ fn score(training: Range<u64>, scored: Range<u64>) -> String {
                 (true, 1..) => format!("FALSE: {}", case.weakness),
                 _ => String::new(),
             };
-            let (count, response) = (
-                format!("{}/{runs}", flagged.len()),
-                median.map_or("-", |it| it.response.name()),
-            );
+            let count = format!("{}/{runs}", flagged.len());
+            let response = median.map_or("-", |it| it.response.name());
             text += &row([case.name, &trained, &count, &after, response, &note]);
         }
         text.push('\n');
@@ -264,7 +264,8 @@ impl AttackRig {
     /// Sends a request on a new connection; returns the first line of the response, if any.
     pub fn request(&mut self, from: u8, port: u16, text: &str) -> Option<String> {
         let handle = self.connect(from, port);
-        let (mut is_sent, mut answer) = (false, None);
+        let mut is_sent = false;
+        let mut answer = None;
         self.world
             .run_with_host(&mut self.hosts, RESPONSE_TIMEOUT, |_, hosts| {
                 let Some(socket) = hosts.get_mut(&from).map(|it| it.socket(handle)) else {

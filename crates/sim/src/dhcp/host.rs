@@ -136,9 +136,10 @@ impl DhcpHost {
             Some(to) => (to, address_at(&answer.message, 16)),
             None => (BROADCAST, Ipv4Addr::BROADCAST),
         };
-        let destination = match destination.is_unspecified() {
-            true => address_at(&answer.message, 12),
-            false => destination,
+        let destination = if destination.is_unspecified() {
+            address_at(&answer.message, 12)
+        } else {
+            destination
         };
         self.send_udp(to, destination, (SERVER_PORT, CLIENT_PORT), &answer.message);
     }

@@ -448,7 +448,8 @@ impl ClientChecker {
     /// Checks that the transaction ID stays the same from DISCOVER to REQUEST, and that retransmissions back off by 4,
     /// 8, 16, 32 and 64 s (+-1 s).
     fn on_search(&mut self, now: Instant, repr: &DhcpMessage) {
-        let (kind, transaction) = (repr.kind, repr.transaction);
+        let kind = repr.kind;
+        let transaction = repr.transaction;
         let mut times = 1;
         match &self.last_search {
             Some(last) if (last.kind, last.transaction) == (kind, transaction) => {

@@ -153,15 +153,17 @@ impl DhcpServer {
             && !self.is_taken(now, wanted, request)
         {
             // Restore a forgotten binding.
-            let (address, until) = (wanted, None);
+            let address = wanted;
+            let until = None;
             self.bindings
                 .insert(request.client_id.to_vec(), Binding { address, until });
         }
         let Some(binding) = self.bindings.get(&request.client_id[..]) else {
             // The address may belong to another server. In that case, this server must not reply (RFC 2131, 4.3.2).
-            return match self.is_mine(wanted) {
-                true => Some(self.nak(request)),
-                false => None,
+            return if self.is_mine(wanted) {
+                Some(self.nak(request))
+            } else {
+                None
             };
         };
         let mut address = binding.address;

@@ -198,15 +198,14 @@ impl SimDisk {
 
     /// Decides whether a request fails, and returns the sector to blame.
     fn failing_sector(&mut self, request: &DiskRequest) -> Option<u64> {
-        let (faults, sectors) = (
-            &self.faults,
-            request.sector..request.sector + request.sectors,
-        );
+        let faults = &self.faults;
+        let sectors = request.sector..request.sector + request.sectors;
         let bad = faults.bad_sectors.iter().find(|bad| sectors.contains(bad));
         if bad.is_some() && request.operation != DiskOperation::Flush {
             return bad.copied();
         }
-        let (dying, failing) = (faults.dying_after, faults.failing_per_mille);
+        let dying = faults.dying_after;
+        let failing = faults.failing_per_mille;
         let fails = dying > 0 && self.prng.below(2 * dying) < self.requests.min(dying)
             || failing > 0 && self.prng.below(1000) < failing;
         fails.then_some(request.sector)

@@ -118,7 +118,8 @@ pub fn measure_detection(report: &mut Report, runs: u64) -> Result<(), String> {
     );
     for (name, mut it) in faults.into_iter().chain([("all", all)]) {
         it.leads.sort_unstable();
-        let (warned, lead) = (it.leads.len() as u64, it.leads.get(it.leads.len() / 2));
+        let warned = it.leads.len() as u64;
+        let lead = it.leads.get(it.leads.len() / 2);
         let is_met =
             5 * it.timely_warning_count() >= 4 * it.failures && warned >= 4 * it.false_alarms;
         let ratio = |of, to| Value::Ratio { of, to };
@@ -165,7 +166,8 @@ pub fn train() -> Result<String, String> {
                 );
             }
         }
-        let (count, failing) = (examples.len(), examples.iter().filter(|it| it.1).count());
+        let count = examples.len();
+        let failing = examples.iter().filter(|it| it.1).count();
         // Writing to a string cannot fail.
         let _ = writeln!(
             text,
@@ -190,7 +192,8 @@ pub fn fit_weights(examples: &[(SignalFeatures, bool)]) -> FeatureWeights {
         // The Hessian, with the gradient as its last column.
         let mut system = [[0.0; SIZE + 1]; SIZE];
         for (index, row) in system.iter_mut().enumerate() {
-            (row[index], row[SIZE]) = (RIDGE, -RIDGE * weights[index]);
+            row[index] = RIDGE;
+            row[SIZE] = -RIDGE * weights[index];
         }
         for (features, has_failed) in examples {
             let inputs: [f64; SIZE] = std::array::from_fn(|index| match index {
@@ -235,7 +238,8 @@ mod tests {
 
     #[test]
     fn the_kernels_confidence_is_the_share_of_examples_that_failed() {
-        let (low, high) = ([0; FEATURE_COUNT], [FIXED_ONE; FEATURE_COUNT]);
+        let low = [0; FEATURE_COUNT];
+        let high = [FIXED_ONE; FEATURE_COUNT];
         let examples: Vec<_> = (0..1000)
             .flat_map(|index| [(low, index % 10 == 0), (high, index % 5 != 0)])
             .collect();

@@ -9,7 +9,8 @@ pub const PAGES_MAX: u64 = 128;
 /// Builds a program that grows its memory to each size in `pages`, pausing before each step. The program traps if its
 /// memory cannot grow.
 pub fn leaking_program(pages: impl Iterator<Item = u64>, pause_ms: u64) -> Result<Vec<u8>, String> {
-    let (mut table, mut end) = (String::new(), 256);
+    let mut table = String::new();
+    let mut end = 256;
     for size in pages {
         // Writing to a string cannot fail.
         let _ = write!(table, "\\{:02x}", size.min(PAGES_MAX + 1));

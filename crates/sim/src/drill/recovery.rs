@@ -45,7 +45,9 @@ fn add(sums: &mut Sums, more: Sums) {
 }
 
 pub fn measure_recovery(report: &mut Report, runs: u64) -> Result<(), String> {
-    let (mut rows, mut curable, mut all) = (Vec::new(), [0; 4], [0; 4]);
+    let mut rows = Vec::new();
+    let mut curable = [0; 4];
+    let mut all = [0; 4];
     for (name, fault, is_curable) in CASES {
         let sums = compare_recovery((0..runs).step_by(2).map(|run| DrillPlan {
             is_curable,
@@ -106,10 +108,8 @@ pub fn run_leaking_containers(span: Duration, recover: &str) -> Result<(u64, u64
 
 pub fn measure_long_run(report: &mut Report, days: u64) -> Result<(), String> {
     let span = Duration::from_secs(days * 86_400);
-    let ((without, _), (with, restarts)) = (
-        run_leaking_containers(span, "off")?,
-        run_leaking_containers(span, "all")?,
-    );
+    let (without, _) = run_leaking_containers(span, "off")?;
+    let (with, restarts) = run_leaking_containers(span, "all")?;
     report
         .fields("five containers that leak or crash; the goal is 85% fewer crashes")
         .value("time_ns", span)

@@ -18,9 +18,9 @@ use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::{IoOwner, IoPriority, IoRequest, IoTag, SubmitIo};
-use rayos_kernel::registry::Lookup;
 use rayos_kernel::foresight::Foresight;
 use rayos_kernel::foresight::health::signals::{FAILED_PER_MILLE_LIMIT, HEAT_RANGE, LATENCY_LIMIT};
+use rayos_kernel::registry::Lookup;
 use rayos_kernel::storage::Storage;
 use rayos_kernel::workloads::containers::Containers;
 use smoltcp::iface::SocketHandle;
@@ -164,7 +164,8 @@ pub fn foresight(world: &mut World) -> &Foresight {
 
 pub fn run(plan: DrillPlan) -> Result<DrillRecord, String> {
     let mut rig = Rig::new(plan)?;
-    let (began, mut record) = (rig.world.now(), DrillRecord::default());
+    let began = rig.world.now();
+    let mut record = DrillRecord::default();
     let overtime = match plan.fault {
         DrillFault::HungDisk => HANG_SECONDS,
         fault => OVERTIME_SECONDS * u64::from(fault.runs_out()),
@@ -202,10 +203,8 @@ impl Rig {
         let DrillPlan { fault, seed, .. } = plan;
         let mut prng = Prng::new(seed);
         let is_hard = fault.signal().family() == Some(ModelFamily::Filling);
-        let (curve, segment) = (
-            SeverityCurve::random(plan.form, is_hard, &mut prng),
-            Segment::new(seed),
-        );
+        let curve = SeverityCurve::random(plan.form, is_hard, &mut prng);
+        let segment = Segment::new(seed);
         let cable = (fault == DrillFault::PacketLoss).then_some(&segment);
         let mut world = boot_node(
             seed,
@@ -317,7 +316,8 @@ impl Rig {
                 .exec_ok(0, &format!("rm p{}.bin", self.file_count));
         }
         while self.file_count < wanted {
-            let (number, is_image) = (self.file_count, self.plan.fault == DrillFault::Images);
+            let number = self.file_count;
+            let is_image = self.plan.fault == DrillFault::Images;
             self.file_count += 1;
             let path = format!("p{}.bin", if is_image { 0 } else { number });
             let is_written = self
@@ -400,9 +400,10 @@ impl SeverityCurve {
     pub fn random(form: CurveShape, is_hard: bool, prng: &mut Prng) -> Self {
         let mut between =
             |low: f64, high: f64| low + (high - low) * prng.below(1000) as f64 / 1000.0;
-        let (base, failing, benign) = match is_hard {
-            true => (between(0.05, 0.45), 1.0, between(0.5, 0.95)),
-            false => (between(0.0, 0.04), between(0.6, 1.2), between(0.15, 0.7)),
+        let (base, failing, benign) = if is_hard {
+            (between(0.05, 0.45), 1.0, between(0.5, 0.95))
+        } else {
+            (between(0.0, 0.04), between(0.6, 1.2), between(0.15, 0.7))
         };
         Self {
             form,
@@ -426,7 +427,8 @@ impl SeverityCurve {
 
     pub fn level_at(&self, second: u64) -> f64 {
         let time = second.saturating_sub(QUIET_SECONDS) as f64;
-        let (done, cycles) = ((time / self.span).min(1.0), time / self.period);
+        let done = (time / self.span).min(1.0);
+        let cycles = time / self.period;
         let share = match self.form {
             CurveShape::Linear | CurveShape::Stopping => done,
             CurveShape::Accelerating => ((3.0 * done).exp() - 1.0) / (3_f64.exp() - 1.0),

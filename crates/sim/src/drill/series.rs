@@ -34,7 +34,9 @@ pub fn replay(text: &str, per_day: usize, windows: &str) -> Result<Report, Strin
         ));
     }
     let mut forecaster = Forecaster::new(lengths);
-    let (mut errors, mut sum, mut alarms) = ([0; 3], 0, Vec::new());
+    let mut errors = [0; 3];
+    let mut sum = 0;
+    let mut alarms = Vec::new();
     for (at, value) in values.iter().enumerate() {
         alarms.extend(forecaster.push(*value, 0).map(|_| at));
         let then = at + lengths.horizon;

@@ -166,9 +166,10 @@ impl Round {
                 start
             }
         };
-        let operation = match self.prng.below(8) < stream.writes {
-            true => DiskOperation::Write,
-            false => DiskOperation::Read,
+        let operation = if self.prng.below(8) < stream.writes {
+            DiskOperation::Write
+        } else {
+            DiskOperation::Read
         };
         IoRequest {
             disk: 0,
@@ -202,9 +203,10 @@ impl Round {
             state.next_at = self.now + stream.think_time;
         }
         if arrived >= Instant::ZERO + self.setting.workload.warm_up_time() {
-            let latencies = match stream.is_timed {
-                true => &mut self.latencies,
-                false => &mut self.others,
+            let latencies = if stream.is_timed {
+                &mut self.latencies
+            } else {
+                &mut self.others
             };
             latencies.add(self.now.since(arrived));
         }

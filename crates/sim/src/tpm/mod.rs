@@ -100,7 +100,8 @@ impl SimTpm {
 
     /// Cycles the power; only NV memory survives.
     pub fn restart(&mut self) {
-        (self.is_started, self.is_shut_down) = (false, false);
+        self.is_started = false;
+        self.is_shut_down = false;
         self.pcrs = [[0; 32]; PCRS];
         self.update_counter = 0;
         self.owner.forget_sessions();
@@ -208,12 +209,11 @@ impl SimTpm {
 
     fn startup(&mut self, command: &CommandPacket<'_>) -> Body {
         parse::<Startup>(command)?;
-        match self.is_started {
-            true => Err(ResponseCode::INITIALIZE),
-            false => {
-                self.is_started = true;
-                Ok(plain(&[]))
-            }
+        if self.is_started {
+            Err(ResponseCode::INITIALIZE)
+        } else {
+            self.is_started = true;
+            Ok(plain(&[]))
         }
     }
 
@@ -258,9 +258,10 @@ impl SimTpm {
     /// Checks that the password is empty, as is required to access an object that has no secret.
     fn check_empty_password(&self, area: Option<AuthArea<'_>>) -> Result<(), ResponseCode> {
         let area = area.ok_or(ResponseCode::AUTH_MISSING)?;
-        match area.handle == handle::PASSWORD && area.hmac.is_empty() {
-            true => Ok(()),
-            false => Err(ResponseCode::BAD_AUTH.for_session(1)),
+        if area.handle == handle::PASSWORD && area.hmac.is_empty() {
+            Ok(())
+        } else {
+            Err(ResponseCode::BAD_AUTH.for_session(1))
         }
     }
 
@@ -395,12 +396,11 @@ impl TpmPort for SimTpm {
         if is_late {
             self.execute(command);
         }
-        self.pending = Some(match is_stalled || is_late {
-            true => {
-                let waited_for = "answer";
-                (now + TIMEOUT, Err(TpmFault::TimedOut { waited_for }))
-            }
-            false => (now + self.settings.latency, Ok(self.execute(command))),
+        self.pending = Some(if is_stalled || is_late {
+            let waited_for = "answer";
+            (now + TIMEOUT, Err(TpmFault::TimedOut { waited_for }))
+        } else {
+            (now + self.settings.latency, Ok(self.execute(command)))
         });
         Ok(())
     }
@@ -550,12 +550,13 @@ impl OwnerHierarchy {
         let session = sessions.iter_mut().find(|own| own.handle == area.handle);
         let session = session.ok_or(ResponseCode::HANDLE.for_session(1))?;
         let hash = command_hash(code, handles, index_name, parameters);
-        match session.verify_command(&self.secret, &hash, area) {
-            true => Ok(AuthProof::Session {
+        if session.verify_command(&self.secret, &hash, area) {
+            Ok(AuthProof::Session {
                 handle: area.handle,
                 attributes: area.attributes,
-            }),
-            false => Err(wrong),
+            })
+        } else {
+            Err(wrong)
         }
     }
 

@@ -79,9 +79,10 @@ impl Sealing {
             .objects
             .get(self.state(object)?)
             .ok_or(ResponseCode::HANDLE)?;
-        match *self.state(area.ok_or(ResponseCode::AUTH_MISSING)?.handle)? == object.policy {
-            true => Ok(with_password(&sized(&object.secret))),
-            false => Err(ResponseCode::POLICY_FAIL.for_session(1)),
+        if *self.state(area.ok_or(ResponseCode::AUTH_MISSING)?.handle)? == object.policy {
+            Ok(with_password(&sized(&object.secret)))
+        } else {
+            Err(ResponseCode::POLICY_FAIL.for_session(1))
         }
     }
 }

@@ -52,7 +52,10 @@ pub enum Anomaly {
 type Edge = (usize, usize, Anomaly);
 
 fn require(holds: bool, anomaly: Anomaly) -> Result<(), Anomaly> {
-    holds.then_some(()).ok_or(anomaly)
+    if !holds {
+        return Err(anomaly);
+    }
+    Ok(())
 }
 
 pub fn check_history(history: &[Transaction]) -> Result<(), Anomaly> {
@@ -84,7 +87,8 @@ pub fn check_history(history: &[Transaction]) -> Result<(), Anomaly> {
 fn dependencies(history: &[Transaction]) -> Result<Vec<Edge>, Anomaly> {
     let is_committed =
         |index: usize| matches!(history[index].end, TransactionOutcome::Committed(_));
-    let (mut writers, mut reads) = (BTreeMap::new(), Vec::new());
+    let mut writers = BTreeMap::new();
+    let mut reads = Vec::new();
     for (index, transaction) in history.iter().enumerate() {
         for (at, step) in transaction.steps.iter().enumerate() {
             match step {
@@ -98,7 +102,8 @@ fn dependencies(history: &[Transaction]) -> Result<Vec<Edge>, Anomaly> {
     }
     reads.sort_by_key(|(_, list, _)| list.len());
     let longest: BTreeMap<_, _> = reads.iter().map(|(key, list, _)| (*key, *list)).collect();
-    let (mut edges, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut edges = Vec::new();
+    let mut seen = BTreeSet::new();
     let mut order = |from: (usize, usize), to: (usize, usize), kind| {
         edges.extend((from.0 != to.0).then_some((from.0, to.0, kind)));
         require(from.0 != to.0 || from < to, Anomaly::Internal)
@@ -139,7 +144,8 @@ fn dependencies(history: &[Transaction]) -> Result<Vec<Edge>, Anomaly> {
 
 /// Checks for cycles with Kahn's algorithm, which repeatedly removes nodes that have no predecessors.
 fn is_acyclic(nodes: usize, edges: &[Edge], kind: Anomaly) -> bool {
-    let (mut successors, mut waiting) = (vec![Vec::new(); nodes], vec![0; nodes]);
+    let mut successors = vec![Vec::new(); nodes];
+    let mut waiting = vec![0; nodes];
     for (from, to, _) in edges.iter().filter(|edge| edge.2 <= kind) {
         successors[*from].push(*to);
         waiting[*to] += 1;

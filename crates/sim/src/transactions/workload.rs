@@ -95,7 +95,9 @@ impl Workload {
         connection: &mut impl Connection,
         prng: &mut Prng,
     ) -> Option<()> {
-        let (a, b, amount) = (prng.below(ACCOUNTS), prng.below(ACCOUNTS), prng.below(100));
+        let a = prng.below(ACCOUNTS);
+        let b = prng.below(ACCOUNTS);
+        let amount = prng.below(100);
         match prng.below(20) {
             0..5 => self.run(connection, self.steps(1, prng)).await,
             5..9 => self.run(connection, self.steps(2 + a % 3, prng)).await,
@@ -149,7 +151,8 @@ impl Workload {
     }
 
     async fn run(&self, connection: &mut impl Connection, mut steps: Vec<Step>) -> Option<()> {
-        let (called, is_one) = (self.tick(), steps.len() == 1);
+        let called = self.tick();
+        let is_one = steps.len() == 1;
         let lines: String = steps.iter().map(command).collect();
         let reply = connection
             .ask(&if is_one {
@@ -210,7 +213,8 @@ impl Workload {
     async fn use_register(&self, connection: &mut impl Connection, kind: u64) -> Option<()> {
         self.seen().register_operations += 1;
         let register = self.seen().register_operations / OPERATIONS_A_REGISTER;
-        let (called, key) = (self.tick(), format!("{register}:register"));
+        let called = self.tick();
+        let key = format!("{register}:register");
         let value = |reply: Reply| reply.text().parse().unwrap_or(0);
         let (get, set) = match register % 3 {
             0 => (

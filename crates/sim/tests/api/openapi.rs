@@ -26,7 +26,8 @@ const LEFT_OUT: &[&str] = &[
 ];
 
 fn download(lab: &mut Lab) -> Value {
-    let (client, mut response) = (lab.request(0, 80, REQUEST), Vec::new());
+    let client = lab.request(0, 80, REQUEST);
+    let mut response = Vec::new();
     while lab.socket(client).may_recv() {
         response.extend(lab.receive(client));
         lab.wait_ms(10);
@@ -40,7 +41,8 @@ fn download(lab: &mut Lab) -> Value {
 #[test]
 fn every_action_that_works_over_http_is_one_operation() {
     let document = download(&mut Lab::boot(&["api=open"]));
-    let (mut ids, mut requests) = (BTreeSet::new(), BTreeSet::new());
+    let mut ids = BTreeSet::new();
+    let mut requests = BTreeSet::new();
     for (path, item) in document["paths"].as_object().unwrap() {
         for (method, operation) in item.as_object().unwrap() {
             assert!(

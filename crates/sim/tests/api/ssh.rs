@@ -69,10 +69,8 @@ fn a_restart_drops_the_clients_and_keeps_the_keys() {
     let (mut world, lan) = boot("", 0);
     let mut peer = peer(&lan, 9);
     world.exec_ok(0, &format!("ssh add {KEY}"));
-    let (old, first) = (
-        dial(&mut world, &mut peer),
-        field(&mut world, "fingerprint"),
-    );
+    let old = dial(&mut world, &mut peer);
+    let first = field(&mut world, "fingerprint");
     for service in ["ssh", "web", "web"] {
         world.exec_ok(0, &format!("recover run restart-subsystem {service}"));
     }
@@ -122,7 +120,8 @@ fn a_node_without_a_disk_derives_its_host_key() {
 #[test]
 fn a_flood_evicts_only_its_own_connections_and_silent_clients_time_out() {
     let (mut world, lan) = boot(&format!("ssh-key={KEY}"), 0);
-    let (mut honest, mut flood) = (peer(&lan, 8), peer(&lan, 9));
+    let mut honest = peer(&lan, 8);
+    let mut flood = peer(&lan, 9);
     let oldest = dial(&mut world, &mut honest);
     for _ in 0..50 {
         dial(&mut world, &mut flood);

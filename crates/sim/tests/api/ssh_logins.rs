@@ -100,7 +100,8 @@ impl Client {
 
     /// Returns the session identifier (RFC 8731).
     fn exchange_keys(&mut self, lab: &mut Lab) -> [u8; 32] {
-        let (kex, none) = (b"curve25519-sha256", b"none");
+        let kex = b"curve25519-sha256";
+        let none = b"none";
         let lists = strings(&[kex, ED25519, CIPHER, CIPHER, b"", b"", none, none, b"", b""]);
         let offer = [&[20; 17][..], &lists, &[0; 5]].concat();
         // With the base point as our public key, the shared secret is the server's public key.
@@ -111,8 +112,10 @@ impl Client {
         let received = lab.receive(self.stream);
         let rest = received.strip_prefix(b"SSH-2.0-RayOS\r\n");
         let mut rest = rest.expect("the connection was refused");
-        let (their_offer, mut reply) = (take_payload(&mut rest), &take_payload(&mut rest)[1..]);
-        let (host, theirs) = (take_string(&mut reply), take_string(&mut reply));
+        let their_offer = take_payload(&mut rest);
+        let mut reply = &take_payload(&mut rest)[1..];
+        let host = take_string(&mut reply);
+        let theirs = take_string(&mut reply);
         let mut secret = [&[0], theirs].concat();
         while secret[0] == 0 && secret[1] < 0x80 {
             secret.remove(0);

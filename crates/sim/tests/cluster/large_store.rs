@@ -60,7 +60,8 @@ struct SnapshotVolume {
 }
 
 fn volume(world: &mut World, node: usize) -> SnapshotVolume {
-    let (storage, mut found) = (world.kernel(node).cx().get::<Storage>(), None);
+    let storage = world.kernel(node).cx().get::<Storage>();
+    let mut found = None;
     storage
         .volumes
         .visit_volumes(VolumeOwner::Store, &mut |it| {

@@ -4,8 +4,8 @@ use crate::api::lab::{Lab, Stream};
 use crate::assert_contains;
 use rayos_base::digest::{Hex, sha256};
 use rayos_base::time::Duration;
-use rayos_kernel::registry::Lookup;
 use rayos_kernel::cluster::kv::Database;
+use rayos_kernel::registry::Lookup;
 use rayos_sim::{DiskSettings, Settings, programs};
 
 /// An access key and its secret.
@@ -56,7 +56,8 @@ fn sign(
     length: &str,
 ) -> String {
     let day = "20250101";
-    let (time, scope) = (format!("{day}T000000Z"), format!("{day}/a/s3/aws4_request"));
+    let time = format!("{day}T000000Z");
+    let scope = format!("{day}/a/s3/aws4_request");
     let date = format!("x-amz-date:{time}");
     let mut headers = [headers, &[&*date]].concat();
     headers.sort_unstable();
@@ -126,7 +127,8 @@ fn an_object_is_published_only_if_it_matches_its_trailing_checksum() {
         "x-amz-trailer:x-amz-checksum-crc32",
     ];
     let body = "9\r\n123456789\r\n0\r\nx-amz-checksum-crc32:y/Q5Jg==\r\n\r\n";
-    let (damaged, checksum) = (body.replace("12", "21"), "x-amz-checksum-crc32: y/Q5Jg==");
+    let damaged = body.replace("12", "21");
+    let checksum = "x-amz-checksum-crc32: y/Q5Jg==";
     expect(lab, key, "PUT /notes/a", headers, &damaged, "BadDigest");
     expect(lab, key, "GET /notes/a", &[], "", "NoSuchKey");
     expect(lab, key, "PUT /notes/a", headers, body, checksum);

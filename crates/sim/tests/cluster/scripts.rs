@@ -32,10 +32,8 @@ fn word(source: &str) -> String {
 #[test]
 fn replicas_that_ran_random_scripts_have_equal_digests_for_any_seed() {
     for seed in seeds(0..3) {
-        let (world, mut prng) = (
-            &mut super::large_store::cluster(3, 256, ""),
-            Prng::new(seed),
-        );
+        let world = &mut super::large_store::cluster(3, 256, "");
+        let mut prng = Prng::new(seed);
         let loaded = redis(world, 0, &format!("SCRIPT LOAD {}", word(DIGEST)));
         let mut executed = 0;
         for round in 0..60 {
@@ -73,10 +71,8 @@ fn nodes_keep_running_during_an_endless_script_and_nobody_sees_it_half_done() {
             wait(world, 5);
         }
         let script = word("for i = 1, 1e9 do call('set', KEYS[1], i) end");
-        let (reply, mut reads) = (
-            send(world, 1, &format!("EVAL {script} 1 {key}")),
-            Vec::new(),
-        );
+        let reply = send(world, 1, &format!("EVAL {script} 1 {key}"));
+        let mut reads = Vec::new();
         // The condition is checked between the ticks of the nodes.
         world.run_until(Duration::from_secs(10), |world| {
             if reads.len() < 300 {

@@ -53,7 +53,8 @@ fn entries() -> Vec<Entry> {
 }
 
 fn parse(path: &Path) -> Vec<Entry> {
-    let (text, mut entries) = (fs::read_to_string(path).unwrap(), Vec::<Entry>::new());
+    let text = fs::read_to_string(path).unwrap();
+    let mut entries = Vec::<Entry>::new();
     for line in text
         .lines()
         .filter(|it| !it.is_empty() && !it.starts_with('#'))
@@ -197,7 +198,8 @@ fn tables(file: &str) -> impl Iterator<Item = &str> {
 
 #[test]
 fn every_setting_survives_a_power_cut_and_an_export_and_apply() {
-    let (area, mut entries) = (env::var("RAYOS_TABLE").ok(), entries());
+    let area = env::var("RAYOS_TABLE").ok();
+    let mut entries = entries();
     entries.retain(|it| {
         it.kind != EntryKind::Action && area.as_ref().is_none_or(|area| *area == it.area)
     });
@@ -218,7 +220,8 @@ fn every_mutating_action_has_an_entry_and_every_entry_an_action() {
         actions.extend(mutating.map(|action| FullCommandName { command, action }.to_string()));
     }
     let listed = BTreeSet::from_iter(entries().into_iter().map(|it| it.name));
-    let (missing, stale) = (&actions - &listed, &listed - &actions);
+    let missing = &actions - &listed;
+    let stale = &listed - &actions;
     assert!(
         missing.is_empty() && stale.is_empty(),
         "without an entry in crates/sim/tests/config/commands: {missing:#?}\nwithout a mutating action: {stale:#?}"

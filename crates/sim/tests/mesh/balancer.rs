@@ -87,7 +87,8 @@ impl Load {
                 let client = Client::new(now, self.port, &mut self.peer);
                 self.clients.push(client);
             }
-            let (peer, clients) = (&mut self.peer, &mut self.clients);
+            let peer = &mut self.peer;
+            let clients = &mut self.clients;
             self.world.run_with_host(peer, ROUND, |world, peer| {
                 let now = world.now();
                 clients.iter_mut().for_each(|client| {
@@ -106,9 +107,10 @@ impl Load {
                 }
                 self.peer.socket(client.socket).close();
                 self.closing.push(client.socket);
-                match client.answer.starts_with(b"HTTP/1.1 200 ") {
-                    true => self.answered += 1,
-                    false => self.lost.push(client.begun),
+                if client.answer.starts_with(b"HTTP/1.1 200 ") {
+                    self.answered += 1;
+                } else {
+                    self.lost.push(client.begun);
                 }
             }
         }

@@ -20,7 +20,8 @@ fn served_beside_uploads(port: u16, host: usize, count: usize, bytes: usize) -> 
     lab.run("lb add web 10.77.0.102:80");
     let response = format!("HTTP/1.1 200 OK\r\nContent-Length: 2000\r\n\r\n{:2000}", "");
     let mut servers: Vec<_> = (0..count + 150).map(|_| lab.listen(SERVER, 80)).collect();
-    let (mut uploads, mut clients) = (Vec::new(), Vec::new());
+    let mut uploads = Vec::new();
+    let mut clients = Vec::new();
     // Run long enough for a SYN to be retransmitted: the node drops SYNs until an upload is old enough to evict.
     for round in 0..80 {
         uploads.retain(|(stream, _)| lab.socket(*stream).is_open());

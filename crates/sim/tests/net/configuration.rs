@@ -1,8 +1,8 @@
 //! Firewall rules, networks, load balancers and the mesh in a cluster.
 
 use rayos_base::time::Duration;
-use rayos_kernel::registry::Lookup;
 use rayos_kernel::net::network::Network;
+use rayos_kernel::registry::Lookup;
 use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;
 use rayos_sim::{Settings, World};

@@ -145,7 +145,8 @@ fn its_own_packets_are_no_conflict() {
     let own = bind(&mut link);
     for _ in 0..50 {
         let sender_mac = link.clients[0].view().identity.hardware_address;
-        let (sender_ip, target_ip) = (own, own);
+        let sender_ip = own;
+        let target_ip = own;
         link.step_client(
             0,
             DhcpInput::ArpSeen {

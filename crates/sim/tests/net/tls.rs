@@ -1,9 +1,9 @@
 //! TLS between whole kernels: the cluster's authority, mutual TLS, renewal, and time limits.
 
 use rayos_base::time::Duration;
-use rayos_kernel::registry::Lookup;
 use rayos_kernel::net::network::Network;
 use rayos_kernel::net::tls::Tls;
+use rayos_kernel::registry::Lookup;
 use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, World};

@@ -25,10 +25,12 @@ fn each_measurement_comes_once_and_its_name_means_one_thing() {
     world.run_for(Duration::from_secs(2));
     assert_eq!(world.exec_ok(0, "kv set a b").trim(), "OK");
 
-    let (mut seen, mut meanings) = (BTreeSet::new(), BTreeMap::new());
+    let mut seen = BTreeSet::new();
+    let mut meanings = BTreeMap::new();
     let cx = world.kernel(0).cx();
     cx.visit_measurements(&mut |measured| {
-        let (name, labels) = (measured.name, format!("{:?}", measured.labels));
+        let name = measured.name;
+        let labels = format!("{:?}", measured.labels);
         assert!(seen.insert((name, labels)), "{measured:?} comes twice");
         let is_plain = |letter: u8| matches!(letter, b'a'..=b'z' | b'0'..=b'9' | b'_');
         assert!(name.bytes().all(is_plain), "{name}");

@@ -1,8 +1,8 @@
 //! The threat monitor on whole kernels: what it notices, what it does, and what it refuses to do.
 
-use rayos_kernel::registry::Lookup;
 use rayos_base::machine::PowerAction;
 use rayos_base::time::Duration;
+use rayos_kernel::registry::Lookup;
 use rayos_sim::attacks::{
     ATTACKS, AttackRig, BENIGN_CASES, SYN, TCP, TOKEN, host_address, script_call, script_repeat,
 };

@@ -104,7 +104,8 @@ fn without_a_capability_only_read_only_commands_run() {
     let mut rig = Rig::new();
     assert!(rig.ask("cap standing serial none").has_succeeded);
     let before = rig.policy();
-    let (mut refused, mut allowed) = (0, 0);
+    let mut refused = 0;
+    let mut allowed = 0;
     for (command, action) in actions() {
         let line = sample(command, action);
         let answer = rig.ask(&line);

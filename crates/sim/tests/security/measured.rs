@@ -166,9 +166,10 @@ fn a_tpm_that_fails_at_any_command_leaves_a_running_kernel_that_says_so() {
     for from in 1..=commands {
         for stalls in [false, true] {
             let mut settings = TpmSettings::default();
-            match stalls {
-                true => settings.stalls_from = Some(from),
-                false => settings.fails_from = Some(from),
+            if stalls {
+                settings.stalls_from = Some(from);
+            } else {
+                settings.fails_from = Some(from);
             }
             let mut rig = Rig::new(Some(settings), "");
             let answer = rig.maybe_ask("tpm status | match registers", Duration::from_secs(120));
@@ -249,7 +250,8 @@ fn thousands_of_programs_are_measured_and_only_a_full_log_blocks_launches() {
             rig.maybe_ask("", Duration::from_millis(30));
         }
         let cx = rig.0.kernel(0).cx();
-        let (now, code) = (cx.now(), sha256(&[&number.to_le_bytes()]));
+        let now = cx.now();
+        let code = sha256(&[&number.to_le_bytes()]);
         cx.get_mut::<Security>()
             .measure_program(now, "code", &code)
             .is_err()

@@ -131,7 +131,7 @@ fn boot(user: &str) -> (Lab, String) {
 struct Veto(Vec<String>);
 
 impl Registered for Veto {
-const INDEX: usize = REGISTRY.len();
+    const INDEX: usize = REGISTRY.len();
 }
 
 impl Subsystem for Veto {

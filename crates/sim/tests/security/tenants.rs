@@ -164,7 +164,8 @@ impl World {
         world.run(Duration::from_millis(1), |_| {});
         for tenant in [FLOODING, MODEST] {
             world.allow(tenant);
-            let (now, handlers) = (world.now, &mut world.handlers);
+            let now = world.now;
+            let handlers = &mut world.handlers;
             let port = &mut world.port;
             let added = world
                 .network
@@ -177,7 +178,8 @@ impl World {
     }
 
     fn allow(&mut self, tenant: Tenant) {
-        let (grants, subject) = (self.handlers.grants_mut(), Subject::Tenant(tenant));
+        let grants = self.handlers.grants_mut();
+        let subject = Subject::Tenant(tenant);
         let given = grants.set_standing_capabilities(
             self.now,
             Subject::KERNEL,
@@ -192,7 +194,9 @@ impl World {
         while self.now < end {
             self.now = self.now + TICK;
             each(self);
-            let (now, port, handlers) = (self.now, &mut self.port, &mut self.handlers);
+            let now = self.now;
+            let port = &mut self.port;
+            let handlers = &mut self.handlers;
             self.network.receive(now, port, handlers);
             self.network.step(now, port, handlers);
             let mut tx = self.network.tx(now, port, handlers);
@@ -251,7 +255,8 @@ impl World {
 fn an_address_is_not_used_until_it_can_be_probed() {
     let mut world = World::new();
     let tenant = Tenant::new(3).unwrap();
-    let (now, handlers) = (world.now, &mut world.handlers);
+    let now = world.now;
+    let handlers = &mut world.handlers;
     let port = &mut world.port;
     let network = &mut world.network;
     let added = network.add_tenant_interface(now, 0, tenant, port, handlers);
@@ -289,7 +294,8 @@ fn a_port_restricted_grant_allows_those_ports_and_portless_traffic() {
         grants.grant(world.now, Subject::KERNEL, &request).unwrap()
     };
     grant(&mut world, 10);
-    let (now, handlers) = (world.now, &mut world.handlers);
+    let now = world.now;
+    let handlers = &mut world.handlers;
     let port = &mut world.port;
     let added = world
         .network
@@ -366,7 +372,8 @@ fn sending_at_ten_times_the_quota_is_refused_and_does_not_slow_the_next_tenant()
         assert_eq!((view.denied, view.is_running), (0, false));
         view.bytes
     };
-    let (alone, beside) = (sent_beside(0), sent_beside(10));
+    let alone = sent_beside(0);
+    let beside = sent_beside(10);
     assert!(alone >= HALF * SECONDS * 99 / 100, "{alone}");
     assert!(
         change(alone, beside) < 0.02,
@@ -400,7 +407,8 @@ fn receiving_at_ten_times_the_quota_does_not_slow_the_next_tenant() {
         assert!(received[0] <= QUOTA * SECONDS + QUOTA / 4);
         received[1]
     };
-    let (alone, beside) = (received_beside(0), received_beside(10));
+    let alone = received_beside(0);
+    let beside = received_beside(10);
     assert!(alone >= HALF * SECONDS * 9 / 10, "{alone}");
     assert!(
         change(alone, beside) < 0.02,
@@ -426,7 +434,8 @@ fn quotas_limit_a_load_and_are_released_when_it_ends() {
     world.run(Duration::from_secs(2), |_| {});
     assert_eq!(held(&world, FLOODING, Resource::GpuMemory), Some(0));
     assert_eq!(held(&world, MODEST, Resource::InputQueue), Some(0));
-    let (gpu, input) = (world.load_of(FLOODING), world.load_of(MODEST));
+    let gpu = world.load_of(FLOODING);
+    let input = world.load_of(MODEST);
     assert_eq!((gpu.done, input.done), (128, 64));
     assert!(gpu.denied > 2_000 && input.denied > 2_000);
     // A console has no quota.
@@ -441,13 +450,15 @@ fn reading_at_ten_times_the_quota_is_refused_and_does_not_slow_the_next_tenant()
     const READ_BYTES: u64 = 4_096;
     let read_beside = |flood: u64| {
         let mut world = World::new();
-        let (mut disk, mut queues) = (OneDisk(SimDisk::default()), BlockQueues::default());
+        let mut disk = OneDisk(SimDisk::default());
+        let mut queues = BlockQueues::default();
         for _ in 0..16 {
             let memory = Box::leak(vec![0; READ_BYTES as usize].into());
             world.loads.add_buffer(Buffer::new(memory, 0));
         }
         for tenant in [FLOODING, MODEST] {
-            let (now, handlers) = (world.now, &mut world.handlers);
+            let now = world.now;
+            let handlers = &mut world.handlers;
             handlers.set_quota(now, tenant, Resource::BlockReads, Some(500));
         }
         world.start(MODEST, LoadKind::Block { disk: 0 }, 250 * READ_BYTES);
@@ -460,7 +471,8 @@ fn reading_at_ten_times_the_quota_is_refused_and_does_not_slow_the_next_tenant()
         }
         world.run(Duration::from_secs(SECONDS + 1), |world| {
             disk.0.advance(world.now);
-            let (now, handlers) = (world.now, &mut world.handlers);
+            let now = world.now;
+            let handlers = &mut world.handlers;
             queues.poll_completions(now, &mut disk);
             while let Some(done) = queues.take_completion() {
                 world.loads.on_read_done(done, handlers);
@@ -482,7 +494,8 @@ fn reading_at_ten_times_the_quota_is_refused_and_does_not_slow_the_next_tenant()
         assert_eq!((view.denied, view.failed), (0, 0));
         view.bytes
     };
-    let (alone, beside) = (read_beside(0), read_beside(10));
+    let alone = read_beside(0);
+    let beside = read_beside(10);
     assert!(alone >= 250 * READ_BYTES * SECONDS * 98 / 100, "{alone}");
     assert!(
         change(alone, beside) < 0.02,

@@ -91,9 +91,10 @@ fn markers_are_on_a_plain_disk_but_not_on_an_encrypted_one() {
             &[64],
         );
         node.wait(1);
-        match is_encrypted {
-            true => drop(node.0.encrypt_disk(0, FORMAT)),
-            false => node.0.format_disk(0, "disk0"),
+        if is_encrypted {
+            drop(node.0.encrypt_disk(0, FORMAT));
+        } else {
+            node.0.format_disk(0, "disk0");
         }
         node.wait(5);
         node.0.put_file(0, "secret", b"marker-secret").unwrap();
@@ -197,9 +198,10 @@ fn a_tpm_that_recovers_opens_the_disk_unless_a_command_came_first() {
         }
         stall(&mut node, None);
         node.wait(20);
-        match is_first {
-            true => node.expect_locked("not ready at boot"),
-            false => node.expect_open(),
+        if is_first {
+            node.expect_locked("not ready at boot")
+        } else {
+            node.expect_open()
         }
     }
 }
@@ -284,7 +286,8 @@ fn install_update(node: &mut Node, code: &[u8]) {
     ];
     let mut file = b"\x7fELF\x02\x01".to_vec();
     file.resize(64 + 3 * 56, 0);
-    (file[32], file[56]) = (64, 3);
+    file[32] = 64;
+    file[56] = 3;
     for (index, (flags, bytes)) in segments.into_iter().enumerate() {
         let header =
             [flags << 32 | 1, file.len() as u64, 0, 0, bytes.len() as u64].map(u64::to_le_bytes);

@@ -43,9 +43,10 @@ impl Rig {
     /// A machine with a formatted disk and an object volume.
     fn fresh(is_encrypted: bool) -> Self {
         let mut rig = Self::new(None);
-        match is_encrypted {
-            true => drop(rig.world.encrypt_disk(0, "storage format disk0")),
-            false => rig.world.format_disk(0, "disk0"),
+        if is_encrypted {
+            drop(rig.world.encrypt_disk(0, "storage format disk0"));
+        } else {
+            rig.world.format_disk(0, "disk0");
         }
         rig.wait_for_pool();
         rig.ask(&format!("storage create {VOLUME} --type object --size 2M"));
@@ -209,7 +210,8 @@ fn cut_at_every_write(is_encrypted: bool, operations: usize) {
     let mut cuts = 0;
     for seed in seeds(0..1) {
         let mut prng = Prng::new(seed);
-        let (mut rig, mut state) = (Rig::fresh(is_encrypted), StorageState::default());
+        let mut rig = Rig::fresh(is_encrypted);
+        let mut state = StorageState::default();
         for _ in 0..operations {
             let operation = state.random_operation(&mut prng);
             rig.type_in(&operation.command());

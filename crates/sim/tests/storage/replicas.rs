@@ -136,7 +136,8 @@ fn put_random(
 #[test]
 fn each_disk_alone_holds_what_was_acknowledged_while_both_were_whole_for_any_seed() {
     for seed in seeds(1..13) {
-        let (mut rig, mut prng) = (Rig::new(seed), Prng::new(seed));
+        let mut rig = Rig::new(seed);
+        let mut prng = Prng::new(seed);
         let mut expected = BTreeMap::from([("first".to_string(), "of one disk".to_string())]);
         let puts = 2 + prng.below(12);
         let running = put_random(&mut rig, &mut prng, &mut expected, puts);
@@ -239,7 +240,8 @@ fn a_replugged_disk_is_resynchronised() {
 #[test]
 fn a_disk_that_dies_costs_nothing_that_was_acknowledged_for_any_seed() {
     for seed in seeds(1..9) {
-        let (mut rig, mut prng) = (Rig::new(seed + 40), Prng::new(seed));
+        let mut rig = Rig::new(seed + 40);
+        let mut prng = Prng::new(seed);
         let mut expected = BTreeMap::new();
         put_acknowledged(&mut rig, &mut prng, &mut expected, 4);
         let dies = (seed % 2) as usize;

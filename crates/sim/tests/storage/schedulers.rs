@@ -80,7 +80,8 @@ fn most_sequential_requests_are_merged() {
 #[test]
 fn kyber_holds_its_targets_from_ten_windows_on() {
     let of = |policy| outcome(policy, Workload::Background, ModelKind::Ssd);
-    let (kyber, noop) = (of(IoPolicy::Kyber), of(IoPolicy::Noop));
+    let kyber = of(IoPolicy::Kyber);
+    let noop = of(IoPolicy::Noop);
     let target = Some(Duration::from_millis(2));
     assert!(kyber.p99.is_some() && kyber.p99 <= target, "{kyber:?}");
     let of_writes = Some(Duration::from_millis(10));

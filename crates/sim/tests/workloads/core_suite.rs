@@ -18,7 +18,8 @@ const FUEL: u64 = 1 << 40;
 
 #[test]
 fn the_core_tests_pass() {
-    let (mut passed, mut failed) = (0, Vec::new());
+    let mut passed = 0;
+    let mut failed = Vec::new();
     for test in spec(SpecVersion::V2) {
         let buffer = test.wast().expect("the file can be read");
         let mut suite = Suite::new().expect("the tests' own module can be made");
@@ -51,7 +52,8 @@ impl Suite {
     /// Creates a suite with the `spectest` module that the tests import.
     fn new() -> Result<Self, Error> {
         let engine = interpreter();
-        let (mut linker, mut store) = (Linker::new(&engine), Store::new(&engine, ()));
+        let mut linker = Linker::new(&engine);
+        let mut store = Store::new(&engine, ());
         let context = &mut store;
         context.set_fuel(FUEL)?;
         linker.allow_shadowing(true);
@@ -153,9 +155,10 @@ impl Suite {
                     && values.iter().zip(&results).all(|(value, wanted)| {
                         matches!(wanted, WastRet::Core(wanted) if self.is_same(value, wanted))
                     });
-                match is_same {
-                    true => Ok(()),
-                    false => Err(format!("{values:?} instead of {results:?}")),
+                if is_same {
+                    Ok(())
+                } else {
+                    Err(format!("{values:?} instead of {results:?}"))
                 }
             }
             other => Err(format!("unknown directive: {other:?}")),

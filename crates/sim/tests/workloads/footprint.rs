@@ -6,11 +6,9 @@ use rayos_sim::Heap;
 
 /// Builds a module whose entry function has `count` copies of `open`, then `count` copies of `close`.
 fn module(open: &str, close: &str, count: usize) -> Vec<u8> {
-    let (wide, open, close) = (
-        "i64 ".repeat(100),
-        format!("{open} ").repeat(count),
-        format!("{close} ").repeat(count),
-    );
+    let wide = "i64 ".repeat(100);
+    let open = format!("{open} ").repeat(count);
+    let close = format!("{close} ").repeat(count);
     let constants = "i64.const 0x123456789a ".repeat(100);
     let text = format!(
         r#"(module (memory (export "memory") 0) (table 1 funcref) (global (mut i64) (i64.const 0))
@@ -61,7 +59,8 @@ const SHAPES: &[(&str, &str, usize)] = &[
 #[test]
 fn the_interpreter_stays_within_the_footprint() {
     for (open, close, count) in SHAPES {
-        let (bytes, heap) = (module(open, close, *count), Heap::default());
+        let bytes = module(open, close, *count);
+        let heap = Heap::default();
         let wasi = wasi_context(Vec::new(), Vec::new(), 0, 0);
         let footprint = heap.track_allocations(|| {
             let program = Program::new(&bytes).unwrap();

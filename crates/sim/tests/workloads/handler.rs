@@ -45,7 +45,8 @@ impl Server {
 
     /// Sends `text` and collects the output until there is no more progress.
     fn exchange(&mut self, slot: usize, text: impl AsRef<[u8]>) -> String {
-        let (mut rest, mut received) = (text.as_ref(), Vec::new());
+        let mut rest = text.as_ref();
+        let mut received = Vec::new();
         loop {
             let before = (rest.len(), received.len());
             rest = &rest[self.connection(slot).received.push_partial(rest)..];
@@ -146,7 +147,8 @@ fn a_failure_costs_one_request_and_is_logged() {
         );
         assert_contains(&server.ask(GET), "HTTP/1.1 200");
     }
-    let (sleeper, next) = (server.connect(), server.connect());
+    let sleeper = server.connect();
+    let next = server.connect();
     assert_eq!(
         server.exchange(sleeper, post("~")) + &server.exchange(next, GET),
         ""
@@ -169,7 +171,8 @@ fn slow_and_greedy_clients_are_bounded() {
         &server.ask(&GET.replace(" / ", " /%2e%2e/a ")),
         "HTTP/1.1 400",
     );
-    let (slow, unfinished) = (server.connect(), &post(&"a".repeat(1 << 20))[..900_000]);
+    let slow = server.connect();
+    let unfinished = &post(&"a".repeat(1 << 20))[..900_000];
     assert_eq!(
         server.exchange(slow, unfinished) + &server.ask(unfinished),
         ""
@@ -183,7 +186,8 @@ fn slow_and_greedy_clients_are_bounded() {
 
 #[test]
 fn damaged_requests_and_outputs_end_with_their_connection() {
-    let (mut server, mut prng) = (Server::new(), Prng::new(4));
+    let mut server = Server::new();
+    let mut prng = Prng::new(4);
     for _ in 0..1000 {
         let mut bytes = post("=Status: 200 OK\nA: b\n\nc")
             .replace(" / ", " /%41?b ")
@@ -218,7 +222,8 @@ fn requests_and_unread_responses_count_as_memory() {
 #[test]
 fn a_slow_upload_completes_and_a_trickle_does_not() {
     let mut server = Server::new();
-    let (slow, trickle) = (server.connect(), server.connect());
+    let slow = server.connect();
+    let trickle = server.connect();
     let request = post(&"a".repeat(40_000));
     server.exchange(trickle, &request[..100]);
     let mut response = String::new();

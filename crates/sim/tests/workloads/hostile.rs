@@ -129,7 +129,8 @@ fn no_arguments_make_a_function_of_wasi_panic() {
         2 | 3 => prng.below(2),
         _ => prng.below(9),
     };
-    let (mut faults, mut successes) = (0, 0);
+    let mut faults = 0;
+    let mut successes = 0;
     for _ in 0..100 {
         let mut wasi = wasi_context(vec!["bad".into()], vec!["A=1".into()], 1, 1 << 16);
         wasi.connections.open_incoming(0);

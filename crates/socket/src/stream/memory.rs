@@ -94,10 +94,10 @@ impl MemoryStreams {
     fn hang_up(&mut self) {
         for id in core::mem::take(&mut self.waiting) {
             let end = self.ends.get(id);
-            match end.is_some_and(|end| end.received.is_empty() && (end.has_ended || end.is_closed))
-            {
-                true => self.release(id),
-                false => self.waiting.push_back(id),
+            if end.is_some_and(|end| end.received.is_empty() && (end.has_ended || end.is_closed)) {
+                self.release(id)
+            } else {
+                self.waiting.push_back(id)
             }
         }
     }
@@ -113,7 +113,8 @@ impl Streams for MemoryStreams {
         if self.defers_accept {
             self.hang_up();
         }
-        let (ends, defers_accept) = (&self.ends, self.defers_accept);
+        let ends = &self.ends;
+        let defers_accept = self.defers_accept;
         let is_ready = |id: &StreamId| {
             let end = ends.get(*id).filter(|end| end.port == port);
             end.is_some_and(|end| !defers_accept || !end.received.is_empty())
@@ -131,10 +132,12 @@ impl Streams for MemoryStreams {
     }
 
     fn connect(&mut self, remote: Endpoint) -> Result<StreamId, ConnectError> {
-        match self.is_reachable {
-            _ if self.is_full => Err(ConnectError::Full),
-            true => Ok(self.dial(remote.port)),
-            false => Err(ConnectError::Unreachable),
+        if self.is_full {
+            Err(ConnectError::Full)
+        } else if self.is_reachable {
+            Ok(self.dial(remote.port))
+        } else {
+            Err(ConnectError::Unreachable)
         }
     }
 
@@ -144,10 +147,13 @@ impl Streams for MemoryStreams {
 
     fn state(&self, id: StreamId) -> StreamState {
         match self.ends.get(id) {
-            Some(end) if !end.is_closed => match end.has_ended {
-                true => StreamState::Ended,
-                false => StreamState::Open,
-            },
+            Some(end) if !end.is_closed => {
+                if end.has_ended {
+                    StreamState::Ended
+                } else {
+                    StreamState::Open
+                }
+            }
             _ => StreamState::Closed,
         }
     }

@@ -128,8 +128,10 @@ impl Connection {
     }
 
     pub(super) fn on_open(&mut self, mut reader: Reader<'_>) -> Result<(), SshError> {
-        let (kind, peer) = (reader.string()?, reader.u32()?);
-        let (remote_window, packet_bytes_max) = (reader.u32()?, reader.u32()?);
+        let kind = reader.string()?;
+        let peer = reader.u32()?;
+        let remote_window = reader.u32()?;
+        let packet_bytes_max = reader.u32()?;
         let open_failure = |code, reason| {
             let message = Writer::new(number::CHANNEL_OPEN_FAILURE)
                 .u32(peer)
@@ -171,7 +173,8 @@ impl Connection {
         let index = self.channels.iter().position(|it| it.id == id);
         let index = index.ok_or(SshError::Unexpected)?;
         let channel = &mut self.channels[index];
-        let (peer, stage) = (channel.peer, channel.stage);
+        let peer = channel.peer;
+        let stage = channel.stage;
         let event = match kind {
             number::CHANNEL_CLOSE => {
                 self.channels.swap_remove(index);
@@ -193,7 +196,8 @@ impl Connection {
             }
             number::CHANNEL_EOF => Event::InputEnded(id),
             number::CHANNEL_REQUEST => {
-                let (name, wants_reply) = (reader.string()?, reader.flag()?);
+                let name = reader.string()?;
+                let wants_reply = reader.flag()?;
                 let (reply, event) = channel.on_request(name, reader)?;
                 if wants_reply {
                     self.send(Writer::new(reply).u32(peer));

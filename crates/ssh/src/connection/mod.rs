@@ -396,7 +396,8 @@ impl Connection {
     }
 
     fn wait_for(&mut self, operation: impl FnOnce() -> OperationResult + Send + 'static) {
-        (self.work, self.is_waiting) = (Some(CryptoJob(Box::new(operation))), true);
+        self.work = Some(CryptoJob(Box::new(operation)));
+        self.is_waiting = true;
     }
 
     fn on_kex_output(&mut self, output: KexOutput, negotiated: NegotiatedAlgorithms) {
@@ -404,7 +405,8 @@ impl Connection {
         self.send_now(&output.reply);
         self.send_now(&Writer::new(number::NEWKEYS));
         self.outbound.install_keys(outbound, self.is_strict);
-        (self.session_id, self.exchange) = (Some(output.session_id), KexState::Switching(inbound));
+        self.session_id = Some(output.session_id);
+        self.exchange = KexState::Switching(inbound);
         // Without this extension, clients would sign with RSA and SHA-1 (RFC 8308).
         if !self.is_encrypted && negotiated.supports_ext_info {
             let message = Writer::new(number::EXT_INFO)
@@ -464,12 +466,16 @@ impl Connection {
             }
             _ => return Err(SshError::Unexpected),
         };
-        let (_user, service, method) = (reader.string()?, reader.text()?, reader.text()?);
+        let _user = reader.string()?;
+        let service = reader.text()?;
+        let method = reader.text()?;
         if service != "ssh-connection" || method != METHOD {
             self.send_auth_failure();
             return Ok(None);
         }
-        let (is_signed, algorithm, blob) = (reader.flag()?, reader.text()?, reader.string()?);
+        let is_signed = reader.flag()?;
+        let algorithm = reader.text()?;
+        let blob = reader.string()?;
         let fingerprint = Fingerprint::of(blob);
         let is_usable = UserKey::parse(blob)?.is_some_and(|key| key.supports_algorithm(algorithm));
         if !is_usable || !is_authorized(&fingerprint) {
@@ -490,7 +496,8 @@ impl Connection {
             return Err(SshError::Malformed);
         }
         let message = Writer::default().string(session).raw(signed).0;
-        let (blob, algorithm) = (blob.to_vec(), algorithm.to_string());
+        let blob = blob.to_vec();
+        let algorithm = algorithm.to_string();
         let signature = signature.string()?.to_vec();
         self.wait_for(move || {
             let key = UserKey::parse(&blob).ok().flatten();

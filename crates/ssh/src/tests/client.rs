@@ -132,7 +132,8 @@ impl Client {
         self.send(key_share())?;
         let reply = self.expect(number::KEX_REPLY);
         let mut reply = Reader::over(&reply[1..]);
-        let (host, point) = (reply.string()?, reply.string()?);
+        let host = reply.string()?;
+        let point = reply.string()?;
         let secret = Writer::default()
             .mpint(&x25519([4; 32], point.try_into().unwrap()))
             .0;

@@ -60,7 +60,9 @@ fn message(rng: &mut Rng, client: &Client) -> Writer {
 #[test]
 fn no_message_panics_or_bypasses_authentication() {
     for seed in 0..rounds(500) {
-        let (rng, cipher, stage) = (&mut Rng::with_seed(seed), (seed / 5) as usize, seed % 5);
+        let rng = &mut Rng::with_seed(seed);
+        let cipher = (seed / 5) as usize;
+        let stage = seed % 5;
         let mut client = match stage {
             0 => Client::silent(cipher),
             1 => Client::after_greeting(cipher),

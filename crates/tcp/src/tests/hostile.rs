@@ -80,18 +80,20 @@ impl Attack {
 
     fn segment(&mut self) {
         let keys: Vec<_> = self.sniffer.seen.keys().copied().collect();
-        let key = match keys.is_empty() || self.prng.one_in(6) {
-            true => (PORT, 1000 + self.prng.below(8) as u16),
-            false => keys[self.prng.below(keys.len() as u64) as usize],
+        let key = if keys.is_empty() || self.prng.one_in(6) {
+            (PORT, 1000 + self.prng.below(8) as u16)
+        } else {
+            keys[self.prng.below(keys.len() as u64) as usize]
         };
         let seen = self.sniffer.seen.get(&key).copied().unwrap_or_default();
         let likely = [0x10, 0x10, 0x18, 0x11, 0x02, 0x12, 0x04, 0x14];
         let mut header = Header {
             sequence: Sequence::new(self.near(seen.acknowledgement)),
             acknowledgement: Sequence::new(self.near(seen.sequence)),
-            flags: match self.prng.one_in(8) {
-                true => self.prng.next_u64() as u8,
-                false => likely[self.prng.below(8) as usize],
+            flags: if self.prng.one_in(8) {
+                self.prng.next_u64() as u8
+            } else {
+                likely[self.prng.below(8) as usize]
             },
             window: self.prng.next_u64() as u16 >> self.prng.below(16),
             ..Header::default()
@@ -176,7 +178,8 @@ impl Attack {
                     .unwrap_or_default();
                 let (local, remote) = self.tcp.endpoints(id).unwrap();
                 let flow = Flow::new(Tenant::KERNEL, local, remote);
-                let (now, sequence) = (self.now, seen.sequence.wrapping_sub(1));
+                let now = self.now;
+                let sequence = seen.sequence.wrapping_sub(1);
                 let mtu = self.prng.below(2000) as usize;
                 self.tcp.on_path_mtu(now, flow, sequence, mtu);
                 self.tcp.on_unreachable(

@@ -328,7 +328,8 @@ fn forged_or_expired_cookies_are_rejected() {
     for host in 0..TCP_HALF_OPEN_MAX as u32 {
         deliver(&mut server, peer(100 + host, 0), &syn(host), &[]);
     }
-    let (honest, forger) = (peer(1, 0), peer(1, 1));
+    let honest = peer(1, 0);
+    let forger = peer(1, 1);
     let syn_ack = server.send_syn(honest, &syn(5)).unwrap();
     for change in 0..1000 {
         deliver(&mut server, forger, &ack(&syn_ack, 1 + change), &[]);
@@ -343,7 +344,9 @@ fn forged_or_expired_cookies_are_rejected() {
 #[test]
 fn a_deferred_listener_accepts_only_clients_that_send_data() {
     let mut server = Server::with_slots(64);
-    let (silent, brief, chatty) = (peer(1, 0), peer(1, 1), peer(1, 2));
+    let silent = peer(1, 0);
+    let brief = peer(1, 1);
+    let chatty = peer(1, 2);
     assert!(
         [silent, brief, chatty]
             .into_iter()

@@ -245,7 +245,8 @@ impl Script {
                 other => panic!("no such word: {other}"),
             }
         }
-        let (port, payload) = (self.local_port, std::vec![b'y'; bytes]);
+        let port = self.local_port;
+        let payload = std::vec![b'y'; bytes];
         self.tcp.inject(self.now, port, remote(), &header, &payload);
     }
 

@@ -18,7 +18,8 @@ fn measures_throughput() {
     let (client, server) = sim.open();
     let block = std::vec![1; 256 * 1024];
     let total = 64 << 20;
-    let (mut read, start) = (0, Clock::now());
+    let mut read = 0;
+    let start = Clock::now();
     let deadline = sim.now + Duration::from_secs(1000);
     while read < total {
         while sim.sides[0].write(client, &block) > 0 {}

@@ -231,10 +231,8 @@ fn two_streams_share_a_link_fairly() {
     let pairs = [sim.open(), sim.open()];
     let block = [1; 16_384];
     let mut counted = [0_u64; 2];
-    let (begin, end) = (
-        sim.now + Duration::from_secs(5),
-        sim.now + Duration::from_secs(65),
-    );
+    let begin = sim.now + Duration::from_secs(5);
+    let end = sim.now + Duration::from_secs(65);
     while sim.step(end) {
         for (index, (client, server)) in pairs.iter().enumerate() {
             while sim.sides[0].write(*client, &block) > 0 {}

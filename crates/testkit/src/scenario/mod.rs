@@ -17,7 +17,8 @@ use std::path::{Path, PathBuf};
 /// Returns the sorted paths of all scenarios under `root`. These are the files in `tests/scenarios` and each
 /// subsystem's `scenario.txt`.
 pub fn files(root: &Path) -> io::Result<Vec<PathBuf>> {
-    let (mut files, shared) = (Vec::new(), root.join("tests/scenarios"));
+    let mut files = Vec::new();
+    let shared = root.join("tests/scenarios");
     let mut folders = vec![shared.clone(), root.join("crates/kernel/src")];
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder)? {

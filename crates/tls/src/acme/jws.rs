@@ -41,10 +41,8 @@ impl AccountKey {
             Some(account) => header["kid"] = account.as_str().into(),
             None => header["jwk"] = self.jwk(),
         }
-        let (header, payload) = (
-            base64url(header.to_string().as_bytes()),
-            base64url(payload.as_bytes()),
-        );
+        let header = base64url(header.to_string().as_bytes());
+        let payload = base64url(payload.as_bytes());
         let signature: Signature = self
             .key
             .try_sign(format!("{header}.{payload}").as_bytes())

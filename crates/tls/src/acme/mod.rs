@@ -125,7 +125,8 @@ impl AcmeOrder {
                 return Err(problem(&format!("status {}", response.status), &body));
             }
             Stage::Directory => {
-                (self.stage, self.directory) = (Stage::Nonce, body);
+                self.stage = Stage::Nonce;
+                self.directory = body;
                 AcmeRequest {
                     url: field(&self.directory, "newNonce")?,
                     ..AcmeRequest::default()
@@ -219,12 +220,13 @@ impl AcmeOrder {
             expires_unix_secs,
             ..
         } = Certificate::from_pem(pem.as_bytes(), &self.provider).map_err(TlsError::text)?;
-        match self.names.iter().all(|it| names.contains(it)) {
-            true => Ok(AcmeStep::Issued {
+        if self.names.iter().all(|it| names.contains(it)) {
+            Ok(AcmeStep::Issued {
                 pem,
                 expires_unix_secs,
-            }),
-            false => Err(TlsError::WrongName.text().into()),
+            })
+        } else {
+            Err(TlsError::WrongName.text().into())
         }
     }
 
@@ -244,7 +246,8 @@ impl AcmeOrder {
 
     /// An empty payload reads a resource (6.3).
     fn post(&mut self, stage: Stage, url: String, payload: &str) -> Result<AcmeRequest, Failure> {
-        (self.stage, self.last_post) = (stage, (url, payload.into()));
+        self.stage = stage;
+        self.last_post = (url, payload.into());
         self.sign_last_post()
     }
 

@@ -104,7 +104,8 @@ impl<C: Cipher> MessageEncrypter for Keys<C> {
         let mut payload = PrefixedPayload::with_capacity(length);
         payload.extend_from_chunks(&message.payload);
         payload.extend_from_slice(&message.typ.to_array());
-        let (nonce, header) = (Nonce::new(&self.1, sequence).0, make_tls13_aad(length));
+        let nonce = Nonce::new(&self.1, sequence).0;
+        let header = make_tls13_aad(length);
         let tag = self
             .0
             .encrypt_inout_detached(&nonce.into(), &header, payload.as_mut().into());
@@ -128,7 +129,8 @@ impl<C: Cipher> MessageDecrypter for Keys<C> {
         sequence: u64,
     ) -> Result<InboundPlainMessage<'a>, Error> {
         let length = message.payload.len();
-        let (nonce, header) = (Nonce::new(&self.1, sequence).0, make_tls13_aad(length));
+        let nonce = Nonce::new(&self.1, sequence).0;
+        let header = make_tls13_aad(length);
         let parts = message.payload.split_last_chunk_mut::<TAG_BYTES>();
         let (text, tag) = parts.ok_or(Error::DecryptError)?;
         self.0

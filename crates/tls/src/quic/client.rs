@@ -66,10 +66,8 @@ pub fn send_client_hello(
         extensions.extend(extension(SERVER_NAME, &length_prefixed(2, &[&[0], &entry])));
     }
     let suites = list(crypto.cipher_suites.iter().map(|it| it.suite().into()));
-    let (random, extensions) = (
-        config.provider.random.bytes::<32>(),
-        length_prefixed(2, &[&extensions]),
-    );
+    let random = config.provider.random.bytes::<32>();
+    let extensions = length_prefixed(2, &[&extensions]);
     let hello = message(
         CLIENT_HELLO,
         &[&TLS_1_2, &random, &[0], &suites, &[1, 0], &extensions],
@@ -145,7 +143,9 @@ fn on_hello(
 ) -> Result<KeySchedule, Alert> {
     let mut body = Reader::body(received, SERVER_HELLO)?;
     body.bytes(2 + 32)?;
-    let (session, suite, compression) = (body.vector(1)?, body.u16()?, body.bytes(1)?);
+    let session = body.vector(1)?;
+    let suite = body.u16()?;
+    let compression = body.bytes(1)?;
     let extensions = body.extensions()?;
     if !extensions
         .get(SUPPORTED_VERSIONS)
@@ -159,7 +159,8 @@ fn on_hello(
         .and_then(|it| it.tls13());
     let suite = suite.filter(|_| session.is_empty() && compression == [0]);
     let mut share = extensions.get(KEY_SHARE)?;
-    let (group, share) = (share.u16()?, share.last_vector(2)?);
+    let group = share.u16()?;
+    let share = share.last_vector(2)?;
     let exchange = shares.into_iter().find(|it| u16::from(it.group()) == group);
     let shared = exchange.and_then(|it| it.complete(share).ok());
     let (suite, shared) = suite.zip(shared).ok_or(Alert::ILLEGAL_PARAMETER)?;
@@ -179,7 +180,8 @@ fn check_chain(
 ) -> Result<CertificateDer<'static>, Alert> {
     let mut body = Reader::body(received, CERTIFICATE)?;
     body.vector(1)?;
-    let (mut entries, mut chain) = (Reader::over(body.last_vector(3)?), Vec::new());
+    let mut entries = Reader::over(body.last_vector(3)?);
+    let mut chain = Vec::new();
     while !entries.0.is_empty() {
         chain.push(CertificateDer::from(entries.vector(3)?));
         entries.vector(2)?;
@@ -205,7 +207,8 @@ fn check_signature(
     received: &[u8],
 ) -> Result<(), Alert> {
     let mut body = Reader::body(received, CERTIFICATE_VERIFY)?;
-    let (scheme, signature) = (body.u16()?, body.last_vector(2)?);
+    let scheme = body.u16()?;
+    let signature = body.last_vector(2)?;
     let mut known = config
         .provider
         .crypto

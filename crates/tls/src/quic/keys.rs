@@ -149,7 +149,8 @@ impl PacketKey {
     }
 
     pub fn seal(&self, number: u64, header: &[u8], text: &mut [u8]) -> [u8; TAG_BYTES] {
-        let (nonce, text) = (&self.nonce(number).into(), text.into());
+        let nonce = &self.nonce(number).into();
+        let text = text.into();
         let tag = match &self.cipher {
             Cipher::Aes128(it) => it.encrypt_inout_detached(nonce, header, text),
             Cipher::Aes256(it) => it.encrypt_inout_detached(nonce, header, text),
@@ -164,11 +165,9 @@ impl PacketKey {
     /// Decrypts a payload with its tag in place; `None` if it is not authentic.
     pub fn open<'a>(&self, number: u64, header: &[u8], payload: &'a mut [u8]) -> Option<&'a [u8]> {
         let (text, tag) = payload.split_last_chunk_mut::<TAG_BYTES>()?;
-        let (nonce, tag, both) = (
-            &self.nonce(number).into(),
-            &(*tag).into(),
-            (&mut *text).into(),
-        );
+        let nonce = &self.nonce(number).into();
+        let tag = &(*tag).into();
+        let both = (&mut *text).into();
         let opened = match &self.cipher {
             Cipher::Aes128(it) => it.decrypt_inout_detached(nonce, header, both, tag),
             Cipher::Aes256(it) => it.decrypt_inout_detached(nonce, header, both, tag),

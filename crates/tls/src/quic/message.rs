@@ -62,7 +62,8 @@ impl<'a> ReaderExt<'a> for Reader<'a> {
     }
 
     fn extensions(self) -> Result<Extensions<'a>, Alert> {
-        let (mut list, mut all) = (Self::over(self.last_vector(2)?), Extensions(Vec::new()));
+        let mut list = Self::over(self.last_vector(2)?);
+        let mut all = Extensions(Vec::new());
         while !list.0.is_empty() {
             let kind = list.u16()?;
             if all.get(kind).is_ok() || all.0.len() == EXTENSIONS_MAX {

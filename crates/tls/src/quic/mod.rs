@@ -125,10 +125,12 @@ impl Handshake {
                 }
             }
             self.incoming.drain(..length);
-            let level = match progress.is_complete {
-                true => EncryptionLevel::Application,
-                false if progress.handshake_keys.is_some() => EncryptionLevel::Handshake,
-                false => self.level,
+            let level = if progress.is_complete {
+                EncryptionLevel::Application
+            } else if progress.handshake_keys.is_some() {
+                EncryptionLevel::Handshake
+            } else {
+                self.level
             };
             // Data after a key change must arrive under the new keys (RFC 9001, 4.1.3).
             if core::mem::replace(&mut self.level, level) != level && !self.incoming.is_empty() {

@@ -24,7 +24,8 @@ pub struct KeySchedule {
 impl KeySchedule {
     /// Starts the key schedule. `hellos` holds all handshake messages so far.
     pub fn new(suite: Suite, is_client: bool, hellos: &[u8], shared: &[u8]) -> Self {
-        let (hkdf, hash) = (suite.hkdf_provider, suite.common.hash_provider);
+        let hkdf = suite.hkdf_provider;
+        let hash = suite.common.hash_provider;
         let mut transcript = hash.start();
         transcript.update(hellos);
         let salt = |from: &dyn HkdfExpander| derive(from, b"derived", hash.hash(&[]).as_ref());
@@ -92,9 +93,10 @@ impl KeySchedule {
 }
 
 pub const fn local_and_remote<T: Copy>(is_client: bool, [client, server]: [T; 2]) -> [T; 2] {
-    match is_client {
-        true => [client, server],
-        false => [server, client],
+    if is_client {
+        [client, server]
+    } else {
+        [server, client]
     }
 }
 

@@ -74,7 +74,9 @@ impl<'a> ClientHello<'a> {
     fn parse(config: &Config, message: &'a [u8]) -> Result<Self, Alert> {
         let mut body = Reader::body(message, CLIENT_HELLO)?;
         body.bytes(2 + 32)?;
-        let (session, suites, compression) = (body.vector(1)?, body.vector(2)?, body.vector(1)?);
+        let session = body.vector(1)?;
+        let suites = body.vector(2)?;
+        let compression = body.vector(1)?;
         let extensions = body.extensions()?;
         let versions = extensions
             .get(SUPPORTED_VERSIONS)
@@ -109,7 +111,8 @@ impl<'a> ClientHello<'a> {
         for group in &config.provider.crypto.kx_groups {
             let mut shares = Reader::over(self.extensions.get(KEY_SHARE)?.last_vector(2)?);
             while !shares.0.is_empty() {
-                let (name, share) = (shares.u16()?, shares.vector(2)?);
+                let name = shares.u16()?;
+                let share = shares.vector(2)?;
                 if name == u16::from(group.name()) {
                     return Ok(Some((*group, share)));
                 }

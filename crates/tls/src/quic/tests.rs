@@ -107,7 +107,8 @@ fn a_server_needs_the_right_name_time_and_authority() {
 
 #[test]
 fn a_certificate_without_its_key_proves_nothing() {
-    let (own, mut thief) = (node_config(&OURS, 1, NOW), node_config(&OURS, 2, NOW));
+    let own = node_config(&OURS, 1, NOW);
+    let mut thief = node_config(&OURS, 2, NOW);
     let mut stolen = (*own.identity.chain).clone();
     stolen.key = thief.identity.chain.key.clone();
     thief.resolver = crate::config::CertificateResolver {
@@ -133,7 +134,8 @@ fn no_handshake_with_a_changed_byte_is_completed() {
     };
     let own = node_config(&OURS, 1, NOW);
     for offset in (0_usize..).step_by(step) {
-        let (mut passed, mut is_changed) = (0, false);
+        let mut passed = 0;
+        let mut is_changed = false;
         let result = run_handshake([&own, &own], "node1", |flight| {
             if let Some(byte) = flight.get_mut(offset.wrapping_sub(passed)) {
                 *byte ^= 1 << (offset % 8);

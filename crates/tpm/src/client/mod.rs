@@ -142,7 +142,8 @@ impl TpmClient {
         };
         if self.state == TpmClientState::Absent {
             self.state = TpmClientState::Starting;
-            (self.starts, self.start_at) = (0, now);
+            self.starts = 0;
+            self.start_at = now;
         }
         for _ in 0..EVENTS_PER_STEP {
             if !self.advance(now, port) {
@@ -156,7 +157,9 @@ impl TpmClient {
     /// Retries the startup of a TPM that has failed. If an earlier startup succeeded, the PCRs keep their values.
     pub fn restart(&mut self, now: Instant) {
         if matches!(self.state, TpmClientState::Failed(error) if error.is_transient()) {
-            (self.state, self.starts, self.start_at) = (TpmClientState::Starting, 0, now);
+            self.state = TpmClientState::Starting;
+            self.starts = 0;
+            self.start_at = now;
         }
     }
 

@@ -61,7 +61,8 @@ struct OwnerSession {
 
 impl OwnerSession {
     async fn start(tpm: &Tpm, owner: Option<Secret>, public: NvPublic) -> Result<Self, TpmError> {
-        let (nonce, is_policy) = (tpm.nonce(), false);
+        let nonce = tpm.nonce();
+        let is_policy = false;
         let response = tpm.send(&StartAuthSession { nonce, is_policy }).await?;
         let parts = response.parts();
         Ok(Self {
@@ -114,9 +115,10 @@ pub(crate) async fn load(tpm: &Tpm, index: u32) -> Result<TpmOutput, TpmError> {
     let data = parse_one_sized(response.parts().parameters, "NV data")?;
     let mut contents: Box<NvData> = Box::default();
     let is_complete = data.len() == usize::from(request.bytes);
-    match is_complete && contents.extend_from_slice(data).is_ok() {
-        true => Ok(TpmOutput::NvLoaded(contents)),
-        false => Err(Malformed("NV data").into()),
+    if is_complete && contents.extend_from_slice(data).is_ok() {
+        Ok(TpmOutput::NvLoaded(contents))
+    } else {
+        Err(Malformed("NV data").into())
     }
 }
 
@@ -131,8 +133,9 @@ pub(crate) async fn read_public(tpm: &Tpm, index: u32) -> Result<Option<NvPublic
     if public.index != index {
         return Err(Malformed("NV index").into());
     }
-    match public.is_owned() {
-        true => Ok(Some(public)),
-        false => Err(TpmError::Foreign { index }),
+    if public.is_owned() {
+        Ok(Some(public))
+    } else {
+        Err(TpmError::Foreign { index })
     }
 }

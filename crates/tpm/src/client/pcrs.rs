@@ -85,9 +85,10 @@ impl PcrCollector {
     pub(crate) fn restart(&mut self) -> Result<(), TpmError> {
         self.read_mask = 0;
         self.restarts += 1;
-        match self.restarts < READS_MAX {
-            true => Ok(()),
-            false => Err(TpmError::PcrsChanged),
+        if self.restarts < READS_MAX {
+            Ok(())
+        } else {
+            Err(TpmError::PcrsChanged)
         }
     }
 }
@@ -111,7 +112,8 @@ async fn sign(tpm: &Tpm, created: &Response, nonce: Nonce) -> Result<TpmOutput, 
         nonce: &nonce,
         selection: PcrSelection::sha256(SHOWN_PCRS_MASK),
     };
-    let (mut before, mut after) = (PcrCollector::default(), PcrCollector::default());
+    let mut before = PcrCollector::default();
+    let mut after = PcrCollector::default();
     loop {
         let pcrs = before.read(tpm).await?;
         let response = tpm.send_with(&request, EmptyPassword).await?;
@@ -132,7 +134,9 @@ async fn sign(tpm: &Tpm, created: &Response, nonce: Nonce) -> Result<TpmOutput, 
             if attest.pcr_digest != sha256(&[pcrs.values.as_flattened()]) {
                 return Err(Malformed("quote digest").into());
             }
-            (report.nonce, report.public, report.pcrs) = (nonce, key.public, *pcrs);
+            report.nonce = nonce;
+            report.public = key.public;
+            report.pcrs = *pcrs;
             return Ok(TpmOutput::Quote(report));
         }
         before.restart()?;

@@ -69,9 +69,10 @@ impl<'a> SignedQuote<'a> {
         let message = reader.sized("quote")?;
         let signature = reader.rest();
         check_signature(signature)?;
-        match message.len() <= MESSAGE_BYTES_MAX {
-            true => Ok(Self { message, signature }),
-            false => Err(Malformed("quote")),
+        if message.len() <= MESSAGE_BYTES_MAX {
+            Ok(Self { message, signature })
+        } else {
+            Err(Malformed("quote"))
         }
     }
 
@@ -222,10 +223,10 @@ impl TpmCommand<'_> for CreatePrimary {
         let outside = reader.sized("outside information")?;
         let pcrs = reader.u32("PCR selection")?;
         let (x, y) = parse_template(public)?;
-        match sensitive == [0; 4] && outside.is_empty() && pcrs == 0 && x.is_empty() && y.is_empty()
-        {
-            true => Ok(Self),
-            false => Err(Malformed("key template")),
+        if sensitive == [0; 4] && outside.is_empty() && pcrs == 0 && x.is_empty() && y.is_empty() {
+            Ok(Self)
+        } else {
+            Err(Malformed("key template"))
         }
     }
 }
@@ -259,9 +260,10 @@ fn parse_template(public: &[u8]) -> Result<(&[u8], &[u8]), Malformed> {
     let x = reader.sized(NAME)?;
     let y = reader.sized(NAME)?;
     reader.finish(NAME)?;
-    match x.len().max(y.len()) <= COORDINATE_BYTES_MAX {
-        true => Ok((x, y)),
-        false => Err(Malformed(NAME)),
+    if x.len().max(y.len()) <= COORDINATE_BYTES_MAX {
+        Ok((x, y))
+    } else {
+        Err(Malformed(NAME))
     }
 }
 

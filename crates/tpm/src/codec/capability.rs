@@ -66,7 +66,8 @@ impl TpmIdentity {
     pub fn parse(parameters: &[u8]) -> Result<Self, Malformed> {
         let (mut reader, count) = parse_header(parameters, CAPABILITY_PROPERTIES)?;
         let mut identity = Self::default();
-        let (mut high, mut low) = (None, None);
+        let mut high = None;
+        let mut low = None;
         for _ in 0..count {
             let property = reader.u32("property")?;
             let value = reader.u32("property value")?;
@@ -149,8 +150,9 @@ fn parse_header(parameters: &[u8], capability: u32) -> Result<(Reader<'_>, u32),
     let has_more = reader.u8("more data")?;
     let kind = reader.u32("capability")?;
     let count = reader.u32("list length")?;
-    match has_more <= 1 && kind == capability && count <= ENTRIES_MAX {
-        true => Ok((reader, count)),
-        false => Err(Malformed("capability")),
+    if has_more <= 1 && kind == capability && count <= ENTRIES_MAX {
+        Ok((reader, count))
+    } else {
+        Err(Malformed("capability"))
     }
 }

@@ -135,9 +135,10 @@ impl ResponseCode {
 
     /// Returns the code without the bits that identify a parameter, handle or session.
     pub const fn without_location(self) -> Self {
-        match self.0 & FORMAT_ONE != 0 {
-            true => Self(self.0 & FORMAT_ONE_MASK),
-            false => self,
+        if self.0 & FORMAT_ONE != 0 {
+            Self(self.0 & FORMAT_ONE_MASK)
+        } else {
+            self
         }
     }
 

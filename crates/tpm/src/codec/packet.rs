@@ -83,15 +83,14 @@ impl<'a> CommandPacket<'a> {
         for handle in handles.iter_mut().take(handle_count) {
             *handle = reader.u32("handle")?;
         }
-        let authorisation = match self.has_sessions {
-            true => {
-                let bytes = reader.u32("authorisation size")? as usize;
-                let mut area = Reader::new(reader.bytes(bytes, "authorisation size")?);
-                let authorisation = AuthArea::parse_command(&mut area)?;
-                area.finish("authorisation size")?;
-                Some(authorisation)
-            }
-            false => None,
+        let authorisation = if self.has_sessions {
+            let bytes = reader.u32("authorisation size")? as usize;
+            let mut area = Reader::new(reader.bytes(bytes, "authorisation size")?);
+            let authorisation = AuthArea::parse_command(&mut area)?;
+            area.finish("authorisation size")?;
+            Some(authorisation)
+        } else {
+            None
         };
         Ok(CommandParts {
             handles,
@@ -192,9 +191,10 @@ fn frame(bytes: &[u8], reader: &mut Reader<'_>) -> Result<(u16, u32), Malformed>
     if !matches!(tag, tag::NO_SESSIONS | tag::SESSIONS) && !is_legacy_error {
         return Err(Malformed("tag"));
     }
-    match usize::try_from(length) == Ok(bytes.len()) {
-        true => Ok((tag, code)),
-        false => Err(Malformed("length")),
+    if usize::try_from(length) == Ok(bytes.len()) {
+        Ok((tag, code))
+    } else {
+        Err(Malformed("length"))
     }
 }
 
@@ -251,9 +251,10 @@ impl<'a> Reader<'a> {
 
     /// Fails if bytes are left.
     pub(crate) const fn finish(&self, name: &'static str) -> Result<(), Malformed> {
-        match self.0.is_empty() {
-            true => Ok(()),
-            false => Err(Malformed(name)),
+        if self.0.is_empty() {
+            Ok(())
+        } else {
+            Err(Malformed(name))
         }
     }
 }

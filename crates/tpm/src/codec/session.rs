@@ -169,10 +169,7 @@ impl Authorisation<'_> {
 }
 
 fn attributes(is_continued: bool) -> u8 {
-    match is_continued {
-        true => CONTINUE,
-        false => 0,
-    }
+    if is_continued { CONTINUE } else { 0 }
 }
 
 /// Hashes a command's code, names and parameters. The specification calls the result cpHash (part 1, 16.7).

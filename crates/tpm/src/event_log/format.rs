@@ -170,7 +170,8 @@ impl<'a> TcgEvent<'a> {
 pub fn read(bytes: &[u8]) -> Result<TcgEvents<'_>, EventLogError> {
     let mut rest = Reader::over(bytes);
     let mut legacy = Reader::over(rest.bytes(LEGACY_HEADER_BYTES)?);
-    let (pcr, kind) = (legacy.u32()?, legacy.u32()?);
+    let pcr = legacy.u32()?;
+    let kind = legacy.u32()?;
     legacy.bytes(20)?;
     let length = legacy.u32()?;
     if pcr != 0 || kind != EV_NO_ACTION {
@@ -187,7 +188,8 @@ pub fn read(bytes: &[u8]) -> Result<TcgEvents<'_>, EventLogError> {
 fn read_banks(header: &mut Reader<'_>) -> Result<LogBanks, EventLogError> {
     let mut banks = LogBanks::default();
     for _ in 0..header.u32()?.min(BANKS_MAX as u32 + 1) {
-        let (id, size) = (header.u16()?, header.u16()?);
+        let id = header.u16()?;
+        let size = header.u16()?;
         let algorithm = HashAlgorithm::from_id(id);
         let is_right = algorithm.is_none_or(|known| known.digest_len() == usize::from(size));
         if !is_right || usize::from(size) > DIGEST_BYTES_MAX {
@@ -196,9 +198,10 @@ fn read_banks(header: &mut Reader<'_>) -> Result<LogBanks, EventLogError> {
         let pushed = banks.0.push((id, size));
         pushed.map_err(|_| EventLogError::TooManyBanks)?;
     }
-    match banks.is_empty() {
-        true => Err(EventLogError::WrongBanks),
-        false => Ok(banks),
+    if banks.is_empty() {
+        Err(EventLogError::WrongBanks)
+    } else {
+        Ok(banks)
     }
 }
 
@@ -224,7 +227,8 @@ impl<'a> TcgEvents<'a> {
     fn read_one(&mut self) -> Result<TcgEvent<'a>, EventLogError> {
         let whole = self.rest.0;
         let rest = &mut self.rest;
-        let (pcr, kind) = (rest.u32()?, rest.u32()?);
+        let pcr = rest.u32()?;
+        let kind = rest.u32()?;
         let count = rest.u32()?;
         if count as usize != self.banks.0.len() {
             return Err(EventLogError::WrongDigests);
@@ -299,8 +303,9 @@ impl ReadError for EventLogError {
 }
 
 fn take_data<'a>(rest: &mut Reader<'a>, length: u32) -> Result<&'a [u8], EventLogError> {
-    match length > DATA_BYTES_MAX {
-        true => Err(EventLogError::DataTooLong),
-        false => rest.bytes(length as usize),
+    if length > DATA_BYTES_MAX {
+        Err(EventLogError::DataTooLong)
+    } else {
+        rest.bytes(length as usize)
     }
 }

@@ -179,7 +179,9 @@ impl EventLog {
 
     /// Returns how many events must be replayed to produce `pcrs`. The firmware's events are always included.
     pub fn matching_prefix_len(&self, pcrs: &[Digest; PCRS_SHOWN]) -> Option<usize> {
-        let (mut bank, mut events, mut count) = (PcrBank::new(), self.events(), 0);
+        let mut bank = PcrBank::new();
+        let mut events = self.events();
+        let mut count = 0;
         while count < self.firmware_events || bank.first_pcrs::<PCRS_SHOWN>() != *pcrs {
             bank.replay(&events.next()?, &self.banks);
             count += 1;
@@ -362,7 +364,8 @@ impl Measurement {
     /// Creates a measurement with the text `rayos NAME sha256=DIGEST bytes=BYTES`. A verifier can rebuild this text
     /// from the measured file.
     pub fn from_digest(pcr: u8, name: &str, measured: &SizedDigest) -> Self {
-        let (digest, bytes) = (Hex(&measured.digest), measured.bytes);
+        let digest = Hex(&measured.digest);
+        let bytes = measured.bytes;
         Self::new(
             pcr,
             format_args!("rayos {name} sha256={digest} bytes={bytes}"),

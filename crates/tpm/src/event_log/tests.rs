@@ -207,7 +207,9 @@ fn ten_thousand_damaged_logs_are_read_to_their_end() {
     let whole = filled();
     let registers = live(&whole);
     let mut prng = Prng::new(11);
-    let (mut refused, mut adopted, mut found) = (0, 0, 0);
+    let mut refused = 0;
+    let mut adopted = 0;
+    let mut found = 0;
     for _ in 0..10_000 {
         let mut bytes = whole.as_bytes().to_vec();
         damage(&mut bytes, &mut prng);

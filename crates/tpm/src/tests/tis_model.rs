@@ -38,7 +38,8 @@ impl TisModel {
             && now >= until
             && defect != Defect::NeverResponds
         {
-            (self.message, self.at) = (respond(&self.message, defect), 0);
+            self.message = respond(&self.message, defect);
+            self.at = 0;
             self.stage = match defect {
                 Defect::Aborts => Stage::Ready,
                 _ => Stage::Full,

@@ -32,8 +32,10 @@ fn commands_and_responses_of_every_length_arrive_intact() {
 fn a_command_times_out_later_by_the_length_of_a_pause() {
     let (model, mut port) = open(Tis, Defect::NeverResponds);
     let usual = run(&mut *port, &model, START, &command(20)).took;
-    let (mut now, length) = (START + usual, Duration::from_secs(60));
-    let (start, mut pause_at) = (now, Some(now + Duration::from_secs(1)));
+    let mut now = START + usual;
+    let length = Duration::from_secs(60);
+    let start = now;
+    let mut pause_at = Some(now + Duration::from_secs(1));
     port.send(now, &command(20)).unwrap();
     while port.poll(now, &mut [0; 64]).is_none() {
         now = port.next_deadline(now).unwrap();

@@ -36,7 +36,8 @@ const STATUS_UNSUPP: u8 = 2;
 
 /// The words of `virtio_blk_config`.
 pub fn config_space(blocks: u64, sector_bytes: usize) -> [u32; 12] {
-    let (sectors, per_block) = (blocks * BLOCK_SECTORS, (BLOCK_BYTES / sector_bytes) as u32);
+    let sectors = blocks * BLOCK_SECTORS;
+    let per_block = (BLOCK_BYTES / sector_bytes) as u32;
     let mut words = [0; 12];
     words[0] = sectors as u32;
     words[1] = (sectors >> 32) as u32;
@@ -85,7 +86,8 @@ impl RequestPart {
                 return Vec::new();
             }
         };
-        let (resets, status) = (transport.resets, Cell::new(STATUS_OK));
+        let resets = transport.resets;
+        let status = Cell::new(STATUS_OK);
         let request = Rc::new(GuestDiskRequest {
             chain,
             resets,
@@ -134,7 +136,8 @@ impl RequestPart {
     /// Whether both change the same block, so that one could write back what the other has replaced.
     #[inline]
     pub const fn conflicts_with(&self, other: &Self) -> bool {
-        let (own, others) = (self.blocks(), other.blocks());
+        let own = self.blocks();
+        let others = other.blocks();
         let overlaps = own.start < others.end && others.start < own.end;
         overlaps && self.operation.is_change() && other.operation.is_change()
     }
@@ -157,7 +160,8 @@ impl RequestPart {
 
     /// Provides the blocks of a write.
     pub fn fill(&self, memory: &GuestMemory, blocks: &mut [u8]) {
-        let (chain, bytes) = (&self.request.chain, self.bytes());
+        let chain = &self.request.chain;
+        let bytes = self.bytes();
         if let Some([before, after]) = &self.margins {
             blocks[..bytes.start].copy_from_slice(before);
             blocks[bytes.end..].copy_from_slice(after);
@@ -172,7 +176,8 @@ impl RequestPart {
         transport: &mut GuestTransport,
         memory: &mut GuestMemory,
     ) -> Option<Self> {
-        let (chain, bytes) = (&self.request.chain, self.bytes());
+        let chain = &self.request.chain;
+        let bytes = self.bytes();
         if self.is_cancelled(transport) {
             return None;
         }

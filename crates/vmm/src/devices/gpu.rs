@@ -149,10 +149,12 @@ impl GuestGpu {
                     y.saturating_sub(self.scanout.y.into())
                         .min(self.size.1.into()) as u16
                 };
-                let (top, bottom) = (line(y), line(y.saturating_add(height)));
-                self.dirty_lines = match self.dirty_lines.is_empty() {
-                    true => top..bottom,
-                    false => top.min(self.dirty_lines.start)..bottom.max(self.dirty_lines.end),
+                let top = line(y);
+                let bottom = line(y.saturating_add(height));
+                self.dirty_lines = if self.dirty_lines.is_empty() {
+                    top..bottom
+                } else {
+                    top.min(self.dirty_lines.start)..bottom.max(self.dirty_lines.end)
                 };
             }
             (FLUSH | TRANSFER, _) => {}

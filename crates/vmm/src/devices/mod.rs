@@ -156,7 +156,8 @@ impl VmDevices {
             (VmDeviceKind::Network | VmDeviceKind::Balloon, NOTIFY) => self.has_work = true,
             (_, NOTIFY) => self.needs_service = true,
             (VmDeviceKind::Gpu, STATUS) if value == 0 => {
-                (self.gpu, self.needs_service) = (GuestGpu::new(self.gpu.size), true)
+                self.gpu = GuestGpu::new(self.gpu.size);
+                self.needs_service = true;
             }
             (VmDeviceKind::Keyboard, at @ (0x100 | 0x101)) => {
                 self.keyboard_select[at as usize % 2] = value as u8

@@ -165,7 +165,8 @@ impl NetworkCard {
         } else {
             1
         };
-        let (mut used, mut capacity) = (Vec::new(), 0);
+        let mut used = Vec::new();
+        let mut capacity = 0;
         while capacity < HEADER_BYTES + bytes.len() && used.len() < buffers_max {
             let Some(chain) = transport.pop_available(RECEIVE, memory) else {
                 transport.put_back(RECEIVE, used.len());
@@ -182,7 +183,8 @@ impl NetworkCard {
         let mut rest = &bytes[..];
         for (chain, written) in &mut used {
             let count = chain.write(memory, *written, rest);
-            (*written, rest) = (*written + count, &rest[count..]);
+            *written = *written + count;
+            rest = &rest[count..];
         }
         transport.add_used(RECEIVE, memory, &used);
         Some(())

@@ -95,7 +95,8 @@ impl PacketLayout {
             frame.len() - self.start,
         );
         put(frame, self.start + self.checksum_offset, sum.partial_sum());
-        let (start, offset) = (self.start as u16, self.checksum_offset as u16);
+        let start = self.start as u16;
+        let offset = self.checksum_offset as u16;
         match self.segment_size(frame, segment_bytes) {
             None => Offload::Checksum { start, offset },
             Some(bytes) => Offload::Segments {

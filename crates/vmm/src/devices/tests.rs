@@ -45,9 +45,12 @@ fn queue_with(queue: u32, buffers: &[(u32, u32)]) -> (GuestTransport, GuestMemor
 fn segment(port: u16, payload_bytes: usize) -> Vec<u8> {
     let mut frame = vec![0; 54];
     frame.extend((0..payload_bytes).map(|it| (it % 251) as u8));
-    (
-        frame[12], frame[14], frame[22], frame[23], frame[46], frame[47],
-    ) = (8, 0x45, 64, 6, 0x50, 0x11);
+    frame[12] = 8;
+    frame[14] = 0x45;
+    frame[22] = 64;
+    frame[23] = 6;
+    frame[46] = 0x50;
+    frame[47] = 0x11;
     frame[26..36].copy_from_slice(&[10, 0, 0, 1, 10, 0, 0, 2, 1, 1]);
     frame[36..38].copy_from_slice(&port.to_be_bytes());
     let mut ip = Ipv4Packet::new_unchecked(&mut frame[14..]);
@@ -58,7 +61,8 @@ fn segment(port: u16, payload_bytes: usize) -> Vec<u8> {
 
 #[test]
 fn smoltcp_accepts_software_segmented_frames() {
-    let (mut whole, mut payload) = (segment(80, 5001), Vec::new());
+    let mut whole = segment(80, 5001);
+    let mut payload = Vec::new();
     for frame in PacketLayout::parse(&mut whole)
         .unwrap()
         .split(whole.clone(), 9000)
@@ -96,7 +100,8 @@ fn a_card_sends_only_under_its_own_address() {
 fn a_long_frame_waits_until_there_are_buffers_for_all_of_it() {
     let (mut transport, mut memory) = queue_with(0, &[(2000, 2); 3]);
     transport.write(0x20, u32::MAX);
-    let (mut card, bytes) = (NetworkCard::default(), segment(80, 5000));
+    let mut card = NetworkCard::default();
+    let bytes = segment(80, 5000);
     card.received.push_back(VmFrame {
         bytes: bytes.clone(),
         offload: Offload::Checksum {
@@ -155,7 +160,8 @@ fn the_hottest_of_2048_rules_moves_up_but_not_past_another_verdict() {
 
 #[test]
 fn random_rings_frames_and_gpu_commands_never_panic() {
-    let (mut prng, mut gpu) = (Prng::new(20), GuestGpu::new((64, 64)));
+    let mut prng = Prng::new(20);
+    let mut gpu = GuestGpu::new((64, 64));
     for _ in 0..5000 {
         let (mut transport, mut memory) =
             queue_with(prng.below(2) as u32, &[(2066, 0), (99, 3), (2000, 2)]);

@@ -89,7 +89,10 @@ impl GuestTransport {
             }
             0x24 => self.driver_features_sel = value,
             0x30 => self.selected = value as usize,
-            0x64 => (self.interrupt, self.is_asserted) = (self.interrupt & !value, false),
+            0x64 => {
+                self.interrupt = self.interrupt & !value;
+                self.is_asserted = false;
+            }
             0x70 if value == 0 => {
                 *self = Self {
                     resets: self.resets + 1,
@@ -125,9 +128,10 @@ impl GuestTransport {
         if !self.queues[queue].is_ready || self.queues[queue].is_empty(memory) {
             return None;
         }
-        let length_max = match self.device_id == VmDeviceKind::Disk.id_and_features().0 {
-            true => disk_request::SEGMENTS_MAX + 2,
-            false => CHAIN_LENGTH_MAX,
+        let length_max = if self.device_id == VmDeviceKind::Disk.id_and_features().0 {
+            disk_request::SEGMENTS_MAX + 2
+        } else {
+            CHAIN_LENGTH_MAX
         };
         let chain = self.queues[queue].pop_available(memory, length_max);
         if chain.is_none() {
@@ -214,12 +218,14 @@ impl GuestVirtqueue {
     fn write_register(&mut self, offset: u64, value: u32) {
         match offset {
             0x38 => self.size = value.min(QUEUE_SIZE.into()) as u16,
-            0x44 => (self.is_ready, self.next_available, self.next_used) = (value != 0, 0, 0),
+            0x44 => {
+                self.is_ready = value != 0;
+                self.next_available = 0;
+                self.next_used = 0;
+            }
             0x80 | 0x84 | 0x90 | 0x94 | 0xa0 | 0xa4 => {
-                let (address, shift) = (
-                    &mut self.addresses[offset as usize / 16 - 8],
-                    offset % 8 * 8,
-                );
+                let address = &mut self.addresses[offset as usize / 16 - 8];
+                let shift = offset % 8 * 8;
                 *address = *address & !(0xffff_ffff << shift) | u64::from(value) << shift;
             }
             _ => {}
@@ -249,16 +255,15 @@ impl GuestVirtqueue {
         let slot = u64::from(self.next_available.checked_rem(self.size)?);
         let head = memory.load_u16(self.at(AVAILABLE, 4 + 2 * slot))?;
         self.next_available = self.next_available.wrapping_add(1);
-        let (mut descriptors, mut index) = (Vec::new(), head);
+        let mut descriptors = Vec::new();
+        let mut index = head;
         while index < self.size && descriptors.len() < length_max {
             let entry = u128::from_le_bytes(
                 memory.read_array(self.at(DESCRIPTORS, 16 * u64::from(index)))?,
             );
-            let (address, length, flags) = (
-                entry as u64,
-                (entry >> 64) as u32 as usize,
-                (entry >> 96) as u16,
-            );
+            let address = entry as u64;
+            let length = (entry >> 64) as u32 as usize;
+            let flags = (entry >> 96) as u16;
             if !memory.contains(address, length) || flags > HAS_NEXT | IS_WRITABLE {
                 break;
             }

@@ -128,7 +128,8 @@ impl SocketTable {
         }
         let result = change(socket);
         if socket.peer_shutdown & SHUTDOWN_RECEIVE != 0 {
-            (socket.unsent, socket.has_sent_shutdown) = (VecDeque::new(), true);
+            socket.unsent = VecDeque::new();
+            socket.has_sent_shutdown = true;
         }
         if socket.next_operation().is_some() && !socket.is_ready {
             socket.is_ready = true;
@@ -230,10 +231,12 @@ impl Vsock {
         }
         table.has_activity = true;
         table.update(ports, |socket| {
-            (socket.peer_buffer_bytes, socket.peer_forward_count) = (buffer_bytes, forward_count);
-            match is_new {
-                true => socket.control = Some(OP_RESPONSE),
-                false => socket.on_packet(kind >> 16, flags, data),
+            socket.peer_buffer_bytes = buffer_bytes;
+            socket.peer_forward_count = forward_count;
+            if is_new {
+                socket.control = Some(OP_RESPONSE);
+            } else {
+                socket.on_packet(kind >> 16, flags, data);
             }
         });
         Some(())
@@ -281,8 +284,9 @@ impl Vsock {
             if operation == OP_SHUTDOWN {
                 socket.has_sent_shutdown = true;
             }
-            (socket.control, socket.is_ready, socket.reported_count) =
-                (None, false, socket.forward_count);
+            socket.control = None;
+            socket.is_ready = false;
+            socket.reported_count = socket.forward_count;
             packet
         }))
     }
@@ -401,7 +405,8 @@ mod tests {
 
     /// Sends a packet of a guest that has a buffer of 5 bytes, and has read `count`.
     fn send(vsock: &Vsock, port: u32, operation: u32, count: u32, data: &[u8]) {
-        let (length, kind) = (data.len() as u32, operation << 16 | TYPE_STREAM);
+        let length = data.len() as u32;
+        let kind = operation << 16 | TYPE_STREAM;
         let header = bytes_of(&[3, 0, 2, 0, port, 1, length, kind, 0, 5, count]);
         vsock.on_packet(&[&header, data].concat()).unwrap();
     }

@@ -145,7 +145,8 @@ impl ImageMap {
 
     fn parse_header(&mut self, header: &[u8]) -> Result<(), DiskImageError> {
         let field = |at: usize, bytes: usize| big_endian(&header[at..at + bytes]);
-        let (version, cluster_bits) = (field(4, 4), field(20, 4));
+        let version = field(4, 4);
+        let cluster_bits = field(20, 4);
         // Incompatible feature 0 only says that the reference counts are stale.
         let features = if version == 3 { field(72, 8) } else { 0 };
         let refusals = [
@@ -163,7 +164,8 @@ impl ImageMap {
             return Err(error);
         }
         self.cluster_bytes = 1 << cluster_bits;
-        (self.disk_bytes, self.l1_table) = (field(24, 8), field(40, 8));
+        self.disk_bytes = field(24, 8);
+        self.l1_table = field(40, 8);
         let l1_entries = self.disk_bytes.div_ceil(self.l2_span());
         let clusters = self.file_bytes.div_ceil(self.cluster_bytes);
         if l1_entries > L1_ENTRIES_MAX || clusters > CLUSTERS_MAX {
@@ -233,13 +235,15 @@ impl ImageMap {
     }
 
     fn on_l2_entry(&mut self, entry: u64) -> Result<Option<ImageExtent>, DiskImageError> {
-        let (disk, is_compressed) = (self.advance(self.cluster_bytes), entry & COMPRESSED != 0);
+        let disk = self.advance(self.cluster_bytes);
+        let is_compressed = entry & COMPRESSED != 0;
         if disk.is_empty() || entry == 0 || !is_compressed && entry & ALL_ZEROS != 0 {
             return Ok(None);
         }
-        let file = match is_compressed {
-            true => self.claim_compressed(entry & !COMPRESSED)?,
-            false => self.claim(entry, disk.end - disk.start, ClusterUse::Exclusive)?,
+        let file = if is_compressed {
+            self.claim_compressed(entry & !COMPRESSED)?
+        } else {
+            self.claim(entry, disk.end - disk.start, ClusterUse::Exclusive)?
         };
         Ok(Some(ImageExtent {
             file,
@@ -256,9 +260,10 @@ impl ImageMap {
         let bytes_min = last_sector.saturating_sub(start).max(1);
         self.claim(start, bytes_min, ClusterUse::Shared)?;
         self.compressed_bytes += bytes_min.max(self.cluster_bytes / DEFLATE_RATIO_MAX);
-        match self.compressed_bytes <= self.file_bytes {
-            true => Ok(start..self.file_bytes.min(last_sector + SECTOR_BYTES)),
-            false => Err(OVERLAP),
+        if self.compressed_bytes <= self.file_bytes {
+            Ok(start..self.file_bytes.min(last_sector + SECTOR_BYTES))
+        } else {
+            Err(OVERLAP)
         }
     }
 
@@ -310,7 +315,8 @@ mod tests {
 
     fn convert(file: &[u8]) -> Result<Vec<u8>, DiskImageError> {
         let read = |range: &Range<u64>| file[range.start as usize..range.end as usize].to_vec();
-        let (mut map, mut disk) = (ImageMap::new(file, file.len() as u64)?, Vec::new());
+        let mut map = ImageMap::new(file, file.len() as u64)?;
+        let mut disk = Vec::new();
         while let Some(range) = map.next_read() {
             for extent in map.on_read(&read(&range))? {
                 disk.resize(extent.disk.start as usize, 0);

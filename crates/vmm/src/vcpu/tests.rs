@@ -57,7 +57,8 @@ impl VirtualProcessor for Script {
             self.count = self.count.max(until.as_nanos());
             return VmExit::Paused;
         };
-        (self.state.event, self.state.is_interruptible) = (None, true);
+        self.state.event = None;
+        self.state.is_interruptible = true;
         change(&mut self.state);
         exit
     }
@@ -125,7 +126,8 @@ fn a_guest_prints_sleeps_until_its_timer_and_switches_itself_off() {
             it.general[RAX] = b'a'.into()
         }),
         (VmExit::WriteMsr, |it| {
-            (it.general[RCX], it.general[RAX]) = (apic::TSC_DEADLINE.into(), 9_000_000);
+            it.general[RCX] = apic::TSC_DEADLINE.into();
+            it.general[RAX] = 9_000_000;
         }),
         (VmExit::Halted, |_| {}),
         (port(0x80, true), |_| {}),
@@ -143,7 +145,8 @@ fn a_guest_prints_sleeps_until_its_timer_and_switches_itself_off() {
 
 #[test]
 fn an_interrupt_ends_without_an_exit_unless_another_one_waits() {
-    let (mut apic, mut memory) = (apic::Apic::default(), GuestMemory::new(4096).unwrap());
+    let mut apic = apic::Apic::default();
+    let mut memory = GuestMemory::new(4096).unwrap();
     apic.write(0x4b56_4d04, 8 | 1);
     apic.request_interrupt(0x31);
     apic.request_interrupt(0x30);
@@ -190,7 +193,8 @@ fn a_clock_page_outside_guest_memory_raises_a_fault() {
         let state = processors[0].inner.state();
         state.ip = 2;
         state.general[RCX] = clock::MSR_SYSTEM_TIME.into();
-        (state.general[RAX], state.general[RDX]) = (address & 0xffff_ffff | 1, address >> 32);
+        state.general[RAX] = address & 0xffff_ffff | 1;
+        state.general[RDX] = address >> 32;
         assert_eq!(
             processors[0].handle_exit(&mut board, VmExit::WriteMsr),
             Ok(())
@@ -205,7 +209,9 @@ fn a_clock_page_outside_guest_memory_raises_a_fault() {
 #[test]
 fn a_second_processor_waits_until_the_first_starts_it() {
     let (machine, mut processors) = machine(&[(VmExit::WriteMsr, |it| {
-        (it.general[RCX], it.general[RDX], it.general[RAX]) = (apic::MSR_ICR.into(), 1, 0x609);
+        it.general[RCX] = apic::MSR_ICR.into();
+        it.general[RDX] = 1;
+        it.general[RAX] = 0x609;
     })]);
     assert_eq!(processors[1].run(&machine, 1), SliceOutcome::Idle(None));
     processors[0].run(&machine, 1);
@@ -221,9 +227,11 @@ fn a_damaged_state_is_refused_or_harms_only_its_machine() {
         mut processors,
     } = parts(&[]);
     let saved = board.save(processors.iter_mut().collect()).unwrap();
-    let (mut prng, mut refused) = (Prng::new(4), 0);
+    let mut prng = Prng::new(4);
+    let mut refused = 0;
     for _ in 0..2000 {
-        let (mut damaged, mut parts) = (saved.clone(), parts(&[]));
+        let mut damaged = saved.clone();
+        let mut parts = parts(&[]);
         for _ in 0..3 {
             damaged[prng.below(saved.len() as u64) as usize] ^= 1 << prng.below(8);
         }

@@ -57,7 +57,8 @@ impl RefCounts {
     /// Continues allocating at `block`.
     pub(crate) fn seek(&mut self, block: u32) {
         let allocator = &mut self.allocator;
-        (allocator.next, allocator.cursor) = (block, block);
+        allocator.next = block;
+        allocator.cursor = block;
         allocator.available = RangeSet::default();
     }
 
@@ -132,9 +133,11 @@ impl RefCounts {
 
     /// Makes the free blocks of another leaf available. Returns `false` if the pool has no more.
     fn search(&mut self) -> Result<bool, CountsMiss> {
-        let (pool_free, pool_capacity) = (u64::from(self.free()), u64::from(self.capacity()));
+        let pool_free = u64::from(self.free());
+        let pool_capacity = u64::from(self.capacity());
         while self.allocator.lap <= LAST_LAP {
-            let (mut cursor, lap) = (self.allocator.cursor, self.allocator.lap);
+            let mut cursor = self.allocator.cursor;
+            let lap = self.allocator.lap;
             // Prefer pages that are at least half as empty as the pool: their free blocks are less scattered.
             let found = self.find_leaf(&mut cursor, |capacity, used| {
                 let free = u64::from(capacity.saturating_sub(used));
@@ -143,7 +146,8 @@ impl RefCounts {
             });
             self.allocator.cursor = cursor;
             let Some(leaf) = found? else {
-                (self.allocator.cursor, self.allocator.lap) = (0, lap + 1);
+                self.allocator.cursor = 0;
+                self.allocator.lap = lap + 1;
                 continue;
             };
             let before = self.allocator.available.block_count();
@@ -162,7 +166,8 @@ impl RefCounts {
     }
 
     fn allocatable_in(&mut self, leaf: SpacePage) -> Result<RangeSet, CountsMiss> {
-        let (range, mut free) = (self.layout.range_of(leaf), RangeSet::default());
+        let range = self.layout.range_of(leaf);
+        let mut free = RangeSet::default();
         let mut start = range.start;
         for (block, count) in range.clone().zip(leaf_counts(self.page(leaf)?)) {
             if count > 0 {

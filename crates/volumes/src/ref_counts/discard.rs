@@ -39,9 +39,10 @@ impl Discards {
             if count < VOLUME_DISCARDS_MAX {
                 self.collected.insert(range);
             }
-            self.due = match count < VOLUME_DISCARDS_MAX / 2 {
-                true => self.due.or(Some(now + DELAY)),
-                false => Some(now),
+            self.due = if count < VOLUME_DISCARDS_MAX / 2 {
+                self.due.or(Some(now + DELAY))
+            } else {
+                Some(now)
             };
         }
     }
@@ -57,7 +58,8 @@ impl Discards {
 
     fn start_next(&mut self, now: Instant) -> Option<Range<u32>> {
         if self.next_deadline().is_some_and(|at| at <= now) {
-            (self.batch, self.due) = (core::mem::take(&mut self.collected), None);
+            self.batch = core::mem::take(&mut self.collected);
+            self.due = None;
         }
         let first = self.batch.iter_from(0).next();
         let mut range = first.filter(|_| self.transfers < IN_FLIGHT_MAX)?;

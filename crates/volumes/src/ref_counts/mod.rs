@@ -156,14 +156,17 @@ impl RefCounts {
     pub(crate) fn clear(&mut self, layout: SpaceLayout) {
         let allocator = core::mem::take(&mut self.allocator);
         self.open(layout, SpaceEntry::default());
-        (self.allocator, self.is_valid, self.used) = (allocator, true, 1);
+        self.allocator = allocator;
+        self.is_valid = true;
+        self.used = 1;
         // Begin near the end, so that a disk that cannot address all its blocks fails while the pool is still empty.
         self.seek((layout.blocks / LEAF_BLOCKS).saturating_sub(1) * LEAF_BLOCKS);
     }
 
     /// Stops using the counts until they are rebuilt. Commits record that there is no space map.
     pub(crate) fn invalidate(&mut self) {
-        (self.is_valid, self.root) = (false, SpaceEntry::default());
+        self.is_valid = false;
+        self.root = SpaceEntry::default();
         (self.open, self.sealed) = Default::default();
         self.pages.clear();
         self.dirty.clear();

@@ -52,9 +52,10 @@ impl RangeSet {
             && end > range.start
         {
             self.blocks -= end.min(range.end) - start.max(range.start);
-            match start < range.start {
-                true => self.ends.insert(start, range.start),
-                false => self.ends.remove(&start),
+            if start < range.start {
+                self.ends.insert(start, range.start);
+            } else {
+                self.ends.remove(&start);
             };
             if end > range.end {
                 self.ends.insert(range.end, end);
@@ -72,7 +73,9 @@ mod tests {
 
     #[test]
     fn a_range_set_matches_a_set_of_blocks() {
-        let (mut prng, mut set, mut model) = (Prng::new(1), RangeSet::default(), BTreeSet::new());
+        let mut prng = Prng::new(1);
+        let mut set = RangeSet::default();
+        let mut model = BTreeSet::new();
         for _ in 0..2000 {
             let start = prng.below(60) as u32;
             let range = start..start + prng.below(9) as u32;

@@ -49,7 +49,8 @@ impl<'a> Reader<'a> {
     fn read_counts(&self, page: SpacePage, entry: SpaceEntry, stored: &mut BTreeMap<u32, u16>) {
         let bytes = self.block(self.layout.locate(page, entry));
         assert_eq!(rayos_base::crc32c::crc32c(bytes), entry.crc, "{page:?}");
-        let (mut range, before) = (self.layout.range_of(page), stored.len());
+        let mut range = self.layout.range_of(page);
+        let before = stored.len();
         if page.level == 0 {
             stored.extend(range.zip(leaf_counts(bytes)).filter(|(_, it)| *it > 0));
         } else {
@@ -92,7 +93,8 @@ impl<'a> Reader<'a> {
         let page = self.block(pointer.block);
         let checked = page::verify_page(page, position, pointer, self.layout.blocks);
         assert_eq!(checked, Ok(()), "page {pointer:?} at {position:?}");
-        let (mut data, mut pages) = (0, 1);
+        let mut data = 0;
+        let mut pages = 1;
         for index in 0..page::ENTRIES {
             let entry = page::entry(page, index);
             if entry.is_none() {
@@ -100,7 +102,8 @@ impl<'a> Reader<'a> {
             }
             if position.level > 0 {
                 let below = self.read(&entry, position.child(index), contents);
-                (data, pages) = (data + below.0, pages + below.1);
+                data = data + below.0;
+                pages = pages + below.1;
                 continue;
             }
             let bytes = self.block(entry.block);

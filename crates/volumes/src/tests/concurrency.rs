@@ -54,7 +54,8 @@ fn a_read_racing_with_writes_returns_a_written_value() {
         let mut values: BTreeMap<u64, std::vec::Vec<u64>> = BTreeMap::new();
         let mut tag = 0;
         for _ in 0..600 {
-            let (block, blocks) = (rig.prng.below(190), 1 + rig.prng.below(8));
+            let block = rig.prng.below(190);
+            let blocks = 1 + rig.prng.below(8);
             let is_write = rig.prng.one_in(2);
             let mut data = rig.buffer();
             for segment in 0..blocks as usize {
@@ -64,9 +65,10 @@ fn a_read_racing_with_writes_returns_a_written_value() {
                     values.entry(block + segment as u64).or_default().push(tag);
                 }
             }
-            let operation = match is_write {
-                true => VolumeOperation::Write { is_synced: false },
-                false => VolumeOperation::Read,
+            let operation = if is_write {
+                VolumeOperation::Write { is_synced: false }
+            } else {
+                VolumeOperation::Read
             };
             let submitted = rig.submit("db", operation, block, blocks, Some(data));
             assert!(submitted.is_ok() || submitted == Err(VolumeError::Busy));
@@ -248,7 +250,8 @@ fn concurrent_writes_to_one_block_both_take_effect() {
     let mut consoles = Consoles::new(VolumeKind::Block);
     let first = consoles.write(0, "first");
     let second = consoles.write(5, "second");
-    let (first, second) = (consoles.answer(first), consoles.answer(second));
+    let first = consoles.answer(first);
+    let second = consoles.answer(second);
     assert!(first.contains("wrote") && second.contains("wrote"));
     let id = consoles.start(VolumeCommand::Read {
         volume: name("db"),

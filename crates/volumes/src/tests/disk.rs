@@ -123,7 +123,8 @@ impl Disks {
     pub(crate) fn execute(&mut self, index: usize) -> Option<IoCompletion> {
         let mut request = self.waiting.remove(index)?;
         let image = &mut self.images[request.disk];
-        let (first, end) = (request.sector, request.sector + request.sectors);
+        let first = request.sector;
+        let end = request.sector + request.sectors;
         if image.is_gone {
             let result = Err(IoError::Disk(DiskError::Gone));
             return Some(IoCompletion { request, result });

@@ -153,7 +153,8 @@ fn try_everything(rig: &mut Rig) {
 fn a_forged_map_gives_errors_and_no_panic_and_no_endless_walk() {
     let rig = populated();
     let table = &rig.volumes.pool.table;
-    let (images, generation) = (rig.disks.images.clone(), table.generation());
+    let images = rig.disks.images.clone();
+    let generation = table.generation();
     let rows: Vec<JournalRow> = table.rows().collect();
     let mut spare = Vec::new();
     for seed in 0..1_500 {
@@ -229,9 +230,12 @@ fn a_forged_space_map_gives_errors_and_no_panic_and_no_endless_search() {
     let path = [0, 1, 2, 3].map(|level| SpacePage::covering(level, 0));
     let path = path.map(|page| (page, locate_space_page(&rig, 0, page)));
     let generation = rig.volumes.pool.table.generation();
-    let (images, mut spare) = (core::mem::take(&mut rig.disks.images), Vec::new());
+    let images = core::mem::take(&mut rig.disks.images);
+    let mut spare = Vec::new();
     for seed in 0..600 {
-        let (mut prng, mut images, mut rows) = (Prng::new(seed), images.clone(), rows.clone());
+        let mut prng = Prng::new(seed);
+        let mut images = images.clone();
+        let mut rows = rows.clone();
         let mut forger = Forger {
             bytes: &mut images[0].bytes,
             prng: &mut prng,
@@ -239,11 +243,13 @@ fn a_forged_space_map_gives_errors_and_no_panic_and_no_endless_search() {
         let victim = seed as usize % path.len();
         for _ in 0..1 + forger.prng.below(6) {
             let limit = [16, 128, BLOCK_BYTES as u64][forger.prng.below(3) as usize];
-            let (at, byte) = (forger.prng.below(limit), forger.prng.next_u64());
+            let at = forger.prng.below(limit);
+            let byte = forger.prng.next_u64();
             forger.page(path[victim].1)[at as usize] = byte as u8;
         }
         for pair in path[victim..].windows(2) {
-            let ((page, block), (_, above)) = (pair[0], pair[1]);
+            let (page, block) = pair[0];
+            let (_, above) = pair[1];
             let crc = crc32c(forger.page(block));
             let entry = page.entry_in(forger.page(above));
             page.set_entry_in(forger.page(above), SpaceEntry { crc, ..entry });

@@ -36,10 +36,8 @@ fn a_seek_finds_the_blocks_written_after_a_generation_also_after_a_mount() {
     assert_eq!(rig.flush("db"), Ok(()));
     let mut rig = rig.cut();
     assert_eq!(rig.write("db", 253, &[4], false), Ok(()));
-    let (volume, mut rest) = (
-        rig.volumes.volume_named(rig.owner, "db").unwrap(),
-        0..1 << 30,
-    );
+    let volume = rig.volumes.volume_named(rig.owner, "db").unwrap();
+    let mut rest = 0..1 << 30;
     for expected in [Some(253), Some(1 << 29), None] {
         while rig.volumes.seek_written(volume, &mut rest, since) == Err(VolumeError::Busy) {
             rig.run_until_idle();

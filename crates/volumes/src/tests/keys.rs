@@ -17,7 +17,8 @@ impl Rig {
             .expect("it is there");
         let mut data = self.buffer();
         data.bytes_mut()[..bytes.len()].copy_from_slice(bytes);
-        let (key, data) = (VolumeKey::truncated(key), Some(data));
+        let key = VolumeKey::truncated(key);
+        let data = Some(data);
         let started = self.volumes.start_object(volume, key, operation, data);
         assert!(started.is_ok());
     }
@@ -136,9 +137,10 @@ fn after_a_power_cut_a_key_has_its_old_or_its_new_value() {
         let key = format!("key{}", prng.below(6));
         let value = std::vec![round as u8 + 1; 1 + prng.below(9_000) as usize];
         let is_removal = prng.one_in(4) && known.contains_key(&key);
-        let operation = match is_removal {
-            true => KeyOperation::Remove,
-            false => KeyOperation::put(value.len()),
+        let operation = if is_removal {
+            KeyOperation::Remove
+        } else {
+            KeyOperation::put(value.len())
         };
         rig.start(&key, operation, &value);
         rig.step();
@@ -155,9 +157,10 @@ fn after_a_power_cut_a_key_has_its_old_or_its_new_value() {
             rig.run_event();
         }
         let mut now = known.clone();
-        match is_removal {
-            true => drop(now.remove(&key)),
-            false => drop(now.insert(key.clone(), value)),
+        if is_removal {
+            drop(now.remove(&key));
+        } else {
+            drop(now.insert(key.clone(), value));
         }
         rig = rig.cut();
         let keys = rig.keys();

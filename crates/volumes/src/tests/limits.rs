@@ -51,7 +51,8 @@ fn a_rate_limit_applies_only_to_its_volume() {
 #[test]
 fn an_attachment_is_exclusive_and_survives_a_power_cut() {
     let mut rig = Rig::with_db(2, 512, 600);
-    let (one, two) = (Tenant::new(1).expect("one"), Tenant::new(2).expect("two"));
+    let one = Tenant::new(1).expect("one");
+    let two = Tenant::new(2).expect("two");
     let attach = |tenant| VolumeChange::Attach {
         volume: name("db"),
         tenant,
@@ -89,7 +90,8 @@ fn all_accepted_requests_complete_and_excess_ones_are_rejected() {
         assert_eq!(rig.create("db", 70_000), Ok(()));
         let mut submitted = 0;
         for number in 0..3 * VOLUME_REQUESTS_MAX as u64 {
-            let (block, blocks) = (rig.prng.below(2_000) * 30, 1 + rig.prng.below(16));
+            let block = rig.prng.below(2_000) * 30;
+            let blocks = 1 + rig.prng.below(16);
             let mut data = rig.buffer();
             for segment in 0..blocks as usize {
                 fill(serve::block_mut(&mut data, segment), number + 1);
@@ -151,7 +153,8 @@ fn invalid_names_and_ranges_are_rejected() {
 #[test]
 fn a_large_log_holds_thousands_of_volumes_and_snapshots() {
     let mut rig = Rig::new(1, 2048, 1);
-    (rig.journal.sectors, rig.journal.checkpoint_every) = (1 << 17, 3000);
+    rig.journal.sectors = 1 << 17;
+    rig.journal.checkpoint_every = 3000;
     rig.step();
     let volume = |at| std::format!("v{at}");
     assert_eq!(rig.create("v0", 1), Ok(()));

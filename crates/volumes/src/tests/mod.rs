@@ -411,7 +411,8 @@ impl Rig {
     }
 
     pub(crate) fn snapshot(&mut self, volume: &str, to: &str) -> Result<(), VolumeError> {
-        let (volume, name) = (name(volume), name(to));
+        let volume = name(volume);
+        let name = name(to);
         self.change(VolumeChange::Snapshot {
             volume,
             name,
@@ -420,12 +421,14 @@ impl Rig {
     }
 
     pub(crate) fn restore(&mut self, volume: &str, to: &str) -> Result<(), VolumeError> {
-        let (volume, snapshot) = (name(volume), name(to));
+        let volume = name(volume);
+        let snapshot = name(to);
         self.change(VolumeChange::Restore { volume, snapshot })
     }
 
     pub(crate) fn clone_snapshot(&mut self, snapshot: &str, to: &str) -> Result<(), VolumeError> {
-        let (snapshot, name) = (name(snapshot), name(to));
+        let snapshot = name(snapshot);
+        let name = name(to);
         self.change(VolumeChange::Clone {
             snapshot,
             name,
@@ -446,7 +449,8 @@ impl Rig {
     }
 
     fn create_as(&mut self, text: &str, kind: VolumeKind, blocks: u64) -> Result<(), VolumeError> {
-        let (name, bytes) = (name(text), blocks * BLOCK_BYTES as u64);
+        let name = name(text);
+        let bytes = blocks * BLOCK_BYTES as u64;
         self.change(VolumeChange::Create {
             name,
             kind,

@@ -78,7 +78,8 @@ impl Model {
         let Some(volume) = self.volume(rig) else {
             return;
         };
-        let (first, count) = (self.pick_block(), 1 + self.prng.below(12));
+        let first = self.pick_block();
+        let count = 1 + self.prng.below(12);
         let tags: Vec<u64> = (0..count).map(|at| self.tag + at + 1).collect();
         self.tag += count;
         rig.push_state(|all| {
@@ -98,7 +99,8 @@ impl Model {
         let Some(volume) = self.volume(rig) else {
             return;
         };
-        let (first, count) = (self.pick_block(), 1 + self.prng.below(30));
+        let first = self.pick_block();
+        let count = 1 + self.prng.below(30);
         let count = count.min(VOLUME_BLOCKS - first);
         let contents = &rig.latest_state().volumes[&volume];
         let of = |block| contents.get(&block).copied().unwrap_or(0);
@@ -170,9 +172,10 @@ impl Model {
     }
 
     fn delete(&mut self, rig: &mut Rig) {
-        let found = match self.prng.one_in(3) {
-            true => self.volume(rig),
-            false => self.snapshot(rig),
+        let found = if self.prng.one_in(3) {
+            self.volume(rig)
+        } else {
+            self.snapshot(rig)
         };
         let Some(name) = found else { return };
         rig.push_state(|all| {

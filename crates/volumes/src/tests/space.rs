@@ -77,7 +77,8 @@ fn creating_and_mounting_a_pool_cost_the_same_at_any_size_and_with_any_data() {
 fn data_in_the_last_blocks_of_the_largest_pool_survives_a_power_cut() {
     let mut rig = sparse(1, 17 * TEBIBYTE, 1);
     assert_eq!(rig.create("db", 1 << 20), Ok(()));
-    let (tags, mut highest): (Vec<u64>, _) = ((1..33).collect(), 0);
+    let tags: Vec<u64> = (1..33).collect();
+    let mut highest = 0;
     // This is enough to wrap around.
     for at in (0..2 * u64::from(LEAF_BLOCKS)).step_by(tags.len()) {
         assert_eq!(rig.write("db", at, &tags, false), Ok(()));
@@ -94,7 +95,8 @@ fn sequential_writes_are_contiguous_and_a_commit_flushes_once() {
     let mut rig = sparse(1, TEBIBYTE, 1);
     assert_eq!(rig.create("db", 1 << 20), Ok(()));
     rig.volumes.pool.counts.seek(1 << 24);
-    let (tags, mut end): (Vec<u64>, _) = ((1..31).collect(), 1 << 24);
+    let tags: Vec<u64> = (1..31).collect();
+    let mut end = 1 << 24;
     for at in (0..3000).step_by(tags.len()) {
         let [_, writes, flushes] = rig.disks.executed;
         assert_eq!(rig.write("db", at, &tags, true), Ok(()));
@@ -150,7 +152,8 @@ fn the_last_free_blocks_are_found_without_reading_the_full_leaves() {
     assert_eq!(rig.create("db", 100), Ok(()));
     // Take all blocks but those of ten leaves, without writing data.
     let counts = &mut rig.volumes.pool.counts;
-    let (first, free) = (counts.layout().area_range().end, 300..310);
+    let first = counts.layout().area_range().end;
+    let free = 300..310;
     for leaf in (0..512).filter(|leaf| !free.contains(leaf)) {
         let blocks = first.max(leaf * LEAF_BLOCKS)..(leaf + 1) * LEAF_BLOCKS;
         blocks.for_each(|block| rig.volumes.pool.counts.increment(block));

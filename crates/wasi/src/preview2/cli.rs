@@ -91,7 +91,10 @@ impl Ready for LogOutput {
 }
 
 pub fn ready_if(is_ready: bool) -> WasiResult {
-    is_ready.then_some(()).ok_or(WasiStop::Blocked(None))
+    if !is_ready {
+        return Err(WasiStop::Blocked(None));
+    }
+    Ok(())
 }
 
 impl OutputStream for LogOutput {

@@ -57,7 +57,8 @@ impl Connection {
         match self {
             Self::Kernel(fd) => wasi.connection(fd.number).map(f),
             Self::Private(pair, end) => {
-                let (mut own, mut peer) = (pair.ends[*end].lock(), pair.ends[1 - end].lock());
+                let mut own = pair.ends[*end].lock();
+                let mut peer = pair.ends[1 - end].lock();
                 while let count @ 1.. = own.received.push_partial(peer.sent.front_slice()) {
                     peer.sent.skip(count);
                 }
@@ -104,11 +105,13 @@ impl Ready for Writer {
 
 impl OutputStream for Writer {
     fn capacity(&mut self, wasi: &mut WasiContext) -> StreamResult<usize> {
-        self.0
-            .with(wasi, |it| match it.is_broken || it.is_finished {
-                true => Err(StreamError::Closed),
-                false => Ok(it.sent.free_space()),
-            })?
+        self.0.with(wasi, |it| {
+            if it.is_broken || it.is_finished {
+                Err(StreamError::Closed)
+            } else {
+                Ok(it.sent.free_space())
+            }
+        })?
     }
 
     fn write(&mut self, wasi: &mut WasiContext, bytes: &[u8]) -> StreamResult<()> {

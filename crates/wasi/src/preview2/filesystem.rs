@@ -292,7 +292,8 @@ impl types::HostDescriptor for Host {
     }
 
     fn is_same_object(&mut self, one: File, other: File) -> Result<bool> {
-        let (one, other) = (self.table.get(&one)?.fd, self.table.get(&other)?.fd);
+        let one = self.table.get(&one)?.fd;
+        let other = self.table.get(&other)?.fd;
         self.with(|_, wasi| wasi.inode(one) == wasi.inode(other))
     }
 
@@ -328,7 +329,8 @@ impl types::HostDirectoryEntryStream for Host {
             let Some((name, node)) = entries.range::<str, _>(rest).next() else {
                 return Ok(None);
             };
-            let (type_, name) = (stat(wasi, *node)?.type_, String::from(&**name));
+            let type_ = stat(wasi, *node)?.type_;
+            let name = String::from(&**name);
             stream.last_name = name.clone();
             Ok(Some(DirectoryEntry { type_, name }))
         })??)
@@ -371,9 +373,10 @@ impl FileStream {
             let offset = Some(self.offset).filter(|_| !self.is_appending);
             self.offset += wasi.write_at(node, offset, bytes)? as u64;
         }
-        match wasi.descriptors.get(self.file.fd)?.is_synced() {
-            true => wasi.sync(node, &mut self.sync_version),
-            false => Ok(()),
+        if wasi.descriptors.get(self.file.fd)?.is_synced() {
+            wasi.sync(node, &mut self.sync_version)
+        } else {
+            Ok(())
         }
     }
 }

@@ -205,16 +205,18 @@ impl poll::Host for Host {
         let pollables = list.iter().map(|it| self.table.get(it).copied());
         let pollables = pollables.collect::<Result<Vec<_>, _>>()?;
         let ready = self.block_on(|table, wasi| {
-            let (mut ready, mut until) = (Vec::new(), None);
+            let mut ready = Vec::new();
+            let mut until = None;
             for (index, pollable) in (0..).zip(&pollables) {
                 match pollable.check(table, wasi) {
                     Ok(()) => ready.push(index),
                     Err(deadline) => until = deadline.into_iter().chain(until).min(),
                 }
             }
-            match ready.is_empty() {
-                true => Err(WasiStop::Blocked(until)),
-                false => Ok(ready),
+            if ready.is_empty() {
+                Err(WasiStop::Blocked(until))
+            } else {
+                Ok(ready)
             }
         });
         Ok(ready?.unwrap_or_default())

@@ -57,19 +57,21 @@ pub fn add_to_linker(linker: &mut Linker<Host>) -> Result<()> {
             delete_many(host, (bucket, [key].into()))
         })?;
         bind(store, "[method]bucket.exists", exists)?;
-        match is_draft2 {
-            true => bind(store, "[method]bucket.list-keys", list_keys::<String>)?,
-            false => bind(store, "[method]bucket.list-keys", list_keys::<u64>)?,
+        if is_draft2 {
+            bind(store, "[method]bucket.list-keys", list_keys::<String>)?;
+        } else {
+            bind(store, "[method]bucket.list-keys", list_keys::<u64>)?;
         }
         let batch = &mut linker.instance(&format!("wasi:keyvalue/batch@{version}"))?;
         bind(batch, "set-many", set_many)?;
         bind(batch, "delete-many", delete_many)?;
-        match is_draft2 {
-            true => bind(batch, "get-many", get_many)?,
-            false => bind(batch, "get-many", |host, arguments| {
+        if is_draft2 {
+            bind(batch, "get-many", get_many)?
+        } else {
+            bind(batch, "get-many", |host, arguments| {
                 let pairs = get_many(host, arguments)?.into_iter();
                 StoreResult::Ok(Vec::from_iter(pairs.map(|it| Some(it.0).zip(it.1))))
-            })?,
+            })?
         }
     }
     let atomics = &mut linker.instance("wasi:keyvalue/atomics@0.2.0-draft")?;

@@ -112,7 +112,8 @@ impl Host {
 
     /// Also returns whether the socket is new.
     fn take_connection(&mut self, deadline: Instant) -> StoreResult<(Arc<OwnedFd>, bool)> {
-        let (pool, closed) = (self.store_pool.clone(), self.closed.clone());
+        let pool = self.store_pool.clone();
+        let closed = self.closed.clone();
         self.wait_for_store(deadline, |wasi| {
             let mut pool = pool.lock();
             while let Some(fd) = pool.idle.pop() {
@@ -141,7 +142,8 @@ impl Host {
         memory: &mut Reservation,
     ) -> StoreResult<ReplyDecoder> {
         let head = format!("*{}\r\n", request.count);
-        let (mut unsent, mut reply) = ([head.as_bytes(), &request.encoded], ReplyDecoder::EMPTY);
+        let mut unsent = [head.as_bytes(), &request.encoded];
+        let mut reply = ReplyDecoder::EMPTY;
         loop {
             let bytes = self.wait_for_store(deadline, |wasi| {
                 let connection = wasi.connection(fd)?;

@@ -88,7 +88,8 @@ impl Runtime {
         entry: impl FnOnce(&mut Store<Host>, Instance) -> Result<u32> + Send + 'static,
     ) -> Task {
         let state = Arc::<Mutex<TaskState>>::default();
-        let (instance_pre, shared) = (self.instance_pre.clone(), state.clone());
+        let instance_pre = self.instance_pre.clone();
+        let shared = state.clone();
         let fiber = Host::new(self, state.clone()).and_then(|host| {
             self.platform.spawn(Box::new(move || {
                 let mut store = host.into_store(instance_pre.engine());

@@ -182,9 +182,11 @@ impl tcp::HostTcpSocket for Host {
             return self.deny_port(port);
         }
         let it = self.table.get_mut(&socket)?;
-        (it.state, it.local.address) = (State::BindStarted, address);
+        it.state = State::BindStarted;
+        it.local.address = address;
         if port != 0 {
-            (it.local.port, it.has_container_port) = (port, true);
+            it.local.port = port;
+            it.has_container_port = true;
         }
         Ok(())
     }
@@ -225,7 +227,8 @@ impl tcp::HostTcpSocket for Host {
                 Connection::Kernel(closed.own(wasi.accept(listener.waiting_port(wasi)?)?))
             } else {
                 let (end, remote) = listener.backlog.pop_front().ok_or(ErrorCode::WouldBlock)?;
-                (socket.local, socket.remote) = (listener.local, remote);
+                socket.local = listener.local;
+                socket.remote = remote;
                 end
             });
             socket.become_connected(connection.clone(), wasi);
@@ -245,7 +248,8 @@ impl tcp::HostTcpSocket for Host {
         require(is_specified, ErrorCode::InvalidArgument)?;
         let connection = self.open_connection(it.local, to)?;
         let it = self.table.get_mut(&socket)?;
-        (it.state, it.remote) = (State::Connecting(Arc::new(connection)), to);
+        it.state = State::Connecting(Arc::new(connection));
+        it.remote = to;
         Ok(())
     }
 
@@ -255,7 +259,8 @@ impl tcp::HostTcpSocket for Host {
             let State::Connecting(connection) = &socket.state else {
                 return Err(ErrorCode::NotInProgress.into());
             };
-            let (result, connection) = (connection.finish_connect(wasi), connection.clone());
+            let result = connection.finish_connect(wasi);
+            let connection = connection.clone();
             if let Err(WasiStop::Failed(_)) = result {
                 socket.state = State::Closed;
             }

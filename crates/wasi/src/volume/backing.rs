@@ -55,7 +55,8 @@ fn split(
 ) -> impl Iterator<Item = (u64, Range<usize>, Range<usize>)> + Clone {
     let end = offset + bytes as u64;
     (offset / PAGE..end.div_ceil(PAGE)).map(move |page| {
-        let (from, to) = (offset.max(page * PAGE), end.min((page + 1) * PAGE));
+        let from = offset.max(page * PAGE);
+        let to = end.min((page + 1) * PAGE);
         let relative_to = |base| (from - base) as usize..(to - base) as usize;
         (page, relative_to(page * PAGE), relative_to(offset))
     })
@@ -86,9 +87,10 @@ impl Backing {
 
     /// Blocks until the open transaction has room for a change that adds nothing. That works even in a full pool.
     pub(crate) const fn reserve_log(&mut self) -> WasiResult {
-        match self.transaction.is_full() {
-            true => Err(self.wait_for_commit()),
-            false => Ok(()),
+        if self.transaction.is_full() {
+            Err(self.wait_for_commit())
+        } else {
+            Ok(())
         }
     }
 
@@ -145,10 +147,8 @@ impl Backing {
 
     /// The blocks that a scan through `page` needs next. SQLite also scans backwards.
     fn read_ahead(&self, file: &MappedFile, page: u64) -> Option<Range<u64>> {
-        let (block, (_, extent)) = (
-            file.blocks_from(page)?.start,
-            file.extents.range(..=page).next_back()?,
-        );
+        let block = file.blocks_from(page)?.start;
+        let (_, extent) = file.extents.range(..=page).next_back()?;
         let window = (self.cache.capacity as u64 / 8).min(2 * REQUEST_BLOCKS_MAX);
         let are_cached = |mut blocks: Range<u64>| blocks.all(|it| self.cache.contains(it));
         // The log comes before all data, so these subtractions cannot overflow.

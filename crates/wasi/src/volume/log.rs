@@ -250,7 +250,9 @@ impl Log {
     }
 
     pub(super) fn switch_to(&mut self, region: u64) {
-        (self.region, self.used_blocks, self.checkpoint) = (region, 0, Some(Cursor::default()));
+        self.region = region;
+        self.used_blocks = 0;
+        self.checkpoint = Some(Cursor::default());
     }
 
     pub(super) fn advance(&mut self, frame: &Frame, body: &FrameBody) {

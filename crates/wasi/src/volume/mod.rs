@@ -167,13 +167,15 @@ impl FileVolume {
         tree.limit = budget.memory_bytes.min(self.log.tree_bytes_max());
         tree.allowance = usize::MAX;
         self.memory_bytes = tree.memory_bytes();
-        let (has_changes, backing) = (tree.version() > self.sealed_version, backing_of(tree));
+        let has_changes = tree.version() > self.sealed_version;
+        let backing = backing_of(tree);
         backing.headroom_blocks = budget.pool_blocks.unwrap_or(u64::MAX);
         let capacity = budget.cache_bytes.max(CACHE_BYTES_MIN) / PAGE_BYTES;
         let mut has_progress = !self.loaded.is_empty()
             || backing.saved_version != self.saved_version
             || backing.cache.capacity != capacity;
-        (backing.saved_version, backing.cache.capacity) = (self.saved_version, capacity);
+        backing.saved_version = self.saved_version;
+        backing.cache.capacity = capacity;
         if let Some(commit) = self
             .commit
             .take_if(|it| it.in_flight == 0 && it.requests.is_empty())
@@ -182,7 +184,8 @@ impl FileVolume {
                 .freed
                 .into_iter()
                 .for_each(|it| backing.free.insert(it));
-            (backing.committing, has_progress) = (None, true);
+            backing.committing = None;
+            has_progress = true;
         }
         if has_progress {
             // Evict first, so that the new pages are there when their reader wakes up.
@@ -215,7 +218,8 @@ impl FileVolume {
         let is_first = replace(&mut self.sealed_version, tree.version()) == 0;
         let changes = take(&mut backing_of(tree).transaction);
         let (position, frame) = self.log.append(tree, changes, self.is_populated)?;
-        let (backing, mut requests) = (backing_of(tree), VecDeque::new());
+        let backing = backing_of(tree);
+        let mut requests = VecDeque::new();
         let dirty = Vec::from_iter(take(&mut backing.cache.dirty));
         backing.committing = Some(dirty.len());
         // Aligned requests touch few chunks of a distributed volume.
@@ -272,7 +276,8 @@ impl FileVolume {
         let request = commit
             .requests
             .pop_front_if(|it| is_commit_next || it.operation == commit.operation)?;
-        (commit.operation, commit.in_flight) = (request.operation, commit.in_flight + 1);
+        commit.operation = request.operation;
+        commit.in_flight = commit.in_flight + 1;
         Some(request)
     }
 

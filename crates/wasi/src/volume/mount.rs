@@ -142,7 +142,10 @@ impl VolumeMount {
         self.is_populated = body.is_populated;
         body.records.into_iter().try_for_each(|it| self.apply(it))?;
         let fits = self.tree.used <= self.tree.limit && can_allocate(FRAME_HEAP_BYTES);
-        fits.then_some(()).ok_or(NoMemory)
+        if !fits {
+            return Err(NoMemory);
+        }
+        Ok(())
     }
 
     /// A change to an unknown inode is skipped, because the checkpoint has yet to reach it.
@@ -150,7 +153,8 @@ impl VolumeMount {
         fn content(nodes: &mut [Option<Inode>], inode: u32) -> Option<&mut InodeContent> {
             Some(&mut nodes.get_mut(inode as usize)?.as_mut()?.content)
         }
-        let (tree, FileTree { nodes, used, .. }) = (self.tree.number(), &mut self.tree);
+        let tree = self.tree.number();
+        let FileTree { nodes, used, .. } = &mut self.tree;
         match record {
             Record::Inode { inode, kind, times } => self.set_inode(inode as usize, kind, times)?,
             Record::Remove { inode: 0 } => return Err(Damaged),
@@ -236,7 +240,8 @@ impl VolumeMount {
 
     /// Checks the tree, and derives its link counts and free blocks. The time grows with the number of files.
     pub fn finish(mut self) -> Result<FileVolume, MountError> {
-        let (tree, mut backing) = (&mut self.tree, Box::<Backing>::default());
+        let tree = &mut self.tree;
+        let mut backing = Box::<Backing>::default();
         backing.free.insert(2 * self.log.region_blocks..self.blocks);
         let root = tree.entries(tree.root()).or(Err(Damaged))?;
         let mut pending = Vec::from_iter(root.values().copied());
@@ -274,9 +279,10 @@ fn claim_blocks(file: &MappedFile, backing: &mut Backing) -> Result<(), MountErr
         backing.data_blocks += length(blocks);
         backing.extent_count += 1;
     }
-    (end <= file.size.div_ceil(PAGE))
-        .then_some(())
-        .ok_or(Damaged)
+    if end > file.size.div_ceil(PAGE) {
+        return Err(Damaged);
+    }
+    Ok(())
 }
 
 fn memory_bytes(node: &Inode) -> usize {

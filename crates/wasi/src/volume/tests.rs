@@ -28,7 +28,8 @@ impl Rig {
         while let Some(blocks) = mount.next_read() {
             mount.on_read(&read(&disk, blocks))?;
         }
-        let (volume, prng) = (mount.finish()?, Prng::new(disk.len() as u64));
+        let volume = mount.finish()?;
+        let prng = Prng::new(disk.len() as u64);
         Ok(Self {
             volume,
             disk,
@@ -139,7 +140,8 @@ fn listing(tree: &FileTree) -> Vec<(Box<str>, u64, u32, u64)> {
 
 fn random_operation(prng: &mut Prng, now: u64) -> impl Fn(&mut FileTree) -> WasiResult + use<> {
     let [name, other] = [(); 2].map(|()| prng.below(8).to_string());
-    let (choice, offset) = (prng.below(16), prng.below(300_000));
+    let choice = prng.below(16);
+    let offset = prng.below(300_000);
     let data = vec![now as u8 | 1; prng.below(65_536) as usize >> prng.below(6)];
     move |tree| match (choice, tree.root(), tree.lookup(&name)) {
         (_, root, Err(_)) => tree
@@ -156,11 +158,9 @@ fn random_operation(prng: &mut Prng, now: u64) -> impl Fn(&mut FileTree) -> Wasi
 
 #[test]
 fn a_power_cut_leaves_an_earlier_state_with_all_that_was_synced() {
-    let (mut prng, mut rig, mut model) = (
-        Prng::new(1),
-        Rig::new(1 << 16),
-        FileTree::new(1, usize::MAX),
-    );
+    let mut prng = Prng::new(1);
+    let mut rig = Rig::new(1 << 16);
+    let mut model = FileTree::new(1, usize::MAX);
     let mut states = vec![listing(&model)];
     for now in 0..3000 {
         let operation = random_operation(&mut prng, now);
@@ -195,7 +195,8 @@ fn a_power_cut_leaves_an_earlier_state_with_all_that_was_synced() {
 
 #[test]
 fn a_checkpoint_goes_on_after_power_cuts_while_files_change() {
-    let (mut prng, mut rig) = (Prng::new(2), Rig::new(VOLUME_BYTES_MIN / PAGE * 4));
+    let mut prng = Prng::new(2);
+    let mut rig = Rig::new(VOLUME_BYTES_MIN / PAGE * 4);
     let name = |number: u64| format!("{number:0>250}");
     let count = (0..)
         .take_while(|it| rig.create(&name(*it)).is_ok())
@@ -276,7 +277,8 @@ fn foreign_data_and_forged_logs_are_refused_or_harmless() {
         Rig::mount(foreign, 4096).err(),
         Some(MountError::UnknownFormat)
     );
-    let (mut prng, mut rig) = (Prng::new(3), Rig::new(4096));
+    let mut prng = Prng::new(3);
+    let mut rig = Rig::new(4096);
     (0..20).for_each(|now| _ = rig.run(random_operation(&mut prng, now)));
     rig.sync();
     let original = log::Frame::parse(&*rig.disk[&0]).unwrap().body;
@@ -322,7 +324,8 @@ fn a_scan_in_either_direction_rarely_waits() {
     }
     rig.sync();
     for start in [0_u64, 999] {
-        let (mut rig, mut waits) = (rig.after_power_cut(), 0);
+        let mut rig = rig.after_power_cut();
+        let mut waits = 0;
         for page in (0..1000).map(|it| start.abs_diff(it)) {
             let read = |tree: &mut FileTree| tree.read(id, page * PAGE, &mut [0]);
             waits += usize::from(read(rig.tree()).is_err());

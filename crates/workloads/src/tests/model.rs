@@ -158,10 +158,12 @@ impl Model {
             if !(node.is_cut || is_late && self.prng.one_in(3)) {
                 node.read(now, &self.log, self.bug);
             }
-            let (number, mut migrator) = (node.number, std::mem::take(&mut node.migrator));
+            let number = node.number;
+            let mut migrator = std::mem::take(&mut node.migrator);
             let state = std::mem::take(&mut node.state);
             migrator.step(number, &state, node.leases.is_held(now), node);
-            (node.migrator, node.state) = (migrator, state);
+            node.migrator = migrator;
+            node.state = state;
             node.follow(now, number, &mut self.prng, self.bug);
             let writes = [
                 node.report(now, number, self.prng.next_u64(), self.bug),
@@ -186,7 +188,9 @@ impl Model {
             .nodes
             .get_disjoint_mut([source, usize::from(migration?.to) - 1])
             .ok()?;
-        (open(to)? == (id, migration) && self.prng.one_in(2)).then_some(())?;
+        if open(to)? != (id, migration) || !self.prng.one_in(2) {
+            return None;
+        }
         let mut succeeds = || !(may_fail && self.prng.one_in(5));
         if succeeds()
             && let Some((replica, status)) = from.running.remove(&id)
@@ -258,7 +262,8 @@ impl Node {
         self.applied = log.len();
         let gone = self.leases.expired_nodes();
         if bug != Some(Bug::NobodyIsGone) && gone != state.gone {
-            (state.gone, self.is_stale) = (gone, true);
+            state.gone = gone;
+            self.is_stale = true;
         }
     }
 
@@ -315,7 +320,8 @@ impl Node {
         {
             return None;
         }
-        (self.awaited, self.reported) = (Some(beat), Some(now));
+        self.awaited = Some(beat);
+        self.reported = Some(now);
         self.leases.on_heartbeat_sent(now, beat);
         let report = NodeReport {
             plan: self.state.plan.number,

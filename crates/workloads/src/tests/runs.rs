@@ -47,7 +47,8 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), String> {
         let needs = &mut new.template.needs;
         needs.resources.cpu_percent = prng.below(50);
         needs.placement = Placement::ALL[prng.below(4) as usize];
-        (needs.priority, needs.is_exclusive) = (prng.below(3) as u8, prng.one_in(2));
+        needs.priority = prng.below(3) as u8;
+        needs.is_exclusive = prng.one_in(2);
         model.update_desired(|desired| desired.services.extend([(name.into(), new)]));
     }
     for _ in 0..40 * STEPS_PER_S {
@@ -60,7 +61,9 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), String> {
     // Bring back every node except the last.
     let last = model.nodes.len() - 1;
     for (index, node) in model.nodes.iter_mut().enumerate() {
-        (node.is_off, node.is_cut, node.leads) = (node.is_off && index == last, false, index == 0);
+        node.is_off = node.is_off && index == last;
+        node.is_cut = false;
+        node.leads = index == 0;
     }
     converge(&mut model, &|_| true)?;
     check_desired_state(&model)
@@ -68,13 +71,17 @@ fn run(seed: u64, bug: Option<Bug>) -> Result<(), String> {
 
 fn disturb(model: &mut Model, prng: &mut Prng) {
     let index = prng.below(model.nodes.len() as u64) as usize;
-    let (node, number) = (&mut model.nodes[index], index as NodeNumber + 1);
+    let node = &mut model.nodes[index];
+    let number = index as NodeNumber + 1;
     let name = ["a", "b", "c", "d"][prng.below(4) as usize];
     let mut changed = model.desired.services[name].clone();
     match prng.below(17) {
         0 => node.crash(),
         1 => node.is_cut = true,
-        2..6 => (node.is_off, node.is_cut) = (false, false),
+        2..6 => {
+            node.is_off = false;
+            node.is_cut = false;
+        }
         6..9 => node.leads = !prng.one_in(3),
         9 => model.desired.drained = prng.one_in(2).then_some(number).into_iter().collect(),
         10 => model
@@ -249,10 +256,12 @@ fn nodes_of(model: &Model, service: &str) -> Vec<NodeNumber> {
 
 #[test]
 fn updates_keep_all_replicas_ready_and_spread_and_a_bad_one_is_rolled_back() {
-    let (mut model, mut web) = (Model::new(Prng::new(1), 3, None), service("web", 6, 10));
+    let mut model = Model::new(Prng::new(1), 3, None);
+    let mut web = service("web", 6, 10);
     deploy(&mut model, "web", &web, "web", 0);
     for (revision, image) in [(2, "good"), (3, "bad")] {
-        (web.template.revision, web.template.image) = (revision, image.into());
+        web.template.revision = revision;
+        web.template.image = image.into();
         deploy(&mut model, "web", &web, "web", 6);
         assert!(model.running("web").all(|it| it.0.revision == 2));
         assert_eq!(nodes_of(&model, "web"), [1, 1, 2, 2, 3, 3]);

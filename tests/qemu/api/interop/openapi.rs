@@ -13,7 +13,8 @@ const TOKEN: &str = "correct-horse";
 fn a_generated_client_works_and_schemathesis_finds_no_server_error() -> anyhow::Result<()> {
     let generator = python_package_with_dependencies("openapi-python-client==0.29.1")?;
     let schemathesis = python_package_with_dependencies("schemathesis==4.32.5")?;
-    let (generator, schemathesis) = (generator.display(), schemathesis.display());
+    let generator = generator.display();
+    let schemathesis = schemathesis.display();
     let lab = Lab::new()?;
     let disk = Device::disk(blank_image(lab.scratch_dir(), 128)?);
     // Without a name server, commands do not wait for made-up hosts.

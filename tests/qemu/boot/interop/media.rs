@@ -56,7 +56,8 @@ fn with_secure_boot_the_signed_image_boots_and_a_changed_one_does_not() -> Resul
         &key,
         [secret.into(), fs::read(format!("{TEST_KEY}.pem"))?].concat(),
     )?;
-    let (mut signed, mut foreign) = (files("")?, files("")?);
+    let mut signed = files("")?;
+    let mut foreign = files("")?;
     Key::open_or_create(&key)?.sign(&mut signed)?;
     Key::open_or_create(&scratch.path().join("new"))?.sign(&mut foreign)?;
     let changed = |change: fn(&mut BootFiles)| {
@@ -99,7 +100,8 @@ fn with_secure_boot_the_signed_image_boots_and_a_changed_one_does_not() -> Resul
 
 #[test]
 fn a_damaged_kernel_is_not_started() -> Result<()> {
-    let (scratch, mut files) = (TempDir::new()?, files("")?);
+    let scratch = TempDir::new()?;
+    let mut files = files("")?;
     // The entry point.
     files.kernel[25] ^= 0xff;
     let image = BootSource::Image(files.write_disk(Firmware::Bios, scratch.path())?);
@@ -150,7 +152,8 @@ fn a_node_boots_from_the_network_with_its_own_settings_or_the_common_ones() -> R
 
 #[test]
 fn an_unusual_machine_boots_or_is_told_why_not() -> Result<()> {
-    let (scratch, files) = (TempDir::new()?, files("")?);
+    let scratch = TempDir::new()?;
+    let files = files("")?;
     let [bios, uefi] = [Boot::Bios, Boot::Uefi].map(|boot| move || QemuConfig::new(boot));
     let headless = &["no linear frame buffer", PROMPT][..];
     let machines = [

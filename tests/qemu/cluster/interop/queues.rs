@@ -191,7 +191,8 @@ fn job_queues_lose_no_acknowledged_job_while_leaders_are_killed() -> anyhow::Res
     plan.machine = plan.machine.memory_mib(256);
     let cluster = &mut Cluster::boot(&plan)?;
     let worker_port = wait_for_store(cluster, 1)?;
-    let (mut leader, mut successor) = (2, 3);
+    let mut leader = 2;
+    let mut successor = 3;
     let target = Arc::new(AtomicU16::new(wait_for_store(cluster, leader)?));
     let producer_port = start_proxy(target.clone())?;
     for library in [CELERY, RQ, BULLMQ, SIDEKIQ] {

@@ -120,10 +120,8 @@ fn start_node(lab: &Lab) -> anyhow::Result<Guest> {
 
 fn check_responses(lab: &Lab, version: &str) -> anyhow::Result<()> {
     let curl = |service: &str, path: &str, options: &[&str]| {
-        let (host, url) = (
-            format!("Host: {service}"),
-            format!("http://{GUEST}:8000{path}"),
-        );
+        let host = format!("Host: {service}");
+        let url = format!("http://{GUEST}:8000{path}");
         let common = ["-sS", "--noproxy", "*", version, "-H", &host, &url];
         lab.run("curl", &[&common, options].concat())
     };

@@ -14,10 +14,8 @@ const KEY: &str = "2b7e151628aed2a6abf7158809cf4f3c";
 #[test]
 fn stock_programs_find_the_node_and_give_it_names_and_the_time() -> anyhow::Result<()> {
     let lab = Lab::new()?;
-    let (files, host) = (
-        lab.scratch_dir().path().display().to_string(),
-        HOST.to_string(),
-    );
+    let files = lab.scratch_dir().path().display().to_string();
+    let host = HOST.to_string();
     shell(
         &lab,
         &format!(

@@ -69,7 +69,8 @@ impl Side {
         let config = config.in_namespace(lab.namespace().proc_path());
         let node =
             Guest::boot_plain(&config.setting(&format!("ip=10.77.0.{number}/24 gateway={HOST}")))?;
-        let (host, tap) = (Lab::new()?, format!("{name}3"));
+        let host = Lab::new()?;
+        let tap = format!("{name}3");
         lab.namespace().move_link(&tap, host.namespace())?;
         run(lab, &format!("ip link set {name}0 master {BRIDGE}"))?;
         run(&host, &format!("ip link del {BRIDGE}"))?;

@@ -24,7 +24,8 @@ const CALL_WITHIN: std::time::Duration = std::time::Duration::from_secs(300);
 
 /// Parses command-line options, adding a private TPM state and output directory.
 fn options(arguments: &str, scratch: &TempDir) -> Options {
-    let (state, out) = (scratch.path().join("state"), scratch.path().join("out"));
+    let state = scratch.path().join("state");
+    let out = scratch.path().join("out");
     let paths = format!("--tpm-state {} --out {}", state.display(), out.display());
     let arguments = ["attest"].into_iter().chain(arguments.split_whitespace());
     let arguments = arguments.chain(paths.split_whitespace());

@@ -39,7 +39,8 @@ fn repeat(block: &CodeBlock) -> anyhow::Result<()> {
     let mut options = None;
     for line in &block.lines {
         if let Some(typed) = line.strip_prefix(PROMPT) {
-            let (line, shown) = (typed.to_string(), Vec::new());
+            let line = typed.to_string();
+            let shown = Vec::new();
             exchanges.push(Exchange { line, shown });
         } else if let Some(exchange) = exchanges.last_mut() {
             exchange.shown.push(line.clone());

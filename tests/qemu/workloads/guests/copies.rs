@@ -37,7 +37,8 @@ impl Client {
 
     /// Sends requests continuously while the VM migrates; none may be lost or counted twice.
     pub fn request_during_migration(&mut self, from: &mut Node, command: &str) -> Result<()> {
-        let (mut count, mut longest) = (self.get()?, Duration::ZERO);
+        let mut count = self.get()?;
+        let mut longest = Duration::ZERO;
         std::thread::scope(|scope| {
             let moving = scope.spawn(|| from.try_run(command));
             while !moving.is_finished() {

@@ -18,7 +18,8 @@ const ECHO: &[&[u8]] = &[
 
 #[test]
 fn a_machine_boots_from_its_disk_with_the_bios_of_the_host() -> Result<()> {
-    let (listener, secret) = (TcpListener::bind("127.0.0.1:0")?, [7; 32]);
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let secret = [7; 32];
     let setting = service::setting(listener.local_addr()?.port(), &secret);
     std::thread::spawn(move || service::serve(&listener, secret));
     let mut node = Node::boot(config().setting(&setting), GuestOs::Small)?;

@@ -79,7 +79,8 @@ fn compress(node: &mut Node) -> Result<()> {
     node.run("vm type one 'md5sum /bin/busybox >/sum; echo summed $?'")?;
     node.expect_log("one", "summed 0")?;
     node.run_all(&["vm pause one", &format!("compress level {level}")])?;
-    let (run, status) = (node.run("compress run")?, node.run("compress")?);
+    let run = node.run("compress run")?;
+    let status = node.run("compress")?;
     let saved = status.number("compression", "original_bytes")?
         - status.number("compression", "pool_bytes")?;
     let percent = 100 * saved / (4096 * run.number("pages", "seen")?);

@@ -60,7 +60,8 @@ fn a_machine_is_placed_migrates_in_a_drain_and_is_replaced_when_its_node_dies() 
     // The cluster declares a paused node dead, so that node must not run the VM when it resumes.
     let third = hosting_node(&mut nodes[0])?;
     nodes[third].qmp().pause()?;
-    let (begun, last) = (Instant::now(), 3 - second - third);
+    let begun = Instant::now();
+    let last = 3 - second - third;
     nodes[last].expect("vm list", "running")?;
     assert_eq!(Client::connect(&lab, 9)?.get()?, 1);
     println!("its replacement answers after {:?}", begun.elapsed());

@@ -154,10 +154,8 @@ mod needs_wasip2 {
 #[test]
 #[ignore = "it compiles for minutes"]
 fn cpython_with_its_library_and_quickjs_run() -> anyhow::Result<()> {
-    let (package, scratch) = (
-        examples::install_python_package(INTERPRETERS)?,
-        TempDir::new()?,
-    );
+    let package = examples::install_python_package(INTERPRETERS)?;
+    let scratch = TempDir::new()?;
     for (name, arguments, output) in [
         (
             "quickjs",

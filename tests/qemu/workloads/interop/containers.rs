@@ -155,7 +155,8 @@ pub(super) fn stand_in_compiler(code: &[u8]) -> anyhow::Result<Vec<u8>> {
 
 #[test]
 fn cached_code_is_measured_and_used_only_if_this_node_made_it() -> anyhow::Result<()> {
-    let (scratch, module) = (TempDir::new()?, hostile::build_module(""));
+    let scratch = TempDir::new()?;
+    let module = hostile::build_module("");
     let own = compile_module(&scratch, "hello", &module)?.path;
     let compiler = compile_module(&scratch, "compiler", &stand_in_compiler(&fs::read(&own)?)?)?;
     let settings = compiler

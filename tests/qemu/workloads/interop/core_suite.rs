@@ -169,7 +169,8 @@ fn comparison(wanted: &WastRet<'_>) -> Option<String> {
                 V128Pattern::F32x4(all) => all.iter().map(single).unzip(),
                 V128Pattern::F64x2(all) => all.iter().map(double).unzip(),
             };
-            let (mask, bits) = (vector(&mask), vector(&bits));
+            let mask = vector(&mask);
+            let bits = vector(&bits);
             return Some(format!(
                 "{mask} v128.and {bits} v128.xor v128.any_true i32.eqz"
             ));
@@ -269,14 +270,16 @@ fn programs(
     tally: &mut Tally,
 ) -> anyhow::Result<Vec<(Script, CompiledProgram)>> {
     use WastDirective::{AssertExhaustion, AssertReturn, AssertTrap};
-    let (buffer, mut programs) = (test.wast()?, Vec::new());
+    let buffer = test.wast()?;
+    let mut programs = Vec::new();
     let ends: Vec<_> = test.raw().match_indices('\n').map(|it| it.0).collect();
     let line =
         |it: &WastDirective<'_>| 1 + ends.partition_point(|end| *end < it.span().offset()) as u32;
     let mut directives = buffer.directives()?.into_iter().peekable();
     while let Some(first) = directives.next() {
         let name = format!("{}-{}", test.name().trim_end_matches(".wast"), line(&first));
-        let (fields, mut script) = (fields_of(first)?, Script::default());
+        let fields = fields_of(first)?;
+        let mut script = Script::default();
         while let Some(next) = directives.next_if(|it| !matches!(it, WastDirective::Module(_))) {
             let is_run = matches!(
                 next,
@@ -340,8 +343,10 @@ fn run(node: &mut ContainerNode, name: &str, script: &Script) -> anyhow::Result<
 
 fn run_all(tests: Vec<TestFile<'_>>, short: &str) -> anyhow::Result<()> {
     let short = tests.iter().filter(|it| it.name() == short).collect();
-    let (scratch, mut tally) = (TempDir::new()?, Tally::new());
-    let (mut all, mut failures) = (Vec::new(), Vec::new());
+    let scratch = TempDir::new()?;
+    let mut tally = Tally::new();
+    let mut all = Vec::new();
+    let mut failures = Vec::new();
     for test in form::select_cases(short, || tests.iter().collect()) {
         match programs(test, &scratch, &mut tally) {
             Ok(programs) => all.extend(programs),

@@ -92,7 +92,8 @@ fn instances(count: usize, module: &str) -> String {
 fn nested(depth: usize, first: &str, level: &str, import: &str) -> String {
     let at = |text: &str, index| text.replace("INNER", &format!("$t{index}"));
     let levels = (0..depth).map(|it| format!("(type $t{} {})", it + 1, at(level, it)));
-    let (levels, import) = (levels.collect::<String>(), at(import, depth));
+    let levels = levels.collect::<String>();
+    let import = at(import, depth);
     command(&format!("(type $t0 {first}) {levels} {import}"), "", "", "")
 }
 
@@ -100,7 +101,8 @@ fn nested(depth: usize, first: &str, level: &str, import: &str) -> String {
 #[rustfmt::skip]
 fn cases() -> Vec<(&'static str, &'static str, String)> {
     let function = r#"(import "wasi:random/random@0.2.0" (instance (export "get-random-u64" (func (result INNER)))))"#;
-    let (leaf, level) = (r#"(instance (export "f" (func)))"#, r#"(instance (export "a" (instance (type INNER))))"#);
+    let leaf = r#"(instance (export "f" (func)))"#;
+    let level = r#"(instance (export "a" (instance (type INNER))))"#;
     let link = |it: u32| format!("(core func $d{it} (canon resource.drop $r{it})) (type $r{} (resource (rep i32) (dtor $d{it})))", it + 1);
     let chain = format!("(type $r0 (resource (rep i32))) {}", String::from_iter((0..256).map(link)));
     vec![

@@ -49,7 +49,8 @@ struct History(Arc<Mutex<Vec<(usize, u32)>>>);
 impl History {
     fn record(self, listener: TcpListener) {
         for (connection, mut stream) in listener.incoming().flatten().enumerate() {
-            let (beats, mut count) = (self.0.clone(), [0; 4]);
+            let beats = self.0.clone();
+            let mut count = [0; 4];
             thread::spawn(move || -> std::io::Result<()> {
                 loop {
                     stream.read_exact(&mut count)?;
@@ -81,7 +82,8 @@ impl History {
     /// One heartbeat of the old instance may be in flight when the new instance starts. A second late heartbeat proves
     /// that the old instance was still running.
     fn shows_two_at_once(&self) -> bool {
-        let (mut newest, mut late) = (0, std::collections::BTreeSet::new());
+        let mut newest = 0;
+        let mut late = std::collections::BTreeSet::new();
         self.0.lock().unwrap().iter().any(|&(connection, _)| {
             newest = connection.max(newest);
             connection < newest && !late.insert(connection)
@@ -93,9 +95,11 @@ impl History {
 #[ignore = "it takes minutes"]
 fn an_exclusive_container_never_runs_twice_when_it_migrates_or_its_node_fails() -> anyhow::Result<()>
 {
-    let (scratch, history) = (TempDir::new()?, History::default());
+    let scratch = TempDir::new()?;
+    let history = History::default();
     let listener = TcpListener::bind("127.0.0.1:0")?;
-    let (port, recorder) = (listener.local_addr()?.port().to_string(), history.clone());
+    let port = listener.local_addr()?.port().to_string();
+    let recorder = history.clone();
     thread::spawn(move || recorder.record(listener));
     let source = scratch.path().join("witness.wat");
     fs::write(
@@ -173,7 +177,8 @@ fn run_client(
     count: &mut u32,
     is_over: &AtomicBool,
 ) -> anyhow::Result<Duration> {
-    let (mut lines, mut longest) = (BufReader::new(stream).lines(), Duration::ZERO);
+    let mut lines = BufReader::new(stream).lines();
+    let mut longest = Duration::ZERO;
     loop {
         let began = Instant::now();
         (&*stream).write_all(b"GET / HTTP/1.1\r\nHost: one\r\n\r\n")?;
@@ -183,7 +188,8 @@ fn run_client(
             .is_empty()
         {}
         let page = lines.next().context("the page is missing")??;
-        (longest, *count) = (longest.max(began.elapsed()), *count + 1);
+        longest = longest.max(began.elapsed());
+        *count = *count + 1;
         ensure!(
             page == format!("visits {count:10} {count:10}"),
             "request {count}: {page}"
@@ -210,7 +216,9 @@ fn a_web_server_keeps_its_connection_when_it_migrates() -> anyhow::Result<()> {
             demo.cluster.host_port(1, 8000).context("the mesh's port")?,
         ))?;
         stream.set_read_timeout(Some(Duration::from_secs(60)))?;
-        let (mut count, mut pauses, mut waits) = (0, Vec::new(), Vec::new());
+        let mut count = 0;
+        let mut pauses = Vec::new();
+        let mut waits = Vec::new();
         run_client(&stream, &mut count, &true.into())?;
         for node in (first..first + 6).map(|it| it % 3 + 1) {
             let is_over = AtomicBool::new(false);

@@ -97,7 +97,8 @@ fn expect(guest: &mut Guest, line: &str, text: &str) -> anyhow::Result<()> {
 }
 
 fn start_servers(lab: &Lab) -> anyhow::Result<[Server; 2]> {
-    let (config, root) = (path(lab, "registry.yml"), path(lab, ""));
+    let config = path(lab, "registry.yml");
+    let root = path(lab, "");
     fs::write(
         &config,
         format!(
@@ -207,7 +208,8 @@ fn sign_token(lab: &Lab) -> anyhow::Result<(String, String)> {
 /// password.
 fn log_in(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
     push_image(lab, "private", "application/wasm", module)?;
-    let ((token, issuer), config) = (sign_token(lab)?, path(lab, "private.yml"));
+    let (token, issuer) = sign_token(lab)?;
+    let config = path(lab, "private.yml");
     let open = fs::read_to_string(path(lab, "registry.yml"))?.replace(":5000", ":5001");
     fs::write(
         &config,
@@ -220,7 +222,8 @@ fn log_in(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
     let listener = lab.in_namespace(|| Ok(TcpListener::bind((HOST, 5002))?))?;
     std::thread::spawn(move || {
         listener.incoming().take(2).try_for_each(|stream| {
-            let (mut stream, mut request) = (stream?, [0; 4096]);
+            let mut stream = stream?;
+            let mut request = [0; 4096];
             let length = stream.read(&mut request)?;
             let request = String::from_utf8_lossy(&request[..length]);
             let wanted = ["/token?service=a%20registry&scope=repository:team/dial:pull ", "Basic bWU6c2VjcmV0"];
@@ -244,7 +247,8 @@ fn log_in(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
 }
 
 fn serve(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
-    let (node, file) = (format!("http://{GUEST}"), path(lab, "served"));
+    let node = format!("http://{GUEST}");
+    let file = path(lab, "served");
     let url = format!("{node}/v2/team/dial/blobs/{}", digest(module));
     ensure!(curl(lab, &["-o", &file, &url]).is_err());
     curl(lab, &["-H", TOKEN, "-o", &file, &url])?;

@@ -134,7 +134,8 @@ fn a_database_of_200_mb_keeps_every_commit_through_20_power_cuts() -> anyhow::Re
         "db",
         &format!("--port {PORT} --volume db:/data --memory 16M"),
     )?;
-    let (mut committed, mut rollbacks) = (0, 0);
+    let mut committed = 0;
+    let mut rollbacks = 0;
     for cuts in 0..=20 {
         let stream = send(&node, PORT, "\n")?;
         stream.set_read_timeout(Some(Duration::from_secs(600)))?;

@@ -26,7 +26,8 @@ fn walk(folder: &Path) -> anyhow::Result<Vec<PathBuf>> {
 
 /// Removes a module's custom sections, since debug information makes up 95 % of the suite.
 fn stripped(module: &[u8]) -> Vec<u8> {
-    let (mut output, mut rest) = (module[..8].to_vec(), &module[8..]);
+    let mut output = module[..8].to_vec();
+    let mut rest = &module[8..];
     while let [id, after @ ..] = rest {
         let digits = 1 + after.iter().take_while(|byte| **byte >= 0x80).count();
         let size = after[..digits]
@@ -53,9 +54,10 @@ fn volume(node: &mut ContainerNode, root: &Path, name: &str) -> anyhow::Result<S
     node.guest.run(&format!("mkdir {name}"))?;
     for path in paths {
         let to = Path::new(name).join(path.strip_prefix(root)?);
-        match path.is_dir() {
-            true => drop(node.guest.run(&format!("mkdir {}", to.display()))?),
-            false => node.put_file(&to.to_string_lossy(), &fs::read(&path)?)?,
+        if path.is_dir() {
+            drop(node.guest.run(&format!("mkdir {}", to.display()))?)
+        } else {
+            node.put_file(&to.to_string_lossy(), &fs::read(&path)?)?
         }
     }
     Ok(format!("--volume {name}:/"))
@@ -76,7 +78,8 @@ fn run_test(node: &mut ContainerNode, test: &Path, name: &str) -> anyhow::Result
         options += &format!(" '{}'", argument.as_str().context("no text")?);
     }
     node.run_container(name, name, &options)?;
-    let (ending, stdout) = (node.wait_for_exit(name)?, node.logs(name)?);
+    let ending = node.wait_for_exit(name)?;
+    let stdout = node.logs(name)?;
     node.guest.run(&format!("containers delete {name}"))?;
     let expected = match wanted["exit_code"].as_u64() {
         None | Some(0) => "exited".to_string(),
@@ -94,7 +97,9 @@ fn run(engine: &'static str) -> anyhow::Result<()> {
         path.extension() == Some("wasm".as_ref()) && path.iter().any(|it| it == "wasm32-wasip1")
     });
     ensure!(!tests.is_empty(), "no tests below {}", folder.display());
-    let (scratch, mut passed, mut failures) = (TempDir::new()?, 0, Vec::new());
+    let scratch = TempDir::new()?;
+    let mut passed = 0;
+    let mut failures = Vec::new();
     for batch in tests.chunks(NATIVE_PROGRAMS_MAX) {
         let mut files = Vec::new();
         for (index, test) in batch.iter().enumerate() {

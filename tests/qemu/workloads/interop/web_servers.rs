@@ -60,7 +60,8 @@ fn request(port: u16) -> anyhow::Result<TcpStream> {
 /// Total requests per second, with one request always outstanding on each server.
 fn rate(lab: &Lab) -> anyhow::Result<f64> {
     lab.in_namespace(|| {
-        let (begun, mut answered) = (Instant::now(), 0.0);
+        let begun = Instant::now();
+        let mut answered = 0.0;
         let mut open = std::collections::VecDeque::new();
         for server in servers() {
             open.push_back((request(server.port)?, server));
@@ -80,7 +81,8 @@ fn rate(lab: &Lab) -> anyhow::Result<f64> {
 
 /// Returns the servers' relative throughput while the offender runs, and the offender's run time in seconds.
 fn relative_throughput(node: &mut ContainerNode, name: &str) -> anyhow::Result<(f64, f64)> {
-    let (mut pairs, mut ran) = ([(0.0, 0.0); WINDOWS], 0.0);
+    let mut pairs = [(0.0, 0.0); WINDOWS];
+    let mut ran = 0.0;
     for (with, without) in &mut pairs {
         *without = rate(&node.lab)?;
         let begun = Instant::now();

@@ -89,7 +89,8 @@ fn compare_components(ours: &Rc<System>, peer: &Rc<System>) -> Vec<Comparison> {
         unit,
         promise,
     };
-    let (time, rate) = (Unit::Time, Unit::PerSecond("requests"));
+    let time = Unit::Time;
+    let rate = Unit::PerSecond("requests");
     vec![
         compare("cold start", cold_start, time, RatioTarget::AtMost(0.2)),
         compare("further start", further_start, time, RatioTarget::Nothing),
@@ -198,7 +199,8 @@ fn requests(system: &System, node: &mut Node, namespace: &Namespace) -> anyhow::
 
 fn start_many(system: &System, node: &mut Node, namespace: &Namespace) -> anyhow::Result<f64> {
     system.bytes_each.set(None);
-    let (free, begun) = (node.free_bytes()?, Instant::now());
+    let free = node.free_bytes()?;
+    let begun = Instant::now();
     let mut ports = FIRST_PORT..FIRST_PORT + MANY;
     ports
         .clone()
@@ -233,7 +235,8 @@ fn first_answer(port: u16) -> anyhow::Result<Instant> {
     let mut stream = TcpStream::connect_timeout(&(GUEST, port).into(), RESPONSE_TIMEOUT)?;
     stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     stream.write_all(b"GET /first HTTP/1.1\r\nHost: guest\r\n\r\n")?;
-    let (mut answer, mut chunk) = (Vec::new(), [0; 1024]);
+    let mut answer = Vec::new();
+    let mut chunk = [0; 1024];
     while !answer.ends_with(PAGE) {
         let count = stream.read(&mut chunk)?;
         ensure!(

@@ -124,9 +124,10 @@ impl Node {
     }
 
     fn execute(&mut self, line: &str) -> anyhow::Result<String> {
-        match self.guest.is_rayos() {
-            true => Ok(self.guest.run_rayos(line, TIMEOUT)?.to_string()),
-            false => self.guest.run_linux(line, "<done>", TIMEOUT),
+        if self.guest.is_rayos() {
+            Ok(self.guest.run_rayos(line, TIMEOUT)?.to_string())
+        } else {
+            self.guest.run_linux(line, "<done>", TIMEOUT)
         }
     }
 

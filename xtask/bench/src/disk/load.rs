@@ -37,9 +37,10 @@ impl DiskLoad {
     }
 
     pub fn measure_request_rate(&self, guest: &mut Guest) -> anyhow::Result<f64> {
-        match guest.is_rayos() {
-            true => measure_rayos(guest, self.name, self.depth),
-            false => self.measure_linux(guest),
+        if guest.is_rayos() {
+            measure_rayos(guest, self.name, self.depth)
+        } else {
+            self.measure_linux(guest)
         }
     }
 
@@ -71,11 +72,9 @@ fn rate_of(document: &Value, name: &str, depth: u64) -> Option<f64> {
     let table = table(document, "loads")?;
     let columns = table["columns"].as_array()?;
     let index_of = |name: &str| columns.iter().position(|column| column == name);
-    let (load, deep, rate) = (
-        index_of("load")?,
-        index_of("depth")?,
-        index_of("requests_per_s")?,
-    );
+    let load = index_of("load")?;
+    let deep = index_of("depth")?;
+    let rate = index_of("requests_per_s")?;
     let mut rows = table["rows"].as_array()?.iter();
     let row = rows.find(|row| row[load] == name && row[deep] == depth)?;
     row[rate].as_f64()

@@ -176,7 +176,8 @@ impl Forwarder {
             .in_namespace(sides[0].proc_path());
         for card in 0..2 {
             let tap = format!("tap{card}");
-            let (name, address) = (format!("net{card}"), format!("52:54:00:00:00:0{card}"));
+            let name = format!("net{card}");
+            let address = format!("52:54:00:00:00:0{card}");
             let device = if way == ForwardingMode::OwnCore {
                 sides[0].add_tap_with(&tap, "multi_queue")?;
                 Device::network(&name, NetBackend::QueuedTap(tap, 2), &address)

@@ -92,8 +92,9 @@ impl<'a> Traffic<'a> {
 
     pub fn packets_per_second(&self) -> anyhow::Result<f64> {
         let payload = vec![0; self.load.frame_bytes - HEADERS_BYTES];
-        let (mut sent, before, started) =
-            (self.counted(TAKEN)?, self.counted(ARRIVED)?, Instant::now());
+        let mut sent = self.counted(TAKEN)?;
+        let before = self.counted(ARRIVED)?;
+        let started = Instant::now();
         while started.elapsed() < DURATION {
             let allowed = self.counted(TAKEN)? + WINDOW;
             if allowed < sent + WINDOW / 8 {
@@ -122,7 +123,8 @@ impl<'a> Traffic<'a> {
         sockopt::set_ip_tos(&self.sender, HIGHEST)?;
         sockopt::set_socket_recv_buffer_size_force(&self.receiver, 16 << 20)?;
         self.receiver.set_read_timeout(Some(2 * LOST_AFTER))?;
-        let (started, receiver) = (Instant::now(), &self.receiver);
+        let started = Instant::now();
+        let receiver = &self.receiver;
         let now = || started.elapsed().as_secs_f64();
         thread::scope(|scope| {
             let times = scope.spawn(|| {
@@ -136,7 +138,8 @@ impl<'a> Traffic<'a> {
                 std::iter::from_fn(next).collect::<Vec<_>>()
             });
             let mut payload = vec![0; self.load.frame_bytes - HEADERS_BYTES];
-            let (mut sent, mut flooded) = (0, 0.0);
+            let mut sent = 0;
+            let mut flooded = 0.0;
             while started.elapsed() < 2 * DURATION {
                 if (sent as f64) < now() * per_second {
                     payload[..8].copy_from_slice(&now().to_le_bytes());

@@ -26,7 +26,8 @@ const PORT: u16 = 20_000;
 const SETTINGS: &str = "heap-debug=trace store=open";
 
 pub fn command() -> anyhow::Result<ExitCode> {
-    let (scratch, target) = (TempDir::new()?, workspace::target_dir().join("allocators"));
+    let scratch = TempDir::new()?;
+    let target = workspace::target_dir().join("allocators");
     let modules = [(
         "handler",
         examples::build("examples/handler.c", scratch.path())?,

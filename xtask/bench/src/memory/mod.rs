@@ -95,11 +95,14 @@ fn boot_linux() -> anyhow::Result<Guest> {
 /// Runs the `rayos` or `linux` command, depending on the guest, once per program. `#` is replaced by the program's
 /// number.
 fn run_each(guest: &mut Guest, rayos: &str, linux: &str) -> anyhow::Result<Vec<String>> {
-    let execute = |number: String| match guest.is_rayos() {
-        true => Ok(guest
-            .run_rayos(&rayos.replace('#', &number), TIMEOUT)?
-            .to_string()),
-        false => guest.run_linux(&linux.replace('#', &number), "<done>", TIMEOUT),
+    let execute = |number: String| {
+        if guest.is_rayos() {
+            Ok(guest
+                .run_rayos(&rayos.replace('#', &number), TIMEOUT)?
+                .to_string())
+        } else {
+            guest.run_linux(&linux.replace('#', &number), "<done>", TIMEOUT)
+        }
     };
     (0..PROGRAMS)
         .map(|it| it.to_string())
@@ -142,7 +145,8 @@ fn checked(guest: &mut Guest) -> anyhow::Result<Vec<u64>> {
 }
 
 fn rate(guest: &mut Guest) -> anyhow::Result<f64> {
-    let (before, begun) = (checked(guest)?, Instant::now());
+    let before = checked(guest)?;
+    let begun = Instant::now();
     std::thread::sleep(RUN);
     let pages: Vec<u64> = checked(guest)?
         .iter()

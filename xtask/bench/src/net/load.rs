@@ -200,7 +200,8 @@ pub fn measure_url(namespace: &Namespace, url: &str) -> anyhow::Result<Report> {
 
 /// Measures only the request rate, with a new connection and a full handshake for each request.
 pub fn measure_handshakes(namespace: &Namespace, url: &str) -> anyhow::Result<Report> {
-    let (began, mut done) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut done = 0;
     let count = HANDSHAKES_AT_ONCE.to_string();
     // Reconnecting clients would resume their TLS sessions, so each round uses new clients.
     while began.elapsed().as_secs() < HTTP_SECONDS {

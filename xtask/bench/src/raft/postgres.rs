@@ -17,11 +17,10 @@ const START: &str = "b=/bin/busybox; $b mkdir -p /etc /dev/shm; $b chmod 777 / /
 const SETUP: &str = "CREATE TABLE IF NOT EXISTS kv (k text PRIMARY KEY, v text); PREPARE put AS INSERT INTO kv VALUES ($1, $3), ($2, $3) ON CONFLICT (k) DO UPDATE SET v = $3";
 
 pub fn guest() -> anyhow::Result<linux::Guest> {
-    let (home, scratch) = (
-        doctor::postgres_home().context("PostgreSQL is not installed")?,
-        TempDir::new()?,
-    );
-    let (server, data) = (home.join("bin/postgres"), scratch.path().join("database"));
+    let home = doctor::postgres_home().context("PostgreSQL is not installed")?;
+    let scratch = TempDir::new()?;
+    let server = home.join("bin/postgres");
+    let data = scratch.path().join("database");
     // initdb refuses to run as root. Mapping the user also works in a namespace that has no other user ID.
     let mut command = Command::new("unshare");
     command

@@ -169,10 +169,8 @@ impl RealTimeGuest {
             is_over.store(true, Relaxed);
             (figures, traffic.join())
         });
-        let ([max, average, reads], echoed) = (
-            figures?,
-            echoed.map_err(|_| anyhow!("the traffic failed"))??,
-        );
+        let [max, average, reads] = figures?;
+        let echoed = echoed.map_err(|_| anyhow!("the traffic failed"))??;
         eprintln!(
             "maximum {max} ns, average {average} ns, beside {reads} disk reads and {echoed} echoed bytes"
         );
@@ -236,7 +234,8 @@ impl RealTimeGuest {
 fn keep_busy(mut stream: TcpStream, is_over: &AtomicBool) -> Result<usize> {
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.set_nodelay(true)?;
-    let (mut block, mut echoed) = ([0; 8192], 0);
+    let mut block = [0; 8192];
+    let mut echoed = 0;
     while !is_over.load(Relaxed) {
         stream.write_all(&block)?;
         stream.read_exact(&mut block)?;

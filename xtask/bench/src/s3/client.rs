@@ -81,7 +81,8 @@ impl Connection {
         let now = WallTime::from_secs(now.as_secs());
         let signed = self.signer.sign(method, path, &sha256(&[body]), now);
         let (_, headers) = signed.context("cannot sign the request")?;
-        let (host, length) = (self.address, body.len());
+        let host = self.address;
+        let length = body.len();
         let head = format!(
             "{method} {path} HTTP/1.1\r\nHost: {host}\r\nContent-Length: {length}\r\n{headers}\r\n"
         );

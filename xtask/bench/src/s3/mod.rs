@@ -208,10 +208,11 @@ fn request_until(
     let key = |number: usize| format!("{}-{client}-{number}", load.bytes);
     let mut latencies = Vec::new();
     while latencies.is_empty() || Instant::now() < end {
-        let latency = match load.is_put {
-            true => connection.put(&key(latencies.len()), load.bytes)?,
+        let latency = if load.is_put {
+            connection.put(&key(latencies.len()), load.bytes)?
+        } else {
             // Only the first object is certain to exist.
-            false => connection.get(&key(0), load.bytes)?,
+            connection.get(&key(0), load.bytes)?
         };
         latencies.push(latency.as_secs_f64());
     }

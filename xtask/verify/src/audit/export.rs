@@ -179,7 +179,8 @@ fn parse_value(text: &str, value: &Value) -> Result<Line, &'static str> {
         Line::Base(link) => ChainBaseLine(*link).to_string(),
         Line::Entry(sealed, previous) => EntryLine { sealed, previous }.to_string(),
         Line::Head(head, next) => {
-            let (head, next) = (*head, *next);
+            let head = *head;
+            let next = *next;
             ChainHeadLine { head, next }.to_string()
         }
     };

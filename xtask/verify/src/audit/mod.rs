@@ -51,7 +51,8 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
 pub fn verify_export(export: &Export, head: Option<&Digest>) -> Result<String, String> {
     let count = verify(export).map_err(|finding| finding.to_string())?;
     export.verify_boundaries()?;
-    let (first, next) = (export.base.entries, export.head.entries);
+    let first = export.base.entries;
+    let next = export.head.entries;
     let hash = Hex(&export.head.hash);
     let mut summary =
         format!("the chain is intact: {count} entries, from {first} up to {next}; head {hash}");

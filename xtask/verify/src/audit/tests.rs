@@ -41,7 +41,8 @@ fn trail(random: &mut Prng, entries: u64) -> AuditTrail {
     let mut trail = AuditTrail::new(&random.next_u64().to_le_bytes());
     let subjects: Vec<Subject> = Subject::all().filter(|it| it.is_standard()).collect();
     for number in 0..entries {
-        let (kind, verb) = (pick(random, Kind::ALL), pick(random, Verb::ALL));
+        let kind = pick(random, Kind::ALL);
+        let verb = pick(random, Verb::ALL);
         let event = TrailEvent::new(kind, verb, &odd_text(random))
             .with_level(pick(random, Level::ALL))
             .with_subject(pick(random, &subjects))
@@ -158,9 +159,11 @@ fn lines_that_are_missing_doubled_or_moved_are_named() {
 #[test]
 fn pages_that_are_missing_or_of_another_trail_are_found() {
     let mut random = Prng::new(4);
-    let (one, other) = (trail(&mut random, 90), trail(&mut random, 90));
+    let one = trail(&mut random, 90);
+    let other = trail(&mut random, 90);
     let pages_of = |trail| pages(trail, 0, 8192);
-    let (one, other) = (pages_of(&one), pages_of(&other));
+    let one = pages_of(&one);
+    let other = pages_of(&other);
     assert!(one.len() > 3);
     for missing in 1..one.len() - 1 {
         let mut pages = one.clone();

@@ -61,7 +61,8 @@ impl BandwidthHistory {
     }
 
     fn check(&self, rate: u64, now: Instant, amount: u64) -> Result<(), CapabilityDenial> {
-        let (level, wanted) = (self.level(rate, now), u128::from(amount) * NANOS);
+        let level = self.level(rate, now);
+        let wanted = u128::from(amount) * NANOS;
         if wanted <= level {
             return Ok(());
         }
@@ -339,7 +340,8 @@ impl Model {
         now: Instant,
         request: &CapabilityRequest,
     ) -> Result<AccessBasis, CapabilityDenial> {
-        let (subject, capability) = (request.subject, request.capability);
+        let subject = request.subject;
+        let capability = request.capability;
         if !self.mandatory[subject.index()].contains(capability) {
             return Err(CapabilityDenial::Policy);
         }
@@ -394,15 +396,17 @@ impl Model {
         subject: Subject,
         now: Instant,
     ) -> (CapabilitySet, CapabilitySet) {
-        let (mut free, mut limited) = (self.standing[subject.index()], CapabilitySet::NONE);
+        let mut free = self.standing[subject.index()];
+        let mut limited = CapabilitySet::NONE;
         for right in self.rights.iter().filter(|right| right.to == subject) {
             let Some(chain) = self.chain(right.number, now) else {
                 continue;
             };
             for capability in right.capabilities.iter() {
-                match Self::is_limited(&chain, capability) {
-                    true => limited = limited.with(capability),
-                    false => free = free.with(capability),
+                if Self::is_limited(&chain, capability) {
+                    limited = limited.with(capability);
+                } else {
+                    free = free.with(capability);
                 }
             }
         }

@@ -83,7 +83,8 @@ impl Rig {
     }
 
     fn ports(&mut self) -> Option<PortRange> {
-        let (one, other) = (self.prng.below(12) as u16, self.prng.below(12) as u16);
+        let one = self.prng.below(12) as u16;
+        let other = self.prng.below(12) as u16;
         PortRange::new(one.min(other), one.max(other))
     }
 
@@ -108,7 +109,8 @@ impl Rig {
             _ if self.is_long_lived => self.prng.below(3_600_000_000_000),
             _ => 1_000_000_000 + self.prng.below(20_000_000_000),
         };
-        let (mut capabilities, constraints) = (self.capabilities(), self.constraints());
+        let mut capabilities = self.capabilities();
+        let constraints = self.constraints();
         if constraints.ports.is_some() && !self.prng.one_in(8) {
             capabilities = capabilities.with(Capability::Net);
         }
@@ -152,7 +154,8 @@ impl Rig {
     }
 
     fn grant(&mut self) {
-        let (by, grant_request) = (self.subject(), self.grant_request());
+        let by = self.subject();
+        let grant_request = self.grant_request();
         let actual = self.grants.grant(self.now, by, &grant_request);
         self.model.on_time(self.now);
         let model = self.model.create(self.now, by, None, &grant_request);
@@ -161,7 +164,8 @@ impl Rig {
 
     /// Attempts a delegation, usually one that the source permits.
     fn delegate(&mut self) {
-        let (source, mut grant_request) = (self.number(), self.grant_request());
+        let source = self.number();
+        let mut grant_request = self.grant_request();
         let by = self.holder(source);
         let held = self.grants.find(source).cloned();
         if let Some(right) = held
@@ -287,10 +291,8 @@ impl Rig {
 
     fn explain(&mut self) {
         let request = self.request();
-        let (actual, model) = (
-            self.grants.access_basis(self.now, &request),
-            self.model.explain(self.now, &request),
-        );
+        let actual = self.grants.access_basis(self.now, &request);
+        let model = self.model.explain(self.now, &request);
         assert_eq!(actual, model, "{request:?}");
         self.record("explain");
     }
@@ -306,7 +308,8 @@ impl Rig {
     }
 
     fn set_standing(&mut self) {
-        let (by, subject) = (self.subject(), self.subject());
+        let by = self.subject();
+        let subject = self.subject();
         let capabilities = match self.prng.below(3) {
             0 => CapabilitySet::NONE,
             1 => self.capabilities(),
@@ -322,9 +325,10 @@ impl Rig {
 
     fn set_mandatory(&mut self) {
         let subject = self.subject();
-        let allowed = match self.prng.one_in(3) {
-            true => CapabilitySet::from_bits(self.prng.below(1 << 9) as u16),
-            false => CapabilitySet::ALL,
+        let allowed = if self.prng.one_in(3) {
+            CapabilitySet::from_bits(self.prng.below(1 << 9) as u16)
+        } else {
+            CapabilitySet::ALL
         };
         self.grants.set_policy_limit(subject, allowed);
         self.model.set_mandatory(subject, allowed);

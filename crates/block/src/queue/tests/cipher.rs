@@ -15,7 +15,8 @@ fn by_volume(mut request: IoRequest) -> IoRequest {
 
 #[test]
 fn the_disk_gets_ciphertext_and_the_owner_plaintext() {
-    let (mut queue, mut disk) = (encrypted_queue(), FakeDisk::new());
+    let mut queue = encrypted_queue();
+    let mut disk = FakeDisk::new();
     disk.bad.push(500);
     let mut run = |request| {
         queue.submit(at(0), request).unwrap();
@@ -41,7 +42,8 @@ fn the_disk_gets_ciphertext_and_the_owner_plaintext() {
 
 #[test]
 fn a_long_write_takes_several_steps_and_does_not_hold_up_an_urgent_one() {
-    let (mut queue, mut disk) = (encrypted_queue(), FakeDisk::new());
+    let mut queue = encrypted_queue();
+    let mut disk = FakeDisk::new();
     let mut urgent = by_volume(request(Write, 7, 2000, 1));
     urgent.priority = IoPriority::URGENT;
     for write in [by_volume(request(Write, 7, 0, 1000)), urgent] {

@@ -27,16 +27,16 @@ fn tick(queue: &mut BlockQueue, disk: &mut FakeDisk, state: &mut SectorEmulation
 #[test]
 fn a_sector_never_changes_unless_it_is_being_written() {
     const USED: usize = 96;
-    let (mut queue, (mut disk, mut state)) = (queue(), native_4k());
+    let mut queue = queue();
+    let (mut disk, mut state) = native_4k();
     let mut prng = Prng::new(1);
     // The byte that fills each sector, and whether a request for the sector is pending.
-    let (mut model, mut is_pending) = ([0; USED], [false; USED]);
+    let mut model = [0; USED];
+    let mut is_pending = [false; USED];
     for number in 0..20_000 {
         let unit = [1, 1, 8][prng.below(3) as usize];
-        let (sector, sectors) = (
-            prng.below(72 / unit) * unit,
-            (1 + prng.below(24 / unit)) * unit,
-        );
+        let sector = prng.below(72 / unit) * unit;
+        let sectors = (1 + prng.below(24 / unit)) * unit;
         let span = &mut is_pending[sector as usize..][..sectors as usize];
         if !span.contains(&true) {
             span.fill(true);
@@ -71,7 +71,8 @@ fn a_sector_never_changes_unless_it_is_being_written() {
 
 #[test]
 fn a_block_that_cannot_be_read_is_not_written() {
-    let (mut queue, (mut disk, mut state)) = (queue(), native_4k());
+    let mut queue = queue();
+    let (mut disk, mut state) = native_4k();
     disk.bad.push(8);
     queue.submit(at(0), request(Write, 1, 9, 1)).unwrap();
     for _ in 0..10 {
@@ -84,7 +85,8 @@ fn a_block_that_cannot_be_read_is_not_written() {
 
 #[test]
 fn a_write_starts_over_if_a_restart_loses_its_first_blocks() {
-    let (mut queue, (mut disk, mut state)) = (queue(), native_4k());
+    let mut queue = queue();
+    let (mut disk, mut state) = native_4k();
     queue.submit(at(0), request(Write, 7, 1, 20)).unwrap();
     for step in 0..10 {
         tick(&mut queue, &mut disk, &mut state);

@@ -4,7 +4,8 @@ use super::*;
 
 #[test]
 fn flushes_that_come_while_one_runs_go_together_as_the_next() {
-    let (mut queue, mut disk) = (queue(), FakeDisk::new());
+    let mut queue = queue();
+    let mut disk = FakeDisk::new();
     queue.submit(at(0), flush(IoOwner::Log)).unwrap();
     queue.step(at(0), Some(&mut disk));
     for owner in [IoOwner::Log, IoOwner::Volume, IoOwner::File] {
@@ -18,7 +19,8 @@ fn flushes_that_come_while_one_runs_go_together_as_the_next() {
 
 #[test]
 fn a_flush_fails_if_a_reset_may_have_lost_its_writes() {
-    let (mut queue, mut disk) = (queue(), FakeDisk::new());
+    let mut queue = queue();
+    let mut disk = FakeDisk::new();
     queue.submit(at(0), request(Write, 1, 8, 8)).unwrap();
     complete_all(&mut queue, &mut disk, at(0));
     // The write has completed; now the device is reset during a read, and recovers.
@@ -75,7 +77,8 @@ fn complete(queue: &mut BlockQueue, disk: &mut FakeDisk, result: Result<(), Disk
 
 #[test]
 fn each_log_is_notified_of_its_own_loss() {
-    let (mut queue, mut disk) = (queue(), FakeDisk::new());
+    let mut queue = queue();
+    let mut disk = FakeDisk::new();
     let logs = [0, 1 << 56, 3 << 56];
     for log in logs {
         let write = write_of(IoOwner::Log, log);
@@ -90,7 +93,8 @@ fn each_log_is_notified_of_its_own_loss() {
 
 #[test]
 fn a_restart_between_two_requests_is_noticed_too() {
-    let (mut queue, mut disk) = (queue(), FakeDisk::new());
+    let mut queue = queue();
+    let mut disk = FakeDisk::new();
     let write = write_of(IoOwner::File, 1);
     assert_eq!(result_of(&mut queue, &mut disk, write), Ok(()));
     disk.starts += 1;
@@ -108,7 +112,8 @@ fn a_restart_between_two_requests_is_noticed_too() {
 #[test]
 fn a_failed_flush_fails_the_next_flush_of_other_writers() {
     for error in [DiskError::Gone, DiskError::Device { sector: 0 }] {
-        let (mut queue, mut disk) = (queue(), FakeDisk::new());
+        let mut queue = queue();
+        let mut disk = FakeDisk::new();
         let write = write_of(IoOwner::File, 1);
         assert_eq!(result_of(&mut queue, &mut disk, write), Ok(()));
         queue.submit(at(1), flush(IoOwner::Volume)).unwrap();
@@ -126,7 +131,8 @@ fn a_failed_flush_fails_the_next_flush_of_other_writers() {
 #[test]
 fn a_flush_that_a_disk_refuses_does_not_block_the_next_ones() {
     for error in [DiskError::Gone, DiskError::Unsupported, DiskError::Busy] {
-        let (mut queue, mut disk) = (queue(), FakeDisk::new());
+        let mut queue = queue();
+        let mut disk = FakeDisk::new();
         disk.refuses = Some(error);
         queue.submit(at(0), flush(IoOwner::Log)).unwrap();
         queue.step(at(0), Some(&mut disk));
@@ -144,7 +150,8 @@ fn a_flush_that_a_disk_refuses_does_not_block_the_next_ones() {
 
 #[test]
 fn flushed_writes_survive_a_restart_and_a_new_disk_starts_clean() {
-    let (mut queue, mut disk) = (queue(), FakeDisk::new());
+    let mut queue = queue();
+    let mut disk = FakeDisk::new();
     let write = |number| write_of(IoOwner::File, number);
     let pending = || flush(IoOwner::File);
     assert_eq!(result_of(&mut queue, &mut disk, write(1)), Ok(()));

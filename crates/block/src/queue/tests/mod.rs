@@ -54,9 +54,10 @@ impl FakeDisk {
         let Some(mut request) = self.waiting.remove(index) else {
             return;
         };
-        let result = match self.is_reset {
-            true => Err(DiskError::Gone),
-            false => self.execute(&mut request),
+        let result = if self.is_reset {
+            Err(DiskError::Gone)
+        } else {
+            self.execute(&mut request)
         };
         self.done.push_back(DiskCompletion { request, result });
     }
@@ -150,7 +151,8 @@ fn request(operation: DiskOperation, number: u64, sector: u64, sectors: u64) -> 
     let bytes = sectors as usize * SECTOR_BYTES;
     let data = has_data.then(|| Buffer::new(vec![number as u8; bytes].leak(), 0));
     let mut request = IoRequest::for_kernel(IoOwner::Bench(None), 0, operation, sector, sectors);
-    (request.tag.number, request.data) = (number, data);
+    request.tag.number = number;
+    request.data = data;
     request
 }
 
@@ -182,7 +184,8 @@ fn complete_all(queue: &mut BlockQueue, disk: &mut FakeDisk, now: Instant) -> Ve
 
 #[test]
 fn adjacent_requests_merge_and_each_gets_its_buffer_back() {
-    let (mut queue, mut disk) = (queue(), FakeDisk::new());
+    let mut queue = queue();
+    let mut disk = FakeDisk::new();
     for (number, sector) in [(1, 16), (2, 8), (3, 24), (4, 100)] {
         let write = request(Write, number, sector, 8);
         queue.submit(at(0), write).unwrap();
@@ -208,7 +211,8 @@ fn adjacent_requests_merge_and_each_gets_its_buffer_back() {
 
 #[test]
 fn a_transfer_grows_to_a_mebibyte_and_no_further() {
-    let (mut queue, mut disk) = (queue(), FakeDisk::new());
+    let mut queue = queue();
+    let mut disk = FakeDisk::new();
     for number in 0..24 {
         let read = request(Read, number, number * 128, 128);
         queue.submit(at(0), read).unwrap();
@@ -220,7 +224,8 @@ fn a_transfer_grows_to_a_mebibyte_and_no_further() {
 
 #[test]
 fn a_failed_transfer_is_tried_in_parts_until_the_bad_sector_is_known() {
-    let (mut queue, mut disk) = (queue(), FakeDisk::new());
+    let mut queue = queue();
+    let mut disk = FakeDisk::new();
     disk.bad.push(17);
     for number in 0..4 {
         let read = request(Read, number, number * 8, 8);
@@ -261,7 +266,8 @@ fn without_its_disk_everything_ends_and_a_full_queue_refuses() {
 
 #[test]
 fn a_tenant_over_its_bandwidth_waits_and_others_do_not() {
-    let (mut queue, mut disk) = (queue(), FakeDisk::new());
+    let mut queue = queue();
+    let mut disk = FakeDisk::new();
     let tenant = Tenant::new(2).unwrap();
     queue.limits_mut().set_limit(at(0), tenant, Some(1 << 20));
     let read = |number: u64, tenant| read_by(tenant, number, number * 1024, 1024);
@@ -366,9 +372,10 @@ fn every_request_completes_once_despite_errors_resets_and_scheduler_changes() {
                 }
             }
             disk.is_reset = prng.one_in(20);
-            match prng.one_in(100) {
-                true => queue.step(now, None),
-                false => queue.step(now, Some(&mut disk)),
+            if prng.one_in(100) {
+                queue.step(now, None);
+            } else {
+                queue.step(now, Some(&mut disk));
             }
             if prng.one_in(50) {
                 let policy = IoPolicy::ALL[prng.below(12) as usize];

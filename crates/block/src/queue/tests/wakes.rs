@@ -5,7 +5,8 @@ use crate::schedulers::FinishedIo;
 
 #[test]
 fn a_rejected_request_completes_at_once() {
-    let (mut queue, mut disk) = (queue(), FakeDisk::new());
+    let mut queue = queue();
+    let mut disk = FakeDisk::new();
     let beyond = request(Read, 1, SECTORS, 1);
     queue.submit(at(0), beyond).unwrap();
     queue.step(at(0), Some(&mut disk));
@@ -19,7 +20,8 @@ fn a_rejected_request_completes_at_once() {
 
 #[test]
 fn without_a_disk_nothing_is_due() {
-    let (mut queue, mut disk) = (queue(), FakeDisk::new());
+    let mut queue = queue();
+    let mut disk = FakeDisk::new();
     let tenant = Tenant::new(1).unwrap();
     queue.limits_mut().set_limit(at(0), tenant, Some(1));
     for number in 0..3 {
@@ -38,7 +40,8 @@ fn without_a_disk_nothing_is_due() {
 
 #[test]
 fn a_disk_that_is_being_reset_is_asked_again_when_it_is_up() {
-    let (mut queue, mut disk) = (queue(), FakeDisk::new());
+    let mut queue = queue();
+    let mut disk = FakeDisk::new();
     disk.refuses = Some(DiskError::Gone);
     queue.submit(at(0), request(Read, 1, 8, 8)).unwrap();
     for millis in 0..500 {
@@ -55,7 +58,8 @@ fn a_disk_that_is_being_reset_is_asked_again_when_it_is_up() {
 
 #[test]
 fn an_out_of_range_request_does_not_fail_its_neighbour() {
-    let (mut queue, mut disk) = (queue(), FakeDisk::new());
+    let mut queue = queue();
+    let mut disk = FakeDisk::new();
     for (number, sector) in [(1, SECTORS - 8), (2, SECTORS)] {
         let read = request(Read, number, sector, 8);
         queue.submit(at(0), read).unwrap();
@@ -79,7 +83,8 @@ fn an_overflowing_sector_range_is_rejected_on_submit() {
 
 #[test]
 fn adjacent_reads_and_writes_are_not_merged() {
-    let (mut queue, mut disk) = (queue(), FakeDisk::new());
+    let mut queue = queue();
+    let mut disk = FakeDisk::new();
 
     for (number, operation) in [(0, Read), (1, Write), (2, Read), (3, Write)] {
         let one = request(operation, number, number * 8, 8);
@@ -121,7 +126,8 @@ fn throttling_does_not_make_a_request_overdue() {
 
 #[test]
 fn a_tenant_is_not_charged_when_the_queue_is_full() {
-    let (mut queue, mut disk) = (queue(), FakeDisk::new());
+    let mut queue = queue();
+    let mut disk = FakeDisk::new();
     let tenant = Tenant::new(1).unwrap();
     queue.limits_mut().set_limit(at(0), tenant, Some(1 << 20));
     for number in 0..IO_REQUESTS_MAX as u64 {
@@ -192,7 +198,8 @@ fn the_scheduler_sees_correct_latencies_and_in_flight_counts() {
 #[test]
 fn merged_writes_count_once_against_the_depth() {
     for policy in [IoPolicy::MqDeadline, IoPolicy::Kyber] {
-        let (mut queue, mut disk) = (BlockQueue::new(policy.new_scheduler()), FakeDisk::new());
+        let mut queue = BlockQueue::new(policy.new_scheduler());
+        let mut disk = FakeDisk::new();
         queue.set_depth(8);
         for number in 0..64 {
             // Four runs of sixteen adjacent writes.
@@ -227,7 +234,8 @@ fn classes_that_wait_are_counted() {
 /// The retry must fail or succeed on its own, so a later neighbour is not merged with it.
 #[test]
 fn a_failed_request_is_not_merged() {
-    let (mut queue, mut disk) = (queue(), FakeDisk::new());
+    let mut queue = queue();
+    let mut disk = FakeDisk::new();
     disk.bad.push(9);
     let read = |number, sector| request(Read, number, sector, 8);
     queue.submit(at(0), read(1, 8)).unwrap();
@@ -256,7 +264,8 @@ fn the_scheduler_deadline_is_ignored_while_the_disk_is_saturated() {
 
 #[test]
 fn a_tenants_own_requests_do_not_overtake_each_other_at_its_limit() {
-    let (mut queue, mut disk) = (queue(), FakeDisk::new());
+    let mut queue = queue();
+    let mut disk = FakeDisk::new();
     let tenant = Tenant::new(1).unwrap();
     queue.limits_mut().set_limit(at(0), tenant, Some(1 << 20));
     for (number, sectors) in [(0, 1024), (1, 2048), (2, 8), (3, 8)] {

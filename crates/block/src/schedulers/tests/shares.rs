@@ -76,7 +76,8 @@ fn longest_runs(policy: IoPolicy, readers: &[WaitingIo], takes: Duration, stride
     let mut now = Instant::ZERO;
     let mut longest = vec![0; readers.len()];
     let mut next = vec![0; readers.len()];
-    let (mut run, mut before) = (0, usize::MAX);
+    let mut run = 0;
+    let mut before = usize::MAX;
     let mut add = |scheduler: &mut dyn IoScheduler, slot: u16, now: Instant| {
         let flow = usize::from(slot) / 16;
         next[flow] += 1;

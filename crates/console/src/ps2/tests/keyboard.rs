@@ -126,7 +126,10 @@ fn the_french_layout_types_what_is_printed_on_it() {
 #[test]
 fn a_dead_key_waits_for_its_letter() {
     let circumflex = 0x29;
-    let (e, x, backspace, enter) = (0x12, 0x2d, 0x0e, 0x1c);
+    let e = 0x12;
+    let x = 0x2d;
+    let backspace = 0x0e;
+    let enter = 0x1c;
     let de = |codes: &[u8]| typed_1(Keymap::De, codes);
     assert_eq!(de(&[circumflex]), "");
     assert_eq!(de(&[circumflex, e]), "ê");

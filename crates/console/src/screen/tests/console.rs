@@ -93,7 +93,8 @@ fn painting_respects_the_budget_and_finishes() {
 #[test]
 fn painting_bit_by_bit_gives_the_same_picture_as_at_once() {
     let display = geometry(640, 480, 643, 3, PixelFormat::Bgr);
-    let (mut bit_by_bit, mut at_once) = (console_on(display), console_on(display));
+    let mut bit_by_bit = console_on(display);
+    let mut at_once = console_on(display);
     let mut prng = Prng::new(5);
     for round in 0..60 {
         let line = format!(

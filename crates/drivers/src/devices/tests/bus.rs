@@ -59,7 +59,8 @@ impl Bus {
         if bytes.is_empty() || !self.fault_rate.is_some_and(|rate| self.prng.one_in(rate)) {
             return;
         }
-        let (original, at) = (bytes.to_vec(), self.prng.below(bytes.len() as u64) as usize);
+        let original = bytes.to_vec();
+        let at = self.prng.below(bytes.len() as u64) as usize;
         match self.prng.below(8) {
             0 => self.prng.fill(bytes),
             1 => bytes[at..].fill(0xff),
@@ -126,9 +127,10 @@ impl Bus {
             } else {
                 self.disk[range.clone()].to_vec()
             };
-            match is_write {
-                true => self.disk[range].copy_from_slice(&data),
-                false => self.write_intact(address, &data),
+            if is_write {
+                self.disk[range].copy_from_slice(&data);
+            } else {
+                self.write_intact(address, &data);
             }
             true
         })

@@ -135,9 +135,10 @@ impl Pc {
             }
             model.step(bus);
         }
-        self.now = match has_more || self.board.lock().0.is_interrupting {
-            true => self.now + Duration::from_millis(1),
-            false => self.devices.next_deadline(self.now).unwrap(),
+        self.now = if has_more || self.board.lock().0.is_interrupting {
+            self.now + Duration::from_millis(1)
+        } else {
+            self.devices.next_deadline(self.now).unwrap()
         };
         self.devices.poll(self.now);
         self.devices
@@ -199,10 +200,8 @@ impl Pc {
                 .push(self.buffers.pop().unwrap(), it * 512)
                 .unwrap()
         });
-        let (sectors, data) = (
-            sizes.iter().sum::<usize>() as u64,
-            DiskPayload::Many(segments),
-        );
+        let sectors = sizes.iter().sum::<usize>() as u64;
+        let data = DiskPayload::Many(segments);
         if let Err((error, request)) = self.devices.disk(index).unwrap().submit(DiskRequest {
             tag: 0,
             operation,
@@ -265,7 +264,8 @@ impl Pc {
 
     /// After each series of faults, all requests complete, and a reset or a new card restores service.
     fn survives_faults(mut self, names: &[&str]) {
-        let (mut round, mut counted) = (0, 0);
+        let mut round = 0;
+        let mut counted = 0;
         while self.board.lock().0.faults < FAULTS {
             round += 1;
             self.board.lock().0.fault_rate = Some([2, 4, 8, 16, 64][round % 5]);

@@ -103,7 +103,8 @@ fn repack(sent: &[u8]) -> Option<Vec<u8>> {
     let count = (0..=3).find(|it| entry(*it) == Some((0, 0)))?;
     let mut is_valid = sent[table..].starts_with(b"NCM0") && word(table + 4)? >= 12 + 4 * count;
     is_valid &= word(8)? == sent.len() && sent.len() <= 2048;
-    let (mut block, mut next) = (sent.to_vec(), 0);
+    let mut block = sent.to_vec();
+    let mut next = 0;
     block.resize(sent.len().next_multiple_of(4), 0);
     for (start, bytes) in (0..count).rev().filter_map(entry) {
         is_valid &= (start + 14) % 32 == 6;

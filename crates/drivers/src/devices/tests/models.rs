@@ -31,7 +31,8 @@ impl Model for Nvme {
             .enumerate()
         {
             while self.done[queue] % 32 != u64::from(bus.get(0x1000 + 8 * queue)) % 32 {
-                let (round, index) = (self.done[queue] / 32, self.done[queue] % 32);
+                let round = self.done[queue] / 32;
+                let index = self.done[queue] % 32;
                 self.done[queue] += 1;
                 let [head, data, more, argument, count] =
                     [0, 24, 32, 40, 48].map(|at| bus.number(rings[0] + 64 * index + at, 8));
@@ -112,12 +113,14 @@ impl Model for Ahci {
                 continue;
             }
             let header = bus.address(0x100) + 32 * slot;
-            let (count, table) = (bus.number(header + 2, 2), bus.number(header + 8, 8));
+            let count = bus.number(header + 2, 2);
+            let table = bus.number(header + 8, 8);
             let entries = (0..count).map(|it| table + 128 + 16 * it);
             let segments: Vec<_> = entries
                 .map(|at| (bus.number(at, 8), bus.number(at + 12, 4) + 1))
                 .collect();
-            let (code, sector) = (bus.number(table + 2, 1), bus.number(table + 4, 3));
+            let code = bus.number(table + 2, 1);
+            let sector = bus.number(table + 4, 3);
             let is_alone = bus.get(0x134) == 0 && bus.get(0x138) == 1 << slot;
             let is_good = match code {
                 0xec => {
@@ -135,11 +138,12 @@ impl Model for Ahci {
                 0x60 | 0x61 => bus.transfer(sector, &segments, code == 0x61),
                 _ => is_alone && bus.transfer(sector, &segments, code == 0x35),
             };
-            match is_good {
-                true => [0x134, 0x138]
+            if is_good {
+                [0x134, 0x138]
                     .into_iter()
-                    .for_each(|it| bus.set(it, bus.get(it) & !(1 << slot))),
-                false => bus.set(0x120, 0x51),
+                    .for_each(|it| bus.set(it, bus.get(it) & !(1 << slot)));
+            } else {
+                bus.set(0x120, 0x51);
             }
             bus.set(0x110, bus.get(0x110) | if is_good { 8 } else { 1 << 30 });
             bus.set(8, 1);
@@ -186,7 +190,8 @@ impl Model for VirtioScsi {
         while bus.get(0x3000) == 2 && bus.number(available + 2, 2) != u64::from(self.0) {
             let index = u64::from(self.0 % 256);
             let head = bus.number(available + 4 + 2 * index, 2);
-            let (mut next, mut segments) = (Some(head), Vec::new());
+            let mut next = Some(head);
+            let mut segments = Vec::new();
             while let Some(at) = next
                 .map(|it| table + 16 * it)
                 .filter(|_| segments.len() < 256)
@@ -272,7 +277,8 @@ impl Model for E1000 {
             return;
         }
         let next = |bus: &mut Bus, ring: usize| {
-            let (head, entries) = (bus.get(ring + 0x10), bus.get(ring + 8) / 16);
+            let head = bus.get(ring + 0x10);
+            let entries = bus.get(ring + 8) / 16;
             (entries > 0 && head != bus.get(ring + 0x18)).then(|| {
                 bus.set(ring + 0x10, (head + 1) % entries);
                 bus.address(ring) + 16 * u64::from(head)
@@ -336,7 +342,8 @@ impl Model for Realtek {
     fn on_write(&mut self, bus: &mut Bus, offset: usize, value: u32) -> u32 {
         match (offset, value, self.revision) {
             (0x37, 0x10, _) => {
-                (self.at, self.is_rung) = ([0; 2], false);
+                self.at = [0; 2];
+                self.is_rung = false;
                 return 0;
             }
             (0x38, 0x40, ..Self::RTL8125B) | (0x90, 1, Self::RTL8125B) => self.is_rung = true,
@@ -405,7 +412,8 @@ impl Model for Vmxnet3 {
 
     fn step(&mut self, bus: &mut Bus) {
         while self.0 % 1024 != bus.get(0x600) {
-            let (shared, count) = (bus.address(0x4010), self.0);
+            let shared = bus.address(0x4010);
+            let count = self.0;
             let queues = bus.number(shared + 40, 8);
             let [send, sent, received] = [16, 32, 256 + 32].map(|at| bus.number(queues + at, 8));
             let bytes = bus.number(send + 16 * u64::from(count % 1024) + 8, 2) as u32 & 0x3fff;

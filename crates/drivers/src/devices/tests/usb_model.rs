@@ -61,7 +61,8 @@ impl Usb {
     }
 
     fn run_command(&mut self, bus: &mut Bus, parameter: u64, control: u64) -> (u32, u64) {
-        let (mut slot, endpoint) = (control >> 24, control >> 16 & 31);
+        let mut slot = control >> 24;
+        let endpoint = control >> 16 & 31;
         match control >> 10 & 63 {
             9 => {
                 slot = (1..256)
@@ -76,10 +77,8 @@ impl Usb {
                 self.rings.retain(|key, _| key.0 != slot);
             }
             11 | 12 => {
-                let (route, added) = (
-                    bus.number(parameter + 64, 4) & 0xf_ffff,
-                    bus.number(parameter + 4, 4),
-                );
+                let route = bus.number(parameter + 64, 4) & 0xf_ffff;
+                let added = bus.number(parameter + 4, 4);
                 if bus.number(parameter + 73, 1) != route & 15 {
                     return (17, slot);
                 }
@@ -187,9 +186,11 @@ impl Usb {
 
     fn advance(&mut self, bus: &mut Bus, key: (u64, u64)) -> Option<()> {
         let position = *self.rings.get(&key)? & u64::MAX >> 8;
-        let (at, cycle) = (position & !15, position & 1);
+        let at = position & !15;
+        let cycle = position & 1;
         let control = Some(bus.number(at + 12, 4)).filter(|it| it & 1 == cycle)?;
-        let (parameter, kind) = (bus.number(at, 8), control >> 10 & 63);
+        let parameter = bus.number(at, 8);
+        let kind = control >> 10 & 63;
         if kind == 6 {
             return self.rings.insert(key, parameter | (cycle ^ 1)).map(drop);
         }

@@ -73,7 +73,8 @@ impl ConsolePorts {
         }
         let was_found = self.agent.is_some();
         while let Some(used) = self.control[0].pop_or_arm()? {
-            let (mut bytes, index) = ([0; BUFFER_BYTES], used.token as usize);
+            let mut bytes = [0; BUFFER_BYTES];
+            let index = used.token as usize;
             let message = &mut bytes[..(used.bytes as usize).min(BUFFER_BYTES)];
             self.memory.read_bytes(index * BUFFER_BYTES, message);
             self.on_message(message);

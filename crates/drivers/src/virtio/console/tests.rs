@@ -32,7 +32,8 @@ fn receives_input_and_sends_output() {
 #[test]
 fn unread_input_is_not_lost() {
     let (device, mut driver) = rig();
-    let (mut typed, mut seen) = (0usize, 0usize);
+    let mut typed = 0usize;
+    let mut seen = 0usize;
     let line = |number: usize| std::vec![number as u8; BUFFER_BYTES];
     for _ in 0..40 {
         if device.serve(0, &line(typed)).is_some() {

@@ -166,7 +166,8 @@ mod tests {
         let mut expected = std::vec![0; 40];
         expected[..2].copy_from_slice(&[0x01, 0x01]);
         expected[24..].copy_from_slice(&[7, 0, 0, 0, 2, 0, 0, 0, 0, 5, 0, 0, 0x20, 3, 0, 0]);
-        let (resource, size) = (7, SIZE);
+        let resource = 7;
+        let size = SIZE;
         assert_eq!(emitted(GpuCommand::Create { resource, size }), expected);
         let part = Rectangle {
             x: 1,

@@ -207,7 +207,8 @@ fn the_picture_follows_the_size_of_the_display() {
     rig.run_until_idle(false).unwrap();
     rig.write("a long line that stays when the display becomes smaller\n");
     let columns = rig.driver.text().columns();
-    (rig.host.width, rig.host.height) = (640, 480);
+    rig.host.width = 640;
+    rig.host.height = 480;
     rig.host.raise_display_event();
     rig.run_until_idle(true).unwrap();
     assert_eq!(rig.host.device.state().config[4], 1);

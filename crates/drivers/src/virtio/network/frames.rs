@@ -99,10 +99,12 @@ impl BufferPlan {
 
     /// The numbers of small and large buffers.
     const fn counts(&self) -> (usize, usize) {
-        let (mut small, mut large) = (self.send_small, 0);
-        match self.receives_large {
-            true => large += self.receive,
-            false => small += self.receive,
+        let mut small = self.send_small;
+        let mut large = 0;
+        if self.receives_large {
+            large += self.receive;
+        } else {
+            small += self.receive;
         }
         if self.sends_large {
             large += self.send_large;
@@ -151,9 +153,10 @@ impl FramePools {
     /// Takes a free buffer for the receive queue.
     #[inline]
     pub(crate) fn take_rx_buffer(&mut self) -> Option<Buffer> {
-        let pool = match self.receives_large {
-            true => &mut self.large,
-            false => &mut self.small,
+        let pool = if self.receives_large {
+            &mut self.large
+        } else {
+            &mut self.small
         };
         pool.free.pop()
     }
@@ -162,9 +165,10 @@ impl FramePools {
     pub(crate) fn take_tx_frame(&mut self, bytes: usize) -> Option<Frame> {
         let needed = FRAME_START + bytes;
         let is_small = needed <= self.small.bytes;
-        let (pool, is_shared) = match is_small {
-            true => (&mut self.small, !self.receives_large),
-            false => (&mut self.large, self.receives_large),
+        let (pool, is_shared) = if is_small {
+            (&mut self.small, !self.receives_large)
+        } else {
+            (&mut self.large, self.receives_large)
         };
         let reserved = if is_shared { self.wanted } else { 0 };
         if needed > pool.bytes || pool.free.len() <= reserved {

@@ -53,7 +53,8 @@ pub(crate) fn pending_offload(header: &[u8; BYTES]) -> Offload {
         return Offload::None;
     }
     let word = |at: usize| u16::from_le_bytes([header[at], header[at + 1]]);
-    let (start, offset) = (word(6), word(8));
+    let start = word(6);
+    let offset = word(8);
     match header[1] {
         SEGMENTS_TCP4 | SEGMENTS_TCP6 => Offload::Segments {
             start,

@@ -118,7 +118,10 @@ impl ExtraQueuePairs {
                 self.all.push(Arc::new(IrqLock::new(card)));
             }
             // Only the first pair tracks the link state.
-            self.all[index].with(|it| (it.session, it.facts.is_link_up) = (Some(session), true));
+            self.all[index].with(|it| {
+                it.session = Some(session);
+                it.facts.is_link_up = true;
+            });
         }
         if count > 0 {
             let queue = Virtqueue::start(device, 2 * settings.pairs, 4, settings.features)?;
@@ -149,7 +152,8 @@ impl ExtraQueuePairs {
 
     pub(crate) fn reclaim(&mut self) {
         self.for_each(NetworkCard::reclaim);
-        (self.control, self.steered) = (None, 0);
+        self.control = None;
+        self.steered = 0;
     }
 
     /// Applies the requested steering, and reports the errors of all pairs.
@@ -231,9 +235,10 @@ impl NetworkCard {
         self.facts.mtu = settings.mtu;
         self.facts.is_link_up = settings.is_link_up;
         self.facts.has_checksum_offload = settings.completes_checksums();
-        self.facts.tso_bytes_max = match plan.sends_large {
-            true => SEGMENT_FRAME_BYTES_MAX.min(LARGE_BYTES),
-            false => 0,
+        self.facts.tso_bytes_max = if plan.sends_large {
+            SEGMENT_FRAME_BYTES_MAX.min(LARGE_BYTES)
+        } else {
+            0
         };
         let mut session = Session::new(transport, settings, (receiver, sender));
         session.receiver.refill(&mut self.frames);

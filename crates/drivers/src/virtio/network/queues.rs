@@ -230,7 +230,8 @@ impl VirtioTxQueue {
             else {
                 return Err(headers);
             };
-            (fragment.device_address, fragment.bytes) = (address, bytes.len() as u32);
+            fragment.device_address = address;
+            fragment.bytes = bytes.len() as u32;
         }
         let token = self.add(headers, &mut fragments[..=tail.len()], GATHERED)?;
         self.tails
@@ -246,7 +247,8 @@ impl VirtioTxQueue {
         fragments: &mut [DmaRegion],
         flags: u32,
     ) -> Result<u32, Frame> {
-        let (window, offload) = (frame.window(), frame.pending);
+        let window = frame.window();
+        let offload = frame.pending;
         let front = frame.buffer_mut().bytes_mut()[..window.start].last_chunk_mut();
         let Some(front) =
             front.filter(|_| usize::from(self.queue.free_descriptors()) >= fragments.len())
@@ -254,7 +256,8 @@ impl VirtioTxQueue {
             return Err(frame);
         };
         header::emit(front, offload);
-        let (buffer, start) = (frame.into_buffer(), window.start - header::BYTES);
+        let buffer = frame.into_buffer();
+        let start = window.start - header::BYTES;
         fragments[0] = DmaRegion {
             device_address: buffer.device_address() + start as u64,
             bytes: (window.end - start) as u32,

@@ -254,7 +254,8 @@ fn the_parser_survives_any_input_and_parsed_words_round_trip() {
     let mut prng = Prng::new(7);
     let mut scratch = [Box::<TokenBuffer>::default(), Box::<TokenBuffer>::default()];
     let [first, second] = &mut scratch;
-    let (mut typed, mut understood) = (0, 0);
+    let mut typed = 0;
+    let mut understood = 0;
     while typed < STORM_BYTES {
         let mut bytes = Vec::new();
         for _ in 0..=prng.below(4) {

@@ -69,7 +69,8 @@ impl FatContext<'_> {
             let usage = self.charges.usage(payer, self.fat.geometry, *self.free);
             self.charges.charge(payer, usage, first, search.found)?;
         }
-        (*cursor, *self.search) = (Some(search), search);
+        *cursor = Some(search);
+        *self.search = search;
         *self.free = self.free.map(|free| free.saturating_sub(search.found));
         Ok(result)
     }
@@ -237,9 +238,10 @@ impl FileOperation {
     }
 
     pub(crate) const fn free_space(&self) -> usize {
-        match self.is_input_complete || self.is_ended() {
-            true => 0,
-            false => self.buffer.capacity() - self.filled,
+        if self.is_input_complete || self.is_ended() {
+            0
+        } else {
+            self.buffer.capacity() - self.filled
         }
     }
 
@@ -400,8 +402,10 @@ impl FileOperation {
     /// Restarts an append because another operation has created the file meanwhile.
     fn restart_append(&mut self) -> Phase {
         let freeing = ChainToFree::unpublished(&self.new_chain);
-        (self.new_chain, self.committed_chain) = (ChainBuilder::default(), ChainBuilder::default());
-        (self.is_prepared, self.restarts) = (false, true);
+        self.new_chain = ChainBuilder::default();
+        self.committed_chain = ChainBuilder::default();
+        self.is_prepared = false;
+        self.restarts = true;
         self.fill();
         Phase::Freeing(freeing)
     }
@@ -513,9 +517,10 @@ impl FileOperation {
             (_, found) if self.is_prepared => Phase::Publishing(name, found),
             (_, found) => {
                 self.target = Some((cx.generation, name, found));
-                match makes_directory {
-                    true => Phase::MakingDirectory(parent),
-                    false => Phase::Writing,
+                if makes_directory {
+                    Phase::MakingDirectory(parent)
+                } else {
+                    Phase::Writing
                 }
             }
         };
@@ -601,8 +606,10 @@ impl FileOperation {
             let Phase::Reading(reading) = &mut self.phase else {
                 return Ok(());
             };
-            let (buffer, filled) = (&mut self.buffer, &mut self.filled);
-            let (is_sum, hasher) = (self.request.action == FileAction::Sum, &mut self.hasher);
+            let buffer = &mut self.buffer;
+            let filled = &mut self.filled;
+            let is_sum = self.request.action == FileAction::Sum;
+            let hasher = &mut self.hasher;
             let has_space = is_sum || *filled + SECTOR_BYTES <= buffer.capacity();
             let has_more = (has_space || reading.is_at_end())
                 && reading.read_chunk(cx.fat, &mut |chunk| {
@@ -655,7 +662,8 @@ impl FileOperation {
         let Phase::Publishing(name, found) = &self.phase else {
             unreachable!("not publishing");
         };
-        let (first, size) = (self.new_chain.first, self.new_chain.size);
+        let first = self.new_chain.first;
+        let size = self.new_chain.size;
         let entry = match self.request.action {
             FileAction::MakeDirectory => EntryTarget::Directory { first },
             _ => EntryTarget::File { first, size },

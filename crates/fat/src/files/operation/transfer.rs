@@ -180,9 +180,10 @@ impl FileOperation {
         if let Some(at) = renamed {
             let replaced = found.first_cluster();
             self.has_replaced = matches!(found, FatLookupResult::Present(_));
-            self.phase = match at.sector == source.at.sector {
-                true => freeing(replaced),
-                false => Phase::EndingMove(at, replaced),
+            self.phase = if at.sector == source.at.sector {
+                freeing(replaced)
+            } else {
+                Phase::EndingMove(at, replaced)
             };
         }
         Ok(())

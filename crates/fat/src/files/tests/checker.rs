@@ -38,12 +38,14 @@ fn number(bytes: &[u8], at: usize, length: usize) -> usize {
 
 /// Reads the whole volume; returns the first inconsistency as an error.
 pub(crate) fn check(bytes: &[u8]) -> Result<Contents, String> {
-    let (reserved, tables) = (number(bytes, 14, 2), number(bytes, 16, 1));
+    let reserved = number(bytes, 14, 2);
+    let tables = number(bytes, 16, 1);
     let root_entries = number(bytes, 17, 2);
     let is_fat32 = number(bytes, 22, 2) == 0;
-    let table_sectors = match is_fat32 {
-        true => number(bytes, 36, 4),
-        false => number(bytes, 22, 2),
+    let table_sectors = if is_fat32 {
+        number(bytes, 36, 4)
+    } else {
+        number(bytes, 22, 2)
     };
     let total = match number(bytes, 19, 2) {
         0 => number(bytes, 32, 4),
@@ -70,12 +72,11 @@ pub(crate) fn check(bytes: &[u8]) -> Result<Contents, String> {
     let first = volume.tables_at;
     let table = |index: usize| &bytes[first + index * table_sectors * 512..][..table_sectors * 512];
     volume.contents.tables_match = (1..tables).all(|index| table(index) == table(0));
-    let root = match is_fat32 {
-        true => volume.follow(number(bytes, 44, 4), usize::MAX)?,
-        false => {
-            let at = (data - root_entries / 16) * 512;
-            bytes[at..at + root_entries * 32].to_vec()
-        }
+    let root = if is_fat32 {
+        volume.follow(number(bytes, 44, 4), usize::MAX)?
+    } else {
+        let at = (data - root_entries / 16) * 512;
+        bytes[at..at + root_entries * 32].to_vec()
     };
     volume.walk(&root, "")?;
     for cluster in 2..clusters + 2 {
@@ -107,7 +108,8 @@ impl Volume<'_> {
 
     /// Reads the data in a cluster chain. A file's data is truncated to `size`.
     fn follow(&mut self, first: usize, size: usize) -> Result<Vec<u8>, String> {
-        let (mut bytes, mut cluster) = (vec![], first);
+        let mut bytes = vec![];
+        let mut cluster = first;
         let end = (1 << self.bits.min(28)) - 8;
         loop {
             if !(2..self.clusters + 2).contains(&cluster) {
@@ -196,9 +198,11 @@ fn name(slot: &[u8], parts: &[(u8, Vec<u16>)]) -> String {
         return String::from_utf16_lossy(&units);
     }
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim_end().into();
-    let (base, extension): (String, String) = (text(&slot[..8]), text(&slot[8..11]));
-    match extension.is_empty() {
-        true => base,
-        false => format!("{base}.{extension}"),
+    let base: String = text(&slot[..8]);
+    let extension: String = text(&slot[8..11]);
+    if extension.is_empty() {
+        base
+    } else {
+        format!("{base}.{extension}")
     }
 }

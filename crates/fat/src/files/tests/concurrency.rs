@@ -118,7 +118,8 @@ fn steps(bench: &mut Bench, is_busy: bool) -> usize {
 fn a_file_replaced_during_a_read_is_shown_as_old_or_new() {
     for turns in 0..60 {
         let mut bench = Bench::new(FatType::Fat12);
-        let (old, new) = ("an old line\n".repeat(1000), "a new one\n".repeat(1000));
+        let old = "an old line\n".repeat(1000);
+        let new = "a new one\n".repeat(1000);
         bench.receive("file", old.as_bytes()).unwrap();
         let id = bench.start("file", FileAction::Show);
         (0..turns).for_each(|_| bench.step());

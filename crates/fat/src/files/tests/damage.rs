@@ -143,7 +143,8 @@ impl Original {
             let at = FIRST as usize * 512 + at;
             usize::from(u16::from_le_bytes([disk[at], disk[at + 1]]))
         };
-        let (reserved, short) = (field(14), field(22));
+        let reserved = field(14);
+        let short = field(22);
         let table = if short == 0 { field(36) } else { short };
         let data = reserved + 2 * table;
         Self {

@@ -27,7 +27,8 @@ fn slots(name: &str, short: &[u8; 11], first: u32, size: usize) -> Vec<[u8; SLOT
                 } else {
                     0
                 };
-            (slot[11], slot[13]) = (0x0f, checksum);
+            slot[11] = 0x0f;
+            slot[13] = checksum;
             for (at, unit) in UNITS_AT.iter().zip(units) {
                 slot[*at..at + 2].copy_from_slice(&unit.to_le_bytes());
             }

@@ -72,7 +72,8 @@ impl Recording {
 
     /// Copies and moves entries within a sector, between sectors and over an existing file. Also moves directories.
     fn transfers(&mut self) {
-        let (copy, rename) = (|to| FileAction::Copy { to }, |to| FileAction::Move { to });
+        let copy = |to| FileAction::Copy { to };
+        let rename = |to| FileAction::Move { to };
         self.receive("big", 70_000);
         self.transfer("big", "sub/a copy of the big one", copy);
         self.transfer("sub/a copy of the big one", "sub/renamed", rename);
@@ -228,7 +229,9 @@ fn cut_everywhere(kind: FatType) {
         disk: recording.before.clone(),
         pending: vec![],
     };
-    let (mut lost, mut trailing, mut twice) = (0, 0, 0);
+    let mut lost = 0;
+    let mut trailing = 0;
+    let mut twice = 0;
     let events = recording.bench.events.clone();
     for count in 0..=events.len() {
         for pattern in 0..LOSS_PATTERNS {

@@ -137,7 +137,8 @@ pub fn fuzz_usb_device(input: &[u8]) -> Option<()> {
         (0x28, 1),
         (0x420, port),
     ];
-    let (registers, mut event) = (ScriptedRegisters::registers(PAGE_BYTES, &values), 0);
+    let registers = ScriptedRegisters::registers(PAGE_BYTES, &values);
+    let mut event = 0;
     drive(&usb::KIND, registers, input, |message, allocations| {
         let (&[code, number], data) = message.split_first_chunk()?;
         let ([page, events], devices) = allocations.split_first_chunk()?;

@@ -55,17 +55,16 @@ pub fn fuzz_bus(input: &[u8]) -> Option<()> {
         data: 0,
         vector: 0,
     };
-    let (mut windows, mut mapped) = (assign::BridgeWindows::new(), None);
+    let mut windows = assign::BridgeWindows::new();
+    let mut mapped = None;
     let map = &mut |_, bytes| Ok(ScriptedRegisters::registers(bytes, &[]));
     enumerate::visit_functions(bus, false, &mut |function| {
         power::wake(bus, &function, &|_| {});
         power::disable_aspm(bus, &function);
         let capabilities = Capabilities::read(bus, &function);
         enable_msi(bus, &function, &capabilities, &message);
-        let (placed, mut sized) = (
-            bars::read_assigned(bus, &function),
-            bars::probe_all(bus, &function),
-        );
+        let placed = bars::read_assigned(bus, &function);
+        let mut sized = bars::probe_all(bus, &function);
         assign::assign_bars(bus, &function, &mut sized, &windows, &|_, _| None);
         for bars in [placed, sized] {
             let table = MsixTable::find(&function, &capabilities, &bars, map);

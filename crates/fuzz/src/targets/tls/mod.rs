@@ -104,15 +104,18 @@ fn talk(config: &Config, roles: &[Role; 2], input: &[u8], is_encrypted: bool) ->
     let mut connections = [begin(0)?, begin(1)?];
     let (mut buffers, mut sent) = <([TlsBuffers; 2], [Vec<u8>; 2])>::default();
     for (turn, message) in messages(input).take(64).chain([&[][..]; 5]).enumerate() {
-        let (side, peer) = (turn % 2, 1 - turn % 2);
-        let (connection, own) = (&mut connections[side], &mut buffers[side]);
+        let side = turn % 2;
+        let peer = 1 - turn % 2;
+        let connection = &mut connections[side];
+        let own = &mut buffers[side];
         let result = connection.receive(own);
         assert!(
             !is_encrypted || sent[peer].starts_with(&own.plain),
             "forged data"
         );
         result.ok()?;
-        let ([action, high, low], bytes) = (padded(message), message.get(3..).unwrap_or_default());
+        let [action, high, low] = padded(message);
+        let bytes = message.get(3..).unwrap_or_default();
         let at = own
             .outgoing
             .len()
@@ -144,7 +147,8 @@ fn talk(config: &Config, roles: &[Role; 2], input: &[u8], is_encrypted: bool) ->
 /// Each message is a TLS handshake message without its length. Encryption is left to QUIC, so the fuzzer can reach
 /// every handshake message.
 fn quic(input: &[u8], server_name: Option<Box<str>>) -> Option<()> {
-    let (mut handshake, mut keys) = (Handshake::new(server_name, Vec::new()), None);
+    let mut handshake = Handshake::new(server_name, Vec::new());
+    let mut keys = None;
     let mut advance = |bytes: &[u8]| handshake.advance(config()?, bytes).ok();
     advance(&[])?;
     for message in messages(input) {

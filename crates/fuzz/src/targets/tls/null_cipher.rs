@@ -52,7 +52,8 @@ impl MessageEncrypter for Null {
         let mut payload = PrefixedPayload::with_capacity(message.payload.len() + 1);
         payload.extend_from_chunks(&message.payload);
         payload.extend_from_slice(&message.typ.to_array());
-        let (kind, version) = (ContentType::ApplicationData, ProtocolVersion::TLSv1_2);
+        let kind = ContentType::ApplicationData;
+        let version = ProtocolVersion::TLSv1_2;
         Ok(OutboundOpaqueMessage::new(kind, version, payload))
     }
 

@@ -62,7 +62,8 @@ fn invalid_blocks_are_refused() {
 #[test]
 fn values_of_any_length_are_encoded() {
     for length in [0, 126, 127, 128, 254, 255, 8000] {
-        let (value, mut block) = ("v".repeat(length), Vec::new());
+        let value = "v".repeat(length);
+        let mut block = Vec::new();
         encode("X-Own", value.as_bytes(), &mut block);
         encode("Via", value.as_bytes(), &mut block);
         let fields = HpackDecoder::new().decode(&block).expect("it is valid");

@@ -128,7 +128,8 @@ impl Rig {
     }
 
     fn read(&mut self, id: StreamId) -> String {
-        let (mut above, mut text) = (self.above(), String::new());
+        let mut above = self.above();
+        let mut text = String::new();
         while let count @ 1.. = above.readable(id).len() {
             text += &String::from_utf8_lossy(above.readable(id));
             above.consume(id, count);
@@ -138,7 +139,9 @@ impl Rig {
 
     /// The frames that the peer has received, one line each.
     fn frames(&mut self) -> Vec<String> {
-        let (bytes, mut used, mut lines) = (self.below.take_received(self.peer), 0, Vec::new());
+        let bytes = self.below.take_received(self.peer);
+        let mut used = 0;
+        let mut lines = Vec::new();
         while let Some(it) = Http2Frame::parse(&bytes[used..]).expect("it is valid") {
             used += frame::HEADER_BYTES + it.payload.len();
             let content = match it.kind {

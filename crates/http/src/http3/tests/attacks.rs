@@ -10,7 +10,8 @@ fn hellos(count: usize) -> Vec<Vec<u8>> {
     let mut rig = Rig::new(1);
     rig.sides[CLIENT] = Http3::new(Quic::new([9; 32], 1 << 30));
     (0..count).for_each(|_| _ = rig.connect("node0.example"));
-    let (quic, mut all) = (&mut rig.sides[CLIENT].quic, Vec::new());
+    let quic = &mut rig.sides[CLIENT].quic;
+    let mut all = Vec::new();
     while let Some((serial, job)) = quic.take_handshake_job() {
         quic.on_handshake_job_done(serial, Ok(job.run(&rig.config)));
     }
@@ -28,7 +29,8 @@ fn stream_frame(id: u64, bytes: &[u8], is_last: bool) -> Vec<u8> {
 }
 
 fn headers(fields: &[(&str, &str)]) -> Vec<u8> {
-    let (mut block, mut frame) = (qpack::PREFIX.to_vec(), Vec::new());
+    let mut block = qpack::PREFIX.to_vec();
+    let mut frame = Vec::new();
     let usual = [
         (":method", "GET"),
         (":scheme", "https"),
@@ -54,7 +56,8 @@ impl Rig {
 
 #[test]
 fn forged_addresses_get_little_and_do_not_keep_others_out() {
-    let (mut rig, hellos) = (Rig::new(0), hellos(40));
+    let mut rig = Rig::new(0);
+    let hellos = hellos(40);
     for (index, mut hello) in hellos.into_iter().enumerate() {
         rig.deliver(SERVER, at(100 + index as u8, 9), &mut hello);
     }
@@ -92,7 +95,8 @@ fn a_token_is_good_only_for_its_address() {
 
 #[test]
 fn unknown_version_is_negotiated_and_noise_leaves_no_state() {
-    let (mut rig, hello) = (Rig::new(0), hellos(1).remove(0));
+    let mut rig = Rig::new(0);
+    let hello = hellos(1).remove(0);
     let mut other = hello.clone();
     other[1..5].copy_from_slice(b"\x1a\x2a\x3a\x4a");
     rig.deliver(SERVER, rig.client_address, &mut other[..1199]);
@@ -194,7 +198,8 @@ fn a_bad_request_or_a_lack_of_memory_costs_only_that_request() {
         .set_spare_heap_bytes(usize::MAX);
     let request = headers(&[("x-new", "1")]);
     assert_eq!(rig.inject(&stream_frame(8, &request, false)), None);
-    let (id, mut text) = (rig.streams(SERVER).accept(SERVICE).unwrap(), Vec::new());
+    let id = rig.streams(SERVER).accept(SERVICE).unwrap();
+    let mut text = Vec::new();
     assert_eq!(
         (id.generation(), rig.streams(SERVER).accept(SERVICE)),
         (2, None)
@@ -219,7 +224,8 @@ fn random_frames_break_nothing_and_leak_nothing() {
             .connections()
             .all(|it| it.close_reason().is_none())
         {
-            let (prng, mut frame) = (&mut rig.prng, Vec::new());
+            let prng = &mut rig.prng;
+            let mut frame = Vec::new();
             let stream = [0, 4, 8, 12, 6, 10][prng.below(6) as usize];
             match prng.below(6) {
                 0 => put_varints(

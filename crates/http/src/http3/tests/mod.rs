@@ -149,7 +149,8 @@ impl Rig {
     /// whether there was an event.
     fn tick(&mut self) -> bool {
         for side in [CLIENT, SERVER] {
-            let (quic, mut sent) = (&mut self.sides[side].quic, Vec::new());
+            let quic = &mut self.sides[side].quic;
+            let mut sent = Vec::new();
             while let Some((serial, job)) = quic.take_handshake_job() {
                 quic.on_handshake_job_done(serial, Ok(job.run(&self.config)));
             }

@@ -14,7 +14,8 @@ fn echo(rig: &mut Rig, id: StreamId, length: usize, mut meanwhile: impl FnMut(&m
         body.clone(),
         [b"HTTP/1.1 200 OK\r\n", fields.as_bytes(), &body].concat(),
     ];
-    let (mut written, mut read) = ([0; 2], [Vec::new(), Vec::new()]);
+    let mut written = [0; 2];
+    let mut read = [Vec::new(), Vec::new()];
     rig.until(|rig| {
         for side in [CLIENT, SERVER] {
             written[side] += rig

@@ -177,7 +177,8 @@ impl StreamTable {
     fn add(&mut self, kind: usize, shared: &mut QuicShared) -> u64 {
         let id = self.opened[kind] << 2 | kind as u64;
         self.opened[kind] += 1;
-        let (is_own, is_uni) = (id & 1 == self.side, id & UNIDIRECTIONAL != 0);
+        let is_own = id & 1 == self.side;
+        let is_uni = id & UNIDIRECTIONAL != 0;
         let is_refused = !is_uni
             && !shared
                 .memory
@@ -332,7 +333,8 @@ impl StreamTable {
     }
 
     pub(crate) fn on_parameters(&mut self, peer: &TransportParameters) {
-        (self.peer_windows, self.peer_limit) = (peer.windows, peer.max_data);
+        self.peer_windows = peer.windows;
+        self.peer_limit = peer.max_data;
         self.on_max_streams(0, peer.streams[0]);
         self.on_max_streams(1, peer.streams[1]);
     }
@@ -355,11 +357,14 @@ impl StreamTable {
         is_from_sender: bool,
         shared: &mut QuicShared,
     ) -> Result<Option<&mut QuicStream>, QuicError> {
-        let (kind, index, is_own) = (id as usize & 3, id >> 2, id & 1 == self.side);
+        let kind = id as usize & 3;
+        let index = id >> 2;
+        let is_own = id & 1 == self.side;
         QuicError::STREAM_STATE.unless(id & UNIDIRECTIONAL == 0 || is_own != is_from_sender)?;
-        match is_own {
-            true => QuicError::STREAM_STATE.unless(index < self.opened[kind])?,
-            false => QuicError::STREAM_LIMIT.unless(index < self.allowed[kind])?,
+        if is_own {
+            QuicError::STREAM_STATE.unless(index < self.opened[kind])?;
+        } else {
+            QuicError::STREAM_LIMIT.unless(index < self.allowed[kind])?;
         }
         while self.opened[kind] <= index {
             self.add(kind, shared);

@@ -44,10 +44,12 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         .count("port", PORT.into())
         .value("keys", keys);
     if let Some(server) = ssh.server() {
-        let persistence = match ssh.is_restored {
-            true => "on the disk",
-            false if cluster_seed(cx) == Some(server.host.seed()) => "derived from the cluster key",
-            false => "until the reboot; format a disk to keep it",
+        let persistence = if ssh.is_restored {
+            "on the disk"
+        } else if cluster_seed(cx) == Some(server.host.seed()) {
+            "derived from the cluster key"
+        } else {
+            "until the reboot; format a disk to keep it"
         };
         fields
             .text("fingerprint", &server.host.fingerprint().to_string())
@@ -110,7 +112,8 @@ fn add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 
 fn remove(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
     let key = SshKey::parse(&call.arguments.join(" "))?;
-    let (now, fingerprint) = (cx.now(), key.fingerprint);
+    let now = cx.now();
+    let fingerprint = key.fingerprint;
     let boot_keys = &mut cx.get_mut::<Ssh>().boot_keys;
     let was_setting = boot_keys.extract_if(.., |it| *it == fingerprint).count() > 0;
     if !was_setting || cx.get::<Security>().users.by_key(&fingerprint).is_some() {

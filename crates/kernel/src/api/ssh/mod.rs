@@ -12,8 +12,8 @@ use crate::net::network::Network;
 use crate::security::Security;
 use crate::security::users::Authenticator;
 use crate::storage::Storage;
-use crate::subsystem::{uses, 
-    KernelContext, Login, SavedSettings, SharedPipe, Subsystem, SubsystemEntry,
+use crate::subsystem::{
+    KernelContext, Login, SavedSettings, SharedPipe, Subsystem, SubsystemEntry, uses,
 };
 use alloc::boxed::Box;
 use alloc::string::ToString;

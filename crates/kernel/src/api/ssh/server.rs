@@ -81,9 +81,10 @@ impl SshServer {
     }
 
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        match self.has_progressed.contains(&true) {
-            true => Some(now),
-            false => self.clients.iter().map(SshClient::deadline).min(),
+        if self.has_progressed.contains(&true) {
+            Some(now)
+        } else {
+            self.clients.iter().map(SshClient::deadline).min()
         }
     }
 
@@ -104,9 +105,10 @@ impl SshServer {
                 streams.release(stream);
                 continue;
             };
-            let unauthenticated_max = match cx.has_spare_memory {
-                true => SSH_STRANGERS_MAX,
-                false => RESERVED_UNAUTHENTICATED,
+            let unauthenticated_max = if cx.has_spare_memory {
+                SSH_STRANGERS_MAX
+            } else {
+                RESERVED_UNAUTHENTICATED
             };
             while self.unauthenticated_count() >= unauthenticated_max {
                 self.displace(streams, cx);
@@ -462,7 +464,8 @@ impl SshClient {
             }
             streams.consume(self.stream, taken);
             total += taken;
-            (self.last_received, self.is_pinged) = (cx.now, false);
+            self.last_received = cx.now;
+            self.is_pinged = false;
             event.into_iter().for_each(|event| self.on_event(event, cx));
         }
         Ok(total > 0)

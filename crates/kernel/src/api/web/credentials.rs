@@ -69,9 +69,10 @@ impl Credentials {
             return Ok(caller);
         }
         self.offenders.report_failure(peer, now, &[presented]);
-        match self.offenders.on_failure(peer, now) {
-            true => Err(ApiAuthError::RateLimited),
-            false => Err(ApiAuthError::Wrong),
+        if self.offenders.on_failure(peer, now) {
+            Err(ApiAuthError::RateLimited)
+        } else {
+            Err(ApiAuthError::Wrong)
         }
     }
 

@@ -117,7 +117,8 @@ impl LiveViews {
 
     pub fn attach_stream(&mut self, now: Instant, slot: usize, stream: StreamId) {
         if let Some(Some(watcher)) = self.watchers.get_mut(slot) {
-            (watcher.stream, watcher.last_progress) = (Some(stream), now);
+            watcher.stream = Some(stream);
+            watcher.last_progress = now;
         }
     }
 
@@ -228,7 +229,8 @@ impl Watcher {
         // `sent` excludes the response head, which is acknowledged first.
         let acked = self.sent.saturating_sub(streams.unacknowledged(stream));
         if acked > self.acked || acked == self.sent {
-            (self.acked, self.last_progress) = (acked, now);
+            self.acked = acked;
+            self.last_progress = now;
         }
         if now.since(self.last_progress) >= STALL_TIMEOUT {
             return StepOutcome::TooSlow;
@@ -251,7 +253,9 @@ impl Watcher {
     ) -> bool {
         let event = if let Some(series) = history.series.get(self.series) {
             self.series += 1;
-            let (name, label, kind) = (series.name, series.label.as_str(), series.kind.name());
+            let name = series.name;
+            let label = series.label.as_str();
+            let kind = series.kind.name();
             Event::format(format_args!(
                 "event: series\ndata: [{name:?},{label:?},{kind:?}]\n\n"
             ))
@@ -268,8 +272,10 @@ impl Watcher {
 
 /// Formats a row: its end time and duration in milliseconds, then one value per series.
 fn row_event(row: &HistoryRow, history: &MetricHistory) -> Event {
-    let (to, took) = (row.to.as_nanos(), row.to.since(row.from));
-    let (to, took) = (to / 1_000_000, took.as_millis());
+    let to = row.to.as_nanos();
+    let took = row.to.since(row.from);
+    let to = to / 1_000_000;
+    let took = took.as_millis();
     let mut event = Event::format(format_args!("data: [{to},{took}"));
     for series in &history.series {
         match row.value(series) {

@@ -27,7 +27,9 @@ use crate::net::tls::TlsPort;
 use crate::observe::history;
 use crate::security::Security;
 use crate::security::users::Authenticator;
-use crate::subsystem::{uses, CommandRequest, KernelContext, SharedPipe, Subsystem, SubsystemEntry};
+use crate::subsystem::{
+    CommandRequest, KernelContext, SharedPipe, Subsystem, SubsystemEntry, uses,
+};
 use crate::workloads::containers::Containers;
 use alloc::boxed::Box;
 use core::task::Poll;

@@ -42,7 +42,8 @@ pub(super) fn document(commands: Vec<&'static Command>) -> impl Iterator<Item = 
         .into_iter()
         .filter(|command| described_actions(command).next().is_some())
         .map(|command| {
-            let (name, summary) = (command.name, JsonString(command.summary));
+            let name = command.name;
+            let summary = JsonString(command.summary);
             format!(",\n{{\"name\":\"{name}\",\"description\":{summary}}}")
         });
     once(String::from(BASE.trim_end_matches("\n  }\n}\n")))
@@ -66,16 +67,20 @@ fn path_item(command: &Command, action: &Action) -> String {
     let name = FullCommandName { command, action }.to_string();
     let mut path = format!("{COMMANDS_PATH}/{}", name.replace(' ', "/"));
     let parameters = parameters(action.arguments, &mut path).join(",");
-    let method = match action.access.is_mutating() {
-        true => "post",
-        false => "get",
+    let method = if action.access.is_mutating() {
+        "post"
+    } else {
+        "get"
     };
-    let summary = JsonString(match command.has_subcommands() {
-        true => action.summary,
-        false => command.summary,
+    let summary = JsonString(if command.has_subcommands() {
+        action.summary
+    } else {
+        command.summary
     });
     let usage = format!("`{}`", UsageLine { command, action });
-    let (id, tag, usage) = (identifier(&name), command.name, JsonString(&usage));
+    let id = identifier(&name);
+    let tag = command.name;
+    let usage = JsonString(&usage);
     format!(
         r#""{path}":{{"{method}":{{"operationId":"{id}","tags":["{tag}"],"summary":{summary},"description":{usage},"parameters":[{parameters}],"responses":{RESPONSES}}}}}"#
     )
@@ -83,7 +88,8 @@ fn path_item(command: &Command, action: &Action) -> String {
 
 /// Maps arguments to parameters, and appends the required positional ones to `path`.
 fn parameters(arguments: &[Argument], path: &mut String) -> Vec<String> {
-    let (mut parameters, mut optional) = (Vec::new(), Vec::new());
+    let mut parameters = Vec::new();
+    let mut optional = Vec::new();
     for argument in arguments {
         if let ArgumentKind::Options(table) = argument.kind {
             for option in table() {
@@ -126,9 +132,10 @@ fn parameter(name: &str, location: &str, is_required: bool, schema: &str) -> Str
 
 /// The schema of an array that holds `arguments` in order; `None` if there are none.
 fn array_schema(arguments: &[&Argument]) -> Option<String> {
-    let limit = match arguments.last()?.is_repeated {
-        true => String::new(),
-        false => format!(r#","maxItems":{}"#, arguments.len()),
+    let limit = if arguments.last()?.is_repeated {
+        String::new()
+    } else {
+        format!(r#","maxItems":{}"#, arguments.len())
     };
     // OpenAPI 3.0, which more generators read than 3.1, has no tuples.
     let items = schema(match arguments {

@@ -74,7 +74,8 @@ impl Asset {
             ..HttpResponse::empty(StatusCode::NOT_MODIFIED, "")
         };
         if !is_cached {
-            (response.status, response.content_type) = (StatusCode::OK, self.content_type);
+            response.status = StatusCode::OK;
+            response.content_type = self.content_type;
             response.body[0] = self.bytes;
         }
         response

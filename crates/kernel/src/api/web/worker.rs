@@ -154,7 +154,8 @@ impl ApiWorker {
         is_buffered: bool,
         timeout: Option<Duration>,
     ) -> bool {
-        (self.file, self.file_timeout) = (Vec::new(), timeout);
+        self.file = Vec::new();
+        self.file_timeout = timeout;
         let has_memory = !is_buffered || self.file.try_grow_exact(length).is_ok();
         self.file_left = if has_memory { length } else { 0 };
         has_memory
@@ -174,12 +175,14 @@ impl ApiWorker {
         if self.file_left == 0 && !self.file.is_empty() {
             self.busy_until = Some(now + self.file_timeout.unwrap_or(COMMAND_TIMEOUT));
             let mut pipe = self.upload.insert(SharedPipe::default()).borrow_mut();
-            (pipe.input, pipe.has_input_ended) = (core::mem::take(&mut self.file).into(), true);
+            pipe.input = core::mem::take(&mut self.file).into();
+            pipe.has_input_ended = true;
         }
     }
 
     pub(super) fn attach_file(&mut self, content_type: &'static str, file: Vec<u8>) {
-        (self.awaited_path, self.attached) = (None, Some((content_type, file.into())));
+        self.awaited_path = None;
+        self.attached = Some((content_type, file.into()));
     }
 
     pub(super) fn start_public_file(
@@ -189,7 +192,9 @@ impl ApiWorker {
         content_type: &'static str,
     ) {
         self.caller = Caller::read_only(Subject::Anonymous);
-        (self.public_path, self.content_type, self.end) = (Some(path.into()), content_type, None);
+        self.public_path = Some(path.into());
+        self.content_type = content_type;
+        self.end = None;
         self.busy_until = Some(now + COMMAND_TIMEOUT);
     }
 
@@ -212,7 +217,9 @@ impl ApiWorker {
         document: Box<dyn Iterator<Item = u8>>,
     ) {
         self.caller = caller;
-        (self.document, self.content_type, self.end) = (Some(document), JSON_CONTENT_TYPE, None);
+        self.document = Some(document);
+        self.content_type = JSON_CONTENT_TYPE;
+        self.end = None;
         self.busy_until = Some(now + COMMAND_TIMEOUT);
     }
 
@@ -283,10 +290,14 @@ impl ApiWorker {
         let was_running = self.end.is_none();
         self.is_resetting |= was_running;
         self.busy_until = None;
-        (self.file, self.file_left, self.upload) = (Vec::new(), 0, None);
+        self.file = Vec::new();
+        self.file_left = 0;
+        self.upload = None;
         self.response.clear();
-        (self.awaited_path, self.attached) = (None, None);
-        (self.public_path, self.document) = (None, None);
+        self.awaited_path = None;
+        self.attached = None;
+        self.public_path = None;
+        self.document = None;
         self.released = Some(now);
         was_running
     }

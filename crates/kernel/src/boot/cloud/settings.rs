@@ -54,9 +54,10 @@ pub fn to_settings([meta, network, user]: &NoCloudFiles) -> Result<Vec<String>, 
     let format_setting = |(key, value): (&str, String)| {
         // Accept underscores in place of hyphens, as cloud-init's own keys use them.
         let key = key.replace('_', "-");
-        match value.contains(char::is_whitespace) {
-            true => format!("{key}="),
-            false => format!("{key}={value}"),
+        if value.contains(char::is_whitespace) {
+            format!("{key}=")
+        } else {
+            format!("{key}={value}")
         }
     };
     Ok(settings.into_iter().map(format_setting).collect())
@@ -82,7 +83,8 @@ fn subtree<'a>(all: &YamlScalars<'a>, start: &str) -> YamlScalars<'a> {
 
 /// The members of a list or a map, in their order.
 fn members<'a>(all: &YamlScalars<'a>, path: &str) -> Vec<YamlScalars<'a>> {
-    let (mut members, mut last) = (Vec::<YamlScalars<'a>>::new(), String::new());
+    let mut members = Vec::<YamlScalars<'a>>::new();
+    let mut last = String::new();
     for (path, value) in subtree(all, path) {
         let (name, inner) = path.split_once('/').unwrap_or((&path, ""));
         match members.last_mut().filter(|_| name == last) {

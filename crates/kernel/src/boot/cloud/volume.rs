@@ -116,7 +116,8 @@ fn read_fat(geometry: &FatGeometry, read: ReadSector<'_>) -> Result<NoCloudFiles
         if item.size as usize > FILE_BYTES_MAX {
             return Err(TOO_LONG);
         }
-        let (mut reading, mut bytes) = (FatReader::new(item.first, item.size), Vec::new());
+        let mut reading = FatReader::new(item.first, item.size);
+        let mut bytes = Vec::new();
         while !reading.is_done() {
             let read = reading.read_chunk(fat, &mut |chunk| bytes.extend(chunk));
             read.map_err(|_| DAMAGED)?;

@@ -86,7 +86,8 @@ fn a_log_that_is_not_crypto_agile_is_ignored() {
 
 #[test]
 fn a_truncated_event_or_wrong_digests_end_the_log_with_a_warning() {
-    let (whole, both) = (log().len(), [SHA1, SHA256]);
+    let whole = log().len();
+    let both = [SHA1, SHA256];
     let cut = [log(), event(9, &both, b"cut")[..40].to_vec()].concat();
     let strange = padded([log(), event(9, &[SHA1, (0xc, 48)], b"strange")].concat());
     // An event that lacks the digest for one PCR bank cannot be replayed.
@@ -184,7 +185,8 @@ fn corrupted_logs_yield_only_complete_events_within_bounds() {
     ];
     let table = [[1u64, 2].map(u64::to_le_bytes).concat(), events.concat()].concat();
     for _ in 0..10_000 {
-        let (mut log, mut table) = (padded(log()), table.clone());
+        let mut log = padded(log());
+        let mut table = table.clone();
         for bytes in [&mut log, &mut table] {
             for _ in 0..prng.next_u64() % 6 {
                 let at = prng.next_u64() as usize % bytes.len();

@@ -56,7 +56,8 @@ impl RaftAdminRequest {
     }
 
     pub fn parse(reader: &mut WireReader<'_>) -> Result<Self, DecodeError> {
-        let (kind, node) = (reader.u8()?, NodeId(reader.u8()?));
+        let kind = reader.u8()?;
+        let node = NodeId(reader.u8()?);
         match kind {
             1 => Ok(Self::Transfer((node.0 > 0).then_some(node))),
             2 => Ok(Self::Remove(node)),
@@ -112,9 +113,12 @@ impl AdminQueue {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let wait = |it: &PendingRequest| match it.is_sent {
-            true => it.since + ADMIN_TIMEOUT,
-            false => Instant::ZERO,
+        let wait = |it: &PendingRequest| {
+            if it.is_sent {
+                it.since + ADMIN_TIMEOUT
+            } else {
+                Instant::ZERO
+            }
         };
         self.waiting.iter().map(wait).min()
     }
@@ -133,7 +137,8 @@ mod tests {
     fn a_request_is_sent_once_and_answered_once() {
         let at = |millis| Instant::ZERO + Duration::from_millis(millis);
         let mut queue = AdminQueue::default();
-        let (first, second) = (channel(), channel());
+        let first = channel();
+        let second = channel();
         let remove = RaftAdminRequest::Remove(NodeId(3));
         assert_eq!(queue.add(at(0), remove, first.0), Ok(()));
         assert_eq!(

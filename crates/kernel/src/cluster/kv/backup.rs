@@ -5,7 +5,7 @@
 
 use super::replica::Replica;
 use super::snapshots::StateReader;
-use super::{Lookup, Database, TableUpdate, kv_commands};
+use super::{Database, Lookup, TableUpdate, kv_commands};
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use alloc::string::{String, ToString};
@@ -123,7 +123,8 @@ pub(crate) async fn export(
     cx: &mut TaskContext,
     mut write: impl AsyncFnMut(Vec<u8>) -> Result<(), Failure>,
 ) -> Result<bool, Failure> {
-    let (epochs, mut export) = (shard_epochs(cx).await?, KeyExport::default());
+    let epochs = shard_epochs(cx).await?;
+    let mut export = KeyExport::default();
     let mut snapshot = cx.start_request(|it, done| it.get_mut::<Database>().begin_backup(done))?;
     snapshot.recv().await.map_err(|_| NO_SNAPSHOT)?;
     while cx
@@ -184,7 +185,8 @@ impl StoreUpload {
     }
 
     pub(crate) async fn send(&mut self, cx: &mut TaskContext, chunk: &[u8]) -> Result<(), Failure> {
-        let (name, at) = (self.name.to_string(), self.size.to_string());
+        let name = self.name.to_string();
+        let at = self.size.to_string();
         if !chunk.is_empty() {
             execute(
                 cx,
@@ -201,7 +203,8 @@ impl StoreUpload {
         if self.size == 0 {
             return Err("the backup is empty".into());
         }
-        let (name, size) = (self.name.to_string(), self.size.to_string());
+        let name = self.name.to_string();
+        let size = self.size.to_string();
         match execute(cx, &[b"RAYOS.RESTORE", name.as_bytes(), size.as_bytes()]).await {
             Ok(RespValue::Integer(keys)) => Ok(keys as usize),
             Ok(_) => Err("malformed reply".into()),
@@ -226,7 +229,8 @@ fn restore(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult 
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         let keys = count_keys(&mut cx).await?;
         if keys > 0 && !is_forced {
-            let (keys, force) = (key_count(keys), overwrite::FORCE);
+            let keys = key_count(keys);
+            let force = overwrite::FORCE;
             return Err(Failure::new(format_args!(
                 "the store holds {keys}; add {force} to replace them on all nodes"
             )));

@@ -99,9 +99,10 @@ impl Capacity {
     fn data_bytes_in(&self, memory: u64) -> u64 {
         let sizes = (20..40).rev().map(|bit| 1 << bit);
         sizes.fold(0, |data, more| {
-            match self.memory_for(data + more) <= memory {
-                true => data + more,
-                false => data,
+            if self.memory_for(data + more) <= memory {
+                data + more
+            } else {
+                data
             }
         })
     }
@@ -136,12 +137,14 @@ impl Capacity {
     /// Sets `reserved_bytes`, and returns the space to reserve in the pool. `quota` is the cluster's, and `clients` the
     /// memory that clients may still take.
     pub(super) fn reserve(&mut self, usage: &StoreUsage, quota: u64, clients: u64) -> u64 {
-        let (data, guaranteed) = (usage.data_bytes, self.guaranteed_bytes.min(quota));
+        let data = usage.data_bytes;
+        let guaranteed = self.guaranteed_bytes.min(quota);
         let inline = 3 * guaranteed + self.raft.log_bytes_min as u64;
         // Other nodes learn of a lower quota a second or two later. The step covers what they write until then.
-        let planned = match data > guaranteed / 2 && quota.max(data / 3 * 2) > guaranteed {
-            true => (data + data / 4 + guaranteed).min(quota).max(data),
-            false => 0,
+        let planned = if data > guaranteed / 2 && quota.max(data / 3 * 2) > guaranteed {
+            (data + data / 4 + guaranteed).min(quota).max(data)
+        } else {
+            0
         };
         let memory = inline.max(self.memory_for(planned));
         self.planned_bytes = planned.min(quota);
@@ -187,7 +190,8 @@ mod tests {
 
     #[test]
     fn the_quota_stays_above_the_data_when_others_take_all_that_is_not_reserved() {
-        let (mut node, usage) = (node(3200 * MIB, None), holding(1000 * MIB));
+        let mut node = node(3200 * MIB, None);
+        let usage = holding(1000 * MIB);
         let pool = PoolSpace::Bytes(node.reserve(&usage, node.bytes_max, MIB));
         for (available, pool) in [(node.reserved_bytes, POOL), (2900 * MIB, pool)] {
             let quota = node.update(Instant::ZERO, &usage, available, pool);

@@ -107,9 +107,10 @@ impl StoreClock {
     }
 
     pub(super) fn next_poll(&self) -> Instant {
-        let period = match self.has_quorum {
-            true => POLL_PERIOD,
-            false => ADJUST_PERIOD,
+        let period = if self.has_quorum {
+            POLL_PERIOD
+        } else {
+            ADJUST_PERIOD
         };
         self.polled.map_or(Instant::ZERO, |at| at + period)
     }
@@ -199,9 +200,10 @@ impl StoreClock {
             }
             let error = self.offset_ms.min(upper).max(lower) - self.offset_ms;
             let slew = (elapsed_ms / SLEW_DIVISOR).min(SLEW_MS_MAX);
-            self.offset_ms += match self.own.is_past_startup {
-                true => error.clamp(-slew, slew),
-                false => error.max(-slew),
+            self.offset_ms += if self.own.is_past_startup {
+                error.clamp(-slew, slew)
+            } else {
+                error.max(-slew)
             };
         }
         self.ahead_ms = bounds.map(|(lower, _)| self.offset_ms - lower);

@@ -1,8 +1,8 @@
 //! The `raft` command: leadership, replication progress and membership.
 
-use super::{Lookup, Database};
 use super::admin::{ADMIN_TIMEOUT, RaftAdminRequest};
 use super::progress::is_responsive;
+use super::{Database, Lookup};
 use crate::subsystem::*;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
@@ -114,7 +114,8 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
         return Ok(());
     };
     let raft = &running.replica.raft;
-    let (leader, (at, peers)) = (raft.leader_node(), running.peer_progress(cx.now()));
+    let leader = raft.leader_node();
+    let (at, peers) = running.peer_progress(cx.now());
     for entry in raft.membership().member_configs() {
         let node = entry.member.node;
         let peer = peers.iter().find(|peer| peer.member == entry.member);
@@ -167,7 +168,8 @@ fn snapshots(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     let Ok(running) = cx.get::<Database>().running() else {
         return Ok(());
     };
-    let (now, view) = (cx.now(), running.replica.raft.status());
+    let now = cx.now();
+    let view = running.replica.raft.status();
     if let Some(snapshot) = view.snapshot {
         let (at, took) = snapshot.finished.unzip();
         let ago = at.map(|at| now.since(at));

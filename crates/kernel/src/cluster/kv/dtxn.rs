@@ -1,9 +1,9 @@
 //! The `dtxn` command: shell access to `DTXN` transactions.
 
-use super::{Lookup, Database};
 use super::kv_commands;
 use super::shard_commands::shards;
 use super::shards::{Isolation, Shards, TransactionSummary};
+use super::{Database, Lookup};
 use crate::subsystem::*;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;

@@ -4,7 +4,7 @@
 //!
 //! A joined node stores the cluster key in Raft's log, which it needs for its membership anyway.
 
-use super::{Lookup, Database, FieldCondition, SystemResult, TableUpdate, update};
+use super::{Database, FieldCondition, Lookup, SystemResult, TableUpdate, update};
 use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::storage::Storage;
@@ -69,7 +69,8 @@ fn consume_token(id: impl Display) -> TableUpdate {
 impl Database {
     /// Consumes the tokens that machines have presented, and admits the machines whose token was valid.
     pub(super) fn check_tokens(&mut self, cluster: &mut Cluster) {
-        let (now, checks) = (self.info.now, &mut self.token_checks);
+        let now = self.info.now;
+        let checks = &mut self.token_checks;
         let Some(transport) = cluster.transport_mut() else {
             return;
         };
@@ -91,11 +92,10 @@ impl Database {
 
     /// Fails if this node has data, and so cannot join another cluster.
     fn check_empty(&self) -> Result<(), Failure> {
-        match self.running()?.replica.raft.is_log_empty() {
-            true => Ok(()),
-            false => Err(
-                "this node has data of its own; format its disk first: see storage format".into(),
-            ),
+        if self.running()?.replica.raft.is_log_empty() {
+            Ok(())
+        } else {
+            Err("this node has data of its own; format its disk first: see storage format".into())
         }
     }
 
@@ -253,7 +253,8 @@ impl ClusterCredential {
     pub(super) fn parse(lsn: Lsn, record: &[u8]) -> Option<Self> {
         let mut reader = WireReader::new(record, VERSION).ok()?;
         let kind = reader.u8().ok().filter(|kind| matches!(kind, 1 | 2))?;
-        let (key, address) = (reader.array().ok()?, reader.rest());
+        let key = reader.array().ok()?;
+        let address = reader.rest();
         let v4 = <[u8; 4]>::try_from(address).map(IpAddr::from);
         let v6 = <[u8; 16]>::try_from(address).map(IpAddr::from);
         Some(Self {
@@ -279,7 +280,8 @@ impl ClusterCredential {
 
     /// Notes that the log no longer holds the credential.
     pub(super) const fn on_lost(&mut self) {
-        (self.written, self.durable) = (None, None);
+        self.written = None;
+        self.durable = None;
     }
 
     /// Keeps the credential in the log, appending a new copy before the old one is truncated.

@@ -3,7 +3,7 @@
 //! Each member registers its own key, once that is on its disk. The leader records who is a member, and replaces the
 //! shared secrets when one has left. It keeps no state, so the next leader completes what a power cut has interrupted.
 
-use super::{Lookup, Database};
+use super::{Database, Lookup};
 use crate::cluster::Cluster;
 use crate::subsystem::*;
 use alloc::format;
@@ -79,8 +79,10 @@ impl Database {
         mut keyring: ClusterKeyring,
         seed: &Key,
     ) -> Option<()> {
-        let (cluster, members) = (cx.get::<Cluster>(), self.member_identities()?);
-        let (transport, before) = (cluster.transport()?, keyring.clone());
+        let cluster = cx.get::<Cluster>();
+        let members = self.member_identities()?;
+        let transport = cluster.transport()?;
+        let before = keyring.clone();
         if let Some(key) = cluster.durable_public_key(cx) {
             keyring.register(
                 transport.node(),
@@ -90,7 +92,8 @@ impl Database {
         }
         if self.is_leader() {
             keyring.set_members(&members);
-            let (old, new) = (*transport.cluster_key(), sha256(&[b"cluster key", seed]));
+            let old = *transport.cluster_key();
+            let new = sha256(&[b"cluster key", seed]);
             let is_removal = self.rotation_obstacle(&keyring).is_none()
                 && keyring.maybe_rotate(&members, old, new) == Some(RotationReason::Removal);
             if is_removal || !config.contains::<AuthoritySecret>("") {
@@ -182,9 +185,10 @@ pub(super) async fn report_removal(task: &mut TaskContext, NodeId(node): NodeId)
     // The removed node itself never sees the new keyring.
     task.wait_until(|cx| is_revoked(cx) || cx.get::<Database>().info.number == node)
         .await;
-    let outcome = task.with(|cx, _| match is_revoked(cx) {
-        true => "was removed; the cluster key and the authority are new, see tls authority",
-        false => {
+    let outcome = task.with(|cx, _| {
+        if is_revoked(cx) {
+            "was removed; the cluster key and the authority are new, see tls authority"
+        } else {
             "is being removed, and is not locked out yet; see cluster keys on a remaining node"
         }
     });
@@ -202,8 +206,8 @@ fn rotate_key(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandRes
         async move |mut task| {
             let mut rotations = 0;
             let mut request = |config: &mut Configuration, cx: &KernelContext| {
-                let (database, mut keyring) =
-                    (cx.get::<Database>(), config.singleton::<ClusterKeyring>());
+                let database = cx.get::<Database>();
+                let mut keyring = config.singleton::<ClusterKeyring>();
                 database.member_identities().ok_or(
                     "this node is not a member, or the members are changing; see raft nodes",
                 )?;

@@ -1,6 +1,6 @@
 //! The `kv` command: shell access to the keys that Redis clients see.
 
-use super::{Lookup, Database};
+use super::{Database, Lookup};
 use crate::storage::Storage;
 use crate::subsystem::*;
 use alloc::string::String;

@@ -48,9 +48,9 @@ pub use system::update;
 
 use crate::cluster::Cluster;
 use crate::net::Network;
-use crate::storage::Storage;
 use crate::security::Security;
-use crate::subsystem::{uses, RequestHealth};
+use crate::storage::Storage;
+use crate::subsystem::{RequestHealth, uses};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -255,9 +255,10 @@ impl Database {
 
     /// Fails if the store is sharded. Operations that need all data on this node call it first.
     fn check_unsplit(&self) -> Result<(), Failure> {
-        match self.running()?.replica.state.is_split() {
-            true => Err("not possible while the store is split; see shard resize".into()),
-            false => Ok(()),
+        if self.running()?.replica.state.is_split() {
+            Err("not possible while the store is split; see shard resize".into())
+        } else {
+            Ok(())
         }
     }
 
@@ -284,7 +285,8 @@ impl Database {
         };
         let raft = &running.replica.raft;
         let (at, peers) = running.peer_progress(now);
-        let (me, leader) = (raft.local_member(), raft.leader_node());
+        let me = raft.local_member();
+        let leader = raft.leader_node();
         // Without a leader the store is already unavailable.
         if leader.is_none() || peers.is_empty() {
             return Ok(());

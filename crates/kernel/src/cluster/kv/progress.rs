@@ -54,20 +54,25 @@ pub(super) fn emit(now: Instant, peers: impl Iterator<Item = RaftPeerStatus>) ->
 }
 
 pub(super) fn parse(now: Instant, bytes: &[u8]) -> Result<Vec<RaftPeerStatus>, DecodeError> {
-    let (mut reader, mut peers) = (WireReader::new(bytes, VERSION)?, Vec::new());
+    let mut reader = WireReader::new(bytes, VERSION)?;
+    let mut peers = Vec::new();
     while !reader.is_empty() {
         if peers.len() == RAFT_MEMBERS_MAX {
             return Err(DecodeError::Malformed);
         }
         let member = reader.get()?;
-        let (kind, done, all) = (reader.u8()?, reader.u32()?, reader.u32()?);
-        let (matched, next) = (reader.term_or_index()?, reader.term_or_index()?);
+        let kind = reader.u8()?;
+        let done = reader.u32()?;
+        let all = reader.u32()?;
+        let matched = reader.term_or_index()?;
+        let next = reader.term_or_index()?;
         let bytes_in_flight = reader.u64()?;
         let mut span = || {
             let nanos = reader.u64()?;
             Ok((nanos != UNKNOWN).then(|| Duration::from_nanos(nanos)))
         };
-        let (round_trip, ago) = (span()?, span()?);
+        let round_trip = span()?;
+        let ago = span()?;
         peers.push(RaftPeerStatus {
             member,
             state: match kind {
@@ -100,7 +105,8 @@ mod tests {
     #[test]
     fn instants_are_converted_to_the_clock_of_the_receiver() {
         let at = |seconds| Instant::ZERO + Duration::from_secs(seconds);
-        let (node, identity) = (NodeId(3), 9);
+        let node = NodeId(3);
+        let identity = 9;
         let peer = RaftPeerStatus {
             member: Member { node, identity },
             state: ReplicationState::Snapshot(2, 5),

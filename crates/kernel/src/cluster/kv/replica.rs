@@ -160,7 +160,8 @@ impl Replica {
         if self.resume_at.get().is_some_and(|at| now < *at) {
             return None;
         }
-        (self.slice_began, self.resume_at) = (now, OnceCell::new());
+        self.slice_began = now;
+        self.resume_at = OnceCell::new();
         if self.state.is_paused() {
             if self.holds_too_much() {
                 return None;
@@ -189,7 +190,8 @@ impl Replica {
         }
         self.probe(now, clients);
         let committed = self.raft.next_committed()?;
-        let (index, work) = (self.raft.applied_index(), clients.work);
+        let index = self.raft.applied_index();
+        let work = clients.work;
         let outcome = match committed {
             Committed::Entry(_, EntryPayload::Data(data)) if is_check(&data) => {
                 self.apply_check(now, &data, clients);
@@ -327,9 +329,10 @@ impl Replica {
         let is_new = self.dedup.insert(&proposal);
         if entry::is_shard_operation(entry) {
             let is_leader = self.is_leader();
-            let response = match is_new {
-                true => self.state.apply_operation(entry, clients, is_leader)?,
-                false => ShardResponse::Duplicate,
+            let response = if is_new {
+                self.state.apply_operation(entry, clients, is_leader)?
+            } else {
+                ShardResponse::Duplicate
             };
             if self.state.is_paused() {
                 self.paused_operation = Some((proposal, is_leader));

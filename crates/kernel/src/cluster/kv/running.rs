@@ -103,7 +103,8 @@ impl RunningStore {
         log: &Log,
         mut prng: Prng,
     ) -> Result<Self, DecodeError> {
-        let (quota, settings) = (capacity.bytes_max, capacity.raft);
+        let quota = capacity.bytes_max;
+        let settings = capacity.raft;
         let node = NodeId(info.number);
         let start = RaftStartup {
             node,
@@ -198,7 +199,8 @@ impl RunningStore {
                 durable: log.durable(),
             };
             self.sharding.step(info, tick, &mut self.replica, cx);
-            let (raft, writes) = (&self.replica.raft, &self.writes);
+            let raft = &self.replica.raft;
+            let writes = &self.writes;
             let is_pending = |number| writes.is_waiting(number);
             self.write_spans.step(info.now, raft, is_pending, cx.spans);
             if !cx.server.has_pending_work() || cx.clients.work >= slice_end {
@@ -292,7 +294,8 @@ impl RunningStore {
     pub(super) fn usage(&self) -> StoreUsage {
         let mut usage = StoreUsage::default();
         for (_, replica) in self.replicas() {
-            let (state, raft) = (&replica.state, &replica.raft);
+            let state = &replica.state;
+            let raft = &replica.raft;
             let loaded = replica.loading_data_bytes();
             let unloaded = raft.unapplied_snapshot().map_or(0, |it| it.bytes);
             usage.data_bytes += state.data_bytes() + loaded.max(unloaded);
@@ -356,7 +359,9 @@ impl RunningStore {
     /// Appends pending records, takes a snapshot when the log is half full, and truncates records that are no longer
     /// needed.
     fn persist(&mut self, now: Instant, log: &mut Log, credential: &mut Option<ClusterCredential>) {
-        let (view, durable, replica) = (log.view(), log.durable(), &mut self.replica);
+        let view = log.view();
+        let durable = log.durable();
+        let replica = &mut self.replica;
         let append = &mut |parts: &[&[u8]]| log.append_vectored(parts).ok();
         let used_percent = 100 * view.used_sectors / view.area_sectors;
         let mut needed = if let Some(shards) = &mut self.sharding.shards {
@@ -517,7 +522,8 @@ impl RunningStore {
     }
 
     fn forward_admin_requests(&mut self, now: Instant, cluster: &mut Cluster) {
-        let (raft, admin) = (&mut self.replica.raft, &mut self.admin);
+        let raft = &mut self.replica.raft;
+        let admin = &mut self.admin;
         while let Some((number, request)) = admin.next_unsent() {
             let other = raft
                 .leader_node()
@@ -544,7 +550,8 @@ impl RunningStore {
         if !self.is_serving(info.now) {
             return;
         }
-        let (raft, prng) = (&mut self.replica.raft, &mut self.prng);
+        let raft = &mut self.replica.raft;
+        let prng = &mut self.prng;
         let is_local = raft.leader_node() == Some(raft.local_member().node);
         self.system
             .forwarded
@@ -552,13 +559,15 @@ impl RunningStore {
         let Some(node) = raft.leader_node() else {
             return;
         };
-        let (now, term) = (info.now, raft.term());
+        let now = info.now;
+        let term = raft.term();
         let leader = LeaderTerm { node, term };
         let mut message = Vec::new();
         let clients = includes_clients.then_some(&mut self.writes);
         for writes in [&mut self.system.writes].into_iter().chain(clients) {
             while let Some(write) = writes.next(now, leader) {
-                let (number, cause) = (write.number, write.cause);
+                let number = write.number;
+                let cause = write.cause;
                 let is_sent = if is_local {
                     let at = propose(raft, write.proposal, info, prng);
                     if let (Some(at), Some(cause)) = (at, cause) {
@@ -600,8 +609,10 @@ impl RunningStore {
     fn apply(&mut self, info: &NodeInfo, cx: &mut ReplyContext<'_>) {
         let slice_end = cx.clients.work_slice_end();
         while cx.clients.work < slice_end {
-            let (replica, writes) = (&mut self.replica, &mut self.writes);
-            let (mut client, mut request) = (None, None);
+            let replica = &mut self.replica;
+            let writes = &mut self.writes;
+            let mut client = None;
+            let mut request = None;
             let step = replica.apply_next(info.now, cx.clients, |proposal| {
                 request = self.system.writes.complete(proposal);
                 client = writes.complete(proposal);
@@ -753,7 +764,8 @@ impl RunningStore {
         spans: &mut SpanRecorder,
     ) {
         self.update_clock(info);
-        let (now, raft) = (info.now, &mut self.replica.raft);
+        let now = info.now;
+        let raft = &mut self.replica.raft;
         if let Some(transport) = cluster.transport() {
             raft.update_timeout(|node| transport.round_trip_time(node.0));
             if let Some(shards) = &mut self.sharding.shards {
@@ -768,7 +780,8 @@ impl RunningStore {
         while let Some((from, message)) = cluster.next_message(ClusterChannel::Store) {
             let node = NodeId(from);
             let is_serving = self.is_serving(now);
-            let (raft, prng) = (&mut self.replica.raft, &mut self.prng);
+            let raft = &mut self.replica.raft;
+            let prng = &mut self.prng;
             match KvMessage::parse(message) {
                 Ok(KvMessage::ClockRequest(sent)) => {
                     let reading = self.clock.reading();
@@ -844,7 +857,8 @@ impl RunningStore {
                     let term = raft.term();
                     match progress::parse(now, peers) {
                         Ok(peers) => {
-                            let (leader, at) = (LeaderTerm { node, term }, now);
+                            let leader = LeaderTerm { node, term };
+                            let at = now;
                             self.progress = Some(ProgressReport { leader, at, peers });
                         }
                         Err(_) => self.decode_errors += 1,
@@ -861,7 +875,8 @@ impl RunningStore {
         self.follower_reads.retain(|node, (ticket, number)| {
             let state = raft.read_state(*ticket);
             if state == ReadState::Ready {
-                let (number, index) = (*number, applied);
+                let number = *number;
+                let index = applied;
                 send(cluster, node.0, KvMessage::ReadIndexReply { number, index });
             }
             state == ReadState::Waiting

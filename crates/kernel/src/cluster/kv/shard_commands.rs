@@ -1,7 +1,7 @@
 //! The `shard` command: splits the store and shows where its keys are.
 
-use super::{Lookup, Database};
 use super::shards::{SHARDS_MAX, ShardAdminRequest, Shards};
+use super::{Database, Lookup};
 use crate::storage::Storage;
 use crate::subsystem::*;
 use alloc::format;
@@ -96,10 +96,8 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
                 if replica.is_leaving { " (leaving)" } else { "" }
             )
         });
-        let (nodes, status) = (
-            nodes.collect::<Vec<_>>().join(", "),
-            hub.shard_report(shard),
-        );
+        let nodes = nodes.collect::<Vec<_>>().join(", ");
+        let status = hub.shard_report(shard);
         table.row(cells! {
             shard, (blocks * SLOTS_PER_BLOCK) as u64, if shard == FIRST_SHARD { "all" } else { &nodes },
             hub.leader(shard).map(u64::from), status.map(|it| it.keys), status.map(|it| it.bytes),

@@ -66,7 +66,9 @@ struct SubmittedRequest {
 impl SnapshotVolume {
     pub(super) fn set_owner(&mut self, log_identity: u64) {
         self.name = VolumeName::format(format_args!("{VOLUME_PREFIX}{log_identity:016x}"));
-        (self.seen, self.error, self.is_wanted) = (None, None, false);
+        self.seen = None;
+        self.error = None;
+        self.is_wanted = false;
         self.first_tag = self.next_tag;
         self.has_snapshot = false;
         self.is_lost = false;
@@ -74,7 +76,8 @@ impl SnapshotVolume {
 
     /// Returns how much space the snapshots could have.
     pub(super) fn space(&mut self, storage: &Storage) -> PoolSpace {
-        let (volumes, pool) = (&storage.volumes, storage.volumes.view());
+        let volumes = &storage.volumes;
+        let pool = storage.volumes.view();
         self.seen = None;
         if volumes.volume_named(VolumeOwner::Store, &self.name).is_ok() {
             volumes.visit_volumes(VolumeOwner::Store, &mut |it| {
@@ -187,7 +190,8 @@ impl SnapshotVolume {
             let request = request_for(&file, volume, self.next_tag, buffer);
             let submitted = SubmittedRequest { file, at: cx.now() };
             self.in_flight.insert(self.next_tag, submitted);
-            (self.next_tag, self.has_submitted) = (self.next_tag + 1, true);
+            self.next_tag = self.next_tag + 1;
+            self.has_submitted = true;
             if let Err((error, request)) = volumes.submit(request) {
                 let result = Err(error);
                 self.on_done(VolumeCompletion { request, result });
@@ -255,10 +259,11 @@ impl SnapshotVolume {
     }
 
     pub(super) fn next_deadline(&self, now: Instant, files: &SnapshotFiles) -> Option<Instant> {
-        match self.has_submitted {
-            true => Some(now),
-            false => (self.is_idle() && files.has_open_files() && files.has_requests())
-                .then(|| now + POLL_PERIOD),
+        if self.has_submitted {
+            Some(now)
+        } else {
+            (self.is_idle() && files.has_open_files() && files.has_requests())
+                .then(|| now + POLL_PERIOD)
         }
     }
 }

@@ -7,7 +7,7 @@ use super::running::{ReplyContext, RunningStore};
 use super::server::{REDIS_PORT, REDIS_TLS_PORT, RedisServer};
 use super::shards::{self, RecoveredReplicas};
 use super::snapshot_volume::SnapshotVolume;
-use super::{Lookup, Database, NodeInfo, Stage};
+use super::{Database, Lookup, NodeInfo, Stage};
 use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
@@ -205,7 +205,8 @@ impl Database {
             _ => return,
         };
         let prng = Prng::new(self.prng.next_u64());
-        let (log_bytes, info) = (log.view().area_sectors * SECTOR_BYTES as u64, &self.info);
+        let log_bytes = log.view().area_sectors * SECTOR_BYTES as u64;
+        let info = &self.info;
         let capacity = Capacity::new(
             log_bytes,
             info.memory_bytes,
@@ -464,7 +465,8 @@ impl Subsystem for Database {
 
     /// Transfers leadership before shutdown.
     fn quiesce(&mut self) {
-        (self.is_leaving, self.volume.is_stopped) = (true, true);
+        self.is_leaving = true;
+        self.volume.is_stopped = true;
     }
 
     fn is_quiesced(&self, _: &KernelContext) -> bool {

@@ -1,6 +1,6 @@
 //! `kv watch`: waits for keys to be changed through any node.
 
-use super::{Lookup, Database};
+use super::{Database, Lookup};
 use crate::storage::Storage;
 use crate::subsystem::*;
 use alloc::boxed::Box;

@@ -217,9 +217,10 @@ impl EntrySpans {
     }
 
     fn abort(&mut self, now: Instant, is_replaced: bool, spans: &mut SpanRecorder) {
-        let reason = match is_replaced {
-            true => "another leader has replaced the entry",
-            false => "not done within 5 s",
+        let reason = if is_replaced {
+            "another leader has replaced the entry"
+        } else {
+            "not done within 5 s"
         };
         let local = [self.persist.take(), self.apply.take(), self.propose.take()];
         let others = self.replicate.drain(..).map(|(_, open)| open);

@@ -238,7 +238,8 @@ impl WriteQueue {
 
     /// Removes a write that has timed out, and returns its client and the error. Also schedules due resends.
     pub(super) fn expire(&mut self, now: Instant) -> Option<(ClientId, BatchFailure)> {
-        let ((_, oldest), (end, number)) = (self.waiting.first_key_value()?, self.first_timeout()?);
+        let (_, oldest) = self.waiting.first_key_value()?;
+        let (end, number) = self.first_timeout()?;
         if now < end {
             if oldest.sent.is_some_and(|(_, at)| now >= at + RESEND_PERIOD) {
                 self.sent_through = 0;
@@ -361,7 +362,8 @@ mod tests {
 
     #[test]
     fn a_pop_that_was_sent_outlasts_a_long_election() {
-        let (mut writes, now) = (WriteQueue::new(ORIGIN, 100), Instant::ZERO);
+        let mut writes = WriteQueue::new(ORIGIN, 100);
+        let now = Instant::ZERO;
         for client in [1, 2] {
             writes.add(now, client, b"pop", None).unwrap();
             writes.mark_as_pop();
@@ -381,7 +383,8 @@ mod tests {
 
     #[test]
     fn a_resend_leaves_the_entry_in_the_log_unchanged() {
-        let (mut writes, now) = (WriteQueue::new(ORIGIN, 100), Instant::ZERO);
+        let mut writes = WriteQueue::new(ORIGIN, 100);
+        let now = Instant::ZERO;
         writes.add(now, 1, b"a", None).unwrap();
         writes.add(now, 2, b"b", None).unwrap();
         let [first, second] =

@@ -65,7 +65,8 @@ impl AuditHeads {
             return;
         }
         self.submitted = Some(record.number);
-        let (entries, head) = (record.anchor.entries, Hex(&record.anchor.head));
+        let entries = record.anchor.entries;
+        let head = Hex(&record.anchor.head);
         let text = format!("{}{entries} entries: {head}", self.prefix(running.node()));
         // Ignore a rejection; `bft status` shows its cause.
         let _ = running

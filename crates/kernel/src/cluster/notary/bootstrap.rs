@@ -51,7 +51,8 @@ impl KeyAnnouncement {
 
     pub fn parse(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = WireReader::new(bytes, VERSION)?;
-        let (key, has_ledger) = (reader.array()?, reader.flag()?);
+        let key = reader.array()?;
+        let has_ledger = reader.flag()?;
         let ledger = has_ledger.then(|| reader.array());
         let founders = (!reader.is_empty()).then(|| LedgerMembers::parse(&mut reader));
         reader.expect_end()?;
@@ -91,7 +92,8 @@ impl LedgerBootstrap {
 
     /// Looks for the named ledger instead of bootstrapping one.
     pub const fn join(&mut self, name: Option<[u8; LEDGER_NAME_BYTES]>) {
-        (self.wanted, self.due) = (name, Instant::ZERO);
+        self.wanted = name;
+        self.due = Instant::ZERO;
     }
 
     fn existing_ledgers(&self) -> impl Iterator<Item = &LedgerMembers> {

@@ -116,17 +116,19 @@ fn status(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(),
     let mut fields = report.fields("this node");
     fields.value("node", running.node()).text(
         "key",
-        match running.secret.is_in_tpm {
-            true => "in the TPM",
-            false => "on the disk",
+        if running.secret.is_in_tpm {
+            "in the TPM"
+        } else {
+            "on the disk"
         },
     );
-    match view.is_changing {
-        true => fields.text("leader", "is being replaced"),
-        false => fields.value(
+    if view.is_changing {
+        fields.text("leader", "is being replaced");
+    } else {
+        fields.value(
             "leader",
             running.members().node_of(view.leader).unwrap_or_default(),
-        ),
+        );
     };
     fields
         .value("view", view.view)
@@ -190,7 +192,8 @@ fn read(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         cx.wait_until(is_loaded).await;
         let confirmed = cx.request(|kernel, reply| {
-            let (now, number) = (kernel.now(), u64::from_le_bytes(kernel.random_bytes()));
+            let now = kernel.now();
+            let number = u64::from_le_bytes(kernel.random_bytes());
             let running = kernel.get_mut::<Notary>().running_mut()?;
             running.consensus.bft.begin_read(now, number)?;
             running.readers.push((number, reply));

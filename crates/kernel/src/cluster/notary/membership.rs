@@ -38,7 +38,8 @@ fn members(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<()
 }
 
 pub(super) fn show_non_member(running: &RunningLedger, report: &mut Report) {
-    let (name, LedgerMember { node, key }) = (running.founders().ledger_name(), running.own);
+    let name = running.founders().ledger_name();
+    let LedgerMember { node, key } = running.own;
     let mut text = report.text("");
     text.line(format_args!("this node is not a member of ledger {name}"));
     text.line("to admit it, a quorum of the members must run:");

@@ -14,11 +14,11 @@ mod subsystem;
 
 pub use subsystem::ENTRY;
 
-use crate::storage::Storage;
-use crate::security::Security;
 use crate::cluster::Cluster;
+use crate::security::Security;
 use crate::security::measured::request::TpmExchange;
-use crate::subsystem::{uses, KernelContext};
+use crate::storage::Storage;
+use crate::subsystem::{KernelContext, uses};
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
@@ -225,7 +225,8 @@ impl RunningLedger {
         log: &Log,
     ) -> Result<Self, DecodeError> {
         let area = (log.view().area_sectors * SECTOR_BYTES as u64 / AREA_DIVISOR) as usize;
-        let (settings, key) = (BftConfig::default(), secret.public_key());
+        let settings = BftConfig::default();
+        let key = secret.public_key();
         let own = LedgerMember { node, key };
         let start = BftStartup {
             own,
@@ -290,7 +291,8 @@ impl RunningLedger {
         let work = move || {
             for batches in decided.chunk_by(|a, b| a.before.epoch == b.before.epoch) {
                 let epoch = epochs.epoch(batches[0].before.epoch);
-                let (keys, sizes) = (Ed25519Keyring(None).keys(epoch), epoch.members.sizes());
+                let keys = Ed25519Keyring(None).keys(epoch);
+                let sizes = epoch.members.sizes();
                 for it in batches {
                     let mut state = it.before.clone();
                     state.apply(&it.batch);

@@ -33,9 +33,10 @@ impl NotaryKey {
 
     /// The log record for this key.
     pub fn to_record(&self) -> NotaryRecord {
-        match self.is_in_tpm {
-            true => NotaryRecord::KeyInTpm(self.public_key()),
-            false => NotaryRecord::Key(self.key.to_bytes()),
+        if self.is_in_tpm {
+            NotaryRecord::KeyInTpm(self.public_key())
+        } else {
+            NotaryRecord::Key(self.key.to_bytes())
         }
     }
 }

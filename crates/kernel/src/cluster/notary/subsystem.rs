@@ -3,7 +3,7 @@
 use super::audit_heads::AuditHeads;
 use super::bootstrap::{KeyAnnouncement, LedgerBootstrap};
 use super::sealing::{self, NotaryKey};
-use super::{Lookup, CRASHED, Notary, NotaryRecord, RunningLedger, Stage};
+use super::{CRASHED, Lookup, Notary, NotaryRecord, RunningLedger, Stage};
 use crate::cluster::Cluster;
 use crate::security::Security;
 use crate::security::measured::boot::RootOfTrust;
@@ -289,7 +289,8 @@ impl Subsystem for Notary {
             running.consensus.bft.on_pause(pause);
         }
         self.is_woken = false;
-        let (guard, step) = (cx.machine.crash_guard(), || self.step_ledger(now, cx));
+        let guard = cx.machine.crash_guard();
+        let step = || self.step_ledger(now, cx);
         if guard.run(CRASH_GUARD_ID, b"notary", step).is_none() {
             // Keep reading the log and discard its records, because storage waits until every log has been read.
             cx.with(|storage: &mut Storage, _| {

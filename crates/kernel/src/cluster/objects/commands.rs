@@ -201,7 +201,8 @@ fn start(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 fn attach(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (name, number) = (argument(call, 0), node(cx)?.number);
+    let name = argument(call, 0);
+    let number = node(cx)?.number;
     run(cx, async move |node| {
         node.volumes().attach(name.clone()).await?;
         Ok(format!("attached {name} to node {number}"))
@@ -215,7 +216,8 @@ fn level(call: &Call) -> Consistency {
 }
 
 fn consistency(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (name, level) = (argument(call, 0), level(call));
+    let name = argument(call, 0);
+    let level = level(call);
     run(cx, async move |node| {
         node.volumes().set_consistency(name.clone(), level).await?;
         Ok(format!("{name} has {} consistency", level.name()))
@@ -229,7 +231,8 @@ fn object(call: &Call) -> Result<ObjectName, &'static str> {
 }
 
 fn put(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (name, text) = (object(call)?, argument(call, 1));
+    let name = object(call)?;
+    let text = argument(call, 1);
     let has_quota = cx.has_quota(call.subject);
     run(cx, async move |node| {
         let _held = if has_quota {
@@ -245,7 +248,8 @@ fn put(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 fn get(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (name, level) = (object(call)?, level(call));
+    let name = object(call)?;
+    let level = level(call);
     run(cx, async move |node| {
         if level == Consistency::Strong {
             node.catalog.refresh().await?;
@@ -278,7 +282,8 @@ fn list(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         cx.with(|_, report| {
             let mut table = report.table("objects", columns![name size_bytes etag]);
             for (name, record) in objects {
-                let (name, object) = (printable(&name), decode::<ObjectRecord>(&record)?.0);
+                let name = printable(&name);
+                let object = decode::<ObjectRecord>(&record)?.0;
                 table.row(cells! { name.as_str(), object.size_bytes(), object.etag.as_str() });
             }
             Ok(())
@@ -287,7 +292,8 @@ fn list(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (field, missing) = (object(call)?.catalog_field(), ObjectStoreError::NoObject);
+    let field = object(call)?.catalog_field();
+    let missing = ObjectStoreError::NoObject;
     run(cx, async move |node| {
         node.catalog.refresh().await?;
         node.catalog
@@ -329,7 +335,8 @@ fn revoke(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
 }
 
 fn grant(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (name, secret) = (argument(call, 0), generate_secret(cx));
+    let name = argument(call, 0);
+    let secret = generate_secret(cx);
     let owner = call.text(1).map(String::from);
     check_name(&name)?;
     configure(call, cx, move |config, cx| {
@@ -385,7 +392,8 @@ fn drain(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 
 fn scrub(_: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     run(cx, async move |node| {
-        let (map, mut count) = (node.map(), 0);
+        let map = node.map();
+        let mut count = 0;
         for number in map.nodes.keys() {
             let is_started = node.send_operation(*number, ChunkOperation::Scrub).await;
             if is_started {

@@ -16,7 +16,7 @@ use crate::net::network::Network;
 use crate::net::tls::TlsPort;
 use crate::security::Security;
 use crate::storage::Storage;
-use crate::subsystem::{uses, KernelContext, Machine, RequestHealth, Subsystem, SubsystemEntry};
+use crate::subsystem::{KernelContext, Machine, RequestHealth, Subsystem, SubsystemEntry, uses};
 use alloc::boxed::Box;
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -110,15 +110,17 @@ fn update_for(swap: CatalogSwap) -> TableUpdate {
         update = update.for_client();
     }
     for (field, value) in swap.expected {
-        update = match value.is_empty() {
-            true => update.require(&field, FieldCondition::Absent),
-            false => update.require(&field, FieldCondition::Equals(value)),
+        update = if value.is_empty() {
+            update.require(&field, FieldCondition::Absent)
+        } else {
+            update.require(&field, FieldCondition::Equals(value))
         };
     }
     for (field, value) in swap.writes {
-        update = match value.is_empty() {
-            true => update.delete(&field),
-            false => update.put(&field, value),
+        update = if value.is_empty() {
+            update.delete(&field)
+        } else {
+            update.put(&field, value)
         };
     }
     update
@@ -237,7 +239,8 @@ impl Running {
     }
 
     fn stop(mut self, cx: &mut KernelContext) {
-        let (now, node) = (cx.now(), self.engine.node.clone());
+        let now = cx.now();
+        let node = self.engine.node.clone();
         drop(self.engine);
         let network = cx.get_mut::<Network>();
         network.with_open_streams(now, &self.ports, |streams| {
@@ -286,7 +289,8 @@ impl Running {
     }
 
     fn step(&mut self, cx: &mut KernelContext, local: &mut ReplicaVolume) {
-        let (now, node) = (cx.now(), self.engine.node.clone());
+        let now = cx.now();
+        let node = self.engine.node.clone();
         let wall_secs = cx.clock.at(now).map_or(0, |it| it.as_secs());
         node.state().wall_secs = wall_secs;
         // The store's clock follows a corrected wall clock only slowly, so either may be ahead.
@@ -329,7 +333,8 @@ impl Running {
     }
 
     fn serve_s3(&mut self, cx: &mut KernelContext) {
-        let (now, spare_bytes) = (cx.now(), cx.spare_heap_bytes());
+        let now = cx.now();
+        let spare_bytes = cx.spare_heap_bytes();
         cx.get_mut::<Network>()
             .with_open_streams(now, &self.ports, |streams| {
                 self.server
@@ -339,7 +344,8 @@ impl Running {
 
     /// Sends pending messages, using at most half of the transport's queue capacity.
     fn transmit(&self, cx: &mut KernelContext) {
-        let (now, channel) = (cx.now(), ClusterChannel::Diststore);
+        let now = cx.now();
+        let channel = ClusterChannel::Diststore;
         let peers = &mut self.engine.node.state().peers;
         let share = CLUSTER_PEER_MESSAGES_MAX.min(CLUSTER_SHORT_MESSAGES / peers.len().max(1)) / 2;
         Cluster::with_links(cx, |transport, links, streams| {
@@ -356,7 +362,8 @@ impl Running {
     }
 
     fn take_work(&mut self, volumes: &mut Volumes, local: &mut ReplicaVolume) {
-        let (node, distributed) = (&self.engine.node, &mut volumes.distributed);
+        let node = &self.engine.node;
+        let distributed = &mut volumes.distributed;
         for done in distributed.replica_done.drain(..) {
             local.on_done(done);
             node.tasks.notify();
@@ -386,7 +393,8 @@ impl Running {
 
     /// Completes finished volume requests; returns whether there were any.
     fn complete_requests(&mut self, volumes: &mut Volumes) -> bool {
-        let (map, before) = (self.engine.node.map(), self.requests.len());
+        let map = self.engine.node.map();
+        let before = self.requests.len();
         if self.listed_epoch != map.epoch {
             self.listed_epoch = map.epoch;
             let listed_epoch = map.volumes.iter().map(|(name, it)| DistributedVolume {
@@ -505,7 +513,8 @@ impl Subsystem for ObjectStore {
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
         let Some(running) = &self.running else { return };
-        let (map, state) = (running.engine.node.map(), running.engine.node.state());
+        let map = running.engine.node.map();
+        let state = running.engine.node.state();
         visit(&usage!(DISTSTORE_NODES_MAX, used: map.nodes.len()));
         visit(&usage!(DISTSTORE_VOLUMES_MAX, used: map.volumes.len()));
         visit(
@@ -555,7 +564,9 @@ fn volume_name(map: &PlacementMap) -> VolumeName {
 impl ReplicaVolume {
     /// Finds or creates the volume, and updates the node's disk status.
     pub(crate) fn refresh(&mut self, node: &ObjectNode, volumes: &mut Volumes) {
-        let (name, pool, mut used_bytes) = (volume_name(&node.map()), volumes.view(), None);
+        let name = volume_name(&node.map());
+        let pool = volumes.view();
+        let mut used_bytes = None;
         volumes.visit_volumes(VolumeOwner::Diststore, &mut |it| {
             if *it.name == name && !matches!(it.state, VolumeState::Created | VolumeState::Deleted)
             {
@@ -602,7 +613,8 @@ impl ReplicaVolume {
         volumes: &mut Volumes,
         machine: &mut dyn Machine,
     ) -> bool {
-        let (mut state, mut has_progress) = (node.state(), false);
+        let mut state = node.state();
+        let mut has_progress = false;
         while volumes.available_request_slots() > 0
             && let Some(number) = self.replies.iter().position(Option::is_none)
             && let Some((io, reply)) = state.replica.disk_requests.pop_front()

@@ -242,8 +242,10 @@ impl NodeSpan {
         let id = SpanId::new(reader.array()?).ok_or(DecodeError::Malformed)?;
         let parent = SpanId::new(reader.array()?);
         let kind = SpanKind::ALL.get(usize::from(reader.u8()?)).copied();
-        let (start, end) = (reader.u64()?, reader.u64()?);
-        let (name, error) = (text(reader)?, text(reader)?);
+        let start = reader.u64()?;
+        let end = reader.u64()?;
+        let name = text(reader)?;
+        let error = text(reader)?;
         let attributes = (0..reader.u8()?).map(|_| Ok((text(reader)?, text(reader)?)));
         let attributes = attributes.collect::<Result<_, DecodeError>>()?;
         let events = (0..reader.u8()?).map(|_| {
@@ -427,7 +429,8 @@ mod tests {
     #[test]
     fn damaged_messages_cause_no_panic() {
         let mut prng = Prng::new(5);
-        let (mut bytes, messages) = (Vec::new(), messages());
+        let mut bytes = Vec::new();
+        let messages = messages();
         for _ in 0..2000 {
             for message in &messages {
                 message.emit(&mut bytes);

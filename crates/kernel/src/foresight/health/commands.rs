@@ -1,6 +1,6 @@
 //! `health`: signals, predicted failures, and fault injection.
 
-use crate::foresight::{Lookup, Foresight, RunningTask};
+use crate::foresight::{Foresight, Lookup, RunningTask};
 use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::*;

@@ -125,7 +125,9 @@ impl SignalReader {
         read_network(cx, &mut readings);
         read_devices(cx, &mut readings);
         for it in cx.get::<Containers>().table.programs() {
-            let (used, limit, started) = (it.memory_bytes, it.limit_bytes, it.started);
+            let used = it.memory_bytes;
+            let limit = it.limit_bytes;
+            let started = it.started;
             readings.add(
                 Signal::ContainerMemory,
                 it.name,
@@ -157,7 +159,8 @@ impl SignalReader {
 fn read_disks(cx: &KernelContext, readings: &mut Readings) {
     let queues = &cx.get::<Storage>().queues;
     for (index, queue) in (0..DISKS_MAX).filter_map(|index| Some((index, queues.queue(index)?))) {
-        let (name, counts) = (Name::format(format_args!("disk{index}")), queue.counts());
+        let name = Name::format(format_args!("disk{index}"));
+        let counts = queue.counts();
         let latencies = [
             &counts.read_latency,
             &counts.write_latency,
@@ -194,10 +197,8 @@ fn read_disks(cx: &KernelContext, readings: &mut Readings) {
 fn read_network(cx: &KernelContext, readings: &mut Readings) {
     let network = cx.get::<Network>();
     let tcp = network.tcp().view();
-    let (retransmitted, sent) = (
-        tcp.counters.segments_retransmitted,
-        tcp.counters.segments_sent,
-    );
+    let retransmitted = tcp.counters.segments_retransmitted;
+    let sent = tcp.counters.segments_sent;
     readings.add(Signal::Retransmits, "", failures(retransmitted, sent));
     let table = tcp.connections;
     readings.add(
@@ -207,7 +208,8 @@ fn read_network(cx: &KernelContext, readings: &mut Readings) {
     );
     let cards = network.stack().interfaces().map(|(_, it)| it);
     for card in cards.filter(|it| it.is_primary && it.name.starts_with("eth")) {
-        let (is_up, changed) = (card.is_up, card.changed_at.unwrap_or_default());
+        let is_up = card.is_up;
+        let changed = card.changed_at.unwrap_or_default();
         readings.add(
             Signal::Link,
             &card.name,

@@ -1,7 +1,7 @@
 //! The `predict` command, which shows forecasts and their accuracy.
 
 use crate::config::foresight::ReservePolicy;
-use crate::foresight::{Lookup, Foresight};
+use crate::foresight::{Foresight, Lookup};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::String;

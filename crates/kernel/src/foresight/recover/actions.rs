@@ -1,8 +1,8 @@
 //! The strategies: their preconditions, actions and verified effects.
 
-use crate::foresight::Lookup;
 use crate::clients::NetClients;
 use crate::config::foresight::RecoveryStrategy::{self, *};
+use crate::foresight::Lookup;
 use crate::mesh::gateway::Mesh;
 use crate::net::network::Network;
 use crate::storage::Storage;
@@ -43,9 +43,11 @@ pub(super) fn check_supported(
         Defragment => control().map(drop),
         ResetNetwork | ResetDisplay => {
             let is_present = !devices(strategy, "", cx).is_empty();
-            is_present
-                .then_some(())
-                .ok_or("no such device can be reset; see device list")
+            if is_present {
+                Ok(())
+            } else {
+                Err("no such device can be reset; see device list")
+            }
         }
         _ => Ok(()),
     }
@@ -214,9 +216,10 @@ async fn throttle(cx: &mut TaskContext) -> Result<(), Failure> {
             .iter()
             .any(|it| it.0 == *name && it.1.as_nanos() > was.as_nanos() + allowed)
     };
-    match before.iter().any(exceeds) {
-        true => Err("a container still exceeds its share".into()),
-        false => Ok(()),
+    if before.iter().any(exceeds) {
+        Err("a container still exceeds its share".into())
+    } else {
+        Ok(())
     }
 }
 

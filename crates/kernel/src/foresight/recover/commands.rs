@@ -3,7 +3,7 @@
 use super::{AttemptOutcome, actions, cool_down, describe_effect, remedies};
 use crate::config::foresight::RecoveryStrategy::{Degrade, ShedLoad, Throttle};
 use crate::config::foresight::{RecoveryStrategy, StrategySet};
-use crate::foresight::{Lookup, Foresight};
+use crate::foresight::{Foresight, Lookup};
 use crate::subsystem::*;
 use crate::workloads::containers::Containers;
 use crate::workloads::name::Name;
@@ -43,8 +43,10 @@ fn listed(strategies: impl Iterator<Item = RecoveryStrategy>) -> String {
 }
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let (foresight, containers) = (cx.get::<Foresight>(), cx.get::<Containers>());
-    let (recovery, health) = (&foresight.recovery, &foresight.health);
+    let foresight = cx.get::<Foresight>();
+    let containers = cx.get::<Containers>();
+    let recovery = &foresight.recovery;
+    let health = &foresight.health;
     let automatic = listed(recovery.automatic.iter());
     report
         .fields("recovery")
@@ -64,10 +66,12 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         columns![signal subject state attempts strategies],
     );
     for it in &recovery.incidents {
-        let state = match health.warnings().any(|watch| watch.key == it.key) {
-            false => "cleared",
-            true if it.is_escalated => "gave up",
-            true => "active",
+        let state = if !health.warnings().any(|watch| watch.key == it.key) {
+            "cleared"
+        } else if it.is_escalated {
+            "gave up"
+        } else {
+            "active"
         };
         let remedies = listed(remedies(it.key.signal).iter().copied());
         table.row(cells! { it.key.signal.name(), it.key.subject.as_str(), state, it.attempts, remedies.as_str() });

@@ -197,7 +197,8 @@ impl Recovery {
         watch: &SignalTracker,
         select_target: &mut TargetSelector<'_>,
     ) -> Option<RecoveryDecision> {
-        let (incident, all) = (&self.incidents[index], remedies(watch.key.signal));
+        let incident = &self.incidents[index];
+        let all = remedies(watch.key.signal);
         let is_emergency = watch.severity() == Some(Severity::Emergency);
         let positions = (incident.next..all.len()).chain(0..incident.next);
         let possible = positions.filter(|position| self.automatic.contains(all[*position]));
@@ -221,13 +222,15 @@ impl Recovery {
             return should_escalate.then(|| RecoveryDecision::Escalate(watch.key.clone()));
         };
         let strategy = all[position];
-        (incident.attempts, incident.next) = (incident.attempts + 1, position + 1);
+        incident.attempts = incident.attempts + 1;
+        incident.next = position + 1;
         incident.evaluation = Some((now, watch.trend.latest_level()));
         if matches!(
             strategy,
             RecoveryStrategy::Throttle | RecoveryStrategy::ShedLoad | RecoveryStrategy::Degrade
         ) {
-            (incident.has_restricted, self.has_restricted) = (true, true);
+            incident.has_restricted = true;
+            self.has_restricted = true;
         }
         self.begin(now, strategy, target.clone(), Some(watch.key.clone()));
         Some(RecoveryDecision::Act(strategy, target))
@@ -339,7 +342,8 @@ pub(crate) const fn describe_effect(strategy: RecoveryStrategy) -> &'static str 
 
 impl Foresight {
     pub(in crate::foresight) fn recover(&mut self, cx: &mut KernelContext) {
-        let (now, health) = (cx.now(), &self.health);
+        let now = cx.now();
+        let health = &self.health;
         let decision = self.recovery.step(now, health, &mut |strategy, watch| {
             let target = target(strategy, watch, health, cx)?;
             let mut programs = cx.get::<Containers>().table.programs();

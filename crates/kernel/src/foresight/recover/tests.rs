@@ -17,7 +17,8 @@ fn decided(
     level: fn(u64) -> u64,
 ) -> (Vec<(u64, String)>, Recovery) {
     let mut recovery = Recovery::new(StrategySet::parse(enabled).unwrap());
-    let (mut health, mut seen) = (Health::default(), Vec::new());
+    let mut health = Health::default();
+    let mut seen = Vec::new();
     for second in (0..seconds).step_by(5) {
         let now = Instant::ZERO + Duration::from_secs(second);
         let measure = SignalReading::Level {

@@ -170,7 +170,8 @@ fn the_kernel_can_be_limited_too() {
 #[test]
 fn a_lower_limit_keeps_existing_usage_but_denies_more() {
     let mut handlers = handlers();
-    let (now, half) = (at_ms(0), Operation::GpuAllocate { bytes: 64 << 20 });
+    let now = at_ms(0);
+    let half = Operation::GpuAllocate { bytes: 64 << 20 };
     assert_eq!(handlers.admit(now, FIRST, half), Ok(None));
     handlers.set_quota(now, FIRST, GpuMemory, Some(1 << 20));
     let byte = Operation::GpuAllocate { bytes: 1 };
@@ -271,7 +272,8 @@ fn random_operations_stay_within_limits_and_leak_nothing() {
 }
 
 fn any_operation(prng: &mut Prng) -> Operation {
-    let (sector, sectors) = (prng.below(30 << 20), prng.below(256));
+    let sector = prng.below(30 << 20);
+    let sectors = prng.below(256);
     match prng.below(9) {
         0 => Operation::GpuAllocate {
             bytes: prng.below(48 << 20),

@@ -1,6 +1,6 @@
 //! `lb`: load balancers and their back ends.
 
-use super::{Lookup, Balancer, Balancers, UNKNOWN};
+use super::{Balancer, Balancers, Lookup, UNKNOWN};
 use crate::mesh::overview;
 use crate::subsystem::*;
 use alloc::format;
@@ -96,7 +96,8 @@ fn show(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
 
 fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let [name, word] = [0, 1].map(|index| call.text(index).unwrap_or_default());
-    let (name, udp) = (check_name(name)?, word.ends_with("/udp"));
+    let name = check_name(name)?;
+    let udp = word.ends_with("/udp");
     let number = word.strip_suffix(if udp { "/udp" } else { "/tcp" });
     let port = number.unwrap_or(word).parse().map_err(|_| {
         Failure::malformed(format_args!(
@@ -127,9 +128,10 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
 fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = call.text(0).unwrap_or_default().to_string();
     configure(call, cx, move |config, _| {
-        match config.remove::<BalancerResource>(&name) {
-            true => Ok(format!("deleted {name}")),
-            false => Err(UNKNOWN.into()),
+        if config.remove::<BalancerResource>(&name) {
+            Ok(format!("deleted {name}"))
+        } else {
+            Err(UNKNOWN.into())
         }
     })
 }
@@ -162,7 +164,8 @@ fn policy(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
 }
 
 fn add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (address, mut added) = (server(call, cx)?.0, BalancerServer::default());
+    let address = server(call, cx)?.0;
+    let mut added = BalancerServer::default();
     parse_options(&call.arguments[2..], &[BACKEND_OPTIONS], &mut added.weight)?;
     edit(call, cx, format!("added {address}"), move |it| {
         let old = it.servers.insert(address.clone(), added);

@@ -114,7 +114,8 @@ impl Flow {
         datagrams: &mut dyn DatagramSockets,
     ) -> Option<Self> {
         balancer.counters.connections += 1;
-        let (socket, group) = (datagrams.open()?, &mut balancer.group);
+        let socket = datagrams.open()?;
+        let group = &mut balancer.group;
         let Some(backend) = group.choose(now, hash_address(client.address), &[]) else {
             datagrams.close(socket);
             return None;
@@ -144,7 +145,8 @@ impl Flow {
         payload: &[u8],
         datagrams: &mut dyn DatagramSockets,
     ) {
-        (self.active_at, self.expires_at) = (now, now + balancer.settings.timeout);
+        self.active_at = now;
+        self.expires_at = now + balancer.settings.timeout;
         let Some(backend) = balancer.group.backend_mut(self.backend) else {
             return;
         };
@@ -184,8 +186,9 @@ impl Flow {
             if let Some(requested_at) = self.requested_at.take() {
                 backend.counters.latency.add(now.since(requested_at));
             }
-            (self.active_at, self.expires_at, self.response_deadline) =
-                (now, now + balancer.settings.timeout, None);
+            self.active_at = now;
+            self.expires_at = now + balancer.settings.timeout;
+            self.response_deadline = None;
             group.on_success(now, self.backend);
         } else if self.response_deadline.is_some_and(|at| at <= now) {
             backend.counters.refused += 1;

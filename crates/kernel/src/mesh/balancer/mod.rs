@@ -9,8 +9,8 @@ mod flows;
 mod reconcile;
 mod subsystem;
 
-use crate::subsystem::uses;
 use crate::net::Network;
+use crate::subsystem::uses;
 pub(crate) use subsystem::ENTRY;
 
 use self::flows::UdpFlows;
@@ -332,9 +332,10 @@ impl Session {
         if progress.up + progress.down > 0 {
             self.active_at = now;
         }
-        let timeout = match exchange.pipe.has_server_finished() {
-            true => balancer.settings.timeout.min(CLOSE_TIMEOUT),
-            false => balancer.settings.timeout,
+        let timeout = if exchange.pipe.has_server_finished() {
+            balancer.settings.timeout.min(CLOSE_TIMEOUT)
+        } else {
+            balancer.settings.timeout
         };
         let idle_until = self.active_at + timeout;
         match progress.state {

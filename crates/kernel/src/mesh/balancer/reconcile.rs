@@ -1,6 +1,6 @@
 //! Brings the load balancers in line with the configuration.
 
-use super::{Lookup, BACKLOG, Balancer, Balancers, Counters};
+use super::{BACKLOG, Balancer, Balancers, Counters, Lookup};
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
 use crate::subsystem::{Controller, Failure, KernelContext};
@@ -19,7 +19,8 @@ pub(super) const CONTROLLER: Controller = Controller {
 
 /// Returns the valid balancers, and the errors of the others.
 fn plan(config: &Configuration) -> (Vec<BalancerPlan>, Vec<ResourceError>) {
-    let (mut plans, mut errors) = (Vec::<BalancerPlan>::new(), Vec::new());
+    let mut plans = Vec::<BalancerPlan>::new();
+    let mut errors = Vec::new();
     for (name, resource) in config.all::<BalancerResource>() {
         let error = |why: &'static str| config.error::<BalancerResource>(name, why);
         let port = (resource.port.get(), resource.udp);
@@ -55,7 +56,8 @@ impl Balancer {
         plan.servers.retain(|(it, _)| {
             it.port != self.port || !network.stack().is_local_address(it.address)
         });
-        (self.group.policy, self.settings) = (plan.settings.policy.clone(), plan.settings);
+        self.group.policy = plan.settings.policy.clone();
+        self.settings = plan.settings;
         let weights = Vec::from_iter(
             plan.servers
                 .iter()
@@ -68,9 +70,10 @@ impl Balancer {
                 result = Err("too many servers: removed ones still have connections".into());
             }
         }
-        match plan.servers.len() < count {
-            true => Err("that is the port of the load balancer itself".into()),
-            false => result,
+        if plan.servers.len() < count {
+            Err("that is the port of the load balancer itself".into())
+        } else {
+            result
         }
     }
 }
@@ -104,19 +107,19 @@ impl Balancers {
     }
 
     fn create(&mut self, plan: &BalancerPlan, cx: &mut KernelContext) -> Result<usize, Failure> {
-        let (port, settings) = (plan.port, plan.settings.clone());
-        let (seed, network) = (
-            u64::from_le_bytes(cx.random_bytes()),
-            cx.get_mut::<Network>(),
-        );
+        let port = plan.port;
+        let settings = plan.settings.clone();
+        let seed = u64::from_le_bytes(cx.random_bytes());
+        let network = cx.get_mut::<Network>();
         let socket = settings
             .is_udp
             .then(|| network.open_udp_port(port))
             .transpose()?;
         if socket.is_none() {
-            let opened = match settings.terminates_tls {
-                true => network.open_tls_port(port, TlsPort::Standalone(settings.alpn)),
-                false => network.open_port(&mut self.ports, port, BACKLOG),
+            let opened = if settings.terminates_tls {
+                network.open_tls_port(port, TlsPort::Standalone(settings.alpn))
+            } else {
+                network.open_port(&mut self.ports, port, BACKLOG)
             };
             opened.map_err(|why| Failure::new(format_args!("port {port}: {why}")))?;
         }

@@ -1,6 +1,6 @@
 //! The load balancer subsystem and its registry entry.
 
-use super::{Lookup, Balancers};
+use super::{Balancers, Lookup};
 use crate::mesh::overview::BackendGroups;
 use crate::net::network::Network;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry};
@@ -60,9 +60,12 @@ impl Subsystem for Balancers {
     }
 
     fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
-        let checks = self.all.iter().filter_map(|it| match it.is_deleted {
-            true => Some(Instant::ZERO),
-            false => it.group.next_deadline(),
+        let checks = self.all.iter().filter_map(|it| {
+            if it.is_deleted {
+                Some(Instant::ZERO)
+            } else {
+                it.group.next_deadline()
+            }
         });
         let others = [self.sessions.next_deadline(), self.flows.next_deadline()];
         checks.chain(others.into_iter().flatten()).min()

@@ -71,7 +71,8 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     let columns = columns![service algorithm instances healthy requests retries errors limited];
     let mut table = report.table("services", columns);
     for service in &cx.get::<Mesh>().gateway.registry.services {
-        let (group, counters) = (&service.group, &service.counters);
+        let group = &service.group;
+        let counters = &service.counters;
         table.row(cells! {
             service.name.as_str(),
             group.policy.algorithm.name(),
@@ -138,7 +139,8 @@ fn show(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
 fn routes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table("routes", columns![route host path headers to]);
     for route in &cx.get::<Mesh>().gateway.registry.routes {
-        let (headers, to) = (join_pairs(&route.headers), join_pairs(&route.to));
+        let headers = join_pairs(&route.headers);
+        let to = join_pairs(&route.to);
         table.row(
             cells! { &*route.name, &*route.host, &*route.path, headers.as_str(), to.as_str() },
         );
@@ -163,7 +165,8 @@ fn explain_url(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(
 }
 
 fn register(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (name, address) = (name(call)?, instance(call)?);
+    let name = name(call)?;
+    let address = instance(call)?;
     let options = options(call, 2, &[INSTANCE_OPTIONS])?;
     configure(call, cx, move |config, _| {
         config.update(&name, |it: &mut MeshResource| {
@@ -176,7 +179,8 @@ fn register(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
 }
 
 fn deregister(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (name, address) = (name(call)?, instance(call)?);
+    let name = name(call)?;
+    let address = instance(call)?;
     configure(call, cx, move |config, _| {
         let old = config.update(&name, |it: &mut MeshResource| it.instances.remove(&address));
         old.ok_or(NOT_FOUND)?;
@@ -185,7 +189,8 @@ fn deregister(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandRes
 }
 
 fn set(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (name, options) = (name(call)?, options(call, 1, MESH_OPTIONS)?);
+    let name = name(call)?;
+    let options = options(call, 1, MESH_OPTIONS)?;
     configure(call, cx, move |config, _| {
         config.update(&name, |it: &mut MeshResource| it.options = options.clone());
         Ok(format!("replaced all options of {name}"))
@@ -193,7 +198,8 @@ fn set(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 fn route(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (name, options) = (name(call)?, options(call, 1, &[ROUTE_OPTIONS])?);
+    let name = name(call)?;
+    let options = options(call, 1, &[ROUTE_OPTIONS])?;
     configure(call, cx, move |config, _| {
         config.put(&name, &MeshRouteResource(options.clone()));
         Ok(format!("added {name}"))
@@ -203,9 +209,10 @@ fn route(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 fn unroute(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = name(call)?;
     configure(call, cx, move |config, _| {
-        match config.remove::<MeshRouteResource>(&name) {
-            true => Ok(format!("removed {name}")),
-            false => Err(NOT_FOUND.into()),
+        if config.remove::<MeshRouteResource>(&name) {
+            Ok(format!("removed {name}"))
+        } else {
+            Err(NOT_FOUND.into())
         }
     })
 }
@@ -216,7 +223,8 @@ fn divert(
     kind: &'static str,
     verb: &'static str,
 ) -> CommandResult {
-    let (name, target) = (name(call)?, call.text(1).unwrap_or_default().to_string());
+    let name = name(call)?;
+    let target = call.text(1).unwrap_or_default().to_string();
     let percent = call.number(2).unwrap_or(0) as u8;
     configure(call, cx, move |config, cx| {
         let to = target.clone();

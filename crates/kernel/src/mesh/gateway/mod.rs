@@ -8,7 +8,7 @@ mod commands;
 use crate::mesh::overview::BackendGroups;
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
-use crate::subsystem::{uses, Controller, KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{Controller, KernelContext, Subsystem, SubsystemEntry, uses};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -108,9 +108,10 @@ impl Mesh {
             return;
         }
         self.is_open = is_wanted;
-        match is_wanted {
-            true => self.names.open(cx),
-            false => self.names.close(cx),
+        if is_wanted {
+            self.names.open(cx);
+        } else {
+            self.names.close(cx);
         }
         let network = cx.get_mut::<Network>();
         if !is_wanted {
@@ -260,12 +261,13 @@ impl NameServer {
                 .routes
                 .iter()
                 .any(|route| route.host.eq_ignore_ascii_case(name));
-        Some(question.reply(match is_known {
-            true => DnsVerdict::Address {
+        Some(question.reply(if is_known {
+            DnsVerdict::Address {
                 address,
                 ttl_secs: TTL_SECS,
-            },
-            false => DnsVerdict::NoSuchName,
+            }
+        } else {
+            DnsVerdict::NoSuchName
         }))
     }
 }
@@ -279,7 +281,8 @@ mod tests {
 
     #[test]
     fn replies_are_never_answered_and_barely_longer_than_their_queries() {
-        let (mut server, mut registry) = (NameServer::default(), MeshRegistry::new(1));
+        let mut server = NameServer::default();
+        let mut registry = MeshRegistry::new(1);
         registry.reload([("instance web 10.0.0.9:80", "")].into_iter());
         let mut ask = |query: &[u8]| server.reply(&registry, [10, 0, 0, 1].into(), query);
         assert!(ask(QUERY).is_some_and(|reply| reply.ends_with(&[0, 4, 10, 0, 0, 1])));

@@ -119,7 +119,8 @@ fn send_command(
 ) -> Result<(), &'static str> {
     let now = cx.now();
     cx.with(|network: &mut Network, cx| {
-        let (nics, handlers) = (&mut cx.machine, &mut *cx.handlers);
+        let nics = &mut cx.machine;
+        let handlers = &mut *cx.handlers;
         let mut rx = network.stack.rx(&mut network.tcp, now, nics, handlers);
         rx.run_dhcp_command(interface, command)
     })
@@ -151,7 +152,8 @@ fn selected_interface(call: &Call, cx: &KernelContext) -> Result<Option<usize>, 
 
 /// The selected clients; fails if there are none.
 fn clients<'a>(call: &Call, cx: &'a KernelContext) -> Result<Vec<DhcpInterfaceView<'a>>, Failure> {
-    let (name, all) = (call.text(0), cx.get::<Network>().stack.dhcp.views());
+    let name = call.text(0);
+    let all = cx.get::<Network>().stack.dhcp.views();
     let found = Vec::from_iter(all.filter(|it| name.is_none_or(|name| name == it.name)));
     match name {
         _ if !found.is_empty() => Ok(found),
@@ -193,7 +195,8 @@ fn show(view: &DhcpInterfaceView<'_>, now: Instant, report: &mut Report) {
 }
 
 fn show_lease(lease: &Lease, now: Instant, fields: &mut Fields<'_>) {
-    let (times, options) = (&lease.times, &lease.parameters);
+    let times = &lease.times;
+    let options = &lease.parameters;
     fields
         .value(
             "address",

@@ -48,7 +48,8 @@ pub(crate) const COMMANDS: CommandTable = &[command(
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let firewall = cx.get::<Network>().firewall();
-    let (counts, paths) = (firewall.counts(), firewall.lookup_counts());
+    let counts = firewall.counts();
+    let paths = firewall.lookup_counts();
     let (of, to) = firewall.fast_path_hits();
     let (denied_hosts, verdicts) = firewall.fast_path_occupancy();
     report
@@ -78,7 +79,8 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 }
 
 fn report_flows(firewall: &Firewall, report: &mut Report) {
-    let (flows, counts) = (firewall.flows(), firewall.flows().counts());
+    let flows = firewall.flows();
+    let counts = firewall.flows().counts();
     report
         .fields("flows")
         .value("tracked", flows.flow_count())
@@ -205,12 +207,13 @@ fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     let number = call.number(0).unwrap_or_default() as usize;
     configure(call, cx, move |config, _| {
         config.update("", |FirewallResource { rules }| {
-            match (1..=rules.len()).contains(&number) {
-                true => Ok(format!(
+            if (1..=rules.len()).contains(&number) {
+                Ok(format!(
                     "removed rule {number}: {}",
                     rules.remove(number - 1)
-                )),
-                false => Err(no_such_rule(number, rules.len())),
+                ))
+            } else {
+                Err(no_such_rule(number, rules.len()))
             }
         })
     })
@@ -229,7 +232,8 @@ fn test(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
     let arguments = call.arguments;
     let mut facts =
         parse_packet(arguments).map_err(|error| explain(error, RuleSyntax::Packet, arguments))?;
-    let (now, firewall) = (cx.now(), cx.get::<Network>().firewall());
+    let now = cx.now();
+    let firewall = cx.get::<Network>().firewall();
     if !arguments.contains(&"interface") {
         // Default to an external interface, the common case.
         facts.interface = LOOPBACK + 1;

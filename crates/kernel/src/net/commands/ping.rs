@@ -28,7 +28,8 @@ pub fn report(view: &PingView, report: &mut Report) {
         .value("unreachable", view.unreachable)
         .value("not_sent", view.unsent);
     if view.received == 0 {
-        let (sent, target) = (view.sent, view.target);
+        let sent = view.sent;
+        let target = view.target;
         match view.error {
             Some(reason) => report.fail(format_args!(
                 "no reply from {target}: {} ({sent} sent, 0 received)",

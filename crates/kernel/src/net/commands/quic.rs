@@ -17,7 +17,8 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
 
 fn show(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let http3 = &cx.get::<Network>().quic.http3;
-    let (quic, shared) = (&http3.quic, &http3.quic.shared);
+    let quic = &http3.quic;
+    let shared = &http3.quic.shared;
     let ports: Vec<_> = quic.listeners.keys().map(|port| port.to_string()).collect();
     let failure = shared
         .last_failure

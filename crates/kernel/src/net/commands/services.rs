@@ -1,7 +1,7 @@
 //! `net services` and `net serve`: the services for tests and benchmarks.
 
-use crate::net::Lookup;
 use crate::config::values::TestService;
+use crate::net::Lookup;
 use crate::net::network::Network;
 use crate::net::resources::TestServicesResource;
 use crate::subsystem::*;

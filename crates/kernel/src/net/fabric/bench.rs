@@ -114,7 +114,8 @@ fn bridge(cx: &KernelContext) -> Box<Netio> {
 
 /// Times parsing, flow look-up and queueing.
 fn time_steps(clock: &Clock, netio: &mut Netio, frames: &mut Vec<Frame>) -> [Option<Duration>; 3] {
-    let (mut keys, now) = (Vec::with_capacity(BATCH_FRAMES), clock());
+    let mut keys = Vec::with_capacity(BATCH_FRAMES);
+    let now = clock();
     let parse = time(clock, || {
         keys.clear();
         keys.extend(black_box(&*frames).iter().filter_map(|frame| {
@@ -131,7 +132,8 @@ fn time_steps(clock: &Clock, netio: &mut Netio, frames: &mut Vec<Frame>) -> [Opt
             black_box(netio.fabric.flows.on_packet(now, tag, FRAME_BYTES));
         }
     });
-    let (queues, store) = (&mut netio.fabric.ports[1].queues, &mut netio.store);
+    let queues = &mut netio.fabric.ports[1].queues;
+    let store = &mut netio.store;
     let queue = time(clock, || {
         for frame in frames.drain(..) {
             let pushed = queues.push(store, FabricPacket::new(0, frame));
@@ -150,7 +152,8 @@ pub(super) fn run(
     cx: &mut KernelContext,
     report: &mut Report,
 ) -> Option<()> {
-    let (mut pool, mut nics) = (FabricPool::default(), LoopbackNic::default());
+    let mut pool = FabricPool::default();
+    let mut nics = LoopbackNic::default();
     // RFC 2544 reserves these addresses.
     let end = |host, port| SocketAddrV4::new(Ipv4Addr::new(198, 18, 0, host), port);
     for flow in 0..BATCH_FRAMES as u16 {
@@ -163,7 +166,9 @@ pub(super) fn run(
     }
     let has_frames = nics.ready.len() == BATCH_FRAMES;
     if has_frames {
-        let (clock, now, mut netio) = (cx.machine.clock_handle(), cx.now(), bridge(cx));
+        let clock = cx.machine.clock_handle();
+        let now = cx.now();
+        let mut netio = bridge(cx);
         // Set the node's own pending frames aside, so that they do not enter the benchmark's data path.
         let own = core::mem::take(&mut network.stack.handoff.waiting);
         let mut path = DataPath {

@@ -32,15 +32,17 @@ pub(in crate::net) const NETWORKS: Controller = Controller {
 };
 
 fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
-    let ((mut plans, mut errors), memory) = (plan_networks(config), check_memory(cx));
+    let (mut plans, mut errors) = plan_networks(config);
+    let memory = check_memory(cx);
     for plan in plans.values_mut() {
         plan.spec.node = cx.boot_view().config.cluster.node;
     }
     // A name is that of a card or of a network.
     let mut report = |name: &str, why: &'static str| {
-        errors.push(match is_nic_name(name) {
-            true => config.error::<UplinkResource>(name, why),
-            false => config.error::<NetworkResource>(name, why),
+        errors.push(if is_nic_name(name) {
+            config.error::<UplinkResource>(name, why)
+        } else {
+            config.error::<NetworkResource>(name, why)
         });
     };
     let reconcile = |path: &mut DataPath<'_>| {
@@ -121,7 +123,8 @@ impl DataPath<'_> {
                 continue;
             }
             // A running machine keeps its port until it stops.
-            (port.is_persistent, port.settings) = (false, PortSettings::default());
+            port.is_persistent = false;
+            port.settings = PortSettings::default();
             if port.kind == PortKind::Nic || !port.is_up {
                 self.release_port(index);
             }
@@ -141,9 +144,10 @@ impl DataPath<'_> {
         report: &mut dyn FnMut(&str, &'static str),
     ) {
         let switch = &mut self.netio.fabric.switches[network];
-        switch.admin_state = match plan.resource.suspended {
-            true => NetworkState::Suspended,
-            false => NetworkState::Active,
+        switch.admin_state = if plan.resource.suspended {
+            NetworkState::Suspended
+        } else {
+            NetworkState::Active
         };
         if switch.spec != fixed_options(plan) {
             return report(
@@ -196,7 +200,8 @@ impl DataPath<'_> {
 
     fn set_routes(&mut self, plans: &NetworkPlans, report: &mut dyn FnMut(&str, &'static str)) {
         let ordered = |one: usize, other: usize| (one.min(other), one.max(other));
-        let (fabric, interfaces) = (&mut self.netio.fabric, &self.rx.tx.stack.interfaces);
+        let fabric = &mut self.netio.fabric;
+        let interfaces = &self.rx.tx.stack.interfaces;
         let mut removed = core::mem::take(&mut fabric.routes);
         for (name, plan) in plans {
             for other in &plan.resource.routes {

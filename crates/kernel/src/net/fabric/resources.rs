@@ -140,12 +140,13 @@ pub(super) fn parse_rate(word: &str) -> Option<RateShaper> {
 
 /// The inverse of `parse_rate`.
 pub(super) fn format_rate(shaper: RateShaper) -> Option<String> {
-    shaper
-        .bytes_per_s
-        .map(|rate| match rate.is_multiple_of(125_000) {
-            true => format!("{}mbit", rate / 125_000),
-            false => format!("{rate}B/s"),
-        })
+    shaper.bytes_per_s.map(|rate| {
+        if rate.is_multiple_of(125_000) {
+            format!("{}mbit", rate / 125_000)
+        } else {
+            format!("{rate}B/s")
+        }
+    })
 }
 
 /// Records the options that have a value. The value of a flag is empty.
@@ -257,7 +258,8 @@ pub(super) type NetworkPlans<'a> = SortedMap<&'a str, NetworkPlan>;
 
 /// Returns the valid networks and ports of a node, and the errors of the others.
 pub(super) fn plan_networks(config: &Configuration) -> (NetworkPlans<'_>, Vec<ResourceError>) {
-    let (mut plans, mut errors) = (NetworkPlans::new(), Vec::new());
+    let mut plans = NetworkPlans::new();
+    let mut errors = Vec::new();
     for (name, resource) in config.all() {
         match NetworkPlan::new(config, name, resource, &plans) {
             Ok(plan) => _ = plans.insert(name, plan),
@@ -337,7 +339,8 @@ impl NetworkPlan {
     }
 
     fn problem(&self, name: &str, others: &NetworkPlans) -> Option<&'static str> {
-        let (spec, peers) = (&self.spec, &self.resource.peers);
+        let spec = &self.spec;
+        let peers = &self.resource.peers;
         let has_switch = spec.subnet.is_some() || spec.vni.is_some() || spec.priority.is_some();
         let mut subnets = others
             .values()

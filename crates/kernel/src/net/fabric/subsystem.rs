@@ -73,7 +73,8 @@ impl Network {
             None => fabric.add_port(network, PortKind::Workload, name)?,
         };
         let port = &mut fabric.ports[index];
-        (port.mac, port.is_up) = (Some(Mac::from_bytes(mac)), true);
+        port.mac = Some(Mac::from_bytes(mac));
+        port.is_up = true;
         fabric.is_changed = true;
         let added = self.stack.vm_nics.add(NIC_COUNT + network, mac);
         if added.is_err() {

@@ -56,7 +56,8 @@ impl ForwardingCore {
             has_missed: AtomicBool::new(false),
             is_contended: AtomicBool::new(false),
         });
-        let (own, clock) = (Arc::downgrade(&shared), machine.clock_handle());
+        let own = Arc::downgrade(&shared);
+        let clock = machine.clock_handle();
         machine.start_poller(rank, Box::new(move || poll(&own, &clock)))?;
         Ok(Self {
             shared,
@@ -193,7 +194,8 @@ impl DataPath<'_> {
             return;
         }
         self.netio.sync_cores();
-        let (mut decided, mut done) = (Vec::new(), Vec::new());
+        let mut decided = Vec::new();
+        let mut done = Vec::new();
         let missed = self.netio.cores[index].with(|it| take(&mut it.missed));
         for (mut packet, miss) in missed {
             match self.handle_miss(index, &mut packet, miss) {
@@ -202,7 +204,8 @@ impl DataPath<'_> {
             }
         }
         self.netio.sync_cores();
-        let (now, epoch) = (self.now, self.netio.fabric.flows.epoch());
+        let now = self.now;
+        let epoch = self.netio.fabric.flows.epoch();
         self.netio.cores[index].with(|core| {
             let mut retry = take(&mut core.retry);
             for (packet, (key, verdict), as_of) in decided {
@@ -210,10 +213,11 @@ impl DataPath<'_> {
                 if as_of == epoch {
                     core.flows.insert(now, &mut tag, &key, 0, verdict);
                 }
-                match tag.is_cached() || as_of != epoch {
-                    true => retry.push(packet),
+                if tag.is_cached() || as_of != epoch {
+                    retry.push(packet)
+                } else {
                     // The core's cache is full of active flows.
-                    false => core.missed.push((packet, FastPathMiss::Unsupported)),
+                    core.missed.push((packet, FastPathMiss::Unsupported))
                 }
             }
             // Also retry frames that missed the cache in the meantime, to preserve frame order.
@@ -237,7 +241,8 @@ impl DataPath<'_> {
         packet: &mut FabricPacket,
         miss: FastPathMiss,
     ) -> Option<(FrameKey, FlowVerdict)> {
-        let (origin, mut headers) = (PortPeer::at(packet.owner.into()), FrameHeaders::default());
+        let origin = PortPeer::at(packet.owner.into());
+        let mut headers = FrameHeaders::default();
         let config = self.netio.cores[core].config;
         let is_cache_miss = miss == FastPathMiss::NoVerdict
             && config.ingress[origin.index()] == IngressMode::ByVerdict;
@@ -370,7 +375,8 @@ impl FastPath {
     }
 
     pub(super) fn poll_round(&mut self, clock: &dyn Fn() -> Instant) {
-        let (now, mut batch) = (clock(), take(&mut self.retry));
+        let now = clock();
+        let mut batch = take(&mut self.retry);
         for nic in 0..NIC_COUNT {
             if let Some(pair) = &self.pairs[nic]
                 && self.missed.len() < BATCH_FRAMES
@@ -401,7 +407,8 @@ impl FastPath {
     /// Rewrites a frame and returns its egress NIC. On a miss the frame is unchanged.
     #[inline]
     fn prepare(&mut self, now: Instant, packet: &mut FabricPacket) -> Result<usize, FastPathMiss> {
-        let (from, config) = (usize::from(packet.owner), &self.config);
+        let from = usize::from(packet.owner);
+        let config = &self.config;
         let exit_for = |nic: usize, packet: &FabricPacket, growth| {
             let exit = config.egress[nic].filter(|it| it.accepts(packet, growth));
             exit.ok_or(FastPathMiss::Unsupported)

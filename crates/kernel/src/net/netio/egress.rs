@@ -15,9 +15,9 @@ use rayos_fabric::switch::{PortKind, PortPeer};
 use rayos_fabric::tunnel::ALL_PEERS;
 use rayos_fabric::{FabricDrop, PACKET_BUFFERS_MAX, rewrite};
 use rayos_ip::handoff::POOL_OWNER;
-use rayos_socket::ip::IPV6_HEADER_BYTES;
 use rayos_ip::nics::NIC_COUNT;
 use rayos_ip::{segmentation, transport};
+use rayos_socket::ip::IPV6_HEADER_BYTES;
 use rayos_socket::packet::protocol::TCP;
 
 /// The maximum number of frames handed to a device at a time. Further frames wait in the scheduler's queues.
@@ -80,7 +80,8 @@ impl DataPath<'_> {
 
     /// Sends a frame on port `index` without changing its VLAN tag, queueing it if necessary.
     pub(super) fn send(&mut self, index: usize, mut packet: FabricPacket) {
-        let (port, bytes) = (&self.netio.fabric.ports[index], packet.frame.len());
+        let port = &self.netio.fabric.ports[index];
+        let bytes = packet.frame.len();
         let excess = packet
             .wire_bytes()
             .saturating_sub(ETHERNET_BYTES + port.capabilities.mtu);
@@ -111,11 +112,10 @@ impl DataPath<'_> {
             _ => {}
         }
         let must_wait = port.is_shaped || port.queues.count > 0;
-        match must_wait
-            || index < NIC_COUNT && (self.is_busy(index) || !self.may_lend(packet.owner))
-        {
-            true => self.enqueue(index, packet),
-            false => self.deliver(index, packet),
+        if must_wait || index < NIC_COUNT && (self.is_busy(index) || !self.may_lend(packet.owner)) {
+            self.enqueue(index, packet)
+        } else {
+            self.deliver(index, packet)
         }
     }
 
@@ -297,9 +297,10 @@ impl DataPath<'_> {
                 Dequeued::Drop(packet) => (packet, true),
             };
             self.netio.lent[usize::from(packet.owner)] -= 1;
-            match is_late {
-                true => self.drop_packet(index, packet, FabricDrop::Delay),
-                false => self.deliver(index, packet),
+            if is_late {
+                self.drop_packet(index, packet, FabricDrop::Delay)
+            } else {
+                self.deliver(index, packet)
             }
         }
         None
@@ -337,7 +338,8 @@ impl DataPath<'_> {
 
     fn transmit_outbox(&mut self, index: usize) {
         let netio = &mut *self.netio;
-        let (nic, now) = (&mut netio.nics[index], (netio.clock)());
+        let nic = &mut netio.nics[index];
+        let now = (netio.clock)();
         let mut port = self.rx.tx.nics.port(index);
         for FabricPacket {
             frame,
@@ -377,7 +379,8 @@ impl DataPath<'_> {
 
     /// Returns the buffers of sent frames to their owners.
     fn reclaim_buffers(&mut self) {
-        let (netio, tx) = (&mut *self.netio, &mut self.rx.tx);
+        let netio = &mut *self.netio;
+        let tx = &mut self.rx.tx;
         for (index, nic) in netio.nics.iter_mut().enumerate() {
             if nic.in_flight > nic.outbox.len()
                 && let Some(port) = tx.nics.port(index)

@@ -126,7 +126,8 @@ impl DataPath<'_> {
         if origin.peer != NODE_PEER || from >= NIC_COUNT {
             port.received += 1;
         }
-        let (is_direct, partner) = (port.is_direct, port.partner);
+        let is_direct = port.is_direct;
+        let partner = port.partner;
         let monitored = if port.is_monitored {
             port.network
         } else {
@@ -187,7 +188,8 @@ impl DataPath<'_> {
         headers: &FrameHeaders,
         mut packet: FabricPacket,
     ) {
-        let (origin, from) = (headers.key.origin, headers.key.origin.index());
+        let origin = headers.key.origin;
+        let from = headers.key.origin.index();
         let port = &self.netio.fabric.ports[from];
         let monitored = if port.is_monitored {
             port.network
@@ -203,9 +205,10 @@ impl DataPath<'_> {
                 _ => self.deliver_to_stack(from, copy),
             }
         }
-        match verdict.vlan != 0 && self.is_over_limit(monitored, from, &packet) {
-            true => self.drop_packet(from, packet, FabricDrop::RateLimit),
-            false => self.apply_action(verdict, headers, packet),
+        if verdict.vlan != 0 && self.is_over_limit(monitored, from, &packet) {
+            self.drop_packet(from, packet, FabricDrop::RateLimit)
+        } else {
+            self.apply_action(verdict, headers, packet)
         }
     }
 
@@ -270,10 +273,12 @@ impl DataPath<'_> {
     /// Delivers a packet to the node's stack. `port` is the index by which the stack knows the NIC or gateway.
     pub(super) fn deliver_to_stack(&mut self, port: usize, packet: FabricPacket) {
         self.netio.has_more = true;
-        let (vm_nics, frame) = (&mut self.rx.tx.stack.vm_nics, &packet.frame);
-        match port < NIC_COUNT && vm_nics.deliver(port, frame.bytes(), frame.pending) {
-            true => self.recycle(packet),
-            false => self.rx.on_buffer(port, packet.into_buffer()),
+        let vm_nics = &mut self.rx.tx.stack.vm_nics;
+        let frame = &packet.frame;
+        if port < NIC_COUNT && vm_nics.deliver(port, frame.bytes(), frame.pending) {
+            self.recycle(packet)
+        } else {
+            self.rx.on_buffer(port, packet.into_buffer())
         }
     }
 
@@ -299,7 +304,8 @@ impl DataPath<'_> {
 
     pub(super) fn copy(&mut self, packet: &FabricPacket) -> Option<FabricPacket> {
         let mut copy = self.packet_from_parts(packet.frame.bytes(), &[])?;
-        (copy.metadata, copy.frame.pending) = (packet.metadata, packet.frame.pending);
+        copy.metadata = packet.metadata;
+        copy.frame.pending = packet.frame.pending;
         Some(copy)
     }
 
@@ -345,7 +351,8 @@ impl DataPath<'_> {
         for index in 0..self.netio.fabric.ports.len() {
             self.reconfigure_port(index);
         }
-        let (netio, handoff) = (&mut *self.netio, &mut self.rx.tx.stack.handoff);
+        let netio = &mut *self.netio;
+        let handoff = &mut self.rx.tx.stack.handoff;
         handoff.is_switched = core::array::from_fn(|it| {
             netio.fabric.ports[it].network.is_some() || netio.fabric.ports[it].is_shaped
         });
@@ -364,7 +371,8 @@ impl DataPath<'_> {
         port.is_up = false;
         if let Some(nic) = self.rx.tx.nics.port(index) {
             let facts = nic.info();
-            (port.name, port.is_up) = (facts.name.into(), facts.is_link_up);
+            port.name = facts.name.into();
+            port.is_up = facts.is_link_up;
             port.capabilities = PortCapabilities {
                 mtu: facts.mtu,
                 completes_checksums: facts.has_checksum_offload,
@@ -381,10 +389,8 @@ impl DataPath<'_> {
     }
 
     fn reconfigure_switch(&mut self, network: usize) {
-        let (mut links, has_workloads) = (
-            [false; UPLINK_COUNT],
-            self.netio.fabric.has_workloads(network),
-        );
+        let mut links = [false; UPLINK_COUNT];
+        let has_workloads = self.netio.fabric.has_workloads(network);
         let is_running = self.netio.fabric.switches[network].is_running();
         for (index, port) in self.netio.fabric.members(network) {
             if is_running && port.is_up && port.is_uplink() {
@@ -418,10 +424,8 @@ impl DataPath<'_> {
             let mut members = self.netio.fabric.members(network).map(|(member, _)| member);
             members.find(|member| *member != index)
         });
-        let (port, switch) = (
-            &mut self.netio.fabric.ports[index],
-            network.map(|it| &self.netio.fabric.switches[it]),
-        );
+        let port = &mut self.netio.fabric.ports[index];
+        let switch = network.map(|it| &self.netio.fabric.switches[it]);
         port.is_shaped = port.queues.is_shaped();
         port.is_direct = switch.is_some_and(|it| it.is_direct);
         let is_connected = port.is_direct && switch.is_some_and(Switch::is_running);
@@ -434,12 +438,11 @@ impl DataPath<'_> {
     }
 
     fn shape_port(&mut self, index: usize) {
-        let (name, default) = (self.netio.fabric.full_name(index), PortQueues::new());
+        let name = self.netio.fabric.full_name(index);
+        let default = PortQueues::new();
         let wanted = self.netio.tuning.queues.get(&name).unwrap_or(&default);
-        let (discipline, queues) = (
-            wanted.discipline,
-            &mut self.netio.fabric.ports[index].queues,
-        );
+        let discipline = wanted.discipline;
+        let queues = &mut self.netio.fabric.ports[index].queues;
         queues.shaper.set_rate(wanted.shaper);
         for (share, wanted) in queues.shares.iter_mut().zip(wanted.shares) {
             share.weight = wanted.weight;
@@ -454,7 +457,8 @@ impl DataPath<'_> {
     pub(crate) fn release_port(&mut self, index: usize) {
         self.drop_queued(index);
         let port = &mut self.netio.fabric.ports[index];
-        (port.network, port.settings) = (None, PortSettings::default());
+        port.network = None;
+        port.settings = PortSettings::default();
     }
 
     pub(crate) fn destroy(&mut self, network: usize) {

@@ -39,7 +39,10 @@ impl DataPath<'_> {
         let is_within = self.netio.fabric.switches[network]
             .limit
             .try_admit(self.now, packet.frame.len());
-        is_within.then_some(()).ok_or(FabricDrop::RateLimit)
+        if !is_within {
+            return Err(FabricDrop::RateLimit);
+        }
+        Ok(())
     }
 
     /// Queues a copy of the packet during address resolution, because a NIC cannot lend its buffer for seconds.
@@ -102,7 +105,8 @@ impl DataPath<'_> {
                 && let Some((&peer, _)) = tunnel.peers.range(packet.metadata.peer..).next()
                 && let Some(mut copy) = self.copy(&packet)
             {
-                (copy.metadata.peer, packet.metadata.peer) = (peer, peer + 1);
+                copy.metadata.peer = peer;
+                packet.metadata.peer = peer + 1;
                 self.enter_tunnel(network, port, copy);
             }
             return self.recycle(packet);

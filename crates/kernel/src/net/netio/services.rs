@@ -33,10 +33,8 @@ impl DataPath<'_> {
             return Ok(());
         }
         let gateway = switch.gateway.as_mut().ok_or(FabricDrop::NoRoute)?;
-        let (own, request) = (
-            SocketAddrV4::new(gateway.address, key.ports[1]),
-            headers.datagram(&packet.frame),
-        );
+        let own = SocketAddrV4::new(gateway.address, key.ports[1]);
+        let request = headers.datagram(&packet.frame);
         let mac = self.netio.fabric.ports[gateway.port]
             .mac
             .unwrap_or_default();
@@ -91,7 +89,8 @@ impl DataPath<'_> {
             let frame = message.emit(Mac(message.path.bridge ^ uplink as u64));
             if let Some(mut packet) = self.new_packet(frame.len()) {
                 packet.frame.bytes_mut().copy_from_slice(&frame);
-                (packet.metadata.queue, packet.metadata.peer) = (BPDU_QUEUE, ALL_PEERS);
+                packet.metadata.queue = BPDU_QUEUE;
+                packet.metadata.peer = ALL_PEERS;
                 self.mirror(network, &packet);
                 self.send(port, packet);
             }

@@ -26,7 +26,8 @@ impl Netio {
         rx: Rx<'a>,
         work: impl FnOnce(&mut DataPath<'_>) -> R,
     ) -> R {
-        let (netio, now) = (self, rx.tx.now);
+        let netio = self;
+        let now = rx.tx.now;
         let mut path = DataPath { netio, rx, now };
         path.reconfigure();
         let result = work(&mut path);
@@ -121,10 +122,8 @@ impl Netio {
         };
         let dropped = |reason: FabricDrop| self.drops[reason as usize];
         let tables = || self.fabric.switches.iter().map(|it| &it.addresses);
-        let (addresses, refused) = (
-            tables().flat_map(|it| it.counts).max(),
-            tables().map(|it| it.refused).sum::<u64>(),
-        );
+        let addresses = tables().flat_map(|it| it.counts).max();
+        let refused = tables().map(|it| it.refused).sum::<u64>();
         let buffers = self.store.used().max(stack.handoff.pool.used_count());
         let peers = self.fabric.tunnels().map(|(_, it)| it.peers.len()).max();
         let connections = Usage::of("ROUTED_CONNECTIONS_MAX", self.fabric.connections.capacity);

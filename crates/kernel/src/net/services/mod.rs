@@ -90,8 +90,8 @@ impl TestServices {
     ) -> Result<(), &'static str> {
         let mut result = Ok(());
         for service in TestService::ALL {
-            let (is_offered, is_wanted) =
-                (self.offered.contains(service), wanted.contains(service));
+            let is_offered = self.offered.contains(service);
+            let is_wanted = wanted.contains(service);
             if is_offered && !is_wanted {
                 binder.close(service.port());
             }
@@ -100,7 +100,8 @@ impl TestServices {
                 && !is_offered
                 && let Err(reason) = binder.open(service.port())
             {
-                (is_open, result) = (false, Err(reason));
+                is_open = false;
+                result = Err(reason);
             }
             self.offered = self.offered.with(service, is_open);
         }
@@ -263,7 +264,8 @@ impl Connection {
         pattern: &ChargenPattern,
         counters: &mut ServiceCounters,
     ) -> usize {
-        let (sent_before, received_before) = (self.sent_bytes, self.received.byte_count());
+        let sent_before = self.sent_bytes;
+        let received_before = self.received.byte_count();
         let mut moved = 0;
         while moved < STEP_BYTES {
             let count = match self.service {

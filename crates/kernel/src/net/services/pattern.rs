@@ -112,7 +112,8 @@ mod tests {
     fn overlapping_chunks_agree() {
         let pattern = ChargenPattern::new();
         for position in [0, 1, 7_000, 32_748, 32_749, u64::from(u32::MAX)] {
-            let (here, later) = (pattern.chunk(position), pattern.chunk(position + 100));
+            let here = pattern.chunk(position);
+            let later = pattern.chunk(position + 100);
             assert_eq!(here[100..], later[..CHUNK_BYTES - 100], "{position}");
         }
     }

@@ -132,10 +132,12 @@ fn discard_consumes_everything_and_reports_the_sum() {
 fn echo_returns_every_byte_with_any_window() {
     for (window, run) in [(1, 1), (7, 3), (5000, usize::MAX)] {
         let mut rig = Rig::offering(&[TestService::Echo]);
-        (rig.streams.window, rig.streams.read_max) = (window, run);
+        rig.streams.window = window;
+        rig.streams.read_max = run;
         let client = rig.streams.dial(7);
         let bytes = ChargenPattern::new().chunk(5)[..2000].to_vec();
-        let (mut sent, mut received) = (0, Vec::new());
+        let mut sent = 0;
+        let mut received = Vec::new();
         while received.len() < bytes.len() {
             sent += rig.streams.write(client, &bytes[sent..]);
             rig.step();

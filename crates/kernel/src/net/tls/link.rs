@@ -158,7 +158,8 @@ impl TlsLink {
     pub(super) fn consume(&mut self, count: usize) {
         self.consumed += count;
         if self.plaintext().is_empty() {
-            (self.buffers.plain, self.consumed) = (Vec::new(), 0);
+            self.buffers.plain = Vec::new();
+            self.consumed = 0;
         }
     }
 
@@ -411,7 +412,9 @@ mod tests {
     fn record_boundaries_do_not_depend_on_segmentation() {
         let bytes = [&[22, 3, 1, 1, 2][..], &[9; 258], &[23, 3, 3, 0, 0]].concat();
         for size in 1..=bytes.len() {
-            let (mut framing, mut at, mut ends) = (RecordFraming::default(), 0, Vec::new());
+            let mut framing = RecordFraming::default();
+            let mut at = 0;
+            let mut ends = Vec::new();
             while at < bytes.len() {
                 at += framing
                     .advance(&bytes[at..bytes.len().min(at + size)])

@@ -98,9 +98,10 @@ impl Tls {
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        match self.links.has_woken() || self.tick.has_more {
-            true => Some(Instant::ZERO),
-            false => (self.links.count() > 0).then_some(self.sweep_at),
+        if self.links.has_woken() || self.tick.has_more {
+            Some(Instant::ZERO)
+        } else {
+            (self.links.count() > 0).then_some(self.sweep_at)
         }
     }
 
@@ -200,7 +201,8 @@ impl Tls {
         let link = link.filter(|it| matches!(it.state(), StreamState::Open | StreamState::Ended));
         match link.filter(|it| !it.buffers.outgoing.is_empty()) {
             Some(link) => {
-                (link.owner, link.deadline) = (LinkOwner::Released, Some(self.tick.now + TIMEOUT))
+                link.owner = LinkOwner::Released;
+                link.deadline = Some(self.tick.now + TIMEOUT);
             }
             None => self.remove(id, tcp),
         }
@@ -237,8 +239,9 @@ impl Tls {
         let link = self.links.get_mut(id);
         if let Some(link) = link.filter(|it| !matches!(it.stage, LinkStage::Failed(_))) {
             self.handshakes.waiting.remove(&link.queue_key());
-            (link.stage, link.buffers, link.deadline) =
-                (LinkStage::Failed(reason), TlsBuffers::default(), None);
+            link.stage = LinkStage::Failed(reason);
+            link.buffers = TlsBuffers::default();
+            link.deadline = None;
             self.links.update_memory_charge(id);
             self.links.wake(id);
         }
@@ -371,10 +374,8 @@ impl Tls {
             return Err(lost);
         };
         let mut buffers = core::mem::take(&mut link.buffers);
-        let (role, peer) = (
-            link.role.clone(),
-            SocketAddr::new(link.peer.address, link.peer.port),
-        );
+        let role = link.role.clone();
+        let peer = SocketAddr::new(link.peer.address, link.peer.port);
         let receiver = cx.start_job(JobOptions::normal(HANDSHAKE_CPU_TIME), move || {
             let connection = match begun {
                 Some(connection) => Ok(connection),
@@ -418,7 +419,8 @@ impl Tls {
             link.stage = LinkStage::Handshake(Some(connection));
             return Ok(());
         }
-        let (now, counters) = (self.tick.now, &mut self.counters);
+        let now = self.tick.now;
+        let counters = &mut self.counters;
         counters.handshakes += 1;
         if connection.is_resumed() {
             counters.resumed += 1;

@@ -30,9 +30,10 @@ impl<'a> TlsStreams<'a> {
     }
 
     fn staged(&self, id: StreamId) -> usize {
-        match self.tls.staged_for == Some(id) {
-            true => self.tls.staged.len(),
-            false => 0,
+        if self.tls.staged_for == Some(id) {
+            self.tls.staged.len()
+        } else {
+            0
         }
     }
 
@@ -41,7 +42,8 @@ impl<'a> TlsStreams<'a> {
             let id = self.tls.backlogs.get_mut(&port)?.pop_front()?;
             let link = self.tls.links.get_mut(id);
             if let Some(link) = link.filter(|it| it.owner == LinkOwner::Backlog) {
-                (link.owner, link.deadline) = (LinkOwner::User(self.plain.ports.owner), None);
+                link.owner = LinkOwner::User(self.plain.ports.owner);
+                link.deadline = None;
                 return Some(id);
             }
         }
@@ -49,7 +51,8 @@ impl<'a> TlsStreams<'a> {
 
     /// Buffers bytes for the next record. Returns the number accepted.
     fn stage(&mut self, id: StreamId, bytes: &[u8]) -> usize {
-        let (tls, tcp) = (&mut *self.tls, &mut *self.plain.tcp);
+        let tls = &mut *self.tls;
+        let tcp = &mut *self.plain.tcp;
         if tls.staged_for != Some(id) {
             tls.encrypt_staged(tcp);
         }
@@ -106,7 +109,8 @@ impl Streams for TlsStreams<'_> {
             Some(timeout) if is_usable => timeout,
             _ => return self.release(id),
         };
-        (link.owner, link.deadline) = (LinkOwner::Port, Some(self.plain.now + timeout));
+        link.owner = LinkOwner::Port;
+        link.deadline = Some(self.plain.now + timeout);
         if link.state() != StreamState::Open || !link.plaintext().is_empty() {
             self.tls.links.wake(id);
         }
@@ -193,7 +197,8 @@ impl Streams for TlsStreams<'_> {
     }
 
     fn consume(&mut self, id: StreamId, count: usize) {
-        let (tls, tcp) = (&mut *self.tls, &mut *self.plain.tcp);
+        let tls = &mut *self.tls;
+        let tcp = &mut *self.plain.tcp;
         let Some(link) = tls.links.get_mut(id) else {
             return tcp.consume(id, count);
         };

@@ -1,7 +1,7 @@
 //! `network capture`: exports the frames of a mirror port as pcap.
 
-use crate::observe::Lookup;
 use crate::net::network::Network;
+use crate::observe::Lookup;
 use crate::observe::profile::pprof::HexLines;
 use crate::storage::commands::files::write_file;
 use crate::subsystem::*;

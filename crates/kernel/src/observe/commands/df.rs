@@ -1,7 +1,7 @@
 //! `df`: the free space for files, in the pool and in the store.
 
-use crate::observe::Lookup;
 use crate::cluster::kv::Database;
+use crate::observe::Lookup;
 use crate::storage::Storage;
 use crate::storage::commands::files::{file_request, report_file_request};
 use crate::subsystem::*;

@@ -1,7 +1,7 @@
 //! `observe`: shows and exports metrics.
 
-use crate::observe::Lookup;
 use crate::net::network::Network;
+use crate::observe::Lookup;
 use crate::observe::metrics::{Exposition, ExpositionFormat, MetricsSnapshot, SampleValue};
 use crate::subsystem::*;
 use alloc::boxed::Box;
@@ -93,7 +93,8 @@ fn metrics(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     for sample in &samples.all {
         if let SampleValue::Histogram(times) = &sample.value {
             let columns = columns![name labels count p50_ns p99_ns max_ns];
-            let (p50, p99) = (times.quantile_per_mille(500), times.quantile_per_mille(990));
+            let p50 = times.quantile_per_mille(500);
+            let p99 = times.quantile_per_mille(990);
             report.continue_table("latencies", columns).row(cells! {
                 sample.name, samples.labels_of(sample), times.count(), p50, p99, times.longest()
             });

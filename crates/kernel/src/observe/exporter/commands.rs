@@ -1,8 +1,8 @@
 //! `log syslog` and `trace export`: set the export destinations.
 
-use super::{Lookup, Exporter};
 use super::spans::parse_url;
 use super::syslog::{SyslogTarget, end_cursor};
+use super::{Exporter, Lookup};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::String;

@@ -10,11 +10,11 @@ pub(crate) mod syslog;
 #[cfg(test)]
 mod tests;
 
-use crate::cluster::Cluster;
 use crate::clients::NetClients;
+use crate::cluster::Cluster;
 use crate::net::Network;
 use crate::security::Security;
-use crate::subsystem::{uses, KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, uses};
 use alloc::boxed::Box;
 use rayos_base::log::Level;
 use rayos_base::measurement::MeasurementVisitor;

@@ -207,7 +207,8 @@ mod tests {
 
     #[test]
     fn spans_are_batched_and_retried_until_accepted() {
-        let (mut export, mut spans) = (SpanExport::default(), SpanRecorder::new(1));
+        let mut export = SpanExport::default();
+        let mut spans = SpanRecorder::new(1);
         let now = end(&mut spans, BATCH_SPANS + 2);
         assert!(export.is_due(now, spans.ended_count()));
         assert_eq!(begin_batch(&mut export, &spans), BATCH_SPANS);
@@ -232,7 +233,8 @@ mod tests {
 
     #[test]
     fn overwritten_spans_are_counted_as_dropped() {
-        let (mut export, mut spans) = (SpanExport::default(), SpanRecorder::new(1));
+        let mut export = SpanExport::default();
+        let mut spans = SpanRecorder::new(1);
         end(&mut spans, SPANS_KEPT_MAX as u64 + 3);
         assert_eq!(begin_batch(&mut export, &spans), 3 + BATCH_SPANS);
         assert_eq!(export.counters.dropped, 3);

@@ -2,7 +2,7 @@
 
 pub(crate) mod commands;
 
-use crate::subsystem::{uses, KernelContext, SampleSchedule, Subsystem, SubsystemEntry};
+use crate::subsystem::{KernelContext, SampleSchedule, Subsystem, SubsystemEntry, uses};
 use alloc::boxed::Box;
 use rayos_base::measurement::Measurement;
 use rayos_base::metric::Usage;

@@ -146,7 +146,8 @@ impl LazyLines for Exposition {
         if before.is_none_or(|before| before.name != sample.name) {
             self.write_metadata(sample, f)?;
         }
-        let ((kind, unit), name) = (sample.value.kind(), sample.name);
+        let (kind, unit) = sample.value.kind();
+        let name = sample.name;
         let labels = self.samples.labels_of(sample);
         if let SampleValue::Histogram(times) = &sample.value {
             return write_histogram(name, labels, times, f);
@@ -169,7 +170,8 @@ impl LazyLines for Exposition {
 impl Exposition {
     /// Writes the metadata that precedes the first sample of a metric.
     fn write_metadata(&self, sample: &MetricSample, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ((kind, unit), name) = (sample.value.kind(), sample.name);
+        let (kind, unit) = sample.value.kind();
+        let name = sample.name;
         let is_openmetrics = self.format == ExpositionFormat::OpenMetrics;
         let total = match kind {
             "counter" if !is_openmetrics => "_total",
@@ -198,14 +200,13 @@ fn write_histogram(
         _ => (",", "{", "}"),
     };
     for power in POWERS {
-        let (count, bound) = (
-            times.count_below_pow2(power),
-            Duration::from_nanos(1 << power),
-        );
+        let count = times.count_below_pow2(power);
+        let bound = Duration::from_nanos(1 << power);
         let bound = Seconds(bound);
         writeln!(f, "{name}_bucket{{{labels}{comma}le=\"{bound}\"}} {count}")?;
     }
-    let (count, sum) = (times.count(), Seconds(times.sum()));
+    let count = times.count();
+    let sum = Seconds(times.sum());
     writeln!(f, "{name}_bucket{{{labels}{comma}le=\"+Inf\"}} {count}")?;
     writeln!(f, "{name}_count{open}{labels}{close} {count}")?;
     write!(f, "{name}_sum{open}{labels}{close} {sum}")

@@ -70,7 +70,8 @@ fn status(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
         .watcher
         .alerts()
         .filter(|(_, it)| it.firing().is_some());
-    let (firing, counters) = (firing.count(), &monitor.sinks.counters);
+    let firing = firing.count();
+    let counters = &monitor.sinks.counters;
     report
         .fields("monitor")
         .value("rules", monitor.watcher.rules().len())
@@ -162,7 +163,8 @@ fn add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     }
     let hint = metrics.missing_metric_hint(&rule).unwrap_or_default();
     configure(call, cx, move |config, _| {
-        let (name, rule) = (&rule.name, rule.text.to_string());
+        let name = &rule.name;
+        let rule = rule.text.to_string();
         config.put(name, &AlertConfig { rule });
         Ok(format!("added {name}\n{hint}"))
     })

@@ -15,7 +15,7 @@ pub(crate) use summary::firing_alerts;
 
 use crate::cluster::Cluster;
 use crate::net::Network;
-use crate::subsystem::{uses, KernelContext};
+use crate::subsystem::{KernelContext, uses};
 use alloc::string::String;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::Duration;
@@ -49,7 +49,8 @@ impl Monitor {
     fn update_silences(&mut self, cx: &KernelContext) {
         let now = cx.now();
         self.watcher.set_silences(|name| {
-            let (end, time) = (self.silences.get(name)?, cx.clock.at(now)?);
+            let end = self.silences.get(name)?;
+            let time = cx.clock.at(now)?;
             Some(now + Duration::from_nanos(end.as_nanos().checked_sub(time.as_nanos())?))
         });
     }
@@ -60,7 +61,8 @@ impl Monitor {
         self.sinks.set_url(url);
         let alerts = self.watcher.alerts().filter(|_| is_wanted);
         for (watch, series) in alerts.filter(|(_, series)| series.firing().is_some()) {
-            let (name, labels) = (&watch.rule.name, &series.labels);
+            let name = &watch.rule.name;
+            let labels = &series.labels;
             self.sinks.requeue_newest(&watch.rule, |event| {
                 event.rule == *name && event.labels == *labels
             });

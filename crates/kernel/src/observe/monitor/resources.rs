@@ -64,7 +64,8 @@ fn shipped_rules() -> Rules {
 
 /// Returns the rules that hold without any resource.
 pub(super) fn boot_rules(cx: &KernelContext) -> Rules {
-    let (mut rules, lines) = (shipped_rules(), &cx.boot_view().config.alerts);
+    let mut rules = shipped_rules();
+    let lines = &cx.boot_view().config.alerts;
     for rule in lines.iter().filter_map(|it| AlertRule::parse(it).ok()) {
         rules.retain(|it| it.0.name != rule.name);
         rules.push((rule, RuleOrigin::Settings));

@@ -7,7 +7,7 @@
 //!
 //! Payload format: <https://prometheus.io/docs/alerting/latest/configuration/#webhook_config>
 
-use super::{Lookup, ALERT_EVENTS_MAX, ALERT_NOTICES_MAX};
+use super::{ALERT_EVENTS_MAX, ALERT_NOTICES_MAX, Lookup};
 use crate::clients::delivery::{DeliveryOutcome, HttpDelivery};
 use crate::cluster::Cluster;
 use crate::net::network::Network;
@@ -70,10 +70,12 @@ impl AlertSinks {
         if event.is_silent {
             return;
         }
-        let (change, summary) = (event.change.name(), event.summary(rule));
+        let change = event.change.name();
+        let summary = event.summary(rule);
         cx.write_log(level, "monitor", format_args!("{change}: {summary}"));
         if self.url.is_some() {
-            let (event, rule) = (event.clone(), rule.clone());
+            let event = event.clone();
+            let rule = rule.clone();
             self.webhook.push(AlertNotice { event, rule });
         }
     }
@@ -283,7 +285,8 @@ impl Display for AlertPayload<'_> {
             JsonString(&summary),
             JsonString(&rule.text)
         ));
-        let (starts_at, instance) = (self.time(event.since), self.instance);
+        let starts_at = self.time(event.since);
+        let instance = self.instance;
         let digest = sha256(&[identity.as_bytes()]);
         write!(
             f,

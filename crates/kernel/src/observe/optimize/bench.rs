@@ -149,9 +149,10 @@ impl Bench {
             tables.firewall.set_fast_paths_enabled(is_fast);
             results.measure(tables, *series, clock, grants);
         }
-        match results.percentiles.is_full() {
-            true => run.reply.send(run.results),
-            false => self.running = Some(run),
+        if results.percentiles.is_full() {
+            run.reply.send(run.results);
+        } else {
+            self.running = Some(run);
         }
     }
 
@@ -164,7 +165,8 @@ impl Bench {
 impl BenchResults {
     /// Runs all benchmarks in one blocking call, instead of one per tick.
     pub fn measure_all(clock: &mut dyn FnMut() -> Instant) -> Self {
-        let (mut results, mut tables) = (Self::default(), Tables::boxed());
+        let mut results = Self::default();
+        let mut tables = Tables::boxed();
         for series in Series::ALL {
             results.measure(&mut tables, series, clock, &Grants::new());
         }
@@ -191,7 +193,8 @@ impl BenchResults {
         let mut table = report.table("operations", columns);
         for Percentiles { series, picos } in &self.percentiles {
             let [p50, p90, p99, max] = picos.map(|of| Value::Ratio { of, to: 1_000 });
-            let (name, batch) = (series.name(), series.batch_size());
+            let name = series.name();
+            let batch = series.batch_size();
             table.row(cells! { name, BENCH_SAMPLES, batch, p50, p90, p99, max });
         }
         let (of, to) = self.fast_path;

@@ -6,7 +6,7 @@ mod commands;
 pub use bench::BenchResults;
 
 use crate::net::network::Network;
-use crate::subsystem::{uses, KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, uses};
 use alloc::boxed::Box;
 use bench::Bench;
 use rayos_base::time::{Duration, Instant};
@@ -59,7 +59,8 @@ impl Optimizer {
 impl Subsystem for Optimizer {
     fn step(&mut self, cx: &mut KernelContext) {
         let machine = &cx.machine;
-        let (now, grants) = (machine.now(), cx.handlers.grants());
+        let now = machine.now();
+        let grants = cx.handlers.grants();
         self.bench.step(&mut || machine.now(), grants, self.level);
         if self.level < OptimizeLevel::Linger {
             return;

@@ -84,7 +84,8 @@ fn write(
         index.map_or(0, |index| index as u64 + 1)
     };
     for (index, spot) in spots.iter().enumerate() {
-        let (number, string) = (index as u64 + 1, (STRINGS.len() + 2 * index) as u64);
+        let number = index as u64 + 1;
+        let string = (STRINGS.len() + 2 * index) as u64;
         let (file, line) = names.source_location(spot.function).unwrap_or_default();
         out.text(field::STRING, &format!("{}", names.name_of(spot.function)))?;
         out.text(field::STRING, file)?;

@@ -250,7 +250,8 @@ impl ProfileDifference {
 
 /// Compares each function that has self time in either profile. The largest significant change comes first.
 pub(super) fn compare(before: &CallTree, after: &CallTree) -> Vec<ProfileDifference> {
-    let (first, second) = (before.hotspots(), after.hotspots());
+    let first = before.hotspots();
+    let second = after.hotspots();
     let own = |spots: &[Hotspot], function| {
         let index = spots.binary_search_by_key(&function, |spot| spot.function);
         index.map_or(0, |index| spots[index].self_samples)
@@ -275,7 +276,8 @@ fn difference(
     samples: (u32, u32),
 ) -> ProfileDifference {
     let share = |count: u32, of: u32| i64::from(count) * SHARE_SCALE / i64::from(of.max(1));
-    let (count, all) = (before + after, samples.0 + samples.1);
+    let count = before + after;
+    let all = samples.0 + samples.1;
     // Pooled variance of the difference between the two shares, assuming that both profiles sampled the same workload.
     let of = u128::from(count) * u128::from(all - count) * Z_SQUARED * SHARE_SCALE.pow(2) as u128;
     let over = u128::from(all) * u128::from(samples.0) * u128::from(samples.1) * Z_SQUARED_SCALE;

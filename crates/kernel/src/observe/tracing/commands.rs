@@ -3,9 +3,9 @@
 //! Each node's clock counts from its own boot. A node's first span is centred in its parent, assuming equal latency in
 //! both directions; the node's other spans use the same offset.
 
-use crate::observe::Lookup;
 use crate::cluster::Cluster;
 use crate::cluster::traces::{CollectedTrace, NodeSpan};
+use crate::observe::Lookup;
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::String;
@@ -183,9 +183,10 @@ fn find(digits: &str, spans: &SpanRecorder) -> Result<TraceId, Failure> {
             "no trace here begins with {digits}; see trace spans, or give all 32 digits"
         )));
     };
-    match matching.all(|other| other == trace) {
-        true => Ok(trace),
-        false => Err(format_args!("several traces begin with {digits}; give more digits").into()),
+    if matching.all(|other| other == trace) {
+        Ok(trace)
+    } else {
+        Err(format_args!("several traces begin with {digits}; give more digits").into())
     }
 }
 
@@ -303,7 +304,8 @@ pub(super) fn draw_timeline(trace: TraceId, gathered: &CollectedTrace, report: &
     let columns = columns![span node start_ns duration_ns timeline];
     let mut table = report.table("spans", columns);
     for it in &aligned {
-        let (name, bar) = (IndentedName(it), Bar(it, total));
+        let name = IndentedName(it);
+        let bar = Bar(it, total);
         table.row(cells! {
             format_args!("{name}"), node(it.span), it.start, it.duration(), format_args!("{bar}")
         });
@@ -329,7 +331,8 @@ fn add_data(aligned: &[AlignedSpan<'_>], report: &mut Report) {
         let parent = span
             .parent
             .map(|parent| Text::<16>::format(format_args!("{parent}")));
-        let (attributes, events) = (attributes(span), events(it));
+        let attributes = attributes(span);
+        let events = events(it);
         table.row(cells! {
             id, parent.as_deref(), node(span), it.depth, span.name.as_str(), span.kind.name(),
             it.start, it.duration(), span.error.as_deref(), attributes.as_str(), events.as_str()
@@ -448,7 +451,8 @@ mod tests {
     #[test]
     fn tolerates_orphans_and_cycles() {
         let lost = known(1, (7, 9), (5, 6));
-        let (one, other) = (known(1, (1, 2), (0, 1)), known(1, (2, 1), (0, 1)));
+        let one = known(1, (1, 2), (0, 1));
+        let other = known(1, (2, 1), (0, 1));
         assert_eq!(shown(&[lost.clone(), one, other, lost]), [(7, 0, 0)]);
         assert_eq!(shown(&[]), []);
     }

@@ -47,7 +47,8 @@ const COUNT_DEFAULT: u64 = 16;
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let security = cx.get::<Security>();
     let trail = &security.audit;
-    let (head, retained) = (trail.head(), trail.chain().len() as u64);
+    let head = trail.head();
+    let retained = trail.chain().len() as u64;
     report
         .fields("audit")
         .count("entries", head.entries)
@@ -186,11 +187,10 @@ fn verify(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     Ok(CommandOutcome::wait(VERIFY_TIMEOUT, async |mut cx| {
         cx.wait_until(is_storage_ready).await;
         let has_disk = cx.with(|kernel, _| kernel.get::<Storage>().system_disk.logs().is_some());
-        let on_disk = match has_disk {
-            true => Some(
-                cx.start_request(|kernel, reply| begin(kernel, LogQueryRequest::Check, reply))?,
-            ),
-            false => None,
+        let on_disk = if has_disk {
+            Some(cx.start_request(|kernel, reply| begin(kernel, LogQueryRequest::Check, reply))?)
+        } else {
+            None
         };
         let verified = cx.request(|kernel, reply| {
             kernel

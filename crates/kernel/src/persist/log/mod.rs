@@ -12,11 +12,11 @@ mod subsystem;
 pub use query::{LogQuery, LogQueryRequest};
 pub use subsystem::ENTRY;
 
-use crate::subsystem::uses;
-use crate::storage::Storage;
-use crate::security::Security;
 use crate::persist::limits::CHRONICLE_SHOWN_MAX;
+use crate::security::Security;
+use crate::storage::Storage;
 use crate::storage::SubsystemLogs;
+use crate::subsystem::uses;
 use query::LogQueryRange;
 use rayos_audit::stored::{StoredTrailSummary, TrailPosition, encode_entry, encode_start};
 use rayos_audit::{AuditTrail, ChainLink, TrailEvent};
@@ -451,7 +451,9 @@ impl AuditTrailWriter {
         let Some(mut current) = self.current else {
             return false;
         };
-        let (boot, link, base) = (current.boot, current.at, trail.chain().base());
+        let boot = current.boot;
+        let link = current.at;
+        let base = trail.chain().base();
         let has_gap = link.entries < base.entries;
         // Write a new start record if entries were missed, or if this boot's start record was overwritten.
         if has_gap || current.marker_lsn < log.first_lsn() {
@@ -462,7 +464,8 @@ impl AuditTrailWriter {
                 if has_gap {
                     self.miss(base.entries);
                 }
-                (current.marker_lsn, current.at) = (marker_lsn, link);
+                current.marker_lsn = marker_lsn;
+                current.at = link;
                 self.current = Some(current);
             }
             return true;

@@ -167,9 +167,10 @@ impl LogQuery {
     /// Whether the query can make progress without waiting for the disk.
     pub fn is_due(&self, logs: &SubsystemLogs, range: LogQueryRange) -> bool {
         let log = logs.get(self.area());
-        let may_advance = match self.is_reading {
-            true => log.is_read_ready(),
-            false => log.may_read() && (range != LogQueryRange::Unknown || !log.is_open()),
+        let may_advance = if self.is_reading {
+            log.is_read_ready()
+        } else {
+            log.may_read() && (range != LogQueryRange::Unknown || !log.is_open())
         };
         self.end.is_none() && may_advance
     }

@@ -19,7 +19,8 @@ impl Subsystem for PersistentLog {
     fn step(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         cx.with(|storage: &mut Storage, cx| {
-            let (trail, messages) = (&mut self.trail, &mut self.messages);
+            let trail = &mut self.trail;
+            let messages = &mut self.messages;
             storage.step_log(&LogArea::AUDIT, now, &mut |lsn, it| trail.replay(lsn, it));
             storage.step_log(&LogArea::MESSAGES, now, &mut |lsn, it| {
                 messages.replay(lsn, it)

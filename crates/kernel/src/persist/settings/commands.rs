@@ -1,7 +1,7 @@
 //! `config`: the whole configuration as one file, and its history.
 
-use super::{Lookup, SettingsStore};
 use super::confirmation;
+use super::{Lookup, SettingsStore};
 use crate::security::users::{describe_revived, exclude_revoked};
 use crate::storage::commands::files;
 use crate::subsystem::*;
@@ -198,9 +198,10 @@ fn apply(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 
 fn confirm(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     configure(call, cx, |config, _| {
-        match config.remove::<Unconfirmed>("") {
-            true => Ok("confirmed".into()),
-            false => Err("no change is waiting for confirmation; see config history".into()),
+        if config.remove::<Unconfirmed>("") {
+            Ok("confirmed".into())
+        } else {
+            Err("no change is waiting for confirmation; see config history".into())
         }
     })
 }

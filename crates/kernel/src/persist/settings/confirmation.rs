@@ -31,11 +31,10 @@ pub(super) fn require(
 }
 
 pub(super) fn check_confirmed(config: &Configuration) -> Result<(), Failure> {
-    match config.contains::<Unconfirmed>("") {
-        true => {
-            Err("an earlier change is unconfirmed; run config confirm or config rollback".into())
-        }
-        false => Ok(()),
+    if config.contains::<Unconfirmed>("") {
+        Err("an earlier change is unconfirmed; run config confirm or config rollback".into())
+    } else {
+        Ok(())
     }
 }
 

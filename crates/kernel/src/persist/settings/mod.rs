@@ -8,8 +8,8 @@ mod confirmation;
 mod replication;
 mod snapshots;
 
-use crate::cluster::kv::Database;
 use crate::cluster::Cluster;
+use crate::cluster::kv::Database;
 use crate::storage::Storage;
 use crate::subsystem::*;
 use alloc::boxed::Box;
@@ -80,7 +80,8 @@ impl SettingsStore {
             return;
         }
         self.is_read = is_open;
-        let (now, storage) = (cx.now(), cx.get::<Storage>());
+        let now = cx.now();
+        let storage = cx.get::<Storage>();
         let is_preparing = storage.is_preparing();
         self.load_deadline = self
             .load_deadline
@@ -154,9 +155,10 @@ impl SettingsStore {
     }
 
     fn save_deadline(&self, cx: &KernelContext) -> Option<Instant> {
-        let due = match cx.config.generation == self.collected_generation {
-            true => cx.is_unsaved.then_some(self.not_before),
-            false => Some(Instant::ZERO),
+        let due = if cx.config.generation == self.collected_generation {
+            cx.is_unsaved.then_some(self.not_before)
+        } else {
+            Some(Instant::ZERO)
         };
         // One snapshot at a time, so that the log never evicts the last durable one.
         due.filter(|_| cx.config.disk == ConfigDisk::Loaded && self.log.is_durable(cx))

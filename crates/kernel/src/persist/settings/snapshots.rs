@@ -64,7 +64,8 @@ impl SnapshotLog {
 
     /// Replays the log and appends pending parts; returns whether the log is open.
     pub(super) fn step(&mut self, cx: &mut KernelContext) -> bool {
-        let (now, storage) = (cx.now(), cx.get_mut::<Storage>());
+        let now = cx.now();
+        let storage = cx.get_mut::<Storage>();
         let log = storage.step_log(&LOG, now, &mut |_, record| self.replay(record));
         let Some(log) = log.filter(|it| it.is_open()) else {
             if core::mem::take(&mut self.is_open) {

@@ -1,9 +1,9 @@
 //! `user store-password` and `user store-logins`: the accounts of the store.
 
 use super::user::edit_user;
-use crate::security::{Lookup, Security};
 use crate::security::accounts::generate_secret;
 use crate::security::users::SecretHash;
+use crate::security::{Lookup, Security};
 use crate::subsystem::*;
 use alloc::format;
 use rayos_base::report::Report;

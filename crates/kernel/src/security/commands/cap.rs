@@ -1,8 +1,8 @@
 //! `cap`: shows, grants, delegates and revokes capabilities.
 
-use crate::security::{Lookup, Security};
 use crate::security::parse::{ParseResult, invalid, parse_capabilities, parse_subject};
 use crate::security::resources::{StandingCapabilities, is_leased};
+use crate::security::{Lookup, Security};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -129,9 +129,10 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
 
 /// Formats a capability set. A set that equals `full` is shown as `all`.
 fn set_text(set: CapabilitySet, full: CapabilitySet) -> String {
-    match set == full {
-        true => "all".into(),
-        false => set.to_string(),
+    if set == full {
+        "all".into()
+    } else {
+        set.to_string()
     }
 }
 
@@ -181,7 +182,8 @@ fn set_standing(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Com
     let subject = parse_subject(call.text(0).unwrap_or_default())?;
     let capabilities = parse_capabilities(call.text(1).unwrap_or_default())?;
     let standing = set_text(capabilities, CapabilitySet::ALL);
-    let (name, answer) = (subject.to_string(), format!("{subject} holds {standing}"));
+    let name = subject.to_string();
+    let answer = format!("{subject} holds {standing}");
     if !is_leased(subject) {
         let resource = StandingCapabilities { standing };
         return configure(call, cx, move |config, cx| {

@@ -1,8 +1,8 @@
 //! `security rule`, `label`, `context`, `transition`: change the policy.
 
 use super::check::{malformed, read_object};
-use crate::security::{Lookup, Security};
 use crate::security::resources::PolicyResource;
+use crate::security::{Lookup, Security};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::String;
@@ -169,8 +169,9 @@ fn remove_transition(call: &Call, cx: &mut KernelContext, _: &mut Report) -> Com
 }
 
 fn read_context(word: &str) -> Result<Name, Failure> {
-    match is_valid_context_name(word) {
-        true => Ok(Name::truncated(word)),
-        false => Err(malformed(PolicySyntaxError::NotAContextName(excerpt(word)))),
+    if is_valid_context_name(word) {
+        Ok(Name::truncated(word))
+    } else {
+        Err(malformed(PolicySyntaxError::NotAContextName(excerpt(word))))
     }
 }

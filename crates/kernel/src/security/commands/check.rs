@@ -132,15 +132,17 @@ impl CheckedAccess<'_> {
 
     fn explain_levels(&self) -> StageReason {
         let label = self.explanation.label;
-        let (own, level) = (self.context.level, label.level);
+        let own = self.context.level;
+        let level = label.level;
         let trusted = if self.context.is_trusted {
             "trusted "
         } else {
             ""
         };
-        let origin = match self.explanation.has_own_label {
-            true => "own label",
-            false => "class default",
+        let origin = if self.explanation.has_own_label {
+            "own label"
+        } else {
+            "class default"
         };
         let rule = match self.explanation.levels {
             Err(DecisionReason::Isolated) => "only its owner and trusted contexts have access",
@@ -165,8 +167,10 @@ impl CheckedAccess<'_> {
 
     fn explain_mode(&self) -> StageReason {
         let Explanation { label, party, .. } = self.explanation;
-        let (mode, owner) = (label.mode, label.owner);
-        let (letter, party) = (PermissionMode::required_permission(self.verb), party.name());
+        let mode = label.mode;
+        let owner = label.owner;
+        let letter = PermissionMode::required_permission(self.verb);
+        let party = party.name();
         Text::format(format_args!(
             "{mode} {owner}: {} needs {letter} for {party}",
             self.verb

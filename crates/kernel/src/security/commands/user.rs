@@ -1,10 +1,10 @@
 //! `user`: manages users, their SSH keys and their tokens.
 
-use crate::security::{Lookup, Security};
 use crate::security::resources::StandingCapabilities;
 use crate::security::users::{
     ConsoleSettings, NEVER, Role, S3Key, SecretHash, SshKey, User, record_revocations,
 };
+use crate::security::{Lookup, Security};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -84,8 +84,9 @@ impl UserOptions {
         user.role = self.role.unwrap_or(user.role);
         user.unlimited_share = self.unlimited_share.unwrap_or(user.unlimited_share);
         if let Some(it) = self.limits.clone() {
-            (user.key_prefixes, user.buckets, user.services) =
-                (it.key_prefixes, it.buckets, it.services);
+            user.key_prefixes = it.key_prefixes;
+            user.buckets = it.buckets;
+            user.services = it.services;
         }
     }
 }
@@ -96,10 +97,14 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
         columns![name role ssh_keys tokens key_prefixes buckets services],
     );
     for (name, user) in cx.config.current().all::<User>() {
-        let [prefixes, buckets, services] = user.limits().map(|list| match list.is_empty() {
-            true if user.is_limited() => "-".into(),
-            true => "all".into(),
-            false => list.join(","),
+        let [prefixes, buckets, services] = user.limits().map(|list| {
+            if !list.is_empty() {
+                list.join(",")
+            } else if user.is_limited() {
+                "-".into()
+            } else {
+                "all".into()
+            }
         });
         table.row(cells! {
             name, user.role.name(), user.ssh_keys.len(), user.tokens.len(), &*prefixes, &*buckets, &*services
@@ -131,7 +136,8 @@ fn whoami(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
 }
 
 fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (name, mut user) = (String::from(call.arguments[0]), User::default());
+    let name = String::from(call.arguments[0]);
+    let mut user = User::default();
     UserOptions::parse(call)?.apply_to(&mut user);
     configure(call, cx, move |config, _| {
         if config.contains::<User>(&name) {
@@ -160,7 +166,8 @@ pub(crate) fn edit_user(
 
 fn set(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     call.text(1).ok_or_else(|| call.missing_argument(1))?;
-    let (name, options) = (call.excerpt(0), UserOptions::parse(call)?);
+    let name = call.excerpt(0);
+    let options = UserOptions::parse(call)?;
     edit_user(call, cx, move |user| {
         options.apply_to(user);
         Ok(format!("changed user {name} ({})", user.role))
@@ -189,7 +196,8 @@ pub(crate) fn add_key(
     name: &str,
     key: &SshKey,
 ) -> Result<String, Failure> {
-    let (mut user, fingerprint) = (User::find(config, name)?, key.fingerprint);
+    let mut user = User::find(config, name)?;
+    let fingerprint = key.fingerprint;
     let has_key = |user: &User| user.ssh_keys.iter().any(|it| key.matches(it));
     if has_key(&user) {
         return Ok(format!("{fingerprint} is already authorised"));
@@ -210,19 +218,22 @@ pub(crate) fn remove_key(
     key: &SshKey,
     cx: &KernelContext,
 ) -> Result<String, Failure> {
-    let (old, fingerprint) = (config.clone(), key.fingerprint);
+    let old = config.clone();
+    let fingerprint = key.fingerprint;
     for (name, mut user) in old.all::<User>() {
         if user.ssh_keys.extract_if(.., |it| key.matches(it)).count() > 0 {
             config.put(name, &user);
         }
     }
     record_revocations(&old, config);
-    match cx.boot_view().config.ssh_keys.contains(&fingerprint) {
-        _ if *config == old => Err("no such key; see ssh keys".into()),
-        true => Ok(format!(
+    if *config == old {
+        Err("no such key; see ssh keys".into())
+    } else if cx.boot_view().config.ssh_keys.contains(&fingerprint) {
+        Ok(format!(
             "removed {fingerprint}; remove its ssh-key setting, too"
-        )),
-        false => Ok(format!("removed {fingerprint}")),
+        ))
+    } else {
+        Ok(format!("removed {fingerprint}"))
     }
 }
 
@@ -237,9 +248,10 @@ fn key_remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandRes
     let key = SshKey::parse(&call.arguments[1..].join(" "))?;
     configure(call, cx, move |config, cx| {
         let keys = User::find(config, &name)?.ssh_keys;
-        match keys.iter().any(|it| key.matches(it)) {
-            true => remove_key(config, &key, cx),
-            false => Err(format_args!("{name} has no such key; see ssh keys").into()),
+        if keys.iter().any(|it| key.matches(it)) {
+            remove_key(config, &key, cx)
+        } else {
+            Err(format_args!("{name} has no such key; see ssh keys").into())
         }
     })
 }

@@ -238,11 +238,11 @@ impl MeasuredBoot {
     /// Starts measuring, once the root of trust is known.
     fn begin(&mut self, now: Instant, root: RootOfTrust) {
         let is_tpm = root == RootOfTrust::Tpm;
-        match is_tpm {
-            true => self
-                .log
-                .reset(&Vec::from_iter(self.client.active_banks().iter())),
-            false => self.log.reset(&[HashAlgorithm::Sha256]),
+        if is_tpm {
+            self.log
+                .reset(&Vec::from_iter(self.client.active_banks().iter()));
+        } else {
+            self.log.reset(&[HashAlgorithm::Sha256]);
         }
         let firmware_log = core::mem::take(&mut self.inputs.firmware_log);
         let mut is_adopted = false;
@@ -497,7 +497,9 @@ impl MeasuredBoot {
         if extended.is_none() {
             self.unattested_reason = Some(UNLOGGED_EVENTS);
         }
-        (self.root, self.recovery, self.is_lost) = (RootOfTrust::Tpm, None, false);
+        self.root = RootOfTrust::Tpm;
+        self.recovery = None;
+        self.is_lost = false;
         self.load_nv_record();
     }
 

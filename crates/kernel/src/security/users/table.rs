@@ -5,8 +5,8 @@
 
 use super::user::parse_expiry;
 use super::{ConsoleSettings, Role, SecretHash, SshKey, User};
-use crate::security::{Lookup, Security};
 use crate::security::limits::USER_CREDENTIALS_MAX;
+use crate::security::{Lookup, Security};
 use crate::subsystem::{Failure, KernelContext};
 use alloc::rc::Rc;
 use alloc::vec::Vec;

@@ -228,12 +228,11 @@ fn list_subcommands(
     for (name, action) in selected {
         let is_default = command.has_default && *name == command.actions[0].name;
         let note = if is_default { " (default)" } else { "" };
-        let usage = match shows_options || action.arguments.iter().all(Argument::is_positional) {
-            true => format!("{name}{}", action.syntax(|_| true)),
-            false => {
-                example.get_or_insert(name);
-                format!("{name}{} *", action.syntax(Argument::is_positional))
-            }
+        let usage = if shows_options || action.arguments.iter().all(Argument::is_positional) {
+            format!("{name}{}", action.syntax(|_| true))
+        } else {
+            example.get_or_insert(name);
+            format!("{name}{} *", action.syntax(Argument::is_positional))
         };
         table.row(cells! { usage.as_str(), format_args!("{}{note}", action.summary) });
     }

@@ -79,10 +79,8 @@ pub(crate) fn unknown_name(words: &[&str]) -> Failure {
         return unknown(format!("unknown command \"{}\"; {hint}", excerpt(noun)));
     };
     let depth = (!rest.is_empty() && !next_words(command, &rest[..1]).is_empty()).into();
-    let (known, name) = (
-        next_words(command, &rest[..depth]),
-        words[..=depth].join(" "),
-    );
+    let known = next_words(command, &rest[..depth]);
+    let name = words[..=depth].join(" ");
     let Some(word) = rest.get(depth) else {
         return Failure::malformed(format_args!(
             "missing subcommand of {name}; {}",

@@ -85,7 +85,8 @@ const STOPS: &[(&str, &[(&str, &str)])] = &[
 ];
 
 fn run(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (number, count) = (call.number(0).unwrap_or(1) as usize, STOPS.len());
+    let number = call.number(0).unwrap_or(1) as usize;
+    let count = STOPS.len();
     let (title, steps) = STOPS[number - 1];
     let last = match STOPS.get(number) {
         Some((next, _)) => format!("Next, {next}: tour {}", number + 1),

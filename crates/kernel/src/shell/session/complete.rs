@@ -52,7 +52,8 @@ impl<'a> SessionCompleter<'a> {
     }
 
     fn offer_argument(&self, action: &'static Action, words: &[&str], out: &mut Candidates<'_>) {
-        let (table, last) = (action.option_table(), words.last().copied());
+        let table = action.option_table();
+        let last = words.last().copied();
         let pending = table.iter().find(|it| Some(it.long_name()) == last);
         match pending.and_then(|it| it.value_name()) {
             Some("FILE") => return self.offer_files(out.prefix(), out),

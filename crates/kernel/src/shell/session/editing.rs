@@ -168,7 +168,8 @@ impl ShellSession {
         let Some(edit) = &mut self.edit else {
             return;
         };
-        let (path, text) = (edit.editor.path(), edit.editor.contents());
+        let path = edit.editor.path();
+        let text = edit.editor.contents();
         let command = catalog::find("edit");
         let permit = command.map(|command| {
             cx.authorize(&CommandRequest {

@@ -88,7 +88,9 @@ impl ShellSession {
         // The next user must not see this one's history, screen or file names.
         self.frontend = ShellFrontend::new(self.mode);
         self.files.invalidate();
-        (self.internal_request, self.edit, self.next_key) = (None, None, None);
+        self.internal_request = None;
+        self.edit = None;
+        self.next_key = None;
         if self.frontend.is_terminal() {
             self.output.set_overpainting(false);
             self.output.clear();
@@ -152,7 +154,8 @@ impl ShellSession {
 impl ConsoleLogin {
     /// Checks the typed token, and unlocks the console if it is valid.
     fn attempt(&mut self, cx: &mut KernelContext) -> Option<Caller> {
-        let (now, console) = (cx.now(), self.console.to_string());
+        let now = cx.now();
+        let console = self.console.to_string();
         let caller = Authenticator::new(cx).by_token(self.typed.take()?.trim().as_bytes());
         let event = match caller {
             Some(caller) => TrailEvent::new(Kind::Security, Verb::LogIn, &console)
@@ -160,7 +163,8 @@ impl ConsoleLogin {
                 .with_level(Level::Notice)
                 .with_outcome(Outcome::Allowed),
             None => {
-                (self.typed, self.not_before) = (Some(String::new()), now + RETRY_DELAY);
+                self.typed = Some(String::new());
+                self.not_before = now + RETRY_DELAY;
                 TrailEvent::login_denied(format_args!("{console}"), "wrong token")
             }
         };

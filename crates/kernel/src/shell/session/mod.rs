@@ -444,9 +444,10 @@ impl ShellSession {
             if key != Some(Key::PasteStart) {
                 self.input.clear();
             }
-            match self.scripts.is_empty() {
-                true => self.end_line(progress.verdict),
-                false => self.on_script_line(progress.verdict),
+            if self.scripts.is_empty() {
+                self.end_line(progress.verdict);
+            } else {
+                self.on_script_line(progress.verdict);
             }
             return !self.has_started_line;
         }
@@ -492,9 +493,10 @@ impl ShellSession {
             .next()
             .unwrap_or_default();
         let is_detaching = keys.is_empty() && !waiting.is_empty();
-        let exchanged = match is_detaching {
-            true => None,
-            false => terminal.exchange(cx, keys, self.output.space()),
+        let exchanged = if is_detaching {
+            None
+        } else {
+            terminal.exchange(cx, keys, self.output.space())
         };
         let Some(mut exchanged) = exchanged else {
             self.input.skip(is_detaching.into());
@@ -600,7 +602,9 @@ impl ShellSession {
         self.scripts.clear();
         self.width = None;
         self.frontend.drop_pasted();
-        (self.internal_request, self.edit, self.next_key) = (None, None, None);
+        self.internal_request = None;
+        self.edit = None;
+        self.next_key = None;
         self.input.clear();
         self.has_more_input = false;
         self.output.set_overpainting(false);

@@ -214,9 +214,10 @@ impl ShellSession {
         while pager.is_drawing() && self.has_space_to_page() {
             pager.draw(&self.report, &mut TerminalWriter::new(self.output.queue()));
         }
-        let key = match pager.is_drawing() {
-            true => None,
-            false => self.take_key(now),
+        let key = if pager.is_drawing() {
+            None
+        } else {
+            self.take_key(now)
         };
         if let Some(key) = key {
             let writer = &mut TerminalWriter::new(self.output.queue());
@@ -239,9 +240,10 @@ impl ShellSession {
                 return Some(key);
             }
         }
-        match self.input.is_empty() {
-            true => self.frontend.key_on_timeout(now),
-            false => None,
+        if self.input.is_empty() {
+            self.frontend.key_on_timeout(now)
+        } else {
+            None
         }
     }
 }
@@ -295,7 +297,8 @@ impl LogNotices {
 
     /// Shows up to `RECORDS_PER_STEP` pending records.
     pub(super) fn show(&mut self, log: &Log, output: &mut SessionOutput) {
-        let (mut shown, mut next) = (0, self.seen);
+        let mut shown = 0;
+        let mut next = self.seen;
         log.visit_from(self.seen, |record| {
             if shown == RECORDS_PER_STEP {
                 return;
@@ -303,7 +306,9 @@ impl LogNotices {
             next = record.number + 1;
             if record.level <= Level::Warn {
                 shown += 1;
-                let (at, level, source) = (record.at, record.level.name(), record.source);
+                let at = record.at;
+                let level = record.level.name();
+                let source = record.source;
                 let text = EscapedText(&record.text);
                 let _ = writeln!(output, "[{at}] {level} {source}: {text}");
             }

@@ -36,9 +36,10 @@ pub(crate) struct RemoteSession {
 impl RemoteSession {
     pub(crate) fn new(login: Login, cx: &KernelContext) -> Self {
         let is_interactive = login.has_terminal && login.script.is_none();
-        let mut session = ShellSession::new(match login.has_terminal {
-            true => ShellMode::Interactive,
-            false => ShellMode::Framed,
+        let mut session = ShellSession::new(if login.has_terminal {
+            ShellMode::Interactive
+        } else {
+            ShellMode::Framed
         });
         session.output.has_frames = false;
         session.caller = login.caller;
@@ -110,9 +111,10 @@ impl RemoteSession {
         let is_at_eof = matches!(self.session.state, State::Editing)
             && !self.session.has_input()
             && pipe.has_input_ended;
-        match is_at_eof || pipe.is_disconnected {
-            true => Some(now),
-            false => self.session.next_deadline(now),
+        if is_at_eof || pipe.is_disconnected {
+            Some(now)
+        } else {
+            self.session.next_deadline(now)
         }
     }
 }

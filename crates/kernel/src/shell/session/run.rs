@@ -149,7 +149,8 @@ impl CommandInvocation<'_> {
         let resolved = invocation::resolve(command.words)?;
         let arguments = resolved.arguments();
         let call = resolved.call(&arguments, self.caller.subject);
-        let (named, action) = (call.command, call.action);
+        let named = call.command;
+        let action = call.action;
         let now = cx.now();
         let open = cx
             .spans
@@ -324,7 +325,8 @@ impl Script {
         loop {
             let rest = self.text.get(self.at..).filter(|rest| !rest.is_empty())?;
             let length = rest.find('\n').unwrap_or(rest.len());
-            let (from, end) = (self.at, self.at + length);
+            let from = self.at;
+            let end = self.at + length;
             self.at = end + 1;
             self.number += 1;
             let line = self.text[from..end].trim();
@@ -359,10 +361,12 @@ impl ShellSession {
     pub(super) fn begin_script(&mut self, execution: CommandExecution, is_quiet: bool) {
         let source = self.report.command().into();
         // Never run a truncated script.
-        let text = match self.report.is_truncated() {
-            true => None,
-            false if self.report.block_count() == 0 => Some(String::new()),
-            false => text_of(&self.report),
+        let text = if self.report.is_truncated() {
+            None
+        } else if self.report.block_count() == 0 {
+            Some(String::new())
+        } else {
+            text_of(&self.report)
         };
         let Some(text) = text else {
             let reason = format_args!("there is no room for this script; make it shorter");

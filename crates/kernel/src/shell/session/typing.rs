@@ -31,9 +31,10 @@ impl ShellSession {
 
     pub(super) fn end_response(&mut self, verdict: Verdict) {
         self.record_verdict(verdict);
-        let verdict = match self.is_for_requests {
-            true => verdict,
-            false => verdict.success_or_failure(),
+        let verdict = if self.is_for_requests {
+            verdict
+        } else {
+            verdict.success_or_failure()
         };
         self.output.push_frame(&[framed::END, verdict.digit()]);
     }

@@ -386,9 +386,10 @@ impl DiskBenchRun {
             return Err(Some(buffer));
         };
         let blocks = self.span_sectors / task.sectors();
-        let sector = match task.is_random {
-            true => load.prng.below(blocks) * task.sectors(),
-            false => load.next_sector,
+        let sector = if task.is_random {
+            load.prng.below(blocks) * task.sectors()
+        } else {
+            load.next_sector
         };
         load.next_sector = (sector + task.sectors()) % (blocks * task.sectors());
         let sector = EDGE_SECTORS + sector;

@@ -33,9 +33,10 @@ impl SubmitIo for FakeIo {
     }
 
     fn space(&self, disk: usize) -> usize {
-        match self.is_gone || self.is_full {
-            true => 0,
-            false => self.rig.space(disk),
+        if self.is_gone || self.is_full {
+            0
+        } else {
+            self.rig.space(disk)
         }
     }
 
@@ -294,7 +295,8 @@ fn a_depth_at_which_no_load_runs_is_rejected() {
         depth: Some(2),
         ..READ_ONLY
     };
-    let (rig, memory) = (RamDisks::new(&[SECTORS]), &mut RamDisks::default());
+    let rig = RamDisks::new(&[SECTORS]);
+    let memory = &mut RamDisks::default();
     let result = DiskBenchmark::default().start(channel().0, config, STATE, &rig, memory);
     assert_eq!(result, Err(DiskBenchmark::BAD_DEPTH_MESSAGE));
 }

@@ -72,9 +72,10 @@ fn submit_key(call: &Call, operation: KeyOperation, bytes: &[u8]) -> CommandResu
 
 fn key(call: &Call) -> Result<VolumeKey, Failure> {
     let word = call.text(1).unwrap_or_default();
-    match word.len() <= VOLUME_KEY_MAX {
-        true => Ok(VolumeKey::truncated(word)),
-        false => Err(VolumeError::BadKey.into()),
+    if word.len() <= VOLUME_KEY_MAX {
+        Ok(VolumeKey::truncated(word))
+    } else {
+        Err(VolumeError::BadKey.into())
     }
 }
 

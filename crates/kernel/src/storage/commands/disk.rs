@@ -1,7 +1,7 @@
 //! `disk`: the disks, and commands on single sectors.
 
-use crate::storage::{Lookup, Storage};
 use crate::storage::limits::MEASURE_DEPTH_MAX;
+use crate::storage::{Lookup, Storage};
 use crate::storage::{benchmark, raw_runner, run_raw_request};
 use crate::subsystem::*;
 use alloc::format;
@@ -174,7 +174,8 @@ pub(crate) fn run_benchmark(request: benchmark::DiskBenchConfig) -> CommandOutco
         let run = cx.request(|kernel, reply| {
             kernel.with(|storage: &mut Storage, kernel| {
                 let state = storage.layouts.state(request.disk);
-                let (queues, memory) = (&storage.queues, &mut kernel.machine);
+                let queues = &storage.queues;
+                let memory = &mut kernel.machine;
                 storage
                     .benchmark
                     .start(reply, request, state, queues, memory)

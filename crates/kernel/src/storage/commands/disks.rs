@@ -154,9 +154,10 @@ fn run_layout(call: &Call, request: FormatRequest) -> CommandResult {
         async move |mut cx| {
             cx.wait_until(|kernel| kernel.get::<Storage>().layouts.is_idle())
                 .await;
-            let encryption = match is_encrypted {
-                true => Some(choose_keys(&mut cx, request).await?),
-                false => None,
+            let encryption = if is_encrypted {
+                Some(choose_keys(&mut cx, request).await?)
+            } else {
+                None
             };
             let keys = encryption.clone().map(|(keys, _)| keys);
             let outcome = cx.request(|kernel, reply| {

@@ -378,7 +378,8 @@ pub(crate) async fn write_chunks<Chunk: AsRef<[u8]>>(
     cx.wait_until(is_storage_ready).await;
     let (notifier, mut notifications) = channel();
     let id = cx.with(|kernel, _| files(kernel).start(owner, request, Some(notifier)))?;
-    let (mut chunk, mut taken) = (produce(cx).await?, 0);
+    let mut chunk = produce(cx).await?;
+    let mut taken = 0;
     loop {
         notifications.recv().await?;
         while !chunk.as_ref().is_empty() {
@@ -386,7 +387,8 @@ pub(crate) async fn write_chunks<Chunk: AsRef<[u8]>>(
             if taken < chunk.as_ref().len() {
                 break;
             }
-            (chunk, taken) = (produce(cx).await?, 0);
+            chunk = produce(cx).await?;
+            taken = 0;
         }
         let outcome = cx.with(|kernel, _| {
             let files = files(kernel);

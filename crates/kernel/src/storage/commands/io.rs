@@ -1,10 +1,10 @@
 //! `io`: disk queues and their schedulers.
 
 use super::disk::{disk_argument, run_benchmark};
-use crate::storage::{Lookup, Storage};
 use crate::storage::benchmark;
 use crate::storage::limits::MEASURE_DEPTH_MAX;
 use crate::storage::queue_config::{IoLimitConfig, QueueConfig, parse_rate_limit};
+use crate::storage::{Lookup, Storage};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::String;
@@ -206,12 +206,14 @@ fn set_limit(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comman
     let shown = bytes_per_s.map_or("none".into(), |it| format!("{it} bytes/s"));
     let answer = format!("limit of tenant {tenant} set to {shown}");
     if tenant.is_leased() {
-        let (now, queues) = (cx.now(), &mut cx.get_mut::<Storage>().queues);
+        let now = cx.now();
+        let queues = &mut cx.get_mut::<Storage>().queues;
         queues.set_bandwidth_limit(now, tenant, bytes_per_s);
         report.text("").line(&*answer).line(LEASED_TENANT_NOTE);
         return Ok(CommandOutcome::Done);
     }
-    let (name, rate) = (format!("tenant-{tenant}"), bytes_per_s.map(|_| word.into()));
+    let name = format!("tenant-{tenant}");
+    let rate = bytes_per_s.map(|_| word.into());
     configure(call, cx, move |config, _| {
         config.update(&name, |it: &mut IoLimitConfig| it.rate = rate.clone());
         Ok(answer.clone())

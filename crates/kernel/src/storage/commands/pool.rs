@@ -1,8 +1,8 @@
 //! `storage join`, `storage degraded`, and the pool in `storage status`.
 
 use super::disk::disk_argument;
-use crate::storage::{Lookup, Storage};
 use crate::storage::pool::MountDecision;
+use crate::storage::{Lookup, Storage};
 use crate::subsystem::*;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
@@ -74,7 +74,8 @@ pub(crate) fn report_pool(storage: &Storage, report: &mut Report) {
 }
 
 fn join(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (disk, name) = (disk_argument(call, cx)?, call.excerpt(0));
+    let disk = disk_argument(call, cx)?;
+    let name = call.excerpt(0);
     Ok(CommandOutcome::wait(
         Duration::from_secs(1),
         async move |mut cx| {

@@ -1,8 +1,8 @@
 //! Commands that list and manage volumes and snapshots.
 
 use super::pool::PoolProblem;
-use crate::storage::{Lookup, Storage};
 use crate::storage::queue_config::parse_rate_limit;
+use crate::storage::{Lookup, Storage};
 use crate::subsystem::*;
 use alloc::boxed::Box;
 use rayos_base::quantity::{Quantity, parse_size};
@@ -341,9 +341,9 @@ pub(super) fn not_a_size(word: &str) -> Failure {
 
 pub(super) fn name_argument(call: &Call, index: usize) -> Result<VolumeName, Failure> {
     let word = call.text(index).unwrap_or_default();
-    match is_valid_name(word) {
-        true => Ok(VolumeName::truncated(word)),
-        false => Err(VolumeError::BadName.into()),
+    if is_valid_name(word) {
+        Ok(VolumeName::truncated(word))
+    } else {
+        Err(VolumeError::BadName.into())
     }
 }
-

@@ -60,7 +60,8 @@ impl Journal for DiskPool {
         }
         let next = self.next;
         let mut lost = [false; DISKS_MAX];
-        let (mut appended, mut behind) = (0, 0);
+        let mut appended = 0;
+        let mut behind = 0;
         for (disk, log, joined) in self.joined() {
             let Some(offset) = joined.offset else {
                 continue;

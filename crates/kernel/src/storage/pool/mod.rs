@@ -91,9 +91,12 @@ impl DiskPool {
         match &mut copy.state {
             JournalCopyState::Open(replay) => {
                 let is_lost = log.damage().is_some();
-                log.step(now, io, &mut |_, record| match is_lost {
-                    true => replay.record_loss(record),
-                    false => replay.replay(record),
+                log.step(now, io, &mut |_, record| {
+                    if is_lost {
+                        replay.record_loss(record)
+                    } else {
+                        replay.replay(record)
+                    }
                 });
             }
             JournalCopyState::Joined(_) => log.step(now, io, &mut |_, _| {}),
@@ -262,7 +265,9 @@ impl DiskPool {
             return;
         };
         table.mark_stale(stale);
-        (self.next, self.lost, self.allow_degraded) = (log.next_lsn().0, 0, false);
+        self.next = log.next_lsn().0;
+        self.lost = 0;
+        self.allow_degraded = false;
         let mut locations = MemberLocations::default();
         for (member, disk) in members.iter().enumerate() {
             if let Some(disk) = disk
@@ -288,7 +293,8 @@ impl DiskPool {
             let is_member = |pool: &rayos_volumes::PoolRow, journal| pool.disks.contains(&journal);
             let Some(location) = self.copies[disk].as_ref().and_then(|copy| {
                 let (log, replay) = copy.recovered()?;
-                let (own, pool) = (replay.pool.as_ref()?, volumes.pool_row()?);
+                let own = replay.pool.as_ref()?;
+                let pool = volumes.pool_row()?;
                 let is_ours = own.id == pool.id && is_member(pool, log.identity());
                 // The disks have diverged (split brain) if each member is marked as stale by either the returning disk
                 // or the mounted pool.
@@ -333,7 +339,8 @@ impl DiskPool {
         if replay.pool.is_some() || replay.error.is_some() {
             return Err("the disk has its own pool; format it again with storage format");
         }
-        let (pool, journal) = (volumes.pool_row(), log.identity());
+        let pool = volumes.pool_row();
+        let journal = log.identity();
         if pool.is_some_and(|pool| pool.disks.contains(&journal)) {
             return Err(
                 "the disk is a copy of one in the pool; format it again with storage format",
@@ -478,16 +485,17 @@ pub(crate) fn decide_mount(entries: &JournalSummaries, allow_degraded: bool) -> 
     let missing = (0..usize::from(newest.pool.members))
         .filter(is_missing)
         .count();
-    match missing > 0 && !allow_degraded {
-        true => MountDecision::MissingDisks {
+    if missing > 0 && !allow_degraded {
+        MountDecision::MissingDisks {
             missing: missing as u32,
             members: newest.pool.members,
-        },
-        false => MountDecision::Mount {
+        }
+    } else {
+        MountDecision::Mount {
             source,
             members,
             stale,
-        },
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use super::compose::{self, Dependency, DependencyCondition, LocalProject, LocalS
 use super::container::{Container, State};
 use super::images::command_task;
 use super::settings::{ContainerSettings, RestartPolicy};
-use super::{Lookup, ContainerTable, Containers};
+use super::{ContainerTable, Containers, Lookup};
 use crate::subsystem::*;
 use crate::workloads::name::Name;
 use alloc::format;
@@ -69,9 +69,10 @@ pub(crate) async fn apply_locally(
         failures.push(update.roll_back(&mut cx).await);
     }
     confirm(&mut cx, &update.change, "").await?;
-    match failures.is_empty() {
-        true => Ok(()),
-        false => Err(with_path(&failures.join("; "))),
+    if failures.is_empty() {
+        Ok(())
+    } else {
+        Err(with_path(&failures.join("; ")))
     }
 }
 
@@ -272,7 +273,8 @@ impl Container {
 }
 
 fn health(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let (now, containers) = (cx.now(), cx.get::<Containers>());
+    let now = cx.now();
+    let containers = cx.get::<Containers>();
     let mut table = report.table(
         "health",
         columns![name probe health failures answered_ago_ns error],

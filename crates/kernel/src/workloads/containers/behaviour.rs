@@ -133,9 +133,10 @@ impl ContainerTable {
         name: &str,
         is_paused: bool,
     ) -> Result<(), &'static str> {
-        match is_paused {
-            true => self.find(name)?.pause(),
-            false => self.find(name)?.resume(now),
+        if is_paused {
+            self.find(name)?.pause()
+        } else {
+            self.find(name)?.resume(now)
         }
     }
 
@@ -147,12 +148,12 @@ impl ContainerTable {
         is_stopped: bool,
     ) -> Result<(), &'static str> {
         let container = self.find(name)?;
-        match is_stopped {
-            true if container.settings.is_scheduled => {
-                return Err("the cluster would restart it; use schedule scale to stop its service");
-            }
-            true => container.stop(now)?,
-            false => container.start(now, None)?,
+        if !is_stopped {
+            container.start(now, None)?;
+        } else if container.settings.is_scheduled {
+            return Err("the cluster would restart it; use schedule scale to stop its service");
+        } else {
+            container.stop(now)?;
         }
         self.is_dirty = true;
         Ok(())

@@ -1,6 +1,5 @@
 //! `containers`: commands to run and inspect containers.
 
-use super::{Lookup, Containers};
 use super::container::Container;
 use super::images::{self, Image, ImageResource, command_task, parse_name, stem};
 use super::linux::image::RUNTIME_IMAGE;
@@ -9,6 +8,7 @@ use super::pull::{ImageReference, RegistryClient};
 use super::resource::ContainerResource;
 use super::settings::ContainerOptions::{All, Changeable};
 use super::settings::ContainerSettings;
+use super::{Containers, Lookup};
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::name::Name;
@@ -59,9 +59,10 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     let mut table = report.table("containers", columns);
     let containers = cx.get::<Containers>();
     for container in containers.table.listed() {
-        let state = match containers.loader.is_compiling(container) {
-            true => "compiling",
-            false => container.state.name(),
+        let state = if containers.loader.is_compiling(container) {
+            "compiling"
+        } else {
+            container.state.name()
         };
         let settings = &container.settings;
         let ports = settings.published_ports().collect::<Vec<_>>().join(" ");
@@ -82,7 +83,8 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
 }
 
 fn new_container(call: &Call, cx: &KernelContext, is_started: bool) -> CommandResult {
-    let (subject, change) = (call.subject, ConfigChange::by_caller(call, cx));
+    let subject = call.subject;
+    let change = ConfigChange::by_caller(call, cx);
     let (image, arguments) = super::docker::split_image(call.arguments)
         .ok_or("missing IMAGE; every option but -d takes a value")?;
     let mut settings = ContainerSettings::parse(image, &arguments)?;
@@ -184,7 +186,8 @@ pub(crate) async fn resolve_image(
     let author = cx.with(|kernel, _| files::owner_for(kernel, subject));
     settings.restrict_imports(author, None);
     let image = image_of(cx, subject, change, &settings.image, &settings.name).await?;
-    (settings.image, settings.digest) = (image.name.as_str().into(), image.digest);
+    settings.image = image.name.as_str().into();
+    settings.digest = image.digest;
     let resource =
         cx.with(|kernel, _| images::image_with_digest(kernel.config.current(), image.digest));
     let resource = resource.unwrap_or_default();
@@ -258,12 +261,10 @@ pub(super) fn run_container(
     settings: ContainerSettings,
 ) -> Result<Receiver<Result<(), ProgramError>>, Failure> {
     cx.start_request(|kernel, reply| {
-        let (
-            now,
-            Containers {
-                table, counters, ..
-            },
-        ) = (kernel.now(), kernel.get_mut());
+        let now = kernel.now();
+        let Containers {
+            table, counters, ..
+        } = kernel.get_mut();
         let added = table.add(now, settings);
         if added.is_err() {
             counters.refused += 1;
@@ -387,7 +388,8 @@ pub(super) async fn start_container(
     name: &str,
 ) -> Result<(), Failure> {
     let started = cx.start_request(|kernel, reply| {
-        let (now, table) = (kernel.now(), &mut kernel.get_mut::<Containers>().table);
+        let now = kernel.now();
+        let table = &mut kernel.get_mut::<Containers>().table;
         table.is_dirty = true;
         table.find(name)?.start(now, Some(reply))
     })?;
@@ -472,9 +474,10 @@ fn limit(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
             resource.ok_or("cannot change the temporary container of an exec command")?;
         resource.run.options = ContainerResource::new(&settings, false)?.run.options;
         config.put(&settings.name, &resource);
-        Ok(match is_later {
-            true => "the new memory limit takes effect when the container restarts".into(),
-            false => format!("changed {}", settings.name),
+        Ok(if is_later {
+            "the new memory limit takes effect when the container restarts".into()
+        } else {
+            format!("changed {}", settings.name)
         })
     };
     command_task(async move |mut cx| Ok(change.commit(&mut cx, &mut edit).await?))

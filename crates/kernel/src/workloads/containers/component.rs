@@ -32,7 +32,8 @@ impl Program {
         let engine = ENGINE.try_call_once(|| new_engine(LARGE_STACK_BYTES))?;
         let linker = LINKER.try_call_once(|| ComponentLinker::new(engine))?;
         let heap_bytes = instance_heap_bytes(code.program())?;
-        let (component, trap) = (code.load_component(engine)?, code.load_trap(engine)?);
+        let component = code.load_component(engine)?;
+        let trap = code.load_trap(engine)?;
         let pages = component
             .resources_required()
             .and_then(|it| it.max_initial_memory_size);
@@ -163,8 +164,9 @@ impl Drop for KernelFiber {
 }
 
 fn fail_if_lost(has_lost_pages: bool) -> Result<()> {
-    match has_lost_pages {
-        true => Err(Error::msg(LOST)),
-        false => Ok(()),
+    if has_lost_pages {
+        Err(Error::msg(LOST))
+    } else {
+        Ok(())
     }
 }

@@ -182,12 +182,15 @@ pub fn parse_for_cluster(
     path: &str,
     text: &str,
 ) -> Result<Vec<(ContainerSettings, DeployOptions)>, String> {
-    let deployed = |it: Service| match it.dependencies.is_empty() {
-        true => it.settings(),
-        false => Err(format!(
-            "service {}: the cluster does not support depends_on; remove it, or use containers apply",
-            it.name
-        )),
+    let deployed = |it: Service| {
+        if it.dependencies.is_empty() {
+            it.settings()
+        } else {
+            Err(format!(
+                "service {}: the cluster does not support depends_on; remove it, or use containers apply",
+                it.name
+            ))
+        }
     };
     let (_, services) = read(path, text)?;
     services.into_iter().map(deployed).collect()

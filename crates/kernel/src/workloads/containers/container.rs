@@ -171,7 +171,9 @@ impl Container {
         if self.state.is_alive() {
             return Err("the container is already running");
         }
-        (self.state, self.due, self.tries) = (State::Starting, Some(now), 0);
+        self.state = State::Starting;
+        self.due = Some(now);
+        self.tries = 0;
         self.starter = starter;
         Ok(())
     }
@@ -222,13 +224,18 @@ impl Container {
     pub fn on_program_ended(&mut self, now: Instant, state: State, why: core::fmt::Arguments<'_>) {
         self.exit_reason = Text::format(why);
         self.ended_as = Some(state);
-        (self.credential, self.linux) = (None, LinuxState::None);
+        self.credential = None;
+        self.linux = LinuxState::None;
         self.has_unreported_exit = true;
         self.memory_bytes = 0;
         self.due = None;
-        (self.starter, self.is_waiting, self.lacks_volume) = (None, false, false);
+        self.starter = None;
+        self.is_waiting = false;
+        self.lacks_volume = false;
         self.probes.cancel();
-        (self.checked, self.is_provisional, self.is_shed) = (None, false, false);
+        self.checked = None;
+        self.is_provisional = false;
+        self.is_shed = false;
         let should_restart = match self.settings.restart {
             _ if self.state == State::Stopping => false,
             RestartPolicy::Never => false,
@@ -289,7 +296,9 @@ impl Container {
         let result = match instance {
             Ok(instance) => {
                 self.instance = InstanceSlot::Idle(instance);
-                (self.state, self.started, self.due) = (State::Running, now, Some(now));
+                self.state = State::Running;
+                self.started = now;
+                self.due = Some(now);
                 self.has_run = true;
                 self.probes = Probes::new(now, &self.settings.probes);
                 if self.is_linux() {
@@ -355,7 +364,8 @@ impl Container {
             State::Paused => self.state = State::Running,
             _ => return Err("the container is not paused"),
         }
-        (self.due, self.is_shed) = (Some(now), false);
+        self.due = Some(now);
+        self.is_shed = false;
         Ok(())
     }
 

@@ -30,7 +30,8 @@ pub(super) fn split_image<'a>(arguments: &[&'a str]) -> Option<(&'a str, Vec<&'a
 
 /// Returns the container's name and the command. Options precede the name, because later ones are the command's.
 pub(super) fn parse_exec<'a>(arguments: &[&'a str]) -> Result<(&'a str, ExecSpec), Failure> {
-    let (mut words, mut spec) = (arguments.iter().copied().peekable(), ExecSpec::default());
+    let mut words = arguments.iter().copied().peekable();
+    let mut spec = ExecSpec::default();
     while let Some(option) = words.next_if(|it| it.starts_with('-')) {
         match option {
             "-i" | "--interactive" => spec.io = spec.io.max(ExecIo::Pipes),
@@ -106,9 +107,10 @@ pub(super) fn split_words(text: &str) -> Vec<String> {
 
 /// Quotes a word for `split_words` and for a probe, if necessary.
 pub(super) fn quote_word(word: &str) -> String {
-    match word.is_empty() || word.contains(|it: char| it.is_whitespace() || "\"',".contains(it)) {
-        true => format!("'{}'", word.replace('\'', r#"'"'"'"#)),
-        false => word.into(),
+    if word.is_empty() || word.contains(|it: char| it.is_whitespace() || "\"',".contains(it)) {
+        format!("'{}'", word.replace('\'', r#"'"'"'"#))
+    } else {
+        word.into()
     }
 }
 

@@ -122,7 +122,8 @@ impl Scan {
     }
 
     fn module(&mut self, module: &[u8]) -> Result<(), ScanError> {
-        let (mut parser, mut validator) = (Parser::new(0), Validator::new_with_features(FEATURES));
+        let mut parser = Parser::new(0);
+        let mut validator = Validator::new_with_features(FEATURES);
         parser.set_features(FEATURES);
         for payload in parser.parse_all(module) {
             let payload = payload?;
@@ -143,9 +144,12 @@ impl Scan {
         validator.read_locals(&mut reader)?;
         let locals = validator.len_locals() as usize;
         self.charge(body.range().len() + locals)?;
-        let (mut code_bytes, mut labels, mut else_operands) = (0, 0, 0);
+        let mut code_bytes = 0;
+        let mut labels = 0;
+        let mut else_operands = 0;
         while !reader.eof() && validator.control_stack_height() > 0 {
-            let (offset, operator) = (reader.original_position(), reader.read_operator()?);
+            let offset = reader.original_position();
+            let operator = reader.read_operator()?;
             // An instruction without an arity is invalid; `validator.op` below returns the error.
             let arity = operator.operator_arity(&validator.visitor(offset));
             let (inputs, outputs) = arity.unwrap_or((0, 0));

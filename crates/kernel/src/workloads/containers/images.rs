@@ -7,7 +7,7 @@ use super::loader::CHECK_ESTIMATE;
 use super::program::Program;
 use super::resource::{ContainerResource, all_containers, remove_everywhere};
 use super::sizing::ProgramShape;
-use super::{Lookup, Containers, programs};
+use super::{Containers, Lookup, programs};
 use crate::security::Security;
 use crate::storage::commands::files;
 use crate::subsystem::*;
@@ -144,13 +144,12 @@ pub(super) fn owner(config: &Configuration, digest: &Digest) -> Option<UserId> {
 
 /// Parses the name for a new image. The runtime sees all Linux containers, so only administrators may replace it.
 pub(super) fn new_name(cx: &KernelContext, by: Subject, text: &str) -> Result<ImageName, Failure> {
-    let (name, held) = (
-        canonical_name(text)?,
-        cx.handlers.grants().held_capabilities(by),
-    );
-    match name != *RUNTIME_IMAGE || held.contains(Capability::DiskWrite) {
-        true => Ok(name),
-        false => Err(RUNTIME_RESERVED.into()),
+    let name = canonical_name(text)?;
+    let held = cx.handlers.grants().held_capabilities(by);
+    if name != *RUNTIME_IMAGE || held.contains(Capability::DiskWrite) {
+        Ok(name)
+    } else {
+        Err(RUNTIME_RESERVED.into())
     }
 }
 
@@ -166,10 +165,8 @@ pub(crate) fn resolve_reference(config: &Configuration, text: &str) -> Result<Im
             || format!("image {name} is in use, so the configuration needs [image.\"{name}\"]");
         return Ok(find(config, &name).ok_or_else(unknown)?);
     };
-    let (name, digest) = (
-        canonical_name(name)?,
-        digest_of(digits).ok_or(INVALID_DIGEST)?,
-    );
+    let name = canonical_name(name)?;
+    let digest = digest_of(digits).ok_or(INVALID_DIGEST)?;
     Ok(Image { name, digest })
 }
 
@@ -324,10 +321,8 @@ pub(super) async fn read_program(cx: &mut TaskContext, path: &str) -> Result<Vec
 impl Containers {
     /// Returns whether the subject may run `containers receive`. The check is neither counted nor audited.
     pub fn may_upload(cx: &KernelContext, subject: Subject) -> bool {
-        let (policy, command) = (
-            &cx.get::<Security>().policy,
-            Object::command("containers.receive"),
-        );
+        let policy = &cx.get::<Security>().policy;
+        let command = Object::command("containers.receive");
         let held = cx.handlers.grants().held_capabilities(subject);
         let missing = ADMINISTER_TO_FILE.required_capabilities().without(held);
         missing.is_empty()

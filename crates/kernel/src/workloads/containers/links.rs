@@ -118,9 +118,10 @@ impl ConnectionLinks {
             let is_reset =
                 connection.is_closed && connection.reset_at.is_some_and(|at| at <= io.now);
             if is_reset || connection.is_fully_closed() {
-                match is_reset {
-                    true => io.streams.abort(link.stream),
-                    false => io.streams.finish(link.stream),
+                if is_reset {
+                    io.streams.abort(link.stream);
+                } else {
+                    io.streams.finish(link.stream);
                 }
                 io.streams.release(link.stream);
                 // A client may be waiting for this slot, and a reset draws no reply that would cause another tick.
@@ -224,9 +225,10 @@ impl ConnectionLinks {
                 streams.consume(stream, streams.readable(stream).len());
                 is_flushed = connection.sent.is_empty() && (connection.is_finished || !is_relayed);
             }
-            match is_flushed {
-                true => streams.finish(stream),
-                false => streams.abort(stream),
+            if is_flushed {
+                streams.finish(stream);
+            } else {
+                streams.abort(stream);
             }
             streams.release(stream);
         }
@@ -245,7 +247,8 @@ impl Link {
         let mut take = |meter: &mut TrafficMeter, wanted, operation: fn(usize) -> Operation| {
             meter.admit_bytes(io.now, io.handlers, self.port, wanted, operation)
         };
-        let (id, mut has_moved) = (self.stream, false);
+        let id = self.stream;
+        let mut has_moved = false;
         while !connection.sent.is_empty() {
             let bytes = connection.sent.front_slice();
             let wanted = bytes.len().min(streams.write_space(id));
@@ -300,7 +303,8 @@ impl Link {
             connection.is_ended = true;
         }
         if state == StreamState::Closed {
-            (connection.is_broken, connection.failure) = (true, streams.failure(id));
+            connection.is_broken = true;
+            connection.failure = streams.failure(id);
         }
         if connection.is_finished && connection.sent.is_empty() {
             streams.finish(id);
@@ -324,7 +328,8 @@ struct Side {
 
 impl Pipe {
     pub fn pair() -> (Self, Self) {
-        let (own, peer) = (Rc::<Side>::default(), Rc::<Side>::default());
+        let own = Rc::<Side>::default();
+        let peer = Rc::<Side>::default();
         let other = Self {
             own: peer.clone(),
             peer: own.clone(),
@@ -423,7 +428,8 @@ impl TrafficMeter {
     pub fn configure(&mut self, tenant: Tenant, bytes_per_s: Option<u64>) {
         let bucket = |rate| TokenBucket::new(rate, (rate / BURSTS_PER_S).max(CHUNK_BYTES as u64));
         self.tenant = Some(tenant);
-        (self.bucket, self.held_until) = (bytes_per_s.map(bucket), None);
+        self.bucket = bytes_per_s.map(bucket);
+        self.held_until = None;
     }
 
     /// Returns how many of the requested bytes may be transferred now.
@@ -467,7 +473,8 @@ mod tests {
     #[test]
     fn a_slow_reader_gets_every_byte_of_a_writer_that_is_gone() {
         let (near, far) = Pipe::pair();
-        let (mut writer, mut reader) = (WasiConnection::default(), WasiConnection::default());
+        let mut writer = WasiConnection::default();
+        let mut reader = WasiConnection::default();
         let mut sent = 0;
         for _ in 0..5 {
             sent += writer.sent.push_partial(&[7; PIPE_BYTES]);

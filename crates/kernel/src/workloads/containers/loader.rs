@@ -10,7 +10,7 @@ use super::disk_key::{DiskKey, DiskKeyLookup};
 use super::images::{SHORT_DIGEST_BYTES, code_path_of, path_of};
 use super::linux::image::LinuxImage;
 use super::program::{Program, ProgramError, install_compiler};
-use super::{Lookup, ContainerTable, Containers, compile_service, peer_code, sections};
+use super::{ContainerTable, Containers, Lookup, compile_service, peer_code, sections};
 use crate::cluster::Cluster;
 use crate::security::Security;
 use crate::storage::Storage;
@@ -388,9 +388,10 @@ impl Load {
         let digest = self.digest;
         move || {
             let file = HashedBytes::new(&module);
-            match file.digest() == digest {
-                true => Ok((work(file)?, module)),
-                false => Err("the image is damaged on the disk; pull it again".into()),
+            if file.digest() == digest {
+                Ok((work(file)?, module))
+            } else {
+                Err("the image is damaged on the disk; pull it again".into())
             }
         }
     }

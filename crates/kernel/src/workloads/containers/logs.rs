@@ -1,6 +1,6 @@
 //! `containers logs`: shows or follows a program's output.
 
-use super::{Lookup, Containers};
+use super::{Containers, Lookup};
 use crate::subsystem::*;
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
@@ -27,7 +27,8 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
 )];
 
 fn logs(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let (name, follows) = (call.arguments[0], call.text(2).is_some());
+    let name = call.arguments[0];
+    let follows = call.text(2).is_some();
     let lines = call.number(1).map(|it| it as usize);
     let container = cx.get_mut::<Containers>().table.find(name)?;
     let output = &container.stdout;

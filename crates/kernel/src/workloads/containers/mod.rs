@@ -70,13 +70,13 @@ pub(super) use settings::ContainerOptions;
 use self::container::State;
 use self::loader::{PROGRAM_BYTES_MAX, ProgramLoader};
 use self::volumes::ContainerVolumes;
-use crate::workloads::vm::Guests;
-use crate::cluster::Cluster;
 use crate::clients::NetClients;
+use crate::cluster::Cluster;
 use crate::net::Network;
-use crate::storage::Storage;
 use crate::security::Security;
-use crate::subsystem::{uses, Call, KernelContext, SubsystemEntry};
+use crate::storage::Storage;
+use crate::subsystem::{Call, KernelContext, SubsystemEntry, uses};
+use crate::workloads::vm::Guests;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -306,12 +306,13 @@ impl ContainerTable {
     /// Fails if the name is taken.
     fn check_name(&self, settings: &ContainerSettings) -> Result<(), Failure> {
         let has_name = |it: &Container| it.settings.name == settings.name;
-        match self.all.iter().any(has_name) {
-            false => Ok(()),
-            true => Err(Failure::new(format_args!(
+        if self.all.iter().any(has_name) {
+            Err(Failure::new(format_args!(
                 "there is already a container named {}; choose another --name, or remove it",
                 settings.name
-            ))),
+            )))
+        } else {
+            Ok(())
         }
     }
 

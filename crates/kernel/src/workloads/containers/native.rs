@@ -127,15 +127,17 @@ impl Program {
     ) -> Result<Arc<dyn EngineModule>, ProgramError> {
         let digest = code.digest();
         let load = |code: TrustedCode<'_>| -> wasmtime::Result<Arc<dyn EngineModule>> {
-            Ok(match code.is_component() {
-                true => Arc::new(component::Program::load(&code, digest)?),
-                false if code.program().len() >= LARGE_CODE_BYTES => Arc::new(Self::load(
+            Ok(if code.is_component() {
+                Arc::new(component::Program::load(&code, digest)?)
+            } else if code.program().len() >= LARGE_CODE_BYTES {
+                Arc::new(Self::load(
                     &LARGE_LINKER,
                     LARGE_STACK_BYTES,
                     &code,
                     &digest,
-                )?),
-                false => Arc::new(Self::load(&LINKER, STACK_BYTES, &code, &digest)?),
+                )?)
+            } else {
+                Arc::new(Self::load(&LINKER, STACK_BYTES, &code, &digest)?)
             })
         };
         prepare(code, &digest)
@@ -205,12 +207,13 @@ pub(super) fn function_range(
 
 fn trusted(code: HashedBytes<'_>) -> Result<HashedBytes<'_>, ProgramError> {
     let digest = code.digest();
-    match TRUSTED.get().is_some_and(|all| all.contains(&digest)) {
-        true => Ok(code),
-        false => Err(format!(
+    if TRUSTED.get().is_some_and(|all| all.contains(&digest)) {
+        Ok(code)
+    } else {
+        Err(format!(
             "compiled programs run only if the node was booted with native={}",
             Hex(&digest)
-        )),
+        ))
     }
 }
 
@@ -232,7 +235,8 @@ impl EngineModule for Program {
         wasi: WasiContext,
         memory_bytes_max: usize,
     ) -> Result<Box<dyn EngineInstance>, ProgramError> {
-        let (min_bytes, free) = ((self.memory_bytes + self.stack_bytes) as u64, free_bytes());
+        let min_bytes = (self.memory_bytes + self.stack_bytes) as u64;
+        let free = free_bytes();
         if min_bytes > free && !is_compression_enabled() {
             return Err(format!(
                 "the program needs {} MiB, and {} MiB are free; give the node more memory",
@@ -431,7 +435,8 @@ impl EngineInstance for Instance {
                 memory: None,
                 memory_bytes_max: self.memory_bytes_max,
             };
-            let (program, shared) = (self.program.clone(), self.shared.clone());
+            let program = self.program.clone();
+            let shared = self.shared.clone();
             let body = Box::new(move || {
                 let result = call(program.instance_pre, host);
                 shared.lock().result = Some(result);
@@ -468,7 +473,8 @@ impl EngineInstance for Instance {
     fn renew(mut self: Box<Self>) -> Box<dyn EngineInstance> {
         // Sync the TLB, because dropping an unfinished fiber unwinds it on this core.
         sync_tlb();
-        (self.call, self.has_begun) = (None, false);
+        self.call = None;
+        self.has_begun = false;
         *self.shared.lock() = Shared::default();
         self
     }

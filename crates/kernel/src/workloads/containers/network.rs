@@ -4,7 +4,7 @@ use super::container::{Container, InstanceSlot, State};
 use super::links::{Link, Pipe};
 use super::program::ProgramError;
 use super::service::exposed_port;
-use super::{Lookup, ContainerSettings, Counters};
+use super::{ContainerSettings, Counters, Lookup};
 use crate::clients::NetClients;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
@@ -236,9 +236,10 @@ impl Container {
     /// Connects a peer to a port. A Linux process need not have declared it.
     fn accept_peer(&mut self, port: u16) -> Option<Pipe> {
         let mut ports = self.settings.listening_ports();
-        let listener = match self.is_linux() {
-            true => ports.by_ref().count(),
-            false => ports.position(|it| it == port)?,
+        let listener = if self.is_linux() {
+            ports.by_ref().count()
+        } else {
+            ports.position(|it| it == port)?
         };
         if !self.is_serving() {
             return None;
@@ -269,9 +270,10 @@ impl Container {
         }
         for (index, port) in settings.ports.iter().enumerate() {
             // In protocols such as MySQL's and SMTP, the server speaks first.
-            let opened = match self.is_linux() {
-                true => network.open_port(ports, *port, LINUX_BACKLOG),
-                false => network.open_service(ports, *port, FIRST_BYTE_TIMEOUT),
+            let opened = if self.is_linux() {
+                network.open_port(ports, *port, LINUX_BACKLOG)
+            } else {
+                network.open_service(ports, *port, FIRST_BYTE_TIMEOUT)
             };
             if let Err(reason) = opened {
                 settings.ports[..index]
@@ -341,7 +343,8 @@ impl ContainerNetwork {
                 container.due = Some(now);
                 if let Some(Ok(connection)) = container.connections().map(|it| it.get(slot)) {
                     connection.dial = dial.unwrap_or(DialState::Refused);
-                    (connection.error, connection.is_broken) = (dial.err(), dial.is_err());
+                    connection.error = dial.err();
+                    connection.is_broken = dial.is_err();
                 }
             }
         }
@@ -381,7 +384,8 @@ impl ContainerNetwork {
         let HostLookup::Requested(host) = &all[index].connections()?.lookup else {
             return None;
         };
-        let (host, own) = (host.clone(), &all[index]);
+        let host = host.clone();
+        let own = &all[index];
         let allowed = own.settings.allowed_host(&host);
         // `store`, `s3` and scheduled services named by `--connect` take precedence over peers.
         if own.outgoing.lookup.is_some()
@@ -399,7 +403,8 @@ impl ContainerNetwork {
         let full_name = own.settings.name_in_project(&host);
         let by_short_name = full_name.and_then(|name| find_peer(&name));
         let peer = by_short_name.or_else(|| find_peer(&host))?;
-        let (name, own) = (peer.settings.name.clone(), &mut all[index]);
+        let name = peer.settings.name.clone();
+        let own = &mut all[index];
         if !own.outgoing.peers.contains(&name) && own.outgoing.peers.len() < PEERS_MAX {
             own.outgoing.peers.push(name.clone());
         }
@@ -446,7 +451,8 @@ impl ContainerNetwork {
         cx: &mut KernelContext,
     ) -> Result<StreamId, Errno> {
         let now = cx.now();
-        let (settings, outgoing) = (&from.settings, &from.outgoing);
+        let settings = &from.settings;
+        let outgoing = &from.outgoing;
         let is_listed = settings
             .destinations
             .iter()
@@ -469,9 +475,10 @@ impl ContainerNetwork {
             }
             (to, ..) = replicas[random % replicas.len()];
         }
-        let allowed = match is_listed || own_address.is_some() {
-            true => from.check_destination(cx, to),
-            false => Err(format!("connection denied; allow it with --connect {to}")),
+        let allowed = if is_listed || own_address.is_some() {
+            from.check_destination(cx, to)
+        } else {
+            Err(format!("connection denied; allow it with --connect {to}"))
         };
         if let Err(why) = allowed {
             counters.connections_denied += 1;

@@ -6,10 +6,10 @@
 //! Limits: a node holds the code of one module in memory for its peers.
 //! Invariant: code is sent only after its tag was verified, so access to one disk gives no access to other nodes.
 
-use super::{Lookup, Containers};
 use super::disk_key::DiskKey;
 use super::loader::{FOREIGN_CODE, LOAD_TIMEOUT, LoadStage, code_bytes_max, read_cached, run_job};
 use super::program::{Program, ProgramError};
+use super::{Containers, Lookup};
 use crate::cluster::Cluster;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use alloc::vec::Vec;
@@ -143,7 +143,8 @@ async fn read_verified(
     let mut file = read_cached(cx, module).await?;
     run_job(cx, move || {
         let code = key.verify(&file).ok_or(FOREIGN_CODE)?;
-        let (digest, size) = (code.digest(), code.bytes().len());
+        let digest = code.digest();
+        let size = code.bytes().len();
         file.truncate(size);
         Ok((CodeResponse::Part(digest, size), file))
     })
@@ -230,7 +231,8 @@ async fn call(
     node: u8,
     message: CodeMessage,
 ) -> Option<(CodeResponse, Vec<u8>)> {
-    let (CodeMessage { module, offset, .. }, bytes) = (message, encode(&Message::Code(message)));
+    let CodeMessage { module, offset, .. } = message;
+    let bytes = encode(&Message::Code(message));
     for _ in 0..TRIES_MAX {
         let deadline = cx.with(|kernel, _| {
             state(kernel).requests.insert(

@@ -7,7 +7,7 @@
 use super::commands::Operation;
 use super::container::{Container, State};
 use super::settings::ContainerSettings;
-use super::{Lookup, ContainerTable, Containers};
+use super::{ContainerTable, Containers, Lookup};
 use crate::subsystem::*;
 use crate::workloads::name::Name;
 use alloc::format;

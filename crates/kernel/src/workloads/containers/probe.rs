@@ -124,13 +124,15 @@ impl Probes {
     /// Cancels the attempts in progress, because the program has ended or is paused.
     pub fn cancel(&mut self) {
         for probe in &mut self.0 {
-            (probe.attempt, probe.draining) = (None, None);
+            probe.attempt = None;
+            probe.draining = None;
         }
     }
 
     /// Runs the probes, and returns the number of attempts that failed.
     pub fn step(&mut self, now: Instant, begin: &mut BeginAttempt<'_>) -> u64 {
-        let (is_starting, mut failed) = (self.is_starting(), 0);
+        let is_starting = self.is_starting();
+        let mut failed = 0;
         for probe in &mut self.0 {
             if let Some(pipe) = &mut probe.draining {
                 pipe.read(<[u8]>::len);
@@ -186,13 +188,15 @@ impl Probe {
         let Some(attempt) = begin(&self.settings) else {
             return Some(ProbeResult::Failed("connection refused".into()));
         };
-        (self.attempt, self.due) = (Some(attempt), now + self.settings.timeout);
+        self.attempt = Some(attempt);
+        self.due = now + self.settings.timeout;
         None
     }
 
     /// Counts a success or a failure.
     pub fn record_result(&mut self, now: Instant, has_passed: bool) {
-        let (rise, fall) = (1, self.settings.failure_threshold);
+        let rise = 1;
+        let fall = self.settings.failure_threshold;
         self.health
             .on_check(has_passed, HealthThresholds { rise, fall });
         if has_passed {
@@ -355,7 +359,8 @@ impl ProbeSettings {
 impl ContainerTable {
     /// Advances the probes, and returns the number of attempts that failed.
     pub(super) fn step_probes(&mut self, now: Instant, is_shutting_down: bool) -> u64 {
-        let (mut added, mut failed) = (Vec::new(), 0);
+        let mut added = Vec::new();
+        let mut failed = 0;
         for container in &mut self.all {
             if container.prober.as_ref().is_some_and(Sender::is_closed) || container.is_abandoned()
             {
@@ -414,7 +419,8 @@ impl Container {
                 .for_exec(Text::truncated("the probe"), arguments.clone());
             let (sender, receiver) = channel();
             let mut container = Self::new(settings, now);
-            (container.program, container.prober) = (self.program.clone(), Some(sender));
+            container.program = self.program.clone();
+            container.prober = Some(sender);
             added.push(container);
             Some(ProbeAttempt::Program(receiver))
         })

@@ -142,10 +142,12 @@ impl Program {
 
     /// Name of the engine that runs the program.
     pub fn engine_name(&self) -> &'static str {
-        match self.is_compiled() {
-            _ if self.linux_image().is_some() => "linux",
-            true => "native",
-            false => "interpreter",
+        if self.linux_image().is_some() {
+            "linux"
+        } else if self.is_compiled() {
+            "native"
+        } else {
+            "interpreter"
         }
     }
 

@@ -2,10 +2,10 @@
 //!
 //! Invariant: a program's file is named after its SHA-256, so reassigning a name never affects a running container.
 
-use super::{Lookup, Containers};
 use super::images::{self, FOLDER, code_path_of, digest_of, path_of};
 use super::loader::{CHECK_ESTIMATE, LOAD_TIMEOUT, run_file_task};
 use super::resource::node_views;
+use super::{Containers, Lookup};
 use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
@@ -99,7 +99,8 @@ impl ProgramFiles {
 
     /// Deletes the programs that have been unused for `RETENTION`. Time counts only while `is_current`.
     pub(crate) fn expire(&mut self, is_current: bool, cx: &mut KernelContext) {
-        let (now, mut expired) = (cx.now(), None);
+        let now = cx.now();
+        let mut expired = None;
         for (digest, StoredProgram { needed_at, .. }) in &mut self.stored {
             if !is_current || self.configured.contains(digest) || self.scheduled.contains(digest) {
                 *needed_at = now;
@@ -133,7 +134,8 @@ pub(super) async fn list(cx: &mut TaskContext) -> Result<(), FileError> {
         rows => rows?,
     };
     cx.with(|kernel, _| {
-        let (now, programs) = (kernel.now(), &mut kernel.get_mut::<Containers>().programs);
+        let now = kernel.now();
+        let programs = &mut kernel.get_mut::<Containers>().programs;
         for row in listing::parse_rows(&rows) {
             if let Some(digest) = row.name.strip_suffix(".wasm").and_then(digest_of) {
                 let file = StoredProgram {
@@ -259,9 +261,10 @@ impl Containers {
         digest: Digest,
         bytes: Vec<u8>,
     ) -> Result<(), Failure> {
-        let options = match bytes.len() > QUICK_HASH_BYTES_MAX {
-            true => JobOptions::long_running(CHECK_ESTIMATE),
-            false => JobOptions::normal(CHECK_ESTIMATE),
+        let options = if bytes.len() > QUICK_HASH_BYTES_MAX {
+            JobOptions::long_running(CHECK_ESTIMATE)
+        } else {
+            JobOptions::normal(CHECK_ESTIMATE)
         };
         let check = move || (sha256(&[&bytes]) == digest).then_some(bytes);
         let checked = cx.with(|kernel, _| kernel.start_job(options, check))?;

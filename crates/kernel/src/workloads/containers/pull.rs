@@ -1,6 +1,5 @@
 //! `containers pull` and `serve`: downloads and serves images.
 
-use super::{Lookup, Containers};
 use super::images::{
     self, Image, ImageName, ImageResource, command_task, image_task, parse_name, path_of,
     read_program, report_stored, stem, store_image,
@@ -9,6 +8,7 @@ use super::linux::{
     self,
     image::{ImageProcess, LinuxImage},
 };
+use super::{Containers, Lookup};
 use crate::clients::commands::{check_capability, fetch_url};
 use crate::clients::download::{check_fetch, stream_url};
 use crate::clients::report;
@@ -166,9 +166,10 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
         let image = if let Some(reference) = reference {
             client.pull(&mut cx, &change, name, &reference).await?
         } else {
-            let bytes = match source.contains("://") {
-                true => client.fetch_program(&mut cx, &source, 0).await?,
-                false => read_program(&mut cx, &source).await?,
+            let bytes = if source.contains("://") {
+                client.fetch_program(&mut cx, &source, 0).await?
+            } else {
+                read_program(&mut cx, &source).await?
             };
             store_image(&mut cx, &change, name, bytes, None).await?
         };
@@ -184,7 +185,8 @@ impl RegistryClient {
         secret: Option<&RegistrySecret>,
     ) -> Result<Self, Failure> {
         let value = |name| super::secrets::value(cx.config.current(), name);
-        let (mut headers, mut login) = (String::new(), None);
+        let mut headers = String::new();
+        let mut login = None;
         match secret {
             Some(RegistrySecret::Token(name)) => {
                 headers = bearer_header(value(name)?.trim_ascii())
@@ -252,13 +254,11 @@ impl RegistryClient {
                     layers,
                     process: ImageProcess::parse(&bytes)?,
                 };
-                let (file, image) = (
-                    linux.encode(),
-                    Image {
-                        name,
-                        digest: linux.digest(),
-                    },
-                );
+                let file = linux.encode();
+                let image = Image {
+                    name,
+                    digest: linux.digest(),
+                };
                 if file.len() as u64 > LinuxImage::FILE_BYTES_MAX {
                     return Err("the image's command and environment are too long".into());
                 }
@@ -297,9 +297,11 @@ impl RegistryClient {
         let mut bytes = Vec::new();
         let append = async |_: &mut TaskContext, chunk: &[u8]| {
             bytes.extend_from_slice(chunk);
-            (bytes.len() <= MANIFEST_BYTES_MAX)
-                .then_some(())
-                .ok_or_else(|| "the manifest or the configuration is larger than 128 KiB".into())
+            if bytes.len() <= MANIFEST_BYTES_MAX {
+                Ok(())
+            } else {
+                Err("the manifest or the configuration is larger than 128 KiB".into())
+            }
         };
         self.stream(cx, url, accept, append).await?;
         Ok(bytes)
@@ -312,10 +314,8 @@ impl RegistryClient {
         url: &str,
         size: usize,
     ) -> Result<Vec<u8>, Failure> {
-        let (mut bytes, bytes_max) = (
-            Vec::new(),
-            cx.with(|kernel, _| Containers::program_bytes_max(kernel)),
-        );
+        let mut bytes = Vec::new();
+        let bytes_max = cx.with(|kernel, _| Containers::program_bytes_max(kernel));
         if size > bytes_max {
             return Err(Containers::TOO_LARGE.into());
         }
@@ -357,7 +357,10 @@ impl RegistryClient {
                 break fetched;
             };
             match answer_challenge(cx, &url, challenge, self.login.as_deref()).await? {
-                Some(line) => (self.headers, has_logged_in) = (line, true),
+                Some(line) => {
+                    self.headers = line;
+                    has_logged_in = true;
+                }
                 None => break fetched,
             }
         };
@@ -392,10 +395,12 @@ async fn content(cx: &mut TaskContext, path: &str) -> Result<Vec<u8>, Failure> {
     }
     let (_, digest) = path.rsplit_once("/blobs/").ok_or_else(unknown)?;
     let digest = parse_digest(digest).ok_or_else(unknown)?;
-    match cx.with(|kernel, _| Containers::stored_programs(kernel).contains(&digest)) {
-        true => read_program(cx, &path_of(&digest)).await,
-        false if digest == sha256(&[EMPTY_CONFIG]) => Ok(EMPTY_CONFIG.into()),
-        false => Err(unknown()),
+    if cx.with(|kernel, _| Containers::stored_programs(kernel).contains(&digest)) {
+        read_program(cx, &path_of(&digest)).await
+    } else if digest == sha256(&[EMPTY_CONFIG]) {
+        Ok(EMPTY_CONFIG.into())
+    } else {
+        Err(unknown())
     }
 }
 
@@ -613,9 +618,10 @@ pub fn token_url(parameters: &str) -> Option<Url> {
         let separator = if url.contains('?') { '&' } else { '?' };
         url += &format!("{separator}{name}=");
         for byte in value.bytes() {
-            match byte.is_ascii_alphanumeric() || b"-_.:/,".contains(&byte) {
-                true => url.push(byte.into()),
-                false => url += &format!("%{byte:02X}"),
+            if byte.is_ascii_alphanumeric() || b"-_.:/,".contains(&byte) {
+                url.push(byte.into());
+            } else {
+                url += &format!("%{byte:02X}");
             }
         }
     }
@@ -652,7 +658,8 @@ mod tests {
 
     #[test]
     fn the_layouts_of_wkg_wash_and_wasm_to_oci_are_understood() {
-        let (digest, size) = ([7; 32], 9);
+        let digest = [7; 32];
+        let size = 9;
         for (config, layer) in [
             ("vnd.wasm.config.v0+json", "wasm"),
             ("vnd.wasm.config.v1+json", "vnd.wasm.content.layer.v1+wasm"),
@@ -673,7 +680,8 @@ mod tests {
 
     #[test]
     fn a_broken_manifest_is_an_error() {
-        let (digest, size) = ([7; 32], 9);
+        let digest = [7; 32];
+        let size = 9;
         let text = manifest_of(&digest, size);
         assert_eq!(
             parse_manifest(text.as_bytes()),

@@ -7,7 +7,7 @@ use super::images::{self, ImageResource};
 use super::pull::DefaultRegistry;
 use super::secrets::{self, Secret};
 use super::settings::{ContainerOptions, ContainerSettings, RestartPolicy};
-use super::{Lookup, ContainerTable, Containers};
+use super::{ContainerTable, Containers, Lookup};
 use crate::subsystem::{Controller, Failure, KernelContext};
 use crate::workloads::demand::{Demand, is_uncharged};
 use alloc::format;
@@ -227,8 +227,11 @@ impl Containers {
 impl ContainerTable {
     /// Adds, changes and removes containers. It must be repeated whenever `is_reconcile_due`.
     pub(super) fn reconcile(&mut self, now: Instant, config: &Configuration) -> Vec<ResourceError> {
-        let (mut errors, mut missing, mut kept) = (Vec::new(), Vec::new(), SortedSet::new());
-        (self.is_reconciling, self.is_dirty) = (false, true);
+        let mut errors = Vec::new();
+        let mut missing = Vec::new();
+        let mut kept = SortedSet::new();
+        self.is_reconciling = false;
+        self.is_dirty = true;
         for (name, resource) in config.all::<ContainerResource>() {
             match (resource.settings(name, config), self.find(name)) {
                 (Ok(settings), Ok(known)) if known.settings.can_become(&settings) => {

@@ -18,7 +18,8 @@ impl Containers {
     ) -> Result<(), Failure> {
         settings.is_scheduled = true;
         let container = self.table.add(now, settings)?;
-        (container.state, container.address) = (State::Starting, Some(address));
+        container.state = State::Starting;
+        container.address = Some(address);
         Ok(())
     }
 

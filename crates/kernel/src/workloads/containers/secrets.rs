@@ -184,9 +184,10 @@ async fn store(
     let mut edit = |config: &mut Configuration, kernel: &KernelContext| {
         remove_everywhere(config, Secret::KIND, name);
         config.put(name, &secret);
-        Ok(match kernel.get::<Storage>().is_encrypted() {
-            true => format!("stored secret {name}"),
-            false => format!("stored secret {name} in clear text: this node has no encrypted disk"),
+        Ok(if kernel.get::<Storage>().is_encrypted() {
+            format!("stored secret {name}")
+        } else {
+            format!("stored secret {name} in clear text: this node has no encrypted disk")
         })
     };
     Ok(change.commit(cx, &mut edit).await?)

@@ -89,7 +89,8 @@ impl ServiceResource {
             options,
             ..
         } = &service.template;
-        let (mut run, mut words) = (RunOptions::default(), Vec::new());
+        let mut run = RunOptions::default();
+        let mut words = Vec::new();
         if needs.is_machine() {
             words.clone_from(options);
         } else {
@@ -186,7 +187,8 @@ pub(crate) struct ServiceSpec {
 
 impl ServiceSpec {
     pub(crate) fn parse(image: &str, arguments: &[&str]) -> Result<Self, Failure> {
-        let (mut own, mut others) = (Vec::new(), Vec::new());
+        let mut own = Vec::new();
+        let mut others = Vec::new();
         let mut arguments = arguments.iter().copied();
         while let Some(argument) = arguments.next() {
             match argument {
@@ -228,10 +230,8 @@ impl ServiceSpec {
             )));
         }
         let mut spec = Self::parse("machine", &own)?;
-        (
-            spec.needs.resources.containers,
-            spec.needs.resources.memory_bytes,
-        ) = (0, machine.memory_bytes as u64);
+        spec.needs.resources.containers = 0;
+        spec.needs.resources.memory_bytes = machine.memory_bytes as u64;
         if !own.iter().any(|argument| argument.starts_with("--group")) {
             spec.needs.group = name.into();
         }
@@ -239,8 +239,9 @@ impl ServiceSpec {
             return Err(Failure::malformed(format_args!("{VOLUMES_STAY}")));
         }
         spec.needs.is_exclusive |= has_exclusive_resource(&machine.options);
-        (spec.settings.name, spec.settings.image, spec.machine) =
-            (machine.name, machine.kernel, Some(machine.options));
+        spec.settings.name = machine.name;
+        spec.settings.image = machine.kernel;
+        spec.machine = Some(machine.options);
         spec.validated()
     }
 
@@ -318,10 +319,8 @@ impl ServiceSpec {
             && let Some(mib) = image.memory_mib
         {
             let bytes = (mib.get() as usize) << 20;
-            (
-                self.settings.memory_bytes,
-                self.needs.resources.memory_bytes,
-            ) = (bytes, bytes as u64);
+            self.settings.memory_bytes = bytes;
+            self.needs.resources.memory_bytes = bytes as u64;
         }
     }
 

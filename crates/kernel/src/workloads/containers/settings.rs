@@ -345,9 +345,12 @@ impl ContainerSettings {
     /// The values of `--port`.
     pub fn published_ports(&self) -> impl Iterator<Item = String> {
         let pairs = self.ports.iter().zip(&self.inner_ports);
-        pairs.map(|(port, inner)| match port == inner {
-            true => port.to_string(),
-            false => format!("{port}:{inner}"),
+        pairs.map(|(port, inner)| {
+            if port == inner {
+                port.to_string()
+            } else {
+                format!("{port}:{inner}")
+            }
         })
     }
 

@@ -36,7 +36,8 @@ impl ProgramShape {
         const NESTED_COMPONENT: u8 = 4;
         const COMPONENT_EXPORTS: u8 = 11;
         let ([_, _, layer, _], sections) = file.strip_prefix(b"\0asm")?.split_first_chunk()?;
-        let (is_component, mut reader) = (*layer == 1, BinaryReader::new(sections, 0));
+        let is_component = *layer == 1;
+        let mut reader = BinaryReader::new(sections, 0);
         self.is_component |= is_component;
         while let Ok(id) = reader.read_u8() {
             let size = reader.read_var_u32().ok()? as usize;

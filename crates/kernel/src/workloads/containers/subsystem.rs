@@ -7,7 +7,7 @@ use super::network::ContainerNetwork;
 use super::program::{Instance, Program, ProgramError, SLICE, end_slices, set_alone};
 use super::secrets::{self, Secret};
 use super::sizing::ProgramShape;
-use super::{Lookup, CONTAINERS_MAX, Containers, images, volumes};
+use super::{CONTAINERS_MAX, Containers, Lookup, images, volumes};
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::security::accounts::generate_secret;
@@ -44,7 +44,8 @@ impl Containers {
             .iter_mut()
             .filter(|it| it.state == State::Starting);
         for container in starting.filter(|it| it.starter.is_none() && it.prober.is_none()) {
-            let (settings, config) = (&container.settings, cx.config.current());
+            let settings = &container.settings;
+            let config = cx.config.current();
             let missing =
                 if container.program.is_none() && !self.programs.contains(&settings.digest) {
                     Some(("image", settings.image.as_str()))
@@ -190,11 +191,9 @@ impl ContainerNetwork {
             let handlers = &mut *cx.handlers;
             network.with_open_streams(now, &self.ports, |streams| {
                 for container in all {
-                    let (is_serving, is_linux, links) = (
-                        container.is_serving(),
-                        container.is_linux(),
-                        &mut container.links,
-                    );
+                    let is_serving = container.is_serving();
+                    let is_linux = container.is_linux();
+                    let links = &mut container.links;
                     match &mut container.instance {
                         InstanceSlot::OnWorker(_) => links.has_pipe_activity = false,
                         InstanceSlot::Idle(instance) if is_serving => {
@@ -326,7 +325,8 @@ impl Containers {
                 self.counters.failed += 1;
             }
             let level = if has_failed { Level::Warn } else { Level::Info };
-            let (name, why) = (&container.settings.name, &container.exit_reason);
+            let name = &container.settings.name;
+            let why = &container.exit_reason;
             cx.write_log(level, "containers", format_args!("{name}: {why}"));
         }
         self.table.all.retain(|it| !it.is_discarded);
@@ -339,9 +339,10 @@ fn instance(
     container: &mut Container,
     program: &Program,
 ) -> Result<Box<Instance>, ProgramError> {
-    let mut environment = match container.settings.needs_credential() {
-        true => container.issue_credential(&generate_secret(cx), cx),
-        false => Vec::new(),
+    let mut environment = if container.settings.needs_credential() {
+        container.issue_credential(&generate_secret(cx), cx)
+    } else {
+        Vec::new()
     };
     let settings = &container.settings;
     environment.extend(settings.variables());
@@ -368,9 +369,10 @@ fn instance(
     wasi.connections.ports = settings.listening_ports().collect();
     wasi.store = container.store_access();
     secrets::inject(cx.config.current(), &settings.secrets, &mut wasi)?;
-    let instance = match settings.is_handler {
-        true => program.instantiate_http_handler(wasi, container.memory_bytes_max()),
-        false => program.instantiate(wasi, container.memory_bytes_max()),
+    let instance = if settings.is_handler {
+        program.instantiate_http_handler(wasi, container.memory_bytes_max())
+    } else {
+        program.instantiate(wasi, container.memory_bytes_max())
     };
     instance.map(Box::new)
 }

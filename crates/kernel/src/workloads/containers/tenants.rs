@@ -145,7 +145,8 @@ impl Container {
         verb: Verb,
         object: Object<'_>,
     ) -> Result<(), ProgramError> {
-        let (now, subject) = (cx.now(), Subject::Tenant(self.tenant()));
+        let now = cx.now();
+        let subject = Subject::Tenant(self.tenant());
         let security = cx.get_mut::<Security>();
         // An administrator chose the pod's options, so a leased tenant needs no allow rule for them.
         let is_given =
@@ -179,7 +180,8 @@ impl TenantLeases {
             None => self.lease(cx)?,
         };
         if brings_rights {
-            let (now, subject) = (cx.now(), Subject::Tenant(*lease));
+            let now = cx.now();
+            let subject = Subject::Tenant(*lease);
             let grants = cx.handlers.grants_mut();
             let held = grants.standing_capabilities(subject) | all[index].needs();
             grants

@@ -59,18 +59,23 @@ impl Resource for TenantInterfaces {
 
 pub(super) const CONTROLLER: Controller = Controller {
     kinds: &[Schema::of::<TenantInterfaces>()],
-    check: |config| match config.singleton::<TenantInterfaces>().tenants.contains(&0) {
-        true => Err(config.error::<TenantInterfaces>("", "tenant 0 is the kernel")),
-        false => Ok(()),
+    check: |config| {
+        if config.singleton::<TenantInterfaces>().tenants.contains(&0) {
+            Err(config.error::<TenantInterfaces>("", "tenant 0 is the kernel"))
+        } else {
+            Ok(())
+        }
     },
     apply: apply_interfaces,
 };
 
 fn apply_interfaces(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
     const FULL: &str = "cannot add an interface: no network port, or too many interfaces";
-    let (now, mut missing) = (cx.now(), config.singleton::<TenantInterfaces>().tenants);
+    let now = cx.now();
+    let mut missing = config.singleton::<TenantInterfaces>().tenants;
     cx.with(|network: &mut Network, cx| {
-        let (nics, handlers) = (&mut cx.machine, &mut cx.handlers);
+        let nics = &mut cx.machine;
+        let handlers = &mut cx.handlers;
         let clients = network.stack().dhcp.views();
         for (tenant, index) in Vec::from_iter(clients.map(|it| (it.tenant, it.interface))) {
             if tenant == Tenant::KERNEL {
@@ -163,7 +168,8 @@ fn launch(loads: &mut Loads, spec: LoadSpec, cx: &mut KernelContext) -> Result<(
     if !loads.is_busy(spec.tenant) {
         let subject = Subject::Tenant(spec.tenant);
         let program = Object::new(ObjectClass::File, LOAD_PROGRAM);
-        let (work, per_s) = (spec.work.name(), spec.per_s);
+        let work = spec.work.name();
+        let per_s = spec.per_s;
         let description = format_args!("file={LOAD_PROGRAM} work={work} per_s={per_s}");
         let security = cx.get_mut::<Security>();
         security.authorize_launch(now, subject, &program, description)?;

@@ -12,12 +12,12 @@ mod subsystem;
 
 pub use subsystem::ENTRY;
 
-use crate::subsystem::uses;
-use crate::storage::Storage;
-use crate::security::Security;
 use crate::handlers::{DeviceClass, DeviceHandlers, InputKind, Operation};
 use crate::net::network::Network;
+use crate::security::Security;
+use crate::storage::Storage;
 use crate::storage::limits::LOAD_BUFFERS_MAX;
+use crate::subsystem::uses;
 use crate::workloads::limits::{LOAD_OPERATIONS_A_STEP, LOAD_TICKETS_MAX};
 use rayos_base::buffer::Buffer;
 use rayos_base::capability::ConcurrencyTicket;
@@ -428,9 +428,10 @@ impl LoadRun {
             return None;
         };
         let info = io.facts(disk)?;
-        let sector = match self.next_sector + READ_SECTORS > info.sectors {
-            true => 0,
-            false => self.next_sector,
+        let sector = if self.next_sector + READ_SECTORS > info.sectors {
+            0
+        } else {
+            self.next_sector
         };
         let tenant = self.spec.tenant;
         let operation = read_at(sector);

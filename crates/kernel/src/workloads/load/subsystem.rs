@@ -1,6 +1,6 @@
 //! The load generator's subsystem and its registry entry.
 
-use super::{Lookup, LoadContext, Loads, READ_BYTES};
+use super::{LoadContext, Loads, Lookup, READ_BYTES};
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::storage::Storage;

@@ -1,7 +1,7 @@
 //! `rt`: creates real-time tasks and measures the scheduler.
 
 use super::resources::{CoresConfig, TaskConfig};
-use super::{Lookup, Client, NO_TASK, Probe, RESERVE_PERCENT_MAX, RealTime, cores, reports};
+use super::{Client, Lookup, NO_TASK, Probe, RESERVE_PERCENT_MAX, RealTime, cores, reports};
 use crate::subsystem::*;
 use crate::workloads::name::{self, Name};
 use alloc::format;
@@ -131,9 +131,10 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
         if let Some((user, _)) = config.all().find(|(_, task)| uses(task)) {
             return Err(format_args!("task {user} uses it; delete that first").into());
         }
-        match config.remove::<TaskConfig>(&name) {
-            true => Ok(format!("deleted task {name}")),
-            false => Err(NO_TASK.into()),
+        if config.remove::<TaskConfig>(&name) {
+            Ok(format!("deleted task {name}"))
+        } else {
+            Err(NO_TASK.into())
         }
     })
 }
@@ -315,7 +316,8 @@ impl TaskOptions {
     }
 
     fn set_work(&mut self, work: RealTimeWork, client: Option<Client>) {
-        (self.spec.work, self.client) = (work, client);
+        self.spec.work = work;
+        self.client = client;
     }
 
     /// Parses the options of a new task.

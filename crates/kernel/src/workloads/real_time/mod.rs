@@ -11,7 +11,7 @@ use super::containers::Containers;
 use super::name::Name;
 use super::vm::Guests;
 use crate::storage::Storage;
-use crate::subsystem::{uses, KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, uses};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;

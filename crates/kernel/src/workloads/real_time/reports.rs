@@ -1,7 +1,7 @@
 //! Output of `rt`: reservations, tasks, misses and the analysis.
 
 use super::commands::TaskOptions;
-use super::{Lookup, Client, NamedTask, RealTime, cores, online_cores};
+use super::{Client, Lookup, NamedTask, RealTime, cores, online_cores};
 use crate::subsystem::{Call, KernelContext};
 use alloc::format;
 use alloc::string::{String, ToString};

@@ -1,8 +1,8 @@
 //! Real-time tasks, isolated cores and the reserve as resources.
 
 use super::commands::{TASK_SPECS, TaskOptions, parse_name};
-use super::{Lookup, 
-    NO_CORE, NamedTask, REAL_TIME_TASKS_MAX, RESERVE_PERCENT_DEFAULT, RESERVE_PERCENT_MAX,
+use super::{
+    Lookup, NO_CORE, NamedTask, REAL_TIME_TASKS_MAX, RESERVE_PERCENT_DEFAULT, RESERVE_PERCENT_MAX,
     RealTime, TOO_MANY, cores, online_cores,
 };
 use crate::subsystem::{Controller, Failure, KernelContext, number_in};
@@ -78,9 +78,10 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
     let cores = config.singleton::<CoresConfig>().parse();
     cores.map_err(|it| config.error::<CoresConfig>("", it))?;
     for (index, (name, task)) in config.all::<TaskConfig>().enumerate() {
-        let result = match index < REAL_TIME_TASKS_MAX {
-            true => task.check(name, config),
-            false => Err(TOO_MANY.into()),
+        let result = if index < REAL_TIME_TASKS_MAX {
+            task.check(name, config)
+        } else {
+            Err(TOO_MANY.into())
         };
         result.map_err(|it| config.error::<TaskConfig>(name, it))?;
     }
@@ -179,13 +180,17 @@ impl RealTime {
         wanted: &TaskConfig,
         cx: &mut KernelContext,
     ) -> Result<(), Failure> {
-        let (options, cores) = (wanted.parse()?, cores(cx)?);
+        let options = wanted.parse()?;
+        let cores = cores(cx)?;
         let is_it = |it: &NamedTask| it.name == *name && !self.is_probe(it.id);
         let Some(index) = self.tasks.iter().position(is_it) else {
             return self.create(parse_name(name)?, options, cx).map(drop);
         };
-        let (id, old, mut spec) = (self.tasks[index].id, self.tasks[index].spec, options.spec);
-        (spec.group, spec.resource) = (old.group, old.resource);
+        let id = self.tasks[index].id;
+        let old = self.tasks[index].spec;
+        let mut spec = options.spec;
+        spec.group = old.group;
+        spec.resource = old.resource;
         if spec != old {
             spec.check()?;
             self.admit(id.core, Some((id.index, spec)))?;

@@ -1,6 +1,6 @@
 //! `compress`, `mem frag` and `mem defrag`.
 
-use super::{Lookup, JOB, Reclaim, ReclaimPolicy};
+use super::{JOB, Lookup, Reclaim, ReclaimPolicy};
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::String;
@@ -62,7 +62,8 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     let reclaim = cx.get::<Reclaim>();
     let held = compression::statistics().unwrap_or_default().held;
     let pages: u64 = held.iter().map(|(pages, _)| pages).sum();
-    let (original, pool) = (pages * PAGE_BYTES as u64, cx.memory().compressed_bytes);
+    let original = pages * PAGE_BYTES as u64;
+    let pool = cx.memory().compressed_bytes;
     report
         .fields("compression")
         .text("level", CompressionLevel::NAMES[reclaim.level as usize])
@@ -156,12 +157,14 @@ async fn pass(
     done: &'static str,
 ) -> Result<(), Failure> {
     let started_at = cx.with(|kernel, _| kernel.now());
-    let (mut seen, mut count) = (0, 0);
+    let mut seen = 0;
+    let mut count = 0;
     for &goal in goals {
         let swept = cx
             .request(|kernel, reply| kernel.get_mut::<Reclaim>().begin(goal, reply))
             .await?;
-        (seen, count) = (swept.scanned, count + swept.done);
+        seen = swept.scanned;
+        count = count + swept.done;
     }
     cx.with(|kernel, report| {
         let elapsed = kernel.now().since(started_at);
@@ -175,7 +178,8 @@ async fn pass(
 }
 
 fn show(report: &mut Report, title: &'static str, frames: Fragmentation) {
-    let (of, to) = (frames.scattered_bytes, frames.unused_bytes);
+    let of = frames.scattered_bytes;
+    let to = frames.unused_bytes;
     report
         .fields(title)
         .count("unused_bytes", to)
@@ -187,12 +191,10 @@ fn show(report: &mut Report, title: &'static str, frames: Fragmentation) {
 fn frag(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     show(report, "frames", (control()?.fragmentation)());
     let memory = cx.memory();
-    let (of, to) = (
-        memory
-            .heap_mapped_bytes
-            .saturating_sub(memory.heap_used_bytes),
-        memory.heap_mapped_bytes,
-    );
+    let of = memory
+        .heap_mapped_bytes
+        .saturating_sub(memory.heap_used_bytes);
+    let to = memory.heap_mapped_bytes;
     report
         .fields("heap")
         .count("unused_bytes", of)

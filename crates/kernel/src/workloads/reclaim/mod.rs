@@ -9,7 +9,7 @@ pub(crate) use self::commands::defragment;
 
 use super::containers::Containers;
 use super::vm::Guests;
-use crate::subsystem::{uses, KernelContext, Subsystem, SubsystemEntry};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, uses};
 use alloc::boxed::Box;
 use core::fmt;
 use rayos_base::job::JobOptions;

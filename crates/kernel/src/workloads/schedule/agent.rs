@@ -137,7 +137,8 @@ impl ContainerAgent {
         let options: Vec<_> = template.options.iter().map(String::as_str).collect();
         let started =
             ContainerSettings::parse(&template.image, &options).and_then(|mut settings| {
-                (settings.name, settings.digest) = (Name::truncated(&name), template.digest);
+                settings.name = Name::truncated(&name);
+                settings.digest = template.digest;
                 settings.has_distributed_volumes = replica.needs.node.is_none();
                 if !settings.exposed.is_empty() {
                     settings.inner_ports.push(settings.exposed.remove(0));

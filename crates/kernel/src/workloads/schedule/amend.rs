@@ -36,7 +36,8 @@ fn set_options() -> Vec<OptionSpec<()>> {
 
 /// Returns the service that a command names, and its options as they would be typed.
 fn current(call: &Call, cx: &KernelContext) -> Result<(ServiceSpec, Vec<String>), Failure> {
-    let (name, config) = (call.arguments[0], cx.config.current());
+    let name = call.arguments[0];
+    let config = cx.config.current();
     let resource: ServiceResource = config.get(name).ok_or(NO_SERVICE)?;
     let spec = resource.spec(name, config)?;
     if spec.needs.is_machine() {
@@ -88,7 +89,8 @@ fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
     let own = changes.split(|it| *it == "--").next().unwrap_or_default();
     parse_options(own, &[&set_options()], &mut ())?;
     let (old, words) = current(call, cx)?;
-    let (words, mut changes) = (as_strs(&words), group(changes));
+    let words = as_strs(&words);
+    let mut changes = group(changes);
     let image_option = changes.iter().rfind(|it| it[0] == "--image");
     let image = image_option.map(|it| it[1]);
     changes.retain(|it| it[0] != "--image");
@@ -97,7 +99,8 @@ fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
     merged.extend(changes);
     merged.sort_indirect_by_key(|it| it[0] == "--");
     let mut spec = ServiceSpec::parse(image.unwrap_or(&old.settings.image), &merged.concat())?;
-    let (subject, change) = (call.subject, ConfigChange::by_caller(call, cx));
+    let subject = call.subject;
+    let change = ConfigChange::by_caller(call, cx);
     if image.is_some() {
         return image_task(async move |mut cx| {
             deploy(&mut cx, subject, &change, Vec::from([spec])).await

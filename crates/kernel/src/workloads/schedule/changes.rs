@@ -132,13 +132,15 @@ fn run(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         ServiceSpec::parse
     };
     let services = Vec::from([parse(call.text(0).unwrap_or_default(), options)?]);
-    let (subject, change) = (call.subject, ConfigChange::by_caller(call, cx));
+    let subject = call.subject;
+    let change = ConfigChange::by_caller(call, cx);
     image_task(async move |mut cx| deploy(&mut cx, subject, &change, services).await)
 }
 
 fn apply(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let change = ConfigChange::by_caller(call, cx);
-    let (subject, path) = (call.subject, String::from(call.text(0).unwrap_or_default()));
+    let subject = call.subject;
+    let path = String::from(call.text(0).unwrap_or_default());
     image_task(async move |mut cx| {
         let bytes = files::read_file(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
         apply_text(
@@ -232,7 +234,8 @@ pub(super) async fn deploy(
                 return Err(failure);
             }
             let known = known.ok_or(failure)?;
-            (settings.image, settings.digest) = (known.image, known.digest);
+            settings.image = known.image;
+            settings.digest = known.digest;
         }
     }
     // An exclusive replica stops before its replacement starts, so the service would be down while that is compiled.
@@ -280,11 +283,10 @@ pub(super) fn revise(
     state: &ScheduleState,
     spec: &ServiceSpec,
 ) -> Result<String, Failure> {
-    let (name, template) = (spec.settings.name.as_str(), spec.template(0));
-    let (old, known) = (
-        config.get::<ServiceResource>(name),
-        state.desired.services.get(name),
-    );
+    let name = spec.settings.name.as_str();
+    let template = spec.template(0);
+    let old = config.get::<ServiceResource>(name);
+    let known = state.desired.services.get(name);
     let old_spec = old.as_ref().and_then(|it| it.spec(name, config).ok());
     if let Some(old) = &old_spec {
         spec.settings.check_replaces(&old.settings)?;
@@ -378,10 +380,8 @@ fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
 }
 
 fn policy(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (strategy, percent) = (
-        call.text(0).and_then(PlacementStrategy::parse),
-        call.number(1),
-    );
+    let strategy = call.text(0).and_then(PlacementStrategy::parse);
+    let percent = call.number(1);
     let set = move |it: &mut SchedulerResource| {
         it.strategy = strategy.unwrap_or(it.strategy);
         it.cpu_percent = percent.unwrap_or(it.cpu_percent);

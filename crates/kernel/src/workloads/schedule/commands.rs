@@ -1,9 +1,9 @@
 //! `schedule`: what runs where, and why.
 
-use super::{Lookup, Scheduler};
 use super::changes::RUN_OPTIONS;
 use super::images::{FetchFailure, nodes_with_image};
 use super::overview::ServiceState;
+use super::{Lookup, Scheduler};
 use crate::subsystem::*;
 use crate::workloads::containers::service::ServiceSpec;
 use alloc::format;

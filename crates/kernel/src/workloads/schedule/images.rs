@@ -102,10 +102,8 @@ impl ImageReplicator {
             programs.step(cx);
             programs.expire(cx.get::<Database>().has_leader(), cx);
         });
-        let (missing, programs) = (
-            Containers::missing_programs(cx),
-            &cx.get::<Containers>().programs,
-        );
+        let missing = Containers::missing_programs(cx);
+        let programs = &cx.get::<Containers>().programs;
         self.failures.retain(|it, _| missing.contains(it));
         let failed_at = |digest: &Digest| self.failures.get(digest).map(|it| it.at);
         // An image that no node has must not hold up a new one.
@@ -242,7 +240,9 @@ impl ImageReplicator {
             {
                 fetch.bytes.extend_from_slice(part);
                 fetch.from = Some(from);
-                (fetch.size, fetch.tries, fetch.resend_at) = (Some(size), 0, now);
+                fetch.size = Some(size);
+                fetch.tries = 0;
+                fetch.resend_at = now;
             }
             _ => {}
         }
@@ -254,7 +254,8 @@ impl ImageReplicator {
 ///
 /// An image that only other nodes have configured is requested only from them.
 fn sources(digest: &Digest, cx: &KernelContext) -> Vec<NodeNumber> {
-    let (config, mut nodes) = (cx.config.current(), cx.get::<Cluster>().joined_nodes());
+    let config = cx.config.current();
+    let mut nodes = cx.get::<Cluster>().joined_nodes();
     let uses = |node: &NodeNumber| configured_digests(&config.for_node(*node)).contains(digest);
     if !cx.get::<Containers>().programs.scheduled.contains(digest) && !uses(&config.node()) {
         nodes.retain(uses);
@@ -311,7 +312,8 @@ impl Fetch {
                 .get_mut::<Cluster>()
                 .send(node, ClusterChannel::Images, &request);
         }
-        (self.tries, self.resend_at) = (self.tries + 1, now + RESEND_INTERVAL);
+        self.tries = self.tries + 1;
+        self.resend_at = now + RESEND_INTERVAL;
         Ok(false)
     }
 }

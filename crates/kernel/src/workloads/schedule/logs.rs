@@ -2,9 +2,9 @@
 //!
 //! Limits: a node remembers `ENDED_REPLICAS_MAX` replicas until it reboots, and answers with `REPLY_BYTES_MAX`.
 
-use super::{Lookup, Scheduler};
 use super::commands::{SERVICE, service};
 use super::subsystem::node;
+use super::{Lookup, Scheduler};
 use crate::cluster::Cluster;
 use crate::subsystem::*;
 use crate::workloads::containers::{Container, Containers};
@@ -47,7 +47,8 @@ const OPTIONS: &[OptionSpec<usize>] = choices! { it, word;
 
 pub(super) fn log_of(container: &Container) -> Option<ReplicaLog> {
     let (service, id) = container.settings.name.rsplit_once('-')?;
-    let (mut text, total_bytes) = (String::new(), container.stdout.total);
+    let mut text = String::new();
+    let total_bytes = container.stdout.total;
     container
         .stdout
         .visit_lines(usize::MAX, |line| text.extend([line, "\n"]));
@@ -127,11 +128,9 @@ impl ServiceLogs {
 }
 
 fn logs(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (id, own, mut lines) = (
-        u64::from_le_bytes(cx.random_bytes()),
-        node(cx),
-        DEFAULT_LINES,
-    );
+    let id = u64::from_le_bytes(cx.random_bytes());
+    let own = node(cx);
+    let mut lines = DEFAULT_LINES;
     parse_options(&call.arguments[1..], &[OPTIONS], &mut lines)?;
     let Scheduler { state, agent, .. } = cx.get();
     let (name, found) = service(call, state)?;

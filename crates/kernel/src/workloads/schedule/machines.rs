@@ -64,7 +64,8 @@ impl MachineAgent {
         leases: &NodeLeases,
         cx: &mut KernelContext,
     ) -> SortedMap<ReplicaId, ReplicaStatus> {
-        let (now, guests) = (cx.now(), cx.get_mut::<Guests>());
+        let now = cx.now();
+        let guests = cx.get_mut::<Guests>();
         let own = plan.replicas_on(node).filter(|it| it.needs.is_machine());
         let mut statuses = SortedMap::new();
         self.started.retain(|id, StartedMachine { name, kill_at }| {
@@ -122,7 +123,8 @@ impl MachineAgent {
         plan: &Plan,
         cx: &mut KernelContext,
     ) -> Result<(), Failure> {
-        let (now, name) = (cx.now(), replica.name());
+        let now = cx.now();
+        let name = replica.name();
         let is_due = cx
             .get::<Guests>()
             .scheduled_state(&name)
@@ -207,11 +209,12 @@ impl MachineMover<'_> {
 
     fn poll_destination(&mut self, active: &mut ActiveMigration) -> Option<MigrationOutcome> {
         let guests = self.cx.get_mut::<Guests>();
-        let outcome = match guests.has_expected_vm_arrived() {
-            true => MigrationOutcome::Arrived {
+        let outcome = if guests.has_expected_vm_arrived() {
+            MigrationOutcome::Arrived {
                 broken: UNKNOWN_CONNECTIONS,
-            },
-            false => MigrationOutcome::Missed(active.failure.take()?),
+            }
+        } else {
+            MigrationOutcome::Missed(active.failure.take()?)
         };
         if let MigrationOutcome::Missed(_) = outcome {
             self.agent.started.insert(
@@ -242,7 +245,8 @@ impl WorkloadMigration for MachineMover<'_> {
     ) -> Result<bool, String> {
         if migration.to == self.node {
             // First remove any remains of an earlier attempt.
-            let (name, guests) = (replica.name(), self.cx.get_mut::<Guests>());
+            let name = replica.name();
+            let guests = self.cx.get_mut::<Guests>();
             if !guests.maybe_unschedule(&name, false) {
                 return Ok(false);
             }
@@ -269,9 +273,10 @@ impl WorkloadMigration for MachineMover<'_> {
 
     fn take_outcome(&mut self) -> Option<MigrationOutcome> {
         let mut active = self.agent.active.take()?;
-        let outcome = match active.migration.to == self.node {
-            true => self.poll_destination(&mut active),
-            false => self.poll_source(&mut active),
+        let outcome = if active.migration.to == self.node {
+            self.poll_destination(&mut active)
+        } else {
+            self.poll_source(&mut active)
         };
         if outcome.is_none() {
             self.agent.active = Some(active);

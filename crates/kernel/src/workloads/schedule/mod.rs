@@ -18,13 +18,13 @@ mod referral;
 mod resource;
 mod subsystem;
 
-use crate::subsystem::uses;
-use crate::cluster::kv::Database;
-use crate::workloads::vm::Guests;
-use crate::workloads::containers::Containers;
 use crate::cluster::Cluster;
+use crate::cluster::kv::Database;
 use crate::net::Network;
 use crate::storage::Storage;
+use crate::subsystem::uses;
+use crate::workloads::containers::Containers;
+use crate::workloads::vm::Guests;
 pub use moves::{drain_this_node, has_replicas_here, movable_count};
 pub use subsystem::{ENTRY, Scheduler};
 

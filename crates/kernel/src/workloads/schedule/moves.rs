@@ -61,18 +61,12 @@ fn replica<'a>(state: &'a ScheduleState, name: &str) -> Result<&'a Replica, Fail
 }
 
 fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (request_id, state) = (
-        u32::from_le_bytes(kernel.random_bytes()),
-        refreshed_state(kernel),
-    );
-    let (chosen, node) = (
-        replica(state, call.text(0).unwrap_or_default())?,
-        node(call, 1, state)?,
-    );
-    let (name, request) = (
-        chosen.name(),
-        DesiredEntry::Migrate(chosen.id, (node, request_id)).to_update(),
-    );
+    let request_id = u32::from_le_bytes(kernel.random_bytes());
+    let state = refreshed_state(kernel);
+    let chosen = replica(state, call.text(0).unwrap_or_default())?;
+    let node = node(call, 1, state)?;
+    let name = chosen.name();
+    let request = DesiredEntry::Migrate(chosen.id, (node, request_id)).to_update();
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,
         async move |mut cx| {
@@ -149,9 +143,10 @@ fn migrations(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
 
 fn node(call: &Call, index: usize, state: &ScheduleState) -> Result<NodeNumber, Failure> {
     let node = call.number(index).unwrap_or_default() as NodeNumber;
-    match state.reports.contains_key(&node) || state.desired.drained.contains(&node) {
-        true => Ok(node),
-        false => Err(format!("node {node} has never reported; see schedule nodes").into()),
+    if state.reports.contains_key(&node) || state.desired.drained.contains(&node) {
+        Ok(node)
+    } else {
+        Err(format!("node {node} has never reported; see schedule nodes").into())
     }
 }
 
@@ -171,7 +166,8 @@ fn member(call: &Call, cx: &mut KernelContext) -> Result<NodeNumber, Failure> {
 }
 
 fn move_replica(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (state, name) = (refreshed_state(cx), call.text(0).unwrap_or_default());
+    let state = refreshed_state(cx);
+    let name = call.text(0).unwrap_or_default();
     let replica = replica(state, name)?;
     let node = node(call, 1, state)?;
     let why = if replica.node == node {
@@ -239,7 +235,8 @@ pub fn has_replicas_here(cx: &KernelContext) -> bool {
 
 /// Number of this node's containers that are moving away or would fit on another node.
 pub fn movable_count(cx: &KernelContext) -> usize {
-    let (node, Scheduler { state, .. }) = (subsystem::node(cx), cx.get());
+    let node = subsystem::node(cx);
+    let Scheduler { state, .. } = cx.get();
     let here = state.plan.replicas_on(node);
     let is_drained = state.desired.drained.contains(&node);
     let is_movable = |replica: &&Replica| {

@@ -2,8 +2,8 @@
 //!
 //! Nodes report only their replicas, so what was started by hand on another node is not included.
 
-use super::{Lookup, Scheduler};
 use super::commands::{replica_state, service_state, warn};
+use super::{Lookup, Scheduler};
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::net::network::Network;
@@ -138,12 +138,14 @@ fn nodes(cx: &KernelContext, own: NodeNumber) -> Vec<NodeSummary> {
     let numbers = SortedSet::from_iter(members.keys().chain(peers.keys()).chain([&own]));
     let own_network = cx.get::<Network>().stack().peer_network();
     let all = numbers.into_iter().map(|&number| {
-        let (is_self, peer) = (number == own, peers.get(&number));
+        let is_self = number == own;
+        let peer = peers.get(&number);
         NodeSummary {
             number,
-            address: match is_self {
-                true => own_network.map(|it| it.address),
-                false => peer.map(|it| it.address.address),
+            address: if is_self {
+                own_network.map(|it| it.address)
+            } else {
+                peer.map(|it| it.address.address)
             },
             role: members.get(&number).copied(),
             is_up: is_self || peer.is_some_and(|it| it.state == PeerState::Joined),
@@ -193,9 +195,10 @@ fn replicas(state: &ScheduleState, nodes: &[NodeSummary]) -> Vec<Workload> {
         let template = state.plan.template(it);
         Workload {
             name: it.name(),
-            kind: match it.needs.is_machine() {
-                true => WorkloadKind::Vm,
-                false => WorkloadKind::Container,
+            kind: if it.needs.is_machine() {
+                WorkloadKind::Vm
+            } else {
+                WorkloadKind::Container
             },
             service: Some(it.service.clone()),
             has_failed: state.crash_of(it).is_some(),
@@ -284,7 +287,8 @@ fn top(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure>
 }
 
 fn list_nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let (cluster, schedule) = (ClusterOverview::new(cx), &cx.get::<Scheduler>().state);
+    let cluster = ClusterOverview::new(cx);
+    let schedule = &cx.get::<Scheduler>().state;
     let leader = cx.get::<Database>().leader();
     let columns = columns![node address state role workloads reserved_bytes local];
     let mut table = report.table("nodes", columns);
@@ -298,9 +302,10 @@ fn list_nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         } else {
             "drained"
         };
-        let role = match leader == Some(node.number) {
-            true => "leader",
-            false => node.role.map_or("none", |it| it.name()),
+        let role = if leader == Some(node.number) {
+            "leader"
+        } else {
+            node.role.map_or("none", |it| it.name())
         };
         let address = node.address.map(|it| it.to_string());
         let workloads = cluster.workloads.iter().filter(|it| it.node == node.number);

@@ -64,11 +64,13 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
             config.error::<SchedulerResource>("", "invalid cpu-percent; expected 100 to 1000")
         );
     }
-    let (mut total, mut with_volumes) = (0_usize, Vec::<ServiceSpec>::new());
+    let mut total = 0_usize;
+    let mut with_volumes = Vec::<ServiceSpec>::new();
     for (index, (name, service)) in config.all::<ServiceResource>().enumerate() {
         let error = |why: Failure| config.error::<ServiceResource>(name, why);
         let spec = service.spec(name, config).map_err(error)?;
-        let (template, is_distributed) = (spec.template(0), spec.has_distributed_volumes());
+        let template = spec.template(0);
+        let is_distributed = spec.has_distributed_volumes();
         let mut rivals = with_volumes
             .iter()
             .filter(|it| is_distributed || it.has_distributed_volumes());
@@ -111,7 +113,9 @@ pub(super) fn options_bytes_max(cx: &KernelContext) -> usize {
 
 fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
     let bytes_max = options_bytes_max(cx);
-    let (mut services, mut errors, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut services = Vec::new();
+    let mut errors = Vec::new();
+    let mut bytes = 0;
     for (name, resource) in config.all::<ServiceResource>() {
         let spec = resource.spec(name, config);
         let is_linux = spec.as_ref().is_ok_and(|it| it.is_linux);

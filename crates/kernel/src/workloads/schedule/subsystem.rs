@@ -5,8 +5,8 @@
 use super::agent::{ContainerAgent, ContainerMover, ResourceGauge};
 use super::images::{ImageReplicator, reported_images};
 use super::machines::{MachineAgent, MachineMover};
-use super::{Lookup, referral};
 use super::resource::{self, ConfiguredService};
+use super::{Lookup, referral};
 use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, SystemResult, TableUpdate};
 use crate::net::directory::ServiceListings;
@@ -117,7 +117,9 @@ pub(super) fn node(cx: &KernelContext) -> NodeNumber {
 
 impl Scheduler {
     pub(super) fn reconfigure(&mut self, services: Vec<ConfiguredService>) {
-        (self.services, self.is_reconfigured, self.due) = (services, true, Some(Instant::ZERO));
+        self.services = services;
+        self.is_reconfigured = true;
+        self.due = Some(Instant::ZERO);
     }
 
     pub(super) fn round(&mut self, cx: &mut KernelContext) {
@@ -150,7 +152,8 @@ impl Scheduler {
     }
 
     fn read(&mut self, cx: &mut KernelContext) {
-        let (now, database) = (cx.now(), cx.get::<Database>());
+        let now = cx.now();
+        let database = cx.get::<Database>();
         let mut has_changed = core::mem::take(&mut self.is_reconfigured);
         if database.is_running() {
             let table = |name: &str| database.table(name);
@@ -179,7 +182,9 @@ impl Scheduler {
     }
 
     fn migrate(&mut self, cx: &mut KernelContext) {
-        let (now, node, state) = (cx.now(), node(cx), &self.state);
+        let now = cx.now();
+        let node = node(cx);
+        let state = &self.state;
         let before = self.migrator.known.clone();
         let unavailable = self.images.failures.keys().copied().collect();
         cx.with(|containers, cx| {
@@ -206,7 +211,8 @@ impl Scheduler {
             let Some(PlannedMigration { number, .. }) = replica.migration else {
                 continue;
             };
-            let (name, known) = (replica.name(), self.migrator.known.get(&number));
+            let name = replica.name();
+            let known = self.migrator.known.get(&number);
             if known == before.get(&number) {
                 continue;
             }
@@ -235,7 +241,9 @@ impl Scheduler {
     fn follow(&mut self, cx: &mut KernelContext) -> NodeReport {
         self.gauge.step(cx);
         self.migrate(cx);
-        let (now, node, plan) = (cx.now(), node(cx), &self.state.plan);
+        let now = cx.now();
+        let node = node(cx);
+        let plan = &self.state.plan;
         let mut replicas = cx.with(|network: &mut Network, cx| {
             self.agent
                 .step(now, node, plan, &self.leases, network.tcp(), cx.get_mut())

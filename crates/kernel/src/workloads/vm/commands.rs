@@ -6,7 +6,7 @@ use super::guest::{
 use super::resources::VmConfig;
 use super::settings::{OPTIONS, VmSettings, size_or_mib};
 use super::zones::NAME_TAKEN;
-use super::{Lookup, Guests, image, migration, snapshots};
+use super::{Guests, Lookup, image, migration, snapshots};
 use crate::subsystem::*;
 use crate::subsystem::{Call, CommandOutcome, CommandResult, KernelContext, TaskContext};
 use crate::workloads::name::Name;

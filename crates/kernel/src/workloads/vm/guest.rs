@@ -2,10 +2,10 @@
 //!
 //! Invariant: one command at a time may claim a VM. Dropping the claim, as on Ctrl-C, resumes the VM.
 
-use super::{Lookup, Guests};
 use super::bios::BiosLoader;
 use super::running::{ClaimMode, RunningVm, VmStatistics};
 use super::settings::VmSettings;
+use super::{Guests, Lookup};
 use crate::storage::Storage;
 use crate::storage::commands::files::{file_request, is_storage_ready};
 use crate::storage::volume_client::{
@@ -219,9 +219,11 @@ impl Guest {
     }
 
     pub(super) fn record_stop(&mut self, cx: &KernelContext, level: Level, reason: &str) {
-        (self.stop_reason, self.since) = (Text::truncated(reason), cx.now());
+        self.stop_reason = Text::truncated(reason);
+        self.since = cx.now();
         self.has_failed = level <= Level::Warn;
-        (self.statistics.used_bytes, self.statistics.reserved_bytes) = (0, 0);
+        self.statistics.used_bytes = 0;
+        self.statistics.reserved_bytes = 0;
         cx.write_log(
             level,
             "vm",
@@ -319,7 +321,8 @@ impl VmLaunch {
         memory: &mut GuestMemory,
     ) -> Result<bool, Failure> {
         let paths = [&settings.kernel, &settings.initrd];
-        let (now, mut chunks) = (cx.now(), 0);
+        let now = cx.now();
+        let mut chunks = 0;
         let Storage { files, queues, .. } = cx.get_mut();
         while let Some(path) = paths.get(self.files_read).filter(|it| !it.is_empty()) {
             let Some((id, _)) = &self.file else {
@@ -333,7 +336,10 @@ impl VmLaunch {
                 return Ok(false);
             };
             match files.read(*id) {
-                None => (self.file, self.files_read) = (None, self.files_read + 1),
+                None => {
+                    self.file = None;
+                    self.files_read = self.files_read + 1;
+                }
                 Some(Ok(chunk)) if chunk.is_empty() => return Ok(false),
                 Some(Ok(chunk)) => {
                     self.hasher.update(&chunk);
@@ -415,7 +421,9 @@ impl Guests {
         let Some(loaded) = launch.step(cx, &guest.settings).transpose() else {
             return;
         };
-        let (name, by, reply) = (guest.settings.name.clone(), launch.by, launch.reply.take());
+        let name = guest.settings.name.clone();
+        let by = launch.by;
+        let reply = launch.reply.take();
         let is_scheduled = guest.settings.is_scheduled;
         guest.phase = GuestPhase::Off;
         let result = loaded.and_then(|(parts, digest)| {

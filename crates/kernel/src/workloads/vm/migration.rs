@@ -19,7 +19,7 @@ use super::records::{
 use super::resources::VmConfig;
 use super::settings::VmSettings;
 use super::zones::parse_rules;
-use super::{Lookup, Guests, scheduled};
+use super::{Guests, Lookup, scheduled};
 use crate::cluster::Cluster;
 use crate::storage::volume_client::{
     self, CHUNK_BLOCKS, SizedVolume, VolumeTransfer, VolumeTransferResult, WRITE,
@@ -106,7 +106,8 @@ pub(super) fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -
 /// Builds the manifest. The VM keeps its zone. Rules that it inherits from parent VMs are listed as its own rules.
 fn manifest(cx: &KernelContext, claim: &VmClaim, disk_blocks: u64) -> VmManifest {
     let guests = cx.get::<Guests>();
-    let (name, mut options) = (&claim.settings.name, claim.settings.options.clone());
+    let name = &claim.settings.name;
+    let mut options = claim.settings.options.clone();
     options.retain(|option| !option.starts_with("parent="));
     if let Some(zone) = guests.zone_of(name) {
         options.push(format!("zone={zone}"));
@@ -132,7 +133,8 @@ fn now(cx: &mut TaskContext) -> Instant {
 
 impl OutgoingMigration {
     pub(super) fn new(cx: &mut KernelContext, name: &str, node: u8) -> Result<Self, Failure> {
-        let (claim, now) = (VmClaim::new(cx, name)?, cx.now());
+        let claim = VmClaim::new(cx, name)?;
+        let now = cx.now();
         bulk_streams(cx)?;
         if !cx.get::<Cluster>().peers().any(|peer| peer.node == node) {
             return Err("no other node has that number; see cluster peers".into());
@@ -142,10 +144,8 @@ impl OutgoingMigration {
         let disk = claim.running(guests)?.disks.first().map(|it| it.volume);
         let unsent =
             VmRecordBuffer::with_manifest(&manifest(cx, &claim, disk.map_or(0, |it| it.blocks)));
-        let (stream, (reply, open)) = (
-            bulk_streams(cx)?.open(now, node, BulkService::Machines)?,
-            channel(),
-        );
+        let stream = bulk_streams(cx)?.open(now, node, BulkService::Machines)?;
+        let (reply, open) = channel();
         cx.get_mut::<Guests>().outgoing.push((stream, reply));
         let cached_pages_max = CACHED_PAGES_MAX.min(cx.spare_heap_bytes() / 4 / PAGE_BYTES);
         Ok(Self {
@@ -166,7 +166,8 @@ impl OutgoingMigration {
     pub(super) async fn run(&mut self, cx: &mut TaskContext) -> Result<MigrationStats, Failure> {
         let started_at = now(cx);
         self.sync(cx).await?;
-        let (mut shortest, mut stalled_rounds) = (COPY_TIMEOUT, 0);
+        let mut shortest = COPY_TIMEOUT;
+        let mut stalled_rounds = 0;
         while (shortest > SHORT_ROUND || self.rounds < 3)
             && stalled_rounds < 3
             && self.rounds < ROUNDS_MAX
@@ -180,7 +181,8 @@ impl OutgoingMigration {
             }
             shortest = shortest.min(elapsed);
         }
-        let (stopped, sent_before) = (now(cx), self.sent_bytes);
+        let stopped = now(cx);
+        let sent_before = self.sent_bytes;
         self.busy_since = None;
         let saved = self.claim.suspend(cx).await?;
         self.send_round(cx).await?;
@@ -334,7 +336,8 @@ impl OutgoingMigration {
 
     async fn send(&mut self, cx: &mut TaskContext, awaits_ack: bool) -> Result<(), Failure> {
         poll_guests(cx, SLOW_POLL, |_, kernel| {
-            let (bulk, mut bytes) = (bulk_streams(kernel)?, [0; 512]);
+            let bulk = bulk_streams(kernel)?;
+            let mut bytes = [0; 512];
             let count = bulk.read(self.stream, &mut bytes)?;
             self.responses.feed(&bytes[..count]);
             match self.responses.next_record()? {
@@ -631,7 +634,8 @@ impl IncomingMigration {
                 manifest.restore_owner(config);
             });
         }
-        (self.stage, self.volume) = (Stage::Complete(VolumeName::truncated(&name)), None);
+        self.stage = Stage::Complete(VolumeName::truncated(&name));
+        self.volume = None;
         Ok(())
     }
 

@@ -27,14 +27,14 @@ use self::running::RunningVm;
 use self::screen::VmScreen;
 use self::settings::VmSettings;
 use self::zones::Zones;
-use crate::cluster::Cluster;
 use crate::clients::NetClients;
+use crate::cluster::Cluster;
 use crate::net::Network;
-use crate::storage::Storage;
 use crate::security::Security;
+use crate::storage::Storage;
 use crate::storage::volume_client::{self, VolumeClient};
-use crate::subsystem::{uses, 
-    CommandRequest, ConfigChange, KernelContext, SavedSettings, Subsystem, SubsystemEntry,
+use crate::subsystem::{
+    CommandRequest, ConfigChange, KernelContext, SavedSettings, Subsystem, SubsystemEntry, uses,
 };
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
@@ -238,7 +238,8 @@ impl Guests {
         cx: &KernelContext,
         settings: &VmSettings,
     ) -> Result<Vec<GuestDisk>, Failure> {
-        let (mut disks, count) = (Vec::new(), settings.disk_count());
+        let mut disks = Vec::new();
+        let count = settings.disk_count();
         if count > DISKS.len() {
             return Err(format_args!("too many disks (at most {})", DISKS.len()).into());
         }
@@ -301,7 +302,8 @@ impl Guests {
         by: Subject,
         digest: Digest,
     ) -> Result<&mut RunningVm, Failure> {
-        let (now, guest) = (cx.now(), self.get(name)?);
+        let now = cx.now();
+        let guest = self.get(name)?;
         guest.check_off()?;
         let disks = self.open_disks(cx, &guest.settings)?;
         self.check_may_start(cx, &parts.board.memory)?;

@@ -168,12 +168,12 @@ mod tests {
 
     #[test]
     fn only_the_changed_lines_of_a_page_are_sent() {
-        let (mut sent, mut received, mut page) = (
-            VmRecordBuffer::default(),
-            VmRecordBuffer::default(),
-            *EMPTY_PAGE,
-        );
-        (page[31], page[32], page[4095]) = (1, 2, 3);
+        let mut sent = VmRecordBuffer::default();
+        let mut received = VmRecordBuffer::default();
+        let mut page = *EMPTY_PAGE;
+        page[31] = 1;
+        page[32] = 2;
+        page[4095] = 3;
         sent.put_page(1, &page, Some(EMPTY_PAGE));
         sent.put_page(2, &page, Some(&page));
         sent.put_page(3 << 20, EMPTY_PAGE, None);

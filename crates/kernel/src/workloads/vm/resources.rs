@@ -5,7 +5,7 @@
 
 use super::settings::{OPTIONS, VmSettings};
 use super::zones::{ZONES_MAX, parse_rules};
-use super::{Lookup, GUESTS_MAX, Guests};
+use super::{GUESTS_MAX, Guests, Lookup};
 use crate::subsystem::{Controller, Failure, KernelContext};
 use crate::workloads::demand::{Demand, is_uncharged};
 use alloc::boxed::Box;

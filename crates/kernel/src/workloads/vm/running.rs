@@ -103,7 +103,8 @@ impl RunningVm {
             mut board,
             processors,
         } = parts;
-        let (now, tenant) = (cx.now(), Security::lease_tenant(cx, CapabilitySet::NONE)?);
+        let now = cx.now();
+        let tenant = Security::lease_tenant(cx, CapabilitySet::NONE)?;
         let link = if settings.port.is_empty() {
             None
         } else {
@@ -153,7 +154,8 @@ impl RunningVm {
     /// Applies whatever differs between `policy` and the previous policy. Returns `false` if the VM could not be
     /// locked.
     pub(super) fn try_apply_policy(&mut self, cx: &mut KernelContext, policy: VmPolicy) -> bool {
-        let (now, tenant) = (cx.now(), self.account.tenant);
+        let now = cx.now();
+        let tenant = self.account.tenant;
         let Some(mut board) = self.machine.try_lock() else {
             return false;
         };
@@ -228,7 +230,8 @@ impl RunningVm {
         console_log: &mut StdoutBuffer,
         statistics: &mut VmStatistics,
     ) {
-        let (now, is_suspended) = (cx.now(), self.is_suspended());
+        let now = cx.now();
+        let is_suspended = self.is_suspended();
         let was_suspended = self.machine.should_yield.swap(is_suspended, SeqCst);
         if was_suspended != is_suspended {
             for (_, doorbell) in &self.processors {
@@ -257,7 +260,10 @@ impl RunningVm {
             };
             match receiver.try_recv() {
                 None => {}
-                Some(Err(_)) => (*slot, self.stop_reason) = (VcpuSlot::Lost, Some(LOST)),
+                Some(Err(_)) => {
+                    *slot = VcpuSlot::Lost;
+                    self.stop_reason = Some(LOST);
+                }
                 Some(Ok((mut processor, outcome, elapsed))) => {
                     statistics.busy = statistics.busy.saturating_add(elapsed);
                     let exits = core::mem::take(&mut processor.exits);
@@ -295,7 +301,8 @@ impl RunningVm {
         let Some(mut guard) = self.machine.try_lock() else {
             return;
         };
-        let (board, account) = (&mut *guard, &mut self.account);
+        let board = &mut *guard;
+        let account = &mut self.account;
         let requests = |devices: &VmDevices| {
             devices
                 .transports
@@ -333,13 +340,12 @@ impl RunningVm {
         }
         board.deliver_interrupts(None);
         let devices = &board.chipset.devices;
-        (statistics.used_bytes, statistics.reserved_bytes) =
-            (board.memory.used_bytes(), board.memory.reserved_bytes());
-        (statistics.devices, statistics.filter) = (
-            devices.transports.each_ref().map(|it| it.counts),
-            devices.card.filter.load,
-        );
-        let (has_work, has_completions) = (devices.has_work, requests(devices) != before);
+        statistics.used_bytes = board.memory.used_bytes();
+        statistics.reserved_bytes = board.memory.reserved_bytes();
+        statistics.devices = devices.transports.each_ref().map(|it| it.counts);
+        statistics.filter = devices.card.filter.load;
+        let has_work = devices.has_work;
+        let has_completions = requests(devices) != before;
         drop(guard);
         for (index, (slot, doorbell)) in self.processors.iter().enumerate() {
             let is_spinning = matches!(slot, VcpuSlot::Idle(_, SliceOutcome::Spinning(_), _));

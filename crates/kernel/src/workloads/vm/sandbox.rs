@@ -3,12 +3,12 @@
 //! Invariant: dropping a [`Sandbox`] kills its machine and deletes its root disk. Root disks that a power cut has left
 //! are deleted when the next sandbox starts or ends.
 
-use super::{Lookup, Guests};
 use super::guest::{
     COPY_TIMEOUT, Guest, GuestPhase, assemble, change_volumes, next_tick, with_guests,
 };
 use super::settings::VmSettings;
 use super::zones::VmPolicy;
+use super::{Guests, Lookup};
 use crate::handlers::Resource;
 use crate::storage::commands::files::stream_with_size;
 use crate::storage::{Storage, volume_client};
@@ -172,7 +172,8 @@ async fn load(
 ) -> Result<VmParts, Failure> {
     let mut parts =
         cx.with(|cx, _| assemble(cx, settings, GuestMemory::new(settings.memory_bytes)?))?;
-    let (mut loader, mut kernel_bytes) = (LinuxLoader::default(), None);
+    let mut loader = LinuxLoader::default();
+    let mut kernel_bytes = None;
     let memory = &mut parts.board.memory;
     read_runtime(cx, runtime, |mut chunk| {
         if kernel_bytes.is_none() && !chunk.is_empty() {
@@ -180,7 +181,8 @@ async fn load(
                 .strip_prefix(RUNTIME_SIGNATURE)
                 .and_then(<[u8]>::split_first_chunk);
             let (length, rest) = header.ok_or(DAMAGED)?;
-            (kernel_bytes, chunk) = (Some(u32::from_le_bytes(*length) as usize), rest);
+            kernel_bytes = Some(u32::from_le_bytes(*length) as usize);
+            chunk = rest;
         }
         if let Some(left) = &mut kernel_bytes {
             let (kernel, initrd) = chunk.split_at(chunk.len().min(*left));
@@ -211,7 +213,8 @@ async fn read_runtime(
         }
         return Ok(());
     }
-    let (mut hasher, mut copy) = (Hasher::default(), Some(Vec::new()));
+    let mut hasher = Hasher::default();
+    let mut copy = Some(Vec::new());
     cx.wait_until(|it| it.get::<Storage>().files.has_free_slot())
         .await;
     stream_with_size(cx, path, async |cx, chunk, size| {

@@ -32,8 +32,8 @@ pub(crate) struct MigrationHandle {
 
 impl MigrationHandle {
     pub(crate) fn begin(kernel: &mut KernelContext, name: &str, node: u8) -> Result<Self, Failure> {
-        let (mut migration, (reply, stats)) =
-            (OutgoingMigration::new(kernel, name, node)?, channel());
+        let mut migration = OutgoingMigration::new(kernel, name, node)?;
+        let (reply, stats) = channel();
         let ended = kernel.start_task(COPY_TIMEOUT, async move |mut cx| {
             reply.send(migration.run(&mut cx).await?);
             Ok(())

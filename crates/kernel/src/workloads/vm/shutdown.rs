@@ -30,9 +30,10 @@ impl Guests {
     }
 
     pub(super) const fn check_node_stays_on(&self) -> Result<(), &'static str> {
-        match self.is_shutting_down() {
-            true => Err("the node is shutting down"),
-            false => Ok(()),
+        if self.is_shutting_down() {
+            Err("the node is shutting down")
+        } else {
+            Ok(())
         }
     }
 

@@ -1,6 +1,5 @@
 //! `vm clone`, `snapshot` and `restore`: copies of a running machine.
 
-use super::{Lookup, Guests};
 use super::commands::name_argument;
 use super::guest::{
     COPY_TIMEOUT, VmClaim, change_volumes, next_tick, read_chunk, transfer, with_guests,
@@ -10,6 +9,7 @@ use super::records::{
 };
 use super::resources::VmConfig;
 use super::settings::{VmSettings, parse_name};
+use super::{Guests, Lookup};
 use crate::storage::commands::files::is_storage_ready;
 use crate::storage::volume_client::{self, CHUNK_BYTES, VolumeTransfer, WRITE};
 use crate::subsystem::{
@@ -43,7 +43,8 @@ async fn snapshot_disk(
     of: &str,
     user: Option<UserId>,
 ) -> Result<VolumeName, Failure> {
-    let (volume, name) = (VolumeName::truncated(disk), disk_snapshot(of)?);
+    let volume = VolumeName::truncated(disk);
+    let name = disk_snapshot(of)?;
     change_volumes(
         cx,
         VolumeOwner::Users,
@@ -150,7 +151,8 @@ impl Guests {
         parts: VmParts,
         digest: Digest,
     ) -> Result<(), Failure> {
-        let (name, has_disk) = (settings.name.clone(), !settings.volume.is_empty());
+        let name = settings.name.clone();
+        let has_disk = !settings.volume.is_empty();
         let started = self.add(cx.now(), settings).and_then(|()| {
             if let Err(failure) = self.power_on(cx, &name, parts, Subject::KERNEL, digest) {
                 self.remove(&name);
@@ -204,7 +206,8 @@ async fn save(
         options: claim.settings.options.clone(),
         ..VmManifest::default()
     });
-    let (mut written, mut hasher) = (0, Hasher::default());
+    let mut written = 0;
+    let mut hasher = Hasher::default();
     let mut write = async |cx: &mut TaskContext, records: &mut VmRecordBuffer| {
         while records.bytes.len() >= CHUNK_BYTES {
             transfer(
@@ -251,11 +254,9 @@ async fn save(
 pub(super) fn restore(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let guest = kernel.get::<Guests>().get(name_argument(call))?;
     guest.check_off()?;
-    let (settings, by, name) = (
-        guest.settings.clone(),
-        call.subject,
-        parse_name(call.text(1).unwrap_or_default())?,
-    );
+    let settings = guest.settings.clone();
+    let by = call.subject;
+    let name = parse_name(call.text(1).unwrap_or_default())?;
     Ok(CommandOutcome::wait(COPY_TIMEOUT, async move |mut cx| {
         cx.wait_until(is_storage_ready).await;
         let (parts, digest) = load(&mut cx, &settings, &name).await?;
@@ -295,11 +296,9 @@ async fn load(
 ) -> Result<(VmParts, Digest), Failure> {
     const NO_SNAPSHOT: &str = "the volume holds no complete snapshot of a machine";
     let volume = cx.with(|kernel, _| volume_client::find(kernel, VolumeOwner::Users, name))?;
-    let (mut records, mut hasher, mut parts) = (
-        VmRecordBuffer::default(),
-        Hasher::default(),
-        None::<VmParts>,
-    );
+    let mut records = VmRecordBuffer::default();
+    let mut hasher = Hasher::default();
+    let mut parts = None::<VmParts>;
     for index in 0..volume.blocks.div_ceil(volume_client::CHUNK_BLOCKS) {
         let chunk = read_chunk(cx, volume, index).await?;
         hasher.update(chunk.bytes());

@@ -15,15 +15,12 @@ fn check_gcm<Own: AeadInOut + KeyInit, Other: AeadInOut + KeyInit>(
     associated: &[u8],
     text: &[u8],
 ) {
-    let (own, other) = (
-        Own::new_from_slice(key).unwrap(),
-        Other::new_from_slice(key).unwrap(),
-    );
-    let (nonce, other_nonce) = (
-        key[1..13].try_into().unwrap(),
-        key[1..13].try_into().unwrap(),
-    );
-    let (mut sealed, mut expected) = (text.to_vec(), text.to_vec());
+    let own = Own::new_from_slice(key).unwrap();
+    let other = Other::new_from_slice(key).unwrap();
+    let nonce = key[1..13].try_into().unwrap();
+    let other_nonce = key[1..13].try_into().unwrap();
+    let mut sealed = text.to_vec();
+    let mut expected = text.to_vec();
     let tag = own.encrypt_inout_detached(nonce, associated, sealed.as_mut_slice().into());
     let other_tag =
         other.encrypt_inout_detached(other_nonce, associated, expected.as_mut_slice().into());
@@ -43,7 +40,8 @@ fn check_many_lengths() {
     let castagnoli = crc::Crc::<u32>::new(&crc::CRC_32_ISCSI);
     for length in (0..300).chain((1..6).flat_map(|it| it * 1024 - 1..it * 1024 + 2)) {
         let (associated, rest) = bytes.split_at(length % 37);
-        let (text, key) = (&rest[..length], &rest[length..][..32]);
+        let text = &rest[..length];
+        let key = &rest[length..][..32];
         let (front, back) = text.split_at(length / 3);
         assert_eq!(digest::sha256(&[front, back]), Sha256::digest(text).0);
         assert_eq!(
@@ -52,7 +50,9 @@ fn check_many_lengths() {
         );
         check_gcm::<Aes128Gcm, aes_gcm::Aes128Gcm>(&key[..16], associated, text);
         check_gcm::<Aes256Gcm, aes_gcm::Aes256Gcm>(key, associated, text);
-        let (key, mut own, mut other) = (key.try_into().unwrap(), text.to_vec(), text.to_vec());
+        let key = key.try_into().unwrap();
+        let mut own = text.to_vec();
+        let mut other = text.to_vec();
         Aes256::new(key).apply(Direction::Decrypt, own.as_chunks_mut().0);
         aes_gcm::aes::Aes256::new(key)
             .decrypt_blocks(aes_gcm::aes::Block::slice_as_chunks_mut(&mut other).0);

@@ -209,18 +209,20 @@ pub(crate) fn has_vmx() -> bool {
 
 /// Fails with the reason why this processor cannot run virtual machines.
 pub fn check_support() -> Result<(), &'static str> {
-    match has_vmx() {
-        true => vmx::controls().map(drop),
-        false => svm::check_support(),
+    if has_vmx() {
+        vmx::controls().map(drop)
+    } else {
+        svm::check_support()
     }
 }
 
 impl HardwareVcpu {
     /// Creates a vCPU in 64-bit mode with flat segments. `tables` starts with the root of the nested page tables.
     pub fn new(tables: SharedMemory) -> Result<Self, &'static str> {
-        let mut backend: Box<dyn VcpuBackend> = match has_vmx() {
-            true => Box::new(vmx::VmxVcpu::new(tables.device_address())?),
-            false => Box::new(svm::SvmVcpu::new(tables.device_address())?),
+        let mut backend: Box<dyn VcpuBackend> = if has_vmx() {
+            Box::new(vmx::VmxVcpu::new(tables.device_address())?)
+        } else {
+            Box::new(svm::SvmVcpu::new(tables.device_address())?)
         };
         backend.reset(
             GuestSegment::flat(0x10, 0xa09b),
@@ -264,7 +266,8 @@ impl HardwareVcpu {
             tsc_offset: self.guest.state.tsc_offset,
             ..VcpuState::default()
         };
-        (self.guest.undelivered, self.core) = (0, None);
+        self.guest.undelivered = 0;
+        self.core = None;
     }
 
     pub fn mode(&self) -> VcpuMode {
@@ -341,8 +344,11 @@ impl HardwareVcpu {
         let (breakpoints, rest) = rest.split_first_chunk().ok_or(DAMAGED)?;
         let (msrs, rest) = rest.split_first_chunk().ok_or(DAMAGED)?;
         let (area, rest) = rest.split_first_chunk().ok_or(DAMAGED)?;
-        (self.guest.undelivered, self.guest.spec_ctrl) = (undelivered, spec_ctrl);
-        (self.breakpoints, self.msrs, self.core) = (*breakpoints, *msrs, None);
+        self.guest.undelivered = undelivered;
+        self.guest.spec_ctrl = spec_ctrl;
+        self.breakpoints = *breakpoints;
+        self.msrs = *msrs;
+        self.core = None;
         self.extended.restore(xcr0, area)?;
         self.backend.restore(rest).ok_or(DAMAGED)
     }

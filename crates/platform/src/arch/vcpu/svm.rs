@@ -78,7 +78,10 @@ pub fn check_support() -> Result<(), &'static str> {
         return Err("AMD-V is disabled by the firmware; enable SVM in its setup");
     }
     let has_nested_paging = has_svm && host_cpuid(0x8000_000a, 0)[3] & 1 != 0;
-    has_nested_paging.then_some(()).ok_or(UNSUPPORTED)
+    if !has_nested_paging {
+        return Err(UNSUPPORTED);
+    }
+    Ok(())
 }
 
 /// The offsets of the guest's state in the VMCB, each with the bits that belong to the guest.
@@ -92,11 +95,9 @@ fn guest_words() -> impl Iterator<Item = (usize, u64)> {
 impl VcpuBackend for SvmVcpu {
     fn reset(&mut self, code: GuestSegment, data: GuestSegment, cr0: u64, cr4: u64) {
         guest_words().for_each(|(offset, _)| self.set(offset, 0));
-        let (table, ldt, task) = (
-            GuestSegment::real(0, 0),
-            GuestSegment::LDT,
-            GuestSegment::TSS,
-        );
+        let table = GuestSegment::real(0, 0);
+        let ldt = GuestSegment::LDT;
+        let task = GuestSegment::TSS;
         // ES, CS, SS, DS, FS, GS, GDTR, LDTR, IDTR, TR.
         let segments = [data, code, data, data, data, data, table, ldt, table, task];
         for (offset, it) in (SEGMENTS..).step_by(16).zip(segments) {
@@ -140,7 +141,8 @@ impl VcpuBackend for SvmVcpu {
 
     fn run(&mut self, guest: &mut GuestContext, needs_flush: bool) -> VmExit {
         let event = guest.take_event();
-        let (state, is_shadowed) = (&mut guest.state, self.is_shadowed());
+        let state = &mut guest.state;
+        let is_shadowed = self.is_shadowed();
         self.set(TSC_OFFSET, state.tsc_offset);
         self.set(GUEST_RAX, state.general[RAX]);
         self.set(GUEST_RSP, state.general[RSP]);
@@ -151,7 +153,8 @@ impl VcpuBackend for SvmVcpu {
         self.set(GUEST_PAT, state.pat);
         let is_virtual = self.set_event(event, state.wants_interrupt_window && !is_shadowed);
         self.set(ASID, 1 | u64::from(needs_flush) << 32);
-        let (vmcb, host) = (self.page_address(VMCB), self.page_address(HOST));
+        let vmcb = self.page_address(VMCB);
+        let host = self.page_address(HOST);
         // SAFETY: `new` has confirmed AMD-V. The VMCB confines the guest to its own memory, and the pages belong to
         // `self`. Without `needs_flush`, the core is still set up from this vCPU's last run.
         unsafe {
@@ -166,12 +169,11 @@ impl VcpuBackend for SvmVcpu {
         if is_shadowed && self.get(GUEST_RIP) == state.ip {
             self.set(SHADOW, 1);
         }
-        guest.set_undelivered(
-            match is_virtual && self.get(INTERRUPT_CONTROL) & V_IRQ != 0 {
-                true => event,
-                false => self.get(EXIT_INT_INFO),
-            },
-        );
+        guest.set_undelivered(if is_virtual && self.get(INTERRUPT_CONTROL) & V_IRQ != 0 {
+            event
+        } else {
+            self.get(EXIT_INT_INFO)
+        });
         self.on_exit(guest)
     }
 }
@@ -245,8 +247,10 @@ impl SvmVcpu {
 
     fn on_exit(&self, guest: &mut GuestContext) -> VmExit {
         let state = &mut guest.state;
-        (state.general[RAX], state.general[RSP]) = (self.get(GUEST_RAX), self.get(GUEST_RSP));
-        (state.ip, state.cr3) = (self.get(GUEST_RIP), self.get(CR3));
+        state.general[RAX] = self.get(GUEST_RAX);
+        state.general[RSP] = self.get(GUEST_RSP);
+        state.ip = self.get(GUEST_RIP);
+        state.cr3 = self.get(CR3);
         state.efer = self.get(EFER) & !EFER_SVME;
         let (exit, length) = self.decode_exit(guest);
         if length > 0 {
@@ -265,7 +269,8 @@ impl SvmVcpu {
     /// Returns the exit, and the length of the instruction if the guest resumes after it (appendix C).
     fn decode_exit(&self, guest: &mut GuestContext) -> (VmExit, u64) {
         const XSETBV: u32 = 0x8d;
-        let (detail, address) = (self.get(EXIT_INFO_1), self.get(EXIT_INFO_2));
+        let detail = self.get(EXIT_INFO_1);
+        let address = self.get(EXIT_INFO_2);
         match self.get(EXIT_CODE) as u32 {
             0x41 => (guest.reflect(DEBUG), 0),
             0x51 => (guest.reflect(WITH_CODE | ALIGNMENT), 0),

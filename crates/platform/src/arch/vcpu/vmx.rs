@@ -61,7 +61,9 @@ pub fn controls() -> Result<VmxControls, &'static str> {
             .map(|it| needed | optional & it >> 32 | it & 0xffff_ffff)
             .ok_or(UNSUPPORTED)
     };
-    try_permit_vmx().then_some(()).ok_or(DISABLED)?;
+    if !try_permit_vmx() {
+        return Err(DISABLED);
+    }
     msr::read(EPT_CAPABILITIES)
         .filter(|it| it & EPT == EPT)
         .ok_or(UNSUPPORTED)?;
@@ -106,7 +108,8 @@ impl VmxVcpu {
     pub fn new(tables: u64) -> Result<Self, &'static str> {
         const FOUR_LEVELS_WRITE_BACK: u64 = 3 << 3 | 6;
         const VMX_MISC: u32 = 0x485;
-        let (controls, vmcs) = (controls()?, Vmcs::new()?);
+        let controls = controls()?;
+        let vmcs = Vmcs::new()?;
         let pages = SharedMemory::allocate(2 * PAGE).map_err(|_| NO_MEMORY)?;
         // One bit per MSR; those from C000_0000 on have a separate bitmap. Reads come first, then writes.
         let mut bitmap = [0xff_u8; PAGE / 2];
@@ -155,7 +158,8 @@ impl VcpuBackend for VmxVcpu {
         self.pages.write_u64(VIRTUAL_TPR, 0);
         self.vmcs.with_current(|vmcs| {
             guest_fields().for_each(|field| vmcs.set(field, 0));
-            let (table, task) = (GuestSegment::LDT, GuestSegment::TSS);
+            let table = GuestSegment::LDT;
+            let task = GuestSegment::TSS;
             for (index, segment) in (0..).zip([data, code, data, data, data, data, table, task]) {
                 vmcs.set(SELECTORS + 2 * index, segment.selector);
                 vmcs.set(BASES + 2 * index, segment.base);
@@ -183,7 +187,8 @@ impl VcpuBackend for VmxVcpu {
     }
 
     fn save(&self) -> Vec<u64> {
-        let (extra, tpr) = (&self.extra, self.pages.read_u64(VIRTUAL_TPR));
+        let extra = &self.extra;
+        let tpr = self.pages.read_u64(VIRTUAL_TPR);
         let mut saved = Vec::from([extra.cr2, extra.dr6, extra.has_pending_nmi.into(), tpr]);
         // Allocate while interrupts are still on.
         saved.reserve(guest_fields().count());
@@ -194,7 +199,9 @@ impl VcpuBackend for VmxVcpu {
 
     fn restore(&mut self, saved: &[u64]) -> Option<()> {
         let (&[cr2, dr6, nmi, tpr], values) = saved.split_first_chunk()?;
-        (values.len() == guest_fields().count()).then_some(())?;
+        if values.len() != guest_fields().count() {
+            return None;
+        }
         // Loading the upper half of DR6 would fault in the kernel.
         self.extra = VmxExtraState {
             cr2,
@@ -219,9 +226,10 @@ impl VcpuBackend for VmxVcpu {
             }
             extra.inject_event(vmcs, guest);
             extra.load_state(vmcs, &self.controls, &guest.state);
-            match extra.try_enter(guest) {
-                true => extra.on_exit(vmcs, guest),
-                false => VmExit::Unexpected(vmcs.get(INSTRUCTION_ERROR) << 32),
+            if extra.try_enter(guest) {
+                extra.on_exit(vmcs, guest)
+            } else {
+                VmExit::Unexpected(vmcs.get(INSTRUCTION_ERROR) << 32)
             }
         });
         exit.unwrap_or(VmExit::Unexpected(u64::MAX))
@@ -236,12 +244,14 @@ impl VmxExtraState {
             .event
             .take_if(|it| *it == InjectedEvent::NonMaskable);
         self.has_pending_nmi |= nmi.is_some();
-        let (mut event, blocking) = (guest.take_event(), vmcs.get(INTERRUPTIBILITY));
+        let mut event = guest.take_event();
+        let blocking = vmcs.get(INTERRUPTIBILITY);
         if event == 0
             && self.has_pending_nmi
             && blocking & (BLOCKED_BY_MOV_SS | BLOCKED_BY_NMI) == 0
         {
-            (event, self.has_pending_nmi) = (NMI, false);
+            event = NMI;
+            self.has_pending_nmi = false;
         }
         if event & EVENT_BITS == NMI {
             // An NMI whose delivery was cut short has already blocked NMIs.
@@ -282,7 +292,8 @@ impl VmxExtraState {
     }
 
     fn try_enter(&mut self, guest: &mut GuestContext) -> bool {
-        let (gdt, general) = (sgdt(), &raw mut guest.state.general);
+        let gdt = sgdt();
+        let general = &raw mut guest.state.general;
         // SAFETY: `run` has made the VMCS current, with this core's state. The kernel keeps nothing in CR2 and DR6.
         unsafe {
             asm!("mov cr2, {}", "mov dr6, {}", in(reg) self.cr2, in(reg) self.dr6);
@@ -297,15 +308,18 @@ impl VmxExtraState {
 
     fn on_exit(&mut self, vmcs: &CurrentVmcs, guest: &mut GuestContext) -> VmExit {
         let state = &mut guest.state;
-        (state.general[RSP], state.ip) = (vmcs.get(GUEST_RSP), vmcs.get(GUEST_RIP));
-        (state.cr3, state.efer) = (vmcs.get(CR3), vmcs.get(EFER));
+        state.general[RSP] = vmcs.get(GUEST_RSP);
+        state.ip = vmcs.get(GUEST_RIP);
+        state.cr3 = vmcs.get(CR3);
+        state.efer = vmcs.get(EFER);
         guest.set_undelivered(vmcs.get(VECTORING_ERROR_CODE) << 32 | vmcs.get(VECTORING_EVENT));
         let (exit, skips_instruction) = self.decode_exit(vmcs, guest);
         if skips_instruction {
             guest.state.ip = guest.state.ip.wrapping_add(vmcs.get(INSTRUCTION_LENGTH));
             vmcs.set(INTERRUPTIBILITY, vmcs.get(INTERRUPTIBILITY) & !SHADOW);
         }
-        let (rflags, is_shadowed) = (vmcs.get(RFLAGS), vmcs.get(INTERRUPTIBILITY) & SHADOW != 0);
+        let rflags = vmcs.get(RFLAGS);
+        let is_shadowed = vmcs.get(INTERRUPTIBILITY) & SHADOW != 0;
         if is_shadowed {
             // An entry demands that BS equals RFLAGS.TF then, which an exit for #DB does not ensure.
             vmcs.set(
@@ -323,7 +337,8 @@ impl VmxExtraState {
         const EPT_MISCONFIGURATION: u64 = 49;
         const XSETBV: u64 = 55;
         const IRET_UNBLOCKED_NMI: u64 = 1 << 12;
-        let (reason, detail) = (vmcs.get(EXIT_REASON) & 0xffff, vmcs.get(QUALIFICATION));
+        let reason = vmcs.get(EXIT_REASON) & 0xffff;
+        let detail = vmcs.get(QUALIFICATION);
         match reason {
             0 => self.on_exception(vmcs, guest),
             // An interrupt, INIT, the NMI window, or the preemption timer.

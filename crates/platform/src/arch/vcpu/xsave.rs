@@ -26,9 +26,12 @@ const AREA_WORDS: usize = 344;
 /// The components that guests may use, which is also the host's XCR0. It is 0 if the processor has only FXSAVE.
 fn components() -> u64 {
     static ALL: Once<u64> = Once::new();
-    *ALL.call_once(|| match cpu::has(|it| it.has_xsave()) {
-        true => u64::from(host_cpuid(LEAF, 0)[0]) & (X87 | SSE | AVX | AVX_512 | PKRU),
-        false => 0,
+    *ALL.call_once(|| {
+        if cpu::has(|it| it.has_xsave()) {
+            u64::from(host_cpuid(LEAF, 0)[0]) & (X87 | SSE | AVX | AVX_512 | PKRU)
+        } else {
+            0
+        }
     })
 }
 
@@ -71,7 +74,8 @@ impl ExtendedState {
             "the XSAVE area is too small"
         );
         let mut area = [0; AREA_WORDS];
-        (area[0], area[MXCSR]) = (0x37f, 0x1f80);
+        area[0] = 0x37f;
+        area[MXCSR] = 0x1f80;
         Self { area, xcr0: X87 }
     }
 
@@ -80,7 +84,8 @@ impl ExtendedState {
         if !is_valid_xcr0(xcr0) {
             return Err("this node's processor lacks registers that the machine uses");
         }
-        (self.xcr0, self.area) = (xcr0, *area);
+        self.xcr0 = xcr0;
+        self.area = *area;
         self.area[MXCSR] &= 0xffff;
         self.area[XSTATE_BV] &= components();
         self.area[XSTATE_BV + 1..HEADER_END].fill(0);
@@ -100,7 +105,8 @@ impl ExtendedState {
 
     /// Calls `run` with the guest's values in the registers. Interrupts must be off, and `enable` must have been called.
     pub fn while_loaded<T>(&mut self, run: impl FnOnce() -> T) -> T {
-        let (all, area) = (components(), self.area.as_mut_ptr());
+        let all = components();
+        let area = self.area.as_mut_ptr();
         // SAFETY: the area is aligned, large enough and valid, and the kernel keeps nothing in these registers.
         unsafe {
             if all == 0 {

@@ -42,11 +42,14 @@ impl<'a> BuddyAllocator<'a> {
     /// Marks units as free or used, ignoring those out of range; returns how many changed.
     #[inline]
     pub fn mark(&mut self, units: Range<usize>, is_free: bool) -> usize {
-        let (mut next, end) = (units.start, units.end.min(self.words.len() * 64));
+        let mut next = units.start;
+        let end = units.end.min(self.words.len() * 64);
         let mut changed = 0;
         while next < end {
-            let (index, count) = (next / 64, (end - next).min(64 - next % 64));
-            let (old, mask) = (self.words[index], u64::MAX >> (64 - count) << (next % 64));
+            let index = next / 64;
+            let count = (end - next).min(64 - next % 64);
+            let old = self.words[index];
+            let mask = u64::MAX >> (64 - count) << (next % 64);
             let flipped = mask & if is_free { !old } else { old };
             changed += if flipped == mask {
                 count
@@ -62,12 +65,14 @@ impl<'a> BuddyAllocator<'a> {
 
     fn merge(&mut self, index: usize) {
         let mut rank = blocks_of(self.words[index]).count() as u8;
-        let (mut node, mut whole) = (self.words.len() + index, WORD_ORDER as u8 + 1);
+        let mut node = self.words.len() + index;
+        let mut whole = WORD_ORDER as u8 + 1;
         while node > 0 && self.tree[node] != rank {
             self.tree[node] = rank;
             let buddy = self.tree[node ^ 1];
             rank = rank.max(buddy) + u8::from(rank.min(buddy) == whole);
-            (node, whole) = (node / 2, whole + 1);
+            node = node / 2;
+            whole = whole + 1;
         }
     }
 

@@ -131,7 +131,8 @@ impl<'a, const UNIT: usize> FitAllocator<'a, UNIT> {
     }
 
     fn find_min(&mut self, units: u32, slack: u32, search: FitPolicy) -> Option<u32> {
-        let (mut min, mut from) = ((NONE, NONE), bin_of(units));
+        let mut min = (NONE, NONE);
+        let mut from = bin_of(units);
         while let Some(bin) = self.next_bin(from)
             && (search == FitPolicy::First || min.1 == NONE)
         {
@@ -199,7 +200,8 @@ impl<'a, const UNIT: usize> FitAllocator<'a, UNIT> {
             units,
             bin,
         } = *self.node(block);
-        let (bin, level) = (bin as usize, bin as usize / BINS_PER_LEVEL);
+        let level = bin as usize / BINS_PER_LEVEL;
+        let bin = bin as usize;
         match previous {
             NONE => self.heads[bin] = next,
             _ => self.node(previous).next = next,

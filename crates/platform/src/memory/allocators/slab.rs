@@ -43,7 +43,9 @@ pub const fn size_class(index: usize) -> SizeClass {
 #[inline]
 pub fn size_class_of(layout: Layout) -> Option<usize> {
     static BY_WORDS: [u8; OBJECT_BYTES_MAX / 8] = {
-        let (mut table, mut words, mut index) = ([0; OBJECT_BYTES_MAX / 8], 0, 0);
+        let mut table = [0; OBJECT_BYTES_MAX / 8];
+        let mut words = 0;
+        let mut index = 0;
         while words < table.len() {
             index += (size_class(index).object_bytes == 8 * words) as usize;
             table[words] = index as u8;
@@ -125,7 +127,8 @@ impl SlabPool {
             };
             self.slabs += 1;
         }
-        let (start, bytes) = (self.first, self.class.object_bytes);
+        let start = self.first;
+        let bytes = self.class.object_bytes;
         let slab = self.slab(start)?;
         // If the free list is empty, the used objects fill the start of the slab without gaps, so the next object
         // follows them.
@@ -147,11 +150,9 @@ impl SlabPool {
     ///
     /// The object must come from this pool, and must not be used again.
     pub unsafe fn put_object(&mut self, object: usize) -> Option<usize> {
-        let (start, first, capacity) = (
-            object & !(self.class.slab_bytes - 1),
-            self.first,
-            self.capacity,
-        );
+        let start = object & !(self.class.slab_bytes - 1);
+        let first = self.first;
+        let capacity = self.capacity;
         self.used -= 1;
         let slab = self.slab(start)?;
         // SAFETY: guaranteed by the caller.
@@ -163,7 +164,8 @@ impl SlabPool {
             return Some(start);
         }
         if slab.used + 1 == capacity {
-            (slab.previous, slab.next) = (0, first);
+            slab.previous = 0;
+            slab.next = first;
             self.first = start;
             self.slab(first)?.previous = start;
         }
@@ -249,7 +251,8 @@ impl<'a> Slabs<'a> {
 pub struct SlabCache([(FreeList, usize); CLASS_COUNT]);
 
 static CACHED_MAX: [u8; CLASS_COUNT] = {
-    let (mut table, mut index) = ([CACHED_OBJECTS as u8; CLASS_COUNT], 0);
+    let mut table = [CACHED_OBJECTS as u8; CLASS_COUNT];
+    let mut index = 0;
     while index < CLASS_COUNT {
         let count = CACHED_BYTES / size_class(index).object_bytes;
         if count < CACHED_OBJECTS {

@@ -12,7 +12,9 @@ fn blocks_are_aligned_and_keep_their_contents_and_merge_when_freed() {
         let mut memory = vec![u64::MAX; 1 << 18];
         let range = memory.as_ptr_range();
         let mut region = (strategy.manage)(&mut memory);
-        let (mut prng, mut held, mut refused) = (Prng::new(seed as u64), Vec::new(), 0);
+        let mut prng = Prng::new(seed as u64);
+        let mut held = Vec::new();
+        let mut refused = 0;
         for step in 0..30_000 {
             if step < 20_000 && !prng.one_in(3) {
                 let max = 8 << prng.below(14);
@@ -66,22 +68,24 @@ fn every_small_layout_has_the_smallest_class_that_suits_it() {
 #[test]
 fn the_buddy_tree_finds_what_a_linear_search_finds() {
     const UNITS: usize = 1500;
-    let (mut storage, mut model) = ([7; BuddyAllocator::words_for(UNITS)], [false; UNITS]);
-    let (mut buddy, mut prng) = (BuddyAllocator::new(&mut storage), Prng::new(1));
+    let mut storage = [7; BuddyAllocator::words_for(UNITS)];
+    let mut model = [false; UNITS];
+    let mut buddy = BuddyAllocator::new(&mut storage);
+    let mut prng = Prng::new(1);
     for _ in 0..1000 {
         let max = 1 << prng.below(11);
         let [start, length, wanted] = [UNITS as u64, max, max].map(|it| prng.below(it) as usize);
-        let (range, is_free, wanted) =
-            (start..UNITS.min(start + length), prng.one_in(2), wanted + 1);
+        let range = start..UNITS.min(start + length);
+        let is_free = prng.one_in(2);
+        let wanted = wanted + 1;
         let changed = model[range.clone()]
             .iter()
             .filter(|it| **it != is_free)
             .count();
         model[range.clone()].fill(is_free);
         assert_eq!(buddy.mark(range, is_free), changed);
-        let (block, all) = (wanted.next_power_of_two(), |it: &[bool]| {
-            !it.contains(&false)
-        });
+        let block = wanted.next_power_of_two();
+        let all = |it: &[bool]| !it.contains(&false);
         assert_eq!(
             buddy.first_free_block(wanted),
             model.chunks_exact(block).position(all).map(|it| it * block)

@@ -43,8 +43,10 @@ pub struct ReplayCost {
 
 impl AllocationTrace {
     pub fn new(events: impl Iterator<Item = u64>) -> Self {
-        let (mut trace, mut bytes) = (Self::default(), 0);
-        let (mut live, mut unused) = (BTreeMap::<_, (usize, Layout)>::new(), Vec::new());
+        let mut trace = Self::default();
+        let mut bytes = 0;
+        let mut live = BTreeMap::<_, (usize, Layout)>::new();
+        let mut unused = Vec::new();
         for event in events {
             if let Some((slot, layout)) = live.remove(&(event >> 32)) {
                 trace.calls.push((slot, layout));
@@ -62,7 +64,8 @@ impl AllocationTrace {
                 trace.peak_bytes = trace.peak_bytes.max(bytes);
             }
         }
-        (trace.recorded, trace.slots) = (trace.calls.len(), live.len() + unused.len());
+        trace.recorded = trace.calls.len();
+        trace.slots = live.len() + unused.len();
         trace.calls.extend(live.into_values());
         trace
     }

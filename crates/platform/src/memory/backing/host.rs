@@ -40,7 +40,8 @@ impl DmaPages {
 
     /// Takes ownership of a live allocation.
     pub(crate) fn from_raw(address: u64, bytes: u64) -> Option<Self> {
-        let (address, bytes) = (address as usize, bytes as usize);
+        let address = address as usize;
+        let bytes = bytes as usize;
         let layout = Layout::from_size_align(bytes, PAGE_BYTES).ok()?;
         let is_alive = runs().get(&address) == Some(&bytes);
         // Do not use `then_some`. It would construct and drop a `DmaPages` even if the address is invalid.

@@ -35,16 +35,18 @@ pub fn pools() -> impl Iterator<Item = PoolView> {
 
 /// Returns the pool, payload offset and payload length of the first chunk in a chain that holds `rest` bytes.
 fn chunk_for(rest: usize) -> (usize, usize, usize) {
-    match rest > LINKED_BYTES {
-        true => (SIZES.len() - 1, LINK_BYTES, LINKED_BYTES),
-        false => (SIZES.partition_point(|size| *size < rest), 0, rest),
+    if rest > LINKED_BYTES {
+        (SIZES.len() - 1, LINK_BYTES, LINKED_BYTES)
+    } else {
+        (SIZES.partition_point(|size| *size < rest), 0, rest)
     }
 }
 
 /// Stores `bytes` in a chain, and returns the address of the first chunk. The chain is built from its end, so even a
 /// partly built chain is valid.
 pub fn write(bytes: &[u8]) -> Option<usize> {
-    let (mut first, mut length) = (0, 0);
+    let mut first = 0;
+    let mut length = 0;
     for part in bytes.chunks(LINKED_BYTES).rev() {
         let (pool, offset, _) = chunk_for(length + part.len());
         // SAFETY: a slab is a new frame, and the chunk is large enough for the link and the part.
@@ -57,7 +59,8 @@ pub fn write(bytes: &[u8]) -> Option<usize> {
             };
             *(chunk as *mut usize) = first;
             ((chunk + offset) as *mut u8).copy_from_nonoverlapping(part.as_ptr(), part.len());
-            (first, length) = (chunk, length + part.len());
+            first = chunk;
+            length = length + part.len();
         }
     }
     Some(first)
@@ -94,6 +97,7 @@ pub unsafe fn free(mut chunk: usize, mut length: usize) {
         empty
             .into_iter()
             .for_each(|it| source::free_frame(it, Compressed));
-        (chunk, length) = (next, length - count);
+        chunk = next;
+        length = length - count;
     }
 }

@@ -231,13 +231,15 @@ mod tests {
 
     #[test]
     fn pages_of_every_kind_round_trip_and_random_ones_stay_uncompressed() {
-        let (mut prng, mut kinds) = (Prng::new(5), [false; 4]);
+        let mut prng = Prng::new(5);
+        let mut kinds = [false; 4];
         for (level, step) in [
             (CompressionLevel::Fast, 1),
             (CompressionLevel::Balanced, 97),
             (CompressionLevel::Best, 97),
         ] {
-            let (mut compressor, mut held) = (Compressor::new(level), Vec::new());
+            let mut compressor = Compressor::new(level);
+            let mut held = Vec::new();
             for length in (0..3400).step_by(step).chain([0]) {
                 let mut page = [held.len() as u8; PAGE_BYTES];
                 let letters = 2 + prng.below(255);

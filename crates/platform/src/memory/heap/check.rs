@@ -133,7 +133,8 @@ pub fn allocate(layout: Layout) -> usize {
             state: LIVE,
         };
         let site = checker.site(header);
-        (site.blocks, site.bytes) = (site.blocks + 1, site.bytes + layout.size() as u64);
+        site.blocks = site.blocks + 1;
+        site.bytes = site.bytes + layout.size() as u64;
     });
     start + offset
 }
@@ -155,7 +156,8 @@ pub unsafe fn free(address: usize, layout: Layout) {
     let evicted = with(|checker| {
         if header.mark == checker.mark {
             let site = checker.site(header);
-            (site.blocks, site.bytes) = (site.blocks - 1, site.bytes - layout.size() as u64);
+            site.blocks = site.blocks - 1;
+            site.bytes = site.bytes - layout.size() as u64;
         }
         if layout.size() > QUARANTINED_BYTES_MAX {
             return Some((address, layout));
@@ -185,10 +187,10 @@ fn release((address, layout): (usize, Layout)) {
 pub fn start_generation() -> Option<()> {
     with(|checker| {
         checker.mark += 1;
-        checker
-            .sites
-            .iter_mut()
-            .for_each(|site| (site.blocks, site.bytes) = (0, 0));
+        checker.sites.iter_mut().for_each(|site| {
+            site.blocks = 0;
+            site.bytes = 0;
+        });
     })
 }
 

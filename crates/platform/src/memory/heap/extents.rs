@@ -39,7 +39,8 @@ pub fn start(span_bytes: usize, total_bytes: u64) -> Result<(), MemoryError> {
     EXTENT_BYTES.store(extent as usize, Relaxed);
     let count = span_bytes / extent_bytes();
     let table = || allocate_table(BuddyAllocator::words_for(count)).map(BuddyAllocator::new);
-    let (mut unused, stale) = (table()?, table()?);
+    let mut unused = table()?;
+    let stale = table()?;
     unused.mark(0..count, true);
     ADDRESSES.with(|it| it.set(Addresses { unused, stale }));
     if extent == SMALL_EXTENT_BYTES {
@@ -80,7 +81,8 @@ pub fn map(bytes: usize) -> Option<usize> {
     let first = with_addresses(|it| take(&mut it.unused, bytes / extent_bytes()))??;
     let start = HEAP_BASE as usize + first * extent_bytes();
     MAPPED_BYTES.fetch_add(bytes as u64, Relaxed);
-    let (mut next, end) = (start as u64, (start + bytes) as u64);
+    let mut next = start as u64;
+    let end = (start + bytes) as u64;
     while next < end {
         let Some(Ok(mapped)) = with(|memory| map_page(memory, next)) else {
             (start..start + bytes)

@@ -196,7 +196,9 @@ fn grow(layout: Layout) -> usize {
     let bytes = (layout.size() + padding).next_multiple_of(extent);
     let mapped = extents::map(bytes).or_else(|| {
         // Unmapping the free extents may release enough frames for this allocation.
-        (bytes as u64 <= FREE_BYTES.load(Relaxed) + owner::unused_bytes()).then_some(())?;
+        if !(bytes as u64 <= FREE_BYTES.load(Relaxed) + owner::unused_bytes()) {
+            return None;
+        }
         unmap_free(usize::MAX);
         HAS_SURPLUS.store(true, Relaxed);
         extents::map(bytes)
@@ -287,10 +289,12 @@ pub(super) fn pools() -> impl Iterator<Item = PoolView> {
 unsafe impl GlobalAlloc for KernelHeap {
     #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        let address = match IS_DEBUGGED.load(Relaxed) {
-            false => allocate(layout),
-            true if check::is_enabled() => check::allocate(layout),
-            true => recording::record(allocate(layout), Some(layout)),
+        let address = if !IS_DEBUGGED.load(Relaxed) {
+            allocate(layout)
+        } else if check::is_enabled() {
+            check::allocate(layout)
+        } else {
+            recording::record(allocate(layout), Some(layout))
         };
         if address != 0 {
             on_allocated(address as u64, layout.size() as u64);
@@ -303,10 +307,12 @@ unsafe impl GlobalAlloc for KernelHeap {
         on_freed(pointer as u64);
         // SAFETY: guaranteed by the contract of `GlobalAlloc`.
         unsafe {
-            match IS_DEBUGGED.load(Relaxed) {
-                false => free(pointer as usize, layout),
-                true if check::is_enabled() => check::free(pointer as usize, layout),
-                true => free(recording::record(pointer as usize, None), layout),
+            if !IS_DEBUGGED.load(Relaxed) {
+                free(pointer as usize, layout)
+            } else if check::is_enabled() {
+                check::free(pointer as usize, layout)
+            } else {
+                free(recording::record(pointer as usize, None), layout)
             }
         }
     }

@@ -81,7 +81,8 @@ pub(super) fn change_as_consumer(
     change: impl FnOnce(&mut ConsumerGroup, &Stream),
 ) -> RedisResult {
     let (_, group) = find_group(&to.as_read(), key, name, "")?;
-    let (is_new, now) = (!group.consumers().contains_key(consumer), to.now);
+    let is_new = !group.consumers().contains_key(consumer);
+    let now = to.now;
     if is_new || added > 0 {
         to.check_hard_quota((CONSUMER_BYTES + consumer.len() + PENDING_BYTES * added) as u64)?;
     }
@@ -98,7 +99,9 @@ pub(super) fn change_as_consumer(
 
 /// Parses `MKSTREAM` and `ENTRIESREAD`.
 fn group_options(args: Arguments) -> RedisResult<(bool, Option<u64>)> {
-    let (mut options, mut may_create, mut entries_read) = (args.after(5), false, -1);
+    let mut options = args.after(5);
+    let mut may_create = false;
+    let mut entries_read = -1;
     while let Some(option) = options.next() {
         if is(option, "mkstream") && is(args.at(1), "create") {
             may_create = true;
@@ -122,7 +125,8 @@ pub(super) fn manage(
         return Ok(());
     };
     let [key, name, operand] = [2, 3, 4].map(|at| args.at(at));
-    let ((may_create, entries_read), empty) = (group_options(args)?, Stream::default());
+    let (may_create, entries_read) = group_options(args)?;
+    let empty = Stream::default();
     let stream = to.get(key)?.or(may_create.then_some(&empty)).ok_or(Other(
         "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to create an empty stream automatically.",
     ))?;
@@ -185,7 +189,9 @@ pub(super) fn acknowledge(
     args: Arguments,
     reply: &mut RespWriter,
 ) -> RedisResult {
-    let (key, name, mut count) = (args.at(1), args.at(2), 0);
+    let key = args.at(1);
+    let name = args.at(2);
+    let mut count = 0;
     let stream = to.get::<Stream>(key)?;
     if stream.is_some_and(|it| it.groups().contains_key(name)) {
         let ids: Vec<_> = args.after(3).map(parse_id).collect::<RedisResult<_>>()?;
@@ -234,7 +240,8 @@ impl Claim {
         group: &ConsumerGroup,
         id: EntryId,
     ) -> bool {
-        let (fields, before) = (stream.get(id), self.space.0);
+        let fields = stream.get(id);
+        let before = self.space.0;
         let selected = match (fields, group.pending().get(&id)) {
             (None, Some(_)) => &mut self.deleted,
             (Some(_), Some(it)) if it.idle_ms(to.now) >= self.min_idle_ms => &mut self.claimed,
@@ -262,9 +269,10 @@ impl Claim {
                     .saturating_add((!self.is_just_id).into());
                 let deliveries = self.deliveries.unwrap_or(counted);
                 group.assign(id, consumer, self.delivered_ms, deliveries);
-                match self.is_just_id {
-                    true => reply.bulk_text(&id),
-                    false => write_entry(reply, id, stream.get(id)),
+                if self.is_just_id {
+                    reply.bulk_text(&id)
+                } else {
+                    write_entry(reply, id, stream.get(id))
                 }
             }
         };
@@ -273,9 +281,10 @@ impl Claim {
         } else {
             0
         };
-        match self.claimed.is_empty() {
-            true => change_group(to, key, name, change),
-            false => change_as_consumer(to, [key, name, consumer], added, change),
+        if self.claimed.is_empty() {
+            change_group(to, key, name, change)
+        } else {
+            change_as_consumer(to, [key, name, consumer], added, change)
         }
     }
 }
@@ -329,7 +338,9 @@ pub(super) fn auto_claim(
     /// How many pending entries are examined for each that is asked for.
     const SCAN_FACTOR: usize = 10;
     let mut claim = Claim::new(args, to.now, "XAUTOCLAIM")?;
-    let (start, mut count, mut options) = (parse_bound(args.at(5), false)?, 100, args.after(6));
+    let start = parse_bound(args.at(5), false)?;
+    let mut count = 100;
+    let mut options = args.after(6);
     while let Some(option) = options.next() {
         if is(option, "justid") {
             claim.is_just_id = true;

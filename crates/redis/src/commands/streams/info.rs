@@ -30,7 +30,8 @@ pub(super) fn pending(from: &ReadContext, args: Arguments, reply: &mut RespWrite
     };
     let count = integer(options.after(2).next().ok_or(RedisError::Syntax)?)?.max(0) as usize;
     let start = parse_bound(options.at(0), false)?;
-    let (end, group) = (parse_bound(options.at(1), true)?, group?);
+    let end = parse_bound(options.at(1), true)?;
+    let group = group?;
     let entries: &mut dyn Iterator<Item = _> = match options.after(3).next() {
         None => &mut group.pending().range(start..),
         Some(name) => {
@@ -110,7 +111,8 @@ pub(super) fn info(from: &ReadContext, args: Arguments, reply: &mut RespWriter) 
             reply.begin_map(10);
             write_counters(reply, stream);
             field(reply, "groups").unsigned_integer(stream.groups().len());
-            let (first, last) = (stream.range(..).next(), stream.range(..).next_back());
+            let first = stream.range(..).next();
+            let last = stream.range(..).next_back();
             for (name, entry) in [("first-entry", first), ("last-entry", last)] {
                 match entry {
                     Some((id, fields)) => write_entry(field(reply, name), id, Some(fields)),

@@ -66,9 +66,10 @@ fn parse_id(arg: &[u8]) -> RedisResult<EntryId> {
 
 /// Parses an end of a range, and makes it inclusive.
 fn parse_bound(arg: &[u8], is_end: bool) -> RedisResult<EntryId> {
-    let (sequence, inwards, error) = match is_end {
-        false => (0, 1, "ERR invalid start ID for the interval"),
-        true => (u64::MAX, -1, "ERR invalid end ID for the interval"),
+    let (sequence, inwards, error) = if is_end {
+        (u64::MAX, -1, "ERR invalid end ID for the interval")
+    } else {
+        (0, 1, "ERR invalid start ID for the interval")
     };
     match arg {
         b"-" => Ok(EntryId::MIN),
@@ -193,7 +194,8 @@ impl TrimOptions {
     fn parse(mut args: Arguments<'_>) -> RedisResult<(Self, Arguments<'_>)> {
         let mut options = Self::default();
         loop {
-            let (option, has_value) = (args.at(0), args.len() > 1);
+            let option = args.at(0);
+            let has_value = args.len() > 1;
             if has_value && (is(option, "maxlen") || is(option, "minid")) {
                 if options.threshold.is_some() {
                     return Err(Other(
@@ -205,9 +207,10 @@ impl TrimOptions {
                     options.is_approximate = args.next() == Some(b"~");
                 }
                 let negative = "ERR The MAXLEN argument must be >= 0.";
-                options.threshold = Some(match is(option, "maxlen") {
-                    true => Threshold::MaxLen(unsigned(args.at(0), negative)?),
-                    false => Threshold::MinId(parse_id(args.at(0))?),
+                options.threshold = Some(if is(option, "maxlen") {
+                    Threshold::MaxLen(unsigned(args.at(0), negative)?)
+                } else {
+                    Threshold::MinId(parse_id(args.at(0))?)
                 });
             } else if has_value && is(option, "limit") {
                 args.next();
@@ -250,13 +253,15 @@ impl TrimOptions {
             Some(0) => usize::MAX,
             limit => limit.unwrap_or(batch.saturating_mul(100) as usize),
         };
-        let (mut batched, mut bytes) = (0, 0);
+        let mut batched = 0;
+        let mut bytes = 0;
         for (count, (_, fields)) in excess.take(limit) {
             bytes += fields.size_bytes();
             let left = (stream.len() - count) as u64;
             let ordinal = stream.entries_added.saturating_sub(left);
             if left == 0 || ordinal.is_multiple_of(batch) || bytes >= BATCH_BYTES {
-                (batched, bytes) = (count, 0);
+                batched = count;
+                bytes = 0;
             }
         }
         batched
@@ -283,7 +288,8 @@ impl TrimOptions {
 }
 
 fn add(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let (key, (options, mut fields)) = (args.at(1), TrimOptions::parse(args.after(2))?);
+    let key = args.at(1);
+    let (options, mut fields) = TrimOptions::parse(args.after(2))?;
     // The new ID is the lowest free one in this range.
     let (min, max) = match fields.next() {
         None | Some(b"*") => (EntryId(to.now, 0), EntryId::MAX),
@@ -328,7 +334,8 @@ fn trim(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Redis
 }
 
 fn delete(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let (key, mut ids) = (args.at(1), BTreeSet::new());
+    let key = args.at(1);
+    let mut ids = BTreeSet::new();
     if let Some(stream) = to.get::<Stream>(key)? {
         ids = args.after(2).map(parse_id).collect::<RedisResult<_>>()?;
         ids.retain(|id| stream.get(*id).is_some());
@@ -346,8 +353,11 @@ fn delete(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> Red
 }
 
 fn set_id(to: &mut WriteContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let (key, id, mut options) = (args.at(1), parse_id(args.at(2))?, args.after(3));
-    let (mut added, mut deleted) = (None, EntryId::MIN);
+    let key = args.at(1);
+    let id = parse_id(args.at(2))?;
+    let mut options = args.after(3);
+    let mut added = None;
+    let mut deleted = EntryId::MIN;
     let smaller = |what, than| {
         Err(RedisError::format(format_args!(
             "ERR The {what} specified in XSETID is smaller than {than}"
@@ -394,17 +404,21 @@ fn range(
 ) -> RedisResult {
     let start = parse_bound(args.at(if is_reverse { 3 } else { 2 }), false)?;
     let end = parse_bound(args.at(if is_reverse { 2 } else { 3 }), true)?;
-    let (mut count, mut options) = (usize::MAX, args.after(4));
+    let mut count = usize::MAX;
+    let mut options = args.after(4);
     while let Some(option) = options.next() {
         let value = options.next().filter(|_| is(option, "count"));
         count = integer(value.ok_or(Syntax)?)?.max(0) as usize;
     }
     match from.get::<Stream>(args.at(1))? {
         Some(_) if count == 0 => reply.null_array(),
-        Some(stream) if start <= end => match is_reverse {
-            true => write_entries(reply, stream.range(start..=end).rev().take(count)),
-            false => write_entries(reply, stream.range(start..=end).take(count)),
-        },
+        Some(stream) if start <= end => {
+            if is_reverse {
+                write_entries(reply, stream.range(start..=end).rev().take(count))
+            } else {
+                write_entries(reply, stream.range(start..=end).take(count))
+            }
+        }
         _ => reply.begin_array(0),
     }
     Ok(())

@@ -62,7 +62,8 @@ impl<'a> ReadOptions<'a> {
             let missing = Other("ERR Missing GROUP option for XREADGROUP");
             check_name(options.group.ok_or(missing)?)?;
         }
-        (options.keys, options.ids) = (args.first(args.len() / 2), args.after(args.len() / 2));
+        options.keys = args.first(args.len() / 2);
+        options.ids = args.after(args.len() / 2);
         Ok(options)
     }
 
@@ -122,7 +123,8 @@ fn write_streams(
 
 pub(super) fn read(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
     let options = ReadOptions::parse(args)?;
-    let (mut found, mut space) = (Vec::new(), ReplySpace::ALL);
+    let mut found = Vec::new();
+    let mut space = ReplySpace::ALL;
     for (key, id) in options.keys.zip(options.ids) {
         if let (Some(stream), Some(id), 1..) = (from.get(key)?, parse_position(id, false)?, space.0)
         {
@@ -142,15 +144,19 @@ pub(super) fn read_group(
     reply: &mut RespWriter,
 ) -> RedisResult {
     let options = ReadOptions::parse(args)?;
-    let (name, consumer, now) = (options.group.unwrap_or_default(), options.consumer, to.now);
+    let name = options.group.unwrap_or_default();
+    let consumer = options.consumer;
+    let now = to.now;
     for (key, id) in options.keys.zip(options.ids) {
         find_group(&to.as_read(), key, name, " in XREADGROUP with GROUP option")?;
         parse_position(id, true)?;
     }
-    let (mut found, mut space) = (Vec::new(), ReplySpace::ALL);
+    let mut found = Vec::new();
+    let mut space = ReplySpace::ALL;
     for (key, id) in options.keys.zip(options.ids) {
         let (stream, group) = find_group(&to.as_read(), key, name, "")?;
-        let (history, before) = (parse_position(id, true)?, space.0);
+        let history = parse_position(id, true)?;
+        let before = space.0;
         let ids = match history {
             None => options.select(stream, ids_above(stream, group.last_id), key, &mut space),
             Some(id) => {
@@ -193,7 +199,8 @@ pub(super) fn read_group(
 
 /// `RAYOS.XPEEK key id [group]`: the stream's last ID if a read would find nothing, and otherwise the key's `TYPE`.
 pub(super) fn peek(from: &ReadContext, args: Arguments, reply: &mut RespWriter) -> RedisResult {
-    let (key, group) = (args.at(1), args.after(3).next());
+    let key = args.at(1);
+    let group = args.after(3).next();
     let position = parse_position(args.at(2), group.is_some())?;
     let is_idle = |stream: &&Stream| {
         let id = match (group, position) {

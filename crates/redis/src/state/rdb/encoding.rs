@@ -61,14 +61,18 @@ impl<'a> RdbReader<'a> {
     }
 
     fn string_within(&mut self, bytes_max: usize) -> RdbResult<Cow<'a, [u8]>> {
-        let bounded = |length: u64| match length <= bytes_max as u64 {
-            true => Ok(length as usize),
-            false => Err(RdbError::LongString),
+        let bounded = |length: u64| {
+            if length <= bytes_max as u64 {
+                Ok(length as usize)
+            } else {
+                Err(RdbError::LongString)
+            }
         };
         match self.raw.u8()? {
             first @ 0xc0..=0xc2 => read_integer(&mut self.raw, 1 << (first & 3)),
             0xc3 => {
-                let (stored, length) = (bounded(self.length()?)?, bounded(self.length()?)?);
+                let stored = bounded(self.length()?)?;
+                let length = bounded(self.length()?)?;
                 let compressed = Reader::over(self.raw.bytes(stored)?);
                 self.charge(BYTE_WORK * length)?;
                 Ok(decompress(compressed, length).map_err(damaged)?.into())
@@ -198,7 +202,8 @@ fn read_ziplist_entry<'a>(input: &mut Reader<'a>) -> RdbResult<Cow<'a, [u8]>> {
 }
 
 fn read_listpack_entry<'a>(input: &mut Reader<'a>) -> RdbResult<Cow<'a, [u8]>> {
-    let (before, first) = (input.0.len(), input.u8()?);
+    let before = input.0.len();
+    let first = input.u8()?;
     let element = match first {
         ..0x80 => decimal(first),
         0xc0..0xe0 => decimal(i16::from_be_bytes([first, input.u8()?]) << 3 >> 3),
@@ -268,7 +273,10 @@ pub(super) struct RdbWriter(pub Vec<u8>);
 impl RdbWriter {
     pub(super) fn check_room(&self, bytes: usize) -> RedisResult {
         let fits = self.0.len() + bytes <= STORE_REPLY_BYTES_MAX;
-        fits.then_some(()).ok_or(RedisError::LongReply)
+        if !fits {
+            return Err(RedisError::LongReply);
+        }
+        Ok(())
     }
 
     pub(super) fn raw(&mut self, bytes: &[u8]) -> RedisResult<&mut Self> {

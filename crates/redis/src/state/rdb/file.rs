@@ -149,7 +149,8 @@ impl RdbConverter {
 
     /// Takes a step, or consumes nothing if the step needs more input.
     fn try_step(&mut self) -> RdbResult {
-        let (bytes, budget) = (core::mem::take(&mut self.input), WorkBudget::default());
+        let bytes = core::mem::take(&mut self.input);
+        let budget = WorkBudget::default();
         let rest = &bytes[self.parsed..];
         let mut input = RdbReader::new(rest, &budget);
         match self.step(&mut input) {
@@ -157,7 +158,8 @@ impl RdbConverter {
                 let taken = rest.len() - input.raw.0.len();
                 self.input_checksum.update(&rest[..taken]);
                 self.work += budget.spent() + BYTE_WORK * taken;
-                (self.parsed, self.wanted_bytes) = (self.parsed + taken, 1);
+                self.parsed = self.parsed + taken;
+                self.wanted_bytes = 1;
             }
             Err(RdbError::Truncated) if !self.has_ended => self.wanted_bytes = 2 * rest.len(),
             Err(error) => return Err(error),

@@ -73,7 +73,10 @@ impl From<RdbError> for RedisError {
 }
 
 fn ensure(is_valid: bool) -> RdbResult {
-    is_valid.then_some(()).ok_or(RdbError::Damaged)
+    if !is_valid {
+        return Err(RdbError::Damaged);
+    }
+    Ok(())
 }
 
 /// The memory that a decoded value may take.

@@ -43,14 +43,18 @@ pub(super) fn read_node(stream: &mut Stream, input: &mut RdbReader, space: Space
     let base = id_from_bytes((*input.string()?).try_into().map_err(damaged)?);
     let bytes = input.packed()?;
     let mut pack = Pack::new(PackFormat::Listpack, &bytes)?;
-    let (_live, _deleted, shared_count) = (pack.number()?, pack.number()?, pack.number()?);
+    let _live = pack.number()?;
+    let _deleted = pack.number()?;
+    let shared_count = pack.number()?;
     let shared = pack.clone();
     for _ in 0..=shared_count {
         input.charge(ARGUMENT_WORK)?;
         pack.element()?;
     }
     while !pack.is_empty() {
-        let (flags, ms, sequence) = (pack.number()?, pack.number()?, pack.number()?);
+        let flags = pack.number()?;
+        let ms = pack.number()?;
+        let sequence = pack.number()?;
         let (count, mut names) = match flags & SHARES_FIELDS {
             0 => (pack.number()?, None),
             _ => (shared_count, Some(shared.clone())),
@@ -82,7 +86,8 @@ pub(super) fn read_metadata(
     input: &mut RdbReader,
     space: Space,
 ) -> RdbResult {
-    let (length, last_id) = (input.length()?, read_id(input)?);
+    let length = input.length()?;
+    let last_id = read_id(input)?;
     ensure(length == stream.len() as u64 && last_id >= stream.last_id)?;
     stream.last_id = last_id;
     if version >= 2 {
@@ -90,13 +95,15 @@ pub(super) fn read_metadata(
         stream.max_deleted_id = read_id(input)?;
         stream.entries_added = input.length()?;
     }
-    let (mut groups, mut bytes) = (BTreeMap::new(), stream.size_bytes());
+    let mut groups = BTreeMap::new();
+    let mut bytes = stream.size_bytes();
     let mut reserve = |input: &RdbReader, more| {
         bytes += more;
         space.check(bytes).and(input.charge(TREE_WORK * more))
     };
     for _ in 0..input.length()? {
-        let (name, last_id) = (input.string()?, read_id(input)?);
+        let name = input.string()?;
+        let last_id = read_id(input)?;
         reserve(input, GROUP_BYTES + name.len())?;
         let entries_read = match version {
             1 => stream.entries_added_until(last_id),
@@ -129,7 +136,8 @@ fn read_consumers(
         pending.insert(input.raw.array()?, (input.time_ms()?, input.length()?));
     }
     for _ in 0..input.length()? {
-        let (name, seen_ms) = (input.string()?, input.time_ms()?);
+        let name = input.string()?;
+        let seen_ms = input.time_ms()?;
         reserve(input, CONSUMER_BYTES + name.len())?;
         group.touch_consumer(&name, seen_ms).or(Err(LONG_NAME))?;
         if version >= 3 {

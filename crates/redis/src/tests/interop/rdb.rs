@@ -111,7 +111,8 @@ fn redis_migrates_its_keys_to_the_store_and_restores_their_dumps() {
     let server = Server::start("migrate");
     let mut pair = Pair::filled(&server);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (port, keys) = (listener.local_addr().unwrap().port(), pair.keys());
+    let port = listener.local_addr().unwrap().port();
+    let keys = pair.keys();
     let password = "a-long-enough-password";
     let line = format!("MIGRATE 127.0.0.1 {port}  0 60000 COPY REPLACE AUTH {password} KEYS");
     let args = line.split(' ').map(str::as_bytes);
@@ -122,8 +123,10 @@ fn redis_migrates_its_keys_to_the_store_and_restores_their_dumps() {
         .unwrap();
 
     pair.rig.password = Some(Token::parse(password).unwrap());
-    let (mut socket, client) = (listener.accept().unwrap().0, pair.rig.connect());
-    let (mut buffer, mut answered) = ([0; 4096], 0);
+    let mut socket = listener.accept().unwrap().0;
+    let client = pair.rig.connect();
+    let mut buffer = [0; 4096];
+    let mut answered = 0;
     // Redis keeps the connection open. It sends `AUTH` and `SELECT` before the keys.
     while answered < 2 + keys.len() {
         let count = socket.read(&mut buffer).unwrap();

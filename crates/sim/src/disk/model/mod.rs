@@ -179,7 +179,8 @@ impl HardDisk {
 
 /// Rotational delay until `sector` is under the head.
 fn until_under_head(now: Instant, sector: u64) -> Duration {
-    let (track, in_track) = (sector / TRACK_SECTORS, sector % TRACK_SECTORS);
+    let track = sector / TRACK_SECTORS;
+    let in_track = sector % TRACK_SECTORS;
     let position = (in_track + track % TRACK_SECTORS * SKEW_SECTORS) % TRACK_SECTORS;
     let wanted = rotation_time(position).as_nanos();
     let angle = now.as_nanos() % ROTATION_NANOS;

@@ -19,7 +19,8 @@ fn no_command_multiplies_its_arguments_by_the_size_of_a_value() {
         format!("ZADD k 1 {long}"),
         format!("XADD k 1 k {long}\nXGROUP CREATE k k 0"),
     ];
-    let (keys, max) = (" k".repeat(COUNT), i64::MAX);
+    let keys = " k".repeat(COUNT);
+    let max = i64::MAX;
     let arguments = [
         keys.clone(),
         format!("k {keys}"),
@@ -73,7 +74,8 @@ fn no_command_multiplies_its_arguments_by_the_size_of_a_value() {
 
 #[test]
 fn a_transaction_cannot_repeat_expensive_commands_without_limit() {
-    let (long, pattern) = ("1".repeat(900_000), slow_pattern());
+    let long = "1".repeat(900_000);
+    let pattern = slow_pattern();
     for (setup, lines) in [
         (format!("SET {long} 1"), format!("KEYS {pattern}")),
         (

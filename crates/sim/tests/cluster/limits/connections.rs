@@ -80,7 +80,8 @@ fn a_subscriber_with_expensive_patterns_is_dropped_and_others_get_the_message() 
     // times.
     for pattern in [format!("*[#{}] ", "b".repeat(240)), "*[a#] ".into()] {
         let mut store = Store::new();
-        let (hostile, honest) = (store.connect(), store.connect());
+        let hostile = store.connect();
+        let honest = store.connect();
         store.ask(hostile, &format!("PSUBSCRIBE {}", numbered(&pattern, 3000)));
         store.ask(honest, "PSUBSCRIBE a*a");
         assert!(store.ask(0, &format!("PUBLISH {message}")).starts_with(':'));

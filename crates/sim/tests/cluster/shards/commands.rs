@@ -22,7 +22,8 @@ fn cluster(nodes: usize, shards: usize) -> RefCell<World> {
 }
 
 fn replies_of_one_store(state: &mut StoreState, lines: &str) -> Vec<Reply> {
-    let (clients, mut input) = (&mut RedisClients::default(), &encode(lines)[..]);
+    let clients = &mut RedisClients::default();
+    let mut input = &encode(lines)[..];
     let mut session = RedisSession::new(1, clients);
     loop {
         input = &input[session.step(input, &session_context(state, Instant::ZERO, 0), clients)..];
@@ -52,11 +53,14 @@ const GATHERED: &str = "MSET s n s;RENAME k k;RENAMENX s s;MSETNX s n s n;LMOVE 
 
 #[test]
 fn a_sharded_store_replies_like_an_unsharded_one() {
-    let (world, mut whole, mut prng) = (&cluster(3, 5), StoreState::default(), Prng::new(1));
+    let world = &cluster(3, 5);
+    let mut whole = StoreState::default();
+    let mut prng = Prng::new(1);
     let client = Client::new(world, 1);
     for round in 0..300 {
         let forms = [SIMPLE, [SIMPLE, CUT, GATHERED][round % 3]].join(";");
-        let (forms, mut lines): (Vec<_>, _) = (forms.split(';').collect(), String::new());
+        let forms: Vec<_> = forms.split(';').collect();
+        let mut lines = String::new();
         for _ in 0..12 {
             let args = forms[prng.below(forms.len() as u64) as usize]
                 .split(' ')
@@ -131,7 +135,8 @@ fn each_level_allows_exactly_the_anomalies_that_the_manual_shows() {
 #[test]
 fn open_transactions_are_limited_and_end_by_rule() {
     let world = &cluster(3, 16);
-    let (mut one, mut other) = (Client::new(world, 0), Client::new(world, 0));
+    let mut one = Client::new(world, 0);
+    let mut other = Client::new(world, 0);
     let last = || {
         *world
             .borrow_mut()
@@ -178,7 +183,8 @@ fn a_coordinator_that_dies_at_any_moment_blocks_nobody() {
 
 #[test]
 fn long_values_other_databases_cursors_and_expiry_survive_moves() {
-    let (world, long) = (&cluster(5, 2), "x".repeat(900_000));
+    let world = &cluster(5, 2);
+    let long = "x".repeat(900_000);
     let mut client = Client::new(world, 4);
     assert_eq!(
         client.text(&format!("SELECT 3\nSET a {long}\nRENAME a b")),
@@ -191,7 +197,8 @@ fn long_values_other_databases_cursors_and_expiry_survive_moves() {
             .map(|it| format!("SET {it} 1 EX 100\n"))
             .collect::<String>(),
     );
-    let (mut cursor, mut keys) = (0, Vec::new());
+    let mut cursor = 0;
+    let mut keys = Vec::new();
     for round in 0.. {
         let found = Reply::Text(client.text(&format!("SCAN {cursor} COUNT 30"))).numbers();
         cursor = found[0];
@@ -306,7 +313,8 @@ fn a_script_is_loaded_on_all_shards_and_stays_within_its_slot() {
 #[test]
 fn a_client_waits_for_streams_of_several_shards() {
     let world = &cluster(5, 4);
-    let (waiting, mut writer) = (Client::new(world, 4), Client::new(world, 0));
+    let waiting = Client::new(world, 4);
+    let mut writer = Client::new(world, 0);
     writer.text("XADD b 1 f old");
     writer.text("XGROUP CREATE b g 2");
     for (command, id) in [
@@ -365,10 +373,8 @@ fn replicas_leave_dead_nodes_and_lost_disks_and_return_by_load() {
         world.machines[1].disk = Disk::new(77, DISK_BYTES);
         world.start(1);
         world.run_for_ms(1000);
-        let (new, leader) = (
-            world.node(1).first.raft.local_member(),
-            world.nodes().position(|it| it.first.is_leader()),
-        );
+        let new = world.node(1).first.raft.local_member();
+        let leader = world.nodes().position(|it| it.first.is_leader());
         world
             .node(leader.unwrap())
             .first

@@ -116,10 +116,8 @@ impl Node {
     }
 
     pub fn connect(&mut self) -> Rc<RefCell<Pipe>> {
-        let (id, pipe) = (
-            self.clients.counters.connections,
-            Rc::<RefCell<Pipe>>::default(),
-        );
+        let id = self.clients.counters.connections;
+        let pipe = Rc::<RefCell<Pipe>>::default();
         let mut session = RedisSession::new(id, &mut self.clients);
         session.peer = self.shards.address;
         self.sessions.insert(id, (session, pipe.clone(), false));
@@ -139,10 +137,8 @@ impl Node {
         clients.pauses_scripts = true;
         while first.apply_next(moment.now, clients, |_| None).is_some() {}
         shards.step(moment, first, clients);
-        let (node, mut has_output) = (
-            session_context(&first.state, moment.now, moment.now_ms),
-            false,
-        );
+        let node = session_context(&first.state, moment.now, moment.now_ms);
+        let mut has_output = false;
         while let Some(outcome) = shards.next_outcome() {
             match outcome {
                 ShardOutcome::Admin(_, result) => self.outcome = Some(result),
@@ -181,10 +177,8 @@ impl Node {
     }
 
     pub fn persist(&mut self, now: Instant, disk: &mut Disk) {
-        let (durable, used_percent) = (
-            disk.log.durable(),
-            (100 * disk.bytes / disk.bytes_max) as u64,
-        );
+        let durable = disk.log.durable();
+        let used_percent = (100 * disk.bytes / disk.bytes_max) as u64;
         let append = &mut |parts: &[&[u8]]| {
             let record = &parts.concat();
             // Small batches, so that a power cut can fall into the middle of an image.

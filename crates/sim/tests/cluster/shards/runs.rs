@@ -37,7 +37,8 @@ impl World {
     }
 
     fn disturb(&mut self) {
-        let (one, all) = (self.pick(), 0..self.machines.len());
+        let one = self.pick();
+        let all = 0..self.machines.len();
         let span = Duration::from_millis(self.prng.below(2000));
         match self.prng.below(24) {
             0..3 => self.crash(one),
@@ -63,7 +64,9 @@ impl World {
     fn reshape(&mut self) {
         let shards = self.directory().goal_shards();
         let [shard, into] = [(); 2].map(|()| shards[self.prng.below(shards.len() as u64) as usize]);
-        let (at, from, to) = (self.pick(), self.pick() as u8 + 1, self.pick() as u8 + 1);
+        let at = self.pick();
+        let from = self.pick() as u8 + 1;
+        let to = self.pick() as u8 + 1;
         let request = match self.prng.below(12) {
             0..3 if shards.len() < 5 => ShardAdminRequest::Split(shard),
             3..6 if shards.len() > 2 => ShardAdminRequest::Merge { shard, into },
@@ -105,7 +108,9 @@ async fn run_client(world: &RefCell<World>, workload: &Workload, is_over: &Cell<
 pub fn run(seed: u64, bug: Option<Bug>, tally: &mut Tally) -> Result<(), String> {
     let mut world = World::new(seed, 3 + (seed % 3) as usize, DISK_BYTES);
     world.request(ShardAdminRequest::Split(0)).unwrap();
-    let (world, workload, is_over) = (&RefCell::new(world), Workload::default(), Cell::new(false));
+    let world = &RefCell::new(world);
+    let workload = Workload::default();
+    let is_over = Cell::new(false);
     finish(world, Workload::prepare(&mut Client::new(world, 0))).ok_or("no start")?;
     let with = || world.borrow_mut();
     with().bug = bug;

@@ -85,12 +85,10 @@ impl World {
     }
 
     pub fn start(&mut self, index: usize) {
-        let (
-            seed,
-            Machine {
-                node, disk, ahead, ..
-            },
-        ) = (self.prng.next_u64(), &mut self.machines[index]);
+        let seed = self.prng.next_u64();
+        let Machine {
+            node, disk, ahead, ..
+        } = &mut self.machines[index];
         node.get_or_insert_with(|| Node::boot(index as u8 + 1, disk, self.now + *ahead, seed));
     }
 
@@ -98,7 +96,8 @@ impl World {
         let Machine {
             node, disk, inbox, ..
         } = &mut self.machines[index];
-        (*node, disk.flush) = (None, None);
+        *node = None;
+        disk.flush = None;
         inbox.clear();
         disk.log
             .crash(Lsn(disk.log.durable().last_lsn().0 + self.prng.below(4)));
@@ -179,11 +178,9 @@ impl World {
 
     fn step(&mut self, index: usize) -> bool {
         let machine = &mut self.machines[index];
-        let (node, disk, now) = (
-            machine.node.as_mut().unwrap(),
-            &mut machine.disk,
-            self.now + machine.ahead,
-        );
+        let node = machine.node.as_mut().unwrap();
+        let disk = &mut machine.disk;
+        let now = self.now + machine.ahead;
         // Ticks take time, so that several inputs can arrive before the next one.
         machine.paused_until = self.now + Duration::from_micros(self.latency_us / 2);
         if let Some((_, through)) = disk.flush.take_if(|it| it.0 <= self.now) {
@@ -233,7 +230,8 @@ impl World {
     }
 
     fn transmit(&mut self, (from, to): (usize, usize), is_first: bool, bytes: Vec<u8>) {
-        let (prng, machine) = (&mut self.prng, &mut self.machines[to]);
+        let prng = &mut self.prng;
+        let machine = &mut self.machines[to];
         if machine.node.is_none()
             || self.cuts.contains(&(from, to))
             || prng.one_in(self.fault_one_in)
@@ -314,7 +312,8 @@ pub fn encode(lines: &str) -> Vec<u8> {
 }
 
 pub fn finish<T>(world: &RefCell<World>, work: impl Future<Output = T>) -> T {
-    let (mut work, end) = (pin!(work), world.borrow().now + Duration::from_secs(60));
+    let mut work = pin!(work);
+    let end = world.borrow().now + Duration::from_secs(60);
     loop {
         if let Some(result) = poll_once(&mut work) {
             return result;

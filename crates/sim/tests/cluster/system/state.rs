@@ -133,7 +133,8 @@ fn a_table_is_ordered_after_an_update_and_a_snapshot() {
 
 #[test]
 fn changes_of_a_table_are_reported_with_the_old_values_or_as_unknown() {
-    let (mut state, table) = (StoreState::default(), || TableUpdate::new("t"));
+    let mut state = StoreState::default();
+    let table = || TableUpdate::new("t");
     update(&mut state, table().put("a", "1")).unwrap();
     assert_eq!(state.take_table_changes("t"), None);
     update(&mut state, table().put("a", "2").put("b", "2")).unwrap();

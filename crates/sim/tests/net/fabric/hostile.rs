@@ -61,10 +61,8 @@ fn mutate(prng: &mut Prng, seeds: &[Vec<u8>]) -> Vec<u8> {
 
 /// Sends mutated frames, and checks that two machines on another network lose nothing.
 fn fuzz(site: &mut Site, host: Host, seeds: &[Vec<u8>], wrap: &dyn Fn(Vec<u8>) -> Vec<u8>) {
-    let (mut prng, before) = (
-        Prng::new(site.world.now().as_nanos()),
-        site.count(0, "frames"),
-    );
+    let mut prng = Prng::new(site.world.now().as_nanos());
+    let before = site.count(0, "frames");
     for _ in 0..FRAMES / 100 {
         for _ in 0..100 {
             let mut frame = wrap(mutate(&mut prng, seeds));
@@ -75,7 +73,8 @@ fn fuzz(site: &mut Site, host: Host, seeds: &[Vec<u8>], wrap: &dyn Fn(Vec<u8>) -
             }
             site.send(host, &frame);
         }
-        let (one, two) = (Host::Machine(0, 0x5151), Host::Machine(0, 0x5252));
+        let one = Host::Machine(0, 0x5151);
+        let two = Host::Machine(0, 0x5252);
         let frame = sample_frame(mac(0x5151), mac(0x5252));
         assert_eq!(site.exchange(one, &frame, two), [frame]);
         assert!(site.receive(one).is_empty());

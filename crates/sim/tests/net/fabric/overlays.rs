@@ -7,7 +7,8 @@ fn nodes_share_hosts_and_names_and_nobody_reads_or_replays_their_frames() {
     const CREATE: &str = "network create all --overlay 7 --encrypt --nat";
     let mut site = Site::new(&[[0, 1, 2, 3], [0, 1, 4, 5]], true);
     (0..2).for_each(|it| _ = site.ask(it, CREATE));
-    let (one, two) = (site.attach(0, 1, "all"), site.attach(1, 2, "all"));
+    let one = site.attach(0, 1, "all");
+    let two = site.attach(1, 2, "all");
     assert_eq!(
         [site.lease(one, mac(1)), site.lease(two, mac(2))],
         [[10, 135, 1, 2], [10, 135, 2, 2]]

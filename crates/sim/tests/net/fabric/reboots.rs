@@ -77,7 +77,8 @@ fn a_machine_keeps_its_address_and_its_forward_and_a_rule_its_interface() {
     assert_eq!(site.lease(machine, mac(1)), [10, 88, 1, 2]);
     cut_power(&mut site);
 
-    let (other, machine) = (site.attach(0, 2, "web"), site.attach(0, 1, "web"));
+    let other = site.attach(0, 2, "web");
+    let machine = site.attach(0, 1, "web");
     assert_eq!(site.lease(other, mac(2)), [10, 88, 1, 3]);
     assert_eq!(site.lease(machine, mac(1)), [10, 88, 1, 2]);
     site.exchange_arp(machine, mac(1), [10, 88, 1, 2]);
@@ -111,7 +112,8 @@ fn polling_survives_a_power_cut_and_an_export_and_apply() {
     let mut site = with_disk(&["netio poll eth1 on"]);
     site.world.power_cycle(0);
     assert!(site.ask(0, "netio packets").contains("yes"));
-    let (file, mut blank) = (site.ask(0, "config export"), with_disk(&["ls"]));
+    let file = site.ask(0, "config export");
+    let mut blank = with_disk(&["ls"]);
     apply(&mut blank, &file.replace("version = 1", ""));
     assert!(blank.ask(0, "netio packets").contains("yes"));
 }
@@ -127,7 +129,8 @@ fn a_rule_waits_for_its_interface_and_keeps_its_hits() {
     let mut site = Site::single_node(&["firewall add deny udp port 9 interface web"]);
     let hits_in = |site: &mut Site, network: &str, number: u8| {
         site.ask(0, &format!("network create {network} --nat"));
-        let (machine, own) = (site.attach(0, number.into(), network), mac(number.into()));
+        let machine = site.attach(0, number.into(), network);
+        let own = mac(number.into());
         let gateway = site.exchange_arp(machine, own, [10, 88, number, 2]);
         let [from, to] = [2, 1].map(|host| format!("10.88.{number}.{host}:9"));
         site.exchange(machine, &udp((own, gateway), &from, &to, b"?"), machine);

@@ -31,7 +31,8 @@ fn public_end(frame: &[u8]) -> String {
 #[test]
 fn nat_lets_in_replies_and_errors_and_nothing_else() {
     let (mut site, machine, inside, outside) = web();
-    let (own, server) = ("10.88.0.2:5000", "192.0.2.99:7");
+    let own = "10.88.0.2:5000";
+    let server = "192.0.2.99:7";
     let request = udp(inside, own, server, b"?");
     let sent = site.exchange(machine, &request, Wire(0));
     let public = public_end(&sent[0]);
@@ -93,7 +94,9 @@ fn a_forward_works_while_a_machine_opens_all_the_connections_it_may() {
     }
     assert!(site.count(0, "too many connections") >= 904);
     site.ask(0, "network nat add udp 8053 10.88.0.2:53");
-    let (client, public, own) = ("192.0.2.99:4000", "192.0.2.1:8053", "10.88.0.2:53");
+    let client = "192.0.2.99:4000";
+    let public = "192.0.2.1:8053";
+    let own = "10.88.0.2:53";
     let request = udp(outside, client, public, b"?");
     assert_eq!(
         site.exchange(Wire(0), &request, machine),

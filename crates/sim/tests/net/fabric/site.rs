@@ -2,8 +2,8 @@
 
 use rayos_base::time::Duration;
 use rayos_ip::transport::fill_checksum;
-use rayos_kernel::registry::Lookup;
 use rayos_kernel::net::network::Network;
+use rayos_kernel::registry::Lookup;
 use rayos_sim::segment::{Segment, SegmentPort};
 use rayos_sim::{DiskSettings, Settings, World};
 use rayos_socket::checksum::checksum;

@@ -17,7 +17,8 @@ fn a_flow_is_decided_once_and_not_copied_until_its_address_ages() {
         site.count_copies(Wire(2), &sample_frame(mac(2), mac(1)), Wire(3)),
         0
     );
-    let (copied, decided) = (site.count(0, "copied_bytes"), site.count(0, "decisions"));
+    let copied = site.count(0, "copied_bytes");
+    let decided = site.count(0, "decisions");
     (0..100).for_each(|_| assert_eq!(site.count_copies(Wire(1), &frame, Wire(2)), 1));
     assert!(site.receive(Wire(3)).is_empty());
     assert_eq!(
@@ -54,10 +55,8 @@ fn vlans_keep_their_frames_and_a_port_can_set_the_class() {
         "network connect lan eth2 --access 10",
         "network connect lan vm3 --access 20 --class voice",
     ]);
-    let (machine, frame) = (
-        site.attach(0, 3, "lan"),
-        sample_frame(mac(1), BROADCAST_MAC),
-    );
+    let machine = site.attach(0, 3, "lan");
+    let frame = sample_frame(mac(1), BROADCAST_MAC);
     assert_eq!(
         site.exchange(Wire(2), &frame, Wire(1)),
         [with_vlan_tag(&frame, 10)]
@@ -168,7 +167,9 @@ fn a_loop_of_three_switches_is_broken_and_heals_at_every_link() {
     site.run_for_us(3_100_000);
     assert_tree(&mut site, "at first");
     for link in 1..=3 {
-        let (segment, one, other) = (site.segments[link].clone(), 4 * link, 4 * link + 1);
+        let segment = site.segments[link].clone();
+        let one = 4 * link;
+        let other = 4 * link + 1;
         for is_up in [false, true] {
             segment.set_link(one, is_up);
             segment.set_link(other, is_up);

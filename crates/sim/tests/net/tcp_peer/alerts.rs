@@ -22,7 +22,8 @@ fn body(request: &[u8]) -> Option<&[u8]> {
 fn receive(lab: &mut Lab, answer: &str) -> Value {
     let socket = lab.socket();
     let call = lab.peer.listen(socket, PORT);
-    let (mut request, mut sent) = (Vec::new(), 0);
+    let mut request = Vec::new();
+    let mut sent = 0;
     lab.run_until(|peer| {
         let socket = peer.socket(call);
         read(socket, &mut request);

@@ -19,7 +19,8 @@ fn get(lab: &mut Lab, path: &str) -> String {
     let socket = lab.socket();
     let call = lab.connect(socket, PORT);
     let request = format!("GET {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n");
-    let (mut sent, mut received) = (0, Vec::new());
+    let mut sent = 0;
+    let mut received = Vec::new();
     lab.run_until(|peer| {
         let socket = peer.socket(call);
         if socket.can_send() {
@@ -66,7 +67,8 @@ fn the_kernel_fetches_what_the_peer_serves_for_any_seed() {
         lab.run_until(|peer| !peer.socket(call).is_listening());
         // Four losses in a row would exceed the client's timeout.
         lab.inject_faults(&LOSSES[..2]);
-        let (mut request, mut sent) = (Vec::new(), 0);
+        let mut request = Vec::new();
+        let mut sent = 0;
         lab.run_until(|peer| {
             let socket = peer.socket(call);
             read(socket, &mut request);

@@ -119,7 +119,8 @@ impl Lab {
 
     /// Returns the output of the command entered with `type_line`.
     pub fn answer(&mut self) -> Value {
-        let (mut decoder, mut answer) = (Decoder::default(), None);
+        let mut decoder = Decoder::default();
+        let mut answer = None;
         self.world
             .run_with_host(&mut self.peer, TIMEOUT, |world, _| {
                 let bytes = world.serial(0).take_output();

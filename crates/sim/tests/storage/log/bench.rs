@@ -153,7 +153,8 @@ impl Bench {
         while let Some(done) = self.queues.take_completion() {
             self.log.on_done(now, done);
         }
-        let (recovered, is_lost) = (&mut self.recovered, self.log.damage().is_some());
+        let recovered = &mut self.recovered;
+        let is_lost = self.log.damage().is_some();
         self.log.step(now, &mut self.queues, &mut |lsn, bytes| {
             if !is_lost {
                 recovered.push((lsn.0, bytes.to_vec()));
@@ -211,7 +212,8 @@ impl Bench {
     }
 
     fn begin_read(&mut self, prng: &mut Prng) {
-        let (first, next) = (self.log.first_lsn().0, self.log.next_lsn().0);
+        let first = self.log.first_lsn().0;
+        let next = self.log.next_lsn().0;
         let from = first + prng.below(next - first + 1);
         let through = from + prng.below(20);
         if self.reading.is_none() && self.log.start_read(Lsn(from), Lsn(through)).is_ok() {
@@ -245,7 +247,8 @@ impl Bench {
         };
         match end {
             LogReadOutcome::Through(next) => {
-                let (from, next) = (reading.from, next.0);
+                let from = reading.from;
+                let next = next.0;
                 assert_eq!(reading.got, self.model.records(from, next - 1));
                 let min_next = reading.through.min(reading.durable) + 1;
                 assert!(

@@ -11,7 +11,8 @@ use rayos_sim::SimDisk;
 fn cut_at_every_boundary(seed: u64, tears_writes: bool) {
     let mut prng = Prng::new(seed);
     let mut bench = Bench::fresh(SimDisk::new(0, settings(tears_writes), seed));
-    let (mut boundary, mut cuts) = (0, 0);
+    let mut boundary = 0;
+    let mut cuts = 0;
     while boundary < 1_500 {
         if prng.one_in(2) {
             bench.run_random_op(&mut prng);

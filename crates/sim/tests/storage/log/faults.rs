@@ -26,7 +26,8 @@ fn reopened(seed: u64, faults: DiskFaults) -> Bench {
 
 /// Counts the runs that recover intact, and those that detect a loss.
 fn count_outcomes(faults: &DiskFaults) -> (u32, u32) {
-    let (mut whole, mut found) = (0, 0);
+    let mut whole = 0;
+    let mut found = 0;
     for seed in 0..300 {
         let mut bench = reopened(seed, faults.clone());
         let model = bench.model.clone();

@@ -116,9 +116,10 @@ impl Model {
             records
                 .is_some_and(|records| records.iter().eq(recovered.iter().map(|(_, bytes)| bytes)))
         };
-        match self.versions.iter().any(|version| is_version(&version)) {
-            true => None,
-            false => Some(format!("{first} to {last} were never appended like that")),
+        if self.versions.iter().any(|version| is_version(&version)) {
+            None
+        } else {
+            Some(format!("{first} to {last} were never appended like that"))
         }
     }
 }

@@ -66,7 +66,8 @@ fn a_service_keeps_its_store_and_its_logs_wherever_it_runs() {
 
 #[test]
 fn a_service_from_an_export_gets_a_credential_on_blank_nodes() {
-    let (mut old, mut new) = (cluster(), cluster());
+    let mut old = cluster();
+    let mut new = cluster();
     old.exec_ok(2, RUN);
     new.put_file(2, "all.toml", old.exec_ok(2, "config export").as_bytes())
         .unwrap();

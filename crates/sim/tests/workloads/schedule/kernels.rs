@@ -41,7 +41,8 @@ fn cluster(lan: &Segment) -> World {
 /// Runs for five seconds, asserting that the container is never on two machines; returns its final host.
 fn watch(world: &mut World, off: Option<usize>) -> usize {
     let names: Vec<_> = (1..10).map(|id| format!("a-one-{id}")).collect();
-    let (mut hosts, mut events) = (Vec::new(), 0);
+    let mut hosts = Vec::new();
+    let mut events = 0;
     world.run_until(Duration::from_secs(5), |world| {
         let has_it = |node: &usize| {
             let containers = containers(world, *node);
@@ -92,18 +93,20 @@ fn an_exclusive_container_is_replaced_within_5_s_and_never_runs_twice() {
     let mut host = watch(&mut world, None);
     for is_crash in [false, false, false, true, true, true] {
         let lost = host;
-        match is_crash {
-            true => world.crash(lost),
-            false => (0..3).for_each(|other| {
+        if is_crash {
+            world.crash(lost);
+        } else {
+            (0..3).for_each(|other| {
                 lan.cut(lost, other);
                 lan.cut(other, lost);
-            }),
+            });
         }
         host = watch(&mut world, is_crash.then_some(lost));
         assert_ne!(host, lost);
-        match is_crash {
-            true => world.restart(lost),
-            false => lan.heal(),
+        if is_crash {
+            world.restart(lost);
+        } else {
+            lan.heal();
         }
         assert_eq!(watch(&mut world, None), host);
     }

@@ -2,8 +2,8 @@
 
 use super::kernels::{containers, empty_cluster};
 use rayos_base::time::Duration;
-use rayos_kernel::registry::Lookup;
 use rayos_kernel::cluster::Cluster;
+use rayos_kernel::registry::Lookup;
 use rayos_sim::segment::{Faults, Segment};
 use rayos_sim::{World, programs};
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,7 +78,8 @@ fn messages(world: &mut World) -> u64 {
 /// machine on which the container survived, if any. If the migration ends first, returns `Err` with the tick count.
 fn fail_at(failure: Failure, tick: usize) -> Result<Option<usize>, usize> {
     println!("{failure:?} at {tick}");
-    let (lan, mut history) = (Segment::new(0), History::default());
+    let lan = Segment::new(0);
+    let mut history = History::default();
     let mut world = cluster_with(&lan, &programs::compile("pulse").unwrap(), "--exclusive");
     // With node 3 as leader, the other two exchange only migration messages.
     world.exec(2, "raft transfer 3");
@@ -90,7 +91,9 @@ fn fail_at(failure: Failure, tick: usize) -> Result<Option<usize>, usize> {
         ticks.insert(messages(world));
         ticks.len() > tick
     });
-    (ticks.len() > tick).then_some(()).ok_or(ticks.len())?;
+    if ticks.len() <= tick {
+        return Err(ticks.len());
+    }
     let cut = |one, other| {
         lan.cut(one, other);
         lan.cut(other, one);
@@ -108,10 +111,8 @@ fn fail_at(failure: Failure, tick: usize) -> Result<Option<usize>, usize> {
         _ => lan.heal(),
     }
     history.record(&mut world, 5);
-    let (before, last) = (
-        history.output_bytes.clone(),
-        *history.sequence.last().unwrap(),
-    );
+    let before = history.output_bytes.clone();
+    let last = *history.sequence.last().unwrap();
     history.record(&mut world, 1);
     let status = world.exec_ok(2, "schedule; schedule containers; schedule migration");
     assert!(
@@ -230,10 +231,8 @@ fn memory_files_and_a_connection_migrate_over_a_bad_network() {
 
 #[test]
 fn a_program_that_only_claims_to_be_prepared_harms_nothing_else() {
-    let (pulse, returns) = (
-        include_str!("../../../programs/pulse.wat"),
-        "(if (global.get $state) (then return))",
-    );
+    let pulse = include_str!("../../../programs/pulse.wat");
+    let returns = "(if (global.get $state) (then return))";
     for lie in [
         "",
         "(if (global.get $state) (then (i32.store (global.get 1) (i32.const -1)) return))",

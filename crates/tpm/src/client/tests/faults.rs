@@ -27,9 +27,10 @@ fn error_response(code: u32) -> Vec<u8> {
 /// A port that fails commands of this kind with `code`.
 fn failing_port<'a>(kind: Code, code: u32) -> ReplayPort<'a> {
     ReplayPort::changed(Box::new(move |command, response| {
-        Ok(match is(command, kind) {
-            true => error_response(code),
-            false => response,
+        Ok(if is(command, kind) {
+            error_response(code)
+        } else {
+            response
         })
     }))
 }
@@ -61,7 +62,8 @@ fn without_a_tpm_every_job_fails() {
 
 #[test]
 fn removing_the_tpm_fails_pending_jobs() {
-    let (mut client, mut port) = (TpmClient::new(SEED), healthy_port());
+    let mut client = TpmClient::new(SEED);
+    let mut port = healthy_port();
     assert!(job_result(&mut client, &mut port, TpmJob::ReadPcrs).is_ok());
     let ids = [TpmJob::ReadPcrs, TpmJob::ReadPcrs].map(|job| client.submit(job).unwrap());
     client.step(Instant::ZERO, Some(&mut port));
@@ -88,7 +90,8 @@ fn a_job_too_many_is_refused_and_counted() {
 
 #[test]
 fn a_tpm_started_by_firmware_is_accepted() {
-    let (mut client, mut port) = (TpmClient::new(SEED), failing_port(Code::Startup, 0x100));
+    let mut client = TpmClient::new(SEED);
+    let mut port = failing_port(Code::Startup, 0x100);
     assert!(job_result(&mut client, &mut port, TpmJob::ReadPcrs).is_ok());
 }
 
@@ -103,7 +106,8 @@ fn an_endorsement_auth_failure_does_not_blame_the_owner_secret() {
 
 #[test]
 fn a_running_self_test_is_not_restarted() {
-    let (mut client, mut port) = (TpmClient::new(SEED), failing_port(Code::SelfTest, 0x90a));
+    let mut client = TpmClient::new(SEED);
+    let mut port = failing_port(Code::SelfTest, 0x90a);
     assert!(job_result(&mut client, &mut port, TpmJob::ReadPcrs).is_ok());
     assert_eq!(client.counters.retries, 0);
 }
@@ -125,7 +129,8 @@ fn retries_of_a_busy_tpm_are_bounded() {
             job_result(&mut client, &mut port, TpmJob::ReadPcrs).is_ok(),
             "{code:#x}"
         );
-        let (mut client, mut port) = (TpmClient::new(SEED), failing_port(Code::PcrRead, code));
+        let mut client = TpmClient::new(SEED);
+        let mut port = failing_port(Code::PcrRead, code);
         let command = Code::PcrRead;
         let code = ResponseCode(code);
         let refused = job_result(&mut client, &mut port, TpmJob::ReadPcrs);
@@ -138,9 +143,12 @@ fn retries_of_a_busy_tpm_are_bounded() {
 #[test]
 fn a_failed_start_is_retried_and_then_fails_every_job() {
     let failing = Cell::new(true);
-    let mut port = ReplayPort::changed(Box::new(|_, response| match failing.get() {
-        true => Err(TpmFault::Aborted),
-        false => Ok(response),
+    let mut port = ReplayPort::changed(Box::new(|_, response| {
+        if failing.get() {
+            Err(TpmFault::Aborted)
+        } else {
+            Ok(response)
+        }
     }));
     let mut client = TpmClient::new(SEED);
     let failed = run_job(&mut client, &mut port, Instant::ZERO, TpmJob::ReadPcrs);
@@ -162,7 +170,8 @@ fn a_failed_start_is_retried_and_then_fails_every_job() {
 #[test]
 fn a_tpm_in_failure_mode_or_one_that_was_reset_is_used_no_more() {
     for code in [0x101, 0x100] {
-        let (mut client, mut port) = (TpmClient::new(SEED), failing_port(Code::PcrRead, code));
+        let mut client = TpmClient::new(SEED);
+        let mut port = failing_port(Code::PcrRead, code);
         let error = job_result(&mut client, &mut port, TpmJob::ReadPcrs).unwrap_err();
         assert_eq!(client.state, TpmClientState::Failed(error));
         let commands = port.commands.len();
@@ -177,7 +186,8 @@ fn a_tpm_in_failure_mode_or_one_that_was_reset_is_used_no_more() {
 #[test]
 fn the_key_is_flushed_after_a_failed_quote() {
     for kind in [Code::Quote, Code::PcrRead] {
-        let (mut client, mut port) = (TpmClient::new(SEED), failing_port(kind, 0x12f));
+        let mut client = TpmClient::new(SEED);
+        let mut port = failing_port(kind, 0x12f);
         assert!(job_result(&mut client, &mut port, quote(b"n")).is_err());
         assert!(is(port.commands.last().unwrap(), Code::FlushContext));
         assert!(port.commands.last().unwrap().ends_with(&[0x80, 0, 0, 0]));
@@ -254,7 +264,8 @@ fn a_foreign_index_is_left_alone() {
 
 #[test]
 fn a_bank_in_use_must_be_given_a_digest() {
-    let (mut client, mut port) = (TpmClient::new(SEED), healthy_port());
+    let mut client = TpmClient::new(SEED);
+    let mut port = healthy_port();
     let TpmJob::Extend { pcr, mut digests } = extend(8, b"x") else {
         panic!("another job");
     };
@@ -294,7 +305,8 @@ fn a_job_on_a_silent_port_times_out_at_its_deadline() {
 
 #[test]
 fn no_secret_is_in_a_command_or_in_what_debug_shows() {
-    let (mut client, mut port) = (TpmClient::new(SEED), healthy_port());
+    let mut client = TpmClient::new(SEED);
+    let mut port = healthy_port();
     assert!(!std::format!("{:?}", store()).contains("hunter2"));
     drop(job_result(&mut client, &mut port, store()));
     for command in &port.commands {
@@ -304,7 +316,8 @@ fn no_secret_is_in_a_command_or_in_what_debug_shows() {
 
 #[test]
 fn too_many_random_bytes_are_refused() {
-    let (mut client, mut port) = (TpmClient::new(SEED), healthy_port());
+    let mut client = TpmClient::new(SEED);
+    let mut port = healthy_port();
     let refused = job_result(&mut client, &mut port, TpmJob::Random { bytes: 33 });
     assert_eq!(refused, Err(TpmError::TooManyBytes));
 }
@@ -365,16 +378,21 @@ fn mutate(prng: &mut Prng, mut response: Vec<u8>) -> Vec<u8> {
 #[test]
 fn every_job_completes_whatever_the_tpm_responds() {
     let jobs = recorded_jobs();
-    let (mut good, mut bad) = (0, 0);
+    let mut good = 0;
+    let mut bad = 0;
     for seed in 0..SEEDS {
         let mut prng = Prng::new(seed);
         let job = jobs[seed as usize % jobs.len()].clone();
         let rate = 1 + prng.below(12);
         let mut port_prng = prng.clone();
-        let mut port = ReplayPort::changed(Box::new(|_, response| match port_prng.one_in(rate) {
-            true if port_prng.one_in(10) => Err(TpmFault::TooShort { bytes: 3 }),
-            true => Ok(mutate(&mut port_prng, response)),
-            false => Ok(response),
+        let mut port = ReplayPort::changed(Box::new(|_, response| {
+            if !port_prng.one_in(rate) {
+                Ok(response)
+            } else if port_prng.one_in(10) {
+                Err(TpmFault::TooShort { bytes: 3 })
+            } else {
+                Ok(mutate(&mut port_prng, response))
+            }
         }));
         let mut client = TpmClient::new(SEED);
         let ended = run_job(&mut client, &mut port, Instant::ZERO, job.clone());

@@ -8,7 +8,8 @@ use std::format;
 
 /// Runs all jobs of the recording, in order.
 fn replay() -> (Vec<Result<TpmOutput, TpmError>>, TpmClient) {
-    let (mut client, mut port) = (TpmClient::new(SEED), ReplayPort::strict());
+    let mut client = TpmClient::new(SEED);
+    let mut port = ReplayPort::strict();
     let jobs = recorded_jobs().into_iter();
     let results = jobs
         .map(|job| job_result(&mut client, &mut port, job))
@@ -73,7 +74,8 @@ fn an_extended_pcr_is_the_hash_of_its_old_value_and_the_digest() {
         Ok(TpmOutput::Pcrs(report)) => **report,
         other => panic!("{other:?}"),
     };
-    let (before, after) = (pcrs(0), pcrs(4));
+    let before = pcrs(0);
+    let after = pcrs(4);
     assert_eq!(before.values, [[0; 32]; 16]);
     let first = sha256(&[&[0; 32], &sha256(&[b"abc"])]);
     let second = sha256(&[&first, &sha256(&[b"def"])]);

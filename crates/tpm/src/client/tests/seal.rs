@@ -16,7 +16,8 @@ fn a_secret_is_unsealed_only_while_the_pcrs_have_the_predicted_values() {
     };
     let mut client = TpmClient::new(SEED);
     let mut run = |job| run_job(&mut client, &mut port, Instant::ZERO, job).result;
-    let (secret, selection) = ([0x5e; 32], PcrSelection::sha256(1 << 4 | 1 << 8));
+    let secret = [0x5e; 32];
+    let selection = PcrSelection::sha256(1 << 4 | 1 << 8);
     let mut predicted = [[0; 32]; 16];
     predicted[8] = sha256(&[&[0; 32], &sha256(&[b"kernel"])]);
     let policy = pcr_policy(selection, &predicted);

@@ -186,7 +186,8 @@ impl PendingRequest {
         let connection = wasi
             .connection(fd.number)
             .map_err(|_| ErrorCode::ConnectionTerminated)?;
-        let (mut sender, queued_bytes) = (self.sender.lock(), connection.sent.len());
+        let mut sender = self.sender.lock();
+        let queued_bytes = connection.sent.len();
         let flushed = sender.writer.flush(&mut connection.sent);
         if connection.sent.len() > queued_bytes {
             let timeout = self.options.first_byte.filter(|_| self.future.is_some());
@@ -211,7 +212,8 @@ impl PendingRequest {
                     body: Some(Body::new(BodyReceiver::new(fd, head.body, timeout))),
                 };
                 *future.lock() = Poll::Ready(Some(Ok(response)));
-                (self.future, self.deadline) = (None, now + READ_TIMEOUT);
+                self.future = None;
+                self.deadline = now + READ_TIMEOUT;
             } else if connection.is_ended {
                 return Err(ErrorCode::ConnectionTerminated);
             }
@@ -311,7 +313,10 @@ impl outgoing_handler::Host for Host {
 impl Ready for FutureResponse {
     fn ready(&mut self, _: &mut WasiContext) -> WasiResult {
         let is_ready = self.lock().is_ready();
-        is_ready.then_some(()).ok_or(WasiStop::Blocked(None))
+        if !is_ready {
+            return Err(WasiStop::Blocked(None));
+        }
+        Ok(())
     }
 }
 

@@ -43,9 +43,9 @@ impl GuestFields {
     }
 
     fn check(&self, name: &str, values: &[Vec<u8>]) -> Result<(), HeaderError> {
-        self.is_mutable
-            .then_some(())
-            .ok_or(HeaderError::Immutable)?;
+        if !self.is_mutable {
+            return Err(HeaderError::Immutable);
+        }
         Fields::check(name, b"")?;
         Ok(values.iter().try_for_each(|it| Fields::check(name, it))?)
     }

@@ -144,7 +144,8 @@ impl MemoryEstimate {
     fn on_success(&mut self, now: Instant, peak_bytes: usize) {
         self.smallest_bytes = Some(self.smallest_bytes.unwrap_or(usize::MAX).min(peak_bytes));
         if peak_bytes >= self.recent_bytes || now >= self.recent_until {
-            (self.recent_bytes, self.recent_until) = (peak_bytes, now + PEAK_LIFETIME);
+            self.recent_bytes = peak_bytes;
+            self.recent_until = now + PEAK_LIFETIME;
         }
     }
 }
@@ -289,7 +290,8 @@ impl ProxyServer {
         stage: Stage,
         round: &mut Round,
     ) -> Result<Stage, Errno> {
-        let (now, is_crowded) = (round.now, round.is_crowded());
+        let now = round.now;
+        let is_crowded = round.is_crowded();
         let connection = round.connection(client)?;
         if !connection.sent.is_empty() && now < client.flush_deadline {
             client.deadline = client.deadline.max(now + CLIENT_TIMEOUT);
@@ -379,7 +381,9 @@ impl ProxyServer {
     /// Whether another instance fits, even if those that run grow as expected.
     fn has_room(&self, round: &mut Round) -> bool {
         let estimate = self.estimate.bytes(round.now);
-        let (mut is_alone, mut count, mut needed_bytes) = (true, 0, estimate);
+        let mut is_alone = true;
+        let mut count = 0;
+        let mut needed_bytes = estimate;
         for job in &self.jobs {
             let handler = match job {
                 Job::Client(_, Stage::Active(exchange) | Stage::Answered { exchange, .. }) => {
@@ -428,7 +432,8 @@ impl ProxyServer {
             headers: request.headers,
             body: Some(Body::new(request_body.clone())),
         };
-        let (handle, outparam) = (self.handle, response.clone());
+        let handle = self.handle;
+        let outparam = response.clone();
         let others_bytes = round.runtime.budget.used_bytes();
         let task = round.runtime.spawn(move |store, instance| {
             let host = store.data_mut();
@@ -493,9 +498,10 @@ impl ProxyServer {
         round: &mut Round,
     ) -> Option<Handler> {
         round.wake_by(deadline);
-        let result = match round.now < deadline {
-            true => self.resume(handler, round),
-            false => Err(format!("still running after {BACKGROUND_TIMEOUT}")),
+        let result = if round.now < deadline {
+            self.resume(handler, round)
+        } else {
+            Err(format!("still running after {BACKGROUND_TIMEOUT}"))
         };
         round.has_progress |= result.is_err();
         result.map_err(|why| round.log(LATE_FAILURE, &why)).ok()?
@@ -514,7 +520,8 @@ impl ProxyServer {
             round.on_failure(why);
             return Err(Errno::BrokenPipe);
         }
-        let (queued_bytes, is_half_closed) = (connection.sent.len(), connection.is_ended);
+        let queued_bytes = connection.sent.len();
+        let is_half_closed = connection.is_ended;
         exchange.flush(connection);
         match exchange.handler.take().map(|it| self.resume(it, round)) {
             Some(Ok(handler)) => exchange.handler = handler,
@@ -528,14 +535,17 @@ impl ProxyServer {
         let moved_bytes = sent_bytes + received_bytes;
         // A program may stream at any rate, but a client has to keep up.
         let awaits_client = is_starved || flushed == Some(FlushOutcome::Blocked);
-        let earned = match awaits_client || moved_bytes == 0 {
-            true => Duration::from_millis(moved_bytes as u64 * BYTE_MS),
-            false => PROGRESS_TIMEOUT,
+        let earned = if awaits_client || moved_bytes == 0 {
+            Duration::from_millis(moved_bytes as u64 * BYTE_MS)
+        } else {
+            PROGRESS_TIMEOUT
         };
-        let timeout = match awaits_client && self.is_contended(round) {
-            _ if is_half_closed => HALF_CLOSED_TIMEOUT,
-            true => CLIENT_TIMEOUT,
-            false => PROGRESS_TIMEOUT,
+        let timeout = if is_half_closed {
+            HALF_CLOSED_TIMEOUT
+        } else if awaits_client && self.is_contended(round) {
+            CLIENT_TIMEOUT
+        } else {
+            PROGRESS_TIMEOUT
         };
         client.deadline = (client.deadline + earned).min(round.now + timeout);
         let (error, why) = match flushed {
@@ -597,10 +607,12 @@ impl ProxyServer {
                 .handler
                 .map(|it| Job::Background(it, client.deadline)),
         );
-        (client.deadline, round.has_progress) = (round.now + CLIENT_TIMEOUT, true);
-        match keeps_alive && is_intact {
-            true => Stage::Head(HeadReader::default()),
-            false => Stage::Closing,
+        client.deadline = round.now + CLIENT_TIMEOUT;
+        round.has_progress = true;
+        if keeps_alive && is_intact {
+            Stage::Head(HeadReader::default())
+        } else {
+            Stage::Closing
         }
     }
 
@@ -612,13 +624,15 @@ impl ProxyServer {
         round: &mut Round,
     ) -> Stage {
         options.keeps_alive = false;
-        let (mut headers, page) = (Fields::default(), [error.message, "\n"].concat());
+        let mut headers = Fields::default();
+        let page = [error.message, "\n"].concat();
         let mut writer = MessageWriter::new(Some(page.len() as u64));
         // The field is valid, and the length is right.
         let _ = headers.append("Content-Type", b"text/plain");
         let _ = writer.write(page.as_bytes());
         writer.start_response(error.status.code(), &headers, self.date.as_str(), options);
-        (client.deadline, round.has_progress) = (round.now + CLIENT_TIMEOUT, true);
+        client.deadline = round.now + CLIENT_TIMEOUT;
+        round.has_progress = true;
         Stage::Refusing(writer)
     }
 }
@@ -661,7 +675,8 @@ impl types::HostResponseOutparam for Host {
             Error::msg(format!("the program answered with {code}"))
         })?;
         let response = self.with(|table, _| table.delete(response))??;
-        let (status, message) = (response.status, response.message);
+        let status = response.status;
+        let message = response.message;
         if status < 200 || !message.has_valid_length {
             return Err(Error::msg(
                 "the response has an invalid status or Content-Length",

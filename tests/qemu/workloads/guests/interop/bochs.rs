@@ -24,7 +24,8 @@ fn in_bochs(
     test: impl FnOnce(&mut Node) -> Result<()>,
 ) -> Result<()> {
     let scratch = TempDir::new()?;
-    let (files, disk) = (scratch.path(), scratch.path().join("usb.img"));
+    let files = scratch.path();
+    let disk = scratch.path().join("usb.img");
     guest::write_files(system, files)?;
     guest::make_disk(&disk, 512 << 20, files, BuildProfile::Release, &[])?;
     with_bochs(processor, scratch, |mut shell, _| {

@@ -119,10 +119,8 @@ async fn list_once(
     path: &str,
     limit: usize,
 ) -> Result<Vec<DirEntry>, SftpError> {
-    let (mut operation, mut names) = (
-        SftpFileOperation::start(cx, path, FileAction::List).await?,
-        Vec::new(),
-    );
+    let mut operation = SftpFileOperation::start(cx, path, FileAction::List).await?;
+    let mut names = Vec::new();
     while names.len() < limit
         && let Some(chunk) = operation.read(cx).await?
     {

@@ -254,7 +254,8 @@ impl SftpSession {
 
     /// Builds an error response. OpenSSH shows only the status, so the reason is also sent to standard error.
     fn error_response(&mut self, failure: SftpError, is_quiet: bool) -> Response {
-        let (status, text) = (failure.status(), failure.to_string());
+        let status = failure.status();
+        let text = failure.to_string();
         if status != Status::NotFound && !is_quiet && text != self.last_error {
             self.last_error.clone_from(&text);
             self.pipe
@@ -363,9 +364,10 @@ impl SftpSession {
         .await?;
         let lock =
             FileLock::acquire(cx, &self.open, &location::absolute_path(path), &self.pipe).await?;
-        let file = match mode.writes {
-            true => OpenFile::Writing(SftpUpload::open(cx, location, mode).await?),
-            false => OpenFile::Reading(SftpDownload::open(cx, location).await?),
+        let file = if mode.writes {
+            OpenFile::Writing(SftpUpload::open(cx, location, mode).await?)
+        } else {
+            OpenFile::Reading(SftpDownload::open(cx, location).await?)
         };
         self.last_error.clear();
         self.file = Some((self.next_handle(), file, lock));

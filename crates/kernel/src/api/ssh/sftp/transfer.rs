@@ -59,12 +59,14 @@ impl SftpDownload {
         let is_backward = offset < self.fetched - self.read_ahead.len() as u64;
         match self.location {
             SftpLocation::File(_) if is_backward => {
-                (self.operation, self.read_ahead, self.fetched) = (None, Vec::new(), 0)
+                self.operation = None;
+                self.read_ahead = Vec::new();
+                self.fetched = 0;
             }
             SftpLocation::File(_) => {}
             _ if is_backward || offset > self.fetched => {
-                (self.read_ahead, self.fetched) =
-                    (Vec::new(), offset - offset % BLOCK_BYTES as u64);
+                self.read_ahead = Vec::new();
+                self.fetched = offset - offset % BLOCK_BYTES as u64;
             }
             _ => {}
         }
@@ -97,7 +99,8 @@ impl SftpDownload {
                 Ok(chunk.filter(|it| offset + it.len() as u64 <= self.size))
             }
             SftpLocation::Blocks(volume, _) => {
-                let (volume, bytes) = (volume.clone(), BLOCK_BYTES);
+                let volume = volume.clone();
+                let bytes = BLOCK_BYTES;
                 let found = volumes::submit(
                     cx,
                     VolumeCommand::Read {
@@ -182,9 +185,10 @@ impl SftpUpload {
         bytes: &[u8],
     ) -> Result<(), SftpError> {
         self.check()?;
-        let written = match offset == self.received {
-            true => self.append(cx, bytes).await,
-            false => Err(unsupported(ONLY_WHOLE)),
+        let written = if offset == self.received {
+            self.append(cx, bytes).await
+        } else {
+            Err(unsupported(ONLY_WHOLE))
         };
         self.record_failure(written)
     }
@@ -237,7 +241,8 @@ impl SftpUpload {
                     };
                     block.extend(volumes::submit(cx, read).await?.block.iter().skip(count));
                 }
-                let (bytes, is_synced) = (block.into(), is_last);
+                let bytes = block.into();
+                let is_synced = is_last;
                 volumes::submit(
                     cx,
                     VolumeCommand::WriteBlock {

@@ -77,7 +77,9 @@ pub(super) async fn submit_object(
     action: KeyOperation,
     bytes: &[u8],
 ) -> Result<VolumeOutput, SftpError> {
-    let (volume, key, bytes) = (volume.clone(), key.clone(), bytes.into());
+    let volume = volume.clone();
+    let key = key.clone();
+    let bytes = bytes.into();
     submit(
         cx,
         VolumeCommand::Object {

@@ -137,9 +137,10 @@ impl Api {
     /// Returns the console of a worker's session, or `None` if the session must be reset first.
     pub fn console(&mut self, worker: usize) -> Option<&mut dyn Console> {
         let worker = self.workers.get_mut(worker)?;
-        match worker.is_resetting() {
-            true => None,
-            false => Some(worker),
+        if worker.is_resetting() {
+            None
+        } else {
+            Some(worker)
         }
     }
 
@@ -162,9 +163,10 @@ impl Api {
     pub fn on_time(&mut self, now: Instant) {
         self.retry_at = self.retry_at.filter(|at| now < *at);
         for worker in &mut self.workers {
-            let (end, error) = match worker.is_receiving() {
-                true => (WorkerOutcome::UploadStalled, UPLOAD_STALLED),
-                false => (WorkerOutcome::TimedOut, TIMED_OUT),
+            let (end, error) = if worker.is_receiving() {
+                (WorkerOutcome::UploadStalled, UPLOAD_STALLED)
+            } else {
+                (WorkerOutcome::TimedOut, TIMED_OUT)
             };
             self.counters.timed_out += u64::from(worker.on_time(now, end, error));
         }

@@ -193,13 +193,12 @@ impl Terminal {
             if streams.state(stream) != StreamState::Open || now >= self.deadline() {
                 return Err(CloseCode::GoingAway);
             }
-            let has_progressed = match self.out.is_empty() {
-                true => self.maybe_respond(now, api)? || self.maybe_read(stream, streams)?,
-                false => {
-                    let count = streams.write(stream, &self.out);
-                    self.out.drain(..count);
-                    count > 0
-                }
+            let has_progressed = if self.out.is_empty() {
+                self.maybe_respond(now, api)? || self.maybe_read(stream, streams)?
+            } else {
+                let count = streams.write(stream, &self.out);
+                self.out.drain(..count);
+                count > 0
             };
             if !has_progressed {
                 return Ok(());
@@ -216,7 +215,8 @@ impl Terminal {
             && let HttpAction::Job(worker) =
                 api.start_command(now, line, self.caller, JSON_CONTENT_TYPE)
         {
-            (self.line, self.worker) = (None, Some(worker));
+            self.line = None;
+            self.worker = Some(worker);
         }
         let Some(worker) = self.worker else {
             return Ok(false);

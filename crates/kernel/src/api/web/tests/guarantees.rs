@@ -403,7 +403,8 @@ fn an_unauthorized_upload_is_discarded() {
 
 #[test]
 fn worker_usage_is_reported_once() {
-    let (rig, mut count) = (rig(), 0);
+    let rig = rig();
+    let mut count = 0;
     rig.api
         .visit_usages(&mut |it| count += usize::from(it.name == "API_WORKERS_MAX"));
     assert_eq!(count, 1);

@@ -92,7 +92,8 @@ fn excess_watchers_get_retry_after_while_commands_still_run() {
 fn a_stalled_watcher_is_dropped_without_affecting_others() {
     let mut rig = rig();
     advance_secs(&mut rig, 400);
-    let (slow, quick) = (watch(&mut rig), watch(&mut rig));
+    let slow = watch(&mut rig);
+    let quick = watch(&mut rig);
     let mut rows = 0;
     for _ in 0..20 {
         advance_secs(&mut rig, 1);

@@ -219,9 +219,10 @@ impl ShardHub {
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        match self.outcomes.is_empty() {
-            true => self.tasks.next_deadline(),
-            false => Some(self.now),
+        if self.outcomes.is_empty() {
+            self.tasks.next_deadline()
+        } else {
+            Some(self.now)
         }
     }
 }
@@ -301,15 +302,18 @@ impl SharedShardHub {
         shard: ShardId,
         operation: &ShardOperation,
     ) -> impl Future<Output = Result<ShardResponse, BatchFailure>> + use<'_> {
-        let (is_read, entry) = (operation.is_read(), operation.to_entry());
+        let is_read = operation.is_read();
+        let entry = operation.to_entry();
         Box::pin(async move {
             if entry.len() <= PART_BYTES {
                 return self.call_once(shard, is_read, entry).await;
             }
-            let (name, mut offset) = (self.random(), 0);
+            let name = self.random();
+            let mut offset = 0;
             loop {
                 let end = entry.len().min(offset + PART_BYTES);
-                let (bytes, is_last) = (Blob(entry[offset..end].into()), end == entry.len());
+                let bytes = Blob(entry[offset..end].into());
+                let is_last = end == entry.len();
                 let part = ShardOperation::Part {
                     name,
                     offset,
@@ -372,7 +376,8 @@ impl SharedShardHub {
         is_read: bool,
         entry: Vec<u8>,
     ) -> Result<ShardResponse, BatchFailure> {
-        let (since, of) = (self.now(), self.view().last_call + 1);
+        let since = self.now();
+        let of = self.view().last_call + 1;
         let (node, total, mut bytes) = match self
             .exchange(shard, CallKind::Operation { is_read, entry })
             .await

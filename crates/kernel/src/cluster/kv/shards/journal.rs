@@ -155,11 +155,13 @@ impl Shards {
         }
         let (needed_from, oldest_replica) = oldest;
         // A long record fits only into an empty batch, so the replicas take turns at writing first.
-        let (start, count) = (self.write_cursor % self.groups.len(), self.groups.len());
+        let start = self.write_cursor % self.groups.len();
+        let count = self.groups.len();
         let mut has_written = false;
         for (skip, take) in [(start, count), (0, start)] {
             for group in self.groups.values_mut().skip(skip).take(take) {
-                let (replica_id, retention) = (group.replica_id, &mut group.retention);
+                let replica_id = group.replica_id;
+                let retention = &mut group.retention;
                 let replica = group.replica.as_deref_mut().unwrap_or(first);
                 let is_oldest = oldest_replica == Some(replica_id);
                 let is_copying = !retention.image.is_empty();

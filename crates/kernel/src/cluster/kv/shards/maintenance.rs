@@ -42,7 +42,8 @@ impl Shards {
         };
         if directory.version != self.hub().directory.version {
             let mut hub = self.handle.hub_mut();
-            (hub.directory, hub.changed) = (Rc::new(directory.clone()), tick.now);
+            hub.directory = Rc::new(directory.clone());
+            hub.changed = tick.now;
         }
         if self
             .hub()
@@ -181,7 +182,8 @@ impl Shards {
     fn report(&mut self, now: Instant, first: &Replica) {
         let millis = now.since(self.reported).as_millis();
         self.reported = now;
-        let (mut led, mut stopped) = (Vec::new(), Vec::new());
+        let mut led = Vec::new();
+        let mut stopped = Vec::new();
         for (&shard, group) in &mut self.groups {
             let replica = group.replica.as_deref().unwrap_or(first);
             let raft = &replica.raft;
@@ -239,7 +241,8 @@ impl Shards {
 
     /// On a leader, resolves abandoned transactions, deletes expired keys, and replicates settings and reads.
     fn clean_up(&mut self, tick: ShardTick, first: &Replica) {
-        let (now, before) = (tick.now, core::mem::take(&mut self.unfinished));
+        let now = tick.now;
+        let before = core::mem::take(&mut self.unfinished);
         for (&shard, group) in &self.groups {
             let replica = group.replica.as_deref().unwrap_or(first);
             if !replica.is_leader() {
@@ -281,7 +284,8 @@ impl Shards {
                 state.take_touch_entry(),
             ];
             for entry in entries.iter().flatten() {
-                let (handle, work) = (self.handle.clone(), ShardWork::from_entry(entry));
+                let handle = self.handle.clone();
+                let work = ShardWork::from_entry(entry);
                 self.tasks.spawn(Box::pin(async move {
                     drop(handle.call(shard, &ShardOperation::Run(work)).await)
                 }));
@@ -294,7 +298,8 @@ impl ShardHub {
     /// Moves a shard that this node leads one step towards the members and leader listed in the directory. If Raft
     /// rejects the step, it is retried later.
     fn reconcile(&self, shard: ShardId, raft: &mut Raft, is_isolated: bool) {
-        let (directory, members) = (&self.directory, raft.membership().member_configs());
+        let directory = &self.directory;
+        let members = raft.membership().member_configs();
         if self
             .reports
             .values()

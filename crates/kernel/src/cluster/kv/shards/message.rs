@@ -116,7 +116,8 @@ impl ShardOutbox {
             return self.loopback.push_back(message);
         }
         let bundles_max = (self.bytes_max / PART_BYTES / self.bundles.len().max(1)).max(2);
-        let (bytes, bundles) = (message.to_bytes(), self.bundles.entry(to).or_default());
+        let bytes = message.to_bytes();
+        let bundles = self.bundles.entry(to).or_default();
         if let Some(last) = bundles
             .back_mut()
             .filter(|it| it.len() + bytes.len() <= PART_BYTES)

@@ -240,7 +240,8 @@ impl Shards {
 
     /// Submits a client request; `next_outcome` returns the result.
     pub fn submit(&mut self, client: ClientId, request: RoutedBatch) {
-        let (handle, bytes) = (self.handle.clone(), request.entry.len());
+        let handle = self.handle.clone();
+        let bytes = request.entry.len();
         if self.tasks.count() >= SHARD_REQUESTS_MAX || !handle.hub_mut().try_reserve(bytes) {
             handle.hub_mut().counters.refused += 1;
             return handle.finish(ShardOutcome::Request(client, Err(BatchFailure::Busy)));
@@ -255,7 +256,8 @@ impl Shards {
 
     /// Starts a directory change. Returns the number that identifies its outcome.
     pub fn submit_admin(&mut self, request: ShardAdminRequest) -> u64 {
-        let (handle, number) = (self.handle.clone(), self.tasks.next_id());
+        let handle = self.handle.clone();
+        let number = self.tasks.next_id();
         self.spawn(async move {
             let result = handle.execute_admin(request).await;
             handle.finish(ShardOutcome::Admin(number, result));
@@ -576,9 +578,10 @@ impl ShardCallQueue {
             return false;
         }
         self.bytes += entry.len();
-        match is_read {
-            true => self.reads.push_back((None, entry)),
-            false => self.writes.push_back(entry),
+        if is_read {
+            self.reads.push_back((None, entry));
+        } else {
+            self.writes.push_back(entry);
         }
         true
     }

@@ -253,7 +253,8 @@ impl ShardHub {
     /// Replaces a replica if its node was removed, has a new disk or stays silent. Also deletes replicas that have left
     /// the shard.
     fn repair(&self, shard: ShardId, placement: &ShardPlacement) -> Option<ShardDirectory> {
-        let (voters, since) = (&self.shard_report(shard)?.voters, self.planner_since?);
+        let voters = &self.shard_report(shard)?.voters;
+        let since = self.planner_since?;
         let count = placement.staying_replicas().count();
         let is_silent = |replica: &&ShardReplica| {
             let last_seen = self

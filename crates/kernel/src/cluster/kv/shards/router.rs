@@ -89,7 +89,8 @@ impl SharedShardHub {
         entry: &StoreEntry<'_>,
         first: Arguments<'_>,
     ) -> Result<Option<Vec<u8>>, BatchFailure> {
-        let (directory, is_read) = (self.directory(), request.kind == BatchKind::Reads);
+        let directory = self.directory();
+        let is_read = request.kind == BatchKind::Reads;
         let shards = || entry.commands.map_while(|args| shard_of(args, &directory));
         let Some(shard) = shards().next() else {
             if is_read && uses_all_keys(first) {
@@ -130,9 +131,10 @@ impl SharedShardHub {
         }
         let work = ShardWork::from_entry(builder.as_bytes());
         let bytes_max = request.reply_bytes_max;
-        let call = match is_read {
-            true => self.call(shard, &ShardOperation::Read { work, bytes_max }),
-            false => self.call(shard, &ShardOperation::Run(work)),
+        let call = if is_read {
+            self.call(shard, &ShardOperation::Read { work, bytes_max })
+        } else {
+            self.call(shard, &ShardOperation::Run(work))
         };
         drop(builder);
         Ok(match call.await? {
@@ -203,7 +205,8 @@ impl SharedShardHub {
         args: [&[u8]; 2],
         is_dirty: bool,
     ) -> Result<(Vec<u8>, u64), BatchFailure> {
-        let (since, mut builder) = (self.now(), EntryBuilder::new(protocol, database));
+        let since = self.now();
+        let mut builder = EntryBuilder::new(protocol, database);
         builder.push_args(&args);
         let work = ShardWork::from_entry(builder.as_bytes());
         let operation = ShardOperation::Inspect { work, is_dirty };
@@ -281,7 +284,8 @@ impl ShardHub {
             } else {
                 ""
             };
-            let (id, epoch) = (id_of(*node), self.directory.version);
+            let id = id_of(*node);
+            let epoch = self.directory.version;
             text += &format!("{id} {address}@0 {myself}master - 0 0 {epoch} connected");
             text.extend(
                 ranges
@@ -341,7 +345,8 @@ fn shards(masters: &Masters, reply: &mut RespWriter<'_>) {
         reply.begin_map(6);
         reply.bulk(b"port");
         reply.integer(address.port().into());
-        let (id, ip) = (id_of(*node), format!("{}", address.ip()));
+        let id = id_of(*node);
+        let ip = format!("{}", address.ip());
         for word in [
             "id", &id, "ip", &ip, "endpoint", &ip, "role", "master", "health", "online",
         ] {

@@ -258,7 +258,8 @@ impl ShardHub {
             .as_mut()
             .filter(|it| handle.client.is_none() || it.client == handle.client)
             .ok_or(NOT_OPEN)?;
-        (buffer.last_used, buffer.bytes) = (self.now, buffer.bytes + bytes);
+        buffer.last_used = self.now;
+        buffer.bytes = buffer.bytes + bytes;
         Ok((open.summary.isolation, buffer))
     }
 
@@ -357,7 +358,8 @@ impl SharedShardHub {
         entry: &StoreEntry<'_>,
         count: usize,
     ) -> Result<CommitOutcome, BatchFailure> {
-        let (since, mut is_first) = (self.now(), true);
+        let since = self.now();
+        let mut is_first = true;
         loop {
             let directory = self.directory();
             let plan = match TransactionPlan::new(entry, count, &directory) {
@@ -564,14 +566,16 @@ impl SharedShardHub {
 impl Attempt<'_> {
     /// Returns `Committed`, or the reason for not committing.
     async fn run(&mut self) -> Result<ShardResponse, BatchFailure> {
-        let (handle, shards) = (self.handle, self.plan.participants());
+        let handle = self.handle;
+        let shards = self.plan.participants();
         let Some((&primary, others)) = shards.split_last() else {
             return Ok(ShardResponse::Committed);
         };
         let number = self.number;
         let set_stage = |stage| {
             if let Some(open) = handle.hub_mut().transactions.open.get_mut(&number) {
-                (open.summary.stage, open.summary.participants) = (stage, shards.len());
+                open.summary.stage = stage;
+                open.summary.participants = shards.len();
             }
         };
         set_stage(TransactionStage::Preparing);
@@ -649,7 +653,8 @@ impl Attempt<'_> {
         primary: ShardId,
         shards: &[ShardId],
     ) -> Result<Option<ShardResponse>, BatchFailure> {
-        let (handle, wants_items) = (self.handle, self.plan.needs_gather());
+        let handle = self.handle;
+        let wants_items = self.plan.needs_gather();
         let operation = |shard| ShardOperation::Prepare {
             id,
             primary,
@@ -669,7 +674,9 @@ impl Attempt<'_> {
                     .await,
             );
         }
-        let (mut all, mut now_ms, mut result) = (Vec::new(), 0, Ok(None));
+        let mut all = Vec::new();
+        let mut now_ms = 0;
+        let mut result = Ok(None);
         for (shard, response) in shards.iter().zip(responses) {
             match response {
                 Ok(ShardResponse::Prepared { items, clock }) => {
@@ -683,7 +690,8 @@ impl Attempt<'_> {
             }
         }
         if wants_items && result == Ok(None) {
-            let (seed, quota) = (handle.random(), handle.view().config.quota);
+            let seed = handle.random();
+            let quota = handle.view().config.quota;
             self.plan
                 .run_gathered(
                     &all,

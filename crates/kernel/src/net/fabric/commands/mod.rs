@@ -4,8 +4,8 @@ pub(crate) mod netio;
 pub(crate) mod network;
 mod tables;
 
-use crate::net::Lookup;
 use crate::config::capacity::Capacity;
+use crate::net::Lookup;
 use crate::net::netio::Netio;
 use crate::net::netio::cores::ForwardingCore;
 use crate::net::netio::path::DataPath;
@@ -26,9 +26,10 @@ const SPARE_BYTES_PER_CONNECTION: usize = 1024;
 const NO_MEMORY: &str = "not enough free memory; see mem";
 
 pub(super) fn check_memory(cx: &KernelContext) -> Result<(), &'static str> {
-    (cx.spare_heap_bytes() >= NEEDED_BYTES)
-        .then_some(())
-        .ok_or(NO_MEMORY)
+    if cx.spare_heap_bytes() < NEEDED_BYTES {
+        return Err(NO_MEMORY);
+    }
+    Ok(())
 }
 
 impl Network {

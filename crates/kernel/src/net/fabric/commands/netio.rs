@@ -260,9 +260,12 @@ fn poll(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         .find(&name)
         .ok_or(NO_NIC)?;
     let answer = format!("polling of {name} is {state}");
-    edit(call, cx, answer, move |it| match state == "on" {
-        true => _ = it.poll.insert(name.clone()),
-        false => _ = it.poll.remove(&name),
+    edit(call, cx, answer, move |it| {
+        if state == "on" {
+            _ = it.poll.insert(name.clone());
+        } else {
+            _ = it.poll.remove(&name);
+        }
     })
 }
 

@@ -71,7 +71,8 @@ pub(crate) const COMMANDS: CommandTable = &[command(
 ).with_examples(&["network create web --nat", "network status", "network delete web"])];
 
 fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let ([name], mut spec) = (required_arguments(call), NetworkSpec::default());
+    let [name] = required_arguments(call);
+    let mut spec = NetworkSpec::default();
     options::parse_options(&call.arguments[1..], &[PLAN_OPTIONS], &mut spec)?;
     let needs_subnet = spec.has_nat && spec.subnet.is_none();
     configure(call, cx, move |config, cx| {
@@ -177,7 +178,8 @@ fn remove_references(config: &mut Configuration, network: &str) {
 }
 
 fn set_suspended(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let ([name], suspends) = (required_arguments(call), call.action.name == "suspend");
+    let [name] = required_arguments(call);
+    let suspends = call.action.name == "suspend";
     configure(call, cx, move |config, _| {
         NetworkResource::edit(config, &name, |it| it.suspended = suspends)?;
         let verb = if suspends { "suspended" } else { "resumed" };
@@ -236,7 +238,8 @@ fn disconnect(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandRes
 }
 
 fn route(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let ([name, other], adds) = (required_arguments(call), call.action.name == "routes add");
+    let [name, other] = required_arguments(call);
+    let adds = call.action.name == "routes add";
     configure(call, cx, move |config, _| {
         // Either end may list the route.
         let mut remove = |one: &str, other: &str| {
@@ -265,7 +268,8 @@ fn find_network(
 }
 
 fn add_forward(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let ([protocol, _, to], port) = (required_arguments(call), call.number(1).unwrap_or(0));
+    let [protocol, _, to] = required_arguments(call);
+    let port = call.number(1).unwrap_or(0);
     let to = to.parse().ok().filter(|it: &SocketAddrV4| it.port() != 0);
     let to = to.ok_or_else(|| {
         Failure::malformed(format_args!(
@@ -274,7 +278,8 @@ fn add_forward(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandRe
         ))
     })?;
     configure(call, cx, move |config, _| {
-        let (key, host) = (format!("{port}/{protocol}"), (*to.ip()).into());
+        let key = format!("{port}/{protocol}");
+        let host = (*to.ip()).into();
         let name = find_network(config, |network| {
             network.subnet().is_some_and(|subnet| subnet.contains(host))
         });
@@ -287,7 +292,8 @@ fn add_forward(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandRe
 }
 
 fn remove_forward(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let ([protocol], port) = (required_arguments(call), call.number(1).unwrap_or(0));
+    let [protocol] = required_arguments(call);
+    let port = call.number(1).unwrap_or(0);
     configure(call, cx, move |config, _| {
         let key = format!("{port}/{protocol}");
         let name = find_network(config, |it| it.forwards.contains_key(&key));
@@ -298,7 +304,8 @@ fn remove_forward(call: &Call, cx: &mut KernelContext, _: &mut Report) -> Comman
 }
 
 fn peer(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let ([name, address], adds) = (required_arguments(call), call.action.name == "peers add");
+    let [name, address] = required_arguments(call);
+    let adds = call.action.name == "peers add";
     let address = address
         .parse()
         .ok()

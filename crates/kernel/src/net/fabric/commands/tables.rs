@@ -54,10 +54,8 @@ pub(super) fn networks(_: &Call, cx: &KernelContext, report: &mut Report) -> Res
             "-"
         };
         let gateway = switch.gateway.as_ref();
-        let (subnet, vni) = (
-            list(gateway.map(|it| it.subnet)),
-            list(switch.tunnel.as_ref().map(|it| it.vni)),
-        );
+        let subnet = list(gateway.map(|it| it.subnet));
+        let vni = list(switch.tunnel.as_ref().map(|it| it.vni));
         table.row(cells! {
             &*switch.name, kind, fabric.state_of(index).name(), &*subnet, gateway.is_some_and(|it| it.has_nat),
             &*vni, switch.mtu(), fabric.port_count(index), switch.limit

@@ -77,9 +77,10 @@ fn report(cx: &KernelContext, from: u64, report: &mut Report, matches: impl Fn(&
         if !matches(record) {
             return;
         }
-        let text = match record.text.is_truncated() {
-            true => Value::Format(format_args!("{}...", record.text)),
-            false => record.text.as_str().into(),
+        let text = if record.text.is_truncated() {
+            Value::Format(format_args!("{}...", record.text))
+        } else {
+            record.text.as_str().into()
         };
         let time = clock.at(record.at).map(WallTime::text);
         table.row(cells! { time.as_deref(), record.at, record.level.name(), record.source, text });
@@ -113,9 +114,10 @@ fn export(call: &Call, cx: &KernelContext, out: &mut Report) -> Result<(), Failu
     let mut lines = out.text("");
     visit(cx.log(), call.number(1).unwrap_or(0), |record| {
         let time = clock.at(record.at);
-        match is_text {
-            true => lines.line(format_args!("{}", text_line(record, time))),
-            false => lines.line(format_args!("{}", json_line(record, time))),
+        if is_text {
+            lines.line(format_args!("{}", text_line(record, time)));
+        } else {
+            lines.line(format_args!("{}", json_line(record, time)));
         };
     });
     Ok(())
@@ -205,7 +207,9 @@ pub(crate) fn text_line(record: &Record, time: Option<WallTime>) -> impl fmt::Di
             Some(time) => write!(f, "{time}")?,
             None => write!(f, "{} s", record.at)?,
         }
-        let (level, source, text) = (record.level.name(), record.source, &record.text);
+        let level = record.level.name();
+        let source = record.source;
+        let text = &record.text;
         write!(f, " {level} {source}: {text}")
     })
 }

@@ -5,8 +5,8 @@
 mod all;
 mod problems;
 
-use crate::observe::Lookup;
 use crate::cluster::kv::Database;
+use crate::observe::Lookup;
 use crate::observe::monitor::firing_alerts;
 use crate::storage::Storage;
 use crate::subsystem::*;
@@ -121,7 +121,8 @@ fn storage(cx: &KernelContext) -> String {
         Some((used, total)) => format!("{} % full", used.saturating_mul(100) / total.max(1)),
         None => "unavailable".into(),
     };
-    let (pool, store) = (storage.pool_space(), cx.get::<Database>().space());
+    let pool = storage.pool_space();
+    let store = cx.get::<Database>().space();
     format!("pool {}, store {}", describe(pool), describe(store))
 }
 

@@ -4,9 +4,9 @@ use super::all::{visit_device_faults, visit_storage_faults, visit_store_faults, 
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::cluster::objects::ObjectStore;
-use crate::observe::{Lookup, Observer};
 use crate::observe::monitor::firing_alerts;
 use crate::observe::rejections::LimitName;
+use crate::observe::{Lookup, Observer};
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
 use crate::workloads::schedule::overview::{ClusterOverview, ServiceState, WorkloadKind};
@@ -56,7 +56,8 @@ struct Problems(Vec<Problem>);
 
 impl Problems {
     fn add(&mut self, severity: Severity, text: impl Into<String>, next: &str) {
-        let (text, next) = (text.into(), next.into());
+        let text = text.into();
+        let next = next.into();
         self.0.push(Problem {
             severity,
             text,
@@ -137,12 +138,14 @@ impl Problems {
         }
     }
     fn check_nodes(&mut self, cx: &KernelContext, cluster: &ClusterOverview) {
-        let (next, database) = ("cluster nodes", cx.get::<Database>());
+        let next = "cluster nodes";
+        let database = cx.get::<Database>();
         let voters = cluster
             .nodes
             .iter()
             .filter(|it| it.role == Some(MemberRole::Voter));
-        let (all, up) = (voters.clone().count(), voters.filter(|it| it.is_up).count());
+        let all = voters.clone().count();
+        let up = voters.filter(|it| it.is_up).count();
         let lacks_quorum = all > 0 && up <= all / 2 && !database.has_leader();
         if lacks_quorum {
             let text = format!(
@@ -216,7 +219,9 @@ impl Problems {
 
     fn check_workloads(&mut self, cluster: &ClusterOverview) {
         for service in &cluster.services {
-            let (name, ready, wanted) = (&service.name, service.ready, service.wanted);
+            let name = &service.name;
+            let ready = service.ready;
+            let wanted = service.wanted;
             let severity = match service.state {
                 ServiceState::Running | ServiceState::Stopped => continue,
                 _ if service.is_blocked && ready == 0 => Critical,
@@ -247,7 +252,8 @@ impl Problems {
     }
 
     fn check_machine(&mut self, cx: &KernelContext) {
-        let (boot, next) = (cx.boot_view(), "status all");
+        let boot = cx.boot_view();
+        let next = "status all";
         if let Some(panic) = &boot.last_panic {
             self.add(
                 Warning,
@@ -270,7 +276,8 @@ impl Problems {
         });
         for it in cx.get::<Observer>().rejections.iter() {
             if !it.usage.is_ring && cx.now().since(it.last_at) < REJECTION_AGE_MAX {
-                let (name, capacity) = (LimitName(it.usage.name), it.usage.capacity);
+                let name = LimitName(it.usage.name);
+                let capacity = it.usage.capacity;
                 self.add(
                     Warning,
                     format!("{name}: limit of {capacity} reached"),

@@ -59,7 +59,8 @@ impl Display for SyslogMessage<'_> {
             None => f.write_char('-')?,
         }
         // The sequence ID wraps after 2^31 - 1.
-        let (host, sequence) = (self.host, self.sequence % 0x7fff_ffff + 1);
+        let host = self.host;
+        let sequence = self.sequence % 0x7fff_ffff + 1;
         write!(f, " {host} rayos - {id} [meta sequenceId=\"{sequence}\"] ")?;
         let mut text = OneLine(f);
         match self.content {
@@ -74,9 +75,11 @@ impl Display for SyslogMessage<'_> {
                 trace.map_or(Ok(()), |trace| write!(text, " trace_id={trace}"))
             }
             SyslogContent::Entry(entry) => {
-                let (subject, verb, outcome) =
-                    (entry.subject, entry.verb.name(), entry.outcome.name());
-                let (object, details) = (entry.object.as_str(), entry.text.as_str());
+                let subject = entry.subject;
+                let verb = entry.verb.name();
+                let outcome = entry.outcome.name();
+                let object = entry.object.as_str();
+                let details = entry.text.as_str();
                 write!(text, "{subject} {verb} {object} {outcome}: {details}")?;
                 match entry.times {
                     1 => Ok(()),

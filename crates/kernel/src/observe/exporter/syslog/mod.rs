@@ -91,7 +91,8 @@ fn parse_server(text: &str) -> Option<(Host, u16)> {
 
 impl fmt::Display for SyslogTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (port, levels) = (self.port, &self.levels);
+        let port = self.port;
+        let levels = &self.levels;
         match &self.host {
             Host::Address(address) => write!(f, "{}", SocketAddr::new(*address, port))?,
             Host::Name(name) => write!(f, "{name}:{port}")?,
@@ -215,7 +216,8 @@ impl Syslog {
             None => Text::truncated("-"),
         };
         let mut put = |at, content| {
-            let (time, sequence) = (cx.clock.at(at), self.counters.sent);
+            let time = cx.clock.at(at);
+            let sequence = self.counters.sent;
             let message = SyslogMessage {
                 time,
                 host: &host,

@@ -338,7 +338,9 @@ impl HandlerConnection {
     ) -> Result<(), HttpError> {
         self.send(now, connection);
         while self.is_receiving() && !connection.received.is_empty() {
-            has_capacity.then_some(()).ok_or(BUSY)?;
+            if !has_capacity {
+                return Err(BUSY);
+            }
             let count = self.receive(now, connection)?;
             connection.received.skip(count);
         }
@@ -392,7 +394,8 @@ impl HandlerConnection {
     }
 
     fn receive_head(&mut self, connection: &mut WasiConnection) -> Result<usize, HttpError> {
-        let (input, before) = (connection.received.front_slice(), self.bytes.len());
+        let input = connection.received.front_slice();
+        let before = self.bytes.len();
         // Some clients send an empty line after a body (RFC 9112, 2.2).
         if before == 0 && matches!(input, [b'\r' | b'\n', ..]) {
             return Ok(1);
@@ -431,7 +434,9 @@ impl HandlerConnection {
     }
 
     pub fn respond(&mut self, now: Instant, response: Vec<u8>) {
-        (self.bytes, self.stage, self.deadline) = (response, Stage::Response(0), now + TIMEOUT);
+        self.bytes = response;
+        self.stage = Stage::Response(0);
+        self.deadline = now + TIMEOUT;
     }
 
     pub fn respond_with_error(&mut self, now: Instant, problem: HttpError, date: &str) {

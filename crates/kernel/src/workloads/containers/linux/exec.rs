@@ -4,7 +4,7 @@ use super::next_event;
 use crate::subsystem::{
     CommandOutcome, CommandResult, Failure, KernelContext, TaskContext, Terminal, TerminalOutput,
 };
-use crate::workloads::containers::{Lookup, Containers, command_task};
+use crate::workloads::containers::{Containers, Lookup, command_task};
 use crate::workloads::stdout::StdoutBuffer;
 use alloc::boxed::Box;
 use alloc::format;
@@ -15,7 +15,8 @@ use rayos_oci::{Event, ExecIo, ExecSpec};
 use rayos_vmm::devices::vsock::VsockStream;
 
 pub(crate) fn run(cx: &KernelContext, name: &str, spec: ExecSpec) -> CommandResult {
-    let (io, name) = (spec.io, String::from(name));
+    let io = spec.io;
+    let name = String::from(name);
     let start = move |cx: &KernelContext| cx.get::<Containers>().table.exec_linux(&name, spec);
     match io {
         ExecIo::Log => command_task(async move |mut cx| {
@@ -109,7 +110,8 @@ impl Terminal for ExecTerminal {
                 Ok(Some(Event::Exited(_))) => return None,
                 Ok(Some(_)) => {}
                 Err(why) => {
-                    (self.stream, self.unsent) = (None, format!("error: {}\r\n", why.text).into())
+                    self.stream = None;
+                    self.unsent = format!("error: {}\r\n", why.text).into();
                 }
             }
         }

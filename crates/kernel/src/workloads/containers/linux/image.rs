@@ -8,12 +8,12 @@
 use super::{Init, MEMORY_BYTES_MIN, SandboxLimits};
 use crate::storage::{Storage, volume_client};
 use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
-use crate::workloads::containers::{Lookup, images};
 use crate::workloads::containers::program::{
     EngineInstance, EngineModule, ProgramError, SliceOutcome,
 };
 use crate::workloads::containers::pull::{Blob, RegistryClient, RegistrySecret};
 use crate::workloads::containers::{ContainerSettings, Containers, docker};
+use crate::workloads::containers::{Lookup, images};
 use crate::workloads::support_files;
 use crate::workloads::vm::sandbox::change_pool;
 use alloc::boxed::Box;
@@ -152,7 +152,8 @@ pub async fn delete_unused_snapshots(cx: &mut TaskContext) {
 
 /// The space that an image takes in the pool, if it is unpacked.
 pub fn unpacked_bytes(cx: &KernelContext, digest: &Digest) -> Option<u64> {
-    let (name, mut bytes) = (snapshot_of(digest), None);
+    let name = snapshot_of(digest);
+    let mut bytes = None;
     cx.get::<Storage>()
         .volumes
         .visit_snapshots(VolumeOwner::Containers, &mut |it| {
@@ -169,10 +170,8 @@ pub(super) async fn runtime(cx: &mut TaskContext) -> Result<(String, Digest), Fa
         Some(image) => image,
         None => {
             let bytes = support_files::read(cx, images::stem(RUNTIME_IMAGE)).await?;
-            let (change, name) = (
-                ConfigChange::by_kernel("containers pull"),
-                images::canonical_name(RUNTIME_IMAGE)?,
-            );
+            let change = ConfigChange::by_kernel("containers pull");
+            let name = images::canonical_name(RUNTIME_IMAGE)?;
             images::store_image(cx, &change, name, bytes, None).await?
         }
     };
@@ -203,7 +202,8 @@ impl LinuxImage {
 
     /// Makes sure that the image's snapshot exists. A node unpacks one image at a time, and charges it to `user`.
     pub async fn unpack(&self, cx: &mut TaskContext, user: Option<UserId>) -> Result<(), Failure> {
-        let (digest, turn) = (self.digest(), Rc::new(()));
+        let digest = self.digest();
+        let turn = Rc::new(());
         cx.with(|cx, _| cx.machine.check_virtualization())?;
         let is_unpacked = cx.poll_each_tick(|cx| {
             let found = cx
@@ -234,10 +234,8 @@ impl LinuxImage {
         };
         let init = cx.with(|cx, _| Init::new(cx, "unpack", limits));
         let layer_sizes = Vec::from_iter(self.layers.iter().map(|it| it.size));
-        let (volume, bytes) = (
-            init.sandbox.root.clone(),
-            ROOT_BYTES + EXPANSION * layer_sizes.iter().sum::<u64>(),
-        );
+        let volume = init.sandbox.root.clone();
+        let bytes = ROOT_BYTES + EXPANSION * layer_sizes.iter().sum::<u64>();
         change_pool(
             cx,
             volume_client::creation(&volume, bytes.next_multiple_of(1 << 20), user),
@@ -276,7 +274,9 @@ impl LinuxImage {
         layer: &Blob,
     ) -> Result<(), Failure> {
         const MISMATCH: &str = "it does not match the size and the SHA-256 digest in the manifest";
-        let (mut hasher, mut size, start) = (Hasher::default(), 0, cx.with(|cx, _| cx.now()));
+        let mut hasher = Hasher::default();
+        let mut size = 0;
+        let start = cx.with(|cx, _| cx.now());
         let send = async |cx: &mut TaskContext, chunk: &[u8]| {
             hasher.update(chunk);
             size += chunk.len() as u64;

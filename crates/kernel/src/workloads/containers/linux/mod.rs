@@ -10,7 +10,7 @@ use self::image::LinuxImage;
 use self::relay::ConnectionRelay;
 use super::container::{Container, InstanceSlot, State};
 use super::program::{Instance, ProgramError};
-use super::{Lookup, ContainerSettings, ContainerTable, LOAD_TIMEOUT, volumes};
+use super::{ContainerSettings, ContainerTable, LOAD_TIMEOUT, Lookup, volumes};
 use crate::storage::Storage;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::vm::Guests;
@@ -232,10 +232,8 @@ impl LinuxProcess {
             is_unpacking: false,
             ..Init::new(cx, &settings.name, limits)
         });
-        let (snapshot, name) = (
-            image::snapshot_of(&settings.digest),
-            init.sandbox.root.clone(),
-        );
+        let snapshot = image::snapshot_of(&settings.digest);
+        let name = init.sandbox.root.clone();
         change_pool(
             cx,
             VolumeChange::Clone {
@@ -331,7 +329,8 @@ impl ContainerTable {
                 "too many volumes (a Linux container has at most {VOLUMES_MAX})"
             ));
         }
-        let (container, wasi) = (&mut self.all[index], instance.wasi_mut());
+        let container = &mut self.all[index];
+        let wasi = instance.wasi_mut();
         settings.memory_bytes = container.reserved_bytes;
         wasi.connections
             .allow_clients(CLIENTS_MAX.min(settings.memory_bytes >> 20));
@@ -340,26 +339,25 @@ impl ContainerTable {
         let mut spec = image.process.clone().into_spec(&settings);
         spec.environment.append(&mut wasi.environment);
         spec.secrets = take(&mut wasi.secrets);
-        let (image, limits, (sender, process)) =
-            (image.clone(), container.sandbox_limits(0), channel());
+        let image = image.clone();
+        let limits = container.sandbox_limits(0);
+        let (sender, process) = channel();
         let task = cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
             let process = LinuxProcess::start(&mut cx, image, settings, spec, limits).await?;
             sender.send(process);
             Ok(())
         });
-        (container.linux, container.due) = (
-            LinuxState::Starting {
-                instance,
-                process,
-                task,
-            },
-            None,
-        );
+        container.linux = LinuxState::Starting {
+            instance,
+            process,
+            task,
+        };
+        container.due = None;
         Ok(None)
     }
 
     fn exec_linux(&self, name: &str, spec: ExecSpec) -> Result<VsockStream, &'static str> {
-let request = HostRequest::Exec(spec);
+        let request = HostRequest::Exec(spec);
         if let Some(container) = self.get(name)
             && container.state == State::Running
             && let LinuxState::Running(process) = &container.linux
@@ -426,7 +424,8 @@ impl Container {
     /// Returns the exit code once the process has ended.
     fn step_linux(&mut self, halvings: u32, cx: &mut KernelContext) -> Result<Option<u8>, Failure> {
         self.end_if_rights_lost(cx);
-        let (now, limits) = (cx.now(), self.sandbox_limits(halvings));
+        let now = cx.now();
+        let limits = self.sandbox_limits(halvings);
         let (LinuxState::Running(process), InstanceSlot::Idle(instance)) =
             (&mut self.linux, &mut self.instance)
         else {
@@ -449,7 +448,8 @@ impl Container {
             match event {
                 Event::Output(bytes) => self.stdout.append(&bytes),
                 Event::Exited(code) => {
-                    (process.exit_code, process.kill_at) = (Some(code), Some(now + DRAIN_TIMEOUT))
+                    process.exit_code = Some(code);
+                    process.kill_at = Some(now + DRAIN_TIMEOUT);
                 }
                 _ => {}
             }
@@ -464,7 +464,8 @@ impl Container {
         let (busy, memory_bytes) = init.sandbox.supervise(cx, limits)?;
         let elapsed = Duration::from_nanos(busy.as_nanos().saturating_sub(process.busy.as_nanos()));
         process.busy = busy;
-        (self.busy, self.memory_bytes) = (self.busy.saturating_add(elapsed), memory_bytes);
+        self.busy = self.busy.saturating_add(elapsed);
+        self.memory_bytes = memory_bytes;
         self.behaviour.cpu_time = self.busy;
         if is_overdue {
             return Err("killed, because its virtual machine did not answer".into());

@@ -88,7 +88,8 @@ impl ConnectionRelay {
                 self.streams.push((stream.with_buffers(), AwaitingRequest));
             }
         }
-        let (now, mut has_changed) = (cx.now(), false);
+        let now = cx.now();
+        let mut has_changed = false;
         let is_crowded = !connections.has_free_slot();
         self.is_crowded = is_crowded;
         self.streams.retain_mut(|(stream, state)| {
@@ -117,7 +118,8 @@ impl ConnectionRelay {
                 self.silent.remove(&slot);
                 if !has_moved {
                     connections.close(slot);
-                    (*state, has_changed) = (Closed, true);
+                    *state = Closed;
+                    has_changed = true;
                 }
             }
             has_changed |= has_moved;
@@ -175,7 +177,9 @@ impl RelayState {
         };
         match self {
             Self::Dialing(_) if connection.error.is_none() && !stream.is_broken() => {
-                (connection.dial == DialState::Done).then_some(())?;
+                if connection.dial != DialState::Done {
+                    return None;
+                }
                 return answer(Event::Started, Self::Open(slot));
             }
             Self::Accepting(_) => match receive(stream) {
@@ -206,9 +210,12 @@ fn transfer(stream: &VsockStream, connection: &mut WasiConnection, has_moved: &m
         connection.received.skip(count);
         *has_moved = true;
     }
-    let read_bytes = stream.read(|bytes| match connection.is_broken {
-        true => bytes.len(),
-        false => connection.sent.push_partial(bytes),
+    let read_bytes = stream.read(|bytes| {
+        if connection.is_broken {
+            bytes.len()
+        } else {
+            connection.sent.push_partial(bytes)
+        }
     });
     if read_bytes > 0 {
         *has_moved = true;

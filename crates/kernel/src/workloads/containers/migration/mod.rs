@@ -16,10 +16,10 @@ pub mod saved;
 pub mod wire;
 
 use self::wire::{MigrationMessage, MigrationStream};
-use super::{Lookup, ContainerTable};
 use super::container::{Container, InstanceSlot};
 use super::probe::Probes;
 use super::program::ProgramError;
+use super::{ContainerTable, Lookup};
 use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
@@ -95,9 +95,10 @@ impl MigrationSlot {
 
     /// Begins a migration. At the destination, the container must have been added in this tick.
     pub fn begin(&mut self, now: Instant, ticket: MigrationTicket) {
-        let side = match ticket.is_source {
-            true => Side::Source(MigrationSource::default()),
-            false => Side::Destination(MigrationDestination::Starting),
+        let side = if ticket.is_source {
+            Side::Source(MigrationSource::default())
+        } else {
+            Side::Destination(MigrationDestination::Starting)
         };
         let transfer = Transfer {
             ticket,
@@ -371,13 +372,15 @@ impl MigrationSource {
             }
             Stage::Copied => {
                 if let Some(transit) = transit {
-                    (transit.goal, transit.wants_batch) = (MigrationGoal::Stop, true);
+                    transit.goal = MigrationGoal::Stop;
+                    transit.wants_batch = true;
                 } else if let Some(handler) = instance.handler() {
                     handler.is_held = true;
                 }
                 transfer.suspend_probes(container);
                 container.run_now(now);
-                (self.ran_at, transfer.progress_at) = (now, now);
+                self.ran_at = now;
+                transfer.progress_at = now;
                 Stage::Stopping
             }
             Stage::Stopping => {
@@ -414,7 +417,8 @@ impl MigrationSource {
         let instance = container.instance().ok_or(ENDED)?;
         let transit = instance.wasi_mut().transit.as_mut().ok_or(ENDED)?;
         if let Some(mut batch) = transit.batch.take() {
-            let (bytes, ends_pass) = (core::mem::take(&mut batch.bytes), batch.ends_pass);
+            let bytes = core::mem::take(&mut batch.bytes);
+            let ends_pass = batch.ends_pass;
             self.pages += batch.numbers.len();
             transfer.wire.send(&MigrationMessage::Pages(batch), &bytes);
             if ends_pass {
@@ -525,7 +529,8 @@ impl MigrationDestination {
             }
         }
         transfer.suspend_probes(container);
-        let (now, ticket) = (cx.now(), &transfer.ticket);
+        let now = cx.now();
+        let ticket = &transfer.ticket;
         let stream = bulk_streams(cx)?.open(now, ticket.other_node, BulkService::Containers);
         transfer.wire.stream = Some(stream.map_err(|it| it.to_string())?);
         transfer.wire.send(

@@ -1,9 +1,9 @@
 //! Serialisable state of a stopped container, except its memory.
 
 use super::wire::{STATE_COPIES, encode};
-use crate::workloads::containers::Lookup;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
+use crate::workloads::containers::Lookup;
 use crate::workloads::containers::container::{Container, InstanceSlot};
 use crate::workloads::containers::handler::HandlerClients;
 use crate::workloads::containers::links::{ConnectionLinks, Link, Pipe};
@@ -109,7 +109,8 @@ impl Container {
 
     /// Schedules a slice at once, so that the CPU limit does not extend the downtime.
     pub(super) const fn run_now(&mut self, now: Instant) {
-        (self.due, self.throttled_until) = (Some(now), now);
+        self.due = Some(now);
+        self.throttled_until = now;
     }
 
     /// Resumes the program after it was stopped.
@@ -120,7 +121,8 @@ impl Container {
         if let Some(handler) = instance.handler() {
             handler.is_held = false;
         } else if let Some(transit) = &mut instance.wasi_mut().transit {
-            (transit.goal, transit.wants_batch) = (MigrationGoal::Run, false);
+            transit.goal = MigrationGoal::Run;
+            transit.wants_batch = false;
         }
         self.run_now(now);
     }
@@ -132,7 +134,8 @@ impl Container {
         is_ready: bool,
         cx: &mut KernelContext,
     ) -> Result<(Vec<u8>, SavedLinks), ProgramError> {
-        let (now, spare_bytes) = (cx.now(), cx.spare_heap_bytes());
+        let now = cx.now();
+        let spare_bytes = cx.spare_heap_bytes();
         let (InstanceSlot::Idle(instance), Some(address)) = (&mut self.instance, self.address)
         else {
             return Err(super::ENDED.into());
@@ -191,7 +194,8 @@ impl Container {
                 if let Ok(it) = own.connections.get(slot)
                     && it.dial == DialState::Connecting
                 {
-                    (it.dial, it.error) = (DialState::Done, Some(Errno::ConnectionRefused));
+                    it.dial = DialState::Done;
+                    it.error = Some(Errno::ConnectionRefused);
                 }
             }
         }

@@ -1,8 +1,8 @@
 //! The migration protocol between two nodes.
 
-use crate::workloads::containers::Lookup;
 use crate::cluster::Cluster;
 use crate::subsystem::KernelContext;
+use crate::workloads::containers::Lookup;
 use crate::workloads::containers::program::ProgramError;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -80,9 +80,10 @@ impl MigrationStream {
         while self.stream.is_none()
             && let Some(id) = bulk.accept(BulkService::Containers)
         {
-            match id.node == node {
-                true => self.stream = Some(id),
-                false => bulk.close(id),
+            if id.node == node {
+                self.stream = Some(id);
+            } else {
+                bulk.close(id);
             }
         }
         Ok(())

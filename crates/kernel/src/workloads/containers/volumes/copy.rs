@@ -3,10 +3,10 @@
 //! Programs may change the volume meanwhile, so every step resolves its path again.
 
 use super::{OpenVolume, SharedVolume};
-use crate::workloads::containers::Lookup;
 use crate::storage::Storage;
 use crate::storage::commands::files::{access_file, stream_chunks, task_owner, write_chunks};
 use crate::subsystem::{Failure, TaskContext};
+use crate::workloads::containers::Lookup;
 use alloc::collections::BTreeMap;
 use alloc::rc::{Rc, Weak};
 use alloc::string::String;
@@ -97,7 +97,8 @@ impl TreeAccess {
         cx: &mut TaskContext,
         source: &str,
     ) -> Result<Option<u64>, Failure> {
-        let (mut pending, mut count) = (vec![String::new()], 0);
+        let mut pending = vec![String::new()];
+        let mut count = 0;
         while let Some(directory) = pending.pop() {
             // With the slash, a file of that name does not count as its own listing.
             let Some(rows) = access_file(
@@ -164,8 +165,10 @@ impl TreeAccess {
         target: &str,
     ) -> Result<(u64, u64), Failure> {
         // The directory being copied, and its last entry. Names are sorted, so that is all the state of the walk.
-        let (mut directory, mut last_name) = (String::new(), String::new());
-        let (mut files, mut links) = (0, 0);
+        let mut directory = String::new();
+        let mut last_name = String::new();
+        let mut files = 0;
+        let mut links = 0;
         create_directory(cx, target).await?;
         loop {
             let next = self.run(cx, &directory, |tree, _| {
@@ -194,7 +197,8 @@ impl TreeAccess {
             checked.map_err(|why| format!("{}: {why}", path.escape_debug()))?;
             if is_directory {
                 create_directory(cx, &format!("{target}{path}")).await?;
-                (directory, last_name) = (path, String::new());
+                directory = path;
+                last_name = String::new();
             } else {
                 self.export_file(cx, &path, &format!("{target}{path}"))
                     .await?;

@@ -235,7 +235,8 @@ impl ContainerVolumes {
     pub(super) fn step(&mut self, containers: &mut [Container], cx: &mut KernelContext) {
         self.client.step(cx);
         if !self.open.is_empty() {
-            let (count, spare_bytes) = (self.open.len(), self.spare_tree_bytes());
+            let count = self.open.len();
+            let spare_bytes = self.spare_tree_bytes();
             self.open.rotate_left(1);
             for volume in &self.open {
                 let mut volume = volume.borrow_mut();
@@ -254,7 +255,8 @@ impl ContainerVolumes {
                 if let Err(why) = volume.step(budget, requests_max, &mut self.client, cx) {
                     let text = format!("volume {}: {}", volume.name, why.text);
                     cx.write_log(Level::Warn, "containers", format_args!("{text}"));
-                    (volume.failure, volume.mounting) = (Some(text), None);
+                    volume.failure = Some(text);
+                    volume.mounting = None;
                 }
             }
         }

@@ -8,7 +8,7 @@ use crate::storage::volume_client::{self, SizedVolume, VolumeTransfer};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::resource::ContainerResource;
 use crate::workloads::containers::service::service_key;
-use crate::workloads::containers::{Lookup, ContainerSettings, Containers};
+use crate::workloads::containers::{ContainerSettings, Containers, Lookup};
 use alloc::format;
 use alloc::string::String;
 use rayos_base::job::JobOptions;
@@ -50,9 +50,10 @@ pub(super) enum VolumeLocation {
 
 impl VolumeLocation {
     pub(super) fn of(settings: &ContainerSettings) -> Self {
-        match settings.has_distributed_volumes {
-            true => Self::Cluster(settings.disk_bytes),
-            false => Self::Pool,
+        if settings.has_distributed_volumes {
+            Self::Cluster(settings.disk_bytes)
+        } else {
+            Self::Pool
         }
     }
 
@@ -87,7 +88,8 @@ pub(super) fn start(
     location: VolumeLocation,
     user: Option<UserId>,
 ) -> Receiver<Result<(), Failure>> {
-    let (name, number) = (volume.borrow().name.clone(), volume.borrow().number);
+    let name = volume.borrow().name.clone();
+    let number = volume.borrow().number;
     let access = TreeAccess::new(volume);
     cx.start_task(TIMEOUT, async move |mut cx| {
         let size = |pool: u64, _| (pool * POOL_MULTIPLE).clamp(LOCAL_BYTES_MIN, LOCAL_BYTES_MAX);

@@ -1,11 +1,11 @@
 //! One terminal for the serial line and virtio console (virtio 1.2, 5.3).
 
 use super::VmAccount;
-use crate::workloads::vm::Lookup;
 use crate::handlers::Operation;
 use crate::security::Security;
 use crate::subsystem::KernelContext;
 use crate::workloads::stdout::StdoutBuffer;
+use crate::workloads::vm::Lookup;
 use alloc::string::String;
 use rayos_base::capability::{Capability, CapabilityRequest};
 use rayos_base::fixed::{Queue, Text};

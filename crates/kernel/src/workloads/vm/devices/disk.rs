@@ -4,7 +4,6 @@
 //! so a later flush covers it.
 
 use super::{AdmittedOperation, VmAccount, VmDenial};
-use crate::workloads::vm::Lookup;
 use crate::handlers::Operation;
 use crate::handlers::limits::BLOCK_TENANT_REQUESTS_MAX;
 use crate::storage::Storage;
@@ -12,6 +11,7 @@ use crate::storage::volume_client::{
     CHUNK_BLOCKS, SizedVolume, VolumeChunk, VolumeClient, VolumeTransfer, VolumeTransferResult,
 };
 use crate::subsystem::KernelContext;
+use crate::workloads::vm::Lookup;
 use crate::workloads::vm::settings::VmSettings;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -180,7 +180,8 @@ impl GuestDisk {
         let is_lost =
             !self.volume.id.is_distributed() && storage.volumes.unmounts() != self.unmounts;
         for at in 0..self.parts.len().min(self.window) {
-            let ((part, submitted), earlier) = (&self.parts[at], &self.parts[..at]);
+            let (part, submitted) = &self.parts[at];
+            let earlier = &self.parts[..at];
             if submitted.is_some() || earlier.iter().any(|(other, _)| other.conflicts_with(part)) {
                 continue;
             }
@@ -271,7 +272,8 @@ impl GuestDisk {
 
 /// What the machine's tenant is charged for a transfer.
 const fn charge(part: &RequestPart) -> Operation {
-    let (sector, sectors) = (part.sectors.start, part.sectors.end - part.sectors.start);
+    let sector = part.sectors.start;
+    let sectors = part.sectors.end - part.sectors.start;
     match part.operation {
         VolumeOperation::Read => Operation::BlockRead { sector, sectors },
         VolumeOperation::Write { .. } => Operation::BlockWrite { sector, sectors },

@@ -1,15 +1,15 @@
 //! Connects a guest's network card to a port or a virtual network.
 
 use super::{VmAccount, VmDenial};
-use crate::workloads::vm::Lookup;
 use crate::handlers::Operation;
-use rayos_ip::frame_port::remote_port;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
+use crate::workloads::vm::Lookup;
 use crate::workloads::vm::settings::VmSettings;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::net::Ipv4Addr;
+use rayos_ip::frame_port::remote_port;
 use rayos_socket::packet::Direction;
 use rayos_socket::packet_buffer::VmFrame;
 use rayos_vmm::VmBoard;
@@ -37,7 +37,8 @@ impl GuestLink {
         settings: &VmSettings,
         board: &mut VmBoard,
     ) -> Result<Self, &'static str> {
-        let (network, mac) = (cx.get_mut::<Network>(), settings.mac.unwrap_or_default());
+        let network = cx.get_mut::<Network>();
+        let mac = settings.mac.unwrap_or_default();
         network.attach_workload(&settings.name, &settings.port, mac)?;
         let devices = &mut board.chipset.devices;
         devices.card.segments_bytes_max = network.vm_tso_bytes_max(mac);

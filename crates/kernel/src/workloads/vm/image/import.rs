@@ -12,11 +12,11 @@ use crate::storage::volume_client::{
     self, CHUNK_BLOCKS, CHUNK_BYTES, SizedVolume, VolumeTransfer, VolumeTransferResult, WRITE,
 };
 use crate::subsystem::{Call, CommandOutcome, CommandResult, Failure, KernelContext, TaskContext};
-use crate::workloads::vm::{Lookup, Guests};
 use crate::workloads::vm::guest::{
     COPY_TIMEOUT, next_tick, read_chunk, submit_transfer, transfer, with_guests,
 };
 use crate::workloads::vm::settings::parse_name;
+use crate::workloads::vm::{Guests, Lookup};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec;
@@ -157,7 +157,8 @@ impl StagedImage {
         cx.wait_until(is_storage_ready).await;
         let staged = rollback.create_volume(cx, IMAGE_BYTES_MAX).await?;
         let mut file = ChunkCursor::new(staged.volume);
-        let (mut bytes, mut hasher) = (0, expected.map(|_| Hasher::default()));
+        let mut bytes = 0;
+        let mut hasher = expected.map(|_| Hasher::default());
         let append = async |cx: &mut TaskContext, data: &[u8]| {
             if let Some(hasher) = &mut hasher {
                 hasher.update(data);
@@ -193,7 +194,8 @@ impl StagedImage {
         if 3 * self.map.cluster_bytes.max(BATCH_BYTES) > spare_bytes {
             return Err("the node's heap has no room for the image's clusters; see mem".into());
         }
-        let (mut map, mut inflated) = (self.map.clone(), 0);
+        let mut map = self.map.clone();
+        let mut inflated = 0;
         while let Some(range) = map.next_read() {
             let extents = map.on_read(&self.file.read(cx, range).await?)?;
             inflated +=

@@ -5,10 +5,10 @@ mod rollback;
 
 use self::import::{ChunkCursor, DiskImageSource, StagedImage};
 use self::rollback::ImportRollback;
-use super::{Lookup, Guests};
 use super::commands::{add_machine, launch, new_settings};
 use super::guest::{COPY_TIMEOUT, assemble, poll_guests};
 use super::settings::{VmSettings, size_or_mib};
+use super::{Guests, Lookup};
 use crate::clients::NetClients;
 use crate::security::users::{is_public_key, is_url};
 use crate::storage::commands::files::read_file;
@@ -95,7 +95,8 @@ pub(super) fn create(call: &Call, kernel: &mut KernelContext) -> CommandResult {
         );
     }
     assemble(kernel, &settings, GuestMemory::new(settings.memory_bytes)?)?;
-    let (change, by) = (ConfigChange::by_caller(call, kernel), call.subject);
+    let change = ConfigChange::by_caller(call, kernel);
+    let by = call.subject;
     let work = async move |cx: &mut TaskContext, rollback: &ImportRollback| {
         options.create_disk(cx, rollback, &settings, source).await?;
         cx.with(|kernel, _| kernel.get_mut::<Guests>().check_new(&settings))?;
@@ -110,9 +111,10 @@ pub(super) fn create(call: &Call, kernel: &mut KernelContext) -> CommandResult {
             .await
             .map_err(|why| with_console(cx, &name, why))?;
         cx.print_line(format_args!("started {name} at {address}"));
-        match options.keys.is_empty() {
-            true => Ok(()),
-            false => wait_for_ssh(cx, &name, address).await,
+        if options.keys.is_empty() {
+            Ok(())
+        } else {
+            wait_for_ssh(cx, &name, address).await
         }
     };
     let user = kernel.charged_user(call.subject);
@@ -197,11 +199,10 @@ fn address_of(guests: &Guests, name: &str) -> Result<Option<Ipv4Addr>, Failure> 
 async fn wait_for_address(cx: &mut TaskContext, name: &Name) -> Result<Ipv4Addr, Failure> {
     let until = cx.with(|kernel, _| kernel.now() + BOOT_TIMEOUT);
     poll_guests(cx, POLL_INTERVAL, |guests, kernel| {
-        match kernel.now() < until {
-            true => address_of(guests, name),
-            false => {
-                Err("the guest got no address from DHCP; check the image and --network".into())
-            }
+        if kernel.now() < until {
+            address_of(guests, name)
+        } else {
+            Err("the guest got no address from DHCP; check the image and --network".into())
         }
     })
     .await

@@ -3,11 +3,11 @@
 //! Ctrl-C drops the command's task, so a background task does the removal. After a power cut the pool does it:
 //! the volumes belong to `VolumeOwner::Import` until they are complete.
 
-use crate::workloads::vm::Lookup;
 use crate::storage::Storage;
 use crate::storage::volume_client::{self, SizedVolume};
 use crate::subsystem::{ConfigChange, Failure, TaskContext};
 use crate::workloads::name::Name;
+use crate::workloads::vm::Lookup;
 use crate::workloads::vm::guest::{SLOW_POLL, change_volumes, poll_guests, with_guests};
 use crate::workloads::vm::resources::VmConfig;
 use alloc::rc::Rc;
@@ -68,7 +68,8 @@ impl ImportRollback {
             ..Self::default()
         });
         let (commit, committed) = channel();
-        let (shared, (finish, finished)) = (rollback.clone(), channel());
+        let shared = rollback.clone();
+        let (finish, finished) = channel();
         with_guests(cx, |guests, kernel| {
             let task = kernel.start_task(TIMEOUT, async move |mut cx| {
                 let committed = committed.await;

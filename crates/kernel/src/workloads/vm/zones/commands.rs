@@ -4,8 +4,8 @@ use super::super::Guests;
 use super::super::commands::name_argument;
 use super::super::resources::{ZoneConfig, edit_rules};
 use super::{NAME_TAKEN, Zone, ZoneRule, parse_rules};
-use crate::workloads::vm::Lookup;
 use crate::subsystem::*;
+use crate::workloads::vm::Lookup;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -61,7 +61,8 @@ fn machines(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
         columns![name parent zone depth tenant behind missed capabilities],
     );
     for guest in &guests.all {
-        let (name, running) = (guest.settings.name.as_str(), guest.running());
+        let name = guest.settings.name.as_str();
+        let running = guest.running();
         let tenant = running.map(|it| it.account.tenant);
         let held = tenant.map(|it| cx.handlers.grants().held_capabilities(Subject::Tenant(it)));
         table.row(cells! {
@@ -118,10 +119,8 @@ fn load(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
         columns![name busy_ns filters packets denied comparisons],
     );
     for guest in &cx.get::<Guests>().all {
-        let (load, filters) = (
-            guest.statistics.filter,
-            guest.running().map_or(0, |it| it.policy.packets.len()),
-        );
+        let load = guest.statistics.filter;
+        let filters = guest.running().map_or(0, |it| it.policy.packets.len());
         table.row(cells! {
             &*guest.settings.name, guest.statistics.busy, filters, load.packets, load.denied, load.comparisons
         });
@@ -185,8 +184,10 @@ fn change_rules(
     verb: &str,
     change: impl Fn(&mut Vec<ZoneRule>) -> Result<(), Failure> + 'static,
 ) -> CommandResult {
-    let (now, name) = (cx.now(), String::from(name_argument(call)));
-    let (guests, answer) = (cx.get_mut::<Guests>(), format!("{verb} {name}"));
+    let now = cx.now();
+    let name = String::from(name_argument(call));
+    let guests = cx.get_mut::<Guests>();
+    let answer = format!("{verb} {name}");
     let mut rules = guests.zones.own_rules(&name).to_vec();
     change(&mut rules)?;
     // Unlike the controller's check, this one counts a refusal for `limits`.

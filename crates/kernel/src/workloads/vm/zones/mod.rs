@@ -269,7 +269,8 @@ impl Guests {
             zones.queue.pop_front();
         }
         zones.queue.push_back((of.into(), now));
-        (zones.changes, zones.delivery_time) = (zones.changes + 1, None);
+        zones.changes = zones.changes + 1;
+        zones.delivery_time = None;
     }
 
     pub(super) fn is_broadcast_due(&self) -> bool {
@@ -301,10 +302,8 @@ impl Guests {
     }
 
     fn deliver(&mut self, cx: &mut KernelContext, index: usize, seen: u64) {
-        let (name, unseen) = (
-            self.all[index].settings.name.clone(),
-            self.zones.changes - seen,
-        );
+        let name = self.all[index].settings.name.clone();
+        let unseen = self.zones.changes - seen;
         let missed = unseen.saturating_sub(self.zones.queue.len() as u64);
         let has_changed = |of| {
             self.zones
@@ -327,7 +326,8 @@ impl Guests {
             running.subscription.seen = self.zones.changes;
             running.subscription.missed += missed;
             if missed > 0 {
-                let (first, last) = (seen + 1, seen + missed);
+                let first = seen + 1;
+                let last = seen + missed;
                 cx.write_log(
                     Level::Warn,
                     "vm",
