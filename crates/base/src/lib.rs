@@ -107,6 +107,5 @@ pub mod virtual_processor;
 pub mod wall_clock;
 pub mod wall_time;
 pub mod width;
-pub mod yaml;
 
 pub use rayos_symbols as symbols;

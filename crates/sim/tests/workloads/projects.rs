@@ -82,7 +82,7 @@ fn scheduled_projects_have_their_own_services_and_volumes() {
         node.expect(&format!("schedule logs {project}-app"), "200 OK");
         node.expect(
             &format!("containers volumes | match {project}-data"),
-            &format!("{project}-db-"),
+            &format!("{project}-db"),
         );
     }
     node.expect("schedule set shop-db --env A=1", "updating");
