@@ -131,7 +131,7 @@ mod tests {
         while now < deadline {
             detector.on_sleep(Some(deadline));
             now = deadline + Duration::from_secs(1);
-            wake_ups = wake_ups + 1;
+            wake_ups += 1;
             detector
                 .pause_since(now, cursor)
                 .unwrap()

@@ -118,15 +118,15 @@ impl<'a> ConfigFile<'a> {
             needed += HEAP_PER_TOKEN;
             match token.kind() {
                 TokenKind::LeftSquareBracket | TokenKind::LeftCurlyBracket => {
-                    brackets = brackets + 1;
-                    needed = needed + HEAP_PER_TABLE;
+                    brackets += 1;
+                    needed += HEAP_PER_TABLE;
                 }
                 TokenKind::RightSquareBracket | TokenKind::RightCurlyBracket => {
                     brackets = brackets.saturating_sub(1)
                 }
                 TokenKind::Dot => {
-                    dots = dots + 1;
-                    needed = needed + HEAP_PER_TABLE;
+                    dots += 1;
+                    needed += HEAP_PER_TABLE;
                 }
                 TokenKind::Equals | TokenKind::Comma | TokenKind::Newline => dots = 0,
                 _ => {}

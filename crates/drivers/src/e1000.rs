@@ -363,8 +363,8 @@ impl NicRings for Descriptors {
                 self.write_context(&mut at, tcp, bytes);
             }
             if is_segmented {
-                command = command | segment;
-                payload = payload - tcp.payload;
+                command |= segment;
+                payload -= tcp.payload;
             }
             // Insert the TCP and IPv4 checksums.
             options = 1 << 9 | u32::from(is_segmented && !tcp.is_ipv6) << 8;

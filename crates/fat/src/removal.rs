@@ -72,7 +72,7 @@ impl ChainToFree {
             let at = sector_of_link(fat.geometry, self.next);
             if at != sector {
                 sector = at;
-                changes = changes + 1;
+                changes += 1;
             }
             if changes > Self::SECTORS_PER_CALL {
                 break;

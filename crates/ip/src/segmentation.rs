@@ -13,7 +13,6 @@ use core::net::IpAddr;
 use rayos_base::network_port::{Frame, NicInfo, Offload};
 use rayos_base::tenant::Tenant;
 use rayos_socket::checksum::InternetChecksum;
-use rayos_socket::ip::OutgoingIpHeader;
 use rayos_socket::ip::{IPV4_HEADER_BYTES, IPV6_HEADER_BYTES, OutgoingIpHeader};
 use rayos_socket::packet::protocol;
 use rayos_tcp::Tcp;

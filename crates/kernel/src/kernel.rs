@@ -303,7 +303,9 @@ impl Kernel {
             self.cx.wake_all();
         }
         self.cx.for_each_awake_rev(|it, cx| it.send(cx));
-        self.is_stopped = self.is_stopped || self.cx.maybe_run_power_action();
+        if !self.is_stopped {
+            self.is_stopped = self.cx.maybe_run_power_action();
+        }
     }
 }
 

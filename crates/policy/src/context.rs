@@ -292,9 +292,11 @@ pub(crate) fn check_escalation(
     if !from.capabilities.contains_all(to.capabilities) {
         return Err(PolicyError::TransitionGainsCapabilities);
     }
-    match from.is_trusted {
-        true if to.level > from.level => Err(PolicyError::TransitionRaisesLevel),
-        false if to.level != from.level => Err(PolicyError::TransitionChangesLevel),
-        _ => Ok(()),
+    if from.is_trusted && to.level > from.level {
+        return Err(PolicyError::TransitionRaisesLevel);
     }
+    if !from.is_trusted && to.level != from.level {
+        return Err(PolicyError::TransitionChangesLevel);
+    }
+    Ok(())
 }

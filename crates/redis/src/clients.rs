@@ -190,7 +190,7 @@ impl RedisClients {
         // `publish` has already charged for matching the remaining patterns.
         let unlimited = WorkBudget::new(usize::MAX);
         for ([channel, payload], is_sharded) in &core::mem::take(&mut self.messages) {
-            let channels = if is_sharded {
+            let channels = if *is_sharded {
                 &mut self.shard_channels
             } else {
                 &mut self.channels

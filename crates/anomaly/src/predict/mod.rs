@@ -119,7 +119,7 @@ impl Predictor {
         });
         for (scale, series) in all.iter_mut().enumerate() {
             series.sum = series.sum.saturating_add(value);
-            series.periods = series.periods + 1;
+            series.periods += 1;
             if series.periods < TIME_SCALES[scale].periods {
                 continue;
             }

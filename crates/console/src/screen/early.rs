@@ -36,7 +36,7 @@ impl<M: AsMut<[u8]>> fmt::Write for EarlyScreen<M> {
                 self.painter.fill_band(0, usize::MAX, rgb(BACKGROUND));
             }
             if character == '\n' || self.column == self.painter.columns() {
-                self.row = self.row + 1;
+                self.row += 1;
                 self.column = 0;
             }
             if character != '\n' && self.row < self.painter.rows() {

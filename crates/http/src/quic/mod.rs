@@ -411,8 +411,8 @@ impl Quic {
                 }
                 send(slot.connection.path, &datagram);
                 self.shared.counters.datagrams_sent += 1;
-                burst = burst - 1;
-                budget = budget - 1;
+                burst -= 1;
+                budget -= 1;
             }
             if burst > 0 {
                 self.park(serial);

@@ -322,7 +322,7 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
     let own = cx.get_mut::<Certificates>();
     own.acme.apply(config);
     let before = core::mem::replace(&mut own.authority, config.get(""));
-    own.generation = own.generation + 1;
+    own.generation += 1;
     own.check_at = Instant::ZERO;
     if before.map(|it| it.secret) != own.authority.map(|it| it.secret) {
         // A removed node must not keep the connections that it has opened under the old authority.

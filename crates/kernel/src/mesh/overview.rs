@@ -10,13 +10,15 @@ use rayos_proxy::probe::HealthCheck;
 
 /// A subsystem that has groups of back ends, each with a name.
 pub(super) trait BackendGroups: Subsystem {
+    fn of(cx: &KernelContext) -> &Self;
+
     fn groups(&self) -> impl Iterator<Item = (&str, &BackendGroup)>;
 }
 
 fn rows<G: BackendGroups>(
     cx: &KernelContext,
 ) -> impl Iterator<Item = (&str, String, &BackendGroup, &Backend)> {
-    cx.get::<G>().groups().flat_map(|(name, group)| {
+    G::of(cx).groups().flat_map(|(name, group)| {
         let backends = group.backends().iter();
         backends.map(move |it| (name, it.address.to_string(), group, it))
     })

@@ -24,6 +24,7 @@ pub mod tls;
 
 use crate::subsystem::uses;
 pub use commands::ping::report as report_ping;
+pub(crate) use network::Network;
 pub use subsystem::ENTRY;
 
 uses!(Network);

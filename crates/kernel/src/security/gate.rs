@@ -28,11 +28,14 @@ pub struct GateRequest<'a> {
 
 impl GateRequest<'_> {
     const fn verb(&self) -> Verb {
-        match self.is_change {
-            true if self.needs.contains(Capability::Administer) => Verb::Administer,
-            true => Verb::Execute,
-            false if self.needs.is_empty() => Verb::Look,
-            false => Verb::Read,
+        if self.is_change && self.needs.contains(Capability::Administer) {
+            Verb::Administer
+        } else if self.is_change {
+            Verb::Execute
+        } else if self.needs.is_empty() {
+            Verb::Look
+        } else {
+            Verb::Read
         }
     }
 }

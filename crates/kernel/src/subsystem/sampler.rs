@@ -4,13 +4,11 @@
 //! its own. Invariant: a subscriber gets the measurements of every subsystem but itself.
 
 use super::{KernelContext, Subsystem, SubsystemEntry};
-use crate::subsystem::uses;
+
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::measurement::Measurement;
 use rayos_base::time::{Duration, Instant};
-
-uses!(Sampler);
 
 pub(crate) const ENTRY: SubsystemEntry =
     SubsystemEntry::with_constructor(|_| Box::<Sampler>::default());

@@ -4,6 +4,7 @@ pub mod containers;
 mod demand;
 pub(crate) mod limits;
 pub mod load;
+mod loading;
 pub(crate) mod name;
 pub(crate) mod real_time;
 pub(crate) mod reclaim;

@@ -1,20 +1,31 @@
 //! Finds the files that workloads need beside the kernel, such as a BIOS.
 
-use super::containers::{compile_service, loader};
+use super::loading::{code_bytes_max, read_file, run_job};
+use crate::clients::{NetClients, report};
+use crate::config::CompileService;
+use crate::net::network::Network;
 use crate::storage::commands::files::is_storage_ready;
 use crate::storage::{Storage, boot_volume};
-use crate::subsystem::{Failure, TaskContext};
+use crate::subsystem::{Failure, TaskContext, uses};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::digest::HashedBytes;
 use rayos_block::region::DiskRegion;
+use rayos_boot::CodeSignature;
+use rayos_editor::plain_text::PlainTextFilter;
+use rayos_http::{Fetch, PostBody, Url};
+
+uses!(NetClients: Storage, Network);
+
+const ERROR_BYTES_MAX: usize = 200;
 
 /// Reads a file from the first source that has it: a boot partition, the exchange partition, the compile service.
 pub(crate) async fn read(cx: &mut TaskContext, name: &str) -> Result<Vec<u8>, Failure> {
     cx.wait_until(is_storage_ready).await;
     let mut problem = String::from("not found");
     for partition in SupportPartition::all(cx) {
-        let bytes_max = cx.with(|kernel, _| loader::code_bytes_max(kernel));
+        let bytes_max = cx.with(|kernel, _| code_bytes_max(kernel));
         match partition.read(cx, name, bytes_max).await {
             Ok(Some(file)) => return Ok(file),
             Ok(None) => {}
@@ -22,7 +33,7 @@ pub(crate) async fn read(cx: &mut TaskContext, name: &str) -> Result<Vec<u8>, Fa
         }
     }
     if let Some(service) = cx.with(|kernel, _| kernel.boot_view().config.compile_service) {
-        match compile_service::fetch_file(cx, service, name).await {
+        match fetch_file(cx, service, name).await {
             Ok(file) => return Ok(file),
             Err(why) => problem = format!("compile service: {}", why.text),
         }
@@ -57,7 +68,64 @@ impl SupportPartition {
             Self::Boot(volume) => boot_volume::read_file(cx, volume, name, bytes_max)
                 .await
                 .map_err(|it| it.text),
-            Self::Exchange => loader::read_file(cx, name, bytes_max).await,
+            Self::Exchange => read_file(cx, name, bytes_max).await,
         }
+    }
+}
+
+/// Fetches a support file. Its signature has the digest of its name in place of the compiler's, and zeros in place of
+/// the module's, so that it cannot pass for machine code.
+async fn fetch_file(
+    cx: &mut TaskContext,
+    service: CompileService,
+    name: &str,
+) -> Result<Vec<u8>, Failure> {
+    const UNSIGNED: &str = "the file has no valid signature";
+    let mut response = request_from_service(cx, service, name, Vec::new()).await?;
+    let name = HashedBytes::new(name.as_bytes()).digest();
+    let verify = move || -> Result<_, String> {
+        let (file, signature) = response.split_last_chunk().ok_or(UNSIGNED)?;
+        let digest = HashedBytes::new(file).digest();
+        let signed_name = CodeSignature(*signature).verify(&[0; 32], &digest, &service.key);
+        if signed_name != Some(name) {
+            return Err(UNSIGNED.into());
+        }
+        response.truncate(file.len());
+        Ok(response)
+    };
+    Ok(run_job(cx, verify).await?)
+}
+
+pub(super) async fn request_from_service(
+    cx: &mut TaskContext,
+    service: CompileService,
+    path: &str,
+    module: Vec<u8>,
+) -> Result<Vec<u8>, Failure> {
+    let url = Url::parse(&format!("http://{}/{path}", service.address))?;
+    cx.wait_until(|it| it.get::<Network>().stack().is_ready_for(url.address()))
+        .await;
+    let body = PostBody {
+        content_type: "application/wasm",
+        body: module.into(),
+    };
+    let fetch = cx.request(|kernel, reply| {
+        let fetch = Fetch::new(kernel.now(), url)
+            .with_method("PUT")
+            .with_body(body)
+            .keeping_body(code_bytes_max(kernel));
+        kernel.get_mut::<NetClients>().fetch(fetch, reply)
+    });
+    let fetch = fetch.await?;
+    let body = fetch.body_preview();
+    match fetch.result() {
+        Some(Err(error)) => Err(report::failure(error, &fetch).into()),
+        Some(Ok(summary)) if summary.body_bytes > body.len() as u64 => {
+            Err("the response is too large for this node; add memory".into())
+        }
+        Some(Ok(summary)) if summary.status == 200 => Ok(fetch.into_body()),
+        _ => Err(PlainTextFilter::default()
+            .filter(&body[..body.len().min(ERROR_BYTES_MAX)])
+            .into()),
     }
 }

@@ -348,7 +348,7 @@ impl Compiler<'_> {
         while has_more {
             if waiting == LIST_BATCH {
                 self.emit(Op::SetList, table, waiting, stored);
-                stored = stored + waiting;
+                stored += waiting;
                 waiting = 0;
             }
             self.function.free = table + 1 + waiting;

@@ -280,7 +280,7 @@ async fn gsub(lua: &mut Lua, args: Args) -> Result<usize> {
         && let Some(found) = matches.search(lua, start).await?
     {
         lua.write(&mut out, &matches.subject[copied..found.start])?;
-        count = count + 1;
+        count += 1;
         copied = found.end;
         start = found.end.max(found.start + 1);
         let whole = &matches.subject[found];

@@ -73,7 +73,7 @@ fn a_follower_sees_every_row_once() {
     let mut count = 0;
     while let Some(row) = history.row_after(seen) {
         seen = row.to;
-        count = count + 1;
+        count += 1;
     }
     assert_eq!((seen, count), (at(900), history.rows().count()));
 }

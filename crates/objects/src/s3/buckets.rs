@@ -280,7 +280,7 @@ pub(crate) fn list_objects(
         }
         xml.close();
         last = name;
-        count = count + 1;
+        count += 1;
     }
     let has_more = has_more || !names.is_empty();
     if kind == ListingKind::V2 {

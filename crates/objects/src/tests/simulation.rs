@@ -191,7 +191,7 @@ impl Simulation {
     pub(crate) fn crash(&mut self, host: usize) {
         let host = &mut self.hosts[host];
         host.engine = None;
-        host.boots = host.boots + 1;
+        host.boots += 1;
         if self.bug == Some(Bug::AnswersBeforeDurable) {
             host.blocks = host.flushed.clone();
         }

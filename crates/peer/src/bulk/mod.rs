@@ -494,7 +494,7 @@ impl BulkStream {
             if !sink(self.id.node, message) {
                 return;
             }
-            self.sent = self.sent + count as u64;
+            self.sent += count as u64;
             self.must_ack = false;
         }
     }

@@ -66,7 +66,7 @@ pub(super) fn handle_fault(frame: &mut TrapFrame) -> bool {
     let stubs = [rdmsr as *const () as u64, wrmsr as *const () as u64];
     let is_own = frame.vector == GENERAL_PROTECTION && stubs.contains(&frame.rip);
     if is_own {
-        frame.rip = frame.rip + INSTRUCTION_BYTES;
+        frame.rip += INSTRUCTION_BYTES;
         frame.rsi = 1;
     }
     is_own

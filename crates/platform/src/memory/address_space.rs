@@ -193,7 +193,7 @@ pub(super) fn next_entry(pages: &mut Range<u64>) -> Option<(&'static AtomicU64, 
         let bytes = PAGE_BYTES << (9 * (level - 1));
         if value != 0 && level > 1 && value & Flags::HUGE_PAGE.bits() == 0 {
             table = value & FRAME_MASK;
-            level = level - 1;
+            level -= 1;
             continue;
         }
         pages.start = (pages.start | (bytes - 1)) + 1;

@@ -549,7 +549,7 @@ impl GuestMemory {
             steps += 1;
             let next = self.sweep(mode, self.clock_hand).next;
             self.clock_hand = next.unwrap_or(0);
-            laps = laps + u32::from(next.is_none());
+            laps += u32::from(next.is_none());
         }
         let page = Page::allocate()?;
         if let GuestPage::Compressed(stored) = self.page(index) {

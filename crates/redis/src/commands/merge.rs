@@ -137,7 +137,7 @@ impl<'a> Merge<'a> {
                 match members.get_mut(member) {
                     Some((old, count)) => {
                         *old = (self.aggregate)(*old, score);
-                        *count = *count + 1;
+                        *count += 1;
                     }
                     None if operation == Union || index == 0 => {
                         members.insert(member, (score, 1));

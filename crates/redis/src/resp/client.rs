@@ -85,7 +85,7 @@ impl<'a> Iterator for RespReplies<'a> {
         while missing > 0 {
             let (kind, number, after) = head(rest)?;
             rest = after;
-            missing = missing - 1;
+            missing -= 1;
             match kind {
                 b'$' => rest = rest.get(number + 2..)?,
                 b'*' | b'~' => missing = missing.checked_add(number)?,

@@ -46,7 +46,7 @@ fn only_the_awaited_change_ends_a_wait_or_costs_a_log_entry() {
             assert_eq!(output + &readable(&rig.send(client, b"")), "", "{command}");
             rig.ask(other, change);
             output = readable(&rig.send(client, b""));
-            entries = entries + 1;
+            entries += 1;
         }
         assert!(output.starts_with(reply), "{command}: {output}");
         assert_eq!(

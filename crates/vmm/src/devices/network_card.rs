@@ -183,7 +183,7 @@ impl NetworkCard {
         let mut rest = &bytes[..];
         for (chain, written) in &mut used {
             let count = chain.write(memory, *written, rest);
-            *written = *written + count;
+            *written += count;
             rest = &rest[count..];
         }
         transport.add_used(RECEIVE, memory, &used);

@@ -102,8 +102,8 @@ impl<'a> Reader<'a> {
             }
             if position.level > 0 {
                 let below = self.read(&entry, position.child(index), contents);
-                data = data + below.0;
-                pages = pages + below.1;
+                data += below.0;
+                pages += below.1;
                 continue;
             }
             let bytes = self.block(entry.block);

@@ -277,7 +277,7 @@ impl FileVolume {
             .requests
             .pop_front_if(|it| is_commit_next || it.operation == commit.operation)?;
         commit.operation = request.operation;
-        commit.in_flight = commit.in_flight + 1;
+        commit.in_flight += 1;
         Some(request)
     }
 

@@ -189,7 +189,7 @@ fn run_client(
         {}
         let page = lines.next().context("the page is missing")??;
         longest = longest.max(began.elapsed());
-        *count = *count + 1;
+        *count += 1;
         ensure!(
             page == format!("visits {count:10} {count:10}"),
             "request {count}: {page}"

@@ -190,7 +190,7 @@ impl SnapshotVolume {
             let request = request_for(&file, volume, self.next_tag, buffer);
             let submitted = SubmittedRequest { file, at: cx.now() };
             self.in_flight.insert(self.next_tag, submitted);
-            self.next_tag = self.next_tag + 1;
+            self.next_tag += 1;
             self.has_submitted = true;
             if let Err((error, request)) = volumes.submit(request) {
                 let result = Err(error);

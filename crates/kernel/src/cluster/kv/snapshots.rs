@@ -276,7 +276,8 @@ impl Replica {
             return self.state.free_cleared();
         }
         if now >= loading.retry_at {
-            let step = |it: &mut Self| it.loading.as_mut().map(|it| it.step(now, chunks_max));
+            let step =
+                |replica: &mut Self| replica.loading.as_mut().map(|it| it.step(now, chunks_max));
             self.error = match self.guarded((index, true), &[], step) {
                 Some(result) => result.and_then(Result::err).map(ApplyError::from),
                 None => Some(ApplyError::SnapshotCrashed(index)),

@@ -222,7 +222,7 @@ impl Recovery {
             return should_escalate.then(|| RecoveryDecision::Escalate(watch.key.clone()));
         };
         let strategy = all[position];
-        incident.attempts = incident.attempts + 1;
+        incident.attempts += 1;
         incident.next = position + 1;
         incident.evaluation = Some((now, watch.trend.latest_level()));
         if matches!(

@@ -37,6 +37,10 @@ impl Balancers {
 }
 
 impl BackendGroups for Balancers {
+    fn of(cx: &KernelContext) -> &Self {
+        cx.get()
+    }
+
     fn groups(&self) -> impl Iterator<Item = (&str, &BackendGroup)> {
         self.list().map(|it| (it.name.as_str(), &it.group))
     }

@@ -132,6 +132,10 @@ impl Mesh {
 }
 
 impl BackendGroups for Mesh {
+    fn of(cx: &KernelContext) -> &Self {
+        cx.get()
+    }
+
     fn groups(&self) -> impl Iterator<Item = (&str, &BackendGroup)> {
         self.gateway
             .registry

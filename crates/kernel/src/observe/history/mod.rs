@@ -7,7 +7,9 @@ use alloc::boxed::Box;
 use rayos_base::measurement::Measurement;
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
-use rayos_monitoring::history::{LIMITS, MetricHistory, ROW_PERIOD};
+use rayos_monitoring::history::{LIMITS, ROW_PERIOD};
+
+pub(crate) use rayos_monitoring::history::MetricHistory;
 
 uses!(MetricHistory);
 

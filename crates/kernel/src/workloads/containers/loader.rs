@@ -13,40 +13,26 @@ use super::program::{Program, ProgramError, install_compiler};
 use super::{ContainerTable, Containers, Lookup, compile_service, peer_code, sections};
 use crate::cluster::Cluster;
 use crate::security::Security;
-use crate::storage::Storage;
 use crate::subsystem::{KernelContext, TaskContext};
+use crate::workloads::loading::{CHECK_FAILED, LOAD_TIMEOUT, code_bytes_max, read_file, run_job};
 use crate::workloads::support_files::SupportPartition;
 use alloc::format;
 use alloc::rc::{Rc, Weak};
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cell::{Cell, OnceCell};
 use core::fmt;
 use rayos_base::digest::{Digest, HashedBytes, Hex};
 use rayos_base::failure::Failure;
 use rayos_base::heap::TryGrow;
-use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::{Duration, Instant};
 use rayos_boot::COMPILER_FILE;
-use rayos_fat::FatError;
-use rayos_fat::files::{FileAction, FileError, FileOwner, FileTask};
-use spin::Mutex;
 
 /// Maximum program size on any node.
 pub(super) const PROGRAM_BYTES_MAX: usize = 1 << 30;
-/// Estimated time to validate a program.
-pub(super) const CHECK_ESTIMATE: Duration = Duration::from_millis(5);
-/// Retry interval while the disk, the file system or all cores are busy.
-const RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// A disk that is not ready within this time counts as missing.
-const DISK_TIMEOUT: Duration = Duration::from_secs(10);
-/// The timeout of a loading task. It is in effect unlimited, because compiling may take very long.
-pub(crate) const LOAD_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 
 pub(super) const FOREIGN_CODE: &str = "built by another node or compiler, or without a disk key";
-const CHECK_FAILED: &str = "internal error while validating the program; see log";
 
 /// The most concurrent loads. Each may hold a module, its code and one of the node's HTTP fetches.
 const LOADS_MAX: usize = 3;
@@ -440,11 +426,6 @@ async fn load_compiler(cx: &mut TaskContext, trusted: Digest) -> Result<(), Prog
     result
 }
 
-/// The size limit for machine code, of which the engine makes a copy.
-pub(crate) fn code_bytes_max(cx: &KernelContext) -> usize {
-    cx.spare_heap_bytes() / 2
-}
-
 pub(super) async fn read_cached(
     cx: &mut TaskContext,
     module: &Digest,
@@ -452,62 +433,4 @@ pub(super) async fn read_cached(
     let bytes_max = cx.with(|kernel, _| code_bytes_max(kernel));
     let file = read_file(cx, &code_path_of(module), bytes_max).await?;
     Ok(file.ok_or("not cached")?)
-}
-
-/// Reads a file of the exchange partition, if it exists.
-pub(crate) async fn read_file(
-    cx: &mut TaskContext,
-    path: &str,
-    bytes_max: usize,
-) -> Result<Option<Vec<u8>>, ProgramError> {
-    let deadline = cx.with(|kernel, _| kernel.now() + DISK_TIMEOUT);
-    let open = |kernel: &mut KernelContext| -> Result<_, ProgramError> {
-        let storage = kernel.get_mut::<Storage>();
-        if storage.is_preparing() {
-            return Err("the disk is not ready".into());
-        }
-        Ok(FileTask::read(
-            &mut storage.files,
-            FileOwner::KERNEL,
-            path,
-            FileAction::Send,
-            bytes_max,
-        )?)
-    };
-    let file = cx.retry(RETRY_INTERVAL, deadline, open).await?;
-    match run_file_task(cx, file).await {
-        Err(FileError::Fat(FatError::NotFound)) => Ok(None),
-        bytes => Ok(Some(bytes?)),
-    }
-}
-
-/// Runs a long job, as soon as the queue has room for it.
-pub(super) async fn run_job<T: Send + 'static>(
-    cx: &mut TaskContext,
-    work: impl FnOnce() -> Result<T, ProgramError> + Send + 'static,
-) -> Result<T, ProgramError> {
-    // A full queue drops the job, which must not take its input along.
-    let work = Arc::new(Mutex::new(Some(work)));
-    let start = |kernel: &mut KernelContext| {
-        let work = work.clone();
-        kernel.start_job(JobOptions::long_running(CHECK_ESTIMATE), move || {
-            let work = work.lock().take()?;
-            Some(work())
-        })
-    };
-    let deadline = cx.with(|kernel, _| kernel.now() + LOAD_TIMEOUT);
-    let job = cx.retry(RETRY_INTERVAL, deadline, start).await?;
-    match job.await {
-        Ok(Some(result)) => result,
-        _ => Err(CHECK_FAILED.into()),
-    }
-}
-
-/// Runs a file operation to its end.
-pub(super) async fn run_file_task(
-    cx: &mut TaskContext,
-    mut file: FileTask,
-) -> Result<Vec<u8>, FileError> {
-    cx.poll_each_tick(|kernel| file.step(&mut kernel.get_mut::<Storage>().files))
-        .await
 }

@@ -9,7 +9,7 @@
 mod apply;
 mod behaviour;
 mod commands;
-pub(super) mod compile_service;
+mod compile_service;
 #[cfg(target_os = "none")]
 mod compiler;
 #[cfg(target_os = "none")]

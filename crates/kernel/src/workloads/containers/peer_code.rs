@@ -7,11 +7,12 @@
 //! Invariant: code is sent only after its tag was verified, so access to one disk gives no access to other nodes.
 
 use super::disk_key::DiskKey;
-use super::loader::{FOREIGN_CODE, LOAD_TIMEOUT, LoadStage, code_bytes_max, read_cached, run_job};
+use super::loader::{FOREIGN_CODE, LoadStage, read_cached};
 use super::program::{Program, ProgramError};
 use super::{Containers, Lookup};
 use crate::cluster::Cluster;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::loading::{LOAD_TIMEOUT, code_bytes_max, run_job};
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, HashedBytes};
 use rayos_base::heap::TryGrow;

@@ -3,12 +3,12 @@
 //! Invariant: a program's file is named after its SHA-256, so reassigning a name never affects a running container.
 
 use super::images::{self, FOLDER, code_path_of, digest_of, path_of};
-use super::loader::{CHECK_ESTIMATE, LOAD_TIMEOUT, run_file_task};
 use super::resource::node_views;
 use super::{Containers, Lookup};
 use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::loading::{CHECK_ESTIMATE, LOAD_TIMEOUT, run_file_task};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, sha256};

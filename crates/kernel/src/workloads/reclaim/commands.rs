@@ -164,7 +164,7 @@ async fn pass(
             .request(|kernel, reply| kernel.get_mut::<Reclaim>().begin(goal, reply))
             .await?;
         seen = swept.scanned;
-        count = count + swept.done;
+        count += swept.done;
     }
     cx.with(|kernel, report| {
         let elapsed = kernel.now().since(started_at);

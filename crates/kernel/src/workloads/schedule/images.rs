@@ -312,7 +312,7 @@ impl Fetch {
                 .get_mut::<Cluster>()
                 .send(node, ClusterChannel::Images, &request);
         }
-        self.tries = self.tries + 1;
+        self.tries += 1;
         self.resend_at = now + RESEND_INTERVAL;
         Ok(false)
     }

@@ -338,7 +338,7 @@ impl VmLaunch {
             match files.read(*id) {
                 None => {
                     self.file = None;
-                    self.files_read = self.files_read + 1;
+                    self.files_read += 1;
                 }
                 Some(Ok(chunk)) if chunk.is_empty() => return Ok(false),
                 Some(Ok(chunk)) => {

@@ -71,8 +71,8 @@ impl<'a> BuddyAllocator<'a> {
             self.tree[node] = rank;
             let buddy = self.tree[node ^ 1];
             rank = rank.max(buddy) + u8::from(rank.min(buddy) == whole);
-            node = node / 2;
-            whole = whole + 1;
+            node /= 2;
+            whole += 1;
         }
     }
 

@@ -60,7 +60,7 @@ pub fn write(bytes: &[u8]) -> Option<usize> {
             *(chunk as *mut usize) = first;
             ((chunk + offset) as *mut u8).copy_from_nonoverlapping(part.as_ptr(), part.len());
             first = chunk;
-            length = length + part.len();
+            length += part.len();
         }
     }
     Some(first)
@@ -98,6 +98,6 @@ pub unsafe fn free(mut chunk: usize, mut length: usize) {
             .into_iter()
             .for_each(|it| source::free_frame(it, Compressed));
         chunk = next;
-        length = length - count;
+        length -= count;
     }
 }

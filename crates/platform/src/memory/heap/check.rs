@@ -133,8 +133,8 @@ pub fn allocate(layout: Layout) -> usize {
             state: LIVE,
         };
         let site = checker.site(header);
-        site.blocks = site.blocks + 1;
-        site.bytes = site.bytes + layout.size() as u64;
+        site.blocks += 1;
+        site.bytes += layout.size() as u64;
     });
     start + offset
 }
@@ -156,8 +156,8 @@ pub unsafe fn free(address: usize, layout: Layout) {
     let evicted = with(|checker| {
         if header.mark == checker.mark {
             let site = checker.site(header);
-            site.blocks = site.blocks - 1;
-            site.bytes = site.bytes - layout.size() as u64;
+            site.blocks -= 1;
+            site.bytes -= layout.size() as u64;
         }
         if layout.size() > QUARANTINED_BYTES_MAX {
             return Some((address, layout));

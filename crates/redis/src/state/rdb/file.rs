@@ -158,7 +158,7 @@ impl RdbConverter {
                 let taken = rest.len() - input.raw.0.len();
                 self.input_checksum.update(&rest[..taken]);
                 self.work += budget.spent() + BYTE_WORK * taken;
-                self.parsed = self.parsed + taken;
+                self.parsed += taken;
                 self.wanted_bytes = 1;
             }
             Err(RdbError::Truncated) if !self.has_ended => self.wanted_bytes = 2 * rest.len(),

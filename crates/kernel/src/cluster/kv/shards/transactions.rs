@@ -259,7 +259,7 @@ impl ShardHub {
             .filter(|it| handle.client.is_none() || it.client == handle.client)
             .ok_or(NOT_OPEN)?;
         buffer.last_used = self.now;
-        buffer.bytes = buffer.bytes + bytes;
+        buffer.bytes += bytes;
         Ok((open.summary.isolation, buffer))
     }
 

@@ -269,7 +269,7 @@ impl Guests {
             zones.queue.pop_front();
         }
         zones.queue.push_back((of.into(), now));
-        zones.changes = zones.changes + 1;
+        zones.changes += 1;
         zones.delivery_time = None;
     }
 
