@@ -2,7 +2,7 @@
 
 use crate::buffer::Buffer;
 use crate::fixed::{Full, Vec};
-use crate::limits::IO_PIECES_MAX;
+use crate::limits::IO_SEGMENTS_MAX;
 use alloc::boxed::Box;
 
 /// The size of a sector, the unit of disk addressing.
@@ -111,7 +111,7 @@ pub enum DiskPayload {
 
 /// The scatter-gather list of merged requests: each buffer with the number of bytes used.
 #[derive(Debug, Default)]
-pub struct DiskSegments(pub Vec<(Buffer, usize), IO_PIECES_MAX>);
+pub struct DiskSegments(pub Vec<(Buffer, usize), IO_SEGMENTS_MAX>);
 
 impl DiskPayload {
     /// Returns the buffer of a single-buffer payload.

@@ -45,7 +45,7 @@ limits! {
     TENANTS_MAX = 256;
 
     /// Maximum number of frames handled per network port in one tick. The rest wait in the device.
-    FRAMES_A_TICK_MAX = 128;
+    FRAMES_PER_TICK_MAX = 128;
     /// Maximum number of addresses in `peers=`. One is enough if the other nodes know each other.
     CLUSTER_ADDRESSES_MAX = 8;
 
@@ -55,7 +55,7 @@ limits! {
     /// Number of timing samples for each benchmarked operation and for each phase of a tick.
     BENCH_SAMPLES = 256;
     /// Number of recent keystrokes whose response time is recorded.
-    ANSWERS_REMEMBERED = 1000;
+    KEYSTROKE_SAMPLES = 1000;
     /// Maximum number of security subjects: tenants, users, four consoles and four slots for remote clients.
     SUBJECTS_MAX = TENANTS_MAX + USERS_MAX + 8;
     /// Maximum number of named users.
@@ -115,10 +115,10 @@ limits! {
     COMMAND_LINE_MAX = 4096;
 
     /// Maximum number of buffers in one merged disk transfer.
-    IO_PIECES_MAX = 128;
+    IO_SEGMENTS_MAX = 128;
 
     /// Size of a file command's buffer, in bytes. It limits the length of a script and of one write.
-    FILE_WORK_BYTES = 32 * 1024;
+    FILE_BUFFER_BYTES = 32 * 1024;
 }
 
 const _: () = assert!(TRACE_EVENTS_MAX.is_power_of_two());

@@ -15,7 +15,7 @@ use alloc::boxed::Box;
 use core::cell::Cell;
 use rayos_base::disk::DiskOperation::{self, Discard, Flush, Read};
 use rayos_base::disk::SECTOR_BYTES;
-use rayos_base::limits::{BLOCK_REQUEST_BYTES_MAX, IO_PIECES_MAX};
+use rayos_base::limits::{BLOCK_REQUEST_BYTES_MAX, IO_SEGMENTS_MAX};
 use rayos_platform::memory::SharedMemory;
 
 pub const KIND: ControllerKind = ControllerKind {
@@ -71,7 +71,7 @@ const STANDBY: u8 = 0xe0;
 // Layout of a port's page: the command list, received FISes, and a sector of data.
 const FIS_AT: usize = 1024;
 const DATA_AT: usize = 2048;
-const TABLE_BYTES: usize = 128 + 16 * IO_PIECES_MAX;
+const TABLE_BYTES: usize = 128 + 16 * IO_SEGMENTS_MAX;
 
 #[derive(Default)]
 struct AtaCommand {

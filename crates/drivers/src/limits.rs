@@ -1,6 +1,6 @@
 //! Capacities of the device drivers.
 
-use rayos_base::limits::{IO_PIECES_MAX, LINE_MAX};
+use rayos_base::limits::{IO_SEGMENTS_MAX, LINE_MAX};
 
 limits! {
     /// Maximum number of driver instances, including those whose device was unplugged.
@@ -62,4 +62,4 @@ limits! {
 }
 
 const _: () = assert!(SERIAL_TRANSMIT_BYTES >= 4 * LINE_MAX);
-const _: () = assert!(IO_PIECES_MAX + 2 <= VIRTIO_QUEUE_ENTRIES_MAX);
+const _: () = assert!(IO_SEGMENTS_MAX + 2 <= VIRTIO_QUEUE_ENTRIES_MAX);

@@ -1,12 +1,12 @@
 //! Capacities of the line editor and shell sessions.
 
-use rayos_base::limits::{FILE_WORK_BYTES, LINE_MAX};
+use rayos_base::limits::{FILE_BUFFER_BYTES, LINE_MAX};
 
 limits! {
     /// The maximum size of pasted text that waits for Enter. A larger paste is rejected entirely.
     PASTE_BYTES_MAX = 64 * 1024;
     /// The maximum size of a file in the text editor. It equals what one file command can read.
-    TEXT_FILE_BYTES_MAX = FILE_WORK_BYTES;
+    TEXT_FILE_BYTES_MAX = FILE_BUFFER_BYTES;
     /// The maximum number of words in one command.
     WORDS_MAX = 64;
     /// The maximum number of filters after one command.

@@ -1,10 +1,10 @@
 //! Capacities of the FAT file system.
 
-use rayos_base::limits::FILE_WORK_BYTES;
+use rayos_base::limits::FILE_BUFFER_BYTES;
 
 limits! {
     /// The maximum number of concurrent file commands, including downloads. Users and SFTP cannot take all of them.
-    FILE_WORKS_MAX = 11;
+    FILE_COMMANDS_MAX = 11;
     /// The size of one line in the file system's cache.
     FILE_LINE_BYTES = 4096;
     /// The number of lines in the file system's cache. The largest transaction needs ten.
@@ -18,7 +18,7 @@ limits! {
 }
 
 // A transaction must hold one write's data, plus four copies of the FAT sectors that one change examines.
-const _: () = assert!(FILE_WORK_BYTES / 512 + 4 * 18 <= FILE_CHANGED_SECTORS_MAX);
+const _: () = assert!(FILE_BUFFER_BYTES / 512 + 4 * 18 <= FILE_CHANGED_SECTORS_MAX);
 // The cache must hold all the FAT sectors of one change at once, plus some for other operations.
 const _: () = assert!(FILE_LINES_MAX * FILE_LINE_BYTES / 512 >= 4 * 18);
 const _: () = assert!(FILE_CHANGED_SECTORS_MAX < u8::MAX as usize);

@@ -9,7 +9,7 @@
 //! An inbound TCP handshake starts no flow; the first segment that we send on the established connection does. A SYN
 //! flood therefore uses no entries, and a connection survives the loss of its flow.
 //!
-//! Limits: `FIREWALL_RULES_MAX`, `FLOWS_MAX`, `FLOWS_TENANT_MAX`, `FIREWALL_OFFERS_MAX`.
+//! Limits: `FIREWALL_RULES_MAX`, `FLOWS_MAX`, `FLOWS_TENANT_MAX`, `FIREWALL_SERVICE_PORTS_MAX`.
 //! Invariant: after the rules change, no packet passes on a verdict from the old rules.
 //!
 //! ```

@@ -10,7 +10,7 @@ limits! {
     /// The maximum number of flows started by one tenant. It follows memory, and `limit=` sets it.
     FLOWS_TENANT_MAX = 16 * 1024;
     /// The maximum number of ports that services may open in the firewall.
-    FIREWALL_OFFERS_MAX = 256;
+    FIREWALL_SERVICE_PORTS_MAX = 256;
 }
 
 const _: () = assert!(TENANTS_MAX + FLOWS_MAX < u16::MAX as usize);

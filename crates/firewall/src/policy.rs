@@ -1,7 +1,7 @@
 //! The default policy, which blocks only unexpected inbound traffic.
 
 use crate::decision::VerdictReason;
-use crate::limits::FIREWALL_OFFERS_MAX;
+use crate::limits::FIREWALL_SERVICE_PORTS_MAX;
 use crate::rule::Rule;
 use rayos_base::fixed::{Full, Map};
 use rayos_base::metric::Usage;
@@ -19,7 +19,7 @@ pub struct OpenPort {
 #[derive(Default)]
 pub(crate) struct DefaultPolicy {
     /// The number of listeners on each port. A port can have several, such as one per address family.
-    open_ports: Map<OpenPort, u16, FIREWALL_OFFERS_MAX>,
+    open_ports: Map<OpenPort, u16, FIREWALL_SERVICE_PORTS_MAX>,
     refused: u64,
     /// Whether the rules that restrict the open ports are not known yet.
     pub is_loading: bool,
@@ -63,7 +63,7 @@ impl DefaultPolicy {
     }
 
     pub(crate) fn usage(&self) -> Usage {
-        usage!(FIREWALL_OFFERS_MAX, used: self.open_ports.len(), refused: self.refused)
+        usage!(FIREWALL_SERVICE_PORTS_MAX, used: self.open_ports.len(), refused: self.refused)
     }
 
     pub(crate) fn classify(&self, facts: &PacketInfo) -> VerdictReason {

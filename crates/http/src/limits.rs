@@ -14,7 +14,7 @@ limits! {
     /// The maximum size of an HTTP request's body, except for uploads.
     HTTP_BODY_BYTES_MAX = 2048;
     /// The maximum size of an HTTP response's header, in bytes.
-    HTTP_ANSWER_HEADER_MAX = 928;
+    HTTP_RESPONSE_HEADER_MAX = 928;
     /// The number of recent HTTP requests kept in the request log.
     HTTP_REQUESTS_SHOWN = 32;
     /// The maximum length of a path in the request log, in bytes.

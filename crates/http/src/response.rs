@@ -3,7 +3,7 @@
 //! Advertises HTTP/3 to TLS clients (RFC 7838).
 
 use crate::head::HttpError;
-use crate::limits::HTTP_ANSWER_HEADER_MAX;
+use crate::limits::HTTP_RESPONSE_HEADER_MAX;
 use core::fmt;
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::span::TraceContext;
@@ -97,7 +97,7 @@ pub(crate) enum ConnectionLine {
     Close,
 }
 
-pub(crate) type HeaderBytes = Vec<u8, HTTP_ANSWER_HEADER_MAX>;
+pub(crate) type HeaderBytes = Vec<u8, HTTP_RESPONSE_HEADER_MAX>;
 
 impl ResponseHeader<'_> {
     pub(crate) fn write(&self, alt_svc: Option<AltSvc>, out: &mut HeaderBytes) {
@@ -146,7 +146,7 @@ fn add(out: &mut HeaderBytes, text: &str) {
     let appended = out.extend_from_slice(text.as_bytes());
     invariant!(
         appended.is_ok(),
-        "our own headers are longer than HTTP_ANSWER_HEADER_MAX"
+        "our own headers are longer than HTTP_RESPONSE_HEADER_MAX"
     );
 }
 

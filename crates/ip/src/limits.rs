@@ -21,7 +21,7 @@ limits! {
     /// Neighbour cache entries across all interfaces, resolved or not.
     NEIGHBOURS_MAX = 256;
     /// Neighbours being resolved at a time. The limit keeps an address scan from filling the cache.
-    NEIGHBOURS_ASKED_MAX = 64;
+    NEIGHBOURS_INCOMPLETE_MAX = 64;
     /// Destinations for which a reduced path MTU is remembered.
     PATH_MTUS_MAX = 64;
     /// Frames queued on the loopback interface.
@@ -33,7 +33,7 @@ limits! {
     /// Size of a fragmented datagram in bytes, including its IP header.
     DATAGRAM_BYTES_MAX = 16 * 1024;
     /// Gaps in a datagram that is being reassembled.
-    REASSEMBLY_PIECES_MAX = 16;
+    REASSEMBLY_HOLES_MAX = 16;
     /// ICMP errors sent per second (RFC 1812, RFC 4443).
     ICMP_ERRORS_PER_S = 100;
     /// UDP sockets: 24 for the kernel's services, 32 for load balancers, and one for each of their flows.

@@ -3,11 +3,11 @@
 //! ARP and neighbour discovery share one table. An incomplete entry holds one pending packet. Unsolicited messages only
 //! refresh existing entries, or use free or idle slots.
 //!
-//! Limits: `NEIGHBOURS_MAX` entries, of which `NEIGHBOURS_ASKED_MAX` may be incomplete. Beyond that the oldest
+//! Limits: `NEIGHBOURS_MAX` entries, of which `NEIGHBOURS_INCOMPLETE_MAX` may be incomplete. Beyond that the oldest
 //! incomplete entry is evicted, since live hosts answer quickly.
 //! Invariant: `keys[i]` is the hash of `entries[i]`.
 
-use super::limits::{NEIGHBOURS_ASKED_MAX, NEIGHBOURS_MAX};
+use super::limits::{NEIGHBOURS_INCOMPLETE_MAX, NEIGHBOURS_MAX};
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::fixed::Table;
@@ -152,7 +152,7 @@ impl NeighbourCache {
             seed,
             refused: 0,
             displaced: None,
-            resolution_limit: TokenBucket::new(RESOLUTIONS_PER_S, NEIGHBOURS_ASKED_MAX as u64),
+            resolution_limit: TokenBucket::new(RESOLUTIONS_PER_S, NEIGHBOURS_INCOMPLETE_MAX as u64),
         }
     }
 
@@ -166,7 +166,7 @@ impl NeighbourCache {
             self.refused += 1;
             return NeighbourLookup::Full;
         }
-        if self.incomplete_count() >= NEIGHBOURS_ASKED_MAX {
+        if self.incomplete_count() >= NEIGHBOURS_INCOMPLETE_MAX {
             self.refused += 1;
             self.evict_oldest_incomplete();
         }
@@ -279,7 +279,7 @@ impl NeighbourCache {
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         visit(&self.entries.occupancy("NEIGHBOURS_MAX"));
-        visit(&usage!(NEIGHBOURS_ASKED_MAX, used: self.incomplete_count(), refused: self.refused));
+        visit(&usage!(NEIGHBOURS_INCOMPLETE_MAX, used: self.incomplete_count(), refused: self.refused));
     }
 
     fn incomplete_count(&self) -> usize {

@@ -1,9 +1,9 @@
 //! Reassembly of fragmented datagrams (RFC 791, RFC 8200 4.5, RFC 5722).
 //!
-//! Limits: `REASSEMBLIES_MAX` (the oldest is evicted), `DATAGRAM_BYTES_MAX` and `REASSEMBLY_PIECES_MAX`. Overlapping
+//! Limits: `REASSEMBLIES_MAX` (the oldest is evicted), `DATAGRAM_BYTES_MAX` and `REASSEMBLY_HOLES_MAX`. Overlapping
 //! fragments invalidate their datagram: none of it is delivered, and its buffer is freed at once.
 
-use super::limits::{DATAGRAM_BYTES_MAX, REASSEMBLIES_MAX, REASSEMBLY_PIECES_MAX};
+use super::limits::{DATAGRAM_BYTES_MAX, REASSEMBLIES_MAX, REASSEMBLY_HOLES_MAX};
 use core::net::IpAddr;
 use core::ops::Range;
 use rayos_base::fixed::{Table, Vec};
@@ -49,7 +49,7 @@ struct Datagram {
     /// The total payload size, known once the last fragment has arrived.
     total: Option<usize>,
     /// The received byte ranges, sorted and merged.
-    ranges: Vec<Range<usize>, REASSEMBLY_PIECES_MAX>,
+    ranges: Vec<Range<usize>, REASSEMBLY_HOLES_MAX>,
     /// The reassembly buffer, or `None` once the datagram is invalid.
     buffer: Option<PacketBuffer>,
 }

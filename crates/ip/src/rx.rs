@@ -12,7 +12,7 @@ use super::tx::{IpParameters, Tx};
 use super::udp::{Datagram, UdpSocket};
 use core::net::IpAddr;
 use core::ops::Range;
-use rayos_base::limits::FRAMES_A_TICK_MAX;
+use rayos_base::limits::FRAMES_PER_TICK_MAX;
 use rayos_base::network_port::ChecksumStatus;
 use rayos_base::tenant::Tenant;
 use rayos_firewall::Verdict;
@@ -75,7 +75,7 @@ impl Rx<'_> {
     /// Reads the NICs round-robin. Returns whether frames may be left in one.
     pub fn receive_from_nics(&mut self) -> bool {
         let mut is_empty = [false; NIC_COUNT];
-        for frames in 0..FRAMES_A_TICK_MAX {
+        for frames in 0..FRAMES_PER_TICK_MAX {
             if !is_empty.contains(&false) || self.tx.stack.udp.should_pause_receive(frames) {
                 break;
             }

@@ -1,6 +1,6 @@
 //! Bridges the NICs of virtual machines to the node's ports.
 //!
-//! Limits: `STATIONS_MAX` VM NICs, with `STATION_FRAMES_MAX` queued frames each; further frames are dropped and
+//! Limits: `VM_INTERFACES_MAX` VM NICs, with `VM_RECEIVE_FRAMES_MAX` queued frames each; further frames are dropped and
 //! counted.
 
 use super::interface::NicLinks;
@@ -15,9 +15,9 @@ use smoltcp::wire::{EthernetAddress, EthernetFrame};
 
 limits! {
     /// The maximum number of virtual machines with a network card.
-    STATIONS_MAX = 64;
+    VM_INTERFACES_MAX = 64;
     /// The maximum number of received frames queued for each virtual machine.
-    STATION_FRAMES_MAX = 256;
+    VM_RECEIVE_FRAMES_MAX = 256;
 }
 
 /// The maximum number of bytes in a VM's receive queue. A single coalesced segment can take 64 KiB.
@@ -32,7 +32,7 @@ struct VmNic {
 
 impl VmNic {
     fn enqueue(&mut self, bytes: &[u8], offload: Offload) -> Option<()> {
-        if self.inbox.len() >= STATION_FRAMES_MAX || self.inbox_bytes > VM_QUEUE_BYTES_MAX {
+        if self.inbox.len() >= VM_RECEIVE_FRAMES_MAX || self.inbox_bytes > VM_QUEUE_BYTES_MAX {
             return None;
         }
         self.inbox_bytes += bytes.len();
@@ -51,7 +51,7 @@ pub struct VmNics {
 
 impl VmNics {
     pub fn add(&mut self, port: usize, mac: [u8; 6]) -> Result<(), &'static str> {
-        if self.entries.len() == STATIONS_MAX {
+        if self.entries.len() == VM_INTERFACES_MAX {
             self.refused += 1;
             return Err("too many virtual machines have a network card; see limits");
         }
@@ -104,10 +104,10 @@ impl VmNics {
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        visit(&usage!(STATIONS_MAX, used: self.entries.len(), refused: self.refused));
+        visit(&usage!(VM_INTERFACES_MAX, used: self.entries.len(), refused: self.refused));
         let longest = self.entries.iter().map(|it| it.inbox.len()).max();
         visit(&usage!(
-            STATION_FRAMES_MAX, used: longest.unwrap_or(0), refused: self.dropped
+            VM_RECEIVE_FRAMES_MAX, used: longest.unwrap_or(0), refused: self.dropped
         ));
     }
 

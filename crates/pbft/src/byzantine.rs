@@ -11,7 +11,7 @@ use crate::statement::{
     MemberKeys, QuorumCertificate, SignedStatement, Signer, Statement, StatementKind,
 };
 use crate::view_change::{NewView, PreparedCertificate, ViewChange};
-use crate::{BFT_LIAR_MEMORY, QuorumSizes};
+use crate::{BFT_INJECTOR_MESSAGES_MAX, QuorumSizes};
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use alloc::vec;
@@ -136,7 +136,7 @@ impl ByzantineInjector {
             ByzantineFault::Silence => Vec::new(),
             ByzantineFault::Delay => {
                 remember(&mut self.held, bytes);
-                if self.held.len() == BFT_LIAR_MEMORY {
+                if self.held.len() == BFT_INJECTOR_MESSAGES_MAX {
                     self.held.pop_front().into_iter().collect()
                 } else {
                     Vec::new()
@@ -301,7 +301,7 @@ impl ByzantineInjector {
 }
 
 fn remember<T>(memory: &mut VecDeque<T>, item: T) {
-    if memory.len() == BFT_LIAR_MEMORY {
+    if memory.len() == BFT_INJECTOR_MESSAGES_MAX {
         memory.pop_front();
     }
     memory.push_back(item);

@@ -12,7 +12,7 @@ use crate::message::BftMessage;
 use crate::record::{BftRecord, RecoveredReplica};
 use crate::replica::Bft;
 use crate::statement::{Keyring, QuorumCertificate, Signer};
-use crate::{BFT_LINEAGE_BYTES, BFT_MEMBERS_MAX, BftError, EpochNumber, Sequence};
+use crate::{BFT_EPOCH_CHAIN_BYTES, BFT_MEMBERS_MAX, BftError, EpochNumber, Sequence};
 use alloc::string::ToString;
 use alloc::sync::Arc;
 use alloc::{vec, vec::Vec};
@@ -217,7 +217,7 @@ impl EpochChain {
         let mut bytes = Vec::new();
         let mut out = WireWriter::new(&mut bytes, 1);
         self.handovers.iter().for_each(|last| last.emit(&mut out));
-        bytes.len() >= BFT_LINEAGE_BYTES
+        bytes.len() >= BFT_EPOCH_CHAIN_BYTES
     }
 }
 

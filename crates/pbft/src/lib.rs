@@ -103,13 +103,13 @@ limits! {
     /// The maximum number of candidate batches kept for one sequence number. Each view can add one.
     BFT_CONTENTS_MAX = 12;
     /// The number of messages and batches that the Byzantine fault injector keeps for its attacks.
-    BFT_LIAR_MEMORY = 64;
+    BFT_INJECTOR_MESSAGES_MAX = 64;
     /// The maximum number of messages from one member that may wait for signature verification.
     BFT_UNCHECKED_MAX = 48;
     /// The maximum number of reads that may wait for a quorum. Each is resent to all members.
     BFT_READS_MAX = 8;
     /// The maximum total size of the proofs of membership changes. Every certificate includes them.
-    BFT_LINEAGE_BYTES = 16 * 1024;
+    BFT_EPOCH_CHAIN_BYTES = 16 * 1024;
     /// The maximum number of replies that may be queued for other members.
     BFT_REPLIES_MAX = 8 * BFT_MEMBERS_MAX;
 }

@@ -88,7 +88,7 @@ limits! {
     /// The maximum number of messages that may be queued or in flight to one node.
     CLUSTER_PEER_MESSAGES_MAX = 64;
     /// The maximum number of unacknowledged datagrams per peer. The peer's socket holds this many.
-    CLUSTER_FLIGHT_MAX = 64;
+    CLUSTER_IN_FLIGHT_MAX = 64;
     /// The number of buffers in each direction for messages that fit in one datagram.
     CLUSTER_SHORT_MESSAGES = 8 * CLUSTER_PEERS_MAX;
     /// The maximum number of long-message buffers in each direction. There is one per 16 MiB of memory.
@@ -100,7 +100,7 @@ limits! {
     /// The maximum number of incoming handshakes per second. It lets all nodes connect at once.
     CLUSTER_HANDSHAKES_PER_S = 2 * CLUSTER_PEERS_MAX;
     /// The maximum number of machines that may be joining with a token at once.
-    CLUSTER_GUESTS_MAX = 4;
+    CLUSTER_JOINS_MAX = 4;
 }
 
 /// The port on which nodes listen: UDP for the transport, TCP for its links.
@@ -188,7 +188,7 @@ pub struct ClusterTransport {
     reject_limiter: TokenBucket,
     /// Used or expired tokens, remembered so that replayed join requests cause no further writes to the store.
     spent_tokens: Ring<TokenId, { 8 * CLUSTER_PEERS_MAX }>,
-    joins: Table<PendingJoin, CLUSTER_GUESTS_MAX>,
+    joins: Table<PendingJoin, CLUSTER_JOINS_MAX>,
     last_join_id: JoinId,
     /// Whether the last datagram caused an expensive key exchange.
     was_expensive: bool,
@@ -434,7 +434,7 @@ impl ClusterTransport {
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         visit(&self.peers.usage("CLUSTER_PEERS_MAX"));
-        visit(&self.joins.usage("CLUSTER_GUESTS_MAX"));
+        visit(&self.joins.usage("CLUSTER_JOINS_MAX"));
         visit(&self.outgoing.short.usage("CLUSTER_SHORT_MESSAGES"));
         visit(&self.outgoing.long.usage("CLUSTER_LONG_MESSAGES_MAX"));
         self.reassembler.visit_usages(visit);

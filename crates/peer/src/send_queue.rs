@@ -1,11 +1,11 @@
 //! Per-peer send queue, with loss recovery and congestion control.
 //!
-//! Limits: `CLUSTER_PEER_MESSAGES_MAX` queued messages, `CLUSTER_FLIGHT_MAX` datagrams in flight.
+//! Limits: `CLUSTER_PEER_MESSAGES_MAX` queued messages, `CLUSTER_IN_FLIGHT_MAX` datagrams in flight.
 //! Invariant: a message is held only until it is fully acknowledged or expires, which bounds the cost of an
 //! unresponsive node.
 
 use crate::session::{MessageFragment, ReplayWindow, WINDOW_SPAN, fragment_count, fragment_range};
-use crate::{CLUSTER_FLIGHT_MAX, CLUSTER_PEER_MESSAGES_MAX, ClusterChannel};
+use crate::{CLUSTER_IN_FLIGHT_MAX, CLUSTER_PEER_MESSAGES_MAX, ClusterChannel};
 use rayos_base::fixed::{Queue, Vec};
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
@@ -31,7 +31,7 @@ pub(crate) struct PeerSendQueue {
     queue: Queue<Outgoing, CLUSTER_PEER_MESSAGES_MAX>,
     next_message: u64,
     /// The datagrams in flight, sorted by number.
-    in_flight: Vec<SentDatagram, CLUSTER_FLIGHT_MAX>,
+    in_flight: Vec<SentDatagram, CLUSTER_IN_FLIGHT_MAX>,
     /// Maximum number of datagrams in flight; shrinks on loss.
     congestion_window: usize,
     /// Datagrams acknowledged since the window last grew.
@@ -207,7 +207,7 @@ impl PeerSendQueue {
         self.acked_in_window += acked;
         if self.acked_in_window >= self.congestion_window {
             self.acked_in_window = 0;
-            self.congestion_window = (self.congestion_window + 1).min(CLUSTER_FLIGHT_MAX);
+            self.congestion_window = (self.congestion_window + 1).min(CLUSTER_IN_FLIGHT_MAX);
         }
     }
 

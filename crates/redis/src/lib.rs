@@ -64,7 +64,7 @@ limits! {
     /// The maximum total bytes buffered for long commands that are only partly in the log.
     STORE_PARTS_BYTES_MAX = 4 * STORE_COMMAND_BYTES_MAX;
     /// The maximum declared length of an argument in bytes. Exceeding it closes the connection.
-    STORE_WORD_BYTES_MAX = 64 << 20;
+    STORE_ARGUMENT_BYTES_MAX = 64 << 20;
     /// The maximum size of a string value, in bytes.
     STORE_STRING_BYTES_MAX = 1 << 20;
     /// The size at which a collection stops growing, unless an eighth of the quota is more. Snapshots copy it whole.
@@ -106,7 +106,7 @@ limits! {
     /// The percentage of the quota that the keys of all accounts' prefixes may use together.
     STORE_PREFIXES_PERCENT_MAX = 75;
     /// The maximum number of expired keys that are deleted while one log entry is applied.
-    STORE_EXPIRED_AN_ENTRY = 64;
+    STORE_EXPIRED_PER_ENTRY = 64;
     /// The bytes that one log entry evicts after `maxmemory` has been lowered.
     STORE_EVICTED_STEP_BYTES = 1 << 20;
     /// The maximum number of keys whose reads a replica reports in one log entry, for LRU and LFU.
@@ -114,7 +114,7 @@ limits! {
     /// The number of absent keys that a replica watches exactly. For earlier ones, any write may abort the transaction.
     STORE_ABSENT_WATCHED_MAX = 4096;
     /// The maximum number of a cleared database's keys that are freed while one log entry is applied.
-    STORE_FREED_AN_ENTRY = 1024;
+    STORE_FREED_PER_ENTRY = 1024;
 }
 
 const _: () = assert!(STORE_OUTPUT_BYTES_MAX <= STORE_REPLY_BYTES_MAX);

@@ -11,8 +11,8 @@
 use crate::eviction::GROUPS;
 use crate::header::Range;
 use crate::limits::{
-    TCP_CHUNK_BYTES, TCP_CHUNKS_MAX, TCP_FLIGHTS_MAX, TCP_GAPS_MAX, TCP_RING_CHUNKS_MAX,
-    TCP_SLIP_BYTES,
+    TCP_CHUNK_BYTES, TCP_CHUNKS_MAX, TCP_SENT_RANGES_MAX, TCP_OUT_OF_ORDER_MAX, TCP_RING_CHUNKS_MAX,
+    TCP_SMALL_BUFFER_BYTES,
 };
 use crate::scoreboard::SentRange;
 use crate::spill_vec::VecPool;
@@ -81,8 +81,8 @@ impl ChunkPool {
             held: alloc::vec![0; GROUPS].into_boxed_slice(),
             has_waiters: false,
             should_wake: false,
-            sent_ranges: VecPool::new(spills, TCP_FLIGHTS_MAX),
-            reassembly: VecPool::new(spills, TCP_GAPS_MAX),
+            sent_ranges: VecPool::new(spills, TCP_SENT_RANGES_MAX),
+            reassembly: VecPool::new(spills, TCP_OUT_OF_ORDER_MAX),
             // A connection may need a chunk table for each direction.
             rings: VecPool::new(2 * spills, TCP_RING_CHUNKS_MAX),
         }
@@ -233,7 +233,7 @@ impl SmallBuffers {
     pub(crate) fn new(buffer_bytes: usize) -> Self {
         let count = (buffer_bytes / POOL_BYTES_PER_BUFFER).min(TCP_CONNECTIONS_MAX);
         Self {
-            bytes: Vec::with_capacity(count * TCP_SLIP_BYTES),
+            bytes: Vec::with_capacity(count * TCP_SMALL_BUFFER_BYTES),
             free: Vec::with_capacity(count),
             count,
         }
@@ -244,14 +244,14 @@ impl SmallBuffers {
     }
 
     const fn is_exhausted(&self) -> bool {
-        self.free.is_empty() && self.bytes.len() == self.count * TCP_SLIP_BYTES
+        self.free.is_empty() && self.bytes.len() == self.count * TCP_SMALL_BUFFER_BYTES
     }
 
     pub(crate) const fn available_bytes(&self) -> usize {
         if self.is_exhausted() {
             0
         } else {
-            TCP_SLIP_BYTES
+            TCP_SMALL_BUFFER_BYTES
         }
     }
 
@@ -260,8 +260,8 @@ impl SmallBuffers {
             return None;
         }
         Some(self.free.pop().unwrap_or_else(|| {
-            let number = self.bytes.len() / TCP_SLIP_BYTES;
-            self.bytes.resize(self.bytes.len() + TCP_SLIP_BYTES, 0);
+            let number = self.bytes.len() / TCP_SMALL_BUFFER_BYTES;
+            self.bytes.resize(self.bytes.len() + TCP_SMALL_BUFFER_BYTES, 0);
             (FIRST_SMALL_BUFFER + number) as Chunk
         }))
     }
@@ -280,7 +280,7 @@ impl SmallBuffers {
     }
 
     const fn start(chunk: Chunk) -> usize {
-        (chunk as usize - FIRST_SMALL_BUFFER) * TCP_SLIP_BYTES
+        (chunk as usize - FIRST_SMALL_BUFFER) * TCP_SMALL_BUFFER_BYTES
     }
 
     /// Returns the contents of a small buffer, or `None` if `chunk` refers to a full chunk.
@@ -289,17 +289,17 @@ impl SmallBuffers {
             return None;
         }
         let start = Self::start(chunk);
-        Some(&self.bytes[start..start + TCP_SLIP_BYTES])
+        Some(&self.bytes[start..start + TCP_SMALL_BUFFER_BYTES])
     }
 
     pub(crate) fn get_mut(&mut self, chunk: Chunk) -> &mut [u8] {
         let start = Self::start(chunk);
-        &mut self.bytes[start..start + TCP_SLIP_BYTES]
+        &mut self.bytes[start..start + TCP_SMALL_BUFFER_BYTES]
     }
 
     #[cfg(test)]
     pub(crate) fn used(&self) -> usize {
-        self.bytes.len() / TCP_SLIP_BYTES - self.free.len()
+        self.bytes.len() / TCP_SMALL_BUFFER_BYTES - self.free.len()
     }
 }
 

@@ -65,7 +65,7 @@ pub use socket::{ServicePorts, TcpStreams};
 pub use table::Flow;
 pub use view::{ConnectionFilter, ConnectionView, TcpCounters, TcpView};
 
-use crate::limits::{TCP_AUDIENCES_MAX, TCP_HALF_OPEN_MAX, TCP_ORPHANS_MAX, TCP_TIME_WAIT_MAX};
+use crate::limits::{TCP_EVENT_QUEUES_MAX, TCP_HALF_OPEN_MAX, TCP_ORPHANS_MAX, TCP_TIME_WAIT_MAX};
 use chunks::ChunkPool;
 use connection::{Connection, State, TcpContext};
 use eviction::PeerGroups;
@@ -109,7 +109,7 @@ pub struct Tcp {
     send_queue: IndexQueue,
     syn_ack_queue: IndexQueue,
     /// Connections with pending events; one queue per socket owner.
-    event_queues: [IndexQueue; TCP_AUDIENCES_MAX],
+    event_queues: [IndexQueue; TCP_EVENT_QUEUES_MAX],
     /// Connections whose write failed for lack of memory. `starved_to_wake` is how many to wake now.
     starved: IndexQueue,
     starved_to_wake: usize,

@@ -4,7 +4,7 @@
 
 use crate::connection::{Connection, State, TcpContext, ip_and_tcp_bytes};
 use crate::header::{HEADER_BYTES, HEADER_BYTES_MAX, Header, flags};
-use crate::limits::TCP_DEPARTURE_BYTES_MAX;
+use crate::limits::TCP_OFFLOAD_BYTES_MAX;
 use crate::receiver::AckDue;
 use crate::segment::{OutgoingSegment, Route, SegmentSink, SendError};
 use crate::sender::{Phase, TailProbe};
@@ -139,7 +139,7 @@ impl Connection {
             let mss = self.mss_with(options);
             let batch_max = route
                 .payload_bytes_max
-                .clamp(mss, TCP_DEPARTURE_BYTES_MAX.max(mss));
+                .clamp(mss, TCP_OFFLOAD_BYTES_MAX.max(mss));
             let Some(range) = self.next_range(mss, batch_max - batch_max % mss) else {
                 return self.send_ack(context, sink, &header);
             };

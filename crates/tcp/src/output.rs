@@ -3,7 +3,7 @@
 use crate::Tcp;
 use crate::connection::{clock_at, ip_and_tcp_bytes};
 use crate::header::{Header, flags};
-use crate::limits::{TCP_REPLIES_MAX, TCP_RESETS_A_SECOND};
+use crate::limits::{TCP_REPLIES_MAX, TCP_RESETS_PER_S};
 use crate::outgoing::{TransmitStatus, advertised_mss, send_control};
 use crate::segment::{SegmentSink, SendError};
 use crate::socket::TcpEvent;
@@ -239,7 +239,7 @@ impl ReplyQueue {
             self.period_start = now;
             self.resets = 0;
         }
-        if self.resets < TCP_RESETS_A_SECOND {
+        if self.resets < TCP_RESETS_PER_S {
             self.resets += 1;
             self.push(flow, header);
         } else {

@@ -513,7 +513,7 @@ impl ReassemblyQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::TCP_GAPS_MAX;
+    use crate::limits::TCP_OUT_OF_ORDER_MAX;
     use rayos_base::prng::Prng;
 
     const BASE: u32 = u32::MAX - 500;
@@ -525,7 +525,7 @@ mod tests {
     #[test]
     fn ranges_agree_with_a_bitmap() {
         let mut prng = Prng::new(9);
-        let mut pool = VecPool::new(1, TCP_GAPS_MAX);
+        let mut pool = VecPool::new(1, TCP_OUT_OF_ORDER_MAX);
         for _ in 0..300 {
             let mut queue = ReassemblyQueue::default();
             let mut model = [false; 1000];

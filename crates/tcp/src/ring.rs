@@ -6,14 +6,14 @@
 
 use crate::chunks::{Chunk, ChunkPool, SmallBuffers};
 use crate::limits::{
-    TCP_CHUNK_BYTES, TCP_DEPARTURE_BYTES_MAX, TCP_RING_CHUNKS_MAX, TCP_SLIP_BYTES,
+    TCP_CHUNK_BYTES, TCP_OFFLOAD_BYTES_MAX, TCP_RING_CHUNKS_MAX, TCP_SMALL_BUFFER_BYTES,
 };
 use alloc::vec::Vec;
 
 /// The maximum number of bytes in a ring. This many bytes fit even if the data starts partway through a chunk.
 pub(crate) const RING_BYTES_MAX: usize = (TCP_RING_CHUNKS_MAX - 1) * TCP_CHUNK_BYTES;
 /// Maximum number of chunks that the payload of one send can span.
-pub(crate) const SLICES_MAX: usize = TCP_DEPARTURE_BYTES_MAX.div_ceil(TCP_CHUNK_BYTES) + 1;
+pub(crate) const SLICES_MAX: usize = TCP_OFFLOAD_BYTES_MAX.div_ceil(TCP_CHUNK_BYTES) + 1;
 /// Number of inline chunk slots; 56 KiB is enough for most responses.
 const INLINE: usize = 8;
 
@@ -129,7 +129,7 @@ impl Ring {
             chunk = small.or_else(|| pool.take(self.group, self.owned))?;
             self.slots_mut()[index] = chunk;
             self.owned += 1;
-        } else if SmallBuffers::is_small(chunk) && end > TCP_SLIP_BYTES {
+        } else if SmallBuffers::is_small(chunk) && end > TCP_SMALL_BUFFER_BYTES {
             let whole = pool.take(self.group, 0)?;
             pool.copy(chunk, whole);
             pool.release(self.group, chunk);
@@ -259,7 +259,7 @@ mod tests {
             prng.fill(&mut bytes);
             let stored = ring.store(&mut pool, model.len(), &bytes);
             model.extend(&bytes[..stored]);
-            let length = model.len().min(TCP_DEPARTURE_BYTES_MAX);
+            let length = model.len().min(TCP_OFFLOAD_BYTES_MAX);
             let (slices, count) = ring.slices(&pool, 0, length);
             assert_eq!(slices[..count].concat(), model.make_contiguous()[..length]);
             let consumed = prng.below(model.len() as u64 + 1) as usize;

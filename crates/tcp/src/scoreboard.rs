@@ -340,7 +340,7 @@ fn is_mergeable(range: &SentRange) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::TCP_FLIGHTS_MAX;
+    use crate::limits::TCP_SENT_RANGES_MAX;
     use rayos_base::prng::Prng;
 
     fn at(offset: u64) -> Sequence {
@@ -350,7 +350,7 @@ mod tests {
     #[test]
     fn any_order_of_events_keeps_the_counts() {
         let mut prng = Prng::new(11);
-        let mut pool = VecPool::new(1, TCP_FLIGHTS_MAX);
+        let mut pool = VecPool::new(1, TCP_SENT_RANGES_MAX);
         for round in 0..200 {
             let mut scoreboard = Scoreboard::default();
             let mut una = 0;
@@ -396,11 +396,11 @@ mod tests {
     fn a_full_scoreboard_leaves_ranges_unsplit() {
         let mut scoreboard = Scoreboard::default();
         scoreboard.push(at(0), at(1000), Instant::ZERO, 0);
-        for index in 0..TCP_FLIGHTS_MAX as u64 {
+        for index in 0..TCP_SENT_RANGES_MAX as u64 {
             scoreboard.mark_sacked(at(4 * index + 1), at(4 * index + 2), |_| {});
             scoreboard.assert_consistent(at(0), at(1000));
         }
-        assert!(scoreboard.sacked() < TCP_FLIGHTS_MAX);
+        assert!(scoreboard.sacked() < TCP_SENT_RANGES_MAX);
         scoreboard.acknowledge(at(1000), |_| {});
         assert!(scoreboard.is_empty() && scoreboard.sacked() == 0);
     }

@@ -20,7 +20,7 @@ limits! {
     /// Maximum number of block map pages that one transaction can change.
     VOLUME_DIRTY_PAGES_MAX = 56;
     /// Number of temporary buffers for volume requests whose blocks are not contiguous on disk.
-    VOLUME_BOUNCES = 32;
+    VOLUME_BOUNCE_BUFFERS = 32;
     /// Maximum number of pending requests, across all volumes.
     VOLUME_REQUESTS_MAX = 64;
     /// Maximum number of blocks in one read or write request (128 KiB).

@@ -5,7 +5,7 @@
 
 use crate::cache::BadPage;
 use crate::error::{PoolFailure, VolumeError};
-use crate::limits::{VOLUME_BOUNCES, VOLUME_POOL_BLOCKS_MAX, VOLUME_REPLICAS_MAX};
+use crate::limits::{VOLUME_BOUNCE_BUFFERS, VOLUME_POOL_BLOCKS_MAX, VOLUME_REPLICAS_MAX};
 use crate::live::{LiveVolume, VolumeEvent, VolumeState};
 use crate::members::{MemberHeader, MemberState, PoolMembers};
 use crate::objects::DIRECTORY_READ_BLOCKS;
@@ -160,7 +160,7 @@ impl Volumes {
         while self.commands.needs_memory() {
             self.commands.add_buffer(take(BLOCK_BYTES)?);
         }
-        while self.pool.bounce_buffers.len() < VOLUME_BOUNCES {
+        while self.pool.bounce_buffers.len() < VOLUME_BOUNCE_BUFFERS {
             self.pool.bounce_buffers.push(take(BLOCK_BYTES)?);
         }
         Ok(())

@@ -227,7 +227,7 @@ fn every_other_device_can_be_replugged() {
 
 /// Number of file operation slots in use.
 fn files_in_use(guest: &mut Guest) -> anyhow::Result<u64> {
-    let report = guest.run("limits | where name=FILE_WORKS_MAX")?;
+    let report = guest.run("limits | where name=FILE_COMMANDS_MAX")?;
     Ok(report.number_column("limits", "used")?[0])
 }
 

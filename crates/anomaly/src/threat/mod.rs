@@ -6,5 +6,5 @@ mod signs;
 pub use baseline::{Baseline, BaselineThresholds};
 pub use signs::{
     DetectionMethod, HOARDING_CONNECTIONS_MIN, LIMITS, Sign, SuspectTallies, THREAT_CATEGORIES,
-    THREAT_TALLIES_MAX, TallyThreshold, ThreatAttempt, ThreatResponse,
+    THREAT_SUSPECTS_MAX, TallyThreshold, ThreatAttempt, ThreatResponse,
 };

@@ -2,7 +2,7 @@
 //!
 //! The thresholds were checked against the training seeds of `crates/sim/src/attacks`, not the seeds used for scoring.
 //!
-//! Limits: `THREAT_TALLIES_MAX`. A full table evicts the lowest count, so one-off sources do not displace a persistent
+//! Limits: `THREAT_SUSPECTS_MAX`. A full table evicts the lowest count, so one-off sources do not displace a persistent
 //! attacker.
 
 use super::baseline::BaselineThresholds;
@@ -151,7 +151,7 @@ impl Sign {
 
 limits! {
     /// The maximum number of suspects whose violations are counted. Spoofable sources have a second table.
-    THREAT_TALLIES_MAX = 128;
+    THREAT_SUSPECTS_MAX = 128;
 }
 
 /// Number of recent attempts kept to detect repeats.
@@ -237,7 +237,7 @@ impl SuspectTallies {
     }
 
     fn evict_if_full(&mut self, now: Instant) {
-        if self.0.len() == THREAT_TALLIES_MAX {
+        if self.0.len() == THREAT_SUSPECTS_MAX {
             self.0.iter_mut().for_each(|it| it.decay(now));
             let all = self.0.iter().enumerate();
             let lowest = all.min_by_key(|(_, it)| (it.count, it.decays_at));
@@ -312,7 +312,7 @@ mod tests {
         for host in 2..10_000 {
             try_port(&mut tallies, 1, host, 23);
         }
-        assert_eq!(tallies.used(), THREAT_TALLIES_MAX);
+        assert_eq!(tallies.used(), THREAT_SUSPECTS_MAX);
         assert_eq!(try_port(&mut tallies, 2, 1, 3), Some(4));
     }
 }

@@ -20,7 +20,7 @@ limits! {
     /// Maximum number of unfinished spans across all sampled requests.
     SPANS_MAX = 1024;
     /// Maximum number of finished spans kept in memory. This is enough for a few hundred traces.
-    SPANS_KEPT_MAX = 2048;
+    SPANS_FINISHED_MAX = 2048;
     /// Maximum number of distinct span names for which latency is tracked.
     SPAN_NAMES_MAX = 64;
     /// Maximum number of attributes per span.

@@ -8,7 +8,7 @@
 //! written.
 
 use super::{
-    AttributeValue, RetentionReason, SPAN_NAMES_MAX, SPANS_KEPT_MAX, SPANS_MAX, Span, SpanEvent,
+    AttributeValue, RetentionReason, SPAN_NAMES_MAX, SPANS_FINISHED_MAX, SPANS_MAX, Span, SpanEvent,
     SpanId, SpanKind, TRACE_STATE_BYTES, TRACE_STATES_MAX, TraceContext, TraceId,
 };
 use crate::fixed::{Text, Vec as FixedVec};
@@ -30,7 +30,7 @@ const LOST_AFTER: Duration = Duration::from_secs(60);
 const LOST_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 const LOST_PER_SCAN: usize = 32;
 
-const SLOTS: usize = SPANS_MAX + SPANS_KEPT_MAX;
+const SLOTS: usize = SPANS_MAX + SPANS_FINISHED_MAX;
 
 /// The slot of a span that is not recorded.
 pub(crate) const NO_SLOT: u32 = u32::MAX;
@@ -464,7 +464,7 @@ impl Default for SpanPool {
         Self {
             spans: Vec::with_capacity(SLOTS),
             free: Vec::with_capacity(SLOTS),
-            ended: VecDeque::with_capacity(SPANS_KEPT_MAX),
+            ended: VecDeque::with_capacity(SPANS_FINISHED_MAX),
             live: 0,
             high_water: 0,
             refused: 0,
@@ -533,7 +533,7 @@ impl SpanPool {
     }
 
     fn push_ended(&mut self, slot: u32) -> &mut Span {
-        if self.ended.len() == SPANS_KEPT_MAX {
+        if self.ended.len() == SPANS_FINISHED_MAX {
             self.free.extend(self.ended.pop_front());
         }
         self.ended.push_back(slot);
@@ -557,7 +557,7 @@ impl SpanPool {
                 .high_water(self.high_water as u64)
                 .refused(self.refused),
         );
-        visit(&usage!(SPANS_KEPT_MAX, used: self.ended.len()).evicting());
+        visit(&usage!(SPANS_FINISHED_MAX, used: self.ended.len()).evicting());
     }
 }
 

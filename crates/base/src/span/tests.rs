@@ -127,12 +127,12 @@ fn a_full_pool_rejects_spans_until_lost_ones_expire() {
 fn the_newest_spans_are_read_by_number() {
     let mut spans = sampling(100);
     let request = spans.begin_request(at(0), "GET", None);
-    for number in 0..SPANS_KEPT_MAX as u64 + 3 {
+    for number in 0..SPANS_FINISHED_MAX as u64 + 3 {
         let open = spans.begin(at(number), "part", SpanKind::Internal, request.context());
         spans.end(at(number), open);
     }
     let (first, _) = spans.ended_spans();
-    assert_eq!((first, spans.ended_count()), (3, SPANS_KEPT_MAX as u64 + 3));
+    assert_eq!((first, spans.ended_count()), (3, SPANS_FINISHED_MAX as u64 + 3));
     let from = |number| spans.ended_spans_from(number).map(|(number, _)| number);
     assert_eq!(from(0).next(), Some(3));
     assert_eq!(from(spans.ended_count() - 2).count(), 2);

@@ -9,7 +9,7 @@ use rayos_base::disk::{
     DiskError, DiskInfo, DiskOperation, DiskPayload, DiskRequest, DiskSegments, SECTOR_BYTES,
 };
 use rayos_base::fixed::Vec;
-use rayos_base::limits::IO_PIECES_MAX;
+use rayos_base::limits::IO_SEGMENTS_MAX;
 use rayos_base::time::Instant;
 
 /// Unused scatter-gather lists.
@@ -57,7 +57,7 @@ impl BlockTransfer {
         }
         let bytes_max = IO_MERGED_BYTES_MAX.min(facts.transfer_bytes_max) as u64;
         let sectors_max = bytes_max / SECTOR_BYTES as u64;
-        while self.members < IO_PIECES_MAX.min(facts.segments_max) {
+        while self.members < IO_SEGMENTS_MAX.min(facts.segments_max) {
             let after = slots.beginning_at(self.sector + self.sectors, self.operation);
             let found = after.or_else(|| slots.ending_at(self.sector, self.operation));
             let Some(slot) = found else {

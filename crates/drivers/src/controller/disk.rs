@@ -15,7 +15,7 @@ use rayos_base::disk::DiskOperation::{self, Discard, Flush, Read, Write, WriteZe
 use rayos_base::disk::{
     Disk, DiskCompletion, DiskError, DiskInfo, DiskRequest, DiskView, SECTOR_BYTES,
 };
-use rayos_base::limits::{BLOCK_REQUEST_BYTES_MAX, IO_PIECES_MAX};
+use rayos_base::limits::{BLOCK_REQUEST_BYTES_MAX, IO_SEGMENTS_MAX};
 use rayos_base::time::{Duration, Instant};
 use rayos_platform::memory::SharedMemory;
 
@@ -132,7 +132,7 @@ impl DiskRequests {
         let (operation, bytes) = match request.operation {
             Read | Write => (request.operation, self.gather(slot, max_bytes, segments)),
             WriteZeroes if !geometry.can_write_zeroes => {
-                let bytes = (max_bytes as usize).min(IO_PIECES_MAX * PAGE_BYTES);
+                let bytes = (max_bytes as usize).min(IO_SEGMENTS_MAX * PAGE_BYTES);
                 let sizes = (1..=bytes).rev().step_by(PAGE_BYTES);
                 let address = self.zeroes.device_address();
                 segments.extend(sizes.map(|left| (address, left.min(PAGE_BYTES) as u32)));
@@ -301,7 +301,7 @@ impl Disk for SharedDisk {
             can_discard: geometry.can_discard,
             can_write_zeroes: true,
             requests_max: if state.is_removed { 0 } else { geometry.slots },
-            segments_max: IO_PIECES_MAX,
+            segments_max: IO_SEGMENTS_MAX,
             transfer_bytes_max: BLOCK_REQUEST_BYTES_MAX,
             starts: state.restarts.wrapping_add(1),
         }

@@ -16,7 +16,7 @@ use rayos_base::disk::{
     SECTOR_BYTES,
 };
 use rayos_base::fixed;
-use rayos_base::limits::{BLOCK_REQUEST_BYTES_MAX, BLOCK_REQUESTS_MAX, DISKS_MAX, IO_PIECES_MAX};
+use rayos_base::limits::{BLOCK_REQUEST_BYTES_MAX, BLOCK_REQUESTS_MAX, DISKS_MAX, IO_SEGMENTS_MAX};
 use rayos_base::pause::Pause;
 use rayos_base::time::{Duration, Instant};
 use rayos_platform::memory::SharedMemory;
@@ -202,7 +202,7 @@ impl Session {
         let segment = region(SEGMENT_AT, SEGMENT_BYTES);
         let status = region(STATUS_AT, 1);
         let total = request.sectors as usize * SECTOR_BYTES;
-        let mut data: fixed::Vec<DmaRegion, { IO_PIECES_MAX + 1 }> = fixed::Vec::new();
+        let mut data: fixed::Vec<DmaRegion, { IO_SEGMENTS_MAX + 1 }> = fixed::Vec::new();
         let is_write = request.operation == DiskOperation::Write;
         let queue = &mut self.queue;
         let token = index as u32;
@@ -470,7 +470,7 @@ impl Config {
             // Limit a transfer to the segment size, because a request may consist of a single segment.
             transfer_sectors_max: segment_bytes_max / SECTOR,
             segment_bytes_max,
-            segments_max: (segments as usize).clamp(1, IO_PIECES_MAX),
+            segments_max: (segments as usize).clamp(1, IO_SEGMENTS_MAX),
             discard_sectors_max: field(DISCARD, "discard length", DISCARD_SECTORS_AT)?.unwrap_or(0),
             discard_alignment: field(DISCARD, "discard alignment", DISCARD_ALIGNMENT_AT)?
                 .unwrap_or(1),

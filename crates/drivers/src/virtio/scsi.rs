@@ -15,7 +15,7 @@ use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use rayos_base::disk::DiskOperation;
-use rayos_base::limits::{BLOCK_REQUEST_BYTES_MAX, DISKS_MAX, IO_PIECES_MAX};
+use rayos_base::limits::{BLOCK_REQUEST_BYTES_MAX, DISKS_MAX, IO_SEGMENTS_MAX};
 use rayos_base::sort::IndirectSort;
 use rayos_platform::memory::SharedMemory;
 
@@ -75,7 +75,7 @@ async fn run(host: &Host) -> Result {
     queue.ignore_used_lengths();
     let segments_max = transport.config_u32(4);
     let sectors_max = transport.config_u32(8);
-    if (segments_max as usize).min(queue.size().saturating_sub(2).into()) < IO_PIECES_MAX
+    if (segments_max as usize).min(queue.size().saturating_sub(2).into()) < IO_SEGMENTS_MAX
         || sectors_max < 8
     {
         return Err(Error::Lacks("a queue of 256 entries"));
@@ -249,7 +249,7 @@ impl Adapter<'_> {
         for index in (0..disks.len()).map(|it| (first + it) % disks.len()) {
             let (lun, disk) = &disks[index];
             disk.check_timeouts(now)?;
-            while usize::from(self.queue.free_descriptors()) >= IO_PIECES_MAX + 2
+            while usize::from(self.queue.free_descriptors()) >= IO_SEGMENTS_MAX + 2
                 && let Some(command) = disk.next_command(now, segments)
             {
                 let is_write = command.operation == DiskOperation::Write;

@@ -2,7 +2,7 @@
 
 use super::operation::FileOperation;
 use super::{FileOwner, Files, State, report};
-use crate::limits::FILE_WORKS_MAX;
+use crate::limits::FILE_COMMANDS_MAX;
 use crate::{FatError, path_components};
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
@@ -51,7 +51,7 @@ impl FileSink for Files {
 impl Files {
     /// Whether another command can start.
     pub fn has_free_slot(&self) -> bool {
-        self.operations[..FILE_WORKS_MAX]
+        self.operations[..FILE_COMMANDS_MAX]
             .iter()
             .any(Option::is_none)
     }
@@ -81,7 +81,7 @@ impl Files {
             State::Mounted(mounted) => mounted.generation,
             _ => 0,
         };
-        let mut slots = self.operations[..FILE_WORKS_MAX].iter_mut();
+        let mut slots = self.operations[..FILE_COMMANDS_MAX].iter_mut();
         let free = slots.find(|slot| slot.is_none());
         let Some((slot, buffer)) = free.and_then(|slot| Some((slot, self.spare.pop()?))) else {
             self.counts.operations_refused += 1;
@@ -96,7 +96,7 @@ impl Files {
             operation.fail(FileError::NotMounted(reason));
         }
         *slot = Some(operation);
-        let used = self.operations[..FILE_WORKS_MAX].iter().flatten().count();
+        let used = self.operations[..FILE_COMMANDS_MAX].iter().flatten().count();
         self.counts.operations_high_water = self.counts.operations_high_water.max(used);
         self.has_more = true;
         Ok(id)
@@ -104,7 +104,7 @@ impl Files {
 
     /// Whether all commands that write have finished.
     pub fn are_writes_finished(&self) -> bool {
-        let mut operations = self.operations[..FILE_WORKS_MAX].iter().flatten();
+        let mut operations = self.operations[..FILE_COMMANDS_MAX].iter().flatten();
         operations.all(|operation| operation.is_ended() || operation.request.is_read_only())
     }
 

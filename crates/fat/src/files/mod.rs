@@ -3,7 +3,7 @@
 //! Operations run round-robin. An operation that misses the cache sleeps until the disk has read the sector. While one
 //! operation commits a transaction, all other operations wait.
 //!
-//! Limits: `FILE_WORKS_MAX` commands at a time, plus the kernel's reclaim operation. Invariants: only one transaction
+//! Limits: `FILE_COMMANDS_MAX` commands at a time, plus the kernel's reclaim operation. Invariants: only one transaction
 //! runs at a time, and operations see the volume as of the last complete one. After a power cut, a transaction has
 //! either taken effect or not, apart from lost clusters, which are reclaimed later.
 //!
@@ -30,7 +30,7 @@ pub use image::EmptyFatImage;
 pub use owner::{FileOwner, is_program_file, is_user_file};
 
 use crate::limits::{
-    FILE_LINE_BYTES, FILE_LINES_MAX, FILE_WORKS_MAX, FILE_WRITE_BYTES, FILE_WRITES_MAX,
+    FILE_LINE_BYTES, FILE_LINES_MAX, FILE_COMMANDS_MAX, FILE_WRITE_BYTES, FILE_WRITES_MAX,
 };
 use crate::{
     ClusterSearch, CommitStage, FatAbort, FatError, FatGeometry, FatTimestamp, FatVolume,
@@ -45,7 +45,7 @@ use partition::{FatPartition, FileIoTag};
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::fixed::Vec;
-use rayos_base::limits::FILE_WORK_BYTES;
+use rayos_base::limits::FILE_BUFFER_BYTES;
 use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
@@ -56,10 +56,10 @@ use rayos_block::{IoCompletion, IoError, IoMemory, SubmitIo};
 /// The most steps that one call to `Files::step` runs across all operations.
 const STEP_BUDGET: usize = 8;
 /// The number of operation slots. There is one for each command and one for reclaiming.
-const SLOTS: usize = FILE_WORKS_MAX + 1;
+const SLOTS: usize = FILE_COMMANDS_MAX + 1;
 
 /// The slot of the reclaim operation.
-pub(crate) const RECLAIM_SLOT: usize = FILE_WORKS_MAX;
+pub(crate) const RECLAIM_SLOT: usize = FILE_COMMANDS_MAX;
 /// The longest time that commands wait while lost clusters are reclaimed after a mount.
 const PRIORITY_PERIOD: Duration = Duration::from_secs(1);
 
@@ -252,7 +252,7 @@ impl Files {
         let running = self.operations.iter().flatten().count();
         for _ in running + self.spare.len()..SLOTS {
             // Cannot fail: `spare` holds one buffer per slot.
-            let _ = self.spare.push(memory.take_buffer(FILE_WORK_BYTES)?);
+            let _ = self.spare.push(memory.take_buffer(FILE_BUFFER_BYTES)?);
         }
         Some(())
     }
@@ -594,9 +594,9 @@ impl Files {
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         let counts = &self.counts;
-        let operations = self.operations[..FILE_WORKS_MAX].iter().flatten().count();
+        let operations = self.operations[..FILE_COMMANDS_MAX].iter().flatten().count();
         visit(&usage!(
-            FILE_WORKS_MAX, used: operations, high_water: counts.operations_high_water,
+            FILE_COMMANDS_MAX, used: operations, high_water: counts.operations_high_water,
             refused: counts.operations_refused
         ));
         visit(&usage!(FILE_LINES_MAX, used: self.cache.used()).evicting());

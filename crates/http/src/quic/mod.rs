@@ -2,7 +2,7 @@
 //!
 //! Takes datagrams and the time; produces datagrams and handshake jobs. Nothing is allocated before the first packet,
 //! and a connection is polled only after an event.
-//! Limits: `QUIC_MEMORY_BYTES_MAX`, `QUIC_UNVALIDATED_MAX`, `QUIC_DATAGRAMS_A_TICK`.
+//! Limits: `QUIC_MEMORY_BYTES_MAX`, `QUIC_UNVALIDATED_MAX`, `QUIC_DATAGRAMS_PER_TICK`.
 //!
 //! Invariant: a reply without a connection is shorter than the datagram that caused it.
 
@@ -52,7 +52,7 @@ limits! {
     /// The maximum number of QUIC handshakes with unvalidated addresses. Further clients get a Retry.
     QUIC_UNVALIDATED_MAX = 16;
     /// The maximum number of QUIC datagrams sent per tick. Another node's socket can queue this many.
-    QUIC_DATAGRAMS_A_TICK = 64;
+    QUIC_DATAGRAMS_PER_TICK = 64;
 }
 
 /// The range of connection serial numbers. They serve as slots in stream ids, so the range does not overlap those of
@@ -391,7 +391,7 @@ impl Quic {
             self.shared.counters.datagrams_sent += 1;
             send(path, &reply);
         }
-        let mut budget = QUIC_DATAGRAMS_A_TICK;
+        let mut budget = QUIC_DATAGRAMS_PER_TICK;
         let mut datagram = Vec::new();
         while budget >= DATAGRAMS_PER_BURST
             && let Some(&serial) = self

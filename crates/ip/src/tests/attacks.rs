@@ -63,7 +63,7 @@ fn a_flood_from_unknown_hosts_causes_bounded_solicitations() {
         let sent = rig.inject(&ipv4([10, 0, 0, host], 1, (0, 0, false), &echo(8)));
         solicitations += sent.len();
     }
-    assert_eq!(solicitations, crate::limits::NEIGHBOURS_ASKED_MAX);
+    assert_eq!(solicitations, crate::limits::NEIGHBOURS_INCOMPLETE_MAX);
     rig.run_for(Duration::from_secs(10));
     rig.assert_no_leaks();
 }

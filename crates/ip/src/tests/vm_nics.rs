@@ -1,7 +1,7 @@
 //! Frame delivery between bridged VMs, the node and the wire.
 
 use super::{OWN_MAC, PEER_MAC, Rig};
-use crate::vm_nics::STATION_FRAMES_MAX;
+use crate::vm_nics::VM_RECEIVE_FRAMES_MAX;
 use std::vec::Vec;
 
 const ONE: [u8; 6] = [2, 0, 0, 0, 0, 1];
@@ -34,7 +34,7 @@ fn waiting(rig: &mut Rig, mac: [u8; 6]) -> usize {
 fn dropped(rig: &Rig) -> u64 {
     let mut dropped = 0;
     rig.stack.visit_usages(&mut |usage| {
-        if usage.name == "STATION_FRAMES_MAX" {
+        if usage.name == "VM_RECEIVE_FRAMES_MAX" {
             dropped = usage.refused.unwrap_or(0);
         }
     });
@@ -64,10 +64,10 @@ fn spoofed_frames_are_dropped_and_queues_are_bounded() {
         assert!(send(&mut rig, &frame(PEER_MAC, from)).is_empty());
     }
     assert!(send(&mut rig, &[1, 2, 3]).is_empty());
-    for _ in 0..STATION_FRAMES_MAX + 5 {
+    for _ in 0..VM_RECEIVE_FRAMES_MAX + 5 {
         rig.inject(&frame(ONE, PEER_MAC));
     }
-    assert_eq!(waiting(&mut rig, ONE), STATION_FRAMES_MAX);
+    assert_eq!(waiting(&mut rig, ONE), VM_RECEIVE_FRAMES_MAX);
     assert_eq!(dropped(&rig), 5);
     rig.stack.vm_nics.detach(ONE);
     assert!(send(&mut rig, &frame(PEER_MAC, ONE)).is_empty());

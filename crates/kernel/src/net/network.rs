@@ -1,7 +1,7 @@
 //! The `Network` subsystem: its components and the order in which they run.
 //!
 //! In each tick the kernel calls `receive`, then `step`, and finally `transmit`.
-//! Limits: `FRAMES_A_TICK_MAX` frames per NIC and tick, read round-robin. The rest stay in the device, so a flood on
+//! Limits: `FRAMES_PER_TICK_MAX` frames per NIC and tick, read round-robin. The rest stay in the device, so a flood on
 //! one NIC or for one tenant does not starve the others.
 
 use super::directory::ServiceDirectory;

@@ -2,7 +2,7 @@
 
 limits! {
     /// The maximum number of records from earlier boots in one response.
-    CHRONICLE_SHOWN_MAX = 256;
+    PERSISTENT_LOG_SHOWN_MAX = 256;
     /// The maximum size in bytes of a response that lists records from earlier boots.
-    CHRONICLE_ANSWER_BYTES = CHRONICLE_SHOWN_MAX * 288;
+    PERSISTENT_LOG_SHOWN_BYTES = PERSISTENT_LOG_SHOWN_MAX * 288;
 }

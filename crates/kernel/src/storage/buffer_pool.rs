@@ -2,9 +2,9 @@
 //!
 //! The kernel never frees DMA memory, so buffers must be reused when a disk is repeatedly plugged in.
 //!
-//! Limits: `SHELF_BUFFERS_MAX` buffers; further ones are leaked and counted.
+//! Limits: `DMA_POOL_BUFFERS_MAX` buffers; further ones are leaked and counted.
 
-use crate::storage::limits::SHELF_BUFFERS_MAX;
+use crate::storage::limits::DMA_POOL_BUFFERS_MAX;
 use rayos_base::buffer::Buffer;
 use rayos_base::fixed::Vec;
 use rayos_base::metric::Usage;
@@ -12,7 +12,7 @@ use rayos_block::IoMemory;
 
 #[derive(Default)]
 pub struct DmaBufferPool {
-    buffers: Vec<Buffer, SHELF_BUFFERS_MAX>,
+    buffers: Vec<Buffer, DMA_POOL_BUFFERS_MAX>,
     refused: u64,
 }
 
@@ -38,7 +38,7 @@ impl DmaBufferPool {
     }
 
     pub fn usage(&self) -> Usage {
-        usage!(SHELF_BUFFERS_MAX, used: self.buffers.len(), refused: self.refused).evicting()
+        usage!(DMA_POOL_BUFFERS_MAX, used: self.buffers.len(), refused: self.refused).evicting()
     }
 
     /// Removes and returns the smallest buffer that can hold `bytes`. Buffers of at least twice the needed size are not
@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn a_full_pool_counts_dropped_buffers() {
         let mut pool = DmaBufferPool::default();
-        for _ in 0..=SHELF_BUFFERS_MAX {
+        for _ in 0..=DMA_POOL_BUFFERS_MAX {
             pool.put(buffer(16));
         }
         assert_eq!(pool.usage().refused, Some(1));

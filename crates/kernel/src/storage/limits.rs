@@ -8,7 +8,7 @@ limits! {
     /// The maximum number of bytes that a disk command reads or writes. Eight sectors fill a screen.
     DISK_COMMAND_BYTES = 4096;
     /// Maximum queue depth of a disk benchmark.
-    MEASURE_DEPTH_MAX = 32;
+    DISK_BENCH_DEPTH_MAX = 32;
     /// The maximum number of released DMA buffers kept for reuse. It is twice what all logs need.
-    SHELF_BUFFERS_MAX = 60;
+    DMA_POOL_BUFFERS_MAX = 60;
 }

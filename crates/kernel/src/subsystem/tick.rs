@@ -1,7 +1,7 @@
 //! Statistics of the control loop.
 
 use rayos_base::fixed::Ring;
-use rayos_base::limits::{ANSWERS_REMEMBERED, BENCH_SAMPLES};
+use rayos_base::limits::{KEYSTROKE_SAMPLES, BENCH_SAMPLES};
 use rayos_base::time::{Duration, Instant};
 
 #[derive(Clone, Debug, Default)]
@@ -13,7 +13,7 @@ pub struct TickView {
     pub ready_at: Option<Instant>,
     pub phases: [PhaseView; 4],
     /// Nanoseconds from the arrival of input to the end of the tick that responded to it.
-    pub input_latencies: Ring<u32, ANSWERS_REMEMBERED>,
+    pub input_latencies: Ring<u32, KEYSTROKE_SAMPLES>,
 }
 
 impl TickView {

@@ -22,7 +22,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_anomaly::threat::{
-    self, DetectionMethod, Sign, SuspectTallies, THREAT_TALLIES_MAX, ThreatAttempt, ThreatResponse,
+    self, DetectionMethod, Sign, SuspectTallies, THREAT_SUSPECTS_MAX, ThreatAttempt, ThreatResponse,
 };
 use rayos_base::evidence::{self, EVIDENCE_MAX, Evidence, Suspect, SuspectAction, ThreatMode};
 use rayos_base::log::Level;
@@ -362,7 +362,7 @@ impl Subsystem for ThreatMonitor {
         visit(&usage!(THREAT_EVENTS_MAX, used: self.events.len()).evicting());
         visit(&usage!(THREAT_ACTIONS_MAX, used: self.actions.len(), refused: self.actions_refused));
         visit(&usage!(THREAT_OPERATORS_MAX, used: self.operators.len()).evicting());
-        visit(&usage!(THREAT_TALLIES_MAX, used: tallies).evicting());
+        visit(&usage!(THREAT_SUSPECTS_MAX, used: tallies).evicting());
         let evidence = &cx.evidence;
         visit(&usage!(EVIDENCE_MAX, used: evidence.len(), refused: evidence.lost).evicting());
     }

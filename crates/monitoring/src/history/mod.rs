@@ -1,6 +1,6 @@
 //! One hour of history for the key metrics.
 //!
-//! Limits: `HISTORY_SERIES_MAX` series, `HISTORY_SECONDS` and `HISTORY_TENS` rows. Invariant: a series has a value or
+//! Limits: `HISTORY_SERIES_MAX` series, `HISTORY_SECONDS` and `HISTORY_COARSE_SAMPLES` rows. Invariant: a series has a value or
 //! `UNKNOWN` for every row. Rows expire, but series do not.
 
 mod packed;
@@ -24,7 +24,7 @@ limits! {
     /// The number of 1-second samples kept for each series. They cover five minutes.
     HISTORY_SECONDS = 300;
     /// The number of 10-second samples kept for each series. They cover one hour.
-    HISTORY_TENS = 360;
+    HISTORY_COARSE_SAMPLES = 360;
 }
 
 /// The names of the metrics whose history is recorded.
@@ -58,7 +58,7 @@ pub const RECORDED: &[&str] = &[
 pub const ROW_PERIOD: Duration = Duration::from_secs(1);
 /// The number of 1 s rows that are combined into one 10 s row.
 const DOWNSAMPLE_FACTOR: usize = 10;
-const SLOTS: usize = HISTORY_SECONDS + HISTORY_TENS;
+const SLOTS: usize = HISTORY_SECONDS + HISTORY_COARSE_SAMPLES;
 const _: () = assert!(HISTORY_SECONDS.is_multiple_of(DOWNSAMPLE_FACTOR));
 
 /// A time interval for which every series has a value.
@@ -117,7 +117,7 @@ impl MetricHistory {
     }
 
     fn downsample(&mut self, first: usize, last: usize) {
-        let slot = HISTORY_SECONDS + self.tens % HISTORY_TENS;
+        let slot = HISTORY_SECONDS + self.tens % HISTORY_COARSE_SAMPLES;
         self.rows[slot] = HistoryRow {
             from: self.rows[first].from,
             to: self.rows[last].to,
@@ -158,8 +158,8 @@ impl MetricHistory {
     pub fn rows(&self) -> impl Iterator<Item = HistoryRow> {
         let seconds = self.one_second_rows();
         let first = seconds.clone().next().map(|row| row.from);
-        let tens = self.tens.saturating_sub(HISTORY_TENS)..self.tens;
-        let tens = tens.map(|number| self.rows[HISTORY_SECONDS + number % HISTORY_TENS]);
+        let tens = self.tens.saturating_sub(HISTORY_COARSE_SAMPLES)..self.tens;
+        let tens = tens.map(|number| self.rows[HISTORY_SECONDS + number % HISTORY_COARSE_SAMPLES]);
         let older = tens.filter(move |ten| first.is_some_and(|first| ten.from < first));
         // The newest 10 s row may overlap the 1 s rows.
         let end = older.clone().next_back().map(|row| row.to);
@@ -183,10 +183,10 @@ impl MetricHistory {
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         let seconds = self.seconds.min(HISTORY_SECONDS);
-        let tens = self.tens.min(HISTORY_TENS);
+        let tens = self.tens.min(HISTORY_COARSE_SAMPLES);
         visit(&usage!(HISTORY_SERIES_MAX, used: self.series.len(), refused: self.refused));
         visit(&usage!(HISTORY_SECONDS, used: seconds).evicting());
-        visit(&usage!(HISTORY_TENS, used: tens).evicting());
+        visit(&usage!(HISTORY_COARSE_SAMPLES, used: tens).evicting());
     }
 }
 

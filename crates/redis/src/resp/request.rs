@@ -1,7 +1,7 @@
 //! Incremental request parser, which allocates only for bytes received.
 
 use super::inline;
-use crate::STORE_WORD_BYTES_MAX;
+use crate::STORE_ARGUMENT_BYTES_MAX;
 use crate::arguments::{Arguments, push_arg};
 use crate::entry::FIRST_ARGS_OFFSET;
 use crate::number::integer;
@@ -219,7 +219,7 @@ impl RespParser {
             .ok()
             .and_then(|length| usize::try_from(length).ok());
         let missing = length
-            .filter(|length| *length <= STORE_WORD_BYTES_MAX)
+            .filter(|length| *length <= STORE_ARGUMENT_BYTES_MAX)
             .ok_or(RespError::ArgLength)?;
         self.line.clear();
         if self.request.is_too_long || self.request.encoded().len() + 4 + missing > bytes_max {

@@ -43,7 +43,7 @@ use crate::resp::{RespVersion, RespWriter};
 use crate::sharding::keys_of;
 use crate::stats::KeyLookups;
 use crate::{
-    STORE_COLLECTION_BYTES, STORE_DATABASES, STORE_EXPIRED_AN_ENTRY, STORE_FREED_AN_ENTRY,
+    STORE_COLLECTION_BYTES, STORE_DATABASES, STORE_EXPIRED_PER_ENTRY, STORE_FREED_PER_ENTRY,
     STORE_OUTPUT_BYTES_MAX, STORE_SCRATCH_BYTES,
 };
 use alloc::boxed::Box;
@@ -295,7 +295,7 @@ impl StoreState {
     fn expire(&mut self, clients: &mut RedisClients) {
         let now = self.clock;
         self.pending_restore.take_if(|it| it.expires() <= now);
-        let mut left = STORE_EXPIRED_AN_ENTRY;
+        let mut left = STORE_EXPIRED_PER_ENTRY;
         for (keys, number) in self.databases.iter_mut().zip(0..) {
             if keys.expiring() == 0 && keys.cleared.is_empty() {
                 continue;
@@ -313,7 +313,7 @@ impl StoreState {
                 }
             };
             left = left.saturating_sub(keys.expire(now, left, &mut on_expired));
-            keys.free_cleared(STORE_FREED_AN_ENTRY);
+            keys.free_cleared(STORE_FREED_PER_ENTRY);
         }
     }
 
@@ -333,7 +333,7 @@ impl StoreState {
     /// Frees a bounded number of deleted keys.
     pub fn free_cleared(&mut self) {
         for keys in &mut self.databases {
-            keys.free_cleared(STORE_FREED_AN_ENTRY);
+            keys.free_cleared(STORE_FREED_PER_ENTRY);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use crate::entry::EntryBuilder;
 use crate::resp::{RespError, RespParser, RespRequest, RespVersion};
-use crate::{STORE_COMMAND_BYTES_MAX, STORE_WORD_BYTES_MAX};
+use crate::{STORE_COMMAND_BYTES_MAX, STORE_ARGUMENT_BYTES_MAX};
 use std::format;
 use std::vec::Vec;
 
@@ -57,7 +57,7 @@ fn malformed_requests_get_the_errors_of_redis() {
 #[test]
 fn an_oversized_request_is_read_to_its_end_and_discarded() {
     let length = STORE_COMMAND_BYTES_MAX + 1;
-    assert!(length < STORE_WORD_BYTES_MAX);
+    assert!(length < STORE_ARGUMENT_BYTES_MAX);
     let mut bytes = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n${length}\r\n").into_bytes();
     bytes.resize(bytes.len() + length, b'x');
     bytes.extend_from_slice(b"\r\nPING\r\n");

@@ -123,7 +123,7 @@ fn expired_keys_are_gone_at_once_and_deleted_soon() {
         rig.ask(client, "EXISTS 7\r\nDBSIZE\r\nRANDOMKEY"),
         ":0 :1000 $-1"
     );
-    for _ in 0..1000 / crate::STORE_EXPIRED_AN_ENTRY + 1 {
+    for _ in 0..1000 / crate::STORE_EXPIRED_PER_ENTRY + 1 {
         let mut entry = crate::entry::expiry_entry();
         let now = EntryStamp {
             now_ms: rig.now_ms,

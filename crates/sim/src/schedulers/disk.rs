@@ -2,7 +2,7 @@
 
 use crate::disk::{DiskModel, ModelKind};
 use rayos_base::disk::{Disk, DiskCompletion, DiskError, DiskInfo, DiskRequest, DiskView};
-use rayos_base::limits::IO_PIECES_MAX;
+use rayos_base::limits::IO_SEGMENTS_MAX;
 use rayos_base::time::Instant;
 use rayos_block::limits::IO_MERGED_BYTES_MAX;
 
@@ -46,7 +46,7 @@ impl Disk for ModelDisk {
             can_discard: true,
             can_write_zeroes: true,
             requests_max: self.model.requests_max(),
-            segments_max: IO_PIECES_MAX,
+            segments_max: IO_SEGMENTS_MAX,
             transfer_bytes_max: IO_MERGED_BYTES_MAX,
             starts: 1,
         }

@@ -75,7 +75,7 @@ fn a_users_commands_fill_no_table() {
     for (limit, line) in [
         ("PINGS_MAX", "net ping 10.77.0.9 --count 100"),
         ("HTTP_FETCHES_MAX", "net fetch http://10.77.0.9/"),
-        ("FILE_WORKS_MAX", "put apps/a more"),
+        ("FILE_COMMANDS_MAX", "put apps/a more"),
         ("VOLUME_COMMANDS_MAX", "storage write data 0 more"),
     ] {
         let mut client = log_in(lab, greedy.ssh_key, 0);

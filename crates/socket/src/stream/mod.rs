@@ -15,7 +15,7 @@ const FORWARD_BYTES: usize = 4096;
 pub type StreamId = Handle;
 
 /// Identifies the server that owns a connection. The value is the index of the server's event queue, and is less than
-/// `TCP_AUDIENCES_MAX`.
+/// `TCP_EVENT_QUEUES_MAX`.
 pub type SocketOwner = u8;
 
 /// The application protocols that one side offers (RFC 7301).

@@ -129,7 +129,7 @@ impl Node {
     fn expect_nothing_left(&mut self) -> Result<()> {
         self.expect("mem", "\"programs_bytes\":0,\"compressed_bytes\":0,")?;
         let held = [
-            "STATIONS_MAX",
+            "VM_INTERFACES_MAX",
             "GPU_TENANT_BYTES",
             "BLOCK_TENANT_REQUESTS_MAX",
             "INPUT_TENANT_EVENTS_MAX",

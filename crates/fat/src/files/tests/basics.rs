@@ -5,7 +5,7 @@ use super::super::{FileAction, FileOwner, FileRequest};
 use super::bench::{Bench, expect, noise};
 use super::checker::check;
 use crate::FatType;
-use crate::limits::FILE_WORKS_MAX;
+use crate::limits::FILE_COMMANDS_MAX;
 use rayos_base::file_sink::FileSink;
 use std::format;
 use std::string::String;
@@ -192,7 +192,7 @@ fn operations_run_concurrently_up_to_the_limit() {
     let mut bench = Bench::new(FatType::Fat16);
     bench.receive("big", &noise(30_000)).unwrap();
     let mut ids = vec![];
-    for number in 0..FILE_WORKS_MAX {
+    for number in 0..FILE_COMMANDS_MAX {
         let path = std::format!("file{number}");
         let text = path.as_str().into();
         ids.push(bench.start(&path, FileAction::Put { text }));
@@ -206,7 +206,7 @@ fn operations_run_concurrently_up_to_the_limit() {
         bench.wait_for(id).unwrap();
     }
     let contents = check(bench.volume()).unwrap();
-    assert_eq!(contents.files.len(), FILE_WORKS_MAX + 1);
+    assert_eq!(contents.files.len(), FILE_COMMANDS_MAX + 1);
     assert_eq!(contents.files["file2"], b"file2");
     assert!(bench.is_idle());
 }

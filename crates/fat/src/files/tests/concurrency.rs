@@ -6,7 +6,7 @@ use super::checker::check;
 use super::errors::scattered;
 use crate::FatType;
 use rayos_base::file_sink::{FileId, FileSink};
-use rayos_base::limits::FILE_WORK_BYTES;
+use rayos_base::limits::FILE_BUFFER_BYTES;
 use rayos_base::prng::Prng;
 use rayos_base::report::Report;
 use rayos_base::seeds::seeds;
@@ -30,9 +30,9 @@ fn fail(bench: &mut Bench) {
 fn a_torn_commit_does_not_free_clusters_of_other_files() {
     // The last two clusters are in table sectors that are written separately.
     let mut bench = scattered(|cluster| (300..=364).contains(&cluster) || cluster == 1200);
-    let other = noise(FILE_WORK_BYTES);
+    let other = noise(FILE_BUFFER_BYTES);
     let others = bench.start("other", FileAction::Receive);
-    assert_eq!(bench.files.write(others, &other), FILE_WORK_BYTES);
+    assert_eq!(bench.files.write(others, &other), FILE_BUFFER_BYTES);
     bench.run_until_idle();
     let text = "x".repeat(1024).into();
     let failing = bench.start("failing", FileAction::Put { text });
@@ -60,12 +60,12 @@ fn clusters_allocated_before_a_failure_are_freed() {
     let mut bench = Bench::new(FatType::Fat16);
     let free = bench.free();
     let id = bench.start("large", FileAction::Receive);
-    let chunk = noise(FILE_WORK_BYTES);
+    let chunk = noise(FILE_BUFFER_BYTES);
     for _ in 0..3 {
-        assert_eq!(bench.files.write(id, &chunk), FILE_WORK_BYTES);
+        assert_eq!(bench.files.write(id, &chunk), FILE_BUFFER_BYTES);
         bench.run_until_idle();
     }
-    assert_eq!(bench.files.write(id, &chunk), FILE_WORK_BYTES);
+    assert_eq!(bench.files.write(id, &chunk), FILE_BUFFER_BYTES);
     bench.files.step(Instant::ZERO, &mut bench.rig);
     bench.rig.bad_sectors = (FIRST..FIRST + 6000).collect();
     fail(&mut bench);
@@ -212,7 +212,7 @@ fn unplugging_at_any_step_leaks_nothing_and_a_remount_works() {
                 .receive("file", "echo\n".repeat(600).as_bytes())
                 .unwrap();
             let id = bench.start(path, action.clone());
-            bench.files.write(id, &noise(FILE_WORK_BYTES));
+            bench.files.write(id, &noise(FILE_BUFFER_BYTES));
             bench.files.end(id);
             (0..turns).for_each(|_| bench.step());
             unplug(&mut bench, turns % 2 == 0);

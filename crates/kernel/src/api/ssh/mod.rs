@@ -43,14 +43,14 @@ limits! {
     /// Concurrent SSH shells, commands and transfers. The same limit applies to logged-in connections.
     SSH_SESSIONS_MAX = 16;
     /// Unauthenticated SSH connections; at the limit, a new connection evicts an existing one.
-    SSH_STRANGERS_MAX = 32;
+    SSH_UNAUTHENTICATED_MAX = 32;
     /// Concurrent SSH cryptography jobs. The limit leaves job slots free for other subsystems.
     SSH_JOBS_MAX = 2;
     /// Files open over SFTP at a time. The limit leaves file operation slots free for shell commands.
     SSH_OPEN_FILES_MAX = 3;
 }
 const _: () = assert!(
-    SSH_OPEN_FILES_MAX + crate::subsystem::USER_COMMANDS_MAX <= rayos_fat::limits::FILE_WORKS_MAX
+    SSH_OPEN_FILES_MAX + crate::subsystem::USER_COMMANDS_MAX <= rayos_fat::limits::FILE_COMMANDS_MAX
 );
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
@@ -173,7 +173,7 @@ impl Ssh {
         let host = HostKey::new(self.seed.get_or_insert(derived.unwrap_or(random)));
         cx.is_unsaved = true;
         cx.get_mut::<Network>()
-            .open_port(&mut self.ports, PORT, 2 * SSH_STRANGERS_MAX)?;
+            .open_port(&mut self.ports, PORT, 2 * SSH_UNAUTHENTICATED_MAX)?;
         let text = format_args!("listening on port {PORT}, host key {}", host.fingerprint());
         cx.write_log(Level::Info, "ssh", text);
         Ok(State::Listening(Box::new(SshServer::new(Arc::new(host)))))
@@ -390,7 +390,7 @@ impl Subsystem for Ssh {
             (it.sessions_running(), it.unauthenticated_count())
         });
         visit(&usage!(SSH_SESSIONS_MAX, used: sessions, refused: self.counters.refused));
-        visit(&usage!(SSH_STRANGERS_MAX, used: unauthenticated).evicting());
+        visit(&usage!(SSH_UNAUTHENTICATED_MAX, used: unauthenticated).evicting());
         visit(&usage!(SSH_JOBS_MAX, used: self.jobs.len()).evicting());
         visit(&usage!(SSH_OPEN_FILES_MAX, used: self.transfers.open_files()).evicting());
     }

@@ -4,7 +4,7 @@
 //! address with the most such clients. A logged-in client is displaced only in favour of a key with fewer connections
 //! or sessions.
 
-use super::{PORT, SSH_SESSIONS_MAX, SSH_STRANGERS_MAX, SshCounters};
+use super::{PORT, SSH_SESSIONS_MAX, SSH_UNAUTHENTICATED_MAX, SshCounters};
 use crate::security::users::Authenticator;
 use crate::subsystem::SharedPipe;
 use alloc::boxed::Box;
@@ -106,7 +106,7 @@ impl SshServer {
                 continue;
             };
             let unauthenticated_max = if cx.has_spare_memory {
-                SSH_STRANGERS_MAX
+                SSH_UNAUTHENTICATED_MAX
             } else {
                 RESERVED_UNAUTHENTICATED
             };

@@ -4,7 +4,7 @@
 //! serial protocol.
 
 use super::line::ApiCommandLine;
-use crate::api::web::limits::API_ANSWER_BYTES;
+use crate::api::web::limits::API_RESPONSE_BYTES;
 use crate::subsystem::OCTET_STREAM;
 use crate::subsystem::SharedPipe;
 use alloc::boxed::Box;
@@ -31,7 +31,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 const LINGER_TIME: Duration = Duration::from_millis(200);
 const PUBLIC_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The number of buffered bytes at which sending starts, even though the response is incomplete.
-const STREAM_BYTES: usize = API_ANSWER_BYTES / 2;
+const STREAM_BYTES: usize = API_RESPONSE_BYTES / 2;
 /// How much of a document one step generates, so that ticks stay short.
 const DOCUMENT_STEP_BYTES: usize = 2048;
 
@@ -78,7 +78,7 @@ pub(super) struct ApiWorker {
     /// The rest of a JSON document that is served without a command.
     document: Option<Box<dyn Iterator<Item = u8>>>,
     frame_state: FrameState,
-    response: Box<Queue<u8, API_ANSWER_BYTES>>,
+    response: Box<Queue<u8, API_RESPONSE_BYTES>>,
     end: Option<WorkerOutcome>,
     caller: Caller,
     content_type: &'static str,
@@ -419,7 +419,7 @@ impl Console for ApiWorker {
     fn write_space(&self) -> usize {
         match self.frame_state {
             FrameState::Body => self.response.free_space(),
-            FrameState::Outside | FrameState::Verdict => API_ANSWER_BYTES,
+            FrameState::Outside | FrameState::Verdict => API_RESPONSE_BYTES,
         }
     }
 

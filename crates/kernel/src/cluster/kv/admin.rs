@@ -2,7 +2,7 @@
 //!
 //! A request is sent once and never retried. After a timeout the operator has to check whether it took effect.
 
-use super::DATABASE_ORDERS_MAX;
+use super::STORE_ADMIN_REQUESTS_MAX;
 use alloc::string::String;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
 use rayos_base::fixed::Vec;
@@ -33,7 +33,7 @@ struct PendingRequest {
 
 #[derive(Default)]
 pub(super) struct AdminQueue {
-    waiting: Vec<PendingRequest, DATABASE_ORDERS_MAX>,
+    waiting: Vec<PendingRequest, STORE_ADMIN_REQUESTS_MAX>,
     last_number: u64,
     refused: u64,
 }
@@ -124,7 +124,7 @@ impl AdminQueue {
     }
 
     pub(super) fn usage(&self) -> Usage {
-        usage!(DATABASE_ORDERS_MAX, used: self.waiting.len(), refused: self.refused)
+        usage!(STORE_ADMIN_REQUESTS_MAX, used: self.waiting.len(), refused: self.refused)
     }
 }
 

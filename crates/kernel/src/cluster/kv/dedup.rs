@@ -2,7 +2,7 @@
 //!
 //! The table is part of the replicated state, so it is identical on all nodes.
 
-use super::DATABASE_ORIGINS_MAX;
+use super::STORE_SENDERS_MAX;
 use super::message::ProposalId;
 use alloc::collections::BTreeSet;
 use rayos_base::codec::{DecodeError, WireReader, WireWriter};
@@ -12,7 +12,7 @@ use rayos_raft::Member;
 #[derive(Default)]
 pub(super) struct DedupTable {
     /// The known proposers, ordered from least to most recently used.
-    known: Vec<Origin, DATABASE_ORIGINS_MAX>,
+    known: Vec<Origin, STORE_SENDERS_MAX>,
 }
 
 #[derive(Default)]
@@ -109,11 +109,11 @@ mod tests {
     #[test]
     fn the_least_recently_used_origin_is_evicted() {
         let mut table = DedupTable::default();
-        for boot in 0..=DATABASE_ORIGINS_MAX as u64 {
+        for boot in 0..=STORE_SENDERS_MAX as u64 {
             assert!(table.insert(&id(boot, 1, 1)));
             assert!(!table.insert(&id(boot.min(1), 1, 1)) || boot == 0);
         }
-        assert_eq!(table.known.len(), DATABASE_ORIGINS_MAX);
+        assert_eq!(table.known.len(), STORE_SENDERS_MAX);
         assert!(!table.insert(&id(1, 1, 1)));
     }
 }

@@ -67,7 +67,7 @@ use rayos_base::prng::Prng;
 use rayos_base::span::TraceContext;
 use rayos_base::time::Instant;
 use rayos_base::token::Token;
-use rayos_peer::CLUSTER_GUESTS_MAX;
+use rayos_peer::CLUSTER_JOINS_MAX;
 use rayos_raft::{Member, MemberRole, RaftRole};
 use rayos_redis::clients::RedisClients;
 use rayos_redis::session::SessionContext;
@@ -86,15 +86,15 @@ limits! {
     /// Bytes of data in the store. The limit follows the memory and disk of the smallest node, or `store-memory=`.
     STORE_DATA_BYTES_MAX = 40 << 30;
     /// Senders (node boots) tracked to detect duplicate writes. The least recently used one is evicted.
-    DATABASE_ORIGINS_MAX = 128;
+    STORE_SENDERS_MAX = 128;
     /// Bytes of pending writes that are buffered, for example while there is no leader.
-    DATABASE_WRITE_BYTES_MAX = 8 << 20;
+    STORE_PENDING_BYTES_MAX = 8 << 20;
     /// Bytes of system writes from followers that a leader buffers while its log is busy.
-    DATABASE_FORWARDED_BYTES_MAX = 256 << 10;
+    STORE_FORWARDED_BYTES_MAX = 256 << 10;
     /// Admin requests that can wait for the leader at a time.
-    DATABASE_ORDERS_MAX = 8;
+    STORE_ADMIN_REQUESTS_MAX = 8;
     /// Log entries whose replication is traced at a time. Further entries are not traced.
-    DATABASE_TRACKS_MAX = 64;
+    STORE_WRITE_SPANS_MAX = 64;
 }
 
 pub struct Database {
@@ -103,7 +103,7 @@ pub struct Database {
     volume: SnapshotVolume,
     /// Set if this node joined with a token instead of a configured key.
     credential: Option<ClusterCredential>,
-    token_checks: fixed::Vec<JoinTokenCheck, CLUSTER_GUESTS_MAX>,
+    token_checks: fixed::Vec<JoinTokenCheck, CLUSTER_JOINS_MAX>,
     keys: keys::KeyMaintenance,
     /// The last record that was read from the log.
     read_through: Lsn,

@@ -6,7 +6,7 @@
 use super::message::PROPOSAL_ID_BYTES;
 use super::reads::ReadQueue;
 use super::writes::WriteQueue;
-use super::{DATABASE_FORWARDED_BYTES_MAX, Database, Lookup};
+use super::{STORE_FORWARDED_BYTES_MAX, Database, Lookup};
 use crate::storage::Storage;
 use crate::subsystem::TaskContext;
 use alloc::vec::Vec;
@@ -158,7 +158,7 @@ impl SystemQueue {
         // The follower resends an entry that is dropped.
         if is_taken
             && self.forwarded.iter().map(Vec::len).sum::<usize>() + proposal.len()
-                <= DATABASE_FORWARDED_BYTES_MAX
+                <= STORE_FORWARDED_BYTES_MAX
         {
             self.forwarded.push(proposal.into());
         }

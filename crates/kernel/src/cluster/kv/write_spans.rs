@@ -2,9 +2,9 @@
 //!
 //! This module only observes. It follows Raft's log indexes, so a disk write that covers many entries appears in the
 //! trace of each.
-//! Limits: `DATABASE_TRACKS_MAX` entries, for `TIMEOUT` each.
+//! Limits: `STORE_WRITE_SPANS_MAX` entries, for `TIMEOUT` each.
 
-use super::DATABASE_TRACKS_MAX;
+use super::STORE_WRITE_SPANS_MAX;
 use crate::cluster::Cluster;
 use crate::cluster::traces::TraceMessage;
 use crate::cluster::traces::TracedEntry;
@@ -66,7 +66,7 @@ impl WriteSpans {
             spans.add_event(now, forward, "sent again");
             return Some(forward.context());
         }
-        if self.forwards.len() == DATABASE_TRACKS_MAX {
+        if self.forwards.len() == STORE_WRITE_SPANS_MAX {
             return None;
         }
         let forward = spans.begin(now, "forward", SpanKind::Client, cause);
@@ -84,7 +84,7 @@ impl WriteSpans {
         spans: &mut SpanRecorder,
         cluster: &mut Cluster,
     ) {
-        if self.entries.len() == DATABASE_TRACKS_MAX {
+        if self.entries.len() == STORE_WRITE_SPANS_MAX {
             self.refused += 1;
             return;
         }
@@ -122,7 +122,7 @@ impl WriteSpans {
 
     /// Starts tracing an entry that the leader has announced.
     pub(super) fn on_announced(&mut self, now: Instant, entry: TracedEntry) {
-        if self.entries.len() == DATABASE_TRACKS_MAX {
+        if self.entries.len() == STORE_WRITE_SPANS_MAX {
             self.refused += 1;
             return;
         }
@@ -162,7 +162,7 @@ impl WriteSpans {
     }
 
     pub(super) fn usage(&self) -> Usage {
-        usage!(DATABASE_TRACKS_MAX, used: self.entries.len(), refused: self.refused)
+        usage!(STORE_WRITE_SPANS_MAX, used: self.entries.len(), refused: self.refused)
     }
 }
 

@@ -3,7 +3,7 @@
 //! A write is sent to the leader, and resent after a leader change or a timeout, until it appears in the log.
 //! Invariant: a write is applied at most once, because its `ProposalId` stays the same.
 
-use super::DATABASE_WRITE_BYTES_MAX;
+use super::STORE_PENDING_BYTES_MAX;
 use super::message::{PROPOSAL_ID_BYTES, ProposalId};
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -96,11 +96,11 @@ impl WriteQueue {
 
     fn has_room(&self, account: Option<BufferAccount>, bytes: usize) -> bool {
         let Some(account) = account else {
-            return self.bytes + bytes <= DATABASE_WRITE_BYTES_MAX;
+            return self.bytes + bytes <= STORE_PENDING_BYTES_MAX;
         };
         let usage = ShareUsage {
             what: "bytes of pending writes",
-            capacity: DATABASE_WRITE_BYTES_MAX as u64,
+            capacity: STORE_PENDING_BYTES_MAX as u64,
             total: self.bytes as u64,
             own: self.account_bytes.get(&account).copied().unwrap_or(0) as u64,
         };
@@ -266,7 +266,7 @@ impl WriteQueue {
 
     /// Whether clients write much faster than the log takes their writes.
     pub(super) const fn has_backlog(&self) -> bool {
-        self.bytes > DATABASE_WRITE_BYTES_MAX / 8
+        self.bytes > STORE_PENDING_BYTES_MAX / 8
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -274,7 +274,7 @@ impl WriteQueue {
     }
 
     pub(super) fn usage(&self) -> Usage {
-        usage!(DATABASE_WRITE_BYTES_MAX, used: self.bytes, high_water: self.high_water, refused: self.refused)
+        usage!(STORE_PENDING_BYTES_MAX, used: self.bytes, high_water: self.high_water, refused: self.refused)
     }
 }
 
@@ -295,7 +295,7 @@ mod tests {
     #[test]
     fn a_full_buffer_is_not_reported_as_a_cluster_failure() {
         let mut writes = WriteQueue::new(ORIGIN, usize::MAX);
-        let entry = alloc::vec![0; DATABASE_WRITE_BYTES_MAX / 8];
+        let entry = alloc::vec![0; STORE_PENDING_BYTES_MAX / 8];
         let error = (0..9).find_map(|it| writes.add(Instant::ZERO, it, &entry, None).err());
         assert_eq!(error, Some(BatchFailure::Overloaded));
     }
@@ -311,7 +311,7 @@ mod tests {
                 account: name.into(),
             }))
         };
-        let entry = alloc::vec![0; DATABASE_WRITE_BYTES_MAX / 32];
+        let entry = alloc::vec![0; STORE_PENDING_BYTES_MAX / 32];
         let fill = |writes: &mut WriteQueue, account| {
             let results = (0..).map(|it| writes.add_for(account, Instant::ZERO, it, &entry, None));
             results.take_while(Result::is_ok).count()

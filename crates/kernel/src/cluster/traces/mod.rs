@@ -21,7 +21,7 @@ limits! {
     /// Trace contexts buffered for incoming writes. The same limit applies to incoming log entries.
     TRACE_CONTEXTS_MAX = 64;
     /// Concurrent queries that collect a trace's spans from other nodes.
-    TRACE_QUESTIONS_MAX = 8;
+    TRACE_QUERIES_MAX = 8;
 }
 
 /// Maximum number of spans that a node returns; a longer trace is truncated.
@@ -52,7 +52,7 @@ pub struct ClusterTraces {
     /// Trace contexts of forwarded writes, by sender and write number.
     writes: Ring<(u8, u64, TraceContext), TRACE_CONTEXTS_MAX>,
     entries: Queue<TracedEntry, TRACE_CONTEXTS_MAX>,
-    queries: FixedVec<Query, TRACE_QUESTIONS_MAX>,
+    queries: FixedVec<Query, TRACE_QUERIES_MAX>,
     last_query: u64,
     refused: u64,
 }
@@ -151,7 +151,7 @@ impl ClusterTraces {
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         visit(&usage!(TRACE_CONTEXTS_MAX, used: self.writes.len()).evicting());
-        visit(&usage!(TRACE_QUESTIONS_MAX, used: self.queries.len(), refused: self.refused));
+        visit(&usage!(TRACE_QUERIES_MAX, used: self.queries.len(), refused: self.refused));
     }
 }
 

@@ -1,7 +1,7 @@
 //! The data path: applies cached verdicts to frames, and expires old state.
 
 use super::Netio;
-use rayos_base::limits::FRAMES_A_TICK_MAX;
+use rayos_base::limits::FRAMES_PER_TICK_MAX;
 use rayos_base::time::{Duration, Instant};
 use rayos_fabric::flows::{FlowAction, FlowVerdict};
 use rayos_fabric::headers::FrameHeaders;
@@ -63,7 +63,7 @@ impl DataPath<'_> {
             taken += largest_batch;
             self.now = (self.netio.clock)();
             let is_enough =
-                taken >= FRAMES_A_TICK_MAX || self.rx.tx.stack.udp.should_pause_receive(taken);
+                taken >= FRAMES_PER_TICK_MAX || self.rx.tx.stack.udp.should_pause_receive(taken);
             if self.now >= until || self.netio.has_more && is_enough {
                 break;
             }

@@ -4,7 +4,7 @@
 //! previous record. This provides backpressure, so a connection buffers about one record in each direction.
 
 use super::step::HandshakeQueueKey;
-use super::{TIMEOUT, TLS_BYTES_A_TICK, Tick};
+use super::{TIMEOUT, TLS_BYTES_PER_TICK, Tick};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -202,10 +202,10 @@ impl TlsLink {
         let before = tick.decrypted;
         while self.plaintext().is_empty() && !self.buffers.is_ended {
             // On a closed connection an empty read means EOF, so decryption cannot be deferred.
-            if self.is_tcp_closed && tick.decrypted - before >= TLS_BYTES_A_TICK {
+            if self.is_tcp_closed && tick.decrypted - before >= TLS_BYTES_PER_TICK {
                 return Err(TlsError::Protocol.text());
             }
-            if !self.is_tcp_closed && tick.decrypted >= TLS_BYTES_A_TICK {
+            if !self.is_tcp_closed && tick.decrypted >= TLS_BYTES_PER_TICK {
                 return Ok(false);
             }
             if self.read_record(tcp, tick)? {
@@ -243,7 +243,7 @@ impl TlsLink {
         match self.share {
             _ if !is_writable || !self.buffers.outgoing.is_empty() => 0,
             (number, left) if number == tick.number => left,
-            _ if tick.encrypted < TLS_BYTES_A_TICK => SHARE_BYTES,
+            _ if tick.encrypted < TLS_BYTES_PER_TICK => SHARE_BYTES,
             _ => SMALL_SHARE_BYTES,
         }
     }

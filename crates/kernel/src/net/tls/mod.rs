@@ -3,7 +3,7 @@
 //! A TLS port hands its connections to the service of another port once their handshake is done, so servers need not
 //! know of TLS. A connection keeps the id that TCP gave it.
 //!
-//! Limits: `TLS_BYTES_MAX`, `TLS_JOBS_MAX`, `TLS_BYTES_A_TICK`, and TCP's connections.
+//! Limits: `TLS_BYTES_MAX`, `TLS_JOBS_MAX`, `TLS_BYTES_PER_TICK`, and TCP's connections.
 //! Invariants: handshakes are computed in jobs, never in the control loop; nothing that a service writes to a TLS
 //! connection reaches TCP unencrypted.
 //!
@@ -28,7 +28,7 @@ use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{Alpn, SocketOwner, StreamId};
-use rayos_tcp::limits::TCP_AUDIENCES_MAX;
+use rayos_tcp::limits::TCP_EVENT_QUEUES_MAX;
 use rayos_tcp::{ListenerId, Tcp, TcpError, TcpOptions};
 use rayos_tls::{Config, Connection, Role, TlsError};
 use step::Handshakes;
@@ -43,11 +43,11 @@ limits! {
     /// Concurrent handshake jobs, limited to leave worker capacity for other jobs.
     TLS_JOBS_MAX = 8;
     /// Bytes per tick that TLS decrypts, or encrypts. Beyond this, decryption pauses and encryption slows.
-    TLS_BYTES_A_TICK = 128 * 1024;
+    TLS_BYTES_PER_TICK = 128 * 1024;
 }
 
 /// The owner ID of TLS sockets, which selects the TCP event queue reserved for TLS.
-const TLS_OWNER: SocketOwner = (TCP_AUDIENCES_MAX - 1) as SocketOwner;
+const TLS_OWNER: SocketOwner = (TCP_EVENT_QUEUES_MAX - 1) as SocketOwner;
 /// Time allowed for a handshake, and for flushing a released connection.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -90,7 +90,7 @@ pub struct Tls {
     /// Connections ready to be accepted, keyed by service port.
     backlogs: SortedMap<u16, VecDeque<StreamId>>,
     /// Connections with a pending event, per socket owner.
-    events: [VecDeque<StreamId>; TCP_AUDIENCES_MAX],
+    events: [VecDeque<StreamId>; TCP_EVENT_QUEUES_MAX],
     /// A buffer that collects consecutive writes to one connection, so that they are encrypted as one record.
     staged: Vec<u8>,
     staged_for: Option<StreamId>,

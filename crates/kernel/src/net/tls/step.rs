@@ -4,7 +4,7 @@
 //! Within an address the oldest connection goes first, so handshakes in progress finish before new ones start.
 
 use super::link::{LinkOwner, LinkStage, Reason, TlsLink};
-use super::{TIMEOUT, TLS_BYTES_A_TICK, TLS_JOBS_MAX, TLS_OWNER, Tick, Tls};
+use super::{TIMEOUT, TLS_BYTES_PER_TICK, TLS_JOBS_MAX, TLS_OWNER, Tick, Tls};
 use crate::subsystem::KernelContext;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -78,7 +78,7 @@ impl Tls {
             self.links.wake(id);
         }
         for _ in 0..LINKS_PER_STEP {
-            if self.tick.decrypted >= TLS_BYTES_A_TICK {
+            if self.tick.decrypted >= TLS_BYTES_PER_TICK {
                 break;
             }
             let Some(id) = self.links.next_woken() else {

@@ -181,7 +181,7 @@ fn instance(cx: &KernelContext) -> Text<40> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use rayos_base::span::{SPANS_KEPT_MAX, TraceContext};
+    use rayos_base::span::{SPANS_FINISHED_MAX, TraceContext};
     use rayos_base::wall_clock::TimeSource;
     use rayos_base::wall_time::WallTime;
 
@@ -235,7 +235,7 @@ mod tests {
     fn overwritten_spans_are_counted_as_dropped() {
         let mut export = SpanExport::default();
         let mut spans = SpanRecorder::new(1);
-        end(&mut spans, SPANS_KEPT_MAX as u64 + 3);
+        end(&mut spans, SPANS_FINISHED_MAX as u64 + 3);
         assert_eq!(begin_batch(&mut export, &spans), 3 + BATCH_SPANS);
         assert_eq!(export.counters.dropped, 3);
     }

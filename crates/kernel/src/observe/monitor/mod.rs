@@ -31,7 +31,7 @@ limits! {
     /// The maximum number of alert events kept for `monitor history`.
     ALERT_EVENTS_MAX = 1024;
     /// The maximum number of alert notifications queued for the webhook.
-    ALERT_NOTICES_MAX = 64;
+    ALERT_NOTIFICATIONS_MAX = 64;
 }
 
 #[derive(Default)]

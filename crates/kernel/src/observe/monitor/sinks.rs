@@ -3,11 +3,11 @@
 //! Events are posted to the webhook one at a time, in order. Temporary failures are retried with backoff; permanently
 //! rejected events are dropped.
 //!
-//! Limits: `ALERT_NOTICES_MAX` queued events; on overflow the oldest is dropped.
+//! Limits: `ALERT_NOTIFICATIONS_MAX` queued events; on overflow the oldest is dropped.
 //!
 //! Payload format: <https://prometheus.io/docs/alerting/latest/configuration/#webhook_config>
 
-use super::{ALERT_EVENTS_MAX, ALERT_NOTICES_MAX, Lookup};
+use super::{ALERT_EVENTS_MAX, ALERT_NOTIFICATIONS_MAX, Lookup};
 use crate::clients::delivery::{DeliveryOutcome, HttpDelivery};
 use crate::cluster::Cluster;
 use crate::net::network::Network;
@@ -169,7 +169,7 @@ counters! {
 #[derive(Default)]
 pub(super) struct Webhook {
     pub counters: WebhookCounters,
-    waiting: Table<AlertNotice, ALERT_NOTICES_MAX>,
+    waiting: Table<AlertNotice, ALERT_NOTIFICATIONS_MAX>,
     /// The number of notices dropped because the queue was full.
     dropped: u64,
     /// The sequence number of the event that is being sent.
@@ -227,7 +227,7 @@ impl Webhook {
 
     pub(super) fn usage(&self) -> Usage {
         self.waiting
-            .occupancy("ALERT_NOTICES_MAX")
+            .occupancy("ALERT_NOTIFICATIONS_MAX")
             .refused(self.dropped)
     }
 }

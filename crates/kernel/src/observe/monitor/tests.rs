@@ -1,6 +1,6 @@
 //! Tests of webhook payloads, ordering, retries and overflow.
 
-use crate::observe::monitor::ALERT_NOTICES_MAX;
+use crate::observe::monitor::ALERT_NOTIFICATIONS_MAX;
 use crate::observe::monitor::sinks::{AlertNotice, AlertPayload, Webhook};
 use rayos_base::fixed::Text;
 use rayos_base::time::{Duration, Instant};
@@ -97,7 +97,7 @@ fn a_rejected_notice_does_not_block_the_queue() {
 
 #[test]
 fn a_full_queue_forgets_the_oldest_and_counts_it() {
-    let count = ALERT_NOTICES_MAX as u64;
+    let count = ALERT_NOTIFICATIONS_MAX as u64;
     let mut webhook = with(count);
     assert_eq!(begin(&mut webhook, at(0)), Some(1));
     webhook.push(notice(count + 1, AlertTransition::Fired));
@@ -106,7 +106,7 @@ fn a_full_queue_forgets_the_oldest_and_counts_it() {
     on_response(&mut webhook, at(0), Ok(&response(200, None)));
     assert_eq!(
         (webhook.queued_count(), begin(&mut webhook, at(0))),
-        (ALERT_NOTICES_MAX, Some(2))
+        (ALERT_NOTIFICATIONS_MAX, Some(2))
     );
 }
 

@@ -17,7 +17,7 @@ use rayos_base::report::{Report, Value};
 use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::span::{
-    AttributeValue as Attribute, SPANS_KEPT_MAX, SpanId, SpanRecorder, TraceId, TraceSampler,
+    AttributeValue as Attribute, SPANS_FINISHED_MAX, SpanId, SpanRecorder, TraceId, TraceSampler,
 };
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_time::WallTime;
@@ -26,7 +26,7 @@ const REQUESTS: Argument = optional(
     "COUNT",
     ArgumentKind::Number {
         min: 1,
-        max: SPANS_KEPT_MAX as u64,
+        max: SPANS_FINISHED_MAX as u64,
     },
 )
 .named("--count");

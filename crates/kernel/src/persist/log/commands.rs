@@ -1,7 +1,7 @@
 //! Commands for persisted logs: `log previous` and parts of `audit`.
 
 use super::Lookup;
-use crate::persist::limits::CHRONICLE_SHOWN_MAX;
+use crate::persist::limits::PERSISTENT_LOG_SHOWN_MAX;
 use crate::persist::log::PersistentLog;
 use crate::persist::log::{self, LogQuery, LogQueryRequest};
 use crate::security::Security;
@@ -17,7 +17,7 @@ use rayos_wal::LogState;
 
 const COUNT: ArgumentKind = ArgumentKind::Number {
     min: 1,
-    max: CHRONICLE_SHOWN_MAX as u64,
+    max: PERSISTENT_LOG_SHOWN_MAX as u64,
 };
 
 pub(super) const COMMANDS: CommandTable = &[

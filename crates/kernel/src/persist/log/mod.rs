@@ -3,7 +3,7 @@
 //! Audit entries and log messages wait in memory until a disk is in use. They are then written as fast as the disk's
 //! logs accept them, without blocking. Audit entries that are dropped from memory before they are written are counted.
 //!
-//! Limits: one command reads the disk at a time; `CHRONICLE_SHOWN_MAX` records per response.
+//! Limits: one command reads the disk at a time; `PERSISTENT_LOG_SHOWN_MAX` records per response.
 
 mod commands;
 mod query;
@@ -12,7 +12,7 @@ mod subsystem;
 pub use query::{LogQuery, LogQueryRequest};
 pub use subsystem::ENTRY;
 
-use crate::persist::limits::CHRONICLE_SHOWN_MAX;
+use crate::persist::limits::PERSISTENT_LOG_SHOWN_MAX;
 use crate::security::Security;
 use crate::storage::Storage;
 use crate::storage::SubsystemLogs;
@@ -331,7 +331,7 @@ impl KernelLogWriter {
     /// Returns the first and last LSN of the previous boot's newest messages.
     pub fn previous_boot_range(&self, log: &Log) -> Option<(Lsn, Lsn)> {
         let last = self.last?;
-        let shown = last.last.0.saturating_sub(CHRONICLE_SHOWN_MAX as u64 - 1);
+        let shown = last.last.0.saturating_sub(PERSISTENT_LOG_SHOWN_MAX as u64 - 1);
         // The oldest of that boot's messages may have been overwritten in the meantime.
         let first = last.first.max(Lsn(shown)).max(log.first_lsn());
         (first <= last.last).then_some((first, last.last))

@@ -1,7 +1,7 @@
 //! Reads the records of earlier boots for commands.
 
 use super::{PersistedMessage, PersistentLog};
-use crate::persist::limits::{CHRONICLE_ANSWER_BYTES, CHRONICLE_SHOWN_MAX};
+use crate::persist::limits::{PERSISTENT_LOG_SHOWN_BYTES, PERSISTENT_LOG_SHOWN_MAX};
 use crate::storage::SubsystemLogs;
 use alloc::vec::Vec;
 use rayos_audit::AuditTrail;
@@ -141,7 +141,7 @@ impl LogQuery {
         };
         let capacity = match self.request {
             LogQueryRequest::Check => 0,
-            LogQueryRequest::Trail { .. } | LogQueryRequest::Messages => CHRONICLE_ANSWER_BYTES,
+            LogQueryRequest::Trail { .. } | LogQueryRequest::Messages => PERSISTENT_LOG_SHOWN_BYTES,
         };
         // Allocate before starting the read, because a read that is never consumed would block all other reads.
         let reserved = self.records.try_grow_exact(capacity);
@@ -237,6 +237,6 @@ impl LogQuery {
             rest = tail;
             Some(record)
         });
-        records.take(CHRONICLE_SHOWN_MAX)
+        records.take(PERSISTENT_LOG_SHOWN_MAX)
     }
 }

@@ -3,7 +3,7 @@
 //! A write benchmark needs an `OverwritePermit`. It is refused on a disk that RayOS has formatted, and it stops if
 //! something else changes the disk's contents.
 //!
-//! Limits: one disk at a time, `MEASURE_DEPTH_MAX` requests at the same time.
+//! Limits: one disk at a time, `DISK_BENCH_DEPTH_MAX` requests at the same time.
 //!
 //! Invariant: the disk's original scheduler is restored after a comparison, even an aborted one.
 
@@ -11,7 +11,7 @@ mod task;
 
 pub(crate) use task::{LOAD_NAMES, READ_LOAD_NAMES};
 
-use crate::storage::limits::MEASURE_DEPTH_MAX;
+use crate::storage::limits::DISK_BENCH_DEPTH_MAX;
 use alloc::boxed::Box;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::{DiskError, DiskOperation, SECTOR_BYTES};
@@ -62,7 +62,7 @@ impl DiskBenchConfig {
 #[derive(Default)]
 pub struct DiskBenchmark {
     /// Buffers that are not in flight.
-    buffers: Box<Vec<Buffer, MEASURE_DEPTH_MAX>>,
+    buffers: Box<Vec<Buffer, DISK_BENCH_DEPTH_MAX>>,
     run: Option<Box<DiskBenchRun>>,
     refused: u64,
 }
@@ -102,7 +102,7 @@ struct Load {
     prng: Prng,
     done: u64,
     /// The submission time of each request in flight, by tag number.
-    since: [Instant; MEASURE_DEPTH_MAX],
+    since: [Instant; DISK_BENCH_DEPTH_MAX],
     latency: Histogram,
     /// The tag number of a completed write that still needs its flush.
     flush_due: Option<usize>,
@@ -231,7 +231,7 @@ impl DiskBenchmark {
 
     pub fn usage(&self) -> Usage {
         let used = self.run.as_ref().map_or(0, |run| run.load.in_flight);
-        usage!(MEASURE_DEPTH_MAX, used: used, refused: self.refused).evicting()
+        usage!(DISK_BENCH_DEPTH_MAX, used: used, refused: self.refused).evicting()
     }
 
     /// Sends the result once all requests have completed. Stops early if the caller has gone.
@@ -491,7 +491,7 @@ impl Load {
             // A fixed seed, so that runs can be compared.
             prng: Prng::new(1),
             done: 0,
-            since: [Instant::ZERO; MEASURE_DEPTH_MAX],
+            since: [Instant::ZERO; DISK_BENCH_DEPTH_MAX],
             latency: Histogram::default(),
             flush_due: None,
         }

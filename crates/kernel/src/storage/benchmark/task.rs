@@ -1,6 +1,6 @@
 //! The timed loads that make up a disk benchmark.
 
-use crate::storage::limits::MEASURE_DEPTH_MAX;
+use crate::storage::limits::DISK_BENCH_DEPTH_MAX;
 use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,7 +36,7 @@ const fn task(
     }
 }
 
-const DEEP: usize = MEASURE_DEPTH_MAX;
+const DEEP: usize = DISK_BENCH_DEPTH_MAX;
 
 /// All benchmark tasks, in order. Sequential writes come first, to fill a thinly provisioned disk before it is read.
 pub(super) const TASKS: [DiskBenchTask; 17] = {

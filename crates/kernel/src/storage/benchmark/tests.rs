@@ -152,7 +152,7 @@ fn a_disk_is_written_to_with_permission_and_never_at_its_edges() {
     }
 }
 
-const DEPTH: usize = MEASURE_DEPTH_MAX;
+const DEPTH: usize = DISK_BENCH_DEPTH_MAX;
 
 /// Even a disk that looks blank may hold a file system.
 #[test]

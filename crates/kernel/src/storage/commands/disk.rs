@@ -1,6 +1,6 @@
 //! `disk`: the disks, and commands on single sectors.
 
-use crate::storage::limits::MEASURE_DEPTH_MAX;
+use crate::storage::limits::DISK_BENCH_DEPTH_MAX;
 use crate::storage::{Lookup, Storage};
 use crate::storage::{benchmark, raw_runner, run_raw_request};
 use crate::subsystem::*;
@@ -35,7 +35,7 @@ const DEPTH: Argument = optional(
     "DEPTH",
     ArgumentKind::Number {
         min: 1,
-        max: MEASURE_DEPTH_MAX as u64,
+        max: DISK_BENCH_DEPTH_MAX as u64,
     },
 )
 .named("--depth");

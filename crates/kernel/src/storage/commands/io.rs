@@ -2,7 +2,7 @@
 
 use super::disk::{disk_argument, run_benchmark};
 use crate::storage::benchmark;
-use crate::storage::limits::MEASURE_DEPTH_MAX;
+use crate::storage::limits::DISK_BENCH_DEPTH_MAX;
 use crate::storage::queue_config::{IoLimitConfig, QueueConfig, parse_rate_limit};
 use crate::storage::{Lookup, Storage};
 use crate::subsystem::*;
@@ -231,7 +231,7 @@ fn bench(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
             .find(|name| **name == load)
             .copied(),
         // Use the maximum depth, so that the scheduler has requests to reorder.
-        depth: Some(MEASURE_DEPTH_MAX),
+        depth: Some(DISK_BENCH_DEPTH_MAX),
         permission: None,
         compared_with: cx.get::<Storage>().queues.policy(disk),
     };

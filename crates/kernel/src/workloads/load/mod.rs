@@ -18,7 +18,7 @@ use crate::security::Security;
 use crate::storage::Storage;
 use crate::storage::limits::LOAD_BUFFERS_MAX;
 use crate::subsystem::uses;
-use crate::workloads::limits::{LOAD_OPERATIONS_A_STEP, LOAD_TICKETS_MAX};
+use crate::workloads::limits::{LOAD_OPERATIONS_PER_STEP, LOAD_TICKETS_MAX};
 use rayos_base::buffer::Buffer;
 use rayos_base::capability::ConcurrencyTicket;
 use rayos_base::disk::{DiskOperation, SECTOR_BYTES};
@@ -124,7 +124,7 @@ impl Loads {
         for run in self.runs.values_mut() {
             run.maybe_end(now, cx);
         }
-        for _ in 0..LOAD_OPERATIONS_A_STEP {
+        for _ in 0..LOAD_OPERATIONS_PER_STEP {
             let runs = self.runs.values_mut();
             let due = runs.filter(|run| !run.is_disk_load());
             let due = due.filter(|run| run.is_running());
@@ -147,7 +147,7 @@ impl Loads {
         handlers: &mut DeviceHandlers,
         io: &mut dyn SubmitIo,
     ) {
-        for _ in 0..LOAD_OPERATIONS_A_STEP {
+        for _ in 0..LOAD_OPERATIONS_PER_STEP {
             let runs = self.runs.values_mut();
             let mut is_any = false;
             for run in runs.filter(|run| run.is_disk_load() && run.is_running()) {

@@ -1,6 +1,6 @@
 //! Named real-time tasks: admission, and binding to their workloads.
 //!
-//! Limits: `REAL_TIME_TASKS_MAX` tasks, and the last `MISSES_KEPT` misses.
+//! Limits: `REAL_TIME_TASKS_MAX` tasks, and the last `DEADLINE_MISSES_MAX` misses.
 //! Invariant: the tasks of each core pass every required check of the analysis.
 
 mod commands;
@@ -41,7 +41,7 @@ limits! {
     /// The maximum number of real-time tasks on a node. Each task has its own thread.
     REAL_TIME_TASKS_MAX = 48;
     /// The number of recent deadline misses that are kept, with their causes.
-    MISSES_KEPT = 64;
+    DEADLINE_MISSES_MAX = 64;
 }
 
 // Leave room for an idle thread and a worker per core, plus the kernel's other threads.
@@ -232,7 +232,7 @@ impl RealTime {
     }
 
     fn collect_causes(&mut self, core: usize, cores: &dyn RealTimeCores) {
-        for miss in core::iter::from_fn(|| cores.take_miss(core)).take(MISSES_KEPT) {
+        for miss in core::iter::from_fn(|| cores.take_miss(core)).take(DEADLINE_MISSES_MAX) {
             let Some(task) = self.at(core, miss.task) else {
                 continue;
             };
@@ -253,7 +253,7 @@ impl RealTime {
             };
             let culprit = Name::truncated(culprit.map_or("kernel", |it| &it.name));
             let task = task.name.clone();
-            self.misses.truncate(MISSES_KEPT - 1);
+            self.misses.truncate(DEADLINE_MISSES_MAX - 1);
             self.misses.push_front(NamedMiss {
                 miss,
                 task,
@@ -478,7 +478,7 @@ impl Subsystem for RealTime {
             .max();
         visit(&usage!(REAL_TIME_TASKS_MAX, used: self.tasks.len()));
         visit(&usage!(CORE_TASKS_MAX, used: fullest.unwrap_or(0)));
-        visit(&usage!(MISSES_KEPT, used: self.misses.len()).evicting());
+        visit(&usage!(DEADLINE_MISSES_MAX, used: self.misses.len()).evicting());
     }
 
     fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {

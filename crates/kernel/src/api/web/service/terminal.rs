@@ -4,7 +4,7 @@
 
 use super::{Api, ApiResult, reject};
 use crate::api::web::credentials::ApiAccess;
-use crate::api::web::limits::{API_ANSWER_BYTES, API_WORKERS_MAX};
+use crate::api::web::limits::{API_RESPONSE_BYTES, API_WORKERS_MAX};
 use crate::api::web::line::{self, ApiCommandLine};
 use crate::api::web::live::LIVE_WATCHERS_MAX;
 use crate::api::web::worker::WorkerOutcome;
@@ -36,7 +36,7 @@ const FRAMES_PER_STEP: usize = 16;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a client may go without reading. The limit stops such a client from holding on to a worker.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
-const _: () = assert!(API_ANSWER_BYTES < 1 << 16);
+const _: () = assert!(API_RESPONSE_BYTES < 1 << 16);
 
 #[derive(Default)]
 pub(super) struct WebTerminals {

@@ -2,7 +2,7 @@
 
 use super::{HOST, OTHER_HOST, Rig, body, status};
 use crate::api::web::METRICS_PORT;
-use crate::api::web::limits::{API_ANSWER_BYTES, API_WORKERS_MAX};
+use crate::api::web::limits::{API_RESPONSE_BYTES, API_WORKERS_MAX};
 use rayos_base::caller::Caller;
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
@@ -24,7 +24,7 @@ fn rig() -> Rig {
             "forbidden" => b'2',
             "selftest exceptions" => b'1',
             "hang" => return None,
-            "long" => return Some(("x".repeat(5 * API_ANSWER_BYTES), b'0')),
+            "long" => return Some(("x".repeat(5 * API_RESPONSE_BYTES), b'0')),
             _ => b'0',
         };
         Some((format!("{{\"line\":\"{line}\"}}\n"), digit))
@@ -259,14 +259,14 @@ fn a_long_response_is_chunked_and_complete() {
     for _ in 0..20 {
         response += &rig.read(client);
     }
-    assert_eq!(body(&response), "x".repeat(5 * API_ANSWER_BYTES));
+    assert_eq!(body(&response), "x".repeat(5 * API_RESPONSE_BYTES));
     let client = rig.dial(HOST, "GET /api/v1/long HTTP/1.1\r\nHost: x\r\n\r\n");
     let mut response = String::new();
     for _ in 0..20 {
         response += &rig.read(client);
     }
     assert!(response.contains("Transfer-Encoding: chunked"));
-    assert_eq!(response.matches('x').count(), 5 * API_ANSWER_BYTES);
+    assert_eq!(response.matches('x').count(), 5 * API_RESPONSE_BYTES);
     assert!(response.ends_with("\r\n0\r\n\r\n"));
 }
 
