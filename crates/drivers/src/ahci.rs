@@ -365,7 +365,7 @@ impl Port<'_> {
                 let bit = 1 << command.slot;
                 is_queued = can_queue(command.operation) && suspects & bit == 0;
                 active |= bit;
-                suspects = suspects & !bit;
+                suspects &= !bit;
                 let encoded = self.encode(command, is_queued, &mut segments);
                 self.prepare(tables, command.slot, &encoded, &segments);
             }

@@ -179,9 +179,9 @@ fn random_traffic_keeps_the_tables_consistent() {
             if prng.one_in(500) {
                 let number = 1 + prng.below(20) as usize;
                 if prng.one_in(2) {
-                    drop(firewall.add_rule(any_rule(&mut prng), Some(number)))
+                    firewall.add_rule(any_rule(&mut prng), Some(number));
                 } else {
-                    drop(firewall.remove_rule(number))
+                    firewall.remove_rule(number);
                 }
             }
             if prng.one_in(100) {

@@ -32,7 +32,7 @@ macro_rules! uses {
             };
         )+)?
 
-        $crate::subsystem::define_lookup!(pub(self) Used);
+        $crate::subsystem::define_lookup!(Used);
     };
 }
 pub(crate) use uses;

@@ -441,7 +441,7 @@ pub(crate) fn encode(text: &str) -> String {
         if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
             encoded.push(byte.into())
         } else {
-            drop(write!(encoded, "%{byte:02X}"))
+            write!(encoded, "%{byte:02X}");
         }
     }
     encoded

@@ -54,7 +54,7 @@ impl XmlWriter {
         self.open(name);
         for character in value.to_string().chars() {
             if matches!(character, '&' | '<' | '>' | '\0'..' ') {
-                drop(write!(self.text, "&#{};", u32::from(character)))
+                write!(self.text, "&#{};", u32::from(character));
             } else {
                 self.text.push(character)
             }

@@ -173,7 +173,7 @@ fn the_space_map_follows_changes_during_and_after_its_scan_for_any_seed() {
                 Vec::new()
             } else {
                 slots.insert(field.clone(), slot);
-                object(3 * slot, 3, slot % 2 == 0)
+                object(3 * slot, 3, slot.is_multiple_of(2))
             };
             let swap = CatalogSwap {
                 writes: vec![(field, record)],

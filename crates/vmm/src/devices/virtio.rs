@@ -90,7 +90,7 @@ impl GuestTransport {
             0x24 => self.driver_features_sel = value,
             0x30 => self.selected = value as usize,
             0x64 => {
-                self.interrupt = self.interrupt & !value;
+                self.interrupt &= !value;
                 self.is_asserted = false;
             }
             0x70 if value == 0 => {

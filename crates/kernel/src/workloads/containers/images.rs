@@ -3,7 +3,7 @@
 //! Limits: `IMAGES_MAX` names.
 
 use super::linux::image::{RUNTIME_IMAGE, unpacked_bytes};
-use super::loader::CHECK_ESTIMATE;
+use crate::workloads::loading::CHECK_ESTIMATE;
 use super::program::Program;
 use super::resource::{ContainerResource, all_containers, remove_everywhere};
 use super::sizing::ProgramShape;

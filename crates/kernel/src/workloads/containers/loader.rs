@@ -26,7 +26,7 @@ use rayos_base::failure::Failure;
 use rayos_base::heap::TryGrow;
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
-use rayos_base::time::{Duration, Instant};
+use rayos_base::time::Instant;
 use rayos_boot::COMPILER_FILE;
 
 /// Maximum program size on any node.

@@ -59,7 +59,6 @@ pub use self::images::IMAGE_TIMEOUT;
 pub(super) use self::images::{
     ImageResource, command_task, configured_digests, image_task, path_of as image_path,
 };
-pub(super) use self::loader::LOAD_TIMEOUT;
 pub(super) use self::resource::as_strs;
 pub use self::secrets::SECRET_BYTES_MAX;
 pub(super) use self::settings::{ContainerSettings, RestartPolicy};
