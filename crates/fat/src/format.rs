@@ -59,7 +59,7 @@ impl FatFormat {
         let mut sectors_per_cluster = default.max(block_sectors);
         if kind == FatType::Fat16 && sectors / sectors_per_cluster < FAT16_CLUSTERS_MIN {
             kind = FatType::Fat12;
-            sectors_per_cluster = 2 * sectors_per_cluster;
+            sectors_per_cluster *= 2;
         }
         Some(Self::with_type(
             kind,

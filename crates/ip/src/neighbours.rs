@@ -279,7 +279,9 @@ impl NeighbourCache {
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         visit(&self.entries.occupancy("NEIGHBOURS_MAX"));
-        visit(&usage!(NEIGHBOURS_INCOMPLETE_MAX, used: self.incomplete_count(), refused: self.refused));
+        visit(
+            &usage!(NEIGHBOURS_INCOMPLETE_MAX, used: self.incomplete_count(), refused: self.refused),
+        );
     }
 
     fn incomplete_count(&self) -> usize {

@@ -311,7 +311,11 @@ pub fn adjust_header(header: &mut [u8], start: usize, is_last: bool) {
 fn copy_chunks(chunks: &[&[u8]], start: usize, mut target: &mut [u8]) {
     let mut skip = start;
     for chunk in chunks {
-        if skip > chunk.len() { skip -= chunk.len(); continue; } let rest = &chunk[skip..];
+        if skip > chunk.len() {
+            skip -= chunk.len();
+            continue;
+        }
+        let rest = &chunk[skip..];
         skip = 0;
         let count = rest.len().min(target.len());
         let (now, later) = target.split_at_mut(count);

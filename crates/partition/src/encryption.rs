@@ -140,7 +140,10 @@ impl DiskLayouts {
         let is_encrypted = keys.is_some();
         let mut others = (0..DISKS_MAX)
             .filter(|it| *it != disk)
-            .filter_map(|it| self.state(it).partitions());
+            .map(|it| self.state(it))
+            // These are never used, so they may be formatted one after the other.
+            .filter(|state| !matches!(state, DiskState::Known(DiskContents::OtherVersion { .. })))
+            .filter_map(|state| state.partitions());
         match (
             others.all(|it| it.keys.is_some() == is_encrypted),
             is_encrypted,
@@ -155,6 +158,16 @@ impl DiskLayouts {
 impl LayoutJob {
     /// Returns `content`, unless it is a RayOS disk that the node cannot or must not use.
     pub(crate) async fn apply_keys(&self, content: DiskContents) -> Result<DiskContents, IoError> {
+        if let DiskContents::OtherVersion { layout, .. } = content
+            && layout.keys.is_some()
+        {
+            // The version is not authenticated, so changing it must not make the node accept plain disks.
+            self.shared
+                .encryption
+                .borrow_mut()
+                .is_encrypted
+                .get_or_insert(true);
+        }
         let DiskContents::Ours { layout, .. } = content else {
             return Ok(content);
         };

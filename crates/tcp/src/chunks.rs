@@ -11,8 +11,8 @@
 use crate::eviction::GROUPS;
 use crate::header::Range;
 use crate::limits::{
-    TCP_CHUNK_BYTES, TCP_CHUNKS_MAX, TCP_SENT_RANGES_MAX, TCP_OUT_OF_ORDER_MAX, TCP_RING_CHUNKS_MAX,
-    TCP_SMALL_BUFFER_BYTES,
+    TCP_CHUNK_BYTES, TCP_CHUNKS_MAX, TCP_OUT_OF_ORDER_MAX, TCP_RING_CHUNKS_MAX,
+    TCP_SENT_RANGES_MAX, TCP_SMALL_BUFFER_BYTES,
 };
 use crate::scoreboard::SentRange;
 use crate::spill_vec::VecPool;
@@ -261,7 +261,8 @@ impl SmallBuffers {
         }
         Some(self.free.pop().unwrap_or_else(|| {
             let number = self.bytes.len() / TCP_SMALL_BUFFER_BYTES;
-            self.bytes.resize(self.bytes.len() + TCP_SMALL_BUFFER_BYTES, 0);
+            self.bytes
+                .resize(self.bytes.len() + TCP_SMALL_BUFFER_BYTES, 0);
             (FIRST_SMALL_BUFFER + number) as Chunk
         }))
     }

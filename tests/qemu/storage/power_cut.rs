@@ -55,7 +55,7 @@ fn wait_until_ready(guest: &mut Guest) -> anyhow::Result<()> {
 fn prepare(disk: &Device, is_encrypted: bool) -> anyhow::Result<()> {
     let mut guest = boot(disk)?;
     if is_encrypted {
-        drop(guest.format_encrypted("disk0")?);
+        guest.format_encrypted("disk0")?;
     } else {
         guest.format("disk0")?;
     }

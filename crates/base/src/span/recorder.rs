@@ -8,8 +8,8 @@
 //! written.
 
 use super::{
-    AttributeValue, RetentionReason, SPAN_NAMES_MAX, SPANS_FINISHED_MAX, SPANS_MAX, Span, SpanEvent,
-    SpanId, SpanKind, TRACE_STATE_BYTES, TRACE_STATES_MAX, TraceContext, TraceId,
+    AttributeValue, RetentionReason, SPAN_NAMES_MAX, SPANS_FINISHED_MAX, SPANS_MAX, Span,
+    SpanEvent, SpanId, SpanKind, TRACE_STATE_BYTES, TRACE_STATES_MAX, TraceContext, TraceId,
 };
 use crate::fixed::{Text, Vec as FixedVec};
 use crate::histogram::Histogram;

@@ -132,7 +132,10 @@ fn the_newest_spans_are_read_by_number() {
         spans.end(at(number), open);
     }
     let (first, _) = spans.ended_spans();
-    assert_eq!((first, spans.ended_count()), (3, SPANS_FINISHED_MAX as u64 + 3));
+    assert_eq!(
+        (first, spans.ended_count()),
+        (3, SPANS_FINISHED_MAX as u64 + 3)
+    );
     let from = |number| spans.ended_spans_from(number).map(|(number, _)| number);
     assert_eq!(from(0).next(), Some(3));
     assert_eq!(from(spans.ended_count() - 2).count(), 2);

@@ -96,7 +96,10 @@ impl Files {
             operation.fail(FileError::NotMounted(reason));
         }
         *slot = Some(operation);
-        let used = self.operations[..FILE_COMMANDS_MAX].iter().flatten().count();
+        let used = self.operations[..FILE_COMMANDS_MAX]
+            .iter()
+            .flatten()
+            .count();
         self.counts.operations_high_water = self.counts.operations_high_water.max(used);
         self.has_more = true;
         Ok(id)

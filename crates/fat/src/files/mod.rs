@@ -30,7 +30,7 @@ pub use image::EmptyFatImage;
 pub use owner::{FileOwner, is_program_file, is_user_file};
 
 use crate::limits::{
-    FILE_LINE_BYTES, FILE_LINES_MAX, FILE_COMMANDS_MAX, FILE_WRITE_BYTES, FILE_WRITES_MAX,
+    FILE_COMMANDS_MAX, FILE_LINE_BYTES, FILE_LINES_MAX, FILE_WRITE_BYTES, FILE_WRITES_MAX,
 };
 use crate::{
     ClusterSearch, CommitStage, FatAbort, FatError, FatGeometry, FatTimestamp, FatVolume,
@@ -594,7 +594,10 @@ impl Files {
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         let counts = &self.counts;
-        let operations = self.operations[..FILE_COMMANDS_MAX].iter().flatten().count();
+        let operations = self.operations[..FILE_COMMANDS_MAX]
+            .iter()
+            .flatten()
+            .count();
         visit(&usage!(
             FILE_COMMANDS_MAX, used: operations, high_water: counts.operations_high_water,
             refused: counts.operations_refused

@@ -1,7 +1,7 @@
 //! Statistics of the control loop.
 
 use rayos_base::fixed::Ring;
-use rayos_base::limits::{KEYSTROKE_SAMPLES, BENCH_SAMPLES};
+use rayos_base::limits::{BENCH_SAMPLES, KEYSTROKE_SAMPLES};
 use rayos_base::time::{Duration, Instant};
 
 #[derive(Clone, Debug, Default)]

@@ -54,9 +54,9 @@ impl XmlWriter {
         self.open(name);
         for character in value.to_string().chars() {
             if matches!(character, '&' | '<' | '>' | '\0'..' ') {
-                write!(self.text, "&#{};", u32::from(character));
+                let _ = write!(self.text, "&#{};", u32::from(character));
             } else {
-                self.text.push(character)
+                self.text.push(character);
             }
         }
         self.close()

@@ -345,7 +345,7 @@ impl World {
         if self.prng.one_in(4) {
             self.read(index)?;
         } else {
-            drop(self.append(index)?);
+            self.append(index)?;
         }
         let pause = [MILLISECOND, 20 * MILLISECOND, 300 * MILLISECOND];
         let pause = pause[self.prng.below(3) as usize];

@@ -2,7 +2,7 @@
 
 use crate::entry::EntryBuilder;
 use crate::resp::{RespError, RespParser, RespRequest, RespVersion};
-use crate::{STORE_COMMAND_BYTES_MAX, STORE_ARGUMENT_BYTES_MAX};
+use crate::{STORE_ARGUMENT_BYTES_MAX, STORE_COMMAND_BYTES_MAX};
 use std::format;
 use std::vec::Vec;
 

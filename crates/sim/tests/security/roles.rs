@@ -65,6 +65,10 @@ const LINES: &[(&str, &str)] = &[
     ),
     ("schedule run web:5000/db --name web", "operator"),
     ("schedule run web_db", "operator"),
+    (
+        "schedule run web --name web --volume web_shop-data:/x",
+        "operator",
+    ),
     ("schedule run db --name web", "operator"),
     ("schedule run web --name web --name db", "operator"),
     ("schedule run web --name web --secret db", "operator"),

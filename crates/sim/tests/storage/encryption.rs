@@ -92,7 +92,7 @@ fn markers_are_on_a_plain_disk_but_not_on_an_encrypted_one() {
         );
         node.wait(1);
         if is_encrypted {
-            drop(node.0.encrypt_disk(0, FORMAT));
+            node.0.encrypt_disk(0, FORMAT);
         } else {
             node.0.format_disk(0, "disk0");
         }

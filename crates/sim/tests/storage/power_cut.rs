@@ -44,7 +44,7 @@ impl Rig {
     fn fresh(is_encrypted: bool) -> Self {
         let mut rig = Self::new(None);
         if is_encrypted {
-            drop(rig.world.encrypt_disk(0, "storage format disk0"));
+            rig.world.encrypt_disk(0, "storage format disk0");
         } else {
             rig.world.format_disk(0, "disk0");
         }

@@ -86,6 +86,10 @@ fn scheduled_projects_have_their_own_services_and_volumes() {
         );
     }
     node.expect("schedule set shop-db --env A=1", "updating");
+    node.expect(
+        "schedule run web --name shop-db -m 128K --expose 80",
+        "updating",
+    );
     node.expect("schedule apply shop.yml", "unchanged shop-app");
     // Replicas are not the local containers of their project.
     node.put_file("shop.yml", "services:");

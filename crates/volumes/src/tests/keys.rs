@@ -158,9 +158,9 @@ fn after_a_power_cut_a_key_has_its_old_or_its_new_value() {
         }
         let mut now = known.clone();
         if is_removal {
-            drop(now.remove(&key));
+            now.remove(&key);
         } else {
-            drop(now.insert(key.clone(), value));
+            now.insert(key.clone(), value);
         }
         rig = rig.cut();
         let keys = rig.keys();

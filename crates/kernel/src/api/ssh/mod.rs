@@ -50,7 +50,8 @@ limits! {
     SSH_OPEN_FILES_MAX = 3;
 }
 const _: () = assert!(
-    SSH_OPEN_FILES_MAX + crate::subsystem::USER_COMMANDS_MAX <= rayos_fat::limits::FILE_COMMANDS_MAX
+    SSH_OPEN_FILES_MAX + crate::subsystem::USER_COMMANDS_MAX
+        <= rayos_fat::limits::FILE_COMMANDS_MAX
 );
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {

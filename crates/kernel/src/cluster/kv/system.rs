@@ -6,7 +6,7 @@
 use super::message::PROPOSAL_ID_BYTES;
 use super::reads::ReadQueue;
 use super::writes::WriteQueue;
-use super::{STORE_FORWARDED_BYTES_MAX, Database, Lookup};
+use super::{Database, Lookup, STORE_FORWARDED_BYTES_MAX};
 use crate::storage::Storage;
 use crate::subsystem::TaskContext;
 use alloc::vec::Vec;

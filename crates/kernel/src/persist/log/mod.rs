@@ -331,7 +331,10 @@ impl KernelLogWriter {
     /// Returns the first and last LSN of the previous boot's newest messages.
     pub fn previous_boot_range(&self, log: &Log) -> Option<(Lsn, Lsn)> {
         let last = self.last?;
-        let shown = last.last.0.saturating_sub(PERSISTENT_LOG_SHOWN_MAX as u64 - 1);
+        let shown = last
+            .last
+            .0
+            .saturating_sub(PERSISTENT_LOG_SHOWN_MAX as u64 - 1);
         // The oldest of that boot's messages may have been overwritten in the meantime.
         let first = last.first.max(Lsn(shown)).max(log.first_lsn());
         (first <= last.last).then_some((first, last.last))

@@ -157,9 +157,12 @@ impl User {
     /// Whether a name is `SERVICE` or `SERVICE_...`, not counting an image's tag.
     fn owns(&self, word: &str) -> bool {
         let name = before(word, &[':']);
-        !word.contains('/')
-            && !name.contains('.')
-            && (self.has_service(name) || self.has_service(before(name, &['_'])))
+        if word.contains('/') || name.contains('.') {
+            return false;
+        }
+        let (service, suffix) = name.split_once('_').unwrap_or((name, ""));
+        // `web_shop-data` belongs to the project `web_shop`, not to the service `web`.
+        self.has_service(name) || (self.has_service(service) && !suffix.contains('-'))
     }
 
     /// Accepts only `--option value` pairs, so that `schedule run` cannot read the words in another way.

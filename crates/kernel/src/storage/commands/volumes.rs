@@ -5,7 +5,7 @@ use crate::storage::queue_config::parse_rate_limit;
 use crate::storage::{Lookup, Storage};
 use crate::subsystem::*;
 use alloc::boxed::Box;
-use rayos_base::quantity::{ parse_size};
+use rayos_base::quantity::parse_size;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_base::unit::Unit;

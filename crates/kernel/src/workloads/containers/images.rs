@@ -3,7 +3,6 @@
 //! Limits: `IMAGES_MAX` names.
 
 use super::linux::image::{RUNTIME_IMAGE, unpacked_bytes};
-use crate::workloads::loading::CHECK_ESTIMATE;
 use super::program::Program;
 use super::resource::{ContainerResource, all_containers, remove_everywhere};
 use super::sizing::ProgramShape;
@@ -11,6 +10,7 @@ use super::{Containers, Lookup, programs};
 use crate::security::Security;
 use crate::storage::commands::files;
 use crate::subsystem::*;
+use crate::workloads::loading::CHECK_ESTIMATE;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;

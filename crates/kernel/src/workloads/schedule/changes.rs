@@ -255,11 +255,22 @@ pub(super) async fn deploy(
         let mut answer = String::new();
         for service in &mut services {
             service.adopt_image_defaults(config);
+            keep_project(config, service);
             answer += &revise(config, state, service)?;
         }
         Ok(answer)
     })
     .await
+}
+
+/// An update by `schedule run` names no project, but must not take the service out of its own.
+fn keep_project(config: &Configuration, spec: &mut ServiceSpec) {
+    if spec.settings.project.is_none()
+        && let Some(old) = config.get::<ServiceResource>(&spec.settings.name)
+        && let Ok(old) = old.spec(&spec.settings.name, config)
+    {
+        spec.settings.project = old.settings.project;
+    }
 }
 
 /// Lists the options that an update drops. Users easily forget that an update replaces all options.

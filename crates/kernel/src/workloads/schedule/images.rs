@@ -5,12 +5,12 @@
 
 use super::Lookup;
 use super::logs::ServiceLogs;
-use crate::workloads::loading::LOAD_TIMEOUT;
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
-use crate::workloads::containers::{Containers,  configured_digests, image_path};
+use crate::workloads::containers::{Containers, configured_digests, image_path};
+use crate::workloads::loading::LOAD_TIMEOUT;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hex};
