@@ -45,15 +45,10 @@ impl Document {
         let mut blocks = Vec::new();
         let mut open: Option<CodeBlock> = None;
         for (index, line) in self.text.lines().enumerate() {
-            let Some(mut block) = open.take() else {
-                open = line.strip_prefix("```").map(|info| self.begin(index, info));
-                continue;
-            };
-            if line == "```" {
-                blocks.push(block);
-            } else {
-                block.lines.push(line.to_string());
-                open = Some(block);
+            match &mut open {
+                None => open = line.strip_prefix("```").map(|info| self.begin(index, info)),
+                Some(_) if line == "```" => blocks.extend(open.take()),
+                Some(block) => block.lines.push(line.to_string()),
             }
         }
         assert!(open.is_none(), "{}: a fenced block has no end", self.path);

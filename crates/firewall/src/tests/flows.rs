@@ -179,7 +179,7 @@ fn random_traffic_keeps_the_tables_consistent() {
             if prng.one_in(500) {
                 let number = 1 + prng.below(20) as usize;
                 if prng.one_in(2) {
-                    firewall.add_rule(any_rule(&mut prng), Some(number));
+                    let _ = firewall.add_rule(any_rule(&mut prng), Some(number));
                 } else {
                     firewall.remove_rule(number);
                 }

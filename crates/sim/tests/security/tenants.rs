@@ -15,7 +15,7 @@ use rayos_ip::udp::UdpSocket;
 use rayos_kernel::config::values::TestServiceSet;
 use rayos_kernel::handlers::{DeviceClass, DeviceHandlers, Resource};
 use rayos_kernel::net::network::{Network, NetworkConfig};
-use rayos_kernel::workloads::load::{LoadKind, LoadSpec, LoadView, Loads};
+use rayos_kernel::workloads::load::{LoadContext, LoadKind, LoadSpec, LoadView, Loads};
 use rayos_sim::SimDisk;
 use rayos_socket::packet::{Endpoint, protocol};
 use std::collections::VecDeque;
@@ -199,8 +199,12 @@ impl World {
             let handlers = &mut self.handlers;
             self.network.receive(now, port, handlers);
             self.network.step(now, port, handlers);
-            let mut tx = self.network.tx(now, port, handlers);
-            self.loads.step(now, &mut tx);
+            let mut cx = LoadContext {
+                network: &mut self.network,
+                nics: port,
+                handlers,
+            };
+            self.loads.step(now, &mut cx);
             self.network.transmit(now, port, handlers);
             port.drain();
         }

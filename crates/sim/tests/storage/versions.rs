@@ -34,7 +34,10 @@ fn a_disk_of_another_version_is_reported_and_untouched_until_it_is_formatted() {
         ..Settings::default()
     };
     let mut world = World::with_formatted_disks(vec![machine], SECOND);
-    world.exec_ok(0, "storage create db --size 1M; storage read db 0 5");
+    world.exec_ok(
+        0,
+        "storage create db --size 1M; storage read db 0 --count 5",
+    );
     for (name, version) in [("RayOS log", 1), ("RayOS log v99", 99)] {
         world.crash(0);
         rename_log_partition(&mut world, name);
@@ -45,7 +48,7 @@ fn a_disk_of_another_version_is_reported_and_untouched_until_it_is_formatted() {
         for command in ["status", "storage status"] {
             assert_contains(&world.exec(0, command).text, &reason);
         }
-        for command in ["storage read db 0 5", "put file text", "kv set a 1"] {
+        for command in ["storage read db 0 --count 5", "put file text", "kv set a 1"] {
             assert!(!world.exec(0, command).has_succeeded, "{command}");
         }
         world.run_for(SECOND);

@@ -4,7 +4,6 @@ use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::time::Duration;
 use rayos_sim::segment::Segment;
 use rayos_sim::{Settings, World, programs};
-use rayos_workloads::state::*;
 
 use crate::assert_contains;
 

@@ -364,7 +364,7 @@ fn run_all(tests: Vec<TestFile<'_>>, short: &str) -> anyhow::Result<()> {
                 }
                 Err(error) => failures.push(format!("{name}: {error:#}")),
             }
-            node.guest.try_run("containers rm -f test")?;
+            node.guest.try_run("containers delete test --force")?;
         }
         node.guest.check_health()?;
         println!(

@@ -109,7 +109,8 @@ impl Database {
         if keyring == before {
             return None;
         }
-        Some(config.put("", &keyring))
+        config.put("", &keyring);
+        Some(())
     }
 
     pub(super) fn maintain_keys(&mut self, cx: &mut KernelContext) {

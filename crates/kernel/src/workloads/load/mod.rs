@@ -249,9 +249,9 @@ impl LoadKind {
 
 /// The resources that the loads borrow for a step.
 pub struct LoadContext<'a> {
-    network: &'a mut Network,
-    nics: &'a mut dyn Nics,
-    handlers: &'a mut DeviceHandlers,
+    pub network: &'a mut Network,
+    pub nics: &'a mut dyn Nics,
+    pub handlers: &'a mut DeviceHandlers,
 }
 
 impl LoadContext<'_> {

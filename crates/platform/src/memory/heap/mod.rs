@@ -196,7 +196,7 @@ fn grow(layout: Layout) -> usize {
     let bytes = (layout.size() + padding).next_multiple_of(extent);
     let mapped = extents::map(bytes).or_else(|| {
         // Unmapping the free extents may release enough frames for this allocation.
-        if !(bytes as u64 <= FREE_BYTES.load(Relaxed) + owner::unused_bytes()) {
+        if bytes as u64 > FREE_BYTES.load(Relaxed) + owner::unused_bytes() {
             return None;
         }
         unmap_free(usize::MAX);
