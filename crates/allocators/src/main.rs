@@ -37,7 +37,8 @@ macro_rules! peer {
             unsafe fn free(&mut self, address: usize, $layout: Layout) {
                 // SAFETY: the caller upholds the safety contract of `free`.
                 unsafe {
-                    let ($it, $block) = (self, NonNull::new_unchecked(address as *mut u8));
+                    let $it = self;
+                    let $block = NonNull::new_unchecked(address as *mut u8);
                     $free
                 }
             }

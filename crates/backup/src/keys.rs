@@ -45,7 +45,7 @@ impl KeyFile {
             is_found = true;
         }
         let error = "the file has no line backup_key = ..., access_key = ... or secret_key = ...";
-        Ok(is_found.then_some(()).ok_or(error)?)
+        if is_found { Ok(()) } else { Err(error.into()) }
     }
 
     pub fn repository_key(&self) -> Result<RepositoryKey> {

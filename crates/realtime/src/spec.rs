@@ -176,7 +176,7 @@ impl RealTimeSpec {
 
     /// Rejects parameters that the analysis does not cover.
     pub fn check(&self) -> Result<(), &'static str> {
-        let require = |is_met: bool, problem| is_met.then_some(()).ok_or(problem);
+        let require = |is_met: bool, problem| if is_met { Ok(()) } else { Err(problem) };
         let is_server = self.algorithm.is_server();
         let is_cbs = self.algorithm == SchedulingAlgorithm::ConstantBandwidth;
         require(

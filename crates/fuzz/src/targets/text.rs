@@ -55,9 +55,9 @@ pub const HARNESSES: &[(&str, Harness)] = &[
                 .last(),
         )
     }),
-    ("program-output", |it| {
+    ("program-output", |input| {
         let mut plain = PlainTextFilter::default();
-        for chunk in messages(it) {
+        for chunk in messages(input) {
             let text = plain.filter(chunk);
             assert!(text.len() <= chunk.len() * PlainTextFilter::EXPANSION_MAX);
             assert!(text.chars().all(|it| it == '\n' || !it.is_control()));

@@ -101,7 +101,7 @@ fn lint(command: &Command, action: &Action) -> Option<&'static str> {
         (positional().filter(|it| !it.is_required).count() <= 1, "further optional arguments are options"),
         (positional().count() <= 4, "further arguments are options"),
         (positional().all(|it| it.name != "OPTION"), "declare options, so that help shows them"),
-        (positional().all(|it| !matches!(it.kind, ArgumentKind::Keyword(words) if words.iter().any(|it| it.starts_with('-') || *it == "force"))), "use flag()"),
+        (positional().all(|it| !matches!(it.kind, ArgumentKind::Keyword(words) if words.iter().any(|word| word.starts_with('-') || *word == "force"))), "use flag()"),
         (table.is_empty() || !action.has_named_arguments(), "use either named() or options_of!"),
     ];
     rules.into_iter().find(|it| !it.0).map(|it| it.1)

@@ -118,7 +118,7 @@ fn a_backup_on_s3_brings_back_a_cluster_that_lost_all_disks() {
     assert_eq!(ids(world, "far | where added_bytes>600000"), [2]);
     for (node, has_marker) in [(0, true), (3, false)] {
         assert_eq!(
-            sectors(world, node).any(|it| it.1.windows(6).any(|it| it == b"MARKER")),
+            sectors(world, node).any(|(_, bytes)| bytes.windows(6).any(|it| it == b"MARKER")),
             has_marker
         );
     }

@@ -104,7 +104,7 @@ impl Ready for TcpSocket {
 }
 
 fn require(condition: bool, code: ErrorCode) -> SocketResult {
-    Ok(condition.then_some(()).ok_or(code)?)
+    if condition { Ok(()) } else { Err(code.into()) }
 }
 
 impl Host {

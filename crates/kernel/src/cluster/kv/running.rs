@@ -836,7 +836,7 @@ impl RunningStore {
                 Ok(KvMessage::AdminReply { number, error }) => {
                     let error = String::from_utf8_lossy(error).into_owned();
                     let is_done = error.is_empty();
-                    let outcome = is_done.then_some(()).ok_or(error);
+                    let outcome = if is_done { Ok(()) } else { Err(error) };
                     self.admin.complete(number, outcome);
                 }
                 Ok(KvMessage::Digest(shard, report)) => {

@@ -38,7 +38,9 @@ pub(super) const COMMANDS: CommandTable = &[command(
             });
         "move" [SHARD, number("FROM", 1, 254), number("TO", 1, 254)] "move a replica from one node to another",
             ADMINISTER, mutating(|call, _, _| {
-                let (shard, from, to) = (at(call, 0), at(call, 1) as u8, at(call, 2) as u8);
+                let shard = at(call, 0);
+                let from = at(call, 1) as u8;
+                let to = at(call, 2) as u8;
                 submit_admin(ShardAdminRequest::Move { shard, from, to })
             });
         "balance" [number("RATE", 0, 100_000_000)]

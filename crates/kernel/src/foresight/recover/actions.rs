@@ -153,10 +153,10 @@ async fn verify(
     error: &str,
 ) -> Result<(), Failure> {
     cx.wait_until(&condition).await;
-    Ok(cx
-        .with(|kernel, _| condition(kernel))
-        .then_some(())
-        .ok_or(error)?)
+    if !cx.with(|kernel, _| condition(kernel)) {
+        return Err(error.into());
+    }
+    Ok(())
 }
 
 fn program<'a>(cx: &'a KernelContext, name: &str) -> Option<ProgramUsage<'a>> {
@@ -173,7 +173,10 @@ async fn defragment(cx: &mut TaskContext) -> Result<(), Failure> {
     let after = fragmentation();
     let is_better =
         after.scattered_bytes < before.scattered_bytes || after.unused_bytes > before.unused_bytes;
-    Ok(is_better.then_some(()).ok_or("no memory was gained")?)
+    if !is_better {
+        return Err("no memory was gained".into());
+    }
+    Ok(())
 }
 
 fn cached(cx: &KernelContext) -> usize {

@@ -3,6 +3,7 @@
 use crate::net::netio::Netio;
 use crate::net::network::Network;
 use crate::subsystem::SavedSettings;
+use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::time::Instant;
 use rayos_base::wall_clock::WallClock;

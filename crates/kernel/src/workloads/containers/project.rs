@@ -1,4 +1,4 @@
-//! Projects: the names in a Compose file belong to it, on one node and in the cluster.
+//! Projects: the names in a Compose file belong to it.
 //!
 //! Invariant: two projects never have the same qualified name.
 

@@ -38,6 +38,7 @@ use crate::subsystem::{
 };
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use guest::VmLaunch;

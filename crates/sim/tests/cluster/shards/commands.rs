@@ -381,8 +381,9 @@ fn replicas_leave_dead_nodes_and_lost_disks_and_return_by_load() {
             .raft
             .change_membership(&[MembershipChange::Add(new)])
             .unwrap();
-        assert!(world.run_until(|it| {
-            it.directory()
+        assert!(world.run_until(|world| {
+            world
+                .directory()
                 .shards
                 .values()
                 .flat_map(|it| &it.replicas)
