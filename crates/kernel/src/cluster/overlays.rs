@@ -83,7 +83,9 @@ impl TunnelCipher for PairCipher {
         let number = u64::from_be_bytes(*number);
         let window = keys.received.get_mut((number >> LANE_SHIFT) as usize);
         let window = window.filter(|it| it.contains(number) == Some(false))?;
-        cipher::open(&keys.receiving, number, &[], sealed).map(|_| window.insert(number))
+        cipher::open(&keys.receiving, number, &[], sealed)?;
+        window.insert(number);
+        Some(())
     }
 }
 
@@ -132,7 +134,8 @@ impl Overlays {
         pairing.last_seen = now;
         let share = announcement.share?;
         let secret = cx.get::<Cluster>().shared_secret()?;
-        if pairing.peer_share.replace((share, secret)) != Some((share, secret)) {
+        if pairing.peer_share != Some((share, secret)) {
+            pairing.peer_share = Some((share, secret));
             let key = |from: &Key, to: &Key| sha256(&[b"rayos overlay", &secret, from, to]);
             let mut keys = pairing.keys.borrow_mut();
             keys.sending = key(&pairing.own_share, &share);
@@ -171,9 +174,11 @@ impl Overlays {
                     .pairings
                     .get(&(tunnel.vni, node))
                     .map(|it| it.own_share);
-                let hosts = share
-                    .map(|_| fabric.local_overlay_hosts(network))
-                    .unwrap_or_default();
+                let hosts = if share.is_some() {
+                    fabric.local_overlay_hosts(network)
+                } else {
+                    Vec::new()
+                };
                 let announcement = OverlayAnnouncement {
                     vni: tunnel.vni,
                     is_sealed: tunnel.is_encrypted,

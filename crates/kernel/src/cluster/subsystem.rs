@@ -338,7 +338,8 @@ impl Member {
 
 impl Subsystem for Cluster {
     fn receive(&mut self, cx: &mut KernelContext) {
-        let (now, Some(member)) = (cx.now(), &mut self.member) else {
+        let now = cx.now();
+        let Some(member) = &mut self.member else {
             return;
         };
         member.skip_pauses(now, cx);
@@ -349,8 +350,10 @@ impl Subsystem for Cluster {
                 && let Some(datagram) = tx.take_udp(member.socket)
             {
                 let transport = &mut member.transport;
-                member.has_backlog =
-                    self.is_started && transport.receive(now, datagram.remote, datagram.payload());
+                if self.is_started {
+                    member.has_backlog =
+                        transport.receive(now, datagram.remote, datagram.payload());
+                }
                 tx.release_udp(datagram);
             }
         });
@@ -418,7 +421,8 @@ impl Subsystem for Cluster {
     }
 
     fn send(&mut self, cx: &mut KernelContext) {
-        let (now, Some(member)) = (cx.now(), &mut self.member) else {
+        let now = cx.now();
+        let Some(member) = &mut self.member else {
             return;
         };
         if !member.bulk.is_idle() {

@@ -41,8 +41,10 @@ impl Mdns {
 
     fn open(seed: u64, stack: &mut Stack, cx: &KernelContext) -> Mdns {
         let config = &cx.boot_view().config;
+        if !config.has_mdns {
+            return Mdns::Off;
+        }
         let label = match (&config.name, config.cluster.node) {
-            _ if !config.has_mdns => return Mdns::Off,
             (Some(name), _) => name
                 .chars()
                 .take_while(|it| *it != '.')

@@ -67,13 +67,13 @@ impl QuicSockets {
                 let guard = &mut tx.stack.firewall.guard;
                 if Some(socket) != self.client && guard.is_blocked(remote.address) {
                     guard.dropped += 1;
-                } else if tx
-                    .stack
-                    .interfaces
+                    continue;
+                }
+                let interfaces = &tx.stack.interfaces;
+                let is_own = interfaces
                     .find_by_address(Tenant::KERNEL, local.address)
-                    .is_some()
-                    || local.address.is_loopback()
-                {
+                    .is_some();
+                if is_own || local.address.is_loopback() {
                     quic.receive(QuicPath { local, remote }, &mut bytes);
                 }
             }
@@ -125,9 +125,13 @@ impl QuicSockets {
         while http3.quic.has_waiting_handshakes()
             && jobs.len() < TLS_JOBS_MAX
             && cx.jobs.has_capacity()
-            && let Some(config) = tls.config.clone()
-            && let Some((serial, job)) = http3.quic.take_handshake_job()
         {
+            let Some(config) = tls.config.clone() else {
+                break;
+            };
+            let Some((serial, job)) = http3.quic.take_handshake_job() else {
+                break;
+            };
             let options = JobOptions::normal(HANDSHAKE_CPU_TIME);
             let started = match config {
                 Ok(config) => cx.start_job(options, move || job.run(&config)),

@@ -57,10 +57,12 @@ fn parse_rules(config: &Configuration) -> Result<Vec<PortableRule>, ResourceErro
                 .at("rules")
                 .at(index))
         };
-        match parse_rule(text) {
-            _ if index == FIREWALL_RULES_MAX => error(&format_args!(
+        if index == FIREWALL_RULES_MAX {
+            return error(&format_args!(
                 "too many rules (at most {FIREWALL_RULES_MAX}); remove one first"
-            )),
+            ));
+        }
+        match parse_rule(text) {
             Ok((rule, None)) => Ok(rule),
             Ok(_) => error(&"unexpected \"at\"; put the rule at its place in the list"),
             Err(why) => error(&why),

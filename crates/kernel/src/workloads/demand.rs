@@ -32,7 +32,7 @@ impl Demand {
     pub(super) fn of_container(cx: &KernelContext, bytes: usize, is_linux: bool) -> Self {
         let mut demand = Self {
             containers: 1,
-            machines: is_linux.into(),
+            machines: if is_linux { 1 } else { 0 },
             ..Self::default()
         };
         if is_linux || cx.boot_view().config.has_compiler() {
@@ -58,7 +58,16 @@ impl Demand {
     }
 
     pub(super) fn times(self, count: usize) -> Self {
-        self.combine(self, |amount, _| amount.saturating_mul(count))
+        Self {
+            heap_bytes: self.heap_bytes.saturating_mul(count),
+            memory_bytes: self.memory_bytes.saturating_mul(count),
+            cpu_percent: self.cpu_percent.saturating_mul(count),
+            containers: self.containers.saturating_mul(count),
+            machines: self.machines.saturating_mul(count),
+            ports: self.ports.saturating_mul(count),
+            disk_bytes: self.disk_bytes.saturating_mul(count),
+            network_bytes_per_s: self.network_bytes_per_s.saturating_mul(count),
+        }
     }
 
     pub(super) fn claims(self, capacity: Self) -> impl Iterator<Item = Claim> {

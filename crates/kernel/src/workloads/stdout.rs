@@ -59,13 +59,18 @@ impl StdoutBuffer {
                 self.total
             )
         });
-        if let (Some(warning), Ok(_)) = (&warning, cx.pipe()) {
+        let is_piped = cx.pipe().is_ok();
+        if is_piped && let Some(warning) = &warning {
             return Err(warning.clone().into());
         }
         cx.with_report(|report| {
             let mut text = report.text("");
-            warning.inspect(|it| _ = text.line(it.as_str()));
-            self.visit_lines(usize::MAX, |line| _ = text.line(line));
+            if let Some(warning) = warning {
+                text.line(warning.as_str());
+            }
+            self.visit_lines(usize::MAX, |line| {
+                text.line(line);
+            });
         });
         Ok(())
     }
@@ -76,7 +81,8 @@ impl StdoutBuffer {
         const BYTES: usize = 320;
         let mut tail = String::new();
         self.visit_lines(LINES, |line| tail.extend([" ", line.trim()]));
-        match tail[tail.floor_char_boundary(tail.len().saturating_sub(BYTES))..].trim() {
+        let start = tail.floor_char_boundary(tail.len().saturating_sub(BYTES));
+        match tail[start..].trim() {
             "" => error.into(),
             tail => [error, "; last output: ", tail].concat(),
         }
@@ -98,7 +104,7 @@ impl StdoutBuffer {
         // If the output was truncated, skip the first line, which has lost its beginning.
         let all = bytes.split(|byte| *byte == b'\n');
         let is_first_left_out = is_truncated && all.clone().nth(1).is_some();
-        let whole = all.skip(is_first_left_out.into());
+        let whole = all.skip(if is_first_left_out { 1 } else { 0 });
         let lines = whole.clone().count();
         for line in whole.skip(lines.saturating_sub(count)) {
             let line = String::from_utf8_lossy(line);

@@ -96,7 +96,8 @@ impl Database {
     fn copy_to(&mut self, export: &mut KeyExport) -> Result<Option<bool>, Failure> {
         let backup = self.running_mut()?.replica.backup.as_mut();
         let reader = backup.and_then(|backup| backup.reader.as_mut());
-        match reader.ok_or(NO_SNAPSHOT)?.poll(|bytes| export.push(bytes)) {
+        let reader = reader.ok_or(NO_SNAPSHOT)?;
+        match reader.poll(|bytes| export.push(bytes)) {
             Poll::Pending => Ok(None),
             Poll::Ready(Ok(None)) => Ok(Some(false)),
             Poll::Ready(Ok(Some(has_more))) => Ok(Some(has_more?)),
@@ -127,10 +128,13 @@ pub(crate) async fn export(
     let mut export = KeyExport::default();
     let mut snapshot = cx.start_request(|it, done| it.get_mut::<Database>().begin_backup(done))?;
     snapshot.recv().await.map_err(|_| NO_SNAPSHOT)?;
-    while cx
-        .poll_each_tick(|it| it.get_mut::<Database>().copy_to(&mut export).transpose())
-        .await?
-    {
+    loop {
+        let copied =
+            cx.poll_each_tick(|it| it.get_mut::<Database>().copy_to(&mut export).transpose());
+        let has_more = copied.await?;
+        if !has_more {
+            break;
+        }
         write(export.take_output()).await?;
     }
     drop(snapshot);
@@ -159,7 +163,8 @@ pub(crate) async fn export(
     if shard_epochs(cx).await? != epochs {
         return Err(MOVING.into());
     }
-    write(export.finish()).await.map(|()| epochs.len() > 1)
+    write(export.finish()).await?;
+    Ok(epochs.len() > 1)
 }
 
 /// Returns the number of keys that a restore would replace. Fails if the store cannot be restored.

@@ -97,14 +97,14 @@ impl Capacity {
 
     /// The inverse of `memory_for`, rounded down to whole mebibytes.
     fn data_bytes_in(&self, memory: u64) -> u64 {
-        let sizes = (20..40).rev().map(|bit| 1 << bit);
-        sizes.fold(0, |data, more| {
-            if self.memory_for(data + more) <= memory {
-                data + more
-            } else {
-                data
+        let mut data = 0;
+        for bit in (20..40).rev() {
+            let larger = data + (1 << bit);
+            if self.memory_for(larger) <= memory {
+                data = larger;
             }
-        })
+        }
+        data
     }
 
     pub(super) fn is_update_due(&self, now: Instant) -> bool {

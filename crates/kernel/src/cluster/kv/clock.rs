@@ -153,8 +153,11 @@ impl StoreClock {
     }
 
     fn adjust(&mut self, now: Instant, local: &ClockInputs<'_>) {
-        let elapsed_ms = millis(now) - millis(self.adjusted.replace(now).unwrap_or(now));
-        self.own.store_ms = self.own.store_ms.map(|_| millis(now) + self.offset_ms);
+        let elapsed_ms = millis(now) - millis(self.adjusted.unwrap_or(now));
+        self.adjusted = Some(now);
+        if self.own.store_ms.is_some() {
+            self.own.store_ms = Some(millis(now) + self.offset_ms);
+        }
         if local.members.member_configs().is_empty() {
             return;
         }

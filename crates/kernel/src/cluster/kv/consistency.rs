@@ -189,7 +189,11 @@ impl Replica {
         let Some(agreed) = digests().find(has_majority) else {
             return;
         };
-        let pause = check.next.as_ref().map_or(PASS_PAUSE, |_| SLICE_PAUSE);
+        let pause = if check.next.is_some() {
+            SLICE_PAUSE
+        } else {
+            PASS_PAUSE
+        };
         checks.cursor = check.next.take().unwrap_or_default();
         checks.due = Some(now + pause);
         checks.undecided = None;

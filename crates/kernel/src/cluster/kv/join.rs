@@ -294,11 +294,13 @@ impl ClusterCredential {
             // If the log is busy, the next tick retries.
             self.written = log.append(&self.bytes()).ok().or(self.written);
         }
-        self.durable = self
-            .written
-            .filter(|written| log.durable().covers(*written))
-            .or(self.durable);
-        needed.map(|needed| self.durable.map_or(needed, |durable| durable.min(needed)))
+        if let Some(written) = self.written
+            && log.durable().covers(written)
+        {
+            self.durable = Some(written);
+        }
+        let needed = needed?;
+        Some(self.durable.map_or(needed, |durable| durable.min(needed)))
     }
 
     pub(super) const fn is_durable(&self) -> bool {

@@ -94,8 +94,12 @@ impl Database {
             keyring.set_members(&members);
             let old = *transport.cluster_key();
             let new = sha256(&[b"cluster key", seed]);
-            let is_removal = self.rotation_obstacle(&keyring).is_none()
-                && keyring.maybe_rotate(&members, old, new) == Some(RotationReason::Removal);
+            let rotation = if self.rotation_obstacle(&keyring).is_none() {
+                keyring.maybe_rotate(&members, old, new)
+            } else {
+                None
+            };
+            let is_removal = rotation == Some(RotationReason::Removal);
             if is_removal || !config.contains::<AuthoritySecret>("") {
                 config.put(
                     "",
@@ -119,12 +123,9 @@ impl Database {
             return;
         }
         self.keys.check_at = now + CHECK_PERIOD;
-        if cx
-            .get_mut::<Cluster>()
-            .transport_mut()
-            .is_some_and(|it| it.take_removal_notice())
-            && let Ok(running) = self.running_mut()
-        {
+        let transport = cx.get_mut::<Cluster>().transport_mut();
+        let was_removed = transport.is_some_and(|it| it.take_removal_notice());
+        if was_removed && let Ok(running) = self.running_mut() {
             running.replica.raft.on_revoked(now);
         }
         let keyring = cx.get::<Cluster>().keyring();
@@ -212,7 +213,9 @@ fn rotate_key(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandRes
                 database.member_identities().ok_or(
                     "this node is not a member, or the members are changing; see raft nodes",
                 )?;
-                database.rotation_obstacle(&keyring).map_or(Ok(()), Err)?;
+                if let Some(obstacle) = database.rotation_obstacle(&keyring) {
+                    return Err(obstacle.into());
+                }
                 keyring
                     .pending_rotation
                     .get_or_insert(RotationReason::Requested);

@@ -206,8 +206,8 @@ impl Replica {
                         it.execute(&data, clients, replies)
                     })
                     .unwrap_or_else(|| {
-                        self.discard(&data)
-                            .and(Err(ApplyError::EntryCrashed(index)))
+                        self.discard(&data)?;
+                        Err(ApplyError::EntryCrashed(index))
                     }),
             },
             Committed::Entry(..) => Ok(ApplyOutcome::Nothing),
@@ -219,7 +219,13 @@ impl Replica {
             }
         };
         self.replay_work += clients.work - work;
-        outcome.map_err(|error| self.error = Some(error)).ok()
+        match outcome {
+            Ok(outcome) => Some(outcome),
+            Err(error) => {
+                self.error = Some(error);
+                None
+            }
+        }
     }
 
     fn resume(&mut self, clients: &mut RedisClients) -> ApplyOutcome {
@@ -359,11 +365,10 @@ impl Replica {
         if self.state.is_paused() && !self.holds_too_much() {
             // On one core, containers and jobs get little time beside a busy control loop.
             let rest = Duration::from_nanos(now.since(self.slice_began).as_nanos() / 4);
-            return Some(
-                *self
-                    .resume_at
-                    .get_or_init(|| now + rest.min(SCRIPT_REST_MAX)),
-            );
+            let resume_at = self
+                .resume_at
+                .get_or_init(|| now + rest.min(SCRIPT_REST_MAX));
+            return Some(*resume_at);
         }
         let has_backlog = self.is_serving() && self.raft.has_unapplied() && !self.holds_too_much();
         let is_restoring = self.state.is_restoring() && self.writing.is_none();

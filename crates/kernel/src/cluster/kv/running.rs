@@ -553,9 +553,14 @@ impl RunningStore {
         let raft = &mut self.replica.raft;
         let prng = &mut self.prng;
         let is_local = raft.leader_node() == Some(raft.local_member().node);
-        self.system
-            .forwarded
-            .retain(|it| is_local && propose(raft, &mut it[..].into(), info, prng).is_none());
+        self.system.forwarded.retain(|forwarded| {
+            if !is_local {
+                return false;
+            }
+            let mut entry = Arc::<[u8]>::from(&forwarded[..]);
+            let position = propose(raft, &mut entry, info, prng);
+            position.is_none()
+        });
         let Some(node) = raft.leader_node() else {
             return;
         };
@@ -621,7 +626,8 @@ impl RunningStore {
             let executed = match step {
                 None => return,
                 Some(ApplyOutcome::Paused) => {
-                    return self.paused_client = self.paused_client.or(client);
+                    self.paused_client = self.paused_client.or(client);
+                    return;
                 }
                 Some(ApplyOutcome::Nothing) => None,
                 Some(ApplyOutcome::Executed(executed)) => Some(executed),
@@ -738,9 +744,11 @@ impl RunningStore {
             .or_else(|| self.system.writes.expire(now))
         {
             if failure == BatchFailure::NoLeader {
-                let leader = replica.raft.leader_node();
-                let overloaded = leader.map(|_| BatchFailure::Overloaded);
-                failure = not_serving.or(overloaded).unwrap_or(failure);
+                if let Some(reason) = not_serving {
+                    failure = reason;
+                } else if replica.raft.leader_node().is_some() {
+                    failure = BatchFailure::Overloaded;
+                }
             }
             cx.server.fail(now, client, cx.spans, failure);
             self.system.fail(client, failure);

@@ -418,10 +418,10 @@ impl Connection {
     /// Queues the session's batch, if one is ready.
     fn submit(&mut self, id: ClientId, serving: &mut ServeContext<'_>) -> Result<(), BatchFailure> {
         let Some(queues) = &mut serving.queues else {
-            return self
-                .session
-                .take_action()
-                .map_or(Ok(()), |_| Err(BatchFailure::Loading));
+            return match self.session.take_action() {
+                Some(_) => Err(BatchFailure::Loading),
+                None => Ok(()),
+            };
         };
         let now = serving.node.now;
         let (command, count) = self.session.batch_summary();

@@ -101,10 +101,12 @@ impl Sharding {
             // The transport has few buffers for long messages, and a dead node must not hold all of them.
             let has_buffer =
                 bundle.len() + 2 <= FRAGMENT_BYTES || transport.fragmented_backlog(node) < 3;
-            has_buffer && transport.backlog(node) < CLUSTER_PEER_MESSAGES_MAX / 2 && {
-                KvMessage::Shards(bundle).emit(&mut bytes);
-                transport.send(node, ClusterChannel::Store, &bytes) != Err(ClusterSendError::Full)
+            if !has_buffer || transport.backlog(node) >= CLUSTER_PEER_MESSAGES_MAX / 2 {
+                return false;
             }
+            KvMessage::Shards(bundle).emit(&mut bytes);
+            let sent = transport.send(node, ClusterChannel::Store, &bytes);
+            sent != Err(ClusterSendError::Full)
         });
     }
 }

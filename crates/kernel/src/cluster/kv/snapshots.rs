@@ -101,7 +101,11 @@ impl StateReader {
             return Poll::Ready(Ok(None));
         };
         let mut rest = &chunk[..];
-        while let taken @ 1.. = self.missing_prefix_bytes().min(rest.len()) {
+        loop {
+            let taken = self.missing_prefix_bytes().min(rest.len());
+            if taken == 0 {
+                break;
+            }
             self.prefix.extend_from_slice(&rest[..taken]);
             rest = &rest[taken..];
         }
@@ -131,7 +135,10 @@ impl Replica {
         let is_paced = self.file_write().is_some() && self.backup.is_none() && lead == 0;
         let requests = self.raft.applied_index() + self.served_reads;
         let chunks = match &mut self.writing {
-            Some(it) if is_paced && !is_urgent => it.pacer.admits(now, requests).into(),
+            Some(it) if is_paced && !is_urgent => {
+                let is_admitted = it.pacer.admits(now, requests);
+                usize::from(is_admitted)
+            }
             Some(it) => {
                 it.pacer.due = now;
                 if is_urgent { RAFT_FILE_WRITES_MAX } else { 1 }

@@ -156,10 +156,8 @@ impl SystemQueue {
                 .get(PROPOSAL_ID_BYTES..)
                 .is_some_and(entry::is_system_entry);
         // The follower resends an entry that is dropped.
-        if is_taken
-            && self.forwarded.iter().map(Vec::len).sum::<usize>() + proposal.len()
-                <= STORE_FORWARDED_BYTES_MAX
-        {
+        let queued_bytes = || self.forwarded.iter().map(Vec::len).sum::<usize>();
+        if is_taken && queued_bytes() + proposal.len() <= STORE_FORWARDED_BYTES_MAX {
             self.forwarded.push(proposal.into());
         }
         is_taken

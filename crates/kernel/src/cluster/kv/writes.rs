@@ -163,12 +163,16 @@ impl WriteQueue {
             .waiting
             .iter()
             .find(|(_, it)| !it.is_pop || it.times_sent == 0);
-        Some(short.map_or(long, |(number, it)| long.min((it.since + TIMEOUT, *number))))
+        let Some((number, write)) = short else {
+            return Some(long);
+        };
+        Some(long.min((write.since + TIMEOUT, *number)))
     }
 
     /// The next write to send to the leader.
     pub(super) fn next(&mut self, now: Instant, leader: LeaderTerm) -> Option<OutgoingWrite<'_>> {
-        if self.leader.replace(leader) != Some(leader) {
+        if self.leader != Some(leader) {
+            self.leader = Some(leader);
             self.sent_through = 0;
         }
         let (&low_water, _) = self.waiting.first_key_value()?;

@@ -150,10 +150,12 @@ impl LedgerBootstrap {
         if now < self.next_deadline() {
             return None;
         }
-        self.due = now
-            + self
-                .foreign_founders()
-                .map_or(ANNOUNCE_INTERVAL, |_| SLOW_ANNOUNCE_INTERVAL);
+        let interval = if self.foreign_founders().is_some() {
+            SLOW_ANNOUNCE_INTERVAL
+        } else {
+            ANNOUNCE_INTERVAL
+        };
+        self.due = now + interval;
         Some(KeyAnnouncement {
             key: self.own.key,
             ledger: self.members().map(|members| *members.digest()),

@@ -376,8 +376,11 @@ impl RunningLedger {
                 .signer_of(&self.own);
             self.writers.retain(|(number, reply)| {
                 let certificate = EntryCertificate::for_entry(&decided, me, *number);
-                let document = certificate.map(|it| NotaryDocument::new(bft.epochs(), it));
-                document.map(|it| reply.send_replace(Ok(it))).is_none()
+                let Some(certificate) = certificate else {
+                    return true;
+                };
+                reply.send_replace(Ok(NotaryDocument::new(bft.epochs(), certificate)));
+                false
             });
         }
         self.writers.retain(|(number, reply)| {

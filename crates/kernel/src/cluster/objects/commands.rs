@@ -89,7 +89,8 @@ fn run(
 }
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let (node, map) = node(cx).map(|it| (it, it.map()))?;
+    let node = node(cx)?;
+    let map = node.map();
     report
         .fields("diststore")
         .text("state", node.health().name())
@@ -114,7 +115,8 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 }
 
 fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let (node, map) = node(cx).map(|it| (it, it.map()))?;
+    let node = node(cx)?;
+    let map = node.map();
     let mut table = report.table(
         "nodes",
         columns![node state shards used_bytes free_bytes to_scrub damaged],
@@ -225,9 +227,11 @@ fn consistency(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandRe
 }
 
 fn object(call: &Call) -> Result<ObjectName, &'static str> {
-    Some(ObjectName::parse(&argument(call, 0)))
-        .filter(|it| !it.key.is_empty())
-        .ok_or("invalid name; expected BUCKET/KEY")
+    let name = ObjectName::parse(&argument(call, 0));
+    if name.key.is_empty() {
+        return Err("invalid name; expected BUCKET/KEY");
+    }
+    Ok(name)
 }
 
 fn put(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -240,10 +244,8 @@ fn put(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         } else {
             None
         };
-        Ok(format!(
-            "stored {} bytes",
-            node.put_object(name, text.as_bytes()).await?.size_bytes()
-        ))
+        let object = node.put_object(name, text.as_bytes()).await?;
+        Ok(format!("stored {} bytes", object.size_bytes()))
     })
 }
 

@@ -233,7 +233,8 @@ impl Running {
 
     /// Opens the S3 ports once the configuration, with the keys and the firewall's rules, is in force.
     fn maybe_listen(&mut self, cx: &mut KernelContext) {
-        if cx.accepts_commands() && !replace(&mut self.is_listening, true) {
+        if cx.accepts_commands() && !self.is_listening {
+            self.is_listening = true;
             open_ports(cx, &mut self.ports);
         }
     }
@@ -250,7 +251,8 @@ impl Running {
             network.close_service(&mut self.ports, s3::PORT);
         }
         let volumes = &mut cx.get_mut::<Storage>().volumes;
-        (volumes.distributed.volumes, volumes.distributed.changes) = Default::default();
+        volumes.distributed.volumes = None;
+        volumes.distributed.changes = Default::default();
         for request in self
             .requests
             .into_iter()
@@ -325,9 +327,10 @@ impl Running {
             self.swaps.push((receiver, reply));
         }
         self.wants_tick = cx.with(|storage: &mut Storage, cx| {
-            local.submit(&node, &mut storage.volumes, &mut *cx.machine)
-                | local.scan(&node, &mut storage.volumes)
-                | self.complete_requests(&mut storage.volumes)
+            let has_submitted = local.submit(&node, &mut storage.volumes, &mut *cx.machine);
+            let has_scanned = local.scan(&node, &mut storage.volumes);
+            let has_completed = self.complete_requests(&mut storage.volumes);
+            has_submitted || has_scanned || has_completed
         });
         self.transmit(cx);
     }
@@ -353,8 +356,10 @@ impl Running {
                 peer.transmit(
                     &mut |parts| links.send(now, streams, node, channel, parts),
                     &mut |fragment| {
-                        transport.backlog(node) < share
-                            && transport.send(node, channel, fragment).is_ok()
+                        if transport.backlog(node) >= share {
+                            return false;
+                        }
+                        transport.send(node, channel, fragment).is_ok()
                     },
                 );
             }

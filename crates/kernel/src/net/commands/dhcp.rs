@@ -155,8 +155,10 @@ fn clients<'a>(call: &Call, cx: &'a KernelContext) -> Result<Vec<DhcpInterfaceVi
     let name = call.text(0);
     let all = cx.get::<Network>().stack.dhcp.views();
     let found = Vec::from_iter(all.filter(|it| name.is_none_or(|name| name == it.name)));
+    if !found.is_empty() {
+        return Ok(found);
+    }
     match name {
-        _ if !found.is_empty() => Ok(found),
         None => Err("no DHCP client runs; it needs a network port and ip=dhcp".into()),
         Some(_) => Err(Failure::new(format_args!(
             "\"{}\" has no DHCP client; see dhcp status",

@@ -140,16 +140,18 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     let columns = columns![number action direction protocol from to tenant interface packets];
     let mut table = report.table("rules", columns);
     let stack = cx.get::<Network>().stack();
-    for (index, (entry, PortableRule { rule, interface })) in
-        stack.firewall.rules().iter().zip(&stack.rules).enumerate()
-    {
+    let rules = stack.firewall.rules().iter().zip(&stack.rules);
+    for (index, (entry, portable)) in rules.enumerate() {
+        let rule = &portable.rule;
+        let interface_name = portable.interface.as_deref().map(Value::from);
+        let interface_number = rule.interface.map(Value::from);
         table.row(cells! {
             index + 1, rule.verdict.name(),
             any_or(rule.direction.map(|direction| direction.name().into())),
             any_or(rule.protocol.map(protocol_value)), format_args!("{}", rule.display_source()),
             format_args!("{}", rule.display_destination()),
             any_or(rule.tenant.map(|tenant| tenant.index().into())),
-            any_or(interface.as_deref().map(Value::from).or(rule.interface.map(Value::from))), entry.hits.packets
+            any_or(interface_name.or(interface_number)), entry.hits.packets
         });
     }
     Ok(())
@@ -190,9 +192,12 @@ fn add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     {
         rule.interface = Some(it.name.as_str().into());
     }
-    let note = match rule.interface.as_ref().map(|it| interfaces.find(it)) {
-        Some(None) => "\nthis node has no such interface yet; see net interfaces",
-        _ => "",
+    let name = rule.interface.as_ref();
+    let is_missing = name.is_some_and(|it| interfaces.find(it).is_none());
+    let note = if is_missing {
+        "\nthis node has no such interface yet; see net interfaces"
+    } else {
+        ""
     };
     configure(call, cx, move |config, _| {
         config.update("", |FirewallResource { rules }| {

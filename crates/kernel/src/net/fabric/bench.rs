@@ -120,10 +120,8 @@ fn time_steps(clock: &Clock, netio: &mut Netio, frames: &mut Vec<Frame>) -> [Opt
         keys.clear();
         keys.extend(black_box(&*frames).iter().filter_map(|frame| {
             let mut headers = FrameHeaders::default();
-            headers
-                .read(PortPeer::at(0), frame)
-                .ok()
-                .map(|()| headers.key)
+            headers.read(PortPeer::at(0), frame).ok()?;
+            Some(headers.key)
         }));
     });
     let look_up = time(clock, || {

@@ -116,9 +116,13 @@ impl Network {
         let is_inside = self
             .switch_of(attachment)
             .is_some_and(|(switch, it)| switch.is_running() && it.subnet.contains(to.address));
+        if !is_inside {
+            return false;
+        }
+        if !self.stack.is_local_address(to.address) {
+            return true;
+        }
         let mut listeners = self.tcp.listeners();
-        is_inside
-            && (!self.stack.is_local_address(to.address)
-                || listeners.any(|it| (it.address, it.port) == (Some(to.address), to.port)))
+        listeners.any(|it| it.address == Some(to.address) && it.port == to.port)
     }
 }

@@ -154,10 +154,15 @@ pub(super) fn option_map<T: Default>(
     choices: &[OptionSpec<T>],
     options: &[(&str, Option<String>)],
 ) -> Result<OptionMap, Failure> {
-    let words = options
-        .iter()
-        .filter_map(|(name, value)| Some([*name, value.as_deref()?]));
-    let words = Vec::from_iter(words.flatten().filter(|it| !it.is_empty()));
+    let mut words = Vec::new();
+    for (name, value) in options {
+        if let Some(value) = value {
+            words.push(*name);
+            if !value.is_empty() {
+                words.push(value.as_str());
+            }
+        }
+    }
     OptionMap::from_words(&words, &[choices], &mut T::default())
 }
 
@@ -342,10 +347,11 @@ impl NetworkPlan {
         let spec = &self.spec;
         let peers = &self.resource.peers;
         let has_switch = spec.subnet.is_some() || spec.vni.is_some() || spec.priority.is_some();
-        let mut subnets = others
-            .values()
-            .filter_map(|it| it.spec.subnet.zip(spec.subnet));
-        Some(if !is_valid_label(name) || name.len() > NAME_BYTES_MAX {
+        let overlaps_another = |own: Prefix| {
+            let mut subnets = others.values().filter_map(|it| it.spec.subnet);
+            subnets.any(|other| overlap(&other, &own))
+        };
+        let problem = if !is_valid_label(name) || name.len() > NAME_BYTES_MAX {
             "invalid name; use at most 15 letters, digits and -"
         } else if name == "lo" || is_nic_name(name) {
             "that name is reserved for an interface"
@@ -359,7 +365,7 @@ impl NetworkPlan {
             CANNOT_ENCRYPT
         } else if spec.vni.is_some() && others.values().any(|it| it.spec.vni == spec.vni) {
             VNI_IN_USE
-        } else if subnets.any(|(other, own)| overlap(&other, &own)) {
+        } else if spec.subnet.is_some_and(overlaps_another) {
             SUBNET_IN_USE
         } else if !peers.is_empty() && spec.vni.is_none() {
             "that network is not an overlay"
@@ -371,7 +377,8 @@ impl NetworkPlan {
             "invalid peer; expected the IPv4 address of a host"
         } else {
             return None;
-        })
+        };
+        Some(problem)
     }
 
     fn add_port(&mut self, name: &str, options: &OptionMap) -> Result<(), Failure> {
@@ -421,12 +428,9 @@ impl NetworkPlan {
                 .flat_map(|it| &it.forwards)
                 .chain(&self.forwards)
         };
-        if to.port() == 0
-            || !self
-                .spec
-                .subnet
-                .is_some_and(|it| it.contains((*to.ip()).into()))
-        {
+        let host = (*to.ip()).into();
+        let is_in_subnet = self.spec.subnet.is_some_and(|it| it.contains(host));
+        if to.port() == 0 || !is_in_subnet {
             return Err(NO_HOST);
         }
         if all().any(|it| (it.protocol, it.port) == (protocol, port)) {

@@ -63,13 +63,13 @@ impl Network {
             return Err("that network is being deleted");
         }
         let index = match fabric.port_named(network, name) {
-            Some(index)
-                if fabric.ports[index].kind == PortKind::Workload && !fabric.ports[index].is_up =>
-            {
+            Some(index) => {
+                let port = &fabric.ports[index];
+                let is_vacant = port.kind == PortKind::Workload && !port.is_up;
+                if !is_vacant {
+                    return Err("the network already has a port with that name; see network ports");
+                }
                 index
-            }
-            Some(_) => {
-                return Err("the network already has a port with that name; see network ports");
             }
             None => fabric.add_port(network, PortKind::Workload, name)?,
         };

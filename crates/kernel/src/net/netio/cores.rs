@@ -152,11 +152,16 @@ impl Netio {
                     untagged: port.settings.untagged,
                     capabilities: port.capabilities,
                 });
-            fast_path_config.ingress[nic] = match (port.is_monitored, port.is_direct, port.partner)
+            fast_path_config.ingress[nic] = if port.is_monitored {
+                IngressMode::SlowPath
+            } else if !port.is_direct {
+                IngressMode::ByVerdict
+            } else if let Some(partner) = port.partner
+                && partner < NIC_COUNT
             {
-                (false, false, _) => IngressMode::ByVerdict,
-                (false, true, Some(partner @ ..NIC_COUNT)) => IngressMode::Direct(partner),
-                _ => IngressMode::SlowPath,
+                IngressMode::Direct(partner)
+            } else {
+                IngressMode::SlowPath
             };
         }
         for (is_monitored, switch) in fast_path_config
@@ -321,14 +326,16 @@ impl EgressConfig {
     #[inline]
     fn accepts(&self, packet: &FabricPacket, growth: usize) -> bool {
         let capabilities = &self.capabilities;
-        packet.wire_bytes() <= ETHERNET_BYTES + capabilities.mtu
-            && match packet.frame.pending {
-                Offload::None => true,
-                Offload::Checksum { .. } => capabilities.completes_checksums,
-                Offload::Segments { .. } => {
-                    packet.frame.len() + growth <= capabilities.segments_bytes_max
-                }
+        if packet.wire_bytes() > ETHERNET_BYTES + capabilities.mtu {
+            return false;
+        }
+        match packet.frame.pending {
+            Offload::None => true,
+            Offload::Checksum { .. } => capabilities.completes_checksums,
+            Offload::Segments { .. } => {
+                packet.frame.len() + growth <= capabilities.segments_bytes_max
             }
+        }
     }
 }
 
@@ -415,7 +422,10 @@ impl FastPath {
         };
         match config.ingress[from] {
             IngressMode::SlowPath => return Err(FastPathMiss::Unsupported),
-            IngressMode::Direct(nic) => return exit_for(nic, packet, 0).map(|_| nic),
+            IngressMode::Direct(nic) => {
+                exit_for(nic, packet, 0)?;
+                return Ok(nic);
+            }
             IngressMode::ByVerdict => {}
         }
         let mut headers = FrameHeaders::default();

@@ -88,23 +88,25 @@ impl DataPath<'_> {
         if !port.is_up {
             return self.drop_packet(index, packet, FabricDrop::Blocked);
         }
-        if excess > 0
-            && (excess > usize::from(TAG_BYTES)
-                || be16_at(packet.frame.bytes(), 12) != Some(VLAN_TAG))
-        {
-            return self.drop_packet(index, packet, FabricDrop::TooLarge);
+        if excess > 0 {
+            let is_only_tag = excess <= usize::from(TAG_BYTES)
+                && be16_at(packet.frame.bytes(), 12) == Some(VLAN_TAG);
+            if !is_only_tag {
+                return self.drop_packet(index, packet, FabricDrop::TooLarge);
+            }
         }
         match packet.frame.pending {
-            Offload::Segments { segment_bytes, .. }
-                if bytes > port.capabilities.segments_bytes_max
-                    || port.queues.shaper.transmit_time(bytes) > TSO_DURATION_MAX
-// The pool has too few large buffers to queue unsegmented frames on a shaped port.
-|| port.is_shaped && usize::from(packet.owner) == POOL_OWNER =>
-            {
-                return match self.send_segments(index, &packet, segment_bytes) {
-                    Some(()) => self.recycle(packet),
-                    None => self.drop_packet(index, packet, FabricDrop::Malformed),
-                };
+            Offload::Segments { segment_bytes, .. } => {
+                let is_too_long = bytes > port.capabilities.segments_bytes_max
+                    || port.queues.shaper.transmit_time(bytes) > TSO_DURATION_MAX;
+                // The pool has too few large buffers to queue unsegmented frames on a shaped port.
+                let would_drain_pool = port.is_shaped && usize::from(packet.owner) == POOL_OWNER;
+                if is_too_long || would_drain_pool {
+                    return match self.send_segments(index, &packet, segment_bytes) {
+                        Some(()) => self.recycle(packet),
+                        None => self.drop_packet(index, packet, FabricDrop::Malformed),
+                    };
+                }
             }
             Offload::Checksum { .. } if !port.capabilities.completes_checksums => {
                 rewrite::complete_checksum(&mut packet.frame)
@@ -288,10 +290,8 @@ impl DataPath<'_> {
                 let stalled = self.now.since(*busy_since);
                 return Some(self.now + stalled.clamp(BUSY_BACKOFF_MIN, BUSY_BACKOFF_MAX));
             }
-            let (packet, is_late) = match self.netio.fabric.ports[index]
-                .queues
-                .pop(self.now, &mut self.netio.store)?
-            {
+            let queues = &mut self.netio.fabric.ports[index].queues;
+            let (packet, is_late) = match queues.pop(self.now, &mut self.netio.store)? {
                 Dequeued::Wait(until) => return Some(until),
                 Dequeued::Send(packet) => (packet, false),
                 Dequeued::Drop(packet) => (packet, true),

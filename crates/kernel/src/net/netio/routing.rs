@@ -101,10 +101,13 @@ impl DataPath<'_> {
     pub(super) fn enter_tunnel(&mut self, network: usize, port: usize, mut packet: FabricPacket) {
         if packet.metadata.peer == ALL_PEERS {
             packet.metadata.peer = 0;
-            while let Some(tunnel) = &self.netio.fabric.switches[network].tunnel
-                && let Some((&peer, _)) = tunnel.peers.range(packet.metadata.peer..).next()
-                && let Some(mut copy) = self.copy(&packet)
-            {
+            while let Some(tunnel) = &self.netio.fabric.switches[network].tunnel {
+                let Some((&peer, _)) = tunnel.peers.range(packet.metadata.peer..).next() else {
+                    break;
+                };
+                let Some(mut copy) = self.copy(&packet) else {
+                    break;
+                };
                 copy.metadata.peer = peer;
                 packet.metadata.peer = peer + 1;
                 self.enter_tunnel(network, port, copy);

@@ -67,9 +67,11 @@ impl DataPath<'_> {
     }
 
     pub(super) fn step_tree(&mut self, network: usize) {
-        while let switch = &mut self.netio.fabric.switches[network]
-            && let Some(tree) = &mut switch.tree
-        {
+        loop {
+            let switch = &mut self.netio.fabric.switches[network];
+            let Some(tree) = &mut switch.tree else {
+                return;
+            };
             let outgoing = tree.step(self.now);
             let stale = core::mem::take(&mut tree.stale);
             if stale.contains(&true) {

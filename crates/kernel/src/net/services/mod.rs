@@ -96,12 +96,12 @@ impl TestServices {
                 binder.close(service.port());
             }
             let mut is_open = is_wanted;
-            if is_wanted
-                && !is_offered
-                && let Err(reason) = binder.open(service.port())
-            {
-                is_open = false;
-                result = Err(reason);
+            if is_wanted && !is_offered {
+                let opened = binder.open(service.port());
+                if opened.is_err() {
+                    is_open = false;
+                    result = opened;
+                }
             }
             self.offered = self.offered.with(service, is_open);
         }
@@ -186,11 +186,14 @@ impl TestServices {
             holders.filter_map(|connection| client(connection.id)),
             incoming,
         );
+        let Some(greedy) = greedy else {
+            return;
+        };
         let mut holders = self.connections.iter();
-        let oldest = greedy.and_then(|greedy| {
-            holders.position(|connection| client(connection.id) == Some(greedy))
-        });
-        if let Some(connection) = oldest.and_then(|index| self.connections.remove(index)) {
+        let Some(oldest) = holders.position(|it| client(it.id) == Some(greedy)) else {
+            return;
+        };
+        if let Some(connection) = self.connections.remove(oldest) {
             self.counters[connection.service as usize].connections_refused += 1;
             streams.abort(connection.id);
             streams.release(connection.id);

@@ -240,11 +240,16 @@ impl TlsLink {
     pub(super) fn tick_budget(&self, tick: &Tick) -> usize {
         let is_writable =
             matches!(self.stage, LinkStage::Open(_)) && !self.is_finished && !self.is_tcp_closed;
-        match self.share {
-            _ if !is_writable || !self.buffers.outgoing.is_empty() => 0,
-            (number, left) if number == tick.number => left,
-            _ if tick.encrypted < TLS_BYTES_PER_TICK => SHARE_BYTES,
-            _ => SMALL_SHARE_BYTES,
+        if !is_writable || !self.buffers.outgoing.is_empty() {
+            return 0;
+        }
+        let (share_tick, bytes_left) = self.share;
+        if share_tick == tick.number {
+            bytes_left
+        } else if tick.encrypted < TLS_BYTES_PER_TICK {
+            SHARE_BYTES
+        } else {
+            SMALL_SHARE_BYTES
         }
     }
 

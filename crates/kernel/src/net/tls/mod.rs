@@ -177,9 +177,10 @@ impl Tls {
     /// accepted. Returns the number of the TLS port.
     pub fn unlisten(&mut self, tcp: &mut Tcp, port: u16) -> Option<u16> {
         self.backlogs.remove(&port);
-        for id in self.link_ids_where(|it| {
+        let unaccepted = self.link_ids_where(|it| {
             it.service.port == port && matches!(it.owner, LinkOwner::Port | LinkOwner::Backlog)
-        }) {
+        });
+        for id in unaccepted {
             tcp.abort(id);
             self.remove(id, tcp);
         }
@@ -193,10 +194,11 @@ impl Tls {
     }
 
     pub fn abort_nodes_except(&mut self, tcp: &mut Tcp, trusted: &[core::net::IpAddr]) {
-        for id in self.link_ids_where(|it| {
+        let untrusted = self.link_ids_where(|it| {
             matches!(it.role, Role::NodeServer | Role::NodeClient)
                 && !trusted.contains(&it.peer.address)
-        }) {
+        });
+        for id in untrusted {
             tcp.abort(id);
             self.mark_failed(id, Some(TlsError::UnknownAuthority.text()));
         }
@@ -212,9 +214,10 @@ impl Tls {
             .listeners()
             .find(|it| it.port == port && it.tenant == Tenant::KERNEL)?;
         let timeout = listener.idle_timeout;
-        self.ports()
-            .all(|own| own != port)
-            .then_some(TlsService { port, timeout })
+        if self.ports().any(|tls_port| tls_port == port) {
+            return None;
+        }
+        Some(TlsService { port, timeout })
     }
 
     fn accept_new(&mut self, tcp: &mut Tcp) {

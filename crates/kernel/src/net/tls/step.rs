@@ -197,14 +197,14 @@ impl Tls {
     /// Releases a connection; pending output is still sent.
     pub(super) fn release(&mut self, id: StreamId, tcp: &mut Tcp) {
         self.finish(id, tcp);
-        let link = self.links.get_mut(id);
-        let link = link.filter(|it| matches!(it.state(), StreamState::Open | StreamState::Ended));
-        match link.filter(|it| !it.buffers.outgoing.is_empty()) {
-            Some(link) => {
-                link.owner = LinkOwner::Released;
-                link.deadline = Some(self.tick.now + TIMEOUT);
-            }
-            None => self.remove(id, tcp),
+        if let Some(link) = self.links.get_mut(id)
+            && matches!(link.state(), StreamState::Open | StreamState::Ended)
+            && !link.buffers.outgoing.is_empty()
+        {
+            link.owner = LinkOwner::Released;
+            link.deadline = Some(self.tick.now + TIMEOUT);
+        } else {
+            self.remove(id, tcp);
         }
     }
 
@@ -352,10 +352,15 @@ impl Tls {
         while self.has_waiting_handshakes()
             && self.handshakes.running_count() < TLS_JOBS_MAX
             && cx.jobs.has_capacity()
-            && let Some(config) = self.config.clone()
-            && let Some(id) = self.handshakes.next()
         {
-            if let Err(reason) = config.and_then(|config| self.start_job(id, config, cx)) {
+            let Some(config) = self.config.clone() else {
+                break;
+            };
+            let Some(id) = self.handshakes.next() else {
+                break;
+            };
+            let started = config.and_then(|config| self.start_job(id, config, cx));
+            if let Err(reason) = started {
                 self.fail(id, reason, tcp);
             }
         }

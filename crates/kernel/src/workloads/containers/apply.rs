@@ -226,11 +226,8 @@ impl Update {
     ) -> Result<State, Failure> {
         create_container(cx, &self.change, settings).await?;
         cx.with(|kernel, _| {
-            kernel
-                .get_mut::<Containers>()
-                .table
-                .find(&settings.name)?
-                .state = state;
+            let container = kernel.get_mut::<Containers>().table.find(&settings.name)?;
+            container.state = state;
             Ok(state)
         })
     }
@@ -312,11 +309,9 @@ fn exec(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
         let name = settings.name.clone();
         let started = run_container(&mut cx, settings)?;
         let _caller = cx.start_request(|kernel, caller| {
-            kernel
-                .get_mut::<Containers>()
-                .table
-                .find(&name)
-                .map(|it| it.caller = Some(caller))
+            let container = kernel.get_mut::<Containers>().table.find(&name)?;
+            container.caller = Some(caller);
+            Ok::<(), &'static str>(())
         })?;
         wait_for_start(&mut cx, &name, started).await?;
         wait_until_ended(&mut cx, &name).await;

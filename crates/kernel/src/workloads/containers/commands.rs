@@ -106,7 +106,8 @@ fn new_container(call: &Call, cx: &KernelContext, is_started: bool) -> CommandRe
             failed => failed,
         };
         if result.is_err() {
-            return result.and(discard_container(&mut cx, &change, name).await);
+            let _ = discard_container(&mut cx, &change, name).await;
+            return result;
         }
         confirm(&mut cx, &change, &format!("started {name}")).await
     })
@@ -196,11 +197,11 @@ pub(crate) async fn resolve_image(
     }
     let directory = |path: &str| format!("{}/", path.trim_end_matches('/'));
     for path in resource.volumes {
-        if !settings
+        let is_on_volume = settings
             .volumes
             .iter()
-            .any(|(_, mount_point)| directory(&path).starts_with(&directory(mount_point)))
-        {
+            .any(|(_, mount_point)| directory(&path).starts_with(&directory(mount_point)));
+        if !is_on_volume {
             cx.print_line(format_args!(
                 "warning: {} loses the files in {path} when it stops; add --volume NAME:{path}",
                 settings.name
@@ -323,9 +324,11 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     for name in &names {
         cx.get_mut::<Containers>().table.find(name)?;
     }
-    match call.text(0) {
-        Some(_) => Operation::StopAndRemove.run_on(call, cx, names),
-        None => Operation::Remove.run_on(call, cx, names),
+    let is_forced = call.text(0).is_some();
+    if is_forced {
+        Operation::StopAndRemove.run_on(call, cx, names)
+    } else {
+        Operation::Remove.run_on(call, cx, names)
     }
 }
 
@@ -427,11 +430,9 @@ pub(super) async fn stop_container(cx: &mut TaskContext, name: &str) {
     cx.with(|kernel, _| {
         let now = kernel.now();
         // Ignore the error, because the container may have ended already.
-        let _ = kernel
-            .get_mut::<Containers>()
-            .table
-            .find(name)
-            .and_then(|it| it.stop(now));
+        if let Ok(container) = kernel.get_mut::<Containers>().table.find(name) {
+            let _ = container.stop(now);
+        }
     });
     wait_until_ended(cx, name).await;
 }

@@ -360,9 +360,8 @@ impl Instance {
         &mut self,
         hook: impl FnOnce(&mut EngineMigration, &mut dyn InstanceState) -> Option<bool>,
     ) -> Result<bool, Error> {
-        let (Some(instantiated), Some(mut transit)) =
-            (self.instantiated, self.wasi_mut().transit.take())
-        else {
+        let transit = self.wasi_mut().transit.take();
+        let (Some(instantiated), Some(mut transit)) = (self.instantiated, transit) else {
             return Ok(false);
         };
         let mut state = WasmiState {
@@ -395,13 +394,15 @@ impl Instance {
         };
         loop {
             let call = match called {
-                ResumableCall::Finished
-                    if self.with_transit(|it, _| Some(it.is_unwinding()))? =>
-                {
+                ResumableCall::Finished => {
+                    let is_unwinding =
+                        self.with_transit(|transit, _| Some(transit.is_unwinding()))?;
+                    if !is_unwinding {
+                        return Ok(SliceOutcome::Exited(0));
+                    }
                     self.next = Next::Begin;
                     return self.advance();
                 }
-                ResumableCall::Finished => return Ok(SliceOutcome::Exited(0)),
                 ResumableCall::OutOfFuel(call) => {
                     self.next = Next::Resume(call);
                     return Ok(SliceOutcome::Preempted);

@@ -166,12 +166,16 @@ impl ConnectionLinks {
 
     fn exchange_pipes(&mut self, connections: &mut WasiConnections) -> bool {
         let mut has_changed = false;
-        while let Some(next) = self.backlog.front()
-            && let Some(slot) = connections.open_incoming(next.listener)
-            && let Some(WaitingPipe {
+        while let Some(next) = self.backlog.front() {
+            let Some(slot) = connections.open_incoming(next.listener) else {
+                break;
+            };
+            let Some(WaitingPipe {
                 peer_port, pipe, ..
             }) = self.backlog.pop_front()
-        {
+            else {
+                break;
+            };
             if let Ok(connection) = connections.get(slot) {
                 connection.endpoints = peer_port.map(|it| (Ipv4Addr::UNSPECIFIED.into(), it));
             }
@@ -219,7 +223,11 @@ impl ConnectionLinks {
             let connection = connections.as_mut().and_then(|it| it.get(slot).ok());
             let mut is_flushed = false;
             if let Some(connection) = connection {
-                while let count @ 1.. = streams.write(stream, connection.sent.front_slice()) {
+                loop {
+                    let count = streams.write(stream, connection.sent.front_slice());
+                    if count == 0 {
+                        break;
+                    }
                     connection.sent.skip(count);
                 }
                 streams.consume(stream, streams.readable(stream).len());
@@ -358,12 +366,14 @@ impl Pipe {
 
     /// Closes the write side. Returns `true` if it was still open.
     pub fn close_write(&self) -> bool {
-        !self.own.is_finished.replace(true)
+        let was_finished = self.own.is_finished.replace(true);
+        !was_finished
     }
 
     /// Marks the connection as accepted at this end. Returns `true` if it had not been accepted before.
     pub fn accept(&self) -> bool {
-        !self.own.is_accepted.replace(true)
+        let was_accepted = self.own.is_accepted.replace(true);
+        !was_accepted
     }
 
     pub fn is_accepted(&self) -> bool {
@@ -387,8 +397,13 @@ impl Pipe {
 
     /// Moves bytes to and from a program. Returns whether anything changed.
     pub fn transfer(&self, connection: &mut WasiConnection) -> bool {
-        let mut has_changed = self.read(|bytes| connection.received.push_partial(bytes)) > 0;
-        while let count @ 1.. = self.write(connection.sent.front_slice()) {
+        let read_bytes = self.read(|bytes| connection.received.push_partial(bytes));
+        let mut has_changed = read_bytes > 0;
+        loop {
+            let count = self.write(connection.sent.front_slice());
+            if count == 0 {
+                break;
+            }
             connection.sent.skip(count);
             has_changed = true;
         }
@@ -458,7 +473,8 @@ impl TrafficMeter {
             if let Some(bucket) = &mut self.bucket {
                 bucket.refund(bytes as u64);
             }
-            self.held_until = Some(error.ready_at().ok_or(TrafficForbidden)?);
+            let ready_at = error.ready_at().ok_or(TrafficForbidden)?;
+            self.held_until = Some(ready_at);
             return Ok(0);
         }
         self.bytes += bytes as u64;

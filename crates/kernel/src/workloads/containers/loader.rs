@@ -169,7 +169,9 @@ impl ProgramLoader {
                 Some(Ok(result)) => result,
                 _ => Err(CHECK_FAILED.into()),
             };
-            if let Ok(Some(code)) = result.as_ref().map(Program::code_digest) {
+            if let Ok(program) = &result
+                && let Some(code) = program.code_digest()
+            {
                 let measured = cx.get_mut::<Security>().measure_program(now, "code", &code);
                 if let Err(error) = measured {
                     result = Err(error.into());

@@ -108,18 +108,19 @@ impl Program {
     /// Loads a WebAssembly module or trusted machine code. Returns `None` if compilation is needed but there is no
     /// compiler.
     pub(super) fn from_file(file: HashedBytes<'_>) -> Option<Result<WithCode, ProgramError>> {
-        Some(match sections::check(file.bytes()) {
-            _ if file.bytes().starts_with(MAGIC) => {
-                trusted(file).and_then(|it| Ok((Self::from_trusted_code(it)?, None)))
-            }
-            Ok(()) => compiler::compile(file.bytes())?.and_then(|code| {
-                Ok((
-                    Self::from_trusted_code(HashedBytes::new(&code))?,
-                    Some(code),
-                ))
-            }),
-            Err(error) => Err(error),
-        })
+        if file.bytes().starts_with(MAGIC) {
+            let loaded = trusted(file).and_then(Self::from_trusted_code);
+            return Some(loaded.map(|program| (program, None)));
+        }
+        if let Err(error) = sections::check(file.bytes()) {
+            return Some(Err(error));
+        }
+        let code = match compiler::compile(file.bytes())? {
+            Ok(code) => code,
+            Err(error) => return Some(Err(error)),
+        };
+        let loaded = Self::from_trusted_code(HashedBytes::new(&code));
+        Some(loaded.map(|program| (program, Some(code))))
     }
 
     pub(super) fn from_trusted_code(
@@ -273,7 +274,8 @@ fn call(instance_pre: InstancePre<HostState>, host: HostState) -> wasmtime::Resu
             return Err(Error::msg(LOST));
         }
         result?;
-        if !with_transit(&mut store, |it, _| Some(it.is_unwinding()))? {
+        let is_unwinding = with_transit(&mut store, |transit, _| Some(transit.is_unwinding()))?;
+        if !is_unwinding {
             return Ok(());
         }
     }
@@ -285,10 +287,9 @@ fn with_transit(
     hook: impl FnOnce(&mut EngineMigration, &mut dyn InstanceState) -> Option<bool>,
 ) -> wasmtime::Result<bool> {
     let take = |host: &HostState| {
-        Some((
-            host.instance?,
-            host.shared.lock().wasi.as_mut()?.transit.take()?,
-        ))
+        let instance = host.instance?;
+        let transit = host.shared.lock().wasi.as_mut()?.transit.take()?;
+        Some((instance, transit))
     };
     let Some((instance, mut transit)) = take(store.as_context().data()) else {
         return Ok(false);

@@ -57,8 +57,9 @@ impl AllowedDestination {
             host: host.to_ascii_lowercase(),
             port: port.parse().ok().filter(|port| *port != 0)?,
         };
-        (destination.address().is_some() || rayos_dns::DomainName::parse(host).is_some())
-            .then_some(destination)
+        let is_valid =
+            destination.address().is_some() || rayos_dns::DomainName::parse(host).is_some();
+        is_valid.then_some(destination)
     }
 
     fn address(&self) -> Option<IpAddr> {
@@ -163,7 +164,10 @@ impl ContainerSettings {
 impl Container {
     fn connections(&mut self) -> Option<&mut WasiConnections> {
         let is_running = self.is_serving() && self.state != State::Paused;
-        let instance = self.instance().filter(|_| is_running)?;
+        if !is_running {
+            return None;
+        }
+        let instance = self.instance()?;
         Some(&mut instance.wasi_mut().connections)
     }
 
@@ -188,7 +192,10 @@ impl Container {
             self.outgoing.lookup = Some((host, receiver));
         }
         let (_, receiver) = self.outgoing.lookup.as_mut()?;
-        let address = receiver.try_recv()?.ok().and_then(Result::ok);
+        let address = match receiver.try_recv()? {
+            Ok(Ok(address)) => Some(address),
+            _ => None,
+        };
         let (host, _) = self.outgoing.lookup.take()?;
         if let Some(address) = address
             && let Some(allowed) = self.settings.allowed_host(&host)
@@ -255,7 +262,9 @@ impl Container {
         ports: &mut ServicePorts,
     ) -> Result<(), ProgramError> {
         let settings = &self.settings;
-        if let (Some(name), None) = (&settings.network, &self.attachment) {
+        if let Some(name) = &settings.network
+            && self.attachment.is_none()
+        {
             let own: Vec<_> = settings.listening_ports().collect();
             let attachment =
                 network.attach_container(now, name, &settings.name, &own, FIRST_BYTE_TIMEOUT);
@@ -276,9 +285,9 @@ impl Container {
                 network.open_service(ports, *port, FIRST_BYTE_TIMEOUT)
             };
             if let Err(reason) = opened {
-                settings.ports[..index]
-                    .iter()
-                    .for_each(|it| network.close_service(ports, *it));
+                for &earlier in &settings.ports[..index] {
+                    network.close_service(ports, earlier);
+                }
                 return Err(format!("port {port}: {reason}"));
             }
         }
@@ -289,10 +298,9 @@ impl Container {
     pub fn close_ports(&mut self, now: Instant, network: &mut Network, ports: &mut ServicePorts) {
         if self.has_ports {
             self.has_ports = false;
-            self.settings
-                .ports
-                .iter()
-                .for_each(|it| network.close_service(ports, *it));
+            for &port in &self.settings.ports {
+                network.close_service(ports, port);
+            }
         }
         if let Some(attachment) = self.attachment.take() {
             network.detach_container(now, *attachment);
@@ -301,8 +309,9 @@ impl Container {
 
     /// Accepts connections to the container's address in its virtual network.
     pub fn accept_from_virtual_network(&mut self, now: Instant, network: &mut Network) {
-        if let (Some(attachment), InstanceSlot::Idle(instance), State::Running) =
-            (&self.attachment, &mut self.instance, self.state)
+        if let Some(attachment) = &self.attachment
+            && let InstanceSlot::Idle(instance) = &mut self.instance
+            && self.state == State::Running
             && self.probes.is_ready()
         {
             // Bypass the TLS layer, because it would return connections made to the node itself on the same port
@@ -341,7 +350,9 @@ impl ContainerNetwork {
                 let dial = self.open_connection(all, index, slot, to, counters, cx);
                 let container = &mut all[index];
                 container.due = Some(now);
-                if let Some(Ok(connection)) = container.connections().map(|it| it.get(slot)) {
+                if let Some(connections) = container.connections()
+                    && let Ok(connection) = connections.get(slot)
+                {
                     connection.dial = dial.unwrap_or(DialState::Refused);
                     connection.error = dial.err();
                     connection.is_broken = dial.is_err();
@@ -473,7 +484,8 @@ impl ContainerNetwork {
             if replicas.is_empty() {
                 return Err(Errno::ConnectionRefused);
             }
-            (to, ..) = replicas[random % replicas.len()];
+            let (replica, ..) = replicas[random % replicas.len()];
+            to = replica;
         }
         let allowed = if is_listed || own_address.is_some() {
             from.check_destination(cx, to)

@@ -177,7 +177,8 @@ pub(super) async fn fetch(
     let nodes = cx.with(|kernel, _| kernel.get::<Cluster>().joined_nodes());
     let own = cx.with(|kernel, _| kernel.config.current().node());
     // A node with a lower number may have begun meanwhile, and does not wait for this one.
-    for &node in nodes.iter().chain(nodes.iter().filter(|it| **it < own)) {
+    let lower_nodes = nodes.iter().filter(|node| **node < own);
+    for &node in nodes.iter().chain(lower_nodes) {
         let downloaded = download(cx, node, request).await;
         cx.with(|kernel, _| state(kernel).requests.remove(&module));
         let Some((digest, bytes)) = downloaded else {

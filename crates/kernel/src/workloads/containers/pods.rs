@@ -132,8 +132,11 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
         let members = || containers.table.members(pod);
         let names: Vec<&str> = members().map(|it| it.settings.name.as_str()).collect();
         let ready = members().filter(|it| it.state == State::Running && it.probes.is_ready());
+        let tenant = members()
+            .map(|it| it.tenant().index())
+            .find(|index| *index > 0);
         table.row(cells! {
-            pod, members().map(|it| it.tenant().index()).find(|it| *it > 0),
+            pod, tenant,
             format!("{}/{}", ready.count(), names.len()).as_str(),
             members().map(|it| it.restarts).sum::<u32>(),
             members().map(|it| it.memory_bytes).sum::<usize>(), names.join(" ").as_str()

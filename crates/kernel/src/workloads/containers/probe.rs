@@ -140,9 +140,11 @@ impl Probes {
                     probe.draining = None;
                 }
             }
-            if probe.is_startup() == is_starting
-                && let Some(result) = probe.step(now, begin)
-            {
+            let is_active = probe.is_startup() == is_starting;
+            if !is_active {
+                continue;
+            }
+            if let Some(result) = probe.step(now, begin) {
                 if matches!(result, ProbeResult::Failed(_)) {
                     failed += 1;
                 }

@@ -153,7 +153,8 @@ pub(super) async fn list(cx: &mut TaskContext) -> Result<(), FileError> {
 
 /// Deletes all unused programs, or those that have not been needed after `time`.
 pub(super) async fn remove_unused(cx: &mut TaskContext, time: Option<Instant>) {
-    let take = |Containers { programs, .. }: &mut Containers, kernel: &mut KernelContext| {
+    let take = |containers: &mut Containers, kernel: &mut KernelContext| {
+        let programs = &mut containers.programs;
         programs.step(kernel);
         let digest = programs.unused_since(time.unwrap_or(kernel.now())).next()?;
         programs.stored.remove(&digest);

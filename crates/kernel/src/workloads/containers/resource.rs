@@ -138,8 +138,8 @@ impl ContainerResource {
     ) -> Result<ContainerSettings, Failure> {
         let image =
             images::resolve_reference(config, self.run.image.as_ref().ok_or("missing image")?)?;
-        let mut settings =
-            ContainerSettings::parse(&image.name, &as_strs(&self.run.to_words(name, &[])?))?;
+        let words = self.run.to_words(name, &[])?;
+        let mut settings = ContainerSettings::parse(&image.name, &as_strs(&words))?;
         settings.digest = image.digest;
         Ok(settings)
     }

@@ -64,7 +64,9 @@ impl ContainerTable {
     /// Stops the container, and removes it once it has ended. Returns whether it was removed.
     pub fn maybe_stop_and_remove(&mut self, now: Instant, name: &str) -> bool {
         // Ignore the error, because the container may be stopping already.
-        let _ = self.find(name).and_then(|it| it.stop(now));
+        if let Ok(container) = self.find(name) {
+            let _ = container.stop(now);
+        }
         if !self.has_ended(name) {
             return false;
         }

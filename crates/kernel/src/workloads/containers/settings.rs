@@ -43,10 +43,18 @@ const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         it.inner_ports.push(it.new_listener(inner)?);
     };
     "--handler cgi" "run the program once for each HTTP request",
-        "cgi" => it.is_handler = (word == "cgi").then_some(true)?;
+        "cgi" => {
+            if word != "cgi" {
+                return None;
+            }
+            it.is_handler = true;
+        };
     "--env NAME=VALUE" "set an environment variable",
         "a variable, such as LANG=en" => {
-        word.split_once('=').filter(|(name, _)| !name.is_empty())?;
+        let (name, _) = word.split_once('=')?;
+        if name.is_empty() {
+            return None;
+        }
         it.environment.push(word.into());
     };
     "--entrypoint COMMAND" "replace the entry point and the command of a Linux image",
@@ -54,16 +62,25 @@ const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     "--user USER[:GROUP]" "run a Linux image as this user",
     "a user" => it.user = Some(word.into());
     "--workdir PATH" "run a Linux image in this directory",
-    "an absolute path" => it.working_directory = Some(word.starts_with('/').then(|| word.into())?);
+    "an absolute path" => {
+        if !word.starts_with('/') {
+            return None;
+        }
+        it.working_directory = Some(word.into());
+    };
     "--volume NAME:PATH" "mount a volume, which is created if necessary",
         "a name and its mount point, such as data:/data" => {
         let (name, path) = word.split_once(':')?;
         let name = name::parse(name)?;
         let bare_path = path.strip_suffix(NO_IMPORT);
-        it.unimported_volumes.extend(bare_path.map(|_| name.clone()));
+        if bare_path.is_some() {
+            it.unimported_volumes.push(name.clone());
+        }
         let path = bare_path.unwrap_or(path);
-        let is_known = it.volumes.iter().any(|it| it.0 == name || it.1 == path);
-        (path.starts_with('/') && !path.contains(':') && !is_known).then_some(())?;
+        let is_known = it.volumes.iter().any(|(volume, mount_point)| *volume == name || mount_point == path);
+        if !path.starts_with('/') || path.contains(':') || is_known {
+            return None;
+        }
         it.volumes.push((name, path.into()));
     };
     "--secret NAME" "let the program read a secret",
@@ -72,7 +89,12 @@ const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         NAME => it.pod = Some(name::parse(word)?);
     "--network NETWORK" "join a virtual network",
         "the name of one network; see network list" =>
-        it.network = Some(name::parse(word).filter(|_| it.network.is_none())?);
+        {
+            if it.network.is_some() {
+                return None;
+            }
+            it.network = Some(name::parse(word)?);
+        };
     "--tenant TENANT" "run with the rights and quotas of a tenant",
         "the number of a tenant, from 1 to 63" => it.tenant = Tenant::parse(word).filter(|it| !it.is_leased())?;
     "--expose PORT" "listen on a port without publishing it; the mesh sends a service's requests there",
@@ -81,9 +103,17 @@ const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         "a host and a port, such as db.example:5432" => it.destinations.push(AllowedDestination::parse(word)?);
     "--key-prefix PREFIX" "allow these keys of the store",
         "a key prefix in the store, such as shop:" =>
-        it.key_prefixes.push((!word.is_empty()).then(|| word.into())?);
+        {
+            if word.is_empty() {
+                return None;
+            }
+            it.key_prefixes.push(word.into());
+        };
     "--bucket BUCKET" "allow this S3 bucket",
-        "the name of an S3 bucket" => it.buckets.push(check_name(word).ok().map(|()| word.into())?);
+        "the name of an S3 bucket" => {
+            check_name(word).ok()?;
+            it.buckets.push(word.into());
+        };
     "--health PROBE" "check its health; PROBE is /PATH, tcp or exec:ARGUMENTS",
         PROBE => it.set_probe(ProbeKind::Health, word)?;
     "--startup PROBE" "wait for this probe before the others",
@@ -288,7 +318,7 @@ impl ContainerSettings {
             )));
         }
         self.apply_options(options, ContainerOptions::All)?;
-        if !self.secrets.is_empty() && self.volumes.iter().any(|it| it.1 == "/") {
+        if !self.secrets.is_empty() && self.volumes.iter().any(|(_, path)| path == "/") {
             return Err(Failure::malformed(format_args!(
                 "a volume at / would hide the secrets; mount it elsewhere, such as /data"
             )));
@@ -446,12 +476,11 @@ impl ContainerSettings {
                 self.arguments = arguments.map(String::from).collect();
                 break;
             }
-            match argument
-                .split_once('=')
-                .filter(|_| argument.starts_with('-'))
-            {
-                Some((option, value)) => self.apply_option(option, Some(value), allowed)?,
-                None => self.apply_option(argument, arguments.next(), allowed)?,
+            match argument.split_once('=') {
+                Some((option, value)) if argument.starts_with('-') => {
+                    self.apply_option(option, Some(value), allowed)?
+                }
+                _ => self.apply_option(argument, arguments.next(), allowed)?,
             }
         }
         Ok(())
@@ -486,10 +515,12 @@ impl ContainerSettings {
     pub fn to_arguments(&self) -> Vec<String> {
         let mut arguments = Vec::from(["--name".into(), self.name.to_string()]);
         let mut add = |option: &str, value: String| arguments.extend([option.into(), value]);
-        self.network
-            .iter()
-            .for_each(|it| add("--network", it.to_string()));
-        self.pod.iter().for_each(|it| add("--pod", it.to_string()));
+        if let Some(network) = &self.network {
+            add("--network", network.to_string());
+        }
+        if let Some(pod) = &self.pod {
+            add("--pod", pod.to_string());
+        }
         if self.tenant != Tenant::KERNEL {
             add("--tenant", self.tenant.to_string());
         }
@@ -520,7 +551,9 @@ impl ContainerSettings {
         for probe in &self.probes {
             add(&format!("--{}", probe.kind), probe.text.clone());
         }
-        self.linux_options().for_each(|it| add(it.0, it.1));
+        for (option, value) in self.linux_options() {
+            add(option, value);
+        }
         if self.is_handler {
             add("--handler", "cgi".into());
         }

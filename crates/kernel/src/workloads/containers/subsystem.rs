@@ -92,8 +92,8 @@ impl Containers {
         cx: &mut KernelContext,
     ) -> Result<Option<Box<Instance>>, ProgramError> {
         let table = &mut self.table;
-        if let starting @ LinuxState::Starting { .. } = &mut table.all[index].linux {
-            return starting.poll_start();
+        if matches!(table.all[index].linux, LinuxState::Starting { .. }) {
+            return table.all[index].linux.poll_start();
         }
         if table.all[index].checked.is_none() {
             table.all[index].volumes = table.volumes_of(&table.all[index].settings);
@@ -251,7 +251,8 @@ impl SliceScheduler {
                 container.due = Some(now + JOB_RETRY_INTERVAL);
                 continue;
             }
-            container.lacks_volume = !volumes::lend(&container.mounts, instance.wasi_mut());
+            let are_lent = volumes::lend(&container.mounts, instance.wasi_mut());
+            container.lacks_volume = !are_lent;
             if container.lacks_volume {
                 container.instance = InstanceSlot::Idle(instance);
                 continue;

@@ -95,7 +95,8 @@ impl Client {
                     .table
                     .listed()
                     .find(|it| it.settings.name == *name)?;
-                Some(container.tenant()).filter(|it| *it != Tenant::KERNEL)
+                let tenant = container.tenant();
+                (tenant != Tenant::KERNEL).then_some(tenant)
             }
         }
     }
@@ -407,10 +408,8 @@ impl RealTime {
             Some(TaskId { core, index })
         });
         let fits = |id: &TaskId| {
-            !self
-                .checks(id.core, Some((id.index, spec)))
-                .iter()
-                .any(SchedulabilityCheck::blocks_admission)
+            let checks = self.checks(id.core, Some((id.index, spec)));
+            !checks.iter().any(SchedulabilityCheck::blocks_admission)
         };
         let id = slots.clone().find(fits).or_else(|| slots.next());
         Ok((id.ok_or(TOO_MANY)?, spec))

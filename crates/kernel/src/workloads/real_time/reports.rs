@@ -150,7 +150,9 @@ pub(super) fn analyze(call: &Call, cx: &KernelContext, report: &mut Report) -> R
 fn steps(check: &SchedulabilityCheck) -> String {
     let shown = |step: &u64| Duration::from_nanos(*step).to_string();
     let mut terms: Vec<_> = check.steps.iter().take(STEPS_SHOWN).map(shown).collect();
-    if let Some([.., last]) = check.steps.get(STEPS_SHOWN..) {
+    if check.steps.len() > STEPS_SHOWN
+        && let Some(last) = check.steps.last()
+    {
         terms[STEPS_SHOWN - 1] = "...".into();
         terms.push(shown(last));
     }

@@ -30,11 +30,13 @@ impl CoresConfig {
     fn parse(&self) -> Result<([bool; CORES_MAX], u64), Failure> {
         let mut is_isolated = [false; CORES_MAX];
         for &core in &self.isolate {
-            let core = number_in(1..=CORES_MAX as u64 - 1)(&core.into())?;
+            let check_core = number_in(1..=CORES_MAX as u64 - 1);
+            let core = check_core(&core.into())?;
             is_isolated[core as usize] = true;
         }
         let percent = self.reserve.unwrap_or(RESERVE_PERCENT_DEFAULT);
-        Ok((is_isolated, number_in(1..=RESERVE_PERCENT_MAX)(&percent)?))
+        let check_percent = number_in(1..=RESERVE_PERCENT_MAX);
+        Ok((is_isolated, check_percent(&percent)?))
     }
 }
 
@@ -135,9 +137,8 @@ impl RealTime {
             let new = config
                 .get::<TaskConfig>(&task.name)
                 .and_then(|it| it.parse().ok());
-            if !new.is_some_and(|it| task.can_become(&it))
-                || stale.iter().any(|it| task.options.uses(&it.name))
-            {
+            let can_stay = new.is_some_and(|it| task.can_become(&it));
+            if !can_stay || stale.iter().any(|it| task.options.uses(&it.name)) {
                 stale.push(task);
             }
         }

@@ -101,7 +101,9 @@ impl Reclaim {
         let is_on = self.level != CompressionLevel::None;
         (control.set_compressing)(is_on);
         self.due = is_on.then(|| cx.now() + self.policy.period());
-        self.pass.take_if(|pass| pass.reply.is_none());
+        if self.pass.as_ref().is_some_and(|pass| pass.reply.is_none()) {
+            self.pass = None;
+        }
         cx.get_mut::<Containers>().memory.overcommit_percent = if is_on {
             self.overcommit_percent as usize
         } else {

@@ -274,7 +274,8 @@ impl Started {
 fn status(now: Instant, container: &Container) -> ReplicaStatus {
     let uptime = now.since(container.started);
     let mut errors = container.probes.0.iter().map(|it| &it.error);
-    match (container.state, errors.find(|it| !it.is_empty())) {
+    let probe_error = errors.find(|it| !it.is_empty());
+    match (container.state, probe_error) {
         (ContainerState::Running, _) if container.probes.is_ready() && uptime >= READY_AFTER => {
             ReplicaStatus::Ready
         }

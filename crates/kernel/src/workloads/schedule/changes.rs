@@ -366,9 +366,10 @@ fn rollback(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
     let name = String::from(call.text(0).unwrap_or_default());
     let edit = move |config: &mut Configuration, state: &ScheduleState| {
         let mut service = state.desired.services.get(&name).ok_or(NO_SERVICE)?.clone();
-        let rollout = state.plan.rollouts.get(&name).into_iter();
-        let mut earlier = rollout.flat_map(|it| it.stable.iter().chain(&it.previous));
-        let template = earlier.find(|it| it.revision != service.template.revision);
+        let template = state.plan.rollouts.get(&name).and_then(|rollout| {
+            let mut earlier = rollout.stable.iter().chain(&rollout.previous);
+            earlier.find(|it| it.revision != service.template.revision)
+        });
         service.template = template
             .ok_or("the service has no earlier version to roll back to")?
             .clone();

@@ -98,7 +98,8 @@ impl ServiceLogs {
             it.settings.is_scheduled && name.is_some_and(|(prefix, _)| prefix == service)
         }));
         let ended = self.ended.iter().filter(|it| it.service == service);
-        let share = REPLY_BYTES_MAX / (present.len() + ended.clone().count()).max(1);
+        let count = present.len() + ended.clone().count();
+        let share = REPLY_BYTES_MAX / count.max(1);
         let all = ended.cloned().chain(present.into_iter().filter_map(log_of));
         all.map(|it| it.tail(lines, share)).collect()
     }
@@ -174,8 +175,9 @@ fn logs(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 fn show(replies: &[(NodeNumber, Option<Vec<ReplicaLog>>)], report: &mut Report) {
     let mut all = Vec::new();
     for (node, logs) in replies {
-        all.extend(logs.iter().flatten().map(|log| (node, log)));
-        if logs.is_none() {
+        if let Some(logs) = logs {
+            all.extend(logs.iter().map(|log| (node, log)));
+        } else {
             report
                 .continue_text("warning")
                 .line(format_args!("node {node} did not answer"));

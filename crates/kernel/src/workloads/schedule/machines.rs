@@ -191,10 +191,10 @@ impl MachineMover<'_> {
             Some(Err(failure)) => failure.text.to_string(),
             None => active.failure.take()?,
         };
-        let moved = active
-            .leaving
-            .take()
-            .and_then(|it| it.stats.try_recv()?.ok());
+        let moved = match active.leaving.take() {
+            Some(leaving) => leaving.stats.try_recv().and_then(Result::ok),
+            None => None,
+        };
         let stats = moved.map(|it| MigrationStats {
             pause_ns: it.downtime.as_nanos(),
             sent_bytes: it.sent_bytes as u64,

@@ -97,7 +97,9 @@ fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
                         "migrated {name} to node {node}{}",
                         pause.unwrap_or_default()
                     ));
-                    if let Some(broken @ 1..) = counted(broken) {
+                    if let Some(broken) = counted(broken)
+                        && broken > 0
+                    {
                         cx.print_line(format_args!("connections reset: {broken}"));
                     }
                     Ok(())

@@ -160,7 +160,9 @@ impl Scheduler {
             let read = self
                 .reader
                 .read(now, table, &mut self.state, &mut self.leases);
-            has_changed |= read == Some(true);
+            if read == Some(true) {
+                has_changed = true;
+            }
             if read.is_none() {
                 self.problem = Some(
                     "the scheduler's state is from another version of RayOS; update this node"
@@ -287,10 +289,8 @@ impl Scheduler {
         if is_due && self.reporting.is_none() {
             let heartbeat = u64::from_le_bytes(cx.random_bytes());
             self.leases.on_heartbeat_sent(now, heartbeat);
-            self.reporting = Some(write(
-                state::report_update(node(cx), heartbeat, &report),
-                cx,
-            ));
+            let update = state::report_update(node(cx), heartbeat, &report);
+            self.reporting = Some(write(update, cx));
             self.reported = Some((now, report));
             self.counters.reports += 1;
         }
@@ -366,11 +366,12 @@ fn route(state: &ScheduleState, network: &mut Network) {
     network.update_floating_routes(|routes| {
         let planned = state.plan.replicas.iter().filter_map(|replica| {
             let address = address_of(replica.id);
-            let known = routes.get(&address).copied().filter(|known| {
+            let is_host = |hop| {
                 replica
                     .nodes()
-                    .any(|it| state.cluster_address(it) == Some(*known))
-            });
+                    .any(|node| state.cluster_address(node) == Some(hop))
+            };
+            let known = routes.get(&address).copied().filter(|hop| is_host(*hop));
             let next_hop = known.or(state.cluster_address(replica.node))?;
             Some((address, next_hop))
         });

@@ -88,11 +88,9 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
 }
 
 fn statistics(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let guest @ Guest {
-        settings,
-        statistics,
-        ..
-    } = cx.get::<Guests>().get(name_argument(call))?;
+    let guest = cx.get::<Guests>().get(name_argument(call))?;
+    let settings = &guest.settings;
+    let statistics = &guest.statistics;
     let digest = guest.digest.map(|it| format!("{}", Hex(&it)));
     let mut options = settings.options.clone();
     options.retain(|it| !it.starts_with("cmdline="));
@@ -243,7 +241,8 @@ fn type_keys(cx: &mut KernelContext, name: &str, keys: &[u8]) -> Result<usize, F
 
 fn type_line(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let keys = call.arguments[1..].join(" ") + "\r";
-    if type_keys(cx, name_argument(call), keys.as_bytes())? < keys.len() {
+    let typed = type_keys(cx, name_argument(call), keys.as_bytes())?;
+    if typed < keys.len() {
         return Err("the machine's console input buffer is full; try again".into());
     }
     Ok(CommandOutcome::Done)
@@ -357,7 +356,8 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     let name = String::from(name_argument(call));
     configure(call, cx, move |config, cx| {
         let guests = cx.get::<Guests>();
-        if !config.remove::<VmConfig>(&name) {
+        let existed = config.remove::<VmConfig>(&name);
+        if !existed {
             guests.check_unscheduled(&name)?;
             return Err(Guests::UNKNOWN.into());
         }

@@ -310,7 +310,8 @@ impl VmLaunch {
         self.loader
             .prepare_boot(&mut parts, &settings.devices(), &settings.command_line)?;
         self.hasher.update(settings.command_line.as_bytes());
-        Ok(Some((parts, core::mem::take(&mut self.hasher).finish())))
+        let digest = core::mem::take(&mut self.hasher).finish();
+        Ok(Some((parts, digest)))
     }
 
     /// Continues reading; returns whether all files are loaded.
@@ -324,7 +325,9 @@ impl VmLaunch {
         let now = cx.now();
         let mut chunks = 0;
         let Storage { files, queues, .. } = cx.get_mut();
-        while let Some(path) = paths.get(self.files_read).filter(|it| !it.is_empty()) {
+        while let Some(path) = paths.get(self.files_read)
+            && !path.is_empty()
+        {
             let Some((id, _)) = &self.file else {
                 let (notifier, notified) = channel();
                 // The paths come from the configuration. The gate has checked them against their author's role.
@@ -511,7 +514,8 @@ impl VmClaim {
     pub(super) async fn suspend(&self, cx: &mut TaskContext) -> Result<Vec<u8>, Failure> {
         self.mode.set(ClaimMode::Suspended);
         poll_guests(cx, SLOW_POLL, |guests, _| {
-            Ok(self.running(guests)?.is_quiescent().then_some(()))
+            let running = self.running(guests)?;
+            Ok(running.is_quiescent().then_some(()))
         })
         .await?;
         let saved = self.with_board(cx, |running, board, _| board.save(running.processors()?));

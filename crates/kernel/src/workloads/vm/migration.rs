@@ -142,8 +142,8 @@ impl OutgoingMigration {
         let guests = cx.get_mut::<Guests>();
         guests.check_childless(&claim.settings.name)?;
         let disk = claim.running(guests)?.disks.first().map(|it| it.volume);
-        let unsent =
-            VmRecordBuffer::with_manifest(&manifest(cx, &claim, disk.map_or(0, |it| it.blocks)));
+        let disk_blocks = disk.map_or(0, |it| it.blocks);
+        let unsent = VmRecordBuffer::with_manifest(&manifest(cx, &claim, disk_blocks));
         let stream = bulk_streams(cx)?.open(now, node, BulkService::Machines)?;
         let (reply, open) = channel();
         cx.get_mut::<Guests>().outgoing.push((stream, reply));
@@ -212,11 +212,8 @@ impl OutgoingMigration {
             let dirty = self
                 .claim
                 .with_board(cx, |running, _, _| {
-                    running
-                        .disks
-                        .first_mut()?
-                        .dirty_chunks
-                        .replace(BTreeSet::new())
+                    let first_disk = running.disks.first_mut()?;
+                    first_disk.dirty_chunks.replace(BTreeSet::new())
                 })
                 .await?;
             let all = if is_first {
@@ -285,7 +282,8 @@ impl OutgoingMigration {
         }
         let until = now(cx) + SLICE;
         poll_guests(cx, SLICE, |_, kernel| {
-            Ok((kernel.now() >= until || kernel.jobs.pending_count() == 0).then_some(()))
+            let may_continue = kernel.now() >= until || kernel.jobs.pending_count() == 0;
+            Ok(may_continue.then_some(()))
         })
         .await?;
         self.busy_since = Some(now(cx));
@@ -316,9 +314,10 @@ impl OutgoingMigration {
     /// Forwards frames that arrived while the VM was stopped, so that their senders need not wait for a timeout.
     async fn forward_frames(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         let frames = self.claim.with_board(cx, |running, board, kernel| {
-            Some(running.link.as_mut()?.take_undelivered(kernel, board))
+            let link = running.link.as_mut()?;
+            Some(link.take_undelivered(kernel, board))
         });
-        for frame in frames.await?.into_iter().flatten() {
+        for frame in frames.await?.unwrap_or_default() {
             self.unsent.put_record(
                 VmRecordKind::Frame,
                 (frame.offload != Offload::None).into(),
@@ -354,7 +353,8 @@ impl OutgoingMigration {
             let count = bulk.write(self.stream, &self.unsent.bytes)?;
             self.unsent.bytes.drain(..count);
             self.sent_bytes += count;
-            Ok((self.unsent.bytes.is_empty() && !awaits_ack).then_some(()))
+            let is_done = self.unsent.bytes.is_empty() && !awaits_ack;
+            Ok(is_done.then_some(()))
         })
         .await
     }
@@ -489,11 +489,8 @@ impl IncomingMigration {
                 .write(number, bytes)
                 .ok_or(STATE_DAMAGED)?,
             (VmRecordKind::Disk, Stage::Copying(machine)) => {
-                let transfer = VolumeTransfer::for_chunk(
-                    volume_client::find(cx, VolumeOwner::Users, &machine.settings.volume)?,
-                    WRITE,
-                    number,
-                );
+                let volume = volume_client::find(cx, VolumeOwner::Users, &machine.settings.volume)?;
+                let transfer = VolumeTransfer::for_chunk(volume, WRITE, number);
                 let data = bytes
                     .get(..transfer.blocks as usize * BLOCK_BYTES)
                     .ok_or(STATE_DAMAGED)?;
@@ -589,8 +586,8 @@ impl IncomingMigration {
             && !self.is_flushed
         {
             self.is_flushed = true;
-            let flush =
-                VolumeTransfer::flush(volume_client::find(cx, VolumeOwner::Users, name)?.id);
+            let volume = volume_client::find(cx, VolumeOwner::Users, name)?;
+            let flush = VolumeTransfer::flush(volume.id);
             self.transfer = Some(guests.volume_client.submit(cx, flush, |_| {}));
         }
         Ok(())

@@ -283,7 +283,10 @@ impl Guests {
 
     /// The machines that start at the next boot.
     fn machines_on(&self) -> impl Iterator<Item = &Name> {
-        let were_on = self.shutdown.as_ref().map_or(&[][..], |it| &it.were_on);
+        let were_on: &[Name] = match &self.shutdown {
+            Some(shutdown) => &shutdown.were_on,
+            None => &[],
+        };
         let on = self.all.iter().filter(move |guest| match &guest.phase {
             _ if guest.settings.is_scheduled => false,
             _ if were_on.contains(&guest.settings.name) => true,
@@ -329,7 +332,9 @@ impl Guests {
         let mut moved = Vec::new();
         for guest in &mut self.all {
             let ended = guest.step(cx, &mut self.volume_client);
-            self.is_changed |= ended.is_some();
+            if ended.is_some() {
+                self.is_changed = true;
+            }
             if ended == Some(AfterStop::Remove) {
                 moved.push(guest.settings.name.clone());
             }
@@ -503,9 +508,10 @@ impl Subsystem for Guests {
         _: &mut KernelContext,
         wanted: &CommandRequest<'_>,
     ) -> Result<(), Failure> {
-        let ("storage", "delete" | "restore", [volume, ..]) =
-            (wanted.command.name, wanted.action.name, wanted.arguments)
-        else {
+        if wanted.command.name != "storage" || !matches!(wanted.action.name, "delete" | "restore") {
+            return Ok(());
+        }
+        let Some(volume) = wanted.arguments.first() else {
             return Ok(());
         };
         let mut on = self.all.iter().filter(|it| it.running().is_some());

@@ -138,11 +138,11 @@ impl VmRecordBuffer {
     /// The next record, once it is complete.
     pub fn next_record(&mut self) -> Result<Option<VmRecord<'_>>, &'static str> {
         use VmRecordKind::{Commit, Disk, Done, Frame, Manifest, Memory, Refused, State, Sync};
-        let Some((&[kind, ref number @ .., a, b, c, d], rest)) =
-            self.bytes[self.taken..].split_first_chunk::<HEADER_BYTES>()
+        let Some((header, rest)) = self.bytes[self.taken..].split_first_chunk::<HEADER_BYTES>()
         else {
             return Ok(None);
         };
+        let [kind, number @ .., a, b, c, d] = *header;
         let length = u32::from_le_bytes([a, b, c, d]) as usize;
         if length > RECORD_BYTES_MAX {
             return Err(STATE_DAMAGED);
@@ -156,7 +156,7 @@ impl VmRecordBuffer {
             return Ok(None);
         };
         self.taken += HEADER_BYTES + length;
-        Ok(Some((kind, u64::from_le_bytes(*number), bytes)))
+        Ok(Some((kind, u64::from_le_bytes(number), bytes)))
     }
 }
 

@@ -93,7 +93,10 @@ pub(super) const CONTROLLER: Controller = Controller {
     // The resources are valid if a node without machines accepts them.
     check: |config| {
         let errors = Box::<Guests>::default().apply(Instant::ZERO, config);
-        errors.into_iter().next().map_or(Ok(()), Err)
+        match errors.into_iter().next() {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     },
     apply: |config, cx| cx.with(|guests: &mut Guests, cx| guests.apply(cx.now(), config)),
 };

@@ -8,7 +8,7 @@ use super::devices::keyboard::KeyQueue;
 use super::devices::link::GuestLink;
 use super::devices::{VmAccount, entropy};
 use super::settings::VmSettings;
-use super::zones::{VmPolicy, ZoneSubscription};
+use super::zones::{VmPolicy, VmQuota, ZoneSubscription};
 use crate::handlers::Resource;
 use crate::net::network::Network;
 use crate::security::Security;
@@ -172,9 +172,9 @@ impl RunningVm {
         for (index, resource) in Resource::ALL.into_iter().enumerate() {
             if policy.quotas[index] != self.policy.quotas[index] {
                 let limit = match policy.quotas[index] {
-                    Some(limit) => limit,
-                    None if resource == Resource::BlockSpace => None,
-                    None => resource.default_limit(tenant),
+                    VmQuota::Set(limit) => limit,
+                    VmQuota::Default if resource == Resource::BlockSpace => None,
+                    VmQuota::Default => resource.default_limit(tenant),
                 };
                 cx.handlers.set_quota(now, tenant, resource, limit);
             }
@@ -208,8 +208,8 @@ impl RunningVm {
     }
 
     pub(super) fn is_finished(&self) -> bool {
-        (self.stop_reason.is_some() || self.has_migrated && self.claim.strong_count() == 0)
-            && self.is_quiescent()
+        let has_left = self.has_migrated && self.claim.strong_count() == 0;
+        (self.stop_reason.is_some() || has_left) && self.is_quiescent()
     }
 
     /// Returns all vCPUs, or `None` if any of them is on a worker.

@@ -7,7 +7,7 @@ use super::guest::{
     COPY_TIMEOUT, Guest, GuestPhase, assemble, change_volumes, next_tick, with_guests,
 };
 use super::settings::VmSettings;
-use super::zones::VmPolicy;
+use super::zones::{VmPolicy, VmQuota};
 use super::{Guests, Lookup};
 use crate::handlers::Resource;
 use crate::storage::commands::files::stream_with_size;
@@ -89,7 +89,8 @@ impl Sandbox {
         let cleanup = cx.start_task(COPY_TIMEOUT, delete_unused_roots);
         let sandboxes = &mut cx.get_mut::<Guests>().sandboxes;
         sandboxes.cleanup = Some(cleanup);
-        sandboxes.all.push_mut(sandbox).clone()
+        sandboxes.all.push(sandbox.clone());
+        sandbox
     }
 
     pub async fn boot(&self, cx: &mut TaskContext, options: SandboxOptions) -> Result<(), Failure> {
@@ -124,11 +125,11 @@ impl Sandbox {
         cx: &mut KernelContext,
         limits: SandboxLimits,
     ) -> Result<(Duration, usize), Failure> {
-        let mut quotas = [None; Resource::ALL.len()];
+        let mut quotas = [VmQuota::Default; Resource::ALL.len()];
         for quota in cx.handlers.quotas(limits.tenant) {
-            quotas[quota.resource as usize] = Some(quota.limit);
+            quotas[quota.resource as usize] = VmQuota::Set(quota.limit);
         }
-        let processor_percent = Some(limits.cpu_percent).filter(|it| *it < 100);
+        let processor_percent = (limits.cpu_percent < 100).then_some(limits.cpu_percent);
         cx.with(|guests: &mut Guests, cx| {
             let guest = guests.find(&self.name)?;
             let GuestPhase::On(running) = &mut guest.phase else {

@@ -62,7 +62,9 @@ impl VmScreen {
             }
         }
         let now = cx.now();
-        self.due.take_if(|due| *due <= now);
+        if self.due.is_some_and(|due| due <= now) {
+            self.due = None;
+        }
         if self.shown.is_none() {
             return;
         }
@@ -75,7 +77,8 @@ impl VmScreen {
         } else if self.due.is_none()
             && let Some(running) = guest.and_then(Guest::running)
         {
-            self.due = self.paint(display, running).map(|delay| cx.now() + delay);
+            let next_batch_in = self.paint(display, running);
+            self.due = next_batch_in.map(|delay| cx.now() + delay);
         }
     }
 

@@ -216,7 +216,8 @@ async fn save(
                 &records.bytes,
             )
             .await?;
-            hasher.update(records.bytes.drain(..CHUNK_BYTES).as_slice());
+            hasher.update(&records.bytes[..CHUNK_BYTES]);
+            records.bytes.drain(..CHUNK_BYTES);
             written += 1;
         }
         next_tick(cx, Duration::ZERO).await
@@ -306,8 +307,8 @@ async fn load(
         while let Some((kind, number, bytes)) = records.next_record().map_err(|_| NO_SNAPSHOT)? {
             match (kind, &mut parts) {
                 (VmRecordKind::Manifest, None) if !bytes.is_empty() => {
-                    let saved =
-                        VmSettings::parse(name, &VmManifest::parse(number, bytes)?.options)?;
+                    let manifest = VmManifest::parse(number, bytes)?;
+                    let saved = VmSettings::parse(name, &manifest.options)?;
                     if saved.memory_bytes != settings.memory_bytes
                         || saved.volume != settings.volume
                     {

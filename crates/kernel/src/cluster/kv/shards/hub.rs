@@ -378,10 +378,8 @@ impl SharedShardHub {
     ) -> Result<ShardResponse, BatchFailure> {
         let since = self.now();
         let of = self.view().last_call + 1;
-        let (node, total, mut bytes) = match self
-            .exchange(shard, CallKind::Operation { is_read, entry })
-            .await
-        {
+        let operation = CallKind::Operation { is_read, entry };
+        let (node, total, mut bytes) = match self.exchange(shard, operation).await {
             Err(BatchFailure::Busy) => return Ok(ShardResponse::Moved),
             result => result?,
         };

@@ -39,7 +39,8 @@ impl SharedLog<'_> {
         WireWriter::new(&mut header, VERSION)
             .u8(kind)
             .u32(replica_id);
-        (self.append)(&[&[&header[..]], parts].concat())
+        let with_header = [&[&header[..]], parts].concat();
+        (self.append)(&with_header)
     }
 }
 
@@ -132,7 +133,8 @@ impl LogRetention {
             let begins = if self.written.is_none() { BEGINS } else { 0 };
             let ends = if self.image.len() == 1 { ENDS } else { 0 };
             let lsn = log.write(IMAGE | begins | ends, replica_id, &[&bytes])?;
-            self.written = Some((self.written.map_or(lsn, |(first, _)| first), lsn));
+            let first = self.written.map_or(lsn, |(first, _)| first);
+            self.written = Some((first, lsn));
             self.image.pop_front();
         }
     }

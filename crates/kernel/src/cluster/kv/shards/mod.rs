@@ -293,7 +293,10 @@ impl Shards {
         while !bundle.is_empty() {
             match ShardMessage::decode_next(&mut bundle) {
                 Some(message) => self.on_message(now, from, message),
-                None => return self.outbox.dropped += 1,
+                None => {
+                    self.outbox.dropped += 1;
+                    return;
+                }
             }
         }
     }
@@ -349,10 +352,11 @@ impl Shards {
         for (shard, group) in &mut self.groups {
             if let Some(replica) = &mut group.replica {
                 replica.raft.step(now, tick.durable);
-                while *shard >= apply_from
-                    && clients.work < slice_end
-                    && replica.apply_next(now, clients, |_| None).is_some()
-                {
+                while *shard >= apply_from && clients.work < slice_end {
+                    let outcome = replica.apply_next(now, clients, |_| None);
+                    if outcome.is_none() {
+                        break;
+                    }
                     if clients.work >= slice_end {
                         self.apply_from = shard.wrapping_add(1);
                     }
@@ -378,7 +382,8 @@ impl Shards {
             self.deliver_loopback(now);
             self.tasks.poll_ready();
             self.handle.hub_mut().send_calls(&mut self.outbox);
-            if (self.deliver_loopback(now) || round == 0) && tick.is_clock_usable {
+            let has_delivered = self.deliver_loopback(now);
+            if (has_delivered || round == 0) && tick.is_clock_usable {
                 self.serve(tick, first, clients, slice_end);
             }
             if self.outbox.loopback.is_empty() {
@@ -413,7 +418,8 @@ impl Shards {
             if group.calls.is_idle() && replica.responses.is_empty() {
                 continue;
             }
-            used -= core::mem::replace(&mut group.bytes, replica.state.data_bytes());
+            used -= group.bytes;
+            group.bytes = replica.state.data_bytes();
             let quota = self.config.quota.saturating_sub(used).min(group.quota);
             used += group.bytes;
             let mut stamp = || EntryStamp {
@@ -600,7 +606,9 @@ impl ShardCallQueue {
         }
         if !replica.is_leader() || !replica.is_serving() {
             // The callers retry with the next leader.
-            (self.writes, self.reads, self.bytes) = Default::default();
+            self.writes = VecDeque::new();
+            self.reads = VecDeque::new();
+            self.bytes = 0;
         }
         let raft = &mut replica.raft;
         while raft.uncommitted_bytes() < LOG_BYTES_MIN as u64 / 4

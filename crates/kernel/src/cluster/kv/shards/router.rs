@@ -61,11 +61,11 @@ impl SharedShardHub {
             BatchKind::Transaction => {
                 let count = entry.commands.count();
                 match self.transact(entry, count).await? {
-                    CommitOutcome::Committed(replies) => [
-                        reply(entry.protocol, |reply| reply.begin_array(count)),
-                        replies.ok_or(BatchFailure::Unknown)?,
-                    ]
-                    .concat(),
+                    CommitOutcome::Committed(replies) => {
+                        let header = reply(entry.protocol, |reply| reply.begin_array(count));
+                        let replies = replies.ok_or(BatchFailure::Unknown)?;
+                        [header, replies].concat()
+                    }
                     CommitOutcome::Conflict => reply(entry.protocol, |reply| reply.null_array()),
                     CommitOutcome::Refused(reason) => error_reply(&reason),
                 }
@@ -110,12 +110,12 @@ impl SharedShardHub {
             return Ok(Some(moved));
         }
         let is_long = !is_read && entry.commands.into_iter().nth(CHANGES_MIN).is_some();
+        let shard_changes = || {
+            let neighbours = shards().zip(shards().skip(1));
+            neighbours.filter(|(shard, next)| shard != next).count()
+        };
         if is_long
-            && shards()
-                .zip(shards().skip(1))
-                .filter(|(a, b)| a != b)
-                .count()
-                >= CHANGES_MIN
+            && shard_changes() >= CHANGES_MIN
             && let CommitOutcome::Committed(replies) =
                 self.transact(entry, shards().count()).await?
         {

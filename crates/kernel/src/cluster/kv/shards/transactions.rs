@@ -458,15 +458,14 @@ impl SharedShardHub {
             (b"commit", 3) => self.close(handle).await.map(ok),
             (b"abort", 3) => {
                 let found = self.hub_mut().pending(handle, 0).map(drop);
-                found
-                    .map(|()| {
-                        self.hub_mut().end_transaction(
-                            handle.number,
-                            TransactionStage::Aborted,
-                            "on request",
-                        )
-                    })
-                    .map(ok)
+                if found.is_ok() {
+                    self.hub_mut().end_transaction(
+                        handle.number,
+                        TransactionStage::Aborted,
+                        "on request",
+                    );
+                }
+                found.map(ok)
             }
             _ => Err(RedisError::Syntax),
         };
@@ -525,7 +524,8 @@ impl SharedShardHub {
         if isolation == Isolation::Serializable {
             let mut hub = self.hub_mut();
             let (_, buffer) = hub.pending(handle, KEY_OVERHEAD_BYTES + key.len())?;
-            if *buffer.reads.entry(key.into()).or_insert(version) != version {
+            let first_version = *buffer.reads.entry(key.into()).or_insert(version);
+            if first_version != version {
                 hub.end_transaction(
                     handle.number,
                     TransactionStage::Aborted,
@@ -665,9 +665,12 @@ impl Attempt<'_> {
         if self.is_first {
             responses = handle.call_all(shards, &operation).await;
         }
-        while let (Some(shard), None | Some(Ok(ShardResponse::Prepared { .. }))) =
-            (shards.get(responses.len()), responses.last())
-        {
+        while let Some(shard) = shards.get(responses.len()) {
+            if let Some(last) = responses.last()
+                && !matches!(last, Ok(ShardResponse::Prepared { .. }))
+            {
+                break;
+            }
             responses.push(
                 handle
                     .call_with_retry(*shard, &operation(*shard), self.since)

@@ -136,9 +136,12 @@ fn flows(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     flows.sort_indirect_by_key(|(_, it)| core::cmp::Reverse(it.bytes));
     for (pair, it) in flows {
         let key = &it.key;
-        let [from, to] = match key.addresses() {
-            Some(both) => [0, 1].map(|end| Endpoint::new(both[end], key.ports[end]).to_string()),
-            None => [key.from, key.to].map(|mac| mac.to_string()),
+        let (from, to) = match key.addresses() {
+            Some([source, destination]) => (
+                Endpoint::new(source, key.ports[0]).to_string(),
+                Endpoint::new(destination, key.ports[1]).to_string(),
+            ),
+            None => (key.from.to_string(), key.to.to_string()),
         };
         let port = if key.origin.peer == NODE_PEER {
             "stack".into()
@@ -157,10 +160,11 @@ fn flows(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
 fn queues(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let ports = || {
         fabric(cx).into_iter().flat_map(|fabric| {
-            let used =
-                fabric.ports.iter().enumerate().filter(|(index, it)| {
-                    it.network.is_some() || *index < NIC_COUNT && it.is_shaped
-                });
+            let all = fabric.ports.iter().enumerate();
+            let used = all.filter(|(index, port)| {
+                let is_shaped_nic = *index < NIC_COUNT && port.is_shaped;
+                port.network.is_some() || is_shaped_nic
+            });
             used.map(move |(index, it)| (fabric.full_name(index), &it.queues))
         })
     };
@@ -173,13 +177,10 @@ fn queues(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
         columns![port queue class weight rate_bytes_per_s waiting sent_bytes dropped],
     );
     for (name, queues) in ports() {
-        for (queue_index, it) in queues
-            .shares
-            .iter()
-            .enumerate()
-            .rev()
-            .filter(|(_, it)| queues.is_shaped() || it.sent_bytes > 0)
-        {
+        for (queue_index, it) in queues.shares.iter().enumerate().rev() {
+            if !queues.is_shaped() && it.sent_bytes == 0 {
+                continue;
+            }
             table.row(cells! { &*name, queue_index, QUEUE_MARKS[queue_index].name, it.weight, it.shaper, it.waiting, it.sent_bytes, it.dropped });
         }
     }

@@ -90,15 +90,15 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
             }
             put_port(config, &name, card, &PortSettings::default())?;
         }
-        Ok(
-            match spec.subnet.and_then(|it| Some((it, ipv4(it.address)?))) {
-                Some((subnet, first)) => {
-                    let gateway = Ipv4Addr::from_bits(first.to_bits() + 1);
-                    format!("created network {name}: {subnet}, gateway {gateway}")
-                }
-                None => format!("created network {name}"),
-            },
-        )
+        if let Some(subnet) = spec.subnet
+            && let Some(first) = ipv4(subnet.address)
+        {
+            let gateway = Ipv4Addr::from_bits(first.to_bits() + 1);
+            return Ok(format!(
+                "created network {name}: {subnet}, gateway {gateway}"
+            ));
+        }
+        Ok(format!("created network {name}"))
     })
 }
 
@@ -247,14 +247,17 @@ fn route(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         };
         let was_listed = remove(&name, &other)?;
         let was_listed_by_other = remove(&other, &name).unwrap_or(false);
-        match (adds, was_listed || was_listed_by_other) {
-            (true, true) => Err("a route between them already exists".into()),
-            (true, false) => {
-                NetworkResource::edit(config, &name, |it| it.routes.insert(other.clone()))?;
-                Ok(format!("routing between {name} and {other}"))
+        let existed = was_listed || was_listed_by_other;
+        if adds {
+            if existed {
+                return Err("a route between them already exists".into());
             }
-            (false, true) => Ok(format!("removed the route between {name} and {other}")),
-            (false, false) => Err("no such route; see network routes".into()),
+            NetworkResource::edit(config, &name, |it| it.routes.insert(other.clone()))?;
+            Ok(format!("routing between {name} and {other}"))
+        } else if existed {
+            Ok(format!("removed the route between {name} and {other}"))
+        } else {
+            Err("no such route; see network routes".into())
         }
     })
 }
@@ -284,10 +287,11 @@ fn add_forward(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandRe
             network.subnet().is_some_and(|subnet| subnet.contains(host))
         });
         let name = name.ok_or(NO_HOST)?;
-        match NetworkResource::edit(config, &name, |it| it.forwards.insert(key, to))? {
-            Some(_) => Err(ALREADY_FORWARDED.into()),
-            None => Ok(format!("forwarding {protocol} port {port} to {to}")),
+        let replaced = NetworkResource::edit(config, &name, |it| it.forwards.insert(key, to))?;
+        if replaced.is_some() {
+            return Err(ALREADY_FORWARDED.into());
         }
+        Ok(format!("forwarding {protocol} port {port} to {to}"))
     })
 }
 

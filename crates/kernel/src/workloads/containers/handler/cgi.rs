@@ -120,11 +120,12 @@ pub fn build_response(
         (None, Some(_)) => b"302 Found",
         (None, None) => b"200 OK",
     };
-    let Some((code @ [b'2'..=b'5', b'0'..=b'9', b'0'..=b'9'], reason @ ([] | [b' ', ..]))) =
-        status.split_at_checked(3)
-    else {
+    let (code, reason) = status.split_at(status.len().min(3));
+    let is_valid_code = matches!(code, [b'2'..=b'5', b'0'..=b'9', b'0'..=b'9']);
+    let is_separated = reason.is_empty() || reason.starts_with(b" ");
+    if !is_valid_code || !is_separated {
         return Err("the Status header has no code from 200 to 599");
-    };
+    }
     let mut response = Vec::new();
     let reserved = response.try_grow_exact(output.len() + ADDED_BYTES + 2 * headers.len());
     reserved.map_err(|_| "there is no memory for the response")?;

@@ -188,7 +188,9 @@ impl HttpHandler {
         wasi.exchange.input = VecDeque::new();
         let output = wasi.exchange.output.replace(Vec::new());
         // Disable keep-alive if no connection slot is free, because other clients may be waiting.
-        client.options.keeps_alive &= wasi.connections.has_free_slot();
+        if !wasi.connections.has_free_slot() {
+            client.options.keeps_alive = false;
+        }
         let response = result.and_then(|()| {
             let output = output.ok_or((
                 FAILED,

@@ -292,7 +292,8 @@ impl LinuxImage {
                 stream.write_all(chunk);
             }
             init.wait(cx, || {
-                Ok((stream.has_room() || stream.is_peer_finished()).then_some(()))
+                let can_continue = stream.has_room() || stream.is_peer_finished();
+                Ok(can_continue.then_some(()))
             })
             .await
         };

@@ -49,7 +49,8 @@ impl ConnectionRelay {
     pub(super) fn is_drained(&self) -> bool {
         self.streams
             .iter()
-            .all(|(stream, state)| !matches!(state, RelayState::Open(_)) || stream.is_at_eof())
+            .filter(|(_, state)| matches!(state, RelayState::Open(_)))
+            .all(|(stream, _)| stream.is_at_eof())
     }
 
     /// Returns when the next step is due, if nothing else happens.
@@ -105,7 +106,9 @@ impl ConnectionRelay {
                             self.silent.insert(slot, now + CROWDED_TIMEOUT);
                         }
                     }
-                    Open(slot) => _ = self.silent.remove(&slot),
+                    Open(slot) => {
+                        self.silent.remove(&slot);
+                    }
                     _ => {}
                 }
                 *state = next;
@@ -150,7 +153,10 @@ impl RelayState {
         };
         let slot = match *self {
             Self::Closed => return None,
-            Self::Answered => return stream.finish().then_some(Self::Closed),
+            Self::Answered => {
+                let is_delivered = stream.finish();
+                return is_delivered.then_some(Self::Closed);
+            }
             Self::AwaitingRequest => {
                 return Some(match receive(stream).transpose()? {
                     Ok(GuestRequest::Resolve(host)) => Self::Resolving(host.to_ascii_lowercase()),

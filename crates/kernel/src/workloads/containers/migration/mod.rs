@@ -562,7 +562,8 @@ impl MigrationDestination {
         let Some((message, payload)) = transfer.receive(cx)? else {
             return Ok(false);
         };
-        match (core::mem::replace(self, Self::Receiving), message, transit) {
+        let previous = core::mem::replace(self, Self::Receiving);
+        match (previous, message, transit) {
             (Self::Receiving, MigrationMessage::Pages(mut batch), Some(transit)) => {
                 batch.bytes = payload;
                 transit.batch = Some(batch);
@@ -572,7 +573,8 @@ impl MigrationDestination {
             (Self::Receiving, MigrationMessage::State, _) => {
                 let (saved, rest) = decode(&payload)?;
                 if container.settings.needs_credential() {
-                    container.adopt_credential(&decode::<String>(rest)?.0, cx);
+                    let (secret, _) = decode::<String>(rest)?;
+                    container.adopt_credential(&secret, cx);
                 }
                 *self = Self::Complete(saved);
                 // Start holding segments now, because packets forwarded by the source may arrive before `Commit`.

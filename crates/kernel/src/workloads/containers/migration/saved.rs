@@ -83,7 +83,8 @@ impl ConnectionLinks {
         for port in &saved.ports {
             tcp.restore_port(now, port);
         }
-        before + saved.used.len() - self.streams.len()
+        let restored = self.streams.len() - before;
+        saved.used.len() - restored
     }
 
     /// Makes the connection appear closed by the peer.
@@ -172,7 +173,9 @@ impl Container {
         let mut bytes = encode(&wasi.save());
         let clients = instance.handler().map(|it| &it.clients);
         bytes.extend(encode(&(clients, &links, metadata)));
-        bytes.extend(self.credential.iter().flat_map(|it| encode(&it.secret)));
+        if let Some(credential) = &self.credential {
+            bytes.extend(encode(&credential.secret));
+        }
         Ok((bytes, links))
     }
 

@@ -115,7 +115,10 @@ impl TreeAccess {
                 let path = join(&directory, row.name)?;
                 let create = |tree: &mut FileTree, now| {
                     let content = match (tree.lookup(&path), row.is_directory) {
-                        (Ok(id), true) => return Ok(tree.entries(id).map(drop)?),
+                        (Ok(id), true) => {
+                            tree.entries(id)?;
+                            return Ok(());
+                        }
                         (Ok(id), false) => return tree.set_size(id, 0, now),
                         (Err(_), true) => InodeContent::Directory(BTreeMap::new()),
                         (Err(_), false) => InodeContent::File(Vec::new()),

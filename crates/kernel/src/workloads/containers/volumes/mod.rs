@@ -110,7 +110,8 @@ impl VolumeHandle {
         let version = *self.last_version.get_or_insert(tree.version());
         let is_synced = tree.sync(version).is_ok();
         // The last user also waits for the discards, so that the next command finds the volume unmounted.
-        is_synced && (Rc::strong_count(&self.volume) > 2 || volume.is_saved())
+        let has_other_users = Rc::strong_count(&self.volume) > 2;
+        is_synced && (has_other_users || volume.is_saved())
     }
 }
 
@@ -241,14 +242,12 @@ impl ContainerVolumes {
             for volume in &self.open {
                 let mut volume = volume.borrow_mut();
                 let pool = &cx.get::<Storage>().volumes;
+                let local_id = volume.id.filter(|id| !id.is_distributed());
                 let budget = VolumeBudget {
                     cache_bytes: self.cache_bytes() / count,
                     // A volume gets half of what the others leave, so that there is always room for another.
                     memory_bytes: usize::midpoint(spare_bytes, volume.tree_bytes()),
-                    pool_blocks: volume
-                        .id
-                        .filter(|it| !it.is_distributed())
-                        .map(|id| pool.writable_blocks_of(id) / count as u64),
+                    pool_blocks: local_id.map(|id| pool.writable_blocks_of(id) / count as u64),
                 };
                 // Volumes that hang must leave buffers to the others.
                 let requests_max = (BUFFERS / (count + 1)).max(1);

@@ -47,8 +47,8 @@ impl KeyQueue {
     }
 
     pub(crate) fn release(&mut self, cx: &mut KernelContext, account: &VmAccount) {
-        self.0
-            .drain(..)
-            .for_each(|(_, admitted)| account.release(cx, admitted));
+        for (_, admitted) in self.0.drain(..) {
+            account.release(cx, admitted);
+        }
     }
 }

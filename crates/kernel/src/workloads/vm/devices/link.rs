@@ -98,7 +98,8 @@ impl GuestLink {
         board: &mut VmBoard,
     ) {
         let card = &mut board.chipset.devices.card;
-        let before = (is_full(&card.sent), card.received.len());
+        let was_full = is_full(&card.sent);
+        let received_before = card.received.len();
         let may_send = self.tx_queue.is_empty();
         while may_send && let Some(frame) = card.sent.front() {
             let operation = Operation::NetworkSend {
@@ -144,7 +145,7 @@ impl GuestLink {
                 }
             }
         }
-        if before != (is_full(&card.sent), card.received.len()) {
+        if is_full(&card.sent) != was_full || card.received.len() != received_before {
             board.chipset.devices.has_work = true;
         }
     }

@@ -132,7 +132,8 @@ async fn clear(
     let part = SizedVolume { blocks, ..volume };
     if !volume.id.is_distributed() {
         let request = VolumeTransfer::new(part.id, VolumeOperation::Discard, &(0..blocks));
-        return transfer(cx, request, &[]).await.map(|_| part);
+        transfer(cx, request, &[]).await?;
+        return Ok(part);
     }
     let zeros = vec![0; CHUNK_BYTES];
     for number in 0..blocks.div_ceil(CHUNK_BLOCKS) {
@@ -169,7 +170,8 @@ impl StagedImage {
         };
         match source {
             DiskImageSource::Url(url) => {
-                check_fetch(&*stream_url(cx, *url, String::new(), append).await?)?
+                let fetch = stream_url(cx, *url, String::new(), append).await?;
+                check_fetch(&fetch)?
             }
             DiskImageSource::File(path) => stream_chunks(cx, &path, append).await?,
         }
@@ -198,13 +200,14 @@ impl StagedImage {
         let mut inflated = 0;
         while let Some(range) = map.next_read() {
             let extents = map.on_read(&self.file.read(cx, range).await?)?;
-            inflated +=
-                extents.iter().filter(|it| it.is_compressed()).count() as u64 * map.cluster_bytes;
+            let compressed = extents.iter().filter(|it| it.is_compressed()).count();
+            inflated += compressed as u64 * map.cluster_bytes;
             next_tick(cx, Duration::ZERO).await?;
         }
         let free = cx.with(|kernel, _| kernel.get::<Storage>().volumes.view().free_bytes);
         if inflated > free {
-            let [inflated, free] = [inflated, free].map(ByteCount);
+            let inflated = ByteCount(inflated);
+            let free = ByteCount(free);
             return Err(format_args!(
                 "the image unpacks to {inflated}, but the pool has {free} free"
             )
@@ -253,7 +256,8 @@ impl StagedImage {
         let mut map = self.map.clone();
         while let Some(range) = map.next_read() {
             let extents = map.on_read(&self.file.read(cx, range).await?)?;
-            for batch in extents.chunks(BATCH_BYTES.div_ceil(map.cluster_bytes.max(1)) as usize) {
+            let batch_extents = BATCH_BYTES.div_ceil(map.cluster_bytes.max(1)) as usize;
+            for batch in extents.chunks(batch_extents) {
                 let decoded = self.decode(cx, batch).await?;
                 let Some(disk) = &mut disk else { continue };
                 for (extent, data) in batch.iter().zip(decoded) {

@@ -103,10 +103,12 @@ pub(super) fn create(call: &Call, kernel: &mut KernelContext) -> CommandResult {
         rollback.machine.set(settings.mac);
         change
             .commit(cx, &mut |config, _| {
-                add_machine(config, &settings).map(|()| String::new())
+                add_machine(config, &settings)?;
+                Ok(String::new())
             })
             .await?;
-        cx.with(|kernel, _| launch(kernel, &name, by))?.await??;
+        let started = cx.with(|kernel, _| launch(kernel, &name, by))?;
+        started.await??;
         let address = wait_for_address(cx, &name)
             .await
             .map_err(|why| with_console(cx, &name, why))?;

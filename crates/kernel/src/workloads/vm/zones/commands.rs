@@ -34,7 +34,8 @@ pub(crate) const COMMANDS: CommandTable = &[command(
 ).with_examples(&["scalability zone create lab", "scalability rule add lab deny GPU", "scalability policies lab"])];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let guests @ Guests { zones, .. } = cx.get();
+    let guests = cx.get::<Guests>();
+    let zones = &guests.zones;
     report
         .fields("scalability")
         .value("machines", guests.all.len())
@@ -145,7 +146,8 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
 fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = String::from(name_argument(call));
     configure(call, cx, move |config, cx| {
-        if !config.remove::<ZoneConfig>(&name) {
+        let existed = config.remove::<ZoneConfig>(&name);
+        if !existed {
             return Err("no zone has that name; see scalability zones".into());
         }
         cx.get::<Guests>().check_childless(&name)?;

@@ -92,7 +92,8 @@ impl Zones {
         for (is_filter, max) in [(false, ZONE_RULES_MAX), (true, ZONE_FILTERS_MAX)] {
             let count =
                 |all: &[ZoneRule]| all.iter().filter(|it| it.is_filter() == is_filter).count();
-            if self.count(is_filter) - count(self.own_rules(of)) + count(rules) > max {
+            let of_others = self.count(is_filter) - count(self.own_rules(of));
+            if of_others + count(rules) > max {
                 self.rules_refused[usize::from(is_filter)] += 1;
                 return Err(TOO_MANY_RULES);
             }
@@ -147,7 +148,7 @@ impl Guests {
         let mut nearer: Vec<&ZoneRule> = Vec::new();
         let all = self.ancestry(name).flat_map(|of| {
             (1..)
-                .zip(self.zones.rules.get(of).into_iter().flatten())
+                .zip(self.zones.own_rules(of))
                 .map(move |(number, rule)| (of, number, rule))
         });
         all.filter(move |&(_, _, rule)| {
@@ -313,8 +314,8 @@ impl Guests {
                 .take(unseen as usize)
                 .any(|(owner, _)| *owner == of)
         };
-        let policy =
-            (missed > 0 || self.ancestry(&name).any(has_changed)).then(|| self.policy_of(&name));
+        let is_affected = missed > 0 || self.ancestry(&name).any(has_changed);
+        let policy = is_affected.then(|| self.policy_of(&name));
         let Ok(running) = self.all[index].running_mut() else {
             return;
         };
@@ -439,10 +440,20 @@ impl fmt::Display for ZoneRule {
 #[derive(Default)]
 pub(super) struct VmPolicy {
     pub capabilities: CapabilitySet,
-    /// The quota for each resource, or `None` where the default applies.
-    pub quotas: [Option<Option<u64>>; Resource::ALL.len()],
+    /// The quota for each resource.
+    pub quotas: [VmQuota; Resource::ALL.len()],
     pub processor_percent: Option<u64>,
     pub packets: Vec<Rule>,
+}
+
+/// What a policy says about one resource.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum VmQuota {
+    /// No rule applies.
+    #[default]
+    Default,
+    /// `None` is unlimited.
+    Set(Option<u64>),
 }
 
 impl VmPolicy {
@@ -458,7 +469,9 @@ impl VmPolicy {
                 ZoneRule::Capability(denied, false) => {
                     policy.capabilities = policy.capabilities.without(denied.into())
                 }
-                ZoneRule::Quota(resource, limit) => policy.quotas[resource as usize] = Some(limit),
+                ZoneRule::Quota(resource, limit) => {
+                    policy.quotas[resource as usize] = VmQuota::Set(limit)
+                }
                 ZoneRule::Processor(percent) => policy.processor_percent = percent,
                 ZoneRule::Packets(rule) => policy.packets.push(rule),
             }
