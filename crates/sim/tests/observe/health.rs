@@ -452,7 +452,13 @@ fn status_names_the_faults_of_other_nodes() {
 fn a_wiped_replica_is_repaired_and_the_loss_of_all_is_named() {
     let site = &mut Site::cluster();
     site.start_s3("diststore start");
-    site.lab.run("diststore put notes/unread text");
+    // A replica that has missed a write is compared anyway, which would repair it before anything notices.
+    assert!((0..SECONDS_MAX).any(|_| {
+        site.lab.wait_ms(1000);
+        site.is_ok()
+    }));
+    site.lab
+        .run("diststore put notes/a text; diststore put notes/unread text");
     site.wipe_replicas(0);
     assert!(site.notices("distributed storage is degraded"));
     assert!((0..SECONDS_MAX).any(|_| {
