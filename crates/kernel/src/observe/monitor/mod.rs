@@ -19,6 +19,7 @@ use crate::subsystem::{KernelContext, uses};
 use alloc::string::String;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::Duration;
+use rayos_base::time::Instant;
 use rayos_base::wall_time::WallTime;
 use rayos_http::Url;
 use rayos_monitoring::alert::rule::AlertRule;
@@ -42,6 +43,8 @@ pub(crate) struct Monitor {
     silences: SortedMap<String, WallTime>,
     /// Whether the configured rules have been checked against their metrics' units.
     is_checked: bool,
+    /// The time of the sample whose evaluation is not finished yet.
+    sampled_at: Option<Instant>,
 }
 
 impl Monitor {

@@ -107,6 +107,8 @@ impl Monitor {
         config: &Configuration,
         cx: &KernelContext,
     ) -> Vec<ResourceError> {
+        // The rules must not change in the middle of an evaluation.
+        self.finish_evaluation(cx);
         let mut rules = boot_rules(cx);
         let errors = overlay(config, &mut rules);
         let active = self.watcher.rules().iter();

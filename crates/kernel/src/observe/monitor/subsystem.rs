@@ -32,6 +32,16 @@ fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
 }
 
 impl Monitor {
+    /// Adds the limits to the pending sample, and evaluates the rules. The sampler's tick has no time left for that.
+    pub(super) fn finish_evaluation(&mut self, cx: &KernelContext) {
+        let Some(at) = self.sampled_at.take() else {
+            return;
+        };
+        cx.visit_limit_measurements(&mut |measurement| self.watcher.record(measurement));
+        self.watcher
+            .end_evaluation(at, &mut |event, rule| self.sinks.notify(cx, event, rule));
+    }
+
     /// Checks the units of the rules after a change. This cannot be done at boot, when no metrics exist yet.
     fn maybe_check_settings(&mut self, cx: &KernelContext) {
         if core::mem::replace(&mut self.is_checked, true) {
@@ -53,6 +63,10 @@ impl Monitor {
 
 impl Subsystem for Monitor {
     fn step(&mut self, cx: &mut KernelContext) {
+        if self.sampled_at.is_some() && cx.maybe_claim_sampling() {
+            self.finish_evaluation(cx);
+            self.maybe_check_settings(cx);
+        }
         self.sinks.post_next(cx);
     }
 
@@ -61,6 +75,7 @@ impl Subsystem for Monitor {
     }
 
     fn begin_sample(&mut self, cx: &mut KernelContext, at: Instant) {
+        self.finish_evaluation(cx);
         self.watcher.begin_evaluation(at);
         cx.refresh_snapshot();
         self.update_silences(cx);
@@ -70,15 +85,12 @@ impl Subsystem for Monitor {
         self.watcher.record(measurement);
     }
 
-    fn end_sample(&mut self, cx: &mut KernelContext, at: Instant, _late: Duration) {
-        cx.visit_limit_measurements(&mut |measurement| self.watcher.record(measurement));
-        self.watcher
-            .end_evaluation(at, &mut |event, rule| self.sinks.notify(cx, event, rule));
-        self.maybe_check_settings(cx);
+    fn end_sample(&mut self, _: &mut KernelContext, at: Instant, _late: Duration) {
+        self.sampled_at = Some(at);
     }
 
     fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
-        self.sinks.next_deadline()
+        self.sampled_at.or_else(|| self.sinks.next_deadline())
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
