@@ -1,6 +1,7 @@
 //! Files, volumes and logs.
 
 mod backup;
+mod compatibility;
 mod encryption;
 pub mod files;
 mod power_cut;
