@@ -42,6 +42,11 @@ impl UpdatePackage {
         str::from_utf8(&self.name[..printable.count()]).unwrap_or_default()
     }
 
+    /// The digest of the header, which covers the whole update.
+    pub fn id(&self) -> Digest {
+        sha256(&self.to_bytes())
+    }
+
     pub fn is_signed_by(&self, key: &[u8; 32]) -> bool {
         let signed = &self.to_bytes()[..SIGNED_BYTES];
         VerifyingKey::from_bytes(key)

@@ -20,6 +20,8 @@ pub enum TrialState {
     Pending,
     Started,
     Failed,
+    /// The new kernel is in its slot, but no boot tries it yet.
+    Staged,
 }
 
 /// A kernel stored on the disk. A length of 0 refers to the kernel from the original installation.
@@ -61,6 +63,8 @@ pub struct BootState {
     /// Whether the new kernel is confirmed only after it gets an IP address. This is set if the node had an address
     /// when the update was installed.
     pub needs_address: bool,
+    /// Whether the new kernel is confirmed only together with those of all other nodes.
+    pub needs_cluster: bool,
     pub good: KernelSlot,
     pub new: KernelSlot,
 }
@@ -83,16 +87,22 @@ impl BootState {
                 0 => TrialState::None,
                 1 => TrialState::Pending,
                 2 => TrialState::Started,
+                4 => TrialState::Staged,
                 _ => TrialState::Failed,
             },
             needs_address: sector[TRIAL_AT + 1] != 0,
+            needs_cluster: sector[TRIAL_AT + 2] != 0,
             good: KernelSlot::parse(sector, 0),
             new: KernelSlot::parse(sector, 1),
         })
     }
 
     pub fn to_bytes(&self) -> [u8; SECTOR_BYTES] {
-        let flags = [self.trial as u8, self.needs_address.into()];
+        let flags = [
+            self.trial as u8,
+            self.needs_address.into(),
+            self.needs_cluster.into(),
+        ];
         record(&[
             &record::<SLOTS_AT>(&[MAGIC, &self.guid, &flags]),
             &self.good.to_bytes(),

@@ -96,6 +96,10 @@ impl World {
         self.now
     }
 
+    pub fn node_count(&self) -> usize {
+        self.nodes.len()
+    }
+
     pub fn machine(&mut self, node: usize) -> &mut SimMachine {
         self.nodes[node].kernel.machine_mut()
     }

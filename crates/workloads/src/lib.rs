@@ -39,6 +39,7 @@ pub mod progress;
 pub mod state;
 #[cfg(test)]
 mod tests;
+pub mod update;
 
 limits! {
     /// The maximum number of scheduled services. Each can have its own placement group.

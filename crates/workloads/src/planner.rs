@@ -291,7 +291,7 @@ impl Planner {
                 if state.is_current(it) {
                     has_too_many
                 } else {
-                    has_spare || !state.is_ready(it)
+                    has_spare || !state.is_ready(it) || state.stops_for_reboot(it)
                 }
             });
             let first = spare.min_by_key(|it| {

@@ -253,6 +253,8 @@ pub struct DesiredState {
     /// The revisions of `services` whose images are for Linux.
     pub linux_revisions: SortedSet<u32>,
     pub drained: SortedSet<NodeNumber>,
+    /// A drained node that is about to reboot.
+    pub rebooting: Option<NodeNumber>,
     pub moves: SortedMap<ReplicaId, NodeNumber>,
     /// The requested migrations, each with its target node and a random request ID. Each request is tried once.
     pub migrations: SortedMap<ReplicaId, (NodeNumber, u32)>,
@@ -629,6 +631,15 @@ impl ScheduleState {
             ReplicaStatus::Failed(crash) => Some(crash),
             _ => None,
         }
+    }
+
+    /// Whether the replica hands its requests to those on other nodes, because it cannot escape a reboot.
+    pub fn stops_for_reboot(&self, replica: &Replica) -> bool {
+        let mut ready = self.ready_replicas(&replica.service);
+        self.desired.rebooting == Some(replica.node)
+            && replica.phase == ReplicaPhase::Active
+            && replica.migration.is_none()
+            && ready.any(|it| it.node != replica.node)
     }
 
     /// Whether the replica is up to date and not due for replacement.

@@ -13,7 +13,7 @@ use rayos_raft::{Member, NodeId, Raft, RaftRecovery, RaftStartup};
 use rayos_redis::state::value::Hash;
 use rayos_tcp::Tcp;
 use rayos_wal::LogModel;
-use rayos_workloads::{address, message, state};
+use rayos_workloads::{address, message, state, update};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("datagram", |it| {
@@ -180,6 +180,7 @@ fn table(input: &[u8], prefix: &str) -> Hash {
 
 fn schedule(input: &[u8]) -> Option<()> {
     accepted(state::decode::<address::AddressRecord>(input));
+    accepted(state::decode::<update::ClusterUpdate>(input));
     let tables = ["requests", "plans", "reports"].map(|name| (name, table(input, name)));
     let find = |name: &str| Some((1, Some(&tables.iter().find(|it| name.ends_with(it.0))?.1)));
     let (mut reader, mut state, mut leases) = <(state::ScheduleReader, _, _)>::default();

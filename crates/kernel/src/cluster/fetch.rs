@@ -4,7 +4,7 @@
 //! with `None` if it lacks the file. A busy server ends the stream without an answer.
 //!
 //! Limits: `TRANSFERS_MAX` in each direction. Each buffers one chunk besides its stream's window.
-//! Invariant: a download yields its last chunk only if the file matches its digest.
+//! Invariant: a download of an image or of code yields its last chunk only if the file matches its digest.
 
 use super::{Cluster, Lookup};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
@@ -33,6 +33,17 @@ pub enum FetchRequest {
         compiler: Digest,
         module: Digest,
     },
+    /// The update whose header has this digest. The client must verify it by its signature.
+    Update(Digest),
+}
+
+impl FetchRequest {
+    const fn service(self) -> BulkService {
+        match self {
+            Self::Image(_) | Self::Code { .. } => BulkService::Files,
+            Self::Update(_) => BulkService::Updates,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -80,7 +91,7 @@ impl Fetch {
     }
 
     async fn ask(&self, cx: &mut TaskContext, node: u8) -> Result<Option<Download>, BulkError> {
-        let stream = cx.with(|kernel, _| Stream::open(kernel, node))?;
+        let stream = cx.with(|kernel, _| Stream::open(kernel, node, self.request.service()))?;
         stream.write_message(cx, &self.request).await?;
         let answer = stream
             .read_message::<Option<FileHeader>>(cx, self.timeout)
@@ -89,8 +100,9 @@ impl Fetch {
             return Ok(None);
         };
         let digest = match self.request {
-            FetchRequest::Image(digest) => digest,
-            FetchRequest::Code { .. } => header.digest,
+            FetchRequest::Image(digest) => Some(digest),
+            FetchRequest::Code { .. } => Some(header.digest),
+            FetchRequest::Update(_) => None,
         };
         Ok(Some(Download {
             node,
@@ -111,7 +123,7 @@ pub(crate) struct Download {
     /// Whether `read` has failed, so that another node is worth trying.
     pub has_failed: bool,
     stream: Stream,
-    digest: Digest,
+    digest: Option<Digest>,
     received: usize,
     hasher: Hasher,
 }
@@ -122,9 +134,12 @@ impl Download {
         let count = CHUNK_BYTES.min(self.size - self.received);
         let read = self.stream.read(cx, count, CHUNK_TIMEOUT).await;
         let chunk = read.inspect_err(|_| self.has_failed = true)?;
-        self.hasher.update(&chunk);
         self.received += count;
-        if self.received == self.size && self.hasher.clone().finish() != self.digest {
+        let Some(digest) = self.digest else {
+            return Ok(chunk);
+        };
+        self.hasher.update(&chunk);
+        if self.received == self.size && self.hasher.clone().finish() != digest {
             self.has_failed = true;
             let node = self.node;
             return Err(Failure::new(format_args!(
@@ -142,12 +157,12 @@ pub(crate) struct Upload {
 }
 
 impl Upload {
-    pub(crate) fn accept(cx: &mut KernelContext) -> Option<Self> {
+    pub(crate) fn accept(cx: &mut KernelContext, service: BulkService) -> Option<Self> {
         let (streams, bulk) = cx.get_mut::<Cluster>().fetch_streams()?;
         if streams.uploads.len() == TRANSFERS_MAX {
             return None;
         }
-        let id = Rc::new(bulk.accept(BulkService::Files)?);
+        let id = Rc::new(bulk.accept(service)?);
         streams.uploads.push(id.clone());
         Some(Self {
             stream: Stream(id),
@@ -204,7 +219,7 @@ impl Upload {
 struct Stream(Rc<BulkStreamId>);
 
 impl Stream {
-    fn open(cx: &mut KernelContext, node: u8) -> Result<Self, BulkError> {
+    fn open(cx: &mut KernelContext, node: u8, service: BulkService) -> Result<Self, BulkError> {
         let now = cx.now();
         let cluster = cx.get_mut::<Cluster>();
         let (streams, bulk) = cluster.fetch_streams().ok_or(BulkError::Closed)?;
@@ -212,7 +227,7 @@ impl Stream {
         if streams.downloads.len() == TRANSFERS_MAX {
             return Err(BulkError::Full);
         }
-        let id = Rc::new(bulk.open(now, node, BulkService::Files)?);
+        let id = Rc::new(bulk.open(now, node, service)?);
         streams.downloads.push(id.clone());
         Ok(Self(id))
     }

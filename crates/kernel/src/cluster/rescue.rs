@@ -8,7 +8,7 @@
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::cluster::kv::rescue::{SurvivingStore, rescue_store};
-use crate::cluster::objects::{ObjectStore, catalog_of};
+use crate::cluster::objects::{ObjectStore, has_placement_map};
 use crate::storage::commands::disks::parse_confirmation_code;
 use crate::subsystem::*;
 use alloc::boxed::Box;
@@ -19,7 +19,6 @@ use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_config::Configuration;
 use rayos_objects::DISTSTORE_SHARDS;
-use rayos_objects::catalog::MAP_FIELD;
 use rayos_peer::{ClusterKeyring, ClusterSendError, PeerAuth, RotationReason};
 
 uses!(Rescue: Cluster, Database, ObjectStore);
@@ -132,9 +131,7 @@ async fn attempt(task: &mut TaskContext) -> Result<(), Failure> {
 }
 
 async fn rescue_objects(task: &mut TaskContext) -> Result<(), Failure> {
-    let has_map =
-        task.with(|cx, _| catalog_of(cx).is_some_and(|it| it.contains(MAP_FIELD.as_bytes())));
-    if !has_map {
+    if !task.with(|cx, _| has_placement_map(cx)) {
         return Ok(());
     }
     let result = task.with(|cx, _| {

@@ -473,6 +473,10 @@ impl KernelContext {
         self.quiesce_after_workloads(action);
     }
 
+    pub const fn is_shutting_down(&self) -> bool {
+        self.pending_power.is_some()
+    }
+
     fn quiesce_after_workloads(&mut self, action: PowerAction) {
         if self.subsystems().all(|it| it.are_workloads_stopped()) {
             let now = self.now();

@@ -135,7 +135,7 @@ impl UpdateArea {
         })
     }
 
-    async fn read(
+    pub(super) async fn read(
         self,
         cx: &mut TaskContext,
         sector: u64,

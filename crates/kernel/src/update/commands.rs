@@ -1,46 +1,48 @@
-//! `update`: installs a signed kernel beside the running one.
+//! `update` and `cluster update`: install a signed kernel beside the running one.
 
-use super::area::UpdateArea;
-use super::{Lookup, Updates};
-use crate::encryption::sealing;
-use crate::storage::commands::files::{is_storage_ready, stream_chunks};
-use crate::storage::limits::DISK_COMMAND_BYTES;
+use super::rolling::{self, ROUND};
+use super::slot::{NO_AREA, Slots, find_area};
+use super::{Lookup, TASK_TIMEOUT, Updates};
+use crate::storage::commands::files::stream_chunks;
 use crate::subsystem::*;
-use alloc::rc::Rc;
+use alloc::format;
 use alloc::string::String;
-use alloc::vec::Vec;
 use rayos_base::digest::Hex;
-use rayos_base::disk::SECTOR_BYTES;
-use rayos_base::log::Level;
 use rayos_base::report::Report;
-use rayos_base::time::Duration;
-use rayos_boot::{BootState, KernelSlot, TrialState, UpdatePackage};
+use rayos_boot::{BootState, TrialState, UpdatePackage};
+use rayos_workloads::state::NodeNumber;
+use rayos_workloads::update::{ClusterUpdate, NodeProgress, TurnStage, UpdateDecision};
 
-const TIMEOUT: Duration = Duration::from_secs(600);
-const NOT_AN_UPDATE: &str = "the file is not an update; make one with cargo xtask update";
-const NO_AREA: &str =
-    "this node was not installed on its disk, so it cannot be updated; see install";
+const FILE: Argument = required("FILE", ArgumentKind::Text);
+const FORCE: Argument = flag("--force");
+const IN_PROGRESS: &str = "the cluster is being updated; see update status";
 
-pub(super) const COMMANDS: CommandTable = &[command(
-    Group::Machine,
-    "update",
-    "update the kernel of an installed node",
-    "FILE is made by cargo xtask update, and gets here by net fetch or scp. The next boot tries the new kernel once; if it does not get ready, the old one returns.",
-    actions! {
-        "status" [] "show which kernel boots, and what became of the last update", READ_ONLY, read_only_async(status);
-        "install" [required("FILE", ArgumentKind::Text)] "check an update, and write it to the free slot",
-            ADMINISTER_FROM_FILE, mutating(install);
-    },
-).with_examples(&["update status"])];
-
-async fn area(cx: &mut TaskContext) -> Option<UpdateArea> {
-    cx.wait_until(is_storage_ready).await;
-    cx.with(|kernel, _| UpdateArea::find(kernel))
-}
+pub(super) const COMMANDS: CommandTable = &[
+    command(
+        Group::Machine,
+        "update",
+        "update the kernel of an installed node",
+        "FILE is made by cargo xtask update, and gets here by net fetch or scp. The next boot tries the new kernel once; if it does not get ready, the old one returns. cluster update does this on all nodes, one at a time.",
+        actions! {
+            "status" [] "show which kernel boots, and what became of the last update", READ_ONLY, read_only_async(status);
+            "install" [FILE] "check an update, and write it to this node's free slot", ADMINISTER_FROM_FILE, mutating(install);
+            "cancel" [] "roll back the cluster's running update, or forget its last one", ADMINISTER, mutating(cancel);
+        },
+    )
+    .with_examples(&["update status"]),
+    extend_command(
+        "cluster",
+        actions! {
+            "update" [FILE, FORCE] "update and reboot all nodes, one at a time; all go back if one fails",
+                ADMINISTER_FROM_FILE, mutating(update_cluster);
+        },
+    ),
+];
 
 fn status(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
-    Ok(CommandOutcome::wait(TIMEOUT, async |mut cx| {
-        let Some(area) = area(&mut cx).await else {
+    Ok(CommandOutcome::wait(TASK_TIMEOUT, async |mut cx| {
+        cx.with(|kernel, report| show_cluster(kernel, report));
+        let Some(area) = find_area(&mut cx).await else {
             cx.print_line(format_args!("{NO_AREA}"));
             return Ok(());
         };
@@ -51,13 +53,14 @@ fn status(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
         let new = new.package;
         cx.with_report(|report| {
             let mut table = report.table("kernels", columns![name state digest]);
-            let code = |it: &UpdatePackage| alloc::format!("{}", Hex(&it.code[..8]));
+            let code = |it: &UpdatePackage| format!("{}", Hex(&it.code[..8]));
             match good.bytes {
                 0 => table.row(cells!["as installed", "confirmed", ""]),
                 _ => table.row(cells![good.name(), "confirmed", &*code(&good)]),
             };
             let state = match trial {
                 TrialState::None => return,
+                TrialState::Staged => "staged",
                 TrialState::Pending => "boots next",
                 TrialState::Started => "on trial",
                 TrialState::Failed => "rolled back",
@@ -68,98 +71,160 @@ fn status(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     }))
 }
 
-fn install(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let key = kernel.boot_view().config.update_key;
-    let key = key.ok_or("no key is trusted to sign updates; set update-key in rayos.cfg")?;
-    let path = String::from(call.text(0).unwrap_or_default());
-    let updates = kernel.get_mut::<Updates>();
-    if updates.installing.strong_count() > 0 {
-        return Err("another update is being installed".into());
+fn show_cluster(cx: &KernelContext, report: &mut Report) {
+    let Some(update) = &cx.get::<Updates>().rolling.update else {
+        return;
+    };
+    let state = match (update.is_aborted(), update.is_finished) {
+        (false, false) => "updating",
+        (false, true) => "complete",
+        (true, false) => "rolling back",
+        (true, true) => "stopped",
+    };
+    let mut fields = report.fields("cluster");
+    fields
+        .text("update", update.name.as_str())
+        .text("state", state);
+    if let Some(UpdateDecision::Abort { reason }) = &update.decision {
+        fields.text("reason", reason.as_str());
     }
-    let claim = Rc::new(());
-    updates.installing = Rc::downgrade(&claim);
-    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        let written = write(&mut cx, &path, &key).await;
-        drop(claim);
-        cx.with(|kernel, _| {
-            kernel.get_mut::<Updates>().counters.refused += u64::from(written.is_err())
-        });
-        let new = written?;
-        cx.with(|kernel, _| {
-            kernel.get_mut::<Updates>().counters.installed += 1;
-            kernel.write_log(
-                Level::Info,
-                "update",
-                format_args!(
-                    "installed {}; the hash of its code is {}",
-                    new.name(),
-                    Hex(&new.code)
-                ),
-            );
-        });
-        cx.print_line(format_args!("installed {}; reboot to try it", new.name()));
+    if update.is_finished {
+        return;
+    }
+    let mut table = report.table("nodes", columns![node state detail]);
+    for node in rolling::members(cx) {
+        let detail = if rolling::is_up(node, cx) {
+            rolling::obstacle_of(node, cx)
+        } else {
+            "it is down"
+        };
+        table.row(cells![node, node_state(update, node), detail]);
+    }
+}
+
+fn node_state(update: &ClusterUpdate, node: NodeNumber) -> &'static str {
+    match (update.stage_of(node), update.progress(node)) {
+        (Some(TurnStage::Draining), _) => "draining",
+        (Some(TurnStage::Rebooting), _) => "rebooting",
+        (Some(TurnStage::Verifying), _) => "verifying",
+        (None, None) => "fetching",
+        (None, Some(NodeProgress::Staged)) => "staged",
+        (None, Some(NodeProgress::Verified)) => "verified",
+        (None, Some(NodeProgress::Done)) => "done",
+    }
+}
+
+async fn stage_file(cx: &mut TaskContext, path: &str) -> Result<Slots, Failure> {
+    if cx.with(|kernel, _| kernel.get::<Updates>().rolling.active().is_some()) {
+        return Err(IN_PROGRESS.into());
+    }
+    let mut slots = Slots::open(cx).await?;
+    let staged = slots.stage(cx, async |cx, writer| {
+        stream_chunks(cx, path, async |cx, chunk| writer.write(cx, chunk).await).await
+    });
+    staged.await?;
+    Ok(slots)
+}
+
+fn install(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let path = String::from(call.text(FILE).unwrap_or_default());
+    Ok(CommandOutcome::wait(TASK_TIMEOUT, async move |mut cx| {
+        let mut slots = stage_file(&mut cx, &path).await?;
+        slots.activate(&mut cx).await?;
+        let name = slots.state.new.package.name();
+        cx.print_line(format_args!("installed {name}; reboot to try it"));
         Ok(())
     }))
 }
 
-/// Writes an update. Nothing is written before the signature is verified, and the slot becomes bootable only after it
-/// has been read back.
-async fn write(cx: &mut TaskContext, path: &str, key: &[u8; 32]) -> Result<UpdatePackage, Failure> {
-    let area = area(cx).await.ok_or(NO_AREA)?;
-    let mut state = area.read_boot_state(cx).await?;
-    if state.trial == TrialState::Started {
-        return Err("the last update is still on trial; see update status".into());
+fn check_members(cx: &KernelContext, is_forced: bool) -> Result<(), Failure> {
+    let members = rolling::members(cx);
+    if let Some(node) = members.iter().find(|it| !rolling::is_up(**it, cx)) {
+        return Err(format!("node {node} is down; start it or remove it first").into());
     }
-    let first = area.spare_slot_sector(&state);
-    let mut buffer = Vec::new();
-    let mut written = 0;
-    let mut package = None;
-    stream_chunks(cx, path, async |cx, chunk| {
-        buffer.extend_from_slice(chunk);
-        if let (None, Some(header)) = (&package, buffer.first_chunk()) {
-            let header = UpdatePackage::parse(header).ok_or(NOT_AN_UPDATE)?;
-            if !header.is_signed_by(key) {
-                return Err("the update is not signed with the key in update-key".into());
-            }
-            package = Some(header);
-            buffer.drain(..UpdatePackage::HEADER_BYTES);
-            // Cancel any pending update, since its slot is about to be overwritten.
-            state.trial = TrialState::None;
-            area.write_boot_state(cx, &state).await?;
-        }
-        let Some(package) = &package else {
-            return Ok(());
-        };
-        if written + buffer.len() as u64 > package.bytes.min(UpdateArea::SLOT_BYTES) {
-            return Err("the kernel exceeds the size in its header or the update slot; build the update again".into());
-        }
-        while let count @ 1.. = DISK_COMMAND_BYTES.min((package.bytes - written) as usize)
-            && buffer.len() >= count
-        {
-            area.write(cx, first + written / SECTOR_BYTES as u64, &buffer[..count])
-                .await?;
-            buffer.drain(..count);
-            written += count as u64;
-        }
-        Ok(())
-    })
-    .await?;
-    let package = package.ok_or(NOT_AN_UPDATE)?;
-    if written != package.bytes || area.digest(cx, first, 0..written).await? != package.digest {
+    if members.len() == 2 && !is_forced {
         return Err(
-            "the kernel is not the one that was signed; the file or the disk is damaged".into(),
+            "with two nodes, the store stops during each reboot; add --force to do it anyway"
+                .into(),
         );
     }
-    state.new = KernelSlot {
-        sector: first,
-        package,
-    };
-    if let Some(keys) = sealing::keys(cx).filter(|it| !it.slots.tpm.is_empty()) {
-        let digests = area.kernel_digests(cx, &state.new).await?;
-        sealing::seal_for_update(cx, keys, &digests).await?;
+    Ok(())
+}
+
+fn update_cluster(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let path = String::from(call.text(FILE).unwrap_or_default());
+    let is_forced = call.has(FORCE);
+    Ok(CommandOutcome::wait(TASK_TIMEOUT, async move |mut cx| {
+        let last = rolling::read(&mut cx).await?;
+        cx.with(|kernel, _| check_members(kernel, is_forced))?;
+        let mut slots = stage_file(&mut cx, &path).await?;
+        let package = slots.state.new.package;
+        if package == slots.state.good.package {
+            slots.discard(&mut cx).await?;
+        }
+        let update = ClusterUpdate {
+            id: package.id(),
+            name: package.name().into(),
+            origin: cx.with(|kernel, _| rolling::own_node(kernel)),
+            is_forced,
+            ..ClusterUpdate::default()
+        };
+        if !rolling::swap(&mut cx, last.as_ref(), Some(&update)).await? {
+            return Err(IN_PROGRESS.into());
+        }
+        drop(slots);
+        await_copies(&mut cx).await?;
+        let name = update.name;
+        cx.print_line(format_args!(
+            "all nodes have {name}, and reboot one at a time; see update status"
+        ));
+        Ok(())
+    }))
+}
+
+/// Waits until the update no longer depends on this node.
+async fn await_copies(cx: &mut TaskContext) -> Result<(), Failure> {
+    let deadline = cx.with(|kernel, _| kernel.now() + TASK_TIMEOUT);
+    while let Some(update) = rolling::read(cx).await? {
+        if let Some(UpdateDecision::Abort { reason }) = update.decision {
+            return Err(reason.into());
+        }
+        let members = cx.with(|kernel, _| rolling::members(kernel));
+        let Some(node) = members
+            .into_iter()
+            .find(|it| update.progress(*it).is_none())
+        else {
+            break;
+        };
+        if cx.with(|kernel, _| kernel.now() >= deadline || !rolling::is_up(node, kernel)) {
+            return Err(format!("node {node} does not have the file yet, and the update waits for it; see update status").into());
+        }
+        cx.sleep(ROUND).await;
     }
-    state.trial = TrialState::Pending;
-    state.needs_address = cx.with(|kernel, _| super::has_address(kernel));
-    area.write_boot_state(cx, &state).await?;
-    Ok(package)
+    Ok(())
+}
+
+fn cancel(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
+    Ok(CommandOutcome::wait(TASK_TIMEOUT, async |mut cx| {
+        loop {
+            let update = rolling::read(&mut cx).await?;
+            let update = update.ok_or("the cluster is not being updated")?;
+            let (new, verb) = match update.decision {
+                _ if update.is_finished => (None, "forgot"),
+                None => (Some(update.aborted("it was cancelled".into())), "cancelled"),
+                Some(UpdateDecision::Abort { .. }) => {
+                    return Err("the update is already being rolled back".into());
+                }
+                Some(UpdateDecision::Commit) => {
+                    return Err(
+                        "all nodes have passed; to go back, update to the older version".into(),
+                    );
+                }
+            };
+            if rolling::swap(&mut cx, Some(&update), new.as_ref()).await? {
+                cx.print_line(format_args!("{verb} the update to {}", update.name));
+                return Ok(());
+            }
+        }
+    }))
 }

@@ -5,35 +5,49 @@
 
 mod area;
 mod commands;
+mod rolling;
+mod slot;
 
 use self::area::UpdateArea;
-use crate::cluster::is_enrollable;
+use self::rolling::RollingUpdate;
+use self::slot::Slots;
+use crate::cluster::kv::Database;
+use crate::cluster::objects::ObjectStore;
+use crate::cluster::{Cluster, is_enrollable};
 use crate::encryption::sealing;
 use crate::net::network::Network;
 use crate::storage::Storage;
 use crate::subsystem::{ConfigDisk, KernelContext, Subsystem, SubsystemEntry, TaskContext, uses};
+use crate::workloads::schedule::Scheduler;
 use alloc::boxed::Box;
 use alloc::rc::Weak;
+use core::fmt;
 use rayos_base::boot_inputs::SizedDigest;
+use rayos_base::digest::Digest;
 use rayos_base::failure::Failure;
 use rayos_base::job::JobOptions;
 use rayos_base::log::Level;
 use rayos_base::machine::PowerAction;
 use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::oneshot::Receiver;
-use rayos_base::time::Duration;
+use rayos_base::time::{Duration, Instant};
 use rayos_boot::TrialState;
+use rayos_workloads::update::{NodeProgress, UpdateDecision};
 
-uses!(Updates: Storage, Network);
+uses!(Updates: Storage, Network, Cluster, Database, ObjectStore, Scheduler);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::COMMANDS],
     ..SubsystemEntry::with_constructor(|_| Box::<Updates>::default())
 };
 
-/// The minimum time that a new kernel must run before it is confirmed, and the time by which it must be ready.
-const TRIAL_WINDOW: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(120)];
-const TRIAL_TASK_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long a new kernel must run before it confirms itself.
+const TRIAL_MIN: Duration = Duration::from_secs(10);
+/// How long a new kernel may take to get ready, or to rejoin its cluster.
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a new kernel may take to load the store, before it can rejoin.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(3600);
+const TASK_TIMEOUT: Duration = Duration::from_secs(600);
 
 counters! {
     /// Update statistics since boot.
@@ -47,13 +61,40 @@ counters! {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+enum RunningKernel {
+    /// No disk with slots has been found.
+    #[default]
+    NotInstalled,
+    Checking,
+    OnTrial,
+    Confirmed,
+}
+
 #[derive(Default)]
 pub struct Updates {
-    is_trial_checked: bool,
+    kernel: RunningKernel,
+    /// The ID of the update that was running at boot, if any.
+    running_id: Option<Digest>,
     trial_task: Option<Receiver<Result<(), Failure>>>,
-    /// A reference that stays alive for as long as a command is writing an update.
-    installing: Weak<()>,
+    /// Stays alive for as long as a task holds the `Slots`.
+    claim: Weak<()>,
+    rolling: RollingUpdate,
     counters: Counters,
+}
+
+impl Updates {
+    fn is_claimed(&self) -> bool {
+        self.claim.strong_count() > 0
+    }
+}
+
+fn log(cx: &mut TaskContext, level: Level, text: fmt::Arguments<'_>) {
+    cx.with(|kernel, _| kernel.write_log(level, "update", text));
+}
+
+fn reboot(cx: &mut TaskContext) {
+    cx.with(|kernel, _| kernel.request_power_action(PowerAction::Reboot));
 }
 
 fn has_address(cx: &KernelContext) -> bool {
@@ -65,63 +106,93 @@ fn has_identity(cx: &KernelContext) -> bool {
     cx.config.disk == ConfigDisk::Loaded || !is_enrollable(cx.get::<Storage>(), cx)
 }
 
-/// Supervises the trial of a new kernel. Confirms the kernel when it becomes ready, or reboots if the deadline passes
-/// first.
-async fn run_trial(mut cx: TaskContext, area: UpdateArea) -> Result<(), Failure> {
-    let mut state = area.read_boot_state(&mut cx).await?;
-    let note = |cx: &mut TaskContext, level, name: &str, message: &str| {
-        cx.with(|kernel, _| kernel.write_log(level, "update", format_args!("{name} {message}")));
-    };
+/// Finds out whether the running kernel is on trial. If so, reboots unless it passes.
+async fn run_trial(cx: &mut TaskContext, area: UpdateArea) -> Result<(), Failure> {
+    let state = area.read_boot_state(cx).await?;
+    let new = state.new.package;
+    let name = new.name();
     if state.trial == TrialState::Failed {
         cx.with(|kernel, _| kernel.get_mut::<Updates>().counters.rolled_back = 1);
-        note(
-            &mut cx,
+        log(
+            cx,
             Level::Warn,
-            state.new.package.name(),
-            "did not become ready and was rolled back",
+            format_args!("{name} was not confirmed, and was rolled back"),
         );
     }
+    // A different kernel may have booted from a USB stick.
+    let is_on_trial =
+        state.trial == TrialState::Started && measure_own_code(cx).await?.digest == new.code;
+    let running = if is_on_trial { new } else { state.good.package };
+    cx.with(|kernel, _| kernel.get_mut::<Updates>().running_id = Some(running.id()));
     // This also covers a power cut right after an update was confirmed.
-    if matches!(state.trial, TrialState::None | TrialState::Failed) {
-        return sealing::remove_stale_slot(&mut cx).await;
+    if !matches!(state.trial, TrialState::Pending | TrialState::Started) {
+        sealing::remove_stale_slot(cx).await?;
     }
-    // Confirm the new kernel only if it is the one running; a different kernel may have booted from a USB stick.
-    if state.trial != TrialState::Started
-        || measure_own_code(&mut cx).await?.digest != state.new.package.code
-    {
+    if !is_on_trial {
         return Ok(());
     }
-    let [earliest, latest] = cx.with(|kernel, _| TRIAL_WINDOW.map(|it| kernel.now() + it));
-    let is_ready = |kernel: &KernelContext| {
-        kernel.now() >= earliest
-            && kernel.accepts_commands()
+    cx.with(|kernel, _| kernel.get_mut::<Updates>().kernel = RunningKernel::OnTrial);
+    let passed = if state.needs_cluster {
+        await_cluster(cx).await
+    } else {
+        await_readiness(cx, state.needs_address).await
+    };
+    match passed {
+        Ok(()) if state.needs_cluster => {}
+        Ok(()) => Slots::open(cx).await?.confirm(cx).await?,
+        Err(reason) => {
+            log(
+                cx,
+                Level::Error,
+                format_args!("{name} {reason}; rebooting into the old kernel"),
+            );
+            reboot(cx);
+        }
+    }
+    Ok(())
+}
+
+async fn await_readiness(cx: &mut TaskContext, needs_address: bool) -> Result<(), &'static str> {
+    let deadline = cx.with(|kernel, _| kernel.now() + TRIAL_TIMEOUT);
+    cx.sleep(TRIAL_MIN).await;
+    cx.retry(rolling::ROUND, deadline, |kernel| {
+        let is_ready = kernel.accepts_commands()
             && kernel.get::<Storage>().system_disk.layout().is_some()
             && has_identity(kernel)
-            && (has_address(kernel) || !state.needs_address)
-    };
-    while !cx.with(|kernel, _| is_ready(kernel)) {
-        if cx.with(|kernel, _| kernel.now() >= latest) {
-            note(
-                &mut cx,
-                Level::Error,
-                state.new.package.name(),
-                "has no address or no disk; rebooting into the old kernel",
-            );
-            cx.with(|kernel, _| kernel.request_power_action(PowerAction::Reboot));
-            return Ok(());
+            && (has_address(kernel) || !needs_address);
+        if !is_ready {
+            return Err("has no address or no disk");
         }
-        cx.wait_until(&is_ready).await;
+        Ok(())
+    })
+    .await
+}
+
+/// Waits until the rolling update confirms the kernel. A kernel that cannot use the store hears of no decision, so it
+/// has to give up by itself.
+async fn await_cluster(cx: &mut TaskContext) -> Result<(), &'static str> {
+    let booted_at = cx.with(|kernel, _| kernel.now());
+    let mut excused_at = booted_at;
+    while cx.with(|kernel, _| kernel.get::<Updates>().kernel == RunningKernel::OnTrial) {
+        cx.with(|kernel, _| {
+            let now = kernel.now();
+            let rolling = &kernel.get::<Updates>().rolling;
+            let progress = rolling
+                .active()
+                .and_then(|it| it.progress(rolling::own_node(kernel)));
+            let is_loading =
+                kernel.get::<Database>().load().is_some() && now < booted_at + LOAD_TIMEOUT;
+            if is_loading || progress == Some(NodeProgress::Verified) {
+                excused_at = now;
+            }
+            if now >= excused_at.max(rolling.synced_at) + TRIAL_TIMEOUT {
+                return Err("has not rejoined the cluster");
+            }
+            Ok(())
+        })?;
+        cx.sleep(rolling::ROUND).await;
     }
-    state.good = state.new;
-    state.trial = TrialState::None;
-    area.write_boot_state(&mut cx, &state).await?;
-    note(
-        &mut cx,
-        Level::Info,
-        state.good.package.name(),
-        "is ready, and boots from now on",
-    );
-    sealing::remove_stale_slot(&mut cx).await
+    Ok(())
 }
 
 async fn measure_own_code(cx: &mut TaskContext) -> Result<SizedDigest, Failure> {
@@ -137,32 +208,53 @@ async fn measure_own_code(cx: &mut TaskContext) -> Result<SizedDigest, Failure> 
 
 impl Subsystem for Updates {
     fn step(&mut self, kernel: &mut KernelContext) {
-        if !self.is_trial_checked
+        if self.kernel == RunningKernel::NotInstalled
             && let Some(area) = UpdateArea::find(kernel)
         {
-            self.is_trial_checked = true;
-            self.trial_task = Some(kernel.start_task(TRIAL_TASK_TIMEOUT, async move |cx| {
-                run_trial(cx, area).await
+            self.kernel = RunningKernel::Checking;
+            self.trial_task = Some(kernel.start_task(TASK_TIMEOUT, async move |mut cx| {
+                run_trial(&mut cx, area).await
             }));
         }
         if let Some(result) = self.trial_task.as_ref().and_then(Receiver::try_recv) {
             self.trial_task = None;
+            if self.kernel == RunningKernel::Checking {
+                self.kernel = RunningKernel::Confirmed;
+            }
             if let Ok(Err(failure)) = result {
                 kernel.write_log(Level::Error, "update", format_args!("{}", failure.text));
             }
         }
+        self.rolling.step(kernel);
+    }
+
+    fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
+        self.rolling.due
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
         true
     }
 
-    fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+    fn visit_warnings(&self, visit: &mut dyn FnMut(&str, fmt::Arguments<'_>)) {
+        let mut warn = |text: fmt::Arguments<'_>| visit("update status", text);
         if self.counters.rolled_back > 0 && self.counters.installed == 0 {
-            visit(
-                "update status",
-                format_args!("the last update was rolled back"),
-            );
+            warn(format_args!("the last update was rolled back"));
+        }
+        let Some(update) = &self.rolling.update else {
+            return;
+        };
+        let name = &update.name;
+        if let Some(UpdateDecision::Abort { reason }) = &update.decision {
+            warn(format_args!(
+                "the cluster's update to {name} was stopped: {reason}"
+            ));
+        } else if !update.is_finished {
+            warn(format_args!("the cluster is being updated to {name}"));
+        } else if self.running_id.is_some_and(|id| id != update.id) {
+            warn(format_args!(
+                "this node does not run {name}, the cluster's last update; see cluster update"
+            ));
         }
     }
 

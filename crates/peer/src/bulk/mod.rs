@@ -45,6 +45,7 @@ pub enum BulkService {
     Containers,
     Machines,
     Files,
+    Updates,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -17,9 +17,9 @@ use std::ops::Range;
 
 const SECOND: Duration = Duration::from_secs(1);
 const OCTETS: [u8; 4] = [10, 77, 0, 50];
-const IPV4: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 50));
+pub(super) const IPV4: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 50));
 const IPV6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 0x50));
-const GET: &[u8] = b"GET / HTTP/1.1\r\nHost: web\r\n\r\n";
+pub(super) const GET: &[u8] = b"GET / HTTP/1.1\r\nHost: web\r\n\r\n";
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
 /// The EtherType and the fixed fields of ARP, without the last byte of the operation.
@@ -61,9 +61,9 @@ impl Host for Client {
     }
 }
 
-struct Site {
-    world: World,
-    lan: Segment,
+pub(super) struct Site {
+    pub world: World,
+    pub lan: Segment,
     client: Client,
     /// The address that the client uses.
     address: IpAddr,
@@ -77,7 +77,12 @@ impl Site {
     }
 
     fn new(machines: Vec<Settings>, lan: Segment, address: IpAddr) -> Self {
-        let mut world = World::with_formatted_disks(machines, Duration::from_secs(2));
+        let world = World::with_formatted_disks(machines, Duration::from_secs(2));
+        Self::around(world, lan, address)
+    }
+
+    /// Gives a cluster its address and a client.
+    pub(super) fn around(mut world: World, lan: Segment, address: IpAddr) -> Self {
         world.exec_ok(0, &format!("cluster address add {IPV4}"));
         world.exec_ok(0, &format!("cluster address add {IPV6}"));
         world.run_for(Duration::from_secs(2));
@@ -100,7 +105,7 @@ impl Site {
         }
     }
 
-    fn wait(&mut self, milliseconds: u64) {
+    pub(super) fn wait(&mut self, milliseconds: u64) {
         let span = Duration::from_millis(milliseconds);
         self.world
             .run_with_host(&mut self.client, span, |_, _| false);
@@ -130,7 +135,7 @@ impl Site {
     }
 
     /// Waits long enough for one retransmission of the SYN.
-    fn dial(&mut self, port: u16) -> SocketHandle {
+    pub(super) fn dial(&mut self, port: u16) -> SocketHandle {
         let socket = self.client.peer.dial((self.address, port), 4096);
         let span = Duration::from_millis(1500);
         self.world
@@ -140,7 +145,7 @@ impl Site {
         socket
     }
 
-    fn exchange(&mut self, socket: SocketHandle, request: &[u8]) -> Vec<u8> {
+    pub(super) fn exchange(&mut self, socket: SocketHandle, request: &[u8]) -> Vec<u8> {
         // A connection that has failed gives an empty answer.
         let _ = self.client.peer.socket(socket).send_slice(request);
         self.wait(100);
@@ -149,10 +154,14 @@ impl Site {
         bytes[..count.unwrap_or(0)].to_vec()
     }
 
-    fn fetch(&mut self, port: u16, request: &[u8]) -> String {
+    pub(super) fn close(&mut self, socket: SocketHandle) {
+        self.client.peer.socket(socket).close();
+    }
+
+    pub(super) fn fetch(&mut self, port: u16, request: &[u8]) -> String {
         let socket = self.dial(port);
         let answer = self.exchange(socket, request);
-        self.client.peer.socket(socket).close();
+        self.close(socket);
         String::from_utf8_lossy(&answer).into_owned()
     }
 

@@ -9,10 +9,13 @@ const SETTLE: Duration = Duration::from_secs(3);
 
 /// Boots machines that have one network card, a blank disk and a stick.
 fn with_sticks(count: usize) -> World {
-    let lan = Segment::new(0);
+    with_sticks_on(&Segment::new(0), count, "")
+}
+
+pub(super) fn with_sticks_on(lan: &Segment, count: usize, settings: &str) -> World {
     let machines = (1..=count as u64).map(|seed| Settings {
         seed,
-        command_line: format!("shell=framed ip=192.168.1.{seed}/24"),
+        command_line: format!("shell=framed ip=10.77.0.{seed}/24 {settings}"),
         disks: vec![DiskSettings::ssd(148), DiskSettings::ssd(1)],
         segments: vec![lan.clone()],
         screen_columns: Some(100),
@@ -30,7 +33,7 @@ fn with_sticks(count: usize) -> World {
     world
 }
 
-fn install(world: &mut World, machine: usize) {
+pub(super) fn install(world: &mut World, machine: usize) {
     let plan = world.exec_ok(machine, "install disk0");
     let (_, command) = plan.split_once("run: ").expect("a command");
     world.exec_ok(machine, command.trim());
@@ -43,7 +46,7 @@ fn installed(count: usize) -> World {
     world
 }
 
-fn admit_line(world: &mut World, machine: usize) -> String {
+pub(super) fn admit_line(world: &mut World, machine: usize) -> String {
     world.exec_ok(machine, "cluster code").trim().into()
 }
 
@@ -63,7 +66,7 @@ fn expect_on_screen(world: &mut World, text: &str) {
 #[test]
 fn the_screen_shows_the_next_step_and_no_report_shows_the_code() {
     let mut world = with_sticks(1);
-    expect_on_screen(&mut world, "address 192.168.1.1");
+    expect_on_screen(&mut world, "address 10.77.0.1");
     expect_on_screen(&mut world, "install disk0");
     expect(&mut world, 0, "status", "install disk0");
     install(&mut world, 0);
@@ -84,7 +87,7 @@ fn a_single_node_grows_with_its_data_and_the_cluster_survives_a_power_cut() {
     world.exec_ok(0, "kv set greeting hello");
     world.power_cycle(0);
     world.run_for(SETTLE);
-    expect(&mut world, 0, "cluster nodes", "192.168.1.3");
+    expect(&mut world, 0, "cluster nodes", "10.77.0.3");
     for machine in [1, 2] {
         let line = admit_line(&mut world, machine);
         let admitted = format!("admitted node {}", machine + 1);

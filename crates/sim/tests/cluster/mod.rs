@@ -17,6 +17,7 @@ mod scripts;
 mod shards;
 mod store;
 mod system;
+mod update;
 
 use rayos_redis::entry::{EntryStamp, write_stamp};
 

@@ -329,6 +329,14 @@ impl Database {
             "the store would stop on all nodes: {left} of {all} voters would be left; add --force to do it anyway"
         )))
     }
+
+    /// Like `check_safe_to_stop`, but says no while this node does not know how the others are doing.
+    pub(crate) fn can_spare_this_node(&self, now: Instant) -> bool {
+        let knows_peers = self
+            .running()
+            .is_ok_and(|it| !it.peer_progress(now).1.is_empty());
+        (self.is_leader() || knows_peers) && self.check_safe_to_stop(now).is_ok()
+    }
 }
 
 impl Stage {

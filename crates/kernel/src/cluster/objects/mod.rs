@@ -95,6 +95,11 @@ pub(crate) fn catalog_of(cx: &KernelContext) -> Option<&CatalogTable> {
     cx.get::<Database>().table(CATALOG_TABLE)?.1
 }
 
+/// Whether distributed storage has been started in this cluster.
+pub(crate) fn has_placement_map(cx: &KernelContext) -> bool {
+    catalog_of(cx).is_some_and(|it| it.contains(rayos_objects::catalog::MAP_FIELD.as_bytes()))
+}
+
 fn update_for(swap: CatalogSwap) -> TableUpdate {
     let mut update = TableUpdate::new(CATALOG_TABLE);
     if swap.writes.is_empty() {

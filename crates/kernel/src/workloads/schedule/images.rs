@@ -19,6 +19,7 @@ use rayos_base::log::Level;
 use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
+use rayos_peer::bulk::BulkService;
 use rayos_workloads::state::{NodeNumber, ScheduleState};
 
 /// How long a new image is searched for before that counts as a failure. The node that has it may still be starting.
@@ -117,7 +118,7 @@ impl ImageReplicator {
     pub fn step(&mut self, logs: &mut ServiceLogs, cx: &mut KernelContext) {
         logs.receive(cx);
         self.uploads.retain(|it| !it.is_ready());
-        while let Some(upload) = Upload::accept(cx) {
+        while let Some(upload) = Upload::accept(cx, BulkService::Files) {
             let task = cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
                 serve(&mut cx, upload).await
             });
@@ -144,6 +145,7 @@ async fn serve(cx: &mut TaskContext, upload: Upload) -> Result<(), Failure> {
         FetchRequest::Code { compiler, module } => {
             Containers::upload_code(cx, upload, compiler, module).await
         }
+        FetchRequest::Update(_) => upload.finish(cx, Ok(())).await,
     }
 }
 

@@ -16,6 +16,7 @@ pub mod gauge;
 pub mod images;
 pub mod logs;
 mod machines;
+pub(crate) mod maintenance;
 mod moves;
 pub(crate) mod overview;
 mod ports;
@@ -32,7 +33,7 @@ use crate::storage::Storage;
 use crate::subsystem::uses;
 use crate::workloads::containers::Containers;
 use crate::workloads::vm::Guests;
-pub use moves::{drain_this_node, has_replicas_here, movable_count};
+pub use moves::{drain_this_node, has_replicas_here, movable_replicas};
 pub use subsystem::{ENTRY, Scheduler};
 
 uses!(Scheduler: Security, Storage, Network, Cluster, Containers, Guests, Database);

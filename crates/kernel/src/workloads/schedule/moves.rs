@@ -235,13 +235,13 @@ pub fn has_replicas_here(cx: &KernelContext) -> bool {
     replicas.any(|it| it.is_on(subsystem::node(cx)))
 }
 
-/// Number of this node's containers that are moving away or would fit on another node.
-pub fn movable_count(cx: &KernelContext) -> usize {
+/// This node's containers that are moving away or would fit on another node.
+pub fn movable_replicas(cx: &KernelContext) -> impl Iterator<Item = &Replica> {
     let node = subsystem::node(cx);
     let Scheduler { state, .. } = cx.get();
     let here = state.plan.replicas_on(node);
     let is_drained = state.desired.drained.contains(&node);
-    let is_movable = |replica: &&Replica| {
+    let is_movable = move |replica: &&Replica| {
         let service = state.desired.services.get(&replica.service);
         let planned = state.plan.replicas_of(&replica.service).count();
         let has_replacement = service.is_some_and(|it| planned > it.replicas);
@@ -251,14 +251,17 @@ pub fn movable_count(cx: &KernelContext) -> usize {
         let request = PlacementRequest::for_replica(replica);
         !replica.is_leaving() && request.fits_elsewhere(state, node)
     };
-    here.filter(is_movable).count()
+    here.filter(is_movable)
 }
 
 /// Drains this node before a shutdown. Fails if any container remains that is not pinned by `--node`.
 pub async fn drain_this_node(cx: &mut TaskContext) -> Result<(), Failure> {
     let node = cx.with(|kernel, _| subsystem::node(kernel));
     begin_drain(cx, &ConfigChange::by_kernel("drain for a shutdown"), node).await?;
-    watch(cx, |kernel| (movable_count(kernel) == 0).then_some(())).await?;
+    watch(cx, |kernel| {
+        (movable_replicas(kernel).count() == 0).then_some(())
+    })
+    .await?;
     let stranded = cx.with(|kernel, _| {
         let mut replicas = refreshed_state(kernel).plan.replicas_on(node);
         replicas

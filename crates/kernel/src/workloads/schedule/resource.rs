@@ -22,6 +22,7 @@ use rayos_workloads::state::{
     Binding, DesiredState, NodeNumber, PlacementPolicy, PlacementStrategy, Service,
     ServiceTemplate, encode,
 };
+use rayos_workloads::update::{TurnStage, UpdateTurn};
 use rayos_workloads::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, SERVED_REPLICAS_MAX};
 use serde::{Deserialize, Serialize};
 
@@ -286,6 +287,12 @@ impl Scheduler {
         desired.policy.strategy = settings.strategy;
         desired.policy.cpu_percent = settings.cpu_percent;
         desired.drained.extend(settings.drained);
+        if let Some(UpdateTurn { node, stage, .. }) = self.update_turn
+            && stage != TurnStage::Verifying
+        {
+            desired.drained.insert(node);
+            desired.rebooting = (stage == TurnStage::Rebooting).then_some(node);
+        }
         for service in &self.services {
             // A version that already runs keeps its revision, which may be from a retry.
             let rollout = self.state.plan.rollouts.get(&service.name);

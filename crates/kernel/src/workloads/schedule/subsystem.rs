@@ -36,6 +36,7 @@ use rayos_workloads::state::{
     self, Binding, MigrationOutcome, NodeNumber, NodeReport, Plan, PlannedMigration,
     ScheduleReader, ScheduleState,
 };
+use rayos_workloads::update::UpdateTurn;
 use rayos_workloads::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, planner};
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
@@ -89,6 +90,7 @@ pub struct Scheduler {
     pub(super) problem: Option<String>,
     pub(super) reader: ScheduleReader,
     pub(super) services: Vec<ConfiguredService>,
+    pub(super) update_turn: Option<UpdateTurn>,
     /// Whether the configuration has changed since the last round.
     is_reconfigured: bool,
     pub(super) bound: BoundServices,
@@ -127,6 +129,13 @@ impl Scheduler {
         self.services = services;
         self.is_reconfigured = true;
         self.due = Some(Instant::ZERO);
+    }
+
+    /// Drains the node whose kernel is being updated. The configuration stays as it is, so the admin's drains do too.
+    pub(crate) fn set_update_turn(&mut self, turn: Option<UpdateTurn>, cx: &mut KernelContext) {
+        self.update_turn = turn;
+        self.is_reconfigured = true;
+        self.read(cx);
     }
 
     pub(super) fn round(&mut self, cx: &mut KernelContext) {

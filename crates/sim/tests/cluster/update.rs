@@ -1,0 +1,292 @@
+//! One command updates three installed nodes, under load and under faults.
+
+use super::address::{GET, IPV4, Site};
+use super::admission::{admit_line, install, with_sticks_on};
+use crate::assert_contains;
+use rayos_base::digest::{Hex, sha256};
+use rayos_base::disk::SECTOR_BYTES;
+use rayos_base::time::Duration;
+use rayos_boot::{BootState, BundleIndex, TrialState, UpdatePackage};
+use rayos_sim::segment::Segment;
+use rayos_sim::{Settings, programs};
+use smoltcp::iface::SocketHandle;
+
+const KEY: [u8; 32] = [7; 32];
+const NEW_CODE: &[u8] = b"the new code";
+const SETTLE: Duration = Duration::from_secs(3);
+/// The time that the firmware takes.
+const BOOT_TIME: Duration = Duration::from_secs(5);
+
+fn update_file(key: &[u8; 32]) -> Vec<u8> {
+    let kernel = Vec::from_iter((0..200_001).map(|at| (at % 251) as u8));
+    let code = sha256(&[b"the read-only data of a simulated kernel", NEW_CODE]);
+    let index = BundleIndex::of(&[], &[]);
+    let header = UpdatePackage::sign(&kernel, &index, code, "1.1", key).to_bytes();
+    [&header[..], &kernel, &index.0].concat()
+}
+
+struct Rig {
+    site: Site,
+    /// The machines in the order in which they rebooted.
+    reboots: Vec<usize>,
+    /// The machine whose network card the new kernel cannot drive.
+    unsupported: Option<usize>,
+    has_load: bool,
+    connection: Option<SocketHandle>,
+    writes_acknowledged: u64,
+}
+
+impl Rig {
+    fn new(count: usize) -> Self {
+        let lan = Segment::new(0);
+        let key = ed25519_dalek::SigningKey::from_bytes(&KEY).verifying_key();
+        let settings = format!("store=open update-key={}", Hex(key.as_bytes()));
+        let mut world = with_sticks_on(&lan, count, &settings);
+        (0..count).for_each(|machine| install(&mut world, machine));
+        world.run_for(SETTLE);
+        world.exec_ok(0, "cluster create");
+        for machine in 1..count {
+            let line = admit_line(&mut world, machine);
+            world.exec_ok(0, &line);
+            world.run_for(SETTLE);
+        }
+        world.put_file(0, "new", &update_file(&KEY)).unwrap();
+        Self {
+            site: Site::around(world, lan, IPV4),
+            reboots: Vec::new(),
+            unsupported: None,
+            has_load: false,
+            connection: None,
+            writes_acknowledged: 0,
+        }
+    }
+
+    fn start_load(&mut self, options: &str) {
+        let world = &mut self.site.world;
+        let program = programs::compile("web").unwrap();
+        world.put_file(0, "web.wasm", &program).unwrap();
+        let line = format!("schedule run web.wasm --expose 80 --replicas 3 -m 256K {options}");
+        world.exec_ok(0, &line);
+        self.site.wait(5000);
+        self.has_load = true;
+    }
+
+    /// Sends a request on a connection that is kept for as long as the server allows, and writes to the store.
+    fn send_requests(&mut self) {
+        let site = &mut self.site;
+        let socket = self.connection.take().unwrap_or_else(|| site.dial(8000));
+        let answer = String::from_utf8(site.exchange(socket, GET)).unwrap();
+        assert!(
+            answer.contains("hello"),
+            "after {:?}: {answer}",
+            self.reboots
+        );
+        if answer.to_lowercase().contains("connection: close") {
+            site.close(socket);
+        } else {
+            self.connection = Some(socket);
+        }
+        if site.fetch(6379, b"INCR count\r\n").starts_with(':') {
+            self.writes_acknowledged += 1;
+        }
+    }
+
+    fn pass_time(&mut self, span: Duration) {
+        let end = self.site.world.now() + span;
+        while self.site.world.now() < end {
+            if self.has_load {
+                self.send_requests();
+            } else {
+                self.site.wait(200);
+            }
+        }
+    }
+
+    fn boot_state(&mut self, machine: usize) -> BootState {
+        let disk = self.site.world.machine(machine).disks[0].durable_contents();
+        let sector = &disk[BootState::SECTOR as usize * SECTOR_BYTES..];
+        BootState::parse(&disk[SECTOR_BYTES..], sector).unwrap()
+    }
+
+    /// Does what the boot loader does.
+    fn boot(&mut self, machine: usize) {
+        let mut state = self.boot_state(machine);
+        state.trial = match state.trial {
+            TrialState::Pending => TrialState::Started,
+            TrialState::Started => TrialState::Failed,
+            other => other,
+        };
+        let is_new = state.trial == TrialState::Started || state.good.package.bytes > 0;
+        let pc = self.site.world.machine(machine);
+        pc.disks[0].tamper(BootState::SECTOR, |bytes| {
+            bytes.copy_from_slice(&state.to_bytes())
+        });
+        pc.settings.kernel_code = if is_new {
+            NEW_CODE
+        } else {
+            Settings::default().kernel_code
+        };
+        let is_broken = is_new && self.unsupported == Some(machine);
+        self.site.lan.set_link(machine, !is_broken);
+        self.site.world.restart(machine);
+    }
+
+    /// Runs, with the reboots that nodes ask for, until `update status` on `machine` contains `text`.
+    #[track_caller]
+    fn run_until(&mut self, machine: usize, text: &str) -> String {
+        let deadline = self.site.world.now() + Duration::from_secs(400);
+        loop {
+            self.pass_time(Duration::from_millis(500));
+            for machine in 0..self.site.world.node_count() {
+                if self
+                    .site
+                    .world
+                    .machine(machine)
+                    .power_actions
+                    .pop()
+                    .is_some()
+                {
+                    self.reboots.push(machine);
+                    self.site.world.crash(machine);
+                    self.pass_time(BOOT_TIME);
+                    self.boot(machine);
+                    self.pass_time(Duration::from_secs(1));
+                }
+            }
+            let answer = self.site.world.try_exec(machine, "update status", SETTLE);
+            let status = answer.map(|it| it.text).unwrap_or_default();
+            if status.contains(text) {
+                return status;
+            }
+            assert!(self.site.world.now() < deadline, "{status}");
+        }
+    }
+
+    #[track_caller]
+    fn expect(&mut self, machine: usize, line: &str, text: &str) {
+        assert_contains(&self.site.world.exec(machine, line).text, text);
+    }
+
+    /// Checks what all nodes run, now and after a power cut.
+    #[track_caller]
+    fn expect_updated(&mut self, is_updated: bool) {
+        assert!(
+            !self
+                .site
+                .world
+                .exec_ok(0, "cluster nodes")
+                .contains("drain")
+        );
+        for machine in 0..self.site.world.node_count() {
+            for _ in 0..2 {
+                let code = self.site.world.machine(machine).settings.kernel_code;
+                assert_eq!(code == NEW_CODE, is_updated, "machine {machine}");
+                self.site.world.crash(machine);
+                self.boot(machine);
+            }
+        }
+        self.site.wait(4000);
+    }
+}
+
+#[test]
+fn no_request_fails_and_no_write_is_lost() {
+    // With the second, no replica can leave its node.
+    for options in ["", "--group web --strategy strict-spread"] {
+        let mut rig = Rig::new(3);
+        rig.start_load(options);
+        rig.expect(0, "cluster update new", "all nodes have 1.1");
+        rig.expect(0, "cluster update new", "being updated");
+        rig.expect(0, "update install new", "being updated");
+        rig.run_until(1, "complete");
+        assert_eq!(rig.reboots, [1, 2, 0]);
+        rig.expect_updated(true);
+        let count = rig.site.world.exec_ok(0, "kv get count");
+        assert!(rig.writes_acknowledged > 100);
+        assert!(count.trim().parse::<u64>().unwrap() >= rig.writes_acknowledged);
+    }
+}
+
+#[test]
+fn a_kernel_that_cannot_rejoin_is_rolled_back_on_all_nodes_that_tried_it() {
+    for (unsupported, reboots) in [(1, &[1, 1][..]), (2, &[1, 2, 2, 1])] {
+        let mut rig = Rig::new(3);
+        rig.unsupported = Some(unsupported);
+        rig.expect(0, "cluster update new", "all nodes have");
+        rig.run_until(0, "stopped");
+        assert_eq!(rig.reboots, reboots);
+        rig.expect_updated(false);
+        let reason = format!("node {}: the new kernel", unsupported + 1);
+        rig.expect(0, "status problems --json", &reason);
+
+        rig.unsupported = None;
+        rig.expect(0, "cluster update new", "all nodes have");
+        rig.run_until(0, "complete");
+    }
+}
+
+#[test]
+fn the_update_outlives_the_node_on_which_it_was_typed() {
+    let mut rig = Rig::new(3);
+    rig.expect(0, "cluster update new", "all nodes have");
+    rig.run_until(2, "verifying");
+    rig.site.world.crash(0);
+    assert_contains(&rig.run_until(2, "would lose its majority"), "it is down");
+    assert_eq!(rig.reboots, [1]);
+    rig.boot(0);
+    rig.run_until(2, "complete");
+    rig.expect_updated(true);
+}
+
+#[test]
+fn a_cancelled_update_goes_back_and_keeps_the_admins_drain() {
+    let mut rig = Rig::new(3);
+    rig.expect(0, "cluster drain 2", "draining");
+    rig.expect(0, "cluster update new", "all nodes have");
+    rig.run_until(0, "verifying");
+    rig.expect(2, "update cancel", "cancelled");
+    rig.run_until(0, "stopped");
+    rig.expect(0, "cluster nodes", "drained");
+    rig.expect(0, "cluster undrain 2", "schedulable");
+    rig.expect(0, "update cancel", "forgot");
+    rig.site.wait(1000);
+    assert!(!rig.site.world.exec(0, "status").text.contains("update"));
+    rig.expect_updated(false);
+}
+
+#[test]
+fn no_node_reboots_unless_all_trust_the_update() {
+    let mut rig = Rig::new(3);
+    rig.site
+        .world
+        .put_file(0, "foreign", &update_file(&[8; 32]))
+        .unwrap();
+    rig.expect(0, "cluster update foreign", "not signed");
+    rig.site.world.crash(2);
+    rig.site.wait(5000);
+    rig.expect(0, "cluster update new", "node 3 is down");
+    let other_key = format!(" update-key={}", Hex(&[9; 32]));
+    rig.site.world.machine(2).settings.command_line += &other_key;
+    rig.boot(2);
+    rig.site.wait(5000);
+    rig.expect(0, "cluster update new", "node 3: the update is not signed");
+    rig.run_until(0, "stopped");
+    assert_eq!(rig.reboots, [0; 0]);
+}
+
+#[test]
+fn one_node_updates_itself_and_two_need_force() {
+    for (count, line) in [(1, "cluster update new"), (2, "cluster update new --force")] {
+        let mut rig = Rig::new(count);
+        if count == 2 {
+            rig.expect(0, "cluster update new", "add --force");
+        }
+        // The second run finds nothing to do.
+        for _ in 0..2 {
+            rig.expect(0, line, "all nodes have");
+            rig.run_until(0, "complete");
+            assert_eq!(rig.reboots.len(), count);
+        }
+        rig.expect_updated(true);
+    }
+}
