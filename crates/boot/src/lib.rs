@@ -5,6 +5,7 @@
 #![cfg_attr(not(test), no_std)]
 #![forbid(unsafe_code)]
 
+mod bundle;
 pub mod checksum;
 mod code_signature;
 pub mod fat;
@@ -16,6 +17,7 @@ pub mod pxe;
 mod segments;
 mod state;
 
+pub use bundle::{BundleEntry, BundleIndex, BundledFile};
 pub use code_signature::CodeSignature;
 pub use load::{Firmware, LoadError, Payload, load};
 pub use manifest::Manifest;
@@ -25,7 +27,6 @@ pub use state::{BootState, KernelSlot, TrialState};
 
 pub const KERNEL_FILE: &str = "rayos.elf";
 pub const CONFIG_FILE: &str = "rayos.cfg";
-pub const COMPILER_FILE: &str = "compiler.bin";
 /// Some editors of Windows begin a file with this character.
 pub const BYTE_ORDER_MARK: char = '\u{feff}';
 

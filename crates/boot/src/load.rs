@@ -192,7 +192,9 @@ mod tests {
             let mut state = BootState::parse(&disk, &disk).unwrap();
             [state.good, state.new] = [(GOOD_AT, "good"), (NEW_AT, "new")].map(|(at, name)| {
                 disk[at..][..name.len()].copy_from_slice(name.as_bytes());
-                let package = UpdatePackage::sign(name.as_bytes(), [0; 32], name, update_secret);
+                let index = crate::BundleIndex::of(&[], &[]);
+                let package =
+                    UpdatePackage::sign(name.as_bytes(), &index, [0; 32], name, update_secret);
                 KernelSlot {
                     sector: (at / SECTOR_BYTES) as u64,
                     package,

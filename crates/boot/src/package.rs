@@ -1,10 +1,12 @@
-//! The signed header of an update. The kernel's file follows it.
+//! The signed header of an update.
+//!
+//! The body follows it: the kernel's file, a [`BundleIndex`], and the files that the index lists.
 
-use crate::{Digest, field, record, sha256};
+use crate::{BundleIndex, BundledFile, Digest, field, record, sha256};
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 
 const MAGIC: &[u8; 16] = b"RAYOS PACKAGE 1\0";
-const SIGNED_BYTES: usize = 120;
+const SIGNED_BYTES: usize = 160;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct UpdatePackage {
@@ -15,6 +17,8 @@ pub struct UpdatePackage {
     pub code: Digest,
     /// ASCII, padded with zeros.
     pub(crate) name: [u8; Self::NAME_BYTES],
+    pub(crate) body_bytes: u64,
+    pub index_digest: Digest,
     /// The Ed25519 signature of the other fields.
     pub(crate) signature: [u8; 64],
 }
@@ -23,17 +27,30 @@ impl UpdatePackage {
     pub const NAME_BYTES: usize = 32;
     pub const HEADER_BYTES: usize = SIGNED_BYTES + 64;
 
-    pub fn sign(kernel: &[u8], code: Digest, name: &str, secret: &[u8; 32]) -> Self {
+    pub fn sign(
+        kernel: &[u8],
+        index: &BundleIndex,
+        code: Digest,
+        name: &str,
+        secret: &[u8; 32],
+    ) -> Self {
         let mut package = Self {
             bytes: kernel.len() as u64,
             digest: sha256(kernel),
             code,
             name: record(&[name.as_bytes()]),
+            body_bytes: kernel.len() as u64 + index.bytes_before(BundledFile::ALL.len()),
+            index_digest: index.digest(),
             signature: [0; 64],
         };
         let signed = &package.to_bytes()[..SIGNED_BYTES];
         package.signature = SigningKey::from_bytes(secret).sign(signed).to_bytes();
         package
+    }
+
+    /// The length of all that follows the header. A slot holds these bytes unchanged.
+    pub const fn body_bytes(&self) -> u64 {
+        self.body_bytes
     }
 
     /// The update's name, up to the first byte that is not printable.
@@ -56,6 +73,8 @@ impl UpdatePackage {
             digest: field(header, 24),
             code: field(header, 56),
             name: field(header, 88),
+            body_bytes: u64::from_le_bytes(field(header, 120)),
+            index_digest: field(header, 128),
             signature: field(header, SIGNED_BYTES),
         })
     }
@@ -68,6 +87,8 @@ impl UpdatePackage {
             &self.digest,
             &self.code,
             &self.name,
+            &self.body_bytes.to_le_bytes(),
+            &self.index_digest,
             &self.signature,
         ])
     }

@@ -12,6 +12,8 @@ const SLOTS_AT: usize = 40;
 const SLOT_BYTES: usize = 80;
 const DIGESTS_AT: usize = SLOTS_AT + 2 * SLOT_BYTES;
 const SIGNATURES_AT: usize = DIGESTS_AT + 2 * 32;
+const BODY_BYTES_AT: usize = SIGNATURES_AT + 2 * 64;
+const INDEX_DIGESTS_AT: usize = BODY_BYTES_AT + 2 * 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TrialState {
@@ -40,6 +42,8 @@ impl KernelSlot {
                 name: field(sector, at + 48),
                 digest: field(sector, DIGESTS_AT + index * 32),
                 signature: field(sector, SIGNATURES_AT + index * 64),
+                body_bytes: u64::from_le_bytes(field(sector, BODY_BYTES_AT + index * 8)),
+                index_digest: field(sector, INDEX_DIGESTS_AT + index * 32),
             },
         }
     }
@@ -101,6 +105,10 @@ impl BootState {
             &self.new.package.digest,
             &self.good.package.signature,
             &self.new.package.signature,
+            &self.good.package.body_bytes.to_le_bytes(),
+            &self.new.package.body_bytes.to_le_bytes(),
+            &self.good.package.index_digest,
+            &self.new.package.index_digest,
         ])
     }
 }
@@ -113,9 +121,10 @@ mod tests {
     fn a_state_belongs_to_one_installation() {
         let mut state = BootState::parse(&[7; 512], &[0; 512]).unwrap();
         state.trial = TrialState::Pending;
+        let index = crate::BundleIndex::of(b"compiler", b"runtime");
         state.new = KernelSlot {
             sector: 9,
-            package: UpdatePackage::sign(b"12345", [3; 32], "x", &[1; 32]),
+            package: UpdatePackage::sign(b"12345", &index, [3; 32], "x", &[1; 32]),
         };
         let sector = state.to_bytes();
         // The offsets that installed loaders read.

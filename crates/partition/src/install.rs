@@ -18,7 +18,10 @@ use rayos_fat::{Sector, rescale_boot_sector};
 pub(crate) const EFI_SYSTEM: Guid =
     Guid::new(0xc12a_7328, 0xf81f, 0x11d2, 0xba4b, 0x00a0_c93e_c93b);
 const BIOS_BOOT: Guid = Guid::new(0x2168_6148, 0x6449, 0x6e6f, 0x744e, 0x6565_6445_4649);
-pub const UPDATE_SLOT_SECTORS: u64 = (40 << 20) / SECTOR_BYTES as u64;
+/// Each update slot gets 1/16 of the disk, within the bounds below. It cannot grow after the installation.
+const UPDATE_SLOT_SHARE: u64 = 16;
+pub(crate) const UPDATE_SLOT_SECTORS_MIN: u64 = (40 << 20) / SECTOR_BYTES as u64;
+const UPDATE_SLOT_SECTORS_MAX: u64 = (256 << 20) / SECTOR_BYTES as u64;
 /// The offsets of the volume label in a FAT16 and a FAT32 boot sector.
 const LABELS_AT: [usize; 2] = [43, 71];
 /// Offsets of the MBR partition entries. Each entry has its type at byte 4 and its sector range at byte 8.
@@ -127,7 +130,9 @@ impl BootImage {
     /// Plans the usual partitions after the image and the update slots.
     pub(crate) fn plan(&self, disk: usize, sectors: u64) -> Result<DiskLayout, DiskTooSmall> {
         let image = self.region.sectors.next_multiple_of(PARTITION_AT);
-        let taken = image + 2 * UPDATE_SLOT_SECTORS;
+        let share = (sectors / UPDATE_SLOT_SHARE).next_multiple_of(PARTITION_AT);
+        let slot = share.clamp(UPDATE_SLOT_SECTORS_MIN, UPDATE_SLOT_SECTORS_MAX);
+        let taken = image + 2 * slot;
         let layout = DiskLayout::plan(disk, sectors.saturating_sub(taken));
         let mut layout = layout.map_err(|it| DiskTooSmall {
             sectors,
@@ -139,7 +144,7 @@ impl BootImage {
         layout.updates = Some(DiskRegion {
             disk,
             first: PARTITION_AT + image,
-            sectors: 2 * UPDATE_SLOT_SECTORS,
+            sectors: 2 * slot,
         });
         layout.boot = Some(DiskRegion {
             disk,

@@ -43,7 +43,6 @@ mod plan;
 mod tests;
 
 pub use content::{DiskContents, DiskState};
-pub use install::UPDATE_SLOT_SECTORS;
 pub use layouts::DiskLayouts;
 pub use layouts::{FormatRequest, LayoutError};
 pub use plan::{DiskLayout, DiskTooSmall, DiskVersionError, log_setup};

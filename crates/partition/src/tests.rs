@@ -341,7 +341,7 @@ fn the_table_is_written_only_after_the_whole_boot_image() {
     assert!(gpt::is_protective(&fixture.rig.disks[0]));
     assert_eq!(
         fixture.layouts.state(0).layout().unwrap().exchange.first,
-        4096 + 2 * crate::UPDATE_SLOT_SECTORS
+        4096 + 2 * crate::install::UPDATE_SLOT_SECTORS_MIN
     );
 }
 

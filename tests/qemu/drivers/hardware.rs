@@ -12,7 +12,7 @@ use rayos_tests::lab::{GUEST, Lab, host};
 use rayos_tests::{form, poll, screen};
 use serde_json::json;
 use xtask::deadline::Deadline;
-use xtask::image::update;
+use xtask::image::{Bundle, update};
 use xtask::qemu::devices::{Device, HardwareModel};
 use xtask::qemu::{Boot, BootMedium, BootSource, Machine, Platform, QemuConfig, TpmInterface};
 use xtask::session::{SerialLine, Session};
@@ -371,8 +371,8 @@ mod interop {
             .position(|it| it == help)
             .context("no help text")?;
         kernel[at..at + 6].copy_from_slice(b"UPDATE");
-        let good = update::sign_package(&kernel, "good", &UPDATE_KEY)?;
-        let foreign = update::sign_package(&kernel, "foreign", &[8; 32])?;
+        let good = update::sign_package(&kernel, &Bundle::default(), "good", &UPDATE_KEY)?;
+        let foreign = update::sign_package(&kernel, &Bundle::default(), "foreign", &[8; 32])?;
         for (package, answer) in [
             (&foreign[..9000], "not signed"),
             (&good[..9000], "damaged"),
@@ -389,7 +389,7 @@ mod interop {
         kernel[24..32].fill(0);
         let output = offer(
             &mut guest,
-            update::sign_package(&kernel, "bad", &UPDATE_KEY)?,
+            update::sign_package(&kernel, &Bundle::default(), "bad", &UPDATE_KEY)?,
         )?;
         ensure!(output.contains("reboot to try it"), "{output}");
         drop(guest);

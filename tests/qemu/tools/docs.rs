@@ -220,6 +220,8 @@ fn run_commands(interop: bool) {
             shell
                 .current_dir(workspace::root())
                 .args(["-c", command])
+                // `image` would create the user's key for updates.
+                .env("XDG_CONFIG_HOME", bin.path())
                 .env("PATH", &path);
             let output = process::output(&mut shell, Deadline::after(COMMAND_WITHIN)).unwrap();
             if !output.success {

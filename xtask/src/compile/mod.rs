@@ -71,7 +71,7 @@ pub fn build_node_compiler() -> anyhow::Result<CompiledProgram> {
         .join("release/rayos-compiler.wasm");
     compile(
         &module,
-        &target().join(rayos_boot::COMPILER_FILE),
+        &target().join(rayos_boot::BundledFile::Compiler.name()),
         "compiler",
     )
 }

@@ -1,6 +1,7 @@
 //! `image`: creates disk images, a CD image, and the files for network boot.
 
 mod build;
+mod bundle;
 pub mod config;
 mod disk;
 pub mod secure_boot;
@@ -13,10 +14,12 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use rayos_boot::{COMPILER_FILE, CONFIG_FILE, KERNEL_FILE};
+use rayos_boot::{BundledFile, CONFIG_FILE, KERNEL_FILE};
 
 pub use self::build::{build_loaders, stripped_kernel};
+pub use self::bundle::Bundle;
 
+use self::bundle::BundleOptions;
 use self::disk::Node;
 use crate::doctor::{self, Purpose};
 use crate::kernel::{self, BuildProfile};
@@ -57,18 +60,17 @@ pub struct ContentOptions {
     #[arg(long, value_name = "KEY")]
     pub sign: Option<PathBuf>,
 
-    /// Leave out the compiler for the programs of containers, whose first build can take 20 minutes
-    #[arg(long)]
-    no_compiler: bool,
+    #[command(flatten)]
+    update_key: update::KeyOption,
+
+    #[command(flatten)]
+    bundle: BundleOptions,
 }
 
 impl ContentOptions {
     /// What `build` needs tools for.
     pub fn purposes(&self) -> Vec<Purpose> {
-        let mut purposes = vec![Purpose::Build];
-        if !self.no_compiler {
-            purposes.push(Purpose::Programs);
-        }
+        let mut purposes = self.bundle.purposes();
         if self.sign.is_some() {
             purposes.push(Purpose::Signing);
         }
@@ -82,13 +84,9 @@ impl ContentOptions {
             .as_deref()
             .map(secure_boot::Key::open_or_create)
             .transpose()?;
-        let mut files =
-            BootFiles::new(&kernel::ensure_built(BuildProfile::Release)?, &self.cmdline)?;
-        if !self.no_compiler {
-            let compiler = compile::build_node_compiler()
-                .context("cannot build the compiler; --no-compiler leaves it out")?;
-            files.add_compiler(fs::read(compiler.path)?);
-        }
+        let settings = self.update_key.add_to(&self.cmdline)?;
+        let mut files = BootFiles::new(&kernel::ensure_built(BuildProfile::Release)?, &settings)?;
+        files.add_bundle(self.bundle.build()?);
         if let Some(path) = support_file::find_bios() {
             files.vm_bios = Some(fs::read(path)?);
         }
@@ -103,7 +101,10 @@ pub fn command(options: &Options) -> Result<ExitCode> {
     let mut contents = options.contents.clone();
     let target = workspace::target_dir();
     // The kernel cannot read files from these media.
-    contents.no_compiler |= options.iso || options.pxe;
+    if options.iso || options.pxe {
+        contents.bundle.no_compiler = true;
+        contents.bundle.no_linux = true;
+    }
     let mut purposes = contents.purposes();
     if options.iso {
         purposes.push(Purpose::Iso);
@@ -146,7 +147,7 @@ pub struct BootFiles {
     bios_loader: Vec<u8>,
     /// The certificate of a signed loader, in the DER form that firmware enrols.
     certificate: Option<Vec<u8>>,
-    compiler: Option<Vec<u8>>,
+    bundle: Bundle,
     vm_bios: Option<Vec<u8>>,
 }
 
@@ -161,14 +162,20 @@ impl BootFiles {
             uefi_loader: loaders.uefi,
             bios_loader: loaders.bios,
             certificate: None,
-            compiler: None,
+            bundle: Bundle::default(),
             vm_bios: None,
         })
     }
 
-    pub fn add_compiler(&mut self, code: Vec<u8>) {
-        self.add_default(&compile::trust_setting("compiler", &code));
-        self.compiler = Some(code);
+    /// Adds the files, and their digests to the settings, which Secure Boot covers.
+    pub fn add_bundle(&mut self, bundle: Bundle) {
+        if let Some(file) = &bundle.compiler {
+            self.add_default(&compile::trust_setting("compiler", file));
+        }
+        if let Some(file) = &bundle.linux_runtime {
+            self.add_default(&compile::trust_setting("linux-runtime", file));
+        }
+        self.bundle = bundle;
     }
 
     /// Adds a setting before those of the user, which override it.
@@ -190,7 +197,8 @@ impl BootFiles {
         ];
         for (name, contents) in [
             ("rayos.cer", &self.certificate),
-            (COMPILER_FILE, &self.compiler),
+            (BundledFile::Compiler.name(), &self.bundle.compiler),
+            (BundledFile::LinuxRuntime.name(), &self.bundle.linux_runtime),
             (support_file::BIOS, &self.vm_bios),
         ] {
             root.extend(contents.as_deref().map(|it| Node::File(name, it)));

@@ -80,6 +80,9 @@ pub(super) fn create_secret(file: &Path, secret: &[u8]) -> Result<()> {
     created
         .and_then(|mut it| it.write_all(secret))
         .with_context(|| format!("cannot create {}", file.display()))?;
-    eprintln!("created the key {}; keep it secret", file.display());
+    eprintln!(
+        "created the key {}; keep it secret, and back it up",
+        file.display()
+    );
     Ok(())
 }

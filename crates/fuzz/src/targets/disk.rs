@@ -3,7 +3,7 @@
 use crate::{Harness, accepted, messages, padded};
 use rayos_base::crc32::crc32;
 use rayos_base::crc32c::crc32c;
-use rayos_boot::{BootState, UpdatePackage, fat::RootFile};
+use rayos_boot::{BootState, BundleIndex, BundledFile, UpdatePackage, fat::RootFile};
 use rayos_fat::{CommitStage, FatAbort, FatGeometry, FatTimestamp, Sector, Sectors};
 use rayos_kernel::boot::cloud;
 use rayos_kernel::persist::log;
@@ -185,12 +185,17 @@ fn volume_page(input: &[u8]) -> Option<()> {
     page::verify_page(&bytes, root, &pointer, 1000).ok()
 }
 
-/// Parses the header of an update package, and the sector that says which kernel to boot.
+/// Parses the header and the index of an update package, and the sector that says which kernel to boot.
 fn update(input: &[u8]) -> Option<()> {
     assert!(
         UpdatePackage::parse(&padded(input)).is_none_or(|it| !it.is_signed_by(&[1; 32])),
         "forged signature"
     );
+    for file in BundledFile::ALL {
+        let kernel_bytes = u64::from_le_bytes(padded(input));
+        let entry = BundleIndex(padded(input)).find(file, kernel_bytes);
+        assert!(entry.is_none_or(|it| it.range.start > kernel_bytes));
+    }
     accepted(BootState::parse(&[0; 92], &padded::<512>(input)))
 }
 

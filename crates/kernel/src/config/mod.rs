@@ -145,6 +145,8 @@ pub struct Config {
     pub otlp: Option<Text<URL_BYTES_MAX>>,
     /// The SHA-256 of the compiler that is trusted to generate machine code for the kernel.
     pub compiler: Option<Digest>,
+    /// The SHA-256 of the installed runtime of Linux containers.
+    pub linux_runtime: Option<Digest>,
     pub compile_service: Option<CompileService>,
     /// Whether other nodes with the same compiler are trusted to supply machine code. `None` leaves it to the notary.
     pub accepts_peer_code: Option<bool>,
@@ -216,6 +218,7 @@ impl Default for Config {
             syslog: None,
             otlp: None,
             compiler: None,
+            linux_runtime: None,
             compile_service: None,
             accepts_peer_code: None,
             update_key: None,
@@ -280,11 +283,6 @@ impl Config {
         }
     }
 
-    /// Whether the programs of containers are meant to run as machine code.
-    pub const fn has_compiler(&self) -> bool {
-        self.compiler.is_some() || self.compile_service.is_some()
-    }
-
     fn set(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
         match key {
             "debug" => self.is_debug = parse_switch(value)?,
@@ -339,6 +337,7 @@ impl Config {
             "update-key" => self.update_key = Some(parse_digest(value)?),
             "config" => self.first_boot = Some(FirstBootFile::parse(value)?),
             "compiler" => self.compiler = Some(parse_digest(value)?),
+            "linux-runtime" => self.linux_runtime = Some(parse_digest(value)?),
             "compile-service" => self.compile_service = Some(CompileService::parse(value)?),
             "peer-code" => self.accepts_peer_code = Some(parse_on_off(value)?),
             "native" => self.native = parse_digests(value)?,

@@ -6,6 +6,7 @@
 use super::Lookup;
 use super::benchmark::DiskBenchmark;
 use super::buffer_pool::DmaBufferPool;
+use super::bundle::Bundle;
 use super::pool::DiskPool;
 use super::raw_runner::{RawDiskResult, RawDiskRunner};
 use super::system_disk::{SubsystemLogs, SystemDisk, SystemDiskChange};
@@ -50,6 +51,7 @@ pub struct Storage {
     pub(crate) seal_keys: Option<SealKeysFn>,
     /// Whether `encryption` is trying to unlock a disk.
     pub(crate) is_unlocking: bool,
+    pub(crate) bundle: Bundle,
     /// By disk index. Logs, volumes and files all wait for these requests.
     pub(super) disk_health: Vec<RequestHealth>,
     /// Whether a system disk has been in use since the boot.
@@ -76,6 +78,7 @@ impl Storage {
             load_completions: VecDeque::with_capacity(LOAD_BUFFERS_MAX),
             seal_keys: None,
             is_unlocking: false,
+            bundle: Bundle::default(),
             disk_health: (0..DISKS_MAX)
                 .map(|disk| RequestHealth::new(&format!("disk{disk}"), "io"))
                 .collect(),

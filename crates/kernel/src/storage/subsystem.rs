@@ -59,6 +59,7 @@ impl Subsystem for Storage {
         for health in &self.disk_health {
             health.visit_warning(visit);
         }
+        self.bundle.visit_warnings(visit);
         for user in self.volumes.users_without_space() {
             let text = format_args!(
                 "user {} has no space left in their share of the pool",

@@ -5,6 +5,7 @@
 //! confirmed itself. Invariant: the slot of `good` is never written.
 
 use super::Lookup;
+use crate::storage::bundle::{UpdateBundle, read_slot};
 use crate::storage::limits::DISK_COMMAND_BYTES;
 use crate::storage::{Storage, run_raw_request};
 use crate::subsystem::{KernelContext, TaskContext};
@@ -18,16 +19,16 @@ use rayos_base::failure::Failure;
 use rayos_base::limits::DISKS_MAX;
 use rayos_block::region::DiskRegion;
 use rayos_block::{IoOwner, IoRequest, SubmitIo};
-use rayos_boot::{BootState, KernelSegments, KernelSlot};
-use rayos_partition::{DiskContents, DiskState, UPDATE_SLOT_SECTORS};
+use rayos_boot::{BootState, BundleIndex, BundledFile, KernelSegments, KernelSlot};
+use rayos_partition::{DiskContents, DiskState};
 use rayos_tpm::event_log::KernelDigests;
+
+const DAMAGED: &str = "the update is not the one that was signed; the file or the disk is damaged";
 
 #[derive(Clone, Copy)]
 pub(super) struct UpdateArea(DiskRegion);
 
 impl UpdateArea {
-    pub(super) const SLOT_BYTES: u64 = UPDATE_SLOT_SECTORS * SECTOR_BYTES as u64;
-
     /// The update area of the system disk, or else of a disk that is locked or has another version: a kernel that
     /// cannot use its disk must roll back.
     pub(super) fn find(cx: &KernelContext) -> Option<Self> {
@@ -49,13 +50,21 @@ impl UpdateArea {
             .copied()
             .or_else(unusable)?
             .updates?;
-        (region.sectors >= 2 * UPDATE_SLOT_SECTORS).then_some(Self(region))
+        Some(Self(region))
+    }
+
+    const fn slot_sectors(self) -> u64 {
+        self.0.sectors / 2
+    }
+
+    pub(super) const fn slot_bytes(self) -> u64 {
+        self.slot_sectors() * SECTOR_BYTES as u64
     }
 
     /// The first sector of the slot that does not hold the confirmed kernel.
     pub(super) fn spare_slot_sector(self, state: &BootState) -> u64 {
         if state.good.sector == self.0.first {
-            self.0.first + UPDATE_SLOT_SECTORS
+            self.0.first + self.slot_sectors()
         } else {
             self.0.first
         }
@@ -91,6 +100,52 @@ impl UpdateArea {
         let sectors = bytes.len().div_ceil(SECTOR_BYTES) as u64;
         let request = IoRequest::for_kernel(IoOwner::Update, self.0.disk, Write, sector, sectors);
         run_raw_request(cx, request, bytes).await?.map(drop)
+    }
+
+    /// Reads a slot back, and checks its whole body against its header, whose signature the caller has verified.
+    pub(super) async fn verify(
+        self,
+        cx: &mut TaskContext,
+        slot: &KernelSlot,
+    ) -> Result<(), Failure> {
+        let package = &slot.package;
+        let index = self.read_bundle(cx, slot).await?.index;
+        if self.digest(cx, slot.sector, 0..package.bytes).await? != package.digest {
+            return Err(DAMAGED.into());
+        }
+        for file in BundledFile::ALL {
+            if let Some(entry) = index.find(file, package.bytes)
+                && self.digest(cx, slot.sector, entry.range).await? != entry.digest
+            {
+                return Err(DAMAGED.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the index of a slot, and checks it against the slot's header.
+    pub(super) async fn read_bundle(
+        self,
+        cx: &mut TaskContext,
+        slot: &KernelSlot,
+    ) -> Result<UpdateBundle, Failure> {
+        let offset = slot.sector.checked_sub(self.0.first).ok_or(DAMAGED)?;
+        let region = self
+            .0
+            .subregion(offset, self.slot_sectors())
+            .ok_or(DAMAGED)?;
+        let kernel_bytes = slot.package.bytes;
+        let index_end = kernel_bytes.saturating_add(BundleIndex::BYTES as u64);
+        let bytes = read_slot(cx, region, kernel_bytes..index_end).await?;
+        let index = BundleIndex(*bytes.first_chunk().ok_or(DAMAGED)?);
+        if index.digest() != slot.package.index_digest {
+            return Err(DAMAGED.into());
+        }
+        Ok(UpdateBundle {
+            slot: region,
+            kernel_bytes,
+            index,
+        })
     }
 
     /// Hashes a range of the bytes that start at the sector `first`.

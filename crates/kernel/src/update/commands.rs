@@ -130,10 +130,10 @@ async fn write(cx: &mut TaskContext, path: &str, key: &[u8; 32]) -> Result<Updat
         let Some(package) = &package else {
             return Ok(());
         };
-        if written + buffer.len() as u64 > package.bytes.min(UpdateArea::SLOT_BYTES) {
-            return Err("the kernel exceeds the size in its header or the update slot; build the update again".into());
+        if written + buffer.len() as u64 > package.body_bytes().min(area.slot_bytes()) {
+            return Err("the update is longer than its header says, or too large for the slots of this node's disk".into());
         }
-        while let count @ 1.. = DISK_COMMAND_BYTES.min((package.bytes - written) as usize)
+        while let count @ 1.. = DISK_COMMAND_BYTES.min((package.body_bytes() - written) as usize)
             && buffer.len() >= count
         {
             area.write(cx, first + written / SECTOR_BYTES as u64, &buffer[..count])
@@ -145,15 +145,11 @@ async fn write(cx: &mut TaskContext, path: &str, key: &[u8; 32]) -> Result<Updat
     })
     .await?;
     let package = package.ok_or(NOT_AN_UPDATE)?;
-    if written != package.bytes || area.digest(cx, first, 0..written).await? != package.digest {
-        return Err(
-            "the kernel is not the one that was signed; the file or the disk is damaged".into(),
-        );
-    }
     state.new = KernelSlot {
         sector: first,
         package,
     };
+    area.verify(cx, &state.new).await?;
     if let Some(keys) = sealing::keys(cx).filter(|it| !it.slots.tpm.is_empty()) {
         let digests = area.kernel_digests(cx, &state.new).await?;
         sealing::seal_for_update(cx, keys, &digests).await?;

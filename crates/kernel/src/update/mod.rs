@@ -4,6 +4,7 @@
 //! signed kernel.
 
 mod area;
+mod bundle;
 mod commands;
 
 use self::area::UpdateArea;
@@ -68,6 +69,7 @@ fn has_identity(cx: &KernelContext) -> bool {
 /// Supervises the trial of a new kernel. Confirms the kernel when it becomes ready, or reboots if the deadline passes
 /// first.
 async fn run_trial(mut cx: TaskContext, area: UpdateArea) -> Result<(), Failure> {
+    bundle::select(&mut cx, area).await;
     let mut state = area.read_boot_state(&mut cx).await?;
     let note = |cx: &mut TaskContext, level, name: &str, message: &str| {
         cx.with(|kernel, _| kernel.write_log(level, "update", format_args!("{name} {message}")));

@@ -1,5 +1,6 @@
 //! What a workload takes of a node, for the shares of users.
 
+use crate::storage::bundle;
 use crate::subsystem::KernelContext;
 use rayos_config::{Claim, Configuration, ResourceKey};
 
@@ -35,7 +36,7 @@ impl Demand {
             machines: if is_linux { 1 } else { 0 },
             ..Self::default()
         };
-        if is_linux || cx.boot_view().config.has_compiler() {
+        if is_linux || bundle::has_compiler(cx) {
             demand.memory_bytes = bytes;
         } else {
             demand.heap_bytes = bytes;

@@ -5,20 +5,24 @@ use crate::clients::{NetClients, report};
 use crate::config::CompileService;
 use crate::net::network::Network;
 use crate::storage::commands::files::is_storage_ready;
-use crate::storage::{Storage, boot_volume};
+use crate::storage::{Storage, boot_volume, bundle};
 use crate::subsystem::{Failure, TaskContext, uses};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::digest::HashedBytes;
+use core::ops::Range;
+use rayos_base::digest::{Digest, HashedBytes, Hasher};
+use rayos_base::time::Duration;
 use rayos_block::region::DiskRegion;
-use rayos_boot::CodeSignature;
+use rayos_boot::{BundledFile, CodeSignature};
 use rayos_editor::plain_text::PlainTextFilter;
 use rayos_http::{Fetch, PostBody, Url};
 
 uses!(NetClients: Storage, Network);
 
 const ERROR_BYTES_MAX: usize = 200;
+/// How much of a file one tick hashes.
+const HASH_BYTES: usize = 64 << 10;
 
 /// Reads a file from the first source that has it: a boot partition, the exchange partition, the compile service.
 pub(crate) async fn read(cx: &mut TaskContext, name: &str) -> Result<Vec<u8>, Failure> {
@@ -44,27 +48,79 @@ pub(crate) async fn read(cx: &mut TaskContext, name: &str) -> Result<Vec<u8>, Fa
     .into())
 }
 
-pub(super) enum SupportPartition {
+/// Reads a file with the `trusted` digest: from the running update if it has the file, or else from any partition.
+pub(super) async fn read_bundled(
+    cx: &mut TaskContext,
+    file: BundledFile,
+    trusted: Digest,
+    bytes_max: usize,
+) -> Result<Vec<u8>, String> {
+    let set_damaged = |cx: &mut TaskContext, is_damaged| {
+        cx.with(|kernel, _| {
+            kernel.get_mut::<Storage>().bundle.is_damaged[file as usize] = is_damaged
+        });
+    };
+    let update = cx.with(|kernel, _| kernel.get::<Storage>().bundle.find_in_update(file));
+    let partitions = match update {
+        Some((slot, entry)) => Vec::from([SupportPartition::Update(slot, entry.range)]),
+        None => SupportPartition::all(cx),
+    };
+    let mut problem = String::from("not found, or too large for this node's memory");
+    for partition in partitions {
+        match partition.read(cx, file.name(), bytes_max).await {
+            Ok(Some(bytes)) => {
+                let is_intact = hash(cx, &bytes).await == trusted;
+                set_damaged(cx, !is_intact);
+                if is_intact {
+                    return Ok(bytes);
+                }
+                problem = "it does not match the trusted SHA-256".into();
+            }
+            Ok(None) => {}
+            Err(why) => problem = why,
+        }
+    }
+    Err(problem)
+}
+
+/// Hashes over several ticks. A job would have to wait for the compiler, which may take minutes.
+async fn hash(cx: &mut TaskContext, bytes: &[u8]) -> Digest {
+    let mut hasher = Hasher::default();
+    for chunk in bytes.chunks(HASH_BYTES) {
+        hasher.update(chunk);
+        cx.sleep(Duration::from_micros(1)).await;
+    }
+    hasher.finish()
+}
+
+enum SupportPartition {
+    /// An update's slot, and where it has the file.
+    Update(DiskRegion, Range<u64>),
     Boot(DiskRegion),
     Exchange,
 }
 
 impl SupportPartition {
     /// The partitions, in the order in which they are searched.
-    pub(super) fn all(cx: &mut TaskContext) -> Vec<Self> {
+    fn all(cx: &mut TaskContext) -> Vec<Self> {
         cx.with(|kernel, _| {
             let volumes = kernel.get::<Storage>().layouts.boot_volumes();
             volumes.map(Self::Boot).chain([Self::Exchange]).collect()
         })
     }
 
-    pub(super) async fn read(
+    async fn read(
         self,
         cx: &mut TaskContext,
         name: &str,
         bytes_max: usize,
     ) -> Result<Option<Vec<u8>>, String> {
         match self {
+            Self::Update(_, range) if range.end - range.start > bytes_max as u64 => Ok(None),
+            Self::Update(slot, range) => bundle::read_slot(cx, slot, range)
+                .await
+                .map(Some)
+                .map_err(|it| it.text),
             Self::Boot(volume) => boot_volume::read_file(cx, volume, name, bytes_max)
                 .await
                 .map_err(|it| it.text),

@@ -2,7 +2,7 @@
 
 use rayos_base::digest::{Hex, sha256};
 use rayos_base::time::Duration;
-use rayos_boot::{BootState, TrialState, UpdatePackage};
+use rayos_boot::{BootState, BundleIndex, TrialState, UpdatePackage};
 use rayos_kernel::registry::Lookup;
 use rayos_kernel::storage::Storage;
 use rayos_sim::{DiskSettings, Settings, SimTpm, TpmSettings, World};
@@ -327,9 +327,20 @@ fn install_update(node: &mut Node, code: &[u8]) {
         file[64 + index * 56..][..40].copy_from_slice(header.as_flattened());
         file.extend(bytes);
     }
-    let package = UpdatePackage::sign(&file, sha256(&[segments[0].1, code]), "new", &UPDATE_KEY);
+    let index = BundleIndex::of(&[], &[]);
+    let package = UpdatePackage::sign(
+        &file,
+        &index,
+        sha256(&[segments[0].1, code]),
+        "new",
+        &UPDATE_KEY,
+    );
     node.0
-        .put_file(0, "new", &[&package.to_bytes()[..], &file].concat())
+        .put_file(
+            0,
+            "new",
+            &[&package.to_bytes()[..], &file, &index.0].concat(),
+        )
         .unwrap();
     node.expect("update install new", "reboot to try it");
     node.expect("storage status", "for two kernels");

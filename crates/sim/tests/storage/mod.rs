@@ -1,6 +1,7 @@
 //! Files, volumes and logs.
 
 mod backup;
+mod bundles;
 mod encryption;
 mod files;
 pub mod log;

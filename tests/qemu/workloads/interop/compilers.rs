@@ -1,4 +1,4 @@
-//! Nodes get machine code without any step by the user.
+//! Nodes get machine code and the Linux runtime without any step by the user.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::time::Duration;
@@ -13,9 +13,10 @@ use rayos_tests::poll;
 use xtask::cluster::{Cluster, ClusterConfig};
 use xtask::compile::{self, service};
 use xtask::deadline::Deadline;
-use xtask::image::{BootFiles, Firmware};
+use xtask::image::{BootFiles, Bundle, Firmware, update};
 use xtask::qemu::devices::Device;
 use xtask::qemu::{Boot, BootMedium, BootSource, Machine, QemuConfig};
+use xtask::registry::StockRegistry;
 use xtask::serve_once::serve_once;
 use xtask::session::{SerialLine, Session};
 use xtask::workspace::TempDir;
@@ -79,23 +80,37 @@ fn apply_compiles_before_it_stops_a_service(guest: &mut Guest) -> Result<()> {
 /// Returns a module, and a compiler that can compile only that.
 fn module_and_compiler(scratch: &TempDir) -> Result<(Vec<u8>, Vec<u8>)> {
     let module = rayos_sim::programs::compile("cgi").map_err(anyhow::Error::msg)?;
-    let code = fs::read(compile_module(scratch, "hello", &module)?.path)?;
+    let compiler = compiler_for(scratch, &module)?;
+    Ok((module, compiler))
+}
+
+fn compiler_for(scratch: &TempDir, module: &[u8]) -> Result<Vec<u8>> {
+    let code = fs::read(compile_module(scratch, "hello", module)?.path)?;
     let compiler = compile_module(scratch, "compiler", &stand_in_compiler(&code)?)?;
-    Ok((module, fs::read(compiler.path)?))
+    Ok(fs::read(compiler.path)?)
 }
 
 #[test]
 #[ignore = "it boots several machines"]
-fn the_compiler_of_a_stick_works_after_an_installation() -> Result<()> {
+fn an_installed_node_compiles_and_runs_linux_before_and_after_an_update() -> Result<()> {
+    const UPDATE_KEY: [u8; 32] = [7; 32];
+    let registry = StockRegistry::start()?;
+    let mut runtime = fs::read(xtask::container_runtime::build()?)?;
     let scratch = TempDir::new()?;
     let (module, compiler) = module_and_compiler(&scratch)?;
     let pc = QemuConfig::new(Boot::Bios)
+        .memory_mib(768)
+        .cores(2)
         .medium(BootMedium::UsbStorage)
         .with_device(Device::user_network());
-    let mut files = BootFiles::new(&xtask::kernel::ensure_built(pc.build)?, "shell=framed-json")?;
-    files.add_compiler(compiler);
+    let settings = format!("shell=framed-json {}", update::key_setting(&UPDATE_KEY));
+    let mut files = BootFiles::new(&xtask::kernel::ensure_built(pc.build)?, &settings)?;
+    files.add_bundle(Bundle {
+        compiler: Some(compiler),
+        linux_runtime: Some(runtime.clone()),
+    });
     let stick = BootSource::Image(files.write_disk(Firmware::Bios, scratch.path())?);
-    let disk = Device::disk(blank_image(&scratch, 512)?);
+    let disk = Device::disk(blank_image(&scratch, 4096)?);
     let boot = |disk: Device, source: &BootSource| -> Result<Guest> {
         let machine = Machine::start(
             &pc.clone().with_device(disk),
@@ -114,11 +129,47 @@ fn the_compiler_of_a_stick_works_after_an_installation() -> Result<()> {
         .and_then(|it| it.split('"').next());
     guest.run(command.context("no command")?)?;
     drop(guest);
-    let mut guest = boot(disk.with_property("bootindex=1"), &BootSource::Installed)?;
+    let disk = disk.with_property("bootindex=1");
+    let mut guest = boot(disk.clone(), &BootSource::Installed)?;
     guest.wait_for_file_system()?;
     fetch(&mut guest, "hello.wasm", &module)?;
     guest.run("containers run hello.wasm")?;
-    guest.expect_output("containers", "native")
+    guest.expect_output("containers", "native")?;
+    guest.run(&format!(
+        "containers registry set 10.0.2.2:{}",
+        registry.port
+    ))?;
+    guest.run("containers run busybox:1 --memory 128M --restart always")?;
+    expect_linux(&mut guest, &runtime)?;
+
+    // Linux ignores zeros after its initramfs.
+    runtime.extend([0; 4]);
+    let module = hostile::build_module("");
+    let compiler = compiler_for(&scratch, &module)?;
+    let measurement = compile::trust_setting("compiler sha256", &compiler);
+    let bundle = Bundle {
+        compiler: Some(compiler),
+        linux_runtime: Some(runtime.clone()),
+    };
+    let package = update::sign_package(&files.kernel, &bundle, "new", &UPDATE_KEY)?;
+    fetch(&mut guest, "rayos.update", &package)?;
+    guest.run("update install rayos.update")?;
+    drop(guest);
+    let mut guest = boot(disk, &BootSource::Installed)?;
+    expect_linux(&mut guest, &runtime)?;
+    fetch(&mut guest, "second.wasm", &module)?;
+    guest.run("containers run second.wasm")?;
+    guest.expect_output("containers | match second", "native")?;
+    guest.expect_output("tpm log", &measurement)
+}
+
+/// Waits until the container `busybox` runs, and checks which runtime was measured.
+fn expect_linux(guest: &mut Guest, runtime: &[u8]) -> Result<()> {
+    guest.wait_for_output(
+        "containers exec busybox -- check-layers",
+        "the layers are applied",
+    )?;
+    guest.expect_output("tpm log", &compile::trust_setting("sha256", runtime))
 }
 
 #[test]

@@ -9,6 +9,7 @@ use super::service::{RunOptions, ServiceResource, check_dependencies};
 use super::settings::ContainerOptions::{All, Changeable};
 use super::settings::ContainerSettings;
 use super::{Containers, Lookup};
+use crate::storage::bundle;
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::name::Name;
@@ -207,7 +208,7 @@ pub(crate) async fn resolve_image(
 
 /// A user's container needs a fixed limit, because its memory is charged before its program is loaded.
 fn default_memory_of_user(cx: &KernelContext, image: &ImageResource) -> usize {
-    let is_compiled = image.is_linux || cx.boot_view().config.has_compiler();
+    let is_compiled = image.is_linux || bundle::has_compiler(cx);
     // Not `budget_bytes`, which follows the open volumes: the same Compose file must give the same limit again.
     let memory = &cx.get::<Containers>().memory;
     let budget = if is_compiled {

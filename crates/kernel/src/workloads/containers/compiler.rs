@@ -1,7 +1,7 @@
 //! The compiler: a sandboxed program that turns modules into machine code.
 //!
 //! The compiler reads a module from one file and writes machine code to another. That code becomes part of the kernel,
-//! so the compiler must match the digest in the `compiler` setting.
+//! so the compiler must match the digest in the `compiler` setting, or in the running update.
 
 use super::native::Program;
 use super::program::{EngineModule, ProgramError, SliceOutcome};

@@ -9,6 +9,7 @@ use super::service::{ServiceResource, all_containers};
 use super::sizing::ProgramShape;
 use super::{Containers, Lookup, programs};
 use crate::security::Security;
+use crate::storage::bundle;
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::loading::CHECK_ESTIMATE;
@@ -359,7 +360,7 @@ pub(super) async fn store_image(
 ) -> Result<Image, Failure> {
     let checked = cx.with(|kernel, _| {
         let budget_bytes = kernel.get::<Containers>().table.load_budget_bytes(kernel);
-        let has_compiler = kernel.boot_view().config.has_compiler();
+        let has_compiler = bundle::has_compiler(kernel);
         // Long jobs run one at a time, so two validations never use the same free memory at once.
         kernel.start_job(
             JobOptions::long_running(CHECK_ESTIMATE),

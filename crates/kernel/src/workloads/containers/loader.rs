@@ -13,9 +13,10 @@ use super::program::{Program, ProgramError, install_compiler};
 use super::{ContainerTable, Containers, Lookup, compile_service, peer_code, sections};
 use crate::cluster::Cluster;
 use crate::security::Security;
+use crate::storage::bundle;
 use crate::subsystem::{KernelContext, TaskContext};
 use crate::workloads::loading::{CHECK_FAILED, LOAD_TIMEOUT, code_bytes_max, read_file, run_job};
-use crate::workloads::support_files::SupportPartition;
+use crate::workloads::support_files;
 use alloc::format;
 use alloc::rc::{Rc, Weak};
 use alloc::vec::Vec;
@@ -27,7 +28,7 @@ use rayos_base::heap::TryGrow;
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::Instant;
-use rayos_boot::COMPILER_FILE;
+use rayos_boot::BundledFile;
 
 /// Maximum program size on any node.
 pub(super) const PROGRAM_BYTES_MAX: usize = 1 << 30;
@@ -149,7 +150,9 @@ impl ProgramLoader {
                 .loads
                 .iter()
                 .all(|it| it.stage.get() != LoadStage::Reading);
-        if !has_room || !cx.machine.are_devices_started() || key.is_pending() {
+        let is_ready =
+            cx.machine.are_devices_started() && !key.is_pending() && !bundle::is_pending(cx);
+        if !has_room || !is_ready {
             return None;
         }
         Some(digest)
@@ -214,7 +217,7 @@ impl ProgramLoader {
         module: &Digest,
         cx: &mut KernelContext,
     ) -> Option<DiskKey> {
-        let compiler = cx.boot_view().config.compiler?;
+        let compiler = bundle::trusted_digest(cx, BundledFile::Compiler)?;
         let key = match key.key() {
             Some(key) => key,
             None => *self.boot_key.get_or_insert_with(|| DiskKey::random(cx)),
@@ -258,10 +261,8 @@ impl Load {
         if let Some(program) = self.load_cached(cx).await {
             return Ok(program);
         }
-        let (service, compiler) = cx.with(|kernel, _| {
-            let config = &kernel.boot_view().config;
-            (config.compile_service, config.compiler)
-        });
+        let service = cx.with(|kernel, _| kernel.boot_view().config.compile_service);
+        let compiler = cx.with(|kernel, _| bundle::trusted_digest(kernel, BundledFile::Compiler));
         let mut problem = None;
         if let Some(service) = service {
             let module = self.read_module(cx).await?;
@@ -282,7 +283,8 @@ impl Load {
             }
             self.stage.set(LoadStage::Reading);
             let installed = load_compiler(cx, compiler).await;
-            problem = installed.err().map(|why| format!("{COMPILER_FILE}: {why}"));
+            let name = BundledFile::Compiler.name();
+            problem = installed.err().map(|why| format!("{name}: {why}"));
             self.stage.set(LoadStage::Compiling);
         }
         let result = self.load_module(cx).await;
@@ -406,25 +408,22 @@ impl Load {
     }
 }
 
-/// Installs the compiler from the first partition that has the trusted one.
+/// Installs the compiler. It is measured, because no boot setting names that of an update.
 async fn load_compiler(cx: &mut TaskContext, trusted: Digest) -> Result<(), ProgramError> {
     if cx.with(|kernel, _| kernel.get::<Containers>().loader.is_compiler_installed) {
         return Ok(());
     }
     let bytes_max = cx.with(|kernel, _| kernel.spare_heap_bytes() / COMPILER_HEAP_DIVISOR);
-    let mut result = Err("not found, or too large for this node's memory".into());
-    for partition in SupportPartition::all(cx) {
-        result = match partition.read(cx, COMPILER_FILE, bytes_max).await {
-            Ok(Some(code)) => run_job(cx, move || install_compiler(&code, &trusted)).await,
-            Ok(None) => continue,
-            Err(error) => Err(error),
-        };
-        if result.is_ok() {
-            cx.with(|kernel, _| kernel.get_mut::<Containers>().loader.is_compiler_installed = true);
-            break;
-        }
-    }
-    result
+    let code = support_files::read_bundled(cx, BundledFile::Compiler, trusted, bytes_max).await?;
+    cx.with(|kernel, _| {
+        let now = kernel.now();
+        kernel
+            .get_mut::<Security>()
+            .measure_program(now, "compiler", &trusted)
+    })?;
+    run_job(cx, move || install_compiler(&code, &trusted)).await?;
+    cx.with(|kernel, _| kernel.get_mut::<Containers>().loader.is_compiler_installed = true);
+    Ok(())
 }
 
 pub(super) async fn read_cached(

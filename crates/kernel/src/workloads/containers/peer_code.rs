@@ -12,12 +12,14 @@ use super::program::Program;
 use super::{Containers, Lookup};
 use crate::cluster::Cluster;
 use crate::cluster::fetch::{Download, Fetch, FetchRequest, FileHeader, Upload};
+use crate::storage::bundle;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::loading::{code_bytes_max, run_job};
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, HashedBytes};
 use rayos_base::heap::TryGrow;
 use rayos_base::time::Duration;
+use rayos_boot::BundledFile;
 use rayos_peer::cipher::TAG_BYTES;
 
 /// How long peers may take to compile a program.
@@ -56,7 +58,7 @@ impl Containers {
         module: &Digest,
         cx: &mut KernelContext,
     ) -> CodeOffer {
-        if cx.boot_view().config.compiler != Some(compiler) {
+        if bundle::trusted_digest(cx, BundledFile::Compiler) != Some(compiler) {
             return CodeOffer::Missing;
         }
         match self.loader.stage(module) {

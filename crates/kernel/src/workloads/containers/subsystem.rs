@@ -11,6 +11,7 @@ use super::{CONTAINERS_MAX, Containers, Lookup, images, volumes};
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::security::accounts::generate_secret;
+use crate::storage::bundle;
 use crate::subsystem::{KernelContext, SavedSettings, Subsystem};
 use crate::workloads::vm::Guests;
 use alloc::boxed::Box;
@@ -24,6 +25,7 @@ use rayos_base::log::Level;
 use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
+use rayos_boot::BundledFile;
 use rayos_wasi::{ARGUMENT_BYTES_MAX, WasiConfig, WasiContext};
 
 /// The maximum size of a program's private files. They do not count towards the program's memory limit.
@@ -397,7 +399,7 @@ impl Subsystem for Containers {
             cx.is_unsaved = true;
         }
         let has_programs = self.programs.needed().next().is_some();
-        if has_programs && cx.boot_view().config.compiler.is_some() {
+        if has_programs && bundle::trusted_digest(cx, BundledFile::Compiler).is_some() {
             self.disk_key.begin(cx);
         }
         self.disk_key.step(cx);

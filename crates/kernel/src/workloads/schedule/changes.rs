@@ -5,6 +5,7 @@ use super::resource::SchedulerResource;
 use super::{Lookup, Scheduler};
 use crate::cluster::kv::{self, Database, TableUpdate};
 use crate::storage::Storage;
+use crate::storage::bundle;
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::containers::loader::Preload;
@@ -183,9 +184,7 @@ pub(super) async fn prepare(
             .contains::<ServiceResource>(&settings.name);
         let stops_first = is_bound || (spec.needs.is_exclusive && is_update);
         let programs = &kernel.get::<containers::Containers>().programs;
-        stops_first
-            && kernel.boot_view().config.has_compiler()
-            && programs.contains(&settings.digest)
+        stops_first && bundle::has_compiler(kernel) && programs.contains(&settings.digest)
     });
     if !should_preload {
         return Ok(None);

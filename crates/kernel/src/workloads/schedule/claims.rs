@@ -6,6 +6,7 @@
 use super::resource::options_bytes_max;
 use super::{Lookup, Scheduler, gauge};
 use crate::cluster::kv::Database;
+use crate::storage::bundle;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::service::{ServiceResource, ServiceSpec};
 use crate::workloads::containers::{CONTAINERS_MAX, Containers, ImageResource};
@@ -158,7 +159,7 @@ fn reported_capacity(cx: &KernelContext, report: &NodeReport, own: Demand) -> De
         network_bytes_per_s: report.capacity.network_bytes_per_s as usize,
         ..own
     };
-    if cx.boot_view().config.has_compiler() {
+    if bundle::has_compiler(cx) {
         capacity.memory_bytes = report.capacity.memory_bytes as usize;
     } else {
         capacity.heap_bytes = report.capacity.memory_bytes as usize;

@@ -2,6 +2,7 @@
 
 use super::Lookup;
 use crate::storage::Storage;
+use crate::storage::bundle;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::Containers;
 use crate::workloads::name::Name;
@@ -87,7 +88,7 @@ impl ResourceGauge {
     /// Returns the node's capacity, less what is reserved for predicted growth. A degraded node offers no container
     /// slots.
     pub fn capacity(&self, cx: &KernelContext) -> Resources {
-        let is_compiled = cx.boot_view().config.has_compiler();
+        let is_compiled = bundle::has_compiler(cx);
         let (containers, memory_bytes) = cx.get::<Containers>().schedulable_capacity(is_compiled);
         let throttle = &cx.get::<Containers>().throttle;
         let rounded = |reserve: u64, step: u64| (reserve + step / 2) / step * step;
@@ -109,7 +110,7 @@ impl ResourceGauge {
 pub(super) fn linux_memory(cx: &KernelContext) -> LinuxMemory {
     match cx.machine.check_virtualization() {
         Err(_) => LinuxMemory::Unavailable,
-        Ok(()) if cx.boot_view().config.has_compiler() => LinuxMemory::Shared,
+        Ok(()) if bundle::has_compiler(cx) => LinuxMemory::Shared,
         Ok(()) => {
             let (_, memory_bytes) = cx.get::<Containers>().schedulable_capacity(true);
             LinuxMemory::Separate(memory_bytes as u64)

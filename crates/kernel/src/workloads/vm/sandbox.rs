@@ -13,9 +13,11 @@ use crate::handlers::Resource;
 use crate::storage::commands::files::stream_with_size;
 use crate::storage::{Storage, volume_client};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::loading::code_bytes_max;
 use crate::workloads::name::Name;
+use crate::workloads::support_files;
 use alloc::format;
-use alloc::rc::Rc;
+use alloc::rc::{Rc, Weak};
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hasher, Hex};
@@ -24,6 +26,7 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
+use rayos_boot::BundledFile;
 use rayos_oci::RUNTIME_SIGNATURE;
 use rayos_platform::memory::guest::{GuestMemory, PAGE_BYTES};
 use rayos_vmm::devices::vsock::Vsock;
@@ -33,7 +36,7 @@ use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
 /// Whatever a machine with one small container does not need is off, to save time and memory.
 const COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 pci=off cryptomgr.notests tsc=reliable \
     transparent_hugepage=never init_on_alloc=0 lsm=landlock audit=0 8250.nr_uarts=1";
-/// The runtime is cached only if it takes at most this share of the spare heap.
+/// A runtime from an image is cached only if it takes at most this share of the spare heap.
 const CACHE_HEAP_DIVISOR: usize = 4;
 /// How much of the cached runtime one tick copies.
 const COPY_BYTES: usize = 256 << 10;
@@ -49,9 +52,15 @@ pub struct Sandbox {
     pub vsock: Vsock,
 }
 
+/// The file with the kernel and the init.
+pub struct LinuxRuntime {
+    pub digest: Digest,
+    /// `None` for the runtime that came with the node's kernel.
+    pub image_path: Option<String>,
+}
+
 pub struct SandboxOptions {
-    /// The path and the digest of the file with the kernel and the init.
-    pub runtime: (String, Digest),
+    pub runtime: LinuxRuntime,
     pub memory_bytes: usize,
     pub volumes: Vec<String>,
 }
@@ -69,6 +78,8 @@ pub(super) struct Sandboxes {
     all: Vec<Rc<Sandbox>>,
     /// The verified runtime, while there are sandboxes. It saves reading and hashing the file again.
     runtime: Option<Rc<CachedRuntime>>,
+    /// Alive while a sandbox reads the bundled runtime.
+    reading: Weak<()>,
     cleanup: Option<Receiver<Result<(), Failure>>>,
 }
 
@@ -109,7 +120,7 @@ impl Sandbox {
             ..VmSettings::default()
         };
         let parts = load(cx, &settings, &options.runtime).await?;
-        let (_, digest) = options.runtime;
+        let digest = options.runtime.digest;
         with_guests(cx, |guests, cx| {
             settings.assign_mac(cx.random_bytes());
             guests.add(cx.now(), settings)?;
@@ -169,7 +180,7 @@ impl Sandbox {
 async fn load(
     cx: &mut TaskContext,
     settings: &VmSettings,
-    runtime: &(String, Digest),
+    runtime: &LinuxRuntime,
 ) -> Result<VmParts, Failure> {
     let mut parts =
         cx.with(|cx, _| assemble(cx, settings, GuestMemory::new(settings.memory_bytes)?))?;
@@ -203,17 +214,54 @@ async fn load(
 /// Passes the runtime to `consume` in chunks, and fails unless it matches its digest.
 async fn read_runtime(
     cx: &mut TaskContext,
-    (path, digest): &(String, Digest),
+    runtime: &LinuxRuntime,
     mut consume: impl FnMut(&[u8]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let cached = with_guests(cx, |it, _| it.sandboxes.runtime.clone());
-    if let Some(cached) = cached.filter(|it| it.digest == *digest) {
-        for chunk in cached.bytes.chunks(COPY_BYTES) {
-            consume(chunk)?;
-            next_tick(cx, Duration::ZERO).await?;
-        }
-        return Ok(());
+    let digest = &runtime.digest;
+    let cached = match (cached_runtime(cx, digest), &runtime.image_path) {
+        (Some(cached), _) => cached,
+        (None, None) => cache_bundled_runtime(cx, *digest).await?,
+        (None, Some(path)) => return read_runtime_image(cx, path, digest, consume).await,
+    };
+    for chunk in cached.bytes.chunks(COPY_BYTES) {
+        consume(chunk)?;
+        next_tick(cx, Duration::ZERO).await?;
     }
+    Ok(())
+}
+
+fn cached_runtime(cx: &mut TaskContext, digest: &Digest) -> Option<Rc<CachedRuntime>> {
+    let cached = with_guests(cx, |it, _| it.sandboxes.runtime.clone());
+    cached.filter(|it| it.digest == *digest)
+}
+
+/// Of sandboxes that start together, only one reads the file, so that there is only one copy in memory.
+async fn cache_bundled_runtime(
+    cx: &mut TaskContext,
+    digest: Digest,
+) -> Result<Rc<CachedRuntime>, Failure> {
+    let is_free = |cx: &KernelContext| cx.get::<Guests>().sandboxes.reading.strong_count() == 0;
+    cx.poll_each_tick(|cx| is_free(cx).then_some(())).await;
+    if let Some(cached) = cached_runtime(cx, &digest) {
+        return Ok(cached);
+    }
+    let claim = Rc::new(());
+    with_guests(cx, |it, _| it.sandboxes.reading = Rc::downgrade(&claim));
+    let file = BundledFile::LinuxRuntime;
+    let bytes_max = cx.with(|cx, _| code_bytes_max(cx));
+    let bytes = support_files::read_bundled(cx, file, digest, bytes_max).await;
+    let bytes = bytes.map_err(|why| format!("{}: {why}", file.name()))?;
+    let cached = Rc::new(CachedRuntime { digest, bytes });
+    with_guests(cx, |it, _| it.sandboxes.runtime = Some(cached.clone()));
+    Ok(cached)
+}
+
+async fn read_runtime_image(
+    cx: &mut TaskContext,
+    path: &str,
+    digest: &Digest,
+    mut consume: impl FnMut(&[u8]) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     let mut hasher = Hasher::default();
     let mut copy = Some(Vec::new());
     cx.wait_until(|it| it.get::<Storage>().files.has_free_slot())

@@ -6,7 +6,7 @@
 //! Invariant: an image's snapshot exists only if all layers have matched their digests.
 
 use super::{Init, MEMORY_BYTES_MIN, SandboxLimits};
-use crate::storage::{Storage, volume_client};
+use crate::storage::{Storage, bundle, volume_client};
 use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
 use crate::workloads::containers::program::{
     EngineInstance, EngineModule, ProgramError, SliceOutcome,
@@ -15,7 +15,7 @@ use crate::workloads::containers::pull::{Blob, RegistryClient, RegistrySecret};
 use crate::workloads::containers::{ContainerSettings, Containers, docker};
 use crate::workloads::containers::{Lookup, images};
 use crate::workloads::support_files;
-use crate::workloads::vm::sandbox::change_pool;
+use crate::workloads::vm::sandbox::{LinuxRuntime, change_pool};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::rc::Rc;
@@ -25,6 +25,7 @@ use rayos_base::digest::{Digest, Hasher, Hex, sha256};
 use rayos_base::subject::{Subject, UserId};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
+use rayos_boot::BundledFile;
 use rayos_oci::{ContainerSpec, Event, HostRequest};
 use rayos_vmm::devices::vsock::VsockStream;
 use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
@@ -164,8 +165,16 @@ pub fn unpacked_bytes(cx: &KernelContext, digest: &Digest) -> Option<u64> {
     bytes
 }
 
-/// Returns the runtime's path and digest, after storing it as an image if the cluster has none.
-pub(super) async fn runtime(cx: &mut TaskContext) -> Result<(String, Digest), Failure> {
+/// Returns the runtime that came with the kernel. A node without one uses the cluster's image, and stores it if needed.
+pub(super) async fn runtime(cx: &mut TaskContext) -> Result<LinuxRuntime, Failure> {
+    cx.poll_each_tick(|cx| (!bundle::is_pending(cx)).then_some(()))
+        .await;
+    if let Some(digest) = cx.with(|cx, _| bundle::trusted_digest(cx, BundledFile::LinuxRuntime)) {
+        return Ok(LinuxRuntime {
+            digest,
+            image_path: None,
+        });
+    }
     let image = match cx.with(|cx, _| images::find(cx.config.current(), RUNTIME_IMAGE)) {
         Some(image) => image,
         None => {
@@ -182,7 +191,10 @@ pub(super) async fn runtime(cx: &mut TaskContext) -> Result<(String, Digest), Fa
     if !cx.with(|cx, _| has_arrived(cx)) {
         return Err("the image linux-runtime has not reached this node; pull it".into());
     }
-    Ok((images::path_of(&image.digest), image.digest))
+    Ok(LinuxRuntime {
+        digest: image.digest,
+        image_path: Some(images::path_of(&image.digest)),
+    })
 }
 
 impl LinuxImage {

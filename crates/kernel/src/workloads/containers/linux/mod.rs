@@ -143,7 +143,7 @@ impl Init {
         let stream = self.wait(cx, || Ok(self.sandbox.vsock.accept())).await?;
         match self.wait(cx, || Ok(receive(&stream)?)).await? {
             GuestRequest::Ready { version: VERSION } => Ok(()),
-            _ => Err("the image linux-runtime is for another version of RayOS; delete it or upload a new one".into()),
+            _ => Err("the Linux runtime is for another version of RayOS; install an update that has one, or replace the image linux-runtime".into()),
         }
     }
 
