@@ -4,6 +4,7 @@
 //! signed kernel.
 
 mod area;
+mod bundle;
 mod commands;
 mod rolling;
 mod slot;
@@ -108,9 +109,10 @@ fn has_identity(cx: &KernelContext) -> bool {
 
 /// Finds out whether the running kernel is on trial. If so, reboots unless it passes.
 async fn run_trial(cx: &mut TaskContext, area: UpdateArea) -> Result<(), Failure> {
+    let running = bundle::select(cx, area).await;
+    cx.with(|kernel, _| kernel.get_mut::<Updates>().running_id = running.map(|it| it.id()));
     let state = area.read_boot_state(cx).await?;
-    let new = state.new.package;
-    let name = new.name();
+    let name = state.new.package.name();
     if state.trial == TrialState::Failed {
         cx.with(|kernel, _| kernel.get_mut::<Updates>().counters.rolled_back = 1);
         log(
@@ -119,16 +121,11 @@ async fn run_trial(cx: &mut TaskContext, area: UpdateArea) -> Result<(), Failure
             format_args!("{name} was not confirmed, and was rolled back"),
         );
     }
-    // A different kernel may have booted from a USB stick.
-    let is_on_trial =
-        state.trial == TrialState::Started && measure_own_code(cx).await?.digest == new.code;
-    let running = if is_on_trial { new } else { state.good.package };
-    cx.with(|kernel, _| kernel.get_mut::<Updates>().running_id = Some(running.id()));
     // This also covers a power cut right after an update was confirmed.
     if !matches!(state.trial, TrialState::Pending | TrialState::Started) {
         sealing::remove_stale_slot(cx).await?;
     }
-    if !is_on_trial {
+    if state.trial != TrialState::Started || running.is_none() {
         return Ok(());
     }
     cx.with(|kernel, _| kernel.get_mut::<Updates>().kernel = RunningKernel::OnTrial);
@@ -251,7 +248,7 @@ impl Subsystem for Updates {
             ));
         } else if !update.is_finished {
             warn(format_args!("the cluster is being updated to {name}"));
-        } else if self.running_id.is_some_and(|id| id != update.id) {
+        } else if self.kernel == RunningKernel::Confirmed && self.running_id != Some(update.id) {
             warn(format_args!(
                 "this node does not run {name}, the cluster's last update; see cluster update"
             ));

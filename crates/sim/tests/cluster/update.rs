@@ -192,7 +192,7 @@ impl Rig {
 #[test]
 fn no_request_fails_and_no_write_is_lost() {
     // With the second, no replica can leave its node.
-    for options in ["", "--group web --strategy strict-spread"] {
+    for options in ["", "--placement anti-affinity"] {
         let mut rig = Rig::new(3);
         rig.start_load(options);
         rig.expect(0, "cluster update new", "all nodes have 1.1");
