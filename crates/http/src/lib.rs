@@ -46,6 +46,7 @@ mod server;
 mod server_connection;
 #[cfg(test)]
 mod tests;
+pub mod virtual_hosts;
 pub mod websocket;
 
 pub use body::BodyFraming;

@@ -12,6 +12,7 @@ use crate::limits::{HTTP_CONNECTIONS_MAX, HTTP_PATH_SHOWN, HTTP_REQUESTS_SHOWN};
 use crate::response::{
     DateHeader, HeaderBytes, HttpResponse, OutgoingFraming, ResponseHeader, StatusCode,
 };
+use crate::virtual_hosts::VirtualHosts;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::net::IpAddr;
@@ -37,6 +38,7 @@ const ROUND_DURATION: Duration = Duration::from_millis(1);
 pub struct HttpServer {
     /// Source of the `Date` header.
     pub clock: WallClock,
+    pub virtual_hosts: VirtualHosts,
     date: DateHeader,
     slots: Slots,
     counters: ServerCounters,
@@ -66,6 +68,7 @@ impl HttpServer {
         spare.resize_with(HTTP_CONNECTIONS_MAX, Connection::spare);
         Self {
             clock: WallClock::default(),
+            virtual_hosts: VirtualHosts::default(),
             date: DateHeader::default(),
             slots: Slots {
                 ports,
@@ -95,6 +98,7 @@ impl HttpServer {
             date: self.date.as_str(),
             streams,
             service,
+            virtual_hosts: &mut self.virtual_hosts,
             counters: &mut self.counters,
             records: &mut self.records,
             spans,
@@ -201,6 +205,12 @@ impl Slots {
                 cx.streams.release(stream);
                 continue;
             };
+            // These requests take no slot, so a flood of them evicts nobody.
+            let arrived = cx.streams.readable(stream);
+            if cx.virtual_hosts.takes_request(stream, cx.streams, arrived) == Some(true) {
+                cx.virtual_hosts.hand_over(stream, &[]);
+                continue;
+            }
             if self.spare.is_empty()
                 && let Some(index) = self.pick_victim(cx.now, ClientKey::of(remote.address))
             {

@@ -213,7 +213,14 @@ impl Tcp {
         let Some(index) = self.table.index_of(id) else {
             return;
         };
-        let listener_index = self.listeners.index_of(listener);
+        let mut listener_index = self.listeners.index_of(listener);
+        // A connection that another server has handed over returns to that server.
+        if let Some(listener) = listener_index.and_then(|it| self.listeners.get(it))
+            && let Some(connection) = self.table.get(index)
+            && connection.flow.local.port != listener.port
+        {
+            listener_index = self.listeners.find(&connection.flow);
+        }
         let timeout = listener_index
             .and_then(|listener_index| self.listeners.get(listener_index)?.idle_timeout);
         let (Some(_), Some(connection)) = (timeout, self.table.get_mut(index)) else {

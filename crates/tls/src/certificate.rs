@@ -39,13 +39,8 @@ impl Certificate {
         let chain = Arc::new(CertifiedKey::new(chain, Arc::new(key)));
         chain.keys_match()?;
         let first = chain.end_entity_cert()?;
-        let parsed =
-            webpki::EndEntityCert::try_from(first).map_err(|_| TlsError::BadCertificate)?;
         Ok(Self {
-            names: parsed
-                .valid_dns_names()
-                .map(str::to_ascii_lowercase)
-                .collect(),
+            names: dns_names(first)?,
             key_kind,
             expires_unix_secs: expiry(first).map_err(|_| TlsError::BadCertificate)?,
             chain: chain.clone(),
@@ -80,6 +75,20 @@ pub fn certificates_pem(pem: &[u8]) -> Result<String, TlsError> {
     Ok(certificates(pem)?
         .iter()
         .map(|it| encode_pem("CERTIFICATE", it))
+        .collect())
+}
+
+/// Returns the DNS names of a PEM file's first certificate. Unlike loading its key, this is fast.
+pub fn certificate_names(pem: &[u8]) -> Result<Vec<String>, TlsError> {
+    dns_names(&CertificateDer::from_pem_slice(pem).map_err(|_| TlsError::NoCertificate)?)
+}
+
+fn dns_names(certificate: &CertificateDer<'_>) -> Result<Vec<String>, TlsError> {
+    let parsed =
+        webpki::EndEntityCert::try_from(certificate).map_err(|_| TlsError::BadCertificate)?;
+    Ok(parsed
+        .valid_dns_names()
+        .map(str::to_ascii_lowercase)
         .collect())
 }
 

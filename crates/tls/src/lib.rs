@@ -23,12 +23,13 @@ mod resumption;
 mod tests;
 
 pub use authority::Authority;
-pub use certificate::{Certificate, TrustedRoots, certificates_pem};
+pub use certificate::{Certificate, TrustedRoots, certificate_names, certificates_pem};
 pub use cmac::cmac;
 pub use config::{Alpn, Config, Role, is_valid_server_name};
 pub use connection::{Connection, TlsBuffers};
 pub use error::TlsError;
 pub use provider::Provider;
+pub use quic::message::peek_server_name;
 pub use resources::{
     AcmeCertificate, AcmeDomain, AuthorityOrigin, AuthoritySecret, DnsProvider,
     ImportedCertificate, ImportedRoots,

@@ -19,6 +19,23 @@ fn the_page_is_served_over_tls_http2_and_http3() -> anyhow::Result<()> {
     ensure!(page.ends_with("</html>\n"), "{page}");
     let proxied = shell(&lab, &format!("{curl} https://localhost:8443/"))?;
     ensure!(proxied == format!("{page}2"), "{proxied}");
+    // Any server will do as the service: port 9100 answers with an error of its own.
+    guest.run("mesh register shop 127.0.0.1:9100")?;
+    guest.run("mesh routes add shop --host shop.internal --to shop")?;
+    for (option, version) in [
+        ("--http2", "2"),
+        ("--tls-max 1.2", "2"),
+        ("--http1.1", "1.1"),
+    ] {
+        let answer = shell(
+            &lab,
+            &format!("{curl} --no-fail {option} https://shop.internal/"),
+        )?;
+        ensure!(
+            answer.ends_with(&format!("hosts=NAME\"}}\n{version}")),
+            "{answer}"
+        );
+    }
     guest.run(&format!("net fetch h3://{GUEST}/ -o page"))?;
     fs::write(lab.scratch_dir().path().join("page"), page)?;
     let sum = shell(&lab, "sha256sum page")?;

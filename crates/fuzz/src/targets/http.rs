@@ -6,6 +6,7 @@ use rayos_base::span::TraceContext;
 use rayos_editor::parse::{ParsedLine, TokenBuffer};
 use rayos_http::http1::read_head;
 use rayos_http::message::HeadReader;
+use rayos_http::virtual_hosts::HostSet;
 use rayos_http::{
     ChunkedDecoder, ServerConnection, Url, client, find_head_end, parse_head, websocket,
 };
@@ -156,6 +157,7 @@ fn message(input: &[u8]) -> Option<()> {
 }
 
 fn mesh_request(input: &[u8]) -> Option<()> {
+    HostSet::default().takes_request(input);
     let mut request = MeshRequest::parse(input).ok()??;
     let mut head = Vec::new();
     accepted(request.cookie("id"));

@@ -15,6 +15,7 @@ use crate::response::{
 use crate::server::{
     HttpAction, HttpJobId, HttpService, JobResponseHead, RequestRecord, ServerCounters,
 };
+use crate::virtual_hosts::VirtualHosts;
 use crate::{AltSvc, ServerConnection};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -78,6 +79,7 @@ pub(crate) struct ConnectionContext<'a> {
     pub date: &'a str,
     pub streams: &'a mut dyn Streams,
     pub service: &'a mut dyn HttpService,
+    pub virtual_hosts: &'a mut VirtualHosts,
     pub counters: &'a mut ServerCounters,
     pub records: &'a mut Ring<RequestRecord, HTTP_REQUESTS_SHOWN>,
     pub spans: &'a mut SpanRecorder,
@@ -127,7 +129,7 @@ enum Transition {
     Again,
     /// Blocked until data arrives or time passes.
     Pending,
-    /// The service now owns the stream.
+    /// The service or a virtual host now owns the stream.
     HandedOver,
     Closed,
 }
@@ -140,7 +142,7 @@ pub(crate) enum ConnectionPoll {
     More,
     /// The client is idle; its slot can serve others.
     Idle,
-    /// The service has taken over the stream; the slot is free.
+    /// The service or a virtual host has taken over the stream; the slot is free.
     HandedOver,
     /// The connection is closed; the slot is free.
     Closed,

@@ -28,6 +28,7 @@ enum HeadOutcome {
     Dispatched(HttpAction),
     /// The body has to be buffered first.
     NeedsBody,
+    VirtualHost,
 }
 
 impl Connection {
@@ -44,6 +45,16 @@ impl Connection {
         // Read one byte more than the limit, to detect a head that is too long.
         let bytes_max = HTTP_HEADER_BYTES_MAX + 1;
         let result = read_head(&mut self.request, arrived, bytes_max, |bytes| {
+            match cx
+                .virtual_hosts
+                .takes_request(self.stream, cx.streams, bytes)
+            {
+                // The new bytes stay in the stream.
+                Some(true) => return Ok(Some((scanned, HeadOutcome::VirtualHost))),
+                // Our limit for the request line does not apply to a virtual host.
+                None if bytes.len() < bytes_max => return Ok(None),
+                _ => {}
+            }
             read(
                 bytes,
                 scanned,
@@ -71,6 +82,10 @@ impl Connection {
             Some(HeadOutcome::NeedsBody) => {
                 self.enter_phase(Phase::Body, cx.now);
                 self.maybe_send_continue(cx);
+            }
+            Some(HeadOutcome::VirtualHost) => {
+                cx.virtual_hosts.hand_over(self.stream, &self.request);
+                return Transition::HandedOver;
             }
             None if self.phase == Phase::Idle => self.enter_phase(Phase::Head, cx.now),
             None => {}

@@ -88,6 +88,19 @@ impl Http3 {
         }
     }
 
+    /// Delivers the events of an accepted request to `owner` from now on.
+    pub fn set_owner(&mut self, id: StreamId, owner: SocketOwner) {
+        let before = self.with_request(id, |request, _, _| {
+            Some(core::mem::replace(
+                &mut request.owner,
+                RequestOwner::User(owner),
+            ))
+        });
+        if let Some(RequestOwner::User(before)) = before {
+            self.events.remove(&(before, id));
+        }
+    }
+
     /// Processes input; called before the services run.
     pub fn step(&mut self) {
         self.quic.step();

@@ -1,6 +1,6 @@
 //! The certificates that TLS presents and trusts.
 //!
-//! Nothing is read or computed until the first handshake needs it. After that, everything is reloaded once a day,
+//! No key is read or computed until the first handshake needs it. After that, everything is reloaded once a day,
 //! whenever the node's names or the resources change, and on `tls reload`. On each load, the node issues itself a
 //! certificate with a new key.
 //!
@@ -31,10 +31,12 @@ use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::time::{Duration, Instant};
 use rayos_config::{Configuration, Resource, ResourceError, Schema};
+use rayos_http::virtual_hosts::HostSet;
 use rayos_tls::acme::{CHALLENGE_PATH, without_wildcard};
 use rayos_tls::{
     AcmeCertificate, AcmeDomain, AuthorityOrigin, AuthoritySecret, DnsProvider,
-    ImportedCertificate, ImportedRoots, Provider, TlsError, TrustedRoots, is_valid_server_name,
+    ImportedCertificate, ImportedRoots, Provider, TlsError, TrustedRoots, certificate_names,
+    is_valid_server_name,
 };
 
 uses!(Certificates: Network, NetClients, Cluster, Database);
@@ -82,6 +84,8 @@ type TaskHandle = Receiver<Result<(), Failure>>;
 
 #[derive(Default)]
 pub struct Certificates {
+    /// The names in imported and ACME certificates, which clients trust without knowing the cluster.
+    pub(crate) names: HostSet,
     provider: Option<Provider>,
     bundle: Option<Arc<CertificateBundle>>,
     /// The result of the load in progress, and the handle that keeps its task alive.
@@ -329,6 +333,10 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
 fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
     let own = cx.get_mut::<Certificates>();
     own.acme.apply(config);
+    let imported = config.all::<ImportedCertificate>().map(|(_, it)| it.pem);
+    let pems = imported.chain(own.acme.certificates().map(|(_, pem)| pem));
+    let names = pems.flat_map(|pem| certificate_names(pem.as_bytes()).unwrap_or_default());
+    own.names = HostSet::new(names);
     let before = core::mem::replace(&mut own.authority, config.get(""));
     own.generation += 1;
     own.check_at = Instant::ZERO;

@@ -15,7 +15,7 @@ use rayos_ip::tx::{Hop, Tx};
 use rayos_ip::udp::{Datagram, UdpError, UdpSocket};
 use rayos_socket::datagram::{DatagramSockets, SocketId};
 use rayos_socket::packet::{Endpoint, protocol};
-use rayos_socket::stream::Streams;
+use rayos_socket::stream::{SocketOwner, StreamId, Streams};
 use rayos_tcp::segment::SegmentSink;
 use rayos_tcp::{ServicePorts, TcpStreams};
 
@@ -70,6 +70,13 @@ impl Network {
     pub fn abort_service(&mut self, services: &mut ServicePorts, port: u16) {
         self.close_service(services, port);
         self.tcp.kill_inbound_on_port(port);
+    }
+
+    /// Gives an accepted stream to another service, which must poll it once: earlier events may be lost.
+    pub(crate) fn set_stream_owner(&mut self, id: StreamId, owner: SocketOwner) {
+        // Each layer ignores the ids of the other.
+        self.quic.http3.set_owner(id, owner);
+        self.tls.set_owner(&mut self.tcp, id, owner);
     }
 
     /// Binds a kernel UDP port and opens it in the firewall.

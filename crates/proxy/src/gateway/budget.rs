@@ -60,6 +60,11 @@ impl HeadBudget {
         }
     }
 
+    /// Counts the bytes that a new session starts with. Its first step enforces the limit.
+    pub(crate) fn charge(&mut self, session: &Session) {
+        self.bytes += excess(session);
+    }
+
     /// Advances a session, and aborts it if its buffered message heads exceed the remaining budget.
     pub(crate) fn step(
         &mut self,
@@ -67,13 +72,12 @@ impl HeadBudget {
         cx: &mut GatewayContext<'_>,
         streams: &mut dyn Streams,
     ) -> SessionPoll {
-        let excess = |session: &Session| session.head_bytes().saturating_sub(SHORT_BYTES);
         self.bytes -= excess(session);
         let next = session.step(cx, streams);
         if next == SessionPoll::Done {
             return next;
         }
-        if self.bytes + excess(session) > self.bytes_max {
+        if excess(session) > 0 && self.bytes + excess(session) > self.bytes_max {
             self.refused += 1;
             return session.abort(cx, streams);
         }
@@ -85,6 +89,10 @@ impl HeadBudget {
     pub(crate) fn usage(&self) -> Usage {
         usage!(LONG_HEADS_BYTES_MAX, used: self.bytes, high_water: self.high_water, refused: self.refused)
     }
+}
+
+fn excess(session: &Session) -> usize {
+    session.head_bytes().saturating_sub(SHORT_BYTES)
 }
 
 #[cfg(test)]

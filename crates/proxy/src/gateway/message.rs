@@ -45,6 +45,8 @@ pub struct MeshRequest<'a> {
     /// Whether the client asks to upgrade to another protocol, such as WebSocket.
     pub upgrades: bool,
     is_https: bool,
+    /// Whether it came to port 80 or 443.
+    pub(crate) is_for_virtual_host: bool,
     /// Length of the head in bytes.
     pub length: usize,
 }
@@ -113,6 +115,7 @@ impl<'a> MeshRequest<'a> {
             is_version_1_1,
             upgrades,
             is_https: false,
+            is_for_virtual_host: false,
             length: head.length,
         }))
     }
@@ -143,6 +146,19 @@ impl<'a> MeshRequest<'a> {
         self.is_https = true;
         self.headers
             .retain(|it| !it.name.eq_ignore_ascii_case("x-forwarded-proto"));
+    }
+
+    /// Returns a response, after which the connection closes.
+    pub(crate) fn redirect_to_https(&self) -> Vec<u8> {
+        // Old clients know only 301, which would turn other methods into GET.
+        let status = match self.method {
+            "GET" | "HEAD" => "301 Moved Permanently",
+            _ => "308 Permanent Redirect",
+        };
+        let host = self.host;
+        let path = self.target.strip_prefix('/').unwrap_or_default();
+        let end = "Content-Length: 0\r\nConnection: close\r\n\r\n";
+        alloc::format!("HTTP/1.1 {status}\r\nLocation: https://{host}/{path}\r\n{end}").into()
     }
 
     /// Writes the request head to send to the back end, adding the client's address.

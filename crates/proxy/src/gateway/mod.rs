@@ -1,6 +1,7 @@
 //! The service mesh: routes HTTP requests to service instances.
 //!
 //! Every node accepts requests on `MESH_PORT` and reads the same services from the store.
+//! On ports 80 and 443 it gets the requests for virtual hosts, to which only the routes of that host apply.
 //! Limits: `SERVICES_MAX`, `INSTANCES_MAX`, `ROUTES_MAX`, and TCP's connections.
 
 mod budget;
@@ -19,11 +20,13 @@ use self::mirror::Mirrors;
 use self::registry::MeshRegistry;
 use self::session::{GatewayContext, Session};
 use crate::sessions::ProxySessions;
+use alloc::vec::Vec;
 use budget::HeadBudget;
 use rayos_base::log::LogFn;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use rayos_http::http2::Http2;
+use rayos_http::virtual_hosts::{Handover, VIRTUAL_HOSTS_BACKLOG};
 use rayos_socket::stream::Streams;
 
 limits! {
@@ -55,6 +58,8 @@ pub struct Gateway {
     heads: HeadBudget,
     mirrors: Mirrors,
     sessions: ProxySessions<Session>,
+    /// Requests from the web server, which the next step takes.
+    pub handovers: Vec<Handover>,
     pub idle: IdleConnectionPool,
     pub http2: Http2,
 }
@@ -66,6 +71,7 @@ impl Gateway {
             heads: HeadBudget::new(heap_bytes),
             mirrors: Mirrors::default(),
             sessions: ProxySessions::default(),
+            handovers: Vec::new(),
             idle: IdleConnectionPool::default(),
             http2: Http2::new(heap_bytes),
         }
@@ -77,13 +83,22 @@ impl Gateway {
             service.group.poll_health_checks(now, streams);
         }
         self.registry.remove_drained();
-        for _ in 0..ACCEPTS_PER_STEP {
-            let Some(client) = streams.accept(MESH_PORT) else {
-                break;
-            };
+        let mut start_session = |client, consumed, streams: &dyn Streams| {
             let peer = streams.remote(client).map(|peer| peer.address);
-            self.sessions
-                .insert(client, Session::new(now, client, peer));
+            let session = Session::new(now, client, peer, consumed);
+            self.heads.charge(&session);
+            self.sessions.insert(client, session);
+        };
+        for Handover { stream, consumed } in self.handovers.drain(..) {
+            start_session(stream, consumed, streams);
+        }
+        for port in [MESH_PORT, VIRTUAL_HOSTS_BACKLOG] {
+            for _ in 0..ACCEPTS_PER_STEP {
+                let Some(client) = streams.accept(port) else {
+                    break;
+                };
+                start_session(client, Vec::new(), streams);
+            }
         }
         let cx = &mut GatewayContext {
             now,
@@ -101,6 +116,7 @@ impl Gateway {
         let services = self.registry.services.iter();
         let checks = services.filter_map(|it| it.group.next_deadline());
         let others = [
+            (!self.handovers.is_empty()).then_some(Instant::ZERO),
             self.sessions.next_deadline(),
             self.idle.next_deadline(),
             self.mirrors.next_deadline(),
@@ -110,7 +126,10 @@ impl Gateway {
     }
 
     pub fn has_connections(&self) -> bool {
-        !self.sessions.is_empty() || self.idle.len() > 0 || self.http2.next_deadline().is_some()
+        !self.sessions.is_empty()
+            || !self.handovers.is_empty()
+            || self.idle.len() > 0
+            || self.http2.next_deadline().is_some()
     }
 
     pub fn log_changes(&mut self, now: Instant, log: &mut LogFn<'_>) {

@@ -25,6 +25,7 @@ use rayos_base::sorted::SortedMap;
 use rayos_base::time::Instant;
 use rayos_base::token_bucket::TokenBucket;
 use rayos_http::StatusCode;
+use rayos_http::virtual_hosts::HostSet;
 use rayos_socket::packet::Endpoint;
 
 const NO_SERVICE: MeshRejection = MeshRejection(
@@ -37,7 +38,7 @@ const LIMITED: MeshRejection = MeshRejection(
 );
 
 pub const ROUTE_OPTIONS: &[OptionSpec<MeshRoute>] = choices! { route, word;
-    "--host HOST" "match this host",
+    "--host HOST" "match this host, also on ports 80 and 443",
         "a host without port or wildcard" => {
         route.host = word.into();
         (!word.is_empty() && !word.contains([':', '/', '*'])).then_some(())?;
@@ -67,6 +68,10 @@ pub const ROUTE_OPTIONS: &[OptionSpec<MeshRoute>] = choices! { route, word;
 pub struct MeshRegistry {
     pub services: Vec<MeshService>,
     pub routes: Vec<MeshRoute>,
+    /// The hosts of routes that are served on ports 80 and 443.
+    pub virtual_hosts: HostSet,
+    /// The names that port 80 redirects to HTTPS.
+    pub https_hosts: HostSet,
     /// This node's region.
     pub region: Option<Region>,
     /// The servers that registered themselves, and their regions, keyed by service name.
@@ -83,6 +88,8 @@ impl MeshRegistry {
         Self {
             services: Vec::new(),
             routes: Vec::new(),
+            virtual_hosts: HostSet::default(),
+            https_hosts: HostSet::default(),
             region: None,
             listings: SortedMap::new(),
             copies: MirrorCopies::default(),
@@ -244,7 +251,7 @@ impl MeshRegistry {
         let mut routes = self.routes.iter();
         let name = match routes.find(|route| route.mismatch(query).is_none()) {
             Some(route) => route.pick(&mut self.prng)?,
-            None => query.service_name(),
+            None => query.service_name()?,
         };
         let index = self.index_of_host(name)?;
         let canary = self.services.get(index)?.canary.as_ref();
@@ -273,7 +280,8 @@ impl MeshRegistry {
         client: IpAddr,
     ) -> Result<ProxiedRequest, MeshRejection> {
         let header = |name: &str| request.header(name);
-        let query = RouteQuery::new(request.host, request.target, &header);
+        let mut query = RouteQuery::new(request.host, request.target, &header);
+        query.is_for_virtual_host = request.is_for_virtual_host;
         let index = self.route_request(&query).ok_or(NO_SERVICE)?;
         let service = self.services.get_mut(index).ok_or(NO_SERVICE)?;
         if !service.admit(now) {

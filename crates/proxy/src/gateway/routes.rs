@@ -15,6 +15,7 @@ use rayos_base::fixed::Text;
 use rayos_base::prng::Prng;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Instant;
+use rayos_http::virtual_hosts::is_web_port;
 use rayos_http::{Host, Url, percent_decode};
 
 /// The DNS suffix of service names.
@@ -26,6 +27,8 @@ pub struct RouteQuery<'a> {
     /// The normalised path, without the query string.
     path: Cow<'a, str>,
     header: &'a dyn Fn(&str) -> Option<&'a [u8]>,
+    /// Such a request may come from the internet, so it reaches only what a route has published under its host.
+    pub(crate) is_for_virtual_host: bool,
 }
 
 impl<'a> RouteQuery<'a> {
@@ -39,18 +42,22 @@ impl<'a> RouteQuery<'a> {
             host,
             path: normalized(target.split(['?', '#']).next().unwrap_or_default()),
             header,
+            is_for_virtual_host: false,
         }
     }
 
-    /// The host without the mesh's DNS suffix.
-    pub(crate) fn service_name(&self) -> &'a str {
+    /// The service that is used if no route matches: the host without the mesh's DNS suffix.
+    pub(crate) fn service_name(&self) -> Option<&'a str> {
+        if self.is_for_virtual_host {
+            return None;
+        }
         let name = self.host.strip_suffix('.').unwrap_or(self.host);
         let end = name.len().saturating_sub(MESH_DOMAIN_SUFFIX.len());
         let is_ours = |domain: &str| domain.eq_ignore_ascii_case(MESH_DOMAIN_SUFFIX);
         let service = name
             .get(..end)
             .filter(|_| name.get(end..).is_some_and(is_ours));
-        service.unwrap_or(name)
+        service.or(Some(name))
     }
 }
 
@@ -89,6 +96,9 @@ impl MeshRoute {
     pub(crate) fn mismatch(&self, query: &RouteQuery<'_>) -> Option<&'static str> {
         if !self.host.is_empty() && !self.host.eq_ignore_ascii_case(query.host) {
             return Some("other host");
+        }
+        if self.host.is_empty() && query.is_for_virtual_host {
+            return Some("other port");
         }
         let path = query.path.as_bytes();
         let prefix = self.path.trim_end_matches('/');
@@ -150,8 +160,9 @@ pub fn explain_route(
         let found = headers.find(|(known, _)| known.eq_ignore_ascii_case(name));
         found.map(|(_, value)| value.as_bytes())
     };
-    let query = RouteQuery::new(&host, &url.path, &header);
+    let mut query = RouteQuery::new(&host, &url.path, &header);
     let registry = &gateway.registry;
+    query.is_for_virtual_host = is_web_port(url.port) && registry.virtual_hosts.contains(&host);
     let mut taken = None;
     let mut table = report.table("routes", columns![route matches to]);
     for route in &registry.routes {
@@ -166,8 +177,8 @@ pub fn explain_route(
         }
         table.row(cells! { &*route.name, verdict, join_pairs(&route.to).as_str() });
     }
-    let own = [(query.service_name().into(), 1)];
-    let to = taken.map_or(&own[..], |route| &route.to);
+    let own = query.service_name().map(|name| (name.into(), 1));
+    let to = taken.map_or(own.as_slice(), |route| &route.to);
     instances(registry, now, &with_canaries(registry, to), report);
     Ok(())
 }

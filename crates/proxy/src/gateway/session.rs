@@ -3,13 +3,13 @@
 //! Invariant: a request is retried only if it is idempotent or was never sent, and only if no part of a response has
 //! reached the client.
 
-use super::MESH_PORT;
 use super::idle::IdleConnectionPool;
 use super::message::{
     LONG_RESPONSE, MeshRejection, MeshRequest, MeshResponse, ResponseError, read_head,
 };
 use super::mirror::RequestCopy;
 use super::registry::{MeshRegistry, MeshService};
+use super::{MESH_PORT, MESH_TLS_PORT};
 use crate::backend::BackendId;
 use crate::pipe::{Pipe, PipeState};
 use crate::sessions::{self, SessionPoll};
@@ -17,6 +17,7 @@ use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::time::{Duration, Instant};
 use rayos_http::http2::UNPROCESSED_REQUEST_ERROR;
+use rayos_http::virtual_hosts::{HTTP_PORT, HTTPS_PORT, is_web_port};
 use rayos_http::{AltSvc, BadChunk, BodyFraming, HttpError, ServerConnection, StatusCode};
 use rayos_socket::stream::{ConnectError, StreamId, StreamState, Streams, TlsMode};
 
@@ -25,6 +26,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// A body transfer without progress is aborted after this time.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Tells a browser to use another connection, if it has shared one among the names of a certificate (RFC 9110, 15.5.20).
+const MISDIRECTED: MeshRejection = MeshRejection(
+    StatusCode::MISDIRECTED,
+    "this connection does not serve that host",
+);
 
 pub(crate) enum GatewayStage {
     Reading,
@@ -79,13 +86,18 @@ impl sessions::Session for Session {
 }
 
 impl Session {
-    pub(crate) fn new(now: Instant, client: StreamId, peer: Option<IpAddr>) -> Self {
+    pub(crate) fn new(
+        now: Instant,
+        client: StreamId,
+        peer: Option<IpAddr>,
+        head_buffer: Vec<u8>,
+    ) -> Self {
         Self {
             client,
             peer: peer.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
             stage: GatewayStage::Reading,
             pending: None,
-            head_buffer: Vec::new(),
+            head_buffer,
             out: Vec::new(),
             out_sent: 0,
             active_at: now,
@@ -177,10 +189,8 @@ impl Session {
         streams: &mut dyn Streams,
     ) -> Option<SessionPoll> {
         let is_encrypted = !streams.has_tls_mode(self.client, &TlsMode::None);
-        let has_http3 = is_encrypted
-            && streams
-                .local(self.client)
-                .is_some_and(|it| it.port == super::MESH_TLS_PORT);
+        let port = streams.local(self.client).map(|it| it.port);
+        let has_http3 = is_encrypted && matches!(port, Some(MESH_TLS_PORT | HTTPS_PORT));
         let now = cx.now;
         let peer = self.peer;
         let registry = &mut *cx.registry;
@@ -191,6 +201,14 @@ impl Session {
             if is_encrypted {
                 request.mark_as_https();
             }
+            request.is_for_virtual_host = port.is_none_or(is_web_port);
+            if request.is_for_virtual_host && !registry.virtual_hosts.contains(request.host) {
+                return Err(MISDIRECTED);
+            }
+            if port == Some(HTTP_PORT) && registry.https_hosts.covers(request.host) {
+                self.out = request.redirect_to_https();
+                return Ok(Some((request.length, GatewayStage::Closing)));
+            }
             let mut pending = registry.admit(now, &request, peer)?;
             if has_http3 {
                 let host = request
@@ -198,14 +216,14 @@ impl Session {
                     .and_then(|it| str::from_utf8(it).ok());
                 pending.alt_svc = host.map(AltSvc::from_host);
             }
-            Ok(Some((request.length, pending)))
+            self.pending = Some(pending);
+            Ok(Some((request.length, GatewayStage::Choosing)))
         });
         let deadline = self.active_at + HEAD_TIMEOUT;
         match read {
-            Ok(Some(pending)) => {
-                self.pending = Some(pending);
+            Ok(Some(stage)) => {
                 self.head_buffer.clear();
-                self.stage = GatewayStage::Choosing;
+                self.stage = stage;
             }
             Ok(None) if streams.state(self.client) == StreamState::Ended => {
                 self.stage = GatewayStage::Closing;

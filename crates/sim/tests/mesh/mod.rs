@@ -2,3 +2,4 @@
 
 mod balancer;
 mod overload;
+mod virtual_hosts;

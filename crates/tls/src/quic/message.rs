@@ -84,6 +84,27 @@ impl<'a> Extensions<'a> {
             .map(|(_, bytes)| Reader::over(bytes))
             .ok_or(Alert::MISSING_EXTENSION)
     }
+
+    pub fn server_name(&self) -> Option<&'a str> {
+        let mut names = Reader::over(self.get(SERVER_NAME).ok()?.last_vector(2).ok()?);
+        names.bytes(1).ok()?;
+        let name = core::str::from_utf8(names.vector(2).ok()?).ok();
+        name.filter(|it| crate::is_valid_server_name(it))
+    }
+}
+
+/// Returns the server name in the first record of a TCP connection, if that has a whole ClientHello.
+///
+/// Without `std`, rustls cannot choose the application protocol by this name.
+pub fn peek_server_name(records: &[u8]) -> Option<&str> {
+    let mut records = Reader::over(records);
+    let _type_and_version = records.bytes(1 + 2).ok()?;
+    let mut hello = Reader::body(records.vector(2).ok()?, CLIENT_HELLO).ok()?;
+    let _version_and_random = hello.bytes(2 + 32).ok()?;
+    let _session = hello.vector(1).ok()?;
+    let _suites = hello.vector(2).ok()?;
+    let _compression = hello.vector(1).ok()?;
+    hello.extensions().ok()?.server_name()
 }
 
 pub fn parse_u16_list(list: &[u8]) -> impl Iterator<Item = u16> {

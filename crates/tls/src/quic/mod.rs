@@ -6,7 +6,7 @@
 
 mod client;
 mod keys;
-mod message;
+pub(crate) mod message;
 mod schedule;
 mod server;
 #[cfg(test)]

@@ -156,13 +156,6 @@ impl<'a> ClientHello<'a> {
         )
     }
 
-    fn server_name(&self) -> Option<&'a str> {
-        let mut names = Reader::over(self.extensions.get(SERVER_NAME).ok()?.last_vector(2).ok()?);
-        names.bytes(1).ok()?;
-        let name = core::str::from_utf8(names.vector(2).ok()?).ok();
-        name.filter(|it| crate::is_valid_server_name(it))
-    }
-
     /// Builds the messages that the server sends at the Handshake encryption level.
     fn authenticate(
         &self,
@@ -173,7 +166,7 @@ impl<'a> ClientHello<'a> {
         let schemes = parse_u16_list(self.extensions.get(SIGNATURE_ALGORITHMS)?.last_vector(2)?);
         let schemes = schemes.filter(|it| is_handshake_scheme(*it));
         let schemes: Vec<_> = schemes.map(SignatureScheme::from).collect();
-        let name = self.server_name().map(str::to_ascii_lowercase);
+        let name = self.extensions.server_name().map(str::to_ascii_lowercase);
         let chain = config
             .resolver
             .choose_certificate(name.as_deref(), &schemes);

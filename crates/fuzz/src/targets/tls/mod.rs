@@ -75,6 +75,7 @@ fn endpoint(input: &[u8], role: &Role) -> Option<()> {
     let mut buffers = TlsBuffers::default();
     for message in messages(input) {
         buffers.incoming.extend(message);
+        rayos_tls::peek_server_name(&buffers.incoming);
         connection.receive(&mut buffers).ok()?;
     }
     accepted(buffers.outgoing)

@@ -22,6 +22,7 @@ pub use service::Api;
 
 use self::limits::API_WORKERS_MAX;
 use crate::certificates::Certificates;
+use crate::mesh::gateway::Mesh;
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
 use crate::observe::history;
@@ -42,12 +43,13 @@ use rayos_base::metric::Usage;
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
 use rayos_http::limits::HTTP_CONNECTIONS_MAX;
+use rayos_http::virtual_hosts::{HTTP_PORT, HTTPS_PORT};
 use rayos_http::{HttpServer, HttpServerView, IDLE_TIMEOUT};
 use rayos_monitoring::history::MetricHistory;
 use rayos_socket::stream::Alpn;
 use rayos_tcp::ServicePorts;
 
-uses!(Web: Security, Network, Containers, MetricHistory);
+uses!(Web: Security, Network, Containers, MetricHistory, Mesh);
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::COMMANDS],
@@ -62,8 +64,6 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::with_constructor(|cx| Box::new(Web::new(cx)))
 };
 
-pub(crate) const HTTP_PORT: u16 = 80;
-pub(crate) const HTTPS_PORT: u16 = 443;
 /// The port that serves only `/metrics`, so that a firewall can expose monitoring without the rest of the API.
 pub(crate) const METRICS_PORT: u16 = 9100;
 pub(crate) const PORTS: [u16; 2] = [HTTP_PORT, METRICS_PORT];
@@ -173,6 +173,7 @@ impl Subsystem for Web {
             }
         }
         self.server.clock = cx.clock;
+        self.server.virtual_hosts.names = cx.get::<Mesh>().gateway.registry.virtual_hosts.clone();
         let authenticator = Authenticator::new(cx);
         self.api.live.deny_revoked(&authenticator);
         self.api.credentials.authenticator = authenticator;
@@ -194,6 +195,9 @@ impl Subsystem for Web {
                 });
             });
         });
+        for handover in self.server.virtual_hosts.handovers.drain(..) {
+            Mesh::take_over(cx, handover);
+        }
         self.audit_denials(cx);
         self.admit_watchers(cx);
     }

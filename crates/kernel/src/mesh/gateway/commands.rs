@@ -1,6 +1,6 @@
 //! `mesh`: services, their instances, and the routes to them.
 
-use super::{Lookup, Mesh};
+use super::{Lookup, Mesh, may_be_virtual_host};
 use crate::mesh::overview;
 use crate::subsystem::*;
 use alloc::format;
@@ -9,11 +9,11 @@ use rayos_base::options::OptionSpec;
 use rayos_base::report::Report;
 use rayos_config::OptionMap;
 use rayos_http::Url;
-use rayos_proxy::gateway::MESH_PORT;
 use rayos_proxy::gateway::registry::{
     INSTANCE_OPTIONS, ROUTE_OPTIONS, TrafficSplit, parse_endpoint,
 };
-use rayos_proxy::gateway::routes::{explain_route, join_pairs};
+use rayos_proxy::gateway::routes::{MeshRoute, explain_route, join_pairs};
+use rayos_proxy::gateway::{MESH_PORT, MESH_TLS_PORT};
 use rayos_proxy::resources::{
     MESH_OPTIONS, MeshDiversion, MeshResource, MeshRouteResource, check_name,
 };
@@ -31,7 +31,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
     Group::Network,
     "mesh",
     "route HTTP requests to services, the same way on every node",
-    "Every node accepts requests on port 8000, and with TLS on 8443. A PERCENT of 0 ends a canary or a mirror.",
+    "Every node accepts requests on port 8000, and with TLS on 8443. Routes with a domain name also get ports 80 and 443. A PERCENT of 0 ends a canary or a mirror.",
     actions! {
         "status" [] "list services", READ_ONLY, read_only(status);
         "services" [] "list services with their canaries and mirrors", READ_ONLY, read_only(services);
@@ -199,9 +199,16 @@ fn set(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 
 fn route(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = name(call)?;
-    let options = options(call, &[ROUTE_OPTIONS])?;
+    let mut route = MeshRoute::default();
+    let options = OptionMap::from_words(call.rest(), &[ROUTE_OPTIONS], &mut route)?;
+    let is_reserved = !route.host.is_empty() && !may_be_virtual_host(&route.host, cx);
     configure(call, cx, move |config, _| {
         config.put(&name, &MeshRouteResource(options.clone()));
+        if is_reserved {
+            return Ok(format!(
+                "added {name} on ports {MESH_PORT} and {MESH_TLS_PORT} only; on 80 and 443, that host is the dashboard's"
+            ));
+        }
         Ok(format!("added {name}"))
     })
 }

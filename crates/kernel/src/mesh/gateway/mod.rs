@@ -5,6 +5,7 @@
 
 mod commands;
 
+use crate::certificates::Certificates;
 use crate::mesh::overview::BackendGroups;
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
@@ -21,6 +22,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_config::Schema;
 use rayos_dns::{DnsQuestion, DnsVerdict};
 use rayos_http::http2::HTTP2_STREAMS_MAX;
+use rayos_http::virtual_hosts::{Handover, HostSet};
 use rayos_ip::udp::UdpSocket;
 use rayos_proxy::gateway::registry::MeshRegistry;
 use rayos_proxy::gateway::routes::MESH_DOMAIN_SUFFIX;
@@ -29,8 +31,9 @@ use rayos_proxy::group::BackendGroup;
 use rayos_proxy::resources::{MeshResource, MeshRouteResource, mesh_fields};
 use rayos_socket::stream::{Alpn, SocketOwner};
 use rayos_tcp::ServicePorts;
+use rayos_tls::is_valid_server_name;
 
-uses!(Mesh: Network);
+uses!(Mesh: Network, Certificates);
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::COMMANDS],
@@ -88,22 +91,34 @@ impl Mesh {
         }
     }
 
+    /// Takes a request for a virtual host from the web server.
+    pub(crate) fn take_over(cx: &mut KernelContext, handover: Handover) {
+        cx.get_mut::<Network>()
+            .set_stream_owner(handover.stream, SOCKET_OWNER);
+        cx.get_mut::<Self>().gateway.handovers.push(handover);
+    }
+
     fn is_unused(&self) -> bool {
         !self.is_open && !self.gateway.has_connections()
     }
 
-    fn reload(&mut self, cx: &KernelContext) {
+    fn reload(&mut self, cx: &mut KernelContext) {
         let directory = &cx.get::<Network>().directory;
         self.directory_version = directory.version();
         let texts = self.fields.iter().map(|it| (it.0.as_str(), it.1.as_str()));
         self.gateway.registry.region = cx.boot_view().config.cluster.region.clone();
         self.gateway.registry.listings = directory.entries().listings.clone();
         self.gateway.registry.reload(texts);
+        let hosts = self.gateway.registry.routes.iter().map(|it| &*it.host);
+        let hosts = HostSet::new(hosts.filter(|it| may_be_virtual_host(it, cx)));
+        cx.get_mut::<Network>().tls.virtual_hosts = hosts.clone();
+        self.gateway.registry.virtual_hosts = hosts;
     }
 
-    /// Opens the ports while there are services, and closes them otherwise.
+    /// Opens the ports while there are services or virtual hosts, and closes them otherwise.
     fn maybe_open(&mut self, cx: &mut KernelContext) {
-        let is_wanted = !self.gateway.registry.services.is_empty();
+        let registry = &self.gateway.registry;
+        let is_wanted = !registry.services.is_empty() || !registry.virtual_hosts.is_empty();
         if is_wanted == self.is_open {
             return;
         }
@@ -131,6 +146,21 @@ impl Mesh {
     }
 }
 
+/// Whether a route may take `host` on ports 80 and 443. A service would get the tokens of admins under any name that the
+/// API accepts, now or after mDNS has chosen another.
+fn may_be_virtual_host(host: &str, cx: &KernelContext) -> bool {
+    let Some((_, top_level)) = host.rsplit_once('.') else {
+        return false;
+    };
+    let is_domain_name =
+        is_valid_server_name(host) && host.parse::<IpAddr>().is_err() && !top_level.is_empty();
+    let is_local = ["local", "localhost"]
+        .iter()
+        .any(|it| it.eq_ignore_ascii_case(top_level));
+    let api_hosts = &cx.boot_view().config.hosts;
+    is_domain_name && !is_local && !api_hosts.iter().any(|it| it.eq_ignore_ascii_case(host))
+}
+
 impl BackendGroups for Mesh {
     fn of(cx: &KernelContext) -> &Self {
         cx.get()
@@ -155,6 +185,7 @@ impl Subsystem for Mesh {
             return;
         }
         let now = cx.now();
+        self.gateway.registry.https_hosts = cx.get::<Certificates>().names.clone();
         self.gateway
             .http2
             .set_spare_heap_bytes(cx.spare_heap_bytes());

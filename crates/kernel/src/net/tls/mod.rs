@@ -26,6 +26,7 @@ use rayos_base::metric::Usage;
 use rayos_base::sorted::SortedMap;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
+use rayos_http::virtual_hosts::HostSet;
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{Alpn, SocketOwner, StreamId};
 use rayos_tcp::limits::TCP_EVENT_QUEUES_MAX;
@@ -84,6 +85,8 @@ pub struct Tls {
     pub config: Option<Result<Arc<Config>, &'static str>>,
     pub counters: Counters,
     pub last_failure: Option<(Endpoint, &'static str)>,
+    /// The server names whose connections to port 443 bypass the web server.
+    pub(crate) virtual_hosts: HostSet,
     listeners: Vec<Listener>,
     links: TlsLinks,
     handshakes: Handshakes,
@@ -201,6 +204,20 @@ impl Tls {
         for id in untrusted {
             tcp.abort(id);
             self.mark_failed(id, Some(TlsError::UnknownAuthority.text()));
+        }
+    }
+
+    /// Delivers the events of an accepted connection, with or without TLS, to `owner` from now on.
+    pub(super) fn set_owner(&mut self, tcp: &mut Tcp, id: StreamId, owner: SocketOwner) {
+        let Some(link) = self.links.get_mut(id) else {
+            return tcp.set_owner(id, owner);
+        };
+        link.owner = LinkOwner::User(owner);
+        if link.has_event {
+            link.has_event = false;
+            for queue in &mut self.events {
+                queue.retain(|it| *it != id);
+            }
         }
     }
 

@@ -14,10 +14,11 @@ use core::net::SocketAddr;
 use rayos_base::job::JobOptions;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
+use rayos_http::virtual_hosts::{HTTP_PORT, VIRTUAL_HOSTS_BACKLOG};
 use rayos_socket::fairness::ClientKey;
-use rayos_socket::stream::{StreamId, StreamState};
+use rayos_socket::stream::{Alpn, StreamId, StreamState};
 use rayos_tcp::{Tcp, TcpCloseReason, TcpState};
-use rayos_tls::{Config, Connection, Role, TlsBuffers, TlsError};
+use rayos_tls::{Config, Connection, Role, TlsBuffers, TlsError, peek_server_name};
 
 /// Maximum number of connections served per step. This is below the number that a server accepts per tick, so that no
 /// ready connection is left waiting.
@@ -379,6 +380,15 @@ impl Tls {
             return Err(lost);
         };
         let mut buffers = core::mem::take(&mut link.buffers);
+        let is_for_web_server =
+            matches!(link.role, Role::Server(_)) && link.service.port == HTTP_PORT;
+        if is_for_web_server
+            && begun.is_none()
+            && peek_server_name(&buffers.incoming).is_some_and(|it| self.virtual_hosts.contains(it))
+        {
+            link.role = Role::Server(Alpn::Http);
+            link.service.port = VIRTUAL_HOSTS_BACKLOG;
+        }
         let role = link.role.clone();
         let peer = SocketAddr::new(link.peer.address, link.peer.port);
         let receiver = cx.start_job(JobOptions::normal(HANDSHAKE_CPU_TIME), move || {

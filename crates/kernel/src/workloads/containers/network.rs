@@ -24,6 +24,7 @@ use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
+use rayos_http::virtual_hosts::is_web_port;
 use rayos_proxy::proxy_protocol::{ProxiedEndpoints, encode_header, parse_header};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{Alpn, ConnectError, StreamId, Streams, TlsMode};
@@ -337,6 +338,12 @@ impl Container {
         }
         if self.has_ports {
             return Ok(());
+        }
+        // They may be free, while the web server is stopped or has yet to start.
+        if let Some(port) = settings.node_ports().find(|it| is_web_port(*it)) {
+            return Err(format!(
+                "port {port} is shared; publish another, then use mesh register and mesh routes add --host"
+            ));
         }
         for (index, port) in settings.node_ports().enumerate() {
             // In protocols such as MySQL's and SMTP, the server speaks first.

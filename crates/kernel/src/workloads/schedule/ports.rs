@@ -21,6 +21,7 @@ use core::net::IpAddr;
 use rayos_base::report::Report;
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Claim, Configuration, ResourceError};
+use rayos_http::virtual_hosts::is_web_port;
 use rayos_objects::s3;
 use rayos_peer::CLUSTER_PORT;
 use rayos_proxy::gateway::{MESH_PORT, MESH_TLS_PORT};
@@ -67,7 +68,11 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
         let name = service.name.as_str();
         for &port in &service.ports {
             count += 1;
-            let why = if let Some(purpose) = reserved_for(port) {
+            let why = if is_web_port(port) {
+                format!(
+                    "port {port} is shared; expose the HTTP port instead, then run: mesh routes add {name} --host HOST --to {name}"
+                )
+            } else if let Some(purpose) = reserved_for(port) {
                 format!("port {port} is reserved for {purpose}; publish another")
             } else if let Some(user) = users.insert(port, format!("service {name}")) {
                 format!("{user} and service {name} cannot both have port {port}")

@@ -44,7 +44,8 @@ const NO_TOKEN: &str = "no token is set; boot with token=SECRET on the command l
 const TOKEN_MISSING: &str = "token required; send the header Authorization: Bearer TOKEN";
 const TOKEN_WRONG: &str = "wrong token";
 const RATE_LIMITED: &str = "wrong token, after many others from this address";
-const FOREIGN_HOST: &str = "unknown host name; use an address, or boot with hosts=NAME";
+const FOREIGN_HOST: &str =
+    "unknown host name; add a mesh route for it, use an address, or boot with hosts=NAME";
 const FOREIGN_ORIGIN: &str =
     "request from a page of another site; boot with hosts=NAME if it is a reverse proxy";
 const CHALLENGE_HEADERS: &str = concat!(
