@@ -325,10 +325,13 @@ impl World {
 
 impl Node {
     fn next(&self) -> Option<Instant> {
-        if self.is_off {
+        let machine = self.kernel.machine::<SimMachine>();
+        // A kernel that has stopped takes no more frames, so they would stay due for ever.
+        let has_stopped = !machine.power_actions.is_empty();
+        if self.is_off || has_stopped {
             return None;
         }
-        let event = self.kernel.machine::<SimMachine>().next_event();
+        let event = machine.next_event();
         let next = self.deadline.into_iter().chain(event).min()?;
         Some(next.max(self.paused_until))
     }

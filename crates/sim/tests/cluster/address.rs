@@ -259,6 +259,8 @@ fn a_shutdown_hands_the_address_over_first() {
     assert_ne!(site.holder(), old);
     let is_off = |world: &mut World| !world.machine(old).power_actions.is_empty();
     assert!(site.world.run_until(Duration::from_secs(3), is_off));
+    site.wait(60_000);
+    assert_contains(&site.fetch(6379, PING), "PONG");
 }
 
 #[test]
