@@ -21,6 +21,8 @@ pub struct ClusterKeyring {
     pub rotations: u64,
     /// The number of the rotation that ends the latest rescue.
     pub rescue_rotation: Option<u64>,
+    /// The seed of the SSH host key at the cluster's address. Clients pin that key, so it outlives the cluster key.
+    pub host_key_seed: Option<Key>,
     pub pending_rotation: Option<RotationReason>,
     pub nodes: SortedMap<u8, NodeRegistration>,
 }

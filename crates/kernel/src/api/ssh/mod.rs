@@ -359,26 +359,23 @@ fn cluster_seed(cx: &KernelContext) -> Option<Digest> {
     Some(derive_seed(&cluster.shared_secret()?, cluster.node_id()?))
 }
 
-/// Returns the host key for the cluster's address, which is `known` unless the addresses or the cluster key have changed.
+/// Returns the host key for the cluster's address, which is `known` unless the addresses or the seed have changed.
 fn shared_host_key(known: Option<SharedHostKey>, cx: &KernelContext) -> Option<SharedHostKey> {
     let addresses = cx.get::<Network>().stack().cluster.configured();
     if addresses.is_empty() {
         return None;
     }
-    let cluster = cx.get::<Cluster>();
-    let cluster_key = *cluster.transport()?.cluster_key();
+    let seed = cx.get::<Cluster>().keyring().host_key_seed?;
     if let Some(known) = known
         && known.addresses == addresses
-        && known.cluster_key == cluster_key
+        && known.seed == seed
     {
         return Some(known);
     }
-    // No node has the number 0.
-    let seed = derive_seed(&cluster.shared_secret()?, 0);
     Some(SharedHostKey {
         key: Arc::new(HostKey::new(&seed)),
         addresses: addresses.into(),
-        cluster_key,
+        seed,
     })
 }
 

@@ -46,8 +46,7 @@ const READ_BYTES_PER_STEP: usize = 32 * 1024;
 pub(super) struct SharedHostKey {
     pub key: Arc<HostKey>,
     pub addresses: Vec<IpAddr>,
-    /// The cluster key from which `key` is derived.
-    pub cluster_key: Digest,
+    pub seed: Digest,
 }
 
 pub(super) struct SshServer {
