@@ -1,13 +1,14 @@
 //! `cluster rescue`: one survivor becomes a new cluster with its data.
 //!
-//! The node first notes on its disk that a rescue has begun. It then takes over the store and distributed storage,
-//! replaces the keys, and deletes the note. Each step can be repeated, so after a power cut it starts over.
+//! The node first notes on its disk that a rescue has begun. It then takes over the store, distributed storage and
+//! the notary, replaces the keys, and deletes the note. Each step can be repeated, so after a power cut it starts over.
 //!
 //! Invariant: from before its data departs from the old cluster's until the old keys are revoked, it talks to no node.
 
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::cluster::kv::rescue::{SurvivingStore, rescue_store};
+use crate::cluster::notary::Notary;
 use crate::cluster::objects::{ObjectStore, catalog_of};
 use crate::storage::commands::disks::parse_confirmation_code;
 use crate::subsystem::*;
@@ -22,7 +23,7 @@ use rayos_objects::DISTSTORE_SHARDS;
 use rayos_objects::catalog::MAP_FIELD;
 use rayos_peer::{ClusterKeyring, ClusterSendError, PeerAuth, RotationReason};
 
-uses!(Rescue: Cluster, Database, ObjectStore);
+uses!(Rescue: Cluster, Database, Notary, ObjectStore);
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[COMMANDS],
@@ -50,7 +51,7 @@ Go on only if the other nodes are gone for good. This cannot be undone.
 - So are the shards that it lacks: their keys and objects are gone, and their parts of volumes read as zeros.
 - All other nodes are locked out until their disks are formatted.
 - The cluster key and the certificate authority are replaced.
-- The notary is not rescued: without a quorum of its own, its ledger takes no more entries.";
+- A ledger of the notary that has other members is replaced by an empty one. First save entries with bft certificate.";
 
 const SECOND_RESCUE: &str = "\
 the cluster was already rescued on another node. A rescue here makes a second cluster with old data and the same \
@@ -127,6 +128,7 @@ async fn attempt(task: &mut TaskContext) -> Result<(), Failure> {
         .await;
     rescue_store(task).await?;
     rescue_objects(task).await?;
+    rescue_notary(task).await;
     replace_keys(task).await?;
     ConfigChange::flush(task).await
 }
@@ -156,6 +158,19 @@ async fn rescue_objects(task: &mut TaskContext) -> Result<(), Failure> {
         });
     }
     Ok(())
+}
+
+/// A notary that cannot start does not hold up the rest of the cluster.
+async fn rescue_notary(task: &mut TaskContext) {
+    task.with(|cx, _| cx.get_mut::<Notary>().start_rescue());
+    task.wait_until(|cx| !cx.get::<Notary>().is_rescuing())
+        .await;
+    task.with(|cx, _| {
+        if cx.get::<Notary>().is_rescuing() {
+            let text = format_args!("the notary has no ledger yet; see bft status");
+            cx.write_log(Level::Warn, "rescue", text);
+        }
+    });
 }
 
 /// Requests the rotation that follows a removal, and waits for it.

@@ -62,6 +62,8 @@ pub struct Notary {
     heads: AuditHeads,
     /// A command has requested a tick.
     is_woken: bool,
+    /// A rescue waits for a ledger whose only member is this node.
+    is_rescuing: bool,
     pause_cursor: PauseCursor,
 }
 
@@ -92,6 +94,16 @@ impl Notary {
     /// Returns an explanation if the notary is disabled because it crashed.
     pub fn unavailable_reason(&self) -> Option<&'static str> {
         matches!(self.stage, Stage::Crashed).then_some(CRASHED)
+    }
+
+    /// Founds a new ledger, unless this node is the only member of its present one.
+    pub(super) const fn start_rescue(&mut self) {
+        self.is_rescuing = true;
+        self.is_woken = true;
+    }
+
+    pub(super) const fn is_rescuing(&self) -> bool {
+        self.is_rescuing
     }
 
     /// Whether start-up is still in progress, so that it is not yet known if a ledger exists.

@@ -60,7 +60,13 @@ impl NotaryReplay {
         }
         match NotaryRecord::parse(record)? {
             NotaryRecord::Bootstrapped(members) => self.members = Some(members),
-            key => self.key = Some((lsn, key)),
+            key => {
+                if self.key.as_ref().is_some_and(|(_, old)| *old != key) {
+                    // The earlier records belong to a ledger that this node has left.
+                    *self = Self::default();
+                }
+                self.key = Some((lsn, key));
+            }
         }
         Ok(())
     }
@@ -77,6 +83,7 @@ impl Notary {
             replayed_through: Lsn(0),
             heads: AuditHeads::new(boot),
             is_woken: false,
+            is_rescuing: false,
             pause_cursor: PauseCursor::default(),
         }
     }
@@ -216,6 +223,29 @@ impl Notary {
         }
     }
 
+    /// No single member may change a ledger's members, so a survivor leaves its ledger and founds another.
+    fn step_rescue(&mut self, log: &mut Log) {
+        match &mut self.stage {
+            Stage::Running(running) if running.members().list() == [running.own] => {
+                let last = Lsn(log.view().next.0 - 1);
+                self.is_rescuing = !log.durable().covers(last);
+            }
+            Stage::Running(_) | Stage::Locked(_) => {
+                // This leads to a new key. With the old one, a sole founder would fork its ledger under the same name.
+                self.stage = Stage::Replaying(Box::default());
+                self.is_woken = true;
+                // If the checkpoint fails, the log's status shows the error.
+                let _ = log.checkpoint(log.view().next);
+            }
+            Stage::Bootstrapping(secret, bootstrap) => {
+                let node = self.node;
+                let key = secret.public_key();
+                *bootstrap = LedgerBootstrap::new(LedgerMember { node, key }, Some(1));
+            }
+            _ => {}
+        }
+    }
+
     fn step_ledger(&mut self, now: Instant, cx: &mut KernelContext) {
         cx.with(|storage: &mut Storage, cx| {
             let is_enrollable = is_enrollable(storage, cx);
@@ -233,6 +263,9 @@ impl Notary {
                 return;
             };
             cx.with(|cluster: &mut Cluster, cx| self.advance(now, log, cluster, cx));
+            if self.is_rescuing {
+                self.step_rescue(log);
+            }
         });
     }
 
