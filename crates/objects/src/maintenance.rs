@@ -226,6 +226,11 @@ impl PlacementPlanner<'_> {
                 let record = map.nodes.entry(own.node).or_default();
                 record.disk = own.disk;
                 record.is_out = false;
+                for (index, shard) in map.shards.iter().enumerate() {
+                    if !shard.members.contains(&own) {
+                        map.lost_shards.insert(index, map.epoch);
+                    }
+                }
                 map.shards.fill(ShardPlacement {
                     members: [own].into(),
                     moving: None,

@@ -27,6 +27,8 @@ pub struct PlacementMap {
     pub nodes: SortedMap<u8, NodeRecord>,
     pub volumes: SortedMap<String, ReplicatedVolume>,
     pub shards: Vec<ShardPlacement>,
+    /// The shards that a rescue had to start empty, each with the epoch of that rescue.
+    pub lost_shards: SortedMap<usize, u64>,
 }
 
 /// The free range from which extents are allocated. Any data left in this range was written before the arena's epoch.
@@ -194,11 +196,26 @@ impl PlacementMap {
             nodes: SortedMap::new(),
             volumes: SortedMap::new(),
             shards: vec![ShardPlacement::default(); DISTSTORE_SHARDS],
+            lost_shards: SortedMap::new(),
         }
     }
 
     pub(crate) fn volume(&self, id: u64) -> Option<ReplicatedVolume> {
         self.volumes.values().find(|it| it.id == id).copied()
+    }
+
+    /// The epoch in which the volume `id` has lost its blocks in `shard`, if it has.
+    pub(crate) fn loss_epoch(&self, id: u64, shard: usize) -> Option<u64> {
+        let epoch = self.lost_shards.get(&shard).copied();
+        epoch.filter(|it| id < *it)
+    }
+
+    pub fn has_lost_blocks(&self, volume: &ReplicatedVolume) -> bool {
+        let chunks = volume.extent.chunks();
+        self.lost_shards.keys().any(|&shard| {
+            let is_used = stripe_from(shard, chunks.start).start < chunks.end;
+            is_used && self.loss_epoch(volume.id, shard).is_some()
+        })
     }
 
     pub(crate) fn has_volumes_in(&self, shard: usize) -> bool {

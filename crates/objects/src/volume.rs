@@ -3,7 +3,7 @@
 //! Invariant: in each epoch, only one boot of one node writes to a volume, so block stamps need no consensus.
 
 use crate::DISTSTORE_VOLUMES_MAX;
-use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks, WriteKind};
+use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks, WriteKind, shard_of};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{ChunkExtent, Consistency, PlacementMap, ReplicatedVolume};
 use crate::node::{ObjectNode, REQUEST_TIMEOUT};
@@ -171,11 +171,16 @@ impl VolumeClient<'_> {
             ReadSource::Majority
         };
         let reads: Vec<_> = ChunkSpan::split(extent.first, blocks)
-            .map(|span| self.node.quorum().read(span, source))
+            .map(|span| (shard_of(span.chunk), self.node.quorum().read(span, source)))
             .collect();
         let mut all = Vec::new();
-        for read in reads {
+        for (shard, read) in reads {
             let StampedBlocks { stamps, data } = self.node.wait_result(read).await?;
+            if let Some(epoch) = self.node.map().loss_epoch(id, shard)
+                && stamps.iter().any(|it| it.epoch < epoch)
+            {
+                return Err(ObjectStoreError::LostInRescue);
+            }
             let mut data = Rc::unwrap_or_clone(data);
             let blocks = stamps.iter().zip(data.chunks_mut(BLOCK_BYTES));
             blocks

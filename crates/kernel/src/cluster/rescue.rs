@@ -48,7 +48,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3600);
 const CONSEQUENCES: &str = "\
 Go on only if the other nodes are gone for good. This cannot be undone.
 - Writes that have not reached this node are lost, even acknowledged ones.
-- So are the shards that it lacks: their keys and objects are gone, and their parts of volumes read as zeros.
+- So are the shards that it lacks: their keys and objects are gone, and their parts of volumes fail to read.
 - All other nodes are locked out until their disks are formatted.
 - The cluster key and the certificate authority are replaced.
 - A ledger of the notary that has other members is replaced by an empty one. First save entries with bft certificate.";

@@ -514,6 +514,17 @@ impl Subsystem for ObjectStore {
             let text = format_args!("bucket {bucket} has no space left in its share of the disks");
             visit("diststore nodes", text);
         }
+        let Some(map) = self.node().map(ObjectNode::map) else {
+            return;
+        };
+        for (name, volume) in &map.volumes {
+            if map.has_lost_blocks(volume) {
+                let text = format_args!(
+                    "volume {name} has lost blocks in a rescue; delete and restore it"
+                );
+                visit("diststore volumes", text);
+            }
+        }
     }
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
