@@ -212,11 +212,13 @@ impl PlacementPlanner<'_> {
     }
 
     /// Makes this node the only replica of all shards and the writer of all volumes, whatever data it has.
-    pub async fn force_sole_replica(&self) -> ObjectStoreResult<()> {
+    ///
+    /// `earlier_epoch` is that of this node's previous rescue, which the catalog may have lost.
+    pub async fn force_sole_replica(&self, earlier_epoch: u64) -> ObjectStoreResult<()> {
         let own = self.node.member().ok_or(ObjectStoreError::NoNode)?;
         let edit = self.node.catalog.edit(move |edit| {
             edit.change_map(&mut |edit, map| {
-                map.epoch = map.epoch.saturating_add(RESCUE_EPOCHS);
+                map.epoch = map.epoch.max(earlier_epoch).saturating_add(RESCUE_EPOCHS);
                 // The arena may hold data of allocations that the catalog has missed.
                 map.arena.epoch = map.epoch;
                 for node in map.nodes.keys() {

@@ -38,6 +38,8 @@ const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
+const EPOCH_LIST: &str = "rescue epoch";
+
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the command waits for the rescue, which goes on without it.
@@ -62,6 +64,8 @@ pub(crate) struct Rescue {
     task: Option<Receiver<Result<(), Failure>>>,
     /// Why the last attempt has failed.
     obstacle: Option<String>,
+    /// The epoch of distributed storage after the latest rescue. It is saved apart from the store's log.
+    epoch: Option<u64>,
 }
 
 impl Rescue {
@@ -84,8 +88,13 @@ impl Rescue {
 }
 
 impl Subsystem for Rescue {
-    fn restore(&mut self, cx: &mut KernelContext, _: &SavedSettings) {
+    fn save(&self, saved: &mut SavedSettings) {
+        saved.put_list(EPOCH_LIST, self.epoch.iter());
+    }
+
+    fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
         *self = Self::default();
+        self.epoch = saved.list(EPOCH_LIST).pop();
         if cx.get::<Cluster>().is_rescuing {
             self.start(cx);
         }
@@ -140,16 +149,19 @@ async fn rescue_objects(task: &mut TaskContext) -> Result<(), Failure> {
         return Ok(());
     }
     let result = task.with(|cx, _| {
+        let earlier_epoch = cx.get::<Rescue>().epoch.unwrap_or(0);
         let node = cx.get_mut::<ObjectStore>().node()?;
-        Some(node.spawn(async |node| {
+        Some(node.spawn(async move |node| {
             node.catalog.refresh().await?;
             let planner = node.planner();
             let lost = planner.missing_shard_count();
-            planner.force_sole_replica().await.map(|()| lost)
+            let forced = planner.force_sole_replica(earlier_epoch).await;
+            forced.map(|()| (lost, node.map().epoch))
         }))
     });
     let result = result.ok_or("distributed storage has not started")?;
-    let lost = result.await??;
+    let (lost, epoch) = result.await??;
+    task.with(|cx, _| cx.get_mut::<Rescue>().epoch = Some(epoch));
     if lost > 0 {
         task.with(|cx, _| {
             let text =
@@ -268,7 +280,7 @@ fn rescue(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
     } else {
         "cluster add"
     };
-    let previous = cx.get::<Cluster>().keyring().rescue_rotation;
+    let previous = cx.get::<Cluster>().keyring().cluster_key;
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,
         async move |mut task| {
@@ -282,7 +294,7 @@ fn rescue(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
             let deadline = task.with(|cx, _| cx.now() + COMMAND_TIMEOUT);
             let ended = task.retry(POLL_INTERVAL, deadline, |cx| {
                 let cluster = cx.get::<Cluster>();
-                if cluster.is_rescuing || cluster.keyring().rescue_rotation == previous {
+                if cluster.is_rescuing || cluster.keyring().cluster_key == previous {
                     return Err("the rescue has not ended yet; see status");
                 }
                 Ok(())

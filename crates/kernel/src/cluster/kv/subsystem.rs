@@ -173,15 +173,19 @@ impl Database {
         }
     }
 
-    fn has_recovered_alone(&self) -> bool {
-        matches!(&self.stage, Stage::Recovering(it) if it.member_nodes().eq([self.info.number]))
-    }
-
-    /// The keyring is saved with the settings, so it still lists a member if the log entry that added it is lost.
-    fn is_alone_in_keyring(&self, cx: &KernelContext) -> bool {
-        let nodes = &cx.get::<Cluster>().keyring().nodes;
+    /// Whether no other node has the data of the recovered log.
+    ///
+    /// The keyring is saved with the settings, so it knows of the admissions and the rescue in lost records.
+    fn has_only_copy(&self, cx: &KernelContext) -> bool {
+        let Stage::Recovering(recovery) = &self.stage else {
+            return false;
+        };
+        let cluster = cx.get::<Cluster>();
+        let nodes = &cluster.keyring().nodes;
         let members = nodes.iter().filter(|(_, it)| !it.is_revoked);
-        members.map(|(node, _)| *node).eq([self.info.number])
+        let is_alone = members.map(|(node, _)| *node).eq([self.info.number]);
+        let is_keyring_current = recovery.member_nodes().all(|it| nodes.contains_key(&it));
+        cluster.is_rescuing || (is_alone && is_keyring_current)
     }
 
     /// Starts the store once the log is replayed, and stops it when its disk is gone.
@@ -200,9 +204,9 @@ impl Database {
             && !self.info.is_standalone
             && !matches!(self.stage, Stage::Running(_))
             && log.view().counters.losses_accepted > 0
-            && !(self.has_recovered_alone() && self.is_alone_in_keyring(cx))
+            && !self.has_only_copy(cx)
         {
-            if self.has_recovered_alone() && !is_loaded {
+            if !is_loaded {
                 // This may be the only copy of the data, so wait for the keyring.
                 return;
             }
