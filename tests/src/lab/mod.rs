@@ -7,6 +7,7 @@ pub mod containers;
 pub mod dhcp_server;
 pub mod guest;
 pub mod host;
+pub mod pcs;
 pub mod server;
 pub mod wire;
 

@@ -1,0 +1,257 @@
+//! PCs that are installed from one stick and form a cluster on the lab's network.
+//!
+//! The stick gets one setting, `shell=framed`, so that tests can tell a command's answer from other output.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::RangeInclusive;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use rayos_sim::framed::{Answer, Decoder};
+use xtask::deadline::Deadline;
+use xtask::image::{BootFiles, Firmware};
+use xtask::qemu::devices::{Device, HardwareModel, NetBackend};
+use xtask::qemu::{Boot, BootMedium, BootSource, Machine, QemuConfig};
+
+use super::dhcp_server::DhcpServer;
+use super::{BRIDGE, Lab, shell};
+use crate::{poll, screen};
+
+pub const FLOATING: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 250));
+pub const FLOATING_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x250));
+/// Only detects hangs.
+pub const WITHIN: Duration = Duration::from_secs(300);
+
+const DISK_BYTES: u64 = 768 << 20;
+const LEASE_SECONDS: u32 = 3600;
+/// The client accepts the first host key that it sees, and no other.
+const SSH_OPTIONS: &str = "-F none -i key -o BatchMode=yes -o LogLevel=error \
+    -o UserKnownHostsFile=known_hosts -o StrictHostKeyChecking=accept-new";
+
+/// The files of the default stick, with further `settings`.
+pub fn boot_files(settings: &str) -> Result<BootFiles> {
+    let kernel = xtask::kernel::ensure_built(QemuConfig::new(Boot::Uefi).build)?;
+    BootFiles::new(&kernel, settings)
+}
+
+/// A network with DHCP, a Linux client, and a stick.
+pub struct Site {
+    _dhcp: DhcpServer,
+    pub lab: Lab,
+    stick: BootSource,
+}
+
+/// A running PC. Dropping it cuts the power, and its disk stays.
+pub struct Pc {
+    pub number: u8,
+    pub machine: Machine,
+    serial: UnixStream,
+    answers: Receiver<Answer>,
+}
+
+impl Site {
+    pub fn new(mut files: BootFiles) -> Result<Site> {
+        let lab = Lab::new()?;
+        // Otherwise the bridge takes the lowest address of its ports, which changes as they come and go.
+        let pin = format!("link set {BRIDGE} address 52:54:00:00:01:00");
+        lab.namespace().run_ip(&pin)?;
+        files.config.push_str("\nshell=framed\n");
+        let image = files.write_disk(Firmware::Uefi, lab.scratch_dir().path())?;
+        Ok(Site {
+            _dhcp: DhcpServer::dnsmasq(&lab, LEASE_SECONDS, &[])?,
+            lab,
+            stick: BootSource::Image(image),
+        })
+    }
+
+    /// Installs the nodes 1 to 3, and gives them the floating addresses and the client's SSH key.
+    pub fn cluster(&self) -> Result<Vec<Pc>> {
+        let mut pcs = self.install(1..=3)?;
+        let (first, others) = pcs.split_first_mut().context("no PC")?;
+        for blank in others {
+            first.admit(blank)?;
+        }
+        first.wait_for_count("cluster keys", "registered", 3)?;
+        first.wait_for_count("raft nodes", "voter", 3)?;
+        let key = shell(
+            &self.lab,
+            "ssh-keygen -qN '' -t ed25519 -f key; cat key.pub",
+        )?;
+        first.retry(&format!("ssh add {}", key.trim()))?;
+        for address in [FLOATING, FLOATING_V6] {
+            first.retry(&format!("cluster address add {address}"))?;
+        }
+        Ok(pcs)
+    }
+
+    /// Installs new PCs, and boots them without the stick.
+    pub fn install(&self, numbers: RangeInclusive<u8>) -> Result<Vec<Pc>> {
+        let install = |number| {
+            File::create(self.disk(number))?.set_len(DISK_BYTES)?;
+            self.lab.namespace().add_tap(&tap(number))?;
+            self.connect(number)?;
+            self.start(number, &self.stick)?.confirm("install disk0")?;
+            self.boot(number)
+        };
+        std::thread::scope(|scope| {
+            let threads = Vec::from_iter(numbers.map(|it| scope.spawn(move || install(it))));
+            let results = threads.into_iter().map(|it| it.join().expect("no panic"));
+            results.collect()
+        })
+    }
+
+    /// Switches an installed PC on.
+    pub fn boot(&self, number: u8) -> Result<Pc> {
+        self.start(number, &BootSource::Installed)
+    }
+
+    fn start(&self, number: u8, source: &BootSource) -> Result<Pc> {
+        let mac = format!("52:54:00:00:01:{number:02x}");
+        let card = Device::network("net0", NetBackend::Tap(tap(number)), &mac);
+        let disk = Device::disk(self.disk(number)).with_model(HardwareModel::NVME);
+        let config = QemuConfig::new(Boot::Uefi)
+            .medium(BootMedium::UsbStorage)
+            .in_namespace(self.lab.namespace().proc_path())
+            .with_device(card.with_model(HardwareModel::E1000E))
+            .with_device(disk.with_property("bootindex=1"))
+            .allow_reboot();
+        let mut machine = Machine::start(&config, source, Deadline::after(WITHIN))?;
+        let serial = machine.take_serial().context("no serial line")?;
+        let (sender, answers) = channel();
+        let mut output = serial.try_clone()?;
+        let mut sink = SerialSink {
+            log: File::create(xtask::workspace::new_serial_log()?)?,
+            decoder: Decoder::default(),
+            answers: sender,
+        };
+        // The firmware stalls if nobody reads the serial line, and a PC may reboot at any time.
+        std::thread::spawn(move || std::io::copy(&mut output, &mut sink));
+        let mut pc = Pc {
+            number,
+            machine,
+            serial,
+            answers,
+        };
+        pc.wait_for_screen("has the address 10.77.0.")?;
+        Ok(pc)
+    }
+
+    pub fn disk(&self, number: u8) -> PathBuf {
+        self.lab.scratch_dir().path().join(format!("disk{number}"))
+    }
+
+    pub fn connect(&self, number: u8) -> Result<()> {
+        let line = format!("link set {} master {BRIDGE}", tap(number));
+        self.lab.namespace().run_ip(&line).map(drop)
+    }
+
+    /// Drops all frames from and to a PC. Its link stays up.
+    pub fn cut_off(&self, number: u8) -> Result<()> {
+        let line = format!("link set {} nomaster", tap(number));
+        self.lab.namespace().run_ip(&line).map(drop)
+    }
+
+    /// Repeats a shell line on the client until it succeeds.
+    pub fn client(&self, line: &str) -> Result<String> {
+        retry(line, || shell(&self.lab, line))
+    }
+
+    /// Repeats a command at the floating address until it succeeds.
+    pub fn ssh(&self, command: &str) -> Result<String> {
+        self.client(&format!("ssh {SSH_OPTIONS} {FLOATING} '{command}'"))
+    }
+
+    /// Copies a file to the node that holds the floating address.
+    pub fn upload(&self, name: &str, bytes: &[u8]) -> Result<()> {
+        fs::write(self.lab.scratch_dir().path().join(name), bytes)?;
+        let line = format!("scp {SSH_OPTIONS} {name} {FLOATING}:");
+        self.client(&line).map(drop)
+    }
+}
+
+impl Pc {
+    /// Runs a command that may fail. A PC that is rebooting loses the line.
+    pub fn try_run(&mut self, line: &str) -> Result<Answer> {
+        writeln!(self.serial, "{line}")?;
+        let answer = self.answers.recv_timeout(WITHIN);
+        answer.with_context(|| format!("PC {} does not answer {line}", self.number))
+    }
+
+    pub fn run(&mut self, line: &str) -> Result<String> {
+        let answer = self.try_run(line)?;
+        ensure!(answer.has_succeeded, "{line}: {}", answer.text);
+        Ok(answer.text)
+    }
+
+    /// Repeats a command until it succeeds, because a slow host can cause an election at any moment.
+    pub fn retry(&mut self, line: &str) -> Result<String> {
+        retry(line, || self.run(line))
+    }
+
+    /// Repeats a command until its answer has `part` exactly `count` times.
+    pub fn wait_for_count(&mut self, line: &str, part: &str, count: usize) -> Result<()> {
+        retry(line, || {
+            let text = self.try_run(line)?.text;
+            let found = text.matches(part).count();
+            ensure!(found == count, "expected {count} times {part}: {text}");
+            Ok(())
+        })
+    }
+
+    pub fn wait_for_screen(&mut self, text: &str) -> Result<()> {
+        let picture = format!("pc{}", self.number);
+        screen::wait_for_text(&mut self.machine, &[text], &picture, WITHIN).map(drop)
+    }
+
+    /// Runs a command, and then the one that it asks for.
+    pub fn confirm(&mut self, line: &str) -> Result<()> {
+        let plan = self.retry(line)?;
+        let (_, command) = plan.split_once("run: ").with_context(|| plan.clone())?;
+        self.run(command.trim()).map(drop)
+    }
+
+    pub fn admit(&mut self, blank: &mut Pc) -> Result<()> {
+        let command = blank.retry("cluster code")?;
+        self.run(command.trim()).map(drop)
+    }
+}
+
+/// Logs a PC's serial output, and passes on the answers in it.
+struct SerialSink {
+    log: File,
+    decoder: Decoder,
+    answers: Sender<Answer>,
+}
+
+impl Write for SerialSink {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.log.write_all(bytes)?;
+        for answer in self.decoder.decode_answers(bytes) {
+            self.answers.send(answer).map_err(std::io::Error::other)?;
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        self.log.flush()
+    }
+}
+
+fn tap(number: u8) -> String {
+    format!("pc{number}")
+}
+
+/// Repeats `attempt` until it succeeds. A timeout names the last error.
+pub fn retry<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    let mut last_error = String::new();
+    let result = poll::rarely_until(what, WITHIN, || {
+        let result = attempt().inspect_err(|error| last_error = format!("{error:#}"));
+        Ok(result.ok())
+    });
+    result.context(last_error)
+}
