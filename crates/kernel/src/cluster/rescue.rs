@@ -1,13 +1,14 @@
 //! `cluster rescue`: one survivor becomes a new cluster with its data.
 //!
-//! The node first notes on its disk that a rescue has begun. It then takes over the store and distributed storage,
-//! replaces the keys, and deletes the note. Each step can be repeated, so after a power cut it starts over.
+//! The node first notes on its disk that a rescue has begun. It then takes over the store, distributed storage and
+//! the notary, replaces the keys, and deletes the note. Each step can be repeated, so after a power cut it starts over.
 //!
 //! Invariant: from before its data departs from the old cluster's until the old keys are revoked, it talks to no node.
 
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::cluster::kv::rescue::{SurvivingStore, rescue_store};
+use crate::cluster::notary::Notary;
 use crate::cluster::objects::{ObjectStore, has_placement_map};
 use crate::storage::commands::disks::parse_confirmation_code;
 use crate::subsystem::*;
@@ -21,7 +22,7 @@ use rayos_config::Configuration;
 use rayos_objects::DISTSTORE_SHARDS;
 use rayos_peer::{ClusterKeyring, ClusterSendError, PeerAuth, RotationReason};
 
-uses!(Rescue: Cluster, Database, ObjectStore);
+uses!(Rescue: Cluster, Database, Notary, ObjectStore);
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[COMMANDS],
@@ -36,6 +37,8 @@ const COMMANDS: CommandTable = &[extend_command(
     },
 )];
 
+const EPOCH_LIST: &str = "rescue epoch";
+
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the command waits for the rescue, which goes on without it.
@@ -46,10 +49,11 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3600);
 const CONSEQUENCES: &str = "\
 Go on only if the other nodes are gone for good. This cannot be undone.
 - Writes that have not reached this node are lost, even acknowledged ones.
-- So are the shards that it lacks: their keys and objects are gone, and their parts of volumes read as zeros.
+- So are the shards that it lacks: their keys and objects are gone, and their parts of volumes fail to read.
 - All other nodes are locked out until their disks are formatted.
+- A majority of them that never hears this node cannot know that: it takes writes and the floating address.
 - The cluster key and the certificate authority are replaced.
-- The notary is not rescued: without a quorum of its own, its ledger takes no more entries.";
+- A ledger of the notary that has other members is replaced by an empty one. First save entries with bft certificate.";
 
 const SECOND_RESCUE: &str = "\
 the cluster was already rescued on another node. A rescue here makes a second cluster with old data and the same \
@@ -60,6 +64,8 @@ pub(crate) struct Rescue {
     task: Option<Receiver<Result<(), Failure>>>,
     /// Why the last attempt has failed.
     obstacle: Option<String>,
+    /// The epoch of distributed storage after the latest rescue. It is saved apart from the store's log.
+    epoch: Option<u64>,
 }
 
 impl Rescue {
@@ -82,8 +88,13 @@ impl Rescue {
 }
 
 impl Subsystem for Rescue {
-    fn restore(&mut self, cx: &mut KernelContext, _: &SavedSettings) {
+    fn save(&self, saved: &mut SavedSettings) {
+        saved.put_list(EPOCH_LIST, self.epoch.iter());
+    }
+
+    fn restore(&mut self, cx: &mut KernelContext, saved: &SavedSettings) {
         *self = Self::default();
+        self.epoch = saved.list(EPOCH_LIST).pop();
         if cx.get::<Cluster>().is_rescuing {
             self.start(cx);
         }
@@ -126,6 +137,7 @@ async fn attempt(task: &mut TaskContext) -> Result<(), Failure> {
         .await;
     rescue_store(task).await?;
     rescue_objects(task).await?;
+    rescue_notary(task).await;
     replace_keys(task).await?;
     ConfigChange::flush(task).await
 }
@@ -135,16 +147,19 @@ async fn rescue_objects(task: &mut TaskContext) -> Result<(), Failure> {
         return Ok(());
     }
     let result = task.with(|cx, _| {
+        let earlier_epoch = cx.get::<Rescue>().epoch.unwrap_or(0);
         let node = cx.get_mut::<ObjectStore>().node()?;
-        Some(node.spawn(async |node| {
+        Some(node.spawn(async move |node| {
             node.catalog.refresh().await?;
             let planner = node.planner();
             let lost = planner.missing_shard_count();
-            planner.force_sole_replica().await.map(|()| lost)
+            let forced = planner.force_sole_replica(earlier_epoch).await;
+            forced.map(|()| (lost, node.map().epoch))
         }))
     });
     let result = result.ok_or("distributed storage has not started")?;
-    let lost = result.await??;
+    let (lost, epoch) = result.await??;
+    task.with(|cx, _| cx.get_mut::<Rescue>().epoch = Some(epoch));
     if lost > 0 {
         task.with(|cx, _| {
             let text =
@@ -153,6 +168,19 @@ async fn rescue_objects(task: &mut TaskContext) -> Result<(), Failure> {
         });
     }
     Ok(())
+}
+
+/// A notary that cannot start does not hold up the rest of the cluster.
+async fn rescue_notary(task: &mut TaskContext) {
+    task.with(|cx, _| cx.get_mut::<Notary>().start_rescue());
+    task.wait_until(|cx| !cx.get::<Notary>().is_rescuing())
+        .await;
+    task.with(|cx, _| {
+        if cx.get::<Notary>().is_rescuing() {
+            let text = format_args!("the notary has no ledger yet; see bft status");
+            cx.write_log(Level::Warn, "rescue", text);
+        }
+    });
 }
 
 /// Requests the rotation that follows a removal, and waits for it.
@@ -250,7 +278,7 @@ fn rescue(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
     } else {
         "cluster add"
     };
-    let previous = cx.get::<Cluster>().keyring().rescue_rotation;
+    let previous = cx.get::<Cluster>().keyring().cluster_key;
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,
         async move |mut task| {
@@ -264,7 +292,7 @@ fn rescue(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
             let deadline = task.with(|cx, _| cx.now() + COMMAND_TIMEOUT);
             let ended = task.retry(POLL_INTERVAL, deadline, |cx| {
                 let cluster = cx.get::<Cluster>();
-                if cluster.is_rescuing || cluster.keyring().rescue_rotation == previous {
+                if cluster.is_rescuing || cluster.keyring().cluster_key == previous {
                     return Err("the rescue has not ended yet; see status");
                 }
                 Ok(())
