@@ -90,7 +90,7 @@ pub struct KernelContext {
     pub polls_at: Option<Instant>,
     /// Remote sessions waiting to be started.
     pub logins: Vec<Login>,
-    /// Lines that the machine's own consoles show whenever they change. They may hold a secret, so they are not logged.
+    /// Lines that the machine's own consoles show, each when it is new. They may hold a secret, so they are not logged.
     pub(crate) console_hint: Option<String>,
     pub catalog: CommandCatalog,
     pub(super) background: Vec<(Task, Sender<Result<(), Failure>>)>,

@@ -54,22 +54,23 @@ fn expect(world: &mut World, machine: usize, line: &str, text: &str) {
 }
 
 #[track_caller]
-fn expect_on_screen(world: &mut World, text: &str) {
+fn expect_once_on_screen(world: &mut World, text: &str) {
     let screen = world.machine(0).screen.as_ref().expect("a screen");
     let shown = String::from_utf8_lossy(screen.output());
-    assert!(shown.contains(text), "{shown}");
+    assert_eq!(shown.matches(text).count(), 1, "{shown}");
 }
 
 #[test]
 fn the_screen_shows_the_next_step_and_no_report_shows_the_code() {
     let mut world = with_sticks(1);
-    expect_on_screen(&mut world, "address 192.168.1.1");
-    expect_on_screen(&mut world, "install disk0");
+    expect_once_on_screen(&mut world, "address 192.168.1.1");
+    expect_once_on_screen(&mut world, "install disk0");
     expect(&mut world, 0, "status", "install disk0");
     install(&mut world, 0);
     world.run_for(SETTLE);
     let line = admit_line(&mut world, 0);
-    expect_on_screen(&mut world, &line);
+    expect_once_on_screen(&mut world, &line);
+    expect_once_on_screen(&mut world, "has the address");
     expect(&mut world, 0, &line, "own code");
     let (_, code) = line.split_once('=').expect("a code");
     for report in ["status", "log", "audit tail", "cluster nodes"] {

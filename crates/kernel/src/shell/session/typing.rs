@@ -67,7 +67,10 @@ impl ShellSession {
             && self.shown_hint != cx.console_hint
         {
             self.frontend.hide(&mut self.output);
-            self.output.push_lines(hint.as_bytes());
+            let shown = self.shown_hint.as_deref().unwrap_or_default();
+            for line in hint.split_inclusive('\n').filter(|it| !shown.contains(it)) {
+                self.output.push_lines(line.as_bytes());
+            }
             self.frontend.redraw(&mut self.output);
             self.shown_hint = Some(hint.clone());
         }
