@@ -1,12 +1,14 @@
 //! Admission of a blank node by the code on its screen.
 //!
 //! A blank node broadcasts a beacon, which proves and reveals nothing. An admin gives its code to a member, which
-//! broadcasts an invitation. Both derive a join token from the code, and the usual join handshake follows.
+//! broadcasts an invitation. Both derive a join token from the code, and the usual join handshake follows. A node
+//! that is blank itself first probes for the code, because it cannot undo creating a cluster.
 //!
 //! Invariant: nothing that depends on a code is sent before an admin has typed it.
 
 use crate::datagram::{ClusterDatagram, DatagramBody, VERSION, is_authentic};
 use crate::{CLUSTER_BLANK_NODES_MAX, CLUSTER_PORT, ClusterTransport, JoinToken, TokenId};
+use alloc::boxed::Box;
 use core::fmt::{self, Write};
 use core::net::IpAddr;
 use rayos_base::digest::sha256;
@@ -15,7 +17,7 @@ use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
 
-/// A datagram header of kind 11, from no node to all.
+/// A datagram header of kind 11, from no node to all. A probe and its answer are beacons with a nonce and a tag.
 pub const BEACON: &[u8] = &[b'R', b'N', VERSION, 11, 0, 0];
 pub const BEACON_INTERVAL: Duration = Duration::from_secs(1);
 const BEACON_LIFETIME: Duration = Duration::from_secs(5);
@@ -69,6 +71,26 @@ impl AdmissionCode {
         JoinToken::new(&sha256(&[b"rayos admission code", &self.0]), id)
     }
 
+    /// `nonce` must be random.
+    pub fn probe(&self, nonce: [u8; 16]) -> CodeProbe {
+        let datagram = |label: &[u8]| {
+            [BEACON, &nonce, &sha256(&[label, &self.0, &nonce])]
+                .concat()
+                .into()
+        };
+        CodeProbe {
+            request: datagram(b"rayos admission probe"),
+            answer: datagram(b"rayos admission answer"),
+        }
+    }
+
+    /// Returns the answer, if an untrusted datagram is a probe for this code.
+    pub fn answer(&self, datagram: &[u8]) -> Option<Box<[u8]>> {
+        let nonce = datagram.strip_prefix(BEACON)?.first_chunk()?;
+        let probe = self.probe(*nonce);
+        (*probe.request == *datagram).then_some(probe.answer)
+    }
+
     /// Returns the offered node ID and the join token, if an untrusted datagram is an invitation for this code.
     ///
     /// It may be a replay. Only the join handshake proves that the sender knows the code.
@@ -94,6 +116,12 @@ impl fmt::Display for AdmissionCode {
         }
         Ok(())
     }
+}
+
+/// The datagram that asks who has a code, and the one that only its owner can send back.
+pub struct CodeProbe {
+    pub request: Box<[u8]>,
+    pub answer: Box<[u8]>,
 }
 
 pub(crate) struct Invitation {

@@ -51,7 +51,7 @@ pub mod session;
 #[cfg(test)]
 mod tests;
 
-pub use admission::{AdmissionCode, BEACON, BEACON_INTERVAL, BlankNodes};
+pub use admission::{AdmissionCode, BEACON, BEACON_INTERVAL, BlankNodes, CodeProbe};
 pub use cipher::Key;
 pub use datagram::{PeerAuth, PeerRejection};
 pub use exchange::DatagramSink;

@@ -22,6 +22,9 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         ))
     }),
     ("admission-code", |it| {
+        let probe = [rayos_peer::BEACON, it].concat();
+        let answer = rayos_peer::AdmissionCode::new([1; 16]).answer(&probe);
+        assert!(answer.is_none(), "forged probe");
         rayos_peer::AdmissionCode::parse(&format!("token={}", String::from_utf8_lossy(it)))
             .map(drop)
     }),

@@ -6,12 +6,14 @@ use super::Lookup;
 use super::join_client::JoinClient;
 use crate::net::network::Network;
 use crate::subsystem::{Enrollment, KernelContext};
+use alloc::vec::Vec;
 use core::net::IpAddr;
-use rayos_base::oneshot::{Receiver, channel};
+use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::time::Instant;
 use rayos_ip::udp::UdpSocket;
 use rayos_peer::{
-    AdmissionCode, BEACON, BEACON_INTERVAL, BlankNodes, CLUSTER_PORT, JoinHandshake, JoinOutcome,
+    AdmissionCode, BEACON, BEACON_INTERVAL, BlankNodes, CLUSTER_PORT, CodeProbe, JoinHandshake,
+    JoinOutcome,
 };
 use rayos_socket::packet::Endpoint;
 
@@ -21,6 +23,13 @@ pub(super) struct Standby {
     pub code: Option<AdmissionCode>,
     beacon_at: Instant,
     join: Option<InvitedJoin>,
+    probes: Vec<PendingProbe>,
+}
+
+/// It is sent with each beacon for as long as its command waits.
+struct PendingProbe {
+    probe: CodeProbe,
+    answered: Sender<()>,
 }
 
 struct InvitedJoin {
@@ -35,6 +44,7 @@ impl Standby {
             code: None,
             beacon_at: Instant::ZERO,
             join: None,
+            probes: Vec::new(),
         })
     }
 
@@ -47,6 +57,11 @@ impl Standby {
         }
     }
 
+    pub(super) fn start_probe(&mut self, probe: CodeProbe, answered: Sender<()>) {
+        self.probes.push(PendingProbe { probe, answered });
+        self.beacon_at = Instant::ZERO;
+    }
+
     /// Exchanges beacons, and starts `client` if this node is invited.
     pub(super) fn step(
         &mut self,
@@ -56,17 +71,26 @@ impl Standby {
     ) {
         let now = cx.now();
         let mut invitation = None;
+        self.probes.retain(|it| !it.answered.is_closed());
         cx.with(|network: &mut Network, cx| {
             let subnet = network.stack().peer_network();
             let mut tx = network.tx(now, &mut cx.machine, &mut cx.handlers);
             while let Some(datagram) = tx.take_udp(self.socket) {
                 let from = datagram.remote.address;
-                if datagram.payload() == BEACON {
+                let payload = datagram.payload();
+                if payload == BEACON {
                     blank_nodes.on_beacon(now, from);
                 } else if let Some(code) = &self.code
-                    && let Some((node, token)) = code.accept(datagram.payload())
+                    && let Some((node, token)) = code.accept(payload)
                 {
                     invitation = Some((from, node, token));
+                } else if let Some(answer) = self.code.and_then(|it| it.answer(payload)) {
+                    // The probe is repeated if this is not sent.
+                    let _ = tx.send_udp(self.socket, datagram.remote, &answer);
+                } else if let Some(pending) =
+                    self.probes.iter().find(|it| *it.probe.answer == *payload)
+                {
+                    pending.answered.send_replace(());
                 }
                 tx.release_udp(datagram);
             }
@@ -76,6 +100,9 @@ impl Standby {
                     let to = Endpoint::new(IpAddr::V4(broadcast), CLUSTER_PORT);
                     // The next beacon replaces one that is not sent.
                     let _ = tx.send_udp(self.socket, to, BEACON);
+                    for pending in &self.probes {
+                        let _ = tx.send_udp(self.socket, to, &pending.probe.request);
+                    }
                 }
             }
         });

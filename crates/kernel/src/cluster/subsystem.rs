@@ -200,6 +200,10 @@ impl Cluster {
         }
     }
 
+    pub(super) const fn standby_mut(&mut self) -> Option<&mut Standby> {
+        self.standby.as_mut()
+    }
+
     pub(super) const fn is_on_standby(&self) -> bool {
         self.standby.is_some()
     }
@@ -483,7 +487,7 @@ impl Subsystem for Cluster {
                 && let Some(datagram) = tx.take_udp(member.socket)
             {
                 let transport = &mut member.transport;
-                if datagram.payload() == BEACON {
+                if datagram.payload().starts_with(BEACON) {
                     self.blank_nodes.on_beacon(now, datagram.remote.address);
                 } else if self.is_started && !self.is_rescuing {
                     member.has_backlog =

@@ -160,7 +160,7 @@ fn a_member_that_loses_its_settings_does_not_run_as_node_1() {
 }
 
 #[test]
-fn a_mistyped_code_leaves_a_node_blank_and_an_outdated_one_says_that_it_does_not() {
+fn a_mistyped_or_outdated_code_leaves_a_node_blank() {
     let mut world = installed(2);
     let line = admit_line(&mut world, 1);
     let mut mistyped = line.clone();
@@ -171,9 +171,11 @@ fn a_mistyped_code_leaves_a_node_blank_and_an_outdated_one_says_that_it_does_not
     };
     mistyped.push(wrong);
     expect(&mut world, 0, &mistyped, "invalid CODE");
-    world.exec_ok(0, "cluster code");
-    world.crash(1);
-    expect(&mut world, 0, &line, "now a cluster of its own");
+    world.power_cycle(1);
+    world.run_for(SETTLE);
+    expect(&mut world, 0, &line, "has that code");
+    let line = admit_line(&mut world, 0);
+    expect(&mut world, 1, &line, "admitted node 2");
 }
 
 #[test]

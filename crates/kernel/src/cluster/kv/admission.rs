@@ -13,17 +13,20 @@ use crate::cluster::Cluster;
 use crate::subsystem::*;
 use alloc::format;
 use rayos_base::digest::Hex;
+use rayos_base::oneshot::channel;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_peer::{AdmissionCode, ClusterSendError, TokenId};
 
 const INVITATIONS: usize = 60;
 const INVITATION_INTERVAL: Duration = Duration::from_millis(250);
-/// It covers the invitations, and waiting for a leader.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// It covers the probe, the invitations, and waiting for a leader.
 const ADMIT_TIMEOUT: Duration = Duration::from_secs(40);
 /// How long a number stays reserved for a node that has the key, but went off before the leader added it.
 const RESERVATION_TTL_MS: u64 = 7 * 24 * 3_600_000;
 const RESERVED: &str = "reserved";
+const UNKNOWN_CODE: &str = "no blank node on this network has that code; it changes with each boot";
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "cluster",
@@ -90,15 +93,15 @@ fn admit(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         return Err("this is this node's own code; type the command on another node".into());
     }
     let was_blank = cluster.admission_code().is_some();
-    // Creating a cluster cannot be undone, so do not do it in vain.
-    if was_blank && cluster.blank_nodes(cx).is_empty() {
-        return Err("no other blank node is on this network; see cluster nodes".into());
-    }
-    ensure_cluster_key(cx)?;
     let id: TokenId = cx.random_bytes();
     Ok(CommandOutcome::wait(
         ADMIT_TIMEOUT,
         async move |mut task| {
+            // Creating a cluster cannot be undone, so do not do it in vain.
+            if was_blank {
+                probe(&mut task, code).await?;
+            }
+            task.with(|cx, _| ensure_cluster_key(cx))?;
             let mut result = invite(&mut task, code, id).await;
             if was_blank && let Err(failure) = &mut result {
                 failure.text.push_str(
@@ -108,6 +111,27 @@ fn admit(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
             result
         },
     ))
+}
+
+/// Waits until another blank node proves that it has `code`.
+async fn probe(task: &mut TaskContext, code: AdmissionCode) -> Result<(), Failure> {
+    let (reply, answer) = channel();
+    task.with(|cx, _| {
+        let probe = code.probe(cx.random_bytes());
+        if let Some(standby) = cx.get_mut::<Cluster>().standby_mut() {
+            standby.start_probe(probe, reply);
+        }
+        cx.wake_all();
+    });
+    let deadline = task.with(|cx, _| cx.now() + PROBE_TIMEOUT);
+    // The channel also becomes ready if this node enters a cluster meanwhile, and so has nothing to lose.
+    while !answer.is_ready() {
+        if task.with(|cx, _| cx.now() >= deadline) {
+            return Err(UNKNOWN_CODE.into());
+        }
+        task.sleep(INVITATION_INTERVAL).await;
+    }
+    Ok(())
 }
 
 async fn invite(task: &mut TaskContext, code: AdmissionCode, id: TokenId) -> Result<(), Failure> {
@@ -134,7 +158,7 @@ async fn invite(task: &mut TaskContext, code: AdmissionCode, id: TokenId) -> Res
         .into());
     }
     update(task, reservation(node).delete(RESERVED)).await?;
-    Err("no blank node on this network has that code; it changes with each boot".into())
+    Err(UNKNOWN_CODE.into())
 }
 
 fn is_member(cx: &KernelContext, node: u8) -> bool {
