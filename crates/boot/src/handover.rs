@@ -6,7 +6,7 @@
 use crate::{Firmware, LoadError};
 
 const MAGIC: &[u8; 16] = b"rayos hand-over\0";
-const WORDS: usize = 5;
+const WORDS: usize = 6;
 const TRAILER_BYTES: usize = MAGIC.len() + WORDS * 8;
 
 /// The table in which the firmware records events that occur after the loader has fetched the main log (TCG EFI
@@ -22,6 +22,8 @@ pub struct FinalEvents {
 pub struct UefiHandover<'a> {
     /// The contents of `rayos.cfg`, or empty if there is no such file.
     pub config: &'a [u8],
+    /// The loader is signed, and accepts no other settings.
+    pub is_config_signed: bool,
     /// The TPM event log, or empty if there is no TPM.
     pub log: &'a [u8],
     /// The firmware ran out of space for events.
@@ -36,7 +38,15 @@ impl<'a> UefiHandover<'a> {
             .final_events
             .map_or((0, 0), |it| (it.address, it.known));
         let [config, log] = [self.config, self.log].map(|it| it.len() as u64);
-        let words = [config, log, self.is_log_full.into(), address, known].map(u64::to_le_bytes);
+        let words = [
+            config,
+            log,
+            self.is_log_full.into(),
+            address,
+            known,
+            self.is_config_signed.into(),
+        ]
+        .map(u64::to_le_bytes);
         let parts = [self.config, self.log, MAGIC, words.as_flattened()];
         let ramdisk = firmware.allocate(parts.iter().map(|it| it.len()).sum())?;
         for (to, from) in ramdisk.iter_mut().zip(parts.into_iter().flatten()) {
@@ -64,6 +74,7 @@ impl<'a> UefiHandover<'a> {
         Some(Self {
             config,
             log,
+            is_config_signed: word(5)? != 0,
             is_log_full: word(2)? != 0,
             final_events: Some(final_events).filter(|events| events.address != 0),
         })
@@ -74,7 +85,7 @@ impl<'a> UefiHandover<'a> {
 mod tests {
     use super::*;
 
-    fn bytes(config: &[u8], log: &[u8], words: [u64; 3]) -> Vec<u8> {
+    fn bytes(config: &[u8], log: &[u8], words: [u64; 4]) -> Vec<u8> {
         let mut bytes = [config, log, MAGIC].concat();
         let words = [[config.len() as u64, log.len() as u64].as_slice(), &words].concat();
         words
@@ -85,10 +96,11 @@ mod tests {
 
     #[test]
     fn the_config_and_the_log_are_separated() {
-        let whole = bytes(b"debug=1\n", b"log", [1, 0x7000, 3]).leak();
+        let whole = bytes(b"debug=1\n", b"log", [1, 0x7000, 3, 1]).leak();
         let expected = UefiHandover {
             config: b"debug=1\n",
             log: b"log",
+            is_config_signed: true,
             is_log_full: true,
             final_events: Some(FinalEvents {
                 address: 0x7000,
@@ -96,15 +108,15 @@ mod tests {
             }),
         };
         assert_eq!(UefiHandover::parse(whole), Some(expected));
-        let bare = UefiHandover::parse(bytes(b"", b"", [0, 0, 9]).leak()).unwrap();
+        let bare = UefiHandover::parse(bytes(b"", b"", [0, 0, 9, 0]).leak()).unwrap();
         assert_eq!((bare.config.len(), bare.log.len()), (0, 0));
         assert_eq!((bare.is_log_full, bare.final_events), (false, None));
     }
 
     #[test]
     fn a_file_that_ends_like_a_trailer_stays_a_file() {
-        let config = bytes(b"debug=1\n", b"a log of its own", [0, 1, 2]);
-        let whole = bytes(&config, b"log", [0, 0, 0]).leak();
+        let config = bytes(b"debug=1\n", b"a log of its own", [0, 1, 2, 0]);
+        let whole = bytes(&config, b"log", [0; 4]).leak();
         let parsed = UefiHandover::parse(whole).unwrap();
         assert_eq!((parsed.config, parsed.log), (&config[..], &b"log"[..]));
     }
@@ -113,7 +125,7 @@ mod tests {
     fn a_damaged_trailer_is_rejected() {
         assert_eq!(UefiHandover::parse(b""), None);
         assert_eq!(UefiHandover::parse(b"debug=1\n"), None);
-        let sound = bytes(b"debug=1\n", b"log", [0, 1, 2]);
+        let sound = bytes(b"debug=1\n", b"log", [0, 1, 2, 0]);
         for cut in 1..sound.len() {
             assert_eq!(
                 UefiHandover::parse(sound[..sound.len() - cut].to_vec().leak()),

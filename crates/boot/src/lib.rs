@@ -14,6 +14,7 @@ mod manifest;
 mod package;
 pub mod pxe;
 mod segments;
+mod settings;
 mod state;
 
 pub use code_signature::CodeSignature;
@@ -21,6 +22,7 @@ pub use load::{Firmware, LoadError, Payload, load};
 pub use manifest::Manifest;
 pub use package::UpdatePackage;
 pub use segments::KernelSegments;
+pub use settings::{SettingsSlot, SettingsState, load_settings};
 pub use state::{BootState, KernelSlot, TrialState};
 
 pub const KERNEL_FILE: &str = "rayos.elf";
@@ -38,15 +40,18 @@ fn sha256(bytes: &[u8]) -> Digest {
     <sha2::Sha256 as sha2::Digest>::digest(bytes).into()
 }
 
-/// The value of `key` in the text of `rayos.cfg`. As in the kernel, the last one counts.
-pub fn setting<'a>(config: &'a [u8], key: &str) -> Option<&'a str> {
-    let lines = str::from_utf8(config)
-        .ok()?
-        .trim_start_matches(BYTE_ORDER_MARK)
-        .lines();
+/// The words of `rayos.cfg`, without its comments.
+pub fn setting_words(config: &[u8]) -> impl DoubleEndedIterator<Item = &str> {
+    let text = str::from_utf8(config).unwrap_or_default();
+    let lines = text.trim_matches(['\0', BYTE_ORDER_MARK]).lines();
     lines
         .filter_map(|line| line.split('#').next())
         .flat_map(str::split_whitespace)
+}
+
+/// The value of `key` in the text of `rayos.cfg`. As in the kernel, the last one counts.
+pub fn setting<'a>(config: &'a [u8], key: &str) -> Option<&'a str> {
+    setting_words(config)
         .filter_map(|word| word.strip_prefix(key)?.strip_prefix('='))
         .next_back()
 }

@@ -85,6 +85,10 @@ pub fn load(
     if manifest.is_some_and(|it| it.config != sha256(config)) {
         return Err(LoadError::NotSigned(CONFIG_FILE));
     }
+    let config = match manifest {
+        Some(_) => config,
+        None => crate::load_settings(firmware, config).unwrap_or(config),
+    };
     let payload = Payload {
         kernel: &[],
         config,
@@ -279,6 +283,27 @@ mod tests {
         assert_eq!(machine.boot(), Ok(("installed", TrialState::Failed)));
         machine.kernel = "Installed";
         assert_eq!(machine.boot(), Err(LoadError::NotSigned(KERNEL_FILE)));
+    }
+
+    #[test]
+    fn stored_settings_count_only_for_an_unsigned_loader_and_an_unchanged_file() {
+        let mut machine = Machine::signed(&SECRET);
+        let file = machine.config.as_bytes();
+        let mut state = crate::SettingsState::parse(&machine.disk, file, &[]).unwrap();
+        state.good = state.spare_slot(b"debug=1").unwrap();
+        let text_at = u64::from(state.good.sector) * 512;
+        let state_at = crate::SettingsState::SECTOR * 512;
+        machine.write_disk(state_at, &state.to_bytes()).unwrap();
+        for (text, manifest, expected) in [
+            (b"damaged", None, file),
+            (b"debug=1", machine.manifest, file),
+            (b"debug=1", None, b"debug=1"),
+        ] {
+            machine.write_disk(text_at, text).unwrap();
+            assert_eq!(load(&mut machine, manifest).unwrap().config, expected);
+        }
+        machine.config = "safe=1";
+        assert_eq!(load(&mut machine, None).unwrap().config, b"safe=1");
     }
 
     #[test]

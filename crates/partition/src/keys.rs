@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 
 const MAGIC: &[u8; 16] = b"RAYOS KEYS 1\0\0\0\0";
-/// One for the running kernel, and one for an update.
+/// One for the running kernel, and one for an update or new boot settings.
 const TPM_SLOTS_MAX: usize = 2;
 
 type Key = [u8; 32];
@@ -90,7 +90,7 @@ impl KeySlots {
             (0, None) => "every boot needs the recovery key",
             (0, Some(_)) => "the setting disk-key opens it, not a TPM",
             (1, _) => "sealed to the TPM",
-            _ => "sealed to the TPM for two kernels",
+            _ => "sealed to the TPM for this boot and the next",
         }
     }
 }

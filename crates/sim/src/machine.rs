@@ -50,6 +50,9 @@ pub struct Settings {
     pub cores: usize,
     pub memory_bytes: u64,
     pub command_line: String,
+    /// The settings that a boot loader passes, before those of the command line.
+    pub ramdisk: Option<String>,
+    pub is_config_signed: bool,
     /// What measured boot takes for the kernel's code.
     pub kernel_code: &'static [u8],
     /// What the real-time clock shows at boot; `None` for a machine without one.
@@ -98,6 +101,8 @@ impl Default for Settings {
             cores: 2,
             memory_bytes: 128 << 20,
             command_line: "shell=framed".to_string(),
+            ramdisk: None,
+            is_config_signed: false,
             kernel_code: b"its code",
             rtc: Some(WallTime::EARLIEST_PLAUSIBLE),
             clock_percent: 100,
@@ -140,10 +145,12 @@ impl SimMachine {
     pub fn new(settings: Settings) -> Self {
         let mut prng = Prng::new(settings.seed);
         let screen_columns = settings.screen_columns;
+        let text = settings.ramdisk.clone().unwrap_or_default() + &settings.command_line;
         let boot = BootView {
             path: "simulated",
-            command_line: token::redacted(&settings.command_line),
-            config: Config::parse(&settings.command_line),
+            command_line: token::redacted(&text),
+            config: Config::parse(&text),
+            is_config_signed: settings.is_config_signed,
             framebuffer: None,
             rtc: settings.rtc.map(|time| (Instant::ZERO, time)),
             last_panic: None,
@@ -260,7 +267,10 @@ fn inputs(boot: &BootView, settings: &Settings) -> BootInputs {
         data: Some(SizedDigest::of(b"the data of a simulated kernel")),
         command_line: SizedDigest::of_settings(settings.command_line.as_bytes()),
         token: boot.config.token.as_ref().map(Token::fingerprint),
-        ramdisk: None,
+        ramdisk: settings
+            .ramdisk
+            .as_ref()
+            .map(|it| SizedDigest::of_settings(it.as_bytes())),
         firmware_log: Box::default(),
     }
 }

@@ -49,6 +49,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("kernel-segments", |it| {
         accepted(rayos_boot::KernelSegments::parse(it))
     }),
+    ("boot-settings", boot_settings),
 ];
 
 const SECTORS: u64 = 1 << 17;
@@ -192,6 +193,14 @@ fn update(input: &[u8]) -> Option<()> {
         "forged signature"
     );
     accepted(BootState::parse(&[0; 92], &padded::<512>(input)))
+}
+
+fn boot_settings(input: &[u8]) -> Option<()> {
+    let parse = |sector: &[u8]| rayos_boot::SettingsState::parse(&[0; 92], &[], sector);
+    let header = &parse(&[])?.to_bytes()[..64];
+    let state = parse(&padded::<512>(&[header, input].concat()))?;
+    assert_ne!(state.spare_slot(input)?.sector, state.good.sector);
+    Some(())
 }
 
 /// Reads the settings as the BIOS loader does.

@@ -414,6 +414,8 @@ pub struct BootView {
     /// The command line, with secrets redacted.
     pub command_line: Text<COMMAND_LINE_MAX>,
     pub config: Config,
+    /// The boot loader is signed, and accepts no other settings.
+    pub is_config_signed: bool,
     /// Width, height and bytes per pixel.
     pub framebuffer: Option<(usize, usize, usize)>,
     /// A reading of the real-time clock, and when it was taken.

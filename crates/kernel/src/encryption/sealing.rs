@@ -3,19 +3,21 @@
 //! An update is sealed for by the kernel before it, so `PCRS` and `slot_secret` are part of the disk's format.
 
 use super::Lookup;
+use crate::config::Config;
 use crate::security::measured::boot::RootOfTrust;
 use crate::security::measured::request::TpmRequest;
 use crate::security::{Security, request_tpm};
 use crate::storage::Storage;
 use crate::subsystem::{Failure, TaskContext};
 use alloc::vec::Vec;
+use rayos_base::boot_inputs::SizedDigest;
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::token::Secret;
 use rayos_partition::keys::{DiskKeys, KeySlots, TpmSlot};
 use rayos_tpm::client::TpmOutput;
 use rayos_tpm::codec::pcr::PcrSelection;
 use rayos_tpm::codec::seal::pcr_policy;
-use rayos_tpm::event_log::{KernelDigests, pcr};
+use rayos_tpm::event_log::{BootChange, KernelDigests, pcr};
 
 /// The kernel, its settings, and all code that runs before it and could forge their measurements. `PCR_CONFIG` also has
 /// the boot loader.
@@ -59,7 +61,8 @@ pub(super) async fn seal(
         *measured.root_of_trust() == RootOfTrust::Tpm || measured.has_tpm_failed()
     });
     keys.boot_slot = if has_tpm {
-        Some(new_slot(cx, keys, None).await?)
+        let secrets = running_secrets(cx);
+        Some(new_slot(cx, keys, None, &secrets).await?)
     } else {
         None
     };
@@ -78,11 +81,31 @@ pub(crate) async fn seal_for_update(
     update: &KernelDigests,
 ) -> Result<(), Failure> {
     let running = keys.boot_slot.clone().ok_or(OUTDATED)?;
-    keys.slots.tpm = [running, new_slot(cx, &keys, Some(update)).await?].into();
+    let secrets = running_secrets(cx);
+    let next = new_slot(cx, &keys, Some(BootChange::Kernel(update)), &secrets).await?;
+    keys.slots.tpm = [running, next].into();
     save(cx, keys).await
 }
 
-/// Removes the slot of the other kernel, once an update has been confirmed or rolled back.
+/// Lets the boot settings `text` open the disks, if the running ones do.
+pub(crate) async fn seal_for_settings(cx: &mut TaskContext, text: &str) -> Result<(), Failure> {
+    let Some(mut keys) = keys(cx) else {
+        return Ok(());
+    };
+    let Some(running) = keys.boot_slot.clone() else {
+        return Ok(());
+    };
+    let config = Config::parse(text);
+    let change = BootChange::Settings {
+        text: SizedDigest::of_settings(text.as_bytes()),
+        token: config.token.as_ref().map(Secret::fingerprint),
+    };
+    let next = new_slot(cx, &keys, Some(change), &unmeasured_secrets(&config)).await?;
+    keys.slots.tpm = [running, next].into();
+    save(cx, keys).await
+}
+
+/// Removes the other slot, once a kernel or settings have been confirmed or rolled back.
 pub(crate) async fn remove_stale_slot(cx: &mut TaskContext) -> Result<(), Failure> {
     match keys(cx) {
         Some(mut keys) if keys.boot_slot.is_some() && keys.slots.tpm.len() > 1 => {
@@ -96,25 +119,28 @@ pub(crate) async fn remove_stale_slot(cx: &mut TaskContext) -> Result<(), Failur
 async fn new_slot(
     cx: &mut TaskContext,
     keys: &DiskKeys,
-    update: Option<&KernelDigests>,
+    change: Option<BootChange<'_>>,
+    secrets: &[Option<Secret>],
 ) -> Result<TpmSlot, Failure> {
     let TpmOutput::Pcrs(mut pcrs) = run(cx, TpmRequest::Pcrs).await? else {
         return Err(NO_TPM.into());
     };
-    if let Some(update) = update {
-        let value = &mut pcrs.values[usize::from(pcr::PCR_KERNEL)];
-        let predicted = cx.with(|kernel, _| {
-            let log = kernel.get::<Security>().measured.event_log();
-            log.predict_kernel_pcr(value, update)
-        });
-        *value = predicted.ok_or("cannot seal the disk for the update; see tpm verify")?;
+    if let Some(change) = change {
+        for &pcr in change.affected_pcrs() {
+            let value = &mut pcrs.values[usize::from(pcr)];
+            let predicted = cx.with(|kernel, _| {
+                let log = kernel.get::<Security>().measured.event_log();
+                log.predict_pcr(pcr, value, &change)
+            });
+            *value = predicted.ok_or("cannot seal the disk for the next boot; see tpm verify")?;
+        }
     }
     let secret = cx.with(|kernel, _| kernel.random_bytes());
     let policy = pcr_policy(PCRS, &pcrs.values);
     let TpmOutput::Sealed(sealed) = run(cx, TpmRequest::Seal { secret, policy }).await? else {
         return Err(NO_TPM.into());
     };
-    let key = keys.wrap(&slot_secret(cx, &secret));
+    let key = keys.wrap(&slot_secret(&secret, secrets));
     Ok(TpmSlot { sealed, key })
 }
 
@@ -152,23 +178,27 @@ async fn unseal(
     let TpmOutput::Unsealed(secret) = run(cx, request).await? else {
         return Err(NO_TPM.into());
     };
-    let keys = slots.open(&slot.key, &slot_secret(cx, &secret));
+    let keys = slots.open(&slot.key, &slot_secret(&secret, &running_secrets(cx)));
     Ok(keys.ok_or("a secret in the boot settings has changed")?)
 }
 
 /// Combines the TPM's secret with the secret boot settings that grant access, because their values are not measured.
-fn slot_secret(cx: &mut TaskContext, sealed_secret: &Digest) -> Digest {
-    cx.with(|kernel, _| {
-        let config = &kernel.boot_view().config;
-        let secrets = [
-            config.cluster.key.as_ref(),
-            config.store_password().unwrap_or_default(),
-            config.disk_key.as_ref(),
-        ];
-        secrets.iter().fold(*sealed_secret, |digest, it| {
-            sha256(&[&digest, it.map_or(&[], Secret::expose)])
-        })
+fn slot_secret(sealed_secret: &Digest, secrets: &[Option<Secret>]) -> Digest {
+    secrets.iter().fold(*sealed_secret, |digest, it| {
+        sha256(&[&digest, it.as_ref().map_or(&[], Secret::expose)])
     })
+}
+
+fn unmeasured_secrets(config: &Config) -> [Option<Secret>; 3] {
+    [
+        config.cluster.key.clone(),
+        config.store_password().unwrap_or_default().cloned(),
+        config.disk_key.clone(),
+    ]
+}
+
+fn running_secrets(cx: &mut TaskContext) -> [Option<Secret>; 3] {
+    cx.with(|kernel, _| unmeasured_secrets(&kernel.boot_view().config))
 }
 
 fn disk_key_setting(cx: &mut TaskContext) -> Option<Secret> {

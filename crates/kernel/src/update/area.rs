@@ -61,11 +61,27 @@ impl UpdateArea {
         }
     }
 
-    pub(super) async fn read_boot_state(self, cx: &mut TaskContext) -> Result<BootState, Failure> {
+    pub(super) fn boot_volume(self, cx: &KernelContext) -> Option<DiskRegion> {
+        match cx.get::<Storage>().layouts.state(self.0.disk) {
+            DiskState::Known(
+                DiskContents::Locked { layout } | DiskContents::OtherVersion { layout, .. },
+            ) => layout.boot,
+            _ => cx.get::<Storage>().system_disk.layout()?.boot,
+        }
+    }
+
+    pub(super) async fn read_table_header(
+        self,
+        cx: &mut TaskContext,
+    ) -> Result<Box<[u8]>, Failure> {
         let facts = cx.with(|kernel, _| kernel.get::<Storage>().queues.facts(self.0.disk));
         // The GPT header is in the disk's second logical block.
         let header_at = facts.ok_or(rayos_block::UNPLUGGED_MESSAGE)?.block_sectors;
-        let header = self.read(cx, header_at, SECTOR_BYTES).await?;
+        self.read(cx, header_at, SECTOR_BYTES).await
+    }
+
+    pub(super) async fn read_boot_state(self, cx: &mut TaskContext) -> Result<BootState, Failure> {
+        let header = self.read_table_header(cx).await?;
         let sector = self.read(cx, BootState::SECTOR, SECTOR_BYTES).await?;
         Ok(BootState::parse(&header, &sector).ok_or("cannot read the boot state")?)
     }
@@ -135,7 +151,7 @@ impl UpdateArea {
         })
     }
 
-    async fn read(
+    pub(super) async fn read(
         self,
         cx: &mut TaskContext,
         sector: u64,
@@ -146,7 +162,7 @@ impl UpdateArea {
         run_raw_request(cx, request, &[]).await?
     }
 
-    async fn flush(self, cx: &mut TaskContext) -> Result<(), Failure> {
+    pub(super) async fn flush(self, cx: &mut TaskContext) -> Result<(), Failure> {
         let request = IoRequest::for_kernel(IoOwner::Raw(None), self.0.disk, Flush, 0, 0);
         run_raw_request(cx, request, &[]).await?.map(drop)
     }

@@ -6,7 +6,6 @@ use crate::encryption::sealing;
 use crate::storage::commands::files::{is_storage_ready, stream_chunks};
 use crate::storage::limits::DISK_COMMAND_BYTES;
 use crate::subsystem::*;
-use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Hex;
@@ -33,7 +32,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
     },
 ).with_examples(&["update status"])];
 
-async fn area(cx: &mut TaskContext) -> Option<UpdateArea> {
+pub(super) async fn area(cx: &mut TaskContext) -> Option<UpdateArea> {
     cx.wait_until(is_storage_ready).await;
     cx.with(|kernel, _| UpdateArea::find(kernel))
 }
@@ -70,14 +69,9 @@ fn status(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 
 fn install(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let key = kernel.boot_view().config.update_key;
-    let key = key.ok_or("no key is trusted to sign updates; set update-key in rayos.cfg")?;
+    let key = key.ok_or("no key is trusted to sign updates; run boot set update-key=KEY")?;
     let path = String::from(call.text(0).unwrap_or_default());
-    let updates = kernel.get_mut::<Updates>();
-    if updates.installing.strong_count() > 0 {
-        return Err("another update is being installed".into());
-    }
-    let claim = Rc::new(());
-    updates.installing = Rc::downgrade(&claim);
+    let claim = kernel.get_mut::<Updates>().claim()?;
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         let written = write(&mut cx, &path, &key).await;
         drop(claim);
@@ -110,6 +104,7 @@ async fn write(cx: &mut TaskContext, path: &str, key: &[u8; 32]) -> Result<Updat
     if state.trial == TrialState::Started {
         return Err("the last update is still on trial; see update status".into());
     }
+    super::settings::check_settled(cx, area).await?;
     let first = area.spare_slot_sector(&state);
     let mut buffer = Vec::new();
     let mut written = 0;

@@ -5,15 +5,16 @@
 
 mod area;
 mod commands;
+mod settings;
 
 use self::area::UpdateArea;
-use crate::cluster::is_enrollable;
+use crate::cluster::{Cluster, is_enrollable};
 use crate::encryption::sealing;
 use crate::net::network::Network;
 use crate::storage::Storage;
 use crate::subsystem::{ConfigDisk, KernelContext, Subsystem, SubsystemEntry, TaskContext, uses};
 use alloc::boxed::Box;
-use alloc::rc::Weak;
+use alloc::rc::{Rc, Weak};
 use rayos_base::boot_inputs::SizedDigest;
 use rayos_base::failure::Failure;
 use rayos_base::job::JobOptions;
@@ -24,10 +25,10 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::time::Duration;
 use rayos_boot::TrialState;
 
-uses!(Updates: Storage, Network);
+uses!(Updates: Storage, Network, Cluster);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    commands: &[commands::COMMANDS],
+    commands: &[commands::COMMANDS, settings::COMMANDS],
     ..SubsystemEntry::with_constructor(|_| Box::<Updates>::default())
 };
 
@@ -51,9 +52,22 @@ counters! {
 pub struct Updates {
     is_trial_checked: bool,
     trial_task: Option<Receiver<Result<(), Failure>>>,
-    /// A reference that stays alive for as long as a command is writing an update.
+    /// A reference that stays alive for as long as a command is writing an update or boot settings.
     installing: Weak<()>,
+    /// Why the node does not run with the boot settings that were last set.
+    settings_warning: Option<&'static str>,
     counters: Counters,
+}
+
+impl Updates {
+    fn claim(&mut self) -> Result<Rc<()>, &'static str> {
+        if self.installing.strong_count() > 0 {
+            return Err("another command is writing an update or boot settings");
+        }
+        let claim = Rc::new(());
+        self.installing = Rc::downgrade(&claim);
+        Ok(claim)
+    }
 }
 
 fn has_address(cx: &KernelContext) -> bool {
@@ -83,7 +97,7 @@ async fn run_trial(mut cx: TaskContext, area: UpdateArea) -> Result<(), Failure>
     }
     // This also covers a power cut right after an update was confirmed.
     if matches!(state.trial, TrialState::None | TrialState::Failed) {
-        return sealing::remove_stale_slot(&mut cx).await;
+        return settings::run_trial(&mut cx, area).await;
     }
     // Confirm the new kernel only if it is the one running; a different kernel may have booted from a USB stick.
     if state.trial != TrialState::Started
@@ -158,6 +172,9 @@ impl Subsystem for Updates {
     }
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        if let Some(warning) = self.settings_warning {
+            visit("boot status", format_args!("{warning}"));
+        }
         if self.counters.rolled_back > 0 && self.counters.installed == 0 {
             visit(
                 "update status",

@@ -80,7 +80,7 @@ fn start_kernel() -> Result<core::convert::Infallible, LoadError> {
     }
     let acpi_root =
         config_table(ConfigTableEntry::ACPI2_GUID).or(config_table(ConfigTableEntry::ACPI_GUID));
-    let ramdisk = tpm::handover(payload.config).write(source)?;
+    let ramdisk = tpm::handover(payload.config, manifest.is_some()).write(source)?;
     let count = map_acpi_tables(&mut kernel, source)?;
     let regions = allocate_array(source, count + SPARE_REGIONS, MemoryRegion::empty)?;
     payload.announce(source, "leaving the firmware, and starting the kernel");

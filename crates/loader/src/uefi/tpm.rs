@@ -32,7 +32,7 @@ pub fn measure_kernel(kernel: &[u8]) {
 }
 
 /// The settings and the event log. The log is still in the firmware's memory, and must be copied at once.
-pub fn handover(config: &[u8]) -> UefiHandover<'_> {
+pub fn handover(config: &[u8], is_config_signed: bool) -> UefiHandover<'_> {
     let log = find_map::<Tcg, _>(open::<Tcg>).map(|mut tcg| event_log(&mut tcg));
     if log == Some(None) {
         print(format_args!("the firmware has no log of what it measured"));
@@ -45,6 +45,7 @@ pub fn handover(config: &[u8]) -> UefiHandover<'_> {
     });
     UefiHandover {
         config,
+        is_config_signed,
         log,
         is_log_full,
         final_events,

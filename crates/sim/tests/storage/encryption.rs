@@ -9,6 +9,8 @@ use rayos_sim::{DiskSettings, Settings, SimTpm, TpmSettings, World};
 
 use super::versions::rename_log_partition;
 
+mod boot_settings;
+
 pub const DISK_KEY: &str = "disk-key=0123456789abcdef0123456789abcdef";
 const FORMAT: &str = "storage format disk0";
 const UPDATE_KEY: [u8; 32] = [7; 32];
@@ -332,7 +334,7 @@ fn install_update(node: &mut Node, code: &[u8]) {
         .put_file(0, "new", &[&package.to_bytes()[..], &file].concat())
         .unwrap();
     node.expect("update install new", "reboot to try it");
-    node.expect("storage status", "for two kernels");
+    node.expect("storage status", "for this boot and the next");
 }
 
 /// Does what the boot loader does: records the state of the trial, and starts a kernel.

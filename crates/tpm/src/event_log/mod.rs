@@ -56,6 +56,24 @@ pub struct KernelDigests {
     pub data: SizedDigest,
 }
 
+/// What the next boot measures differently.
+pub enum BootChange<'a> {
+    Kernel(&'a KernelDigests),
+    Settings {
+        text: SizedDigest,
+        token: Option<Digest>,
+    },
+}
+
+impl BootChange<'_> {
+    pub const fn affected_pcrs(&self) -> &'static [u8] {
+        match self {
+            Self::Kernel(_) => &[pcr::PCR_KERNEL],
+            Self::Settings { .. } => &[pcr::PCR_CONFIG, pcr::PCR_RAMDISK],
+        }
+    }
+}
+
 /// Why the firmware's log cannot be adopted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FirmwareLogError {
@@ -189,18 +207,33 @@ impl EventLog {
         Some(count)
     }
 
-    /// Returns the value that `PCR_KERNEL` would have if this boot had started `kernel`, or `None` if the log does not
+    /// Returns the value that `pcr` would have if this boot had been made with `change`, or `None` if the log does not
     /// explain its `current` value.
-    pub fn predict_kernel_pcr(&self, current: &Digest, kernel: &KernelDigests) -> Option<Digest> {
-        let pcr = pcr::PCR_KERNEL;
+    pub fn predict_pcr(
+        &self,
+        pcr: u8,
+        current: &Digest,
+        change: &BootChange<'_>,
+    ) -> Option<Digest> {
         self.expected.get(pcr.into()).filter(|it| *it == current)?;
         let logged = |name, part| sha256(&[Measurement::from_digest(pcr, name, part).data()]);
-        let mut events = self.events().filter(|it| it.pcr == u32::from(pcr));
+        let mut events = self
+            .events()
+            .filter(|it| it.pcr == u32::from(pcr) && it.kind != EV_NO_ACTION);
         events.try_fold(Digest::default(), |value, event| {
-            let digest = match event.text().and_then(|it| it.split(' ').nth(1)) {
-                Some("kernel-file") => &kernel.file,
-                Some(name @ "kernel-code") => &logged(name, &kernel.code),
-                Some(name @ "kernel-data") => &logged(name, &kernel.data),
+            let name = event.text().and_then(|it| it.split(' ').nth(1));
+            let digest = match (name, change) {
+                (Some("kernel-file"), BootChange::Kernel(kernel)) => &kernel.file,
+                (Some(name @ "kernel-code"), BootChange::Kernel(kernel)) => {
+                    &logged(name, &kernel.code)
+                }
+                (Some(name @ "kernel-data"), BootChange::Kernel(kernel)) => {
+                    &logged(name, &kernel.data)
+                }
+                (Some(name @ "ramdisk"), BootChange::Settings { text, .. }) => &logged(name, text),
+                (Some("token"), BootChange::Settings { token, .. }) => {
+                    &sha256(&[Measurement::for_token(*token).data()])
+                }
                 _ => event
                     .digest(&self.banks, HashAlgorithm::Sha256)?
                     .first_chunk()?,
@@ -377,6 +410,16 @@ impl Measurement {
         match measured {
             Some(measured) => Self::from_digest(pcr, name, measured),
             None => Self::new(pcr, format_args!("rayos {name} none")),
+        }
+    }
+
+    pub fn for_token(fingerprint: Option<Digest>) -> Self {
+        match fingerprint {
+            Some(digest) => Self::new(
+                pcr::PCR_CONFIG,
+                format_args!("rayos token fingerprint={}", Hex(&digest)),
+            ),
+            None => Self::new(pcr::PCR_CONFIG, format_args!("rayos token none")),
         }
     }
 

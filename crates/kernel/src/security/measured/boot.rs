@@ -13,7 +13,7 @@ use super::request::{NV_INDEX, Requests};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::boot_inputs::{BootInputs, SizedDigest};
-use rayos_base::digest::{Digest, Hex};
+use rayos_base::digest::Digest;
 use rayos_base::fixed::{Queue, Text};
 use rayos_base::hash::HashAlgorithm;
 use rayos_base::metric::Usage;
@@ -276,13 +276,7 @@ impl MeasuredBoot {
             now,
             Measurement::from_digest(pcr::PCR_CONFIG, "command-line", &line),
         );
-        let token = match &self.inputs.token {
-            Some(fingerprint) => Measurement::new(
-                pcr::PCR_CONFIG,
-                format_args!("rayos token fingerprint={}", Hex(fingerprint)),
-            ),
-            None => Measurement::new(pcr::PCR_CONFIG, format_args!("rayos token none")),
-        };
+        let token = Measurement::for_token(self.inputs.token);
         self.measure_required(now, token.ending_phase(MeasuredPhase::Configuration));
     }
 

@@ -1,0 +1,336 @@
+//! `boot`: changes the boot settings of an installed node. Like a kernel, new settings are tried once.
+//!
+//! Invariant: a kernel and settings are never new at the same time, so the two TPM slots cover every possible boot.
+
+use super::area::UpdateArea;
+use super::commands::area;
+use super::{Lookup, TRIAL_WINDOW, Updates, has_address, has_identity};
+use crate::cluster::Cluster;
+use crate::config::Config;
+use crate::encryption::sealing;
+use crate::storage::{Storage, boot_volume};
+use crate::subsystem::*;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::boot_inputs::SizedDigest;
+use rayos_base::disk::SECTOR_BYTES;
+use rayos_base::limits::COMMAND_LINE_MAX;
+use rayos_base::log::Level;
+use rayos_base::machine::PowerAction;
+use rayos_base::report::Report;
+use rayos_base::time::Duration;
+use rayos_base::token::redacted;
+use rayos_boot::{CONFIG_FILE, SettingsSlot, SettingsState, TrialState, setting_words};
+
+const TIMEOUT: Duration = Duration::from_secs(120);
+const FILE_BYTES_MAX: usize = 64 << 10;
+/// Makes the measurement of stored settings differ from that of a stick's, even if only a secret has changed.
+const FIRST_LINE: &str = "# boot set";
+const NOT_INSTALLED: &str =
+    "this node was not installed on its disk; change its rayos.cfg or its command line";
+const SIGNED: &str =
+    "the boot settings are signed for Secure Boot; changing them needs a new signed image";
+const ON_TRIAL: &str = "new boot settings are still on trial; see boot status";
+const PENDING: &str = "new boot settings wait for a reboot";
+
+pub(super) const COMMANDS: CommandTable = &[command(
+    Group::Machine,
+    "boot",
+    "show and change the boot settings of an installed node",
+    "A SETTING is KEY=VALUE, as in rayos.cfg. The next boot tries the changes once; if the node does not get ready, the old settings return.",
+    actions! {
+        "status" [] "show the settings on the disk, without secrets", ADMINISTER_READ, read_only_async(status);
+        "set" [required("SETTING", ArgumentKind::Text), any_number_of("SETTING", ArgumentKind::Text)]
+            "replace all values of these keys", ADMINISTER, mutating(set);
+        "unset" [required("KEY", ArgumentKind::Text)] "return a key to its default", ADMINISTER, mutating(unset);
+        "discard" [] "drop the changes that are pending or were rolled back", ADMINISTER, mutating(discard);
+    },
+).with_examples(&["boot status", "boot set keymap=de", "boot unset keymap"])];
+
+struct StoredSettings {
+    area: UpdateArea,
+    state: SettingsState,
+    /// The texts of the two slots. As in the loader, a damaged one gives way to the one before it.
+    good: Vec<u8>,
+    new: Vec<u8>,
+    is_damaged: bool,
+}
+
+impl StoredSettings {
+    async fn read(cx: &mut TaskContext, area: UpdateArea) -> Result<Self, Failure> {
+        let volume = cx
+            .with(|kernel, _| area.boot_volume(kernel))
+            .ok_or(NOT_INSTALLED)?;
+        let file = boot_volume::read_file(cx, volume, CONFIG_FILE, FILE_BYTES_MAX).await?;
+        let file = file.unwrap_or_default();
+        let header = area.read_table_header(cx).await?;
+        let sector = area.read(cx, SettingsState::SECTOR, SECTOR_BYTES).await?;
+        let state =
+            SettingsState::parse(&header, &file, &sector).ok_or("cannot read the boot settings")?;
+        let good = read_slot(cx, area, state.good).await?;
+        let is_damaged = good.is_none() && state.good.bytes > 0;
+        let good = good.unwrap_or(file);
+        let new = read_slot(cx, area, state.new).await?;
+        let new = new.unwrap_or_else(|| good.clone());
+        Ok(Self {
+            area,
+            state,
+            good,
+            new,
+            is_damaged,
+        })
+    }
+
+    /// Spares a node whose settings were never changed the search of its boot partition.
+    async fn read_if_changed(
+        cx: &mut TaskContext,
+        area: UpdateArea,
+    ) -> Result<Option<Self>, Failure> {
+        let sector = area.read(cx, SettingsState::SECTOR, SECTOR_BYTES).await?;
+        if !SettingsState::is_present(&sector) {
+            return Ok(None);
+        }
+        Self::read(cx, area).await.map(Some)
+    }
+
+    /// The settings of the next boot.
+    fn next_words(&self) -> Vec<String> {
+        let text = match self.state.trial {
+            TrialState::Pending => &self.new,
+            _ => &self.good,
+        };
+        setting_words(text).map(String::from).collect()
+    }
+
+    /// Stores the settings that the next boot tries.
+    async fn stage(&mut self, cx: &mut TaskContext, words: &[String]) -> Result<(), Failure> {
+        let text = format!("{FIRST_LINE}\n{}\n", words.join("\n"));
+        let slot = self.state.spare_slot(text.as_bytes());
+        let slot = slot.ok_or("the settings would exceed 4 KiB; see boot unset")?;
+        // Pending settings are about to lose their slot and their seal.
+        self.record(cx, TrialState::None).await?;
+        self.area
+            .write(cx, slot.sector.into(), text.as_bytes())
+            .await?;
+        sealing::seal_for_settings(cx, &text).await?;
+        self.state.new = slot;
+        self.state.needs_address = cx.with(|kernel, _| has_address(kernel));
+        self.record(cx, TrialState::Pending).await?;
+        cx.print_line(format_args!("saved the settings; reboot to try them"));
+        Ok(())
+    }
+
+    /// Flushes earlier writes, then writes the state durably.
+    async fn record(&mut self, cx: &mut TaskContext, trial: TrialState) -> Result<(), Failure> {
+        self.state.trial = trial;
+        self.area.flush(cx).await?;
+        self.area
+            .write(cx, SettingsState::SECTOR, &self.state.to_bytes())
+            .await?;
+        self.area.flush(cx).await?;
+        self.update_warning(cx);
+        Ok(())
+    }
+
+    fn update_warning(&self, cx: &mut TaskContext) {
+        let warning = match self.state.trial {
+            TrialState::Pending => Some(PENDING),
+            TrialState::Failed => Some("the last change of the boot settings was rolled back"),
+            _ if self.is_damaged => Some("the boot settings are damaged; using rayos.cfg"),
+            _ => None,
+        };
+        cx.with(|kernel, _| kernel.get_mut::<Updates>().settings_warning = warning);
+    }
+
+    /// Confirms the running settings when the node becomes ready, or reboots if the deadline passes first.
+    async fn confirm_when_ready(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
+        let [earliest, latest] = cx.with(|kernel, _| TRIAL_WINDOW.map(|it| kernel.now() + it));
+        let is_ready = |kernel: &KernelContext| {
+            kernel.now() >= earliest
+                && kernel.accepts_commands()
+                && is_disk_open(kernel)
+                && has_identity(kernel)
+                && (has_address(kernel) || !self.state.needs_address)
+        };
+        while !cx.with(|kernel, _| is_ready(kernel)) {
+            if cx.with(|kernel, _| kernel.now() >= latest) {
+                cx.with(|kernel, _| kernel.request_power_action(PowerAction::Reboot));
+                return Err("no address or no disk; rebooting with the old boot settings".into());
+            }
+            cx.wait_until(&is_ready).await;
+        }
+        self.state.good = self.state.new;
+        self.is_damaged = false;
+        self.record(cx, TrialState::None).await?;
+        cx.with(|kernel, _| {
+            kernel.write_log(
+                Level::Info,
+                "update",
+                format_args!("confirmed the new boot settings"),
+            )
+        });
+        Ok(())
+    }
+}
+
+async fn read_slot(
+    cx: &mut TaskContext,
+    area: UpdateArea,
+    slot: SettingsSlot,
+) -> Result<Option<Vec<u8>>, Failure> {
+    let bytes = usize::from(slot.bytes);
+    if !(1..COMMAND_LINE_MAX).contains(&bytes) {
+        return Ok(None);
+    }
+    let text = &area.read(cx, slot.sector.into(), bytes).await?[..bytes];
+    Ok(slot.holds(text).then(|| text.into()))
+}
+
+fn is_disk_open(cx: &KernelContext) -> bool {
+    cx.get::<Storage>().system_disk.layout().is_some()
+}
+
+/// Supervises the trial of new settings, if any, and then removes the TPM slot that no boot needs.
+pub(super) async fn run_trial(cx: &mut TaskContext, area: UpdateArea) -> Result<(), Failure> {
+    if let Some(mut stored) = StoredSettings::read_if_changed(cx, area).await? {
+        stored.update_warning(cx);
+        let running = cx.with(|kernel, _| kernel.machine.boot_inputs().ramdisk);
+        let is_new_running = running == Some(SizedDigest::of_settings(&stored.new));
+        match stored.state.trial {
+            TrialState::Started if is_new_running => stored.confirm_when_ready(cx).await?,
+            // The node has booted from a stick, and the disk's loader has yet to decide.
+            TrialState::Started | TrialState::Pending => return Ok(()),
+            TrialState::None | TrialState::Failed => {}
+        }
+    }
+    sealing::remove_stale_slot(cx).await
+}
+
+/// Fails while new settings are pending or on trial.
+pub(super) async fn check_settled(cx: &mut TaskContext, area: UpdateArea) -> Result<(), Failure> {
+    let stored = StoredSettings::read_if_changed(cx, area).await?;
+    match stored.map(|it| it.state.trial) {
+        Some(TrialState::Pending) => Err(format!("{PENDING}; reboot, or run boot discard").into()),
+        Some(TrialState::Started) => Err(ON_TRIAL.into()),
+        _ => Ok(()),
+    }
+}
+
+fn status(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
+    Ok(CommandOutcome::wait(TIMEOUT, async |mut cx| {
+        let Some(area) = area(&mut cx).await else {
+            cx.print_line(format_args!("{NOT_INSTALLED}"));
+            return Ok(());
+        };
+        let stored = StoredSettings::read(&mut cx, area).await?;
+        cx.with_report(|report| {
+            let mut table = report.table("settings", columns![state setting]);
+            let mut list = |state: &str, text: &[u8]| {
+                for word in setting_words(text) {
+                    table.row(cells![state, &*redacted::<COMMAND_LINE_MAX>(word)]);
+                }
+                if setting_words(text).next().is_none() {
+                    table.row(cells![state, "(defaults)"]);
+                }
+            };
+            list("confirmed", &stored.good);
+            match stored.state.trial {
+                TrialState::None => {}
+                TrialState::Pending => list("boots next", &stored.new),
+                TrialState::Started => list("on trial", &stored.new),
+                TrialState::Failed => list("rolled back", &stored.new),
+            }
+        });
+        Ok(())
+    }))
+}
+
+fn set(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let mut config = Config::default();
+    let mut given = Vec::new();
+    for &word in call.arguments {
+        // The loader's text has no quoting, so these would hide or add a setting.
+        if word.contains(|it: char| it == '#' || it.is_whitespace() || it.is_control()) {
+            return Err("a setting cannot contain spaces or #".into());
+        }
+        config.apply_setting(word);
+        if let Some(problem) = config.problems.first() {
+            return Err(format!("{}: {}", problem.word, problem.reason).into());
+        }
+        check_changeable(kernel, key_of(word))?;
+        given.push(String::from(word));
+    }
+    change(kernel, async move |cx, mut stored| {
+        let mut words = stored.next_words();
+        words.retain(|old| given.iter().all(|new| key_of(new) != key_of(old)));
+        words.extend(given);
+        stored.stage(cx, &words).await
+    })
+}
+
+fn unset(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let key = String::from(call.text(0).unwrap_or_default());
+    check_changeable(kernel, &key)?;
+    change(kernel, async move |cx, mut stored| {
+        let mut words = stored.next_words();
+        if !words.iter().any(|it| key_of(it) == key) {
+            return Err("that key is not set; see boot status".into());
+        }
+        words.retain(|it| key_of(it) != key);
+        stored.stage(cx, &words).await
+    })
+}
+
+fn discard(_: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
+    change(kernel, async |cx, mut stored| {
+        stored.record(cx, TrialState::None).await?;
+        sealing::remove_stale_slot(cx).await?;
+        cx.print_line(format_args!("the next boot uses the confirmed settings"));
+        Ok(())
+    })
+}
+
+fn key_of(word: &str) -> &str {
+    word.split_once('=').map_or(word, |(key, _)| key)
+}
+
+/// Under another number, a node would use its log and its votes as another member. No rollback undoes that.
+fn check_changeable(cx: &KernelContext, key: &str) -> Result<(), Failure> {
+    let is_fixed = match key {
+        "node" => cx.get::<Cluster>().admission_code().is_none(),
+        "cluster-key" | "founders" => cx.config.enrollment.is_some(),
+        _ => false,
+    };
+    if is_fixed {
+        return Err(format!("{key} can be changed only on a blank node").into());
+    }
+    Ok(())
+}
+
+/// Runs `apply` if the settings may be changed now.
+fn change(
+    kernel: &mut KernelContext,
+    apply: impl AsyncFnOnce(&mut TaskContext, StoredSettings) -> Result<(), Failure> + 'static,
+) -> CommandResult {
+    if kernel.boot_view().is_config_signed {
+        return Err(SIGNED.into());
+    }
+    let claim = kernel.get_mut::<Updates>().claim()?;
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
+        let _claim = claim;
+        let area = area(&mut cx).await.ok_or(NOT_INSTALLED)?;
+        if !cx.with(|kernel, _| is_disk_open(kernel)) {
+            return Err("the disk is locked or incompatible; see storage status".into());
+        }
+        let update = area.read_boot_state(&mut cx).await?.trial;
+        if matches!(update, TrialState::Pending | TrialState::Started) {
+            return Err("an update is pending or on trial; see update status".into());
+        }
+        let stored = StoredSettings::read(&mut cx, area).await?;
+        if stored.state.trial == TrialState::Started {
+            return Err(ON_TRIAL.into());
+        }
+        apply(&mut cx, stored).await
+    }))
+}
