@@ -111,17 +111,19 @@ impl BootImage {
         }
     }
 
-    /// Says how to boot the installed disk. The kernel calls no UEFI runtime services, so it creates no boot entry.
+    /// Says how to boot the installed disk. The UEFI loader creates the boot entry, when it next runs.
     pub(crate) fn report_boot_choice(&self, model: Option<&str>, report: &mut Report) {
         let disk = model.map_or("this disk".into(), |it| format!("\"{it}\""));
         let mut text = report.continue_text("");
+        if self.stage_sectors == 0 {
+            text.line(
+                "the next boot, from the disk or the stick, puts RayOS first in the boot order",
+            );
+        }
         text.line(format_args!(
-            "in the firmware's boot menu, choose the {} entry of {disk}, or put it first in the boot order",
+            "if RayOS does not start, choose the {} entry of {disk} in the firmware's boot menu",
             self.firmware()
         ));
-        if self.stage_sectors == 0 {
-            text.line(r"if there is none, add a boot option for \EFI\BOOT\BOOTX64.EFI on its first partition");
-        }
     }
 
     /// Plans the usual partitions after the image and the update slots.

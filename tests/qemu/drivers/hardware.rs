@@ -15,7 +15,7 @@ use xtask::deadline::Deadline;
 use xtask::image::update;
 use xtask::qemu::devices::{Device, HardwareModel};
 use xtask::qemu::{Boot, BootMedium, BootSource, Machine, Platform, QemuConfig, TpmInterface};
-use xtask::session::{SerialLine, Session};
+use xtask::session::{SerialLine, Session, Terminal};
 use xtask::workspace::TempDir;
 
 use crate::drivers::hotplug::find_bus_address;
@@ -403,6 +403,65 @@ mod interop {
         guest
             .wait_for_output("help update", "UPDATE the kernel")
             .map(drop)
+    }
+
+    #[test]
+    #[ignore = "it installs twice, and boots five times"]
+    fn a_reinstalled_disk_takes_over_the_boot_entry_and_opens_with_new_settings() -> Result<()> {
+        let scratch = TempDir::new()?;
+        let (_, device) = disk(&scratch, HardwareModel::NVME)?;
+        let mut pc = QemuConfig::new(Boot::Uefi)
+            .medium(BootMedium::UsbStorage)
+            .tpm(TpmInterface::Crb, scratch.path());
+        pc.uefi_variables = Some(scratch.path().join("variables"));
+        let start = |pc: &QemuConfig, source: &BootSource| -> Result<Terminal> {
+            let machine = Machine::start(pc, source, Deadline::after(WITHIN))?;
+            Ok(Terminal::from_line(SerialLine::from_machine(machine)?))
+        };
+        let run = |terminal: &mut Terminal, line: &str, answer: &str| -> Result<String> {
+            terminal.send(format!("{line}\r").as_bytes(), WITHIN)?;
+            Ok(terminal.expect(answer, 3 * WITHIN)?)
+        };
+
+        let with_stick = pc
+            .clone()
+            .with_device(device.clone().with_property("bootindex=1"));
+        let stick = BootSource::prepare(&pc, &xtask::kernel::ensure_built(pc.build)?)?;
+        for is_installed in [false, true] {
+            let terminal = &mut start(&with_stick, &stick)?;
+            let shown = terminal.expect("This machine has", WITHIN)?;
+            ensure!(
+                shown.contains("created the boot entry") == is_installed,
+                "{shown}"
+            );
+            run(terminal, "install disk0 --encrypt", "run: ")?;
+            let command = terminal.expect("\r", WITHIN)?;
+            run(terminal, &command, "installed RayOS")?;
+        }
+
+        // Without a `bootindex`, OVMF follows `BootOrder`, which begins with the entry of the first installation.
+        let pc = pc.with_device(device);
+        let shown = start(&pc, &BootSource::Installed)?.expect("restarting", WITHIN)?;
+        let (before, _) = shown.split_once(" \"RayOS\"").context(shown.clone())?;
+        let (_, entry) = before.rsplit_once(' ').context("no number")?;
+        for (line, answer) in [
+            ("boot set token=new-token", "reboot to try them"),
+            ("status all", "token=(hidden)"),
+        ] {
+            let terminal = &mut start(&pc, &BootSource::Installed)?;
+            // Only a node with an open disk shows its code.
+            let shown = terminal.expect("cluster admit", WITHIN)?;
+            ensure!(
+                shown.contains(&format!("starting {entry} \"RayOS\"")),
+                "{shown}"
+            );
+            ensure!(
+                !shown.contains("failed to load") && !shown.contains("boot entry"),
+                "{shown}"
+            );
+            run(terminal, line, answer)?;
+        }
+        Ok(())
     }
 
     #[test]

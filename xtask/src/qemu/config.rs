@@ -60,6 +60,8 @@ pub struct QemuConfig {
     pub medium: BootMedium,
     /// The UEFI firmware's code and variables, if not the default ones.
     pub ovmf: Option<(&'static Path, &'static Path)>,
+    /// The file that keeps the UEFI variables between boots. Without it, each boot has new ones.
+    pub uefi_variables: Option<PathBuf>,
     pub display: Display,
     pub cores: u32,
     pub memory_mib: u32,
@@ -92,6 +94,7 @@ impl QemuConfig {
             boot,
             medium: BootMedium::Ide,
             ovmf: None,
+            uefi_variables: None,
             display: if boot == Boot::Pvh {
                 Display::Absent
             } else {

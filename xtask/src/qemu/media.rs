@@ -65,8 +65,11 @@ impl BootSource {
                         .to_string(),
                 )
             })?;
-            let variables = scratch.join("variables.fd");
-            fs::copy(template, &variables).context("cannot copy the firmware's variables")?;
+            let variables = config.uefi_variables.clone();
+            let variables = variables.unwrap_or_else(|| scratch.join("variables.fd"));
+            if !variables.exists() {
+                fs::copy(template, &variables).context("cannot copy the firmware's variables")?;
+            }
             arguments.extend(QemuConfig::firmware_arguments(code, &variables));
         }
         Ok(arguments)

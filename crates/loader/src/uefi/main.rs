@@ -2,6 +2,7 @@
 #![no_std]
 #![no_main]
 
+mod boot_entry;
 mod source;
 mod tpm;
 
@@ -62,6 +63,8 @@ fn start_kernel() -> Result<core::convert::Infallible, LoadError> {
     // The firmware would reset after five minutes, which a remote console's virtual CD can take. Not all have a watchdog.
     let _ = boot::set_watchdog_timer(0, 0x1_0000, None);
     let source = &mut Source::find().ok_or(LoadError::NotFound("the boot device"))?;
+    // This may restart the machine, so it comes before a trial is recorded.
+    boot_entry::ensure(source);
     let manifest = Manifest::parse(&MANIFEST);
     let payload = rayos_boot::load(source, manifest)?;
     if manifest.is_some() {
