@@ -15,7 +15,10 @@ pub(super) async fn select(cx: &mut TaskContext, area: UpdateArea) -> Option<Upd
         Ok(None) => (None, Ok(BundleSource::Installation)),
         Err(failure) => (None, Err(failure)),
     };
-    set_source(cx, source.unwrap_or_else(|failure| BundleSource::Refused(failure.text)));
+    set_source(
+        cx,
+        source.unwrap_or_else(|failure| BundleSource::Refused(failure.text)),
+    );
     package
 }
 
@@ -26,7 +29,10 @@ fn set_source(cx: &mut TaskContext, source: BundleSource) {
     });
 }
 
-async fn running_slot(cx: &mut TaskContext, area: UpdateArea) -> Result<Option<KernelSlot>, Failure> {
+async fn running_slot(
+    cx: &mut TaskContext,
+    area: UpdateArea,
+) -> Result<Option<KernelSlot>, Failure> {
     let state = area.read_boot_state(cx).await?;
     // Both slots may have the same kernel, so only the state tells which one the loader has started.
     let slot = match state.trial {
@@ -43,7 +49,11 @@ async fn running_slot(cx: &mut TaskContext, area: UpdateArea) -> Result<Option<K
     Ok(Some(slot))
 }
 
-async fn open(cx: &mut TaskContext, area: UpdateArea, slot: &KernelSlot) -> Result<BundleSource, Failure> {
+async fn open(
+    cx: &mut TaskContext,
+    area: UpdateArea,
+    slot: &KernelSlot,
+) -> Result<BundleSource, Failure> {
     // Whoever can write to the disk can change the boot state, and the compiler's output becomes a part of the kernel.
     let key = cx.with(|kernel, _| kernel.boot_view().config.update_key);
     if !key.is_some_and(|key| slot.package.is_signed_by(&key)) {

@@ -7,6 +7,7 @@ mod area;
 mod bundle;
 mod commands;
 mod rolling;
+mod settings;
 mod slot;
 
 use self::area::UpdateArea;
@@ -15,7 +16,6 @@ use self::slot::Slots;
 use crate::cluster::kv::Database;
 use crate::cluster::objects::ObjectStore;
 use crate::cluster::{Cluster, is_enrollable};
-use crate::encryption::sealing;
 use crate::net::network::Network;
 use crate::storage::Storage;
 use crate::subsystem::{ConfigDisk, KernelContext, Subsystem, SubsystemEntry, TaskContext, uses};
@@ -38,7 +38,7 @@ use rayos_workloads::update::{NodeProgress, UpdateDecision};
 uses!(Updates: Storage, Network, Cluster, Database, ObjectStore, Scheduler);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    commands: &[commands::COMMANDS],
+    commands: &[commands::COMMANDS, settings::COMMANDS],
     ..SubsystemEntry::with_constructor(|_| Box::<Updates>::default())
 };
 
@@ -80,6 +80,8 @@ pub struct Updates {
     trial_task: Option<Receiver<Result<(), Failure>>>,
     /// Stays alive for as long as a task holds the `Slots`.
     claim: Weak<()>,
+    /// Why the node does not run with the boot settings that were last set.
+    settings_warning: Option<&'static str>,
     rolling: RollingUpdate,
     counters: Counters,
 }
@@ -123,7 +125,7 @@ async fn run_trial(cx: &mut TaskContext, area: UpdateArea) -> Result<(), Failure
     }
     // This also covers a power cut right after an update was confirmed.
     if !matches!(state.trial, TrialState::Pending | TrialState::Started) {
-        sealing::remove_stale_slot(cx).await?;
+        return settings::run_trial(cx, area).await;
     }
     if state.trial != TrialState::Started || running.is_none() {
         return Ok(());
@@ -234,6 +236,9 @@ impl Subsystem for Updates {
     }
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, fmt::Arguments<'_>)) {
+        if let Some(warning) = self.settings_warning {
+            visit("boot status", format_args!("{warning}"));
+        }
         let mut warn = |text: fmt::Arguments<'_>| visit("update status", text);
         if self.counters.rolled_back > 0 && self.counters.installed == 0 {
             warn(format_args!("the last update was rolled back"));

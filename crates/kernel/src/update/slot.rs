@@ -1,7 +1,7 @@
 //! The life of an update on one node: it is staged, activated, and then confirmed or discarded.
 
 use super::area::UpdateArea;
-use super::{Lookup, RunningKernel, Updates, has_address, log};
+use super::{Lookup, RunningKernel, Updates, has_address, log, settings};
 use crate::encryption::sealing;
 use crate::storage::commands::files::is_storage_ready;
 use crate::storage::limits::DISK_COMMAND_BYTES;
@@ -17,7 +17,7 @@ const NOT_AN_UPDATE: &str = "the file is not an update; make one with cargo xtas
 pub(super) const NO_AREA: &str =
     "this node was not installed on its disk, so it cannot be updated; see install";
 
-/// The exclusive right to change the boot state.
+/// The exclusive right to change the boot state and the boot settings.
 pub(super) struct Slots {
     area: UpdateArea,
     pub state: BootState,
@@ -38,7 +38,7 @@ impl Slots {
         cx.with(|kernel, _| {
             let updates = kernel.get_mut::<Updates>();
             if updates.is_claimed() {
-                return Err("another update is being installed");
+                return Err("another command is writing an update or boot settings");
             }
             updates.claim = Rc::downgrade(&claim);
             Ok(())
@@ -57,6 +57,7 @@ impl Slots {
 
     /// Makes the next boot a trial of the staged update.
     pub(super) async fn activate(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
+        settings::check_settled(cx, self.area).await?;
         if let Some(keys) = sealing::keys(cx).filter(|it| !it.slots.tpm.is_empty()) {
             let digests = self.area.kernel_digests(cx, &self.state.new).await?;
             sealing::seal_for_update(cx, keys, &digests).await?;
@@ -79,8 +80,13 @@ impl Slots {
     }
 
     pub(super) async fn discard(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
+        // Otherwise a second seal is that of new boot settings.
+        let is_sealed_for = self.state.trial == TrialState::Pending;
         self.set_trial(cx, TrialState::None).await?;
-        sealing::remove_stale_slot(cx).await
+        if is_sealed_for {
+            sealing::remove_stale_slot(cx).await?;
+        }
+        Ok(())
     }
 
     /// Writes the file that `send` passes to the writer into the free slot.
@@ -92,6 +98,7 @@ impl Slots {
         if self.state.trial == TrialState::Started {
             return Err("the last update is still on trial; see update status".into());
         }
+        settings::check_settled(cx, self.area).await?;
         let mut writer = SlotWriter {
             first: self.area.spare_slot_sector(&self.state),
             slots: self,
@@ -134,7 +141,7 @@ impl SlotWriter<'_> {
             let header = UpdatePackage::parse(header).ok_or(NOT_AN_UPDATE)?;
             let key = cx.with(|kernel, _| kernel.boot_view().config.update_key);
             let key =
-                key.ok_or("no key is trusted to sign updates; set update-key in rayos.cfg")?;
+                key.ok_or("no key is trusted to sign updates; run boot set update-key=KEY")?;
             if !header.is_signed_by(&key) {
                 return Err("the update is not signed with the key in update-key".into());
             }

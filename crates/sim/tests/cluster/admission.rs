@@ -57,22 +57,23 @@ fn expect(world: &mut World, machine: usize, line: &str, text: &str) {
 }
 
 #[track_caller]
-fn expect_on_screen(world: &mut World, text: &str) {
+fn expect_once_on_screen(world: &mut World, text: &str) {
     let screen = world.machine(0).screen.as_ref().expect("a screen");
     let shown = String::from_utf8_lossy(screen.output());
-    assert!(shown.contains(text), "{shown}");
+    assert_eq!(shown.matches(text).count(), 1, "{shown}");
 }
 
 #[test]
 fn the_screen_shows_the_next_step_and_no_report_shows_the_code() {
     let mut world = with_sticks(1);
-    expect_on_screen(&mut world, "address 10.77.0.1");
-    expect_on_screen(&mut world, "install disk0");
+    expect_once_on_screen(&mut world, "address 10.77.0.1");
+    expect_once_on_screen(&mut world, "install disk0");
     expect(&mut world, 0, "status", "install disk0");
     install(&mut world, 0);
     world.run_for(SETTLE);
     let line = admit_line(&mut world, 0);
-    expect_on_screen(&mut world, &line);
+    expect_once_on_screen(&mut world, &line);
+    expect_once_on_screen(&mut world, "has the address");
     expect(&mut world, 0, &line, "own code");
     let (_, code) = line.split_once('=').expect("a code");
     for report in ["status", "log", "audit tail", "cluster nodes"] {
@@ -162,7 +163,7 @@ fn a_member_that_loses_its_settings_does_not_run_as_node_1() {
 }
 
 #[test]
-fn a_mistyped_code_leaves_a_node_blank_and_an_outdated_one_says_that_it_does_not() {
+fn a_mistyped_or_outdated_code_leaves_a_node_blank() {
     let mut world = installed(2);
     let line = admit_line(&mut world, 1);
     let mut mistyped = line.clone();
@@ -173,9 +174,11 @@ fn a_mistyped_code_leaves_a_node_blank_and_an_outdated_one_says_that_it_does_not
     };
     mistyped.push(wrong);
     expect(&mut world, 0, &mistyped, "invalid CODE");
-    world.exec_ok(0, "cluster code");
-    world.crash(1);
-    expect(&mut world, 0, &line, "now a cluster of its own");
+    world.power_cycle(1);
+    world.run_for(SETTLE);
+    expect(&mut world, 0, &line, "has that code");
+    let line = admit_line(&mut world, 0);
+    expect(&mut world, 1, &line, "admitted node 2");
 }
 
 #[test]
