@@ -350,6 +350,15 @@ impl Connection {
         now.since(self.used_at) >= timeout
     }
 
+    /// Asks a client to send further requests on a new connection. Those in flight are still served (RFC 9113, 6.8).
+    pub(crate) fn announce_shutdown(&mut self) {
+        const LAST_STREAM_MAX: u32 = (1 << 31) - 1;
+        self.is_draining = true;
+        let (code, _) = Http2Reason::Done.code_and_message();
+        let payload = [LAST_STREAM_MAX, code].map(u32::to_be_bytes);
+        emit(&mut self.out, frame::GOAWAY, 0, 0, payload.as_flattened());
+    }
+
     /// Sends GOAWAY and closes the connection.
     pub(crate) fn go_away(
         &mut self,

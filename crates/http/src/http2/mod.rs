@@ -140,6 +140,16 @@ impl Http2 {
         }
     }
 
+    /// Sends GOAWAY to the clients that have not had one.
+    pub fn announce_shutdown(&mut self) {
+        for (serial, connection) in &mut self.connections {
+            if connection.role != Role::Client && !connection.is_draining {
+                connection.announce_shutdown();
+                self.dirty.insert(*serial);
+            }
+        }
+    }
+
     pub fn set_spare_heap_bytes(&mut self, bytes: usize) {
         self.shared.memory.set_spare_heap_bytes(bytes);
     }

@@ -62,6 +62,8 @@ pub struct Gateway {
     pub handovers: Vec<Handover>,
     pub idle: IdleConnectionPool,
     pub http2: Http2,
+    /// Makes clients reconnect after their current requests, so that another node can take the next ones.
+    pub is_shutting_down: bool,
 }
 
 impl Gateway {
@@ -74,10 +76,14 @@ impl Gateway {
             handovers: Vec::new(),
             idle: IdleConnectionPool::default(),
             http2: Http2::new(heap_bytes),
+            is_shutting_down: false,
         }
     }
 
     pub fn step(&mut self, now: Instant, streams: &mut dyn Streams) {
+        if self.is_shutting_down {
+            self.http2.announce_shutdown();
+        }
         let streams = &mut self.http2.layer_over(now, streams);
         for service in &mut self.registry.services {
             service.group.poll_health_checks(now, streams);
@@ -104,6 +110,7 @@ impl Gateway {
             now,
             registry: &mut self.registry,
             idle: &mut self.idle,
+            is_shutting_down: self.is_shutting_down,
         };
         self.sessions.step(now, streams, &mut |session, streams| {
             self.heads.step(session, cx, streams)
@@ -125,11 +132,12 @@ impl Gateway {
         checks.chain(others.into_iter().flatten()).min()
     }
 
+    pub fn has_requests(&self) -> bool {
+        !self.sessions.is_empty() || !self.handovers.is_empty()
+    }
+
     pub fn has_connections(&self) -> bool {
-        !self.sessions.is_empty()
-            || !self.handovers.is_empty()
-            || self.idle.len() > 0
-            || self.http2.next_deadline().is_some()
+        self.has_requests() || self.idle.len() > 0 || self.http2.next_deadline().is_some()
     }
 
     pub fn log_changes(&mut self, now: Instant, log: &mut LogFn<'_>) {

@@ -77,6 +77,7 @@ pub(crate) struct GatewayContext<'a> {
     pub now: Instant,
     pub registry: &'a mut MeshRegistry,
     pub idle: &'a mut IdleConnectionPool,
+    pub is_shutting_down: bool,
 }
 
 impl sessions::Session for Session {
@@ -210,6 +211,9 @@ impl Session {
                 return Ok(Some((request.length, GatewayStage::Closing)));
             }
             let mut pending = registry.admit(now, &request, peer)?;
+            if cx.is_shutting_down {
+                pending.http.disable_keep_alive();
+            }
             if has_http3 {
                 let host = request
                     .header("host")

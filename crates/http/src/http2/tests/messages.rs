@@ -114,6 +114,16 @@ fn a_complete_response_survives_the_reset_of_its_request() {
 }
 
 #[test]
+fn a_shutdown_is_announced_once_and_a_request_that_crosses_it_is_served() {
+    let mut rig = Rig::server();
+    rig.http2.announce_shutdown();
+    rig.http2.announce_shutdown();
+    let id = rig.headers(1, END_STREAM, GET).expect("a request");
+    rig.above().write(id, b"HTTP/1.1 204 No Content\r\n\r\n");
+    assert_eq!(rig.frames(), ["0 goaway 0", "1 :status 204 END"]);
+}
+
+#[test]
 fn after_goaway_old_requests_finish_and_new_ones_get_another_connection() {
     let (mut rig, [old, late]) = Rig::client(["GET / HTTP/1.0\r\n\r\n", PLAIN_GET]);
     rig.send(GOAWAY, 0, 0, &[0, 0, 0, 1, 0, 0, 0, 0]);

@@ -61,6 +61,8 @@ const CONTROLLER: Controller = Controller {
 
 /// Idle client connections are closed after this time.
 const IDLE_TIME: Duration = Duration::from_secs(60);
+/// How long a shutdown waits for requests. It equals the default response timeout.
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// The owner ID of the mesh's sockets, which selects their TCP event queue.
 const SOCKET_OWNER: SocketOwner = 2;
 
@@ -77,6 +79,8 @@ pub(crate) struct Mesh {
     /// The configured services and routes.
     fields: Vec<(String, String)>,
     directory_version: u64,
+    /// Set while a shutdown may wait for requests.
+    stop_deadline: Option<Instant>,
 }
 
 impl Mesh {
@@ -88,6 +92,7 @@ impl Mesh {
             is_open: false,
             fields: Vec::new(),
             directory_version: 0,
+            stop_deadline: None,
         }
     }
 
@@ -177,6 +182,7 @@ impl BackendGroups for Mesh {
 
 impl Subsystem for Mesh {
     fn step(&mut self, cx: &mut KernelContext) {
+        self.stop_deadline.take_if(|it| cx.now() >= *it);
         if self.directory_version != cx.get::<Network>().directory.version() {
             self.reload(cx);
         }
@@ -203,7 +209,17 @@ impl Subsystem for Mesh {
     }
 
     fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
-        self.gateway.next_deadline()
+        let deadlines = [self.gateway.next_deadline(), self.stop_deadline];
+        deadlines.into_iter().flatten().min()
+    }
+
+    fn stop_workloads(&mut self, cx: &KernelContext) {
+        self.gateway.is_shutting_down = true;
+        self.stop_deadline = Some(cx.now() + STOP_TIMEOUT);
+    }
+
+    fn are_workloads_stopped(&self) -> bool {
+        self.stop_deadline.is_none() || !self.gateway.has_requests()
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
