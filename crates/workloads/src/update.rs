@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// How long the replicas of a node may take to catch up after its reboot.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(60 * 60);
-/// Gives the scheduler time to place the replicas that are pinned to a node, before that node is judged.
+/// How long a new kernel must run in the cluster before it is judged.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 /// How long a rollback waits for replicas, which the new kernel may have broken.
 const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(5 * 60);
@@ -30,7 +30,7 @@ pub struct ClusterUpdate {
     pub name: String,
     /// The node on which the command was typed. It goes last, so that the admin can watch.
     pub origin: NodeNumber,
-    /// Whether nodes reboot even if that costs the store its majority.
+    /// Whether a cluster of two nodes may stop for each reboot.
     pub is_forced: bool,
     pub decision: Option<UpdateDecision>,
     pub is_finished: bool,
@@ -48,9 +48,12 @@ pub enum UpdateDecision {
 pub struct UpdateTurn {
     pub node: NodeNumber,
     pub stage: TurnStage,
-    /// The services that were running when the turn began. The others cannot fail the update.
-    pub services: SortedSet<String>,
+    /// What was ready when the turn began. Other replicas cannot fail the update.
+    pub services: ReadyCounts,
 }
+
+/// The number of ready replicas of each service that has any.
+pub type ReadyCounts = SortedMap<String, usize>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum TurnStage {
@@ -85,7 +88,7 @@ pub struct UpdateView {
     pub slot: SlotState,
     /// The time since this node saw the update change.
     pub waited: Duration,
-    pub running_services: SortedSet<String>,
+    pub services: ReadyCounts,
     /// Whether the store keeps its majority without this node.
     pub is_safe_to_stop: bool,
     /// Whether the replicas of distributed storage are whole on all nodes.
@@ -124,16 +127,17 @@ impl ClusterUpdate {
                 None => self.write(|update| update.is_finished = true),
             };
         }
-        if self.is_aborted() {
-            self.roll_back(view)
-        } else {
-            self.roll_forward(view)
+        match (&self.decision, view.slot) {
+            (None, _) => self.roll_forward(view),
+            (Some(UpdateDecision::Abort { .. }), _) => self.roll_back(view),
+            (Some(UpdateDecision::Commit), SlotState::OnTrial) => UpdateStep::Confirm,
+            // A node that lost power before it could confirm needs another run.
+            (Some(UpdateDecision::Commit), _) => self.advance(view.node, NodeProgress::Done),
         }
     }
 
     fn roll_forward(&self, view: &UpdateView) -> UpdateStep {
         let node = view.node;
-        let is_committed = self.decision == Some(UpdateDecision::Commit);
         match (self.progress(node), view.slot) {
             (None, SlotState::Confirmed) => self.advance(node, NodeProgress::Verified),
             (None, SlotState::Staged) => self.advance(node, NodeProgress::Staged),
@@ -145,8 +149,6 @@ impl ClusterUpdate {
             (Some(NodeProgress::Staged), SlotState::RolledBack) => {
                 self.fail(node, "the new kernel did not rejoin the cluster")
             }
-            (_, SlotState::OnTrial) if is_committed => UpdateStep::Confirm,
-            (_, SlotState::Confirmed) if is_committed => self.advance(node, NodeProgress::Done),
             (_, SlotState::OnTrial | SlotState::Confirmed) => {
                 match self.first_before(NodeProgress::Verified, view) {
                     Some(node) => wait_for(node),
@@ -154,10 +156,10 @@ impl ClusterUpdate {
                 }
             }
             // A power cut cannot be told from a hang.
-            (_, SlotState::RolledBack) if !is_committed => {
+            (_, SlotState::RolledBack) => {
                 self.fail(node, "it restarted while the new kernel was on trial")
             }
-            // The node was replaced, or lost power just before it could confirm. It starts over.
+            // The node was replaced, so it starts over.
             _ => self.write(|update| {
                 update.nodes.remove(&node);
                 update.turn.take_if(|it| it.node == node);
@@ -208,7 +210,7 @@ impl ClusterUpdate {
         match view.slot {
             SlotState::OnTrial => {}
             SlotState::Staged | SlotState::BootsNext => return UpdateStep::Discard,
-            _ => return self.advance(view.node, NodeProgress::Done),
+            _ => return self.end_rollback(view),
         }
         match (self.stage_of(view.node), &view.drain) {
             (None, _) => self.take_turn(view),
@@ -219,6 +221,19 @@ impl ClusterUpdate {
         }
     }
 
+    /// Keeps the turn until the node is whole on its old kernel.
+    fn end_rollback(&self, view: &UpdateView) -> UpdateStep {
+        match (self.stage_of(view.node), &view.health) {
+            (Some(TurnStage::Draining | TurnStage::Rebooting), _) => {
+                self.enter(TurnStage::Verifying)
+            }
+            (Some(_), Err(reason)) if view.waited < ROLLBACK_TIMEOUT => {
+                UpdateStep::Wait(reason.clone())
+            }
+            _ => self.advance(view.node, NodeProgress::Done),
+        }
+    }
+
     fn take_turn(&self, view: &UpdateView) -> UpdateStep {
         if let Some(turn) = &self.turn {
             return wait_for(turn.node);
@@ -226,7 +241,7 @@ impl ClusterUpdate {
         let turn = UpdateTurn {
             node: view.node,
             stage: TurnStage::Draining,
-            services: view.running_services.clone(),
+            services: view.services.clone(),
         };
         self.if_safe(view, self.write(|update| update.turn = Some(turn)))
     }
@@ -234,7 +249,8 @@ impl ClusterUpdate {
     /// Returns `step` if the cluster can do without this node.
     fn if_safe(&self, view: &UpdateView, step: UpdateStep) -> UpdateStep {
         let is_overdue = self.is_aborted() && view.waited >= ROLLBACK_TIMEOUT;
-        if !view.is_safe_to_stop && !self.is_forced {
+        let may_stop_store = view.members.len() == 2 && (self.is_forced || self.is_aborted());
+        if !view.is_safe_to_stop && !may_stop_store {
             UpdateStep::Wait("the store would lose its majority".into())
         } else if !view.is_storage_whole && !is_overdue {
             UpdateStep::Wait("distributed storage is not whole".into())
@@ -319,10 +335,12 @@ mod tests {
 
     /// Runs an update with random power cuts and delays. Returns whether it was aborted.
     fn run(prng: &mut Prng) -> bool {
-        let mut update = ClusterUpdate::default();
+        let mut update = ClusterUpdate {
+            is_forced: true,
+            ..ClusterUpdate::default()
+        };
         let mut slots = [SlotState::Absent; NODES];
         let mut has_passed = [false; NODES];
-        let mut was_committed = false;
         let check = |prng: &mut Prng| match prng.below(8) {
             0 => Err("not yet".into()),
             _ => Ok(()),
@@ -342,7 +360,7 @@ mod tests {
                 } else {
                     SETTLE_TIME
                 },
-                running_services: SortedSet::new(),
+                services: ReadyCounts::new(),
                 is_safe_to_stop: !prng.one_in(4),
                 is_storage_whole: !prng.one_in(4),
                 drain: check(prng),
@@ -363,7 +381,6 @@ mod tests {
                 }
                 UpdateStep::Confirm => {
                     assert_eq!(has_passed, [true; NODES]);
-                    was_committed = true;
                     *slot = SlotState::Confirmed;
                 }
             }
@@ -374,8 +391,9 @@ mod tests {
         assert!(update.is_finished && update.turn.is_none(), "{update:?}");
         for slot in slots {
             match slot {
-                SlotState::Confirmed => assert!(was_committed),
-                SlotState::Absent | SlotState::RolledBack => assert!(update.is_aborted()),
+                SlotState::Confirmed => assert!(!update.is_aborted()),
+                SlotState::Absent => assert!(update.is_aborted()),
+                SlotState::RolledBack => {}
                 _ => panic!("{slots:?}"),
             }
         }

@@ -161,6 +161,12 @@ fn seal(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     Ok(CommandOutcome::wait(TIMEOUT, async |mut cx| {
         let mut keys =
             sealing::keys(&mut cx).ok_or("no encrypted disk is in use; see storage status")?;
+        // The other slot may be that of the kernel to which a trial falls back.
+        if keys.boot_slot.is_some() && keys.slots.tpm.len() > 1 {
+            return Err(
+                "an update or boot settings are pending or on trial; see update status".into(),
+            );
+        }
         let is_installed = cx.with(|kernel, _| {
             let layouts = &kernel.get::<Storage>().layouts;
             let mut disks = layouts.unlocked_disks();

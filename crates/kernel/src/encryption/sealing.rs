@@ -74,6 +74,14 @@ pub(super) async fn seal(
     Ok(())
 }
 
+/// Fails if the next boot would wait for the recovery key.
+pub(crate) fn check_unattended_boot(cx: &mut TaskContext) -> Result<(), Failure> {
+    if keys(cx).is_some_and(|it| it.boot_slot.is_none()) {
+        return Err("the disk needs its recovery key after a reboot; see storage seal, or use update install".into());
+    }
+    Ok(())
+}
+
 /// Lets `update` open the disks, besides the running kernel.
 pub(crate) async fn seal_for_update(
     cx: &mut TaskContext,

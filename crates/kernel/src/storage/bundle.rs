@@ -52,6 +52,10 @@ impl Bundle {
         Some((update.slot, update.index.find(file, update.kernel_bytes)?))
     }
 
+    pub(crate) fn is_intact(&self) -> bool {
+        !matches!(self.source, BundleSource::Refused(_)) && !self.is_damaged.contains(&true)
+    }
+
     pub(super) fn visit_warnings(&self, visit: &mut dyn FnMut(&str, fmt::Arguments<'_>)) {
         if let BundleSource::Refused(why) = &self.source {
             let text = format_args!("the update's compiler and Linux runtime are not used: {why}");

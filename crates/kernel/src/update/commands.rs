@@ -3,6 +3,7 @@
 use super::rolling::{self, ROUND};
 use super::slot::{NO_AREA, Slots, find_area};
 use super::{Lookup, TASK_TIMEOUT, Updates};
+use crate::encryption::sealing;
 use crate::storage::commands::files::stream_chunks;
 use crate::subsystem::*;
 use alloc::format;
@@ -15,7 +16,7 @@ use rayos_workloads::update::{ClusterUpdate, NodeProgress, TurnStage, UpdateDeci
 
 const FILE: Argument = required("FILE", ArgumentKind::Text);
 const FORCE: Argument = flag("--force");
-const IN_PROGRESS: &str = "the cluster is being updated; see update status";
+pub(super) const IN_PROGRESS: &str = "the cluster is being updated; see update status";
 
 pub(super) const COMMANDS: CommandTable = &[
     command(
@@ -157,9 +158,10 @@ fn update_cluster(call: &Call, _: &mut KernelContext, _: &mut Report) -> Command
     Ok(CommandOutcome::wait(TASK_TIMEOUT, async move |mut cx| {
         let last = rolling::read(&mut cx).await?;
         cx.with(|kernel, _| check_members(kernel, is_forced))?;
+        sealing::check_unattended_boot(&mut cx)?;
         let mut slots = stage_file(&mut cx, &path).await?;
         let package = slots.state.new.package;
-        if package == slots.state.good.package {
+        if cx.with(|kernel, _| rolling::is_installed(&package.id(), kernel)) {
             slots.discard(&mut cx).await?;
         }
         let update = ClusterUpdate {

@@ -113,7 +113,12 @@ fn has_identity(cx: &KernelContext) -> bool {
 async fn run_trial(cx: &mut TaskContext, area: UpdateArea) -> Result<(), Failure> {
     let running = bundle::select(cx, area).await;
     cx.with(|kernel, _| kernel.get_mut::<Updates>().running_id = running.map(|it| it.id()));
-    let state = area.read_boot_state(cx).await?;
+    let mut state = area.read_boot_state(cx).await?;
+    // The loader has not tried it, perhaps because a stick boots first. Another reboot would not help.
+    if state.trial == TrialState::Pending && state.needs_cluster {
+        state.trial = TrialState::Failed;
+        area.write_boot_state(cx, &state).await?;
+    }
     let name = state.new.package.name();
     if state.trial == TrialState::Failed {
         cx.with(|kernel, _| kernel.get_mut::<Updates>().counters.rolled_back = 1);

@@ -6,6 +6,8 @@ use crate::cluster::Cluster;
 use crate::cluster::fetch::{Fetch, FetchRequest, FileHeader, Upload};
 use crate::cluster::kv::{self, Database, FieldCondition, TableUpdate};
 use crate::cluster::objects::{ObjectStore, has_placement_map};
+use crate::encryption::sealing;
+use crate::storage::Storage;
 use crate::storage::limits::DISK_COMMAND_BYTES;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::schedule::{Scheduler, maintenance};
@@ -164,6 +166,7 @@ async fn run_round(cx: &mut TaskContext) -> Result<(), Failure> {
     }
     let is_on_trial = running == RunningKernel::OnTrial;
     let slot = match &slots {
+        Ok(_) if cx.with(|kernel, _| is_installed(&update.id, kernel)) => SlotState::Confirmed,
         Ok(slots) => slot_state(&slots.state, &update.id, is_on_trial),
         // Such a node must not say that it has gone back.
         Err(_) if is_on_trial => SlotState::OnTrial,
@@ -216,7 +219,7 @@ async fn on_failed_step(
         rolling.failed_steps += 1;
         rolling.failed_steps
     });
-    if count < ATTEMPTS_MAX || update.is_aborted() {
+    if count < ATTEMPTS_MAX || update.decision.is_some() {
         return report(cx, node, reason).await;
     }
     let aborted = update.aborted(format!("node {node}: {reason}"));
@@ -231,10 +234,15 @@ async fn report(cx: &mut TaskContext, node: NodeNumber, obstacle: String) -> Res
     Ok(())
 }
 
+/// Whether this node runs the update, has confirmed it, and has found no damage in it.
+pub(super) fn is_installed(id: &Digest, cx: &KernelContext) -> bool {
+    let updates = cx.get::<Updates>();
+    updates.kernel == RunningKernel::Confirmed
+        && updates.running_id == Some(*id)
+        && cx.get::<Storage>().bundle.is_intact()
+}
+
 fn slot_state(state: &BootState, id: &Digest, is_on_trial: bool) -> SlotState {
-    if state.good.package.id() == *id {
-        return SlotState::Confirmed;
-    }
     if state.new.package.id() != *id {
         return SlotState::Absent;
     }
@@ -252,14 +260,15 @@ fn view(update: &ClusterUpdate, slot: SlotState, cx: &KernelContext) -> UpdateVi
     let database = cx.get::<Database>();
     let services = update.turn.as_ref().map(|it| it.services.clone());
     let services = services.unwrap_or_default();
+    let broken = nodes_with_broken_replicas(cx);
     UpdateView {
         node: own_node(cx),
         members: members(cx),
         slot,
         waited: cx.now().since(cx.get::<Updates>().rolling.changed_at),
-        running_services: maintenance::running_services(cx),
+        services: maintenance::ready_counts(cx),
         is_safe_to_stop: database.can_spare_this_node(cx.now()),
-        is_storage_whole: nodes_with_broken_replicas(cx).is_empty(),
+        is_storage_whole: members(cx).iter().all(|it| !broken.contains(it)),
         drain: maintenance::check_drained(&services, cx),
         health: check_data(cx).and_then(|()| maintenance::check_ready(&services, cx)),
     }
@@ -300,6 +309,7 @@ async fn download(
     slots: &mut Slots,
     update: &ClusterUpdate,
 ) -> Result<(), Failure> {
+    sealing::check_unattended_boot(cx)?;
     let mut sources = cx.with(|kernel, _| kernel.get::<Cluster>().joined_nodes());
     sources.retain(|it| update.progress(*it).is_some());
     let mut fetch = Fetch::new(FetchRequest::Update(update.id), sources, ANSWER_TIMEOUT);

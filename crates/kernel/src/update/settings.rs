@@ -3,6 +3,7 @@
 //! Invariant: a kernel and settings are never new at the same time, so the two TPM slots cover every possible boot.
 
 use super::area::UpdateArea;
+use super::commands::IN_PROGRESS;
 use super::slot::{Slots, find_area};
 use super::{Lookup, Updates, await_readiness, has_address, log, reboot};
 use crate::cluster::Cluster;
@@ -301,6 +302,9 @@ fn change(
 ) -> CommandResult {
     if kernel.boot_view().is_config_signed {
         return Err(SIGNED.into());
+    }
+    if kernel.get::<Updates>().rolling.active().is_some() {
+        return Err(IN_PROGRESS.into());
     }
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         let area = find_area(&mut cx).await.ok_or(NOT_INSTALLED)?;

@@ -65,7 +65,7 @@ impl Rig {
         let world = &mut self.site.world;
         let program = programs::compile("web").unwrap();
         world.put_file(0, "web.wasm", &program).unwrap();
-        let line = format!("schedule run web.wasm --expose 80 --replicas 3 -m 256K {options}");
+        let line = format!("schedule run web.wasm --expose 80 --replicas 3 {options}");
         world.exec_ok(0, &line);
         self.site.wait(5000);
         self.has_load = true;
@@ -192,7 +192,7 @@ impl Rig {
 #[test]
 fn no_request_fails_and_no_write_is_lost() {
     // With the second, no replica can leave its node.
-    for options in ["", "--placement anti-affinity"] {
+    for options in ["-m 256K", "-m 256K --placement anti-affinity"] {
         let mut rig = Rig::new(3);
         rig.start_load(options);
         rig.expect(0, "cluster update new", "all nodes have 1.1");
@@ -252,6 +252,34 @@ fn a_cancelled_update_goes_back_and_keeps_the_admins_drain() {
     rig.site.wait(1000);
     assert!(!rig.site.world.exec(0, "status").text.contains("update"));
     rig.expect_updated(false);
+}
+
+#[test]
+fn a_stick_that_boots_first_stops_the_update() {
+    let mut rig = Rig::new(1);
+    rig.expect(0, "cluster update new", "all nodes have");
+    rig.expect(0, "boot set keymap=de", "being updated");
+    rig.site.wait(10_000);
+    assert_eq!(rig.boot_state(0).trial, TrialState::Pending);
+    rig.site.world.power_cycle(0);
+    rig.run_until(0, "stopped");
+    assert_eq!(rig.reboots, [0; 0]);
+}
+
+#[test]
+fn a_node_passes_only_when_its_replicas_are_back() {
+    let mut rig = Rig::new(3);
+    rig.start_load("--placement anti-affinity -m 4M");
+    rig.has_load = false;
+    // Too little for its replica.
+    rig.site.world.machine(1).settings.memory_bytes = 48 << 20;
+    rig.expect(0, "cluster update new", "all nodes have");
+    rig.run_until(0, "verifying");
+    rig.site.wait(30_000);
+    rig.expect(0, "update status", "service web is not ready");
+    assert_eq!(rig.reboots, [1]);
+    rig.site.world.exec_ok(0, "schedule scale web 2");
+    rig.run_until(0, "complete");
 }
 
 #[test]

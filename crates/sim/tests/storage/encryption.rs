@@ -381,6 +381,7 @@ fn an_update_is_sealed_for_before_it_boots_and_the_kernel_that_loses_is_locked_o
     install_update(&mut node, b"bad");
     load(&mut node, TrialState::Started, b"bad");
     node.expect_open();
+    node.expect("storage seal", "on trial");
     load(&mut node, TrialState::Failed, old);
     node.expect_open();
     load(&mut node, TrialState::Started, b"bad");

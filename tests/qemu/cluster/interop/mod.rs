@@ -1,6 +1,7 @@
 //! The store with Redis's own tests, and with libraries that were written for Redis.
 
 mod queues;
+mod update;
 
 use std::time::Duration;
 

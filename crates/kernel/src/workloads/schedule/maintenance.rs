@@ -1,54 +1,51 @@
 //! What an update of the cluster asks of the scheduler.
 
-use super::commands::service_state;
 use super::moves::movable_replicas;
-use super::overview::ServiceState;
 use super::subsystem::node;
 use super::{Lookup, Scheduler};
 use crate::subsystem::KernelContext;
 use alloc::format;
 use alloc::string::String;
-use rayos_base::sorted::SortedSet;
 use rayos_workloads::state::{Binding, Replica};
+use rayos_workloads::update::ReadyCounts;
 
 const BINDINGS: [Binding; 2] = [Binding::Cluster, Binding::Node];
 
-/// The services whose replicas are all ready.
-pub(crate) fn running_services(cx: &KernelContext) -> SortedSet<String> {
-    let mut names = SortedSet::new();
+pub(crate) fn ready_counts(cx: &KernelContext) -> ReadyCounts {
+    let mut counts = ReadyCounts::new();
     for binding in BINDINGS {
         let state = Scheduler::view(cx, binding);
-        for (name, service) in &state.desired.services {
-            if service_state(&state, name, service) == ServiceState::Running {
-                names.insert(name.clone());
+        for name in state.desired.services.keys() {
+            for replica in state.ready_replicas(name) {
+                let count = counts.entry(name.clone()).or_default();
+                // A node that the admin has drained gets no replica back.
+                if !state.desired.drained.contains(&replica.node) {
+                    *count += 1;
+                }
             }
         }
     }
-    names
+    counts
 }
 
 /// Fails while a replica of one of `services` has yet to leave this node.
-pub(crate) fn check_drained(
-    services: &SortedSet<String>,
-    cx: &KernelContext,
-) -> Result<(), String> {
+pub(crate) fn check_drained(services: &ReadyCounts, cx: &KernelContext) -> Result<(), String> {
     let state = &cx.get::<Scheduler>().state;
     let is_stopping = |it: &&Replica| it.is_leaving() || state.stops_for_reboot(it);
     let stopping = state.plan.replicas_on(node(cx)).filter(is_stopping);
     let mut leaving = movable_replicas(cx).chain(stopping);
-    match leaving.find(|it| services.contains(&it.service)) {
+    match leaving.find(|it| services.contains_key(&it.service)) {
         Some(replica) => Err(format!("{} has not left the node", replica.name())),
         None => Ok(()),
     }
 }
 
-/// Fails while a replica of one of `services` is not ready. That includes those that a drain has moved.
-pub(crate) fn check_ready(services: &SortedSet<String>, cx: &KernelContext) -> Result<(), String> {
+/// Fails while a service has fewer ready replicas than it had, and still wants them.
+pub(crate) fn check_ready(services: &ReadyCounts, cx: &KernelContext) -> Result<(), String> {
     for binding in BINDINGS {
         let state = Scheduler::view(cx, binding);
-        for name in services {
-            let mut replicas = state.plan.staying_replicas(name);
-            if replicas.any(|it| !state.is_ready(it) && !state.is_completed(it)) {
+        for (name, &before) in services {
+            if state.ready_replicas(name).count() < before.min(state.wanted_running(name)) {
                 return Err(format!("service {name} is not ready"));
             }
         }
