@@ -188,7 +188,7 @@ pub(super) async fn run_trial(cx: &mut TaskContext, area: UpdateArea) -> Result<
             TrialState::Started if is_new_running => stored.confirm_when_ready(cx).await?,
             // The node has booted from a stick, and the disk's loader has yet to decide.
             TrialState::Started | TrialState::Pending => return Ok(()),
-            TrialState::None | TrialState::Failed => {}
+            TrialState::None | TrialState::Staged | TrialState::Failed => {}
         }
     }
     sealing::remove_stale_slot(cx).await
@@ -223,7 +223,7 @@ fn status(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
             };
             list("confirmed", &stored.good);
             match stored.state.trial {
-                TrialState::None => {}
+                TrialState::None | TrialState::Staged => {}
                 TrialState::Pending => list("boots next", &stored.new),
                 TrialState::Started => list("on trial", &stored.new),
                 TrialState::Failed => list("rolled back", &stored.new),
