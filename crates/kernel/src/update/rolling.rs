@@ -78,10 +78,6 @@ impl RollingUpdate {
             self.failed_steps = 0;
             return;
         }
-        if self.due.is_some_and(|due| cx.now() < due) {
-            return;
-        }
-        self.due = Some(cx.now() + ROUND);
         self.uploads.retain(|it| !it.is_ready());
         while let Some(upload) = Upload::accept(cx, BulkService::Updates) {
             let task = cx.start_task(TASK_TIMEOUT, async move |mut cx| {
@@ -89,6 +85,10 @@ impl RollingUpdate {
             });
             self.uploads.push(task);
         }
+        if self.due.is_some_and(|due| cx.now() < due) {
+            return;
+        }
+        self.due = Some(cx.now() + ROUND);
         if self.round.as_ref().is_none_or(Receiver::is_ready) && !cx.is_shutting_down() {
             let task = cx.start_task(TASK_TIMEOUT, async move |mut cx| run_round(&mut cx).await);
             self.round = Some(task);

@@ -50,6 +50,7 @@ impl Rig {
             world.exec_ok(0, &line);
             world.run_for(SETTLE);
         }
+        world.exec_ok(0, "diststore start");
         world.put_file(0, "new", &update_file(&KEY)).unwrap();
         Self {
             site: Site::around(world, lan, IPV4),

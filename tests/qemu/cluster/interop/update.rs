@@ -155,6 +155,7 @@ fn three_pcs_are_updated_under_load_and_a_kernel_that_cannot_rejoin_goes_back() 
     site.upload("web.wasm", &program)?;
     site.ssh("schedule run web.wasm --memory 512K --replicas 3 --expose 80")?;
     site.ssh(&format!("mesh routes add web --host {HOST} --to web"))?;
+    site.ssh("diststore start")?;
     site.ssh("diststore put notes/first kept")?;
     pcs[0].wait_for_count("ps", "ready", 3)?;
 
