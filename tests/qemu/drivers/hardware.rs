@@ -445,8 +445,8 @@ mod interop {
         let (before, _) = shown.split_once(" \"RayOS\"").context(shown.clone())?;
         let (_, entry) = before.rsplit_once(' ').context("no number")?;
         for (line, answer) in [
-            ("boot set token=new-token", "reboot to try them"),
-            ("status all", "token=(hidden)"),
+            ("boot set name=attic token=new-token", "reboot to try them"),
+            ("version", "attic"),
         ] {
             let terminal = &mut start(&pc, &BootSource::Installed)?;
             // Only a node with an open disk shows its code.

@@ -56,6 +56,7 @@ fn every_command_has_examples_that_work() {
                     .iter()
                     .any(|it| answer.text.contains(it)),
                 "install" => answer.text.contains("boot"),
+                "boot" => answer.text.contains("not installed"),
                 "vm" => example.contains("--image") && answer.text.contains("in the simulator"),
                 _ => false,
             };
