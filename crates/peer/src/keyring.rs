@@ -3,6 +3,7 @@
 //! Invariant: the cluster key is replaced only while every member has a registered key, so none is locked out.
 
 use crate::Key;
+use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Kind, Resource};
@@ -25,6 +26,8 @@ pub struct ClusterKeyring {
     pub host_key_seed: Option<Key>,
     pub pending_rotation: Option<RotationReason>,
     pub nodes: SortedMap<u8, NodeRegistration>,
+    /// Each node's `hosts=`. The names outlive its removal, because admins still send their tokens there.
+    pub api_hosts: SortedMap<u8, Vec<String>>,
 }
 
 impl Resource for ClusterKeyring {

@@ -193,3 +193,16 @@ fn a_compose_file_with_port_80_is_told_the_remedy() {
         assert_contains(&world.exec(0, line).text, "mesh routes add");
     }
 }
+
+#[test]
+fn a_name_of_one_node_is_reserved_on_all_until_it_gives_it_up() {
+    let mut site = Site::new();
+    for (hosts, expected) in [(" hosts=web.test", " 421 "), (" hosts=admin.test", SERVICE)] {
+        site.world.machine(1).settings.command_line += hosts;
+        site.world.power_cycle(1);
+        site.world.run_for(Duration::from_secs(5));
+        let socket = site.peer.dial(([10, 77, 0, 1], 80), 8192);
+        site.wait();
+        assert_contains(&site.exchange(socket, &request("web.test", "/")), expected);
+    }
+}

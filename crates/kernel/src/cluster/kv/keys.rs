@@ -90,6 +90,13 @@ impl Database {
                 Some(key),
             );
         }
+        let hosts = &cx.boot_view().config.hosts;
+        if hosts.is_empty() {
+            keyring.api_hosts.remove(&transport.node());
+        } else {
+            let names = hosts.iter().map(|it| String::from(it.as_str()));
+            keyring.api_hosts.insert(transport.node(), names.collect());
+        }
         if self.is_leader() {
             keyring.set_members(&members);
             let old = *transport.cluster_key();

@@ -6,6 +6,7 @@
 mod commands;
 
 use crate::certificates::Certificates;
+use crate::cluster::Cluster;
 use crate::mesh::overview::BackendGroups;
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
@@ -24,6 +25,7 @@ use rayos_dns::{DnsQuestion, DnsVerdict};
 use rayos_http::http2::HTTP2_STREAMS_MAX;
 use rayos_http::virtual_hosts::{Handover, HostSet};
 use rayos_ip::udp::UdpSocket;
+use rayos_peer::ClusterKeyring;
 use rayos_proxy::gateway::registry::MeshRegistry;
 use rayos_proxy::gateway::routes::MESH_DOMAIN_SUFFIX;
 use rayos_proxy::gateway::{Gateway, MESH_PORT, MESH_TLS_PORT};
@@ -33,11 +35,11 @@ use rayos_socket::stream::{Alpn, SocketOwner};
 use rayos_tcp::ServicePorts;
 use rayos_tls::is_valid_server_name;
 
-uses!(Mesh: Network, Certificates);
+uses!(Mesh: Network, Cluster, Certificates);
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::COMMANDS],
-    controllers: &[CONTROLLER],
+    controllers: &[CONTROLLER, API_HOSTS_CONTROLLER],
     limits: &[rayos_proxy::gateway::LIMITS, rayos_http::http2::LIMITS],
     ..SubsystemEntry::with_constructor(|cx| Box::new(Mesh::new(cx.memory().heap_bytes as usize)))
 };
@@ -56,6 +58,16 @@ const CONTROLLER: Controller = Controller {
             mesh.maybe_open(cx);
         });
         errors
+    },
+};
+
+/// This is apart from `CONTROLLER`, so that an invalid route cannot hold up a change of keys.
+const API_HOSTS_CONTROLLER: Controller = Controller {
+    kinds: &[Schema::of::<ClusterKeyring>()],
+    check: |_| Ok(()),
+    apply: |_, cx| {
+        cx.with(|mesh: &mut Mesh, cx| mesh.reload(cx));
+        Vec::new()
     },
 };
 
@@ -152,7 +164,7 @@ impl Mesh {
 }
 
 /// Whether a route may take `host` on ports 80 and 443. A service would get the tokens of admins under any name that the
-/// API accepts, now or after mDNS has chosen another.
+/// API of any node accepts, now or after mDNS has chosen another.
 fn may_be_virtual_host(host: &str, cx: &KernelContext) -> bool {
     let Some((_, top_level)) = host.rsplit_once('.') else {
         return false;
@@ -162,8 +174,10 @@ fn may_be_virtual_host(host: &str, cx: &KernelContext) -> bool {
     let is_local = ["local", "localhost"]
         .iter()
         .any(|it| it.eq_ignore_ascii_case(top_level));
-    let api_hosts = &cx.boot_view().config.hosts;
-    is_domain_name && !is_local && !api_hosts.iter().any(|it| it.eq_ignore_ascii_case(host))
+    let own = cx.boot_view().config.hosts.iter().map(|it| it.as_str());
+    let registered = cx.get::<Cluster>().keyring().api_hosts.values().flatten();
+    let mut api_hosts = own.chain(registered.map(String::as_str));
+    is_domain_name && !is_local && !api_hosts.any(|it| it.eq_ignore_ascii_case(host))
 }
 
 impl BackendGroups for Mesh {
