@@ -21,10 +21,6 @@ use rustls::server::{
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SignatureScheme};
 
-/// The domains in which the authority certifies services. No public name is among them, so that a route cannot make a
-/// node impersonate a registry or a bank.
-const PRIVATE_DOMAINS: [&str; 3] = ["mesh", "internal", "home.arpa"];
-
 /// The role that this node has in a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Role {
@@ -194,13 +190,10 @@ impl CertificateResolver {
         found.map(|it| it.chain.clone())
     }
 
-    /// Issues a certificate for a name in a private domain. Each service needs its own certificate, because clients
+    /// Issues a certificate for the mesh service `NAME.mesh`. Each service needs its own certificate, because clients
     /// reject the wildcard `*.mesh`.
     fn issue(&self, name: &str) -> Option<Arc<CertifiedKey>> {
-        let (_, domain) = name.split_once('.')?;
-        if !PRIVATE_DOMAINS.contains(&domain) {
-            return None;
-        }
+        name.strip_suffix(".mesh").filter(|it| !it.contains('.'))?;
         let name = String::from(name);
         let chain = match self.issued.take(&name) {
             Some(chain) => chain,

@@ -21,7 +21,7 @@ fn the_page_is_served_over_tls_http2_and_http3() -> anyhow::Result<()> {
     ensure!(proxied == format!("{page}2"), "{proxied}");
     // Any server will do as the service: port 9100 answers with an error of its own.
     guest.run("mesh register shop 127.0.0.1:9100")?;
-    guest.run("mesh routes add shop --host shop.internal --to shop")?;
+    guest.run("mesh routes add shop --host shop.mesh --to shop")?;
     for (option, version) in [
         ("--http2", "2"),
         ("--tls-max 1.2", "2"),
@@ -29,7 +29,7 @@ fn the_page_is_served_over_tls_http2_and_http3() -> anyhow::Result<()> {
     ] {
         let answer = shell(
             &lab,
-            &format!("{curl} --no-fail {option} https://shop.internal/"),
+            &format!("{curl} --no-fail {option} https://shop.mesh/"),
         )?;
         ensure!(
             answer.ends_with(&format!("hosts=NAME\"}}\n{version}")),

@@ -139,12 +139,12 @@ fn a_routed_host_leads_to_nothing_else() {
     let mut site = Site::new();
     site.world.exec_ok(0, "mesh routes add all --to web");
     site.world
-        .exec_ok(0, "mesh routes add a --host a.internal --path /a --to web");
+        .exec_ok(0, "mesh routes add a --host a.mesh --path /a --to web");
     site.world
         .exec_ok(0, "mesh routes add b --host web.mesh --path /a --to web");
-    site.tunnel_to("a.internal");
-    assert_contains(&site.get(8080, "a.internal", "/a"), SERVICE);
-    assert_contains(&site.get(8080, "a.internal", "/"), " 404 ");
+    site.tunnel_to("a.mesh");
+    assert_contains(&site.get(8080, "a.mesh", "/a"), SERVICE);
+    assert_contains(&site.get(8080, "a.mesh", "/"), " 404 ");
     assert_contains(&site.get(8080, "admin.test", "/"), " 421 ");
     assert_contains(&site.get(80, "web.mesh", "/"), " 404 ");
     assert_contains(&site.get(80, "web.test", "http://web/"), " 421 ");
@@ -204,5 +204,19 @@ fn a_name_of_one_node_is_reserved_on_all_until_it_gives_it_up() {
         let socket = site.peer.dial(([10, 77, 0, 1], 80), 8192);
         site.wait();
         assert_contains(&site.exchange(socket, &request("web.test", "/")), expected);
+    }
+}
+
+#[test]
+fn a_route_gets_no_certificate_for_a_name_outside_the_mesh() {
+    let mut site = Site::new();
+    site.world
+        .exec_ok(0, "mesh routes add fake --host registry.internal --to web");
+    site.tunnel_to("registry.internal");
+    let socket = site.dial(8080);
+    // The tunnel may have closed the connection already.
+    if site.peer.socket(socket).may_send() {
+        let answer = site.exchange(socket, &request("registry.internal", "/"));
+        assert_eq!(answer, "");
     }
 }
