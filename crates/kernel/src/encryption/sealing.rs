@@ -124,6 +124,18 @@ pub(crate) async fn remove_stale_slot(cx: &mut TaskContext) -> Result<(), Failur
     }
 }
 
+/// With `tpm=off`, removes the slots that a thief could use by bringing the earlier settings back.
+pub(crate) async fn remove_slots_if_tpm_is_off(cx: &mut TaskContext) -> Result<(), Failure> {
+    let is_tpm_used = cx.with(|kernel, _| kernel.boot_view().config.is_tpm_used);
+    match keys(cx) {
+        Some(mut keys) if !is_tpm_used => {
+            keys.slots.tpm.clear();
+            save(cx, keys).await
+        }
+        _ => Ok(()),
+    }
+}
+
 async fn new_slot(
     cx: &mut TaskContext,
     keys: &DiskKeys,

@@ -149,6 +149,8 @@ impl StoredSettings {
             reboot(cx);
             return Err(format!("the node {reason}; rebooting with the old boot settings").into());
         }
+        // This comes first, so that no power cut leaves confirmed settings with those slots.
+        sealing::remove_slots_if_tpm_is_off(cx).await?;
         self.state.good = self.state.new;
         self.is_damaged = false;
         self.record(cx, TrialState::None).await?;

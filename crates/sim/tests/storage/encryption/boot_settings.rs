@@ -2,7 +2,7 @@
 
 use super::*;
 use rayos_block::{image::FormatImage, region::DiskRegion};
-use rayos_boot::{Firmware, LoadError, load_settings};
+use rayos_boot::{Firmware, LoadError, SettingsState, load_settings};
 use rayos_fat::files::EmptyFatImage;
 
 /// The part of a firmware that `load_settings` uses.
@@ -35,8 +35,8 @@ impl Firmware for Node {
     fn print(&mut self, _: std::fmt::Arguments<'_>) {}
 }
 
-/// Installs a stick for BIOS whose boot partition is empty.
-fn installed() -> Node {
+/// Boots with a stick for BIOS whose boot partition is empty.
+fn with_stick() -> Node {
     let mut node = Node::new("", true, &[160, 9]);
     let region = DiskRegion {
         disk: 1,
@@ -49,6 +49,11 @@ fn installed() -> Node {
     EmptyFatImage::new(&region, 1, 7)
         .next(&mut stick[1024..])
         .unwrap();
+    node
+}
+
+fn installed() -> Node {
+    let mut node = with_stick();
     node.encrypt("install disk0");
     node
 }
@@ -167,4 +172,21 @@ fn signed_settings_cannot_be_changed() {
     let mut node = Node::new("", false, &[]);
     node.reboot(|it| it.is_config_signed = true);
     node.expect("boot set keymap=de", "signed for Secure Boot");
+}
+
+#[test]
+fn the_old_settings_do_not_open_the_disk_once_the_tpm_is_off() {
+    let mut node = with_stick();
+    let unlock = node.encrypt("install disk0");
+    node.0.exec_ok(0, "boot set tpm=off");
+    let tpm = node.0.machine(0).tpm.take();
+    node.0.machine(0).settings.tpm = None;
+    boot(&mut node);
+    node.0.exec_ok(0, &unlock);
+    node.wait(21);
+    node.0.machine(0).tpm = tpm;
+    node.0.machine(0).settings.tpm = Some(TpmSettings::default());
+    node.0.machine(0).disks[0].tamper(SettingsState::SECTOR, |bytes| bytes.fill(0));
+    assert_eq!(boot(&mut node), "");
+    node.expect_locked("needs the recovery key");
 }
