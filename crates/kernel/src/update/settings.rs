@@ -6,7 +6,6 @@ use super::area::UpdateArea;
 use super::commands::IN_PROGRESS;
 use super::slot::{Slots, find_area};
 use super::{Lookup, Updates, await_readiness, has_address, log, reboot};
-use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::encryption::sealing;
 use crate::storage::{Storage, boot_volume};
@@ -247,7 +246,7 @@ fn set(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult
         if let Some(problem) = config.problems.first() {
             return Err(format!("{}: {}", problem.word, problem.reason).into());
         }
-        check_changeable(kernel, key_of(word))?;
+        check_changeable(key_of(word))?;
         given.push(String::from(word));
     }
     change(kernel, async move |cx, mut stored| {
@@ -260,7 +259,7 @@ fn set(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult
 
 fn unset(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let key = String::from(call.text(0).unwrap_or_default());
-    check_changeable(kernel, &key)?;
+    check_changeable(&key)?;
     change(kernel, async move |cx, mut stored| {
         let mut words = stored.next_words();
         if !words.iter().any(|it| key_of(it) == key) {
@@ -285,14 +284,9 @@ fn key_of(word: &str) -> &str {
 }
 
 /// Under another number, a node would use its log and its votes as another member. No rollback undoes that.
-fn check_changeable(cx: &KernelContext, key: &str) -> Result<(), Failure> {
-    let is_fixed = match key {
-        "node" => cx.get::<Cluster>().admission_code().is_none(),
-        "cluster-key" | "founders" => cx.config.enrollment.is_some(),
-        _ => false,
-    };
-    if is_fixed {
-        return Err(format!("{key} can be changed only on a blank node").into());
+fn check_changeable(key: &str) -> Result<(), Failure> {
+    if matches!(key, "node" | "cluster-key" | "founders") {
+        return Err(format!("{key} cannot be changed here; see cluster admit").into());
     }
     Ok(())
 }

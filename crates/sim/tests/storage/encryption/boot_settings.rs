@@ -190,3 +190,15 @@ fn the_old_settings_do_not_open_the_disk_once_the_tpm_is_off() {
     assert_eq!(boot(&mut node), "");
     node.expect_locked("needs the recovery key");
 }
+
+#[test]
+fn even_a_blank_node_cannot_set_its_membership() {
+    let mut node = installed();
+    for line in [
+        "boot set node=5",
+        "boot set founders=1",
+        "boot unset cluster-key",
+    ] {
+        node.expect(line, "cannot be changed here");
+    }
+}
