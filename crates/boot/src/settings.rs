@@ -74,9 +74,19 @@ impl SettingsState {
     /// The kernel reads no more than this.
     const TEXT_BYTES_MAX: usize = 4095;
 
-    /// Whether settings were ever stored on this disk.
-    pub fn is_present(sector: &[u8]) -> bool {
-        sector.starts_with(MAGIC)
+    /// Whether this installation has written `sector`. Half of the GUID is enough, because the rest may be damaged.
+    pub fn is_present(table_header: &[u8], sector: &[u8]) -> bool {
+        const HALF: usize = 8;
+        let own = table_header.get(GUID).unwrap_or_default().chunks(HALF);
+        let stored = sector.get(MAGIC.len()..).unwrap_or_default().chunks(HALF);
+        own.zip(stored).any(|(own, stored)| own == stored)
+    }
+
+    /// Whether `sector` has confirmed settings that `parse` has not accepted.
+    pub fn ignores(&self, sector: &[u8]) -> bool {
+        let good = sector.get(SLOTS_AT..SLOTS_AT + SLOT_BYTES);
+        let has_settings = good.is_some_and(|it| SettingsSlot::parse(it).bytes > 0);
+        has_settings && !sector.starts_with(&self.header)
     }
 
     /// A sector of another installation, or for another `file`, means that nothing was changed.

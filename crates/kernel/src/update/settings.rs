@@ -31,6 +31,7 @@ const NOT_INSTALLED: &str =
 const SIGNED: &str =
     "the boot settings are signed for Secure Boot; changing them needs a new signed image";
 const ON_TRIAL: &str = "new boot settings are still on trial; see boot status";
+const IGNORED: &str = "stored boot settings are ignored: damaged, or rayos.cfg was edited; run boot set or boot discard";
 const PENDING: &str = "new boot settings wait for a reboot";
 
 pub(super) const COMMANDS: CommandTable = &[command(
@@ -54,6 +55,7 @@ struct StoredSettings {
     good: Vec<u8>,
     new: Vec<u8>,
     is_damaged: bool,
+    is_ignored: bool,
 }
 
 impl StoredSettings {
@@ -67,6 +69,7 @@ impl StoredSettings {
         let sector = area.read(cx, SettingsState::SECTOR, SECTOR_BYTES).await?;
         let state =
             SettingsState::parse(&header, &file, &sector).ok_or("cannot read the boot settings")?;
+        let is_ignored = SettingsState::is_present(&header, &sector) && state.ignores(&sector);
         let good = read_slot(cx, area, state.good).await?;
         let is_damaged = good.is_none() && state.good.bytes > 0;
         let good = good.unwrap_or(file);
@@ -78,6 +81,7 @@ impl StoredSettings {
             good,
             new,
             is_damaged,
+            is_ignored,
         })
     }
 
@@ -87,7 +91,8 @@ impl StoredSettings {
         area: UpdateArea,
     ) -> Result<Option<Self>, Failure> {
         let sector = area.read(cx, SettingsState::SECTOR, SECTOR_BYTES).await?;
-        if !SettingsState::is_present(&sector) {
+        let header = area.read_table_header(cx).await?;
+        if !SettingsState::is_present(&header, &sector) {
             return Ok(None);
         }
         Self::read(cx, area).await.map(Some)
@@ -123,6 +128,7 @@ impl StoredSettings {
     /// Flushes earlier writes, then writes the state durably.
     async fn record(&mut self, cx: &mut TaskContext, trial: TrialState) -> Result<(), Failure> {
         self.state.trial = trial;
+        self.is_ignored = false;
         self.area.flush(cx).await?;
         self.area
             .write(cx, SettingsState::SECTOR, &self.state.to_bytes())
@@ -136,6 +142,7 @@ impl StoredSettings {
         let warning = match self.state.trial {
             TrialState::Pending => Some(PENDING),
             TrialState::Failed => Some("the last change of the boot settings was rolled back"),
+            _ if self.is_ignored => Some(IGNORED),
             _ if self.is_damaged => Some("the boot settings are damaged; using rayos.cfg"),
             _ => None,
         };

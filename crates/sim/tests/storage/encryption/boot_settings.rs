@@ -202,3 +202,29 @@ fn even_a_blank_node_cannot_set_its_membership() {
         node.expect(line, "cannot be changed here");
     }
 }
+
+#[test]
+fn status_warns_of_ignored_settings_unless_they_are_of_another_installation() {
+    let mut node = with_stick();
+    let unlock = node.encrypt("install disk0");
+    let warns = |node: &mut Node| node.0.exec(0, "status all").text.contains("are ignored");
+    // The magic, a byte of the GUID, the digest of `rayos.cfg`, and the whole GUID.
+    for (changed, is_own) in [
+        (0..1, true),
+        (16..17, true),
+        (63..64, true),
+        (16..32, false),
+    ] {
+        node.0.exec_ok(0, "boot set keymap=de");
+        boot_and_confirm(&mut node);
+        node.0.machine(0).disks[0].tamper(SettingsState::SECTOR, |bytes| {
+            bytes[changed.clone()].iter_mut().for_each(|it| *it ^= 1);
+        });
+        assert_eq!(boot(&mut node), "");
+        assert_eq!(warns(&mut node), is_own);
+        for line in [unlock.as_str(), "storage seal", "boot discard"] {
+            node.0.exec_ok(0, line);
+        }
+        assert!(!warns(&mut node));
+    }
+}
