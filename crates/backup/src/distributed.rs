@@ -27,6 +27,11 @@ pub async fn save(node: &ObjectNode, archive: &mut ArchiveWriter<'_, impl Backen
         .add(ArchiveEntry::DistributedStorage { replicas })
         .await?;
     for (name, &volume) in &map.volumes {
+        if map.has_lost_blocks(&volume) {
+            let note = format!("volume {name}, which has lost blocks in a rescue");
+            archive.manifest.left_out.push(note);
+            continue;
+        }
         let entry = ArchiveEntry::DistributedVolume {
             name: name.clone(),
             bytes: volume.extent.bytes,
@@ -78,6 +83,15 @@ async fn save_object(
             Err(ObjectStoreError::NoObject | ObjectStoreError::NoBucket) => return Ok(()),
             found => found?,
         };
+        let mut extents = object.extents.iter();
+        if extents.any(|it| node.map().has_lost_since(it, it.epoch)) {
+            // One note covers them all, so that the manifest stays small.
+            let note = String::from("objects that were lost in a rescue");
+            if !archive.manifest.left_out.contains(&note) {
+                archive.manifest.left_out.push(note);
+            }
+            return Ok(());
+        }
         let mut reader = ObjectReader::new(node, &object, 0..object.size_bytes());
         let entry = ArchiveEntry::Object {
             path: path.clone(),

@@ -211,10 +211,15 @@ impl PlacementMap {
     }
 
     pub fn has_lost_blocks(&self, volume: &ReplicatedVolume) -> bool {
-        let chunks = volume.extent.chunks();
+        self.has_lost_since(&volume.extent, volume.id)
+    }
+
+    /// Whether a rescue after `epoch` has lost a part of `extent`.
+    pub fn has_lost_since(&self, extent: &ChunkExtent, epoch: u64) -> bool {
+        let chunks = extent.chunks();
         self.lost_shards.keys().any(|&shard| {
             let is_used = stripe_from(shard, chunks.start).start < chunks.end;
-            is_used && self.loss_epoch(volume.id, shard).is_some()
+            is_used && self.loss_epoch(epoch, shard).is_some()
         })
     }
 

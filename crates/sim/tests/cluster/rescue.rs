@@ -285,3 +285,18 @@ fn status_names_a_backup_whose_node_is_lost() {
     world.exec_ok(0, "backup target add daily backups --node 1");
     wait_for(&mut world, 0, "status problems", "daily has stopped", 0);
 }
+
+#[test]
+fn a_backup_leaves_out_what_a_rescue_has_lost() {
+    let mut world = cluster(4, &[]);
+    world.exec_ok(3, "storage create wide --type distributed --size 16M");
+    for number in 0..16 {
+        world.exec_ok(3, &format!("diststore put notes/{number} object"));
+    }
+    let confirm = lose(&mut world, &[0, 1, 2], 3);
+    world.exec_ok(3, &confirm);
+    world.exec_ok(3, "backup target add daily backups --node 4");
+    let created = world.exec_ok(3, "backup create daily");
+    assert_contains(&created, "left out: volume wide");
+    assert_contains(&created, "left out: objects that were lost");
+}
