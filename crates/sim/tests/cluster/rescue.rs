@@ -1,9 +1,10 @@
 //! One survivor becomes a new cluster, and the old nodes stay out of it.
 
+use super::admission::{admit_line, install, with_sticks_on};
 use crate::assert_contains;
 use rayos_base::time::Duration;
 use rayos_sim::segment::Segment;
-use rayos_sim::{DiskSettings, Settings, World, programs};
+use rayos_sim::{DiskSettings, Settings, SimTpm, TpmSettings, World, programs};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Longer than it takes to notice that a node is gone.
@@ -299,4 +300,31 @@ fn a_backup_leaves_out_what_a_rescue_has_lost() {
     let created = world.exec_ok(3, "backup create daily");
     assert_contains(&created, "left out: volume wide");
     assert_contains(&created, "left out: objects that were lost");
+}
+
+#[test]
+fn a_rescue_keeps_a_ledger_whose_key_is_locked() {
+    let mut world = with_sticks_on(&Segment::new(0), 2, "");
+    let boot_with = |world: &mut World, tpm: Option<SimTpm>| {
+        let machine = world.machine(0);
+        machine.settings.tpm = tpm.is_some().then(TpmSettings::default);
+        machine.tpm = tpm;
+        world.power_cycle(0);
+        world.run_for(OUTAGE);
+    };
+    boot_with(&mut world, Some(SimTpm::new(TpmSettings::default(), 9)));
+    (0..2).for_each(|machine| install(&mut world, machine));
+    world.run_for(OUTAGE);
+    let admit = admit_line(&mut world, 1);
+    world.exec_ok(0, &admit);
+    world.run_for(OUTAGE);
+    world.exec_ok(0, "bft append precious");
+
+    let tpm = world.machine(0).tpm.take();
+    boot_with(&mut world, None);
+    assert_contains(&world.exec(0, "bft append more").text, "cannot sign");
+    let confirm = lose(&mut world, &[1], 0);
+    world.exec_ok(0, &confirm);
+    boot_with(&mut world, tpm);
+    assert_contains(&world.exec_ok(0, "bft entries"), "precious");
 }

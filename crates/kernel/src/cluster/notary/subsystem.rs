@@ -224,13 +224,14 @@ impl Notary {
     }
 
     /// No single member may change a ledger's members, so a survivor leaves its ledger and founds another.
+    /// A locked ledger is kept: its members are not known, and this may be the only copy.
     fn step_rescue(&mut self, log: &mut Log) {
         match &mut self.stage {
             Stage::Running(running) if running.members().list() == [running.own] => {
                 let last = Lsn(log.view().next.0 - 1);
                 self.is_rescuing = !log.durable().covers(last);
             }
-            Stage::Running(_) | Stage::Locked(_) => {
+            Stage::Running(_) => {
                 // This leads to a new key. With the old one, a sole founder would fork its ledger under the same name.
                 self.stage = Stage::Replaying(Box::default());
                 self.is_woken = true;
