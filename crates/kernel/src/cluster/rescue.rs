@@ -52,7 +52,7 @@ Go on only if the other nodes are gone for good. This cannot be undone.
 - So are the shards that it lacks: their keys and objects are gone, and their parts of volumes fail to read.
 - All other nodes are locked out until their disks are formatted.
 - A majority of them that never hears this node cannot know that: it takes writes and the floating address.
-- The cluster key and the certificate authority are replaced.
+- The cluster key, the cluster's SSH host key and the certificate authority are replaced.
 - A ledger of the notary that has other members is replaced by an empty one. First save entries with bft certificate.";
 
 const SECOND_RESCUE: &str = "\

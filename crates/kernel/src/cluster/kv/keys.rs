@@ -107,9 +107,7 @@ impl Database {
                 None
             };
             let is_removal = rotation == Some(RotationReason::Removal);
-            // A removed node may be in a stranger's hands, whereas those of a rescue are gone.
-            let is_host_key_exposed = is_removal && !cluster.is_rescuing;
-            if is_host_key_exposed || keyring.host_key_seed.is_none() {
+            if is_removal || keyring.host_key_seed.is_none() {
                 keyring.host_key_seed = Some(sha256(&[b"ssh host key", seed]));
             }
             if is_removal || !config.contains::<AuthoritySecret>("") {
