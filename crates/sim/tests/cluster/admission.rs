@@ -3,7 +3,7 @@
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::time::Duration;
 use rayos_sim::segment::Segment;
-use rayos_sim::{DiskSettings, Settings, World};
+use rayos_sim::{DiskSettings, Settings, World, programs};
 
 const SETTLE: Duration = Duration::from_secs(3);
 
@@ -106,8 +106,7 @@ fn a_single_node_grows_with_its_data_and_the_cluster_survives_a_power_cut() {
     assert_eq!(world.exec_ok(2, "kv get greeting"), "hello\n");
 }
 
-/// Damages the records that contain `text`, reboots, and accepts the loss in `log`.
-fn lose_records(world: &mut World, machine: usize, log: &str, text: &[u8]) {
+pub(super) fn damage_records(world: &mut World, machine: usize, text: &[u8]) {
     world.run_for(SETTLE);
     let disk = &mut world.machine(machine).disks[0];
     let mut places = Vec::new();
@@ -121,6 +120,11 @@ fn lose_records(world: &mut World, machine: usize, log: &str, text: &[u8]) {
     for (sector, at) in places {
         disk.tamper(sector, |bytes| bytes[at] ^= 1);
     }
+}
+
+/// Damages the records that contain `text`, reboots, and accepts the loss in `log`.
+fn lose_records(world: &mut World, machine: usize, log: &str, text: &[u8]) {
+    damage_records(world, machine, text);
     world.power_cycle(machine);
     world.run_for(SETTLE);
     let shown = world.exec_ok(machine, &format!("storage accept-loss {log}"));
@@ -244,4 +248,35 @@ fn a_rescued_node_admits_an_old_one_after_a_new_installation() {
     expect(&mut world, 0, &line, "admitted node 4");
     world.run_for(SETTLE);
     assert_eq!(world.exec_ok(1, "kv get greeting"), "hello\n");
+}
+
+#[test]
+fn the_mdns_name_follows_an_admission() {
+    let mut world = installed(2);
+    expect(&mut world, 1, "net mdns", "rayos.local");
+    let line = admit_line(&mut world, 1);
+    world.exec_ok(0, &line);
+    expect(&mut world, 1, "net mdns", "node2.local");
+}
+
+#[test]
+fn an_overlay_leases_from_the_block_of_the_node_before_and_after_an_admission() {
+    let mut world = installed(2);
+    let program = programs::compile("web").unwrap();
+    let expect_lease = |world: &mut World, machine: usize, block: &str| {
+        world.put_file(machine, "web.wasm", &program).unwrap();
+        world.exec_ok(
+            machine,
+            "containers run web.wasm --memory 512K --network all --expose 80",
+        );
+        expect(world, machine, "network leases", block);
+    };
+    for machine in 0..2 {
+        world.exec_ok(machine, "network create all --overlay 7 --nat");
+    }
+    expect_lease(&mut world, 0, "10.135.1.");
+    let line = admit_line(&mut world, 1);
+    world.exec_ok(0, &line);
+    world.run_for(SETTLE);
+    expect_lease(&mut world, 1, "10.135.2.");
 }

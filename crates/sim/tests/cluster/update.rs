@@ -1,7 +1,7 @@
 //! One command updates three installed nodes, under load and under faults.
 
 use super::address::{GET, IPV4, Site};
-use super::admission::{admit_line, install, with_sticks_on};
+use super::admission::{admit_line, damage_records, install, with_sticks_on};
 use crate::assert_contains;
 use rayos_base::digest::{Hex, sha256};
 use rayos_base::disk::SECTOR_BYTES;
@@ -317,4 +317,17 @@ fn one_node_updates_itself_and_two_need_force() {
         }
         rig.expect_updated(true);
     }
+}
+
+#[test]
+fn a_kernel_that_cannot_read_the_number_of_its_node_fails_its_trial() {
+    let mut rig = Rig::new(2);
+    let world = &mut rig.site.world;
+    world.put_file(1, "new", &update_file(&KEY)).unwrap();
+    world.exec_ok(1, "update install new");
+    damage_records(world, 1, b"enrollment");
+    world.crash(1);
+    rig.boot(1);
+    rig.site.world.run_for(Duration::from_secs(135));
+    assert_eq!(rig.site.world.machine(1).power_actions.len(), 1);
 }
