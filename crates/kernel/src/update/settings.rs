@@ -6,7 +6,6 @@ use super::area::UpdateArea;
 use super::commands::IN_PROGRESS;
 use super::slot::{Slots, find_area};
 use super::{Lookup, Updates, await_readiness, has_address, log, reboot};
-use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::encryption::sealing;
 use crate::storage::{Storage, boot_volume};
@@ -32,6 +31,7 @@ const NOT_INSTALLED: &str =
 const SIGNED: &str =
     "the boot settings are signed for Secure Boot; changing them needs a new signed image";
 const ON_TRIAL: &str = "new boot settings are still on trial; see boot status";
+const IGNORED: &str = "stored boot settings are ignored: damaged, or rayos.cfg was edited; run boot set or boot discard";
 const PENDING: &str = "new boot settings wait for a reboot";
 
 pub(super) const COMMANDS: CommandTable = &[command(
@@ -55,6 +55,7 @@ struct StoredSettings {
     good: Vec<u8>,
     new: Vec<u8>,
     is_damaged: bool,
+    is_ignored: bool,
 }
 
 impl StoredSettings {
@@ -68,6 +69,7 @@ impl StoredSettings {
         let sector = area.read(cx, SettingsState::SECTOR, SECTOR_BYTES).await?;
         let state =
             SettingsState::parse(&header, &file, &sector).ok_or("cannot read the boot settings")?;
+        let is_ignored = SettingsState::is_present(&header, &sector) && state.ignores(&sector);
         let good = read_slot(cx, area, state.good).await?;
         let is_damaged = good.is_none() && state.good.bytes > 0;
         let good = good.unwrap_or(file);
@@ -79,6 +81,7 @@ impl StoredSettings {
             good,
             new,
             is_damaged,
+            is_ignored,
         })
     }
 
@@ -88,7 +91,8 @@ impl StoredSettings {
         area: UpdateArea,
     ) -> Result<Option<Self>, Failure> {
         let sector = area.read(cx, SettingsState::SECTOR, SECTOR_BYTES).await?;
-        if !SettingsState::is_present(&sector) {
+        let header = area.read_table_header(cx).await?;
+        if !SettingsState::is_present(&header, &sector) {
             return Ok(None);
         }
         Self::read(cx, area).await.map(Some)
@@ -124,6 +128,7 @@ impl StoredSettings {
     /// Flushes earlier writes, then writes the state durably.
     async fn record(&mut self, cx: &mut TaskContext, trial: TrialState) -> Result<(), Failure> {
         self.state.trial = trial;
+        self.is_ignored = false;
         self.area.flush(cx).await?;
         self.area
             .write(cx, SettingsState::SECTOR, &self.state.to_bytes())
@@ -137,6 +142,7 @@ impl StoredSettings {
         let warning = match self.state.trial {
             TrialState::Pending => Some(PENDING),
             TrialState::Failed => Some("the last change of the boot settings was rolled back"),
+            _ if self.is_ignored => Some(IGNORED),
             _ if self.is_damaged => Some("the boot settings are damaged; using rayos.cfg"),
             _ => None,
         };
@@ -149,6 +155,8 @@ impl StoredSettings {
             reboot(cx);
             return Err(format!("the node {reason}; rebooting with the old boot settings").into());
         }
+        // This comes first, so that no power cut leaves confirmed settings with those slots.
+        sealing::remove_slots_if_tpm_is_off(cx).await?;
         self.state.good = self.state.new;
         self.is_damaged = false;
         self.record(cx, TrialState::None).await?;
@@ -245,7 +253,7 @@ fn set(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult
         if let Some(problem) = config.problems.first() {
             return Err(format!("{}: {}", problem.word, problem.reason).into());
         }
-        check_changeable(kernel, key_of(word))?;
+        check_changeable(key_of(word))?;
         given.push(String::from(word));
     }
     change(kernel, async move |cx, mut stored| {
@@ -258,7 +266,7 @@ fn set(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult
 
 fn unset(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let key = String::from(call.text(0).unwrap_or_default());
-    check_changeable(kernel, &key)?;
+    check_changeable(&key)?;
     change(kernel, async move |cx, mut stored| {
         let mut words = stored.next_words();
         if !words.iter().any(|it| key_of(it) == key) {
@@ -283,14 +291,9 @@ fn key_of(word: &str) -> &str {
 }
 
 /// Under another number, a node would use its log and its votes as another member. No rollback undoes that.
-fn check_changeable(cx: &KernelContext, key: &str) -> Result<(), Failure> {
-    let is_fixed = match key {
-        "node" => cx.get::<Cluster>().admission_code().is_none(),
-        "cluster-key" | "founders" => cx.config.enrollment.is_some(),
-        _ => false,
-    };
-    if is_fixed {
-        return Err(format!("{key} can be changed only on a blank node").into());
+fn check_changeable(key: &str) -> Result<(), Failure> {
+    if matches!(key, "node" | "cluster-key" | "founders") {
+        return Err(format!("{key} cannot be changed here; see cluster admit").into());
     }
     Ok(())
 }

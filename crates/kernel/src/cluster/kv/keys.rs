@@ -90,6 +90,13 @@ impl Database {
                 Some(key),
             );
         }
+        let hosts = &cx.boot_view().config.hosts;
+        if hosts.is_empty() {
+            keyring.api_hosts.remove(&transport.node());
+        } else {
+            let names = hosts.iter().map(|it| String::from(it.as_str()));
+            keyring.api_hosts.insert(transport.node(), names.collect());
+        }
         if self.is_leader() {
             keyring.set_members(&members);
             let old = *transport.cluster_key();
@@ -100,9 +107,7 @@ impl Database {
                 None
             };
             let is_removal = rotation == Some(RotationReason::Removal);
-            // A removed node may be in a stranger's hands, whereas those of a rescue are gone.
-            let is_host_key_exposed = is_removal && !cluster.is_rescuing;
-            if is_host_key_exposed || keyring.host_key_seed.is_none() {
+            if is_removal || keyring.host_key_seed.is_none() {
                 keyring.host_key_seed = Some(sha256(&[b"ssh host key", seed]));
             }
             if is_removal || !config.contains::<AuthoritySecret>("") {

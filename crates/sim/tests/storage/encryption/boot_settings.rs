@@ -2,7 +2,7 @@
 
 use super::*;
 use rayos_block::{image::FormatImage, region::DiskRegion};
-use rayos_boot::{Firmware, LoadError, load_settings};
+use rayos_boot::{Firmware, LoadError, SettingsState, load_settings};
 use rayos_fat::files::EmptyFatImage;
 
 /// The part of a firmware that `load_settings` uses.
@@ -35,8 +35,8 @@ impl Firmware for Node {
     fn print(&mut self, _: std::fmt::Arguments<'_>) {}
 }
 
-/// Installs a stick for BIOS whose boot partition is empty.
-fn installed() -> Node {
+/// Boots with a stick for BIOS whose boot partition is empty.
+fn with_stick() -> Node {
     let mut node = Node::new("", true, &[160, 9]);
     let region = DiskRegion {
         disk: 1,
@@ -49,6 +49,11 @@ fn installed() -> Node {
     EmptyFatImage::new(&region, 1, 7)
         .next(&mut stick[1024..])
         .unwrap();
+    node
+}
+
+fn installed() -> Node {
+    let mut node = with_stick();
     node.encrypt("install disk0");
     node
 }
@@ -167,4 +172,59 @@ fn signed_settings_cannot_be_changed() {
     let mut node = Node::new("", false, &[]);
     node.reboot(|it| it.is_config_signed = true);
     node.expect("boot set keymap=de", "signed for Secure Boot");
+}
+
+#[test]
+fn the_old_settings_do_not_open_the_disk_once_the_tpm_is_off() {
+    let mut node = with_stick();
+    let unlock = node.encrypt("install disk0");
+    node.0.exec_ok(0, "boot set tpm=off");
+    let tpm = node.0.machine(0).tpm.take();
+    node.0.machine(0).settings.tpm = None;
+    boot(&mut node);
+    node.0.exec_ok(0, &unlock);
+    node.wait(21);
+    node.0.machine(0).tpm = tpm;
+    node.0.machine(0).settings.tpm = Some(TpmSettings::default());
+    node.0.machine(0).disks[0].tamper(SettingsState::SECTOR, |bytes| bytes.fill(0));
+    assert_eq!(boot(&mut node), "");
+    node.expect_locked("needs the recovery key");
+}
+
+#[test]
+fn even_a_blank_node_cannot_set_its_membership() {
+    let mut node = installed();
+    for line in [
+        "boot set node=5",
+        "boot set founders=1",
+        "boot unset cluster-key",
+    ] {
+        node.expect(line, "cannot be changed here");
+    }
+}
+
+#[test]
+fn status_warns_of_ignored_settings_unless_they_are_of_another_installation() {
+    let mut node = with_stick();
+    let unlock = node.encrypt("install disk0");
+    let warns = |node: &mut Node| node.0.exec(0, "status all").text.contains("are ignored");
+    // The magic, a byte of the GUID, the digest of `rayos.cfg`, and the whole GUID.
+    for (changed, is_own) in [
+        (0..1, true),
+        (16..17, true),
+        (63..64, true),
+        (16..32, false),
+    ] {
+        node.0.exec_ok(0, "boot set keymap=de");
+        boot_and_confirm(&mut node);
+        node.0.machine(0).disks[0].tamper(SettingsState::SECTOR, |bytes| {
+            bytes[changed.clone()].iter_mut().for_each(|it| *it ^= 1);
+        });
+        assert_eq!(boot(&mut node), "");
+        assert_eq!(warns(&mut node), is_own);
+        for line in [unlock.as_str(), "storage seal", "boot discard"] {
+            node.0.exec_ok(0, line);
+        }
+        assert!(!warns(&mut node));
+    }
 }
