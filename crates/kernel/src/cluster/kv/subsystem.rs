@@ -185,7 +185,8 @@ impl Database {
         let members = nodes.iter().filter(|(_, it)| !it.is_revoked);
         let is_alone = members.map(|(node, _)| *node).eq([self.info.number]);
         let is_keyring_current = recovery.member_nodes().all(|it| nodes.contains_key(&it));
-        cluster.is_rescuing || (is_alone && is_keyring_current)
+        let has_data = recovery.member_nodes().next().is_some();
+        has_data && (cluster.is_rescuing || (is_alone && is_keyring_current))
     }
 
     /// Starts the store once the log is replayed, and stops it when its disk is gone.
