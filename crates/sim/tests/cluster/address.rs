@@ -294,6 +294,24 @@ fn services_answer_with_the_same_identity_after_the_link_fails() {
 }
 
 #[test]
+fn only_a_removal_replaces_the_shared_host_key() {
+    let mut site = Site::cluster(IPV4);
+    let first = site.ssh_host_key();
+    site.world.exec_ok(0, "cluster rotate-key");
+    site.wait(3000);
+    assert_eq!(site.ssh_host_key(), first);
+
+    site.world.exec_ok(0, "cluster remove 3");
+    site.wait(3000);
+    let second = site.ssh_host_key();
+    assert_ne!(second, first);
+
+    super::rescue::rescue(&mut site.world, &[1, 2], 0);
+    site.wait(3000);
+    assert_eq!(site.ssh_host_key(), second);
+}
+
+#[test]
 fn renewals_write_nothing_and_need_only_the_leader() {
     let mut site = Site::cluster(IPV4);
     let holder = site.holder();

@@ -103,7 +103,7 @@ fn a_single_node_grows_with_its_data_and_the_cluster_survives_a_power_cut() {
 }
 
 /// Damages the records that contain `text`, reboots, and accepts the loss in `log`.
-fn lose_records(world: &mut World, machine: usize, log: &str, text: &[u8]) {
+pub(super) fn lose_records(world: &mut World, machine: usize, log: &str, text: &[u8]) {
     world.run_for(SETTLE);
     let disk = &mut world.machine(machine).disks[0];
     let mut places = Vec::new();
@@ -206,6 +206,42 @@ fn a_removed_node_is_blank_after_a_new_installation_and_gets_a_new_number() {
     world.run_for(SETTLE);
     let line = admit_line(&mut world, 1);
     expect(&mut world, 0, &line, "admitted node 3");
+}
+
+fn ledger_name(world: &mut World, machine: usize) -> String {
+    let entry = world.exec_ok(machine, "bft append entry");
+    let name = entry.lines().find_map(|it| it.strip_prefix("ledger"));
+    name.expect("a name").trim().into()
+}
+
+fn join_ledger(world: &mut World, member: usize, newcomer: usize) {
+    let name = ledger_name(world, member);
+    let shown = world.exec_ok(newcomer, &format!("bft join {name}"));
+    world.exec_ok(member, shown.lines().last().expect("a command"));
+    world.run_for(SETTLE);
+    assert_eq!(ledger_name(world, newcomer), name);
+}
+
+#[test]
+fn a_rescue_founds_a_new_ledger_unless_the_survivor_was_its_only_member() {
+    for (survivor, is_shared, is_kept) in [(0, false, true), (0, true, false), (1, false, false)] {
+        let mut world = installed(3);
+        let line = admit_line(&mut world, 1);
+        world.exec_ok(0, &line);
+        world.run_for(SETTLE);
+        let old = ledger_name(&mut world, 0);
+        if is_shared {
+            join_ledger(&mut world, 0, 1);
+        }
+        super::rescue::rescue(&mut world, &[1 - survivor], survivor);
+        world.power_cycle(survivor);
+        world.run_for(SETTLE);
+        assert_eq!(ledger_name(&mut world, survivor) == old, is_kept);
+        let line = admit_line(&mut world, 2);
+        world.exec_ok(survivor, &line);
+        join_ledger(&mut world, survivor, 2);
+        world.exec_ok(survivor, "bft verify");
+    }
 }
 
 #[test]

@@ -1,9 +1,13 @@
 //! One survivor becomes a new cluster, and the old nodes stay out of it.
 
 use crate::assert_contains;
+use rayos_base::disk::BLOCK_BYTES;
 use rayos_base::time::Duration;
+use rayos_kernel::registry::Lookup;
+use rayos_kernel::storage::{Storage, VolumeClient, VolumeTransfer};
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, World, programs};
+use rayos_volumes::{VolumeOperation, VolumeOwner};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Longer than it takes to notice that a node is gone.
@@ -70,6 +74,11 @@ fn lose(world: &mut World, lost: &[usize], survivor: usize) -> String {
     let shown = world.exec_ok(survivor, "cluster rescue");
     assert_contains(&shown, "are lost, even acknowledged ones");
     shown.split_once("run: ").unwrap().1.trim().into()
+}
+
+pub(super) fn rescue(world: &mut World, lost: &[usize], survivor: usize) {
+    let confirm = lose(world, lost, survivor);
+    world.exec_ok(survivor, &confirm);
 }
 
 #[track_caller]
@@ -183,6 +192,7 @@ fn power_cuts_and_an_old_quorum_do_not_spoil_a_rescue() {
     }
     assert_has_everything(&mut world, 0);
     wait_for(&mut world, 0, "raft nodes", "voter", 1);
+    world.exec_ok(0, "bft append rescued");
 }
 
 #[test]
@@ -229,11 +239,88 @@ fn a_shard_that_the_survivor_lacks_is_reported_and_starts_empty() {
     world.exec_ok(3, "diststore put notes/b new");
 }
 
+#[test]
+fn lost_blocks_of_a_volume_fail_to_read_until_they_are_written() {
+    const CREATE: &str = "storage create wide --type distributed --size 16M";
+    // Each MiB is in another shard.
+    let read = |mebibyte: u64| format!("storage read wide {mebibyte}M --count 16");
+    let mut world = cluster(4, &[]);
+    world.exec_ok(3, CREATE);
+    for mebibyte in 0..16 {
+        world.exec_ok(3, &format!("storage write wide {mebibyte}M precious"));
+    }
+    rescue(&mut world, &[0, 1, 2], 3);
+    world.power_cycle(3);
+    wait_for(&mut world, 3, "status problems", "wide has lost", 1);
+    world.run_for(OUTAGE);
+    let mut lost = Vec::new();
+    for mebibyte in 0..16 {
+        let answer = world.exec(3, &read(mebibyte));
+        if answer.has_succeeded {
+            assert_contains(&answer.text, "precious");
+        } else {
+            assert_contains(&answer.text, "lost in a rescue");
+            lost.push(mebibyte);
+        }
+    }
+    assert!((1..16).contains(&lost.len()), "{lost:?}");
+
+    // `storage write` reads the block first, so write it as a guest does.
+    let cx = world.kernel(3).cx();
+    let volume = cx
+        .get::<Storage>()
+        .volumes
+        .volume_named(VolumeOwner::Users, "wide");
+    let block = (lost[0] << 20) / BLOCK_BYTES as u64;
+    let write = VolumeOperation::Write { is_synced: true };
+    let transfer = VolumeTransfer::new(volume.unwrap(), write, &(block..block + 1));
+    let mut guest = VolumeClient::default();
+    assert!(guest.has_capacity_for(cx, transfer.volume));
+    let _completion = guest.submit(cx, transfer, |bytes| bytes.fill(b'x'));
+    wait_for(&mut world, 3, &read(lost[0]), &"x".repeat(16), 1);
+
+    world.exec_ok(3, "storage delete wide");
+    world.exec_ok(3, CREATE);
+    for mebibyte in 0..16 {
+        world.exec_ok(3, &read(mebibyte));
+    }
+    wait_for(&mut world, 3, "status problems", "wide has lost", 0);
+}
+
+#[test]
+fn a_survivor_keeps_a_log_that_is_damaged_before_the_rescue_and_is_rescued_again() {
+    let mut world = cluster(3, &[]);
+    // Fill the log until it is compacted, so that no snapshot behind the damage replaces the records before it.
+    let snapshot = |world: &mut World| world.exec_ok(0, "raft status | where key=last_index");
+    let before = snapshot(&mut world);
+    let mut levels = ["causal", "strong"].iter().cycle().take(200);
+    while snapshot(&mut world) == before {
+        let level = levels.next().expect("a snapshot");
+        world.exec_ok(0, &format!("diststore consistency shared {level}"));
+    }
+    world.run_for(SECOND);
+    world.exec_ok(0, "kv set b doomed-value");
+    rescue(&mut world, &[1, 2], 0);
+    // These raise the epoch of the next write above that of the rescue.
+    for level in ["causal", "eventual", "strong"] {
+        world.exec_ok(0, &format!("diststore consistency shared {level}"));
+    }
+    world.exec_ok(0, "storage write shared 128K first");
+    super::admission::lose_records(&mut world, 0, "raft", b"doomed-value");
+    wait_for(&mut world, 0, "status problems", "cluster rescue", 1);
+    rescue(&mut world, &[], 0);
+    assert_has_everything(&mut world, 0);
+    world.exec_ok(0, "storage write shared 128K second");
+    let block = world.exec_ok(0, "storage read shared 128K --count 16");
+    assert_contains(&block, "second");
+    world.restart(1);
+    wait_for(&mut world, 1, "status problems", "from before a rescue", 1);
+}
+
 /// Rescues the first of three nodes, and lets the others hear of it.
 fn with_fenced_nodes() -> World {
     let mut world = cluster(3, &[]);
-    let confirm = lose(&mut world, &[1, 2], 0);
-    world.exec_ok(0, &confirm);
+    rescue(&mut world, &[1, 2], 0);
     for old in 1..3 {
         world.restart(old);
         wait_for(
@@ -279,8 +366,7 @@ fn a_formatted_node_with_the_old_key_joins_by_a_token() {
 fn status_names_a_backup_whose_node_is_lost() {
     let mut world = cluster(3, &[]);
     world.exec_ok(0, "backup target add daily backups --every 60m --node 2");
-    let confirm = lose(&mut world, &[1, 2], 0);
-    world.exec_ok(0, &confirm);
+    rescue(&mut world, &[1, 2], 0);
     wait_for(&mut world, 0, "status problems", "daily has stopped", 1);
     world.exec_ok(0, "backup target add daily backups --node 1");
     wait_for(&mut world, 0, "status problems", "daily has stopped", 0);
