@@ -1,5 +1,6 @@
-//! The store with Redis's own tests, and with libraries that were written for Redis.
+//! The cluster with real clients: Redis's own tests, libraries that were written for Redis, and Linux.
 
+mod outages;
 mod queues;
 
 use std::time::Duration;
