@@ -154,7 +154,9 @@ impl PlacementPlanner<'_> {
         let map = self.node.map();
         let known = map.nodes.get(&number);
         let is_wanted = own.disk.filter(|disk| match known {
-            Some(it) => (it.disk, it.boot) != (disk.id, own.boot),
+            Some(it) => {
+                it.disk != disk.id || it.boot != own.boot || it.pool_bytes != disk.pool_bytes
+            }
             None => disk.is_writable && map.nodes.len() < DISTSTORE_NODES_MAX,
         });
         let Some(disk) = is_wanted else { return Ok(()) };
@@ -164,6 +166,7 @@ impl PlacementPlanner<'_> {
                     let record = map.nodes.entry(number).or_default();
                     record.disk = disk.id;
                     record.boot = own.boot;
+                    record.pool_bytes = disk.pool_bytes;
                 }
                 Ok(())
             })

@@ -9,10 +9,14 @@ use crate::chunk::{CHUNK_BYTES, CHUNK_COUNT, mix, stripe_from};
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 use core::ops::Range;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
+
+/// The share of a node that has a replica of every shard.
+const FULL_SHARE: u64 = 1 << 16;
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct PlacementMap {
@@ -54,6 +58,8 @@ pub struct NodeRecord {
     pub boot: u64,
     pub is_out: bool,
     pub is_drained: bool,
+    /// The weight of the node in the placement.
+    pub pool_bytes: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -156,7 +162,7 @@ impl ShardPlacement {
         self.holders().any(|it| it.node == node)
     }
 
-    fn next_members(&self) -> impl Iterator<Item = ShardMember> {
+    pub(crate) fn next_members(&self) -> impl Iterator<Item = ShardMember> {
         self.holders()
             .filter(|it| self.moving.is_none_or(|moving| moving.from != Some(*it)))
     }
@@ -178,6 +184,17 @@ impl ShardPlacement {
             moving: None,
         };
     }
+}
+
+/// The nodes with the lowest ranks hold a shard.
+///
+/// This is Pareto sampling (Rosén, 1997): the odds of the hash, divided by the odds of the share. The usual logarithmic
+/// weights are proportional only for one replica, and would overfill small nodes.
+fn rank(shard: usize, node: u8, share: u64) -> u64 {
+    const HASH_BITS: u32 = 22;
+    let hash = mix((shard as u64) << 8 | u64::from(node)) >> (u64::BITS - HASH_BITS);
+    let odds = ((hash + 1) << HASH_BITS) / ((1 << HASH_BITS) - hash);
+    (odds * (FULL_SHARE - share)).div_ceil(share)
 }
 
 impl PlacementMap {
@@ -220,21 +237,38 @@ impl PlacementMap {
             .is_none_or(|it| it.is_out || it.disk != member.disk)
     }
 
-    /// Starts the next move of each shard. Placement uses rendezvous hashing, so replicas move only to a node that
-    /// joins or from a node that leaves.
-    pub fn plan_moves(&mut self) {
+    /// The nodes that may hold replicas, each with its share of the shards, from 1 to `FULL_SHARE`.
+    fn shares(&self) -> Vec<(ShardMember, u64)> {
+        let weight = |record: &NodeRecord| u128::from(record.pool_bytes.max(1));
         let usable = self
             .nodes
             .iter()
             .filter(|(_, it)| !it.is_out && !it.is_drained);
-        let mut usable: Vec<_> = usable
-            .map(|(node, it)| ShardMember {
-                node: *node,
-                disk: it.disk,
-            })
-            .collect();
+        let mut usable: Vec<_> = usable.collect();
+        usable.sort_unstable_by_key(|(_, it)| Reverse(it.pool_bytes));
+        let mut total: u128 = usable.iter().map(|(_, it)| weight(it)).sum();
+        let mut replicas = self.replicas.min(usable.len()) as u128;
+        let mut shares = Vec::new();
+        for (&node, record) in usable {
+            let share = (u128::from(FULL_SHARE) * replicas * weight(record) / total) as u64;
+            // A node holds a shard only once, so the smaller nodes divide the other replicas.
+            if share >= FULL_SHARE {
+                replicas -= 1;
+                total -= weight(record);
+            }
+            let disk = record.disk;
+            shares.push((ShardMember { node, disk }, share.clamp(1, FULL_SHARE)));
+        }
+        shares
+    }
+
+    /// Starts the next move of each shard. Placement uses rendezvous hashing, so among equal nodes, replicas move only
+    /// to a node that joins or from a node that leaves.
+    pub fn plan_moves(&mut self) {
+        let mut shares = self.shares();
         for index in 0..self.shards.len() {
-            usable.sort_unstable_by_key(|it| mix((index as u64) << 8 | u64::from(it.node)));
+            shares.sort_unstable_by_key(|(it, share)| (rank(index, it.node, *share), it.node));
+            let usable: Vec<_> = shares.iter().map(|(member, _)| *member).collect();
             let wanted = &usable[..self.replicas.min(usable.len())];
             if self.shards[index].members.is_empty() {
                 self.shards[index].members = wanted.into();

@@ -61,6 +61,8 @@ pub struct ReplicaDiskStatus {
     pub is_writable: bool,
     pub used_bytes: u64,
     pub free_bytes: u64,
+    /// The size of the pool, which also holds local volumes.
+    pub pool_bytes: u64,
 }
 
 #[derive(Serialize, Deserialize)]

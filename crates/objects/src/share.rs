@@ -8,7 +8,7 @@ use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{ChunkExtent, PlacementMap};
 use crate::node::ObjectNode;
-use crate::{DISTSTORE_VOLUMES_MAX, ObjectRecord};
+use crate::{DISTSTORE_SHARDS, DISTSTORE_VOLUMES_MAX, ObjectRecord};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -91,29 +91,36 @@ impl DataUsage {
 }
 
 impl ObjectNode {
-    /// The size and the use of the disks, without the replicas' further copies. All nodes get equal parts of the data,
-    /// so the fullest disk decides.
-    fn disk_usage(&self) -> ShareUsage {
+    /// The size and the use of the disks, without the replicas' further copies. All shards get equal parts of the data,
+    /// so the node with the least space for each of its shards decides.
+    pub fn disk_usage(&self) -> ShareUsage {
         let map = self.map();
-        let mut count = 0;
+        let mut shard_counts = [0; 1 << u8::BITS];
+        for member in map.shards.iter().flat_map(|it| it.next_members()) {
+            shard_counts[usize::from(member.node)] += 1;
+        }
+        let mut pool_bytes = u64::MAX;
         let mut size_bytes = u64::MAX;
         let mut free_bytes = u64::MAX;
         for (number, node) in map.nodes.iter() {
-            if node.is_out || node.is_drained {
+            let count = shard_counts[usize::from(*number)];
+            if count == 0 {
                 continue;
             }
-            count += 1;
+            let of_all = |bytes: u64| (bytes / count).saturating_mul(DISTSTORE_SHARDS as u64);
+            // A node that is down has to catch up later, so its size still counts.
+            pool_bytes = pool_bytes.min(of_all(node.pool_bytes));
             if let Some(disk) = self.heartbeat_of(*number).and_then(|it| it.disk) {
-                size_bytes = size_bytes.min(disk.used_bytes.saturating_add(disk.free_bytes));
-                free_bytes = free_bytes.min(disk.free_bytes);
+                size_bytes =
+                    size_bytes.min(of_all(disk.used_bytes.saturating_add(disk.free_bytes)));
+                free_bytes = free_bytes.min(of_all(disk.free_bytes));
             }
         }
-        let replicas = map.replicas.max(1) as u64;
-        let of_all = |bytes: u64| (bytes / replicas).saturating_mul(replicas.max(count));
+        let capacity = size_bytes.min(pool_bytes);
         ShareUsage {
             what: "bytes of distributed storage",
-            capacity: of_all(size_bytes),
-            total: of_all(size_bytes) - of_all(free_bytes),
+            capacity,
+            total: capacity.min(size_bytes - free_bytes),
             own: 0,
         }
     }

@@ -3,6 +3,7 @@
 mod catalog_size;
 mod history;
 mod pages;
+mod placement;
 mod puts;
 mod restarts;
 mod runs;

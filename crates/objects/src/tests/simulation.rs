@@ -185,6 +185,7 @@ impl Simulation {
             is_writable: true,
             used_bytes: 0,
             free_bytes: 0,
+            pool_bytes: 1 << 40,
         });
     }
 

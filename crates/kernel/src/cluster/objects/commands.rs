@@ -96,11 +96,15 @@ fn run(
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let node = node(cx)?;
     let map = node.map();
+    // The capacity is unknown until shards have nodes.
+    let usage = Some(node.disk_usage()).filter(|it| it.capacity < u64::MAX);
     report
         .fields("diststore")
         .text("state", node.health().name())
         .value("epoch", map.epoch)
         .value("replicas", map.replicas)
+        .value("usable_bytes", usage.as_ref().map(|it| it.capacity))
+        .value("free_bytes", usage.map(|it| it.capacity - it.total))
         .count("s3_port", s3::PORT.into());
     let states: Vec<_> = (0..DISTSTORE_SHARDS)
         .flat_map(|shard| node.replica_states(shard))

@@ -608,6 +608,7 @@ impl ReplicaVolume {
                     is_writable: pool.lost_pages == 0 && self.broken != Some(id),
                     used_bytes,
                     free_bytes: pool.free_bytes,
+                    pool_bytes: pool.size_bytes,
                 });
     }
 
