@@ -38,6 +38,7 @@ mod install;
 pub mod keys;
 mod layouts;
 pub mod limits;
+mod mirror;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -46,4 +47,5 @@ pub use content::{DiskContents, DiskState};
 pub use install::UPDATE_SLOT_SECTORS;
 pub use layouts::DiskLayouts;
 pub use layouts::{FormatRequest, LayoutError};
+pub use mirror::{LogMirror, MirrorMembers};
 pub use plan::{DiskLayout, DiskTooSmall, DiskVersionError, log_setup};

@@ -297,6 +297,10 @@ impl BlockPool {
     fn become_durable(&mut self, journal: &dyn Journal) {
         self.commit.durable = self.commit.generation;
         self.commit.count += 1;
+        // A changed row may name stale members that no record has yet.
+        if let Some(row) = self.table.pool().filter(|_| !self.open.is_pool_changed) {
+            self.members.durably_stale = row.stale & self.stale_members();
+        }
         let took = self.now.since(self.commit.started_at);
         self.commit.latency_max = self.commit.latency_max.max(took);
         self.counts.on_durable(self.now);

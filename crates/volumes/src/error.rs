@@ -154,7 +154,7 @@ impl VolumeError {
     /// The reason why a disk cannot join the pool.
     pub const fn join_error_message(&self) -> &'static str {
         match self {
-            Self::DiskTooSmall => "the disk is smaller than the pool; use a larger one",
+            Self::DiskTooSmall => "the disk is smaller than the pool or its logs; use a larger one",
             Self::TooManyDisks => {
                 "the pool already has the maximum number of disks; see VOLUME_REPLICAS_MAX in limits"
             }

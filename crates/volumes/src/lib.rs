@@ -90,7 +90,7 @@ pub use objects::{KeyListing, KeyOperation, VolumeKey};
 pub use owner::VolumeOwner;
 pub use page::{BLOCK_BYTES, BLOCK_SECTORS};
 pub use request::{VolumeCaller, VolumeCompletion, VolumeId, VolumeOperation, VolumeRequest};
-pub use row::{PoolRow, RowError, VolumeKind, VolumeLimits, VolumeName, is_valid_name};
+pub use row::{PoolOrigin, PoolRow, RowError, VolumeKind, VolumeLimits, VolumeName, is_valid_name};
 pub use scrub::{LostBlock, ScrubMode, ScrubProgress};
 pub use share::Charge;
 pub use space_map::{SpaceEntry, SpaceState};
@@ -488,6 +488,7 @@ impl BlockPool {
         self.counts.open(Default::default(), SpaceEntry::default());
         self.phase = Phase::Unmounted;
         self.table = VolumeTable::new();
+        self.members = PoolMembers::default();
         self.cache.clear();
         self.open.reset();
         self.commit.reset(0);

@@ -41,11 +41,15 @@ pub struct PoolMember {
     pub state: MemberState,
     /// The number of failed requests.
     pub errors: u64,
+    /// Whether the disk lacks the subsystems' logs. A resync does not end before it has them.
+    pub(crate) lacks_logs: bool,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PoolMembers {
     all: [PoolMember; VOLUME_REPLICAS_MAX],
+    /// Bitmask of the members that a mount after a power cut is certain to find stale.
+    pub(crate) durably_stale: u8,
 }
 
 impl PoolMembers {
@@ -54,6 +58,7 @@ impl PoolMembers {
             region: Some(region),
             state,
             errors: 0,
+            lacks_logs: false,
         };
     }
 
@@ -167,6 +172,28 @@ impl Volumes {
         self.pool.table.pool()
     }
 
+    pub fn member_state(&self, member: usize) -> MemberState {
+        self.pool.members.state(member)
+    }
+
+    /// Whether a mount after a power cut is certain to find the member stale.
+    pub const fn is_durably_stale(&self, member: usize) -> bool {
+        self.pool.members.durably_stale >> member & 1 != 0
+    }
+
+    pub const fn set_lacks_logs(&mut self, member: usize, lacks_logs: bool) {
+        self.pool.members.all[member].lacks_logs = lacks_logs;
+    }
+
+    /// Marks a member as stale because its copy of a subsystem's log has failed, unless it is the last healthy one.
+    pub fn fail_member(&mut self, member: usize) {
+        let members = &mut self.pool.members;
+        members.count_error(member);
+        if members.healthy().any(|other| other != member) {
+            members.set_state(member, MemberState::Stale);
+        }
+    }
+
     /// Adds a disk to the pool and returns its member index.
     ///
     /// A disk that was a member before gets its previous index. A new disk gets the first free index. The disk is
@@ -174,7 +201,10 @@ impl Volumes {
     pub fn add_member(&mut self, location: MemberLocation) -> Result<usize, VolumeError> {
         self.pool.check_ready()?;
         let pool = self.pool.table.pool().ok_or(VolumeError::NotMounted)?;
-        if location.region.sectors / BLOCK_SECTORS < u64::from(self.pool.counts.blocks()) {
+        let holds_blocks =
+            location.region.sectors / BLOCK_SECTORS >= u64::from(self.pool.counts.blocks());
+        let holds_logs = location.origin.log_sectors >= pool.origin.log_sectors;
+        if !holds_blocks || !holds_logs {
             return Err(VolumeError::DiskTooSmall);
         }
         let own = pool.disks.iter().position(|disk| *disk == location.journal);
@@ -202,9 +232,7 @@ impl BlockPool {
         for member in (0..VOLUME_REPLICAS_MAX).filter(|member| lost >> member & 1 != 0) {
             self.members.remove(member);
         }
-        if lost != 0 {
-            self.update_stale_members();
-        }
+        self.update_stale_members();
     }
 
     /// Schedules a table update if the set of stale members has changed.

@@ -7,14 +7,14 @@ use crate::cache::BadPage;
 use crate::error::{PoolFailure, VolumeError};
 use crate::limits::{VOLUME_BOUNCE_BUFFERS, VOLUME_POOL_BLOCKS_MAX, VOLUME_REPLICAS_MAX};
 use crate::live::{LiveVolume, VolumeEvent, VolumeState};
-use crate::members::{MemberHeader, MemberState, PoolMembers};
+use crate::members::{MemberHeader, MemberState};
 use crate::objects::DIRECTORY_READ_BLOCKS;
 use crate::page::PagePosition;
 use crate::page::{BLOCK_BYTES, BLOCK_SECTORS, BlockPointer};
 use crate::reaper::Reaper;
 use crate::ref_counts::{CountsMiss, SPACE_BUFFERS};
 use crate::request::VolumeId;
-use crate::row::{JournalRow, PoolRow, RowError, SpaceMapRow};
+use crate::row::{JournalRow, PoolOrigin, PoolRow, RowError, SpaceMapRow};
 use crate::scrub::Scrub;
 use crate::space_map::{SpaceEntry, SpaceLayout};
 use crate::table::TreeRoot;
@@ -38,6 +38,8 @@ pub struct MemberLocation {
     pub region: DiskRegion,
     /// Id of the member's copy of the journal.
     pub journal: u64,
+    /// The origin of a pool that is created on this disk.
+    pub origin: PoolOrigin,
 }
 
 /// The available members, by member index.
@@ -114,7 +116,7 @@ impl Volumes {
         {
             return Err(PoolFailure::WrongPool);
         }
-        pool.members = PoolMembers::default();
+        pool.members.durably_stale = pool.table.pool().map_or(0, |row| row.stale);
         for (member, location) in locations.iter().enumerate() {
             if let Some(location) = location {
                 pool.members
@@ -187,6 +189,7 @@ impl BlockPool {
             stale: 0,
             last_id: 0,
             disks: locations.map(|location| location.map_or(0, |location| location.journal)),
+            origin: locations[0].map(|it| it.origin).unwrap_or_default(),
         };
         self.table.apply(JournalRow::Pool(pool))?;
         let root = SpaceEntry::default();

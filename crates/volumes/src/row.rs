@@ -27,7 +27,7 @@ const OWNER_SHIFT: u8 = 4;
 const COUNT_AT: usize = 12;
 /// The maximum size of the rows for one change. A change writes at most one pool row, one volume row and one snapshot
 /// row, with their charges. The rest is for the rows that end a transaction: the space map and the stale members.
-const CHANGE_BYTES_MAX: usize = 352;
+const CHANGE_BYTES_MAX: usize = 370;
 
 named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,6 +64,16 @@ pub struct PoolRow {
     pub last_id: u32,
     /// Journal id of each member, assigned when the journal was created; 0 if the disk is unknown.
     pub disks: [u64; VOLUME_REPLICAS_MAX],
+    pub origin: PoolOrigin,
+}
+
+/// What mirrors must know of the disk on which the pool was created.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct PoolOrigin {
+    /// The size of its log partition, which determines the sizes of the mirrored logs.
+    pub log_sectors: u64,
+    /// Whether RayOS was installed on it.
+    pub is_installed: bool,
 }
 
 /// Where the reference counts are stored.
@@ -228,7 +238,9 @@ impl JournalRecord {
                 put(&[pool.members, pool.stale])?;
                 put(&pool.last_id.to_le_bytes())?;
                 let mut disks = pool.disks.iter();
-                disks.try_for_each(|disk| put(&disk.to_le_bytes()))
+                disks.try_for_each(|disk| put(&disk.to_le_bytes()))?;
+                put(&pool.origin.log_sectors.to_le_bytes())?;
+                put(&[u8::from(pool.origin.is_installed)])
             }
             JournalRow::Volume(slot, volume) => {
                 let tenant = volume.tenant.map_or(0, |tenant| tenant.index() + 1);
@@ -393,6 +405,10 @@ fn read_pool(reader: &mut Reader<'_>) -> Result<PoolRow, RowError> {
         stale: reader.u8()?,
         last_id: reader.u32()?,
         disks: [reader.u64()?, reader.u64()?, reader.u64()?],
+        origin: PoolOrigin {
+            log_sectors: reader.u64()?,
+            is_installed: reader.u8()? != 0,
+        },
     };
     let is_valid = (1..=VOLUME_REPLICAS_MAX).contains(&usize::from(pool.members))
         && pool.blocks > 1

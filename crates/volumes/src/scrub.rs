@@ -194,6 +194,12 @@ impl Scrub {
             (Some((root, ..)), _) => run.pin_next_root(pool, root),
             (None, Some(cursor)) => run.rewrite_space_map(pool, cursor),
             (None, None) => {
+                if let ScrubMode::Resync(member) = run.progress.mode
+                    && pool.members.state(member) == MemberState::Resyncing
+                    && pool.members.get(member).lacks_logs
+                {
+                    return false;
+                }
                 self.end(pool, true);
                 true
             }
@@ -644,8 +650,9 @@ impl Scrub {
             _ => MemberState::Stale,
         };
         pool.members.set_state(member, next);
-        // Another member may be stale.
         if lost == 0 {
+            pool.members.durably_stale &= !(1 << member);
+            // Another member may be stale.
             self.request_resync(pool);
         }
         pool.update_stale_members();

@@ -451,6 +451,7 @@ mod tests {
 
     fn pool(last_id: u32) -> JournalRow {
         JournalRow::Pool(PoolRow {
+            origin: Default::default(),
             id: 1,
             blocks: 100,
             members: 1,

@@ -661,6 +661,15 @@ impl Log {
         self.state = LogState::Recovering;
     }
 
+    /// Names the disk of a mirror that serves reads. If it changes, a recovery fails and has to start over, because
+    /// the disks may differ in batches that were never durable.
+    pub fn set_disk(&mut self, disk: usize) {
+        if self.area.region.disk != disk && self.recovery.is_some() {
+            self.fail(LogError::Disk(IoError::NoDisk));
+        }
+        self.area.region.disk = disk;
+    }
+
     /// Reclaims all buffers that are not in flight.
     fn reclaim_buffers(&mut self) {
         let walks = [

@@ -53,6 +53,8 @@ impl LogRepairs {
     /// Called at the end of the chain. Queues the newest batches for repair, as they may be in one copy only.
     pub(crate) fn end(&mut self, synced: u64, area: &LogGeometry) {
         self.retire(synced, area);
+        // These repairs cannot wait for the next recovery: a mirror may have neither copy.
+        self.runs.truncate(RUNS_MAX - self.recent.len());
         while let Some(newest) = self.recent.pop() {
             self.add(newest.run, area);
         }

@@ -34,6 +34,6 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 
 /// Whether this node keeps its number and its cluster key on its disk: it is installed, and has no `node=`.
 pub(crate) fn is_enrollable(storage: &Storage, cx: &KernelContext) -> bool {
-    let layout = storage.system_disk.layout();
-    layout.is_some_and(|it| it.boot.is_some()) && cx.boot_view().config.cluster.node.is_none()
+    let logs = storage.system_disk.logs();
+    logs.is_some_and(|it| it.is_installed) && cx.boot_view().config.cluster.node.is_none()
 }

@@ -105,7 +105,7 @@ impl Storage {
                 }
                 IoOwner::Log => {
                     if let Some(logs) = self.system_disk.open_or_closing_logs() {
-                        logs.on_done(now, done);
+                        logs.mirror.on_done(done);
                     }
                 }
                 IoOwner::Volume => self.volumes.on_done(done),
@@ -122,9 +122,13 @@ impl Storage {
         let layouts = &self.layouts;
         self.benchmark
             .step(now, &mut self.queues, &|disk| layouts.state(disk));
+        self.step_pool(now, memory);
+        if let Some(logs) = self.system_disk.open_or_closing_logs() {
+            let memory = &mut self.buffers.with_fallback(memory);
+            logs.step_mirror(now, &mut self.queues, memory);
+        }
         self.update_system_disk(now, memory);
         self.files.step(now, &mut self.queues);
-        self.step_pool(now, memory);
         // If the system disk was closed meanwhile, open the next one in the same tick.
         self.update_system_disk(now, memory);
     }
@@ -166,7 +170,13 @@ impl Storage {
             self.pool_id,
             memory,
         );
+        let mirror = self.system_disk.logs_mut().map(|it| &mut *it.mirror);
+        pool.follow_mirror(volumes, mirror);
         volumes.step(now, queues, pool);
+        if let Some(logs) = self.system_disk.logs_mut() {
+            logs.drop_absent_disks(&self.layouts);
+            pool.update_mirror(volumes, &mut logs.mirror);
+        }
         pool.submit_appended(now, queues);
     }
 
@@ -174,12 +184,16 @@ impl Storage {
     fn update_system_disk(&mut self, now: Instant, memory: &mut dyn IoMemory) {
         // Give new logs a fresh identity, so that they reject records left on the disk from before it was reformatted.
         let identity = self.pool_id ^ now.as_nanos();
-        let open = |layout: &_, buffers: &mut DmaBufferPool| {
+        let open = |disks: &_, buffers: &mut DmaBufferPool| {
             let memory = &mut buffers.with_fallback(memory);
-            SubsystemLogs::open(layout, &self.areas, identity, memory)
+            SubsystemLogs::open(disks, &self.areas, identity, memory)
         };
         let buffers = &mut self.buffers;
-        match self.system_disk.step(now, &self.layouts, buffers, open) {
+        let candidates = || self.pool.log_disks(&self.volumes, &self.layouts);
+        match self
+            .system_disk
+            .step(now, &self.layouts, buffers, candidates, open)
+        {
             Some(SystemDiskChange::Opened(layout)) => {
                 self.had_system_disk = true;
                 self.files.mount(layout.exchange, memory);
@@ -244,10 +258,9 @@ impl Storage {
             SystemDisk::None if self.is_unlocking => true,
             SystemDisk::None => {
                 let mut states = (0..DISKS_MAX).map(|disk| self.layouts.state(disk));
-                states.any(|state| {
-                    matches!(state, DiskState::Probing | DiskState::Formatting)
-                        || state.layout().is_some()
-                })
+                states.any(|state| state == DiskState::Formatting)
+                    || self.pool.is_reading(&self.layouts)
+                    || !self.pool.log_disks(&self.volumes, &self.layouts).is_empty()
             }
             SystemDisk::Closing(_) => true,
             SystemDisk::Failed { .. } => false,

@@ -1,22 +1,22 @@
 //! The system disk, and the subsystems' write-ahead logs on it.
 //!
-//! The system disk is opened when it is found, and closed when it is unplugged or reformatted. `pool` uses the other
-//! formatted disks. If there was no memory for the logs, opening is retried later.
+//! The logs are mirrored to all disks of the pool. They are opened once the pool knows which disks are stale, and closed
+//! when the last healthy one is unplugged or reformatted. If there was no memory for the logs, opening is retried later.
 //!
 //! A subsystem declares its log in its registry entry, then calls `step` and appends to the log. Records appended
 //! during a tick are submitted at the end of that tick.
 
 use super::buffer_pool::DmaBufferPool;
+use super::pool::LogDisks;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
-use rayos_base::limits::DISKS_MAX;
 use rayos_base::log::{Level, LogFn};
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use rayos_block::retry::DiskBackoff;
-use rayos_block::{IoCompletion, IoMemory, SubmitIo};
-use rayos_partition::{DiskLayout, DiskLayouts, log_setup};
+use rayos_block::{IoMemory, SubmitIo};
+use rayos_partition::{DiskLayout, DiskLayouts, LogMirror, log_setup};
 use rayos_wal::{Log, LogArea, LogError, LogId, Lsn, WalEvent};
 
 #[derive(Default)]
@@ -52,21 +52,28 @@ impl SystemDisk {
         now: Instant,
         layouts: &DiskLayouts,
         buffers: &mut DmaBufferPool,
-        mut open: impl FnMut(&DiskLayout, &mut DmaBufferPool) -> Result<SubsystemLogs, LogError>,
+        candidates: impl FnOnce() -> Vec<LogDisks>,
+        mut open: impl FnMut(&LogDisks, &mut DmaBufferPool) -> Result<SubsystemLogs, LogError>,
     ) -> Option<SystemDiskChange> {
         match core::mem::take(self) {
-            Self::None if (0..DISKS_MAX).all(|disk| layouts.state(disk).layout().is_none()) => None,
             Self::None => {
                 let retry = DiskBackoff::default();
-                self.open_first(now, &formatted(layouts), retry, |it| open(it, buffers))
+                self.open_first(now, &candidates(), retry, |it| open(it, buffers))
             }
             Self::InUse { layout, logs } => {
+                let Some(primary) = logs.mirror.primary() else {
+                    *self = Self::Closing(logs);
+                    return Some(SystemDiskChange::Closed);
+                };
                 if is_present(&layout, layouts) {
                     *self = Self::InUse { layout, logs };
                     return None;
                 }
-                *self = Self::Closing(logs);
-                Some(SystemDiskChange::Closed)
+                *self = Self::InUse {
+                    layout: primary,
+                    logs,
+                };
+                Some(SystemDiskChange::Opened(primary))
             }
             Self::Closing(logs) => {
                 if logs.are_idle() {
@@ -81,10 +88,10 @@ impl SystemDisk {
                 error,
                 mut retry,
             } => {
-                let formatted = formatted(layouts);
-                let has_changed = tried != bits(&formatted);
+                let candidates = candidates();
+                let has_changed = tried != bits(&candidates);
                 if has_changed || error == LogError::NoMemory && retry.is_due(now) {
-                    return self.open_first(now, &formatted, retry, |it| open(it, buffers));
+                    return self.open_first(now, &candidates, retry, |it| open(it, buffers));
                 }
                 *self = Self::Failed {
                     tried,
@@ -99,13 +106,14 @@ impl SystemDisk {
     fn open_first(
         &mut self,
         now: Instant,
-        formatted: &Formatted,
+        candidates: &[LogDisks],
         mut retry: DiskBackoff,
-        mut open: impl FnMut(&DiskLayout) -> Result<SubsystemLogs, LogError>,
+        mut open: impl FnMut(&LogDisks) -> Result<SubsystemLogs, LogError>,
     ) -> Option<SystemDiskChange> {
         let mut failed = None;
-        for layout in formatted.iter().flatten().copied() {
-            match open(&layout) {
+        for disks in candidates {
+            let layout = disks.system;
+            match open(disks) {
                 Ok(logs) => {
                     *self = Self::InUse { layout, logs };
                     return Some(SystemDiskChange::Opened(layout));
@@ -118,7 +126,7 @@ impl SystemDisk {
         if let Some(error) = failed {
             retry.record_attempt(now);
             retry.is_due(now);
-            let tried = bits(formatted);
+            let tried = bits(candidates);
             *self = Self::Failed {
                 tried,
                 error,
@@ -191,22 +199,16 @@ fn is_present(layout: &DiskLayout, layouts: &DiskLayouts) -> bool {
     layouts.state(layout.pool.disk).layout() == Some(layout)
 }
 
-/// The layout of each disk formatted for RayOS, by disk index.
-type Formatted = [Option<DiskLayout>; DISKS_MAX];
-
-fn formatted(layouts: &DiskLayouts) -> Formatted {
-    core::array::from_fn(|disk| layouts.state(disk).layout().copied())
-}
-
-fn bits(formatted: &Formatted) -> u32 {
-    let disks = formatted.iter().enumerate();
-    disks.fold(0, |bits, (disk, layout)| {
-        bits | u32::from(layout.is_some()) << disk
-    })
+fn bits(candidates: &[LogDisks]) -> u32 {
+    let disks = candidates.iter().map(|it| it.system.log.disk);
+    disks.fold(0, |bits, disk| bits | 1 << disk)
 }
 
 pub struct SubsystemLogs {
     entries: Vec<OpenLog>,
+    pub(super) mirror: Box<LogMirror>,
+    /// Whether the logs were created on a disk on which RayOS is installed.
+    pub(crate) is_installed: bool,
 }
 
 struct OpenLog {
@@ -260,29 +262,35 @@ impl SubsystemLogs {
     /// Opens the logs. `identity` is a random number that is assigned to logs that do not exist yet.
     #[inline(never)]
     pub fn open(
-        layout: &DiskLayout,
+        disks: &LogDisks,
         areas: &[&'static LogArea],
         identity: u64,
         memory: &mut dyn IoMemory,
     ) -> Result<Self, LogError> {
-        let mut entries = Vec::with_capacity(areas.len());
+        let mut logical = disks.members.healthy[0];
+        logical.log.sectors = disks.origin.log_sectors;
+        let mut logs = Self {
+            entries: Vec::with_capacity(areas.len()),
+            mirror: Box::new(LogMirror::new(logical, areas, &disks.members)),
+            is_installed: disks.origin.is_installed,
+        };
         for area in areas {
-            let mut setup = log_setup(layout, area);
+            let mut setup = log_setup(&logical, area);
             setup.new_identity =
                 (area.first >= LogArea::FIRST_UNFORMATTED_PART).then_some(identity ^ area.first);
             match Log::open(&setup, memory) {
-                Ok(log) => entries.push(OpenLog {
+                Ok(log) => logs.entries.push(OpenLog {
                     area,
                     log: Box::new(log),
                     retry: DiskBackoff::default(),
                 }),
                 Err(error) => {
-                    Self { entries }.close(&mut |buffer| memory.release_buffer(buffer));
+                    logs.close(&mut |buffer| memory.release_buffer(buffer));
                     return Err(error);
                 }
             }
         }
-        Ok(Self { entries })
+        Ok(logs)
     }
 
     /// Returns the log in `area`. Panics if no subsystem has declared it.
@@ -292,11 +300,11 @@ impl SubsystemLogs {
     }
 
     pub fn get_mut(&mut self, area: &LogArea) -> &mut Log {
-        &mut self.entry_mut(area).log
+        &mut Self::entry_mut(&mut self.entries, area).log
     }
 
-    fn entry_mut(&mut self, area: &LogArea) -> &mut OpenLog {
-        let found = self.entries.iter_mut().find(|it| it.area == area);
+    fn entry_mut<'a>(entries: &'a mut [OpenLog], area: &LogArea) -> &'a mut OpenLog {
+        let found = entries.iter_mut().find(|it| it.area == area);
         found.unwrap_or_else(|| absent(area))
     }
 
@@ -309,7 +317,8 @@ impl SubsystemLogs {
         io: &mut dyn SubmitIo,
         recovered: &mut dyn FnMut(Lsn, &[u8]),
     ) {
-        let OpenLog { log, retry, .. } = self.entry_mut(area);
+        let OpenLog { log, retry, .. } = Self::entry_mut(&mut self.entries, area);
+        let io = &mut self.mirror.over(io);
         let is_lost = log.damage().is_some();
         log.step(now, io, &mut |lsn, record| {
             if !is_lost {
@@ -324,6 +333,7 @@ impl SubsystemLogs {
 
     /// Submits the appended records.
     pub fn submit_appended(&mut self, now: Instant, io: &mut dyn SubmitIo) {
+        let io = &mut self.mirror.over(io);
         let open = self.entries.iter_mut().filter(|it| it.log.is_open());
         open.for_each(|it| it.log.step(now, io, &mut |_, _| {}));
     }
@@ -333,6 +343,7 @@ impl SubsystemLogs {
         self.entries
             .into_iter()
             .for_each(|it| it.log.close(release));
+        self.mirror.close(release);
     }
 
     pub fn write_events_to_log(&mut self, emit: &mut LogFn<'_>) {
@@ -341,15 +352,37 @@ impl SubsystemLogs {
         }
     }
 
-    pub fn on_done(&mut self, now: Instant, done: IoCompletion) {
-        let id = LogId::from_tag(done.request.tag.number);
-        let mut entries = self.entries.iter_mut();
-        if let Some(entry) = entries.find(|it| LogId::for_area(it.area) == id) {
-            entry.log.on_done(now, done);
+    /// Stops writing to disks that were unplugged or are being formatted.
+    pub(super) fn drop_absent_disks(&mut self, layouts: &DiskLayouts) {
+        self.mirror.retain(|layout| is_present(layout, layouts));
+    }
+
+    /// Advances the mirror, and passes its completions to the logs.
+    pub(super) fn step_mirror(
+        &mut self,
+        now: Instant,
+        io: &mut dyn SubmitIo,
+        memory: &mut dyn IoMemory,
+    ) {
+        self.mirror.step(now, io, memory);
+        if let Some(primary) = self.mirror.primary() {
+            for entry in &mut self.entries {
+                entry.log.set_disk(primary.log.disk);
+            }
+        }
+        while let Some(done) = self.mirror.take_completion() {
+            let id = LogId::from_tag(done.request.tag.number);
+            let mut entries = self.entries.iter_mut();
+            if let Some(entry) = entries.find(|it| LogId::for_area(it.area) == id) {
+                entry.log.on_done(now, done);
+            }
         }
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
+        if self.mirror.has_events() {
+            return Some(Instant::ZERO);
+        }
         self.entries.iter().filter_map(OpenLog::next_deadline).min()
     }
 
@@ -365,7 +398,7 @@ impl SubsystemLogs {
 
     /// Whether no log has I/O in flight.
     pub fn are_idle(&self) -> bool {
-        self.entries.iter().all(|it| it.log.is_idle())
+        self.mirror.is_idle()
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
@@ -397,16 +430,15 @@ mod tests {
     const AREAS: &[&LogArea] = &[&LogArea::AUDIT, &LogArea::MESSAGES];
 
     fn opened(layout: DiskLayout, rig: &mut RamDisks) -> SystemDisk {
-        opened_first(&[Some(layout)], rig)
+        opened_first(&[layout], rig)
     }
 
-    fn opened_first(layouts: &[Option<DiskLayout>], rig: &mut RamDisks) -> SystemDisk {
-        let mut formatted = Formatted::default();
-        formatted[..layouts.len()].copy_from_slice(layouts);
+    fn opened_first(layouts: &[DiskLayout], rig: &mut RamDisks) -> SystemDisk {
+        let candidates: Vec<_> = layouts.iter().copied().map(LogDisks::single).collect();
         let mut system_disk = SystemDisk::None;
         let retry = DiskBackoff::default();
-        let open = |layout: &_| SubsystemLogs::open(layout, AREAS, 1, rig);
-        let opened = system_disk.open_first(NOW, &formatted, retry, open);
+        let open = |disks: &_| SubsystemLogs::open(disks, AREAS, 1, rig);
+        let opened = system_disk.open_first(NOW, &candidates, retry, open);
         assert_eq!(opened.is_some(), system_disk.logs().is_some());
         system_disk
     }
@@ -435,10 +467,15 @@ mod tests {
         logs.get_mut(&LogArea::AUDIT)
     }
 
-    fn step(logs: &mut SubsystemLogs, rig: &mut RamDisks) {
+    fn complete_next(logs: &mut SubsystemLogs, rig: &mut RamDisks) {
         if let Some(done) = rig.complete_next() {
-            logs.on_done(NOW, done);
+            logs.mirror.on_done(done);
         }
+        logs.step_mirror(NOW, rig, &mut RamDisks::default());
+    }
+
+    fn step(logs: &mut SubsystemLogs, rig: &mut RamDisks) {
+        complete_next(logs, rig);
         for area in AREAS {
             logs.step(area, NOW, rig, &mut |_, _| {});
         }
@@ -497,30 +534,26 @@ mod tests {
         useless.log.sectors = 64;
         let good = DiskLayout::plan(1, SECTORS).expect("it is large enough");
         let mut rig = RamDisks::new(&[SECTORS, SECTORS]);
-        let system_disk = opened_first(&[Some(useless), Some(good)], &mut rig);
+        let system_disk = opened_first(&[useless, good], &mut rig);
         assert_eq!(system_disk.layout(), Some(&good));
     }
 
     /// Opens the log and appends to it; returns the number of records recovered.
     fn open_and_append(area: &'static LogArea, rig: &mut RamDisks) -> Result<usize, LogError> {
         let layout = DiskLayout::plan(0, SECTORS).expect("it is large enough");
-        let mut logs = SubsystemLogs::open(&layout, &[area], 1, rig)?;
+        let mut logs = SubsystemLogs::open(&LogDisks::single(layout), &[area], 1, rig)?;
         let mut recovered = 0;
         while !logs.get(area).is_open() {
             logs.step(area, NOW, rig, &mut |_, _| recovered += 1);
             if let LogState::Failed(error) = logs.get(area).view().state {
                 return Err(error);
             }
-            if let Some(done) = rig.complete_next() {
-                logs.on_done(NOW, done);
-            }
+            complete_next(&mut logs, rig);
         }
         logs.get_mut(area).append(b"a knock")?;
         while !logs.are_idle() || logs.get(area).durable().last_lsn() == Lsn(0) {
             logs.submit_appended(NOW, rig);
-            if let Some(done) = rig.complete_next() {
-                logs.on_done(NOW, done);
-            }
+            complete_next(&mut logs, rig);
         }
         Ok(recovered)
     }

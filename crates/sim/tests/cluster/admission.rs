@@ -3,23 +3,27 @@
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::time::Duration;
 use rayos_sim::segment::Segment;
-use rayos_sim::{DiskSettings, Settings, World};
+use rayos_sim::{DiskSettings, Settings, SimDisk, World};
 
 const SETTLE: Duration = Duration::from_secs(3);
 
 /// Boots machines that have one network card, a blank disk and a stick.
 fn with_sticks(count: usize) -> World {
+    with_disks(&vec![148; count])
+}
+
+fn with_disks(mebibytes: &[u64]) -> World {
     let lan = Segment::new(0);
-    let machines = (1..=count as u64).map(|seed| Settings {
+    let machines = (1..).zip(mebibytes).map(|(seed, size)| Settings {
         seed,
         command_line: format!("shell=framed ip=192.168.1.{seed}/24"),
-        disks: vec![DiskSettings::ssd(148), DiskSettings::ssd(1)],
+        disks: vec![DiskSettings::ssd(*size), DiskSettings::ssd(1)],
         segments: vec![lan.clone()],
         screen_columns: Some(100),
         ..Settings::default()
     });
     let mut world = World::new(machines.collect());
-    for machine in 0..count {
+    for machine in 0..mebibytes.len() {
         // The partition entries of a boot stick for BIOS.
         world.machine(machine).disks[1].tamper(0, |record| {
             record[450..459].copy_from_slice(&[0x20, 0, 0, 0, 1, 0, 0, 0, 1]);
@@ -100,6 +104,79 @@ fn a_single_node_grows_with_its_data_and_the_cluster_survives_a_power_cut() {
     world.power_cycle(2);
     world.run_for(SETTLE);
     assert_eq!(world.exec_ok(2, "kv get greeting"), "hello\n");
+}
+
+fn admit(world: &mut World, machine: usize) {
+    let line = admit_line(world, machine);
+    world.exec_ok(0, &line);
+    world.run_for(SETTLE);
+}
+
+#[test]
+fn admitted_nodes_take_replicas_by_the_size_of_their_pools() {
+    let mut world = with_disks(&[148, 148, 240, 280]);
+    (0..4).for_each(|machine| install(&mut world, machine));
+    world.run_for(SETTLE);
+    world.exec_ok(0, "cluster create");
+    world.exec_ok(0, "diststore start");
+    world.exec_ok(0, "diststore put photos/note hello");
+    (1..4).for_each(|machine| admit(&mut world, machine));
+    world.run_for(SETTLE);
+    let status = world.exec_ok(3, "status");
+    assert!(!status.contains("distributed storage is"), "{status}");
+    let nodes = world.exec_ok(3, "diststore nodes");
+    let shards = |line: &str| line.split_whitespace().nth(2)?.parse().ok();
+    let shards: Vec<u32> = nodes.lines().filter_map(shards).collect();
+    assert!(
+        matches!(shards[..], [100..156, 100..156, 256, 256]),
+        "{nodes}"
+    );
+    world.crash(0);
+    world.run_for(SETTLE);
+    expect(&mut world, 3, "diststore get photos/note", "hello");
+}
+
+#[test]
+fn a_node_keeps_its_identity_on_a_mirror_and_never_votes_from_a_stale_disk() {
+    // With two nodes, every write needs the mirrored one.
+    let mut world = installed(2);
+    admit(&mut world, 1);
+    let mirror = SimDisk::new(2, DiskSettings::ssd(96), 1);
+    world.machine(1).disks.push(mirror);
+    world.wake(1);
+    world.run_for(SETTLE);
+    world.format_disk(1, "disk2");
+    world.exec_ok(1, "storage join disk2");
+    world.run_for(SETTLE);
+    let swap_disk = |world: &mut World, index: usize, other: &mut SimDisk| {
+        world.crash(1);
+        std::mem::swap(&mut world.machine(1).disks[index], other);
+        world.restart(1);
+        world.run_for(SETTLE);
+    };
+
+    let mut boot_disk = SimDisk::new(0, DiskSettings::ssd(148), 2);
+    swap_disk(&mut world, 0, &mut boot_disk);
+    expect(&mut world, 1, "status", "storage degraded");
+    world.exec_ok(1, "storage degraded");
+    world.run_for(SETTLE);
+    world.exec_ok(1, "kv set greeting hello");
+
+    swap_disk(&mut world, 2, &mut boot_disk);
+    assert!(!world.exec(0, "kv set other value").has_succeeded);
+    assert!(!world.exec(1, "cluster code").has_succeeded);
+    swap_disk(&mut world, 2, &mut boot_disk);
+
+    // A new boot disk takes over from the mirror.
+    install(&mut world, 1);
+    world.exec_ok(1, "storage join disk0");
+    world.run_for(SETTLE);
+    world.machine(1).disks.pop();
+    world.wake(1);
+    world.exec_ok(1, "kv set other value");
+    world.power_cycle(1);
+    world.run_for(SETTLE);
+    expect(&mut world, 1, "kv get greeting", "hello");
 }
 
 /// Damages the records that contain `text`, reboots, and accepts the loss in `log`.

@@ -255,6 +255,7 @@ fn a_mirror_is_encrypted_too_and_plain_disks_never_mix_with_it() {
     node.wait(1);
     node.expect("storage join disk1", "mirroring");
     node.wait(5);
+    node.0.exec_ok(0, "kv set name treasure");
     assert!(!node.image(1).contains("treasure"));
 
     node.0.machine(0).disks.remove(0);
@@ -262,6 +263,7 @@ fn a_mirror_is_encrypted_too_and_plain_disks_never_mix_with_it() {
     node.0.exec_ok(0, "storage degraded");
     node.wait(1);
     node.expect_open();
+    node.expect("kv get name", "treasure");
 }
 
 #[test]

@@ -5,19 +5,34 @@ use rayos_base::seeds::seeds;
 use rayos_base::time::Duration;
 use rayos_sim::{DiskFaults, DiskSettings, Settings, SimDisk, World};
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 const MEBIBYTES: u64 = 24;
 /// The sector at which the pool begins on the disks of these tests.
 const POOL_FIRST: usize = 18_432;
 const KEYS: u64 = 6;
+/// A disk of this size has larger logs, at other sectors.
+const LARGER_MEBIBYTES: u64 = 48;
+/// The store's log on a disk of `MEBIBYTES`.
+const STORE_LOG: Range<u64> = 14_336..16_384;
+const VOLUMES_LOG: Range<u64> = 10_240..11_264;
 
 struct Rig(World);
 
 impl Rig {
     /// Creates a machine with a pool mirrored across two disks.
     fn new(seed: u64) -> Self {
+        let mut rig = Self::before_join(seed, MEBIBYTES);
+        rig.join();
+        rig
+    }
+
+    fn before_join(seed: u64, mirror_mebibytes: u64) -> Self {
         let mut rig = Self(World::single(Settings {
-            disks: vec![DiskSettings::ssd(MEBIBYTES), DiskSettings::ssd(MEBIBYTES)],
+            disks: vec![
+                DiskSettings::ssd(MEBIBYTES),
+                DiskSettings::ssd(mirror_mebibytes),
+            ],
             seed,
             ..Settings::default()
         }));
@@ -25,10 +40,28 @@ impl Rig {
         rig.format("disk0");
         rig.ask_ok("storage create bag --type object --size 4M");
         rig.ask_ok("storage keys put bag first \"of one disk\"");
+        rig.ask_ok("kv set counter 0");
         rig.format("disk1");
-        rig.ask_ok("storage join disk1");
-        rig.until("ready");
         rig
+    }
+
+    fn join(&mut self) {
+        self.ask_ok("storage join disk1");
+        self.until("ready");
+    }
+
+    /// Increments a counter in the store, and returns its new value.
+    fn increment(&mut self) -> u64 {
+        let shown = self.ask_ok("kv get counter");
+        let count = shown.trim().parse::<u64>().expect("a number") + 1;
+        self.ask_ok(&format!("kv set counter {count}"));
+        count
+    }
+
+    fn boot_alone(&mut self, disk: usize) {
+        self.boot_with(|mut disks| vec![disks.remove(disk)]);
+        self.ask_ok("storage degraded");
+        self.quiesce();
     }
 
     fn format(&mut self, disk: &str) {
@@ -333,4 +366,101 @@ fn the_pool_grows_with_its_disks_and_keeps_its_data() {
         assert!(rig.get("first").is_some());
         rig.boot_with(|disks| disks);
     }
+}
+
+#[test]
+fn the_store_and_the_configuration_outlive_either_disk_for_any_seed() {
+    for seed in seeds(0..8) {
+        let mut rig = Rig::before_join(seed, LARGER_MEBIBYTES);
+        rig.ask_ok("network create before");
+        rig.join();
+        let dies = (seed % 2) as usize;
+        rig.0.machine(0).disks[dies].set_faults(DiskFaults {
+            dying_after: 1 + seed % 8 * 10,
+            ..DiskFaults::default()
+        });
+        for count in 1..40 {
+            assert_eq!(rig.increment(), count);
+        }
+        rig.ask_ok("network create after");
+        let status = rig.0.exec(0, "status problems").text;
+        assert!(status.contains("missing or out of date"), "{status}");
+        rig.boot_with(|mut disks| vec![disks.remove(1 - dies)]);
+        assert_eq!(rig.increment(), 40);
+        let networks = rig.ask_ok("network list");
+        assert!(networks.contains("before") && networks.contains("after"));
+    }
+}
+
+#[test]
+fn a_write_that_a_disk_missed_is_acknowledged_only_once_that_is_recorded() {
+    let mut rig = Rig::new(1);
+    let disks = &mut rig.0.machine(0).disks;
+    // The pool is slow to record it.
+    let slow_pool = DiskFaults {
+        slow_sectors: vec![VOLUMES_LOG],
+        slower_by: Duration::from_millis(200),
+        ..DiskFaults::default()
+    };
+    disks[1].set_faults(slow_pool.clone());
+    disks[0].set_faults(DiskFaults {
+        bad_sectors: STORE_LOG.collect(),
+        ..slow_pool
+    });
+    assert_eq!(rig.increment(), 1);
+    rig.boot_with(|mut disks| {
+        for disk in &mut disks {
+            disk.set_faults(DiskFaults::default());
+        }
+        disks
+    });
+    assert_eq!(rig.increment(), 2);
+    rig.until("ready");
+    rig.boot_alone(0);
+    assert_eq!(rig.increment(), 3);
+}
+
+#[test]
+fn a_power_cut_during_or_after_a_resync_leaves_equal_logs_for_any_seed() {
+    for seed in seeds(0..24) {
+        let mut rig = Rig::before_join(seed, LARGER_MEBIBYTES);
+        let mut prng = Prng::new(seed);
+        rig.ask_ok("storage join disk1");
+        let acknowledged = 1 + prng.below(60);
+        for count in 1..=acknowledged {
+            assert_eq!(rig.increment(), count);
+        }
+        rig.0.try_exec(
+            0,
+            &format!("kv set counter {}", acknowledged + 1),
+            Duration::from_micros(prng.below(3000)),
+        );
+        rig.boot_with(|mut disks| {
+            disks.rotate_left((seed % 2) as usize);
+            disks
+        });
+        rig.until("ready");
+        let count = rig.increment();
+        assert!((1..=2).contains(&(count - acknowledged)), "seed {seed}");
+        rig.boot_alone(1 - (seed % 2) as usize);
+        assert_eq!(rig.increment(), count + 1, "seed {seed}");
+        let logs = rig.ask_ok("storage logs");
+        assert!(!logs.contains("damaged"), "seed {seed}: {logs}");
+    }
+}
+
+#[test]
+fn a_disk_with_a_bad_sector_in_a_log_can_still_be_mirrored() {
+    let mut rig = Rig::before_join(1, MEBIBYTES);
+    assert_eq!(rig.increment(), 1);
+    rig.0.machine(0).disks[0].set_faults(DiskFaults {
+        bad_sectors: vec![STORE_LOG.start + 16],
+        ..DiskFaults::default()
+    });
+    rig.join();
+    // Formatting takes the first disk away while the store runs.
+    rig.format("disk0");
+    assert_eq!(rig.increment(), 2);
+    rig.boot_with(|disks| disks);
+    assert_eq!(rig.increment(), 3);
 }

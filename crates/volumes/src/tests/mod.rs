@@ -204,6 +204,7 @@ impl Rig {
         for (disk, _) in self.disks.images.iter().enumerate() {
             let journal = disk as u64 + 1;
             locations[disk] = Some(MemberLocation {
+                origin: Default::default(),
                 region: region(disk),
                 journal,
             });

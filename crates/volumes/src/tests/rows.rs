@@ -26,6 +26,7 @@ fn tree() -> BlockMapTree {
 
 fn rows() -> vec::Vec<JournalRow> {
     let pool = PoolRow {
+        origin: Default::default(),
         id: 1,
         blocks: 100,
         members: 2,

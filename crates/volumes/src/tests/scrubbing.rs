@@ -271,6 +271,7 @@ fn a_write_that_reaches_only_a_resyncing_member_fails() {
         let mut rig = populated(2);
         let members = &mut rig.volumes.pool.members;
         members.set_state(resyncing, MemberState::Resyncing);
+        rig.volumes.pool.table.mark_stale(1 << resyncing);
         rig.disks.images[healthy].is_gone = true;
         assert!(rig.write("db", 240, &[7], false).is_err());
         rig.disks.images[healthy].is_gone = false;

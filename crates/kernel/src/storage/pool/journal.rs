@@ -4,6 +4,7 @@
 //! durable. Each log starts with a full copy of the volume table.
 
 use super::DiskPool;
+use super::logs::origin_of;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::limits::DISKS_MAX;
@@ -265,6 +266,7 @@ impl JournalCopy {
         Some(MemberLocation {
             region: self.layout.pool,
             journal: self.log.as_ref()?.identity(),
+            origin: origin_of(&self.layout),
         })
     }
 

@@ -11,6 +11,9 @@
 //! why.
 
 mod journal;
+mod logs;
+
+pub(super) use logs::LogDisks;
 
 use super::buffer_pool::DmaBufferPool;
 use super::system_disk::{accept_loss_message, log_events};
@@ -173,9 +176,7 @@ impl DiskPool {
                 self.decision = MountDecision::NoPool;
                 return;
             }
-            let is_probing = |disk| layouts.state(disk) == DiskState::Probing;
-            let is_reading = self.copies.iter().flatten().any(JournalCopy::is_recovering);
-            if !is_joined && !is_reading && !(0..DISKS_MAX).any(is_probing) {
+            if !is_joined && !self.is_reading(layouts) {
                 self.mount(now, volumes, system_disk, new_id, memory);
             }
         } else if volumes.view().failure == Some(PoolFailure::Journal) {
@@ -189,6 +190,12 @@ impl DiskPool {
             // Fail the waiting requests, then start over.
             volumes.force_unmount();
         }
+    }
+
+    /// Whether a partition table or a journal is still being read.
+    pub(super) fn is_reading(&self, layouts: &DiskLayouts) -> bool {
+        let is_probing = (0..DISKS_MAX).any(|disk| layouts.state(disk) == DiskState::Probing);
+        is_probing || self.copies.iter().flatten().any(JournalCopy::is_recovering)
     }
 
     /// Whether a journal failed to replay. Such a failure must be reported, not hidden by creating a new pool.
@@ -512,6 +519,7 @@ mod tests {
             journal,
             generation,
             pool: PoolRow {
+                origin: Default::default(),
                 id: 1,
                 blocks: 1000,
                 members,
