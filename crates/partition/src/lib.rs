@@ -38,6 +38,7 @@ mod install;
 pub mod keys;
 mod layouts;
 pub mod limits;
+mod mirror;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -45,4 +46,5 @@ mod tests;
 pub use content::{DiskContents, DiskState};
 pub use layouts::DiskLayouts;
 pub use layouts::{FormatRequest, LayoutError};
+pub use mirror::{LogMirror, MirrorMembers};
 pub use plan::{DiskLayout, DiskTooSmall, DiskVersionError, log_setup};
