@@ -161,7 +161,7 @@ fn a_node_keeps_its_identity_on_a_mirror_and_never_votes_from_a_stale_disk() {
 
     let mut boot_disk = SimDisk::new(0, DiskSettings::ssd(148), 2);
     swap_disk(&mut world, 0, &mut boot_disk);
-    expect(&mut world, 1, "status", "storage degraded");
+    expect(&mut world, 1, "status", "1 of 2 disks are missing");
     world.exec_ok(1, "storage degraded");
     world.run_for(SETTLE);
     world.exec_ok(1, "kv set greeting hello");
