@@ -296,8 +296,9 @@ impl PlacementMap {
                 self.shards[index].members = wanted.into();
             }
             let ShardPlacement { members, moving } = &self.shards[index];
+            // Cancelling a move is safe, because a majority of the old members has every write.
             self.shards[index].moving = moving
-                .filter(|it| usable.contains(&it.to))
+                .filter(|it| wanted.contains(&it.to))
                 .or_else(|| self.next_move(members, wanted));
         }
         let is_needed = |node| {

@@ -1,6 +1,7 @@
 //! Nodes whose pools differ in size.
 
 use super::{read, sim_with_volume, write};
+use crate::map::PlacementMap;
 
 #[test]
 fn replicas_follow_the_sizes_of_the_pools() {
@@ -31,5 +32,19 @@ fn replicas_follow_the_sizes_of_the_pools() {
         sim.crash(0);
         sim.run_for(3000);
         assert_eq!(sim.node(1).disk_usage().capacity >> 30, usable);
+    }
+}
+
+#[test]
+fn moves_to_a_small_node_are_cancelled_when_the_large_one_returns() {
+    let mut map = PlacementMap::new(1, 3, 1 << 20);
+    for (node, pool_bytes) in [(1, 120), (2, 2000), (3, 2000), (4, 2000)] {
+        map.nodes.entry(node).or_default().pool_bytes = pool_bytes;
+    }
+    map.plan_moves();
+    for is_out in [true, false] {
+        map.nodes.entry(4).or_default().is_out = is_out;
+        map.plan_moves();
+        assert_eq!(map.is_balanced(), !is_out);
     }
 }
