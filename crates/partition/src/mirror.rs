@@ -42,6 +42,7 @@ pub struct LogMirror {
     areas: Vec<&'static LogArea>,
     disks: Vec<MirrorDisk>,
     has_unrecorded_stale: bool,
+    is_pool_stopped: bool,
     /// The disks that the pool has yet to mark as stale.
     failed: [bool; DISKS_MAX],
     requests: Vec<MirroredRequest>,
@@ -106,6 +107,7 @@ impl LogMirror {
             areas: areas.into(),
             disks: healthy.collect(),
             has_unrecorded_stale: members.has_unrecorded_stale,
+            is_pool_stopped: false,
             failed: [false; DISKS_MAX],
             requests: Vec::new(),
             resync: None,
@@ -137,6 +139,26 @@ impl LogMirror {
     /// Whether writes wait until the pool has recorded a stale member.
     pub const fn waits_for_pool(&self) -> bool {
         self.has_unrecorded_stale
+    }
+
+    /// A stopped pool records nothing, so the writes that wait for it fail.
+    pub const fn set_pool_stopped(&mut self, is_stopped: bool) {
+        self.is_pool_stopped = is_stopped;
+    }
+
+    /// The member that has a boot partition.
+    pub fn boot_disk(&self) -> Option<DiskLayout> {
+        let mut layouts = self.disks.iter().map(|it| it.layout);
+        layouts.find(|it| it.boot.is_some())
+    }
+
+    /// Fails the primary if another disk is healthy. Returns whether it did.
+    pub fn maybe_fail_over(&mut self) -> bool {
+        let has_other = self.in_state(MirrorState::Healthy).count() > 1;
+        if has_other && let Some(primary) = self.primary() {
+            self.fail(primary.log.disk);
+        }
+        has_other
     }
 
     fn in_state(&self, state: MirrorState) -> impl Iterator<Item = DiskLayout> {
@@ -282,7 +304,9 @@ impl LogMirror {
         match pending.error {
             Some(error) => Some(Err(error)),
             None if self.primary().is_none() => Some(Err(IoError::NoDisk)),
-            None if self.has_unrecorded_stale && pending.request.operation != Read => None,
+            None if self.has_unrecorded_stale && pending.request.operation != Read => {
+                self.is_pool_stopped.then_some(Err(IoError::NoDisk))
+            }
             None => Some(Ok(())),
         }
     }

@@ -65,15 +65,12 @@ impl SystemDisk {
                     *self = Self::Closing(logs);
                     return Some(SystemDiskChange::Closed);
                 };
-                if is_present(&layout, layouts) {
-                    *self = Self::InUse { layout, logs };
-                    return None;
-                }
-                *self = Self::InUse {
-                    layout: primary,
-                    logs,
-                };
-                Some(SystemDiskChange::Opened(primary))
+                let current = Some(layout).filter(|it| is_present(it, layouts));
+                let installed = current.filter(|it| it.boot.is_some());
+                let installed = installed.or_else(|| logs.mirror.boot_disk());
+                let next = installed.or(current).unwrap_or(primary);
+                *self = Self::InUse { layout: next, logs };
+                (next != layout).then_some(SystemDiskChange::Opened(next))
             }
             Self::Closing(logs) => {
                 if logs.are_idle() {
@@ -506,6 +503,21 @@ mod tests {
         assert!(audit(&mut logs).poll_read(&mut |_, _| {}).is_some());
         let system_disk = SystemDisk::InUse { layout, logs };
         assert!(system_disk.next_deadline().is_some());
+    }
+
+    #[test]
+    fn a_write_that_waits_for_the_pool_fails_when_the_pool_stops() {
+        let mut rig = RamDisks::default();
+        let (layout, mut logs) = in_use(&mut rig);
+        let mut members = LogDisks::single(layout).members;
+        members.has_unrecorded_stale = true;
+        logs.mirror.follow(&members);
+        audit(&mut logs).append(b"held").expect("it is open");
+        for is_stopped in [false, true] {
+            logs.mirror.set_pool_stopped(is_stopped);
+            (0..10).for_each(|_| step(&mut logs, &mut rig));
+            assert_eq!(audit(&mut logs).has_failed(), is_stopped);
+        }
     }
 
     #[test]

@@ -2,6 +2,8 @@
 
 use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::time::Duration;
+use rayos_kernel::registry::Lookup;
+use rayos_kernel::storage::Storage;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, SimDisk, World, programs};
 
@@ -172,9 +174,13 @@ fn a_node_keeps_its_identity_on_a_mirror_and_never_votes_from_a_stale_disk() {
     swap_disk(&mut world, 2, &mut boot_disk);
 
     // A new boot disk takes over from the mirror.
-    install(&mut world, 1);
+    let plan = world.exec_ok(1, "install disk0");
+    let (_, command) = plan.split_once("run: ").expect("a command");
+    expect(&mut world, 1, command.trim(), "disk2 has a pool");
     world.exec_ok(1, "storage join disk0");
     world.run_for(SETTLE);
+    let storage: &Storage = world.kernel(1).cx().get();
+    assert!(storage.system_disk.layout().unwrap().boot.is_some());
     world.machine(1).disks.pop();
     world.wake(1);
     world.exec_ok(1, "kv set other value");

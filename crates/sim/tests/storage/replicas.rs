@@ -58,6 +58,25 @@ impl Rig {
         count
     }
 
+    /// Damages both copies of the last but one batch of a log on the first disk, reboots, and accepts the loss.
+    fn lose_batch(&mut self, log: &str, sectors: Range<u64>, returning: Option<SimDisk>) {
+        self.quiesce();
+        self.boot_with(|mut disks| {
+            let bytes = disks[0].durable_contents();
+            let is_batch = |sector: &u64| bytes[*sector as usize * 512..].starts_with(b"rayosbat");
+            let batches: Vec<u64> = sectors.filter(is_batch).collect();
+            for end in [batches.len() / 2, batches.len()] {
+                disks[0].tamper(batches[end - 2], |it| it[20] ^= 1);
+            }
+            disks.extend(returning);
+            disks
+        });
+        let shown = self.ask_ok(&format!("storage accept-loss {log}"));
+        let (_, command) = shown.split_once("use the log again: ").expect("a command");
+        self.ask_ok(command.trim());
+        self.0.run_for(Duration::from_secs(5));
+    }
+
     fn boot_alone(&mut self, disk: usize) {
         self.boot_with(|mut disks| vec![disks.remove(disk)]);
         self.ask_ok("storage degraded");
@@ -463,4 +482,60 @@ fn a_disk_with_a_bad_sector_in_a_log_can_still_be_mirrored() {
     assert_eq!(rig.increment(), 2);
     rig.boot_with(|disks| disks);
     assert_eq!(rig.increment(), 3);
+}
+
+#[test]
+fn a_disk_without_a_readable_journal_supplies_the_store_only_with_consent() {
+    let mut rig = Rig::new(1);
+    rig.boot_with(|mut disks| {
+        disks.pop();
+        for sector in VOLUMES_LOG {
+            disks[0].tamper(sector, |it| it.fill(0x5a));
+        }
+        disks
+    });
+    rig.until("waiting");
+    assert!(!rig.0.exec(0, "kv get counter").has_succeeded);
+    rig.ask_ok("storage degraded");
+    rig.quiesce();
+    assert_eq!(rig.increment(), 1);
+}
+
+#[test]
+fn a_read_error_at_boot_does_not_promote_a_spare_disk() {
+    let mut rig = Rig::before_join(1, MEBIBYTES);
+    rig.boot_with(|mut disks| {
+        disks[0].set_faults(DiskFaults {
+            bad_sectors: VOLUMES_LOG.collect(),
+            ..DiskFaults::default()
+        });
+        disks
+    });
+    rig.0.machine(0).disks[0].set_faults(DiskFaults::default());
+    rig.until("ready");
+    rig.quiesce();
+    assert_eq!(rig.increment(), 1);
+}
+
+#[test]
+fn accepting_a_loss_keeps_the_records_that_the_mirror_has() {
+    let mut rig = Rig::new(1);
+    (1..5).for_each(|count| assert_eq!(rig.increment(), count));
+    rig.lose_batch("raft", STORE_LOG, None);
+    assert_eq!(rig.increment(), 5);
+}
+
+#[test]
+fn the_disks_are_equal_again_after_the_record_of_a_stale_one_is_lost() {
+    let mut rig = Rig::new(1);
+    let mirror = rig.0.machine(0).disks.pop().expect("there are two");
+    rig.0.wake(0);
+    rig.quiesce();
+    assert_eq!(rig.increment(), 1);
+    rig.ask_ok("storage keys put bag first again");
+    rig.lose_batch("volumes", VOLUMES_LOG, Some(mirror));
+    rig.until("ready");
+    let count = rig.increment();
+    rig.boot_alone(1);
+    assert_eq!(rig.increment(), count + 1);
 }

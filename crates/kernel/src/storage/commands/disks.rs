@@ -4,6 +4,7 @@ use super::disk::disk_argument;
 use crate::storage::{Lookup, Storage};
 use crate::subsystem::*;
 use rayos_base::disk::{BLOCK_BYTES, SECTOR_BYTES};
+use rayos_base::limits::DISKS_MAX;
 use rayos_base::report::Report;
 use rayos_base::report::Value;
 use rayos_partition::gpt::GptError;
@@ -147,6 +148,14 @@ fn report_keys(keys: &DiskKeys, recovery: Option<RecoveryKey>, report: &mut Repo
     };
 }
 
+fn report_other_pools(storage: &Storage, installed: usize, report: &mut Report) {
+    for disk in (0..DISKS_MAX).filter(|it| *it != installed && storage.pool.has_pool_on(*it)) {
+        report.text("").line(format_args!(
+            "disk{disk} has a pool, so the node keeps its data; to erase it, see storage format disk{disk}"
+        ));
+    }
+}
+
 fn run_layout(call: &Call, request: FormatRequest) -> CommandResult {
     let is_encrypted = call.has(ENCRYPT);
     Ok(CommandOutcome::wait(
@@ -177,6 +186,11 @@ fn run_layout(call: &Call, request: FormatRequest) -> CommandResult {
                 outcome.report(model, (VOLUME_POOL_BLOCKS_MAX * BLOCK_BYTES) as u64, report);
                 if let Some((keys, recovery)) = encryption.filter(|_| outcome.is_formatted()) {
                     report_keys(&keys, recovery, report);
+                }
+                if let FormatRequest::Install { disk, .. } = request
+                    && outcome.is_formatted()
+                {
+                    report_other_pools(kernel.get::<Storage>(), disk, report);
                 }
             });
             Ok(())

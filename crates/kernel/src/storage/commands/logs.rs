@@ -133,6 +133,16 @@ fn accept_loss(call: &Call, cx: &mut KernelContext, report: &mut Report) -> Comm
         // `accept_loss` returns an error if the log is not damaged.
         _ => {
             let storage = cx.get_mut::<Storage>();
+            if code.is_some()
+                && name != VOLUMES
+                && let Some(logs) = storage.system_disk.logs_mut()
+                && logs.mirror.maybe_fail_over()
+            {
+                report.text("").line(format_args!(
+                    "deleted nothing; reading the {name} log from the mirror; see storage logs, then run storage scrub"
+                ));
+                return Ok(CommandOutcome::Done);
+            }
             match name {
                 VOLUMES => storage.pool.accept_loss()?,
                 _ => storage.system_disk.accept_loss(name)?,

@@ -24,6 +24,10 @@ pub(crate) enum PoolProblem {
     #[error("the volumes log on disk{disk} is damaged; see storage accept-loss volumes")]
     Damaged { disk: usize },
     #[error(
+        "the volumes log on disk{disk} cannot be read; connect its mirror, or if it has none, start without volumes with storage degraded"
+    )]
+    Unreadable { disk: usize },
+    #[error(
         "{missing} of {members} disks are missing and may have newer data; connect them, or start without them with storage degraded"
     )]
     MissingDisks { missing: u32, members: u8 },
@@ -43,6 +47,11 @@ impl PoolProblem {
         if let Some(disk) = storage.pool.damaged_disk() {
             return Some(Self::Damaged { disk });
         }
+        if storage.system_disk.layout().is_none()
+            && let Some(disk) = storage.pool.unreadable_disk(&storage.volumes)
+        {
+            return Some(Self::Unreadable { disk });
+        }
         match storage.pool.mount_decision() {
             MountDecision::NoPool | MountDecision::Mount { .. } => None,
             MountDecision::MissingDisks { missing, members } => {
@@ -56,7 +65,10 @@ impl PoolProblem {
     const fn state(self) -> &'static str {
         match self {
             Self::Damaged { .. } => "damaged",
-            Self::MissingDisks { .. } | Self::AllStale | Self::Diverged => "waiting",
+            Self::Unreadable { .. }
+            | Self::MissingDisks { .. }
+            | Self::AllStale
+            | Self::Diverged => "waiting",
         }
     }
 }

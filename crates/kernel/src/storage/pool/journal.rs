@@ -244,6 +244,16 @@ impl JournalCopy {
         }
     }
 
+    /// Whether the whole journal has been replayed.
+    pub(super) fn is_replayed(&self) -> bool {
+        self.joined().is_some() || self.recovered().is_some_and(|(_, it)| it.error.is_none())
+    }
+
+    /// Whether the disk is known to have no pool.
+    pub(super) fn is_spare(&self) -> bool {
+        self.is_replayed() && self.recovered().is_some_and(|(_, it)| it.pool.is_none())
+    }
+
     pub(super) fn is_recovering(&self) -> bool {
         match (&self.state, &self.log) {
             (JournalCopyState::Open(_), Some(log)) => {

@@ -1,12 +1,11 @@
 //! Which disks hold the subsystems' logs: those of the pool.
 
-use super::DiskPool;
 use super::journal::{JournalCopy, JournalCopyState};
+use super::{DiskPool, MountDecision};
 use alloc::vec;
 use alloc::vec::Vec;
 use rayos_partition::{DiskLayout, DiskLayouts, LogMirror, MirrorMembers};
-use rayos_volumes::{MemberState, PoolOrigin, Volumes};
-use rayos_wal::{LogError, LogState};
+use rayos_volumes::{MemberState, PoolFailure, PoolOrigin, Volumes};
 
 /// Disks on which the logs can be opened. At least one is healthy.
 pub struct LogDisks {
@@ -80,7 +79,7 @@ impl DiskPool {
     }
 
     /// Where the logs may be opened now, in order of preference. Without a mounted pool, nothing tells whether a
-    /// mirror is stale, so only disks that are no mirrors will do.
+    /// mirror is stale, so only disks that are known to be no mirrors will do, unless an operator consents.
     pub(in crate::storage) fn log_disks(
         &self,
         volumes: &Volumes,
@@ -90,24 +89,41 @@ impl DiskPool {
             return vec![disks];
         }
         let copies = || self.copies.iter().flatten();
-        let replayed = copies().filter_map(|copy| match &copy.state {
+        let is_trusted = self.allow_degraded || copies().all(JournalCopy::is_replayed);
+        if !is_trusted || self.has_mirror(volumes) || self.is_reading(layouts) {
+            return Vec::new();
+        }
+        let is_new_node = copies().all(JournalCopy::is_spare);
+        copies()
+            .filter(|copy| is_new_node || !copy.is_spare())
+            .map(|copy| LogDisks::single(copy.layout))
+            .collect()
+    }
+
+    fn has_mirror(&self, volumes: &Volumes) -> bool {
+        let copies = self.copies.iter().flatten();
+        let replayed = copies.filter_map(|copy| match &copy.state {
             JournalCopyState::Open(replay) => replay.pool.as_ref(),
             _ => None,
         });
-        let has_mirror = replayed
+        replayed
             .chain(volumes.pool_row())
-            .any(|row| row.members > 1);
-        if has_mirror || self.is_reading(layouts) {
-            return Vec::new();
+            .any(|row| row.members > 1)
+    }
+
+    /// A disk whose logs open only with an operator's consent, because its journal cannot be replayed.
+    pub fn unreadable_disk(&self, volumes: &Volumes) -> Option<usize> {
+        if self.decision != MountDecision::NoPool || self.has_mirror(volumes) {
+            return None;
         }
-        let was_read = |copy: &&JournalCopy| {
-            let state = copy.log.as_ref().map(|log| log.view().state);
-            !matches!(state, Some(LogState::Failed(LogError::Disk(_))))
-        };
-        copies()
-            .filter(was_read)
-            .map(|copy| LogDisks::single(copy.layout))
-            .collect()
+        let mut copies = self.copies.iter().flatten();
+        let copy = copies.find(|it| !it.is_replayed() && !it.is_recovering())?;
+        Some(copy.layout.log.disk)
+    }
+
+    /// Whether a disk has a pool, or may have one.
+    pub fn has_pool_on(&self, disk: usize) -> bool {
+        self.copies[disk].as_ref().is_some_and(|it| !it.is_spare())
     }
 
     /// Tells the pool which members have failed in the mirror, and which still lack the logs.
@@ -132,6 +148,11 @@ impl DiskPool {
 
     /// Tells the mirror the members of the pool.
     pub(in crate::storage) fn update_mirror(&self, volumes: &Volumes, mirror: &mut LogMirror) {
+        // A pool that has lost its journal or its members is about to be mounted again.
+        let is_final =
+            |it: PoolFailure| !matches!(it, PoolFailure::Journal | PoolFailure::NoMember);
+        mirror
+            .set_pool_stopped(!volumes.is_ready() && volumes.view().failure.is_some_and(is_final));
         // While the journal of the logs' disk has failed, the pool of an unrelated disk may be mounted.
         let is_related = self
             .member_layouts()

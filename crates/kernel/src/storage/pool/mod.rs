@@ -38,7 +38,7 @@ pub struct DiskPool {
     pending_record: Vec<u8>,
     /// Bitmask of members whose log was lost since the last `take_lost`.
     lost: u8,
-    /// Whether an operator allowed mounting without the missing disks.
+    /// Whether an operator allowed starting without the missing disks or the unreadable journals.
     allow_degraded: bool,
     decision: MountDecision,
 }
@@ -289,6 +289,14 @@ impl DiskPool {
         volumes.swap_table(&mut table);
         // Errors are reported through `Volumes::view`.
         let _ = volumes.mount(now, &locations, new_id, memory);
+        // The lost records may have marked a member as stale, so the disks may differ.
+        if self.logs().any(|it| it.view().counters.losses_accepted > 0) {
+            for (member, disk) in members.iter().enumerate() {
+                if disk.is_some_and(|it| it != source) {
+                    volumes.fail_member(member);
+                }
+            }
+        }
     }
 
     /// Re-adds missing members that have returned.
@@ -319,9 +327,11 @@ impl DiskPool {
         }
     }
 
-    /// Lets the pool mount without its missing disks.
+    /// Lets the pool mount without its missing disks, or the logs open without a readable journal.
     pub fn allow_degraded(&mut self, volumes: &Volumes) -> Result<(), &'static str> {
-        if volumes.is_mounted() || !matches!(self.decision, MountDecision::MissingDisks { .. }) {
+        let is_waiting = matches!(self.decision, MountDecision::MissingDisks { .. })
+            || self.unreadable_disk(volumes).is_some();
+        if volumes.is_mounted() || !is_waiting {
             return Err("the pool is not waiting for a disk; see storage status");
         }
         self.allow_degraded = true;
