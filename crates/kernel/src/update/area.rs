@@ -20,7 +20,6 @@ use rayos_base::limits::DISKS_MAX;
 use rayos_block::region::DiskRegion;
 use rayos_block::{IoOwner, IoRequest, SubmitIo};
 use rayos_boot::{BootState, BundleIndex, BundledFile, KernelSegments, KernelSlot};
-use rayos_partition::{DiskContents, DiskState};
 use rayos_tpm::event_log::KernelDigests;
 
 const DAMAGED: &str = "the update is not the one that was signed; the file or the disk is damaged";
@@ -29,19 +28,14 @@ const DAMAGED: &str = "the update is not the one that was signed; the file or th
 pub(super) struct UpdateArea(DiskRegion);
 
 impl UpdateArea {
-    /// The update area of the system disk, or else of a disk that is locked or has another version: a kernel that
-    /// cannot use its disk must roll back.
+    /// The update area of the system disk, or else of a disk that is locked, has another version or waits for its
+    /// mirror: a kernel that cannot use its disk must roll back.
     pub(super) fn find(cx: &KernelContext) -> Option<Self> {
         let storage = cx.get::<Storage>();
         let layouts = &storage.layouts;
         let unusable = || {
-            let mut states = (0..DISKS_MAX).map(|disk| layouts.state(disk));
-            let layout = states.find_map(|state| match state {
-                DiskState::Known(
-                    DiskContents::Locked { layout } | DiskContents::OtherVersion { layout, .. },
-                ) => Some(layout),
-                _ => None,
-            });
+            let mut ours = (0..DISKS_MAX).filter_map(|disk| layouts.state(disk).partitions());
+            let layout = ours.find(|it| it.updates.is_some());
             layout.filter(|_| !storage.is_preparing())
         };
         let region = storage
@@ -71,12 +65,8 @@ impl UpdateArea {
     }
 
     pub(super) fn boot_volume(self, cx: &KernelContext) -> Option<DiskRegion> {
-        match cx.get::<Storage>().layouts.state(self.0.disk) {
-            DiskState::Known(
-                DiskContents::Locked { layout } | DiskContents::OtherVersion { layout, .. },
-            ) => layout.boot,
-            _ => cx.get::<Storage>().system_disk.layout()?.boot,
-        }
+        let state = cx.get::<Storage>().layouts.state(self.0.disk);
+        state.partitions()?.boot
     }
 
     pub(super) async fn read_table_header(

@@ -160,8 +160,12 @@ async fn await_readiness(cx: &mut TaskContext, needs_address: bool) -> Result<()
     let deadline = cx.with(|kernel, _| kernel.now() + TRIAL_TIMEOUT);
     cx.sleep(TRIAL_MIN).await;
     cx.retry(rolling::ROUND, deadline, |kernel| {
+        let storage = kernel.get::<Storage>();
+        // A mount that rebuilds the space map may outlast the trial.
+        let has_pool = storage.volumes.is_ready() || storage.volumes.is_mounting();
         let is_ready = kernel.accepts_commands()
-            && kernel.get::<Storage>().system_disk.layout().is_some()
+            && storage.system_disk.layout().is_some()
+            && has_pool
             && has_identity(kernel)
             && (has_address(kernel) || !needs_address);
         if !is_ready {

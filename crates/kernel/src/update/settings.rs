@@ -312,7 +312,7 @@ fn change(
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         let area = find_area(&mut cx).await.ok_or(NOT_INSTALLED)?;
         if !cx.with(|kernel, _| is_disk_open(kernel)) {
-            return Err("the disk is locked or incompatible; see storage status".into());
+            return Err("the disk is locked, incompatible or waiting; see storage status".into());
         }
         let slots = Slots::open(&mut cx).await?;
         if matches!(slots.state.trial, TrialState::Pending | TrialState::Started) {

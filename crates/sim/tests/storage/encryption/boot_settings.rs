@@ -4,6 +4,7 @@ use super::*;
 use rayos_block::{image::FormatImage, region::DiskRegion};
 use rayos_boot::{Firmware, LoadError, SettingsState, load_settings};
 use rayos_fat::files::EmptyFatImage;
+use rayos_sim::SimDisk;
 
 /// The part of a firmware that `load_settings` uses.
 impl Firmware for Node {
@@ -227,4 +228,21 @@ fn status_warns_of_ignored_settings_unless_they_are_of_another_installation() {
         }
         assert!(!warns(&mut node));
     }
+}
+
+#[test]
+fn a_trial_that_does_not_see_the_mirror_is_rolled_back() {
+    let mut node = installed();
+    let mirror = SimDisk::new(2, DiskSettings::ssd(160), 1);
+    node.0.machine(0).disks.push(mirror);
+    node.reboot(|_| {});
+    node.0.encrypt_disk(0, "storage format disk2");
+    node.wait(1);
+    node.0.exec_ok(0, "storage join disk2");
+    node.wait(5);
+    node.0.exec_ok(0, "boot set keymap=de");
+    node.0.machine(0).disks.pop();
+    boot(&mut node);
+    node.wait(135);
+    assert_eq!(node.0.machine(0).power_actions.len(), 1);
 }
