@@ -284,6 +284,14 @@ impl ClusterTransport {
             })
     }
 
+    /// The nodes that have not answered a ping in time, whether or not they count as gone yet.
+    pub fn suspected_nodes(&self, now: Instant) -> SortedSet<u8> {
+        let keepalive = PeerKeepalive::for_peers(self.peers.len());
+        let timeout = keepalive.ping_after.saturating_add(PING_INTERVAL);
+        let suspected = self.peers.iter().filter(|it| now >= it.last_seen + timeout);
+        suspected.map(|it| it.node).collect()
+    }
+
     /// The nodes that have recently claimed another version of the protocol. Such a claim is not authenticated.
     pub fn nodes_of_other_versions(&self, now: Instant) -> SortedSet<u8> {
         let mut nodes = SortedSet::new();

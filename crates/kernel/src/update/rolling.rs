@@ -298,6 +298,9 @@ fn check_data(cx: &KernelContext) -> Result<(), String> {
     if let Some(reason) = database.unavailable_reason() {
         return Err(reason.into());
     }
+    if !cx.get::<Storage>().volumes.is_ready() {
+        return Err("its pool is not mounted".into());
+    }
     if nodes_with_broken_replicas(cx).contains(&own_node(cx)) {
         return Err("its replicas of distributed storage are not whole".into());
     }

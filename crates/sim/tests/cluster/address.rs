@@ -244,6 +244,35 @@ fn a_client_is_served_within_three_seconds_of_a_failure() {
 }
 
 #[test]
+fn the_new_holder_sends_no_request_to_a_replica_on_the_failed_one() {
+    for port in [8000, 8080] {
+        let mut site = Site::cluster(IPV4);
+        let program = programs::compile("web").unwrap();
+        site.world.put_file(0, "web.wasm", &program).unwrap();
+        let option = if port == 8000 {
+            "--expose 80"
+        } else {
+            "--port 8080:80"
+        };
+        site.world.exec_ok(
+            0,
+            &format!("schedule run web.wasm -m 256K --replicas 3 {option}"),
+        );
+        site.wait(4000);
+        let old = site.holder();
+        site.make_leader(old);
+        site.world.crash(old);
+        while holders(&mut site.world).iter().all(|it| *it == old) {
+            site.wait(20);
+        }
+        site.wait(20);
+        for _ in 0..3 {
+            assert_contains(&site.fetch(port, GET), "hello");
+        }
+    }
+}
+
+#[test]
 fn no_request_fails_in_a_drain() {
     for address in [IPV4, IPV6] {
         let mut site = Site::cluster(address);

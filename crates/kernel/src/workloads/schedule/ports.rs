@@ -19,7 +19,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::IpAddr;
 use rayos_base::report::Report;
-use rayos_base::sorted::SortedMap;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_config::{Claim, Configuration, ResourceError};
 use rayos_http::virtual_hosts::is_web_port;
 use rayos_objects::s3;
@@ -29,8 +29,8 @@ use rayos_proxy::resources::BalancerResource;
 use rayos_socket::packet::Endpoint;
 use rayos_workloads::PUBLISHED_PORTS_MAX;
 use rayos_workloads::state::{
-    MESH_PORTS, PROXY_PORTS, Replica, ReplicaId, ScheduleState, ServiceTemplate, address_of,
-    port_of, proxy_port_of,
+    MESH_PORTS, NodeNumber, PROXY_PORTS, Replica, ReplicaId, ScheduleState, ServiceTemplate,
+    address_of, port_of, proxy_port_of,
 };
 
 /// Returns what a node needs this TCP port for.
@@ -136,12 +136,16 @@ pub(super) fn report(state: &ScheduleState, report: &mut Report) {
 }
 
 /// Brings this node's routes and its service directory in line with `state`.
-pub(super) fn update_network(state: &ScheduleState, network: &mut Network) {
+pub(super) fn update_network(
+    state: &ScheduleState,
+    suspected: &SortedSet<NodeNumber>,
+    network: &mut Network,
+) {
     route(state, network);
     let mut entries = DirectoryEntries {
-        listings: listings(state, network),
-        published: published_ports(state, network),
-        peers: peers(state, network),
+        listings: listings(state, suspected, network),
+        published: published_ports(state, suspected, network),
+        peers: peers(state, suspected, network),
         ..DirectoryEntries::default()
     };
     for (node, report) in &state.reports {
@@ -192,15 +196,32 @@ fn reachable_address(
     state.reports.get(&replica.node)?.address
 }
 
+/// The ready replicas of a service, if possible without those on `suspected` nodes. The cluster's address moves before
+/// the plan changes, and its new holder would otherwise make clients wait for the node that has failed.
+fn serving_replicas<'a>(
+    state: &'a ScheduleState,
+    suspected: &'a SortedSet<NodeNumber>,
+    service: &'a str,
+) -> impl Iterator<Item = &'a Replica> {
+    let is_responsive = |it: &Replica| !suspected.contains(&it.node);
+    let has_choice = state.ready_replicas(service).any(is_responsive);
+    let ready = state.ready_replicas(service);
+    ready.filter(move |it| is_responsive(it) || !has_choice)
+}
+
 /// The replicas that the mesh may send requests to.
-fn listings(state: &ScheduleState, network: &Network) -> ServiceListings {
+fn listings(
+    state: &ScheduleState,
+    suspected: &SortedSet<NodeNumber>,
+    network: &Network,
+) -> ServiceListings {
     let served = state
         .plan
         .rollouts
         .iter()
         .filter(|(_, it)| it.target.is_served);
     let listings = served.map(|(name, _)| {
-        let servers = state.ready_replicas(name).filter_map(|replica| {
+        let servers = serving_replicas(state, suspected, name).filter_map(|replica| {
             let node = state.reports.get(&replica.node)?;
             let address = reachable_address(state, network, replica)?;
             let port = port_of(replica.id);
@@ -214,12 +235,13 @@ fn listings(state: &ScheduleState, network: &Network) -> ServiceListings {
 /// The proxy ports of a service's ready replicas, without those of an unsuitable version.
 fn proxy_ports(
     state: &ScheduleState,
+    suspected: &SortedSet<NodeNumber>,
     network: &Network,
     service: &str,
     is_suitable: impl Fn(&ServiceTemplate) -> bool,
 ) -> Vec<Endpoint> {
     let mut endpoints = Vec::new();
-    for replica in state.ready_replicas(service) {
+    for replica in serving_replicas(state, suspected, service) {
         // The plan forgets a version whose update was overtaken by another.
         if state.plan.template(replica).is_none_or(&is_suitable)
             && let Some(address) = reachable_address(state, network, replica)
@@ -231,7 +253,11 @@ fn proxy_ports(
 }
 
 /// The ports of the configuration, and then those that services have again after a rollback.
-fn published_ports(state: &ScheduleState, network: &Network) -> SortedMap<u16, PublishedPort> {
+fn published_ports(
+    state: &ScheduleState,
+    suspected: &SortedSet<NodeNumber>,
+    network: &Network,
+) -> SortedMap<u16, PublishedPort> {
     let services = state.desired.services.iter();
     let configured = services.map(|(name, it)| (name, &it.template));
     let rollouts = state.plan.rollouts.iter();
@@ -245,7 +271,9 @@ fn published_ports(state: &ScheduleState, network: &Network) -> SortedMap<u16, P
             let is_free = reserved_for(port).is_none() && !published.contains_key(&port);
             if is_free && published.len() < PUBLISHED_PORTS_MAX {
                 let service = name.clone();
-                let replicas = proxy_ports(state, network, name, |it| it.ports.contains_key(&port));
+                let replicas = proxy_ports(state, suspected, network, name, |it| {
+                    it.ports.contains_key(&port)
+                });
                 let entry = PublishedPort {
                     service,
                     is_linux,
@@ -258,10 +286,14 @@ fn published_ports(state: &ScheduleState, network: &Network) -> SortedMap<u16, P
     published
 }
 
-fn peers(state: &ScheduleState, network: &Network) -> SortedMap<String, PeerService> {
+fn peers(
+    state: &ScheduleState,
+    suspected: &SortedSet<NodeNumber>,
+    network: &Network,
+) -> SortedMap<String, PeerService> {
     let peers = state.plan.rollouts.iter().filter_map(|(name, rollout)| {
         let scope = rollout.target.peer_scope.clone()?;
-        let replicas = proxy_ports(state, network, name, |template| {
+        let replicas = proxy_ports(state, suspected, network, name, |template| {
             let own = template.peer_scope.as_ref();
             own.is_some_and(|it| it.is_peer_of(&scope))
         });

@@ -28,6 +28,7 @@ use rayos_base::log::Level;
 use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::{Receiver, Sender};
+use rayos_base::sorted::SortedSet;
 use rayos_base::time::{Duration, Instant};
 use rayos_config::{Claims, Configuration};
 use rayos_workloads::lease::{HEARTBEAT_INTERVAL, NodeLeases};
@@ -96,6 +97,8 @@ pub struct Scheduler {
     pub(super) bound: BoundServices,
     pub(super) logs: ServiceLogs,
     pub(super) address: AddressAgent,
+    /// The nodes to whose replicas this node avoids sending requests.
+    suspected: SortedSet<NodeNumber>,
     machines: MachineAgent,
     migrator: Migrator,
     gauge: ResourceGauge,
@@ -198,7 +201,14 @@ impl Scheduler {
             for watcher in self.watchers.drain(..) {
                 watcher.send(());
             }
-            super::ports::update_network(&self.state, cx.get_mut());
+        }
+        let transport = cx.get::<Cluster>().transport();
+        let suspected = transport
+            .map(|it| it.suspected_nodes(now))
+            .unwrap_or_default();
+        if has_changed || suspected != self.suspected {
+            self.suspected = suspected;
+            super::ports::update_network(&self.state, &self.suspected, cx.get_mut());
         }
     }
 
