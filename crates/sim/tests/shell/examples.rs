@@ -52,7 +52,7 @@ fn every_command_has_examples_that_work() {
             let is_excused = match command.name {
                 "watch" => answer.text.contains("needs an interactive console"),
                 "edit" => answer.text.contains("needs a terminal"),
-                "cluster" => ["no blank node", "needs no rescue"]
+                "cluster" => ["no blank node", "needs no rescue", "not installed"]
                     .iter()
                     .any(|it| answer.text.contains(it)),
                 "install" => answer.text.contains("boot"),

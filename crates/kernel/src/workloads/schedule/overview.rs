@@ -45,7 +45,7 @@ pub(super) const COMMANDS: CommandTable = &[
         actions! {
             "nodes" [] "list all nodes with their state, role and workloads", READ_ONLY, read_only(list_nodes);
         },
-    ).with_examples(&["cluster nodes", "cluster admit token=7kq2-m9xd-04tb-hw55", "cluster drain 3", "cluster remove 3", "cluster address add 10.77.0.250", "cluster update rayos.update", "cluster rescue"]),
+    ).with_examples(&["cluster nodes", "cluster admit token=7kq2-m9xd-04tb-hw55", "cluster update rayos.update", "cluster drain 3", "cluster remove 3", "cluster address add 10.77.0.250", "cluster rescue"]),
 ];
 
 pub(crate) struct ClusterOverview {
