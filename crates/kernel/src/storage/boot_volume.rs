@@ -1,6 +1,6 @@
 //! Reads files from a boot partition, which is never mounted.
 
-use super::raw_runner::SECTORS_MAX;
+use super::raw_runner::REQUEST_SECTORS;
 use super::run_raw_request;
 use crate::subsystem::{Failure, TaskContext};
 use alloc::boxed::Box;
@@ -70,24 +70,24 @@ async fn run<T>(
     let mut cache = VecDeque::<(u64, Box<[u8]>)>::new();
     for _ in 0..volume.sectors {
         let cached = &mut |sector: u64| -> Option<Sector> {
-            let (_, bytes) = cache.iter().find(|it| it.0 == sector / SECTORS_MAX)?;
-            let offset = (sector % SECTORS_MAX) as usize * SECTOR_BYTES;
+            let (_, bytes) = cache.iter().find(|it| it.0 == sector / REQUEST_SECTORS)?;
+            let offset = (sector % REQUEST_SECTORS) as usize * SECTOR_BYTES;
             bytes.get(offset..)?.first_chunk().copied()
         };
         let sectors = &mut ReadOnlySectors::new(cached, ACCESSES_MAX);
         let index = match resume(&mut FatVolume { sectors, geometry }) {
             Ok(value) => return Ok(value),
             Err(FatAbort::Failed(error)) => return Err(error.into()),
-            Err(FatAbort::CacheMiss(sector)) => sector / SECTORS_MAX,
+            Err(FatAbort::CacheMiss(sector)) => sector / REQUEST_SECTORS,
         };
         cache.truncate(CACHED_READS - 1);
-        cache.push_front((index, read(cx, volume, index * SECTORS_MAX).await?));
+        cache.push_front((index, read(cx, volume, index * REQUEST_SECTORS).await?));
     }
     Err(DAMAGED.into())
 }
 
 async fn read(cx: &mut TaskContext, volume: DiskRegion, sector: u64) -> Result<Box<[u8]>, Failure> {
-    let count = SECTORS_MAX.min(volume.sectors.saturating_sub(sector));
+    let count = REQUEST_SECTORS.min(volume.sectors.saturating_sub(sector));
     let first = volume.absolute_sector(sector, count).ok_or(DAMAGED)?;
     let request = IoRequest::for_kernel(
         IoOwner::BootLog,

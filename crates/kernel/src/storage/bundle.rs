@@ -2,7 +2,7 @@
 //!
 //! They are those of its update, or else those of the installation, whose digests are boot settings.
 
-use super::limits::DISK_COMMAND_BYTES;
+use super::limits::RAW_REQUEST_BYTES;
 use super::{Lookup, Storage, run_raw_request};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use alloc::string::String;
@@ -104,8 +104,8 @@ pub(crate) async fn read_slot(
         .try_grow_exact((range.end - range.start) as usize)
         .or(Err(FileError::NoMemory))?;
     let aligned = range.start - range.start % SECTOR_BYTES as u64;
-    for at in (aligned..range.end).step_by(DISK_COMMAND_BYTES) {
-        let count = DISK_COMMAND_BYTES.min((range.end - at) as usize);
+    for at in (aligned..range.end).step_by(RAW_REQUEST_BYTES) {
+        let count = RAW_REQUEST_BYTES.min((range.end - at) as usize);
         let sectors = count.div_ceil(SECTOR_BYTES) as u64;
         let first = slot.absolute_sector(at / SECTOR_BYTES as u64, sectors);
         let first = first.ok_or("the update exceeds its slot")?;

@@ -1,10 +1,10 @@
 //! Runs raw disk commands; each ends when its disk request completes.
 //!
-//! Limits: `DISK_COMMANDS_MAX` at the same time, `DISK_COMMAND_BYTES` each.
+//! Limits: `DISK_COMMANDS_MAX` at the same time, `RAW_REQUEST_BYTES` each.
 //! Invariants: a buffer is owned by either the disk or its slot; a cancelled command keeps its slot until the disk has
 //! returned the buffer.
 
-use crate::storage::limits::{DISK_COMMAND_BYTES, DISK_COMMANDS_MAX};
+use crate::storage::limits::{DISK_COMMAND_BYTES, DISK_COMMANDS_MAX, RAW_REQUEST_BYTES};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
@@ -17,6 +17,7 @@ use rayos_block::{IoCompletion, IoError, IoMemory, IoRequest, SubmitIo};
 
 /// Maximum number of sectors that one command reads or writes.
 pub(crate) const SECTORS_MAX: u64 = (DISK_COMMAND_BYTES / SECTOR_BYTES) as u64;
+pub(super) const REQUEST_SECTORS: u64 = (RAW_REQUEST_BYTES / SECTOR_BYTES) as u64;
 
 /// The bytes that were read or written, or the disk's error.
 pub(crate) type RawDiskResult = Result<Box<[u8]>, Failure>;
@@ -40,7 +41,7 @@ impl RawDiskRunner {
     pub const NO_MEMORY_MESSAGE: &str = "no memory for disk commands; add memory to the machine";
 
     pub fn new(memory: &mut dyn IoMemory) -> Self {
-        let buffers = (0..DISK_COMMANDS_MAX).filter_map(|_| memory.take_buffer(DISK_COMMAND_BYTES));
+        let buffers = (0..DISK_COMMANDS_MAX).filter_map(|_| memory.take_buffer(RAW_REQUEST_BYTES));
         let slots = buffers.map(|buffer| Slot {
             buffer: Some(buffer),
             running: None,
@@ -49,6 +50,10 @@ impl RawDiskRunner {
             slots: slots.collect(),
             ..Self::default()
         }
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        !self.slots.is_empty() && self.slots.iter().all(|it| it.running.is_some())
     }
 
     pub(super) fn start(
@@ -82,11 +87,12 @@ impl RawDiskRunner {
             buffer.bytes_mut()[..bytes.len()].copy_from_slice(bytes);
         }
         let sector = request.sector;
-        let submitted = if request.data.is_none() || (1..=SECTORS_MAX).contains(&request.sectors) {
-            io.submit(now, request)
-        } else {
-            Err((IoError::Disk(DiskError::OutOfRange { sector }), request))
-        };
+        let submitted =
+            if request.data.is_none() || (1..=REQUEST_SECTORS).contains(&request.sectors) {
+                io.submit(now, request)
+            } else {
+                Err((IoError::Disk(DiskError::OutOfRange { sector }), request))
+            };
         if let Err((error, request)) = submitted {
             let result = Err(error);
             self.on_done(IoCompletion { request, result });

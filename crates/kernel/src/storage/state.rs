@@ -314,6 +314,11 @@ pub(crate) async fn run_raw_request(
     request: IoRequest,
     bytes: &[u8],
 ) -> Result<RawDiskResult, Failure> {
+    // Otherwise a few sessions that repeat `update status` could fail an update.
+    if request.tag.owner == IoOwner::Update {
+        cx.wait_until(|kernel| !kernel.get::<Storage>().raw_runner.is_busy())
+            .await;
+    }
     let result = cx.request(|kernel, reply| {
         let now = kernel.now();
         let storage = kernel.get_mut::<Storage>();

@@ -6,7 +6,7 @@
 
 use super::Lookup;
 use crate::storage::bundle::{UpdateBundle, read_slot};
-use crate::storage::limits::DISK_COMMAND_BYTES;
+use crate::storage::limits::RAW_REQUEST_BYTES;
 use crate::storage::{Storage, run_raw_request};
 use crate::subsystem::{KernelContext, TaskContext};
 use alloc::boxed::Box;
@@ -96,7 +96,7 @@ impl UpdateArea {
         self.flush(cx).await
     }
 
-    /// Writes at most `DISK_COMMAND_BYTES`, padding the last sector.
+    /// Writes at most `RAW_REQUEST_BYTES`, padding the last sector.
     pub(super) async fn write(
         self,
         cx: &mut TaskContext,
@@ -163,8 +163,8 @@ impl UpdateArea {
     ) -> Result<Digest, Failure> {
         let mut hasher = Hasher::default();
         let aligned = range.start - range.start % SECTOR_BYTES as u64;
-        for at in (aligned..range.end).step_by(DISK_COMMAND_BYTES) {
-            let count = DISK_COMMAND_BYTES.min((range.end - at) as usize);
+        for at in (aligned..range.end).step_by(RAW_REQUEST_BYTES) {
+            let count = RAW_REQUEST_BYTES.min((range.end - at) as usize);
             let bytes = self
                 .read(cx, first + at / SECTOR_BYTES as u64, count)
                 .await?;
@@ -179,7 +179,7 @@ impl UpdateArea {
         cx: &mut TaskContext,
         slot: &KernelSlot,
     ) -> Result<KernelDigests, Failure> {
-        let start = self.read(cx, slot.sector, DISK_COMMAND_BYTES).await?;
+        let start = self.read(cx, slot.sector, RAW_REQUEST_BYTES).await?;
         let segments = KernelSegments::parse(&start).filter(|it| it.data.end <= slot.package.bytes);
         let KernelSegments { code_bytes, data } =
             segments.ok_or("the update is not a RayOS kernel")?;
@@ -203,12 +203,12 @@ impl UpdateArea {
         bytes: usize,
     ) -> Result<Box<[u8]>, Failure> {
         let sectors = bytes.div_ceil(SECTOR_BYTES) as u64;
-        let request = IoRequest::for_kernel(IoOwner::Raw(None), self.0.disk, Read, sector, sectors);
+        let request = IoRequest::for_kernel(IoOwner::Update, self.0.disk, Read, sector, sectors);
         run_raw_request(cx, request, &[]).await?
     }
 
     pub(super) async fn flush(self, cx: &mut TaskContext) -> Result<(), Failure> {
-        let request = IoRequest::for_kernel(IoOwner::Raw(None), self.0.disk, Flush, 0, 0);
+        let request = IoRequest::for_kernel(IoOwner::Update, self.0.disk, Flush, 0, 0);
         run_raw_request(cx, request, &[]).await?.map(drop)
     }
 }

@@ -8,7 +8,7 @@ use crate::cluster::kv::{self, Database, FieldCondition, TableUpdate};
 use crate::cluster::objects::{ObjectStore, has_placement_map};
 use crate::encryption::sealing;
 use crate::storage::Storage;
-use crate::storage::limits::DISK_COMMAND_BYTES;
+use crate::storage::limits::RAW_REQUEST_BYTES;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::schedule::{Scheduler, maintenance};
 use alloc::format;
@@ -358,8 +358,8 @@ async fn send_slot(cx: &mut TaskContext, upload: &mut Upload) -> Result<(), Fail
         size: UpdatePackage::HEADER_BYTES + bytes,
     };
     upload.write(cx, header, &slot.package.to_bytes()).await?;
-    for at in (0..bytes).step_by(DISK_COMMAND_BYTES) {
-        let count = DISK_COMMAND_BYTES.min(bytes - at);
+    for at in (0..bytes).step_by(RAW_REQUEST_BYTES) {
+        let count = RAW_REQUEST_BYTES.min(bytes - at);
         let sector = slot.sector + (at / SECTOR_BYTES) as u64;
         let chunk = area.read(cx, sector, count).await?;
         upload.write(cx, header, &chunk[..count]).await?;

@@ -4,7 +4,7 @@ use super::area::UpdateArea;
 use super::{Lookup, RunningKernel, Updates, has_address, log, settings};
 use crate::encryption::sealing;
 use crate::storage::commands::files::is_storage_ready;
-use crate::storage::limits::DISK_COMMAND_BYTES;
+use crate::storage::limits::RAW_REQUEST_BYTES;
 use crate::subsystem::{Failure, TaskContext};
 use alloc::rc::Rc;
 use alloc::vec::Vec;
@@ -157,7 +157,7 @@ impl SlotWriter<'_> {
         if self.written + self.buffer.len() as u64 > bytes.min(self.slots.area.slot_bytes()) {
             return Err("the update is longer than its header says, or too large for the slots of this node's disk".into());
         }
-        while let count @ 1.. = DISK_COMMAND_BYTES.min((bytes - self.written) as usize)
+        while let count @ 1.. = RAW_REQUEST_BYTES.min((bytes - self.written) as usize)
             && self.buffer.len() >= count
         {
             let sector = self.first + self.written / SECTOR_BYTES as u64;

@@ -147,8 +147,8 @@ fn three_pcs_are_updated_under_load_and_a_kernel_that_cannot_rejoin_goes_back() 
         "update the kernel of an installed node",
         "good",
     )?;
-    // With another name for the protocol, every handshake between nodes fails.
-    let bad = patched(&files.kernel, "25519_ChaChaPoly", "bad")?;
+    // With another label for their keys, the other nodes drop its handshakes.
+    let bad = patched(&files.kernel, "rayos node mac", "bad")?;
     let site = Site::new(files)?;
     let mut pcs = site.cluster()?;
     let program = rayos_sim::programs::compile("web").map_err(anyhow::Error::msg)?;
