@@ -1,4 +1,4 @@
-//! The settings that `boot set` stores on an installed disk, in place of those in `rayos.cfg`.
+//! The settings that `boot set` stores in place of those in `rayos.cfg`.
 //!
 //! Two slots hold texts, and one sector says which counts. Each has its own 4 KiB before the first partition. They are
 //! valid for one installation and one `rayos.cfg`, so editing that file overrides them.

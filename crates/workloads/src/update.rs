@@ -30,7 +30,7 @@ pub struct ClusterUpdate {
     pub name: String,
     /// The node on which the command was typed. It goes last, so that the admin can watch.
     pub origin: NodeNumber,
-    /// Whether a cluster of two nodes may stop for each reboot.
+    /// Whether a cluster of two nodes may stop for each reboot, and services may be left behind.
     pub is_forced: bool,
     pub decision: Option<UpdateDecision>,
     pub is_finished: bool,
@@ -95,8 +95,10 @@ pub struct UpdateView {
     pub is_storage_whole: bool,
     /// Whether the replicas that can leave this node have left it.
     pub drain: Result<(), String>,
-    /// Whether this node's replicas of data and of services are whole.
-    pub health: Result<(), String>,
+    /// Whether this node's replicas of data are whole.
+    pub data: Result<(), String>,
+    /// Whether the services are as ready as they were before the turn.
+    pub readiness: Result<(), String>,
 }
 
 #[derive(PartialEq, Eq, Debug)]
@@ -175,12 +177,25 @@ impl ClusterUpdate {
                 _ => self.take_turn(view),
             };
         };
-        match &view.drain {
+        match self.unless_waived(&view.drain, view) {
             Err(reason) if view.waited >= DRAIN_TIMEOUT => self.fail(view.node, reason),
             Err(reason) => UpdateStep::Wait(reason.clone()),
             Ok(()) if stage != TurnStage::Rebooting => self.enter(TurnStage::Rebooting),
             Ok(()) if view.slot == SlotState::Staged => self.if_safe(view, UpdateStep::Activate),
             Ok(()) => self.if_safe(view, UpdateStep::Reboot),
+        }
+    }
+
+    /// In a forced update, a service can delay a step but not fail it.
+    fn unless_waived<'a>(
+        &self,
+        check: &'a Result<(), String>,
+        view: &UpdateView,
+    ) -> Result<(), &'a String> {
+        let is_waived = self.is_forced && view.waited >= DRAIN_TIMEOUT;
+        match check {
+            Err(reason) if !is_waived => Err(reason),
+            _ => Ok(()),
         }
     }
 
@@ -198,7 +213,11 @@ impl ClusterUpdate {
             Some(TurnStage::Verifying) => {}
             Some(_) => return self.enter(TurnStage::Verifying),
         }
-        match &view.health {
+        match view
+            .data
+            .as_ref()
+            .and(self.unless_waived(&view.readiness, view))
+        {
             Err(reason) if view.waited >= VERIFY_TIMEOUT => self.fail(view.node, reason),
             Err(reason) => UpdateStep::Wait(reason.clone()),
             Ok(()) if view.waited < SETTLE_TIME => UpdateStep::Wait("its trial is running".into()),
@@ -223,7 +242,10 @@ impl ClusterUpdate {
 
     /// Keeps the turn until the node is whole on its old kernel.
     fn end_rollback(&self, view: &UpdateView) -> UpdateStep {
-        match (self.stage_of(view.node), &view.health) {
+        match (
+            self.stage_of(view.node),
+            view.data.as_ref().and(view.readiness.as_ref()),
+        ) {
             (Some(TurnStage::Draining | TurnStage::Rebooting), _) => {
                 self.enter(TurnStage::Verifying)
             }
@@ -336,7 +358,7 @@ mod tests {
     /// Runs an update with random power cuts and delays. Returns whether it was aborted.
     fn run(prng: &mut Prng) -> bool {
         let mut update = ClusterUpdate {
-            is_forced: true,
+            is_forced: prng.one_in(2),
             ..ClusterUpdate::default()
         };
         let mut slots = [SlotState::Absent; NODES];
@@ -364,9 +386,10 @@ mod tests {
                 is_safe_to_stop: !prng.one_in(4),
                 is_storage_whole: !prng.one_in(4),
                 drain: check(prng),
-                health: check(prng),
+                data: check(prng),
+                readiness: check(prng),
             };
-            has_passed[index] |= *slot == SlotState::OnTrial && view.health.is_ok();
+            has_passed[index] |= *slot == SlotState::OnTrial && view.data.is_ok();
             match update.next_step(&view) {
                 UpdateStep::Wait(_) => {}
                 UpdateStep::Write(next) => update = next,
@@ -376,7 +399,8 @@ mod tests {
                 UpdateStep::Reboot => {
                     assert_eq!(update.stage_of(view.node), Some(TurnStage::Rebooting));
                     assert!(view.is_safe_to_stop);
-                    assert!(update.is_aborted() || (view.is_storage_whole && view.drain.is_ok()));
+                    let is_drained = view.drain.is_ok() || update.is_forced;
+                    assert!(update.is_aborted() || (view.is_storage_whole && is_drained));
                     *slot = after_boot(*slot);
                 }
                 UpdateStep::Confirm => {

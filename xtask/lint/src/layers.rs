@@ -10,16 +10,17 @@ use super::tokens::{Token, TokenKind, matches_at};
 pub const NAME: &str = "layers";
 
 /// The layers of `crates/kernel/src`, lowest first, as drawn in `docs/design/architecture.md`.
-const LAYERS: [(&str, &[&str]); 10] = [
+const LAYERS: [(&str, &[&str]); 11] = [
     ("1", &["config", "sched", "handlers"]),
     ("2", &["subsystem"]),
     ("3", &["net", "storage", "security"]),
     ("4", &["clients", "cluster", "encryption"]),
+    ("4b", &["certificates"]),
+    ("5", &["workloads", "mesh", "persist"]),
     (
-        "5",
-        &["workloads", "mesh", "persist", "update", "certificates"],
+        "6",
+        &["observe", "threats", "foresight", "backup", "update"],
     ),
-    ("6", &["observe", "threats", "foresight", "backup"]),
     ("7", &["api", "system"]),
     ("7b", &["registry"]),
     ("7c", &["shell"]),

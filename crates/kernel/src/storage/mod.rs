@@ -7,6 +7,7 @@ pub(crate) mod benchmark;
 pub(crate) mod boot_volume;
 mod buffer_pool;
 pub(crate) mod bundle;
+pub(crate) mod bundle_source;
 pub(crate) mod commands;
 pub mod limits;
 pub(crate) mod pool;

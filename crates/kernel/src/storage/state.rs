@@ -6,7 +6,7 @@
 use super::Lookup;
 use super::benchmark::DiskBenchmark;
 use super::buffer_pool::DmaBufferPool;
-use super::bundle::Bundle;
+use super::bundle_source::Bundle;
 use super::pool::DiskPool;
 use super::raw_runner::{RawDiskResult, RawDiskRunner};
 use super::system_disk::{SubsystemLogs, SystemDisk, SystemDiskChange};

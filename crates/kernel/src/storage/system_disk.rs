@@ -7,7 +7,6 @@
 //! during a tick are submitted at the end of that tick.
 
 use super::buffer_pool::DmaBufferPool;
-use super::pool::LogDisks;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
@@ -16,8 +15,37 @@ use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use rayos_block::retry::DiskBackoff;
 use rayos_block::{IoMemory, SubmitIo};
-use rayos_partition::{DiskLayout, DiskLayouts, LogMirror, log_setup};
+use rayos_partition::{DiskLayout, DiskLayouts, LogMirror, MirrorMembers, log_setup};
+use rayos_volumes::PoolOrigin;
 use rayos_wal::{Log, LogArea, LogError, LogId, Lsn, WalEvent};
+
+/// Disks on which the logs can be opened. At least one is healthy.
+pub struct LogDisks {
+    pub members: MirrorMembers,
+    pub origin: PoolOrigin,
+    /// The disk for files and updates, which are not mirrored. It may be stale.
+    pub system: DiskLayout,
+}
+
+impl LogDisks {
+    pub fn single(layout: DiskLayout) -> Self {
+        let mut members = MirrorMembers::default();
+        // The list has room for all disks.
+        let _ = members.healthy.push(layout);
+        Self {
+            members,
+            origin: origin_of(&layout),
+            system: layout,
+        }
+    }
+}
+
+pub(super) const fn origin_of(layout: &DiskLayout) -> PoolOrigin {
+    PoolOrigin {
+        log_sectors: layout.log.sectors,
+        is_installed: layout.boot.is_some(),
+    }
+}
 
 #[derive(Default)]
 pub enum SystemDisk {

@@ -5,7 +5,8 @@
 //! confirmed itself. Invariant: the slot of `good` is never written.
 
 use super::Lookup;
-use crate::storage::bundle::{UpdateBundle, read_slot};
+use crate::storage::bundle::read_slot;
+use crate::storage::bundle_source::UpdateBundle;
 use crate::storage::limits::RAW_REQUEST_BYTES;
 use crate::storage::{Storage, run_raw_request};
 use crate::subsystem::{KernelContext, TaskContext};

@@ -3,7 +3,7 @@
 use super::area::UpdateArea;
 use super::{Lookup, measure_own_code};
 use crate::storage::Storage;
-use crate::storage::bundle::BundleSource;
+use crate::storage::bundle_source::BundleSource;
 use crate::subsystem::{Failure, TaskContext};
 use rayos_boot::{KernelSlot, TrialState, UpdatePackage};
 

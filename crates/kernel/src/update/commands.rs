@@ -1,8 +1,9 @@
-//! `update` and `cluster update`: install a signed kernel beside the running one.
+//! `update` and `cluster update`: install a signed update.
 
 use super::rolling::{self, ROUND};
 use super::slot::{NO_AREA, Slots, find_area};
 use super::{Lookup, TASK_TIMEOUT, Updates};
+use crate::cluster::objects::ObjectStore;
 use crate::encryption::sealing;
 use crate::storage::commands::files::stream_chunks;
 use crate::subsystem::*;
@@ -142,6 +143,10 @@ fn check_members(cx: &KernelContext, is_forced: bool) -> Result<(), Failure> {
     let members = rolling::members(cx);
     if let Some(node) = members.iter().find(|it| !rolling::is_up(**it, cx)) {
         return Err(format!("node {node} is down; start it or remove it first").into());
+    }
+    let replicas = cx.get::<ObjectStore>().node().map(|it| it.map().replicas);
+    if members.len() > 1 && replicas.is_some_and(|it| it < 3) && !is_forced {
+        return Err("with fewer than 3 replicas, distributed storage stops during each reboot; add --force to do it anyway".into());
     }
     if members.len() == 2 && !is_forced {
         return Err(

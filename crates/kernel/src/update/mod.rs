@@ -4,6 +4,7 @@
 //! signed kernel.
 
 mod area;
+mod boot_commands;
 mod bundle;
 mod commands;
 mod rolling;
@@ -38,7 +39,7 @@ use rayos_workloads::update::{NodeProgress, UpdateDecision};
 uses!(Updates: Storage, Network, Cluster, Database, ObjectStore, Scheduler);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    commands: &[commands::COMMANDS, settings::COMMANDS],
+    commands: &[commands::COMMANDS, boot_commands::COMMANDS],
     ..SubsystemEntry::with_constructor(|_| Box::<Updates>::default())
 };
 

@@ -1,4 +1,6 @@
-//! This node's part in an update of the cluster. `rayos_workloads::update` has the rules.
+//! This node's part in an update of the cluster.
+//!
+//! `rayos_workloads::update` has the rules.
 
 use super::slot::{Slots, find_area};
 use super::{Lookup, RunningKernel, TASK_TIMEOUT, Updates, log, reboot};
@@ -270,7 +272,8 @@ fn view(update: &ClusterUpdate, slot: SlotState, cx: &KernelContext) -> UpdateVi
         is_safe_to_stop: database.can_spare_this_node(cx.now()),
         is_storage_whole: members(cx).iter().all(|it| !broken.contains(it)),
         drain: maintenance::check_drained(&services, cx),
-        health: check_data(cx).and_then(|()| maintenance::check_ready(&services, cx)),
+        data: check_data(cx),
+        readiness: maintenance::check_ready(&services, cx),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The life of an update on one node: it is staged, activated, and then confirmed or discarded.
+//! Stages an update on this node, activates it, and confirms or discards it.
 
 use super::area::UpdateArea;
 use super::{Lookup, RunningKernel, Updates, has_address, log, settings};

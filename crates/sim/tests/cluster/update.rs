@@ -284,6 +284,28 @@ fn a_node_passes_only_when_its_replicas_are_back() {
 }
 
 #[test]
+fn exclusive_pinned_and_local_services_do_not_hold_it_up() {
+    let mut rig = Rig::new(3);
+    let world = &mut rig.site.world;
+    world
+        .put_file(0, "web.wasm", &programs::compile("web").unwrap())
+        .unwrap();
+    for line in [
+        "containers run web.wasm -m 256K --name once --port 8081",
+        "containers run web.wasm -m 256K --name local --port 8082 --restart always",
+        "schedule run web.wasm -m 256K --name pinned --expose 80 --node 2",
+        "schedule run web.wasm -m 256K --name single --expose 80 --exclusive",
+    ] {
+        world.exec_ok(0, line);
+    }
+    rig.site.wait(5000);
+    rig.expect(0, "cluster update new", "all nodes have");
+    rig.run_until(1, "complete");
+    let services = rig.site.world.exec_ok(0, "schedule");
+    assert_eq!(services.matches("running").count(), 3, "{services}");
+}
+
+#[test]
 fn no_node_reboots_unless_all_trust_the_update() {
     let mut rig = Rig::new(3);
     rig.site

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use rayos_tests::lab::pcs::{FLOATING, Pc, Site, WITHIN, boot_files};
@@ -14,8 +14,6 @@ use xtask::image::{Bundle, update};
 
 const KEY: [u8; 32] = [7; 32];
 const HOST: &str = "web.mesh";
-/// The pause between a client's requests, which leaves the host's processors to the PCs.
-const THINK_TIME: Duration = Duration::from_millis(100);
 
 /// Signs a kernel in which `text` is in upper case.
 fn patched(kernel: &[u8], text: &str, name: &str) -> Result<Vec<u8>> {
@@ -36,12 +34,20 @@ fn connect(site: &Site, port: u16) -> Result<BufReader<TcpStream>> {
     Ok(BufReader::new(stream))
 }
 
+/// Repeats a request until `is_done`, with pauses that leave the host's processors to the PCs.
+fn repeat(is_done: &AtomicBool, mut request: impl FnMut() -> Result<()>) -> Result<()> {
+    poll::until("the end of the load", 3 * WITHIN, || {
+        request()?;
+        Ok(is_done.load(Relaxed).then_some(()))
+    })
+}
+
 /// Keeps its connection for as long as the server allows, and never repeats a request.
 fn http1_client(site: &Site, is_done: &AtomicBool) -> Result<usize> {
     let request = format!("GET / HTTP/1.1\r\nHost: {HOST}\r\n\r\n");
     let mut stream = connect(site, 80)?;
     let mut count = 0;
-    while !is_done.load(Relaxed) {
+    repeat(is_done, || {
         stream.get_mut().write_all(request.as_bytes())?;
         let mut response = String::new();
         while !response.ends_with("hello\n") {
@@ -52,11 +58,11 @@ fn http1_client(site: &Site, is_done: &AtomicBool) -> Result<usize> {
             );
         }
         count += 1;
-        std::thread::sleep(THINK_TIME);
         if response.to_lowercase().contains("connection: close") {
             stream = connect(site, 80)?;
         }
-    }
+        Ok(())
+    })?;
     Ok(count)
 }
 
@@ -66,11 +72,12 @@ fn http2_client(site: &Site, is_done: &AtomicBool) -> Result<usize> {
         "curl -ksS --fail --fail-early --http2 --rate 5/s --resolve {HOST}:443:{FLOATING} 'https://{HOST}/[1-{BATCH}]'"
     );
     let mut count = 0;
-    while !is_done.load(Relaxed) {
+    repeat(is_done, || {
         let pages = shell(&site.lab, &line)?;
         ensure!(pages == "hello\n".repeat(BATCH), "{pages}");
         count += BATCH;
-    }
+        Ok(())
+    })?;
     Ok(count)
 }
 
@@ -85,10 +92,10 @@ fn increment(site: &Site) -> Result<u64> {
 /// A lost write would make the counter repeat a value.
 fn store_client(site: &Site, is_done: &AtomicBool) -> Result<usize> {
     let mut values = Vec::new();
-    while !is_done.load(Relaxed) {
+    repeat(is_done, || {
         values.extend(increment(site).ok());
-        std::thread::sleep(THINK_TIME);
-    }
+        Ok(())
+    })?;
     values.push(increment(site)?);
     ensure!(values.is_sorted_by(|a, b| a < b), "{values:?}");
     Ok(values.len())

@@ -4,7 +4,7 @@
 //! durable. Each log starts with a full copy of the volume table.
 
 use super::DiskPool;
-use super::logs::origin_of;
+use crate::storage::system_disk::origin_of;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::limits::DISKS_MAX;

@@ -2,38 +2,11 @@
 
 use super::journal::{JournalCopy, JournalCopyState};
 use super::{DiskPool, MountDecision};
+use crate::storage::system_disk::LogDisks;
 use alloc::vec;
 use alloc::vec::Vec;
 use rayos_partition::{DiskLayout, DiskLayouts, LogMirror, MirrorMembers};
-use rayos_volumes::{MemberState, PoolFailure, PoolOrigin, Volumes};
-
-/// Disks on which the logs can be opened. At least one is healthy.
-pub struct LogDisks {
-    pub members: MirrorMembers,
-    pub origin: PoolOrigin,
-    /// The disk for files and updates, which are not mirrored. It may be stale.
-    pub system: DiskLayout,
-}
-
-impl LogDisks {
-    pub fn single(layout: DiskLayout) -> Self {
-        let mut members = MirrorMembers::default();
-        // The list has room for all disks.
-        let _ = members.healthy.push(layout);
-        Self {
-            members,
-            origin: origin_of(&layout),
-            system: layout,
-        }
-    }
-}
-
-pub(super) const fn origin_of(layout: &DiskLayout) -> PoolOrigin {
-    PoolOrigin {
-        log_sectors: layout.log.sectors,
-        is_installed: layout.boot.is_some(),
-    }
-}
+use rayos_volumes::{MemberState, PoolFailure, Volumes};
 
 impl DiskPool {
     /// The members that are present, each with its index.

@@ -13,8 +13,6 @@
 mod journal;
 mod logs;
 
-pub(super) use logs::LogDisks;
-
 use super::buffer_pool::DmaBufferPool;
 use super::system_disk::{accept_loss_message, log_events};
 use alloc::vec::Vec;

@@ -4,6 +4,8 @@ use super::moves::movable_replicas;
 use super::subsystem::node;
 use super::{Lookup, Scheduler};
 use crate::subsystem::KernelContext;
+use crate::workloads::containers::Containers;
+use crate::workloads::containers::settings::RestartPolicy;
 use alloc::format;
 use alloc::string::String;
 use rayos_workloads::state::{Binding, Replica};
@@ -25,17 +27,41 @@ pub(crate) fn ready_counts(cx: &KernelContext) -> ReadyCounts {
             }
         }
     }
+    // These stay stopped after any reboot.
+    for container in cx.get::<Containers>().table.listed() {
+        let settings = &container.settings;
+        if !settings.is_scheduled() && settings.restart == RestartPolicy::Never {
+            counts.remove(settings.name.as_str());
+        }
+    }
     counts
 }
 
-/// Fails while a replica of one of `services` has yet to leave this node.
+/// Fails while a replica of one of `services` has yet to leave this node, or its successor is not ready.
 pub(crate) fn check_drained(services: &ReadyCounts, cx: &KernelContext) -> Result<(), String> {
     let state = &cx.get::<Scheduler>().state;
     let is_stopping = |it: &&Replica| it.is_leaving() || state.stops_for_reboot(it);
     let stopping = state.plan.replicas_on(node(cx)).filter(is_stopping);
-    let mut leaving = movable_replicas(cx).chain(stopping);
-    match leaving.find(|it| services.contains_key(&it.service)) {
-        Some(replica) => Err(format!("{} has not left the node", replica.name())),
+    // The planner keeps the old replicas of a service that lacks some.
+    let was_whole =
+        |it: &&Replica| services.get(&it.service) >= Some(&state.wanted_running(&it.service));
+    let moving = movable_replicas(cx).filter(|it| was_whole(it) || it.migration.is_some());
+    if let Some(replica) = moving
+        .chain(stopping)
+        .find(|it| services.contains_key(&it.service))
+    {
+        return Err(format!("{} has not left the node", replica.name()));
+    }
+    let is_starting =
+        |it: &&Replica| !it.is_leaving() && !state.is_ready(it) && !state.is_completed(it);
+    match state
+        .plan
+        .replicas
+        .iter()
+        .filter(was_whole)
+        .find(is_starting)
+    {
+        Some(replica) => Err(format!("{} is not ready", replica.name())),
         None => Ok(()),
     }
 }
