@@ -5,7 +5,7 @@ use super::subsystem::node;
 use super::{Lookup, Scheduler};
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::Containers;
-use crate::workloads::containers::settings::RestartPolicy;
+use crate::workloads::containers::RestartPolicy;
 use alloc::format;
 use alloc::string::String;
 use rayos_workloads::state::{Binding, Replica};
