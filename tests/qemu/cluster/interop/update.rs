@@ -15,13 +15,15 @@ use xtask::image::{Bundle, update};
 const KEY: [u8; 32] = [7; 32];
 const HOST: &str = "web.mesh";
 
-/// Signs a kernel in which `text` is in upper case.
-fn patched(kernel: &[u8], text: &str, name: &str) -> Result<Vec<u8>> {
+/// Signs a kernel in which `texts` are in upper case.
+fn patched(kernel: &[u8], texts: &[&str], name: &str) -> Result<Vec<u8>> {
     let mut kernel = kernel.to_vec();
-    for at in 0..kernel.len() {
-        if kernel[at..].starts_with(text.as_bytes()) {
-            kernel[at..][..text.len()].make_ascii_uppercase();
-        }
+    for text in texts {
+        let at = kernel
+            .windows(text.len())
+            .position(|it| it == text.as_bytes());
+        let at = at.with_context(|| format!("the kernel does not contain {text}"))?;
+        kernel[at..][..text.len()].make_ascii_uppercase();
     }
     update::sign_package(&kernel, &Bundle::default(), name, &KEY)
 }
@@ -151,11 +153,11 @@ fn three_pcs_are_updated_under_load_and_a_kernel_that_cannot_rejoin_goes_back() 
     let files = boot_files(&format!("store=open {}", update::key_setting(&KEY)))?;
     let good = patched(
         &files.kernel,
-        "update the kernel of an installed node",
+        &["update the kernel of an installed node"],
         "good",
     )?;
-    // With another label for their keys, the other nodes drop its handshakes.
-    let bad = patched(&files.kernel, "rayos node mac", "bad")?;
+    // This breaks both handshakes: with node keys, and with the cluster key.
+    let bad = patched(&files.kernel, &["rayos node mac", "Noise_NNpsk0"], "bad")?;
     let site = Site::new(files)?;
     let mut pcs = site.cluster()?;
     let program = rayos_sim::programs::compile("web").map_err(anyhow::Error::msg)?;
@@ -166,12 +168,12 @@ fn three_pcs_are_updated_under_load_and_a_kernel_that_cannot_rejoin_goes_back() 
     site.ssh("diststore put notes/first kept")?;
     pcs[0].wait_for_count("ps", "ready", 3)?;
 
-    ensure!(update_under_load(&site, &good)?.contains("complete"));
     ensure!(update_under_load(&site, &bad)?.contains("did not rejoin"));
-    ensure!(count_answers(&mut pcs, "help update", "UPDATE THE KERNEL")? == 3);
+    // The other two have never tried it.
     ensure!(count_answers(&mut pcs, "update status", "rolled back")? == 1);
-    // The other two have not rebooted since they confirmed the good one.
-    ensure!(count_answers(&mut pcs, "log info | match good", "good is ready")? == 2);
+    ensure!(count_answers(&mut pcs, "update status", "as installed")? == 3);
+    ensure!(update_under_load(&site, &good)?.contains("complete"));
+    ensure!(count_answers(&mut pcs, "help update", "UPDATE THE KERNEL")? == 3);
     ensure!(site.ssh("diststore get notes/first")?.contains("kept"));
     Ok(())
 }
