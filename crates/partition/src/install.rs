@@ -119,9 +119,7 @@ impl BootImage {
         let disk = model.map_or("this disk".into(), |it| format!("\"{it}\""));
         let mut text = report.continue_text("");
         if self.stage_sectors == 0 {
-            text.line(
-                "the next boot, from the disk or the stick, puts RayOS first in the boot order",
-            );
+            text.line("the first boot from this disk puts RayOS first in the boot order");
         }
         text.line(format_args!(
             "if RayOS does not start, choose the {} entry of {disk} in the firmware's boot menu",
