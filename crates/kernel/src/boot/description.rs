@@ -26,7 +26,8 @@ pub struct BootDescription {
     pub memory: MemoryMap,
     pub acpi_root: Option<u64>,
     pub screen: Option<FirmwareScreen>,
-    /// Data from the boot loader other than `rayos.cfg`.
+    pub is_config_signed: bool,
+    /// Data from the boot loader other than `rayos.cfg`. It is taken before the loader's memory is freed.
     pub hand_over: Option<UefiHandover<'static>>,
     /// A source of settings that was missing or too long, and the reason.
     pub missing_config: Option<(&'static str, &'static str)>,
@@ -63,6 +64,7 @@ impl BootDescription {
             memory: MemoryMap::default(),
             acpi_root: None,
             screen: None,
+            is_config_signed: false,
             hand_over: None,
             missing_config: None,
         }

@@ -95,6 +95,7 @@ fn read_config(info: &BootInfo, description: &mut BootDescription) {
     let mut bytes = physical.and_then(|page| physical::firmware_bytes(page.physical, length));
     if description.path == "uefi" {
         description.hand_over = bytes.and_then(UefiHandover::parse);
+        description.is_config_signed = description.hand_over.is_some_and(|it| it.is_config_signed);
         let config = description.hand_over.map(|hand_over| hand_over.config);
         bytes = config.or(bytes).filter(|bytes| !bytes.is_empty());
     }

@@ -211,10 +211,7 @@ extern "C" fn on_own_stack(_: usize) -> ! {
         path: state.description.path,
         command_line: token::redacted(&state.description.settings),
         config: state.config,
-        is_config_signed: state
-            .description
-            .hand_over
-            .is_some_and(|it| it.is_config_signed),
+        is_config_signed: state.description.is_config_signed,
         framebuffer: screen,
         rtc: read_clock(&acpi, &mut state.missing),
         last_panic: state.last_panic,
