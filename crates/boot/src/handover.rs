@@ -6,7 +6,7 @@
 use crate::{Firmware, LoadError};
 
 const MAGIC: &[u8; 16] = b"rayos hand-over\0";
-const WORDS: usize = 6;
+const WORDS: usize = 7;
 const TRAILER_BYTES: usize = MAGIC.len() + WORDS * 8;
 
 /// The table in which the firmware records events that occur after the loader has fetched the main log (TCG EFI
@@ -29,6 +29,8 @@ pub struct UefiHandover<'a> {
     /// The firmware ran out of space for events.
     pub is_log_full: bool,
     pub final_events: Option<FinalEvents>,
+    /// The physical address of the firmware's table of runtime services.
+    pub runtime_services: Option<u64>,
 }
 
 impl<'a> UefiHandover<'a> {
@@ -45,6 +47,7 @@ impl<'a> UefiHandover<'a> {
             address,
             known,
             self.is_config_signed.into(),
+            self.runtime_services.unwrap_or(0),
         ]
         .map(u64::to_le_bytes);
         let parts = [self.config, self.log, MAGIC, words.as_flattened()];
@@ -77,6 +80,7 @@ impl<'a> UefiHandover<'a> {
             is_config_signed: word(5)? != 0,
             is_log_full: word(2)? != 0,
             final_events: Some(final_events).filter(|events| events.address != 0),
+            runtime_services: Some(word(6)?).filter(|address| *address != 0),
         })
     }
 }
@@ -85,7 +89,7 @@ impl<'a> UefiHandover<'a> {
 mod tests {
     use super::*;
 
-    fn bytes(config: &[u8], log: &[u8], words: [u64; 4]) -> Vec<u8> {
+    fn bytes(config: &[u8], log: &[u8], words: [u64; 5]) -> Vec<u8> {
         let mut bytes = [config, log, MAGIC].concat();
         let words = [[config.len() as u64, log.len() as u64].as_slice(), &words].concat();
         words
@@ -96,27 +100,28 @@ mod tests {
 
     #[test]
     fn the_config_and_the_log_are_separated() {
-        let whole = bytes(b"debug=1\n", b"log", [1, 0x7000, 3, 1]).leak();
+        let whole = bytes(b"debug=1\n", b"log", [1, 0x7000, 3, 1, 0x9000]).leak();
         let expected = UefiHandover {
             config: b"debug=1\n",
             log: b"log",
             is_config_signed: true,
             is_log_full: true,
+            runtime_services: Some(0x9000),
             final_events: Some(FinalEvents {
                 address: 0x7000,
                 known: 3,
             }),
         };
         assert_eq!(UefiHandover::parse(whole), Some(expected));
-        let bare = UefiHandover::parse(bytes(b"", b"", [0, 0, 9, 0]).leak()).unwrap();
+        let bare = UefiHandover::parse(bytes(b"", b"", [0, 0, 9, 0, 0]).leak()).unwrap();
         assert_eq!((bare.config.len(), bare.log.len()), (0, 0));
         assert_eq!((bare.is_log_full, bare.final_events), (false, None));
     }
 
     #[test]
     fn a_file_that_ends_like_a_trailer_stays_a_file() {
-        let config = bytes(b"debug=1\n", b"a log of its own", [0, 1, 2, 0]);
-        let whole = bytes(&config, b"log", [0; 4]).leak();
+        let config = bytes(b"debug=1\n", b"a log of its own", [0, 1, 2, 0, 0]);
+        let whole = bytes(&config, b"log", [0; 5]).leak();
         let parsed = UefiHandover::parse(whole).unwrap();
         assert_eq!((parsed.config, parsed.log), (&config[..], &b"log"[..]));
     }
@@ -125,7 +130,7 @@ mod tests {
     fn a_damaged_trailer_is_rejected() {
         assert_eq!(UefiHandover::parse(b""), None);
         assert_eq!(UefiHandover::parse(b"debug=1\n"), None);
-        let sound = bytes(b"debug=1\n", b"log", [0, 1, 2, 0]);
+        let sound = bytes(b"debug=1\n", b"log", [0, 1, 2, 0, 0]);
         for cut in 1..sound.len() {
             assert_eq!(
                 UefiHandover::parse(sound[..sound.len() - cut].to_vec().leak()),

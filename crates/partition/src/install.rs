@@ -3,12 +3,14 @@
 //! The boot partition and the update slots precede the usual three partitions. The BIOS loader reads only the master
 //! boot record, so such a disk gets a hybrid MBR: the loader's two entries, then the protective one.
 
+use crate::boot_entry::{self, UefiVariables};
 use crate::content::{DiskContents, DiskState, PARTITION_AT};
 use crate::gpt::{GptGeometry, GptHeader, GptPartition, Guid, PRIMARY_SECTORS, PartitionTable};
 use crate::layouts::{LayoutError, Shared};
 use crate::plan::{DiskLayout, DiskTooSmall};
 use alloc::boxed::Box;
 use alloc::format;
+use alloc::string::String;
 use rayos_base::disk::{DiskInfo, SECTOR_BYTES};
 use rayos_base::fixed::Text;
 use rayos_base::report::Report;
@@ -114,15 +116,26 @@ impl BootImage {
         }
     }
 
-    /// Says how to boot the installed disk. The UEFI loader creates the boot entry, when it next runs.
-    pub(crate) fn report_boot_choice(&self, model: Option<&str>, report: &mut Report) {
+    /// Creates the boot entry for the installed disk, or says how to boot without one.
+    pub(crate) fn make_bootable(
+        &self,
+        load_option: &[u8],
+        variables: Result<&mut dyn UefiVariables, &str>,
+        model: Option<&str>,
+        report: &mut Report,
+    ) {
         let disk = model.map_or("this disk".into(), |it| format!("\"{it}\""));
         let mut text = report.continue_text("");
         if self.stage_sectors == 0 {
-            text.line("the first boot from this disk puts RayOS first in the boot order");
+            let variables = variables.map_err(String::from);
+            let Err(error) = variables.and_then(|it| boot_entry::create(it, load_option)) else {
+                text.line("RayOS is now first in the firmware's boot order");
+                return;
+            };
+            text.line(format_args!("cannot create a boot entry: {error}"));
         }
         text.line(format_args!(
-            "if RayOS does not start, choose the {} entry of {disk} in the firmware's boot menu",
+            "if RayOS does not start, put the {} entry of {disk} first in the firmware's boot order",
             self.firmware()
         ));
     }

@@ -8,13 +8,14 @@
 //!
 //! `DiskLayouts` polls each probe or format job and submits its requests, one at a time.
 
+use crate::boot_entry::{UefiVariables, load_option};
 use crate::content::{
     DiskContents, DiskState, GptSectors, PARTITION_AT, PROBE_SECTORS, identify_partition,
     restore_primary, stash_primary,
 };
 use crate::encryption::EncryptionState;
-use crate::gpt::{self, GptGeometry, Guid};
-use crate::install::{BootImage, find_source_image};
+use crate::gpt::{self, GptGeometry, Guid, PartitionTable};
+use crate::install::{BootImage, EFI_SYSTEM, find_source_image};
 use crate::keys::DiskKeys;
 use crate::limits::LAYOUT_BUFFER_BYTES;
 use crate::plan::{DiskLayout, DiskTooSmall, initial_images};
@@ -411,9 +412,9 @@ impl LayoutJob {
                 let old_keys = DiskState::Known(content)
                     .partitions()
                     .and_then(|it| it.keys);
-                self.write_layout(&layout, old_keys).await?;
+                let table = self.write_layout(&layout, old_keys).await?;
                 self.set_state(DiskState::Probing);
-                return Ok(FormatStage::Done(layout));
+                return Ok(FormatStage::Done(layout, table));
             }
             let gone = || self.fail(IoError::Disk(DiskError::Gone));
             self.facts = shared.facts.get().ok_or_else(gone)?;
@@ -475,7 +476,11 @@ impl LayoutJob {
     }
 
     /// Erases the old tables, fills the partitions, and writes the new tables. The primary table is written last.
-    async fn write_layout(&self, layout: &DiskLayout, old_keys: Option<DiskRegion>) -> Result {
+    async fn write_layout(
+        &self,
+        layout: &DiskLayout,
+        old_keys: Option<DiskRegion>,
+    ) -> Result<PartitionTable> {
         let geometry = GptGeometry::of(&self.facts);
         for is_primary in [true, false] {
             let (first, count) = geometry.table_extent(is_primary);
@@ -520,7 +525,7 @@ impl LayoutJob {
             self.request(Write, first, count).await?;
             self.request(Flush, 0, 0).await?;
         }
-        Ok(())
+        Ok(table)
     }
 
     /// Copies the boot image in batches of sectors. Each batch is read, written and then read back.
@@ -589,11 +594,10 @@ pub struct FormatOutcome {
     result: Result<FormatStage>,
 }
 
-#[expect(clippy::large_enum_variant, reason = "one for each format")]
 enum FormatStage {
     /// Nothing was written. The fields hold the planned layout, the disk's current contents and the confirmation code.
     Planned(DiskLayout, DiskContents, u32),
-    Done(DiskLayout),
+    Done(DiskLayout, PartitionTable),
 }
 
 /// Returns the new layout of a disk that may be formatted.
@@ -637,15 +641,30 @@ pub(crate) fn plan_format(
 
 impl FormatOutcome {
     pub const fn is_formatted(&self) -> bool {
-        matches!(self.result, Ok(FormatStage::Done(_)))
+        matches!(self.result, Ok(FormatStage::Done(..)))
     }
 
     pub const fn disk_name(&self) -> &'static str {
         self.facts.name
     }
 
-    /// `model` is the name by which the firmware lists the disk. `pool_bytes_max` is the size of the largest pool.
-    pub fn report(&self, model: Option<&str>, pool_bytes_max: u64, report: &mut Report) {
+    /// Creates the boot entry if RayOS was installed. `model` is the name by which the firmware lists the disk.
+    pub fn make_bootable(
+        &self,
+        variables: Result<&mut dyn UefiVariables, &str>,
+        model: Option<&str>,
+        report: &mut Report,
+    ) {
+        if let (Ok(FormatStage::Done(_, table)), Some(image)) = (&self.result, &self.image)
+            && let Some(boot) = table.find_by_kind(EFI_SYSTEM)
+        {
+            let option = load_option(boot, self.facts.block_sectors);
+            image.make_bootable(&option, variables, model, report);
+        }
+    }
+
+    /// `pool_bytes_max` is the size of the largest pool.
+    pub fn report(&self, pool_bytes_max: u64, report: &mut Report) {
         let DiskInfo { name, sectors, .. } = self.facts;
         let report_pool_limit = |layout: &DiskLayout, report: &mut Report| {
             if layout.pool.sectors * SECTOR_BYTES as u64 > pool_bytes_max {
@@ -678,15 +697,14 @@ impl FormatOutcome {
                     "this erases everything on {name}; to continue, run: {command} {name} {code:08x}{option}"
                 ));
             }
-            (Ok(FormatStage::Done(layout)), Some(image)) => {
+            (Ok(FormatStage::Done(layout, _)), Some(image)) => {
                 report_pool_limit(layout, report);
                 report.text("").line(format_args!(
                     "installed RayOS on {name}; remove {} and reboot",
                     image.name
                 ));
-                image.report_boot_choice(model, report);
             }
-            (Ok(FormatStage::Done(layout)), None) => {
+            (Ok(FormatStage::Done(layout, _)), None) => {
                 report.text("").line(format_args!("formatted {name}"));
                 layout.report(report);
                 report_pool_limit(layout, report);

@@ -31,6 +31,7 @@ extern crate alloc;
 #[macro_use]
 extern crate rayos_base;
 
+mod boot_entry;
 mod content;
 mod encryption;
 pub mod gpt;
@@ -43,6 +44,7 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
+pub use boot_entry::UefiVariables;
 pub use content::{DiskContents, DiskState};
 pub use layouts::DiskLayouts;
 pub use layouts::{FormatRequest, LayoutError};

@@ -188,7 +188,7 @@ fn outcome(response: &Receiver<FormatOutcome>) -> Result<usize, String> {
     let response = response.try_recv().expect("it has ended");
     response
         .expect("it was not cancelled")
-        .report(None, u64::MAX, &mut report);
+        .report(u64::MAX, &mut report);
     match report.error() {
         Some(error) => Err(error.into()),
         None => Ok(report.block_count()),

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -406,11 +406,28 @@ mod interop {
     }
 
     #[test]
-    #[ignore = "it installs twice, and boots five times"]
+    #[ignore = "it installs twice, and boots four times"]
     fn a_reinstalled_disk_takes_over_the_boot_entry_and_opens_with_new_settings() -> Result<()> {
+        reinstalls(QemuConfig::new(Boot::Uefi))
+    }
+
+    #[test]
+    #[ignore = "it installs twice, and boots four times"]
+    fn firmware_with_its_variables_in_smm_gets_the_boot_entry() -> Result<()> {
+        let mut pc = QemuConfig::new(Boot::Uefi)
+            .cores(1)
+            .qemu_args(&["-global", "driver=cfi.pflash01,property=secure,value=on"]);
+        pc.ovmf = Some((
+            Path::new("/usr/share/OVMF/OVMF_CODE_4M.secboot.fd"),
+            Path::new("/usr/share/OVMF/OVMF_VARS_4M.fd"),
+        ));
+        reinstalls(pc)
+    }
+
+    fn reinstalls(pc: QemuConfig) -> Result<()> {
         let scratch = TempDir::new()?;
         let (_, device) = disk(&scratch, HardwareModel::NVME)?;
-        let mut pc = QemuConfig::new(Boot::Uefi)
+        let mut pc = pc
             .medium(BootMedium::UsbStorage)
             .tpm(TpmInterface::Crb, scratch.path());
         pc.uefi_variables = Some(scratch.path().join("variables"));
@@ -427,23 +444,18 @@ mod interop {
             .clone()
             .with_device(device.clone().with_property("bootindex=1"));
         let stick = BootSource::prepare(&pc, &xtask::kernel::ensure_built(pc.build)?)?;
-        for is_installed in [false, true] {
+        for _ in 0..2 {
             let terminal = &mut start(&with_stick, &stick)?;
-            let shown = terminal.expect("This machine has", WITHIN)?;
-            ensure!(
-                shown.contains("created the boot entry") == is_installed,
-                "{shown}"
-            );
+            terminal.expect("This machine has", WITHIN)?;
             run(terminal, "install disk0 --encrypt", "run: ")?;
             let command = terminal.expect("\r", WITHIN)?;
             run(terminal, &command, "installed RayOS")?;
+            let shown = terminal.expect("boot order", WITHIN)?;
+            ensure!(shown.contains("RayOS is now first"), "{shown}");
         }
 
-        // Without a `bootindex`, OVMF follows `BootOrder`, which begins with the entry of the first installation.
+        // The stick is pulled. Without a `bootindex`, OVMF follows `BootOrder`.
         let pc = pc.with_device(device);
-        let shown = start(&pc, &BootSource::Installed)?.expect("restarting", WITHIN)?;
-        let (before, _) = shown.split_once(" \"RayOS\"").context(shown.clone())?;
-        let (_, entry) = before.rsplit_once(' ').context("no number")?;
         for (line, answer) in [
             ("boot set name=attic token=new-token", "reboot to try them"),
             ("version", "attic"),
@@ -451,14 +463,8 @@ mod interop {
             let terminal = &mut start(&pc, &BootSource::Installed)?;
             // Only a node with an open disk shows its code.
             let shown = terminal.expect("cluster admit", WITHIN)?;
-            ensure!(
-                shown.contains(&format!("starting {entry} \"RayOS\"")),
-                "{shown}"
-            );
-            ensure!(
-                !shown.contains("failed to load") && !shown.contains("boot entry"),
-                "{shown}"
-            );
+            ensure!(shown.contains("\"RayOS\" from HD(1,GPT,"), "{shown}");
+            ensure!(!shown.contains("failed to load"), "{shown}");
             run(terminal, line, answer)?;
         }
         Ok(())

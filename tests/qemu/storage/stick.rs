@@ -117,7 +117,11 @@ mod interop {
             .nth(1)
             .and_then(|it| it.split('"').next());
         let (_, output) = guest.try_run(command.context("no command")?)?;
-        for wanted in ["installed RayOS", "QEMU NVMe Ctrl", "boot order"] {
+        for wanted in [
+            "installed RayOS",
+            "QEMU NVMe Ctrl",
+            "cannot create a boot entry",
+        ] {
             ensure!(output.contains(wanted), "{output}");
         }
         guest.wait_for_output("update status", "as installed")?;

@@ -25,6 +25,8 @@ pub struct BootDescription {
     pub ramdisk: Option<SizedDigest>,
     pub memory: MemoryMap,
     pub acpi_root: Option<u64>,
+    /// The address of UEFI's runtime services.
+    pub runtime_services: Option<u64>,
     pub screen: Option<FirmwareScreen>,
     pub is_config_signed: bool,
     /// Data from the boot loader other than `rayos.cfg`. It is taken before the loader's memory is freed.
@@ -63,6 +65,7 @@ impl BootDescription {
             ramdisk: None,
             memory: MemoryMap::default(),
             acpi_root: None,
+            runtime_services: None,
             screen: None,
             is_config_signed: false,
             hand_over: None,

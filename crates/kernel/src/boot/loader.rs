@@ -96,6 +96,7 @@ fn read_config(info: &BootInfo, description: &mut BootDescription) {
     if description.path == "uefi" {
         description.hand_over = bytes.and_then(UefiHandover::parse);
         description.is_config_signed = description.hand_over.is_some_and(|it| it.is_config_signed);
+        description.runtime_services = description.hand_over.and_then(|it| it.runtime_services);
         let config = description.hand_over.map(|hand_over| hand_over.config);
         bytes = config.or(bytes).filter(|bytes| !bytes.is_empty());
     }

@@ -2,6 +2,7 @@
 
 use super::notes::note_missing;
 use super::screen::{self, ScreenHandle};
+use super::uefi::FirmwareVariables;
 use super::{cloud, power, progress};
 use crate::config::BootView;
 use crate::records::{CRASH_GUARD, LOG, TRACE};
@@ -37,6 +38,8 @@ use rayos_drivers::devices::entry::DevicesView;
 use rayos_drivers::devices::{Devices, DevicesSetup, ResetError};
 use rayos_drivers::pci::config::PciAddress;
 use rayos_drivers::serial::{self, SerialConsole};
+use rayos_partition::UefiVariables;
+use rayos_platform::arch::uefi::UefiRuntime;
 use rayos_platform::arch::view::{CoreView, CpuView, InterruptsView};
 use rayos_platform::arch::{apic, clock, core_local, cpu, interrupts};
 use rayos_platform::memory;
@@ -56,6 +59,7 @@ pub(crate) struct Metal {
     screen: Option<ScreenHandle>,
     devices: Option<Devices>,
     tpm: Option<Box<dyn TpmPort>>,
+    uefi: Option<FirmwareVariables>,
 }
 
 impl Metal {
@@ -65,6 +69,7 @@ impl Metal {
         cores_present: usize,
         devices: Option<DevicesSetup>,
         tpm: Option<TpmDevice>,
+        uefi: Option<UefiRuntime>,
     ) -> Self {
         let screen = boot.framebuffer.map(|_| ScreenHandle);
         Self {
@@ -75,6 +80,7 @@ impl Metal {
             screen,
             devices: devices.map(|setup| Devices::new(setup, clock::now())),
             tpm: tpm.map(TpmDevice::into_port),
+            uefi: uefi.map(FirmwareVariables),
         }
     }
 }
@@ -151,6 +157,14 @@ impl Machine for Metal {
 
     fn tpm(&mut self) -> Option<&mut dyn TpmPort> {
         self.tpm.as_deref_mut().map(|port| port as _)
+    }
+
+    fn uefi_variables(&mut self) -> Result<&mut dyn UefiVariables, &'static str> {
+        match &mut self.uefi {
+            None => Err("this machine did not boot with UEFI"),
+            Some(_) if self.boot.config.is_safe => Err("safe=1 does not call the firmware"),
+            Some(variables) => Ok(variables),
+        }
     }
 
     fn take_buffer(&mut self, bytes: usize) -> Option<Buffer> {

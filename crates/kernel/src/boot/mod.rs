@@ -32,6 +32,8 @@ mod start;
 #[cfg(target_os = "none")]
 mod tpm;
 #[cfg(target_os = "none")]
+mod uefi;
+#[cfg(target_os = "none")]
 mod watchdog;
 #[cfg(target_os = "none")]
 pub use start::{from_loader, from_pvh};

@@ -23,6 +23,7 @@ use rayos_base::token::{self, Token};
 use rayos_base::wall_time::WallTime;
 use rayos_drivers::acpi::{Acpi, AcpiError, IoApic};
 use rayos_drivers::{rtc, serial};
+use rayos_platform::arch::uefi::UefiRuntime;
 use rayos_platform::arch::{
     apic, clock, context, core_local, cpu, gdt, interrupts, io_apic, pic, shootdown, traps, vectors,
 };
@@ -231,7 +232,9 @@ extern "C" fn on_own_stack(_: usize) -> ! {
         log(Level::Error, format_args!("cannot start a worker: {error}"));
     }
     let cores_present = acpi.cores.len() + acpi.excess_cores;
-    let metal = move || Metal::new(boot, inputs, cores_present, devices, tpm).with_cloud_settings();
+    let uefi = state.description.runtime_services.map(UefiRuntime::new);
+    let metal =
+        move || Metal::new(boot, inputs, cores_present, devices, tpm, uefi).with_cloud_settings();
     control::start(alloc::boxed::Box::new(metal));
     sched::idle()
 }

@@ -30,6 +30,7 @@ use rayos_base::virtual_processor::VirtualProcessor;
 use rayos_drivers::devices::ResetError;
 use rayos_drivers::devices::entry::DevicesView;
 use rayos_drivers::pci::config::PciAddress;
+use rayos_partition::UefiVariables;
 use rayos_platform::arch::view::{CpuView, InterruptsView};
 use rayos_platform::memory::guest::GuestMemory;
 use rayos_platform::memory::view::MemoryView;
@@ -58,6 +59,10 @@ pub trait Machine: Any {
     /// The TPM, if present and enabled.
     fn tpm(&mut self) -> Option<&mut dyn TpmPort> {
         None
+    }
+    /// The firmware's variables, or the reason why they are unavailable.
+    fn uefi_variables(&mut self) -> Result<&mut dyn UefiVariables, &'static str> {
+        Err("the simulator has no firmware")
     }
     /// Allocates a DMA buffer for disk I/O, or returns `None` if memory is exhausted. The buffer is never freed.
     fn take_buffer(&mut self, _bytes: usize) -> Option<Buffer> {

@@ -2,7 +2,6 @@
 #![no_std]
 #![no_main]
 
-mod boot_entry;
 mod source;
 mod tpm;
 
@@ -63,8 +62,6 @@ fn start_kernel() -> Result<core::convert::Infallible, LoadError> {
     // The firmware would reset after five minutes, which a remote console's virtual CD can take. Not all have a watchdog.
     let _ = boot::set_watchdog_timer(0, 0x1_0000, None);
     let source = &mut Source::find().ok_or(LoadError::NotFound("the boot device"))?;
-    // This may restart the machine, so it comes before a trial is recorded.
-    boot_entry::ensure(source);
     let manifest = Manifest::parse(&MANIFEST);
     let payload = rayos_boot::load(source, manifest)?;
     if manifest.is_some() {
@@ -179,6 +176,12 @@ fn is_secure_boot_on() -> bool {
     let name = uefi::cstr16!("SecureBoot");
     let value = &mut [0];
     runtime::get_variable(name, &VariableVendor::GLOBAL_VARIABLE, value).is_ok() && *value == [1]
+}
+
+fn runtime_services() -> Option<u64> {
+    let table = uefi::table::system_table_raw()?;
+    // SAFETY: the firmware has passed this table to `main`.
+    Some(unsafe { table.as_ref() }.runtime_services as u64)
 }
 
 fn config_table(guid: Guid) -> Option<u64> {

@@ -23,7 +23,7 @@ const CONFIG_BYTES_MAX: usize = 64 << 10;
 const KERNEL_BYTES_MAX: usize = 40 << 20;
 
 pub struct Source {
-    pub device: Handle,
+    device: Handle,
     /// The whole disk, if the device is a partition.
     disk: Option<Handle>,
 }
@@ -31,10 +31,6 @@ pub struct Source {
 impl Source {
     pub fn find() -> Option<Self> {
         let device = open::<LoadedImage>(boot::image_handle())?.device()?;
-        Some(Self::on(device))
-    }
-
-    pub fn on(device: Handle) -> Self {
         let disk = find_map::<BlockIO, _>(|handle| {
             let partition = open::<DevicePath>(device)?;
             let path = open::<DevicePath>(handle)?;
@@ -43,7 +39,7 @@ impl Source {
                 .take(partition.node_iter().count().checked_sub(1)?);
             path.node_iter().eq(parent).then_some(handle)
         });
-        Self { device, disk }
+        Some(Self { device, disk })
     }
 
     fn with_disk(

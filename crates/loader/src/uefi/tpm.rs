@@ -2,7 +2,7 @@
 //!
 //! A failure only causes a warning: the missing event or log then shows in an attestation.
 
-use crate::{config_table, find_map, open, print};
+use crate::{config_table, find_map, open, print, runtime_services};
 use rayos_boot::handover::{FinalEvents, UefiHandover};
 use uefi::proto::tcg::v2::{HashLogExtendEventFlags, PcrEventInputs, Tcg};
 use uefi::proto::tcg::{EventType, PcrIndex};
@@ -49,6 +49,7 @@ pub fn handover(config: &[u8], is_config_signed: bool) -> UefiHandover<'_> {
         log,
         is_log_full,
         final_events,
+        runtime_services: runtime_services(),
     }
 }
 

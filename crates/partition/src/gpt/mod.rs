@@ -192,6 +192,10 @@ impl Guid {
         Self(bytes)
     }
 
+    pub(crate) const fn to_bytes(self) -> [u8; 16] {
+        self.0
+    }
+
     pub fn read(bytes: &[u8], at: usize) -> Self {
         Self(bytes[at..].first_chunk().copied().unwrap_or_default())
     }

@@ -55,6 +55,8 @@ mod tsc_sync;
 #[cfg(target_os = "none")]
 pub mod uart;
 #[cfg(target_os = "none")]
+pub mod uefi;
+#[cfg(target_os = "none")]
 pub mod vcpu;
 #[cfg(target_os = "none")]
 pub mod vector_registers;

@@ -2,7 +2,7 @@
 
 use super::gdt::ExceptionStack;
 use super::vectors::{PAGE_FAULT, has_error_code};
-use super::{core_local, fiber, interrupts, msr, wasmtime_hooks};
+use super::{core_local, fiber, interrupts, msr, uefi, wasmtime_hooks};
 use core::arch::{asm, naked_asm};
 use core::sync::atomic::Ordering::*;
 use spin::Once;
@@ -136,6 +136,7 @@ extern "C" fn dispatch(frame: &mut TrapFrame) {
     }
     interrupts::count(vector);
     if resume_expected(frame)
+        || uefi::handle_fault(frame)
         || handle_page_fault(frame)
         || wasmtime_hooks::handle_fault(frame)
         || fiber::handle_breakpoint(frame)

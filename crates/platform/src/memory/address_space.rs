@@ -1,4 +1,4 @@
-//! The kernel's page tables. No page is both writable and executable.
+//! The kernel's page tables. Only firmware gets writable, executable pages.
 
 use super::frames::{FrameAllocator, FramePurpose};
 use super::layout::{HUGE_PAGE_BYTES, PAGE_BYTES, to_direct};
@@ -56,6 +56,52 @@ impl AddressSpace {
         Ok(Self {
             root: new_table(frames)?,
         })
+    }
+
+    /// Creates the tables for calls into the firmware, with the kernel's half of `self`.
+    ///
+    /// All but the kernel's RAM is identity-mapped, and the MTRRs decide on caching, as before the boot. Firmware that
+    /// uses memory which it has given away therefore faults. Its images mix code and data, so pages allow both.
+    pub(super) fn for_firmware(
+        &self,
+        frames: &mut FrameAllocator,
+        map: &MemoryMap,
+    ) -> Result<Self, MemoryError> {
+        /// Covers the registers below 4 GiB, and what the firmware keeps at the end of RAM.
+        const BYTES_AFTER_RAM: u64 = 4 << 30;
+        const KERNEL_ENTRIES: Range<usize> = 256..512;
+        let mut space = Self::new(frames)?;
+        for index in KERNEL_ENTRIES {
+            // SAFETY: both are root tables, and no core uses the new one yet.
+            unsafe { entry_at(space.root, index).write(entry_at(self.root, index).read()) };
+        }
+        let mut start = 0;
+        for ram in map.ram() {
+            space.map_identity(frames, start..ram.start)?;
+            start = ram.end;
+        }
+        space.map_identity(frames, start..start + BYTES_AFTER_RAM)?;
+        Ok(space)
+    }
+
+    fn map_identity(
+        &mut self,
+        frames: &mut FrameAllocator,
+        range: Range<u64>,
+    ) -> Result<(), MemoryError> {
+        // They are not global, so they leave the TLB with these tables.
+        let flags = Flags::PRESENT | Flags::WRITABLE;
+        let mut page = range.start.next_multiple_of(PAGE_BYTES);
+        while page + PAGE_BYTES <= range.end {
+            if page.is_multiple_of(HUGE_PAGE_BYTES) && page + HUGE_PAGE_BYTES <= range.end {
+                self.link(frames, page, 2, page, flags | Flags::HUGE_PAGE)?;
+                page += HUGE_PAGE_BYTES;
+            } else {
+                self.link(frames, page, 1, page, flags)?;
+                page += PAGE_BYTES;
+            }
+        }
+        Ok(())
     }
 
     pub const fn root_address(&self) -> u64 {

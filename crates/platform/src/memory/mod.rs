@@ -58,6 +58,8 @@ pub use accounting::{fill_view, visit_usages};
 #[cfg(target_os = "none")]
 pub use explain::{AddressKind, classify_address};
 #[cfg(target_os = "none")]
+pub(crate) use owner::create_firmware_tables;
+#[cfg(target_os = "none")]
 pub use owner::{
     ByteRegister, TrampolinePage, allocate_stack, free_bytes, map_device, map_framebuffer,
     rename_stack, root_page_table, set_topology,

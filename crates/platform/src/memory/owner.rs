@@ -148,6 +148,16 @@ pub fn root_page_table() -> u64 {
     with(|memory| memory.space.root_address()).unwrap_or(0)
 }
 
+/// Creates the page tables for calls into the firmware, and returns their root. They are never freed.
+pub(crate) fn create_firmware_tables() -> Result<u64, MemoryError> {
+    try_with(|memory| {
+        let space = memory
+            .space
+            .for_firmware(&mut memory.frames, &memory.ranges)?;
+        Ok(space.root_address())
+    })
+}
+
 /// A page below 1 MiB from which secondary cores boot. They start with paging off, so the page is identity-mapped until
 /// dropped.
 pub struct TrampolinePage {

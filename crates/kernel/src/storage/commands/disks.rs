@@ -183,7 +183,8 @@ fn run_layout(call: &Call, request: FormatRequest) -> CommandResult {
                     .iter()
                     .find(|it| it.label == outcome.disk_name());
                 let model = unit.map(|it| it.model.as_str()).filter(|it| !it.is_empty());
-                outcome.report(model, (VOLUME_POOL_BLOCKS_MAX * BLOCK_BYTES) as u64, report);
+                outcome.report((VOLUME_POOL_BLOCKS_MAX * BLOCK_BYTES) as u64, report);
+                outcome.make_bootable(kernel.machine.uefi_variables(), model, report);
                 if let Some((keys, recovery)) = encryption.filter(|_| outcome.is_formatted()) {
                     report_keys(&keys, recovery, report);
                 }
