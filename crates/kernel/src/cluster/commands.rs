@@ -32,7 +32,13 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     let cluster = cx.get::<Cluster>();
     let mut fields = report.fields("cluster");
     let Some(transport) = cluster.transport() else {
-        let advice = "none; boot with node=NUMBER cluster-key=SECRET, or see cluster join";
+        let advice = if cluster.admission_code().is_some() {
+            "none; run cluster create, or see cluster code"
+        } else if cluster.is_on_standby() {
+            "1, alone; add a node with cluster admit"
+        } else {
+            "none; boot with node=NUMBER cluster-key=SECRET, or see cluster join"
+        };
         fields.text("node", advice);
         return Ok(());
     };

@@ -2,6 +2,7 @@
 
 use super::Lookup;
 use crate::cluster::Cluster;
+use crate::cluster::kv::Database;
 use crate::net::Network;
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
@@ -30,6 +31,10 @@ impl NextStep {
             }
         } else if let Some(code) = cx.get::<Cluster>().admission_code() {
             SetupStep::Admit(code)
+        } else if let Some(node) = cx.config.number_on_disk()
+            && cx.get::<Database>().is_member() == Some(true)
+        {
+            SetupStep::Done { node }
         } else if cx.node_number().is_none() {
             SetupStep::Install {
                 disk: cx.get::<Storage>().install_target()?,
