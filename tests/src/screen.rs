@@ -151,7 +151,32 @@ pub fn wait_for_text(
 
 /// Types a line on the machine's keyboard.
 pub fn type_line(machine: &mut Machine, line: &str) -> anyhow::Result<()> {
-    for letter in line.chars().chain(['\n']) {
+    type_text(machine, &format!("{line}\n"))
+}
+
+/// Types a command at the prompt, no faster than the guest echoes it.
+///
+/// QEMU's USB keyboard queues 16 presses and releases, and drops the rest. A key whose release is dropped stays down.
+pub fn type_command(machine: &mut Machine, line: &str, within: Duration) -> anyhow::Result<()> {
+    const KEYS_AHEAD: usize = 6;
+    let scratch = workspace::TempDir::new()?;
+    let dump = scratch.path().join("echo.ppm");
+    for start in (0..line.len()).step_by(KEYS_AHEAD) {
+        let end = line.len().min(start + KEYS_AHEAD);
+        type_text(machine, &line[start..end])?;
+        let typed = line[..end].trim_end();
+        poll::until(&format!("the echo of {typed:?}"), within, || {
+            machine.qmp().screendump(&dump)?;
+            let text = Screenshot::parse(&std::fs::read(&dump)?)?.text();
+            let (_, input) = text.rsplit_once("rayos>").unwrap_or_default();
+            Ok(input.trim_start().starts_with(typed).then_some(()))
+        })?;
+    }
+    type_text(machine, "\n")
+}
+
+fn type_text(machine: &mut Machine, text: &str) -> anyhow::Result<()> {
+    for letter in text.chars() {
         let key = match letter {
             'a'..='z' | '0'..='9' => letter.to_string(),
             ' ' => "spc".to_string(),

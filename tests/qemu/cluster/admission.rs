@@ -95,7 +95,7 @@ fn three_pcs_become_a_cluster_from_the_default_stick() -> Result<()> {
     for pc in &mut start_all(true)? {
         for (label, picture) in [("RayOS, type:", "stick"), ("continue, run:", "plan")] {
             let command = read_command(pc, label, picture)?;
-            screen::type_line(pc, &command)?;
+            screen::type_command(pc, &command, WITHIN)?;
         }
         see(pc, "installed RayOS", "installed")?;
     }
@@ -103,10 +103,10 @@ fn three_pcs_become_a_cluster_from_the_default_stick() -> Result<()> {
     let mut pcs = start_all(false)?;
     for node in 2..=PCS {
         let command = read_command(&mut pcs[node - 1], "first node:", "blank")?;
-        screen::type_line(&mut pcs[0], &command)?;
+        screen::type_command(&mut pcs[0], &command, WITHIN)?;
         see(&mut pcs[0], &format!("admitted node {node}"), "admitted")?;
     }
-    screen::type_line(&mut pcs[0], "kv set greeting hello")?;
+    screen::type_command(&mut pcs[0], "kv set greeting hello", WITHIN)?;
     expect_greeting(&mut pcs[2])?;
     drop(pcs);
 
@@ -117,7 +117,7 @@ fn three_pcs_become_a_cluster_from_the_default_stick() -> Result<()> {
 
 fn expect_greeting(machine: &mut Machine) -> Result<()> {
     poll::until("the greeting", WITHIN, || {
-        screen::type_line(machine, "kv get greeting")?;
+        screen::type_command(machine, "kv get greeting", WITHIN)?;
         let within = Duration::from_secs(20);
         let seen = screen::wait_for_text(machine, &["hello"], "first-cluster-data", within);
         Ok(seen.ok().map(drop))

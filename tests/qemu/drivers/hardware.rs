@@ -320,7 +320,7 @@ mod interop {
             .and_then(|it| it.split('"').next())
             .context("no command")?;
         let machine = guest.session.machine().context("no machine")?;
-        screen::type_line(machine, command)?;
+        screen::type_command(machine, command, WITHIN)?;
         screen::wait_for_text(
             machine,
             &["installed RayOS on disk0"],

@@ -10,7 +10,8 @@ use core::cell::Cell;
 use rayos_base::input::{InputEvent, event};
 use rayos_base::time::{Duration, Instant};
 
-const REPEAT_DELAY: Duration = Duration::from_millis(500);
+/// The delay is counted in intervals, so that a pause of the machine, which also holds up the release, counts as one.
+const REPEAT_DELAY_INTERVALS: u8 = 15;
 const REPEAT_INTERVAL: Duration = Duration::from_millis(33);
 
 /// Linux key codes for the modifier bits in a report's first byte. `KEYS` maps HID usages to key codes.
@@ -27,8 +28,10 @@ const LOCKS: [u8; 3] = [58, 69, 70];
 struct Keyboard<'a> {
     host: &'a Host,
     report: Cell<[u8; 8]>,
-    /// The repeating key, and the time of its next repeat.
+    /// The repeating key, and the end of the current interval.
     repeated: Cell<Option<(u8, Instant)>>,
+    /// How many intervals of the delay remain.
+    delay: Cell<u8>,
 }
 
 pub(crate) async fn run(device: &UsbDevice<'_>, unit: &Unit, interface: &Interface) -> Result {
@@ -49,6 +52,7 @@ pub(crate) async fn run(device: &UsbDevice<'_>, unit: &Unit, interface: &Interfa
         host: device.host(),
         report: Cell::default(),
         repeated: Cell::default(),
+        delay: Cell::default(),
     };
     let buffer = device.buffer(endpoint.packet_bytes.max(8).into());
     loop {
@@ -99,7 +103,8 @@ impl Keyboard<'_> {
             self.send(key, 1);
             if !MODIFIERS.contains(&key) && !LOCKS.contains(&key) {
                 self.repeated
-                    .set(Some((key, self.host.now.get() + REPEAT_DELAY)));
+                    .set(Some((key, self.host.now.get() + REPEAT_INTERVAL)));
+                self.delay.set(REPEAT_DELAY_INTERVALS);
             }
         }
     }
@@ -107,7 +112,10 @@ impl Keyboard<'_> {
     fn repeat(&self) {
         if let Some((key, mut due)) = self.repeated.get() {
             if due <= self.host.now.get() {
-                self.send(key, 2);
+                self.delay.update(|it| it.saturating_sub(1));
+                if self.delay.get() == 0 {
+                    self.send(key, 2);
+                }
                 due = self.host.now.get() + REPEAT_INTERVAL;
             }
             self.repeated.set(Some((key, due)));

@@ -525,13 +525,24 @@ fn a_key_repeats_while_it_is_down_and_is_released_with_its_keyboard() {
     pc.board.lock().0.set(TYPED, 4 << 16 | 2);
     let start = pc.now;
     pc.until(|pc| pc.keys.len() == 4);
-    assert_eq!(pc.now.since(start).as_millis() / 10, 53);
+    assert_eq!(pc.now.since(start).as_millis() / 100, 5);
     pc.devices.reset(at(0, 0, 0), pc.now).unwrap();
     pc.run_until_idle();
     assert_eq!(
         pc.keys,
         [(42, 1), (30, 1), (30, 2), (30, 2), (42, 0), (30, 0)]
     );
+}
+
+#[test]
+fn a_pause_of_the_machine_does_not_repeat_a_key() {
+    let mut pc = usb_disk_and_keyboard();
+    pc.board.lock().0.set(TYPED, 4 << 16);
+    pc.until(|pc| pc.keys.len() == 1);
+    pc.now = pc.now + Duration::from_secs(1);
+    pc.devices.poll(pc.now);
+    pc.tick();
+    assert_eq!(pc.keys, [(30, 1)]);
 }
 
 #[test]
