@@ -248,6 +248,7 @@ impl Log {
             return Ok(());
         }
         self.superblock.keep_from = keep_from.0;
+        self.superblock.lost_records = 0;
         let is_all = keep_from.0 >= self.next.lsn && self.truncate_after.is_none();
         let head = if is_all {
             Some(self.next)

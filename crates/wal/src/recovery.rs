@@ -437,15 +437,24 @@ impl Log {
         }
     }
 
+    /// How many records `accept_loss` has deleted since the last checkpoint, even before a reboot.
+    pub const fn lost_records(&self) -> u64 {
+        self.superblock.lost_records
+    }
+
     /// Deletes the damaged batch and all later ones. New records are appended in their place.
     pub fn accept_loss(&mut self) -> Result<(), LogError> {
         let stage = self.recovery.as_ref().map(|recovery| recovery.stage);
-        let (LogState::Damaged(_), Some(Stage::Classified(broken))) = (&self.state, stage) else {
+        let (LogState::Damaged(damage), Some(Stage::Classified(broken))) = (&self.state, stage)
+        else {
             return Err(LogError::NotDamaged);
         };
         if self.survey.is_some() {
             return Err(LogError::Recovering);
         }
+        // The superblock that voids the records also counts them, so no power cut separates the two.
+        let count = damage.through.0.saturating_sub(broken.at.lsn) + 1;
+        self.superblock.lost_records = self.superblock.lost_records.saturating_add(count);
         let walk = self.walk_from(broken.at, WalkLimit::Never);
         self.counters.losses_accepted += 1;
         self.known_durable = None;

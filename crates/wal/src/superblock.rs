@@ -20,6 +20,8 @@ const CURSORS_AT: usize = 72;
 const CHECKED_BYTES: usize = CURSORS_AT + 2 * LogCursor::BYTES;
 /// Offset of `epoch_ends`, after the checksum of the other fields.
 const EPOCH_ENDS_AT: usize = CHECKED_BYTES + 4;
+/// Offset of `lost_records` and its checksum, after `epoch_ends`.
+const LOST_RECORDS_AT: usize = 264;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Superblock {
@@ -40,6 +42,8 @@ pub struct Superblock {
     pub synced: u64,
     /// End of the last durable batch.
     pub synced_position: u64,
+    /// How many records `accept_loss` has deleted since the last checkpoint.
+    pub(crate) lost_records: u64,
 }
 
 impl Superblock {
@@ -56,6 +60,7 @@ impl Superblock {
             epoch_ends: EpochEnds::UNKNOWN,
             synced: 1,
             synced_position: 0,
+            lost_records: 0,
         }
     }
 
@@ -95,6 +100,7 @@ impl Superblock {
             head: LogCursor::parse(&mut reader)?,
             fork: LogCursor::parse(&mut reader)?,
             epoch_ends: EpochEnds::parse(bytes.get(EPOCH_ENDS_AT..)?).unwrap_or(EpochEnds::UNKNOWN),
+            lost_records: Self::parse_lost_records(bytes).unwrap_or(0),
         };
         let numbers = [
             superblock.generation,
@@ -107,6 +113,12 @@ impl Superblock {
             .into_iter()
             .all(|number| number < NUMBER_MAX)
             .then_some(superblock)
+    }
+
+    fn parse_lost_records(bytes: &[u8]) -> Option<u64> {
+        let (count, rest) = bytes.get(LOST_RECORDS_AT..)?.split_first_chunk::<8>()?;
+        let is_intact = rest.starts_with(&crc32c(count).to_le_bytes());
+        is_intact.then_some(u64::from_le_bytes(*count))
     }
 
     pub fn emit(&self, bytes: &mut [u8; SECTOR_BYTES]) {
@@ -122,6 +134,11 @@ impl Superblock {
         let checksum = crc32c(emitter.written());
         emitter.u32(checksum);
         self.epoch_ends.emit(&mut bytes[EPOCH_ENDS_AT..]);
+        if self.lost_records > 0 {
+            let checksum = crc32c(&self.lost_records.to_le_bytes());
+            let mut emitter = SliceWriter::new(&mut bytes[LOST_RECORDS_AT..]);
+            emitter.u64(self.lost_records).u32(checksum);
+        }
     }
 
     /// Begins `epoch` at `fork`. All batches before the fork must be durable.

@@ -59,7 +59,7 @@ impl Rig {
     }
 
     /// Damages both copies of the last but one batch of a log on the first disk, reboots, and accepts the loss.
-    fn lose_batch(&mut self, log: &str, sectors: Range<u64>, returning: Option<SimDisk>) {
+    fn lose_batch(&mut self, log: &str, sectors: Range<u64>) {
         self.quiesce();
         self.boot_with(|mut disks| {
             let bytes = disks[0].durable_contents();
@@ -68,7 +68,6 @@ impl Rig {
             for end in [batches.len() / 2, batches.len()] {
                 disks[0].tamper(batches[end - 2], |it| it[20] ^= 1);
             }
-            disks.extend(returning);
             disks
         });
         let shown = self.ask_ok(&format!("storage accept-loss {log}"));
@@ -521,21 +520,26 @@ fn a_read_error_at_boot_does_not_promote_a_spare_disk() {
 fn accepting_a_loss_keeps_the_records_that_the_mirror_has() {
     let mut rig = Rig::new(1);
     (1..5).for_each(|count| assert_eq!(rig.increment(), count));
-    rig.lose_batch("raft", STORE_LOG, None);
+    rig.lose_batch("raft", STORE_LOG);
     assert_eq!(rig.increment(), 5);
 }
 
 #[test]
-fn the_disks_are_equal_again_after_the_record_of_a_stale_one_is_lost() {
+fn a_disk_stays_stale_when_the_record_of_that_is_lost_and_the_power_fails() {
     let mut rig = Rig::new(1);
     let mirror = rig.0.machine(0).disks.pop().expect("there are two");
     rig.0.wake(0);
     rig.quiesce();
     assert_eq!(rig.increment(), 1);
     rig.ask_ok("storage keys put bag first again");
-    rig.lose_batch("volumes", VOLUMES_LOG, Some(mirror));
+    rig.lose_batch("volumes", VOLUMES_LOG);
+    rig.until("waiting");
+    rig.boot_with(|mut disks| {
+        disks.push(mirror);
+        disks
+    });
     rig.until("ready");
-    let count = rig.increment();
+    assert_eq!(rig.increment(), 2);
     rig.boot_alone(1);
-    assert_eq!(rig.increment(), count + 1);
+    assert_eq!(rig.increment(), 3);
 }

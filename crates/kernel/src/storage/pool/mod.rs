@@ -225,6 +225,7 @@ impl DiskPool {
             Some(JournalSummary {
                 journal: log.identity(),
                 generation: replay.generation,
+                lost_records: log.lost_records(),
                 pool: replay.pool.clone().filter(|_| is_good)?,
             })
         };
@@ -287,14 +288,6 @@ impl DiskPool {
         volumes.swap_table(&mut table);
         // Errors are reported through `Volumes::view`.
         let _ = volumes.mount(now, &locations, new_id, memory);
-        // The lost records may have marked a member as stale, so the disks may differ.
-        if self.logs().any(|it| it.view().counters.losses_accepted > 0) {
-            for (member, disk) in members.iter().enumerate() {
-                if disk.is_some_and(|it| it != source) {
-                    volumes.fail_member(member);
-                }
-            }
-        }
     }
 
     /// Re-adds missing members that have returned.
@@ -435,7 +428,17 @@ pub(crate) struct JournalSummary {
     /// The id assigned to the journal at creation.
     pub journal: u64,
     pub generation: u64,
+    pub lost_records: u64,
     pub pool: PoolRow,
+}
+
+impl JournalSummary {
+    /// Orders disks by how far their journals once reached. Each lost record may have been a transaction, so an
+    /// intact journal wins only if it has them all.
+    const fn rank(&self) -> (u64, u64) {
+        let reached = self.generation.saturating_add(self.lost_records);
+        (reached, self.generation)
+    }
 }
 
 pub(crate) type JournalSummaries = [Option<JournalSummary>; DISKS_MAX];
@@ -480,7 +483,7 @@ pub(crate) fn decide_mount(entries: &JournalSummaries, allow_degraded: bool) -> 
     };
     let is_current = |entry: &JournalSummary| !ours().any(|(_, by)| marks_stale(by, entry));
     let current = || ours().filter(|(_, entry)| is_current(entry));
-    let Some((source, newest)) = current().max_by_key(|(_, entry)| entry.generation) else {
+    let Some((source, newest)) = current().max_by_key(|(_, entry)| entry.rank()) else {
         // Count the disks that consider themselves up to date. Two such disks have diverged. A single one cannot be
         // trusted either, because the disk that marked it as stale may have newer data.
         return match ours().filter(|(_, it)| !marks_stale(it, it)).count() {
@@ -488,7 +491,7 @@ pub(crate) fn decide_mount(entries: &JournalSummaries, allow_degraded: bool) -> 
             _ => MountDecision::SplitBrain,
         };
     };
-    let stale = current().fold(0, |bits, (_, entry)| bits | entry.pool.stale);
+    let mut stale = current().fold(0, |bits, (_, entry)| bits | entry.pool.stale);
     let find_member = |member: usize| {
         let journal = newest.pool.disks[member];
         let mut ours = ours();
@@ -500,6 +503,15 @@ pub(crate) fn decide_mount(entries: &JournalSummaries, allow_degraded: bool) -> 
     let missing = (0..usize::from(newest.pool.members))
         .filter(is_missing)
         .count();
+    // Lost records may have marked a member as stale, so the disks may differ. The mount's checkpoint records these
+    // marks before it clears the count.
+    if ours().any(|(_, entry)| entry.lost_records > 0) {
+        for member in
+            (0..newest.pool.members).filter(|it| members[usize::from(*it)] != Some(source))
+        {
+            stale |= 1 << member;
+        }
+    }
     if missing > 0 && !allow_degraded {
         MountDecision::MissingDisks {
             missing: missing as u32,
@@ -526,6 +538,7 @@ mod tests {
         JournalSummary {
             journal,
             generation,
+            lost_records: 0,
             pool: PoolRow {
                 origin: Default::default(),
                 id: 1,
@@ -560,6 +573,19 @@ mod tests {
     fn the_current_disk_with_the_highest_generation_wins() {
         let all = [entry(A, 9, 2, 0), entry(B, 10, 2, 0)];
         assert_eq!(chosen(&all, false), mount(1, &[Some(0), Some(1)], 0));
+    }
+
+    #[test]
+    fn after_a_loss_the_mirror_wins_only_if_it_has_all_lost_records() {
+        let mut damaged = entry(A, 9, 2, 0);
+        damaged.lost_records = 3;
+        for (generation, source, stale) in [(9, 0, 0b10), (11, 0, 0b10), (12, 1, 0b01)] {
+            let all = [damaged.clone(), entry(B, generation, 2, 0)];
+            assert_eq!(
+                chosen(&all, false),
+                mount(source, &[Some(0), Some(1)], stale)
+            );
+        }
     }
 
     #[test]
