@@ -99,12 +99,7 @@ impl SettingsState {
         };
         Some(Self {
             header,
-            trial: match sector[TRIAL_AT] {
-                0 => TrialState::None,
-                1 => TrialState::Pending,
-                2 => TrialState::Started,
-                _ => TrialState::Failed,
-            },
+            trial: TrialState::parse(sector[TRIAL_AT]),
             needs_address: sector[TRIAL_AT + 1] != 0,
             good: SettingsSlot::parse(&sector[SLOTS_AT..]),
             new: SettingsSlot::parse(&sector[SLOTS_AT + SLOT_BYTES..]),

@@ -26,6 +26,18 @@ pub enum TrialState {
     Staged,
 }
 
+impl TrialState {
+    pub(crate) const fn parse(byte: u8) -> Self {
+        match byte {
+            0 => Self::None,
+            1 => Self::Pending,
+            2 => Self::Started,
+            4 => Self::Staged,
+            _ => Self::Failed,
+        }
+    }
+}
+
 /// A kernel stored on the disk. A length of 0 refers to the kernel from the original installation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KernelSlot {
@@ -87,13 +99,7 @@ impl BootState {
         };
         Some(Self {
             guid,
-            trial: match sector[TRIAL_AT] {
-                0 => TrialState::None,
-                1 => TrialState::Pending,
-                2 => TrialState::Started,
-                4 => TrialState::Staged,
-                _ => TrialState::Failed,
-            },
+            trial: TrialState::parse(sector[TRIAL_AT]),
             needs_address: sector[TRIAL_AT + 1] != 0,
             needs_cluster: sector[TRIAL_AT + 2] != 0,
             good: KernelSlot::parse(sector, 0),
