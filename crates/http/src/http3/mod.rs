@@ -57,6 +57,7 @@ pub struct Http3 {
     sessions: BTreeMap<u32, Session>,
     /// The backlog of each QUIC port.
     backlogs: SortedMap<u16, Backlog>,
+    is_accept_ready: bool,
     events: BTreeSet<(SocketOwner, StreamId)>,
 }
 
@@ -67,6 +68,7 @@ impl Http3 {
             counters: Counters::default(),
             sessions: BTreeMap::new(),
             backlogs: SortedMap::new(),
+            is_accept_ready: false,
             events: BTreeSet::new(),
         }
     }
@@ -140,6 +142,11 @@ impl Http3 {
         }
     }
 
+    /// Whether a request became ready to accept since the last call.
+    pub fn take_accept_ready(&mut self) -> bool {
+        core::mem::take(&mut self.is_accept_ready)
+    }
+
     /// Reads a stream and notifies its owner.
     fn serve(&mut self, serial: u32, id: u64) {
         let (Some((connection, shared)), Some(session)) =
@@ -180,6 +187,7 @@ impl Http3 {
                 request.owner = RequestOwner::Backlog;
                 connection.users += 1;
                 waiting.push_back(StreamId::new(serial, key));
+                self.is_accept_ready = true;
             }
             (RequestOwner::Unclaimed, None) => {
                 request.fail(frame::REJECTED, connection, shared);

@@ -80,19 +80,18 @@ impl Subsystem for Network {
     fn step(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         self.tls.spare_bytes = cx.spare_heap_bytes();
-        let is_accept_ready = self.tcp.take_accept_ready();
-        // With TLS and QUIC, any handshake step may make a connection ready to be accepted.
-        if is_accept_ready
-            || self.tls.next_deadline().is_some()
-            || self.quic.http3.quic.next_deadline().is_some()
-        {
-            cx.wake_all();
-        }
         Network::step(self, now, &mut cx.machine, &mut cx.handlers);
         self.quic.step(&mut self.stack, &self.tls, cx);
         self.mdns.step(&mut self.stack, cx);
         if let Some(netio) = &mut self.netio {
             netio.step(&mut self.stack, &mut self.tcp, cx);
+        }
+        let is_accept_ready = self.tcp.take_accept_ready()
+            | self.tls.take_accept_ready()
+            | self.quic.http3.take_accept_ready();
+        // The certificates must be loaded or renewed before `send` starts a handshake.
+        if is_accept_ready || self.has_waiting_handshakes() {
+            cx.wake_all();
         }
         let guard = &mut self.stack.firewall.guard;
         cx.evidence.take_from(&mut guard.evidence);

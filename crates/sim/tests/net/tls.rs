@@ -1,9 +1,11 @@
 //! TLS between whole kernels: the cluster's authority, mutual TLS, renewal, and time limits.
 
 use rayos_base::time::Duration;
+use rayos_kernel::backup::Backups;
 use rayos_kernel::net::network::Network;
 use rayos_kernel::net::tls::Tls;
 use rayos_kernel::registry::Lookup;
+use rayos_kernel::subsystem::Registered;
 use rayos_sim::peer::Peer;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, World};
@@ -170,6 +172,32 @@ fn half_a_handshake_and_an_idle_connection_are_closed_in_time() {
     world.run_with_host(&mut peer, rayos_http::IDLE_TIMEOUT, |_, _| false);
     assert!(!peer.socket(idle).may_recv());
     assert_eq!(tls(&mut world, 1).connection_count(), 0);
+}
+
+#[test]
+fn a_tls_connection_wakes_idle_subsystems_only_for_a_request() {
+    let (mut world, mut peer) = cluster();
+    world.exec_ok(0, "lb create web 8080 --tls node2 --check none");
+    world.exec_ok(0, "lb add web 10.77.0.2:443");
+    let socket = dial(&mut world, &mut peer, 8080);
+    assert_eq!(tls(&mut world, 1).connection_count(), 1);
+    // This subsystem is always idle, so it is awake after a tick only if all were woken.
+    let are_all_woken = |world: &mut World| world.kernel(1).cx().is_awake(Backups::INDEX);
+    let full_ticks = (0..100).filter(|_| {
+        world.wake(1);
+        world.run_for(Duration::from_millis(1));
+        are_all_woken(&mut world)
+    });
+    let full_ticks = full_ticks.count();
+    assert!(full_ticks <= 2, "{full_ticks} of 100 ticks woke all");
+
+    let request = b"HEAD / HTTP/1.1\r\nHost: a\r\n\r\n";
+    peer.socket(socket).send_slice(request).unwrap();
+    let is_read = world.run_with_host(&mut peer, SECOND, |world, _| {
+        tls(world, 1).counters.received_bytes > 0
+    });
+    assert!(is_read);
+    assert!(are_all_woken(&mut world), "the request waited for a round");
 }
 
 #[test]

@@ -92,6 +92,7 @@ pub struct Tls {
     handshakes: Handshakes,
     /// Connections ready to be accepted, keyed by service port.
     backlogs: SortedMap<u16, VecDeque<StreamId>>,
+    is_accept_ready: bool,
     /// Connections with a pending event, per socket owner.
     events: [VecDeque<StreamId>; TCP_EVENT_QUEUES_MAX],
     /// A buffer that collects consecutive writes to one connection, so that they are encrypted as one record.
@@ -143,6 +144,11 @@ impl Tls {
 
     pub const fn connection_count(&self) -> usize {
         self.links.count()
+    }
+
+    /// Whether a connection became ready to accept since the last call.
+    pub(super) fn take_accept_ready(&mut self) -> bool {
+        core::mem::take(&mut self.is_accept_ready)
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {

@@ -160,6 +160,7 @@ impl Tls {
             (LinkOwner::Released, _) if link.buffers.outgoing.is_empty() => self.remove(id, tcp),
             (LinkOwner::Port, _) if is_wanted => {
                 link.owner = LinkOwner::Backlog;
+                self.is_accept_ready = true;
                 link.deadline = Some(self.tick.now + link.service.timeout.unwrap_or(TIMEOUT));
                 self.backlogs
                     .entry(link.service.port)
