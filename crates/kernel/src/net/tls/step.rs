@@ -177,12 +177,19 @@ impl Tls {
         let Some(id) = self.staged_for.take() else {
             return;
         };
+        let mut staged = core::mem::take(&mut self.staged);
+        self.encrypt(id, &staged, tcp);
+        staged.clear();
+        self.staged = staged;
+    }
+
+    /// Sends `bytes` as one record.
+    pub(super) fn encrypt(&mut self, id: StreamId, bytes: &[u8], tcp: &mut Tcp) {
         if let Some(link) = self.links.get_mut(id) {
-            self.counters.sent_bytes += self.staged.len() as u64;
-            let sent = link.with_connection(|it, buffers| it.send(&self.staged, buffers));
+            self.counters.sent_bytes += bytes.len() as u64;
+            let sent = link.with_connection(|it, buffers| it.send(bytes, buffers));
             self.flush_or_fail(id, sent, tcp);
         }
-        self.staged.clear();
     }
 
     pub(super) fn finish(&mut self, id: StreamId, tcp: &mut Tcp) {

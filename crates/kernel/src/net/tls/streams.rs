@@ -71,6 +71,11 @@ impl<'a> TlsStreams<'a> {
         if link.tick_budget(&tls.tick) < SMALL_SHARE_BYTES {
             tls.links.wake(id);
         }
+        let is_whole_record = tls.staged.is_empty() && count == space;
+        if is_whole_record {
+            tls.encrypt(id, &bytes[..count], tcp);
+            return count;
+        }
         tls.staged_for = Some(id);
         tls.staged.extend_from_slice(&bytes[..count]);
         if count == space {
