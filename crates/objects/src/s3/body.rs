@@ -12,7 +12,7 @@ use super::signature::ChunkSigner;
 use super::{MALFORMED, S3Error, S3Result, UNSUPPORTED};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use core::mem::take;
+use core::mem::{swap, take};
 use rayos_base::digest::{Hasher, Hex, sha256};
 use rayos_http::{BodyFraming, ServerConnection};
 
@@ -132,8 +132,19 @@ impl S3Body {
         self.http.body.is_done()
     }
 
+    /// Whether the next `count` bytes of input are all payload.
+    pub(super) fn is_unframed(&self, count: usize) -> bool {
+        self.chunks.is_none()
+            && matches!(self.http.body, BodyFraming::Length(left) if left >= count as u64)
+    }
+
     /// Moves payload from `input` to `data`, until `data` has `count` bytes or the input or the body ends.
     pub fn decode(&mut self, input: &mut Vec<u8>, data: &mut Vec<u8>, count: usize) -> S3Result {
+        if data.is_empty() && input.len() == count && self.is_unframed(count) {
+            self.http.body.advance(input).map_err(|_| BAD_CHUNK)?;
+            swap(input, data);
+            return self.on_payload(data);
+        }
         let start = data.len();
         let mut used = 0;
         let mut result = Ok(());
@@ -150,7 +161,10 @@ impl S3Body {
         // Also after an error: the connection may be reused, and these bytes must not pass for the next request.
         input.drain(..used);
         result?;
-        let payload = &data[start..];
+        self.on_payload(&data[start..])
+    }
+
+    fn on_payload(&mut self, payload: &[u8]) -> S3Result {
         if let Some(remaining) = &mut self.remaining {
             *remaining = (remaining.checked_sub(payload.len() as u64)).ok_or(INCOMPLETE)?;
         }
@@ -380,6 +394,21 @@ mod tests {
         assert_eq!(with(&changed), Err("SignatureDoesNotMatch"));
         let unsigned = "x-amz-checksum-crc32c:sOO8/Q==\r\n";
         assert_eq!(with(unsigned), Err("MalformedTrailerError"));
+    }
+
+    #[test]
+    fn an_unframed_payload_is_verified_without_being_copied() {
+        let head =
+            b"PUT /a/b HTTP/1.1\r\nx-amz-checksum-crc32: y/Q5Jg==\r\nContent-Length: 9\r\n\r\n";
+        let request = S3Request::parse(head).unwrap();
+        let mut body = S3Body::new(&request);
+        body.expect_checksum(&request, None).unwrap();
+        let mut input = b"123456789".to_vec();
+        let address = input.as_ptr();
+        let mut data = Vec::new();
+        body.decode(&mut input, &mut data, 9).unwrap();
+        assert_eq!(data.as_ptr(), address);
+        assert!(body.finish(&request).unwrap().is_some());
     }
 
     #[test]

@@ -241,8 +241,15 @@ impl S3Exchange {
         let count = count.min(self.body.remaining.map_or(count, |it| it.max(1) as usize));
         let mut data = Vec::with_capacity(count);
         while data.len() < count && !self.body.is_done() {
-            let wanted = (count - data.len()).min(CHUNK_BYTES) + FRAMING_BYTES;
-            self.wait_for_input(wanted, REQUEST_TIMEOUT, |it| it.first().map(drop))
+            let missing = (count - data.len()).min(CHUNK_BYTES);
+            // An input buffer that holds exactly the payload is taken, not copied.
+            let (needed, wanted) = if self.body.is_unframed(missing) {
+                (missing, missing)
+            } else {
+                (1, missing + FRAMING_BYTES)
+            };
+            let is_enough = |input: &[u8]| (input.len() >= needed).then_some(());
+            self.wait_for_input(wanted, REQUEST_TIMEOUT, is_enough)
                 .await?;
             let input = &mut self.socket.borrow_mut().input;
             self.body.decode(input, &mut data, count)?;
