@@ -47,12 +47,13 @@ impl CipherProgress {
     fn advance(&mut self, request: &mut IoRequest, sectors: u64) {
         let operation = request.operation;
         let first = request.sector + self.sectors_done;
+        let bytes_left = (request.sectors - self.sectors_done) as usize * SECTOR_BYTES;
         let bytes = bytes_of(request, self.sectors_done..self.sectors_done + sectors);
         self.sectors_done += sectors;
         if operation == DiskOperation::Read {
             return self.cipher.decrypt(first, bytes);
         }
-        if self.plaintext.try_grow(bytes.len()).is_ok() {
+        if self.plaintext.try_grow_exact(bytes_left).is_ok() {
             self.plaintext.extend_from_slice(bytes);
         }
         self.cipher.encrypt(first, bytes);
