@@ -8,6 +8,10 @@ use rayos_base::disk::SECTOR_BYTES;
 
 /// The low terms of the polynomial x^128 + x^7 + x^2 + x + 1.
 const POLYNOMIAL: u128 = 0x87;
+/// The sectors that share two calls of AES, which is much faster with many blocks at once.
+const BATCH_SECTORS: usize = 8;
+
+type Sector = [u8; SECTOR_BYTES];
 
 pub struct Xts {
     data: Aes256,
@@ -24,33 +28,42 @@ impl Xts {
 
     /// Encrypts whole sectors, of which the first has the number `first`.
     pub fn encrypt(&self, first: u64, bytes: &mut [u8]) {
-        for (sector, number) in bytes.as_chunks_mut().0.iter_mut().zip(first..) {
-            self.transform(number, sector, Direction::Encrypt);
-        }
+        self.transform(first, bytes.as_chunks_mut().0, Direction::Encrypt);
     }
 
     /// Decrypts whole sectors. A sector of zeroes was never written, or was zeroed or discarded, and stays as it is.
-    pub fn decrypt(&self, first: u64, bytes: &mut [u8]) {
-        for (sector, number) in bytes.as_chunks_mut().0.iter_mut().zip(first..) {
-            if *sector != [0; SECTOR_BYTES] {
-                self.transform(number, sector, Direction::Decrypt);
-            }
+    pub fn decrypt(&self, mut first: u64, bytes: &mut [u8]) {
+        let (sectors, _) = bytes.as_chunks_mut::<SECTOR_BYTES>();
+        for written in sectors.split_mut(|it| *it == [0; SECTOR_BYTES]) {
+            self.transform(first, written, Direction::Decrypt);
+            first += written.len() as u64 + 1;
         }
     }
 
-    fn transform(&self, number: u64, sector: &mut [u8; SECTOR_BYTES], direction: Direction) {
-        let initial = self.tweak.encrypt_block(u128::from(number).to_le_bytes());
-        let add_tweaks = |blocks: &mut [Block]| {
-            let mut tweak = u128::from_le_bytes(initial);
-            for block in blocks {
-                *block = (u128::from_le_bytes(*block) ^ tweak).to_le_bytes();
-                tweak = (tweak << 1) ^ ((tweak >> 127) * POLYNOMIAL);
-            }
-        };
-        let (blocks, _) = sector.as_chunks_mut();
-        add_tweaks(blocks);
-        self.data.apply(direction, blocks);
-        add_tweaks(blocks);
+    fn transform(&self, mut first: u64, sectors: &mut [Sector], direction: Direction) {
+        for batch in sectors.chunks_mut(BATCH_SECTORS) {
+            let mut tweaks: [Block; BATCH_SECTORS] =
+                core::array::from_fn(|at| (u128::from(first) + at as u128).to_le_bytes());
+            self.tweak
+                .apply(Direction::Encrypt, &mut tweaks[..batch.len()]);
+            add_tweaks(batch, &tweaks);
+            self.data
+                .apply(direction, batch.as_flattened_mut().as_chunks_mut().0);
+            add_tweaks(batch, &tweaks);
+            first += batch.len() as u64;
+        }
+    }
+}
+
+/// `tweaks` has the tweak of the first block of each sector.
+fn add_tweaks(sectors: &mut [Sector], tweaks: &[Block]) {
+    for (sector, initial) in sectors.iter_mut().zip(tweaks) {
+        let mut tweak = u128::from_le_bytes(*initial);
+        let blocks: &mut [Block] = sector.as_chunks_mut().0;
+        for block in blocks {
+            *block = (u128::from_le_bytes(*block) ^ tweak).to_le_bytes();
+            tweak = (tweak << 1) ^ ((tweak >> 127) * POLYNOMIAL);
+        }
     }
 }
 
@@ -58,6 +71,24 @@ impl Xts {
 mod tests {
     use super::*;
     use rayos_base::digest::{Hex, parse_hex};
+
+    #[test]
+    fn a_sector_does_not_depend_on_its_neighbours() {
+        let xts = Xts::new(&[1; 32], &[2; 32]);
+        let mut plaintext = [[7; SECTOR_BYTES]; 2 * BATCH_SECTORS + 3];
+        let mut together = plaintext;
+        xts.encrypt(5, together.as_flattened_mut());
+        for (at, mut alone) in plaintext.into_iter().enumerate() {
+            xts.encrypt(5 + at as u64, &mut alone);
+            assert_eq!(alone, together[at]);
+        }
+        for hole in [0, 3, 4] {
+            plaintext[hole].fill(0);
+            together[hole].fill(0);
+        }
+        xts.decrypt(5, together.as_flattened_mut());
+        assert_eq!(together, plaintext);
+    }
 
     /// Checks the first and the last block of the vectors 10 to 14 of annex B.
     #[test]
