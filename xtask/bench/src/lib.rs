@@ -22,6 +22,7 @@ mod runs;
 mod s3;
 mod statistics;
 mod summary;
+mod tls_loads;
 mod work;
 
 use std::process::ExitCode;

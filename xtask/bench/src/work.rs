@@ -22,6 +22,7 @@ use super::net::load::{self, HTTP_SECONDS, ROUND_TRIPS, TRANSFER_BYTES, WARM_UP_
 use super::quantity::{RatioTarget, Unit};
 use super::raft::single;
 use super::raft::writers::{self, WriteProtocol};
+use super::tls_loads::{self, LargeObject};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The disk size: 256 MiB for the load, plus 1 MiB at each end.
@@ -32,6 +33,9 @@ const IDLE_FOR: Duration = Duration::from_secs(5);
 const NO_MORE: RatioTarget = RatioTarget::AtMost(1.03);
 /// A loose target for idling. An idle second takes so few instructions that a few extra timers change the ratio.
 const HARDLY_MORE: RatioTarget = RatioTarget::AtMost(2.0);
+const IDLE_CONNECTIONS: usize = 100;
+/// What `IDLE_CONNECTIONS` may add to a request.
+const WITH_IDLE_CONNECTIONS: RatioTarget = RatioTarget::AtMost(1.02);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -39,6 +43,8 @@ enum Kind {
     Plain,
     /// A machine that runs the replicated store.
     Store,
+    /// A machine with two cores that serves S3 from an encrypted disk.
+    Objects,
 }
 
 struct Load {
@@ -63,6 +69,13 @@ impl Kind {
         }
     }
 }
+
+const HTTPS: Load = Kind::Store.load("HTTPS, 1 connection", "request", |machine| {
+    tls_loads::send_https_requests(machine)
+});
+const SET: Load = Kind::Store.load("store, SET, 50 connections", "request", |machine| {
+    machine.use_store("SET", 10_000)
+});
 
 const LOADS: &[Load] = &[
     Load {
@@ -97,9 +110,8 @@ const LOADS: &[Load] = &[
     Kind::Plain.load("disk, randwrite-4k, depth 32", "request", |machine| {
         machine.use_disk("randwrite-4k", 32)
     }),
-    Kind::Store.load("store, SET, 50 connections", "request", |machine| {
-        machine.use_store("SET", 10_000)
-    }),
+    HTTPS,
+    SET,
     Kind::Store.load("store, GET, 50 connections", "request", |machine| {
         machine.use_store("GET", 30_000)
     }),
@@ -132,11 +144,34 @@ pub fn bench(against: &str) -> anyhow::Result<Bench> {
         let loads = LOADS.iter().filter(|load| load.on == kind);
         comparisons.extend(loads.map(|load| Comparison {
             conditions: load.conditions.to_string(),
-            ours: contender("this kernel", &ours, load),
-            peer: contender(against, &peer, load),
+            ours: contender("this kernel", &ours, load, 0),
+            peer: contender(against, &peer, load, 0),
             unit: Unit::InstructionsPer(load.unit),
             promise: load.promise,
         }));
+        if kind == Kind::Store {
+            comparisons.extend([&HTTPS, &SET].map(|load| Comparison {
+                conditions: format!(
+                    "{}, {IDLE_CONNECTIONS} idle TLS connections",
+                    load.conditions
+                ),
+                ours: contender("this kernel", &ours, load, IDLE_CONNECTIONS),
+                peer: contender("without them", &ours, load, 0),
+                unit: Unit::InstructionsPer(load.unit),
+                promise: WITH_IDLE_CONNECTIONS,
+            }));
+            let ours = boot(Kind::Objects, &kernel, "", "ours-s3")?;
+            let peer = boot(Kind::Objects, &other, settings, "peer-s3")?;
+            let ours = object_contender("this kernel", ours)?;
+            let peer = object_contender(against, peer)?;
+            comparisons.extend(["PUT", "GET"].map(|method| Comparison {
+                conditions: format!("large S3 {method}, TLS, encrypted disk, first of two cores"),
+                ours: ours(method),
+                peer: peer(method),
+                unit: Unit::InstructionsPer("KiB"),
+                promise: NO_MORE,
+            }));
+        }
     }
     Ok(Bench {
         name: "work",
@@ -145,28 +180,50 @@ pub fn bench(against: &str) -> anyhow::Result<Bench> {
     })
 }
 
-fn contender(name: &str, machine: &Rc<RefCell<TapGuest>>, load: &'static Load) -> Contender {
-    Contender::from_guest(name, machine, |machine| {
-        let before = machine.instructions()?;
-        let count = (load.run)(machine)?;
-        Ok((machine.instructions()? - before) / count)
+fn contender(
+    name: &str,
+    machine: &Rc<RefCell<TapGuest>>,
+    load: &'static Load,
+    idle_connections: usize,
+) -> Contender {
+    Contender::from_guest(name, machine, move |machine| {
+        let clients = (0..idle_connections).map(|_| tls_loads::open_idle_connection(machine));
+        let _clients = clients.collect::<anyhow::Result<Vec<_>>>()?;
+        machine.instructions_per_unit(load.run)
+    })
+}
+
+/// Stores a large object. The returned function gives the contender for an HTTP method.
+fn object_contender(
+    name: &str,
+    mut machine: TapGuest,
+) -> anyhow::Result<impl Fn(&'static str) -> Contender> {
+    let object = LargeObject::create(&mut machine)?;
+    let machine = Rc::new(RefCell::new(machine));
+    Ok(move |method: &'static str| {
+        let object = object.clone();
+        Contender::from_guest(name, &machine, move |machine| {
+            machine.instructions_per_unit(|machine| object.transfer(machine, method))
+        })
     })
 }
 
 fn boot(kind: Kind, kernel: &Path, settings: &str, name: &str) -> anyhow::Result<TapGuest> {
     let (offers, mib) = match kind {
         Kind::Plain => ("services=discard,echo,chargen", DISK_MIB),
-        Kind::Store => ("store=open", STORE_DISK_MIB),
+        Kind::Store | Kind::Objects => ("store=open", STORE_DISK_MIB),
     };
     let name = format!("work-{name}-{mib}.img");
     TapGuest::boot(Some(Image::create_in_cache(&name, mib)?), |config, _| {
         let config = config
+            .cores(if kind == Kind::Objects { 2 } else { 1 })
             .setting(&format!("ip={GUEST}/{PREFIX_LEN} {offers} {settings}"))
             .qemu_args(&ICOUNT_ARGS);
         let mut guest = Guest::boot_kernel(config, kernel)?;
         match kind {
             Kind::Plain => disk_load::check_disk_is_blank(&mut guest)?,
             Kind::Store => guest.format_disk()?,
+            Kind::Objects => {}
         }
         wait_until_measured(&mut guest)?;
         Ok(guest)
@@ -174,16 +231,27 @@ fn boot(kind: Kind, kernel: &Path, settings: &str, name: &str) -> anyhow::Result
 }
 
 impl TapGuest {
-    /// Instructions since boot on all cores, excluding idle threads.
+    /// Measures `run`, which returns the number of units done.
+    fn instructions_per_unit(
+        &mut self,
+        run: impl FnOnce(&mut Self) -> anyhow::Result<f64>,
+    ) -> anyhow::Result<f64> {
+        let before = self.instructions()?;
+        let count = run(self)?;
+        Ok((self.instructions()? - before) / count)
+    }
+
+    /// Instructions since boot on the first core, which runs the control loop, excluding its idle thread.
+    ///
+    /// With two cores this is an upper bound: they take turns on one clock.
     fn instructions(&mut self) -> anyhow::Result<f64> {
         let document = self.guest.run_rayos("cpu", COMMAND_TIMEOUT)?;
-        let sum = table(&document, "cores").and_then(|table| {
+        let busy = table(&document, "cores").and_then(|table| {
             let columns = table["columns"].as_array()?;
             let index = columns.iter().position(|column| column == "busy_ns")?;
-            let rows = table["rows"].as_array()?.iter();
-            rows.map(|row| row[index].as_f64()).sum::<Option<f64>>()
+            table["rows"][0][index].as_f64()
         });
-        sum.with_context(|| format!("`cpu` shows no busy time: {document}"))
+        busy.with_context(|| format!("`cpu` shows no busy time: {document}"))
     }
 
     /// Runs a transfer from `bench net`, and returns the number of KiB transferred.

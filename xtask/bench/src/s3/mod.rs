@@ -112,7 +112,7 @@ fn boot_rayos(nodes: u8) -> anyhow::Result<NamedSystem<Load>> {
 }
 
 /// Repeats `attempt` until it succeeds, because servers do not signal that they are ready.
-fn retry<T>(mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+pub fn retry<T>(mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let deadline = Deadline::after(READY_TIMEOUT);
     loop {
         match attempt() {
