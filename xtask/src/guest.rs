@@ -39,7 +39,7 @@ for module in MODULES; do insmod /modules/$module.ko; done
 [ -z "$telnet" ] || { mkdir /dev/pts; mount -t devpts pts /dev/pts; telnetd -l /bin/sh; }
 [ ! -e /dev/fb0 ] || openvt -c 1 sh
 echo 'first process runs'
-[ -z "$shell_to" ] || nc $shell_to 2000 -e sh
+[ -z "$shell_to" ] || nc $shell_to ${shell_port:-2000} -e sh
 setsid cttyhack sh
 poweroff -f
 "#;

@@ -105,6 +105,9 @@ pub const DISK_MODULES: &[&str] = &[
 /// Modules for swapping to compressed memory.
 pub const ZRAM_MODULES: &[&str] = &["lz4_compress", "lz4", "zsmalloc", "zram"];
 
+/// Modules for a replicated disk.
+pub const DRBD_MODULES: &[&str] = &["libcrc32c", "lru_cache", "drbd"];
+
 /// The drivers of the hardware in `HardwareModel`, which only the generic kernel has.
 const HARDWARE_MODULES: &str = "crc64 crc64_rocksoft_generic crc64-rocksoft crct10dif_common crct10dif_generic \
     crc-t10dif t10-pi nvme-core nvme scsi_common scsi_mod sd_mod libata libahci ahci virtio_scsi \
@@ -341,6 +344,12 @@ pub fn real_time_kernel(modules: &[&str]) -> anyhow::Result<(PathBuf, String)> {
 /// Like `generic_kernel`, for the virtual machine kernel with `ZRAM_MODULES`.
 pub fn zram_kernel() -> anyhow::Result<(PathBuf, String)> {
     other_kernel("zram", KERNEL_PACKAGES, ZRAM_MODULES)
+}
+
+/// Like `generic_kernel`, for a KVM host with `DRBD_MODULES`.
+pub fn drbd_kernel() -> anyhow::Result<(PathBuf, String)> {
+    let modules = [NETWORK_MODULES, DISK_MODULES, KVM_MODULES, DRBD_MODULES].concat();
+    other_kernel("drbd", KERNEL_PACKAGES, &modules)
 }
 
 fn other_kernel(

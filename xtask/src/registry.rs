@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::{TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -53,22 +54,42 @@ impl StockRegistry {
 
     /// Adds `nginx:1` and `postgres:1`.
     pub fn push_debian_images(&self) -> Result<()> {
-        let images = workspace::cached_dir("debian-images", |directory| {
-            let mut script = Command::new(workspace::root().join("tests/images/debian.sh"));
-            checked_output(script.current_dir(directory), TIMEOUT).map(drop)
-        })?;
-        for name in ["nginx", "postgres"] {
-            let port = self.port;
-            let line = format!(
-                "copy --dest-tls-verify=false oci:oci:{name} docker://127.0.0.1:{port}/{name}:1"
-            );
-            checked_output(
-                Command::new("skopeo")
-                    .current_dir(&images)
-                    .args(line.split(' ')),
-                TIMEOUT,
-            )?;
-        }
-        Ok(())
+        let images = debian_images()?;
+        self.push(&images, "nginx")?;
+        self.push(&images, "postgres")
     }
+
+    /// Adds `pgbench:1`, which is `postgres:1` with a database that is ready for pgbench.
+    pub fn push_pgbench_image(&self) -> Result<()> {
+        self.push(&pgbench_image()?, "pgbench")
+    }
+
+    fn push(&self, images: &Path, name: &str) -> Result<()> {
+        let port = self.port;
+        let line = format!(
+            "copy --dest-tls-verify=false oci:oci:{name} docker://127.0.0.1:{port}/{name}:1"
+        );
+        let mut skopeo = Command::new("skopeo");
+        checked_output(skopeo.current_dir(images).args(line.split(' ')), TIMEOUT).map(drop)
+    }
+}
+
+fn debian_images() -> Result<PathBuf> {
+    workspace::cached_dir("debian-images", |directory| {
+        let mut script = Command::new(workspace::root().join("tests/images/debian.sh"));
+        checked_output(script.current_dir(directory), TIMEOUT).map(drop)
+    })
+}
+
+fn pgbench_image() -> Result<PathBuf> {
+    workspace::cached_dir("pgbench-image", |directory| {
+        let mut script = Command::new(workspace::root().join("tests/images/pgbench.sh"));
+        script.arg(debian_images()?.join("oci"));
+        checked_output(script.current_dir(directory), TIMEOUT).map(drop)
+    })
+}
+
+/// Returns the unpacked files of `pgbench:1`. PostgreSQL's programs are in `usr/pgbin`.
+pub fn pgbench_root() -> Result<PathBuf> {
+    Ok(pgbench_image()?.join("bundle/rootfs"))
 }

@@ -3,15 +3,16 @@
 //! A chunk consists of whole frames: a 32-bit header (twice the length, plus one for data), then an entry in `postcard`
 //! or data. Adjacent data shares a frame, so chunks do not depend on how the caller divides its writes.
 
-use crate::repository::{CHUNK_IDS_MAX, ChunkId, chunk_name};
-use crate::{Backend, Manifest, Repository, Result};
+use crate::manifest::{ChunkId, Manifest, Section, SectionKind};
+use crate::repository::{CHUNK_IDS_MAX, chunk_name};
+use crate::{Backend, Repository, Result};
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::mem::take;
+use core::ops::Range;
 use rayos_base::digest::Digest;
 use rayos_config::ResourceKey;
-use rayos_objects::map::Consistency;
 use serde::{Deserialize, Serialize};
 
 /// Chunks have one to four times this size, and twice on average. Each costs a request or a file.
@@ -33,18 +34,10 @@ pub enum ArchiveEntry {
     Program(Digest),
     Directory(String),
     File(String),
-    Volume(LocalVolume),
-    /// The preceding volume's data from this block on.
+    /// A volume's data from this block on.
     Extent(u64),
-    DistributedStorage {
-        replicas: usize,
-    },
-    DistributedVolume {
-        name: String,
-        bytes: u64,
-        consistency: Consistency,
-        writer: u8,
-    },
+    /// Blocks of a volume that were discarded.
+    Hole(Range<u64>),
     Bucket {
         name: String,
         created_secs: u64,
@@ -59,14 +52,10 @@ pub enum ArchiveEntry {
     },
 }
 
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct LocalVolume {
-    pub name: String,
-    pub kind: String,
-    pub bytes: u64,
-    pub tenant: Option<usize>,
-    pub requests_per_s: Option<u64>,
-    pub bytes_per_s: Option<u64>,
+pub(crate) struct BlockChange {
+    pub blocks: Range<u64>,
+    /// `None` for a discard.
+    pub data: Option<Vec<u8>>,
 }
 
 impl ArchiveEntry {
@@ -77,20 +66,23 @@ impl ArchiveEntry {
             Self::Store => "store",
             Self::Program(_) => "image",
             Self::File(_) => "container file",
-            Self::Volume(_) => "local volume",
-            Self::DistributedVolume { .. } => "distributed volume",
             Self::Bucket { .. } => "bucket",
             Self::Object { .. } => "object",
-            Self::Directory(_) | Self::Extent(_) | Self::DistributedStorage { .. } => return None,
+            Self::Directory(_) | Self::Extent(_) | Self::Hole(_) => return None,
         })
     }
 }
 
 pub struct ArchiveWriter<'a, B> {
-    repository: &'a mut Repository<B>,
+    pub(crate) repository: &'a mut Repository<B>,
     pub manifest: Manifest,
     /// The lowest IDs that the repository had at the start.
     stored: BTreeSet<ChunkId>,
+    /// The size and the complete index chunks of the current section.
+    section_bytes: u64,
+    pages: Vec<ChunkId>,
+    /// Set if the section continues that of an earlier backup.
+    initial_bytes: Option<u64>,
     index: Vec<ChunkId>,
     chunk: Vec<u8>,
     /// The offset of the chunk's last frame, if that holds data.
@@ -117,6 +109,9 @@ impl<'a, B: Backend> ArchiveWriter<'a, B> {
             stored: repository.chunks(0, CHUNK_IDS_MAX).await?,
             gear: repository.backend.compute(gear).await?,
             repository,
+            section_bytes: 0,
+            pages: Vec::new(),
+            initial_bytes: None,
             index: Vec::new(),
             chunk: Vec::new(),
             data_frame: None,
@@ -125,10 +120,49 @@ impl<'a, B: Backend> ArchiveWriter<'a, B> {
         })
     }
 
-    pub async fn add(&mut self, entry: ArchiveEntry) -> Result {
-        if let Some(label) = entry.label() {
-            *self.manifest.contents.entry(label.into()).or_default() += 1;
+    /// Begins a section with the contents of one that the repository has.
+    pub(crate) async fn resume_section(&mut self, section: &Section) -> Result {
+        self.section_bytes = section.bytes;
+        self.initial_bytes = Some(section.initial_bytes);
+        self.pages.clone_from(&section.pages);
+        if let Some(last) = self.pages.pop() {
+            self.index = self.repository.read_value(&chunk_name(last)).await?;
         }
+        Ok(())
+    }
+
+    /// Makes a section of all that was added since the last one.
+    pub async fn end_section(&mut self, kind: SectionKind) -> Result {
+        if !self.chunk.is_empty() {
+            self.end_chunk().await?;
+        }
+        if !self.index.is_empty() {
+            self.end_index().await?;
+        }
+        self.manifest.push(Section {
+            kind,
+            bytes: self.section_bytes,
+            initial_bytes: self.initial_bytes.unwrap_or(self.section_bytes),
+            pages: take(&mut self.pages),
+        });
+        self.reset_section();
+        Ok(())
+    }
+
+    /// Forgets all that was added since the last section.
+    pub(crate) fn reset_section(&mut self) {
+        self.section_bytes = 0;
+        self.pages.clear();
+        self.initial_bytes = None;
+        self.index.clear();
+        self.chunk.clear();
+        self.data_frame = None;
+        self.next_block = None;
+        self.hash = 0;
+    }
+
+    pub async fn add(&mut self, entry: ArchiveEntry) -> Result {
+        self.manifest.count(entry.label());
         let bytes = postcard::to_allocvec(&entry)?;
         if self.find_boundary(&bytes).is_some() {
             self.end_chunk().await?;
@@ -160,10 +194,11 @@ impl<'a, B: Backend> ArchiveWriter<'a, B> {
         Ok(())
     }
 
-    /// Appends blocks to the last volume, except those that hold only zeros.
+    /// Appends blocks of a volume. Those that hold only zeros are skipped, unless they may replace earlier data.
     pub async fn write_blocks(&mut self, first: u64, data: &[u8]) -> Result {
+        let is_resumed = self.initial_bytes.is_some();
         let blocks = (first..).zip(data.chunks(BLOCK_BYTES));
-        for (block, data) in blocks.filter(|it| it.1 != [0; BLOCK_BYTES]) {
+        for (block, data) in blocks.filter(|it| is_resumed || it.1 != [0; BLOCK_BYTES]) {
             if self.next_block != Some(block) {
                 self.add(ArchiveEntry::Extent(block)).await?;
             }
@@ -184,20 +219,20 @@ impl<'a, B: Backend> ArchiveWriter<'a, B> {
     }
 
     async fn end_chunk(&mut self) -> Result {
-        if self.index.len() == INDEX_IDS {
+        if self.index.len() >= INDEX_IDS {
             self.end_index().await?;
         }
         let chunk = take(&mut self.chunk);
         self.data_frame = None;
         self.hash = 0;
-        self.manifest.size_bytes += chunk.len() as u64;
+        self.section_bytes = self.section_bytes.saturating_add(chunk.len() as u64);
         self.store(chunk).await.map(|id| self.index.push(id))
     }
 
     async fn end_index(&mut self) -> Result {
         let page = postcard::to_allocvec(&take(&mut self.index))?;
         let id = self.store(page).await?;
-        self.manifest.index.push(id);
+        self.pages.push(id);
         Ok(())
     }
 
@@ -207,21 +242,21 @@ impl<'a, B: Backend> ArchiveWriter<'a, B> {
         let hash = move || (key.hash("chunk", &chunk), chunk);
         let (id, chunk) = repository.backend.compute(hash).await?;
         repository.refresh_lock().await?;
-        let is_stored = if self.stored.len() >= CHUNK_IDS_MAX && self.stored.last() < Some(&id) {
+        let is_unlisted = self.stored.len() >= CHUNK_IDS_MAX && self.stored.last() < Some(&id);
+        // A chunk of changes is almost always new, so asking for it would waste a request.
+        let is_stored = if is_unlisted && self.initial_bytes.is_none() {
             repository.chunks(id - 1, 1).await?.contains(&id)
         } else {
             self.stored.contains(&id)
         };
         if !is_stored {
-            self.manifest.added_bytes += repository.write(&chunk_name(id), chunk).await?;
+            self.manifest.added_bytes += repository.write_chunk(id, chunk).await?;
         }
         Ok(id)
     }
 
     /// Completes the backup, and returns its number.
-    pub async fn finish(mut self) -> Result<(u64, Manifest)> {
-        self.end_chunk().await?;
-        self.end_index().await?;
+    pub async fn finish(self) -> Result<(u64, Manifest)> {
         Ok((self.repository.commit(&self.manifest).await?, self.manifest))
     }
 }
@@ -249,10 +284,10 @@ pub struct ArchiveReader<'a, B> {
 }
 
 impl<'a, B: Backend> ArchiveReader<'a, B> {
-    pub fn new(repository: &'a mut Repository<B>, manifest: &Manifest) -> Self {
+    pub fn new(repository: &'a mut Repository<B>, section: &Section) -> Self {
         Self {
             repository,
-            pages: manifest.index.clone().into(),
+            pages: section.pages.clone().into(),
             index: VecDeque::new(),
             chunk: Vec::new(),
             offset: 0,
@@ -318,7 +353,24 @@ impl<'a, B: Backend> ArchiveReader<'a, B> {
         Ok(Some((first, self.read(EXTENT_BLOCKS * BLOCK_BYTES).await?)))
     }
 
-    /// Reads and authenticates the whole archive.
+    /// Reads the next record of a volume's log.
+    pub(crate) async fn next_change(&mut self) -> Result<Option<BlockChange>> {
+        if let Some((first, data)) = self.read_blocks().await? {
+            if !data.len().is_multiple_of(BLOCK_BYTES) {
+                return Err("the backup has an incomplete block".into());
+            }
+            let blocks = first..first.saturating_add((data.len() / BLOCK_BYTES) as u64);
+            let data = Some(data);
+            return Ok(Some(BlockChange { blocks, data }));
+        }
+        match self.next_entry().await? {
+            Some(ArchiveEntry::Hole(blocks)) => Ok(Some(BlockChange { blocks, data: None })),
+            Some(_) => Err("the backup has an entry in the wrong place".into()),
+            None => Ok(None),
+        }
+    }
+
+    /// Reads and authenticates the whole section.
     pub async fn verify(mut self) -> Result {
         while self.next_entry().await?.is_some() {}
         Ok(())

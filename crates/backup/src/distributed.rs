@@ -1,18 +1,16 @@
-//! Saves and restores the volumes, buckets and objects of distributed storage.
+//! Saves and restores the buckets and objects of distributed storage.
 //!
 //! Operations of a node make progress only in its own executor, so each step is spawned there.
 
-use crate::archive::EXTENT_BLOCKS;
 use crate::{ArchiveEntry, ArchiveReader, ArchiveWriter, Backend, Result};
 use alloc::format;
 use alloc::string::String;
 use rayos_objects::catalog::decode;
-use rayos_objects::chunk::BLOCK_BYTES;
 use rayos_objects::error::{ObjectStoreError, ObjectStoreResult};
 use rayos_objects::node::ObjectNode;
 use rayos_objects::objects::{ObjectName, ObjectReader, ObjectRecord, ObjectWriter};
 
-async fn run<T: 'static>(
+pub(crate) async fn run<T: 'static>(
     node: &ObjectNode,
     work: impl AsyncFnOnce(ObjectNode) -> ObjectStoreResult<T> + 'static,
 ) -> Result<T> {
@@ -21,33 +19,7 @@ async fn run<T: 'static>(
 
 pub async fn save(node: &ObjectNode, archive: &mut ArchiveWriter<'_, impl Backend>) -> Result {
     run(node, async |node| node.catalog.refresh().await).await?;
-    let map = node.map();
-    let replicas = node.map().replicas;
-    archive
-        .add(ArchiveEntry::DistributedStorage { replicas })
-        .await?;
-    for (name, &volume) in &map.volumes {
-        if map.has_lost_blocks(&volume) {
-            let note = format!("volume {name}, which has lost blocks in a rescue");
-            archive.manifest.left_out.push(note);
-            continue;
-        }
-        let entry = ArchiveEntry::DistributedVolume {
-            name: name.clone(),
-            bytes: volume.extent.bytes,
-            consistency: volume.consistency,
-            writer: volume.writer,
-        };
-        archive.add(entry).await?;
-        let end = volume.extent.bytes / BLOCK_BYTES as u64;
-        for first in (0..end).step_by(EXTENT_BLOCKS) {
-            let blocks = first..end.min(first + EXTENT_BLOCKS as u64);
-            let read = async move |it: ObjectNode| it.volumes().read(volume.id, blocks).await;
-            archive.write_blocks(first, &run(node, read).await?).await?;
-        }
-        let note = format!("some writes to {name} during the backup, if it was in use");
-        archive.manifest.left_out.push(note);
-    }
+    archive.manifest.replicas = Some(node.map().replicas);
     for folder in ["b/", "o/"] {
         let mut next = Some(String::new());
         while let Some(after) = next.take() {
@@ -113,30 +85,13 @@ async fn save_object(
     Err(format!("object {path:?}: {failure}").into())
 }
 
-/// Restores a volume, a bucket or an object, and replaces one of the same name.
+/// Restores a bucket or an object, and replaces one of the same name.
 pub async fn restore(
     node: &ObjectNode,
     entry: ArchiveEntry,
     archive: &mut ArchiveReader<'_, impl Backend>,
 ) -> Result {
     match entry {
-        ArchiveEntry::DistributedVolume {
-            name,
-            bytes,
-            consistency,
-            writer,
-        } => {
-            restore_volume(node, name.clone(), bytes, archive).await?;
-            let configure = async move |it: ObjectNode| {
-                let volumes = it.volumes();
-                volumes.set_consistency(name.clone(), consistency).await?;
-                match volumes.attach_to(name, writer).await {
-                    Err(ObjectStoreError::NoNode) => Ok(()),
-                    result => result,
-                }
-            };
-            run(node, configure).await
-        }
         ArchiveEntry::Bucket { name, created_secs } => {
             let name = ObjectName::parse(&name);
             run(node, async move |it| {
@@ -177,31 +132,4 @@ pub async fn restore(
         }
         _ => Err("the backup has an entry in the wrong place".into()),
     }
-}
-
-async fn restore_volume(
-    node: &ObjectNode,
-    name: String,
-    bytes: u64,
-    archive: &mut ArchiveReader<'_, impl Backend>,
-) -> Result {
-    let create = async move |node: ObjectNode| {
-        if node.map().volumes.contains_key(&name) {
-            node.volumes().attach(name.clone()).await?;
-            node.volumes().delete(name.clone()).await?;
-        }
-        node.volumes().create(name.clone(), bytes, None).await?;
-        let id = node.map().volumes.get(&name).map(|it| it.id);
-        id.ok_or(ObjectStoreError::NoVolume)
-    };
-    let id = run(node, create).await?;
-    while let Some((first, data)) = archive.read_blocks().await? {
-        let end = first.saturating_add((data.len() / BLOCK_BYTES) as u64);
-        if end > bytes / BLOCK_BYTES as u64 {
-            return Err("the backup has blocks beyond the end of a volume".into());
-        }
-        let write = async move |it: ObjectNode| it.volumes().write(id, first..end, &data).await;
-        run(node, write).await?;
-    }
-    Ok(())
 }

@@ -1,6 +1,6 @@
 //! Encrypted, incremental backups in a directory or an S3 bucket.
 //!
-//! A backup is an archive: a sequence of [`ArchiveEntry`]s, each followed by its data. [`ArchiveWriter`] cuts it into
+//! A backup is an archive of [`Section`]s: [`ArchiveEntry`]s, each followed by its data. [`ArchiveWriter`] cuts them into
 //! chunks at boundaries that depend on the content, so unchanged data yields the same chunks again. The [`Repository`]
 //! stores each chunk once, in the files of a [`Backend`]:
 //!
@@ -21,13 +21,16 @@ extern crate alloc;
 mod archive;
 pub mod distributed;
 mod keys;
+mod manifest;
 mod repository;
 #[cfg(test)]
 mod tests;
+pub mod volumes;
 
-pub use archive::{ArchiveEntry, ArchiveReader, ArchiveWriter, LocalVolume, parse_frame};
+pub use archive::{ArchiveEntry, ArchiveReader, ArchiveWriter, parse_frame};
 pub use keys::{KeyFile, RepositoryKey};
-pub use repository::{Backend, Manifest, Repository};
+pub use manifest::{DistributedVolume, LocalVolume, Manifest, Section, SectionKind};
+pub use repository::{Backend, Repository};
 
 /// The size of any file in a repository. A full chunk and the largest resource fit together.
 pub const FILE_BYTES_MAX: usize = 1 << 20;

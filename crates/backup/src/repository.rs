@@ -3,21 +3,20 @@
 //! Limits: about `CHUNK_IDS_MAX` IDs are in memory. A larger repository takes more requests, not more memory.
 
 use crate::keys::VERSION;
+use crate::manifest::{ChunkId, Manifest, Section};
 use crate::{RepositoryKey, Result};
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
-use rayos_base::sorted::{SortedMap, SortedSet};
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use rayos_base::sorted::SortedSet;
+use serde::de::DeserializeOwned;
 
 pub(crate) const CHUNK_IDS_MAX: usize = if cfg!(test) { 8 } else { 32_768 };
 const MARKER: &str = "repository";
 const LOCK_REFRESH_SECS: u64 = 60;
 const LOCK_STALE_SECS: u64 = 30 * 60;
-
-pub(crate) type ChunkId = u128;
 
 /// The storage of a repository, and what else it needs from the machine.
 #[expect(async_fn_in_trait, reason = "the futures stay on one core")]
@@ -25,6 +24,10 @@ pub trait Backend {
     async fn get(&mut self, name: &str) -> Result<Option<Vec<u8>>>;
     /// Writes a file atomically and durably.
     async fn put(&mut self, name: &str, bytes: Vec<u8>) -> Result;
+    /// Like `put`, but may return early. A later call of this or of `flush` then reports a failure.
+    async fn start_put(&mut self, name: &str, bytes: Vec<u8>) -> Result;
+    /// Waits for the files of `start_put`.
+    async fn flush(&mut self) -> Result;
     async fn remove(&mut self, name: &str) -> Result;
     /// Returns the first names in `folder` that sort after `after`, and whether more follow.
     async fn list(&mut self, folder: &str, after: &str) -> Result<(SortedSet<String>, bool)>;
@@ -35,20 +38,6 @@ pub trait Backend {
     ) -> Result<T>;
     fn random(&mut self) -> Digest;
     fn unix_secs(&mut self) -> u64;
-}
-
-/// Describes a complete backup.
-#[derive(Default, Serialize, Deserialize)]
-pub struct Manifest {
-    pub node: u8,
-    pub unix_secs: u64,
-    pub size_bytes: u64,
-    /// The size of the chunks that the repository did not have yet.
-    pub added_bytes: u64,
-    /// The number of entries of each kind.
-    pub contents: SortedMap<String, u64>,
-    pub left_out: Vec<String>,
-    pub(crate) index: Vec<ChunkId>,
 }
 
 pub struct Repository<B> {
@@ -101,15 +90,25 @@ impl<B: Backend> Repository<B> {
         Ok(value.map_err(|_| format!("{name} needs a newer version of RayOS"))?)
     }
 
-    /// Writes a file, and returns its size.
-    pub(crate) async fn write(&mut self, name: &str, plain: Vec<u8>) -> Result<u64> {
+    async fn seal(&mut self, name: &str, plain: Vec<u8>) -> Result<Vec<u8>> {
         let key = self.key;
         let salt = self.backend.random();
         let owned = String::from(name);
         let file = self.backend.compute(move || key.seal(&owned, salt, &plain));
-        let file = file.await?.ok_or_else(|| format!("{name} is too large"))?;
+        Ok(file.await?.ok_or_else(|| format!("{name} is too large"))?)
+    }
+
+    async fn write(&mut self, name: &str, plain: Vec<u8>) -> Result {
+        let file = self.seal(name, plain).await?;
+        self.backend.put(name, file).await
+    }
+
+    /// Starts to write a chunk, and returns the size of its file.
+    pub(crate) async fn write_chunk(&mut self, id: ChunkId, plain: Vec<u8>) -> Result<u64> {
+        let name = chunk_name(id);
+        let file = self.seal(&name, plain).await?;
         let size = file.len() as u64;
-        self.backend.put(name, file).await.map(|()| size)
+        self.backend.start_put(&name, file).await.map(|()| size)
     }
 
     /// Keeps other writers out, whose pruning would remove the chunks of an unfinished backup.
@@ -203,6 +202,17 @@ impl<B: Backend> Repository<B> {
         Ok(ids)
     }
 
+    /// Returns as many of the IDs that follow `after` as fit in memory, and the last of them if more may follow.
+    async fn chunk_batch(
+        &mut self,
+        after: ChunkId,
+    ) -> Result<(BTreeSet<ChunkId>, Option<ChunkId>)> {
+        let ids = self.chunks(after, CHUNK_IDS_MAX).await?;
+        let is_partial = ids.len() >= CHUNK_IDS_MAX;
+        let next = ids.last().copied().filter(|it| is_partial && *it > after);
+        Ok((ids, next))
+    }
+
     /// Returns the numbers of the backups, newest first.
     pub async fn backups(&mut self) -> Result<Vec<u64>> {
         const BACKUPS_MAX: usize = 32_768;
@@ -221,7 +231,41 @@ impl<B: Backend> Repository<B> {
         self.read_value(&format!("backups/{number}")).await
     }
 
+    /// Returns the manifest of the newest backup, or an empty one.
+    pub async fn newest(&mut self) -> Result<Manifest> {
+        match self.backups().await?.first() {
+            Some(&number) => self.manifest(number).await,
+            None => Ok(Manifest::default()),
+        }
+    }
+
+    /// Returns the distributed volumes of the newest backup that lack no chunk, so that the next inherits no gap.
+    pub(crate) async fn intact_volumes(&mut self) -> Result<Vec<Section>> {
+        let mut sections = self.newest().await.unwrap_or_default().sections;
+        sections.retain(|it| it.distributed_volume().is_some());
+        let mut next = Some(0);
+        while let Some(after) = next.filter(|_| !sections.is_empty()) {
+            let (stored, last) = self.chunk_batch(after).await?;
+            next = last;
+            let listed = after.saturating_add(1)..=last.unwrap_or(ChunkId::MAX);
+            let is_missing = |id: &ChunkId| listed.contains(id) && !stored.contains(id);
+            for section in core::mem::take(&mut sections) {
+                let mut is_intact = true;
+                for page in &section.pages {
+                    let ids = self.read_value::<Vec<ChunkId>>(&chunk_name(*page)).await;
+                    is_intact &= ids.is_ok_and(|it| !it.iter().any(is_missing));
+                    self.refresh_lock().await?;
+                }
+                if is_intact {
+                    sections.push(section);
+                }
+            }
+        }
+        Ok(sections)
+    }
+
     pub(crate) async fn commit(&mut self, manifest: &Manifest) -> Result<u64> {
+        self.backend.flush().await?;
         let newest = self.backups().await?.first().copied().unwrap_or(0);
         let number = newest
             .checked_add(1)
@@ -250,14 +294,20 @@ impl<B: Backend> Repository<B> {
         }
         let mut next = Some(0);
         while let Some(after) = next {
-            let mut unused = self.chunks(after, CHUNK_IDS_MAX).await?;
-            let is_partial = unused.len() >= CHUNK_IDS_MAX;
-            next = unused
-                .last()
-                .copied()
-                .filter(|it| is_partial && *it > after);
+            let (mut unused, last) = self.chunk_batch(after).await?;
+            next = last;
+            // Backups share most of their index.
+            let mut seen = BTreeSet::new();
             for number in &kept {
-                for page in self.manifest(*number).await?.index {
+                let sections = self.manifest(*number).await?.sections;
+                for page in sections.into_iter().flat_map(|it| it.pages) {
+                    if seen.len() == CHUNK_IDS_MAX {
+                        seen.clear();
+                    }
+                    if !seen.insert(page) {
+                        continue;
+                    }
+                    self.refresh_lock().await?;
                     let ids: Vec<ChunkId> = self.read_value(&chunk_name(page)).await?;
                     for id in ids.iter().chain([&page]) {
                         unused.remove(id);

@@ -1,15 +1,22 @@
 //! Tests of repositories in memory, with tiny chunks and batches.
 
+use crate::volumes::{IncrementalBase, SnapshotSource, save_changes};
 use crate::*;
 use rayos_base::prng::Prng;
 use rayos_base::sorted::SortedSet;
 use rayos_base::task::poll_once;
+use rayos_objects::chunk::BLOCK_BYTES;
+use rayos_objects::map::Consistency;
+use rayos_objects::volume::{ChangeList, ChangedExtent};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 #[derive(Clone, Default)]
 struct Memory {
     files: RefCell<BTreeMap<String, Vec<u8>>>,
+    /// The files of `start_put`, which arrive as late as they may.
+    in_flight: RefCell<BTreeMap<String, Vec<u8>>>,
     /// How many more changes succeed.
     changes_left: Cell<Option<usize>>,
     secs: Cell<u64>,
@@ -23,6 +30,18 @@ impl Backend for &Memory {
     async fn put(&mut self, name: &str, bytes: Vec<u8>) -> Result {
         self.remove(name).await?;
         self.files.borrow_mut().insert(name.into(), bytes);
+        Ok(())
+    }
+
+    async fn start_put(&mut self, name: &str, bytes: Vec<u8>) -> Result {
+        self.in_flight.borrow_mut().insert(name.into(), bytes);
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result {
+        for (name, bytes) in self.in_flight.take() {
+            self.put(&name, bytes).await?;
+        }
         Ok(())
     }
 
@@ -83,6 +102,7 @@ impl Memory {
         let mut archive = now(ArchiveWriter::new(&mut repository, node))?;
         now(archive.add(ArchiveEntry::Store))?;
         data.chunks(700).try_for_each(|it| now(archive.write(it)))?;
+        now(archive.end_section(SectionKind::ClusterData))?;
         let manifest = now(archive.finish())?.1;
         now(repository.prune(node, 1))?;
         now(repository.unlock());
@@ -92,7 +112,7 @@ impl Memory {
     fn read(&self, number: u64) -> Result<Vec<u8>> {
         let mut repository = self.open()?;
         let manifest = now(repository.manifest(number))?;
-        let mut archive = ArchiveReader::new(&mut repository, &manifest);
+        let mut archive = ArchiveReader::new(&mut repository, &manifest.sections[0]);
         assert_eq!(now(archive.next_entry())?, Some(ArchiveEntry::Store));
         now(archive.read(usize::MAX))
     }
@@ -113,7 +133,7 @@ fn an_insertion_adds_only_the_chunks_around_it() {
 fn a_repository_of_another_version_is_neither_read_nor_changed() {
     let memory = Memory::default();
     memory.back_up(1, b"data").unwrap();
-    for version in [2, 4] {
+    for version in [3, 5] {
         for file in memory.files.borrow_mut().values_mut() {
             file[0] = version;
         }
@@ -201,4 +221,167 @@ fn a_key_file_may_be_a_saved_answer_or_that_of_aws() {
         ["00", "A", "b/c=="]
     );
     assert!(keys.repository_key().is_err() && keys.merge(b"00").is_err());
+}
+
+const VOLUME_BLOCKS: u64 = 1 << 28;
+
+/// The seed of each written block. Seed 0 stands for zeros.
+type Image = BTreeMap<u64, u64>;
+
+fn block_of(seed: u64) -> Vec<u8> {
+    let mut block = if seed == 0 { vec![] } else { noise(seed, 512) };
+    block.resize(BLOCK_BYTES, 0);
+    block
+}
+
+/// A volume with one snapshot for each of its backups.
+#[derive(Default)]
+struct Volume {
+    memory: Memory,
+    current: Image,
+    snapshots: Vec<Image>,
+    read_blocks: Cell<u64>,
+}
+
+impl SnapshotSource for Volume {
+    async fn changes(&self, base: Option<u64>, blocks: Range<u64>) -> Result<ChangeList> {
+        let empty = Image::new();
+        let base = base.map_or(&empty, |it| &self.snapshots[it as usize]);
+        let first_change = |image: &Image| {
+            let mut written = image.range(blocks.clone()).map(|it| *it.0);
+            written.find(|it| base.get(it) != self.current.get(it))
+        };
+        let first = [base, &self.current]
+            .into_iter()
+            .filter_map(first_change)
+            .min();
+        Ok(ChangeList {
+            extents: Vec::from_iter(first.map(|it| ChangedExtent {
+                blocks: it..it + 1,
+                is_hole: !self.current.contains_key(&it),
+            })),
+            end: first.map_or(blocks.end, |it| it + 1),
+        })
+    }
+
+    async fn read(&self, blocks: Range<u64>) -> Result<Vec<u8>> {
+        self.read_blocks
+            .set(self.read_blocks.get() + blocks.end - blocks.start);
+        Ok(blocks.flat_map(|it| block_of(self.current[&it])).collect())
+    }
+}
+
+impl Volume {
+    fn filled(blocks: u64) -> Self {
+        Self {
+            current: (0..blocks).map(|it| (it, it + 1)).collect(),
+            ..Self::default()
+        }
+    }
+
+    fn back_up(&mut self) -> Manifest {
+        self.read_blocks.set(0);
+        let mut repository = self.memory.open().unwrap();
+        now(repository.lock("own")).unwrap();
+        let previous = now(repository.intact_volumes()).unwrap();
+        let base = previous.first().map(|section| IncrementalBase {
+            section,
+            image: self.snapshots.len() as u64 - 1,
+            used_bytes: (self.current.len() * BLOCK_BYTES) as u64,
+        });
+        let volume = DistributedVolume {
+            name: "db".into(),
+            id: 1,
+            bytes: VOLUME_BLOCKS * BLOCK_BYTES as u64,
+            consistency: Consistency::Strong,
+            writer: 1,
+            snapshot: String::new(),
+            unix_secs: 0,
+        };
+        let mut archive = now(ArchiveWriter::new(&mut repository, 1)).unwrap();
+        assert_eq!(
+            now(save_changes(&*self, volume, base, &mut archive)),
+            Ok(Ok(()))
+        );
+        self.snapshots.push(self.current.clone());
+        now(archive.finish()).unwrap().1
+    }
+
+    fn assert_restorable(&self, memory: &Memory, number: u64) {
+        let mut repository = memory.open().unwrap();
+        let manifest = now(repository.manifest(number)).unwrap();
+        let mut archive = ArchiveReader::new(&mut repository, &manifest.sections[0]);
+        let mut restored: BTreeMap<u64, Vec<u8>> = BTreeMap::new();
+        while let Some(change) = now(archive.next_change()).unwrap() {
+            match change.data {
+                Some(data) => {
+                    restored.extend(change.blocks.zip(data.chunks(BLOCK_BYTES).map(Vec::from)))
+                }
+                None => restored.retain(|block, _| !change.blocks.contains(block)),
+            }
+        }
+        for (block, seed) in &self.snapshots[number as usize - 1] {
+            let data = restored.remove(block).unwrap_or_else(|| block_of(0));
+            assert!(data == block_of(*seed), "block {block} of backup {number}");
+        }
+        assert!(restored.is_empty());
+    }
+}
+
+#[test]
+fn after_a_scattered_percent_has_changed_a_backup_reads_and_sends_at_most_five() {
+    let mut volume = Volume::filled(200);
+    let first = volume.back_up();
+    volume.current.extend([(17, 1000), (150, 1001)]);
+    let second = volume.back_up();
+    assert_eq!(volume.read_blocks.get(), 2);
+    assert!(second.added_bytes * 20 <= first.added_bytes);
+    volume.assert_restorable(&volume.memory, 2);
+}
+
+#[test]
+fn every_backup_of_a_volume_survives_the_pruning_of_any_other() {
+    let mut volume = Volume::filled(8);
+    for round in 0..4 {
+        volume.back_up();
+        volume.current.remove(&round);
+        volume.current.insert(7 - round, 0);
+        volume.current.insert(VOLUME_BLOCKS - 1, 100 + round);
+    }
+    for removed in 1..=4 {
+        let memory = volume.memory.clone();
+        memory
+            .files
+            .borrow_mut()
+            .remove(&format!("backups/{removed}"));
+        let mut repository = memory.open().unwrap();
+        now(repository.lock("own")).unwrap();
+        now(repository.prune(1, 4)).unwrap();
+        for number in (1..=4).filter(|it| *it != removed) {
+            volume.assert_restorable(&memory, number);
+        }
+    }
+}
+
+#[test]
+fn the_log_of_a_volume_does_not_grow_without_bound() {
+    let mut volume = Volume::filled(4);
+    let first = volume.back_up();
+    for number in 2..14 {
+        volume.current.insert(0, 100 + number);
+        assert!(volume.back_up().size_bytes < 3 * first.size_bytes);
+        volume.assert_restorable(&volume.memory, number);
+    }
+}
+
+#[test]
+fn a_backup_does_not_build_on_one_that_lacks_a_chunk() {
+    let mut volume = Volume::filled(8);
+    volume.back_up();
+    let files = volume.memory.files.borrow().clone();
+    for (number, name) in (2..).zip(files.keys().filter(|it| it.starts_with("data/"))) {
+        volume.memory.files.borrow_mut().remove(name);
+        volume.back_up();
+        volume.assert_restorable(&volume.memory, number);
+    }
 }

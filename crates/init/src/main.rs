@@ -50,7 +50,7 @@ fn main() -> Result<()> {
 }
 
 fn boot() -> Result<()> {
-    for (kind, path) in [("devtmpfs", "/dev"), ("proc", "/proc")] {
+    for (kind, path) in [("devtmpfs", "/dev"), ("proc", "/proc"), ("sysfs", "/sys")] {
         fs::create_dir_all(path)?;
         mount(kind, path, kind, MountFlags::empty(), None)?;
     }
@@ -75,6 +75,10 @@ fn answer(stream: &NodeStream) -> Result<()> {
         HostRequest::Exec(spec) => stream.send(&Event::Exited(container::exec(stream, &spec)?)),
         HostRequest::Stop { grace_seconds } => container::stop(Duration::from_secs(grace_seconds)),
         HostRequest::Connect { port, client } => network::forward_incoming(stream, port, client),
+        HostRequest::FitVolumes(spaces) => {
+            disk::fit_volumes(&spaces)?;
+            stream.send(&Event::Exited(0))
+        }
         HostRequest::SetTime(ns) => Ok(clock_settime(
             ClockId::Realtime,
             Duration::from_nanos(ns).try_into()?,

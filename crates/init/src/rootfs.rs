@@ -83,6 +83,7 @@ fn prepare_volume(path: &Path, index: usize) -> Result<()> {
     let top = disk::mount_point(index);
     ensure!(source.parent().is_some(), "it would hide the image");
     disk::mount(index)?;
+    disk::share(index)?;
     if !top.join(DATA).try_exists()? {
         let partial = top.join(".rayos-partial");
         let volume = File::open(&top)?;
@@ -121,11 +122,18 @@ fn mount_system() -> io::Result<()> {
         ("tmpfs", "/dev", c"mode=755"),
         ("devpts", "/dev/pts", c"ptmxmode=666,mode=620,gid=5"),
         ("tmpfs", "/dev/shm", c""),
-        ("sysfs", "/sys", c"ro"),
     ] {
         make_directory(Path::new(path))?;
         mount(kind, path, kind, MountFlags::NOSUID, options)?;
     }
+    make_directory(Path::new("/sys"))?;
+    mount(
+        "sysfs",
+        "/sys",
+        "sysfs",
+        MountFlags::NOSUID | MountFlags::RDONLY,
+        None,
+    )?;
     for (name, major, minor) in DEVICES {
         let path = format!("/dev/{name}");
         let number = makedev(major, minor);

@@ -43,6 +43,7 @@ registry! {
     mesh::gateway => Mesh,
     persist::log => PersistentLog,
     update => Updates,
+    workloads::snapshots => Snapshots,
     backup => Backups,
     subsystem::sampler => Sampler,
     observe::history => MetricHistory,

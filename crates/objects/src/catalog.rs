@@ -6,10 +6,9 @@
 //! b/BUCKET, t/BUCKET       when it was created; a number that changes with every new object
 //! o/BUCKET/KEY             an object, until it moves to a page
 //! i/END                    a page of objects on the disks; see `page`
-//! c/NODE                   how far the node has compared the volumes; see `changes`
 //! u/BUCKET/ID/KEY          a multipart upload
 //! p/NUMBER/u/BUCKET/...    one of its parts
-//! q/VOLUME                 the user to whom a volume is charged; see `share`
+//! v/NAME                   a volume, its replicas and its snapshots
 //! w/NODE/ID                a lease: chunks that a node allocates its objects from
 //! ```
 //!

@@ -18,27 +18,15 @@ pub const STORED_CHUNK_BLOCKS: u64 = CHUNK_BLOCKS as u64 + 1;
 pub const CHUNK_COUNT: u64 = 1 << 27;
 /// Number of consecutive chunks in the same shard. They fill about one page of the volume's block map.
 const STRIPE_CHUNKS: u64 = 16;
-/// The serial of an object's blocks is this plus the number of blocks in their chunk. Volumes never reach it.
-const OBJECT_SERIAL: u64 = 1 << 63;
-/// This bit is set in the serial of a block of a file system's log. It is part of the stamp, so that it also reaches
-/// the replicas that get the block from a read or a repair.
-const LOG_SERIAL_BIT: u64 = 1;
 
 /// The version and checksum of a block. Of two stamps, the higher one is newer. A block that was never written has a
 /// stamp of all zeroes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct BlockStamp {
     pub epoch: u64,
-    pub serial: u64,
+    /// The number of blocks that were written to the chunk together.
+    pub block_count: u64,
     pub checksum: u32,
-}
-
-/// What a write to a volume is for.
-#[derive(Clone, Copy)]
-pub enum WriteKind {
-    Data,
-    /// The log of a file system, which every mount and every deletion writes. It may use the disks' reserve.
-    Log,
 }
 
 /// A range of blocks within one chunk.
@@ -94,29 +82,19 @@ impl ChunkSpan {
         Self::new(chunk, 0, CHUNK_BLOCKS)
     }
 
-    /// Splits a range of blocks into one span per chunk. Blocks are counted from the start of chunk `base`.
-    pub(crate) fn split(base: u64, mut blocks: Range<u64>) -> impl Iterator<Item = Self> {
-        core::iter::from_fn(move || {
-            let chunk = base + blocks.start / CHUNK_BLOCKS as u64;
-            let first = blocks.start as usize % CHUNK_BLOCKS;
-            let count = (CHUNK_BLOCKS - first).min((blocks.end - blocks.start) as usize);
-            blocks.start += count as u64;
-            (count > 0).then_some(Self::new(chunk, first, count))
-        })
-    }
-
     pub(crate) const fn is_valid(self) -> bool {
         self.chunk < CHUNK_COUNT && self.first.saturating_add(self.count) <= CHUNK_BLOCKS
     }
 }
 
 impl StampedBlocks {
-    /// Pads `data` to whole blocks, and stamps each block.
-    pub(crate) fn stamped(epoch: u64, serial: u64, mut data: Vec<u8>) -> Self {
+    /// Pads a chunk of an object whose extent has `epoch` to whole blocks, and stamps each block.
+    pub(crate) fn of_object(epoch: u64, mut data: Vec<u8>) -> Self {
         data.resize(data.len().next_multiple_of(BLOCK_BYTES), 0);
+        let block_count = (data.len() / BLOCK_BYTES) as u64;
         let stamps = data.chunks(BLOCK_BYTES).map(|block| BlockStamp {
             epoch,
-            serial,
+            block_count,
             checksum: crc32c(block),
         });
         Self {
@@ -125,35 +103,14 @@ impl StampedBlocks {
         }
     }
 
-    /// Stamps the blocks of a volume's write. `number` must grow with each write in the epoch.
-    pub(crate) fn of_volume(epoch: u64, number: u64, kind: WriteKind, data: Vec<u8>) -> Self {
-        let log_bit = match kind {
-            WriteKind::Data => 0,
-            WriteKind::Log => LOG_SERIAL_BIT,
-        };
-        Self::stamped(epoch, (number << 1) | log_bit, data)
-    }
-
-    /// Whether one of the blocks was written as `WriteKind::Log`.
-    pub(crate) fn has_log_block(&self) -> bool {
-        let mut serials = self.stamps.iter().map(|it| it.serial);
-        serials.any(|it| it < OBJECT_SERIAL && it & LOG_SERIAL_BIT != 0)
-    }
-
-    /// Stamps a chunk of an object whose extent has `epoch`.
-    pub(crate) fn of_object(epoch: u64, data: Vec<u8>) -> Self {
-        let count = data.len().div_ceil(BLOCK_BYTES) as u64;
-        Self::stamped(epoch, OBJECT_SERIAL + count, data)
-    }
-
     /// Whether these are all the blocks of a chunk of an object whose extent has `epoch`.
     pub(crate) fn is_object_chunk(&self, epoch: u64) -> bool {
-        let version = (epoch, OBJECT_SERIAL + self.stamps.len() as u64);
+        let version = (epoch, self.stamps.len() as u64);
         !self.stamps.is_empty()
             && self
                 .stamps
                 .iter()
-                .all(|it| (it.epoch, it.serial) == version)
+                .all(|it| (it.epoch, it.block_count) == version)
     }
 
     /// Parses a header block, optionally followed by data.
@@ -198,7 +155,7 @@ impl StampedBlocks {
         let words = self
             .stamps
             .iter()
-            .flat_map(|it| [it.epoch, it.serial, it.checksum.into()]);
+            .flat_map(|it| [it.epoch, it.block_count, it.checksum.into()]);
         words.fold(1, |digest, word| mix(digest ^ word))
     }
 

@@ -32,7 +32,7 @@ impl ObjectNode {
             while let Ok(batch) = self.next_unconfirmed(after).await
                 && let Some((last, _)) = batch.last()
                 && self.state().is_leader
-                && self.health() == StorageHealth::Healthy
+                && self.shard_health() == StorageHealth::Healthy
             {
                 after = last.clone();
                 let _ = self.confirm(batch).await;

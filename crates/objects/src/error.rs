@@ -18,6 +18,7 @@ pub enum ObjectStoreError {
     LostInRescue,
     NoNode,
     NoVolume,
+    NoSnapshot,
     NoBucket,
     NoObject,
     NoUpload,
@@ -34,6 +35,7 @@ pub enum ObjectStoreError {
     S3(S3Error),
     TooFewNodes,
     TooManyVolumes,
+    TooManySnapshots,
     TooManyObjects,
     TooManyUploads,
     BucketShare,
@@ -52,9 +54,10 @@ impl ObjectStoreError {
             Self::NoQuorum => "too few replicas answer; see diststore nodes",
             Self::Full => "the distributed storage is full; see diststore nodes",
             Self::Lost => "too few replicas have the data intact; see diststore status",
-            Self::LostInRescue => "the block was lost in a rescue; restore the volume",
+            Self::LostInRescue => "the volume was lost in a rescue; restore it from a backup",
             Self::NoNode => "no such node; see diststore nodes",
             Self::NoVolume => "no such volume; see diststore volumes",
+            Self::NoSnapshot => "no such snapshot; see storage snapshots",
             Self::NoBucket => "no such bucket",
             Self::NoObject => "no such object",
             Self::NoUpload => "no such upload",
@@ -66,11 +69,12 @@ impl ObjectStoreError {
             Self::BadName => {
                 "invalid name; use 3 to 63 lower-case letters, digits, dots and dashes"
             }
-            Self::BadSize => "invalid size; a distributed volume has 1 byte to 1 TiB",
+            Self::BadSize => "invalid size; a distributed volume has 1 byte to 8 TiB",
             Self::BadPart => "a part is missing, or has another ETag or checksum",
             Self::S3(error) => error.text(),
             Self::TooFewNodes => "too few nodes would be left for the replicas; add one first",
             Self::TooManyVolumes => "there are too many distributed volumes; delete one first",
+            Self::TooManySnapshots => "there are too many snapshots; delete one first",
             Self::TooManyObjects => {
                 "quota exceeded: the records of objects or buckets fill their share of the store; delete objects or buckets"
             }
@@ -81,7 +85,7 @@ impl ObjectStoreError {
                 "quota exceeded: this bucket has its share of the disks; delete objects"
             }
             Self::VolumeShare => {
-                "quota exceeded: your distributed volumes would exceed their share; delete one, or choose a smaller size"
+                "quota exceeded: your distributed volumes and snapshots would exceed their share; delete one, or choose a smaller size"
             }
         }
     }

@@ -1,8 +1,9 @@
 //! Distributed storage: block volumes and objects, replicated over nodes.
 //!
-//! All data is in one address space of chunks. The [`catalog`], a table in the replicated store, records the owner of
+//! Objects are in one address space of chunks. The [`catalog`], a table in the replicated store, records the owner of
 //! each range, and its [`map`] records which nodes hold it. The data bypasses Raft: it is written to a majority of its
-//! replicas (`quorum`), so a dead node requires neither an election nor a new map.
+//! replicas (`quorum`), so a dead node requires neither an election nor a new map. A [`volume`] is mirrored as a whole
+//! on the nodes of one shard.
 //!
 //! Operations are async methods of [`node::ObjectNode`] and its components. [`node::ObjectStoreEngine`] polls them, and
 //! its caller does the disk, network and catalog I/O. [`s3::S3Server`] serves the objects over S3.
@@ -28,7 +29,6 @@ extern crate alloc;
 extern crate rayos_base;
 
 pub mod catalog;
-pub mod changes;
 pub mod chunk;
 mod compaction;
 mod confirm;
@@ -49,14 +49,14 @@ mod share;
 pub mod space;
 #[cfg(test)]
 mod tests;
-mod volume;
+pub mod volume;
 
 pub use chunk::StampedBlocks;
 pub use maintenance::PlacementPlanner;
 pub use map::PlacementMap;
 pub use objects::ObjectRecord;
 pub use share::BucketReservation;
-pub use volume::{UnreplicatedWrites, VolumeClient};
+pub use volume::VolumeClient;
 
 /// The table of the system keyspace that holds the catalog.
 pub const CATALOG_TABLE: &str = "diststore";
@@ -66,8 +66,10 @@ limits! {
     DISTSTORE_NODES_MAX = 16;
     /// The number of shards into which data is divided. With 16 nodes, each node holds 48 replicas.
     DISTSTORE_SHARDS = 256;
-    /// The maximum number of distributed volumes. Each change of the map rewrites all of them.
+    /// The maximum number of distributed volumes.
     DISTSTORE_VOLUMES_MAX = 256;
+    /// The maximum number of snapshots of distributed volumes. Each is a volume in the pools of its replicas.
+    DISTSTORE_SNAPSHOTS_MAX = 768;
     /// The maximum number of concurrent client chunk reads per node, and likewise of writes. Others wait.
     DISTSTORE_TRANSFERS_MAX = 64;
     /// The maximum number of requests from other nodes that a replica serves at once. Others are retried.
@@ -97,7 +99,7 @@ counters! {
         failed,
         /// Requests from other nodes that were refused because no slot or memory was free.
         refused,
-        /// Chunks that this node has copied from other replicas.
+        /// Chunks, and pieces of volumes, that this node has copied between replicas.
         copied,
         /// Chunks that a scrub has checked on this node.
         scrubbed,

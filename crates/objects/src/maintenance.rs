@@ -2,7 +2,6 @@
 
 use crate::DISTSTORE_NODES_MAX;
 use crate::catalog::{Catalog, CatalogEdit, CatalogTable, decode, records_from};
-use crate::changes::checkpoint_field;
 use crate::chunk::shard_of;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::lease::LeaseKind;
@@ -43,8 +42,23 @@ impl ObjectNode {
             self.tasks.sleep(HEARTBEAT_INTERVAL).await;
             if self.now() >= scrub_at {
                 scrub_at = scrub_at + SCRUB_INTERVAL;
-                self.state().own.unscrubbed = ShardSet::ALL;
+                self.start_scrub();
             }
+        }
+    }
+
+    pub(crate) fn start_scrub(&self) {
+        self.state().own.unscrubbed = ShardSet::ALL;
+        self.volumes().start_scrub();
+        // Let the others see the change immediately.
+        self.broadcast_heartbeat();
+    }
+
+    /// While clients are active, sleeps so that the repair that began at `started_at` takes at most half of the time.
+    pub(crate) async fn yield_to_users(&self, started_at: Instant) {
+        let has_users = |node: &u8| self.heartbeat_of(*node).is_some_and(|it| it.has_users);
+        if self.map().nodes.keys().any(has_users) {
+            self.tasks.sleep(self.now().since(started_at)).await;
         }
     }
 
@@ -58,6 +72,7 @@ impl ObjectNode {
             .damaged
             .keys()
             .for_each(|it| state.own.damaged.set(shard_of(*it), true));
+        state.own.unscrubbed_volumes = state.volumes.unscrubbed_count();
         state.own.has_users = now < state.transfers.used_at + Duration::from_secs(1);
         for node in map.nodes.keys().filter(|it| **it != self.number) {
             state.peer(*node);
@@ -65,6 +80,7 @@ impl ObjectNode {
         state.peers.retain(|node, peer| {
             peer.is_up &= now < peer.last_seen + DOWN_AFTER;
             peer.calls.retain(|(_, reply)| !reply.is_closed());
+            peer.volume_calls.retain(|(_, reply)| !reply.is_closed());
             if !peer.is_up {
                 peer.disconnect();
             }
@@ -154,9 +170,7 @@ impl PlacementPlanner<'_> {
         let map = self.node.map();
         let known = map.nodes.get(&number);
         let is_wanted = own.disk.filter(|disk| match known {
-            Some(it) => {
-                it.disk != disk.id || it.boot != own.boot || it.pool_bytes != disk.pool_bytes
-            }
+            Some(it) => it.disk != disk.id || it.pool_bytes != disk.pool_bytes,
             None => disk.is_writable && map.nodes.len() < DISTSTORE_NODES_MAX,
         });
         let Some(disk) = is_wanted else { return Ok(()) };
@@ -165,7 +179,6 @@ impl PlacementPlanner<'_> {
                 if map.nodes.len() < DISTSTORE_NODES_MAX || map.nodes.contains_key(&number) {
                     let record = map.nodes.entry(number).or_default();
                     record.disk = disk.id;
-                    record.boot = own.boot;
                     record.pool_bytes = disk.pool_bytes;
                 }
                 Ok(())
@@ -219,14 +232,14 @@ impl PlacementPlanner<'_> {
     /// `earlier_epoch` is that of this node's previous rescue, which the catalog may have lost.
     pub async fn force_sole_replica(&self, earlier_epoch: u64) -> ObjectStoreResult<()> {
         let own = self.node.member().ok_or(ObjectStoreError::NoNode)?;
+        self.node.volumes().force_sole_replica(own).await?;
         let edit = self.node.catalog.edit(move |edit| {
-            edit.change_map(&mut |edit, map| {
+            edit.change_map(&mut |_, map| {
                 map.epoch = map.epoch.max(earlier_epoch).saturating_add(RESCUE_EPOCHS);
                 // The arena may hold data of allocations that the catalog has missed.
                 map.arena.epoch = map.epoch;
-                for node in map.nodes.keys() {
-                    edit.remove(&checkpoint_field(*node));
-                }
+                // Likewise, the pool may hold images of volumes that were created after an earlier rescue.
+                map.next_image += map.epoch;
                 map.nodes.retain(|node, _| *node == own.node);
                 let record = map.nodes.entry(own.node).or_default();
                 record.disk = own.disk;
@@ -240,12 +253,6 @@ impl PlacementPlanner<'_> {
                     members: [own].into(),
                     moving: None,
                 });
-                for volume in map.volumes.values_mut() {
-                    if volume.writer != own.node {
-                        volume.writer = own.node;
-                        volume.attached_epoch = map.epoch;
-                    }
-                }
                 Ok(())
             })
         });
@@ -299,6 +306,7 @@ impl GarbageCollector {
                     space.borrow_mut().may_have_orphans = true;
                 }
             }
+            self.node.volumes().collect_images().await;
             let mut due = take(&mut space.borrow_mut().garbage);
             self.node.tasks.sleep(COLLECT_INTERVAL).await;
             while let Some(mut chunks) = due.pop_first() {

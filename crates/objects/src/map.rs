@@ -1,4 +1,4 @@
-//! The map: which nodes hold a shard, and which node may write to a volume.
+//! The map: which nodes hold a shard.
 //!
 //! Every change raises the epoch. Each request carries an epoch, and a replica rejects the request if it has seen a
 //! higher one. Invariant: a shard changes one member at a time, and during the change it needs majorities of both the
@@ -6,12 +6,11 @@
 
 use crate::DISTSTORE_SHARDS;
 use crate::chunk::{CHUNK_BYTES, CHUNK_COUNT, mix, stripe_from};
-use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::ops::Range;
-use rayos_base::sorted::{SortedMap, SortedSet};
+use rayos_base::sorted::SortedMap;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -29,7 +28,8 @@ pub struct PlacementMap {
     pub chunks: u64,
     pub arena: ChunkArena,
     pub nodes: SortedMap<u8, NodeRecord>,
-    pub volumes: SortedMap<String, ReplicatedVolume>,
+    /// The number of the next image of a volume or a snapshot.
+    pub next_image: u64,
     pub shards: Vec<ShardPlacement>,
     /// The shards that a rescue had to start empty, each with the epoch of that rescue.
     pub lost_shards: SortedMap<usize, u64>,
@@ -55,24 +55,10 @@ pub struct ChunkExtent {
 #[derive(Clone, Copy, Default, PartialEq, Debug, Serialize, Deserialize)]
 pub struct NodeRecord {
     pub disk: u32,
-    /// The ID of the node's current boot. Changing the ID raises the epoch, so new stamps are higher than the stamps
-    /// from earlier boots.
-    pub boot: u64,
     pub is_out: bool,
     pub is_drained: bool,
     /// The weight of the node in the placement.
     pub pool_bytes: u64,
-}
-
-#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct ReplicatedVolume {
-    /// The volume's ID, which is the epoch in which it was created.
-    pub id: u64,
-    pub extent: ChunkExtent,
-    pub writer: u8,
-    /// The epoch in which the attached node became the volume's writer.
-    pub attached_epoch: u64,
-    pub consistency: Consistency,
 }
 
 named_enum! {
@@ -211,45 +197,19 @@ impl PlacementMap {
                 epoch: 1,
             },
             nodes: SortedMap::new(),
-            volumes: SortedMap::new(),
+            next_image: 1,
             shards: vec![ShardPlacement::default(); DISTSTORE_SHARDS],
             lost_shards: SortedMap::new(),
         }
     }
 
-    pub(crate) fn volume(&self, id: u64) -> Option<ReplicatedVolume> {
-        self.volumes.values().find(|it| it.id == id).copied()
-    }
-
-    /// The epoch in which the volume `id` has lost its blocks in `shard`, if it has.
-    pub(crate) fn loss_epoch(&self, id: u64, shard: usize) -> Option<u64> {
-        let epoch = self.lost_shards.get(&shard).copied();
-        epoch.filter(|it| id < *it)
-    }
-
-    pub fn has_lost_blocks(&self, volume: &ReplicatedVolume) -> bool {
-        self.has_lost_since(&volume.extent, volume.id)
-    }
-
     /// Whether a rescue after `epoch` has lost a part of `extent`.
     pub fn has_lost_since(&self, extent: &ChunkExtent, epoch: u64) -> bool {
         let chunks = extent.chunks();
-        self.lost_shards.keys().any(|&shard| {
+        self.lost_shards.iter().any(|(&shard, &lost_epoch)| {
             let is_used = stripe_from(shard, chunks.start).start < chunks.end;
-            is_used && self.loss_epoch(epoch, shard).is_some()
+            is_used && epoch < lost_epoch
         })
-    }
-
-    pub(crate) fn has_volumes_in(&self, shard: usize) -> bool {
-        let mut volumes = self.volumes.values().map(|it| it.extent.chunks());
-        volumes.any(|it| stripe_from(shard, it.start).start < it.end)
-    }
-
-    pub(crate) fn holders_of(&self, shards: ShardSet) -> SortedSet<ShardMember> {
-        shards
-            .iter()
-            .flat_map(|it| self.shards[it].holders())
-            .collect()
     }
 
     /// Whether the node was marked out or its disk replaced.
@@ -301,10 +261,7 @@ impl PlacementMap {
                 .filter(|it| wanted.contains(&it.to))
                 .or_else(|| self.next_move(members, wanted));
         }
-        let is_needed = |node| {
-            self.shards.iter().any(|it| it.has_replica_on(node))
-                || self.volumes.values().any(|it| it.writer == node)
-        };
+        let is_needed = |node| self.shards.iter().any(|it| it.has_replica_on(node));
         self.nodes.retain(|node, it| !it.is_out || is_needed(*node));
     }
 

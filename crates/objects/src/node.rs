@@ -16,7 +16,7 @@ use crate::repair::Repairer;
 use crate::replica::{LocalReplica, LocalReplicaState};
 use crate::s3::AccessKeys;
 use crate::share::BucketReservations;
-use crate::volume::{UnreplicatedWrites, VolumeClient};
+use crate::volume::{VolumeClient, VolumeFault, VolumeNodeState};
 use crate::{
     DISTSTORE_CACHE_BYTES_MAX, DISTSTORE_MEMTABLE_BYTES, DISTSTORE_SHARDS, ObjectRecord,
     ObjectStoreCounters,
@@ -56,11 +56,7 @@ pub struct ReplicaIo {
 pub enum ReplicaIoKind {
     Read,
     /// Completes once the data is durable.
-    Write {
-        blocks: StampedBlocks,
-        /// Whether the write must succeed on a full disk, too.
-        may_use_reserve: bool,
-    },
+    Write(StampedBlocks),
     Discard,
 }
 
@@ -79,7 +75,7 @@ pub struct ObjectNodeState {
     pub own: ReplicaHeartbeat,
     pub replica: LocalReplicaState,
     pub(crate) transfers: Transfers,
-    pub early_writes: UnreplicatedWrites,
+    pub volumes: VolumeNodeState,
     pub(crate) leases: Leases,
     pub(crate) reservations: BucketReservations,
     pub counters: ObjectStoreCounters,
@@ -152,7 +148,8 @@ named_enum! {
 }
 
 named_enum! {
-    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+    /// From best to worst.
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
     pub enum StorageHealth {
         Healthy => "healthy",
         Syncing => "syncing",
@@ -268,7 +265,6 @@ impl ObjectNode {
 
     fn receive_message(&self, from: u8, message: ReplicaMessage) {
         let mut state = self.state();
-        let has_memory = state.has_memory();
         self.tasks.notify();
         match message {
             ReplicaMessage::Heartbeat(heartbeat) => {
@@ -277,39 +273,51 @@ impl ObjectNode {
                     peer.writable_at = peer.last_seen;
                 }
                 if core::mem::replace(&mut peer.heartbeat, heartbeat).boot != heartbeat.boot {
-                    peer.calls.clear();
+                    peer.cancel_calls();
                     // The peer has restarted and forgotten which replicas missed its writes.
                     state.own.stale = ShardSet::ALL;
                 }
             }
             ReplicaMessage::Response(call, response) => {
-                if let Some((_, sender)) = state
-                    .peer(from)
-                    .calls
-                    .extract_if(.., |it| it.0 == call)
-                    .next()
-                {
-                    sender.send(response);
-                }
+                complete_call(&mut state.peer(from).calls, call, response);
+            }
+            ReplicaMessage::VolumeResponse(call, response) => {
+                complete_call(&mut state.peer(from).volume_calls, call, response);
             }
             ReplicaMessage::Request(call, request) => {
-                let Some(slot) = state.replica.served.try_acquire().filter(|_| has_memory) else {
-                    state.counters.refused += 1;
-                    state.send(
-                        from,
-                        ReplicaMessage::Response(call, Err(ChunkError::Unavailable)),
-                    );
-                    return;
-                };
-                drop(state);
-                self.spawn(async move |node| {
-                    let response = node.replica().serve(request).await;
-                    node.state()
-                        .send(from, ReplicaMessage::Response(call, response));
-                    drop(slot);
+                let refusal = ReplicaMessage::Response(call, Err(ChunkError::Unavailable));
+                self.serve(state, from, refusal, async move |node| {
+                    ReplicaMessage::Response(call, node.replica().serve(request).await)
+                });
+            }
+            ReplicaMessage::VolumeRequest(call, request) => {
+                let refusal = ReplicaMessage::VolumeResponse(call, Err(VolumeFault::Busy));
+                self.serve(state, from, refusal, async move |node| {
+                    ReplicaMessage::VolumeResponse(call, node.volumes().serve(from, request).await)
                 });
             }
         }
+    }
+
+    /// Answers a request of another node, or refuses it for lack of a slot or of memory.
+    fn serve(
+        &self,
+        mut state: RefMut<'_, ObjectNodeState>,
+        from: u8,
+        refusal: ReplicaMessage,
+        answer: impl AsyncFnOnce(Self) -> ReplicaMessage + 'static,
+    ) {
+        let slot = state.replica.served.try_acquire();
+        let Some(slot) = slot.filter(|_| state.has_memory()) else {
+            state.counters.refused += 1;
+            state.send(from, refusal);
+            return;
+        };
+        self.spawn(async move |node| {
+            let response = answer(node.clone()).await;
+            node.state().send(from, response);
+            drop(slot);
+        });
     }
 
     pub fn is_writable(&self, member: ShardMember) -> bool {
@@ -349,7 +357,15 @@ impl ObjectNode {
             .collect()
     }
 
+    /// The worst state of the shards and the volumes. Volumes that a rescue has lost are reported by name instead.
     pub fn health(&self) -> StorageHealth {
+        let records = self.volumes().list();
+        let kept = records.values().filter(|it| !it.is_lost());
+        kept.map(|it| self.volumes().health(it))
+            .fold(self.shard_health(), Ord::max)
+    }
+
+    pub(crate) fn shard_health(&self) -> StorageHealth {
         let map = self.map();
         let is_healthy = |shard| {
             self.replica_states(shard)
@@ -387,6 +403,12 @@ impl ObjectNode {
     }
 }
 
+fn complete_call<T>(calls: &mut Vec<(u64, Sender<T>)>, call: u64, response: T) {
+    if let Some((_, sender)) = calls.extract_if(.., |it| it.0 == call).next() {
+        sender.send(response);
+    }
+}
+
 fn map_of(catalog: &CatalogTable) -> Option<Rc<PlacementMap>> {
     catalog::get_record::<PlacementMap>(catalog, MAP_FIELD)
         .ok()?
@@ -408,6 +430,7 @@ impl ObjectStoreEngine {
         let state = ObjectNodeState {
             tasks: tasks.handle().clone(),
             own,
+            volumes: VolumeNodeState::new(now),
             spare_bytes: usize::MAX,
             memtable_bytes_max: DISTSTORE_MEMTABLE_BYTES,
             ..ObjectNodeState::default()
@@ -418,12 +441,14 @@ impl ObjectStoreEngine {
             catalog: Rc::new(CatalogClient::new(tasks.handle())),
             shared: Rc::new((state.into(), map_of(catalog)?.into())),
         };
+        node.state().volumes.update(Some(catalog), None);
         node.spawn(ObjectNode::send_heartbeats);
         node.spawn(async |node| node.planner().maintain_map().await);
         node.spawn(ObjectNode::report_misses);
         node.spawn(async |node| Repairer { node }.maintain_shards().await);
         node.spawn(async |node| Repairer { node }.repair_damage().await);
-        node.spawn(async |node| Repairer { node }.make_checkpoints().await);
+        node.spawn(async |node| node.volumes().supervise().await);
+        node.spawn(async |node| node.volumes().abandon_snapshots().await);
         node.spawn(ObjectNode::confirm_objects);
         node.spawn(ObjectNode::scan_objects);
         node.spawn(ObjectNode::compact);
@@ -442,13 +467,15 @@ impl ObjectStoreEngine {
         catalog: Option<&CatalogTable>,
         changes: Option<CatalogChanges>,
     ) {
+        let current = catalog.filter(|it| self.update_map(it).is_some());
+        self.node.state().volumes.update(current, changes.as_ref());
         let space = self.node.catalog.space.clone();
         match catalog {
             Some(catalog) => space.borrow_mut().update(catalog, changes),
             None => drop(space.take()),
         }
         self.is_scanning = catalog.is_some() && !space.borrow().has_scanned_table();
-        let catalog = catalog.filter(|it| self.update_map(it).is_some());
+        let catalog = current;
         self.node.tasks.set_now(now);
         let is_stalled = catalog.is_some_and(|it| self.node.is_compaction_behind(it));
         self.node.catalog.is_stalled.set(is_stalled);

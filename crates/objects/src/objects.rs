@@ -8,7 +8,6 @@ use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::lease::{LeaseField, LeaseKind};
 use crate::map::ChunkExtent;
 use crate::node::ObjectNode;
-use crate::quorum::ReadSource;
 use crate::s3::ObjectAttributes;
 use crate::share::BucketReservation;
 use alloc::collections::VecDeque;
@@ -280,11 +279,8 @@ impl ObjectWriter {
         let blocks = StampedBlocks::of_object(self.extent.epoch, data);
         let lease = self.lease.clone();
         self.writes.push_back(self.node.spawn(async move |node| {
-            let result = node
-                .quorum()
-                .replicate(span, &blocks, &|_| Ok(()), &mut || false)
-                .await;
-            node.quorum().count_write(result.is_ok(), span);
+            let result = node.quorum().replicate(span, &blocks).await;
+            node.quorum().count_write(result.is_ok(), blocks.data.len());
             let mut round = result?;
             round.finish().await;
             node.quorum().release(slot);
@@ -411,9 +407,7 @@ impl ObjectReader {
                 count: (skipped + length).div_ceil(BLOCK_BYTES),
             };
             self.reads.push_back((
-                self.node
-                    .quorum()
-                    .read(span, ReadSource::Epoch(extent.epoch)),
+                self.node.quorum().read(span, extent.epoch),
                 skipped..skipped + length,
             ));
             self.bytes.start += length as u64;

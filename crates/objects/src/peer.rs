@@ -4,9 +4,9 @@
 //! messages, and the replicated log needs them. Long messages take a [`link`](rayos_peer::link) instead, if there is one.
 
 use crate::catalog::{decode, encode};
-use crate::changes::ChangeQuery;
 use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks};
 use crate::map::ShardSet;
+use crate::volume::{VolumeRequest, VolumeResponse};
 use crate::{DISTSTORE_SERVED_MAX, DISTSTORE_TRANSFERS_MAX};
 use alloc::collections::VecDeque;
 use alloc::rc::Rc;
@@ -36,6 +36,8 @@ pub enum ReplicaMessage {
     Heartbeat(ReplicaHeartbeat),
     Request(u64, ChunkRequest),
     Response(u64, ChunkResponse),
+    VolumeRequest(u64, VolumeRequest),
+    VolumeResponse(u64, VolumeResponse),
 }
 
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
@@ -53,6 +55,7 @@ pub struct ReplicaHeartbeat {
     pub has_users: bool,
     /// Shards with chunks that wait for repair.
     pub damaged: ShardSet,
+    pub unscrubbed_volumes: u32,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -87,8 +90,6 @@ pub enum ChunkOperation {
     },
     CatchUp(ShardSet),
     Scrub,
-    /// The data of the response is an encoded `ChangeList`.
-    ListChanges(ChangeQuery),
 }
 
 pub type ChunkResponse = Result<ChunkContents, ChunkError>;
@@ -120,6 +121,8 @@ impl ReplicaMessage {
                 },
             )
             | Self::Response(_, Ok(ChunkContents { blocks, .. })) => Some(&mut blocks.data),
+            Self::VolumeRequest(_, request) => Some(&mut request.data),
+            Self::VolumeResponse(_, Ok(reply)) => Some(&mut reply.data),
             _ => None,
         }
     }
@@ -160,6 +163,7 @@ pub struct ReplicaPeer {
     /// The shards in which the peer has missed writes from this node. The peer has not been told about them yet.
     pub missed: ShardSet,
     pub calls: Vec<(u64, Sender<ChunkResponse>)>,
+    pub(crate) volume_calls: Vec<(u64, Sender<VolumeResponse>)>,
     /// Separate queues for short and long messages, so that short ones can overtake.
     queues: [VecDeque<OutgoingMessage>; 2],
     partial: VecDeque<Fragments>,
@@ -282,9 +286,14 @@ impl ReplicaPeer {
         }
     }
 
+    pub(crate) fn cancel_calls(&mut self) {
+        self.calls.clear();
+        self.volume_calls.clear();
+    }
+
     /// Cancels all calls and drops queued data, after the peer fell silent or restarted.
     pub(crate) fn disconnect(&mut self) {
-        self.calls.clear();
+        self.cancel_calls();
         self.partial.clear();
         self.queues = Default::default();
     }

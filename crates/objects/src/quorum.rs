@@ -1,12 +1,11 @@
-//! Reads and writes blocks at a majority of their replicas.
+//! Writes chunks to a majority of their replicas, and reads them from one.
 //!
-//! Each block is a single-writer register (Attiya, Bar-Noy and Dolev). Reads and writes take one round of requests. If
-//! a read finds that the replicas differ, it also writes the newest version back before returning.
+//! Objects are immutable, so any replica whose blocks have the epoch of the object can serve a read.
 //!
 //! Invariant: the responses that form a quorum come from one round, and therefore from one epoch.
 
 use crate::DISTSTORE_TRANSFERS_MAX;
-use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks, shard_of};
+use crate::chunk::{CHUNK_BYTES, ChunkSpan, StampedBlocks, shard_of};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{PlacementMap, ShardMember, ShardPlacement};
 use crate::node::{ObjectNode, REQUEST_TIMEOUT};
@@ -39,15 +38,6 @@ pub(crate) struct QuorumRound {
     waiting: Vec<(ShardMember, Receiver<ChunkResponse>)>,
     pub responses: Vec<(ShardMember, ChunkContents)>,
     errors: Vec<ChunkError>,
-}
-
-/// How many replicas a read needs.
-#[derive(Clone, Copy)]
-pub(crate) enum ReadSource {
-    Majority,
-    Any,
-    /// One replica is enough if its blocks have this epoch, because object data is immutable.
-    Epoch(u64),
 }
 
 impl QuorumRound {
@@ -138,7 +128,6 @@ impl QuorumRound {
         if is_one_silent || is_one_new {
             let replica = &mut self.node.state().replica;
             replica.partly_compared.set(self.shard, true);
-            replica.partial_comparisons += 1;
         }
     }
 
@@ -218,8 +207,6 @@ impl QuorumRound {
 
     /// Sleeps before the next round, or fails if retrying is pointless.
     async fn retry(&self, started_at: Instant, deadline: Instant) -> ObjectStoreResult<()> {
-        let oldest = self.node.state().retried_since.unwrap_or(started_at);
-        self.node.state().retried_since = Some(oldest.min(started_at));
         let blocks_majority = |error| {
             2 * self.errors.iter().filter(|it| **it == error).count()
                 >= self.shard().holders().count().max(1)
@@ -227,7 +214,7 @@ impl QuorumRound {
         if blocks_majority(ChunkError::Full) {
             return Err(ObjectStoreError::Full);
         } else if self.node.now() < deadline {
-            self.node.state().counters.retries += 1;
+            self.node.count_retry(started_at);
         } else if blocks_majority(ChunkError::Damaged) {
             return Err(ObjectStoreError::Lost);
         } else {
@@ -239,6 +226,13 @@ impl QuorumRound {
 }
 
 impl ObjectNode {
+    pub(crate) fn count_retry(&self, started_at: Instant) {
+        let mut state = self.state();
+        let oldest = state.retried_since.unwrap_or(started_at);
+        state.retried_since = Some(oldest.min(started_at));
+        state.counters.retries += 1;
+    }
+
     /// Has the replica on `node` compare a shard in which it has missed a write.
     pub(crate) fn record_miss(&self, node: u8, shard: usize) {
         let mut state = self.state();
@@ -379,25 +373,16 @@ impl QuorumClient<'_> {
     }
 
     /// Writes the blocks until a majority of replicas has them. The caller must then finish the round.
-    ///
-    /// `permits` checks the map that each round uses. `on_first` is called when the first acknowledgement arrives. If
-    /// it returns `true`, the write is retried without a time limit.
     pub(crate) async fn replicate(
         &self,
         span: ChunkSpan,
         blocks: &StampedBlocks,
-        permits: &dyn Fn(&PlacementMap) -> ObjectStoreResult<()>,
-        on_first: &mut dyn FnMut() -> bool,
     ) -> ObjectStoreResult<QuorumRound> {
         let started_at = self.node.now();
-        let mut deadline = started_at + REQUEST_TIMEOUT;
+        let deadline = started_at + REQUEST_TIMEOUT;
         loop {
             let mut round = QuorumRound::new(self.node, span.chunk);
-            permits(&round.map)?;
             round.send_to_all(&|_| ChunkOperation::Write(span, blocks.clone()));
-            if round.collect(&|it| !it.responses.is_empty()).await && on_first() {
-                deadline = Instant::FAR_FUTURE;
-            }
             if round.collect(&QuorumRound::has_quorum).await {
                 return Ok(round);
             }
@@ -409,15 +394,11 @@ impl QuorumClient<'_> {
     pub(crate) fn read(
         &self,
         span: ChunkSpan,
-        source: ReadSource,
+        epoch: u64,
     ) -> Receiver<ObjectStoreResult<StampedBlocks>> {
         self.node.spawn(async move |node| {
             let slot = node.quorum().transfer_slot(false).await?;
-            let result = match source {
-                ReadSource::Majority => node.quorum().read_majority(span).await,
-                ReadSource::Any => node.quorum().read_one(span, None).await,
-                ReadSource::Epoch(epoch) => node.quorum().read_one(span, Some(epoch)).await,
-            };
+            let result = node.quorum().read_one(span, epoch).await;
             node.quorum().release(slot);
             match &result {
                 Ok(blocks) => node.state().counters.read_bytes += blocks.data.len() as u64,
@@ -427,52 +408,7 @@ impl QuorumClient<'_> {
         })
     }
 
-    async fn read_majority(&self, span: ChunkSpan) -> ObjectStoreResult<StampedBlocks> {
-        let started_at = self.node.now();
-        let deadline = started_at + REQUEST_TIMEOUT;
-        let mut is_first = true;
-        loop {
-            // Usually the replicas agree, and one copy of the data is enough.
-            let mut round = QuorumRound::new(self.node, span.chunk);
-            let source = round
-                .sources()
-                .first()
-                .copied()
-                .filter(|_| take(&mut is_first));
-            round.send_to_all(&|member| ChunkOperation::Read {
-                span,
-                with_data: source.is_none_or(|it| it == member),
-            });
-            let is_enough = |it: &QuorumRound| {
-                it.has_quorum() && it.waiting.iter().all(|(member, _)| Some(*member) != source)
-            };
-            if round.collect(&is_enough).await
-                && let Some(newest) = round.take_newest(span)
-            {
-                let has_it = |member| {
-                    round
-                        .response_of(member)
-                        .is_some_and(|it| it.blocks.stamps == newest.stamps)
-                };
-                if !round.shard().is_quorum(&has_it) {
-                    self.replicate(span, &newest, &|_| Ok(()), &mut || false)
-                        .await?
-                        .finish()
-                        .await;
-                }
-                return Ok(newest);
-            }
-            if source.is_none() {
-                round.retry(started_at, deadline).await?;
-            }
-        }
-    }
-
-    async fn read_one(
-        &self,
-        span: ChunkSpan,
-        epoch: Option<u64>,
-    ) -> ObjectStoreResult<StampedBlocks> {
+    async fn read_one(&self, span: ChunkSpan, epoch: u64) -> ObjectStoreResult<StampedBlocks> {
         let started_at = self.node.now();
         let deadline = started_at + REQUEST_TIMEOUT;
         loop {
@@ -489,11 +425,7 @@ impl QuorumClient<'_> {
                 );
                 round.collect(&|_| false).await;
                 match round.take_newest(span) {
-                    Some(blocks)
-                        if epoch.is_none_or(|epoch| {
-                            blocks.stamps.iter().all(|it| it.epoch == epoch)
-                        }) =>
-                    {
+                    Some(blocks) if blocks.stamps.iter().all(|it| it.epoch == epoch) => {
                         return Ok(blocks);
                     }
                     Some(_) => lacking += 1,
@@ -507,10 +439,10 @@ impl QuorumClient<'_> {
         }
     }
 
-    pub(crate) fn count_write(&self, is_done: bool, span: ChunkSpan) {
+    pub(crate) fn count_write(&self, is_done: bool, bytes: usize) {
         let counters = &mut self.node.state().counters;
         if is_done {
-            counters.written_bytes += (span.count * BLOCK_BYTES) as u64;
+            counters.written_bytes += bytes as u64;
         } else {
             counters.failed += 1;
         }

@@ -2,22 +2,18 @@
 //!
 //! A new member compares every written chunk with enough old members to intersect every majority. The comparison also
 //! makes those members reject writers that are unaware of the move. All other writers write to the new member directly.
-//! An old member that may have missed writes skips the objects that all replicas have acknowledged, and the chunks of
-//! volumes that no replica has written since its checkpoint.
+//! An old member that may have missed writes skips the objects that all replicas have acknowledged.
 //!
 //! Replicas only pull data. An unacknowledged write may exist on a single replica, so a comparison that omitted a
 //! replica is repeated once all replicas are up.
 
-use crate::catalog::MAP_FIELD;
-use crate::changes::{Checkpoint, VolumeChanges, checkpoint_field};
 use crate::chunk::{CHUNK_BLOCKS, ChunkSpan};
 use crate::error::ObjectStoreResult;
-use crate::map::{PlacementMap, ReplicaMove, ShardMember, ShardPlacement, ShardSet};
-use crate::node::{ObjectNode, StorageHealth};
+use crate::map::{PlacementMap, ReplicaMove, ShardMember, ShardSet};
+use crate::node::ObjectNode;
 use crate::peer::ChunkOperation;
 use crate::quorum::{QuorumRound, ROUND_TIMEOUT};
-use crate::space::{ChunkSet, Coverage, SpaceMap};
-use alloc::rc::Rc;
+use crate::space::{Coverage, SpaceMap};
 use alloc::vec::{self, Vec};
 use core::mem::take;
 use core::ops::Range;
@@ -26,7 +22,6 @@ use rayos_base::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Moves are committed in batches, because each new map restarts some requests.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(2);
-const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
 /// Number of chunks that are copied concurrently.
 const COPIES: usize = 4;
 pub(crate) const TRIES: usize = 3;
@@ -36,7 +31,6 @@ const BACKOFF_MAX: u32 = 4;
 /// Walks through the covered chunks of a shard, a stripe at a time.
 struct ShardCursor {
     coverage: Coverage,
-    changed: Rc<ChunkSet>,
     shard: usize,
     next_chunk: u64,
     /// The remaining ranges of the current stripe.
@@ -44,10 +38,9 @@ struct ShardCursor {
 }
 
 impl ShardCursor {
-    fn new(coverage: Coverage, changes: &VolumeChanges, shard: usize) -> Self {
+    fn new(coverage: Coverage, shard: usize) -> Self {
         Self {
             coverage,
-            changed: changes.chunks.clone(),
             shard,
             next_chunk: 0,
             ranges: vec::IntoIter::default(),
@@ -59,8 +52,7 @@ impl ShardCursor {
             let coverage = self.coverage;
             let shard = self.shard;
             let chunk = self.next_chunk;
-            let changed = self.changed.clone();
-            let find = move |space: &SpaceMap| space.next_stripe(coverage, &changed, shard, chunk);
+            let find = move |space: &SpaceMap| space.next_stripe(coverage, shard, chunk);
             self.ranges = node.catalog.look_up_space(find).await?.into_iter();
         }
         Ok(self.ranges.next().inspect(|it| self.next_chunk = it.end))
@@ -136,19 +128,9 @@ impl Repairer {
             map.shards[index].has_replica_on(member.node)
                 && (is_full(index) || before.stale.contains(index))
         };
-        let listed = ShardSet::from_fn(|it| is_due(it) && self.node.map().has_volumes_in(it));
-        let since = if listed.iter().any(is_full) {
-            Checkpoint::new()
-        } else {
-            self.node.read_checkpoint().await
-        };
-        let changes = self
-            .node
-            .list_changes(map.holders_of(listed), listed, &since)
-            .await;
         let mut moved = Vec::new();
         let mut commit_at = self.node.now() + COMMIT_INTERVAL;
-        for (index, shard) in map.shards.iter().enumerate() {
+        for index in 0..map.shards.len() {
             let moving = move_of(index);
             let scrubs = before.unscrubbed.contains(index);
             let coverage = if is_full(index) {
@@ -156,14 +138,8 @@ impl Repairer {
             } else {
                 Coverage::Unconfirmed
             };
-            let cursor = ShardCursor::new(coverage, &changes, index);
-            let visited = if !is_due(index) {
-                true
-            } else if listed.contains(index) && !self.accept_changes(&changes, index, shard) {
-                false
-            } else {
-                self.sync_shard(member, cursor, scrubs).await
-            };
+            let cursor = ShardCursor::new(coverage, index);
+            let visited = !is_due(index) || self.sync_shard(member, cursor, scrubs).await;
             is_done &= visited;
             if visited {
                 moved.extend(moving.map(|it| (index, it)));
@@ -180,53 +156,23 @@ impl Repairer {
         self.finish_moves(moved).await.map(|()| is_done)
     }
 
-    /// Returns whether enough replicas of a shard have listed their changes. Unless all have, it is partly compared.
-    fn accept_changes(
-        &self,
-        changes: &VolumeChanges,
-        index: usize,
-        shard: &ShardPlacement,
-    ) -> bool {
-        let has_listed = |it| changes.listed.contains_key(&it);
-        if !shard.holders().all(has_listed) {
-            self.node.state().replica.partly_compared.set(index, true);
-        }
-        self.node.member().is_some_and(has_listed) && shard.intersects_quorums(&has_listed)
-    }
-
     async fn finish_moves(&self, moved: Vec<(usize, ReplicaMove)>) -> Option<()> {
-        let edit = self.node.catalog.edit(move |edit| {
-            edit.change_map(&mut |edit, map| {
-                for (index, moving) in &moved {
-                    if map.shards[*index].moving == Some(*moving) {
-                        map.shards[*index].finish_move();
-                    }
+        let edit = self.node.catalog.edit_map(move |map| {
+            for (index, moving) in &moved {
+                if map.shards[*index].moving == Some(*moving) {
+                    map.shards[*index].finish_move();
                 }
-                if !moved.is_empty() {
-                    map.nodes
-                        .keys()
-                        .for_each(|it| edit.remove(&checkpoint_field(*it)));
-                }
-                Ok(())
-            })
+            }
+            Ok(())
         });
         edit.await.ok()
     }
 
     async fn drop_shards(&self, own: ShardMember) -> Option<()> {
         let epoch = self.node.map().epoch;
-        let shards = self.archived_shards();
-        if shards.count() == 0 {
-            return Some(());
-        }
-        let written = self
-            .node
-            .list_changes([own], shards, &Checkpoint::new())
-            .await;
-        written.listed.get(&own)?;
-        for shard in shards.iter() {
+        for shard in self.archived_shards().iter() {
             let is_away = |map: &PlacementMap| !map.shards[shard].has_replica_on(own.node);
-            let mut cursor = ShardCursor::new(Coverage::Used, &written, shard);
+            let mut cursor = ShardCursor::new(Coverage::Used, shard);
             while let Some(stripe) = cursor.next(&self.node).await.ok()? {
                 self.node.replica().discard(stripe, &is_away).await?;
             }
@@ -234,52 +180,6 @@ impl Repairer {
             self.node.state().own.stored.set(shard, may_be_back);
         }
         Some(())
-    }
-
-    /// Errors are ignored, since the next iteration retries.
-    pub(crate) async fn make_checkpoints(self) {
-        loop {
-            self.node.tasks.sleep(CHECKPOINT_INTERVAL).await;
-            let map = self.node.map();
-            if !map.volumes.is_empty() && self.node.health() == StorageHealth::Healthy {
-                self.make_checkpoint(&map).await;
-            }
-        }
-    }
-
-    /// Compares the changes since the last checkpoint with all replicas. Gives up if the map changes.
-    async fn make_checkpoint(&self, map: &PlacementMap) -> Option<()> {
-        let node = &self.node;
-        let own = self.node.member()?;
-        let epoch = map.epoch;
-        let shards = ShardSet::from_fn(|it| {
-            map.shards[it].has_replica_on(own.node) && map.has_volumes_in(it)
-        });
-        let holders = map.holders_of(shards);
-        let since = node.read_checkpoint().await;
-        let changes = node.list_changes(holders.clone(), shards, &since).await;
-        if changes.chunks.is_empty() || changes.listed.len() < holders.len() {
-            return None;
-        }
-        let partial_comparisons = || node.state().replica.partial_comparisons;
-        for shard in shards.iter() {
-            while node.map().epoch == epoch {
-                let before = partial_comparisons();
-                let cursor = ShardCursor::new(Coverage::Unconfirmed, &changes, shard);
-                if self.sync_shard(own, cursor, false).await && partial_comparisons() == before {
-                    break;
-                }
-                node.tasks.sleep(CHECKPOINT_INTERVAL).await;
-            }
-        }
-        let edit = node.catalog.edit(move |edit| {
-            let map = edit.get_record::<PlacementMap>(MAP_FIELD)?;
-            if map.is_some_and(|it| it.epoch == epoch) {
-                edit.set(&checkpoint_field(own.node), &changes.listed);
-            }
-            Ok(())
-        });
-        edit.await.ok()
     }
 
     async fn sync_shard(
@@ -307,17 +207,7 @@ impl Repairer {
                 self.node.tasks.sleep(Duration::from_millis(50)).await;
             }
             is_whole &= tries < TRIES;
-            // While clients are active, sleep so that repair takes at most half of the time.
-            if self
-                .node
-                .map()
-                .nodes
-                .keys()
-                .any(|node| self.node.heartbeat_of(*node).is_some_and(|it| it.has_users))
-            {
-                let elapsed = self.node.now().since(started_at);
-                self.node.tasks.sleep(elapsed).await;
-            }
+            self.node.yield_to_users(started_at).await;
         }
     }
 
@@ -454,13 +344,8 @@ impl Repairer {
             .catalog
             .look_up_space(move |space| space.epoch_at(chunk));
         let object = object.await.ok()?;
-        let map = self.node.map();
-        let mut volumes = map.volumes.values();
-        Some(match object {
-            Some(object_epoch) => object_epoch == epoch,
-            // Any contents will do for a free chunk.
-            None => !volumes.any(|it| it.extent.chunks().contains(&chunk)),
-        })
+        // Any contents will do for a free chunk.
+        Some(object.is_none_or(|it| it == epoch))
     }
 
     pub(crate) async fn repair_damage(self) {

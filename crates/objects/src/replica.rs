@@ -3,10 +3,8 @@
 //! Invariants: Only durable data is returned. Once a request has accessed a chunk, no request from an older epoch may
 //! access that chunk. A damaged chunk serves no requests until it has been replaced.
 
-use crate::catalog::encode;
-use crate::changes::ChangeScan;
 use crate::chunk::{
-    CHUNK_BLOCKS, CHUNK_COUNT, ChunkSpan, STORED_CHUNK_BLOCKS, StampedBlocks, is_stripe, shard_of,
+    CHUNK_BLOCKS, ChunkSpan, STORED_CHUNK_BLOCKS, StampedBlocks, is_stripe, shard_of,
 };
 use crate::map::{PlacementMap, ShardSet};
 use crate::node::{ObjectNode, ReplicaIo, ReplicaIoKind, ReplicaIoSender};
@@ -37,7 +35,6 @@ struct Lock {
 #[derive(Default)]
 pub struct LocalReplicaState {
     pub disk_requests: VecDeque<(ReplicaIo, ReplicaIoSender)>,
-    pub scans: VecDeque<ChangeScan>,
     /// Damaged chunks, each with its earliest repair time.
     pub damaged: BTreeMap<u64, Instant>,
     pub served: LocalSemaphore<DISTSTORE_SERVED_MAX>,
@@ -45,8 +42,6 @@ pub struct LocalReplicaState {
     pub(crate) fence: Option<u64>,
     /// Shards that were compared without one of their replicas.
     pub(crate) partly_compared: ShardSet,
-    /// The number of rounds that have added to `partly_compared`.
-    pub(crate) partial_comparisons: u64,
     locks: Vec<(Range<u64>, Weak<()>)>,
 }
 
@@ -75,24 +70,14 @@ impl LocalReplica<'_> {
             ChunkOperation::Write(span, blocks) if fits(span, &blocks) => {
                 let lock = lock(span.chunk).await?;
                 if self.can_overwrite(request.epoch, span, &blocks) {
-                    self.store(&lock, span.chunk, span.count, blocks, false)
-                        .await?;
+                    self.store(&lock, span.chunk, span.count, blocks).await?;
                     return Ok(contents);
                 }
                 let mut stored = self.load(&lock, span.chunk, CHUNK_BLOCKS).await?;
-                // An overwrite frees as many blocks as it takes.
-                let is_overwrite = span.first + span.count <= stored.used_blocks();
-                let may_use_reserve = is_overwrite || blocks.has_log_block();
                 if stored.merge(span.first, &blocks) {
                     drop(blocks);
-                    self.store(
-                        &lock,
-                        span.chunk,
-                        stored.used_blocks(),
-                        stored,
-                        may_use_reserve,
-                    )
-                    .await?;
+                    self.store(&lock, span.chunk, stored.used_blocks(), stored)
+                        .await?;
                 }
             }
             ChunkOperation::Replace(span, blocks)
@@ -100,8 +85,7 @@ impl LocalReplica<'_> {
             {
                 let lock = lock(span.chunk).await?;
                 if self.state().damaged.contains_key(&span.chunk) {
-                    self.store(&lock, span.chunk, CHUNK_BLOCKS, blocks, false)
-                        .await?;
+                    self.store(&lock, span.chunk, CHUNK_BLOCKS, blocks).await?;
                     self.state().damaged.remove(&span.chunk);
                     self.node.state().counters.repaired += 1;
                 }
@@ -118,22 +102,8 @@ impl LocalReplica<'_> {
                     self.node.state().counters.scrubbed += u64::from(checks_data);
                 }
             }
-            ChunkOperation::ListChanges(query)
-                if !query.chunks.is_empty() && query.chunks.end <= CHUNK_COUNT =>
-            {
-                self.barrier(request.epoch).await?;
-                let (sender, receiver) = channel();
-                let scan = ChangeScan::new(request.disk, query, sender);
-                self.state().scans.push_back(scan);
-                let list = self.node.tasks.wait(receiver).await;
-                contents.blocks.data = encode(&list.ok_or(ChunkError::Unavailable)?).into();
-            }
             ChunkOperation::CatchUp(shards) => self.node.state().own.stale.add(shards),
-            ChunkOperation::Scrub => {
-                self.node.state().own.unscrubbed = ShardSet::ALL;
-                // Let the requester see the change immediately.
-                self.node.broadcast_heartbeat();
-            }
+            ChunkOperation::Scrub => self.node.start_scrub(),
             _ => return Err(ChunkError::Malformed),
         }
         Ok(contents)
@@ -200,20 +170,6 @@ impl LocalReplica<'_> {
             return Err(ChunkError::StaleEpoch);
         }
         Ok(())
-    }
-
-    /// Rejects older epochs, and waits for the requests in flight. A move must not miss a writer that is unaware of it.
-    async fn barrier(&self, epoch: u64) -> Result<(), ChunkError> {
-        self.raise_fence(epoch)?;
-        let locks = self.state().locks.clone();
-        let is_drained = || {
-            locks
-                .iter()
-                .all(|it| it.1.strong_count() == 0)
-                .then_some(())
-        };
-        let drained = self.node.tasks.timeout(ROUND_TIMEOUT, is_drained);
-        drained.await.ok_or(ChunkError::Unavailable)
     }
 
     async fn load_checked(
@@ -295,13 +251,9 @@ impl LocalReplica<'_> {
         chunk: u64,
         count: usize,
         blocks: StampedBlocks,
-        may_use_reserve: bool,
     ) -> Result<(), ChunkError> {
         self.node.state().own.stored.set(shard_of(chunk), true);
-        let write = ReplicaIoKind::Write {
-            blocks,
-            may_use_reserve,
-        };
+        let write = ReplicaIoKind::Write(blocks);
         self.disk_io(lock, chunk, 1 + count as u64, write)
             .await
             .map(drop)

@@ -1,41 +1,31 @@
 //! Shares of the disks, for the objects of a bucket and the volumes of a user.
 //!
-//! A volume is charged with its size, because no node knows how much of it is written. A bucket is charged with its
-//! objects and parts, and with the uploads through this node. Those through other nodes only lower what is free.
+//! A volume is charged with its size, so that no write has to be refused, and a snapshot with its changes. A bucket is
+//! charged with its objects and parts, and with the uploads through this node. Those through other nodes only lower
+//! what is free.
 
-use crate::catalog::{CatalogEdit, decode, records_with_prefix};
 use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
-use crate::map::{ChunkExtent, PlacementMap};
+use crate::map::ChunkExtent;
 use crate::node::ObjectNode;
-use crate::{DISTSTORE_SHARDS, DISTSTORE_VOLUMES_MAX, ObjectRecord};
+use crate::volume::VolumeRecord;
+use crate::{DISTSTORE_SHARDS, DISTSTORE_SNAPSHOTS_MAX, DISTSTORE_VOLUMES_MAX, ObjectRecord};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
-use alloc::format;
 use alloc::rc::{Rc, Weak};
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::share::ShareUsage;
-use rayos_base::subject::UserId;
 use rayos_base::time::{Duration, Instant};
-use serde::{Deserialize, Serialize};
 
 /// How long a refused bucket counts as full.
 const REFUSAL_TIME: Duration = Duration::from_secs(60);
-
-/// Records which user pays for a distributed volume, under the key `q/VOLUME`. Admins' volumes have no record.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct VolumeCharge {
-    user: String,
-    stored_bytes: u64,
-}
 
 /// The stored bytes that the catalog's records stand for. A copy of an object counts again.
 #[derive(Default)]
 pub(crate) struct DataUsage {
     buckets: BTreeMap<Box<[u8]>, u64>,
     object_bytes: u64,
-    volume_bytes: u64,
 }
 
 /// Space for an object that is not in the catalog yet. Dropping it frees the space.
@@ -57,8 +47,9 @@ const fn stored_bytes(bytes: u64) -> u64 {
     blocks.saturating_mul(BLOCK_BYTES as u64)
 }
 
-pub(crate) fn charge_field(volume: &str) -> String {
-    format!("q/{volume}")
+/// The overhead of chunks also covers the block maps of images.
+fn volume_charge(record: &VolumeRecord) -> u64 {
+    stored_bytes(record.charged_bytes())
 }
 
 impl DataUsage {
@@ -76,16 +67,6 @@ impl DataUsage {
         let held = held.saturating_add_signed(change);
         if held > 0 {
             self.buckets.insert(bucket.into(), held);
-        }
-    }
-
-    pub(crate) fn count_volume(&mut self, record: &[u8], delta: i32) {
-        if let Ok((charge, _)) = decode::<VolumeCharge>(record) {
-            let change = charge
-                .stored_bytes
-                .cast_signed()
-                .saturating_mul(delta.into());
-            self.volume_bytes = self.volume_bytes.saturating_add_signed(change);
         }
     }
 }
@@ -133,7 +114,9 @@ impl ObjectNode {
         let mut own = stored.copied().unwrap_or(0);
         // The copies that an admin makes are unlimited, and take no space.
         let others = data.object_bytes.saturating_sub(own).min(disks.total);
-        let mut promised = (own + others).saturating_add(data.volume_bytes);
+        let volume_bytes =
+            self.sum_volumes(&|it| it.user.as_ref().map_or(0, |_| volume_charge(it)));
+        let mut promised = (own + others).saturating_add(volume_bytes);
         let state = self.state();
         for upload in state.reservations.held.iter().filter_map(Weak::upgrade) {
             promised = promised.saturating_add(upload.stored_bytes);
@@ -189,37 +172,73 @@ impl ObjectNode {
         is_recent.then(|| reservations.refused_bucket.clone())
     }
 
-    /// Charges a volume that is not in `map` yet. Every creation changes the map, so two cannot pass the check at once.
-    pub(crate) fn charge_volume(
+    fn sum_volumes(&self, amount: &dyn Fn(&VolumeRecord) -> u64) -> u64 {
+        let records = self.volumes().list();
+        records
+            .values()
+            .map(|it| amount(it))
+            .fold(0, u64::saturating_add)
+    }
+
+    /// Fails unless the volumes of `user` may have `added` more of what `amount` counts. Admins have no share.
+    fn check_user_share(
         &self,
-        edit: &mut CatalogEdit<'_>,
-        map: &PlacementMap,
-        user: UserId,
-        name: &str,
-        bytes: u64,
+        user: Option<&str>,
+        mut usage: ShareUsage,
+        amount: fn(&VolumeRecord) -> u64,
+        added: u64,
     ) -> ObjectStoreResult<()> {
-        let mut space = self.space_usage(None);
-        let mut count = ShareUsage {
+        if user.is_none() {
+            return Ok(());
+        }
+        usage.own = self.sum_volumes(&|it| {
+            if it.user.as_deref() == user {
+                amount(it)
+            } else {
+                0
+            }
+        });
+        usage
+            .plus(added)
+            .check()
+            .or(Err(ObjectStoreError::VolumeShare))
+    }
+
+    pub(crate) fn check_volume_share(
+        &self,
+        user: Option<&str>,
+        added_bytes: u64,
+    ) -> ObjectStoreResult<()> {
+        self.check_user_share(
+            user,
+            self.space_usage(None),
+            volume_charge,
+            stored_bytes(added_bytes),
+        )
+    }
+
+    pub(crate) fn check_volume_count(&self, user: Option<&str>) -> ObjectStoreResult<()> {
+        let usage = ShareUsage {
             what: "distributed volumes",
             capacity: DISTSTORE_VOLUMES_MAX as u64,
-            total: map.volumes.len() as u64,
+            total: self.volumes().list().len() as u64,
             own: 0,
         };
-        for (_, record) in records_with_prefix(edit.catalog.table, "q/") {
-            let charge: VolumeCharge = decode(record)?.0;
-            if charge.user == user.name() {
-                space.own = space.own.saturating_add(charge.stored_bytes);
-                count.own += 1;
-            }
-        }
-        let charge = VolumeCharge {
-            user: user.name().into(),
-            stored_bytes: stored_bytes(bytes),
+        self.check_user_share(user, usage, |_| 1, 1)
+    }
+
+    pub(crate) fn check_snapshot_count(
+        &self,
+        user: Option<&str>,
+        added: usize,
+    ) -> ObjectStoreResult<()> {
+        let count = |it: &VolumeRecord| it.snapshots.len() as u64;
+        let usage = ShareUsage {
+            what: "snapshots of distributed volumes",
+            capacity: DISTSTORE_SNAPSHOTS_MAX as u64,
+            total: self.sum_volumes(&count),
+            own: 0,
         };
-        if count.plus(1).check().is_err() || space.plus(charge.stored_bytes).check().is_err() {
-            return Err(ObjectStoreError::VolumeShare);
-        }
-        edit.set(&charge_field(name), &charge);
-        Ok(())
+        self.check_user_share(user, usage, count, added as u64)
     }
 }

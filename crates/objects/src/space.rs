@@ -25,11 +25,11 @@ use serde::de::DeserializeOwned;
 /// The number of records that one step scans, and of extents that one search for garbage passes.
 const SLICE_RECORDS: usize = 256;
 
-/// A set of chunks, as disjoint ranges. It maps the end of each range to its start.
+/// A set of chunks or blocks, as disjoint ranges. It maps the end of each range to its start.
 #[derive(Default)]
-pub(crate) struct ChunkSet(BTreeMap<u64, u64>);
+pub(crate) struct RangeSet(BTreeMap<u64, u64>);
 
-impl ChunkSet {
+impl RangeSet {
     pub(crate) fn insert(&mut self, Range { mut start, mut end }: Range<u64>) {
         if start >= end {
             return;
@@ -44,21 +44,6 @@ impl ChunkSet {
         self.0.insert(end, start);
     }
 
-    /// If there are more than `count_max` ranges, fills the smallest gaps until half as many are left.
-    pub(crate) fn coarsen(&mut self, count_max: usize) {
-        if self.0.len() > count_max {
-            let pairs = self.ranges_from(0).zip(self.ranges_from(0).skip(1));
-            let mut gaps: Vec<_> = pairs.map(|(left, right)| left.end..right.start).collect();
-            gaps.sort_unstable_by_key(|it| it.end - it.start);
-            gaps.truncate(self.0.len() - count_max / 2);
-            gaps.into_iter().for_each(|it| self.insert(it));
-        }
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     pub(crate) fn pop_first(&mut self) -> Option<Range<u64>> {
         self.0.pop_first().map(|(end, start)| start..end)
     }
@@ -69,7 +54,7 @@ impl ChunkSet {
     }
 
     /// The parts of `window` that are not in the set.
-    fn gaps(&self, window: Range<u64>) -> Vec<Range<u64>> {
+    pub(crate) fn gaps(&self, window: Range<u64>) -> Vec<Range<u64>> {
         let mut gaps = Vec::new();
         let mut start = window.start;
         let ranges = self.ranges_from(window.start);
@@ -159,7 +144,6 @@ impl ExtentCounts {
 
 /// The chunks that are not those of objects or parts.
 struct Reservations {
-    volumes: Vec<ChunkExtent>,
     leases: Vec<ChunkExtent>,
     arena: ChunkArena,
     /// The part of the arena that has not been allocated.
@@ -176,7 +160,6 @@ impl Reservations {
             leases.append(&mut decode(record)?.0);
         }
         Ok(Self {
-            volumes: map.volumes.values().map(|it| it.extent).collect(),
             leases,
             arena: map.arena,
             rest: get_record(catalog, NEXT_FIELD)?.unwrap_or(0)..map.arena.end,
@@ -185,12 +168,12 @@ impl Reservations {
     }
 
     fn ranges(&self) -> impl Iterator<Item = Range<u64>> {
-        let extents = self.volumes.iter().chain(&self.leases);
+        let extents = self.leases.iter();
         extents.map(ChunkExtent::chunks).chain([self.rest.clone()])
     }
 }
 
-/// The chunks that a comparison of replicas covers, besides those of volumes.
+/// The chunks that a comparison of replicas covers.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Coverage {
     /// Objects, parts, pages and leases.
@@ -222,7 +205,7 @@ pub struct SpaceMap {
     /// The unconfirmed objects and parts in the table.
     unconfirmed: ExtentCounts,
     /// What the pages report as unconfirmed. The reports overlap widely, so this only grows until none is left.
-    unconfirmed_in_pages: ChunkSet,
+    unconfirmed_in_pages: RangeSet,
     unconfirmed_page_count: usize,
     pub(crate) unconfirmed_fields: BTreeSet<Box<[u8]>>,
     /// `None` if one of their records cannot be decoded.
@@ -236,7 +219,7 @@ pub struct SpaceMap {
     pub(crate) buckets: BucketUsage,
     pub(crate) data: DataUsage,
     /// Chunks that may be unused, and may still have data on this node's disk.
-    pub(crate) garbage: ChunkSet,
+    pub(crate) garbage: RangeSet,
     /// Whether an upload may have lost its bucket, or a part its upload.
     pub(crate) may_have_orphans: bool,
 }
@@ -335,10 +318,6 @@ impl SpaceMap {
                 self.count_data(field, extents, delta);
                 self.count_unconfirmed(value, delta)
             }
-            [b'q', b'/', ..] => {
-                self.data.count_volume(value, delta);
-                false
-            }
             _ => false,
         };
         if is_unconfirmed && delta > 0 {
@@ -361,7 +340,7 @@ impl SpaceMap {
         let count = &mut self.unconfirmed_page_count;
         *count = count.saturating_add_signed(delta as isize);
         match count {
-            0 => *chunks = ChunkSet::default(),
+            0 => *chunks = RangeSet::default(),
             _ => page
                 .unconfirmed
                 .iter()
@@ -465,18 +444,17 @@ impl SpaceMap {
         is_confirmed.then_some(epoch)
     }
 
-    /// Finds the first stripe of `shard`, from `chunk` on, that has chunks of `coverage` or `changed`. Returns the
+    /// Finds the first stripe of `shard`, from `chunk` on, that has chunks of `coverage`. Returns the
     /// ranges of these chunks, or none at the end of the address space.
     pub(crate) fn next_stripe(
         &self,
         coverage: Coverage,
-        changed: &ChunkSet,
         shard: usize,
         mut chunk: u64,
     ) -> ObjectStoreResult<Vec<Range<u64>>> {
         let reservations = self.reservations()?;
         // Moves and scrubs do not wait for a page that cannot be read: they cover all that may be allocated.
-        let mut unknown = ChunkSet::default();
+        let mut unknown = RangeSet::default();
         if !self.has_scanned_objects() {
             unknown.insert(0..reservations.rest.start.min(reservations.chunk_count));
             unknown.insert(reservations.rest.end..reservations.chunk_count);
@@ -488,9 +466,7 @@ impl SpaceMap {
         loop {
             let stripe = stripe_from(shard, chunk);
             let others = || {
-                let sets = [paged, changed].into_iter();
-                let ranges =
-                    sets.flat_map(|it| it.ranges_from(stripe.start).take(stripe.clone().count()));
+                let ranges = paged.ranges_from(stripe.start).take(stripe.clone().count());
                 leases.iter().map(ChunkExtent::chunks).chain(ranges)
             };
             let objects = || objects.extents_from(stripe.start).map(|it| it.0);
@@ -499,7 +475,7 @@ impl SpaceMap {
                 None => return Ok(Vec::new()),
                 Some(start) if start >= stripe.end => chunk = start,
                 Some(_) => {
-                    let mut covered = ChunkSet::default();
+                    let mut covered = RangeSet::default();
                     let objects = objects();
                     for it in objects
                         .take_while(|it| it.start < stripe.end)
@@ -514,9 +490,9 @@ impl SpaceMap {
     }
 
     /// Examines a slice at the start of `window`. Returns the chunks that are in use there, and the end of the slice.
-    fn used_slice(&self, window: Range<u64>) -> ObjectStoreResult<(ChunkSet, u64)> {
+    fn used_slice(&self, window: Range<u64>) -> ObjectStoreResult<(RangeSet, u64)> {
         self.check_objects()?;
-        let mut used = ChunkSet::default();
+        let mut used = RangeSet::default();
         let mut end = window.end;
         self.reservations()?.ranges().for_each(|it| used.insert(it));
         let objects = self.objects.extents_from(window.start).map(|it| it.0);

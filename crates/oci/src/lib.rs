@@ -31,7 +31,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Change this whenever a message changes. Prefer adding one, because all nodes share a runtime during an update.
-pub const VERSION: u32 = 2;
+pub const VERSION: u32 = 3;
 pub const PORT: u32 = 1;
 /// The longest message that a guest may send, with its length.
 pub const MESSAGE_BYTES_MAX: usize = 8 << 10;
@@ -63,6 +63,15 @@ pub enum HostRequest {
     Connect { port: u16, client: Option<IpAddr> },
     /// Sets the wall clock, in nanoseconds since 1970. This is not answered.
     SetTime(u64),
+    /// Fits the file systems to the volumes, which are in the order of their disks. Answered by `Exited(0)`.
+    FitVolumes(Vec<VolumeSpace>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeSpace {
+    pub size_bytes: u64,
+    /// How much the pools can still store. Beyond that, writers must get `ENOSPC`.
+    pub room_bytes: u64,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]

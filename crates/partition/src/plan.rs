@@ -27,7 +27,7 @@ const EXCHANGE_NAME: &str = "RayOS exchange";
 /// The name of the log partition is this prefix and the disk's version.
 const LOG_NAME_PREFIX: &str = "RayOS log v";
 /// The format version of the disk: of its partitions, and of all records in its logs that have no version of their own.
-const VERSION: u32 = 4;
+const VERSION: u32 = 5;
 
 /// Partitions are aligned to mebibytes, as with other tools.
 const ALIGNMENT: u64 = MEBIBYTE;

@@ -11,16 +11,24 @@ use crate::transfers::{CompletedTransfer, TransferPurpose};
 use crate::tree::TreeMiss;
 use crate::walk::TreeWalk;
 use crate::{BlockPool, Volumes};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::DiskOperation::Read;
 use rayos_base::metric::Usage;
-use rayos_block::{IoError, IoPriority};
+use rayos_block::{IoError, IoMemory, IoPriority};
 
 /// The number of transfer slots that are reserved for writes.
 const SPARE_TRANSFERS: usize = 32;
 /// Maximum read-ahead of a walk, in pages.
 const READ_AHEAD_MAX: usize = 8;
+/// The size of the smallest cache, and how much of it may be dirty. A larger one has the same ratio.
+const PAGES_MIN: usize = 96;
+const DIRTY_PAGES_MIN: usize = 56;
+/// The cache grows to one part in this many of the machine's memory.
+const MEMORY_DIVISOR: u64 = 64;
+/// The cache grows while it has fewer empty frames than this.
+const EMPTY_FRAMES_MIN: usize = 48;
 
 /// A failed page read, and the member it was read from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,13 +72,23 @@ struct Frame {
     pointer: BlockPointer,
     position: PagePosition,
     used_at: u64,
+    /// The key in `MapCache::evictable`. It catches up with `used_at` only before an eviction, so a hit is cheap.
+    queued_at: u64,
 }
 
 #[derive(Default)]
 pub(crate) struct MapCache {
     frames: Vec<Frame>,
     clock: u64,
-    dirty: usize,
+    frames_max: usize,
+    /// The frames that are not empty, by block.
+    by_block: BTreeSet<(u32, usize)>,
+    /// By `Frame::queued_at`.
+    evictable: BTreeSet<(u64, usize)>,
+    /// By level.
+    dirty: BTreeSet<(u8, usize)>,
+    /// By block.
+    sealed: BTreeSet<(u32, usize)>,
     dirty_high_water: usize,
     pub misses: u64,
 }
@@ -78,7 +96,7 @@ pub(crate) struct MapCache {
 impl MapCache {
     pub(crate) fn new() -> Self {
         Self {
-            frames: Vec::with_capacity(VOLUME_MAP_PAGES),
+            frames_max: PAGES_MIN,
             ..Self::default()
         }
     }
@@ -89,27 +107,66 @@ impl MapCache {
             buffer.capacity() >= BLOCK_BYTES,
             "the buffer is smaller than a page"
         );
-        if self.frames.len() < VOLUME_MAP_PAGES {
-            self.frames.push(Frame {
-                buffer: Some(buffer),
-                state: FrameState::Empty,
-                pointer: BlockPointer::NONE,
-                position: PagePosition { level: 0, first: 0 },
-                used_at: 0,
-            });
-        }
+        self.evictable.insert((0, self.frames.len()));
+        self.frames.push(Frame {
+            buffer: Some(buffer),
+            state: FrameState::Empty,
+            pointer: BlockPointer::NONE,
+            position: PagePosition { level: 0, first: 0 },
+            used_at: 0,
+            queued_at: 0,
+        });
     }
 
-    pub(crate) fn is_complete(&self) -> bool {
-        self.frames.len() == VOLUME_MAP_PAGES
+    pub(crate) fn needs_memory(&self) -> bool {
+        self.frames.len() < PAGES_MIN
+    }
+
+    fn wants_memory(&self) -> bool {
+        let empty = self.frames.len() - self.by_block.len();
+        empty < EMPTY_FRAMES_MIN && (PAGES_MIN..self.frames_max).contains(&self.frames.len())
+    }
+
+    fn dirty_max(&self) -> usize {
+        (self.frames_max * DIRTY_PAGES_MIN / PAGES_MIN).min(VOLUME_DIRTY_PAGES_MAX)
+    }
+
+    /// Moves a frame to another state, and to that state's set.
+    fn set_state(&mut self, index: usize, state: FrameState) {
+        let frame = &mut self.frames[index];
+        let by_block = (frame.pointer.block, index);
+        let by_level = (frame.position.level, index);
+        match frame.state {
+            FrameState::Dirty(_) => self.dirty.remove(&by_level),
+            FrameState::Sealed => self.sealed.remove(&by_block),
+            old => old.is_evictable() && self.evictable.remove(&(frame.queued_at, index)),
+        };
+        if state == FrameState::Empty {
+            self.by_block.remove(&by_block);
+            frame.used_at = 0;
+        }
+        frame.state = state;
+        frame.queued_at = frame.used_at;
+        match state {
+            FrameState::Dirty(_) => self.dirty.insert(by_level),
+            FrameState::Sealed => self.sealed.insert(by_block),
+            new => new.is_evictable() && self.evictable.insert((frame.queued_at, index)),
+        };
     }
 
     /// Drops all pages. None may be in flight.
     pub(crate) fn clear(&mut self) {
-        for frame in &mut self.frames {
-            frame.state = FrameState::Empty;
+        for index in 0..self.frames.len() {
+            self.set_state(index, FrameState::Empty);
         }
-        self.dirty = 0;
+    }
+
+    fn frames_of(&self, pointer: BlockPointer) -> impl Iterator<Item = usize> {
+        let keys = self
+            .by_block
+            .range((pointer.block, 0)..=(pointer.block, usize::MAX));
+        let indexes = keys.map(|(_, index)| *index);
+        indexes.filter(move |index| self.frames[*index].pointer == pointer)
     }
 
     /// Finds the frame that holds a page.
@@ -119,12 +176,8 @@ impl MapCache {
         position: PagePosition,
     ) -> Result<usize, TreeMiss> {
         // Compare the position too, so that a corrupt pointer cannot substitute one valid page for another.
-        let is_match = |frame: &Frame| {
-            frame.state != FrameState::Empty
-                && frame.pointer == pointer
-                && frame.position == position
-        };
-        let Some(index) = self.frames.iter().position(is_match) else {
+        let is_match = |index: &usize| self.frames[*index].position == position;
+        let Some(index) = self.frames_of(pointer).find(is_match) else {
             return Err(TreeMiss::NotCached(pointer, position));
         };
         let frame = &mut self.frames[index];
@@ -140,21 +193,19 @@ impl MapCache {
     }
 
     pub(crate) fn is_uncached(&self, pointer: &BlockPointer) -> bool {
-        let is_match =
-            |frame: &Frame| frame.state != FrameState::Empty && frame.pointer == *pointer;
-        !self.frames.iter().any(is_match)
+        self.frames_of(*pointer).next().is_none()
     }
 
     /// Picks the frame to evict; `None` if all are in use.
     fn pick_victim(&mut self) -> Option<usize> {
-        let age = |frame: &Frame| match frame.state {
-            FrameState::Empty => 0,
-            _ => frame.used_at + 1,
-        };
-        let frames = self.frames.iter().enumerate();
-        let idle = frames.filter(|(_, frame)| frame.state.is_evictable());
-        let (index, _) = idle.min_by_key(|(_, frame)| age(frame))?;
-        Some(index)
+        loop {
+            let (queued_at, index) = *self.evictable.first()?;
+            let Frame { used_at, state, .. } = self.frames[index];
+            if queued_at == used_at {
+                return Some(index);
+            }
+            self.set_state(index, state);
+        }
     }
 
     fn occupy(
@@ -166,10 +217,12 @@ impl MapCache {
     ) {
         self.clock += 1;
         let frame = &mut self.frames[index];
-        frame.state = state;
+        self.by_block.remove(&(frame.pointer.block, index));
+        self.by_block.insert((pointer.block, index));
         frame.pointer = pointer;
         frame.position = position;
         frame.used_at = self.clock;
+        self.set_state(index, state);
     }
 
     /// Allocates a frame for a page read, and returns it with its buffer.
@@ -196,17 +249,14 @@ impl MapCache {
         buffer: Option<Buffer>,
         bad: Option<BadPage>,
     ) {
-        let frame = &mut self.frames[index];
-        frame.state = bad.map_or(FrameState::Clean, FrameState::Bad);
-        frame.buffer = buffer;
+        self.set_state(index, bad.map_or(FrameState::Clean, FrameState::Bad));
+        self.frames[index].buffer = buffer;
     }
 
     /// Whether `count` more pages can be dirtied.
     pub(crate) fn can_dirty(&self, count: usize) -> bool {
-        let frames = self.frames.iter();
-        let idle = frames.filter(|frame| frame.state.is_evictable()).count();
         // Leave enough frames for one root-to-leaf path.
-        self.dirty + count <= VOLUME_DIRTY_PAGES_MAX && count + 8 <= idle
+        self.dirty.len() + count <= self.dirty_max() && count + 8 <= self.evictable.len()
     }
 
     /// Creates a dirty page for a volume. The page is a copy of frame `source` if one is given, and is empty otherwise.
@@ -232,8 +282,7 @@ impl MapCache {
                     None => page::init(bytes, position, pointer.birth),
                 }
             }
-            self.dirty += 1;
-            self.dirty_high_water = self.dirty_high_water.max(self.dirty);
+            self.dirty_high_water = self.dirty_high_water.max(self.dirty.len());
         }
         if let Some((from, buffer)) = from {
             self.frames[from].buffer = Some(buffer);
@@ -265,76 +314,73 @@ impl MapCache {
         matches!(self.frames[index].state, FrameState::Dirty(_))
     }
 
-    /// Finds a dirty page at `level`, and returns its frame and its volume's slot.
-    pub(crate) fn next_dirty(&self, level: u8) -> Option<(usize, usize)> {
-        let of_level = move |(index, frame): (usize, &Frame)| match frame.state {
-            FrameState::Dirty(volume) if frame.position.level == level => Some((index, volume)),
+    /// Finds a dirty page of the lowest level, and returns its frame and its volume's slot.
+    pub(crate) fn next_dirty(&self) -> Option<(usize, usize)> {
+        let (_, index) = *self.dirty.first()?;
+        match self.frames[index].state {
+            FrameState::Dirty(volume) => Some((index, volume)),
             _ => None,
-        };
-        self.frames.iter().enumerate().find_map(of_level)
+        }
     }
 
     /// Freezes a page and records its checksum.
     pub(crate) fn seal(&mut self, index: usize, crc: u32) -> BlockPointer {
-        if self.is_dirty(index) {
-            self.dirty -= 1;
-        }
+        self.set_state(index, FrameState::Sealed);
         let frame = &mut self.frames[index];
-        frame.state = FrameState::Sealed;
         frame.pointer.crc = crc;
         frame.pointer
     }
 
     /// Returns the frame of a sealed page that is waiting to be written.
     pub(crate) fn next_sealed(&self) -> Option<usize> {
-        self.frames
-            .iter()
-            .position(|frame| frame.state == FrameState::Sealed)
+        self.sealed.first().map(|(_, index)| *index)
     }
 
     /// Takes a page's buffer for writing.
     pub(crate) fn begin_writing(&mut self, index: usize) -> Option<(BlockPointer, Buffer)> {
-        let frame = &mut self.frames[index];
-        let buffer = frame.buffer.take()?;
-        frame.state = FrameState::Writing;
-        Some((frame.pointer, buffer))
+        let buffer = self.frames[index].buffer.take()?;
+        self.set_state(index, FrameState::Writing);
+        Some((self.frames[index].pointer, buffer))
     }
 
     pub(crate) fn end_writing(&mut self, index: usize, buffer: Option<Buffer>) {
-        let frame = &mut self.frames[index];
-        frame.state = FrameState::Clean;
-        frame.buffer = buffer;
+        self.set_state(index, FrameState::Clean);
+        self.frames[index].buffer = buffer;
     }
 
     /// Discards a dirty page that is no longer needed.
     pub(crate) fn drop_dirty(&mut self, index: usize) {
         if self.is_dirty(index) {
-            self.frames[index].state = FrameState::Empty;
-            self.dirty -= 1;
+            self.set_state(index, FrameState::Empty);
+        }
+    }
+
+    /// Drops a page that no tree has any more, unless it is still to be written.
+    pub(crate) fn drop_clean(&mut self, index: usize) {
+        if self.frames[index].state == FrameState::Clean {
+            self.set_state(index, FrameState::Empty);
         }
     }
 
     /// Drops failed reads, so that the next lookup retries them.
     pub(crate) fn clear_errors(&mut self) {
-        for frame in &mut self.frames {
-            if matches!(frame.state, FrameState::Bad(_)) {
-                frame.state = FrameState::Empty;
+        for index in 0..self.frames.len() {
+            if matches!(self.frames[index].state, FrameState::Bad(_)) {
+                self.set_state(index, FrameState::Empty);
             }
         }
     }
 
     pub(crate) fn usages(&self) -> [Usage; 2] {
-        let used = self
-            .frames
-            .iter()
-            .filter(|frame| frame.state != FrameState::Empty);
-        [
-            usage!(VOLUME_MAP_PAGES, used: used.count()).evicting(),
-            usage!(
-                VOLUME_DIRTY_PAGES_MAX, used: self.dirty, high_water: self.dirty_high_water
-            )
-            .evicting(),
-        ]
+        let cached = Usage {
+            capacity: self.frames_max as u64,
+            ..usage!(VOLUME_MAP_PAGES, used: self.by_block.len())
+        };
+        let dirty = Usage {
+            capacity: self.dirty_max() as u64,
+            ..usage!(VOLUME_DIRTY_PAGES_MAX, used: self.dirty.len(), high_water: self.dirty_high_water)
+        };
+        [cached.evicting(), dirty.evicting()]
     }
 }
 
@@ -392,6 +438,24 @@ impl BlockPool {
 }
 
 impl Volumes {
+    /// Sizes the cache and the transactions for a machine with this much memory.
+    pub fn set_memory_bytes(&mut self, bytes: u64) {
+        let pages = (bytes / MEMORY_DIVISOR) as usize / BLOCK_BYTES;
+        self.pool.cache.frames_max = pages.clamp(PAGES_MIN, VOLUME_MAP_PAGES);
+        self.pool.counts.dirty_pages_max = self.pool.cache.dirty_max();
+    }
+
+    /// Gives the cache more memory if it is filling up. Call before `step`.
+    pub fn grow_cache(&mut self, memory: &mut dyn IoMemory) {
+        let cache = &mut self.pool.cache;
+        while cache.wants_memory() {
+            match memory.take_buffer(BLOCK_BYTES) {
+                Some(buffer) => cache.add(buffer),
+                None => cache.frames_max = cache.frames.len(),
+            }
+        }
+    }
+
     /// Handles all completed transfers. Returns whether there were any.
     pub(crate) fn poll_transfers(&mut self) -> bool {
         let mut has_progressed = false;

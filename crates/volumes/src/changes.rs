@@ -5,7 +5,10 @@
 //! effect.
 
 use crate::error::VolumeError;
-use crate::limits::{VOLUME_CHANGES_MAX, VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX, VOLUMES_RESERVED};
+use crate::limits::{
+    VOLUME_CHANGES_MAX, VOLUME_SLOTS, VOLUME_SNAPSHOTS_MAX, VOLUMES_DISTSTORE_MAX, VOLUMES_MAX,
+    VOLUMES_RESERVED,
+};
 use crate::live::{LiveVolume, VolumeEvent, VolumeState};
 use crate::objects::Objects;
 use crate::owner::VolumeOwner;
@@ -31,7 +34,7 @@ const BYTES_MAX: u64 = 252 * 252 * 252 * 252 * BLOCK_BYTES as u64;
 /// The numbers of volumes and snapshots that fit into any log.
 const VOLUMES_MIN: usize = 32;
 const SNAPSHOTS_MIN: usize = 128;
-/// The sectors of the log for each volume and each snapshot. A checkpoint then takes at most an eighth of the log: a
+/// The sectors of the log for each volume and each snapshot. A checkpoint then takes at most a fifth of the log: a
 /// row and its charge have less than 128 bytes on average, and are written twice.
 const SECTORS_PER_ROW: u64 = 4;
 
@@ -65,6 +68,11 @@ pub enum VolumeChange {
         volume: VolumeName,
         name: VolumeName,
         user: Option<UserId>,
+    },
+    /// Clones the current state of one of the owner's volumes. The blocks keep their births.
+    Fork {
+        from: VolumeName,
+        name: VolumeName,
     },
     /// Hands a volume over *to the users*, who know it as `name`. Its handle stays valid.
     Publish {
@@ -102,6 +110,19 @@ struct VolumeOrigin {
     tree: BlockMapTree,
     /// The id of the snapshot that has this tree, or 0.
     snapshot: u32,
+    family: Option<u32>,
+}
+
+impl VolumeOrigin {
+    const fn copy_of(row: &VolumeRow) -> Self {
+        Self {
+            kind: row.kind,
+            blocks: row.blocks,
+            tree: row.tree,
+            snapshot: 0,
+            family: Some(row.family),
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -345,6 +366,11 @@ impl VolumeChange {
                 pool.table.volume_named(VolumeOwner::Users, volume)?;
                 pool.free_slot(owner).map(drop)
             }
+            VolumeChange::Fork { from, name } => {
+                pool.check_name(owner, name, distributed)?;
+                pool.table.volume_named(owner, from)?;
+                pool.free_slot(owner).map(drop)
+            }
             VolumeChange::Publish { volume, name } => {
                 pool.check_name(VolumeOwner::Users, name, distributed)?;
                 pool.table.volume_named(owner, volume).map(drop)
@@ -447,14 +473,29 @@ impl BlockPool {
         self.rows_max().clamp(SNAPSHOTS_MIN, VOLUME_SNAPSHOTS_MAX)
     }
 
+    /// Most volumes of distributed storage are snapshots, so it has as many.
+    pub(crate) fn diststore_volumes_max(&self) -> usize {
+        self.snapshots_max().min(VOLUMES_DISTSTORE_MAX)
+    }
+
+    /// The number of volumes that count towards the same limit as those of `owner`.
+    pub(crate) fn volume_count(&self, owner: VolumeOwner) -> usize {
+        let is_diststore = |owner| owner == VolumeOwner::Diststore;
+        let volumes = self.live.iter().flatten();
+        volumes
+            .filter(|live| is_diststore(live.owner) == is_diststore(owner))
+            .count()
+    }
+
     pub(crate) fn free_slot(&self, owner: VolumeOwner) -> Result<usize, VolumeError> {
-        let slot = self.live.iter().take_while(|live| live.is_some()).count();
-        let reserve = if owner.may_use_reserve() {
-            VOLUMES_RESERVED
-        } else {
-            0
+        let limit = match owner {
+            VolumeOwner::Diststore => self.diststore_volumes_max(),
+            _ if owner.may_use_reserve() => self.volumes_max() + VOLUMES_RESERVED,
+            _ => self.volumes_max(),
         };
-        let slot = Some(slot).filter(|slot| *slot < self.volumes_max() + reserve);
+        let slot = self.live.iter().take_while(|live| live.is_some()).count();
+        let slot =
+            Some(slot).filter(|slot| *slot < VOLUME_SLOTS && self.volume_count(owner) < limit);
         slot.ok_or(VolumeError::TooManyVolumes)
     }
 
@@ -511,6 +552,7 @@ impl ChangeQueue {
             pool.on_change_done(owner, &pending.change);
             if let VolumeChange::Create { name, .. }
             | VolumeChange::Clone { name, .. }
+            | VolumeChange::Fork { name, .. }
             | VolumeChange::Copy { name, .. } = &pending.change
             {
                 pool.on_event(owner, name, VolumeEvent::Durable);
@@ -581,6 +623,7 @@ impl BlockPool {
                     blocks: bytes.div_ceil(BLOCK_BYTES as u64),
                     tree: BlockMapTree::default(),
                     snapshot: 0,
+                    family: None,
                 };
                 self.add_volume(owner, name, origin, *user)
             }
@@ -601,18 +644,17 @@ impl BlockPool {
                     blocks: row.blocks,
                     tree: row.tree,
                     snapshot: row.id,
+                    family: None,
                 };
                 self.add_volume(owner, name, origin, *user)
             }
             VolumeChange::Copy { volume, name, user } => {
                 let (_, row) = self.table.volume_named(VolumeOwner::Users, volume)?;
-                let origin = VolumeOrigin {
-                    kind: row.kind,
-                    blocks: row.blocks,
-                    tree: row.tree,
-                    snapshot: 0,
-                };
-                self.add_volume(owner, name, origin, *user)
+                self.add_volume(owner, name, VolumeOrigin::copy_of(row), *user)
+            }
+            VolumeChange::Fork { from, name } => {
+                let (_, row) = self.table.volume_named(owner, from)?;
+                self.add_volume(owner, name, VolumeOrigin::copy_of(row), None)
             }
             VolumeChange::Publish { volume, name } => {
                 let live = self.edit(owner, volume, |row| {
@@ -698,6 +740,7 @@ impl BlockPool {
             blocks: origin.blocks,
             tree,
             latest_snapshot: origin.snapshot,
+            family: origin.family.unwrap_or(id),
             limits: VolumeLimits::default(),
         };
         if !tree.root.is_none() {

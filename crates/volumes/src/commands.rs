@@ -570,6 +570,7 @@ impl core::fmt::Display for Done<'_> {
                 write!(f, "created volume {name} from {snapshot}")
             }
             VolumeChange::Copy { volume, name, .. } => write!(f, "copied {volume} to {name}"),
+            VolumeChange::Fork { from, name } => write!(f, "copied {from} to {name}"),
             VolumeChange::Publish { name, .. } => write!(f, "created volume {name}"),
             VolumeChange::Replace { target, .. } => write!(f, "replaced {target}"),
             VolumeChange::Delete { name } => write!(f, "deleted {name}"),

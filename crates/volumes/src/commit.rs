@@ -6,12 +6,12 @@
 use crate::error::PoolFailure;
 use crate::journal::{Journal, JournalError, Lsn};
 use crate::live::LiveVolume;
-use crate::page::LEVELS_MAX;
-use crate::row::{JournalRecord, JournalRow, VolumeRow};
+use crate::row::{JournalRecord, JournalRow, VolumeRow, WriteIntent};
 use crate::transfers::TransferPurpose;
 use crate::tree::seal;
 use crate::{BlockPool, COMMIT_AFTER};
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 use rayos_base::crc32c::crc32c;
 use rayos_base::disk::DiskOperation::{Flush, Write};
 use rayos_base::sorted::SortedSet;
@@ -21,13 +21,25 @@ use rayos_block::IoPriority;
 /// The maximum number of volumes whose `is_damaged` flag one transaction updates. Other volumes wait for a later
 /// transaction.
 const DAMAGED_ROWS_MAX: usize = 8;
+/// The longest time that a transaction stays open if its writes are in the intent log.
+const COMMIT_LOGGED_AFTER: Duration = Duration::from_secs(5);
 
 /// The transaction that accepts changes.
 pub(crate) struct OpenTransaction {
     pub generation: u64,
     /// When the transaction's first change was made.
     pub since: Option<Instant>,
-    /// Whether a caller is waiting for the transaction to become durable.
+    /// When the first change was made that is in no record.
+    pub unlogged_since: Option<Instant>,
+    /// The writes since the last record.
+    pub unlogged: Vec<WriteIntent>,
+    /// Whether intents describe all changes.
+    pub has_only_intents: bool,
+    /// The number of the table's intents that the transaction includes.
+    pub mapped_intents: usize,
+    /// Whether a caller is waiting for the changes to become durable, by intents or by a commit.
+    pub is_flush_requested: bool,
+    /// Whether a caller is waiting for the commit.
     pub is_commit_requested: bool,
     /// Whether the pool row has changed.
     pub is_pool_changed: bool,
@@ -37,7 +49,7 @@ pub(crate) struct OpenTransaction {
     pub changed_flags: SortedSet<usize>,
 }
 
-/// The transaction being committed.
+/// The transaction being committed, or the intents being logged. Those have the last durable generation.
 #[derive(Default)]
 pub(crate) struct CommittingTransaction {
     stage: Stage,
@@ -48,6 +60,9 @@ pub(crate) struct CommittingTransaction {
     started_at: Instant,
     /// Generation of the last durable transaction.
     pub durable: u64,
+    /// The number of the last appended record.
+    pub sequence: u64,
+    /// The number of commits and records of intents that have become durable.
     pub count: u64,
     /// The longest time that a sealed transaction has taken to become durable.
     pub latency_max: Duration,
@@ -62,6 +77,8 @@ enum Stage {
     #[default]
     Idle,
     Pages,
+    /// Waiting for a transfer slot, to flush the data of intents.
+    Intents,
     Flushing,
     Record,
     Journal(Lsn),
@@ -75,6 +92,11 @@ impl OpenTransaction {
         Self {
             generation: 1,
             since: None,
+            unlogged_since: None,
+            unlogged: Vec::new(),
+            has_only_intents: true,
+            mapped_intents: 0,
+            is_flush_requested: false,
             is_commit_requested: false,
             is_pool_changed: false,
             changed_trees: SortedSet::new(),
@@ -91,9 +113,15 @@ impl OpenTransaction {
         self.since.is_some()
     }
 
-    /// Marks the transaction as modified.
+    /// Notes a change that only a commit makes durable.
     pub(crate) fn touch(&mut self, now: Instant) {
+        self.has_only_intents = false;
+        self.start_timers(now);
+    }
+
+    pub(crate) fn start_timers(&mut self, now: Instant) {
         self.since.get_or_insert(now);
+        self.unlogged_since.get_or_insert(now);
     }
 
     /// Requests a commit that includes the pool row.
@@ -104,7 +132,9 @@ impl OpenTransaction {
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        self.since.map(|since| since + COMMIT_AFTER)
+        let latest = self.since? + COMMIT_LOGGED_AFTER;
+        let unlogged = self.unlogged_since.map(|since| since + COMMIT_AFTER);
+        Some(unlogged.map_or(latest, |at| at.min(latest)))
     }
 }
 
@@ -121,6 +151,19 @@ impl CommittingTransaction {
         self.table = None;
     }
 
+    fn append(&mut self, journal: &mut dyn Journal) -> Result<Lsn, JournalError> {
+        let sequence = self.sequence.saturating_add(1);
+        self.record.set_sequence(sequence);
+        let lsn = journal.append(self.record.as_bytes())?;
+        self.sequence = sequence;
+        Ok(lsn)
+    }
+
+    /// What `count` will be when the record under way, if any, is durable.
+    pub(crate) fn started_count(&self) -> u64 {
+        self.count + u64::from(self.generation().is_some())
+    }
+
     /// Generation of the transaction being committed, if any.
     pub(crate) fn generation(&self) -> Option<u64> {
         let is_under_way = !matches!(
@@ -135,7 +178,23 @@ impl BlockPool {
     pub(crate) fn is_commit_due(&self) -> bool {
         let is_due = self.open.next_deadline().is_some_and(|at| at <= self.now);
         let is_large = self.counts.is_large();
-        self.open.has_changes() && (self.open.is_commit_requested || is_due || is_large)
+        let is_requested = self.open.is_commit_requested
+            || self.open.is_flush_requested && !self.can_log_intents();
+        self.open.has_changes() && (is_requested || is_due || is_large)
+    }
+
+    /// Starts logging the writes since the last record. The transaction stays open.
+    pub(crate) fn log_intents(&mut self) {
+        self.commit.generation = self.commit.durable;
+        self.commit.record.begin(self.commit.generation);
+        for intent in core::mem::take(&mut self.open.unlogged) {
+            self.put_row(JournalRow::Intent(intent));
+            self.open.mapped_intents += 1;
+        }
+        self.open.unlogged_since = None;
+        self.open.is_flush_requested = false;
+        self.commit.started_at = self.now;
+        self.commit.stage = Stage::Intents;
     }
 
     /// Starts committing the open transaction. `apply_changes` may add rows to its record.
@@ -144,6 +203,11 @@ impl BlockPool {
         self.table.begin(generation);
         self.commit.record.begin(generation);
         self.seal_pages();
+        if self.open.mapped_intents > 0 {
+            self.put_row(JournalRow::IntentsCommitted(
+                self.open.mapped_intents as u32,
+            ));
+        }
         if self.open.is_pool_changed
             && let Some(pool) = self.pool_row()
         {
@@ -159,26 +223,28 @@ impl BlockPool {
         }
         apply_changes(self);
         self.counts.seal(self.reaper.remaining());
-        self.open.generation = generation + 1;
-        self.open.since = self.open.changed_flags.first().map(|_| self.now);
-        self.open.is_commit_requested = false;
-        self.open.is_pool_changed = false;
+        self.open = OpenTransaction {
+            generation: generation + 1,
+            changed_flags: core::mem::take(&mut self.open.changed_flags),
+            ..OpenTransaction::new()
+        };
+        if !self.open.changed_flags.is_empty() {
+            self.open.touch(self.now);
+        }
         self.commit.generation = generation;
         self.commit.started_at = self.now;
         self.commit.stage = Stage::Pages;
     }
 
     fn seal_pages(&mut self) {
-        for level in 0..LEVELS_MAX {
-            while let Some((frame, volume)) = self.cache.next_dirty(level) {
-                let crc = crc32c(self.cache.bytes(frame));
-                match self.live[volume].as_mut() {
-                    Some(live) => {
-                        seal(&mut self.cache, frame, crc, &mut live.tree, live.levels);
-                    }
-                    // The volume is gone; its page is still written and released as usual.
-                    None => drop(self.cache.seal(frame, crc)),
+        while let Some((frame, volume)) = self.cache.next_dirty() {
+            let crc = crc32c(self.cache.bytes(frame));
+            match self.live[volume].as_mut() {
+                Some(live) => {
+                    seal(&mut self.cache, frame, crc, &mut live.tree, live.levels);
                 }
+                // The volume is gone; its page is still written and released as usual.
+                None => drop(self.cache.seal(frame, crc)),
             }
         }
     }
@@ -193,6 +259,7 @@ impl BlockPool {
         if let Some((live, _)) = self.live_with_row(slot) {
             self.put_row(JournalRow::Tree(slot, live.id, live.tree));
             self.put_charge(slot);
+            self.needs_recheck |= self.live_mut(slot).awaits_repair();
         }
     }
 
@@ -232,7 +299,8 @@ impl BlockPool {
                 has_progressed = self.counts.write_sealed(&mut self.transfers, &self.members);
                 self.write_pages();
             }
-            Stage::Flushing => {}
+            Stage::Intents if self.transfers.space() > 0 => self.start_flush(),
+            Stage::Intents | Stage::Flushing => {}
             Stage::Record => match self.append_transaction(journal) {
                 Ok(lsn) => self.commit.stage = Stage::Journal(lsn),
                 Err(JournalError::Full) => {}
@@ -278,10 +346,14 @@ impl BlockPool {
         let is_written = self.commit.writing == 0 && self.cache.next_sealed().is_none();
         if is_written && self.counts.is_written() && self.transfers.space() > 0 {
             self.put_row(JournalRow::SpaceMap(self.counts.row()));
-            self.commit.stage = Stage::Flushing;
-            let spec = TransferPurpose::Flush.spec(Flush, 0, IoPriority::URGENT);
-            self.transfers.start(spec, None, &self.members);
+            self.start_flush();
         }
+    }
+
+    fn start_flush(&mut self) {
+        self.commit.stage = Stage::Flushing;
+        let spec = TransferPurpose::Flush.spec(Flush, 0, IoPriority::URGENT);
+        self.transfers.start(spec, None, &self.members);
     }
 
     pub(crate) fn on_page_written(&mut self) {
@@ -295,6 +367,7 @@ impl BlockPool {
     }
 
     fn become_durable(&mut self, journal: &dyn Journal) {
+        let is_commit = self.commit.generation > self.commit.durable;
         self.commit.durable = self.commit.generation;
         self.commit.count += 1;
         // A changed row may name stale members that no record has yet.
@@ -305,8 +378,13 @@ impl BlockPool {
         self.commit.latency_max = self.commit.latency_max.max(took);
         self.counts.on_durable(self.now);
         self.commit.stage = Stage::Idle;
-        // Under load, the next transaction is sealed at once, so this is the only chance.
-        self.maybe_begin_checkpoint(journal);
+        if is_commit {
+            // Under load, the next transaction is sealed at once, so this is the only chance.
+            self.maybe_begin_checkpoint(journal);
+        } else if journal.wants_checkpoint() {
+            // After a commit, the checkpoint has no intents to copy.
+            self.open.is_commit_requested = true;
+        }
     }
 
     fn append_transaction(&mut self, journal: &mut dyn Journal) -> Result<Lsn, JournalError> {
@@ -319,7 +397,7 @@ impl BlockPool {
                 self.put_row(JournalRow::Pool(pool));
             }
         }
-        journal.append(self.commit.record.as_bytes())
+        self.commit.append(journal)
     }
 
     /// Records in the journal that the members in `missed` are stale.
@@ -331,7 +409,7 @@ impl BlockPool {
         self.commit.record.begin(self.commit.generation);
         // A row always fits into an empty record.
         let _ = self.commit.record.push(&JournalRow::Pool(pool));
-        match journal.append(self.commit.record.as_bytes()) {
+        match self.commit.append(journal) {
             Ok(lsn) => {
                 self.table.mark_stale(missed);
                 self.commit.stage = Stage::Journal(lsn);
@@ -343,9 +421,9 @@ impl BlockPool {
 
     /// Appends the whole table, so that the journal can drop earlier records.
     fn append_table(&mut self, journal: &mut dyn Journal) {
-        let record = &mut self.commit.record;
         let mut rows = self.table.rows().skip(self.commit.table_rows).peekable();
         let error = loop {
+            let record = &mut self.commit.record;
             record.begin(self.table.generation());
             // The marker rows always fit: table rows leave spare space.
             let first = match self.commit.table {
@@ -362,7 +440,7 @@ impl BlockPool {
             if self.commit.table.is_none() {
                 journal.begin_table();
             }
-            match journal.append(record.as_bytes()) {
+            match self.commit.append(journal) {
                 Ok(lsn) => {
                     self.commit.table.get_or_insert(lsn);
                     self.commit.table_rows += taken;

@@ -9,9 +9,11 @@ use crate::{
     VolumeOperation, VolumeOwner, VolumeRequest, Volumes,
 };
 use alloc::collections::VecDeque;
+use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_base::oneshot::{Receiver, Sender, channel};
+use rayos_base::sorted::SortedMap;
 use rayos_base::subject::UserId;
 
 /// Slot number shared by all distributed volumes; no local volume has it.
@@ -27,11 +29,30 @@ pub struct DistributedVolume {
     pub name: VolumeName,
     pub id: u32,
     pub blocks: u64,
+    pub used_bytes: u64,
     /// Whether this node may write to the volume.
     pub is_attached: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// The space of a distributed volume, as its replicas have last reported it.
+#[derive(Clone, Copy)]
+pub struct DistributedSpace {
+    pub used_bytes: u64,
+    /// The least `room_for_files` of the replicas that are up.
+    pub room_bytes: u64,
+    pub has_local_replica: bool,
+    /// Whether its size counts towards the share of a user.
+    pub is_charged: bool,
+}
+
+/// How much file systems may add to a pool whose free space they learn late. The margin is for what they write in the
+/// meantime, and for their metadata.
+pub const fn room_for_files(free_bytes: u64, pool_bytes: u64) -> u64 {
+    const MARGIN_DIVISOR: u64 = 12;
+    free_bytes.saturating_sub(pool_bytes / MARGIN_DIVISOR)
+}
+
+#[derive(Clone, PartialEq, Eq)]
 pub enum DistributedAction {
     /// Creates a volume, which is charged to `user`.
     Create {
@@ -40,7 +61,28 @@ pub enum DistributedAction {
     },
     /// Makes this node its writer.
     Attach,
+    /// Raises its size to at least `bytes`, even while it is in use. A `user` must be the one who is charged for it.
+    Grow {
+        bytes: u64,
+        user: Option<UserId>,
+    },
     Delete,
+    Snapshot {
+        snapshot: String,
+        has_quota: bool,
+    },
+    Restore {
+        snapshot: String,
+    },
+    /// Creates the volume from a snapshot of `volume`.
+    Clone {
+        volume: String,
+        snapshot: String,
+        user: Option<UserId>,
+    },
+    DeleteSnapshot {
+        snapshot: String,
+    },
 }
 
 pub struct DistributedChange {
@@ -54,6 +96,8 @@ pub struct DistributedChange {
 pub struct DistributedVolumes {
     /// The distributed volumes, or `None` while the cluster has no distributed storage.
     pub volumes: Option<Vec<DistributedVolume>>,
+    /// By `DistributedVolume::id`. A new volume is missing for a moment.
+    pub space: SortedMap<u32, DistributedSpace>,
     pub requests: Vec<VolumeRequest>,
     pub changes: Vec<DistributedChange>,
     /// Completed requests of `VolumeCaller::Replica`.
@@ -89,13 +133,13 @@ impl DistributedVolumes {
             .as_ref()
             .map_or(0, |it| it.capacity() / BLOCK_BYTES);
         match (request.operation, request.caller) {
-            (VolumeOperation::Discard, _)
-            | (_, VolumeCaller::Objects | VolumeCaller::Tenant(_)) => Err(VolumeError::NotLocal),
+            (_, VolumeCaller::Objects | VolumeCaller::Tenant(_)) => Err(VolumeError::NotLocal),
             _ if self.requests.len() == VOLUME_REQUESTS_MAX => Err(VolumeError::Busy),
             (VolumeOperation::Flush, _) => Ok(()),
             _ if request.blocks == 0 || request.block.saturating_add(request.blocks) > blocks => {
                 Err(VolumeError::OutOfRange { blocks })
             }
+            (VolumeOperation::Discard, _) => Ok(()),
             _ if request.blocks > capacity.min(VOLUME_REQUEST_BLOCKS_MAX) as u64 => {
                 Err(VolumeError::BadRequest)
             }
@@ -112,6 +156,24 @@ impl Volumes {
             .filter(|it| !self.pool.table.is_taken(VolumeOwner::Users, &it.name))
     }
 
+    /// The `room_for_files` of the fullest pool that holds a volume.
+    pub fn room_bytes_of(&self, volume: VolumeId) -> u64 {
+        if !volume.is_distributed() {
+            return self.local_room_bytes(self.writable_blocks_of(volume));
+        }
+        let local_bytes = self.local_room_bytes(self.writable_blocks());
+        match self.distributed.space.get(&volume.id) {
+            Some(space) if space.has_local_replica => space.room_bytes.min(local_bytes),
+            Some(space) => space.room_bytes,
+            None => local_bytes,
+        }
+    }
+
+    fn local_room_bytes(&self, writable_blocks: u64) -> u64 {
+        let pool_bytes = u64::from(self.pool.counts.capacity()) * BLOCK_BYTES as u64;
+        room_for_files(writable_blocks * BLOCK_BYTES as u64, pool_bytes)
+    }
+
     pub fn change_distributed(
         &mut self,
         name: VolumeName,
@@ -121,8 +183,17 @@ impl Volumes {
             .volumes
             .as_ref()
             .ok_or(VolumeError::NeedsCluster)?;
-        self.volume_named(VolumeOwner::Users, &name)
-            .map_or(Ok(()), |it| self.pool.check_unlocked(it))?;
+        match action {
+            DistributedAction::Clone { .. } => self.check_new_name(VolumeOwner::Users, &name)?,
+            DistributedAction::Attach
+            | DistributedAction::Delete
+            | DistributedAction::Restore { .. } => {
+                if let Ok(volume) = self.volume_named(VolumeOwner::Users, &name) {
+                    self.pool.check_unlocked(volume)?;
+                }
+            }
+            _ => {}
+        }
         let (reply, receiver) = channel();
         self.distributed.changes.push(DistributedChange {
             name,

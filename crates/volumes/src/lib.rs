@@ -3,7 +3,8 @@
 //! Data in use is never overwritten. A transaction writes data, changed map pages and changed
 //! reference counts to unused blocks, flushes, and appends one record with the new roots to the
 //! log. The blocks that it replaced are free once that record is durable. So a power cut leaves
-//! exactly the state of the last durable record.
+//! exactly the state of the last durable record. A flush after small writes only logs where their
+//! blocks are, and a mount replays that.
 //!
 //! [`Volumes`] is the pool and [`Journal`] its log. A [`VolumeChange`] creates, snapshots or
 //! deletes a volume; a [`VolumeRequest`] reads or writes its blocks. Every name belongs to a
@@ -46,9 +47,11 @@ mod cache;
 mod changes;
 pub mod commands;
 mod commit;
+mod diff;
 pub mod directory;
 mod distributed;
 mod error;
+mod intent;
 mod journal;
 pub mod limits;
 mod live;
@@ -77,8 +80,10 @@ mod walk;
 
 pub use changes::{ChangeId, VolumeChange};
 pub use commands::VolumeCommand;
+pub use diff::ChangeBase;
 pub use distributed::{
-    DistributedAction, DistributedChange, DistributedVolume, DistributedVolumes,
+    DistributedAction, DistributedChange, DistributedSpace, DistributedVolume, DistributedVolumes,
+    room_for_files,
 };
 pub use error::{DamageKind, PoolFailure, VolumeDamage, VolumeError};
 pub use journal::{Journal, JournalError, Lsn};
@@ -117,7 +122,7 @@ use request::VolumeRequests;
 use scrub::{DAMAGES_SHOWN, Scrub};
 use transfers::PoolTransfers;
 
-/// The longest time that a transaction stays open if no caller requests a commit.
+/// The longest time until a change is committed, if no caller flushes it.
 pub(crate) const COMMIT_AFTER: Duration = Duration::from_secs(1);
 /// Maximum passes over the state machines in one step.
 const PASSES_MAX: usize = 16;
@@ -173,6 +178,8 @@ struct BlockPool {
     lost_blocks: Ring<LostBlock, DAMAGES_SHOWN>,
     /// Set when a tree with a lost page may have been deleted.
     needs_recount: bool,
+    /// Set when a volume that awaits repair may have become intact.
+    needs_recheck: bool,
     rebuilds: u64,
     /// Whether a deleted volume may still have its slot.
     has_deleted: bool,
@@ -242,6 +249,7 @@ impl Volumes {
             lost_pages: 0,
             lost_blocks: Ring::new(),
             needs_recount: false,
+            needs_recheck: false,
             rebuilds: 0,
             has_deleted: false,
             has_damage_news: false,
@@ -283,7 +291,7 @@ impl Volumes {
             has_progressed |= match &self.pool.phase {
                 Phase::Unmounted => false,
                 Phase::Mounting | Phase::Rebuilding => {
-                    self.mount.advance(&mut self.pool, &mut self.scrub)
+                    self.mount.advance(&mut self.pool, &mut self.scrub, journal)
                 }
                 Phase::Ready => self.work(io, journal),
                 Phase::Failed(failure) => {
@@ -320,10 +328,15 @@ impl Volumes {
         }
         pool.start_discards();
         let is_recount_due = pool.is_recount_due();
-        pool.open.is_commit_requested |= is_recount_due && pool.open.has_changes();
+        pool.open.is_commit_requested |=
+            (is_recount_due || pool.is_unmounting) && pool.open.has_changes();
         if pool.commit.is_idle() && (pool.is_commit_due() || changes.has_ready(pool, objects)) {
             pool.seal(|pool| changes.apply(pool, objects, &self.distributed));
             self.scrub.maybe_pin_root(pool);
+            has_progressed = true;
+        }
+        if pool.commit.is_idle() && pool.open.is_flush_requested {
+            pool.log_intents();
             has_progressed = true;
         }
         if is_recount_due {
@@ -335,6 +348,8 @@ impl Volumes {
             return has_progressed | is_committed;
         }
         has_progressed |= self.requests.serve(pool, io);
+        // A blocked request may have asked for a commit.
+        has_progressed |= pool.commit.is_idle() && pool.is_commit_due();
         has_progressed |= pool.reap();
         has_progressed |= self.scrub.advance(pool, !self.requests.is_empty());
         has_progressed | self.maybe_finish_unmount()
@@ -376,8 +391,9 @@ impl Volumes {
 
     /// Whether all writes so far are durable.
     pub fn is_durable(&self) -> bool {
-        let is_committed = self.pool.commit.is_idle() && !self.pool.open.has_changes();
-        !self.is_ready() || is_committed && !self.has_ready_changes() && self.requests.is_empty()
+        let has_work = self.pool.open.unlogged_since.is_some() || self.pool.is_commit_due();
+        let is_recorded = self.pool.commit.is_idle() && !has_work;
+        !self.is_ready() || is_recorded && !self.has_ready_changes() && self.requests.is_empty()
     }
 
     /// Stops accepting requests, commits, then drops the pool's state.
@@ -447,6 +463,7 @@ impl Volumes {
             self.requests.ready_at.filter(|_| is_ready),
             self.scrub
                 .next_deadline(&self.pool, !self.requests.is_empty()),
+            self.scrub.recheck_deadline(&self.pool),
             self.commands.next_deadline(),
         ];
         deadlines.into_iter().flatten().min()

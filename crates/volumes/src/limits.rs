@@ -3,8 +3,10 @@
 limits! {
     /// Maximum number of volumes. A small disk has fewer, because their table must fit into its log.
     VOLUMES_MAX = 4092;
-    /// Number of further volumes that only the store, distributed storage and backups may create.
+    /// Number of further volumes that only the store and backups may create.
     VOLUMES_RESERVED = 4;
+    /// Number of further volumes for the replicas of distributed volumes and their snapshots. A small disk has fewer.
+    VOLUMES_DISTSTORE_MAX = 1280;
     /// Maximum number of snapshots, across all volumes. A small disk has fewer, too.
     VOLUME_SNAPSHOTS_MAX = 4096;
     /// Maximum number of disks that mirror the pool.
@@ -15,10 +17,14 @@ limits! {
     VOLUME_POOL_BLOCKS_MAX = u32::MAX as usize;
     /// Number of pages of the space map that the cache can hold. Each has the reference counts of 8 MiB.
     VOLUME_SPACE_PAGES = 256;
-    /// Number of block map pages that the cache can hold.
-    VOLUME_MAP_PAGES = 96;
-    /// Maximum number of block map pages that one transaction can change.
-    VOLUME_DIRTY_PAGES_MAX = 56;
+    /// Maximum number of block map pages in the cache. A machine with less than 4 GiB has fewer.
+    VOLUME_MAP_PAGES = 16 * 1024;
+    /// Maximum number of block map pages that one transaction can change. A small cache allows fewer.
+    VOLUME_DIRTY_PAGES_MAX = 4096;
+    /// Maximum number of volumes that one transaction can write to. Their roots must fit into its record.
+    VOLUME_DIRTY_TREES_MAX = 56;
+    /// Maximum number of written blocks that only the log knows of. A mount replays them.
+    VOLUME_INTENTS_MAX = 8192;
     /// Number of temporary buffers for volume requests whose blocks are not contiguous on disk.
     VOLUME_BOUNCE_BUFFERS = 32;
     /// Maximum number of pending requests, across all volumes.
@@ -44,4 +50,4 @@ limits! {
 }
 
 /// The slots of the table of volumes.
-pub(crate) const VOLUME_SLOTS: usize = VOLUMES_MAX + VOLUMES_RESERVED;
+pub(crate) const VOLUME_SLOTS: usize = VOLUMES_MAX + VOLUMES_RESERVED + VOLUMES_DISTSTORE_MAX;

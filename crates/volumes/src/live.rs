@@ -36,6 +36,11 @@ pub(crate) struct LiveVolume {
 }
 
 impl LiveVolume {
+    /// Whether it has damage that its owner repairs from other nodes.
+    pub(crate) fn awaits_repair(&self) -> bool {
+        self.is_damaged && self.owner == VolumeOwner::Diststore
+    }
+
     /// Whether there is unrepaired damage.
     pub(crate) const fn has_damage(&self) -> bool {
         self.is_damaged || self.last_damage.is_some()

@@ -50,6 +50,8 @@ pub(crate) struct PoolMembers {
     all: [PoolMember; VOLUME_REPLICAS_MAX],
     /// Bitmask of the members that a mount after a power cut is certain to find stale.
     pub(crate) durably_stale: u8,
+    /// The number of resyncs that have begun.
+    pub(crate) resync_count: u64,
 }
 
 impl PoolMembers {

@@ -1,10 +1,11 @@
-//! Mounting: reads the headers and the root of the space map.
+//! Mounting: reads the headers and the space map's root, and replays intents.
 //!
 //! The space map is rebuilt by a walk of all block maps if it is damaged, or if the pool grows. That writes only to the
 //! area of the space map, so a power cut just makes the next mount start over.
 
 use crate::cache::BadPage;
 use crate::error::{PoolFailure, VolumeError};
+use crate::journal::Journal;
 use crate::limits::{VOLUME_BOUNCE_BUFFERS, VOLUME_POOL_BLOCKS_MAX, VOLUME_REPLICAS_MAX};
 use crate::live::{LiveVolume, VolumeEvent, VolumeState};
 use crate::members::{MemberHeader, MemberState};
@@ -65,6 +66,7 @@ enum Stage {
     /// Waiting for all transfers to end, before the space map is rebuilt.
     Draining,
     Counting,
+    Replaying,
 }
 
 impl Volumes {
@@ -150,7 +152,7 @@ impl Volumes {
 
     fn allocate_buffers(&mut self, memory: &mut dyn IoMemory) -> Result<(), PoolFailure> {
         let mut take = |bytes| memory.take_buffer(bytes).ok_or(PoolFailure::Memory);
-        while !self.pool.cache.is_complete() {
+        while self.pool.cache.needs_memory() {
             self.pool.cache.add(take(BLOCK_BYTES)?);
         }
         while self.pool.counts.buffers.len() < SPACE_BUFFERS {
@@ -240,7 +242,12 @@ impl MountProgress {
         pool.bounce_buffers.extend(completed.buffer);
     }
 
-    pub(crate) fn advance(&mut self, pool: &mut BlockPool, scrub: &mut Scrub) -> bool {
+    pub(crate) fn advance(
+        &mut self,
+        pool: &mut BlockPool,
+        scrub: &mut Scrub,
+        journal: &mut dyn Journal,
+    ) -> bool {
         match self.stage {
             Stage::Reading | Stage::Writing if self.waiting > 0 => false,
             Stage::Reading => {
@@ -267,7 +274,7 @@ impl MountProgress {
             Stage::Loading => match pool.counts.load_root() {
                 Ok(dropped) => {
                     pool.reaper = Reaper::resume(dropped);
-                    pool.end_mount(scrub);
+                    self.stage = Stage::Replaying;
                     true
                 }
                 Err(CountsMiss) => !pool.counts.is_valid(),
@@ -276,7 +283,7 @@ impl MountProgress {
             Stage::Draining => {
                 self.stage = Stage::Counting;
                 match pool.grown_layout() {
-                    None if pool.counts.is_valid() => pool.end_mount(scrub),
+                    None if pool.counts.is_valid() => self.stage = Stage::Replaying,
                     layout => pool.begin_counting(layout.unwrap_or(pool.counts.layout()), scrub),
                 }
                 true
@@ -285,8 +292,39 @@ impl MountProgress {
                 pool.fail(PoolFailure::SpaceMap);
                 true
             }
-            Stage::Counting => self.advance_counting(pool, scrub),
+            Stage::Counting => self.advance_counting(pool),
+            Stage::Replaying => self.advance_replay(pool, scrub, journal),
         }
+    }
+
+    fn advance_replay(
+        &mut self,
+        pool: &mut BlockPool,
+        scrub: &mut Scrub,
+        journal: &mut dyn Journal,
+    ) -> bool {
+        // A read-only pool keeps its intents until the next recount.
+        if pool.unreplayed().is_empty() || pool.lost_pages > 0 {
+            pool.end_mount(scrub);
+            return true;
+        }
+        if pool.advance_commit(journal) || pool.replay_intents() {
+            return true;
+        }
+        if !pool.commit.is_idle() {
+            return false;
+        }
+        let is_recount_due = pool.is_recount_due();
+        pool.open.is_commit_requested |= is_recount_due;
+        if pool.is_commit_due() {
+            pool.seal(|_| {});
+            return true;
+        }
+        if is_recount_due {
+            self.stage = Stage::Draining;
+            self.root = 0;
+        }
+        is_recount_due
     }
 
     /// Checks the headers, and marks members that cannot be trusted as stale.
@@ -331,7 +369,7 @@ impl MountProgress {
     }
 
     /// Runs one step of reference counting. Returns whether more can be done immediately.
-    fn advance_counting(&mut self, pool: &mut BlockPool, scrub: &mut Scrub) -> bool {
+    fn advance_counting(&mut self, pool: &mut BlockPool) -> bool {
         if !pool.counts.is_written() {
             return pool.counts.write_sealed(&mut pool.transfers, &pool.members);
         }
@@ -345,7 +383,7 @@ impl MountProgress {
                     pool.counts.seal(Vec::new());
                 } else {
                     pool.end_counting();
-                    pool.end_mount(scrub);
+                    self.stage = Stage::Replaying;
                 }
                 return true;
             }
@@ -436,8 +474,12 @@ impl BlockPool {
         let generation = self.table.generation();
         self.open.generation = generation + 1;
         self.commit.reset(generation);
+        self.commit.sequence = self.table.sequence();
         self.live.clear();
         self.leftovers.clear();
+        for intent in self.table.intents() {
+            self.counts.reserve(intent.pool_block);
+        }
         for (slot, row) in self.table.volumes() {
             self.live.resize_with(slot, || None);
             let mut live = LiveVolume::new(row, VolumeState::Initializing);
@@ -493,6 +535,7 @@ impl BlockPool {
                 VolumeEvent::Counted
             };
             live.transition(event);
+            self.needs_recheck |= live.awaits_repair();
         }
         self.phase = Phase::Ready;
         self.has_damage_news = true;

@@ -31,6 +31,6 @@ impl VolumeOwner {
 
     /// Whether it may take the slots of `VOLUMES_RESERVED`. No user can make it need more than one volume at a time.
     pub(crate) const fn may_use_reserve(self) -> bool {
-        matches!(self, Self::Store | Self::Diststore | Self::Backup)
+        matches!(self, Self::Store | Self::Backup)
     }
 }

@@ -4,10 +4,9 @@
 
 use crate::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use crate::objects::KEYED_BLOCKS;
-use crate::tree::{TreeMiss, seek_written};
 use crate::{
-    BLOCK_BYTES, VolumeCaller, VolumeCompletion, VolumeError, VolumeId, VolumeOperation,
-    VolumeRequest, Volumes,
+    BLOCK_BYTES, ChangeBase, VolumeCaller, VolumeCompletion, VolumeError, VolumeId,
+    VolumeOperation, VolumeRequest, Volumes,
 };
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -47,39 +46,19 @@ impl Volumes {
             live.blocks
         };
         let mut rest = from..end;
-        self.seek_written(volume, &mut rest, 0)?;
-        Ok(rest.start..end.min(rest.start + VOLUME_REQUEST_BLOCKS_MAX as u64))
+        let mut first = None;
+        while first.is_none() && !rest.is_empty() {
+            self.list_changes(volume, ChangeBase::Empty, &mut rest, &mut |extent, _| {
+                first.get_or_insert(extent.start);
+            })?;
+        }
+        let start = first.unwrap_or(end);
+        Ok(start..end.min(start + VOLUME_REQUEST_BLOCKS_MAX as u64))
     }
 
     /// The last durable transaction. Every later write has a higher generation, even after a power cut.
     pub fn durable_generation(&self) -> u64 {
         self.pool.commit.durable
-    }
-
-    /// Advances the start of `blocks` to the first block written after generation `since`, or to the end.
-    ///
-    /// Fails with `Busy` while a page of the map is being read; `blocks` then says where to resume.
-    pub fn seek_written(
-        &mut self,
-        volume: VolumeId,
-        blocks: &mut Range<u64>,
-        since: u64,
-    ) -> Result<(), VolumeError> {
-        self.pool.check_ready()?;
-        let live = self.pool.live_of(volume).ok_or(VolumeError::NoVolume)?;
-        let root = live.tree.root;
-        let levels = live.levels;
-        match seek_written(&mut self.pool.cache, root, levels, blocks, since) {
-            // A read at a bad page retries it, or reports the damage.
-            Ok(()) | Err(TreeMiss::Bad(..)) => Ok(()),
-            Err(miss) => {
-                if let TreeMiss::NotCached(pointer, position) = miss {
-                    self.pool.fetch(pointer, position, IoPriority::DEFAULT);
-                    self.has_more_work = true;
-                }
-                Err(VolumeError::Busy)
-            }
-        }
     }
 
     /// Starts a read, a write of `data`, or a flush. The result is the contents of `blocks`.

@@ -60,6 +60,9 @@ pub enum VolumeOperation {
     },
     /// Completes once all previously completed writes are durable.
     Flush,
+    /// Like `Flush`, but commits the maps. All changes completed before it were born in `Volumes::durable_generation` or
+    /// earlier, and all that are submitted after its completion are born later.
+    Commit,
     /// Unmaps the range, which then reads as zeroes.
     Discard,
 }
@@ -106,7 +109,7 @@ pub(crate) enum RequestStage {
     Mapping,
     /// Discarding the range. Holds the next volume block to discard.
     Discarding(u64),
-    /// The request is waiting for the transaction with this generation to become durable.
+    /// The request is waiting for `CommittingTransaction::count` to reach this number.
     Committing(u64),
 }
 
@@ -125,6 +128,8 @@ pub(crate) struct RunningRequest {
     pub stage: RequestStage,
     pub started_at: Instant,
     pub was_throttled: bool,
+    /// `PoolMembers::resync_count` when the write began.
+    pub resync_count: u64,
     pub pointers: [BlockPointer; VOLUME_REQUEST_BLOCKS_MAX],
     /// Whether each block is transferred separately.
     pub is_split: bool,
@@ -189,6 +194,7 @@ impl VolumeRequests {
             stage: RequestStage::Waiting,
             started_at: now,
             was_throttled: false,
+            resync_count: 0,
             pointers: [BlockPointer::NONE; VOLUME_REQUEST_BLOCKS_MAX],
             is_split: false,
             next_segment: 0,

@@ -19,15 +19,20 @@ pub type VolumeName = Text<VOLUME_NAME_MAX>;
 const MAGIC: [u8; 3] = *b"RVL";
 /// The format version of the pool: of these records, and of all blocks that they lead to.
 const VERSION: u8 = 2;
-const HEADER_BYTES: usize = 14;
+const HEADER_BYTES: usize = 22;
 /// Set in the tag of a row whose slot takes two bytes instead of one.
 const WIDE_SLOT: u8 = 0x80;
 /// A volume's kind and its owner share a byte.
 const OWNER_SHIFT: u8 = 4;
-const COUNT_AT: usize = 12;
+const SEQUENCE_AT: usize = 12;
+const COUNT_AT: usize = 20;
 /// The maximum size of the rows for one change. A change writes at most one pool row, one volume row and one snapshot
 /// row, with their charges. The rest is for the rows that end a transaction: the space map and the stale members.
-const CHANGE_BYTES_MAX: usize = 370;
+const CHANGE_BYTES_MAX: usize = 374;
+const INTENT_BYTES: usize = 17;
+/// The number of intents that fit into a record, beside the stale members.
+pub(crate) const INTENTS_PER_RECORD: usize =
+    (VOLUME_RECORD_BYTES - CHANGE_BYTES_MAX) / INTENT_BYTES;
 
 named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -97,6 +102,8 @@ pub struct VolumeRow {
     pub tree: BlockMapTree,
     /// The id of the most recent snapshot from which the volume descends, or 0 if there is none.
     pub latest_snapshot: u32,
+    /// The id of the first volume in the line of forks and copies that led to this one. It may be its own.
+    pub family: u32,
     pub limits: VolumeLimits,
 }
 
@@ -114,6 +121,16 @@ pub struct SnapshotRow {
     pub tree: BlockMapTree,
 }
 
+/// A written block that the volume's committed map does not have yet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct WriteIntent {
+    /// The volume's id.
+    pub volume: u32,
+    pub block: u32,
+    pub pool_block: u32,
+    pub crc: u32,
+}
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum JournalRow {
     Pool(PoolRow),
@@ -128,6 +145,9 @@ pub enum JournalRow {
     Charge(u32, Charge),
     /// The new number of blocks in the charge of the volume with this id.
     ChargedBlocks(u32, u32),
+    Intent(WriteIntent),
+    /// The trees of this transaction include this many of the oldest intents.
+    IntentsCommitted(u32),
     /// Starts a full copy of the table. The copy continues in records that begin with `TableContinue`, and replaces the
     /// old table once `TableEnd` is read.
     TableBegin,
@@ -199,7 +219,16 @@ impl JournalRecord {
         let _ = self.0.extend_from_slice(&MAGIC);
         let _ = self.0.push(VERSION);
         let _ = self.0.extend_from_slice(&generation.to_le_bytes());
-        let _ = self.0.extend_from_slice(&[0, 0]);
+        let _ = self.0.extend_from_slice(&[0; HEADER_BYTES - SEQUENCE_AT]);
+    }
+
+    /// Numbers the record. Unlike its LSN, the number is the same in the logs of all members.
+    pub(crate) fn set_sequence(&mut self, sequence: u64) {
+        self.0[SEQUENCE_AT..COUNT_AT].copy_from_slice(&sequence.to_le_bytes());
+    }
+
+    pub(crate) fn sequence_of(bytes: &[u8]) -> Result<u64, RowError> {
+        Reader::over(bytes.get(SEQUENCE_AT..).unwrap_or_default()).u64()
     }
 
     /// Whether the rows of one more change fit.
@@ -254,6 +283,7 @@ impl JournalRecord {
                 put(&volume.blocks.to_le_bytes())?;
                 put_tree(&mut put, &volume.tree)?;
                 put(&volume.latest_snapshot.to_le_bytes())?;
+                put(&volume.family.to_le_bytes())?;
                 put(&volume.limits.requests_per_s.unwrap_or(0).to_le_bytes())?;
                 put(&volume.limits.bytes_per_s.unwrap_or(0).to_le_bytes())
             }
@@ -293,6 +323,17 @@ impl JournalRecord {
                 put(&id.to_le_bytes())?;
                 put(&blocks.to_le_bytes())
             }
+            JournalRow::Intent(intent) => {
+                put(&[12])?;
+                put(&intent.volume.to_le_bytes())?;
+                put(&intent.block.to_le_bytes())?;
+                put(&intent.pool_block.to_le_bytes())?;
+                put(&intent.crc.to_le_bytes())
+            }
+            JournalRow::IntentsCommitted(count) => {
+                put(&[13])?;
+                put(&count.to_le_bytes())
+            }
         }
     }
 
@@ -310,6 +351,7 @@ impl JournalRecord {
             return Err(RowError::Version(version));
         }
         let generation = reader.u64()?;
+        let _sequence = reader.u64()?;
         let count = reader.u16()?;
         for _ in 0..count {
             let row = read_row(&mut reader)?;
@@ -444,6 +486,13 @@ fn read_row(reader: &mut Reader<'_>) -> Result<JournalRow, RowError> {
         }),
         10 => JournalRow::Charge(read_id(reader)?, read_charge(reader)?),
         11 => JournalRow::ChargedBlocks(read_id(reader)?, reader.u32()?),
+        12 => JournalRow::Intent(WriteIntent {
+            volume: read_id(reader)?,
+            block: reader.u32()?,
+            pool_block: reader.u32()?,
+            crc: reader.u32()?,
+        }),
+        13 => JournalRow::IntentsCommitted(reader.u32()?),
         _ => return Err(RowError::Value),
     })
 }
@@ -473,6 +522,7 @@ fn read_volume(reader: &mut Reader<'_>) -> Result<VolumeRow, RowError> {
         blocks: read_blocks(reader)?,
         tree: read_tree(reader)?,
         latest_snapshot: reader.u32()?,
+        family: reader.u32()?,
         limits: VolumeLimits {
             requests_per_s: read_limit(reader)?,
             bytes_per_s: read_limit(reader)?,

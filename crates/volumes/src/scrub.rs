@@ -2,19 +2,23 @@
 //!
 //! A tree is pinned during its walk, like an in-memory snapshot, so concurrent writes cannot reuse its blocks.
 //! Snapshots are walked first, oldest first. A tree skips the blocks that are no newer than its parent snapshot,
-//! because it shares them with that snapshot. The space map is verified and repaired by rewriting it.
+//! because it shares them with that snapshot. A fork may be written, so births do not tell what it shares: it skips the
+//! pointers that an older volume of its family has too. The space map is verified and repaired by rewriting it.
+//!
+//! A recheck is a scrub of only the volumes that await repair, each up to its first loss. It follows changes to them.
 //!
 //! Limits: one walk at a time, with `JOBS` blocks in flight.
 
 use crate::error::{DamageKind, VolumeDamage};
-use crate::live::VolumeEvent;
+use crate::live::{LiveVolume, VolumeEvent};
 use crate::members::MemberState;
 use crate::page::{BlockPointer, PagePosition};
 use crate::ref_counts::CountsMiss;
 use crate::table::TreeRoot;
 use crate::transfers::{CompletedTransfer, TransferPurpose, TransferSpec};
+use crate::tree::{TreeMiss, is_on_path};
 use crate::walk::{PageCursor, TreeItem, TreeWalk};
-use crate::{BlockPool, Phase, VolumeName};
+use crate::{BlockPool, Phase, VolumeId, VolumeName};
 use alloc::collections::BTreeSet;
 use rayos_base::disk::DiskOperation;
 use rayos_base::sorted::SortedMap;
@@ -28,9 +32,9 @@ const ENTRIES_PER_STEP: usize = 512;
 const SPARE_BOUNCES: usize = 8;
 const SPARE_TRANSFERS: usize = 48;
 pub(crate) const DAMAGES_SHOWN: usize = 16;
-/// The minimum interval between two walks that count blocks.
+/// The minimum interval between two walks that count blocks, or two rechecks.
 const COUNT_INTERVAL: Duration = Duration::from_secs(10);
-/// After a walk that counts blocks, the next one waits at least this many times as long as it took.
+/// After such a walk, the next one waits at least this many times as long as it took.
 const COUNT_PAUSE_FACTOR: u64 = 10;
 /// The number of lost blocks that a scrub remembers, to count each once even if several trees share it.
 const LOST_REMEMBERED_MAX: usize = 1024;
@@ -66,6 +70,7 @@ pub struct LostBlock {
 
 pub(crate) struct ScrubRun {
     pub progress: ScrubProgress,
+    is_recheck: bool,
     /// The table's generation when the walk began.
     generation: u64,
     started_at: Instant,
@@ -79,6 +84,8 @@ pub(crate) struct ScrubRun {
     is_pin_requested: bool,
     pub jobs: [Option<ScrubJob>; JOBS],
     lost: BTreeSet<u32>,
+    /// Whether a block that is not in `lost` may be lost too.
+    has_unlisted_losses: bool,
     /// The number of blocks exclusive to each volume and snapshot, by id.
     exclusive_blocks: SortedMap<u32, u64>,
 }
@@ -94,6 +101,8 @@ struct ScrubTree {
     since: u64,
     /// Blocks of this generation or an earlier one were visited with the parent snapshot.
     inherited: u64,
+    /// Volumes that were walked before. Each of their blocks was visited then, or has been written since.
+    relatives: [Option<VolumeId>; 2],
     /// Whether no block of the tree was found to be lost.
     is_intact: bool,
 }
@@ -107,6 +116,7 @@ pub(crate) struct Scrub {
     counted: Option<u64>,
     /// The earliest time for the next walk that counts blocks.
     count_at: Instant,
+    recheck_at: Instant,
 }
 
 impl Scrub {
@@ -118,12 +128,14 @@ impl Scrub {
             exclusive_blocks: SortedMap::new(),
             counted: None,
             count_at: Instant::ZERO + COUNT_INTERVAL,
+            recheck_at: Instant::ZERO,
         }
     }
 
     /// Makes the running walk start over, because the space map is rebuilt. It must have no transfers.
     pub(crate) fn interrupt(&mut self, pool: &mut BlockPool) {
-        match self.run.take().map(|run| run.progress.mode) {
+        let scrub = self.run.take().filter(|run| !run.is_recheck);
+        match scrub.map(|run| run.progress.mode) {
             Some(ScrubMode::Check) => self.requested = Some(ScrubMode::Check),
             Some(ScrubMode::Resync(to)) if pool.members.state(to) == MemberState::Resyncing => {
                 pool.members.set_state(to, MemberState::Stale);
@@ -159,9 +171,9 @@ impl Scrub {
         Ok(())
     }
 
-    /// Returns `true` unless a scrub is requested or running. A walk that only counts blocks is not a scrub.
+    /// Returns `true` unless a scrub is requested or running. Counting and rechecking are not scrubs.
     pub(crate) fn is_over(&self) -> bool {
-        let is_scrub = |run: &ScrubRun| run.progress.mode != ScrubMode::Count;
+        let is_scrub = |run: &ScrubRun| run.progress.mode != ScrubMode::Count && !run.is_recheck;
         self.requested.is_none() && !self.run.as_ref().is_some_and(is_scrub)
     }
 
@@ -177,6 +189,15 @@ impl Scrub {
         (waits && pool.is_idle() && !has_requests).then_some(self.count_at)
     }
 
+    /// Returns when the next recheck is due. Only a healthy pool clears damage.
+    pub(crate) fn recheck_deadline(&self, pool: &BlockPool) -> Option<Instant> {
+        if !pool.needs_recheck || !self.is_idle() || pool.is_unmounting {
+            return None;
+        }
+        let is_healthy = pool.phase == Phase::Ready && pool.lost_pages == 0 && !pool.is_degraded();
+        is_healthy.then_some(self.recheck_at)
+    }
+
     pub(crate) fn advance(&mut self, pool: &mut BlockPool, has_requests: bool) -> bool {
         let Some(run) = &mut self.run else {
             return self.maybe_begin(pool, has_requests);
@@ -185,6 +206,12 @@ impl Scrub {
         if run.progress.mode == ScrubMode::Count && is_outdated {
             self.end(pool, false);
             return true;
+        }
+        if run.is_recheck && (self.requested.is_some() || pool.is_unmounting) {
+            // Give way, and start over later.
+            run.abandon_tree();
+            run.last_volume = u32::MAX;
+            pool.needs_recheck = true;
         }
         (0..JOBS).for_each(|at| run.submit_job(pool, at));
         if let Some(tree) = run.tree {
@@ -230,17 +257,22 @@ impl Scrub {
     fn maybe_begin(&mut self, pool: &mut BlockPool, has_requests: bool) -> bool {
         let deadline = self.next_deadline(pool, has_requests);
         let has_capacity = pool.bounce_buffers.len() > SPARE_BOUNCES && pool.transfers.space() > 0;
+        let is_recheck_due = self.recheck_deadline(pool).is_some_and(|at| at <= pool.now);
+        let is_recheck = is_recheck_due && self.requested.is_none();
         let mode = match self.requested.take_if(|_| has_capacity) {
             Some(mode) => mode,
             None if !has_capacity => return false,
+            None if is_recheck => ScrubMode::Check,
             None if deadline.is_some_and(|at| at <= pool.now) => ScrubMode::Count,
             None => return false,
         };
         pool.cache.clear_errors();
         if let ScrubMode::Resync(member) = mode {
             pool.members.set_state(member, MemberState::Resyncing);
+            pool.members.resync_count += 1;
             pool.begin_header(member, DiskOperation::Write);
         }
+        pool.needs_recheck &= !is_recheck;
         self.counted = None;
         self.run = Some(ScrubRun {
             progress: ScrubProgress {
@@ -251,8 +283,9 @@ impl Scrub {
                 repaired: 0,
             },
             generation: pool.table.generation(),
+            is_recheck,
             started_at: pool.now,
-            space_cursor: (mode != ScrubMode::Count).then_some(0),
+            space_cursor: (mode != ScrubMode::Count && !is_recheck).then_some(0),
             last_snapshot: 0,
             last_volume: 0,
             tree: None,
@@ -260,6 +293,7 @@ impl Scrub {
             is_pin_requested: false,
             jobs: [None; JOBS],
             lost: BTreeSet::new(),
+            has_unlisted_losses: false,
             exclusive_blocks: SortedMap::new(),
         });
         true
@@ -312,6 +346,18 @@ impl ScrubRun {
     /// The next tree to walk, with its id and that of its parent snapshot. Ids only grow, so this also finds the
     /// snapshots and clones that were created during the walk.
     fn next_root(&self, pool: &BlockPool) -> Option<(TreeRoot, u32, u32)> {
+        if self.is_recheck {
+            let awaits_repair = |slot: usize| {
+                pool.live[slot]
+                    .as_ref()
+                    .is_some_and(LiveVolume::awaits_repair)
+            };
+            let volumes = pool.table.volumes();
+            let due =
+                volumes.filter(|(slot, row)| row.id > self.last_volume && awaits_repair(*slot));
+            let (slot, row) = due.min_by_key(|(_, row)| row.id)?;
+            return Some((TreeRoot::Volume(slot), row.id, 0));
+        }
         if let Some((slot, row)) = pool.table.snapshot_after(self.last_snapshot) {
             return Some((TreeRoot::Snapshot(slot), row.id, row.parent));
         }
@@ -363,9 +409,59 @@ impl ScrubRun {
             top: Some(top),
             since: pool.table.generation(),
             inherited,
+            relatives: self.relatives_of(pool, root).unwrap_or_default(),
             is_intact: true,
         });
         true
+    }
+
+    /// The previous and the first volume of a family: as a rule, the previous fork and the source of both.
+    fn relatives_of(&self, pool: &BlockPool, root: TreeRoot) -> Option<[Option<VolumeId>; 2]> {
+        let TreeRoot::Volume(slot) = root else {
+            return None;
+        };
+        let own = pool.table.volume(slot)?;
+        if own.family == own.id || self.progress.mode == ScrubMode::Count || self.is_recheck {
+            return None;
+        }
+        let older = || {
+            let volumes = pool.table.volumes();
+            let older = volumes.filter(|(_, row)| row.family == own.family && row.id < own.id);
+            older.map(|(slot, row)| VolumeId { slot, id: row.id })
+        };
+        Some([
+            older().max_by_key(|it| it.id),
+            older().min_by_key(|it| it.id),
+        ])
+    }
+
+    /// Whether a block was found intact with one of the tree's relatives.
+    fn was_visited(
+        &self,
+        pool: &mut BlockPool,
+        tree: &ScrubTree,
+        pointer: BlockPointer,
+        block: u64,
+    ) -> Result<bool, TreeMiss> {
+        if self.has_unlisted_losses || self.lost.contains(&pointer.block) {
+            return Ok(false);
+        }
+        for relative in tree.relatives.into_iter().flatten() {
+            // A volume that was given another tree is walked again.
+            let Some(live) = pool
+                .live_of(relative)
+                .filter(|it| it.id <= self.last_volume)
+            else {
+                continue;
+            };
+            let root = live.tree.root;
+            let levels = live.levels;
+            match is_on_path(&mut pool.cache, root, levels, block, pointer) {
+                Ok(false) | Err(TreeMiss::Bad(..)) => {}
+                result => return result,
+            }
+        }
+        Ok(false)
     }
 
     fn advance_walk(&mut self, pool: &mut BlockPool) -> bool {
@@ -401,7 +497,10 @@ impl ScrubRun {
                     }
                 },
             };
-            if visited.is_err() {
+            if let Err(miss) = visited {
+                if let TreeMiss::NotCached(pointer, position) = miss {
+                    pool.fetch(pointer, position, IoPriority::IDLE);
+                }
                 self.walk.step_back();
                 return false;
             }
@@ -410,16 +509,20 @@ impl ScrubRun {
         true
     }
 
-    /// Counts, checks or copies a block. Returns `false` if it is skipped, together with all blocks below it.
+    /// Counts, checks or copies a block. Returns `false` if the blocks below it are to be skipped.
     fn visit(
         &mut self,
         pool: &mut BlockPool,
         tree: &ScrubTree,
         pointer: BlockPointer,
         block: u64,
-    ) -> Result<bool, CountsMiss> {
+    ) -> Result<bool, TreeMiss> {
         if pointer.birth <= tree.inherited {
             return Ok(false);
+        }
+        if self.was_visited(pool, tree, pointer, block)? {
+            // After a loss, find out whether this tree is affected.
+            return Ok(self.progress.lost > 0);
         }
         let first = pool.members.healthy().next().unwrap_or(0);
         let stage = match self.progress.mode {
@@ -445,6 +548,15 @@ impl ScrubRun {
         Ok(true)
     }
 
+    /// Skips the rest of the tree, which then does not count as verified.
+    fn abandon_tree(&mut self) {
+        self.walk = TreeWalk::default();
+        if let Some(tree) = &mut self.tree {
+            tree.top = None;
+            tree.is_intact = false;
+        }
+    }
+
     /// Records a block with no intact copy.
     pub(crate) fn on_lost(
         &mut self,
@@ -454,17 +566,27 @@ impl ScrubRun {
         member: usize,
         kind: DamageKind,
     ) {
+        let is_transient =
+            matches!(kind, DamageKind::Unreadable(error) if !error.is_medium_error());
+        if self.is_recheck {
+            pool.needs_recheck |= is_transient;
+            self.abandon_tree();
+            return;
+        }
         let damage = pool.damage(block, at, member, kind);
         self.progress.lost += u64::from(!self.lost.contains(&at));
         if self.lost.len() < LOST_REMEMBERED_MAX {
             self.lost.insert(at);
+        } else {
+            self.has_unlisted_losses = true;
         }
         let tree = invariant!(some self.tree.as_mut(), "a tree outlives its jobs");
         tree.is_intact = false;
         // If the disk was reset or unplugged, this pass fails, but the stored data may be intact.
-        if matches!(kind, DamageKind::Unreadable(error) if !error.is_medium_error()) {
+        if is_transient {
             // A commit might fail now, which would stop the pool.
             self.space_cursor = None;
+            self.has_unlisted_losses = true;
             return;
         }
         // The tree may have been deleted meanwhile.
@@ -475,6 +597,8 @@ impl ScrubRun {
         pool.lost_blocks.push(LostBlock { name, damage });
         if exists && let TreeRoot::Volume(slot) = tree.root {
             pool.record_damage(slot, damage);
+            // The block may have been rewritten since the tree was pinned.
+            pool.needs_recheck |= pool.live_mut(slot).awaits_repair();
         }
     }
 
@@ -619,12 +743,13 @@ impl Scrub {
     fn end(&mut self, pool: &mut BlockPool, is_complete: bool) {
         let mut run = invariant!(some self.run.take(), "a walk is running");
         run.progress.ended_at = Some(pool.now);
+        let took = pool.now.since(run.started_at).as_nanos();
+        let pause = Duration::from_nanos(took.saturating_mul(COUNT_PAUSE_FACTOR));
+        let next_at = pool.now + pause.max(COUNT_INTERVAL);
         if run.progress.mode == ScrubMode::Count {
             self.counted = is_complete.then_some(run.generation);
             self.exclusive_blocks = run.exclusive_blocks;
-            let took = pool.now.since(run.started_at).as_nanos();
-            let pause = Duration::from_nanos(took.saturating_mul(COUNT_PAUSE_FACTOR));
-            self.count_at = pool.now + pause.max(COUNT_INTERVAL);
+            self.count_at = next_at;
             return;
         }
         if run.progress.lost == 0 {
@@ -638,7 +763,12 @@ impl Scrub {
         if let ScrubMode::Resync(member) = run.progress.mode {
             self.end_resync(pool, member, run.progress.lost);
         }
-        self.last = Some(run.progress);
+        if run.is_recheck {
+            self.recheck_at = next_at;
+            pool.needs_recheck |= pool.is_degraded();
+        } else {
+            self.last = Some(run.progress);
+        }
     }
 
     fn end_resync(&mut self, pool: &mut BlockPool, member: usize, lost: u64) {

@@ -4,7 +4,7 @@
 //! verified before it is returned.
 
 use crate::error::{DamageKind, VolumeDamage, VolumeError};
-use crate::limits::{VOLUME_DIRTY_PAGES_MAX, VOLUME_REQUEST_BLOCKS_MAX};
+use crate::limits::{VOLUME_DIRTY_TREES_MAX, VOLUME_REQUEST_BLOCKS_MAX};
 use crate::live::{LiveVolume, VolumeEvent, VolumeState};
 use crate::objects::{KEYED_BLOCKS, VALUES_AT};
 use crate::page::{BLOCK_BYTES, BlockPointer};
@@ -98,7 +98,7 @@ impl BlockPool {
         let live = invariant!(some self.live[volume].as_mut(), "the slot is in use");
         TreeWriter {
             // The record has space for this many trees.
-            is_record_full: self.open.changed_trees.len() >= VOLUME_DIRTY_PAGES_MAX,
+            is_record_full: self.open.changed_trees.len() >= VOLUME_DIRTY_TREES_MAX,
             cache: &mut self.cache,
             counts: &mut self.counts,
             tree: &mut live.tree,
@@ -107,6 +107,20 @@ impl BlockPool {
             volume,
             generation: self.open.generation,
         }
+    }
+
+    /// Points a volume's map at reserved blocks.
+    pub(crate) fn map_blocks(
+        &mut self,
+        volume: usize,
+        first: u64,
+        pointers: &[BlockPointer],
+    ) -> Result<(), TreeMiss> {
+        let mut writer = self.tree_writer(volume);
+        writer.prepare(first, pointers.len() as u64)?;
+        writer.set(first, pointers)?;
+        self.open.changed_trees.insert(volume);
+        Ok(())
     }
 
     pub(crate) fn look_up(&mut self, volume: usize, block: u64) -> Result<BlockPointer, TreeMiss> {
@@ -141,7 +155,10 @@ impl BlockPool {
         if request.operation.is_change() && self.lost_pages > 0 {
             return Err(VolumeError::ReadOnly);
         }
-        if request.operation == VolumeOperation::Flush {
+        if matches!(
+            request.operation,
+            VolumeOperation::Flush | VolumeOperation::Commit
+        ) {
             return Ok(());
         }
         let end = request.block.checked_add(request.blocks);
@@ -303,7 +320,7 @@ impl RunningRequest {
             RequestStage::Writing => self.write_segments(pool),
             RequestStage::Mapping => self.map(pool),
             RequestStage::Discarding(next) => self.discard(pool, next),
-            RequestStage::Committing(generation) if pool.commit.durable >= generation => {
+            RequestStage::Committing(count) if pool.commit.count >= count => {
                 RequestStep::Done(Ok(()))
             }
             RequestStage::Committing(_) => RequestStep::Blocked,
@@ -373,19 +390,20 @@ impl RunningRequest {
             VolumeOperation::Discard => {
                 self.set_stage(RequestStage::Discarding(self.request.block))
             }
-            VolumeOperation::Flush => self.serve_flush(pool),
+            VolumeOperation::Flush | VolumeOperation::Commit => self.serve_flush(pool),
         }
     }
 
     fn serve_flush(&mut self, pool: &mut BlockPool) -> RequestStep {
-        if pool.open.has_changes() {
+        let mut count = pool.commit.started_count();
+        if self.request.operation == VolumeOperation::Commit && pool.open.has_changes() {
             pool.open.is_commit_requested = true;
-            return self.set_stage(RequestStage::Committing(pool.open.generation));
+            count += 1;
+        } else if pool.open.unlogged_since.is_some() {
+            pool.open.is_flush_requested = true;
+            count += 1;
         }
-        match pool.commit.generation() {
-            Some(generation) => self.set_stage(RequestStage::Committing(generation)),
-            None => RequestStep::Done(Ok(())),
-        }
+        self.set_stage(RequestStage::Committing(count))
     }
 
     /// Resolves a missing page or a lack of space, or fails the request.
@@ -415,6 +433,10 @@ impl RunningRequest {
 
     fn resolve(&mut self, pool: &mut BlockPool, io: &mut dyn SubmitIo) -> RequestStep {
         let request = &self.request;
+        let blocks = request.block..request.block + request.blocks;
+        if let Err(error) = pool.check_replayed(request.volume, &blocks) {
+            return RequestStep::Done(Err(error));
+        }
         let found = &mut self.pointers[..request.blocks as usize];
         let LiveVolume { tree, levels, .. } = *pool.live_mut(request.volume.slot);
         match look_up_run(&mut pool.cache, tree.root, levels, request.block, found) {
@@ -439,24 +461,21 @@ impl RunningRequest {
 
     /// Points the map at the written blocks.
     fn map(&mut self, pool: &mut BlockPool) -> RequestStep {
+        // A member that has joined meanwhile may lack the blocks, and its resync may have passed this volume.
+        if self.resync_count != pool.members.resync_count {
+            return self.become_writing(pool);
+        }
         let request = &self.request;
-        let volume = request.volume.slot;
-        let mut change = pool.tree_writer(volume);
         let pointers = &self.pointers[..request.blocks as usize];
-        let result = change
-            .prepare(request.block, request.blocks)
-            .and_then(|()| change.set(request.block, pointers));
-        if let Err(miss) = result {
+        if let Err(miss) = pool.map_blocks(request.volume.slot, request.block, pointers) {
             return self.on_miss(pool, miss);
         }
-        pool.open.changed_trees.insert(volume);
+        pool.add_intents(request.volume, request.block, pointers);
         let is_synced = request.operation == VolumeOperation::Write { is_synced: true };
-        pool.open.touch(pool.now);
         if !is_synced {
             return RequestStep::Done(Ok(()));
         }
-        pool.open.is_commit_requested = true;
-        self.set_stage(RequestStage::Committing(pool.open.generation))
+        self.serve_flush(pool)
     }
 
     fn discard(&mut self, pool: &mut BlockPool, next: u64) -> RequestStep {
@@ -485,7 +504,8 @@ impl RunningRequest {
     pub(crate) fn has_blocks(&self, pool: &BlockPool) -> bool {
         let request = &self.request;
         if request.caller == VolumeCaller::ReplicaReserve {
-            return u64::from(pool.counts.free()) >= request.blocks + u64::from(pool.reserve() / 2);
+            let kept = u64::from(pool.reserve() / 2) + pool.store_reserve;
+            return u64::from(pool.counts.free()) >= request.blocks + kept;
         }
         // Deleting a key or a file from a full pool still needs a write to the directory or the log.
         let is_directory = match request.caller {
@@ -627,6 +647,12 @@ impl RunningRequest {
             };
         }
         self.is_split = is_split || run.is_none();
+        self.become_writing(pool)
+    }
+
+    fn become_writing(&mut self, pool: &BlockPool) -> RequestStep {
+        self.resync_count = pool.members.resync_count;
+        self.next_segment = 0;
         self.set_stage(RequestStage::Writing)
     }
 
@@ -776,7 +802,7 @@ fn count(
             counters.writes += 1;
             counters.written_bytes += bytes;
         }
-        VolumeOperation::Flush => counters.flushes += 1,
+        VolumeOperation::Flush | VolumeOperation::Commit => counters.flushes += 1,
         VolumeOperation::Discard => counters.discards += 1,
     }
 }

@@ -13,7 +13,9 @@ use crate::page::BlockPointer;
 use crate::row::{BlockMapTree, JournalRow, VolumeRow};
 use crate::table::VolumeTable;
 use crate::tree::{TreeGrowth, TreeMiss, look_up_run};
-use crate::{BlockPool, Phase, VolumeCaller, VolumeError, VolumeId, VolumeRequest, Volumes};
+use crate::{
+    BlockPool, Phase, VolumeCaller, VolumeError, VolumeId, VolumeOwner, VolumeRequest, Volumes,
+};
 use rayos_base::share::ShareUsage;
 use rayos_base::sorted::SortedMap;
 use rayos_base::subject::UserId;
@@ -150,7 +152,7 @@ impl BlockPool {
         let usage = ShareUsage {
             what: "volumes",
             capacity: self.volumes_max() as u64,
-            total: ids.len() as u64,
+            total: self.volume_count(VolumeOwner::Users) as u64,
             own: self.table.charges.count(user, ids),
         };
         check(usage.plus(1))

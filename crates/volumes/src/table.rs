@@ -3,17 +3,18 @@
 //! Invariant: at runtime and during recovery, rows change the table through the same `apply`.
 
 use crate::error::VolumeError;
-use crate::limits::{VOLUME_SLOTS, VOLUME_SNAPSHOTS_MAX};
+use crate::limits::{VOLUME_INTENTS_MAX, VOLUME_SLOTS, VOLUME_SNAPSHOTS_MAX};
 use crate::owner::VolumeOwner;
 use crate::row::{
     BlockMapTree, JournalRecord, JournalRow, PoolRow, RowError, SnapshotRow, SpaceMapRow,
-    VolumeName, VolumeRow, levels_of,
+    VolumeName, VolumeRow, WriteIntent, levels_of,
 };
 use crate::share::{Charge, Charges};
 use crate::space_map::SpaceLayout;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
+use alloc::vec::Vec;
 use core::ops::Bound::{Excluded, Unbounded};
 use rayos_base::sorted::SortedMap;
 
@@ -29,8 +30,11 @@ pub struct VolumeTable {
     /// The names of each owner.
     names: [BTreeMap<String, TreeRoot>; VolumeOwner::ALL.len()],
     pub(crate) charges: Charges,
+    /// The logged writes that the trees lack, oldest first.
+    intents: Vec<WriteIntent>,
     /// Generation of the last transaction.
     generation: u64,
+    sequence: u64,
     /// A checkpoint being replayed, which takes effect once complete.
     next: Option<Box<Self>>,
 }
@@ -69,7 +73,9 @@ impl VolumeTable {
             snapshot_slots: SortedMap::new(),
             names: Default::default(),
             charges: Charges::default(),
+            intents: Vec::new(),
             generation: 0,
+            sequence: 0,
             next: None,
         }
     }
@@ -82,8 +88,25 @@ impl VolumeTable {
         self.space_map
     }
 
-    pub const fn generation(&self) -> u64 {
+    pub(crate) const fn generation(&self) -> u64 {
         self.generation
+    }
+
+    /// The number of the record up to which `replay` has seen all changes.
+    pub const fn sequence(&self) -> u64 {
+        self.sequence
+    }
+
+    pub(crate) const fn intent_count(&self) -> usize {
+        self.intents.len()
+    }
+
+    pub(crate) fn intents(&self) -> &[WriteIntent] {
+        &self.intents
+    }
+
+    pub(crate) fn slot_of_volume(&self, id: u32) -> Option<usize> {
+        self.volume_slots.get(&id).copied()
     }
 
     pub(crate) fn volume(&self, slot: usize) -> Option<&VolumeRow> {
@@ -190,6 +213,10 @@ impl VolumeTable {
         if is_last {
             *self = *next;
         } else {
+            // A member that has missed records catches up only with the checkpoint's last part.
+            if next.sequence == self.sequence.saturating_add(1) {
+                self.sequence = next.sequence;
+            }
             self.next = Some(next);
         }
         Ok(())
@@ -211,7 +238,9 @@ impl VolumeTable {
                 JournalRow::SnapshotDeleted(slot) => {
                     self.snapshot(*slot).map(|snapshot| &snapshot.name)
                 }
+                JournalRow::Intent(intent) => self.name_of_volume(intent.volume),
                 JournalRow::Pool(_)
+                | JournalRow::IntentsCommitted(_)
                 | JournalRow::SpaceMap(_)
                 | JournalRow::Charge(..)
                 | JournalRow::ChargedBlocks(..)
@@ -258,6 +287,7 @@ impl VolumeTable {
             self.generation = generation;
             self.apply(row)
         })?;
+        self.sequence = JournalRecord::sequence_of(bytes)?;
         require(generation >= before)
     }
 
@@ -354,6 +384,16 @@ impl VolumeTable {
                 let charge = self.charges.get(id).ok_or(RowError::Inconsistent)?;
                 self.charges.set(id, Charge { blocks, ..charge });
             }
+            JournalRow::Intent(intent) => {
+                let blocks = self.pool.as_ref().map_or(0, |pool| pool.blocks);
+                require((1..blocks).contains(&intent.pool_block))?;
+                require(self.intents.len() < VOLUME_INTENTS_MAX)?;
+                self.intents.push(intent);
+            }
+            JournalRow::IntentsCommitted(count) => {
+                require(count as usize <= self.intents.len())?;
+                self.intents = self.intents.split_off(count as usize);
+            }
             // Checkpoint markers are handled by `replay`.
             JournalRow::TableBegin | JournalRow::TableContinue | JournalRow::TableEnd => {}
         }
@@ -427,7 +467,8 @@ impl VolumeTable {
             .map(|(slot, row)| JournalRow::Snapshot(slot, row.clone()));
         let space_map = self.space_map.map(JournalRow::SpaceMap);
         let rows = pool.chain(space_map).chain(volumes).chain(snapshots);
-        rows.chain(self.charges.rows())
+        let intents = self.intents.iter().copied().map(JournalRow::Intent);
+        rows.chain(self.charges.rows()).chain(intents)
     }
 }
 
@@ -471,6 +512,7 @@ mod tests {
                 kind: VolumeKind::Block,
                 tenant: None,
                 is_damaged: false,
+                family: id,
                 blocks: 10,
                 tree: BlockMapTree::default(),
                 latest_snapshot,
@@ -535,6 +577,13 @@ mod tests {
             JournalRow::VolumeDeleted(1),
             JournalRow::Tree(0, 2, BlockMapTree::default()),
             JournalRow::Tree(0, 1, far),
+            JournalRow::Intent(WriteIntent {
+                volume: 1,
+                block: 0,
+                pool_block: 100,
+                crc: 0,
+            }),
+            JournalRow::IntentsCommitted(1),
             pool(3),
         ];
         for row in contradictions {
@@ -543,6 +592,23 @@ mod tests {
                 Err(RowError::Inconsistent),
                 "{row:?}"
             );
+        }
+    }
+
+    #[test]
+    fn an_incomplete_checkpoint_does_not_hide_missed_records() {
+        let mut table = VolumeTable::new();
+        for (sequence, row, expected) in [
+            (1, pool(4), 1),
+            (2, JournalRow::TableBegin, 2),
+            (9, JournalRow::TableBegin, 2),
+            (10, JournalRow::TableContinue, 2),
+        ] {
+            let mut record = JournalRecord::new(5);
+            record.set_sequence(sequence);
+            assert_eq!(record.push(&row), Ok(()));
+            assert_eq!(table.replay(record.as_bytes()), Ok(()));
+            assert_eq!(table.sequence(), expected);
         }
     }
 

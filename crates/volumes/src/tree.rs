@@ -54,6 +54,29 @@ pub(crate) fn look_up(
     Ok(found[0])
 }
 
+/// Whether `wanted` is one of the pointers on the path from the root to a volume block.
+pub(crate) fn is_on_path(
+    cache: &mut MapCache,
+    root: BlockPointer,
+    levels: u8,
+    block: u64,
+    wanted: BlockPointer,
+) -> Result<bool, TreeMiss> {
+    let mut pointer = root;
+    let mut position = PagePosition::root(levels);
+    for _ in 0..levels {
+        // No entry is newer than its page.
+        if pointer == wanted || pointer.is_none() || pointer.birth < wanted.birth {
+            break;
+        }
+        let frame = cache.find(pointer, position)?;
+        let index = position.index_of(block);
+        pointer = cache.entry(frame, index);
+        position = position.child(index);
+    }
+    Ok(pointer == wanted)
+}
+
 /// Like `look_up`, for consecutive blocks.
 pub(crate) fn look_up_run(
     cache: &mut MapCache,
@@ -87,36 +110,6 @@ pub(crate) fn look_up_run(
         }
         done += count;
     }
-    Ok(())
-}
-
-/// Advances the start of `blocks` to the first block that was written after generation `since`, or until the range is
-/// empty. A miss keeps the progress.
-pub(crate) fn seek_written(
-    cache: &mut MapCache,
-    root: BlockPointer,
-    levels: u8,
-    blocks: &mut core::ops::Range<u64>,
-    since: u64,
-) -> Result<(), TreeMiss> {
-    // No entry is newer than its page, so old subtrees are skipped unread.
-    let is_newer = |it: BlockPointer| !it.is_none() && it.birth > since;
-    let mut pointer = root;
-    let mut position = PagePosition::root(levels);
-    while is_newer(root) && !blocks.is_empty() {
-        let frame = cache.find(pointer, position)?;
-        let mut indexes = position.index_of(blocks.start)..ENTRIES;
-        let found = indexes.find(|it| is_newer(cache.entry(frame, *it)));
-        blocks.start = position
-            .first_of(found.unwrap_or(ENTRIES))
-            .max(blocks.start);
-        (pointer, position) = match found {
-            Some(_) if position.level == 0 => return Ok(()),
-            Some(index) => (cache.entry(frame, index), position.child(index)),
-            None => (root, PagePosition::root(levels)),
-        };
-    }
-    blocks.start = blocks.end;
     Ok(())
 }
 
@@ -305,7 +298,10 @@ impl TreeWriter<'_> {
         match old {
             None => self.tree.map_pages = self.tree.map_pages.saturating_add(1),
             Some(_) if is_shared => self.unshare(pointer, frame),
-            Some(_) => self.counts.free_map_page(pointer.block),
+            Some(replaced) => {
+                self.counts.free_map_page(pointer.block);
+                self.cache.drop_clean(replaced);
+            }
         }
         match parent {
             Some((above, index)) => set_entry(self.cache.bytes_mut(above), index, &fresh),

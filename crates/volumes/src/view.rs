@@ -1,12 +1,12 @@
 //! State and counters of the pool and its volumes.
 
-use crate::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_MAX};
+use crate::limits::{VOLUME_SNAPSHOTS_MAX, VOLUMES_DISTSTORE_MAX, VOLUMES_MAX};
 use crate::live::{VolumeCounters, VolumeState};
 use crate::members::PoolMember;
 use crate::page::BLOCK_BYTES;
 use crate::row::{VolumeKind, VolumeLimits, VolumeName};
 use crate::scrub::{LostBlock, ScrubProgress};
-use crate::{Phase, PoolFailure, VolumeOwner, Volumes};
+use crate::{Phase, PoolFailure, VolumeId, VolumeOwner, Volumes};
 use rayos_base::log::{Level, LogFn};
 use rayos_base::metric::Usage;
 use rayos_base::tenant::Tenant;
@@ -173,6 +173,12 @@ impl Volumes {
         }
     }
 
+    /// The data and map pages of one volume. Unlike `visit_volumes`, this is cheap enough for every tick.
+    pub fn referenced_bytes(&self, volume: VolumeId) -> Option<u64> {
+        let tree = self.pool.live_of(volume)?.tree;
+        Some(bytes(tree.data_blocks.saturating_add(tree.map_pages)))
+    }
+
     pub fn visit_snapshots(&self, owner: VolumeOwner, visit: &mut dyn FnMut(&SnapshotView<'_>)) {
         let pool = &self.pool;
         let generation = pool.table.generation();
@@ -199,12 +205,19 @@ impl Volumes {
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
-        let slots = self.pool.table.volumes().map(|(slot, _)| slot);
-        let volumes = slots.filter(|slot| *slot < self.pool.volumes_max()).count() as u64;
+        let volumes = self
+            .pool
+            .volume_count(VolumeOwner::Users)
+            .min(self.pool.volumes_max());
+        let replicas = self.pool.volume_count(VolumeOwner::Diststore);
         let snapshots = self.pool.table.snapshots().len() as u64;
         visit(&Usage {
             capacity: self.pool.volumes_max() as u64,
             ..usage!(VOLUMES_MAX, used: volumes)
+        });
+        visit(&Usage {
+            capacity: self.pool.diststore_volumes_max() as u64,
+            ..usage!(VOLUMES_DISTSTORE_MAX, used: replicas)
         });
         visit(&Usage {
             capacity: self.pool.snapshots_max() as u64,

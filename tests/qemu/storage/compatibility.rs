@@ -10,7 +10,7 @@ use xtask::qemu::{Boot, QemuConfig};
 use xtask::workspace::{self, TempDir};
 
 /// A disk that the first kernel with this format has written. Replace it only when a version changes.
-const IMAGE: &str = "tests/disks/version-4.tar.gz";
+const IMAGE: &str = "tests/disks/version-5.tar.gz";
 
 #[test]
 fn an_old_disk_keeps_its_keys_files_volumes_rules_and_audit_trail() -> anyhow::Result<()> {

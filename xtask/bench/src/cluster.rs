@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use xtask::cluster::{Cluster, ClusterConfig, NetworkFaults, Switch};
@@ -13,9 +14,13 @@ use crate::disk::image::Image;
 use crate::guest::Guest;
 use crate::linux_server::{self, PrepareFn};
 
-/// The memory and disk of each guest.
+/// Long enough to fetch the RAM disk of a guest.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The cores, memory and disk of each guest.
 #[derive(Clone, Copy)]
 pub struct GuestShape {
+    pub cores: u32,
     pub memory_mib: u32,
     pub disk_mib: usize,
     /// Whether the disk image is a sparse file. Otherwise it is written first.
@@ -50,7 +55,11 @@ impl GuestShape {
             prepare(&path)?;
         }
         let mut plan = ClusterConfig::new(nodes);
-        plan.machine = plan.machine.memory_mib(self.memory_mib).setting(settings);
+        plan.machine = plan
+            .machine
+            .cores(self.cores)
+            .memory_mib(self.memory_mib)
+            .setting(settings);
         plan.disks = Some(directory.path().to_path_buf());
         let disks = Disks {
             _images: images,
@@ -147,12 +156,12 @@ impl GuestCluster {
         let Guests::RayOs(cluster) = &mut self.guests else {
             bail!("a Linux guest cannot run \"{command}\"");
         };
-        let answer = cluster.run(1, command)?;
+        let answer = cluster.session(1)?.run_within(command, COMMAND_TIMEOUT)?;
         ensure!(answer.ok, "{}", answer.output);
         Ok(answer.output)
     }
 
-    fn each(
+    pub fn each(
         &mut self,
         mut action: impl FnMut(&mut Machine) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {

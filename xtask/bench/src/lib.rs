@@ -23,6 +23,7 @@ mod s3;
 mod statistics;
 mod summary;
 mod tls_loads;
+mod volume;
 mod work;
 
 use std::process::ExitCode;
@@ -105,6 +106,8 @@ enum Name {
     Bft,
     /// Real time: wake-up latency under load and Thread-Metric beside Linux with PREEMPT_RT
     Rt,
+    /// Distributed volumes: fio and pgbench in a Linux guest, beside a local volume and DRBD
+    Volume,
     /// Instruction counts of boot, network and disk loads, compared with another kernel or other settings
     Work,
 }
@@ -128,6 +131,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         Name::Shards => raft::shards::bench()?,
         Name::Bft => raft::notary::bench()?,
         Name::Rt => real_time::bench(options.seconds, options.shift)?,
+        Name::Volume => volume::bench(),
         Name::Work => work::bench(options.against.as_deref().unwrap_or_default())?,
     };
     if let Some(text) = &options.only {

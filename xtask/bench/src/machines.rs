@@ -5,7 +5,7 @@ use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::OwnedFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -31,7 +31,7 @@ const PORT: u16 = 2000;
 const SETTINGS: &str =
     "console=ttyS0 quiet clearcpuid=erms,fsrm address=10.77.0.3/24 shell_to=10.77.0.1";
 
-/// Init script of the KVM host. Input lines alternately start and kill the guest.
+/// The start of a KVM host's init script. `exec_guest` takes the memory in MiB, the disk, the serial line and the settings.
 const KVM_INIT: &str = "#!/bin/busybox sh
 /bin/busybox mkdir -p /proc /sys /dev /sbin /usr/sbin
 /bin/busybox --install -s
@@ -39,11 +39,17 @@ mount -t proc proc /proc; mount -t sysfs sys /sys; mount -t devtmpfs dev /dev
 for module in MODULES; do insmod /modules/$module.ko; done
 tunctl -t tap0; brctl addbr br0; brctl addif br0 eth0; brctl addif br0 tap0
 for link in eth0 tap0 br0; do ip link set $link up; done
-while echo 'monitor waits'; read line; do
-    QEMU -accel kvm -cpu host -M microvm,rtc=on -m 192 -nodefaults -display none -serial file:/dev/console \\
-        -kernel /vmlinuz -initrd /initrd -append 'SETTINGS' -global virtio-mmio.force-legacy=false \\
-        -drive file=/dev/vda,format=raw,if=none,id=d,cache=none,aio=native -device virtio-blk-device,drive=d \\
-        -netdev tap,id=n,ifname=tap0,script=no,downscript=no,vhost=on -device virtio-net-device,netdev=n &
+exec_guest() {
+    exec QEMU -accel kvm -cpu host -M microvm,rtc=on -m $1 -nodefaults -display none -serial $3 \\
+        -kernel /vmlinuz -initrd /initrd -append \"$4\" -global virtio-mmio.force-legacy=false \\
+        -drive file=$2,format=raw,if=none,id=d,cache=none,aio=native -device virtio-blk-device,drive=d \\
+        -netdev tap,id=n,ifname=tap0,script=no,downscript=no,vhost=on -device virtio-net-device,netdev=n
+}
+";
+
+/// Input lines alternately start and kill the guest.
+const MONITOR_LOOP: &str = "while echo 'monitor waits'; read line; do
+    exec_guest 192 /dev/vda file:/dev/console 'SETTINGS' &
     echo 'monitor runs'; read line; kill -9 $!; wait
 done
 ";
@@ -179,7 +185,10 @@ impl Host {
             machine
         } else {
             fs::File::create(&image)?.set_len(DISK_BYTES)?;
-            let linux = kvm(&root)?;
+            let script = MONITOR_LOOP.replace("SETTINGS", SETTINGS);
+            let linux = linux::Guest::with_initramfs(|version| {
+                kvm_initramfs(&root, version, &[], &script)
+            })?;
             Guest::boot_linux(config, &linux.kernel, &linux.initramfs, "monitor waits")?
         };
         machine.pause()?;
@@ -270,22 +279,30 @@ impl Host {
     }
 }
 
-/// Builds a Linux system with KVM and this host's QEMU. The nested guest's files must already be in `root`.
-fn kvm(root: &Path) -> anyhow::Result<linux::Guest> {
-    linux::Guest::with_initramfs(|version| {
-        let monitor = process::find_program(qemu::PROGRAM).context("QEMU is not on PATH")?;
-        linux::copy_with_libraries(root, &monitor)?;
-        linux::copy_file(root, Path::new(linux::BUSYBOX))?;
-        for firmware in ["bios-microvm.bin", "linuxboot_dma.bin", "kvmvapic.bin"] {
-            linux::copy_file(root, &Path::new("/usr/share/qemu").join(firmware))?;
-        }
-        let modules = [linux::NETWORK_MODULES, &["virtio_blk"], linux::KVM_MODULES].concat();
-        linux::copy_modules(root, version, &modules)?;
-        let init = KVM_INIT
-            .replace("MODULES", &modules.join(" "))
-            .replace("QEMU", &monitor.to_string_lossy())
-            .replace("SETTINGS", SETTINGS);
-        linux::write_executable(&root.join("init"), &init)?;
-        linux::pack_initramfs(root, "initramfs-kvm")
-    })
+/// Builds a Linux system with KVM and this host's QEMU, which runs `script`. The nested guest's files must already be in `root`.
+pub fn kvm_initramfs(
+    root: &Path,
+    version: &str,
+    more_modules: &[&str],
+    script: &str,
+) -> anyhow::Result<PathBuf> {
+    let monitor = process::find_program(qemu::PROGRAM).context("QEMU is not on PATH")?;
+    linux::copy_with_libraries(root, &monitor)?;
+    linux::copy_file(root, Path::new(linux::BUSYBOX))?;
+    for firmware in ["bios-microvm.bin", "linuxboot_dma.bin", "kvmvapic.bin"] {
+        linux::copy_file(root, &Path::new("/usr/share/qemu").join(firmware))?;
+    }
+    let modules = [
+        linux::NETWORK_MODULES,
+        &["virtio_blk"],
+        linux::KVM_MODULES,
+        more_modules,
+    ]
+    .concat();
+    linux::copy_modules(root, version, &modules)?;
+    let init = KVM_INIT
+        .replace("MODULES", &modules.join(" "))
+        .replace("QEMU", &monitor.to_string_lossy());
+    linux::write_executable(&root.join("init"), &(init + script))?;
+    linux::pack_initramfs(root, "initramfs-kvm")
 }

@@ -358,6 +358,7 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
         "PostgreSQL" from "postgresql", Benchmarks: "is what transactions are compared with",
         super::postgres_home().map(|path| path.display().to_string())
     },
+    program! { "drbdmeta" from "drbd-utils", Benchmarks: "sets up DRBD, which distributed volumes are compared with" },
     program! { "mmdebstrap" from "mmdebstrap", LongTests | Benchmarks: "builds stand-ins for public images" },
     program! { "umoci" from "umoci", LongTests | Benchmarks: "makes container images" },
     program! { "skopeo" from "skopeo", LongTests | Benchmarks: "pushes container images to a registry" },

@@ -64,8 +64,8 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         accepted(state::decode::<message::LogMessage>(it))
     }),
     ("mesh", mesh),
-    ("diststore-changes", |it| {
-        catalog::decode::<rayos_objects::changes::ChangeList>(it)
+    ("diststore-volume", |it| {
+        catalog::decode::<rayos_objects::volume::VolumeRecord>(it)
             .ok()
             .map(drop)
     }),

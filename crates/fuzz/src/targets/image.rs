@@ -81,7 +81,14 @@ fn instruction(input: &[u8]) -> Option<()> {
 
 /// The input is the body of the first frame in the log of a container's volume.
 fn file_volume(body: &[u8]) -> Option<()> {
-    let checked = [&(body.len() as u32).to_le_bytes()[..], &[0; 8], body].concat();
+    let region_blocks = 256_u32.to_le_bytes();
+    let checked = [
+        &(body.len() as u32).to_le_bytes()[..],
+        &[0; 8],
+        &region_blocks,
+        body,
+    ]
+    .concat();
     let frame = [b"RayOSfs1", &crc32c(&checked).to_le_bytes()[..], &checked].concat();
     let mut mount = rayos_wasi::volume::VolumeMount::new(1, 4096, 1 << 20).ok()?;
     while let Some(blocks) = mount.next_read() {

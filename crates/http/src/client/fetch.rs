@@ -49,6 +49,8 @@ pub struct Fetch {
     began: Instant,
     last_progress: Instant,
     has_preview: bool,
+    /// Whether the connection may come from the pool, and return to it.
+    keeps_alive: bool,
     /// How much of the response body is retained even if it is not text.
     kept_bytes_max: Option<usize>,
     /// A method other than GET or POST.
@@ -74,6 +76,7 @@ impl Fetch {
             began: now,
             last_progress: now,
             has_preview: false,
+            keeps_alive: false,
             kept_bytes_max: None,
             method: None,
             post_body: None,
@@ -107,6 +110,12 @@ impl Fetch {
     /// Retains up to `bytes_max` of the response body, whatever its type.
     pub const fn keeping_body(mut self, bytes_max: usize) -> Self {
         self.kept_bytes_max = Some(bytes_max);
+        self
+    }
+
+    /// Shares connections with other such fetches. The server may close one at any time, so the caller must retry.
+    pub const fn keeping_alive(mut self) -> Self {
+        self.keeps_alive = !self.summary.url.is_http3;
         self
     }
 
@@ -210,6 +219,12 @@ impl Fetch {
     }
 
     fn start(&mut self, cx: &mut FetchContext<'_>) -> Result<bool, FetchError> {
+        if self.keeps_alive
+            && let Some(stream) = cx.pool.take(cx.now, &self.summary.url, cx.streams)
+        {
+            self.phase = Phase::Connecting(stream);
+            return Ok(true);
+        }
         match &self.summary.url.host {
             Host::Address(address) => self.dial(*address, cx)?,
             Host::Name(name) => {
@@ -272,6 +287,7 @@ impl Fetch {
             &self.summary.url,
             self.post_body.as_ref(),
             &self.headers,
+            self.keeps_alive,
         );
         self.phase = Phase::Sending(stream, request);
         Ok(true)
@@ -287,6 +303,7 @@ impl Fetch {
         // A server that responds early does not want the rest of the request.
         let is_over = request.is_sent(body) || !cx.streams.readable(stream).is_empty();
         if is_over {
+            self.keeps_alive &= request.is_sent(body);
             self.phase = Phase::Head(stream);
         } else if written == 0 && cx.streams.state(stream) != StreamState::Open {
             return Err(broken(stream, cx));
@@ -354,6 +371,7 @@ impl Fetch {
         if self.file.is_some() && !(200..300).contains(&status) {
             return Err(FetchError::BadStatus(status));
         }
+        self.keeps_alive &= head.keeps_alive;
         self.summary.status = status;
         self.summary.reason = Text::truncated(head.reason);
         self.summary.content_type = head.content_type.map(Text::truncated);
@@ -482,6 +500,9 @@ impl Fetch {
         self.summary.total = cx.now.since(self.began);
         match core::mem::replace(&mut self.phase, Phase::Done(result)) {
             Phase::Resolving(lookup) => (cx.released)(lookup.id()),
+            Phase::Body(stream, _) if self.keeps_alive && result.is_ok() => {
+                cx.pool.put(cx.now, &self.summary.url, stream, cx.streams);
+            }
             Phase::Connecting(stream)
             | Phase::Sending(stream, _)
             | Phase::Head(stream)

@@ -1,6 +1,7 @@
 //! The HTTP client: fetches a URL, or posts to it, and measures each step.
 
 mod fetch;
+mod pool;
 mod request;
 pub mod response;
 #[cfg(test)]
@@ -9,6 +10,7 @@ mod url;
 
 pub use fetch::Fetch;
 pub use fetch::FetchError;
+pub use pool::ConnectionPool;
 pub use request::PostBody;
 pub use response::FetchSummary;
 pub use url::{Authority, Host, Url};
@@ -22,6 +24,7 @@ use rayos_socket::stream::Streams;
 pub struct FetchContext<'a> {
     pub now: Instant,
     pub streams: &'a mut dyn Streams,
+    pub pool: &'a mut ConnectionPool,
     pub resolver: &'a mut Resolver,
     /// Saves response bodies as files.
     pub files: &'a mut dyn FileSink,

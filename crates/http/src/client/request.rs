@@ -22,13 +22,17 @@ impl OutgoingRequest {
         url: &Url,
         post_body: Option<&PostBody>,
         headers: &str,
+        keeps_alive: bool,
     ) -> Self {
         let method = method.unwrap_or(if post_body.is_some() { "POST" } else { "GET" });
         let path = &url.path;
         let host = Authority(url);
         let mut head = format!(
-            "{method} {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: RayOS\r\nAccept: */*\r\nConnection: close\r\n"
+            "{method} {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: RayOS\r\nAccept: */*\r\n"
         );
+        if !keeps_alive {
+            head.push_str("Connection: close\r\n");
+        }
         head.push_str(headers);
         if let Some(PostBody { content_type, body }) = post_body {
             let length = body.len();

@@ -56,6 +56,7 @@ pub struct ResponseHead<'a> {
     pub challenge: Option<&'a str>,
     pub replay_nonce: Option<&'a str>,
     pub retry_after: Option<Duration>,
+    pub keeps_alive: bool,
     pub end: BodyFraming,
     /// Length of the head in bytes.
     pub length: usize,
@@ -128,6 +129,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<ResponseHead<'_>>, BadResponse> {
         challenge,
         replay_nonce,
         retry_after,
+        keeps_alive: head.keeps_alive(),
         end: head
             .response_framing(status, false)
             .map_err(|_| BadResponse)?,

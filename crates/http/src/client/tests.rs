@@ -1,6 +1,6 @@
 //! Tests of the HTTP client against scripted servers.
 
-use super::FetchContext;
+use super::{ConnectionPool, FetchContext};
 use super::{Fetch, FetchError, FetchSummary, PostBody, Url};
 use crate::limits::{HTTP_FETCH_SHOWN_BYTES, HTTP_HEADER_BYTES_MAX};
 use FetchError::{
@@ -52,6 +52,7 @@ impl FileSink for FakeFile {
 struct Rig {
     now: Instant,
     streams: MemoryStreams,
+    pool: ConnectionPool,
     resolver: Resolver,
     files: FakeFile,
     fetch: Fetch,
@@ -62,6 +63,7 @@ impl Rig {
         Self {
             now: Instant::ZERO,
             streams: MemoryStreams::default(),
+            pool: ConnectionPool::default(),
             resolver: Resolver::new(1),
             files: FakeFile::default(),
             fetch: Fetch::new(Instant::ZERO, Url::parse(url).unwrap()),
@@ -72,6 +74,7 @@ impl Rig {
         let mut cx = FetchContext {
             now: self.now,
             streams: &mut self.streams,
+            pool: &mut self.pool,
             resolver: &mut self.resolver,
             files: &mut self.files,
             released: &mut |_| {},
@@ -133,6 +136,41 @@ fn request_has_the_expected_wire_format() {
     );
     let (_, request) = Rig::new("http://localhost").accept(80);
     assert!(request.starts_with("GET / HTTP/1.1\r\nHost: localhost\r\n"));
+}
+
+#[test]
+fn a_kept_connection_serves_its_origin_until_it_is_closed_or_expires() {
+    let start = |rig: &mut Rig, url: &str| {
+        rig.fetch = Fetch::new(rig.now, Url::parse(url).unwrap()).keeping_alive();
+        rig.step();
+    };
+    let answer = |rig: &mut Rig, server: StreamId| {
+        rig.streams
+            .write(server, b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\na");
+        assert_eq!(rig.result().unwrap().unwrap().body_bytes, 1);
+    };
+    let rig = &mut Rig::new("192.0.2.1");
+    let [first, second] = ["192.0.2.1/a", "192.0.2.2/a"].map(|url| {
+        start(rig, url);
+        let (server, request) = rig.accept(80);
+        assert!(!request.contains("close"));
+        answer(rig, server);
+        server
+    });
+    start(rig, "192.0.2.1/b");
+    assert!(rig.streams.take_received(first).starts_with(b"GET /b "));
+    answer(rig, first);
+
+    rig.streams.finish(first);
+    start(rig, "192.0.2.1/c");
+    let (third, _) = rig.accept(80);
+    answer(rig, third);
+    let deadline = rig.pool.next_deadline().unwrap();
+    rig.pool.expire(deadline, &mut rig.streams);
+    for server in [first, second, third] {
+        rig.streams.release(server);
+    }
+    assert_eq!(rig.streams.open_end_count(), 0);
 }
 
 /// Starts a POST of `body`.

@@ -1,7 +1,8 @@
 //! Where a repository is kept: the exchange partition, or an S3 server.
 
-use super::{BackupTarget, Lookup};
+use super::{BackupTarget, Backups, Lookup, TIMEOUT};
 use crate::clients::NetClients;
+use crate::clients::limits::HTTP_FETCHES_MAX;
 use crate::storage::commands::files::access_file;
 use crate::subsystem::{Failure, TaskContext};
 use alloc::boxed::Box;
@@ -13,6 +14,7 @@ use rayos_backup::{
 };
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::job::JobOptions;
+use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::SortedSet;
 use rayos_base::time::Duration;
 use rayos_fat::FatError;
@@ -27,6 +29,8 @@ pub(super) type Reader<'a> = ArchiveReader<'a, TargetBackend>;
 const ATTEMPTS: u32 = 5;
 /// A chunk in its plain, encrypted and transmitted forms, and the IDs of stored chunks.
 const MEMORY_BYTES_MIN: usize = 3 << 20;
+/// Leaves half of the fetches to others. A node that is short of memory sends fewer chunks at once.
+const UPLOADS_MAX: usize = HTTP_FETCHES_MAX / 2;
 
 #[derive(Clone)]
 pub(super) enum Location {
@@ -47,6 +51,8 @@ impl Location {
 pub(super) struct TargetBackend {
     task: TaskContext,
     location: Location,
+    /// The tasks that send chunks, oldest first.
+    uploads: Vec<Receiver<Result>>,
 }
 
 pub(super) async fn open(
@@ -67,8 +73,7 @@ pub(super) async fn open(
     if task.with(|cx, _| cx.spare_heap_bytes()) < MEMORY_BYTES_MIN {
         return Err("not enough memory; see mem".into());
     }
-    let task = task.clone();
-    Repository::open(TargetBackend { task, location }, key).await
+    Repository::open(TargetBackend::new(task.clone(), location), key).await
 }
 
 /// Writes a file, and creates the directories above it.
@@ -81,6 +86,24 @@ pub(super) async fn write_file(task: &mut TaskContext, path: &str, bytes: Vec<u8
 }
 
 impl TargetBackend {
+    const fn new(task: TaskContext, location: Location) -> Self {
+        Self {
+            task,
+            location,
+            uploads: Vec::new(),
+        }
+    }
+
+    fn has_upload_slot(&mut self) -> bool {
+        let has_memory = self.task.with(|cx, _| cx.spare_heap_bytes()) >= MEMORY_BYTES_MIN;
+        self.uploads.is_empty() || (has_memory && self.uploads.len() < UPLOADS_MAX)
+    }
+
+    fn count_progress(&mut self, bytes: usize) {
+        self.task
+            .with(|cx, _| cx.get_mut::<Backups>().transferred_bytes += bytes as u64);
+    }
+
     /// Sends a request, and returns the body of the answer; `None` if the object does not exist.
     async fn request(
         &mut self,
@@ -95,7 +118,7 @@ impl TargetBackend {
             let (now, time) = self.task.with(|cx, _| (cx.now(), cx.clock.at(cx.now())));
             let signed = client.sign(method, &path, &digest, time.ok_or("the clock is not set")?);
             let (url, headers) = signed.ok_or("invalid S3 request")?;
-            let mut fetch = Fetch::new(now, url).with_headers(headers);
+            let mut fetch = Fetch::new(now, url).with_headers(headers).keeping_alive();
             if !body.is_empty() {
                 let content_type = crate::subsystem::OCTET_STREAM;
                 let body = body[..].into();
@@ -153,11 +176,37 @@ impl TargetBackend {
 
 impl Backend for TargetBackend {
     async fn get(&mut self, name: &str) -> Result<Option<Vec<u8>>> {
-        self.access(name, "GET", Vec::new()).await
+        let file = self.access(name, "GET", Vec::new()).await?;
+        self.count_progress(file.as_ref().map_or(0, Vec::len));
+        Ok(file)
     }
 
     async fn put(&mut self, name: &str, bytes: Vec<u8>) -> Result {
+        self.count_progress(bytes.len());
         self.access(name, "PUT", bytes).await.map(drop)
+    }
+
+    async fn start_put(&mut self, name: &str, bytes: Vec<u8>) -> Result {
+        if matches!(self.location, Location::Directory(_)) {
+            return self.put(name, bytes).await;
+        }
+        while !self.has_upload_slot() {
+            self.uploads.remove(0).await??;
+        }
+        let location = self.location.clone();
+        let name = String::from(name);
+        let upload =
+            async move |task: TaskContext| Self::new(task, location).put(&name, bytes).await;
+        let started = self.task.with(|cx, _| cx.start_task(TIMEOUT, upload));
+        self.uploads.push(started);
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result {
+        while let Some(upload) = self.uploads.pop() {
+            upload.await??;
+        }
+        Ok(())
     }
 
     async fn remove(&mut self, name: &str) -> Result {

@@ -1,6 +1,7 @@
 //! The `backup` command.
 
-use super::operations::{self, RestoreOptions};
+use super::operations;
+use super::selection::RestoreOptions;
 use super::{BackupTarget, Backups, Lookup, TIMEOUT, backend};
 use crate::storage::commands::files;
 use crate::subsystem::*;
@@ -10,7 +11,7 @@ use rayos_backup::{KeyFile, Result};
 use rayos_base::digest::Hex;
 use rayos_base::oneshot::Receiver;
 use rayos_base::options::{OptionSpec, parse_options};
-use rayos_base::report::Report;
+use rayos_base::report::{ByteCount, Report};
 use rayos_base::sorted::SortedSet;
 use rayos_base::wall_time::WallTime;
 use rayos_config::Configuration;
@@ -45,6 +46,12 @@ const SELECT: Choices = choices! { it, word;
 const RESTORE: Choices = choices! { it, word;
     "--local-volumes" "restore local volumes",
         "" => it.restore.is_local = true;
+    "--project NAME" "restore only this project",
+        "a project" => it.restore.project = Some(word.into());
+    "--volume NAME" "restore only this volume",
+        "a volume" => it.restore.volume = Some(word.into());
+    "--as NAME" "another name for the volume, or for the project of the volumes",
+        "a name" => it.restore.new_name = Some(word.into());
     "--force" "overwrite existing data",
         "" => it.restore.is_forced = true;
 };
@@ -125,7 +132,8 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result {
         });
     }
     let running = backups.running.as_ref().filter(|it| !it.1.is_ready());
-    let running = running.map(|it| format!("{} is running", it.0));
+    let progress = ByteCount(backups.transferred_bytes);
+    let running = running.map(|it| format!("{} is running: {progress} transferred", it.0));
     for line in running.as_ref().unwrap_or(&backups.last).lines() {
         report.continue_text("").line(line);
     }
@@ -200,12 +208,13 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
 }
 
 fn prune(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let (target, keys) = find_target(cx, &first_argument(call))?;
+    let name = first_argument(call);
+    let (target, keys) = find_target(cx, &name)?;
     run(
         "pruning",
         BackupOptions::default(),
         async move |mut task, _| {
-            operations::change_and_prune(&mut task, &target, keys, async |_, _| {
+            operations::change_and_prune(&mut task, &name, &target, keys, async |_, _| {
                 Ok("removed unused data".into())
             })
             .await
@@ -248,6 +257,7 @@ fn verify(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
 
 fn restore(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let options = BackupOptions::parse(call, cx, &[ACCESS, SELECT, RESTORE])?;
+    options.restore.check()?;
     let change = ConfigChange::by_caller(call, cx);
     run("the restore", options, async |mut task, options| {
         let repository = backend::open(&mut task, &options.target, options.keys.clone()).await?;

@@ -6,9 +6,11 @@
 mod backend;
 mod commands;
 mod operations;
+mod selection;
 mod volumes;
 
 use crate::clients::NetClients;
+use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, FieldCondition, TableUpdate};
 use crate::cluster::objects::ObjectStore;
 use crate::storage::Storage;
@@ -18,6 +20,7 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_backup::volumes::{BackupSnapshot, delete_snapshots};
 use rayos_backup::{KeyFile, Result};
 use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
@@ -28,7 +31,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_config::{Configuration, Kind, Resource, ResourceError, Schema};
 use serde::{Deserialize, Serialize};
 
-uses!(Backups: Storage, NetClients, Containers, Database, ObjectStore);
+uses!(Backups: Storage, NetClients, Containers, Cluster, Database, ObjectStore);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::COMMANDS],
@@ -55,7 +58,7 @@ struct BackupTarget {
     /// An interval, or `never`.
     every: String,
     keep: usize,
-    /// The node that runs the schedule.
+    /// The node that runs the schedule while it is up.
     node: u8,
 }
 
@@ -79,6 +82,31 @@ impl BackupTarget {
     fn interval_secs(&self) -> Option<u64> {
         Some(parse_duration(&self.every)?.as_millis() / 1000)
     }
+
+    /// Whether this node runs the schedule. The leader stands in for a node that is down.
+    fn is_scheduled_here(&self, cx: &KernelContext) -> bool {
+        let is_up = cx.get::<Cluster>().joined_nodes().contains(&self.node);
+        self.node == cx.config.current().node() || (!is_up && cx.get::<Database>().is_leader())
+    }
+
+    /// Names the snapshots of one repository, whose lock guards them. Each node has its own directory.
+    fn snapshot_series(&self, name: &str, node: u8) -> String {
+        match backend::Location::parse(&self.location) {
+            Ok(backend::Location::Bucket(_)) => name.into(),
+            _ => format!("{name}:{node}"),
+        }
+    }
+}
+
+/// Whether the target of a snapshot is gone, or its repository has fallen out of use, like the directory of a stand-in.
+fn is_abandoned(config: &Configuration, now_secs: u64, snapshot: &BackupSnapshot<'_>) -> bool {
+    let name = snapshot.series.split(':').next().unwrap_or_default();
+    let Some(target) = config.get::<BackupTarget>(name) else {
+        return true;
+    };
+    let age_secs = now_secs.saturating_sub(snapshot.created_secs);
+    let may_be_read = age_secs <= TIMEOUT.as_millis() / 1000;
+    !may_be_read && target.snapshot_series(name, target.node) != snapshot.series
 }
 
 fn is_target(config: &Configuration, directory: &str) -> bool {
@@ -120,6 +148,13 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
         let update = TableUpdate::new(TABLE).delete(name);
         cx.get_mut::<Database>().update_table(update);
     }
+    if !old.is_empty()
+        && cx.get::<Database>().is_leader()
+        && let Some(node) = cx.get::<ObjectStore>().node()
+    {
+        let is_unused = |it: BackupSnapshot<'_>| is_abandoned(config, unix_secs(cx), &it);
+        drop(delete_snapshots(node, &is_unused));
+    }
     Vec::new()
 }
 
@@ -127,10 +162,11 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
 struct TargetState {
     target: BackupTarget,
     is_overdue: bool,
-    /// Whether the scheduling node is no member. No other takes over, because directories and local volumes are its own.
+    /// Whether the scheduling node is no member.
     is_orphaned: bool,
-    /// Why this node's last backup failed.
-    failure: Option<String>,
+    /// What went wrong with this node's last backup, and when that began.
+    problem: Option<String>,
+    began_secs: u64,
     retry_at: Instant,
 }
 
@@ -141,6 +177,8 @@ pub struct Backups {
     running: Option<(String, Receiver<Result>)>,
     /// The span of the running operation.
     span: Option<OpenSpan>,
+    /// The progress of the running operation.
+    transferred_bytes: u64,
     /// The answer of the last operation.
     last: String,
     check_at: Instant,
@@ -177,6 +215,7 @@ impl Backups {
         }
         let (reply, answer) = channel();
         self.last = format!("{title} did not finish");
+        self.transferred_bytes = 0;
         self.begin_span(cx, &title);
         let failed = format!("{title} failed");
         let task = cx.start_task(TIMEOUT, async move |mut task| {
@@ -228,19 +267,27 @@ impl Backups {
         name: String,
     ) -> Result<Receiver<Result<String>>> {
         let (target, keys) = commands::find_target(cx, &name)?;
-        let update = TableUpdate::new(TABLE).put(&name, unix_secs(cx).to_string());
-        let is_scheduler = target.node == cx.config.current().node();
+        let began_secs = unix_secs(cx);
+        let update = TableUpdate::new(TABLE).put(&name, began_secs.to_string());
+        let is_scheduler = target.is_scheduled_here(cx);
         self.start(
             cx,
             format!("the backup to {name}"),
             async move |mut task| {
-                let result = operations::create(&mut task, &target, keys).await;
+                let mut skipped = Vec::new();
+                let result =
+                    operations::create(&mut task, &name, &target, keys, &mut skipped).await;
+                let problem = match &result {
+                    Err(failure) => Some(format!("failed: {}", failure.text)),
+                    Ok(_) => skipped.first().map(|it| format!("left out volume {it}")),
+                };
                 let is_recorded = result.is_ok()
                     && is_scheduler
                     && crate::cluster::kv::update(&mut task, update).await.is_ok();
                 task.with(|cx, _| {
                     if let Some(state) = cx.get_mut::<Self>().targets.get_mut(&name) {
-                        state.failure = result.as_ref().err().map(|it| it.text.clone());
+                        state.problem = problem;
+                        state.began_secs = began_secs;
                         if is_recorded {
                             state.is_overdue = false;
                             state.retry_at = Instant::ZERO;
@@ -276,10 +323,14 @@ impl Subsystem for Backups {
                 cx.get_mut::<Database>().update_table(update);
                 continue;
             };
+            if start > state.began_secs {
+                // Another node has written a backup since.
+                state.problem = None;
+            }
             // A clock that was set back must not suspend the schedule.
             let age = now_secs.abs_diff(start);
             state.is_overdue = age > 2 * interval;
-            let is_own = state.target.node == cx.config.current().node();
+            let is_own = state.target.is_scheduled_here(cx);
             let is_free = due.is_none() && self.running.is_none();
             if age >= interval && is_own && is_free && cx.now() >= state.retry_at {
                 state.retry_at = cx.now() + RETRY_INTERVAL.min(Duration::from_secs(interval));
@@ -302,13 +353,13 @@ impl Subsystem for Backups {
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
         for (name, state) in &self.targets {
-            let problem = match &state.failure {
-                _ if state.is_orphaned => format!(
-                    "has stopped: node {} is not a member; choose another with backup target add --node",
+            let problem = match &state.problem {
+                Some(problem) => problem.clone(),
+                None if state.is_overdue => "is overdue".into(),
+                None if state.is_orphaned => format!(
+                    "runs on the leader: node {} is not a member; choose another with backup target add --node",
                     state.target.node
                 ),
-                Some(reason) => format!("failed: {reason}"),
-                None if state.is_overdue => "is overdue".into(),
                 None => continue,
             };
             visit(

@@ -1,18 +1,24 @@
 //! Creates, prunes, verifies and restores backups.
 
 use super::backend::{self, Reader, TargetBackend, Writer};
-use super::{BackupTarget, Lookup, volumes};
+use super::selection::{RestoreOptions, Selection};
+use super::{BackupTarget, Lookup, is_abandoned, unix_secs, volumes};
 use crate::cluster::kv::backup as store;
 use crate::cluster::objects::{self, ObjectStore, catalog_of};
 use crate::security::users::{describe_revived, exclude_revoked};
 use crate::storage::Storage;
 use crate::storage::commands::files::access_file;
+use crate::storage::volume_client::change_distributed;
 use crate::subsystem::{ChangeError, ConfigChange, KernelContext, TaskContext};
-use crate::workloads::containers::Containers;
+use crate::workloads::containers::{Containers, volume_groups};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_backup::{ArchiveEntry, KeyFile, Manifest, Repository, Result, distributed};
+use rayos_backup::volumes::{self as distributed_volumes, BackupSnapshot, StagingVolume};
+use rayos_backup::{
+    ArchiveEntry, DistributedVolume, KeyFile, Manifest, Repository, Result, SectionKind,
+    distributed,
+};
 use rayos_base::digest::Hex;
 use rayos_base::report::ByteCount;
 use rayos_base::sorted::SortedMap;
@@ -20,19 +26,13 @@ use rayos_base::wall_time::WallTime;
 use rayos_config::{CONFIG_BYTES_MAX, Configuration, Visibility};
 use rayos_fat::files::FileAction;
 use rayos_objects::node::ObjectNode;
+use rayos_volumes::DistributedAction;
 
+const INCOMPLETE: &str = "the backup is incomplete";
 const NEVER_SAVED: [&str; 2] = [
     "boot settings, node keys, membership, logs, the audit trail and the notary's ledger",
     "snapshots, unfinished uploads, and files outside the volumes of containers",
 ];
-
-#[derive(Default)]
-pub(super) struct RestoreOptions {
-    pub number: Option<u64>,
-    /// Whether only this node's volumes are restored.
-    pub is_local: bool,
-    pub is_forced: bool,
-}
 
 fn describe(what: &str, number: u64, manifest: &Manifest) -> String {
     let node = manifest.node;
@@ -51,6 +51,7 @@ fn describe(what: &str, number: u64, manifest: &Manifest) -> String {
 /// Runs `work`, and prunes the repository after it, all under the lock.
 pub(super) async fn change_and_prune(
     task: &mut TaskContext,
+    name: &str,
     target: &BackupTarget,
     keys: KeyFile,
     work: impl AsyncFnOnce(&mut TaskContext, &mut Repository<TargetBackend>) -> Result<String>,
@@ -58,9 +59,14 @@ pub(super) async fn change_and_prune(
     let mut repository = backend::open(task, target, keys).await?;
     let node = task.with(|cx, _| cx.config.current().node());
     let pool = task.with(|cx, _| cx.get::<Storage>().volumes.pool_id().unwrap_or(0));
+    let series = target.snapshot_series(name, node);
     let locked = async {
         repository.lock(&format!("node{node}-{pool:x}")).await?;
-        let answer = work(task, &mut repository).await?;
+        // A leftover that stays must not prevent a backup. The next one tries again.
+        let _ = delete_leftovers(task, &mut repository, &series).await;
+        let answer = work(task, &mut repository).await;
+        let _ = delete_leftovers(task, &mut repository, &series).await;
+        let answer = answer?;
         match repository.prune(node, target.keep).await {
             Ok(0) => Ok(answer),
             Ok(count) => Ok(format!("{answer}\nold backups removed: {count}")),
@@ -72,12 +78,44 @@ pub(super) async fn change_and_prune(
     result
 }
 
+/// Deletes the snapshots that the next backup does not build on, and the volume of an interrupted restore.
+async fn delete_leftovers(
+    task: &mut TaskContext,
+    repository: &mut Repository<TargetBackend>,
+    series: &str,
+) -> Result {
+    let Some(node) = object_node(task).await? else {
+        return Ok(());
+    };
+    let newest = repository.newest().await?;
+    let deleted = task.with(|cx, _| {
+        let is_unused = |it: BackupSnapshot<'_>| {
+            if it.series == series {
+                !newest.has_snapshot(it.volume_id, it.name)
+            } else {
+                is_abandoned(cx.config.current(), unix_secs(cx), &it)
+            }
+        };
+        distributed_volumes::delete_snapshots(&node, &is_unused)
+    });
+    deleted.await?;
+    let number = task.with(|cx, _| cx.config.current().node());
+    StagingVolume::new(&node, number).delete().await
+}
+
+/// Writes a backup. `skipped` gets the volumes that could not be read.
 pub(super) async fn create(
     task: &mut TaskContext,
+    name: &str,
     target: &BackupTarget,
     keys: KeyFile,
+    skipped: &mut Vec<String>,
 ) -> Result<String> {
-    change_and_prune(task, target, keys, save).await
+    let series = task.with(|cx, _| target.snapshot_series(name, cx.config.current().node()));
+    change_and_prune(task, name, target, keys, async move |task, repository| {
+        save(task, repository, &series, skipped).await
+    })
+    .await
 }
 
 /// Returns distributed storage, unless the cluster has not started it.
@@ -94,6 +132,8 @@ async fn object_node(task: &mut TaskContext) -> Result<Option<ObjectNode>> {
 async fn save(
     task: &mut TaskContext,
     repository: &mut Repository<TargetBackend>,
+    series: &str,
+    skipped: &mut Vec<String>,
 ) -> Result<String> {
     let node = task.with(|cx, _| cx.config.current().node());
     let mut archive = Writer::new(repository, node).await?;
@@ -102,8 +142,14 @@ async fn save(
     if store::export(task, async |data| archive.write(&data).await).await? {
         left_out.push("the layout of shards, and some writes to them during the backup".into());
     }
-    if let Some(node) = object_node(task).await? {
-        distributed::save(&node, &mut archive).await?;
+    let storage = object_node(task).await?;
+    if let Some(node) = &storage {
+        distributed::save(node, &mut archive).await?;
+    }
+    archive.end_section(SectionKind::ClusterData).await?;
+    if let Some(node) = &storage {
+        let groups = task.with(|cx, _| volume_groups(cx.config.current()));
+        *skipped = distributed_volumes::save(node, series, &groups, &mut archive).await?;
     }
     volumes::save(task, &mut archive).await?;
     let (config, programs) = task.with(|cx, _| {
@@ -124,10 +170,12 @@ async fn save(
         archive.add(ArchiveEntry::Program(digest)).await?;
         archive.write(&program).await?;
     }
+    archive.end_section(SectionKind::Programs).await?;
     for (key, json) in config.iter() {
         let entry = ArchiveEntry::Resource(key.clone(), json.into());
         archive.add(entry).await?;
     }
+    archive.end_section(SectionKind::Configuration).await?;
     archive.manifest.left_out.extend(left_out);
     let (number, manifest) = archive.finish().await?;
     Ok(describe("created", number, &manifest))
@@ -155,7 +203,9 @@ pub(super) async fn verify(
     number: Option<u64>,
 ) -> Result<String> {
     let (number, manifest) = select(&mut repository, number, None).await?;
-    Reader::new(&mut repository, &manifest).verify().await?;
+    for section in &manifest.sections {
+        Reader::new(&mut repository, section).verify().await?;
+    }
     Ok(describe("verified", number, &manifest))
 }
 
@@ -169,18 +219,12 @@ async fn check_blank(task: &mut TaskContext, options: &RestoreOptions) -> Result
         _ => false,
     };
     task.with(|cx, _| {
-        if let Some(name) = cx.get::<Containers>().volume_in_use(cx, options.is_local) {
-            return Err(format!(
-                "volume {name} is in use; stop its containers, and scale its service to 0"
-            )
-            .into());
-        }
         let found = match node {
             _ if options.is_forced => return Ok(()),
             _ if has_keys => "the store has keys",
             _ if !volumes::list(cx).is_empty() => "this node has volumes",
             _ if !Containers::volume_directories(cx).is_empty() => "containers use volumes",
-            Some(it) if has_objects || !it.map().volumes.is_empty() => {
+            Some(it) if has_objects || !distributed_volumes::names(&it).is_empty() => {
                 "distributed storage has data"
             }
             _ => return Ok(()),
@@ -189,71 +233,136 @@ async fn check_blank(task: &mut TaskContext, options: &RestoreOptions) -> Result
     })
 }
 
+async fn read_config(
+    repository: &mut Repository<TargetBackend>,
+    manifest: &Manifest,
+    node: u8,
+) -> Result<Configuration> {
+    let mut sections = manifest.sections.iter();
+    let section = sections.find(|it| it.kind == SectionKind::Configuration);
+    let mut archive = Reader::new(repository, section.ok_or(INCOMPLETE)?);
+    let mut config = Configuration::new(node);
+    let mut bytes = 0;
+    while let Some(ArchiveEntry::Resource(key, json)) = archive.next_entry().await? {
+        bytes += 1 + key.kind.len() + key.name.len() + json.len();
+        if bytes > CONFIG_BYTES_MAX {
+            return Err(
+                format!("the backup's configuration exceeds {CONFIG_BYTES_MAX} bytes").into(),
+            );
+        }
+        config.set_raw(key, Some(json));
+    }
+    Ok(config)
+}
+
+/// Restores a distributed volume. One of the same name stays until its replacement is complete.
+async fn restore_distributed(
+    task: &mut TaskContext,
+    volume: DistributedVolume,
+    is_forced: bool,
+    archive: &mut Reader<'_>,
+) -> Result {
+    let node = object_node(task).await?.ok_or(INCOMPLETE)?;
+    let staging = StagingVolume::new(&node, task.with(|cx, _| cx.config.current().node()));
+    let restored = async {
+        staging.fill(&volume, archive).await?;
+        if is_forced && node.volumes().get(&volume.name).is_ok() {
+            for action in [DistributedAction::Attach, DistributedAction::Delete] {
+                change_distributed(task, &volume.name, action).await?;
+            }
+        }
+        staging.publish(volume.clone()).await
+    };
+    let result = restored.await;
+    let result = result.and(staging.delete().await);
+    Ok(result.map_err(|it| format!("volume {}: {}", volume.name, it.text))?)
+}
+
+async fn restore_entry(
+    task: &mut TaskContext,
+    entry: ArchiveEntry,
+    archive: &mut Reader<'_>,
+) -> Result {
+    match entry {
+        ArchiveEntry::Directory(path) => {
+            access_file(task, &path, FileAction::MakeDirectory, Vec::new()).await?;
+        }
+        ArchiveEntry::File(path) => {
+            backend::write_file(task, &path, archive.read(usize::MAX).await?).await?
+        }
+        ArchiveEntry::Store => {
+            let mut upload = store::StoreUpload::new(task);
+            while let data @ [_, ..] = &archive.read(store::CHUNK_BYTES).await?[..] {
+                upload.send(task, data).await?;
+            }
+            upload.finish(task).await?;
+        }
+        ArchiveEntry::Program(digest) => {
+            Containers::store_program(task, digest, archive.read(usize::MAX).await?).await?
+        }
+        entry => {
+            let node = object_node(task).await?.ok_or(INCOMPLETE)?;
+            distributed::restore(&node, entry, archive).await?;
+        }
+    }
+    Ok(())
+}
+
 pub(super) async fn restore(
     task: &mut TaskContext,
     mut repository: Repository<TargetBackend>,
     options: RestoreOptions,
     change: ConfigChange,
 ) -> Result<String> {
-    let node = task.with(|cx, _| options.is_local.then_some(cx.config.current().node()));
-    let (number, mut manifest) = select(&mut repository, options.number, node).await?;
-    check_blank(task, &options).await?;
+    let node = task.with(|cx, _| cx.config.current().node());
+    let author = options.is_local.then_some(node);
+    let (number, mut manifest) = select(&mut repository, options.number, author).await?;
+    let saved = read_config(&mut repository, &manifest, node).await?;
+    // The checks must see the distributed volumes, also right after a boot.
+    let storage = object_node(task).await?;
+    let selection = task.with(|cx, _| Selection::new(cx, &options, saved, &mut manifest))?;
+    task.with(|cx, _| selection.check_conflicts(cx, &options, storage.as_ref()))?;
+    if !options.is_selective() {
+        check_blank(task, &options).await?;
+    }
     if options.is_forced {
         // Data must not be given up for a backup that turns out to be damaged.
-        Reader::new(&mut repository, &manifest).verify().await?;
+        for section in &manifest.sections {
+            Reader::new(&mut repository, section).verify().await?;
+        }
     }
-    let mut archive = Reader::new(&mut repository, &manifest);
-    let mut resources = Vec::new();
-    let mut config_bytes = 0;
+    if let Some(replicas) = manifest.replicas {
+        objects::start_storage(task, replicas.clamp(1, 3)).await?;
+    }
     manifest.contents = SortedMap::new();
-    while let Some(entry) = archive.next_entry().await? {
-        let label = entry.label();
-        match entry {
-            ArchiveEntry::Volume(volume) => volumes::restore(task, volume, &mut archive).await?,
-            ArchiveEntry::Directory(path) => {
-                access_file(task, &path, FileAction::MakeDirectory, Vec::new()).await?;
+    for section in core::mem::take(&mut manifest.sections) {
+        let archive = &mut Reader::new(&mut repository, &section);
+        manifest.count(section.kind.label());
+        match section.kind {
+            SectionKind::LocalVolume(volume) => {
+                volumes::restore(task, volume, options.is_forced, archive).await?
             }
-            ArchiveEntry::File(path) => {
-                backend::write_file(task, &path, archive.read(usize::MAX).await?).await?
+            SectionKind::DistributedVolume(volume) => {
+                restore_distributed(task, volume, options.is_forced, archive).await?
             }
-            _ if options.is_local => continue,
-            ArchiveEntry::Store => {
-                let mut upload = store::StoreUpload::new(task);
-                while let data @ [_, ..] = &archive.read(store::CHUNK_BYTES).await?[..] {
-                    upload.send(task, data).await?;
+            _ => {
+                while let Some(entry) = archive.next_entry().await? {
+                    if selection.includes(&entry) {
+                        manifest.count(entry.label());
+                        restore_entry(task, entry, archive).await?;
+                    }
                 }
-                upload.finish(task).await?;
-            }
-            ArchiveEntry::Program(digest) => {
-                Containers::store_program(task, digest, archive.read(usize::MAX).await?).await?
-            }
-            ArchiveEntry::Resource(key, json) => {
-                config_bytes += 1 + key.kind.len() + key.name.len() + json.len();
-                if config_bytes > CONFIG_BYTES_MAX {
-                    return Err(format_args!(
-                        "the backup's configuration exceeds {CONFIG_BYTES_MAX} bytes"
-                    )
-                    .into());
-                }
-                resources.push((key, json));
-            }
-            ArchiveEntry::DistributedStorage { replicas } => {
-                objects::start_storage(task, replicas.clamp(1, 3)).await?;
-            }
-            entry => {
-                let node = object_node(task).await?.ok_or("the backup is incomplete")?;
-                distributed::restore(&node, entry, &mut archive).await?;
             }
         }
-        if let Some(label) = label {
-            *manifest.contents.entry(label.into()).or_default() += 1;
-        }
+    }
+    for _ in selection.resources.iter() {
+        manifest.count(Some("resource"));
     }
     // The configuration comes last, so that the services that it starts find their data.
     let mut warnings = String::new();
     let mut merge = |config: &mut Configuration, cx: &KernelContext| {
-        for (key, json) in &resources {
-            config.set_raw(key.clone(), Some(json.clone()));
+        for (key, json) in selection.resources.iter() {
+            config.set_raw(key.clone(), Some(json.into()));
         }
         warnings = exclude_revoked(cx.config.current(), config);
         warnings += &describe_revived(cx.config.current(), config);

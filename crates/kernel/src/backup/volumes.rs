@@ -10,7 +10,7 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
 use core::ops::Range;
-use rayos_backup::{ArchiveEntry, LocalVolume, Result};
+use rayos_backup::{ArchiveEntry, LocalVolume, Result, SectionKind};
 use rayos_base::tenant::Tenant;
 use rayos_fat::files::{FileAction, listing};
 use rayos_volumes::{
@@ -94,10 +94,12 @@ pub(super) async fn save(task: &mut TaskContext, archive: &mut Writer<'_>) -> Re
     delete_copy(task).await?;
     for volume in task.with(|cx, _| list(cx)) {
         let name = VolumeName::truncated(&volume.name);
-        archive.add(ArchiveEntry::Volume(volume)).await?;
         let saved = save_blocks(task, name.clone(), archive).await;
         let saved = saved.and(delete_copy(task).await);
         saved.map_err(|it| format!("volume {name}: {}", it.text))?;
+        archive
+            .end_section(SectionKind::LocalVolume(volume))
+            .await?;
     }
     let mut directories = task.with(|cx, _| Containers::volume_directories(cx));
     while let Some(directory) = directories.pop_first() {
@@ -125,7 +127,7 @@ pub(super) async fn save(task: &mut TaskContext, archive: &mut Writer<'_>) -> Re
             }
         }
     }
-    Ok(())
+    archive.end_section(SectionKind::Files).await
 }
 
 async fn save_blocks(
@@ -160,16 +162,17 @@ async fn save_blocks(
     }
 }
 
-/// Restores a volume, and replaces one of the same name.
+/// Restores a volume, and replaces one of the same name if that is forced.
 pub(super) async fn restore(
     task: &mut TaskContext,
     saved: LocalVolume,
+    is_forced: bool,
     archive: &mut Reader<'_>,
 ) -> Result {
     let owner = VolumeOwner::Users;
     let own = || VolumeName::truncated(&saved.name);
     let kind = VolumeKind::parse(&saved.kind).ok_or("unknown type of volume")?;
-    if task.with(|cx, _| list(cx).iter().any(|it| it.name == saved.name)) {
+    if is_forced && task.with(|cx, _| list(cx).iter().any(|it| it.name == saved.name)) {
         change(task, owner, VolumeChange::Detach { volume: own() }).await?;
         change(task, owner, VolumeChange::Delete { name: own() }).await?;
     }

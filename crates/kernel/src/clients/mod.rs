@@ -28,6 +28,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_dns::limits::DNS_LOOKUPS_MAX;
 use rayos_dns::update::{UpdateExchange, UpdateResult};
 use rayos_dns::{DnsAnswer, DnsError, DnsRecordType, DomainName, HostLookup, LookupId, Resolver};
+use rayos_http::client::ConnectionPool;
 use rayos_http::{Fetch, FetchContext};
 use rayos_ntp::{NtpContext, TimeKeeper};
 use rayos_socket::datagram::DatagramSockets;
@@ -72,6 +73,7 @@ pub struct NetClients {
     queries: Vec<PendingQuery>,
     update: Option<PendingUpdate>,
     fetches: Table<PendingFetch, HTTP_FETCHES_MAX>,
+    pool: ConnectionPool,
     has_more: bool,
 }
 
@@ -96,6 +98,7 @@ impl NetClients {
             queries: Vec::new(),
             update: None,
             fetches: Table::default(),
+            pool: ConnectionPool::default(),
             has_more: false,
         }
     }
@@ -167,6 +170,7 @@ impl NetClients {
         self.step_requests(now, datagrams, streams, files);
         self.resolver.step(now, name_servers, datagrams, streams);
         self.step_requests(now, datagrams, streams, files);
+        self.pool.expire(now, streams);
         self.step_update(now, streams);
         self.time.step(&mut NtpContext {
             now,
@@ -214,6 +218,7 @@ impl NetClients {
             let cx = &mut FetchContext {
                 now,
                 streams,
+                pool: &mut self.pool,
                 resolver: &mut self.resolver,
                 files: match pipe {
                     Some(pipe) => pipe,

@@ -69,6 +69,7 @@ impl Subsystem for NetClients {
         let fetches = self.fetches.iter();
         let fetches = fetches.filter_map(|pending| pending.fetch.next_deadline());
         let others = [
+            self.pool.next_deadline(),
             self.resolver.next_deadline(),
             self.update.as_ref().map(|it| it.exchange.deadline),
             self.time.client.next_deadline(),

@@ -14,12 +14,14 @@ use crate::storage::commands::disks::parse_confirmation_code;
 use crate::subsystem::*;
 use alloc::boxed::Box;
 use alloc::string::String;
+use alloc::vec::Vec;
 use rayos_base::log::Level;
 use rayos_base::oneshot::Receiver;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_config::Configuration;
 use rayos_objects::DISTSTORE_SHARDS;
+use rayos_objects::node::ObjectNode;
 use rayos_peer::{ClusterKeyring, ClusterSendError, PeerAuth, RotationReason};
 
 uses!(Rescue: Cluster, Database, Notary, ObjectStore);
@@ -251,6 +253,10 @@ fn show_loss(cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
         let of_objects = objects.map_or(0, |it| it.planner().missing_shard_count());
         fields.value("missing_store_shards", count);
         fields.value("missing_diststore_shards", of_objects);
+        fields.text(
+            "stale_volumes",
+            &objects.map(stale_volumes).unwrap_or_default(),
+        );
     } else {
         let text = "unknown since the reboot; none if there were no more nodes than replicas";
         fields.text("missing_shards", text);
@@ -265,6 +271,15 @@ fn show_loss(cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let code = store.confirmation_code;
     text.line(format_args!("To go on, run: cluster rescue {code:08x}"));
     Ok(())
+}
+
+/// The distributed volumes of which this node may have no replica, an old one, or one that has caught up only in part.
+fn stale_volumes(node: &ObjectNode) -> String {
+    let volumes = node.volumes().list();
+    let stale = volumes
+        .iter()
+        .filter(|it| !it.1.in_sync_nodes().contains(&node.number));
+    Vec::from_iter(stale.map(|it| it.0.as_str())).join(", ")
 }
 
 fn rescue(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {

@@ -46,5 +46,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
     let areas = cx.log_areas().collect();
     let seed = u64::from_le_bytes(cx.random_bytes());
-    Box::new(Storage::new(seed, areas, &mut cx.machine))
+    let mut storage = Box::new(Storage::new(seed, areas, &mut cx.machine));
+    storage.volumes.set_memory_bytes(cx.memory().total_bytes);
+    storage
 }

@@ -175,6 +175,7 @@ impl Storage {
         );
         let mirror = self.system_disk.logs_mut().map(|it| &mut *it.mirror);
         pool.follow_mirror(volumes, mirror);
+        volumes.grow_cache(memory);
         volumes.step(now, queues, pool);
         if let Some(logs) = self.system_disk.logs_mut() {
             logs.drop_absent_disks(&self.layouts);

@@ -4,7 +4,7 @@
 
 use super::Lookup;
 use crate::storage::Storage;
-use crate::subsystem::KernelContext;
+use crate::subsystem::{KernelContext, TaskContext};
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::RefCell;
@@ -17,8 +17,8 @@ use rayos_base::subject::UserId;
 use rayos_block::IoPriority;
 use rayos_volumes::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use rayos_volumes::{
-    BLOCK_BYTES, ChangeId, VolumeCaller, VolumeChange, VolumeCompletion, VolumeError, VolumeId,
-    VolumeKind, VolumeName, VolumeOperation, VolumeOwner, VolumeRequest,
+    BLOCK_BYTES, ChangeId, DistributedAction, VolumeCaller, VolumeChange, VolumeCompletion,
+    VolumeError, VolumeId, VolumeKind, VolumeName, VolumeOperation, VolumeOwner, VolumeRequest,
 };
 
 pub(crate) const BUFFERS: usize = 32;
@@ -267,6 +267,22 @@ pub(crate) fn find(
             "there is no volume {name}; see storage volumes"
         ))
     })
+}
+
+pub(crate) fn is_distributed(cx: &KernelContext, name: &str) -> bool {
+    cx.get::<Storage>().volumes.find_distributed(name).is_some()
+}
+
+pub(crate) async fn change_distributed(
+    cx: &mut TaskContext,
+    name: &str,
+    action: DistributedAction,
+) -> Result<(), Failure> {
+    let changed = cx.with(|kernel, _| {
+        let volumes = &mut kernel.get_mut::<Storage>().volumes;
+        volumes.change_distributed(VolumeName::truncated(name), action)
+    })?;
+    changed.await?
 }
 
 /// The change that creates a block volume.

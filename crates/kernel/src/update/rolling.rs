@@ -286,10 +286,14 @@ fn nodes_with_broken_replicas(cx: &KernelContext) -> SortedSet<NodeNumber> {
             .into_iter()
             .collect();
     };
+    let map = objects.map();
+    let volumes = objects.volumes().list();
+    let lacks_volume = |node: &u8| volumes.values().any(|it| !it.is_complete_on(&map, *node));
     (0..DISTSTORE_SHARDS)
         .flat_map(|shard| objects.replica_states(shard))
         .filter(|(_, state)| !matches!(state, ReplicaState::Healthy | ReplicaState::Archived))
         .map(|(node, _)| node)
+        .chain(map.nodes.keys().copied().filter(lacks_volume))
         .collect()
 }
 

@@ -9,6 +9,7 @@ pub(crate) mod name;
 pub(crate) mod real_time;
 pub(crate) mod reclaim;
 pub mod schedule;
+pub(crate) mod snapshots;
 mod stdout;
 pub(crate) mod support_files;
 pub mod vm;

@@ -193,9 +193,7 @@ fn the_space_map_follows_changes_during_and_after_its_scan_for_any_seed() {
             let mut found = BTreeSet::new();
             for shard in 0..crate::DISTSTORE_SHARDS {
                 let mut next = 0;
-                while let Some(ranges) = space
-                    .next_stripe(coverage, &Default::default(), shard, next)
-                    .ok()
+                while let Some(ranges) = space.next_stripe(coverage, shard, next).ok()
                     && let Some(last) = ranges.last()
                 {
                     next = last.end;

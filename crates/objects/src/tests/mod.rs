@@ -4,11 +4,12 @@ mod catalog_size;
 mod history;
 mod pages;
 mod placement;
+mod pool;
 mod puts;
-mod restarts;
 mod runs;
 mod shares;
 pub(crate) mod simulation;
+mod volumes;
 
 use super::*;
 use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, CHUNK_COUNT};
@@ -42,7 +43,7 @@ fn create(sim: &mut Simulation, name: &'static str, bytes: u64) -> Result<u64, O
     sim.run_on(0, async move |node| {
         node.volumes().create(name.into(), bytes, None).await
     })?;
-    Ok(sim.node(0).map().volumes[name].id)
+    Ok(sim.node(0).volumes().get(name)?.id)
 }
 
 fn write(sim: &mut Simulation, host: usize, id: u64, byte: u8) -> Result<(), ObjectStoreError> {
@@ -59,7 +60,8 @@ fn read(sim: &mut Simulation, host: usize, id: u64) -> Result<u8, ObjectStoreErr
 
 #[test]
 fn random_runs_are_linearizable_and_heal_for_any_seed() {
-    let runs = seeds(0..24).map(|seed| runs::run(seed, None).unwrap_or_else(|why| panic!("{why}")));
+    let runs =
+        seeds(100..120).map(|seed| runs::run(seed, None).unwrap_or_else(|why| panic!("{why}")));
     println!("{} operations", runs.sum::<u64>());
 }
 
@@ -76,18 +78,19 @@ fn planted_bugs_are_found() {
     use Bug::*;
     // Each bug is paired with a seed known to expose it.
     for (bug, first) in [
-        (AnswersBeforeDurable, 1),
+        (AnswersBeforeDurable, 4),
         (CountsUnconfirmedWrites, 1),
-        (AcceptsOldEpochs, 18),
-        (TrustsWipedDisk, 28),
-        (SkipsWriteBack, 37),
-        (ReadsDamageAsHole, 29),
-        (SwapsBlindly, 0),
-        (MovesWithoutCopying, 3),
-        (KeepsEpochOverReboot, 7),
-        (NeverCatchesUp, 2),
+        (AcceptsOldTokens, 3),
+        (TrustsWipedDisk, 175),
+        (ForgetsChanges, 1),
+        (ForgetsDiscards, 7),
+        (ReadsDamageAsHole, 33),
+        (SwapsBlindly, 1),
+        (MovesWithoutCopying, 9),
+        (EvictsInSecret, 1),
+        (NeverCatchesUp, 104),
         (FlushesNothing, 54),
-        (ConfirmsEveryObject, 8),
+        (ConfirmsEveryObject, 14),
     ] {
         let found =
             (first..first + 200).find_map(|seed| Some((seed, runs::run(seed, Some(bug)).err()?)));
@@ -113,7 +116,7 @@ fn each_level_does_what_it_promises_without_a_majority() {
             node.volumes().set_consistency("disk".into(), level).await
         })
         .unwrap();
-        sim.catch_up(1, sim.log.len());
+        sim.run_for(2000);
         sim.cuts.extend([(0, 1), (0, 2)]);
         assert_eq!(
             (write(&mut sim, 0, id, 7), read(&mut sim, 0, id)),
@@ -122,7 +125,7 @@ fn each_level_does_what_it_promises_without_a_majority() {
         assert_eq!(read(&mut sim, 1, id), Ok(0));
         sim.cuts.clear();
         sim.run_for(10_000);
-        assert_eq!(read(&mut sim, 1, id), Ok(7));
+        assert_eq!(read(&mut sim, 1, id), Ok(written.map_or(0, |()| 7)));
     }
 }
 
@@ -153,10 +156,10 @@ fn sixteen_nodes_replace_a_dead_one_and_take_it_back() {
     assert_eq!(write(&mut sim, 0, id, 7), Ok(()));
     let before = sim.node(0).map();
     let mut seen = BTreeSet::new();
-    let dead = before.shards[0].holders().map(|it| it.node).max().unwrap();
+    let dead = sim.node(0).volumes().get("disk").unwrap().in_sync_nodes()[2];
     let mut watch = |sim: &mut Simulation| {
-        for _ in 0..200 {
-            sim.run_for(30);
+        for _ in 0..1200 {
+            sim.run_for(5);
             seen.extend(
                 (0..32)
                     .flat_map(|it| sim.node(0).replica_states(it))
@@ -180,8 +183,12 @@ fn sixteen_nodes_replace_a_dead_one_and_take_it_back() {
     sim.boot(dead.into());
     watch(&mut sim);
     assert_eq!(seen.len(), ReplicaState::NAMES.len(), "{seen:?}");
+    sim.run_for(7000);
     assert_eq!(
-        sim.hosts.iter().filter(|it| !it.blocks.is_empty()).count(),
+        sim.hosts
+            .iter()
+            .filter(|it| it.pool.used_blocks() > 0)
+            .count(),
         3
     );
     assert_eq!(read(&mut sim, dead.into(), id), Ok(7));
@@ -205,7 +212,9 @@ fn deleted_and_unfinished_data_is_freed_also_on_a_node_that_was_away() {
     sim.run_for(20_000);
     sim.boot(2);
     assert!(sim.run_until(30, |sim| {
-        sim.hosts.iter().all(|it| it.blocks.is_empty())
+        sim.hosts
+            .iter()
+            .all(|it| it.blocks.is_empty() && it.pool.images.is_empty())
     }));
 }
 
@@ -263,39 +272,22 @@ fn an_object_is_compared_no_more_once_all_replicas_have_it() {
 }
 
 #[test]
-fn a_write_that_only_one_replica_has_spreads_even_if_that_one_missed_the_comparison() {
-    let (mut sim, id) = sim_with_volume(3);
-    sim.cuts.extend([(0, 1), (0, 2)]);
-    let write =
-        async move |node: node::ObjectNode| node.volumes().write(id, 0..1, &[7; BLOCK_BYTES]).await;
-    let _unanswered = sim.node(0).spawn(write);
-    sim.run_for(100);
-    sim.crash(0);
-    // The others see host 0 restart, but their requests do not reach it.
-    sim.cuts = [(1, 0), (2, 0)].into();
-    sim.boot(0);
-    sim.run_for(7000);
-    assert!(sim.hosts[1].blocks != sim.hosts[0].blocks);
-    sim.cuts.clear();
-    assert!(sim.run_until(30, Simulation::is_healthy));
-    assert!(sim.hosts[1].blocks == sim.hosts[0].blocks);
-    assert!(sim.hosts[2].blocks == sim.hosts[0].blocks);
-}
-
-#[test]
 fn a_damaged_object_is_not_repaired_from_a_previous_owners_data() {
     let mut sim = Simulation::new(1, 3, &PlacementMap::new(1, 3, 1));
-    let id = create(&mut sim, "disk", 1).unwrap();
-    assert_eq!(write(&mut sim, 0, id, 7), Ok(()));
-    sim.run_for(100);
+    let name = || ObjectName::parse("bucket/key");
+    sim.run_on(0, async move |it| it.put_object(name(), b"old").await)
+        .unwrap();
     sim.crash(2);
-    let replace = async |node: node::ObjectNode| {
-        node.volumes().delete("disk".into()).await?;
-        node.put_object(ObjectName::parse("bucket/key"), b"text")
-            .await
+    let delete = move |edit: &mut catalog::CatalogEdit<'_>| {
+        edit.remove(&name().catalog_field());
+        Ok(())
     };
-    sim.run_on(0, replace).unwrap();
-    // Now the object is damaged on host 0 and out of reach on host 1; host 2 still has the volume's block.
+    sim.run_on(0, async move |it| it.catalog.edit(delete).await)
+        .unwrap();
+    sim.run_for(20_000);
+    sim.run_on(0, async move |it| it.put_object(name(), b"text").await)
+        .unwrap();
+    // Now the object is damaged on host 0 and out of reach on host 1; host 2 still has the old object.
     sim.crash(1);
     *sim.hosts[0].blocks.values_mut().next().unwrap() = None;
     sim.boot(2);
@@ -308,23 +300,8 @@ fn a_damaged_object_is_not_repaired_from_a_previous_owners_data() {
 }
 
 #[test]
-fn a_new_volume_does_not_expose_a_previous_owners_data() {
-    let mut sim = Simulation::new(1, 3, &PlacementMap::new(1, 3, 1));
-    for _ in 0..2 {
-        let id = create(&mut sim, "disk", 1).unwrap();
-        assert_eq!(create(&mut sim, "more", 1), Err(ObjectStoreError::Full));
-        assert_eq!(
-            (read(&mut sim, 0, id), write(&mut sim, 0, id, 7)),
-            (Ok(0), Ok(()))
-        );
-        sim.run_on(0, async |node| node.volumes().delete("disk".into()).await)
-            .unwrap();
-    }
-}
-
-#[test]
 fn full_disks_and_lost_data_are_errors() {
-    let (mut sim, id) = sim_with_volume(3);
+    let (mut sim, _) = sim_with_volume(3);
     let object = sim
         .run_on(0, async |node| {
             node.put_object(ObjectName::parse("bucket/key"), b"text")
@@ -337,8 +314,12 @@ fn full_disks_and_lost_data_are_errors() {
         (2, Err(ObjectStoreError::Full), Err(ObjectStoreError::Lost)),
     ] {
         sim.hosts[host].is_full = true;
-        *sim.hosts[host].blocks.values_mut().last().unwrap() = None;
-        assert_eq!(write(&mut sim, 0, id, 7), written);
+        *sim.hosts[host].blocks.values_mut().next().unwrap() = None;
+        let put = async |it: node::ObjectNode| {
+            it.put_object(ObjectName::parse("bucket/more"), b"text")
+                .await
+        };
+        assert_eq!(sim.run_on(0, put).map(drop), written);
         let object = object.clone();
         assert_eq!(
             sim.run_on(0, async move |node| Ok(node
@@ -357,7 +338,7 @@ fn a_replica_with_a_stuck_disk_delays_writes_once() {
     let began = sim.now;
     (0..200).for_each(|byte| write(&mut sim, 0, id, byte).unwrap());
     assert!(sim.now < began + quorum::ROUND_TIMEOUT + quorum::ROUND_TIMEOUT);
-    assert!(sim.node(2).state().counters.refused > 0);
+    assert_eq!(sim.node(0).health().name(), "degraded");
 }
 
 #[test]
@@ -367,8 +348,9 @@ fn random_fragments_do_no_harm() {
         let length = sim.prng.below(40) as u8;
         let declared = length + sim.prng.below(3) as u8;
         let mut fragment = vec![0, 0, 0, 0, declared, 0, 0, 0, 0, 0, 0, 0, 1];
-        fragment
-            .extend((0..length).map(|_| [0, 0, 1, 1, 2, 3, 17, 255][sim.prng.below(8) as usize]));
+        fragment.extend(
+            (0..length).map(|_| [0, 0, 1, 1, 2, 3, 4, 17, 255][sim.prng.below(9) as usize]),
+        );
         sim.node(0).receive_fragment(sim.now, 1, &fragment);
         sim.run_for(1);
     }

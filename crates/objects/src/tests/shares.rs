@@ -64,3 +64,32 @@ fn unfinished_uploads_count_and_stop_when_others_take_their_space() {
     let written = sim.run_on(0, async move |_| second.write(vec![1; CHUNK_BYTES]).await);
     assert_eq!(written.err(), refused);
 }
+
+#[test]
+fn growth_and_the_changes_in_snapshots_count_towards_the_share() {
+    let mut sim = sim_with_disk(10 * MIB);
+    create(&mut sim, "ann", 0, MIB).unwrap();
+    sim.run_on(0, async |node| {
+        let volumes = node.volumes();
+        let id = volumes.get("ann0").unwrap().id;
+        let refused = Err(ObjectStoreError::VolumeShare);
+        let snapshot =
+            |number: u32| volumes.snapshot(vec!["ann0".into()], number.to_string(), true);
+        assert_eq!(volumes.grow("ann0".into(), 7 * MIB).await, refused);
+        for number in 0..16 {
+            if number >= 10 {
+                volumes
+                    .write(id, 0..256, &vec![1; MIB as usize])
+                    .await
+                    .unwrap();
+            }
+            assert_eq!(snapshot(number).await, Ok(()));
+        }
+        assert_eq!(snapshot(16).await, refused);
+        volumes
+            .delete_snapshot("ann0".into(), "12".into())
+            .await
+            .unwrap();
+        assert_eq!(snapshot(16).await, Ok(()));
+    });
+}

@@ -2,18 +2,19 @@
 //!
 //! One seed determines the whole run.
 
+use super::pool::Pool;
 use crate::catalog::{
     CatalogChanges, CatalogSwap, CatalogTable, MAP_FIELD, decode, encode, records_with_prefix,
 };
-use crate::changes::ChangeScan;
 use crate::chunk::{BLOCK_BYTES, StampedBlocks};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{ChunkExtent, PlacementMap, ShardSet};
 use crate::node::{ObjectNode, ObjectStoreEngine, ReplicaIo, ReplicaIoKind};
 use crate::objects::ObjectRecord;
-use crate::peer::{
-    ChunkContents, ChunkError, ChunkOperation, ChunkRequest, ReplicaDiskStatus, ReplicaMessage,
-    ReplicaPeer,
+use crate::peer::{ChunkError, ReplicaDiskStatus, ReplicaMessage, ReplicaPeer};
+use crate::volume::{
+    ChangeBase, ImageIo, ImageOperation, VolumeCall, VolumeFault, VolumeRecord, VolumeReply,
+    VolumeResponse,
 };
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
@@ -27,13 +28,14 @@ use std::mem::take;
 pub(crate) enum Bug {
     AnswersBeforeDurable,
     CountsUnconfirmedWrites,
-    AcceptsOldEpochs,
+    AcceptsOldTokens,
     TrustsWipedDisk,
-    SkipsWriteBack,
+    ForgetsChanges,
+    ForgetsDiscards,
     ReadsDamageAsHole,
     SwapsBlindly,
     MovesWithoutCopying,
-    KeepsEpochOverReboot,
+    EvictsInSecret,
     NeverCatchesUp,
     FlushesNothing,
     ConfirmsEveryObject,
@@ -48,10 +50,7 @@ pub(crate) struct Host {
     pub blocks: BTreeMap<u64, Option<Vec<u8>>>,
     /// The disk contents that survive a power cut under `AnswersBeforeDurable`.
     flushed: BTreeMap<u64, Option<Vec<u8>>>,
-    /// The generation that wrote each block. Each write has its own.
-    births: BTreeMap<u64, u64>,
-    pub generation: u64,
-    pub fails_scans: bool,
+    pub pool: Pool,
     pub disk_reads: u64,
     pub is_full: bool,
     pub is_disk_stuck: bool,
@@ -160,7 +159,11 @@ impl Simulation {
             .iter()
             .flat_map(|it| &it.engine)
             .map(|it| &it.node);
-        nodes.all(|it| it.state().own.unscrubbed.count() == 0 && it.health().name() == "healthy")
+        nodes.all(|node| {
+            let own = node.state().own;
+            own.unscrubbed.count() + own.unscrubbed_volumes == 0
+                && node.health().name() == "healthy"
+        })
     }
 
     /// Boots a host. Its catalog may be older than before the boot, as happens while a real node replays its log.
@@ -173,11 +176,7 @@ impl Simulation {
         self.hosts[host].applied = 0;
         self.catch_up(host, length);
         self.hosts[host].changes.clear();
-        let boot = if self.bug == Some(Bug::KeepsEpochOverReboot) {
-            (host as u64) << 32
-        } else {
-            self.prng.next_u64()
-        };
+        let boot = self.prng.next_u64();
         self.hosts[host].engine =
             ObjectStoreEngine::new(self.now, host as u8, boot, &self.hosts[host].catalog);
         self.node(host).state().own.disk = Some(ReplicaDiskStatus {
@@ -193,6 +192,7 @@ impl Simulation {
         let host = &mut self.hosts[host];
         host.engine = None;
         host.boots += 1;
+        host.pool.lose_power();
         if self.bug == Some(Bug::AnswersBeforeDurable) {
             host.blocks = host.flushed.clone();
         }
@@ -201,7 +201,7 @@ impl Simulation {
     pub(crate) fn wipe(&mut self, host: usize) {
         self.crash(host);
         self.hosts[host].blocks.clear();
-        self.hosts[host].generation = 0;
+        self.hosts[host].pool = Pool::default();
         self.hosts[host].disk += u32::from(self.bug != Some(Bug::TrustsWipedDisk));
     }
 
@@ -270,12 +270,10 @@ impl Simulation {
             .iter()
             .position(|it| it.engine.is_some() && !it.is_cut_from_store)
             == Some(host);
-        match self.bug {
-            Some(Bug::AcceptsOldEpochs) => state.replica.fence = Some(0),
-            Some(Bug::NeverCatchesUp) => state.own.stale = ShardSet::default(),
-            Some(Bug::FlushesNothing) => state.early_writes.unreplicated.clear(),
-            _ => {}
+        if self.bug == Some(Bug::NeverCatchesUp) {
+            state.own.stale = ShardSet::default();
         }
+        state.volumes.images = self.hosts[host].pool.images.keys().copied().collect();
         drop(state);
         if !self.hosts[host].is_cut_from_store
             && !self.hosts[host].is_lagging
@@ -297,19 +295,22 @@ impl Simulation {
         self.step_visits_max = self.step_visits_max.max(super::visits() - visits);
         let mut state = node.state();
         for (request, reply) in take(&mut state.replica.disk_requests) {
-            let millis_max = if self.hosts[host].is_disk_stuck {
-                3_600_000
-            } else if self.is_lossy && self.prng.one_in(50) {
-                300
-            } else {
-                2
-            };
+            let millis_max = self.disk_millis(host);
             self.schedule(host, millis_max, move |sim| {
                 reply.send(sim.use_disk(host, request))
             });
         }
-        for scan in take(&mut state.replica.scans) {
-            self.schedule(host, 2, move |sim| sim.scan_disk(host, scan));
+        for (io, reply) in take(&mut state.volumes.image_requests) {
+            // The pool deletes and creates images in order.
+            if matches!(io.operation, ImageOperation::Delete) {
+                reply.send(self.use_pool(host, io));
+                node.tasks.notify();
+                continue;
+            }
+            let millis_max = self.disk_millis(host);
+            self.schedule(host, millis_max, move |sim| {
+                reply.send(sim.use_pool(host, io))
+            });
         }
         for (swap, reply) in node.catalog.swaps.take() {
             self.swaps += u64::from(!swap.writes.is_empty());
@@ -337,31 +338,20 @@ impl Simulation {
 
     fn route(&mut self, from: usize, to: usize, mut message: ReplicaMessage) {
         match (self.bug, &mut message) {
+            (Some(Bug::CountsUnconfirmedWrites), ReplicaMessage::VolumeRequest(call, request))
+                if matches!(
+                    request.call,
+                    VolumeCall::Image(_, _, ImageOperation::Write(..))
+                ) =>
+            {
+                let response = ReplicaMessage::VolumeResponse(*call, Ok(VolumeReply::default()));
+                self.deliver(to, from, 1, response);
+            }
             (
-                Some(bug @ (Bug::CountsUnconfirmedWrites | Bug::SkipsWriteBack)),
-                ReplicaMessage::Request(
-                    call,
-                    ChunkRequest {
-                        operation: ChunkOperation::Write(span, _),
-                        ..
-                    },
-                ),
+                Some(Bug::AcceptsOldTokens),
+                ReplicaMessage::VolumeResponse(_, response @ Err(VolumeFault::Unavailable)),
             ) => {
-                let map = self.node(from).map();
-                let is_write_back = map.volumes.values().any(|it| {
-                    it.extent.chunks().contains(&span.chunk) && usize::from(it.writer) != from
-                });
-                if is_write_back == (bug == Bug::SkipsWriteBack) {
-                    self.deliver(
-                        to,
-                        from,
-                        1,
-                        ReplicaMessage::Response(*call, Ok(ChunkContents::default())),
-                    );
-                    if is_write_back {
-                        return;
-                    }
-                }
+                *response = Ok(VolumeReply::default());
             }
             (Some(Bug::MovesWithoutCopying), ReplicaMessage::Response(_, Ok(contents))) => {
                 contents
@@ -405,26 +395,49 @@ impl Simulation {
         });
     }
 
-    fn scan_disk(&mut self, number: usize, mut scan: ChangeScan) {
-        let host = &self.hosts[number];
-        if scan.disk != host.disk || host.fails_scans {
-            return;
+    fn disk_millis(&mut self, host: usize) -> u64 {
+        if self.hosts[host].is_disk_stuck {
+            3_600_000
+        } else if self.is_lossy && self.prng.one_in(50) {
+            300
+        } else {
+            2
         }
-        let result = scan.advance(host.generation, |blocks, since| {
-            // A page of the block map is not cached.
-            if self.prng.one_in(4) {
-                return Err(());
+    }
+
+    fn use_pool(&mut self, host: usize, io: ImageIo) -> VolumeResponse {
+        let host = &mut self.hosts[host];
+        self.disk_operations += 1;
+        if io.disk != host.disk {
+            return Err(VolumeFault::Unavailable);
+        }
+        // A pool also commits by itself.
+        if self.is_lossy && self.prng.one_in(20) {
+            host.pool.commit();
+        }
+        let operation = io.operation.clone();
+        if self.bug == Some(Bug::FlushesNothing) && matches!(operation, ImageOperation::Flush) {
+            return Ok(VolumeReply::default());
+        }
+        let mut reply = match (host.pool.serve(io, host.is_full), &operation) {
+            (Err(VolumeFault::Damaged), ImageOperation::Read(blocks))
+                if self.bug == Some(Bug::ReadsDamageAsHole) =>
+            {
+                VolumeReply {
+                    data: vec![0; blocks.clone().count() * BLOCK_BYTES].into(),
+                    ..VolumeReply::default()
+                }
             }
-            self.disk_operations += 1;
-            let mut mapped = host.blocks.range(blocks.clone()).map(|it| *it.0);
-            blocks.start = mapped
-                .find(|it| host.births[it] > since)
-                .unwrap_or(blocks.end);
-            Ok(())
-        });
-        if result.is_err() {
-            self.schedule(number, 2, move |sim| sim.scan_disk(number, scan));
+            (response, _) => response?,
+        };
+        if let ImageOperation::ListChanges(_, ChangeBase::Generation(_)) = operation {
+            match self.bug {
+                Some(Bug::ForgetsChanges) => reply.changes.extents.clear(),
+                Some(Bug::ForgetsDiscards) => reply.changes.extents.retain(|it| !it.is_hole),
+                _ => {}
+            }
         }
+        Ok(reply)
     }
 
     fn use_disk(
@@ -444,13 +457,10 @@ impl Simulation {
         match operation {
             _ if disk != host.disk => return Err(ChunkError::Unavailable),
             ReplicaIoKind::Write { .. } if host.is_full => return Err(ChunkError::Full),
-            ReplicaIoKind::Write { blocks: chunk, .. } => {
+            ReplicaIoKind::Write(chunk) => {
                 let mut bytes = vec![0xa5; blocks.clone().count() * BLOCK_BYTES];
                 chunk.emit(&mut bytes);
                 let bytes = bytes.chunks(BLOCK_BYTES).map(|it| Some(it.to_vec()));
-                host.generation += 1;
-                host.births
-                    .extend(blocks.clone().map(|it| (it, host.generation)));
                 host.blocks.extend(blocks.zip(bytes));
             }
             ReplicaIoKind::Discard => host.blocks.retain(|block, _| !blocks.contains(block)),
@@ -462,10 +472,6 @@ impl Simulation {
                         Some(bytes) => read[(block - blocks.start) as usize * BLOCK_BYTES..]
                             [..BLOCK_BYTES]
                             .copy_from_slice(bytes),
-                        None if self.bug == Some(Bug::ReadsDamageAsHole) => {
-                            read.fill(0);
-                            break;
-                        }
                         None => return Err(ChunkError::Damaged),
                     }
                 }
@@ -481,6 +487,16 @@ impl Simulation {
                 let (mut object, _) = decode::<ObjectRecord>(record).unwrap();
                 object.is_replicated = true;
                 *record = encode(&object);
+            }
+        }
+        if self.bug == Some(Bug::EvictsInSecret) {
+            for (_, record) in swap.writes.iter_mut().filter(|it| it.0.starts_with("v/")) {
+                let (mut volume, _) = decode::<VolumeRecord>(record).unwrap();
+                volume
+                    .replicas
+                    .iter_mut()
+                    .for_each(|it| it.is_in_sync = true);
+                *record = encode(&volume);
             }
         }
         let holds = |(field, value): &(String, Vec<u8>)| {

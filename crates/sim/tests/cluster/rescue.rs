@@ -2,13 +2,9 @@
 
 use super::admission::{admit_line, install, with_sticks_on};
 use crate::assert_contains;
-use rayos_base::disk::BLOCK_BYTES;
 use rayos_base::time::Duration;
-use rayos_kernel::registry::Lookup;
-use rayos_kernel::storage::{Storage, VolumeClient, VolumeTransfer};
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, SimTpm, TpmSettings, World, programs};
-use rayos_volumes::{VolumeOperation, VolumeOwner};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Longer than it takes to notice that a node is gone.
@@ -240,52 +236,38 @@ fn a_shard_that_the_survivor_lacks_is_reported_and_starts_empty() {
     world.exec_ok(3, "diststore put notes/b new");
 }
 
-#[test]
-fn lost_blocks_of_a_volume_fail_to_read_until_they_are_written() {
-    const CREATE: &str = "storage create wide --type distributed --size 16M";
-    // Each MiB is in another shard.
-    let read = |mebibyte: u64| format!("storage read wide {mebibyte}M --count 16");
-    let mut world = cluster(4, &[]);
-    world.exec_ok(3, CREATE);
-    for mebibyte in 0..16 {
-        world.exec_ok(3, &format!("storage write wide {mebibyte}M precious"));
-    }
-    rescue(&mut world, &[0, 1, 2], 3);
-    world.power_cycle(3);
-    wait_for(&mut world, 3, "status problems", "wide has lost", 1);
-    world.run_for(OUTAGE);
-    let mut lost = Vec::new();
-    for mebibyte in 0..16 {
-        let answer = world.exec(3, &read(mebibyte));
-        if answer.has_succeeded {
-            assert_contains(&answer.text, "precious");
-        } else {
-            assert_contains(&answer.text, "lost in a rescue");
-            lost.push(mebibyte);
+/// Creates the volume `wide` on the first three nodes. Each attempt gets another placement.
+fn create_away_from_node_4(world: &mut World) {
+    world.exec_ok(0, "diststore attach shared; storage delete shared");
+    for _ in 0..20 {
+        world.exec_ok(0, "storage create wide --type distributed --size 16M");
+        if world.exec_ok(0, "diststore volumes").contains("1,2,3") {
+            world.exec_ok(0, "storage write wide 0 precious");
+            world.run_for(SECOND);
+            return;
         }
+        world.exec_ok(0, "storage delete wide");
     }
-    assert!((1..16).contains(&lost.len()), "{lost:?}");
+    panic!("node 4 gets a replica of every volume");
+}
 
-    // `storage write` reads the block first, so write it as a guest does.
-    let cx = world.kernel(3).cx();
-    let volume = cx
-        .get::<Storage>()
-        .volumes
-        .volume_named(VolumeOwner::Users, "wide");
-    let block = (lost[0] << 20) / BLOCK_BYTES as u64;
-    let write = VolumeOperation::Write { is_synced: true };
-    let transfer = VolumeTransfer::new(volume.unwrap(), write, &(block..block + 1));
-    let mut guest = VolumeClient::default();
-    assert!(guest.has_capacity_for(cx, transfer.volume));
-    let _completion = guest.submit(cx, transfer, |bytes| bytes.fill(b'x'));
-    wait_for(&mut world, 3, &read(lost[0]), &"x".repeat(16), 1);
+#[test]
+fn a_volume_that_the_survivor_lacks_is_reported_and_fails_to_read() {
+    let mut world = cluster(4, &[]);
+    create_away_from_node_4(&mut world);
+    let confirm = lose(&mut world, &[0, 1, 2], 3);
+    assert_contains(&world.exec_ok(3, "cluster rescue"), "wide");
+    world.exec_ok(3, &confirm);
+    world.power_cycle(3);
+    wait_for(&mut world, 3, "status problems", "wide was lost", 1);
+    world.run_for(OUTAGE);
+    let read = "storage read wide 0 --count 16";
+    assert_contains(&world.exec(3, read).text, "lost in a rescue");
 
     world.exec_ok(3, "storage delete wide");
-    world.exec_ok(3, CREATE);
-    for mebibyte in 0..16 {
-        world.exec_ok(3, &read(mebibyte));
-    }
-    wait_for(&mut world, 3, "status problems", "wide has lost", 0);
+    world.exec_ok(3, "storage create wide --type distributed --size 16M");
+    world.exec_ok(3, read);
+    wait_for(&mut world, 3, "status problems", "wide was lost", 0);
 }
 
 #[test]
@@ -294,18 +276,19 @@ fn a_survivor_keeps_a_log_that_is_damaged_before_the_rescue_and_is_rescued_again
     // Fill the log until it is compacted, so that no snapshot behind the damage replaces the records before it.
     let snapshot = |world: &mut World| world.exec_ok(0, "raft status | where key=last_index");
     let before = snapshot(&mut world);
-    let mut levels = ["causal", "strong"].iter().cycle().take(200);
+    // Each growth rewrites the map.
+    let mut sizes = 1..200;
     while snapshot(&mut world) == before {
-        let level = levels.next().expect("a snapshot");
-        world.exec_ok(0, &format!("diststore consistency shared {level}"));
+        let size = sizes.next().expect("a snapshot");
+        world.exec_ok(0, &format!("storage resize shared --size {size}M"));
     }
     world.run_for(SECOND);
     world.exec_ok(0, "kv set b doomed-value");
     rescue(&mut world, &[1, 2], 0);
-    // These raise the epoch of the next write above that of the rescue.
-    for level in ["causal", "eventual", "strong"] {
-        world.exec_ok(0, &format!("diststore consistency shared {level}"));
-    }
+    // The catalog forgets this volume, but the pool keeps its image.
+    let create = "storage create late --type distributed --size 1M";
+    world.exec_ok(0, create);
+    world.exec_ok(0, "storage write late 0 secret");
     world.exec_ok(0, "storage write shared 128K first");
     super::admission::lose_records(&mut world, 0, "raft", b"doomed-value");
     wait_for(&mut world, 0, "status problems", "cluster rescue", 1);
@@ -314,6 +297,12 @@ fn a_survivor_keeps_a_log_that_is_damaged_before_the_rescue_and_is_rescued_again
     world.exec_ok(0, "storage write shared 128K second");
     let block = world.exec_ok(0, "storage read shared 128K --count 16");
     assert_contains(&block, "second");
+    world.exec_ok(0, create);
+    assert!(
+        !world
+            .exec_ok(0, "storage read late 0 --count 6")
+            .contains("secret")
+    );
     world.restart(1);
     wait_for(&mut world, 1, "status problems", "from before a rescue", 1);
 }
@@ -368,16 +357,17 @@ fn status_names_a_backup_whose_node_is_lost() {
     let mut world = cluster(3, &[]);
     world.exec_ok(0, "backup target add daily backups --every 60m --node 2");
     rescue(&mut world, &[1, 2], 0);
-    wait_for(&mut world, 0, "status problems", "daily has stopped", 1);
+    wait_for(&mut world, 0, "status problems", "daily runs on", 1);
     world.exec_ok(0, "backup target add daily backups --node 1");
-    wait_for(&mut world, 0, "status problems", "daily has stopped", 0);
+    wait_for(&mut world, 0, "status problems", "daily runs on", 0);
 }
 
 #[test]
 fn a_backup_leaves_out_what_a_rescue_has_lost() {
     let mut world = cluster(4, &[]);
-    world.exec_ok(3, "storage create wide --type distributed --size 16M");
-    for number in 0..16 {
+    create_away_from_node_4(&mut world);
+    // Sixteen objects share a shard.
+    for number in 0..100 {
         world.exec_ok(3, &format!("diststore put notes/{number} object"));
     }
     let confirm = lose(&mut world, &[0, 1, 2], 3);

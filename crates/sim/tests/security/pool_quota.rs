@@ -98,10 +98,36 @@ fn the_volumes_of_an_operators_workloads_are_charged_to_the_operator() {
         )
         .unwrap();
     lab.wait_ms(2000);
-    assert_contains(&lab.run("log warn"), "distributed volumes would exceed");
+    assert_contains(&lab.run("log warn"), "volumes and snapshots would exceed");
     other
         .run(lab, "storage create others --type distributed --size 1M")
         .unwrap();
+    other
+        .run(lab, "storage resize others --size 1028K")
+        .unwrap();
+    let huge = other.run(lab, "storage resize others --size 100G");
+    assert_contains(&huge.unwrap_err(), REFUSAL);
+    lab.run("storage create admins --type distributed --size 1M");
+    let foreign = greedy.run(lab, "storage resize admins --size 100G");
+    assert_contains(&foreign.unwrap_err(), "not yours");
+}
+
+#[test]
+fn status_names_a_volume_that_cannot_grow() {
+    let lab = &mut Lab::boot_with(&[""], |it| Settings {
+        memory_bytes: 256 << 20,
+        ..it
+    });
+    lab.run("mkdir apps");
+    let mut operator = Operator::create(lab, "greedy", "", 1);
+    let program = programs::compile("sleep").unwrap();
+    lab.world.put_file(0, "apps/sleep.wasm", &program).unwrap();
+    lab.run("diststore start --replicas 1");
+    lab.run("storage create fs.admins --type distributed --size 16M");
+    let run = "schedule run apps/sleep.wasm --name service --volume admins:/data --disk 15M";
+    operator.run(lab, run).unwrap();
+    lab.wait_ms(2000);
+    assert_contains(&lab.world.exec(0, "status").text, "fs.admins cannot grow");
 }
 
 #[test]
@@ -114,4 +140,31 @@ fn a_clone_of_a_machine_must_fit_its_creators_share() {
     // The simulator runs no machine, so this is as far as a clone gets.
     let answer = lab.world.exec(0, "vm clone m0 copy");
     assert_contains(&answer.text, "the machine is off");
+}
+
+#[test]
+fn an_operator_pays_for_distributed_clones_and_cannot_delete_the_snapshot_of_a_backup() {
+    let lab = &mut boot();
+    let mut greedy = Operator::create(lab, "greedy", "", 1);
+    lab.run("diststore start --replicas 1");
+    lab.wait_ms(500);
+    lab.run("storage create db --type distributed --size 2M");
+    lab.run("backup target add daily backups");
+    lab.run("backup create daily");
+    let listed = lab.run("storage snapshots");
+    let name = listed
+        .split_whitespace()
+        .find(|it| it.starts_with("backup:"));
+    let delete = format!("storage delete db@{}", name.unwrap());
+    assert_contains(&greedy.run(lab, &delete).unwrap_err(), "only an admin");
+    let forged = greedy.run(lab, "storage snapshot db backup:1");
+    assert_contains(&forged.unwrap_err(), "invalid name");
+
+    greedy.run(lab, "storage snapshot db monday").unwrap();
+    assert_contains(
+        &repeat(lab, &mut greedy, "storage clone monday c#"),
+        REFUSAL,
+    );
+    greedy.run(lab, "storage delete monday").unwrap();
+    greedy.run(lab, "storage delete db").unwrap();
 }

@@ -203,7 +203,7 @@ fn habits_work() {
         ("logs web --tail=5", "schedule logs: web|--tail|5"),
         ("mesh route add a --to b", "mesh routes add: a|--to|b"),
         ("logs --tail 5 web", "schedule logs: web|--tail|5"),
-        ("volumes remove a", "storage delete: a"),
+        ("volumes remove a", "storage delete: a|"),
         ("echo a --help", "echo: a|--help"),
     ] {
         assert_eq!(meaning(line), expected, "{line}");

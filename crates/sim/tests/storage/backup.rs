@@ -1,6 +1,7 @@
 //! Backups of whole clusters: to another RayOS over S3, and to a directory.
 
 use crate::{assert_contains, lan_node};
+use rayos_base::digest::Hex;
 use rayos_base::oneshot::channel;
 use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
@@ -64,7 +65,7 @@ fn sectors(world: &mut World, node: usize) -> impl Iterator<Item = (usize, &[u8]
 fn a_backup_on_s3_brings_back_a_cluster_that_lost_all_disks() {
     const URL: &str = "http://10.77.0.9:9000/vault/prod";
     const VIEW: &str = "kv get greeting; storage read disk 900G --count 16; storage keys get things a; storage keys get tree dir/b; \
-        storage read shared 200K --count 16; diststore volumes; diststore list; diststore get notes/a; \
+        storage read shared 200K --count 16; diststore list; diststore get notes/a; \
         containers images; containers secrets; sum data/deep/noise";
     let lan = Segment::new(0);
     let mut machines = Settings::founding_nodes(&lan, 3, "");
@@ -144,6 +145,8 @@ fn a_backup_on_s3_brings_back_a_cluster_that_lost_all_disks() {
     (0..3).for_each(|node| world.power_cycle(node));
     world.run_for(Duration::from_secs(3));
     assert_eq!(run(world, 0, VIEW), before);
+    let causal = "diststore volumes | where consistency=causal | where size_bytes=262144";
+    assert_contains(&run(world, 0, causal), "shared");
     let limited = "storage volumes | where tenant=2 | where requests_limit_per_s=50";
     assert_contains(&run(world, 0, limited), "attached");
     assert_contains(&run(world, 1, "storage keys get own a"), "MARKER8");
@@ -179,7 +182,7 @@ fn a_wrong_key_or_a_flipped_bit_is_detected_before_data_is_replaced() {
     );
     assert_fails(world, "backup target add second backups", "wrong key");
     // The longest encrypted file of the exchange partition is the chunk. It begins with its version.
-    let files = sectors(world, 0).filter(|it| (2048..18432).contains(&it.0) && it.1[0] == 3);
+    let files = sectors(world, 0).filter(|it| (2048..18432).contains(&it.0) && it.1[0] == 4);
     let sector = files
         .filter(|it| !it.1[..8].contains(&0))
         .max_by_key(|file| file.1.iter().rposition(|it| *it != 0));
@@ -242,7 +245,7 @@ fn a_schedule_keeps_the_newest_backups_and_warns_when_it_fails() {
     world.run_for(Duration::from_secs(220));
     assert_eq!(ids(world, "local"), [3, 2]);
     let status = run(world, 0, "status all");
-    assert_contains(&status, "the backup to absent has stopped");
+    assert_contains(&status, "the backup to absent runs on the leader");
     assert_contains(&status, "the backup to broken failed");
     run(world, 0, "rm blocked; backup target remove absent");
     world.run_for(Duration::from_secs(70));
@@ -250,13 +253,184 @@ fn a_schedule_keeps_the_newest_backups_and_warns_when_it_fails() {
 }
 
 #[test]
-fn a_backup_is_overdue_while_its_node_is_down() {
+fn another_node_takes_over_a_schedule_and_all_warn_when_it_is_overdue() {
     let machines = Settings::founding_nodes(&Segment::new(0), 3, "");
     let world = &mut World::with_formatted_disks(machines, Duration::from_secs(2));
     run(world, 0, "backup target add far other --every 1m --node 2");
+    run(
+        world,
+        0,
+        "backup target add broken blocked --every 1m --node 3",
+    );
+    run(world, 2, "put blocked");
     world.crash(1);
-    world.run_for(Duration::from_secs(220));
-    assert_contains(&run(world, 0, "status all"), "the backup to far is overdue");
+    world.run_for(Duration::from_secs(150));
+    let verified = [0, 2].map(|node| world.exec(node, "backup verify far").has_succeeded);
+    assert_ne!(verified[0], verified[1]);
+    let status = run(world, 0, "status all");
+    assert_contains(&status, "the backup to broken is overdue");
+    assert!(!status.contains("the backup to far"), "{status}");
+}
+
+/// Counts the snapshots of backups in the catalog's record of a volume.
+fn snapshot_count(world: &mut World, volume: &str) -> usize {
+    let database = world.kernel(0).cx().get::<Database>();
+    let catalog = database.table("diststore").unwrap().1.unwrap();
+    let record = catalog.get(format!("v/{volume}").as_bytes()).unwrap();
+    record.windows(7).filter(|it| *it == b"backup:").count()
+}
+
+#[test]
+fn a_volume_is_saved_by_its_changes_and_restored_alone() {
+    let world = &mut single();
+    run(
+        world,
+        0,
+        "diststore start --replicas 1; storage create db --type distributed --size 100G",
+    );
+    let mut prng = Prng::new(1);
+    for page in 0..100 {
+        let mut noise = [0; 100];
+        prng.fill(&mut noise);
+        run(
+            world,
+            0,
+            &format!("storage write db {}K {}", 8 * page, Hex(&noise)),
+        );
+    }
+    run(
+        world,
+        0,
+        "backup create local; storage write db 400K second; backup create local",
+    );
+    assert_eq!(ids(world, "local | where added_bytes>20000"), [1]);
+    assert_eq!(ids(world, "local | where added_bytes>1000"), [1]);
+    let view = |world: &mut World, name: &str| {
+        [8, 400].map(|kib| {
+            run(world, 0, &format!("storage read {name} {kib}K --count 16")).replacen(name, "", 1)
+        })
+    };
+    let saved = view(world, "db");
+    run(
+        world,
+        0,
+        "backup create local; storage write db 400K third; kv set a kept",
+    );
+    assert_eq!(snapshot_count(world, "db"), 1);
+
+    assert_fails(
+        world,
+        "backup restore local --volume db",
+        "would replace volume db",
+    );
+    assert_fails(
+        world,
+        "backup restore local --volume other",
+        "no such project or volume",
+    );
+    assert_fails(
+        world,
+        "backup restore local --as copy --force",
+        "--as needs",
+    );
+    run(world, 0, "backup restore local --volume db --as copy");
+    world.power_cycle(0);
+    world.run_for(Duration::from_secs(3));
+    assert_eq!(view(world, "copy"), saved);
+    assert_ne!(view(world, "db"), saved);
+    run(world, 0, "backup restore local --volume db --force");
+    assert_eq!(view(world, "db"), saved);
+    assert_eq!(run(world, 0, "kv get a"), "kept\n");
+
+    run(world, 0, "backup create local; backup target remove local");
+    assert!(world.run_until(SECOND, |it| snapshot_count(it, "db") == 0));
+}
+
+#[test]
+fn a_project_is_saved_at_one_instant_and_restored_alone() {
+    let machines = Settings::founding_nodes(&Segment::new(0), 3, "");
+    let world = &mut World::with_formatted_disks(machines, Duration::from_secs(2));
+    let program = programs::compile("hello").unwrap();
+    world.put_file(0, "hello.wasm", &program).unwrap();
+    run(world, 0, "diststore start; backup target add local backups");
+    for (node, project, short) in [(1, "shop", "db"), (2, "shop", "log"), (1, "blog", "db")] {
+        let name = format!("{project}-{short}");
+        let options = format!("--name {name} --project {project} --volume {name}:/data");
+        run(
+            world,
+            0,
+            &format!("schedule run hello.wasm -d --replicas 0 {options}"),
+        );
+        run(
+            world,
+            node,
+            &format!("storage create fs.{name} --type distributed --size 1M"),
+        );
+        run(world, node, &format!("storage write fs.{name} 0 old"));
+    }
+    let counts =
+        |world: &mut World| ["fs.shop-db", "fs.shop-log"].map(|it| snapshot_count(world, it));
+    world.feed(0, b"backup create local\n");
+    assert!(world.run_until(Duration::from_secs(5), |it| counts(it) != [0, 0]));
+    assert_eq!(counts(world), [1, 1]);
+    run(
+        world,
+        1,
+        "storage write fs.shop-db 0 new; storage write fs.blog-db 0 new",
+    );
+    world.run_for(Duration::from_secs(2));
+
+    let read = |world: &mut World, name: &str| {
+        run(world, 0, &format!("storage read fs.{name} 0 --count 3"))
+    };
+    let restore = "backup restore local --project shop";
+    assert_fails(world, restore, "would replace volume fs.shop-db");
+    let answer = run(world, 0, &format!("{restore} --as test"));
+    assert_contains(&answer, "contents: 2 distributed volumes\n");
+    assert_contains(&read(world, "test-db"), "old");
+    assert_contains(&read(world, "shop-db"), "new");
+    run(world, 0, "schedule delete shop-db; schedule delete blog-db");
+    run(world, 0, &format!("{restore} --force"));
+    assert_contains(&read(world, "shop-db"), "old");
+    assert_contains(&read(world, "blog-db"), "new");
+    run(world, 0, "schedule delete shop-db");
+    assert!(!world.exec(0, "schedule delete blog-db").has_succeeded);
+}
+
+#[test]
+fn a_volume_that_is_unavailable_keeps_its_last_state_and_stops_no_other() {
+    let machines = Settings::founding_nodes(&Segment::new(0), 3, "");
+    let world = &mut World::with_formatted_disks(machines, Duration::from_secs(2));
+    run(
+        world,
+        0,
+        "diststore start --replicas 1; backup target add local backups --keep 1",
+    );
+    for (node, name) in [(1, "away"), (0, "here")] {
+        run(
+            world,
+            node,
+            &format!("storage create {name} --type distributed --size 1M"),
+        );
+        run(world, node, &format!("storage write {name} 0 old"));
+    }
+    run(world, 0, "backup create local; storage write here 0 new");
+    world.crash(1);
+    world.run_for(Duration::from_secs(5));
+    let answer = world.try_exec(0, "backup create local", Duration::from_secs(300));
+    assert_contains(&answer.unwrap().text, "left out: volume away");
+    assert_contains(&run(world, 0, "status all"), "left out volume away");
+    for (name, text) in [("away", "old"), ("here", "new")] {
+        run(
+            world,
+            0,
+            &format!("backup restore local --volume {name} --as {name}2"),
+        );
+        assert_contains(
+            &run(world, 0, &format!("storage read {name}2 0 --count 3")),
+            text,
+        );
+    }
 }
 
 #[test]

@@ -8,6 +8,7 @@ pub mod log;
 mod power_cut;
 mod replicas;
 mod schedulers;
+mod snapshots;
 mod versions;
 mod volume_client;
 mod waits;

@@ -11,11 +11,13 @@ use rayos_platform::memory::guest::GuestMemory;
 use rayos_volumes::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use rayos_volumes::{BLOCK_BYTES, BLOCK_SECTORS, VolumeOperation};
 
-/// `SIZE_MAX`, `SEG_MAX`, `BLK_SIZE`, `FLUSH` and `TOPOLOGY`. Only local volumes also have `DISCARD`.
+/// `SIZE_MAX`, `SEG_MAX`, `BLK_SIZE`, `FLUSH` and `TOPOLOGY`. Writable disks also have `DISCARD`.
 pub(crate) const FEATURES: u64 = 1 << 1 | 1 << 2 | 1 << 6 | FLUSH | 1 << 10;
 pub const READ_ONLY: u64 = 1 << 5;
 const FLUSH: u64 = 1 << 9;
 pub const DISCARD: u64 = 1 << 13;
+/// Served as a discard, so only for a disk whose discards are never skipped. Linux zeroes partial blocks itself.
+pub const WRITE_ZEROES: u64 = 1 << 14;
 
 pub const SECTOR_BYTES: usize = 512;
 pub(crate) const SEGMENTS_MAX: usize = 256;
@@ -29,18 +31,17 @@ const TYPE_OUT: u32 = 1;
 const TYPE_FLUSH: u32 = 4;
 const TYPE_GET_ID: u32 = 8;
 const TYPE_DISCARD: u32 = 11;
+const TYPE_WRITE_ZEROES: u32 = 13;
 
 const STATUS_OK: u8 = 0;
 const STATUS_IOERR: u8 = 1;
 const STATUS_UNSUPP: u8 = 2;
 
 /// The words of `virtio_blk_config`.
-pub fn config_space(blocks: u64, sector_bytes: usize) -> [u32; 12] {
-    let sectors = blocks * BLOCK_SECTORS;
+pub fn config_space(blocks: u64, sector_bytes: usize) -> [u32; 15] {
     let per_block = (BLOCK_BYTES / sector_bytes) as u32;
-    let mut words = [0; 12];
-    words[0] = sectors as u32;
-    words[1] = (sectors >> 32) as u32;
+    let mut words = [0; 15];
+    set_capacity(&mut words, blocks);
     words[2] = SEGMENT_BYTES_MAX as u32;
     words[3] = SEGMENTS_MAX as u32;
     // `blk_size`, then `physical_block_exp` and `min_io_size`.
@@ -49,7 +50,17 @@ pub fn config_space(blocks: u64, sector_bytes: usize) -> [u32; 12] {
     words[9] = DISCARD_SECTORS_MAX;
     words[10] = 1;
     words[11] = BLOCK_SECTORS as u32;
+    // `max_write_zeroes_sectors`, `max_write_zeroes_seg` and `write_zeroes_may_unmap`.
+    words[12] = DISCARD_SECTORS_MAX;
+    words[13] = 1;
+    words[14] = 1;
     words
+}
+
+pub const fn set_capacity(config_space: &mut [u32], blocks: u64) {
+    let sectors = blocks * BLOCK_SECTORS;
+    config_space[0] = sectors as u32;
+    config_space[1] = (sectors >> 32) as u32;
 }
 
 struct GuestDiskRequest {
@@ -253,6 +264,16 @@ fn parse(
             let Range { start, end } = sectors(segment as u64, count)?;
             let whole_blocks = start.next_multiple_of(BLOCK_SECTORS)..end - end % BLOCK_SECTORS;
             (VolumeOperation::Discard, whole_blocks)
+        }
+        TYPE_WRITE_ZEROES if features & WRITE_ZEROES != 0 && readable == size_of::<u128>() => {
+            let segment = read_at(HEADER_BYTES)?;
+            let count = (segment >> 64) as u32;
+            let zeroed = sectors(segment as u64, count.into())?;
+            let is_aligned = (zeroed.start | zeroed.end).is_multiple_of(BLOCK_SECTORS);
+            if count > DISCARD_SECTORS_MAX || !is_aligned {
+                return Err(STATUS_UNSUPP);
+            }
+            (VolumeOperation::Discard, zeroed)
         }
         _ => return Err(STATUS_UNSUPP),
     };

@@ -84,7 +84,7 @@ pub struct VmDevices {
     pub transports: [GuestTransport; DEVICE_COUNT],
     pub card: NetworkCard,
     #[serde(skip)]
-    pub disk_configs: [[u32; 12]; DISKS.len()],
+    pub disk_configs: [[u32; 15]; DISKS.len()],
     pub balloon: Balloon,
     pub gpu: GuestGpu,
     keyboard_select: [u8; 2],

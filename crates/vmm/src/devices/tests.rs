@@ -1,6 +1,6 @@
 //! Device tests with well-behaved and malicious drivers.
 
-use super::disk_request::RequestPart;
+use super::disk_request::{RequestPart, WRITE_ZEROES};
 use super::network_card::GuestFilter;
 use super::packet::PacketLayout;
 use super::*;
@@ -139,6 +139,21 @@ fn a_disk_takes_only_whole_sectors_that_it_has() {
             memory.read_array(DATA + 15 + u64::from(writable)),
             Some([status])
         );
+    }
+}
+
+#[test]
+fn a_disk_zeroes_whole_blocks_or_refuses() {
+    for (sector, count, blocks, status) in
+        [(8, 16, Some(1..3), 0), (8, 17, None, 2), (72, 16, None, 1)]
+    {
+        let (mut transport, mut memory) = queue_with(0, &[(32, 1), (1, 2)]);
+        transport.driver_features = WRITE_ZEROES;
+        memory.write(DATA, &bytes_of(&[13, 0, 0, 0, sector, 0, count, 1]));
+        let chain = transport.pop_available(0, &memory).unwrap();
+        let parts = RequestPart::split(chain, 0, 10, &mut transport, &mut memory);
+        assert_eq!(parts.first().map(RequestPart::blocks), blocks);
+        assert_eq!(memory.read_array(DATA + 32), Some([status]));
     }
 }
 

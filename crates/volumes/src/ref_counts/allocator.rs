@@ -99,6 +99,11 @@ impl RefCounts {
         Some(first)
     }
 
+    /// Reserves a block that was written before the mount. Nothing may have been allocated yet.
+    pub(crate) fn reserve(&mut self, block: u32) {
+        self.allocator.reserved.insert(block..block + 1);
+    }
+
     /// Gives `count` reserved blocks their first reference.
     pub(crate) fn claim(&mut self, first: u32, count: u32) {
         self.allocator.reserved.remove(first..first + count);

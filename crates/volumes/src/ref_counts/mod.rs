@@ -44,7 +44,7 @@ pub(crate) const SPACE_BUFFERS: usize = 16;
 const READ_AHEAD_MAX: usize = 8;
 /// The maximum number of pages that a commit changes in one pass.
 const PAGES_PER_PASS: usize = 32;
-/// A transaction that changes this many leaves is committed, to bound the time that its commit takes.
+/// On a small machine, a transaction that changes this many leaves is committed, to bound the time that this takes.
 const LEAVES_LARGE: usize = 128;
 
 /// A page is not in memory. It is being read, or the space map is about to be rebuilt.
@@ -71,6 +71,8 @@ pub(crate) struct RefCounts {
     in_flight: BTreeMap<SpacePage, SpaceEntry>,
     pub buffers: Vec<Buffer>,
     clock: u64,
+    /// The number of map pages that a transaction may change. It may change as many leaves.
+    pub dirty_pages_max: usize,
     open: Deltas,
     /// The deltas of the committing transaction that are not in the leaves yet.
     sealed: Deltas,
@@ -133,6 +135,7 @@ impl RefCounts {
             root,
             is_valid: root.used > 0,
             buffers: core::mem::take(&mut self.buffers),
+            dirty_pages_max: self.dirty_pages_max,
             ..Self::default()
         };
     }
@@ -250,13 +253,18 @@ impl RefCounts {
         self.open.has_decrements
     }
 
+    pub(crate) fn delta_count(&self) -> usize {
+        self.open.by_block.len()
+    }
+
     pub(crate) fn can_fit(&self, deltas: usize) -> bool {
         self.open.by_block.len() + deltas <= VOLUME_DELTAS_MAX
     }
 
     /// Whether the open transaction should be committed. Background work then waits, which leaves space for requests.
     pub(crate) fn is_large(&self) -> bool {
-        !self.can_fit(VOLUME_DELTAS_MAX / 2) || self.open.leaves.len() >= LEAVES_LARGE
+        !self.can_fit(VOLUME_DELTAS_MAX / 2)
+            || self.open.leaves.len() >= LEAVES_LARGE.max(self.dirty_pages_max)
     }
 
     /// Makes the open transaction write the next stored leaf from block `cursor` on, and the pages above it, to all

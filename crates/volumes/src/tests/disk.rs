@@ -71,6 +71,13 @@ impl Image {
     }
 
     fn write(&mut self, first: u64, data: &[u8]) {
+        // So zeroes take no memory in a sparse image.
+        let mut blocks = (first..)
+            .step_by(BLOCK_SECTORS as usize)
+            .zip(data.chunks(BLOCK_BYTES));
+        if blocks.all(|(sector, bytes)| self.block(sector) == bytes) {
+            return;
+        }
         for (sector, bytes) in (first..).zip(data.as_chunks().0) {
             let before = core::mem::replace(self.sector_mut(sector), *bytes);
             let versions = self.unflushed.entry(sector);

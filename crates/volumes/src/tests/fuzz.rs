@@ -3,7 +3,7 @@
 use super::super::*;
 use super::audit::locate_space_page;
 use super::{FIRST, MemoryJournal, Rig};
-use crate::row::JournalRow;
+use crate::row::{JournalRow, WriteIntent};
 use crate::space_map::SpacePage;
 use crate::table::{TreeRoot, VolumeTable};
 use rayos_base::crc32c::crc32c;
@@ -260,6 +260,31 @@ fn a_forged_space_map_gives_errors_and_no_panic_and_no_endless_search() {
         let journal = MemoryJournal::of(generation, rows.into_iter());
         let mut forged = Rig::with(images, journal, prng, spare);
         forged.mount();
+        try_everything(&mut forged);
+        spare = forged.into_memory();
+    }
+}
+
+#[test]
+fn forged_intents_give_errors_and_no_panic_and_no_endless_replay() {
+    let rig = populated();
+    let table = &rig.volumes.pool.table;
+    let mut spare = Vec::new();
+    for seed in 0..100 {
+        let mut prng = Prng::new(seed);
+        let forge = |_| {
+            JournalRow::Intent(WriteIntent {
+                volume: 1 + prng.below(4) as u32,
+                block: prng.next_u64() as u32 >> prng.below(32),
+                pool_block: 1 + prng.below(255) as u32,
+                crc: 0,
+            })
+        };
+        let rows = table.rows().chain((0..2 * seed).map(forge));
+        let journal = MemoryJournal::of(table.generation(), rows);
+        let mut forged = Rig::with(rig.disks.images.clone(), journal, prng, spare);
+        forged.mount();
+        assert!(!forged.volumes.is_mounting());
         try_everything(&mut forged);
         spare = forged.into_memory();
     }

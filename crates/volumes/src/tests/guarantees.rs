@@ -3,6 +3,7 @@
 use super::super::*;
 use super::audit::audit;
 use super::{Rig, name};
+use core::ops::Range;
 use std::vec::Vec;
 
 #[test]
@@ -18,32 +19,66 @@ fn reads_return_written_data_and_zeroes_elsewhere() {
     audit(&rig, 0);
 }
 
-#[test]
-fn a_seek_finds_the_blocks_written_after_a_generation_also_after_a_mount() {
-    let mut rig = Rig::with_db(1, 4096, 1 << 30);
-    // The discards make more pages new than the cache holds.
-    let old = || (0..120).map(|it| it * 252);
-    old().for_each(|it| rig.write("db", it, &[1, 2], false).unwrap());
-    assert_eq!(rig.flush("db"), Ok(()));
-    assert_eq!(rig.write("db", 1 << 29, &[3], false), Ok(()));
-    let since = rig.volumes.durable_generation();
-    for block in old() {
-        assert_eq!(
-            rig.execute("db", VolumeOperation::Discard, block, 1),
-            Ok(())
-        );
-    }
-    assert_eq!(rig.flush("db"), Ok(()));
-    let mut rig = rig.cut();
-    assert_eq!(rig.write("db", 253, &[4], false), Ok(()));
+fn changes(rig: &mut Rig, base: ChangeBase, mut blocks: Range<u64>) -> Vec<(Range<u64>, bool)> {
     let volume = rig.volumes.volume_named(rig.owner, "db").unwrap();
-    let mut rest = 0..1 << 30;
-    for expected in [Some(253), Some(1 << 29), None] {
-        while rig.volumes.seek_written(volume, &mut rest, since) == Err(VolumeError::Busy) {
+    let mut extents = Vec::new();
+    while !blocks.is_empty() {
+        let mut found = |extent, is_hole| extents.push((extent, is_hole));
+        if let Err(error) = rig
+            .volumes
+            .list_changes(volume, base, &mut blocks, &mut found)
+        {
+            assert_eq!(error, VolumeError::Busy);
             rig.run_until_idle();
         }
-        assert_eq!(rest.next(), expected);
     }
+    extents
+}
+
+#[test]
+fn changes_since_a_commit_or_a_fork_are_listed_also_after_a_power_cut() {
+    const FAR: u64 = 1 << 29;
+    let mut rig = Rig::with_db(1, 1024, 2 * FAR);
+    assert_eq!(
+        changes(&mut rig, ChangeBase::Generation(9), 5..FAR),
+        [(5..FAR, true)]
+    );
+    for block in [0, 252, 504] {
+        assert_eq!(rig.write("db", block, &[1, 2, 3], false), Ok(()));
+    }
+    assert_eq!(rig.commit("db"), Ok(()));
+    let commit = ChangeBase::Generation(rig.volumes.durable_generation());
+    assert_eq!(rig.write("db", 1, &[4], false), Ok(()));
+    assert_eq!(rig.fork("db", "old"), Ok(()));
+    assert_eq!(rig.execute("db", VolumeOperation::Discard, 504, 3), Ok(()));
+    assert_eq!(rig.write("db", FAR, &[5, 6], true), Ok(()));
+    let mut rig = rig.cut();
+    let fork = ChangeBase::Volume(rig.volumes.volume_named(rig.owner, "old").unwrap());
+    assert_eq!(
+        changes(&mut rig, fork, 0..2 * FAR),
+        [(504..507, true), (FAR..FAR + 2, false)]
+    );
+    assert_eq!(
+        changes(&mut rig, commit, 0..600),
+        [(1..2, false), (3..252, true), (504..600, true)]
+    );
+    assert_eq!(
+        changes(&mut rig, commit, FAR..FAR + 1),
+        [(FAR..FAR + 1, false)]
+    );
+    assert_eq!(
+        changes(&mut rig, ChangeBase::Empty, 1..FAR),
+        [(1..3, false), (252..255, false)]
+    );
+}
+
+#[test]
+fn a_volume_is_forked_in_a_full_pool() {
+    let mut rig = Rig::with_db(6, 256, 1000);
+    rig.fill_pool();
+    assert_eq!(rig.fork("db", "copy"), Ok(()));
+    let all = audit(&rig.cut(), 0);
+    assert_eq!(all.volumes["copy"], all.volumes["db"]);
 }
 
 #[test]
@@ -200,7 +235,8 @@ fn disk_removal_at_any_point_completes_all_requests_and_corrupts_nothing() {
         assert_eq!(rig.write("db", 3, &[7, 8], true), Ok(()));
         let mut submitted = 0;
         for block in 0..6 {
-            let data = rig.buffer();
+            let mut data = rig.buffer();
+            data.bytes_mut().fill(0);
             let write = VolumeOperation::Write { is_synced: true };
             submitted += usize::from(
                 rig.submit("db", write, 300 + block * 300, 2, Some(data))

@@ -5,6 +5,7 @@ mod concurrency;
 mod disk;
 mod fuzz;
 mod guarantees;
+mod intents;
 mod keys;
 mod limits;
 mod model;
@@ -31,6 +32,7 @@ use std::vec::Vec;
 
 /// The pool's first sector. It is not zero, so that tests catch code that forgets to add this offset.
 pub(crate) const FIRST: u64 = 24;
+const LOG_HEADERS_BYTES: usize = 84;
 
 fn name(text: &str) -> crate::VolumeName {
     crate::VolumeName::truncated(text)
@@ -45,6 +47,8 @@ pub(crate) struct MemoryJournal {
     pub next: u64,
     pub checkpoint_every: usize,
     pub sectors: u64,
+    /// What a real log would write: two copies of each record and its headers, in whole sectors.
+    pub written_bytes: usize,
 }
 
 pub(crate) struct Rig {
@@ -95,6 +99,7 @@ impl MemoryJournal {
 impl Journal for MemoryJournal {
     fn append(&mut self, record: &[u8]) -> Result<Lsn, JournalError> {
         self.next += 1;
+        self.written_bytes += 2 * (LOG_HEADERS_BYTES + record.len()).next_multiple_of(512);
         self.records.push((self.next, record.to_vec()));
         Ok(Lsn(self.next))
     }
@@ -250,6 +255,7 @@ impl Rig {
     }
 
     pub(crate) fn step(&mut self) {
+        self.volumes.grow_cache(&mut self.disks);
         self.volumes
             .step(self.now, &mut self.disks, &mut self.journal);
     }
@@ -406,6 +412,10 @@ impl Rig {
         self.execute(volume, VolumeOperation::Flush, 0, 0)
     }
 
+    pub(crate) fn commit(&mut self, volume: &str) -> Result<(), VolumeError> {
+        self.execute(volume, VolumeOperation::Commit, 0, 0)
+    }
+
     pub(crate) fn change(&mut self, change: VolumeChange) -> Result<(), VolumeError> {
         let id = self.volumes.submit_change(self.owner, change)?;
         self.run_until(|volumes| volumes.poll_change(id))
@@ -435,6 +445,12 @@ impl Rig {
             name,
             user: self.user,
         })
+    }
+
+    pub(crate) fn fork(&mut self, from: &str, to: &str) -> Result<(), VolumeError> {
+        let from = name(from);
+        let name = name(to);
+        self.change(VolumeChange::Fork { from, name })
     }
 
     pub(crate) fn delete(&mut self, target: &str) -> Result<(), VolumeError> {

@@ -191,3 +191,19 @@ fn a_clone_counts_the_shared_blocks_that_it_overwrites_as_new() {
     assert_eq!(rig.execute("root", VolumeOperation::Discard, 2, 2), Ok(()));
     assert_eq!(new_blocks(&rig), 3);
 }
+
+#[test]
+fn distributed_storage_takes_no_slots_from_others() {
+    let mut rig = Rig::new(1, 2048, 1);
+    rig.owner = VolumeOwner::Diststore;
+    for number in 0..rig.volumes.pool.diststore_volumes_max() {
+        assert_eq!(rig.create(&format!("v{number}"), 1), Ok(()));
+    }
+    for owner in VolumeOwner::ALL {
+        rig.owner = owner;
+        assert_eq!(
+            rig.create("more", 1).is_err(),
+            owner == VolumeOwner::Diststore
+        );
+    }
+}

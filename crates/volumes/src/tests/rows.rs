@@ -1,11 +1,11 @@
 //! Table rows survive a round trip.
 
-use crate::limits::{VOLUME_DIRTY_PAGES_MAX, VOLUMES_MAX};
+use crate::limits::{VOLUME_DIRTY_TREES_MAX, VOLUMES_MAX};
 use crate::owner::VolumeOwner;
 use crate::page::BlockPointer;
 use crate::row::{
     BlockMapTree, JournalRecord, JournalRow, PoolRow, RowError, SnapshotRow, SpaceMapRow,
-    VolumeKind, VolumeLimits, VolumeName, VolumeRow,
+    VolumeKind, VolumeLimits, VolumeName, VolumeRow, WriteIntent,
 };
 use crate::share::Charge;
 use rayos_base::subject::UserId;
@@ -44,6 +44,7 @@ fn rows() -> vec::Vec<JournalRow> {
         blocks: 1 << 20,
         tree: tree(),
         latest_snapshot: 11,
+        family: 9,
         limits: VolumeLimits {
             requests_per_s: Some(100),
             bytes_per_s: None,
@@ -84,6 +85,13 @@ fn rows() -> vec::Vec<JournalRow> {
             },
         ),
         JournalRow::ChargedBlocks(10, 15),
+        JournalRow::Intent(WriteIntent {
+            volume: 10,
+            block: 16,
+            pool_block: 17,
+            crc: 18,
+        }),
+        JournalRow::IntentsCommitted(19),
         JournalRow::TableBegin,
         JournalRow::TableContinue,
         JournalRow::TableEnd,
@@ -139,7 +147,7 @@ fn a_full_record_takes_no_part_of_a_row() {
 #[test]
 fn the_roots_of_all_changed_volumes_fit_into_one_record() {
     let mut record = JournalRecord::new(1);
-    for slot in VOLUMES_MAX - VOLUME_DIRTY_PAGES_MAX..VOLUMES_MAX {
+    for slot in VOLUMES_MAX - VOLUME_DIRTY_TREES_MAX..VOLUMES_MAX {
         assert_eq!(record.push(&JournalRow::Tree(slot, 1, tree())), Ok(()));
         assert_eq!(record.push(&JournalRow::ChargedBlocks(1, 1)), Ok(()));
     }

@@ -3,7 +3,7 @@
 use super::super::*;
 use super::audit::audit;
 use super::model::Model;
-use super::{FIRST, Rig, name};
+use super::{FIRST, Rig, fill, name};
 use crate::members::MemberState;
 use crate::space_map::SpacePage;
 use rayos_base::tenant::Tenant;
@@ -257,6 +257,7 @@ fn a_damaged_volume_stays_degraded_after_detach() {
 fn a_scrub_is_accepted_during_a_counting_walk() {
     let mut rig = populated(1);
     assert_eq!(rig.write("db", 900, &[1], true), Ok(()));
+    assert_eq!(rig.commit("db"), Ok(()));
     // Make the walk wait for the disk.
     rig.volumes.pool.cache.clear();
     while rig.volumes.view().running.is_none() {
@@ -312,4 +313,112 @@ fn a_lost_map_page_is_not_reported_after_the_pool_is_unmounted() {
     rig.volumes.unmount();
     rig.run_until_idle();
     assert_eq!(rig.volumes.view().lost_pages, 0);
+}
+
+#[test]
+fn a_write_that_waits_for_its_map_when_a_resync_begins_reaches_the_member() {
+    let mut rig = Rig::new(1, 512, 2);
+    assert_eq!(rig.create("db", 70_000), Ok(()));
+    rig.volumes.pool.members.set_state(1, MemberState::Stale);
+    assert_eq!(rig.write("db", 0, &[1], true), Ok(()));
+    rig.run_until_idle();
+    rig.volumes.pool.cache.clear();
+    let mut data = rig.buffer();
+    fill(serve::block_mut(&mut data, 0), 7);
+    let write = VolumeOperation::Write { is_synced: true };
+    assert!(rig.submit("db", write, 0, 1, Some(data)).is_ok());
+    let misses = rig.volumes.view().page_misses;
+    rig.run_until(|volumes| (volumes.view().page_misses > misses).then_some(()));
+    assert_eq!(scrub(&mut rig).mode, ScrubMode::Resync(1));
+    assert_eq!(audit(&rig, 1).volumes["db"][&0], 7);
+}
+
+/// `db` and eight forks of it, each made after another write.
+fn with_forks(members: usize) -> Rig {
+    let mut rig = Rig::new(1, 512, members);
+    rig.owner = VolumeOwner::Diststore;
+    assert_eq!(rig.create("db", 70_000), Ok(()));
+    assert_eq!(rig.write("db", 240, &[9; 30], true), Ok(()));
+    for number in 1..=8 {
+        assert_eq!(rig.fork("db", &std::format!("f{number}")), Ok(()));
+        assert_eq!(rig.write("db", 240 + number, &[number], true), Ok(()));
+    }
+    rig.run_until_idle();
+    rig
+}
+
+fn problem_count(rig: &Rig) -> usize {
+    let mut count = 0;
+    rig.volumes.visit_problems(&mut |_, _| count += 1);
+    count
+}
+
+#[test]
+fn a_scrub_and_a_resync_visit_the_blocks_that_forks_share_once() {
+    let mut rig = with_forks(2);
+    // Only later forks still have the old block.
+    assert_eq!(rig.write("f1", 247, &[77], true), Ok(()));
+    for deleted in ["f4", "db"] {
+        assert_eq!(rig.delete(deleted), Ok(()));
+        rig.run_until_idle();
+        rig.volumes.pool.cache.clear();
+        let used = u64::from(rig.volumes.pool.counts.used()) - 1;
+        assert_eq!(scrub(&mut rig).checked, used);
+        rig.volumes.pool.members.set_state(0, MemberState::Stale);
+        rig.disks.images[0].bytes.fill(0xbb);
+        assert_eq!(scrub(&mut rig).repaired, used);
+        assert_eq!(audit(&rig, 0), audit(&rig, 1));
+    }
+}
+
+#[test]
+fn a_lost_block_degrades_exactly_the_forks_that_share_it() {
+    let mut rig = with_forks(1);
+    let intact = scrub(&mut rig).checked;
+    let block = pool_block_of(&mut rig, 245);
+    rig.corrupt(0, block);
+    let progress = scrub(&mut rig);
+    assert_eq!((progress.lost, progress.checked), (1, intact + 3));
+    assert_eq!(problem_count(&rig), 4);
+}
+
+#[test]
+fn an_image_is_degraded_until_its_last_lost_block_is_rewritten() {
+    for is_cut in [false, true] {
+        let mut rig = with_forks(1);
+        for block in [250, 260] {
+            let at = pool_block_of(&mut rig, block);
+            rig.corrupt(0, at);
+            assert!(rig.read("db", block, 1).is_err());
+        }
+        assert_eq!(rig.fork("db", "damaged"), Ok(()));
+        assert!(rig.read("damaged", 250, 1).is_err());
+        assert_eq!(rig.delete("damaged"), Ok(()));
+        assert_eq!(rig.write("db", 260, &[9], true), Ok(()));
+        rig.run_until_idle();
+        assert_eq!(problem_count(&rig), 1);
+        assert_eq!(rig.write("db", 250, &[9], true), Ok(()));
+        assert_eq!(rig.commit("db"), Ok(()));
+        if is_cut {
+            rig = rig.cut();
+        }
+        rig.run_until_idle();
+        assert_eq!(problem_count(&rig), 0);
+        assert_eq!(rig.live(0).state, VolumeState::Available);
+    }
+}
+
+#[test]
+fn a_recheck_gives_way_to_a_scrub_and_clears_no_damage() {
+    let mut rig = with_forks(1);
+    let block = pool_block_of(&mut rig, 269);
+    rig.corrupt(0, block);
+    assert!(rig.read("db", 269, 1).is_err());
+    assert_eq!(rig.write("db", 0, &[9], true), Ok(()));
+    rig.run_until(|volumes| volumes.view().running.filter(|it| it.checked > 0));
+    assert_eq!(rig.volumes.scrub.start(&rig.volumes.pool), Ok(()));
+    while rig.run_event() {
+        assert!(rig.live(0).is_damaged);
+    }
+    assert_eq!(rig.volumes.view().scrubbed.map(|it| it.lost), Some(1));
 }

@@ -13,9 +13,9 @@ use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
 use std::vec::Vec;
 
-const TEBIBYTE: u64 = (1 << 40) / BLOCK_BYTES as u64;
+pub(super) const TEBIBYTE: u64 = (1 << 40) / BLOCK_BYTES as u64;
 
-fn sparse(seed: u64, blocks: u64, members: usize) -> Rig {
+pub(super) fn sparse(seed: u64, blocks: u64, members: usize) -> Rig {
     let images = std::vec![Image::sparse(FIRST + blocks * BLOCK_SECTORS); members];
     let journal = MemoryJournal {
         checkpoint_every: 40,
@@ -33,7 +33,7 @@ fn scatter(rig: &mut Rig) {
 }
 
 /// Cuts the power, and runs the next mount until the pool is ready.
-fn remount(rig: Rig) -> Rig {
+pub(super) fn remount(rig: Rig) -> Rig {
     let mut rig = rig.cut_without_mount();
     rig.begin_mount();
     rig.run_until(|volumes| volumes.is_ready().then_some(()));
@@ -65,6 +65,7 @@ fn creating_and_mounting_a_pool_cost_the_same_at_any_size_and_with_any_data() {
             assert_eq!(rig.write("db", at << 20, &[at + 1], true), Ok(()));
             scatter(&mut rig);
         }
+        assert_eq!(rig.commit("db"), Ok(()));
         let used = rig.volumes.view().used_bytes;
         let mut rig = remount(rig);
         assert_eq!(rig.disks.executed, [2, 0, 0]);
@@ -99,7 +100,8 @@ fn sequential_writes_are_contiguous_and_a_commit_flushes_once() {
     let mut end = 1 << 24;
     for at in (0..3000).step_by(tags.len()) {
         let [_, writes, flushes] = rig.disks.executed;
-        assert_eq!(rig.write("db", at, &tags, true), Ok(()));
+        assert_eq!(rig.write("db", at, &tags, false), Ok(()));
+        assert_eq!(rig.commit("db"), Ok(()));
         // The data, up to four map pages, and up to five pages of the space map.
         assert!(rig.disks.executed[1] - writes <= 10);
         assert_eq!(rig.disks.executed[2] - flushes, 1);
@@ -134,6 +136,7 @@ fn a_transaction_may_change_more_pages_than_the_cache_holds() {
     assert_eq!(rig.snapshot("db", "all"), Ok(()));
     // Copying the shared leaf adds a reference to each of its blocks.
     assert_eq!(rig.write("db", 0, &[7], true), Ok(()));
+    assert_eq!(rig.commit("db"), Ok(()));
     assert_eq!(rig.volumes.pool.counts.usage().used, Some(blocks));
     let mut rig = rig.cut();
     audit(&rig, 0);
@@ -195,6 +198,7 @@ fn deletions_wait_while_too_many_trees_are_being_freed() {
     assert_eq!(rig.snapshot("db", "first"), Ok(()));
     // Hold up the reaper behind a page that it may not read yet.
     assert_eq!(rig.write("db", 0, &[8], true), Ok(()));
+    assert_eq!(rig.commit("db"), Ok(()));
     rig.volumes.pool.cache.clear();
     rig.volumes.pool.retry.until = Some(rig.now + Duration::from_secs(3600));
     let began = rig.now;
@@ -232,11 +236,14 @@ fn a_commit_that_finds_the_space_map_damaged_still_succeeds() {
     assert_eq!(rig.create("db", 10), Ok(()));
     assert_eq!(rig.write("db", 0, &[7], true), Ok(()));
     let block = rig.volumes.pool.look_up(0, 0).unwrap().block;
+    assert_eq!(rig.commit("db"), Ok(()));
     rig.volumes.pool.counts.seek(1 << 24);
     assert_eq!(rig.write("db", 1, &[8], true), Ok(()));
+    assert_eq!(rig.commit("db"), Ok(()));
     rig.corrupt_space_page(0, SpacePage::covering(0, block));
     let mut rig = remount(rig);
     assert_eq!(rig.write("db", 0, &[9], true), Ok(()));
+    assert_eq!(rig.commit("db"), Ok(()));
     assert_eq!(rig.volumes.pool.table.space_map().unwrap().root.used, 0);
     assert_eq!(audit(&rig.cut(), 0).volumes["db"], [(0, 9), (1, 8)].into());
 }
@@ -252,6 +259,7 @@ fn a_scrub_repairs_the_space_map() {
             blocks.push(rig.volumes.pool.look_up(0, at).unwrap().block);
             scatter(&mut rig);
         }
+        assert_eq!(rig.commit("db"), Ok(()));
         rig.corrupt_space_page(0, SpacePage::covering(0, blocks[1]));
         let mut rig = remount(rig);
         assert_eq!(rig.volumes.scrub.start(&rig.volumes.pool), Ok(()));
@@ -265,6 +273,7 @@ fn a_scrub_repairs_the_space_map() {
 fn a_disk_reset_delays_a_read_of_the_space_map_and_loses_nothing() {
     let mut rig = Rig::with_db(1, 512, 600);
     assert_eq!(rig.write("db", 0, &[7], true), Ok(()));
+    assert_eq!(rig.commit("db"), Ok(()));
     let mut rig = remount(rig);
     let data = rig.buffer();
     let write = VolumeOperation::Write { is_synced: true };

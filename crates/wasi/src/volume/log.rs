@@ -4,7 +4,7 @@
 //! over the whole tree, while programs go on changing it. Once that is complete, the older region is obsolete.
 //!
 //! A frame begins at a block: `MAGIC`, the CRC-32C of the rest, the length of the body (32 bits), a sequence number
-//! (64 bits), and a `FrameBody` in postcard's encoding.
+//! (64 bits), the blocks of a region (32 bits), and a `FrameBody` in postcard's encoding.
 
 use super::{PAGE, PAGE_BYTES, REQUEST_BLOCKS_MAX};
 use crate::tree::{FileTree, Inode, InodeContent, InodeTimes};
@@ -186,27 +186,45 @@ pub(super) struct FrameBody {
 
 pub(super) struct Frame<'a> {
     pub sequence: u64,
+    pub region_blocks: u32,
     pub body: &'a [u8],
 }
 
 impl<'a> Frame<'a> {
-    const HEADER_BYTES: usize = 24;
+    const HEADER_BYTES: usize = 28;
+
+    /// Reads `region_blocks` even from a torn frame. It is the same in all frames of a volume.
+    pub(super) fn region_blocks_of(bytes: &[u8]) -> Option<u32> {
+        let header = bytes.get(..Self::HEADER_BYTES)?.strip_prefix(MAGIC)?;
+        header.last_chunk().copied().map(u32::from_le_bytes)
+    }
 
     /// Returns `None` for blocks that hold no frame, or a torn one.
     pub(super) fn parse(bytes: &'a [u8]) -> Option<Self> {
         let (crc, checked) = bytes.strip_prefix(MAGIC)?.split_first_chunk()?;
         let (length, rest) = checked.split_first_chunk()?;
         let (sequence, rest) = rest.split_first_chunk()?;
+        let (region_blocks, rest) = rest.split_first_chunk()?;
         let (body, padding) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
         let sequence = u64::from_le_bytes(*sequence);
         let is_intact =
             crc32c(&checked[..checked.len() - padding.len()]) == u32::from_le_bytes(*crc);
-        is_intact.then_some(Self { sequence, body })
+        is_intact.then_some(Self {
+            sequence,
+            region_blocks: u32::from_le_bytes(*region_blocks),
+            body,
+        })
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let length = (self.body.len() as u32).to_le_bytes();
-        let checked = [&length[..], &self.sequence.to_le_bytes(), self.body].concat();
+        let checked = [
+            &length[..],
+            &self.sequence.to_le_bytes(),
+            &self.region_blocks.to_le_bytes(),
+            self.body,
+        ]
+        .concat();
         let mut bytes = [&MAGIC[..], &crc32c(&checked).to_le_bytes(), &checked].concat();
         bytes.resize(self.blocks() as usize * PAGE_BYTES, 0);
         bytes
@@ -291,6 +309,7 @@ impl Log {
         };
         let frame = Frame {
             sequence: self.next_sequence,
+            region_blocks: self.region_blocks as u32,
             body: &postcard::to_allocvec(&body).ok()?,
         };
         let position = self.position()?;

@@ -81,8 +81,10 @@ pub struct VolumeBudget {
     pub cache_bytes: usize,
     /// For names, inodes and extents.
     pub memory_bytes: usize,
-    /// The free blocks of a pool that takes discards, or `None` for a distributed volume.
-    pub pool_blocks: Option<u64>,
+    /// How many more blocks the pools that hold the volume can store.
+    pub pool_blocks: u64,
+    /// The size of the volume, which may grow.
+    pub volume_blocks: u64,
 }
 
 struct Commit {
@@ -101,6 +103,7 @@ pub struct FileVolume {
     /// Inodes that ended programs have left open.
     pub released: Vec<InodeId>,
     log: Log,
+    blocks: u64,
     is_populated: bool,
     reads: VecDeque<Range<u64>>,
     loaded: Vec<(u64, Option<Page>)>,
@@ -121,12 +124,13 @@ fn pages_of(bytes: &[u8]) -> impl Iterator<Item = Page> {
 }
 
 impl FileVolume {
-    fn new(tree: FileTree, log: Log, is_populated: bool) -> Self {
+    fn new(tree: FileTree, log: Log, blocks: u64, is_populated: bool) -> Self {
         Self {
             memory_bytes: tree.memory_bytes(),
             tree: Some(tree),
             released: Vec::new(),
             log,
+            blocks,
             is_populated,
             reads: VecDeque::new(),
             loaded: Vec::new(),
@@ -169,7 +173,11 @@ impl FileVolume {
         self.memory_bytes = tree.memory_bytes();
         let has_changes = tree.version() > self.sealed_version;
         let backing = backing_of(tree);
-        backing.headroom_blocks = budget.pool_blocks.unwrap_or(u64::MAX);
+        backing.headroom_blocks = budget.pool_blocks;
+        if budget.volume_blocks > self.blocks {
+            backing.free.insert(self.blocks..budget.volume_blocks);
+            self.blocks = budget.volume_blocks;
+        }
         let capacity = budget.cache_bytes.max(CACHE_BYTES_MIN) / PAGE_BYTES;
         let mut has_progress = !self.loaded.is_empty()
             || backing.saved_version != self.saved_version
@@ -204,16 +212,13 @@ impl FileVolume {
             self.commit_at = self.commit_at.into_iter().chain([now + delay]).min();
         }
         if self.commit.is_none() && self.commit_at.take_if(|it| *it <= now).is_some() {
-            self.commit = Some(
-                self.seal(budget.pool_blocks.is_some())
-                    .ok_or(MountError::Damaged)?,
-            );
+            self.commit = Some(self.seal().ok_or(MountError::Damaged)?);
             has_progress = true;
         }
         Ok(has_progress)
     }
 
-    fn seal(&mut self, can_discard: bool) -> Option<Commit> {
+    fn seal(&mut self) -> Option<Commit> {
         let tree = self.tree.as_mut()?;
         let is_first = replace(&mut self.sealed_version, tree.version()) == 0;
         let changes = take(&mut backing_of(tree).transaction);
@@ -222,7 +227,6 @@ impl FileVolume {
         let mut requests = VecDeque::new();
         let dirty = Vec::from_iter(take(&mut backing.cache.dirty));
         backing.committing = Some(dirty.len());
-        // Aligned requests touch few chunks of a distributed volume.
         for run in dirty.chunk_by(|one, next| one + 1 == *next && next % REQUEST_BLOCKS_MAX != 0) {
             requests.push_back(BlockRequest {
                 operation: BlockOperation::Write,
@@ -239,7 +243,7 @@ impl FileVolume {
             pages: pages_of(&frame).collect(),
         });
         let freed = take(&mut backing.freed);
-        if can_discard && (is_first || !freed.is_empty()) {
+        if is_first || !freed.is_empty() {
             // A power cut may have left data in any free block.
             let unused = backing
                 .free

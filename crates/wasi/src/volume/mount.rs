@@ -16,8 +16,9 @@ use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_base::heap::{TryGrow, can_allocate};
 
-/// Each region of the log takes this fraction of the volume. Only what is written takes space in the pool.
+/// Each region of the log takes this fraction of a new volume. Only what is written takes space in the pool.
 pub(super) const REGION_DIVISOR: u64 = 16;
+const REGION_BLOCKS_MIN: u64 = VOLUME_BYTES_MIN / PAGE / REGION_DIVISOR;
 /// The heap that the records of one frame can take.
 const FRAME_HEAP_BYTES: usize = 1 << 20;
 
@@ -119,6 +120,15 @@ impl VolumeMount {
     fn probe(&mut self, region: usize, bytes: &[u8]) -> Result<(), MountError> {
         if !bytes.starts_with(MAGIC) && bytes.iter().take(PAGE_BYTES).any(|it| *it != 0) {
             return Err(MountError::UnknownFormat);
+        }
+        // The log stays where it is when the volume grows.
+        if region == 0
+            && let Some(blocks) = Frame::region_blocks_of(bytes).map(u64::from)
+        {
+            if !(REGION_BLOCKS_MIN..=self.blocks / REGION_DIVISOR).contains(&blocks) {
+                return Err(Damaged);
+            }
+            self.log.region_blocks = blocks;
         }
         self.first_sequences[region] = Frame::parse(bytes).map(|it| it.sequence);
         self.stage = match self.first_sequences {
@@ -265,7 +275,12 @@ impl VolumeMount {
         }
         tree.used -= backing.memory_bytes();
         tree.backing = Some(backing);
-        Ok(FileVolume::new(self.tree, self.log, self.is_populated))
+        Ok(FileVolume::new(
+            self.tree,
+            self.log,
+            self.blocks,
+            self.is_populated,
+        ))
     }
 }
 

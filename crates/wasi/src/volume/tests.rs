@@ -83,11 +83,12 @@ impl Rig {
                 }
             }
         }
-        let pool_blocks = Some(self.pool_blocks - self.disk.len() as u64);
+        let pool_blocks = self.pool_blocks - self.disk.len() as u64;
         let budget = VolumeBudget {
             cache_bytes: 0,
             memory_bytes: 64 << 20,
             pool_blocks,
+            volume_blocks: self.blocks,
         };
         let has_progress = self.volume.step(Instant::ZERO, budget).unwrap();
         self.in_flight
@@ -245,6 +246,24 @@ fn a_full_volume_or_pool_gives_enospc_until_a_file_is_deleted() {
 }
 
 #[test]
+fn a_volume_grows_while_it_is_mounted_and_keeps_its_log() {
+    let mut rig = Rig::new(4096);
+    let id = rig.create("a").unwrap();
+    let write = |rig: &mut Rig, page: u64| rig.run(|it| it.write(id, page * PAGE, b"x", 1));
+    let count = (0..).take_while(|it| write(&mut rig, *it).is_ok()).count() as u64;
+    rig.blocks *= 20;
+    rig.step();
+    // So many commits pass through both regions of the log.
+    for page in count..count + 140 {
+        assert_eq!(write(&mut rig, page), Ok(1));
+        rig.sync();
+        if page.is_multiple_of(20) {
+            assert_eq!(listing(rig.after_power_cut().tree()), listing(rig.tree()));
+        }
+    }
+}
+
+#[test]
 fn files_that_grow_together_have_few_extents() {
     let mut rig = Rig::new(1 << 20);
     let files = ["a", "b", "c"].map(|it| rig.create(it).unwrap());
@@ -288,6 +307,7 @@ fn foreign_data_and_forged_logs_are_refused_or_harmless() {
         body[at / 3] = [0, 1, 255][at % 3];
         let frame = log::Frame {
             sequence: 0,
+            region_blocks: 256,
             body: &body,
         }
         .encode();

@@ -1,5 +1,7 @@
 //! Linux images from the stock registry; `tests/images` builds them.
 
+mod postgres;
+
 use std::io;
 use std::net::{TcpListener, TcpStream};
 use std::process::Command;
@@ -142,18 +144,24 @@ impl RegistrySite {
             registry,
             scratch,
         };
-        // A node has its address in the cluster before DHCP has given it the way to the host.
-        let probe = format!("net fetch http://10.0.2.2:{}/v2/", site.registry.port);
-        for node in (1..=node_count).rev() {
-            site.nodes.at = node;
-            site.wait_for(&probe, "OK")?;
-        }
-        site.wait_for("kv set ready yes", "OK")?;
+        site.wait_until_ready()?;
         site.run(&format!(
             "containers registry set 10.0.2.2:{}",
             site.registry.port
         ))?;
         Ok(site)
+    }
+
+    /// Waits until all nodes reach the host and the store. Further commands go to node 1.
+    fn wait_until_ready(&mut self) -> Result<()> {
+        // A node has its address in the cluster before DHCP has given it the way to the host.
+        let probe = format!("net fetch http://10.0.2.2:{}/v2/", self.registry.port);
+        for node in self.nodes.cluster.node_numbers() {
+            self.nodes.at = node;
+            self.wait_for(&probe, "OK")?;
+        }
+        self.nodes.at = 1;
+        self.wait_for("kv set ready yes", "OK")
     }
 
     fn expect(&mut self, line: &str, is_ok: bool, text: &str) -> Result<()> {
@@ -214,10 +222,37 @@ impl RegistrySite {
 
     fn database_node(&mut self) -> Result<u8> {
         const LINE: &str = "schedule containers | match db- | where state=ready";
-        self.wait_for(LINE, "db-")?;
-        Ok(self.nodes.query_rows(LINE)?[0]["node"]
-            .as_u64()
-            .context("no node")? as u8)
+        // After a boot, the listing fails at first, and then shows the old replica for a moment.
+        poll::until("the database's node", WITHIN, || {
+            let rows = self.nodes.query_rows(LINE).unwrap_or_default();
+            let node = rows.first().and_then(|it| it["node"].as_u64());
+            Ok(node.map(|it| it as u8))
+        })
+    }
+
+    /// Waits until the pool of each of three nodes uses an amount that `holds`.
+    fn wait_for_pools(&mut self, holds: impl Fn(usize, u64) -> bool) -> Result<()> {
+        poll::until("the use of the pools", WITHIN, || {
+            let mut pools = self.pool_use()?.into_iter().enumerate();
+            Ok(pools
+                .all(|(index, bytes)| holds(index, bytes))
+                .then_some(()))
+        })
+    }
+
+    fn pool_use(&mut self) -> Result<Vec<u64>> {
+        let mut all = Vec::new();
+        for node in 1..=3 {
+            let status = self
+                .nodes
+                .cluster
+                .run(node, "storage status | json")?
+                .output;
+            let (_, rest) = status.split_once("\"used_bytes\":").context("no pool")?;
+            let (bytes, _) = rest.split_once(',').context("no number")?;
+            all.push(bytes.parse()?);
+        }
+        Ok(all)
     }
 
     /// Waits until the writer has committed this many rows, and returns how many it has.
@@ -389,7 +424,7 @@ fn a_busy_container_survives_pauses_of_the_emulator() -> Result<()> {
 
 #[test]
 #[ignore = "it takes many minutes"]
-fn postgresql_keeps_every_committed_row_when_its_node_is_killed() -> Result<()> {
+fn a_project_and_its_client_outlive_the_node_of_its_database() -> Result<()> {
     compile::host_compiler()?;
     let mut site = RegistrySite::boot(3, 1280)?;
     site.registry.push_debian_images()?;
@@ -400,7 +435,7 @@ fn postgresql_keeps_every_committed_row_when_its_node_is_killed() -> Result<()> 
     )?;
     site.put_secret("writer", WRITER)?;
     site.put_file("shop.yml", COMPOSE)?;
-    site.run("containers apply shop.yml --detach")?;
+    site.run("schedule apply shop.yml --detach")?;
     site.wait_for_web_services()?;
     let victim = site.database_node()?;
     site.nodes.at = victim % 3 + 1;
@@ -412,6 +447,49 @@ fn postgresql_keeps_every_committed_row_when_its_node_is_killed() -> Result<()> 
     site.wait_for_rows(committed + 3)?;
     ensure!(site.database_node()? != victim);
     site.wait_for_web_services()
+}
+
+#[test]
+#[ignore = "it writes more than a gigabyte to three pools"]
+fn a_volume_grows_under_postgresql_and_a_deleted_file_leaves_all_pools() -> Result<()> {
+    const DATA: &str = "/var/lib/postgresql/data";
+    let mut plan = ClusterConfig::new(3);
+    plan.disk_bytes = 8 << 30;
+    let mut site = RegistrySite::boot_with(plan, 1280)?;
+    site.registry.push_debian_images()?;
+    site.wait_for("diststore start --replicas 3", "started")?;
+    site.put_secret("writer", WRITER)?;
+    site.run(&format!(
+        "schedule run postgres:1 --name shop-db -d --env POSTGRES_PASSWORD=sesame --expose 5432 --volume db:{DATA} --disk 1G"
+    ))?;
+    site.nodes.at = site.database_node()?;
+    site.run("containers run postgres:1 --name writer --memory 128M --secret writer --connect shop-db:5432 -- sh /run/secrets/writer")?;
+    site.wait_for_rows(3)?;
+    let rows = site.nodes.query_rows("containers list | match shop-db")?;
+    let name = rows[0]["name"].as_str().context("no name")?;
+    let exec = format!("containers exec -u root {name}");
+    // A restart would lose this file.
+    site.run(&format!("{exec} touch /same-machine"))?;
+
+    let small = site.pool_use()?;
+    site.run("storage resize ext4.db --size 20G")?;
+    site.wait_for(&format!("{exec} df -BG --output=size {DATA}"), "20G")?;
+    site.wait_for_pools(|index, bytes| bytes < small[index] + (100 << 20))?;
+    let too_much = format!("{exec} sh -c 'fallocate -l 10G {DATA}/huge; rm {DATA}/huge; sync'");
+    site.expect(&too_much, true, "No space left")?;
+
+    // The file is larger than the volume was.
+    for _ in 0..20 {
+        site.run(&format!(
+            "{exec} sh -c 'yes | head -c 64M >> {DATA}/large && sync'"
+        ))?;
+    }
+    let full = site.pool_use()?;
+    site.run(&format!("{exec} rm {DATA}/large"))?;
+    site.wait_for_pools(|index, bytes| bytes + (1 << 30) <= full[index])?;
+    let committed = site.wait_for_rows(3)?;
+    site.wait_for_rows(committed + 3)?;
+    site.run(&format!("{exec} ls /same-machine"))
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! `bench disk`: compares virtio disk I/O in RayOS and Linux (with fio).
 
 pub mod image;
-mod linux_guest;
+pub mod linux_guest;
 pub mod load;
 
 use std::cell::RefCell;

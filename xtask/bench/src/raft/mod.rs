@@ -18,6 +18,7 @@ use super::runs::{Metric, NamedSystem, Report, SystemUnderTest, compare};
 
 /// The disk must hold several of etcd's 64 MiB files.
 const SHAPE: GuestShape = GuestShape {
+    cores: 1,
     memory_mib: 512,
     disk_mib: 1024,
     is_sparse: false,

@@ -21,6 +21,7 @@ use client::{Connection, Credentials};
 const NOTE: &str = "Guests have one core, 1 GiB and a sparse disk; clients reach them through QEMU's user network, by HTTP with signed payloads. Eight clients, spread over the nodes, move objects of 4 KiB; one client moves objects of 64 MiB. Every object has new contents. All systems sync before they answer. RayOS and Garage keep a replica on each node; MinIO on three nodes keeps two data shards and one parity shard. The guests that are not measured stand still.";
 
 const SHAPE: GuestShape = GuestShape {
+    cores: 1,
     memory_mib: 1024,
     disk_mib: 16 << 10,
     is_sparse: true,

@@ -10,7 +10,7 @@ use crate::security::users::S3Key;
 use crate::security::users::{User, record_revocations};
 use crate::subsystem::*;
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::report::Report;
 use rayos_base::time::Duration;
@@ -65,7 +65,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
         "undrain" [NODE] "let a drained node hold replicas again", ADMINISTER, mutating(drain);
         "scrub" [] "check and compare all replicas, and repair them", ADMINISTER, mutating(scrub);
     },
-).with_examples(&["diststore start --replicas 3", "diststore keys create backup", "diststore put photos/note.txt hello", "diststore list photos/"])];
+).with_examples(&["diststore start --replicas 3", "diststore keys create backup", "diststore put photos/note.txt hello", "diststore list photos/", "storage create db --type distributed --size 8M", "storage schedules add db --every 1h --keep 24"])];
 
 fn node(cx: &KernelContext) -> Result<&ObjectNode, Failure> {
     let reason = || match cx.get::<Database>().load() {
@@ -138,17 +138,22 @@ fn nodes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
             .filter(|it| it.has_replica_on(*number))
             .count();
         let disk = heartbeat.and_then(|it| it.disk);
+        let has_volumes = node
+            .volumes()
+            .list()
+            .values()
+            .any(|it| it.has_replica_on(*number));
         let state = match disk {
             Some(disk) if !disk.is_writable => "read-only",
             _ if record.is_out => "given up",
             None => "down",
-            _ if record.is_drained && shards > 0 => "draining",
+            _ if record.is_drained && (shards > 0 || has_volumes) => "draining",
             _ if record.is_drained => "drained",
             _ => "up",
         };
         table.row(cells! {
             *number, state, shards, disk.map(|it| it.used_bytes), disk.map(|it| it.free_bytes),
-            heartbeat.map(|it| it.unscrubbed.count()), heartbeat.map(|it| it.damaged.count())
+            heartbeat.map(|it| it.unscrubbed.count() + it.unscrubbed_volumes), heartbeat.map(|it| it.damaged.count())
         });
     }
     Ok(())
@@ -166,12 +171,17 @@ fn shards(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 }
 
 fn volumes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let map = node(cx)?.map();
-    let mut table = report.table("volumes", columns![name size_bytes consistency attached_to]);
-    for (name, volume) in &map.volumes {
-        table.row(
-            cells! { name.as_str(), volume.extent.bytes, volume.consistency.name(), volume.writer },
-        );
+    let node = node(cx)?;
+    let columns =
+        columns![name size_bytes used_bytes health in_sync snapshots consistency attached_to];
+    let mut table = report.table("volumes", columns);
+    for (name, volume) in node.volumes().list().iter() {
+        let health = node.volumes().health(volume);
+        let in_sync = Vec::from_iter(volume.in_sync_nodes().iter().map(u8::to_string));
+        table.row(cells! {
+            name.as_str(), volume.bytes, volume.used_bytes, health.name(), in_sync.join(",").as_str(),
+            volume.snapshots.len(), volume.consistency.name(), volume.writer
+        });
     }
     Ok(())
 }

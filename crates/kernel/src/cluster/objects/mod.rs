@@ -1,11 +1,10 @@
 //! The distributed storage subsystem.
 //!
 //! Connects the engine in `rayos_objects` to its peers, pool, catalog and clients in each tick.
-//!
-//! The volume that holds this node's replicas is sparse and as large as the address space. Its block map is therefore
-//! the only index needed, and no index is kept in memory.
 
 mod commands;
+mod replicas;
+mod volume_space;
 
 pub(crate) use commands::start_storage;
 
@@ -16,35 +15,32 @@ use crate::net::network::Network;
 use crate::net::tls::TlsPort;
 use crate::security::Security;
 use crate::storage::Storage;
-use crate::subsystem::{KernelContext, Machine, RequestHealth, Subsystem, SubsystemEntry, uses};
+use crate::subsystem::{KernelContext, RequestHealth, Subsystem, SubsystemEntry, uses};
 use alloc::boxed::Box;
+use alloc::rc::Rc;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::mem::{replace, take};
-use rayos_base::buffer::Buffer;
 use rayos_base::failure::Failure;
 use rayos_base::log::Level;
 use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
-use rayos_block::IoPriority;
 use rayos_objects::catalog::{CatalogSwap, CatalogTable};
-use rayos_objects::chunk::{BLOCK_BYTES, CHUNK_COUNT, STORED_CHUNK_BLOCKS, WriteKind};
+use rayos_objects::chunk::BLOCK_BYTES;
 use rayos_objects::error::{ObjectStoreError, ObjectStoreResult};
-use rayos_objects::map::PlacementMap;
-use rayos_objects::node::{ObjectNode, ObjectStoreEngine, ReplicaIoKind, ReplicaIoSender};
-use rayos_objects::peer::{ChunkError, ReplicaDiskStatus};
-use rayos_objects::replica::CHUNK_LOCKS_MAX;
+use rayos_objects::node::{ObjectNode, ObjectStoreEngine};
+use rayos_objects::volume::{SuspendedWrites, VolumeList, WriteKind};
 use rayos_objects::*;
 use rayos_peer::{CLUSTER_PEER_MESSAGES_MAX, CLUSTER_SHORT_MESSAGES, ClusterChannel};
 use rayos_socket::stream::Alpn;
 use rayos_tcp::ServicePorts;
 use rayos_volumes::{
-    DamageKind, DistributedAction, DistributedChange, DistributedVolume, VolumeCaller,
-    VolumeChange, VolumeCompletion, VolumeError, VolumeId, VolumeKind, VolumeName, VolumeOperation,
-    VolumeOwner, VolumeRequest, VolumeState, Volumes,
+    DistributedAction, DistributedChange, DistributedVolume, VolumeCaller, VolumeCompletion,
+    VolumeError, VolumeName, VolumeOperation, VolumeRequest, Volumes,
 };
+use replicas::{PoolReplicas, volume_name};
 
 uses!(ObjectStore: Security, Storage, Network, Cluster, Database);
 
@@ -60,14 +56,13 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Keeps a small catalog in the store even if the quota is low for a while.
 const MEMTABLE_BYTES_MIN: usize = 128 * 1024;
 
-const STORED_BYTES: usize = STORED_CHUNK_BLOCKS as usize * BLOCK_BYTES;
-
 type PendingSwap = (Receiver<SystemResult>, Sender<ObjectStoreResult<bool>>);
 
 pub(crate) struct ObjectStore {
     /// The running engine, or `None` until the catalog contains a cluster map.
     running: Option<Box<Running>>,
-    local: ReplicaVolume,
+    local: PoolReplicas,
+    suspended: SuspendedWrites,
     refresh_at: Instant,
     /// The S3 ports, while they are open only to say that the store is loading.
     loading_ports: Option<ServicePorts>,
@@ -82,8 +77,8 @@ struct Running {
     ports: ServicePorts,
     is_listening: bool,
     server: s3::S3Server,
-    /// Epoch of the volume list last published to the storage subsystem.
-    listed_epoch: u64,
+    /// The volumes last published to the storage subsystem.
+    listed: VolumeList,
     /// Last logged values: the damaged chunk count, and whether the disk is unusable.
     logged: (u64, bool),
     /// Whether another tick is needed, because this one left work for a subsystem that runs earlier.
@@ -105,13 +100,14 @@ fn update_for(swap: CatalogSwap) -> TableUpdate {
     if swap.writes.is_empty() {
         return update;
     }
-    // Exempt updates of the cluster map from the client quota. Failed nodes can then be replaced even after S3 clients
+    // Exempt the map and the volumes from the client quota. Failed nodes can then be replaced even after S3 clients
     // have filled the catalog. Exempt leases too, because it takes one to move records out of the store.
-    if swap
-        .writes
-        .iter()
-        .all(|(field, _)| field != catalog::MAP_FIELD && !field.starts_with("w/"))
-    {
+    let is_exempt = |field: &str| {
+        field == catalog::MAP_FIELD
+            || field.starts_with(volume::VOLUME_FOLDER)
+            || field.starts_with("w/")
+    };
+    if !swap.writes.iter().any(|it| is_exempt(&it.0)) {
         update = update.for_client();
     }
     for (field, value) in swap.expected {
@@ -149,7 +145,8 @@ impl ObjectStore {
     fn new() -> Self {
         Self {
             running: None,
-            local: ReplicaVolume::default(),
+            local: PoolReplicas::default(),
+            suspended: SuspendedWrites::default(),
             refresh_at: Instant::ZERO,
             loading_ports: None,
             health: RequestHealth::new("distributed storage", "diststore nodes"),
@@ -184,6 +181,7 @@ impl ObjectStore {
     /// Starts the engine once the catalog contains a cluster map, and stops it if this node's disk disappears.
     fn refresh(&mut self, cx: &mut KernelContext) {
         if let Some(running) = self.running.take_if(|_| !cx.get::<Database>().is_running()) {
+            self.suspended = running.engine.node.volumes().suspend();
             running.stop(cx);
         }
         if self.running.is_none() {
@@ -193,6 +191,13 @@ impl ObjectStore {
                 .is_some()
             {}
             self.running = Running::new(cx);
+            if let Some(running) = &self.running {
+                running
+                    .engine
+                    .node
+                    .volumes()
+                    .resume(take(&mut self.suspended));
+            }
         }
         if let Some(running) = &mut self.running {
             self.local
@@ -211,6 +216,8 @@ impl ObjectStore {
                 .catalog
                 .store_bytes
                 .set(Some(store_bytes));
+            cx.get_mut::<Storage>().volumes.distributed.space =
+                volume_space::list(&running.engine.node);
             running.log_damage(cx);
             running.maybe_listen(cx);
         }
@@ -230,7 +237,7 @@ impl Running {
             ports: ServicePorts::default(),
             is_listening: false,
             server: s3::S3Server::new(cx.capacity(Capacity::S3Requests)),
-            listed_epoch: 0,
+            listed: VolumeList::default(),
             logged: (0, false),
             wants_tick: false,
         }))
@@ -295,7 +302,7 @@ impl Running {
         }
     }
 
-    fn step(&mut self, cx: &mut KernelContext, local: &mut ReplicaVolume) {
+    fn step(&mut self, cx: &mut KernelContext, local: &mut PoolReplicas) {
         let now = cx.now();
         let node = self.engine.node.clone();
         let wall_secs = cx.clock.at(now).map_or(0, |it| it.as_secs());
@@ -332,10 +339,9 @@ impl Running {
             self.swaps.push((receiver, reply));
         }
         self.wants_tick = cx.with(|storage: &mut Storage, cx| {
-            let has_submitted = local.submit(&node, &mut storage.volumes, &mut *cx.machine);
-            let has_scanned = local.scan(&node, &mut storage.volumes);
+            let has_progress = local.step(&node, &mut storage.volumes, &mut *cx.machine);
             let has_completed = self.complete_requests(&mut storage.volumes);
-            has_submitted || has_scanned || has_completed
+            has_progress || has_completed
         });
         self.transmit(cx);
     }
@@ -371,13 +377,13 @@ impl Running {
         });
     }
 
-    fn take_work(&mut self, volumes: &mut Volumes, local: &mut ReplicaVolume) {
+    fn take_work(&mut self, volumes: &mut Volumes, local: &mut PoolReplicas) {
         let node = &self.engine.node;
-        let distributed = &mut volumes.distributed;
-        for done in distributed.replica_done.drain(..) {
-            local.on_done(done);
+        for done in take(&mut volumes.distributed.replica_done) {
+            local.on_done(done, volumes);
             node.tasks.notify();
         }
+        let distributed = &mut volumes.distributed;
         for request in distributed.requests.drain(..) {
             let receiver = start_request(node, &request);
             self.requests.push((request, receiver));
@@ -394,7 +400,35 @@ impl Running {
                         node.volumes().create(name.to_string(), bytes, user).await
                     }
                     DistributedAction::Attach => node.volumes().attach(name.to_string()).await,
+                    DistributedAction::Grow { bytes, user } => {
+                        let grown = volume_space::grow(&node, &name, bytes, user).await;
+                        return reply.send(grown);
+                    }
                     DistributedAction::Delete => node.volumes().delete(name.to_string()).await,
+                    DistributedAction::Snapshot {
+                        snapshot,
+                        has_quota,
+                    } => {
+                        let names = Vec::from([name.to_string()]);
+                        node.volumes().snapshot(names, snapshot, has_quota).await
+                    }
+                    DistributedAction::Restore { snapshot } => {
+                        node.volumes().rollback(name.to_string(), snapshot).await
+                    }
+                    DistributedAction::Clone {
+                        volume,
+                        snapshot,
+                        user,
+                    } => {
+                        node.volumes()
+                            .clone_snapshot(volume, snapshot, name.to_string(), user)
+                            .await
+                    }
+                    DistributedAction::DeleteSnapshot { snapshot } => {
+                        node.volumes()
+                            .delete_snapshot(name.to_string(), snapshot)
+                            .await
+                    }
                 };
                 reply.send(result.map_err(Failure::from));
             });
@@ -403,17 +437,18 @@ impl Running {
 
     /// Completes finished volume requests; returns whether there were any.
     fn complete_requests(&mut self, volumes: &mut Volumes) -> bool {
-        let map = self.engine.node.map();
         let before = self.requests.len();
-        if self.listed_epoch != map.epoch {
-            self.listed_epoch = map.epoch;
-            let listed_epoch = map.volumes.iter().map(|(name, it)| DistributedVolume {
+        let current = self.engine.node.volumes().list();
+        if !Rc::ptr_eq(&self.listed, &current) {
+            self.listed = current;
+            let listed = self.listed.iter().map(|(name, it)| DistributedVolume {
                 name: VolumeName::truncated(name),
                 id: it.id as u32,
-                blocks: it.extent.bytes / BLOCK_BYTES as u64,
+                blocks: it.bytes / BLOCK_BYTES as u64,
+                used_bytes: it.used_bytes,
                 is_attached: it.writer == self.engine.node.number,
             });
-            volumes.distributed.volumes = Some(listed_epoch.collect());
+            volumes.distributed.volumes = Some(listed.collect());
         }
         for (mut request, receiver) in self
             .requests
@@ -430,6 +465,7 @@ impl Running {
                 ObjectStoreError::NoQuorum | ObjectStoreError::NoCatalog => {
                     VolumeError::Unreachable(it.text())
                 }
+                ObjectStoreError::Full => VolumeError::NoSpace,
                 _ => VolumeError::Distributed(it.text()),
             });
             volumes.on_distributed_done(VolumeCompletion { request, result });
@@ -452,20 +488,27 @@ fn start_request(
         VolumeOperation::Write { .. } => request.data.as_ref(),
         _ => None,
     };
-    let data = data.map(|it| it.bytes()[..length].to_vec());
+    let data = data.map_or_else(Vec::new, |it| it.bytes()[..length].to_vec());
     let kind = match (request.caller, operation) {
         (VolumeCaller::Files, VolumeOperation::Write { is_synced: true }) => WriteKind::Log,
         _ => WriteKind::Data,
     };
     node.spawn(async move |node| {
-        if operation == VolumeOperation::Read {
-            return node.volumes().read(id, blocks).await;
-        }
-        if let Some(data) = data {
-            node.volumes().write_as(kind, id, blocks, &data).await?;
-        }
-        if operation != (VolumeOperation::Write { is_synced: false }) {
-            node.volumes().flush(id).await?;
+        let volumes = node.volumes();
+        match operation {
+            VolumeOperation::Read => return volumes.read(id, blocks).await,
+            VolumeOperation::Discard => volumes.discard(id, blocks).await?,
+            VolumeOperation::Flush | VolumeOperation::Commit => volumes.flush(id).await?,
+            VolumeOperation::Write { is_synced } => {
+                // Unlike a pool, replicas may keep any subset of the unflushed writes. A log must not precede its data.
+                if kind == WriteKind::Log {
+                    volumes.flush(id).await?;
+                }
+                volumes.write_as(kind, id, blocks, data).await?;
+                if is_synced {
+                    volumes.flush(id).await?;
+                }
+            }
         }
         Ok(Vec::new())
     })
@@ -510,7 +553,7 @@ impl Subsystem for ObjectStore {
 
     fn is_quiesced(&self, _: &KernelContext) -> bool {
         self.node()
-            .is_none_or(|it| it.state().early_writes.unreplicated.is_empty())
+            .is_none_or(|it| it.state().volumes.early_writes.used_permits() == 0)
     }
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
@@ -519,13 +562,20 @@ impl Subsystem for ObjectStore {
             let text = format_args!("bucket {bucket} has no space left in its share of the disks");
             visit("diststore nodes", text);
         }
-        let Some(map) = self.node().map(ObjectNode::map) else {
+        let Some(volumes) = self.node().map(|it| it.volumes().list()) else {
             return;
         };
-        for (name, volume) in &map.volumes {
-            if map.has_lost_blocks(volume) {
+        for (name, volume) in volumes.iter() {
+            if let Some(snapshot) = volume.stranded_snapshots().next() {
                 let text = format_args!(
-                    "volume {name} has lost blocks in a rescue; delete and restore it"
+                    "snapshot {name}@{} is only on nodes that are away; bring one back, or delete it",
+                    snapshot.name
+                );
+                visit("storage snapshots", text);
+            }
+            if volume.is_lost() {
+                let text = format_args!(
+                    "volume {name} was lost in a rescue; look for it in an earlier backup"
                 );
                 visit("diststore volumes", text);
             }
@@ -535,9 +585,12 @@ impl Subsystem for ObjectStore {
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
         let Some(running) = &self.running else { return };
         let map = running.engine.node.map();
+        let volumes = running.engine.node.volumes().list();
+        let snapshots: usize = volumes.values().map(|it| it.snapshots.len()).sum();
         let state = running.engine.node.state();
         visit(&usage!(DISTSTORE_NODES_MAX, used: map.nodes.len()));
-        visit(&usage!(DISTSTORE_VOLUMES_MAX, used: map.volumes.len()));
+        visit(&usage!(DISTSTORE_VOLUMES_MAX, used: volumes.len()));
+        visit(&usage!(DISTSTORE_SNAPSHOTS_MAX, used: snapshots));
         visit(
             &usage!(DISTSTORE_SERVED_MAX, used: state.replica.served.used_permits(), refused: state.counters.refused),
         );
@@ -564,182 +617,5 @@ impl Subsystem for ObjectStore {
                 Value::Gauge(at_risk as u64),
             )],
         );
-    }
-}
-
-#[derive(Default)]
-pub(crate) struct ReplicaVolume {
-    /// The volume that holds this node's replicas, and the disk ID by which the cluster map knows it.
-    volume: Option<(VolumeId, u32)>,
-    /// A disk that is unwritable because a page of its block map is damaged.
-    broken: Option<u32>,
-    /// The I/O buffers, which are allocated on first use and then reused.
-    buffers: Vec<Buffer>,
-    replies: [Option<ReplicaIoSender>; CHUNK_LOCKS_MAX],
-}
-
-fn volume_name(map: &PlacementMap) -> VolumeName {
-    VolumeName::format(format_args!("diststore-{:08x}", map.id))
-}
-
-impl ReplicaVolume {
-    /// Finds or creates the volume, and updates the node's disk status.
-    pub(crate) fn refresh(&mut self, node: &ObjectNode, volumes: &mut Volumes) {
-        let name = volume_name(&node.map());
-        let pool = volumes.view();
-        let mut used_bytes = None;
-        volumes.visit_volumes(VolumeOwner::Diststore, &mut |it| {
-            if *it.name == name && !matches!(it.state, VolumeState::Created | VolumeState::Deleted)
-            {
-                used_bytes = Some(it.referenced_bytes);
-            }
-        });
-        let found = volumes
-            .volume_named(VolumeOwner::Diststore, &name)
-            .ok()
-            .zip(volumes.pool_id());
-        if found.is_none()
-            && let Ok(change) = volumes.submit_change(
-                VolumeOwner::Diststore,
-                VolumeChange::Create {
-                    name,
-                    kind: VolumeKind::Block,
-                    bytes: CHUNK_COUNT * STORED_BYTES as u64,
-                    user: None,
-                },
-            )
-        {
-            volumes.forget_change(change);
-        }
-        let found = found.map(|(volume, pool)| (volume, volume.number() ^ pool as u32));
-        if self.volume != found {
-            self.volume = found;
-            node.state().replica.damaged.clear();
-        }
-        node.state().own.disk =
-            found
-                .zip(used_bytes)
-                .map(|((_, id), used_bytes)| ReplicaDiskStatus {
-                    id,
-                    is_writable: pool.lost_pages == 0 && self.broken != Some(id),
-                    used_bytes,
-                    free_bytes: pool.free_bytes,
-                    pool_bytes: pool.size_bytes,
-                });
-    }
-
-    /// Submits queued disk requests; returns whether any was dequeued.
-    pub(crate) fn submit(
-        &mut self,
-        node: &ObjectNode,
-        volumes: &mut Volumes,
-        machine: &mut dyn Machine,
-    ) -> bool {
-        let mut state = node.state();
-        let mut has_progress = false;
-        while volumes.available_request_slots() > 0
-            && let Some(number) = self.replies.iter().position(Option::is_none)
-            && let Some((io, reply)) = state.replica.disk_requests.pop_front()
-        {
-            let volume = self.volume.filter(|(_, disk)| *disk == io.disk);
-            let buffer = if volume.is_some() {
-                self.buffers
-                    .pop()
-                    .or_else(|| machine.take_buffer(STORED_BYTES))
-            } else {
-                None
-            };
-            let (Some((volume, _)), Some(mut buffer)) = (volume, buffer) else {
-                if volume.is_some() && self.replies.iter().any(Option::is_some) {
-                    // Memory is short, so wait for the buffer of another request.
-                    state.replica.disk_requests.push_front((io, reply));
-                    break;
-                }
-                has_progress = true;
-                node.tasks.notify();
-                continue;
-            };
-            has_progress = true;
-            let count = io.blocks.end - io.blocks.start;
-            let caller = match io.operation {
-                ReplicaIoKind::Write {
-                    may_use_reserve: true,
-                    ..
-                } => VolumeCaller::ReplicaReserve,
-                _ => VolumeCaller::Replica,
-            };
-            let operation = match io.operation {
-                ReplicaIoKind::Read => VolumeOperation::Read,
-                ReplicaIoKind::Discard => VolumeOperation::Discard,
-                ReplicaIoKind::Write { blocks, .. } => {
-                    blocks.emit(&mut buffer.bytes_mut()[..count as usize * BLOCK_BYTES]);
-                    VolumeOperation::Write { is_synced: true }
-                }
-            };
-            self.replies[number] = Some(reply);
-            let request = VolumeRequest {
-                volume,
-                caller,
-                tag: number as u64,
-                operation,
-                block: io.blocks.start,
-                blocks: count,
-                data: Some(buffer),
-                priority: IoPriority::DEFAULT,
-            };
-            if let Err((error, request)) = volumes.submit(request) {
-                volumes.distributed.replica_done.push(VolumeCompletion {
-                    request,
-                    result: Err(error),
-                });
-            }
-        }
-        has_progress
-    }
-
-    /// Advances the oldest scan for changes; returns whether it has ended.
-    fn scan(&self, node: &ObjectNode, volumes: &mut Volumes) -> bool {
-        let scans = &mut node.state().replica.scans;
-        let Some(scan) = scans.front_mut() else {
-            return false;
-        };
-        if let Some((volume, disk)) = self.volume
-            && disk == scan.disk
-        {
-            let result = scan.advance(volumes.durable_generation(), |blocks, since| {
-                volumes.seek_written(volume, blocks, since)
-            });
-            if result == Err(VolumeError::Busy) {
-                return false;
-            }
-        }
-        scans.pop_front();
-        node.tasks.notify();
-        true
-    }
-
-    pub(crate) fn on_done(&mut self, VolumeCompletion { request, result }: VolumeCompletion) {
-        let result = match (result, &request.data, request.operation) {
-            (Ok(()), Some(data), VolumeOperation::Read) => {
-                let stored = &data.bytes()[..request.blocks as usize * BLOCK_BYTES];
-                StampedBlocks::parse(stored).ok_or(ChunkError::Damaged)
-            }
-            (Ok(()), ..) => Ok(StampedBlocks::default()),
-            (Err(VolumeError::Damaged { damage }), _, operation) => {
-                if matches!(damage.kind, DamageKind::Map(_)) || operation != VolumeOperation::Read {
-                    self.broken = self
-                        .volume
-                        .filter(|(volume, _)| *volume == request.volume)
-                        .map(|(_, disk)| disk);
-                }
-                Err(ChunkError::Damaged)
-            }
-            (Err(VolumeError::NoSpace), ..) => Err(ChunkError::Full),
-            (Err(_), ..) => Err(ChunkError::Unavailable),
-        };
-        self.buffers.extend(request.data);
-        if let Some(reply) = self.replies[request.tag as usize].take() {
-            reply.send(result);
-        }
     }
 }

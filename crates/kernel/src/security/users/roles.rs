@@ -35,6 +35,7 @@ const OPERATOR: &[Permission] = &[
     ("diststore", "put, delete", Bucket),
     ("diststore", "attach, consistency, scrub", Unlimited),
     ("storage", "create, delete, attach, detach, qos, snapshot, restore, clone, scrub", Unlimited),
+    ("storage", "resize, schedules add, schedules remove", Unlimited),
     ("storage", "read, write, keys get, keys put, keys list, keys delete", Unlimited),
     ("schedule", "run", Deployment),
     ("schedule", "scale, rollback, restart, options, delete", Service),

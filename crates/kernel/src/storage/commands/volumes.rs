@@ -19,35 +19,26 @@ use rayos_volumes::{
 const SIZE: Argument = required("SIZE", ArgumentKind::Text).named("--size");
 const TENANT: Argument = required("TENANT", ArgumentKind::Tenant { min: 1 });
 const TYPE: Argument = optional("TYPE", ArgumentKind::Keyword(VOLUME_TYPES)).named("--type");
-pub(super) const VOLUME: Argument = required("VOLUME", ArgumentKind::Text);
-const SNAPSHOT: Argument = required("SNAPSHOT", ArgumentKind::Text);
+pub(crate) const VOLUME: Argument = required("VOLUME", ArgumentKind::Text);
 
 /// Any owner but the users.
 const OWNER: Argument = required(
     "OWNER",
     ArgumentKind::Keyword(VolumeOwner::NAMES.split_at(1).1),
 );
-const NAME: Argument = required("NAME", ArgumentKind::Text);
+pub(crate) const NAME: Argument = required("NAME", ArgumentKind::Text);
 const IOPS: Argument = required("REQUESTS", ArgumentKind::Text).named("--iops");
 const BANDWIDTH: Argument = required("BYTES", ArgumentKind::Text).named("--bandwidth");
-const FORCE: Argument = flag(overwrite::FORCE);
+pub(crate) const FORCE: Argument = flag(overwrite::FORCE);
 
 pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "storage",
     actions! {
         "volumes" [] "list volumes", READ_ONLY, read_only(volumes);
         "create" [VOLUME, TYPE, SIZE] "create a volume; the default --type is block", DISK_WRITE, mutating(create);
+        "resize" [VOLUME, SIZE] "grow a distributed volume, even while it is in use", DISK_WRITE, mutating(resize);
         "attach" [VOLUME, TENANT] "attach a volume to a tenant", DISK_WRITE, mutating(attach);
         "detach" [VOLUME] "detach a volume from its tenant", DISK_WRITE, mutating(detach);
-        "snapshot" [VOLUME, NAME] "create a snapshot of a volume",
-            DISK_WRITE, mutating(snapshot);
-        "snapshots" [] "list snapshots", READ_ONLY, read_only(snapshots);
-        "restore" [VOLUME, SNAPSHOT] "roll a volume back to a snapshot",
-            DISK_WRITE, mutating(restore);
-        "clone" [SNAPSHOT, NAME] "create a volume from a snapshot",
-            DISK_WRITE, mutating(clone);
-        "delete" [NAME] "delete a volume or a snapshot",
-            DISK_WRITE, mutating(delete);
         "system delete" [OWNER, NAME, FORCE]
             "delete a volume or a snapshot of the kernel, if it is damaged", ADMINISTER, mutating(system_delete);
         "qos" [VOLUME, IOPS, BANDWIDTH]
@@ -155,7 +146,7 @@ fn volumes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
         table.row(cells! {
             volume.name.as_str(), VolumeOwner::Users.name(), "distributed", state,
             volume.blocks * BLOCK_BYTES as u64,
-            None::<u64>, None::<u64>, "none", "", "none", "none"
+            volume.used_bytes, None::<u64>, "none", "", "none", "none"
         });
     }
     let columns = columns![
@@ -171,22 +162,6 @@ fn volumes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fail
             counters.failed, counters.damaged, counters.repaired
         });
     });
-    Ok(())
-}
-
-fn snapshots(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let columns = columns![name owner volume parent size_bytes referenced_bytes exclusive_bytes];
-    let mut table = report.table("snapshots", columns);
-    let volumes = &cx.get::<Storage>().volumes;
-    for owner in VolumeOwner::ALL {
-        volumes.visit_snapshots(owner, &mut |snapshot| {
-            table.row(cells! {
-                snapshot.name.as_str(), owner.name(), snapshot.volume.map_or("deleted", |name| name.as_str()),
-                snapshot.parent.map_or("", |name| name.as_str()), snapshot.size_bytes,
-                snapshot.referenced_bytes, snapshot.exclusive_bytes
-            });
-        });
-    }
     Ok(())
 }
 
@@ -210,6 +185,22 @@ fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     })
 }
 
+fn resize(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let word = call.text(SIZE).unwrap_or_default();
+    let bytes = parse_size(word).ok_or_else(|| not_a_size(word))?;
+    let name = name_argument(call, VOLUME)?;
+    let user = cx.charged_user(call.subject);
+    let volumes = &cx.get::<Storage>().volumes;
+    let Some(volume) = volumes.find_distributed(&name) else {
+        volumes.volume_named(VolumeOwner::Users, &name)?;
+        return Err("a local volume cannot be resized; copy its data to a larger one".into());
+    };
+    if bytes.div_ceil(BLOCK_BYTES as u64) < volume.blocks {
+        return Err("a volume cannot shrink; see storage volumes".into());
+    }
+    change_distributed(cx, name, DistributedAction::Grow { bytes, user })
+}
+
 fn attach(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit_change(VolumeChange::Attach {
         volume: name_argument(call, VOLUME)?,
@@ -221,37 +212,6 @@ fn detach(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit_change(VolumeChange::Detach {
         volume: name_argument(call, VOLUME)?,
     })
-}
-
-fn snapshot(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    submit_change(VolumeChange::Snapshot {
-        volume: name_argument(call, VOLUME)?,
-        name: name_argument(call, NAME)?,
-        user: cx.charged_user(call.subject),
-    })
-}
-
-fn restore(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
-    submit_change(VolumeChange::Restore {
-        volume: name_argument(call, VOLUME)?,
-        snapshot: name_argument(call, SNAPSHOT)?,
-    })
-}
-
-fn clone(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    submit_change(VolumeChange::Clone {
-        snapshot: name_argument(call, SNAPSHOT)?,
-        name: name_argument(call, NAME)?,
-        user: cx.charged_user(call.subject),
-    })
-}
-
-fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let name = name_argument(call, NAME)?;
-    match cx.get::<Storage>().volumes.find_distributed(&name) {
-        Some(_) => change_distributed(cx, name, DistributedAction::Delete),
-        None => submit_change(VolumeChange::Delete { name }),
-    }
 }
 
 /// The only command that reaches what the kernel owns. A lost map page keeps the pool read-only until it has run.
@@ -292,21 +252,21 @@ fn scrub(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     submit(VolumeCommand::Scrub)
 }
 
-fn change_distributed(
+pub(crate) fn change_distributed(
     kernel: &mut KernelContext,
     name: VolumeName,
     action: DistributedAction,
 ) -> CommandResult {
     let volumes = &mut kernel.get_mut::<Storage>().volumes;
-    let receiver = volumes.change_distributed(name.clone(), action)?;
+    let receiver = volumes.change_distributed(name.clone(), action.clone())?;
     Ok(CommandOutcome::wait(
         commands::TIMEOUT,
         async move |mut cx| {
             receiver.await??;
-            let done = if action == DistributedAction::Delete {
-                "deleted"
-            } else {
-                "created"
+            let done = match action {
+                DistributedAction::Grow { .. } => "resized",
+                DistributedAction::Delete => "deleted",
+                _ => "created",
             };
             cx.print_line(format_args!("{done} distributed volume {name}"));
             Ok(())
@@ -314,7 +274,7 @@ fn change_distributed(
     ))
 }
 
-fn submit_change(change: VolumeChange) -> CommandResult {
+pub(crate) fn submit_change(change: VolumeChange) -> CommandResult {
     submit(VolumeCommand::Change(change))
 }
 
@@ -350,7 +310,7 @@ pub(super) fn not_a_size(word: &str) -> Failure {
     ))
 }
 
-pub(super) fn name_argument(call: &Call, argument: Argument) -> Result<VolumeName, Failure> {
+pub(crate) fn name_argument(call: &Call, argument: Argument) -> Result<VolumeName, Failure> {
     let word = call.text(argument).unwrap_or_default();
     if is_valid_name(word) {
         Ok(VolumeName::truncated(word))

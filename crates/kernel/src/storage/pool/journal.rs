@@ -170,7 +170,7 @@ pub(super) struct JournalReplay {
     /// The replayed volume table. It is moved out when the pool is mounted.
     pub table: Option<Box<VolumeTable>>,
     pub pool: Option<PoolRow>,
-    pub generation: u64,
+    pub sequence: u64,
     pub error: Option<RowError>,
     /// The volumes and snapshots that are affected by the lost records.
     pub lost: Vec<VolumeName>,
@@ -191,7 +191,7 @@ impl JournalReplay {
         Self {
             table: Some(Box::new(VolumeTable::new())),
             pool: None,
-            generation: 0,
+            sequence: 0,
             error: None,
             lost: Vec::new(),
         }
@@ -203,7 +203,7 @@ impl JournalReplay {
         };
         self.error = table.replay(record).err();
         self.pool = table.pool().cloned();
-        self.generation = table.generation();
+        self.sequence = table.sequence();
     }
 
     /// Notes which volumes `record` changed. The record is readable, but is lost because it follows a damaged one.

@@ -224,7 +224,7 @@ impl DiskPool {
             let is_good = replay.error.is_none() && replay.table.is_some();
             Some(JournalSummary {
                 journal: log.identity(),
-                generation: replay.generation,
+                sequence: replay.sequence,
                 lost_records: log.lost_records(),
                 pool: replay.pool.clone().filter(|_| is_good)?,
             })
@@ -427,17 +427,17 @@ const fn member_mask(members: u8) -> u8 {
 pub(crate) struct JournalSummary {
     /// The id assigned to the journal at creation.
     pub journal: u64,
-    pub generation: u64,
+    /// The number of the last record, be it a commit, intents or part of a checkpoint.
+    pub sequence: u64,
     pub lost_records: u64,
     pub pool: PoolRow,
 }
 
 impl JournalSummary {
-    /// Orders disks by how far their journals once reached. Each lost record may have been a transaction, so an
-    /// intact journal wins only if it has them all.
+    /// Orders disks by how far their journals once reached. An intact journal wins only if it has all lost records.
     const fn rank(&self) -> (u64, u64) {
-        let reached = self.generation.saturating_add(self.lost_records);
-        (reached, self.generation)
+        let reached = self.sequence.saturating_add(self.lost_records);
+        (reached, self.sequence)
     }
 }
 
@@ -534,10 +534,10 @@ mod tests {
     const B: u64 = 11;
     const C: u64 = 12;
 
-    fn entry(journal: u64, generation: u64, members: u8, stale: u8) -> JournalSummary {
+    fn entry(journal: u64, sequence: u64, members: u8, stale: u8) -> JournalSummary {
         JournalSummary {
             journal,
-            generation,
+            sequence,
             lost_records: 0,
             pool: PoolRow {
                 origin: Default::default(),
@@ -570,7 +570,7 @@ mod tests {
     }
 
     #[test]
-    fn the_current_disk_with_the_highest_generation_wins() {
+    fn the_current_disk_with_the_highest_sequence_wins() {
         let all = [entry(A, 9, 2, 0), entry(B, 10, 2, 0)];
         assert_eq!(chosen(&all, false), mount(1, &[Some(0), Some(1)], 0));
     }
@@ -579,8 +579,8 @@ mod tests {
     fn after_a_loss_the_mirror_wins_only_if_it_has_all_lost_records() {
         let mut damaged = entry(A, 9, 2, 0);
         damaged.lost_records = 3;
-        for (generation, source, stale) in [(9, 0, 0b10), (11, 0, 0b10), (12, 1, 0b01)] {
-            let all = [damaged.clone(), entry(B, generation, 2, 0)];
+        for (sequence, source, stale) in [(9, 0, 0b10), (11, 0, 0b10), (12, 1, 0b01)] {
+            let all = [damaged.clone(), entry(B, sequence, 2, 0)];
             assert_eq!(
                 chosen(&all, false),
                 mount(source, &[Some(0), Some(1)], stale)
@@ -589,7 +589,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_disk_never_wins_whatever_its_generation() {
+    fn a_stale_disk_never_wins_whatever_its_sequence() {
         let all = [entry(A, 12, 2, 0), entry(B, 10, 2, 0b01)];
         assert_eq!(chosen(&all, false), mount(1, &[Some(0), Some(1)], 0b01));
         // The same holds if the disk's own log marks it as stale.

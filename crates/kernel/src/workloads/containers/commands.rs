@@ -459,7 +459,7 @@ fn limit(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     settings.apply_options(arguments, Changeable)?;
     if container.is_linux() && settings.disk_bytes != container.settings.disk_bytes {
         return Err(
-            "the volumes of a Linux container cannot be resized; copy the files to a new one"
+            "the local volumes of a Linux container cannot be resized; copy the files to a new one"
                 .into(),
         );
     }

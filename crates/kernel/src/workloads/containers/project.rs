@@ -51,6 +51,12 @@ impl ProjectName {
         }
         name::parse(&format!("{}-{short}", self.0.replace('-', "--")))
     }
+
+    /// Undoes `qualify`. A name from outside the project stays as it is.
+    pub(super) fn short_name<'a>(&self, name: &'a str) -> &'a str {
+        let prefix = format!("{}-", self.0.replace('-', "--"));
+        name.strip_prefix(&prefix).unwrap_or(name)
+    }
 }
 
 impl fmt::Display for ProjectName {

@@ -564,7 +564,7 @@ pub(crate) fn all_services(config: &Configuration) -> impl Iterator<Item = Conta
 }
 
 /// The same for the services that have replicas.
-pub(super) fn running_services(config: &Configuration) -> impl Iterator<Item = ContainerSettings> {
+pub(crate) fn running_services(config: &Configuration) -> impl Iterator<Item = ContainerSettings> {
     all_services(config).filter(|settings| {
         let service = config.get::<ServiceResource>(&settings.name);
         service.is_some_and(|it| it.replicas > 0)

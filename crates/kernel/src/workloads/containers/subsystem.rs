@@ -383,6 +383,7 @@ fn instance(
 
 impl Subsystem for Containers {
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        self.volumes.visit_warnings(visit);
         for container in self.table.all.iter().filter(|it| it.linux.is_crowded()) {
             let name = &container.settings.name;
             visit(

@@ -233,6 +233,17 @@ impl Guests {
         self.is_changed = true;
     }
 
+    pub(super) fn check_volume_unused(&self, volume: &str) -> Result<(), Failure> {
+        let mut on = self.all.iter().filter(|it| it.running().is_some());
+        match on.find(|guest| guest.settings.volumes().any(|name| name == volume)) {
+            Some(it) => Err(Failure::new(format_args!(
+                "virtual machine {} uses that volume; stop it first",
+                it.settings.name
+            ))),
+            None => Ok(()),
+        }
+    }
+
     /// Opens a VM's disks. Fails if a volume is already in use, because sharing would corrupt the data.
     fn open_disks(
         &self,
@@ -514,14 +525,7 @@ impl Subsystem for Guests {
         let Some(volume) = wanted.arguments.first() else {
             return Ok(());
         };
-        let mut on = self.all.iter().filter(|it| it.running().is_some());
-        match on.find(|guest| guest.settings.volumes().any(|name| *name == **volume)) {
-            Some(it) => Err(Failure::new(format_args!(
-                "virtual machine {} uses that volume; stop it first",
-                it.settings.name
-            ))),
-            None => Ok(()),
-        }
+        self.check_volume_unused(volume)
     }
 
     fn stop_workloads(&mut self, cx: &KernelContext) {

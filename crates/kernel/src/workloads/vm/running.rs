@@ -243,6 +243,9 @@ impl RunningVm {
         for disk in &mut self.disks {
             if self.claim.strong_count() == 0 {
                 disk.dirty_chunks = None;
+                if disk.maybe_grow(cx) {
+                    self.account.schedule_retry(now);
+                }
             }
             if self.stop_reason.is_some() {
                 disk.drop_requests(cx, &self.account);

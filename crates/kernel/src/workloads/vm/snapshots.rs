@@ -10,11 +10,15 @@ use super::records::{
 use super::resources::VmConfig;
 use super::settings::{VmSettings, parse_name};
 use super::{Guests, Lookup};
+use crate::storage::Storage;
 use crate::storage::commands::files::is_storage_ready;
-use crate::storage::volume_client::{self, CHUNK_BYTES, VolumeTransfer, WRITE};
+use crate::storage::volume_client::{
+    self, CHUNK_BYTES, VolumeTransfer, WRITE, change_distributed, is_distributed,
+};
 use crate::subsystem::{
     Call, CommandOutcome, CommandResult, ConfigChange, KernelContext, TaskContext,
 };
+use alloc::string::ToString;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hasher};
 use rayos_base::failure::Failure;
@@ -23,7 +27,7 @@ use rayos_base::report::Report;
 use rayos_base::subject::{Subject, UserId};
 use rayos_base::time::Duration;
 use rayos_vmm::{STATE_DAMAGED, VmParts};
-use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
+use rayos_volumes::{DistributedAction, VolumeChange, VolumeName, VolumeOwner};
 
 /// Name of the disk snapshot that belongs to a VM snapshot or clone.
 fn disk_snapshot(of: &str) -> Result<VolumeName, Failure> {
@@ -45,6 +49,14 @@ async fn snapshot_disk(
 ) -> Result<VolumeName, Failure> {
     let volume = VolumeName::truncated(disk);
     let name = disk_snapshot(of)?;
+    if cx.with(|kernel, _| is_distributed(kernel, disk)) {
+        let action = DistributedAction::Snapshot {
+            snapshot: name.to_string(),
+            has_quota: user.is_some(),
+        };
+        change_distributed(cx, disk, action).await?;
+        return Ok(name);
+    }
     change_volumes(
         cx,
         VolumeOwner::Users,
@@ -52,6 +64,24 @@ async fn snapshot_disk(
     )
     .await?;
     disk_snapshot(of)
+}
+
+async fn clone_distributed_disk(
+    cx: &mut TaskContext,
+    disk: &str,
+    name: &str,
+    user: Option<UserId>,
+) -> Result<(), Failure> {
+    let snapshot = snapshot_disk(cx, disk, name, user).await?.to_string();
+    let action = DistributedAction::Clone {
+        volume: disk.into(),
+        snapshot: snapshot.clone(),
+        user,
+    };
+    let cloned = change_distributed(cx, name, action).await;
+    let deleted =
+        change_distributed(cx, disk, DistributedAction::DeleteSnapshot { snapshot }).await;
+    cloned.and(deleted)
 }
 
 /// The options in which a clone may differ from its original.
@@ -101,7 +131,10 @@ pub(super) fn clone(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> 
             next_tick(&mut cx, Duration::ZERO).await?;
         }
         parts.restore(&saved)?;
-        if !settings.volume.is_empty() {
+        if cx.with(|kernel, _| is_distributed(kernel, &settings.volume)) {
+            clone_distributed_disk(&mut cx, &settings.volume, &name, user).await?;
+            settings.set_volume(&name);
+        } else if !settings.volume.is_empty() {
             let snapshot = snapshot_disk(&mut cx, &settings.volume, &name, user).await?;
             let cloned = change_volumes(
                 &mut cx,
@@ -160,7 +193,11 @@ impl Guests {
             }
             Ok(())
         });
-        if started.is_err() && has_disk {
+        if started.is_err() && has_disk && is_distributed(cx, &name) {
+            let volumes = &mut cx.get_mut::<Storage>().volumes;
+            // The caller needs to know why the start failed, not whether this did.
+            let _ = volumes.change_distributed(name, DistributedAction::Delete);
+        } else if started.is_err() && has_disk {
             self.volume_client
                 .submit_change(cx, VolumeOwner::Users, VolumeChange::Delete { name });
         }
@@ -266,7 +303,11 @@ pub(super) fn restore(call: &Call, kernel: &mut KernelContext, _: &mut Report) -
             let disks = guests.open_disks(kernel, &settings)?;
             Ok::<_, Failure>(!disks.is_empty())
         })?;
-        if has_disks {
+        if cx.with(|kernel, _| is_distributed(kernel, &settings.volume)) {
+            let snapshot = disk_snapshot(&name)?.to_string();
+            let action = DistributedAction::Restore { snapshot };
+            change_distributed(&mut cx, &settings.volume, action).await?;
+        } else if has_disks {
             change_volumes(
                 &mut cx,
                 VolumeOwner::Users,

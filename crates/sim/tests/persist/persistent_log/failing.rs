@@ -23,6 +23,8 @@ fn a_temporary_disk_failure_loses_nothing_acknowledged() {
     }
     rig.log("said once");
     for (round, seconds) in [(2, 5), (3, 200)] {
+        // A commit that fails stops the pool, so let it commit the logged writes first.
+        rig.0.run_for(Duration::from_secs(6));
         rig.0.machine(0).disks[0].set_mode(DiskMode::Failing);
         rig.run(&format!("device quota set 64 network-out {round}MB"));
         rig.0.run_for(Duration::from_secs(seconds));

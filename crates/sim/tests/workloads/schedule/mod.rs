@@ -6,3 +6,4 @@ mod kernels;
 mod migration;
 mod packing;
 mod ports;
+mod thin_volumes;

@@ -16,7 +16,8 @@ function distributedCards() {
   const nodes = report("diststore nodes");
   if (!nodes.ok) return card("Distributed storage", empty(nodes.error));
   return [card("Distributed storage", reportTable(nodes, "nodes")),
-    card("Distributed volumes", reportTable(report("diststore volumes"), "volumes"))];
+    card("Distributed volumes", reportTable(report("diststore volumes"), "volumes")),
+    card("Snapshot schedules", reportTable(report("storage schedules"), "schedules"))];
 }
 
 export function storagePage() {

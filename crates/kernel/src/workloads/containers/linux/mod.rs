@@ -5,9 +5,11 @@
 pub(super) mod exec;
 pub mod image;
 mod relay;
+mod space;
 
 use self::image::LinuxImage;
 use self::relay::ConnectionRelay;
+use self::space::SpaceNotifier;
 use super::container::{Container, InstanceSlot, State};
 use super::program::{Instance, ProgramError};
 use super::{ContainerSettings, ContainerTable, Lookup, volumes};
@@ -77,6 +79,7 @@ pub(super) struct LinuxProcess {
     /// `None` for an exec probe, which runs in the sandbox of its parent.
     init: Option<Init>,
     relay: ConnectionRelay,
+    space: SpaceNotifier,
     busy: Duration,
     /// The last `Stop` or `SetTime`, whose stream must stay open until it is delivered, and when it was sent.
     notice: Option<(VsockStream, Instant)>,
@@ -208,6 +211,7 @@ impl LinuxProcess {
             events,
             init,
             relay: ConnectionRelay::default(),
+            space: SpaceNotifier::default(),
             busy: Duration::ZERO,
             notice: None,
             kill_at: None,
@@ -244,10 +248,12 @@ impl LinuxProcess {
             },
         )
         .await?;
-        init.boot(cx, settings.memory_bytes, disks).await?;
+        init.boot(cx, settings.memory_bytes, disks.clone()).await?;
         let events = init.request(&HostRequest::Start(spec));
         init.expect_event(cx, &events, Event::Started).await?;
-        Ok(Self::new(events, Some(init)))
+        let mut process = Self::new(events, Some(init));
+        process.space.volumes = disks;
+        Ok(process)
     }
 }
 
@@ -474,6 +480,12 @@ impl Container {
             return Err(
                 "killed for filling the pool; keep large files in a --volume instead".into(),
             );
+        }
+        if process.kill_at.is_none()
+            && let Err(why) = process.space.step(cx, init)
+        {
+            self.stdout
+                .append(format!("rayos: {}\n", why.text).as_bytes());
         }
         let notified_at = match process.notice {
             Some((_, sent_at)) => sent_at,

@@ -36,7 +36,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     let services = Vec::from_iter(all_services(cx.config.current()));
     let users = Vec::from_iter(containers.filter(|it| !it.is_scheduled()).chain(&services));
     let mut table = report.table("volumes", columns![volume location used_bytes used_by]);
-    let mut add = |name: &str, location: &str, used_bytes: Option<u64>| {
+    let mut add = |name: &str, location: &str, used_bytes: u64| {
         if let Some(name) = name
             .strip_prefix(PREFIX)
             .or(name.strip_prefix(LINUX_PREFIX))
@@ -52,10 +52,10 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     };
     let volumes = &cx.get::<Storage>().volumes;
     volumes.visit_volumes(VolumeOwner::Users, &mut |it| {
-        add(it.name, "local", Some(it.referenced_bytes))
+        add(it.name, "local", it.referenced_bytes)
     });
     for volume in volumes.distributed.volumes.iter().flatten() {
-        add(&volume.name, "distributed", None);
+        add(&volume.name, "distributed", volume.used_bytes);
     }
     Ok(())
 }

@@ -5,8 +5,10 @@
 //!
 //! Limits: `CONTAINER_VOLUMES_MAX`. They share fixed parts of the heap for their caches and their trees.
 
+pub(super) mod backup;
 pub(super) mod commands;
 mod copy;
+mod growth;
 mod mount;
 
 use super::Lookup;
@@ -23,7 +25,9 @@ use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::RefCell;
+use growth::{GrowthRequest, VolumeGrowth};
 use mount::VolumeLocation;
+pub(crate) use mount::storage_names;
 pub(super) use mount::{prepare_disk, user_of};
 use rayos_base::log::Level;
 use rayos_base::metric::Usage;
@@ -31,7 +35,7 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::SortedSet;
 use rayos_base::subject::UserId;
 use rayos_base::time::Instant;
-use rayos_volumes::{VolumeCaller, VolumeError, VolumeId, VolumeOperation};
+use rayos_volumes::{VolumeCaller, VolumeError, VolumeId, VolumeName, VolumeOperation};
 use rayos_wasi::volume::{
     BlockOperation, BlockRequest, CACHE_BYTES_MIN, FileVolume, PAGE_BYTES, VolumeBudget,
 };
@@ -47,8 +51,6 @@ const CACHE_HEAP_DIVISOR: usize = 16;
 const TREE_HEAP_DIVISOR: usize = 8;
 /// What a volume's tree may take, however large the others are.
 const TREE_BYTES_MIN: usize = 512 << 10;
-/// The upper bound for the default size of a distributed volume.
-const DISTRIBUTED_BYTES: u64 = 1 << 30;
 
 type SharedVolume = Rc<RefCell<OpenVolume>>;
 
@@ -56,6 +58,7 @@ type SharedVolume = Rc<RefCell<OpenVolume>>;
 pub(super) struct ContainerVolumes {
     open: Vec<SharedVolume>,
     client: VolumeClient,
+    growth: VolumeGrowth,
     heap_bytes: usize,
 }
 
@@ -126,15 +129,15 @@ impl super::Containers {
         volumes.map(|it| it.as_str().into()).collect()
     }
 
-    /// Returns a volume that is mounted or may be at any moment, on this node or on any.
-    pub fn volume_in_use(&self, cx: &KernelContext, is_local: bool) -> Option<Name> {
+    /// Returns the volumes that are mounted or may be at any moment, on this node or on any.
+    pub fn volumes_in_use(&self, cx: &KernelContext, is_local: bool) -> Vec<Name> {
         let alive = self.table.all.iter().filter(|it| it.state.is_alive());
         let services = running_services(cx.config.current()).filter(|_| !is_local);
         let wanted = alive
             .flat_map(|it| it.settings.volumes.clone())
             .chain(services.flat_map(|it| it.volumes));
         let mounted = self.volumes.open.iter().map(|it| it.borrow().name.clone());
-        mounted.chain(wanted.map(|(name, _)| name)).next()
+        mounted.chain(wanted.map(|(name, _)| name)).collect()
     }
 }
 
@@ -143,6 +146,7 @@ impl ContainerVolumes {
         Self {
             open: Vec::new(),
             client: VolumeClient::new(VolumeCaller::Files),
+            growth: VolumeGrowth::default(),
             heap_bytes,
         }
     }
@@ -235,6 +239,10 @@ impl ContainerVolumes {
     /// Does the volumes' I/O, wakes their programs, and unmounts those that are no longer used.
     pub(super) fn step(&mut self, containers: &mut [Container], cx: &mut KernelContext) {
         self.client.step(cx);
+        if self.growth.is_due(cx.now()) {
+            let wanted = growth_requests(containers, cx);
+            self.growth.step(cx, wanted);
+        }
         if !self.open.is_empty() {
             let count = self.open.len();
             let spare_bytes = self.spare_tree_bytes();
@@ -242,12 +250,20 @@ impl ContainerVolumes {
             for volume in &self.open {
                 let mut volume = volume.borrow_mut();
                 let pool = &cx.get::<Storage>().volumes;
-                let local_id = volume.id.filter(|id| !id.is_distributed());
+                let pool_blocks = match volume.id {
+                    Some(id) if id.is_distributed() => pool.room_bytes_of(id) / PAGE_BYTES as u64,
+                    Some(id) => pool.writable_blocks_of(id),
+                    None => 0,
+                };
                 let budget = VolumeBudget {
                     cache_bytes: self.cache_bytes() / count,
                     // A volume gets half of what the others leave, so that there is always room for another.
                     memory_bytes: usize::midpoint(spare_bytes, volume.tree_bytes()),
-                    pool_blocks: local_id.map(|id| pool.writable_blocks_of(id) / count as u64),
+                    pool_blocks: pool_blocks / count as u64,
+                    volume_blocks: volume
+                        .id
+                        .and_then(|id| pool.size_in_blocks(id))
+                        .unwrap_or(0),
                 };
                 // Volumes that hang must leave buffers to the others.
                 let requests_max = (BUFFERS / (count + 1)).max(1);
@@ -280,7 +296,16 @@ impl ContainerVolumes {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.open.is_empty() && self.client.is_idle()
+        self.open.is_empty() && self.client.is_idle() && self.growth.is_idle()
+    }
+
+    pub(super) fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        for (name, why) in self.growth.failures() {
+            visit(
+                "diststore volumes",
+                format_args!("volume {name} cannot grow: {}", why.text),
+            );
+        }
     }
 
     /// Stops the programs that use volumes, and commits their changes, before a shutdown.
@@ -301,6 +326,30 @@ impl ContainerVolumes {
             ..usage!(CONTAINER_VOLUMES_MAX, used: self.open.len())
         }
     }
+}
+
+fn growth_requests(containers: &[Container], cx: &KernelContext) -> Vec<GrowthRequest> {
+    let volumes = &cx.get::<Storage>().volumes;
+    let mut requests = Vec::new();
+    for container in containers {
+        let settings = &container.settings;
+        if container.state != State::Running || !settings.has_distributed_volumes {
+            continue;
+        }
+        let prefix = if container.is_linux() {
+            mount::LINUX_PREFIX
+        } else {
+            mount::PREFIX
+        };
+        for (name, _) in &settings.volumes {
+            let name = VolumeName::format(format_args!("{prefix}{name}"));
+            if let Some(bytes) = growth::wanted_bytes(volumes, &name, settings.disk_bytes) {
+                let user = user_of(cx, settings);
+                requests.push(GrowthRequest { name, bytes, user });
+            }
+        }
+    }
+    requests
 }
 
 /// A new mount must not overlap with the writes of the old one.

@@ -1,7 +1,7 @@
 //! Finds or creates a container's volume, and mounts it.
 
-use super::SharedVolume;
 use super::copy::TreeAccess;
+use super::{SharedVolume, growth};
 use crate::storage::Storage;
 use crate::storage::commands::files::is_storage_ready;
 use crate::storage::volume_client::{self, SizedVolume, VolumeTransfer};
@@ -15,10 +15,8 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::subject::UserId;
 use rayos_base::time::Duration;
 use rayos_volumes::limits::VOLUME_NAME_MAX;
-use rayos_volumes::{
-    DistributedAction, VolumeError, VolumeId, VolumeName, VolumeOperation, VolumeOwner,
-};
-use rayos_wasi::volume::{FileVolume, VolumeMount, volume_bytes_for};
+use rayos_volumes::{DistributedAction, VolumeError, VolumeId, VolumeOperation, VolumeOwner};
+use rayos_wasi::volume::{FileVolume, VolumeMount};
 
 /// Keeps `--volume` away from the disks of machines.
 pub(super) const PREFIX: &str = "fs.";
@@ -34,13 +32,11 @@ const LOCAL_BYTES_MIN: u64 = 60 << 30;
 /// The journal of ext4 takes a quarter of this.
 const LINUX_BYTES_MIN: u64 = 64 << 20;
 const LOCAL_BYTES_MAX: u64 = 15 << 40;
-/// A user's share must hold several volumes of the default size, so that follows only a part of the free space.
-const USER_FREE_DIVISOR: u64 = 4;
 
 #[derive(Clone, Copy)]
 pub(super) enum VolumeLocation {
     Pool,
-    /// A distributed volume, which this node takes over. A new one has room for this many bytes, if given.
+    /// A distributed volume, which this node takes over. It has room for this many bytes, if given.
     Cluster(Option<u64>),
     /// Wherever it exists.
     Any,
@@ -68,6 +64,11 @@ impl VolumeLocation {
     }
 }
 
+/// The names that `storage` may have for a container's volume.
+pub(crate) fn storage_names(volume: &str) -> [String; 2] {
+    [PREFIX, LINUX_PREFIX].map(|prefix| format!("{prefix}{volume}"))
+}
+
 /// The user to whom a container's new volumes and its root disk are charged.
 pub(crate) fn user_of(cx: &KernelContext, settings: &ContainerSettings) -> Option<UserId> {
     let config = cx.config.current();
@@ -85,7 +86,7 @@ pub(super) fn start(
     let number = volume.borrow().number;
     let access = TreeAccess::new(volume);
     cx.start_task(TIMEOUT, async move |mut cx| {
-        let size = |pool: u64, _| (pool * POOL_MULTIPLE).clamp(LOCAL_BYTES_MIN, LOCAL_BYTES_MAX);
+        let size = |pool: u64| (pool * POOL_MULTIPLE).clamp(LOCAL_BYTES_MIN, LOCAL_BYTES_MAX);
         let found = find_or_create(&mut cx, PREFIX, &name, location, user, size).await?;
         cx.with(|kernel, _| kernel.get_mut::<Storage>().volumes.lock(found.id));
         access.volume()?.borrow_mut().id = Some(found.id);
@@ -139,11 +140,10 @@ pub(crate) async fn prepare_disk(
     if settings.disk_bytes.is_some_and(|it| it < LINUX_BYTES_MIN) {
         return Err("--disk must be at least 64M".into());
     }
-    // Linux copes with a full file system, but not with a disk that refuses writes.
-    let size = |_, free: u64| {
+    let size = |pool: u64| {
         settings
             .disk_bytes
-            .unwrap_or(half_of(free))
+            .unwrap_or(pool)
             .clamp(LINUX_BYTES_MIN, LOCAL_BYTES_MAX)
     };
     let user = cx.with(|kernel, _| user_of(kernel, settings));
@@ -159,18 +159,14 @@ pub(crate) async fn prepare_disk(
     Ok(format!("{LINUX_PREFIX}{name}"))
 }
 
-fn half_of(free_bytes: u64) -> u64 {
-    (free_bytes / 2).next_multiple_of(1 << 20)
-}
-
-/// `local_bytes` computes the size of a new local volume from the pool's size and free space.
+/// `local_bytes` computes the size of a new local volume from the pool's size.
 async fn find_or_create(
     cx: &mut TaskContext,
     prefix: &str,
     name: &str,
     location: VolumeLocation,
     user: Option<UserId>,
-    local_bytes: impl Fn(u64, u64) -> u64,
+    local_bytes: impl Fn(u64) -> u64,
 ) -> Result<SizedVolume, Failure> {
     let name = &*format!("{prefix}{name}");
     if name.len() > VOLUME_NAME_MAX {
@@ -206,19 +202,13 @@ async fn find_or_create(
         location.check(id)?;
     }
     let pool = cx.with(|kernel, _| kernel.get::<Storage>().volumes.view());
-    let free = if user.is_some() {
-        pool.free_bytes / USER_FREE_DIVISOR
-    } else {
-        pool.free_bytes
-    };
     match (found, location) {
         (Err(VolumeError::NoVolume), VolumeLocation::Pool) => {
             let submitted = cx.poll_each_tick(|kernel| {
                 if !kernel.get::<Storage>().volumes.can_submit_change() {
                     return None;
                 }
-                let change =
-                    volume_client::creation(name, local_bytes(pool.size_bytes, free), user);
+                let change = volume_client::creation(name, local_bytes(pool.size_bytes), user);
                 Some(kernel.with(|it: &mut Containers, kernel| {
                     it.volumes
                         .client
@@ -228,22 +218,26 @@ async fn find_or_create(
             let created = submitted.await;
             created.await??;
         }
-        (found @ (Ok(_) | Err(VolumeError::NoVolume)), VolumeLocation::Cluster(bytes)) => {
-            // A program gets ENOSPC only if its volume is full before the pool is.
-            let bytes =
-                bytes.unwrap_or(half_of(free).clamp(LINUX_BYTES_MIN, super::DISTRIBUTED_BYTES));
-            let bytes = volume_bytes_for(bytes);
+        (found @ (Ok(_) | Err(VolumeError::NoVolume)), VolumeLocation::Cluster(limit)) => {
+            let headroom = growth::headroom(0, pool.free_bytes, user.is_some());
+            let bytes = growth::size_for(limit.unwrap_or(headroom.max(LINUX_BYTES_MIN)));
             let action = match found {
                 Ok(_) => DistributedAction::Attach,
                 Err(_) => DistributedAction::Create { bytes, user },
             };
-            let changed = cx.with(|kernel, _| {
-                kernel
-                    .get_mut::<Storage>()
-                    .volumes
-                    .change_distributed(VolumeName::truncated(name), action)
+            volume_client::change_distributed(cx, name, action).await?;
+            let wanted = cx.with(|kernel, _| {
+                growth::wanted_bytes(&kernel.get::<Storage>().volumes, name, limit)
             });
-            changed?.await??;
+            // The service may have failed for lack of space. If the volume cannot grow, it can still delete files.
+            if let Some(bytes) = wanted {
+                let _ = volume_client::change_distributed(
+                    cx,
+                    name,
+                    DistributedAction::Grow { bytes, user },
+                )
+                .await;
+            }
             cx.wait_until(|it| volume_client::find(it, VolumeOwner::Users, name).is_ok())
                 .await;
         }

@@ -41,6 +41,8 @@ pub(crate) struct GuestDisk {
     /// The blocks of the volume that the guest sees as this disk.
     blocks: Range<u64>,
     is_read_only: bool,
+    /// Whether the guest has yet to learn that the disk has grown.
+    has_grown: bool,
     index: usize,
     /// How many of `parts` may be in flight: the disk's share of the tenant's requests.
     window: usize,
@@ -61,6 +63,7 @@ pub(crate) fn serve(
     is_suspended: bool,
 ) {
     for disk in &mut *disks {
+        disk.announce_growth(&mut board.chipset.devices);
         disk.collect_transfers(cx, account, board);
         if !is_suspended {
             disk.accept_requests(cx, account, board);
@@ -80,6 +83,7 @@ impl GuestDisk {
             dirty_chunks: None,
             blocks: 0..volume.blocks,
             is_read_only: false,
+            has_grown: false,
             index,
             window: WINDOW_MAX.min(BLOCK_TENANT_REQUESTS_MAX / count),
             parts: Vec::new(),
@@ -111,8 +115,37 @@ impl GuestDisk {
             disk_request::config_space(self.block_count(), settings.sector_bytes_of(self.index));
         if self.is_read_only {
             devices.transport(DISKS[self.index]).device_features |= disk_request::READ_ONLY;
-        } else if !self.volume.id.is_distributed() {
+        } else {
             devices.transport(DISKS[self.index]).device_features |= disk_request::DISCARD;
+        }
+        // A growing ext4 zeroes its new inode tables, which must take no space.
+        if settings.is_sandbox {
+            devices.transport(DISKS[self.index]).device_features |= disk_request::WRITE_ZEROES;
+        }
+    }
+
+    /// Follows the size of the volume, unless a seed is at its end.
+    pub(crate) fn maybe_grow(&mut self, cx: &KernelContext) -> bool {
+        if !self.volume.id.is_distributed() || self.block_count() != self.volume.blocks {
+            return false;
+        }
+        let size = cx.get::<Storage>().volumes.size_in_blocks(self.volume.id);
+        let Some(blocks) = size.filter(|it| *it > self.volume.blocks) else {
+            return false;
+        };
+        self.volume.blocks = blocks;
+        self.blocks.end = blocks;
+        self.has_grown = true;
+        true
+    }
+
+    fn announce_growth(&mut self, devices: &mut VmDevices) {
+        if self.has_grown {
+            self.has_grown = false;
+            disk_request::set_capacity(&mut devices.disk_configs[self.index], self.block_count());
+            devices
+                .transport(DISKS[self.index])
+                .on_configuration_changed();
         }
     }
 
@@ -277,7 +310,7 @@ const fn charge(part: &RequestPart) -> Operation {
     match part.operation {
         VolumeOperation::Read => Operation::BlockRead { sector, sectors },
         VolumeOperation::Write { .. } => Operation::BlockWrite { sector, sectors },
-        VolumeOperation::Flush => Operation::BlockFlush,
+        VolumeOperation::Flush | VolumeOperation::Commit => Operation::BlockFlush,
         // It must stay within the tenant's space, but moves no data.
         VolumeOperation::Discard => Operation::BlockWrite {
             sector: part.sectors.end,

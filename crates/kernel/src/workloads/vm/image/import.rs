@@ -19,7 +19,6 @@ use crate::workloads::vm::settings::parse_name;
 use crate::workloads::vm::{Guests, Lookup};
 use alloc::boxed::Box;
 use alloc::string::String;
-use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_base::capability::Capability;
@@ -130,15 +129,8 @@ async fn clear(
     }
     let blocks = bytes.div_ceil(BLOCK_BYTES as u64);
     let part = SizedVolume { blocks, ..volume };
-    if !volume.id.is_distributed() {
-        let request = VolumeTransfer::new(part.id, VolumeOperation::Discard, &(0..blocks));
-        transfer(cx, request, &[]).await?;
-        return Ok(part);
-    }
-    let zeros = vec![0; CHUNK_BYTES];
-    for number in 0..blocks.div_ceil(CHUNK_BLOCKS) {
-        transfer(cx, VolumeTransfer::for_chunk(part, WRITE, number), &zeros).await?;
-    }
+    let request = VolumeTransfer::new(part.id, VolumeOperation::Discard, &(0..blocks));
+    transfer(cx, request, &[]).await?;
     Ok(part)
 }
 

@@ -1,0 +1,206 @@
+//! Selects what a restore brings back, and checks what that would replace.
+
+use super::{Lookup, volumes};
+use crate::subsystem::{Failure, KernelContext};
+use crate::workloads::containers::{Containers, ProjectParts, storage_names};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_backup::{ArchiveEntry, Manifest, Result, SectionKind};
+use rayos_base::digest::Digest;
+use rayos_base::sorted::SortedMap;
+use rayos_config::Configuration;
+use rayos_objects::node::ObjectNode;
+use rayos_volumes::{VolumeError, is_valid_name};
+
+#[derive(Default)]
+pub(super) struct RestoreOptions {
+    pub number: Option<u64>,
+    /// Whether only this node's volumes are restored.
+    pub is_local: bool,
+    pub project: Option<String>,
+    pub volume: Option<String>,
+    pub new_name: Option<String>,
+    pub is_forced: bool,
+}
+
+impl RestoreOptions {
+    pub(super) const fn is_selective(&self) -> bool {
+        self.project.is_some() || self.volume.is_some()
+    }
+
+    pub(super) fn check(&self) -> Result {
+        let problem = if self.project.is_some() && self.volume.is_some() {
+            "use either --project or --volume"
+        } else if self.new_name.is_some() && !self.is_selective() {
+            "--as needs --project or --volume"
+        } else {
+            return Ok(());
+        };
+        Err(Failure::malformed(format_args!("{problem}")))
+    }
+}
+
+pub(super) struct Selection {
+    pub resources: Configuration,
+    /// `None` stands for all.
+    programs: Option<Vec<Digest>>,
+    /// The names that the volumes of a selective restore get.
+    volumes: Vec<String>,
+}
+
+impl Selection {
+    /// Leaves in `manifest` only the data to restore, with the volumes under their new names.
+    pub(super) fn new(
+        cx: &KernelContext,
+        options: &RestoreOptions,
+        saved: Configuration,
+        manifest: &mut Manifest,
+    ) -> Result<Self> {
+        let mut selection = Self {
+            resources: saved,
+            programs: None,
+            volumes: Vec::new(),
+        };
+        manifest.sections.retain(|it| match it.kind {
+            SectionKind::ClusterData => !options.is_local && !options.is_selective(),
+            SectionKind::DistributedVolume(_) => !options.is_local,
+            SectionKind::LocalVolume(_) => true,
+            SectionKind::Files => !options.is_selective(),
+            SectionKind::Programs => !options.is_local && options.volume.is_none(),
+            SectionKind::Configuration => false,
+        });
+        if let Some(project) = &options.project {
+            let parts =
+                ProjectParts::find(&selection.resources, project, options.new_name.as_deref())?;
+            selection.keep_project(cx, parts, manifest)?;
+        } else if let Some(volume) = &options.volume {
+            let new_name = options.new_name.as_ref().unwrap_or(volume);
+            let mut names = SortedMap::new();
+            names.insert(volume.clone(), new_name.clone());
+            selection.keep_volumes(&names, manifest)?;
+        }
+        if options.is_local || options.volume.is_some() {
+            selection.resources.retain(|_| false);
+        }
+        let is_empty = selection.volumes.is_empty() && selection.resources.iter().next().is_none();
+        if options.is_selective() && is_empty {
+            return Err("the backup has no such project or volume".into());
+        }
+        let needs_cluster = manifest.sections.iter().any(|it| {
+            matches!(
+                it.kind,
+                SectionKind::ClusterData | SectionKind::DistributedVolume(_)
+            )
+        });
+        if !needs_cluster {
+            manifest.replicas = None;
+        }
+        Ok(selection)
+    }
+
+    fn keep_project(
+        &mut self,
+        cx: &KernelContext,
+        parts: ProjectParts,
+        manifest: &mut Manifest,
+    ) -> Result {
+        let mut names = SortedMap::new();
+        for (name, new_name) in &parts.volumes {
+            for (old, new) in storage_names(name).into_iter().zip(storage_names(new_name)) {
+                names.insert(old, new);
+            }
+        }
+        self.keep_volumes(&names, manifest)?;
+        for (name, new_name) in &parts.volumes {
+            if !self.has_container_volume(new_name) {
+                let note = format!("volume {name}, which this backup does not have");
+                manifest.left_out.push(note);
+            }
+        }
+        self.resources.retain(|key| {
+            let is_missing = cx.config.current().raw(key).is_none();
+            parts.services.contains(key) || (is_missing && parts.shared.contains(key))
+        });
+        self.programs = Some(parts.programs);
+        Ok(())
+    }
+
+    /// Keeps the volumes that are keys of `names`, and gives them its values as names.
+    fn keep_volumes(
+        &mut self,
+        names: &SortedMap<String, String>,
+        manifest: &mut Manifest,
+    ) -> Result {
+        for mut section in core::mem::take(&mut manifest.sections) {
+            if let Some(name) = section.kind.volume_name_mut() {
+                let Some(new_name) = names.get(&*name) else {
+                    continue;
+                };
+                if !is_valid_name(new_name) || self.volumes.contains(new_name) {
+                    return Err(format!("{new_name}: {}", VolumeError::BadName).into());
+                }
+                name.clone_from(new_name);
+                self.volumes.push(new_name.clone());
+            }
+            manifest.sections.push(section);
+        }
+        Ok(())
+    }
+
+    fn has_container_volume(&self, name: &str) -> bool {
+        storage_names(name)
+            .iter()
+            .any(|it| self.volumes.contains(it))
+    }
+
+    pub(super) fn includes(&self, entry: &ArchiveEntry) -> bool {
+        match (entry, &self.programs) {
+            (ArchiveEntry::Program(digest), Some(programs)) => programs.contains(digest),
+            _ => true,
+        }
+    }
+
+    /// Fails if a volume is in use, or if a selective restore would replace something without `--force`.
+    pub(super) fn check_conflicts(
+        &self,
+        cx: &KernelContext,
+        options: &RestoreOptions,
+        storage: Option<&ObjectNode>,
+    ) -> Result {
+        for name in cx.get::<Containers>().volumes_in_use(cx, options.is_local) {
+            if !options.is_selective() || self.has_container_volume(&name) {
+                let advice = "stop its containers, and scale its service to 0";
+                return Err(format!("volume {name} is in use; {advice}").into());
+            }
+        }
+        if !options.is_selective() {
+            return Ok(());
+        }
+        let config = cx.config.current();
+        let local = volumes::list(cx);
+        let mut existing = Vec::new();
+        for name in &self.volumes {
+            let record = storage.and_then(|it| it.volumes().get(name).ok());
+            if record.is_some() || local.iter().any(|it| it.name == *name) {
+                existing.push(format!("volume {name}"));
+            }
+            // Only the writer knows whether a virtual machine uses the volume.
+            let is_elsewhere = record.is_some_and(|it| it.writer != config.node());
+            if is_elsewhere && options.is_forced && options.volume.is_some() {
+                let advice = "restore it there, or see diststore attach";
+                return Err(format!("volume {name} is attached to another node; {advice}").into());
+            }
+        }
+        for (key, _) in self.resources.iter() {
+            if config.raw(key).is_some() {
+                existing.push(format!("{} {}", key.kind, key.name));
+            }
+        }
+        if options.is_forced || existing.is_empty() {
+            return Ok(());
+        }
+        let existing = existing.join(", ");
+        Err(format!("the restore would replace {existing}; add --force, or --as NAME").into())
+    }
+}

@@ -1,0 +1,80 @@
+//! Tells the init how large its volumes are, and what their pools can take.
+//!
+//! Linux copes with a full file system, but not with a disk that refuses writes.
+
+use super::{Init, next_event};
+use crate::storage::{Storage, volume_client};
+use crate::subsystem::{Failure, KernelContext};
+use crate::workloads::containers::Lookup;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::time::{Duration, Instant};
+use rayos_oci::{HostRequest, VolumeSpace};
+use rayos_vmm::devices::vsock::VsockStream;
+use rayos_volumes::{BLOCK_BYTES, VolumeOwner};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// A guest is woken only when its room has changed by this part.
+const ROOM_CHANGE_DIVISOR: u64 = 32;
+
+#[derive(Default)]
+pub(super) struct SpaceNotifier {
+    /// The names of the volumes in the pool.
+    pub volumes: Vec<String>,
+    sent: Vec<VolumeSpace>,
+    request: Option<VsockStream>,
+    check_at: Option<Instant>,
+}
+
+impl SpaceNotifier {
+    pub(super) fn step(&mut self, cx: &KernelContext, init: &Init) -> Result<(), Failure> {
+        if self.check_at.is_some_and(|at| cx.now() < at) {
+            return Ok(());
+        }
+        self.check_at = Some(cx.now() + CHECK_INTERVAL);
+        let result = self.notify(cx, init);
+        if result.is_err() {
+            self.sent.clear();
+            self.request = None;
+            self.check_at = Some(cx.now() + RETRY_INTERVAL);
+        }
+        result
+    }
+
+    fn notify(&mut self, cx: &KernelContext, init: &Init) -> Result<(), Failure> {
+        if let Some(request) = &self.request
+            && next_event(request)?.is_none()
+        {
+            return Ok(());
+        }
+        self.request = None;
+        let spaces = self.volumes.iter().map(|name| space_of(cx, name));
+        let spaces = spaces.collect::<Result<Vec<_>, _>>()?;
+        let has_changed = self
+            .sent
+            .iter()
+            .zip(&spaces)
+            .any(|(old, new)| differs(old, new));
+        if has_changed || self.sent.len() != spaces.len() {
+            self.request = Some(init.request(&HostRequest::FitVolumes(spaces.clone())));
+            self.sent = spaces;
+        }
+        Ok(())
+    }
+}
+
+fn space_of(cx: &KernelContext, name: &str) -> Result<VolumeSpace, Failure> {
+    let volume = volume_client::find(cx, VolumeOwner::Users, name)?;
+    let size_bytes = volume.blocks * BLOCK_BYTES as u64;
+    let room_bytes = cx.get::<Storage>().volumes.room_bytes_of(volume.id);
+    Ok(VolumeSpace {
+        size_bytes,
+        room_bytes: room_bytes.min(size_bytes),
+    })
+}
+
+const fn differs(old: &VolumeSpace, new: &VolumeSpace) -> bool {
+    let room_change = old.room_bytes.abs_diff(new.room_bytes);
+    old.size_bytes != new.size_bytes || room_change > old.room_bytes / ROOM_CHANGE_DIVISOR
+}

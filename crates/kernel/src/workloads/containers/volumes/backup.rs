@@ -1,0 +1,87 @@
+//! Tells backups which volumes and resources belong together.
+
+use super::mount::storage_names;
+use crate::subsystem::Failure;
+use crate::workloads::containers::images::ImageResource;
+use crate::workloads::containers::project::ProjectName;
+use crate::workloads::containers::secrets::Secret;
+use crate::workloads::containers::service::{ServiceResource, all_services, settings_of};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::digest::Digest;
+use rayos_base::sorted::SortedMap;
+use rayos_config::{Configuration, Resource, ResourceKey};
+use rayos_workloads::state::Binding;
+
+/// Returns the project, or else the pod or the service, for the stored name of each volume of the cluster's services.
+pub(crate) fn volume_groups(config: &Configuration) -> SortedMap<String, String> {
+    let mut groups = SortedMap::new();
+    for service in all_services(config) {
+        let group = match (&service.project, &service.pod) {
+            (Some(project), _) => format!("project {project}"),
+            (None, Some(pod)) => format!("pod {pod}"),
+            (None, None) => format!("service {}", service.name),
+        };
+        for name in service.volumes.iter().flat_map(|it| storage_names(&it.0)) {
+            groups.insert(name, group.clone());
+        }
+    }
+    groups
+}
+
+/// What the restore of a project brings back.
+#[derive(Default)]
+pub(crate) struct ProjectParts {
+    /// The name of each volume, and the name that it is to get.
+    pub volumes: SortedMap<String, String>,
+    pub services: Vec<ResourceKey>,
+    /// Images and secrets, which other projects may use too.
+    pub shared: Vec<ResourceKey>,
+    pub programs: Vec<Digest>,
+}
+
+impl ProjectParts {
+    /// Under a new name, only the volumes count: copies of the services would take the ports and keys of the originals.
+    pub(crate) fn find(
+        config: &Configuration,
+        name: &str,
+        new_name: Option<&str>,
+    ) -> Result<Self, Failure> {
+        let parse = |name: &str| ProjectName::parse(name).ok_or("invalid project name");
+        let project = parse(name)?;
+        let new_project = new_name.map(parse).transpose()?;
+        let mut parts = Self::default();
+        for binding in [Binding::Cluster, Binding::Node] {
+            let services = settings_of(config, binding);
+            for service in services.filter(|it| it.project.as_ref() == Some(&project)) {
+                for (volume, _) in &service.volumes {
+                    let restored = match &new_project {
+                        Some(new) => new.qualify(project.short_name(volume)),
+                        None => Some(volume.clone()),
+                    };
+                    let restored = restored.ok_or("the new name is too long")?;
+                    parts
+                        .volumes
+                        .insert(volume.as_str().into(), restored.as_str().into());
+                }
+                if new_project.is_some() {
+                    continue;
+                }
+                let key = ServiceResource::key(config, binding, &service.name);
+                parts.services.push(key);
+                parts.programs.push(service.digest);
+                parts
+                    .shared
+                    .push(config.key(ImageResource::KIND, &service.image));
+                let image = config.get::<ImageResource>(&service.image);
+                let pull_secret = image.and_then(|it| it.secret);
+                let secrets = service.secrets.iter().map(|it| it.as_str());
+                for secret in secrets.chain(pull_secret.as_deref()) {
+                    parts.shared.push(config.key(Secret::KIND, secret));
+                }
+            }
+        }
+        Ok(parts)
+    }
+}

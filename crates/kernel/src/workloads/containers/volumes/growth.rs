@@ -1,0 +1,111 @@
+//! Sizes the distributed volumes of containers, and grows them in use.
+//!
+//! A volume is thin, so without `--disk` it is simply as large as its pools allow. But a user is charged with the size,
+//! so theirs stays only some way ahead of its data.
+
+use crate::storage::Storage;
+use crate::subsystem::{Failure, KernelContext};
+use crate::workloads::containers::Lookup;
+use alloc::vec::Vec;
+use rayos_base::oneshot::Receiver;
+use rayos_base::subject::UserId;
+use rayos_base::time::{Duration, Instant};
+use rayos_objects::volume::VOLUME_BYTES_MAX;
+use rayos_volumes::{BLOCK_BYTES, DistributedAction, VolumeName, Volumes};
+use rayos_wasi::volume::volume_bytes_for;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// A user's share must hold several volumes, so each claims only this part of the room.
+const CHARGED_ROOM_DIVISOR: u64 = 8;
+/// Half of this must outlast a fast writer until its use has been reported and the volume has grown.
+const CHARGED_HEADROOM_BYTES: u64 = 4 << 30;
+
+/// How far a volume without a stated size extends beyond its data.
+pub(super) fn headroom(used_bytes: u64, room_bytes: u64, is_charged: bool) -> u64 {
+    if is_charged {
+        used_bytes
+            .max(CHARGED_HEADROOM_BYTES)
+            .min(room_bytes / CHARGED_ROOM_DIVISOR)
+    } else {
+        room_bytes
+    }
+}
+
+pub(super) fn size_for(data_bytes: u64) -> u64 {
+    volume_bytes_for(data_bytes).min(VOLUME_BYTES_MAX)
+}
+
+/// The size to which a volume should grow now, if any. `limit` is its container's `--disk`.
+pub(super) fn wanted_bytes(volumes: &Volumes, name: &str, limit: Option<u64>) -> Option<u64> {
+    let volume = volumes.find_distributed(name)?;
+    let bytes = volume.blocks * BLOCK_BYTES as u64;
+    if let Some(limit) = limit {
+        return Some(size_for(limit)).filter(|it| *it > bytes);
+    }
+    let space = volumes.distributed.space.get(&volume.id)?;
+    let headroom = headroom(space.used_bytes, space.room_bytes, space.is_charged);
+    let is_short = bytes < size_for(space.used_bytes.saturating_add(headroom / 2));
+    is_short.then(|| size_for(space.used_bytes.saturating_add(headroom)))
+}
+
+pub(super) struct GrowthRequest {
+    pub name: VolumeName,
+    pub bytes: u64,
+    pub user: Option<UserId>,
+}
+
+struct GrowthAttempt {
+    name: VolumeName,
+    result: Receiver<Result<(), Failure>>,
+    /// Why the attempt before this one has failed.
+    failure: Option<Failure>,
+}
+
+/// The volumes that are too small.
+#[derive(Default)]
+pub(super) struct VolumeGrowth {
+    attempts: Vec<GrowthAttempt>,
+    check_at: Option<Instant>,
+}
+
+impl VolumeGrowth {
+    pub(super) fn is_due(&self, now: Instant) -> bool {
+        self.check_at.is_none_or(|at| at <= now)
+    }
+
+    pub(super) const fn is_idle(&self) -> bool {
+        self.attempts.is_empty()
+    }
+
+    /// Keeps one attempt under way for each volume of `wanted`.
+    pub(super) fn step(&mut self, cx: &mut KernelContext, wanted: Vec<GrowthRequest>) {
+        self.check_at = Some(cx.now() + CHECK_INTERVAL);
+        self.attempts
+            .retain(|attempt| wanted.iter().any(|it| it.name == attempt.name));
+        let volumes = &mut cx.get_mut::<Storage>().volumes;
+        for GrowthRequest { name, bytes, user } in wanted {
+            let mut failure = None;
+            if let Some(index) = self.attempts.iter().position(|it| it.name == name) {
+                let Some(result) = self.attempts[index].result.try_recv() else {
+                    continue;
+                };
+                failure = result.ok().and_then(Result::err);
+                self.attempts.remove(index);
+            }
+            let action = DistributedAction::Grow { bytes, user };
+            if let Ok(result) = volumes.change_distributed(name.clone(), action) {
+                self.attempts.push(GrowthAttempt {
+                    name,
+                    result,
+                    failure,
+                });
+            }
+        }
+    }
+
+    pub(super) fn failures(&self) -> impl Iterator<Item = (&VolumeName, &Failure)> {
+        self.attempts
+            .iter()
+            .filter_map(|it| Some((&it.name, it.failure.as_ref()?)))
+    }
+}

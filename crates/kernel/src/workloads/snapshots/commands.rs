@@ -1,0 +1,262 @@
+//! The `storage` commands that name snapshots, local or distributed.
+//!
+//! Each distributed volume has its own names for snapshots. As in ZFS, the full name is `VOLUME@NAME`.
+
+use super::Lookup;
+use super::target::{TargetResolver, object_node, project_of};
+use crate::storage::Storage;
+use crate::storage::commands::volumes::{
+    self as pool, FORCE, NAME, VOLUME, name_argument, submit_change,
+};
+use crate::storage::volume_client::{change_distributed, is_distributed};
+use crate::subsystem::*;
+use crate::workloads::containers::service::running_services;
+use crate::workloads::containers::storage_names;
+use crate::workloads::vm::Guests;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use rayos_backup::volumes::SNAPSHOT_PREFIX as BACKUP_PREFIX;
+use rayos_base::capability::Capability;
+use rayos_base::report::Report;
+use rayos_objects::node::ObjectNode;
+use rayos_volumes::commands::TIMEOUT;
+use rayos_volumes::{DistributedAction, VolumeChange, VolumeError, VolumeName, VolumeOwner};
+
+const SNAPSHOT: Argument = required("SNAPSHOT", ArgumentKind::Text);
+
+pub(super) const COMMANDS: CommandTable = &[extend_command(
+    "storage",
+    actions! {
+        "snapshot" [VOLUME, NAME] "create a snapshot of a volume, or of project:NAME",
+            DISK_WRITE, mutating(snapshot);
+        "snapshots" [] "list snapshots", READ_ONLY, read_only(snapshots);
+        "restore" [VOLUME, SNAPSHOT] "roll a volume or project:NAME back to a snapshot",
+            DISK_WRITE, mutating(restore);
+        "clone" [SNAPSHOT, NAME] "create a volume from a snapshot",
+            DISK_WRITE, mutating(clone);
+        "delete" [NAME, FORCE] "delete a volume or a snapshot",
+            DISK_WRITE, mutating(delete);
+    },
+)];
+
+/// The snapshots of one name, of one or more distributed volumes.
+struct SnapshotGroup {
+    volumes: Vec<String>,
+    name: String,
+}
+
+impl SnapshotGroup {
+    /// Resolves `TARGET@NAME`, or a name that nothing else has. `None` leaves the word to the pool.
+    fn find(cx: &KernelContext, word: &str) -> Result<Option<Self>, Failure> {
+        let Ok(node) = object_node(cx) else {
+            return Ok(None);
+        };
+        if let Some((target, name)) = word.split_once('@') {
+            let mut volumes = TargetResolver::default().volumes(cx, target)?;
+            volumes.retain(|it| has_snapshot(node, it, name));
+            if volumes.is_empty() {
+                return Err(VolumeError::NoSnapshot.into());
+            }
+            let name = name.into();
+            return Ok(Some(Self { volumes, name }));
+        }
+        if let Err(VolumeError::NameTaken { .. }) = check_new_name(cx, &VolumeName::truncated(word))
+        {
+            return Ok(None);
+        }
+        let mut volumes = Vec::from_iter(node.volumes().list().keys().cloned());
+        volumes.retain(|it| has_snapshot(node, it, word));
+        let name = word.into();
+        match volumes.len() {
+            0 => Ok(None),
+            1 => Ok(Some(Self { volumes, name })),
+            _ => Err(ambiguous(word)),
+        }
+    }
+}
+
+fn ambiguous(name: &str) -> Failure {
+    format!("several volumes have that snapshot; use VOLUME@{name}").into()
+}
+
+fn has_snapshot(node: &ObjectNode, volume: &str, name: &str) -> bool {
+    let record = node.volumes().get(volume);
+    record.is_ok_and(|it| it.snapshot(name).is_ok())
+}
+
+fn check_new_name(cx: &KernelContext, name: &VolumeName) -> Result<(), VolumeError> {
+    let volumes = &cx.get::<Storage>().volumes;
+    volumes.check_new_name(VolumeOwner::Users, name)
+}
+
+fn is_local(cx: &KernelContext, target: &str) -> bool {
+    project_of(target).is_none() && !is_distributed(cx, target)
+}
+
+fn snapshots(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let columns = columns![name owner volume parent size_bytes referenced_bytes exclusive_bytes];
+    let mut table = report.table("snapshots", columns);
+    let volumes = &cx.get::<Storage>().volumes;
+    for owner in VolumeOwner::ALL {
+        volumes.visit_snapshots(owner, &mut |snapshot| {
+            table.row(cells! {
+                snapshot.name.as_str(), owner.name(), snapshot.volume.map_or("deleted", |name| name.as_str()),
+                snapshot.parent.map_or("", |name| name.as_str()), snapshot.size_bytes,
+                snapshot.referenced_bytes, snapshot.exclusive_bytes
+            });
+        });
+    }
+    let Ok(node) = object_node(cx) else {
+        return Ok(());
+    };
+    for (volume, record) in node.volumes().list().iter() {
+        for snapshot in &record.snapshots {
+            table.row(cells! {
+                snapshot.name.as_str(), VolumeOwner::Users.name(), volume.as_str(), "", snapshot.bytes,
+                None::<u64>, None::<u64>
+            });
+        }
+    }
+    Ok(())
+}
+
+fn snapshot(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let target = call.text(VOLUME).unwrap_or_default();
+    // A valid name has no colon, unlike those of backups and schedules.
+    let name = name_argument(call, NAME)?;
+    if is_local(cx, target) {
+        return submit_change(VolumeChange::Snapshot {
+            volume: name_argument(call, VOLUME)?,
+            name,
+            user: cx.charged_user(call.subject),
+        });
+    }
+    check_new_name(cx, &name)?;
+    let volumes = TargetResolver::default().volumes(cx, target)?;
+    let answer = format!("created snapshot {name} of {}", volumes.join(", "));
+    let has_quota = cx.has_quota(call.subject);
+    let taken = object_node(cx)?.spawn(async move |node| {
+        node.volumes()
+            .snapshot(volumes, name.to_string(), has_quota)
+            .await
+    });
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
+        taken.await??;
+        cx.print_line(format_args!("{answer}"));
+        Ok(())
+    }))
+}
+
+/// Fails if a machine of this node uses one of the volumes, or if a service on any node may.
+fn check_unused(cx: &KernelContext, volumes: &[String]) -> Result<(), Failure> {
+    for volume in volumes {
+        cx.get::<Guests>().check_volume_unused(volume)?;
+    }
+    for service in running_services(cx.config.current()) {
+        let mut used = service
+            .volumes
+            .iter()
+            .flat_map(|(volume, _)| storage_names(volume));
+        if let Some(volume) = used.find(|it| volumes.contains(it)) {
+            let name = &service.name;
+            return Err(
+                format!("service {name} uses {volume}; run schedule scale {name} 0 first").into(),
+            );
+        }
+    }
+    Ok(())
+}
+
+fn restore(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let target = call.text(VOLUME).unwrap_or_default();
+    if is_local(cx, target) {
+        return submit_change(VolumeChange::Restore {
+            volume: name_argument(call, VOLUME)?,
+            snapshot: name_argument(call, SNAPSHOT)?,
+        });
+    }
+    let name = String::from(call.text(SNAPSHOT).unwrap_or_default());
+    let volumes = TargetResolver::default().volumes(cx, target)?;
+    let node = object_node(cx)?;
+    if let Some(volume) = volumes.iter().find(|it| !has_snapshot(node, it, &name)) {
+        return Err(format!("{volume} has no such snapshot; see storage snapshots").into());
+    }
+    check_unused(cx, &volumes)?;
+    let is_project = project_of(target).is_some();
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
+        // Attaching fences a replica that is still stopping. A single volume may be the disk of a machine that only
+        // its writer knows of, so it is not taken over.
+        if is_project {
+            for volume in &volumes {
+                change_distributed(&mut cx, volume, DistributedAction::Attach).await?;
+            }
+        }
+        for volume in &volumes {
+            // A service may have been started in the meantime.
+            cx.with(|kernel, _| check_unused(kernel, &volumes))?;
+            let snapshot = name.clone();
+            change_distributed(&mut cx, volume, DistributedAction::Restore { snapshot }).await?;
+            cx.print_line(format_args!("rolled {volume} back to {name}"));
+        }
+        Ok(())
+    }))
+}
+
+fn clone(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let name = name_argument(call, NAME)?;
+    let user = cx.charged_user(call.subject);
+    let Some(group) = SnapshotGroup::find(cx, call.text(SNAPSHOT).unwrap_or_default())? else {
+        return submit_change(VolumeChange::Clone {
+            snapshot: name_argument(call, SNAPSHOT)?,
+            name,
+            user,
+        });
+    };
+    let [volume] = &group.volumes[..] else {
+        return Err(ambiguous(&group.name));
+    };
+    let action = DistributedAction::Clone {
+        volume: volume.clone(),
+        snapshot: group.name,
+        user,
+    };
+    pool::change_distributed(cx, name, action)
+}
+
+fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    if let Some(group) = SnapshotGroup::find(cx, call.text(NAME).unwrap_or_default())? {
+        return delete_snapshots(call, cx, group);
+    }
+    let name = name_argument(call, NAME)?;
+    if !is_distributed(cx, &name) {
+        return submit_change(VolumeChange::Delete { name });
+    }
+    // Local snapshots outlive their volume, so nobody expects to lose these.
+    let record = object_node(cx)?.volumes().get(&name)?;
+    let has_snapshots = record
+        .snapshots
+        .iter()
+        .any(|it| !it.name.starts_with(BACKUP_PREFIX));
+    if has_snapshots && !call.has(FORCE) {
+        return Err(format!("{name} has snapshots; add {FORCE} to delete them too").into());
+    }
+    pool::change_distributed(cx, name, DistributedAction::Delete)
+}
+
+fn delete_snapshots(call: &Call, cx: &KernelContext, group: SnapshotGroup) -> CommandResult {
+    let SnapshotGroup { volumes, name } = group;
+    let capabilities = cx.handlers.grants().standing_capabilities(call.subject);
+    if name.starts_with(BACKUP_PREFIX) && !capabilities.contains(Capability::Administer) {
+        return Err("only an admin may delete the snapshot of a backup".into());
+    }
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
+        for volume in &volumes {
+            let snapshot = name.clone();
+            let action = DistributedAction::DeleteSnapshot { snapshot };
+            change_distributed(&mut cx, volume, action).await?;
+            cx.print_line(format_args!("deleted {volume}@{name}"));
+        }
+        Ok(())
+    }))
+}

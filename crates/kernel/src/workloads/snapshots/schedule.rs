@@ -1,0 +1,312 @@
+//! Takes snapshots of distributed volumes at intervals, and deletes old ones.
+//!
+//! The names of the snapshots are the only record of what was done. So a new leader needs no handover, and every node
+//! notices a missing snapshot.
+
+use super::Lookup;
+use super::target::{TargetResolver, is_valid_target, object_node, project_of};
+use crate::cluster::kv::Database;
+use crate::storage::commands::volumes::VOLUME;
+use crate::subsystem::*;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use rayos_base::oneshot::Receiver;
+use rayos_base::quantity::parse_duration;
+use rayos_base::report::Report;
+use rayos_base::sorted::SortedMap;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::wall_time::WallTime;
+use rayos_config::{Claim, Configuration, Kind, Resource, ResourceError, Schema};
+use rayos_objects::DISTSTORE_VOLUMES_MAX;
+use rayos_objects::error::ObjectStoreResult;
+use rayos_objects::node::ObjectNode;
+use serde::{Deserialize, Serialize};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const INTERVAL_SECS_MIN: u64 = 10;
+/// Long enough for an election and another attempt.
+const OVERDUE_AFTER: Duration = Duration::from_secs(15);
+/// Leaves room for snapshots that are taken by hand.
+const KEEP_MAX: u64 = 48;
+
+const EVERY: Argument = required("TIME", ArgumentKind::Text).named("--every");
+const KEEP: Argument = required(
+    "COUNT",
+    ArgumentKind::Number {
+        min: 1,
+        max: KEEP_MAX,
+    },
+)
+.named("--keep");
+
+pub(super) const COMMANDS: CommandTable = &[extend_command(
+    "storage",
+    actions! {
+        "schedules" [] "list the schedules of snapshots", READ_ONLY, read_only(list);
+        "schedules add" [VOLUME, EVERY, KEEP]
+            "take snapshots of a distributed volume or project:NAME at an interval", DISK_WRITE, mutating(add);
+        "schedules remove" [VOLUME] "remove a schedule; its snapshots stay", DISK_WRITE, mutating(remove);
+    },
+)];
+
+pub(super) const CONTROLLER: Controller = Controller {
+    kinds: &[Schema::of::<SnapshotSchedule>()],
+    check,
+    apply,
+};
+
+/// Its name is its target.
+#[derive(Default, Serialize, Deserialize)]
+struct SnapshotSchedule {
+    every: String,
+    keep: u64,
+}
+
+impl Resource for SnapshotSchedule {
+    const KIND: Kind = Kind::named("snapshots");
+
+    fn claims(&self) -> Vec<Claim> {
+        [Claim::new("snapshot schedules", DISTSTORE_VOLUMES_MAX, 1)].into()
+    }
+}
+
+impl SnapshotSchedule {
+    /// Returns the interval in seconds.
+    fn validate(&self, target: &str) -> Result<u64, String> {
+        if !is_valid_target(target) {
+            return Err("invalid name; expected a volume or project:NAME".into());
+        }
+        if !(1..=KEEP_MAX).contains(&self.keep) {
+            return Err(format!("invalid keep; expected 1 to {KEEP_MAX}"));
+        }
+        let secs = parse_duration(&self.every).map_or(0, |it| it.as_millis() / 1000);
+        if secs < INTERVAL_SECS_MIN {
+            return Err(format!(
+                "invalid interval; expected at least {INTERVAL_SECS_MIN}s"
+            ));
+        }
+        Ok(secs)
+    }
+}
+
+fn check(config: &Configuration) -> Result<(), ResourceError> {
+    for (target, schedule) in config.all::<SnapshotSchedule>() {
+        let result = schedule.validate(target);
+        result.map_err(|text| config.error::<SnapshotSchedule>(target, text))?;
+    }
+    Ok(())
+}
+
+fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
+    let schedules = &mut cx.get_mut::<Snapshots>().schedules;
+    let mut old = core::mem::take(schedules);
+    for (target, schedule) in config.all() {
+        let mut runner = old.remove(target).unwrap_or_default();
+        runner.schedule = schedule;
+        schedules.insert(target.into(), runner);
+    }
+    Vec::new()
+}
+
+/// The snapshots of one schedule: `auto:TIME`, or `auto:PROJECT/TIME`. Their names sort by time.
+struct SnapshotSeries {
+    volumes: Vec<String>,
+    prefix: String,
+    keep: usize,
+}
+
+impl SnapshotSeries {
+    fn name_at(&self, unix_secs: u64) -> String {
+        format!("{}{}", self.prefix, WallTime::from_secs(unix_secs))
+    }
+
+    /// The oldest comes first.
+    fn names_on(&self, node: &ObjectNode, volume: &str) -> ObjectStoreResult<Vec<String>> {
+        let record = node.volumes().get(volume)?;
+        let own = record.snapshots.iter().filter(|snapshot| {
+            let time = snapshot.name.strip_prefix(self.prefix.as_str());
+            time.is_some_and(|it| !it.contains('/'))
+        });
+        Ok(own.map(|it| it.name.clone()).collect())
+    }
+
+    async fn prune(&self, node: &ObjectNode) -> ObjectStoreResult<()> {
+        for volume in &self.volumes {
+            let mut names = self.names_on(node, volume)?;
+            names.truncate(names.len().saturating_sub(self.keep));
+            for name in names {
+                node.volumes().delete_snapshot(volume.clone(), name).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn take(&self, node: &ObjectNode, unix_secs: u64) -> ObjectStoreResult<()> {
+        // A lower `keep` must make room on a volume that has no snapshot left.
+        self.prune(node).await?;
+        let name = self.name_at(unix_secs);
+        // No schedule may use the snapshots that are reserved for backups.
+        let has_quota = true;
+        node.volumes()
+            .snapshot(self.volumes.clone(), name, has_quota)
+            .await?;
+        self.prune(node).await
+    }
+}
+
+#[derive(Default)]
+struct ScheduleRunner {
+    schedule: SnapshotSchedule,
+    running: Option<Receiver<ObjectStoreResult<()>>>,
+    due_since: Option<Instant>,
+    is_overdue: bool,
+    /// Why the snapshot that is due was not taken, if this node knows.
+    failure: Option<String>,
+}
+
+impl ScheduleRunner {
+    fn step(&mut self, cx: &KernelContext, resolver: &TargetResolver, target: &str) {
+        if let Some(finished) = self.running.take_if(|it| it.is_ready()) {
+            match finished.try_recv() {
+                Some(Ok(Ok(()))) => self.due_since = None,
+                Some(Ok(Err(error))) => self.failure = Some(error.to_string()),
+                _ => {}
+            }
+        }
+        let is_current = self
+            .catch_up(cx, resolver, target)
+            .unwrap_or_else(|failure| {
+                self.failure = Some(failure.text);
+                false
+            });
+        let now = cx.now();
+        if is_current {
+            self.due_since = None;
+            self.failure = None;
+        } else {
+            self.due_since.get_or_insert(now);
+        }
+        self.is_overdue = self
+            .due_since
+            .is_some_and(|it| now.since(it) >= OVERDUE_AFTER);
+    }
+
+    /// Returns whether the current interval has its snapshot. If not, the leader starts to take it.
+    fn catch_up(
+        &mut self,
+        cx: &KernelContext,
+        resolver: &TargetResolver,
+        target: &str,
+    ) -> Result<bool, Failure> {
+        let interval_secs = self.schedule.validate(target)?;
+        let now = cx.clock.at(cx.now()).ok_or("the clock is not set")?;
+        let now_secs = now.as_secs();
+        let node = object_node(cx)?;
+        let series = SnapshotSeries {
+            volumes: resolver.volumes(cx, target)?,
+            prefix: match project_of(target) {
+                Some(project) => format!("auto:{project}/"),
+                None => "auto:".into(),
+            },
+            keep: self.schedule.keep as usize,
+        };
+        let start_secs = now_secs - now_secs % interval_secs;
+        // The upper bound keeps a clock that was set back from suspending the schedule.
+        let current = series.name_at(start_secs)..series.name_at(start_secs + interval_secs);
+        for volume in &series.volumes {
+            if series
+                .names_on(node, volume)?
+                .iter()
+                .any(|it| current.contains(it))
+            {
+                return Ok(true);
+            }
+        }
+        if self.running.is_none() && cx.get::<Database>().is_leader() {
+            self.running = Some(node.spawn(async move |node| series.take(&node, now_secs).await));
+        }
+        Ok(false)
+    }
+
+    fn problem(&self) -> Option<String> {
+        if !self.is_overdue {
+            return None;
+        }
+        Some(match &self.failure {
+            Some(reason) => format!("overdue: {reason}"),
+            None => "overdue".into(),
+        })
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Snapshots {
+    schedules: SortedMap<String, ScheduleRunner>,
+    check_at: Instant,
+}
+
+impl Subsystem for Snapshots {
+    fn step(&mut self, cx: &mut KernelContext) {
+        if self.schedules.is_empty() || cx.now() < self.check_at {
+            return;
+        }
+        self.check_at = cx.now() + CHECK_INTERVAL;
+        let resolver = TargetResolver::default();
+        for (target, runner) in &mut self.schedules {
+            runner.step(cx, &resolver, target);
+        }
+    }
+
+    fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
+        (!self.schedules.is_empty()).then_some(self.check_at)
+    }
+
+    fn is_idle(&self, _: &KernelContext) -> bool {
+        true
+    }
+
+    fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        for (target, runner) in &self.schedules {
+            if let Some(problem) = runner.problem() {
+                let text = format_args!("the snapshot of {target} is {problem}");
+                visit("storage schedules", text);
+            }
+        }
+    }
+}
+
+fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let mut table = report.table("schedules", columns![volume every keep state]);
+    for (target, runner) in &cx.get::<Snapshots>().schedules {
+        let SnapshotSchedule { every, keep } = &runner.schedule;
+        let problem = runner.problem();
+        table.row(
+            cells! { target.as_str(), every.as_str(), *keep, problem.as_deref().unwrap_or("ok") },
+        );
+    }
+    Ok(())
+}
+
+fn add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let target = String::from(call.text(VOLUME).unwrap_or_default());
+    let schedule = SnapshotSchedule {
+        every: call.text(EVERY).unwrap_or_default().into(),
+        keep: call.number(KEEP).unwrap_or_default(),
+    };
+    configure(call, cx, move |config, cx| {
+        TargetResolver::default().volumes(cx, &target)?;
+        config.put(&target, &schedule);
+        Ok(format!("scheduled snapshots of {target}"))
+    })
+}
+
+fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let target = String::from(call.text(VOLUME).unwrap_or_default());
+    configure(call, cx, move |config, _| {
+        if !config.remove::<SnapshotSchedule>(&target) {
+            return Err("no such schedule; see storage schedules".into());
+        }
+        Ok(format!("removed the schedule of {target}"))
+    })
+}

@@ -1,0 +1,324 @@
+//! Changes of volumes that take only a transaction of the catalog.
+
+use super::record::{HeadContents, ReplicaRecord};
+use super::{VOLUME_BYTES_MAX, VOLUME_FOLDER, VolumeClient, VolumeRecord};
+use crate::catalog::CatalogEdit;
+use crate::chunk::{BLOCK_BYTES, mix};
+use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::map::{Consistency, ShardMember};
+use crate::node::ObjectNode;
+use crate::{DISTSTORE_SHARDS, DISTSTORE_VOLUMES_MAX};
+use alloc::rc::Rc;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::sorted::SortedMap;
+use rayos_base::subject::UserId;
+
+const _: () = assert!(DISTSTORE_SHARDS == 1 << u8::BITS);
+
+type VolumeEditor = dyn Fn(&mut CatalogEdit<'_>, &mut VolumeRecord) -> ObjectStoreResult<()>;
+
+fn field(name: &str) -> String {
+    [VOLUME_FOLDER, name].concat()
+}
+
+fn checked_size(bytes: u64) -> ObjectStoreResult<u64> {
+    if !(1..=VOLUME_BYTES_MAX).contains(&bytes) {
+        return Err(ObjectStoreError::BadSize);
+    }
+    Ok(bytes.next_multiple_of(BLOCK_BYTES as u64))
+}
+
+impl CatalogEdit<'_> {
+    pub(super) fn volume(&mut self, name: &str) -> ObjectStoreResult<VolumeRecord> {
+        self.get_record(&field(name))?
+            .ok_or(ObjectStoreError::NoVolume)
+    }
+
+    /// Only its writer knows whether a volume is in use.
+    fn attached_volume(&mut self, name: &str, node: u8) -> ObjectStoreResult<VolumeRecord> {
+        let record = Some(self.volume(name)?).filter(|it| it.writer == node);
+        record.ok_or(ObjectStoreError::NotAttached)
+    }
+
+    pub(super) fn set_volume(&mut self, name: &str, record: &VolumeRecord) {
+        self.set(&field(name), record);
+    }
+
+    fn add_volume(&mut self, name: &str, record: &VolumeRecord) -> ObjectStoreResult<()> {
+        if self.depend_on(&field(name)) {
+            return Err(ObjectStoreError::Exists);
+        }
+        self.set_volume(name, record);
+        Ok(())
+    }
+
+    /// Returns the first of `count` new numbers. Two such edits conflict, so they cannot pass a quota together.
+    pub(super) fn allocate_images(&mut self, count: u64) -> ObjectStoreResult<u64> {
+        let mut first = 0;
+        self.change_map(&mut |_, map| {
+            first = map.next_image;
+            map.next_image += count;
+            Ok(())
+        })?;
+        Ok(first)
+    }
+}
+
+impl VolumeClient<'_> {
+    /// Runs a transaction on the up-to-date catalog.
+    pub(super) async fn transact(
+        &self,
+        editor: impl Fn(&ObjectNode, &mut CatalogEdit<'_>) -> ObjectStoreResult<()> + 'static,
+    ) -> ObjectStoreResult<()> {
+        let node = self.node.clone();
+        self.node.catalog.refresh().await?;
+        self.node
+            .catalog
+            .edit(move |edit| editor(&node, edit))
+            .await
+    }
+
+    /// Changes the record of a volume, whatever its name is by then.
+    pub(super) async fn edit(
+        &self,
+        id: u64,
+        change: impl Fn(&mut CatalogEdit<'_>, &mut VolumeRecord) -> ObjectStoreResult<()> + 'static,
+    ) -> ObjectStoreResult<()> {
+        let change: Rc<VolumeEditor> = Rc::new(change);
+        let node = self.node.clone();
+        let edited = self.node.catalog.edit(move |edit| {
+            let records = node.volumes().list();
+            let found = records.iter().find(|it| it.1.id == id);
+            let (name, _) = found.ok_or(ObjectStoreError::NoVolume)?;
+            let mut record = edit.volume(name)?;
+            change(edit, &mut record)?;
+            edit.set_volume(name, &record);
+            Ok(())
+        });
+        edited.await
+    }
+
+    /// Creates a volume within the share of `user`, who is `None` for admins and the kernel.
+    pub async fn create(
+        &self,
+        name: String,
+        bytes: u64,
+        user: Option<UserId>,
+    ) -> ObjectStoreResult<()> {
+        let bytes = checked_size(bytes)?;
+        let created = self.transact(move |node, edit| {
+            let record = node.volumes().new_record(edit, bytes, user)?;
+            edit.add_volume(&name, &record)
+        });
+        created.await
+    }
+
+    fn new_record(
+        &self,
+        edit: &mut CatalogEdit<'_>,
+        bytes: u64,
+        user: Option<UserId>,
+    ) -> ObjectStoreResult<VolumeRecord> {
+        if self.list().len() >= DISTSTORE_VOLUMES_MAX {
+            return Err(ObjectStoreError::TooManyVolumes);
+        }
+        let user = user.map(|it| String::from(it.name()));
+        self.node.check_volume_count(user.as_deref())?;
+        self.node.check_volume_share(user.as_deref(), bytes)?;
+        let id = edit.allocate_images(1)?;
+        let shard = self.choose_shard(id);
+        let map = self.node.map();
+        let members = map.shards[usize::from(shard)].next_members();
+        let replicas: Vec<_> = members.map(|it| ReplicaRecord::new(it, true)).collect();
+        if replicas.is_empty() {
+            return Err(ObjectStoreError::NoQuorum);
+        }
+        Ok(VolumeRecord {
+            id,
+            bytes,
+            used_bytes: 0,
+            user,
+            consistency: Consistency::Strong,
+            writer: self.node.number,
+            attachment: 0,
+            primary: self.node.number,
+            term: 0,
+            shard,
+            head: id,
+            contents: HeadContents::New { origin: None },
+            replicas,
+            snapshots: Vec::new(),
+            pending_image: None,
+        })
+    }
+
+    /// Chooses the nodes with the most free space for each of their volumes. This node is preferred, for its reads.
+    fn choose_shard(&self, id: u64) -> u8 {
+        let map = self.node.map();
+        let records = self.list();
+        let room_on = |node: u8| {
+            let disk = self.node.heartbeat_of(node).and_then(|it| it.disk);
+            let count = records
+                .values()
+                .filter(|it| it.has_replica_on(node))
+                .count();
+            disk.map_or(0, |it| it.free_bytes / (1 + count as u64))
+        };
+        let rooms: SortedMap<_, _> = map.nodes.keys().map(|it| (*it, room_on(*it))).collect();
+        let score = |index: &u8| {
+            let shard = &map.shards[usize::from(*index)];
+            let room = shard
+                .next_members()
+                .filter_map(|it| rooms.get(&it.node))
+                .min();
+            let weight = 1 + u64::from(shard.has_replica_on(self.node.number));
+            // The hash spreads the volumes of a small cluster over the nodes that join later.
+            (
+                room.map(|it| it.saturating_mul(weight)),
+                mix(id << u8::BITS | u64::from(*index)),
+            )
+        };
+        (0..=u8::MAX).max_by_key(score).unwrap_or_default()
+    }
+
+    /// Creates a volume that shares its blocks with a snapshot, on the same nodes.
+    pub async fn clone_snapshot(
+        &self,
+        name: String,
+        snapshot: String,
+        new_name: String,
+        user: Option<UserId>,
+    ) -> ObjectStoreResult<()> {
+        let cloned = self.transact(move |node, edit| {
+            let source = edit.volume(&name)?;
+            let snapshot = source.snapshot(&snapshot)?;
+            let mut record = node.volumes().new_record(edit, snapshot.bytes, user)?;
+            record.shard = source.shard;
+            record.replicas = source.replicas.clone();
+            record.start_from(snapshot, record.head);
+            edit.add_volume(&new_name, &record)
+        });
+        cloned.await
+    }
+
+    /// Gives a volume the contents and the size of a snapshot. Only its writer may do so.
+    pub async fn rollback(&self, name: String, snapshot: String) -> ObjectStoreResult<()> {
+        let volume = name.clone();
+        let rolled_back = self.transact(move |node, edit| {
+            let mut record = edit.attached_volume(&name, node.number)?;
+            let snapshot = record.snapshot(&snapshot)?.clone();
+            if snapshot.bytes > record.bytes {
+                node.check_volume_share(record.user.as_deref(), snapshot.bytes - record.bytes)?;
+            }
+            record.start_from(&snapshot, edit.allocate_images(1)?);
+            // The old contents are given up, so the new ones must be able to start.
+            if record.in_sync().filter(|it| node.is_up(*it)).count() < record.quorum(&node.map()) {
+                return Err(ObjectStoreError::NoQuorum);
+            }
+            record.attach(node.number);
+            edit.set_volume(&name, &record);
+            Ok(())
+        });
+        rolled_back.await?;
+        self.fence(&volume).await
+    }
+
+    /// Deletes a volume and its snapshots. Only its writer may do so.
+    pub async fn delete(&self, name: String) -> ObjectStoreResult<()> {
+        let deleted = self.transact(move |node, edit| {
+            edit.attached_volume(&name, node.number)?;
+            edit.remove(&field(&name));
+            Ok(())
+        });
+        deleted.await
+    }
+
+    /// Only the volume's writer may rename it.
+    pub async fn rename(&self, name: String, new_name: String) -> ObjectStoreResult<()> {
+        let renamed = self.transact(move |node, edit| {
+            let record = edit.attached_volume(&name, node.number)?;
+            edit.remove(&field(&name));
+            edit.add_volume(&new_name, &record)
+        });
+        renamed.await
+    }
+
+    /// Makes a volume at least `bytes` large.
+    pub async fn grow(&self, name: String, bytes: u64) -> ObjectStoreResult<()> {
+        let bytes = checked_size(bytes)?;
+        let grown = self.transact(move |node, edit| {
+            let mut record = edit.volume(&name)?;
+            if bytes > record.bytes {
+                node.check_volume_share(record.user.as_deref(), bytes - record.bytes)?;
+                edit.allocate_images(1)?;
+                record.bytes = bytes;
+                edit.set_volume(&name, &record);
+            }
+            Ok(())
+        });
+        grown.await
+    }
+
+    pub async fn attach(&self, name: String) -> ObjectStoreResult<()> {
+        self.attach_to(name.clone(), self.node.number).await?;
+        self.fence(&name).await
+    }
+
+    /// Waits for this node's session, which ends that of any other primary.
+    async fn fence(&self, name: &str) -> ObjectStoreResult<()> {
+        let primary = self.primary_of(&*self.get(name)?);
+        // The volume is attached even without its replicas, so that it can be deleted. Its requests report the error.
+        let _ = primary.with_session(self.node, async |_| Ok(())).await;
+        Ok(())
+    }
+
+    pub async fn attach_to(&self, name: String, number: u8) -> ObjectStoreResult<()> {
+        let attached = self.transact(move |node, edit| {
+            let mut record = edit.volume(&name)?;
+            if !node.map().nodes.contains_key(&number) {
+                return Err(ObjectStoreError::NoNode);
+            }
+            if record.writer != number {
+                record.attach(number);
+                edit.set_volume(&name, &record);
+            }
+            Ok(())
+        });
+        attached.await
+    }
+
+    pub async fn set_consistency(&self, name: String, level: Consistency) -> ObjectStoreResult<()> {
+        let changed = self.transact(move |_, edit| {
+            let mut record = edit.volume(&name)?;
+            record.consistency = level;
+            edit.set_volume(&name, &record);
+            Ok(())
+        });
+        changed.await
+    }
+
+    /// Makes `own` the writer and the only replica of all volumes, whatever data it has.
+    pub(crate) async fn force_sole_replica(&self, own: ShardMember) -> ObjectStoreResult<()> {
+        for record in self.list().values() {
+            let rescued = self.edit(record.id, move |_, record| {
+                if !record.has_head_on(own) {
+                    record.contents = HeadContents::Lost;
+                }
+                record.replicas = [ReplicaRecord::new(own, true)].into();
+                record.snapshots.retain_mut(|snapshot| {
+                    snapshot.holders.retain(|it| *it == own);
+                    !snapshot.holders.is_empty()
+                });
+                if record.writer != own.node {
+                    record.attach(own.node);
+                }
+                record.primary = own.node;
+                record.term += 1;
+                Ok(())
+            });
+            rescued.await?;
+        }
+        Ok(())
+    }
+}

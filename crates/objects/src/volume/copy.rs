@@ -1,0 +1,229 @@
+//! Walks through the changed blocks of an image, and copies or compares them.
+
+use super::session::{Link, Session, SessionPhase};
+use super::{ALL_BLOCKS, COPIES_MAX, ChangeBase, ImageOperation, VolumeCall, WriteKind, pieces};
+use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::space::RangeSet;
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use core::iter::from_fn;
+use core::ops::Range;
+use rayos_base::time::Instant;
+
+/// Asks a replica where one of its images has changed.
+#[derive(Clone, Copy)]
+pub(super) struct ChangeQuery {
+    pub link: Link,
+    pub image: u64,
+    pub base: ChangeBase,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum WalkAction {
+    /// Makes all holders equal to the first.
+    Reconcile,
+    CopyTo(Link),
+    /// Like `CopyTo`, but only where the lists have holes.
+    TrimOn(Link),
+    /// Repairs the holders that are damaged, or differ from most others.
+    Scrub,
+}
+
+impl Session {
+    /// Applies `action` to `image` wherever one of the queries reports a change.
+    pub(super) async fn walk(
+        &self,
+        image: u64,
+        queries: &[ChangeQuery],
+        action: WalkAction,
+    ) -> ObjectStoreResult<()> {
+        let mut rest = ALL_BLOCKS;
+        let mut result = Ok(());
+        while !rest.is_empty() {
+            let (holes, mut written) = self.next_changes(queries, &mut rest).await?;
+            if matches!(action, WalkAction::TrimOn(_)) {
+                written = RangeSet::default();
+            }
+            let written = from_fn(|| written.pop_first()).flat_map(pieces);
+            let mut ranges = holes.into_iter().chain(written).peekable();
+            while ranges.peek().is_some() {
+                let batch = ranges.by_ref().take(COPIES_MAX).collect();
+                match (self.visit_batch(image, batch, action).await, action) {
+                    // A block that no replica can read must not keep the others from being repaired or used.
+                    (Err(ObjectStoreError::Lost), WalkAction::Scrub | WalkAction::Reconcile) => {
+                        result = Err(ObjectStoreError::Lost);
+                    }
+                    (visited, _) => visited?,
+                }
+            }
+        }
+        result
+    }
+
+    /// Returns the holes and the written blocks that the queries report at the start of `rest`, and advances that.
+    async fn next_changes(
+        &self,
+        queries: &[ChangeQuery],
+        rest: &mut Range<u64>,
+    ) -> ObjectStoreResult<(Vec<Range<u64>>, RangeSet)> {
+        let mut window = rest.clone();
+        let mut extents = Vec::new();
+        for query in queries {
+            self.record()?;
+            let list = ImageOperation::ListChanges(window.clone(), query.base);
+            let mut changes = self.run_on(query.link, query.image, list).await?.changes;
+            window.end = changes.end;
+            extents.append(&mut changes.extents);
+        }
+        let mut holes = RangeSet::default();
+        let mut written = RangeSet::default();
+        for extent in extents {
+            let set = if extent.is_hole {
+                &mut holes
+            } else {
+                &mut written
+            };
+            set.insert(extent.blocks.start..extent.blocks.end.min(window.end));
+        }
+        rest.start = window.end;
+        let holes = from_fn(|| holes.pop_first()).flat_map(|it| written.gaps(it));
+        Ok((holes.collect(), written))
+    }
+
+    async fn visit_batch(
+        &self,
+        image: u64,
+        batch: Vec<Range<u64>>,
+        action: WalkAction,
+    ) -> ObjectStoreResult<()> {
+        let started_at = self.node.now();
+        let start = |blocks| {
+            let session = self.clone();
+            self.node
+                .spawn(async move |_| session.visit(image, blocks, action).await)
+        };
+        let visits: Vec<_> = batch.into_iter().map(start).collect();
+        let mut result = Ok(());
+        for visit in visits {
+            let visited = self.node.wait_result(visit).await;
+            // `Lost` may be tolerated, so it must not hide another error.
+            if visited.is_err() && matches!(result, Ok(()) | Err(ObjectStoreError::Lost)) {
+                result = visited;
+            }
+        }
+        if self.state().phase == SessionPhase::Serving {
+            self.node.yield_to_users(started_at).await;
+        }
+        result
+    }
+
+    async fn visit(
+        &self,
+        image: u64,
+        blocks: Range<u64>,
+        action: WalkAction,
+    ) -> ObjectStoreResult<()> {
+        let acquire = || self.node.volumes().state().copies.try_acquire();
+        let _permit = self
+            .node
+            .tasks
+            .timeout_at(Instant::FAR_FUTURE, acquire)
+            .await;
+        let _paused = self.pause_writes(blocks.clone()).await?;
+        let holders = self.holders(image)?;
+        match action {
+            WalkAction::Reconcile => self.copy_blocks(image, blocks, &holders, &holders).await,
+            WalkAction::CopyTo(target) | WalkAction::TrimOn(target) => {
+                if self.links().iter().all(|it| it.token != target.token) {
+                    return Err(ObjectStoreError::NoQuorum);
+                }
+                self.copy_blocks(image, blocks, &holders, &[target]).await
+            }
+            WalkAction::Scrub => self.scrub_blocks(image, blocks, &holders).await,
+        }
+    }
+
+    /// Gives the targets the data and the holes of a source. The caller must hold back other writes.
+    pub(super) async fn copy_blocks(
+        &self,
+        image: u64,
+        mut rest: Range<u64>,
+        sources: &[Link],
+        targets: &[Link],
+    ) -> ObjectStoreResult<()> {
+        // The volume cannot go on until its replicas are equal, so that may use the reserve.
+        let is_urgent = image == self.data.head && targets.iter().any(|it| it.is_in_sync);
+        let kind = if is_urgent {
+            WriteKind::Log
+        } else {
+            WriteKind::Data
+        };
+        while !rest.is_empty() {
+            let list = ImageOperation::ListChanges(rest.clone(), ChangeBase::Empty);
+            let (mut source, mut reply) = self.query_any(sources, image, &list).await?;
+            let mapped = reply.changes.extents.first();
+            let operation = match mapped.and_then(|it| pieces(it.blocks.clone()).next()) {
+                Some(piece) if piece.start == rest.start => {
+                    let read = ImageOperation::Read(piece.clone());
+                    (source, reply) = self.query_any(sources, image, &read).await?;
+                    self.node.state().counters.copied += 1;
+                    ImageOperation::Write(piece, kind)
+                }
+                Some(piece) => ImageOperation::Discard(rest.start..piece.start),
+                None => ImageOperation::Discard(rest.start..reply.changes.end),
+            };
+            let mut others = targets.to_vec();
+            others.retain(|it| it.token != source.token);
+            let responses = self
+                .run_on_each(&others, image, &operation, &reply.data)
+                .await;
+            for (target, response) in others.into_iter().zip(responses) {
+                match response {
+                    Ok(_) => {}
+                    Err(_) if is_urgent => self.evict(target),
+                    Err(fault) => return Err(fault.into()),
+                }
+            }
+            rest.start = operation.blocks().end;
+        }
+        Ok(())
+    }
+
+    async fn scrub_blocks(
+        &self,
+        image: u64,
+        blocks: Range<u64>,
+        holders: &[Link],
+    ) -> ObjectStoreResult<()> {
+        let Some(piece) = pieces(blocks.clone()).next().filter(|it| *it == blocks) else {
+            // Only a hole is longer, and no replica has data there.
+            return Ok(());
+        };
+        let call = |token| VolumeCall::Checksum(token, image, piece.clone());
+        let responses = self.call_each(holders, image, &call, &Rc::default()).await;
+        let checksums: Vec<_> = responses
+            .into_iter()
+            .map(|response| response.map(|it| it.checksum))
+            .collect();
+        let votes = |checksum: &&u32| checksums.iter().filter(|it| **it == Ok(**checksum)).count();
+        let Some(&best) = checksums.iter().flatten().max_by_key(votes) else {
+            let fault = checksums.iter().find_map(|it| it.err());
+            return Err(fault.map_or(ObjectStoreError::NoQuorum, Into::into));
+        };
+        let mut good = Vec::new();
+        let mut bad = Vec::new();
+        for (link, checksum) in holders.iter().zip(checksums) {
+            let group = if checksum == Ok(best) {
+                &mut good
+            } else {
+                &mut bad
+            };
+            group.push(*link);
+        }
+        if !bad.is_empty() {
+            self.copy_blocks(image, blocks, &good, &bad).await?;
+            self.node.state().counters.repaired += bad.len() as u64;
+        }
+        Ok(())
+    }
+}

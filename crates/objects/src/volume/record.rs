@@ -1,0 +1,229 @@
+//! A volume's record in the catalog.
+
+use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::map::{Consistency, PlacementMap, ShardMember};
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::sorted::SortedMap;
+use serde::{Deserialize, Serialize};
+
+/// The start of the fields of volumes.
+pub const VOLUME_FOLDER: &str = "v/";
+
+/// The generation of each pool at a time when their images were equal.
+///
+/// A pool knows which generation wrote each block. So two of these images can differ only where one of them has
+/// changed since, whatever has failed in between.
+pub(super) type Checkpoint = SortedMap<ShardMember, u64>;
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct VolumeRecord {
+    pub id: u64,
+    pub bytes: u64,
+    /// What a replica took at the last checkpoint, without the snapshots.
+    pub used_bytes: u64,
+    /// The user whose share pays for the volume. Admins have none.
+    pub user: Option<String>,
+    pub consistency: Consistency,
+    pub writer: u8,
+    /// Grows with each change of the writer, and with each rollback. Unfinished writes then fail.
+    pub(crate) attachment: u64,
+    /// The node that coordinates the replicas. It is the writer, unless that has been down since its last request.
+    pub(crate) primary: u8,
+    /// Grows whenever a session begins or must end.
+    pub(crate) term: u64,
+    /// The replicas belong on the nodes of this shard.
+    pub(crate) shard: u8,
+    /// The image that takes the writes.
+    pub(crate) head: u64,
+    pub(crate) contents: HeadContents,
+    /// The replicas that have been in sync at some time. They count towards the majority.
+    pub(crate) replicas: Vec<ReplicaRecord>,
+    /// Oldest first.
+    pub snapshots: Vec<VolumeSnapshot>,
+    /// The image of a snapshot that is being taken.
+    pub(crate) pending_image: Option<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(crate) enum HeadContents {
+    /// No session has begun. Each replica creates the image, empty or as a clone of `origin`.
+    New {
+        origin: Option<u64>,
+    },
+    Stored,
+    /// The survivor of a rescue had no replica.
+    Lost,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ReplicaRecord {
+    pub member: ShardMember,
+    pub is_in_sync: bool,
+    /// The last checkpoint that the replica took part in. It is empty while the image is built anew.
+    pub checkpoint: Checkpoint,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct VolumeSnapshot {
+    pub image: u64,
+    pub name: String,
+    /// The size that the volume had.
+    pub bytes: u64,
+    pub created_secs: u64,
+    /// If the volume has a user: an upper bound of what this snapshot does not share with the previous one.
+    pub(crate) charged_bytes: u64,
+    /// The replicas that have the whole image.
+    pub(crate) holders: Vec<ShardMember>,
+}
+
+impl ReplicaRecord {
+    pub(super) fn new(member: ShardMember, is_in_sync: bool) -> Self {
+        Self {
+            member,
+            is_in_sync,
+            checkpoint: Checkpoint::new(),
+        }
+    }
+}
+
+impl VolumeRecord {
+    /// Whether a rescue has lost the volume's contents.
+    pub fn is_lost(&self) -> bool {
+        self.contents == HeadContents::Lost
+    }
+
+    pub fn in_sync_nodes(&self) -> Vec<u8> {
+        let mut nodes: Vec<_> = self.in_sync().map(|it| it.node).collect();
+        nodes.sort_unstable();
+        nodes
+    }
+
+    pub fn has_replica_on(&self, node: u8) -> bool {
+        self.replicas.iter().any(|it| it.member.node == node)
+    }
+
+    pub fn snapshot(&self, name: &str) -> ObjectStoreResult<&VolumeSnapshot> {
+        let found = self.snapshots.iter().find(|it| it.name == name);
+        found.ok_or(ObjectStoreError::NoSnapshot)
+    }
+
+    /// The snapshots that no replica in sync has. The volume cannot settle until one returns, or they are deleted.
+    pub fn stranded_snapshots(&self) -> impl Iterator<Item = &VolumeSnapshot> {
+        let snapshots = self.snapshots.iter();
+        snapshots.filter(|snapshot| self.in_sync().all(|it| !snapshot.holders.contains(&it)))
+    }
+
+    pub(super) fn snapshot_with(&self, image: u64) -> ObjectStoreResult<&VolumeSnapshot> {
+        let found = self.snapshots.iter().find(|it| it.image == image);
+        found.ok_or(ObjectStoreError::NoSnapshot)
+    }
+
+    pub(crate) fn in_sync(&self) -> impl Iterator<Item = ShardMember> {
+        let replicas = self.replicas.iter();
+        replicas.filter(|it| it.is_in_sync).map(|it| it.member)
+    }
+
+    pub(super) fn replica(&self, member: ShardMember) -> Option<&ReplicaRecord> {
+        self.replicas.iter().find(|it| it.member == member)
+    }
+
+    /// The number of replicas that must be in sync. A replica that is filled for the first time does not raise it.
+    pub(super) fn quorum(&self, map: &PlacementMap) -> usize {
+        self.replicas.len().min(map.replicas) / 2 + 1
+    }
+
+    /// Where the replicas belong.
+    pub(super) fn placement(&self, map: &PlacementMap) -> impl Iterator<Item = ShardMember> {
+        map.shards[usize::from(self.shard)].next_members()
+    }
+
+    /// The members that have a replica, and then those that should get one.
+    pub(super) fn members(&self, map: &PlacementMap) -> impl Iterator<Item = ShardMember> {
+        let new = self.placement(map).filter(|it| self.replica(*it).is_none());
+        self.replicas.iter().map(|it| it.member).chain(new)
+    }
+
+    /// Whether `member` is in sync and has all snapshots.
+    fn is_whole_on(&self, member: ShardMember) -> bool {
+        self.in_sync().any(|it| it == member)
+            && self.snapshots.iter().all(|it| it.holders.contains(&member))
+    }
+
+    /// Whether `node` has all that it should have of the volume.
+    pub fn is_complete_on(&self, map: &PlacementMap, node: u8) -> bool {
+        let mut placed = self.placement(map).filter(|it| it.node == node);
+        self.is_lost() || placed.all(|it| self.is_whole_on(it))
+    }
+
+    /// The replicas that have been replaced completely.
+    pub(super) fn surplus(&self, map: &PlacementMap) -> Vec<ShardMember> {
+        let is_placed = |member: &ShardMember| self.placement(map).any(|it| it == *member);
+        let mut surplus: Vec<_> = self.members(map).filter(|it| !is_placed(it)).collect();
+        if !surplus.is_empty() && !self.placement(map).all(|it| self.is_whole_on(it)) {
+            surplus.clear();
+        }
+        surplus
+    }
+
+    /// Whether nothing has to be copied or dropped.
+    pub(super) fn is_settled(&self, map: &PlacementMap) -> bool {
+        self.placement(map).all(|it| self.is_whole_on(it)) && self.surplus(map).is_empty()
+    }
+
+    /// The images that the replicas must keep.
+    pub(super) fn images(&self) -> impl Iterator<Item = u64> {
+        let origin = match self.contents {
+            HeadContents::New { origin } => origin,
+            _ => None,
+        };
+        let snapshots = self.snapshots.iter().map(|it| it.image);
+        snapshots.chain(
+            [Some(self.head), origin, self.pending_image]
+                .into_iter()
+                .flatten(),
+        )
+    }
+
+    /// The most that a replica can take, with the snapshots.
+    pub(crate) fn charged_bytes(&self) -> u64 {
+        let charges = self.snapshots.iter().map(|it| it.charged_bytes);
+        charges.fold(self.bytes, u64::saturating_add)
+    }
+
+    /// Makes `node` the writer, and ends the current session.
+    pub(super) const fn attach(&mut self, node: u8) {
+        self.writer = node;
+        self.primary = node;
+        self.attachment += 1;
+        self.term += 1;
+    }
+
+    /// Replaces the contents with a new image that starts as `snapshot`.
+    pub(super) fn start_from(&mut self, snapshot: &VolumeSnapshot, head: u64) {
+        self.head = head;
+        self.bytes = snapshot.bytes;
+        let origin = Some(snapshot.image);
+        self.contents = HeadContents::New { origin };
+        for replica in &mut self.replicas {
+            let has_origin = snapshot.holders.contains(&replica.member);
+            *replica = ReplicaRecord::new(replica.member, has_origin);
+        }
+    }
+
+    /// Forgets all that is known about the head of `member`, so that it can be replaced.
+    pub(super) fn invalidate(&mut self, member: ShardMember) {
+        for replica in &mut self.replicas {
+            replica.checkpoint.remove(&member);
+            if replica.member == member {
+                *replica = ReplicaRecord::new(member, false);
+            }
+        }
+    }
+
+    /// Whether `member` has the volume's contents, even if they are out of date.
+    pub(super) fn has_head_on(&self, member: ShardMember) -> bool {
+        let replica = self.replica(member);
+        replica.is_some_and(|it| it.is_in_sync || !it.checkpoint.is_empty())
+    }
+}

@@ -1,0 +1,208 @@
+//! Serves a primary's requests from this node's images.
+//!
+//! Invariant: once `Open` has been answered, no request with an earlier token is running, and no other node holds a
+//! lease from this replica. A boot forgets the token, which tells the primary that unflushed writes may be lost.
+
+use super::record::HeadContents;
+use super::{
+    ChangeBase, ImageIo, ImageOperation, SessionToken, VolumeCall, VolumeClient, VolumeFault,
+    VolumeReply, VolumeRequest, VolumeResponse, WriteKind,
+};
+use crate::quorum::ROUND_TIMEOUT;
+use alloc::collections::BTreeSet;
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use core::mem::{replace, take};
+use core::ops::Range;
+use rayos_base::crc32c::crc32c;
+use rayos_base::oneshot::{Receiver, channel};
+use rayos_base::time::{Duration, Instant};
+
+/// For how long after sending a request that all replicas have accepted a primary may read from just one.
+pub(super) const LEASE_TIME: Duration = Duration::from_millis(200);
+/// For how long a replica honours a lease. The margin allows for clocks of different rates.
+const GRANT_TIME: Duration = Duration::from_millis(250);
+
+#[derive(Default)]
+pub(super) struct Fence {
+    token: SessionToken,
+    /// Each running request holds a clone.
+    running: Rc<()>,
+    /// `None` after a boot, when any node may have a lease.
+    lease_holder: Option<u8>,
+    granted_at: Instant,
+}
+
+impl VolumeClient<'_> {
+    pub(crate) async fn serve(&self, from: u8, request: VolumeRequest) -> VolumeResponse {
+        let VolumeRequest { volume, call, data } = request;
+        match call {
+            VolumeCall::Open(token) => self.open_replica(from, volume, token).await,
+            VolumeCall::Renew(token) => {
+                self.admit(from, volume, token)?;
+                Ok(VolumeReply::default())
+            }
+            VolumeCall::Image(token, image, operation) => {
+                let _running = self.admit(from, volume, token)?;
+                match operation {
+                    ImageOperation::Write(blocks, WriteKind::Data) => {
+                        self.write_data(token.disk, image, blocks, data).await
+                    }
+                    _ => self.image_io(token.disk, image, operation, data).await,
+                }
+            }
+            VolumeCall::Checksum(token, image, blocks) => {
+                let _running = self.admit(from, volume, token)?;
+                let read = ImageOperation::Read(blocks);
+                let mut reply = self.image_io(token.disk, image, read, data).await?;
+                reply.checksum = crc32c(&take(&mut reply.data));
+                self.node.state().counters.scrubbed += 1;
+                Ok(reply)
+            }
+            VolumeCall::Query(snapshot, operation) => {
+                let primary = self.acting_primary(volume)?;
+                primary.session(self.node).ok_or(VolumeFault::Unavailable)?;
+                let _permit = self
+                    .state()
+                    .forwarded
+                    .try_acquire()
+                    .ok_or(VolumeFault::Busy)?;
+                Ok(primary.query(self.node, snapshot, operation).await?)
+            }
+            VolumeCall::Freeze(image) => Ok(self.freeze(volume, image).await?),
+            VolumeCall::Thaw(image) => Ok(self.thaw(volume, image)?),
+        }
+    }
+
+    async fn open_replica(&self, from: u8, volume: u64, token: SessionToken) -> VolumeResponse {
+        self.node.catalog.refresh().await?;
+        let record = self.find(volume)?;
+        let (previous, running, free_at) = {
+            let state = &mut *self.state();
+            let fence = state.fences.entry(volume).or_default();
+            if record.term != token.term || token <= fence.token {
+                return Err(VolumeFault::Unavailable);
+            }
+            let free_at = if fence.lease_holder == Some(from) {
+                Instant::ZERO
+            } else {
+                fence.granted_at.max(state.started_at) + GRANT_TIME
+            };
+            (
+                replace(&mut fence.token, token),
+                Rc::downgrade(&fence.running),
+                free_at,
+            )
+        };
+        let tasks = &self.node.tasks;
+        tasks.timeout_at(free_at, || None::<()>).await;
+        let is_drained = || (running.strong_count() <= 1).then_some(());
+        let drained = tasks.timeout(ROUND_TIMEOUT, is_drained).await;
+        drained.ok_or(VolumeFault::Unavailable)?;
+        let _running = self.admit(from, volume, token)?;
+        let run = |operation| self.image_io(token.disk, record.head, operation, Rc::default());
+        let mut committed = run(ImageOperation::Commit).await;
+        if let (Err(VolumeFault::NoImage), HeadContents::New { origin }) =
+            (&committed, record.contents)
+            && record.in_sync().any(|it| Some(it) == self.node.member())
+        {
+            run(ImageOperation::Create { origin }).await?;
+            committed = run(ImageOperation::Commit).await;
+        }
+        let term = previous.term;
+        Ok(VolumeReply { term, ..committed? })
+    }
+
+    /// Checks a request's token, and renews its sender's lease. The request must hold the result while it runs.
+    fn admit(&self, from: u8, volume: u64, token: SessionToken) -> Result<Rc<()>, VolumeFault> {
+        let mut state = self.state();
+        let fence = state.fences.get_mut(&volume).filter(|it| it.token == token);
+        let fence = fence.ok_or(VolumeFault::Unavailable)?;
+        fence.lease_holder = Some(from);
+        fence.granted_at = self.node.now();
+        Ok(fence.running.clone())
+    }
+
+    /// On a full disk, lets a write use the reserve if it only overwrites, because it then frees what it takes.
+    async fn write_data(
+        &self,
+        disk: u32,
+        image: u64,
+        blocks: Range<u64>,
+        data: Rc<Vec<u8>>,
+    ) -> VolumeResponse {
+        let run = |operation| self.image_io(disk, image, operation, data.clone());
+        match run(ImageOperation::Write(blocks.clone(), WriteKind::Data)).await {
+            Err(VolumeFault::Full) => {}
+            response => return response,
+        }
+        let mapped = run(ImageOperation::ListChanges(
+            blocks.clone(),
+            ChangeBase::Empty,
+        ))
+        .await?;
+        if !mapped.changes.extents.iter().any(|it| it.blocks == blocks) {
+            return Err(VolumeFault::Full);
+        }
+        run(ImageOperation::Write(blocks, WriteKind::Log)).await
+    }
+
+    fn submit(&self, io: ImageIo) -> Receiver<VolumeResponse> {
+        let (sender, receiver) = channel();
+        if io.operation.is_valid(&io.data) {
+            self.state().image_requests.push_back((io, sender));
+        }
+        receiver
+    }
+
+    pub(super) async fn image_io(
+        &self,
+        disk: u32,
+        image: u64,
+        operation: ImageOperation,
+        data: Rc<Vec<u8>>,
+    ) -> VolumeResponse {
+        let receiver = self.submit(ImageIo {
+            disk,
+            image,
+            operation,
+            data,
+        });
+        let response = self.node.tasks.wait(receiver).await;
+        if let Some(Err(VolumeFault::Damaged)) = response {
+            self.node.state().counters.damaged += 1;
+        }
+        response.ok_or(VolumeFault::Unavailable)?
+    }
+
+    /// Deletes the images of deleted volumes and snapshots, and of replicas that have moved away.
+    pub(crate) async fn collect_images(&self) {
+        let Some(own) = self.node.member().filter(|_| self.knows_all_records()) else {
+            return;
+        };
+        let map = self.node.map();
+        let records = self.list();
+        self.state()
+            .fences
+            .retain(|id, _| records.values().any(|it| it.id == *id));
+        let held = records
+            .values()
+            .filter(|record| record.members(&map).any(|it| it == own));
+        let wanted: BTreeSet<_> = held.flat_map(|it| it.images()).collect();
+        let mut unwanted = self.state().images.clone();
+        unwanted.retain(|it| *it < map.next_image && !wanted.contains(it));
+        // All are queued at once, so that none can follow the creation of an image that is wanted again.
+        let delete = |image| {
+            self.submit(ImageIo {
+                disk: own.disk,
+                image,
+                operation: ImageOperation::Delete,
+                data: Rc::default(),
+            })
+        };
+        let deletions: Vec<_> = unwanted.into_iter().map(delete).collect();
+        for deletion in deletions {
+            self.node.tasks.wait(deletion).await;
+        }
+    }
+}

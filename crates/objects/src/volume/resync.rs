@@ -1,0 +1,440 @@
+//! Begins a session, and brings replicas and their snapshots up to date.
+//!
+//! Replicas that are in sync may still differ in writes that were not flushed. So a session first makes them equal and
+//! durable: as on a disk, what is read after a power cut stays.
+
+use super::copy::{ChangeQuery, WalkAction};
+use super::record::{Checkpoint, HeadContents};
+use super::session::{Link, Session};
+use super::{
+    ALL_BLOCKS, ChangeBase, ImageOperation, SessionToken, VolumeCall, VolumeFault, VolumeRecord,
+    VolumeReply, VolumeRequest, VolumeResponse,
+};
+use crate::catalog::MAP_FIELD;
+use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::map::ShardMember;
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+
+/// One step towards a settled volume.
+#[derive(Clone, Copy)]
+pub(super) enum Repair {
+    /// Takes a replica off the holders of a snapshot.
+    ForgetImage(ShardMember, u64),
+    Join(ShardMember),
+    CopySnapshot(Link, u64),
+    Drop(ShardMember),
+}
+
+/// Whether the replica's disk is an older copy of itself, so that its generations mean nothing.
+fn has_regressed(record: &VolumeRecord, member: ShardMember, opened: &VolumeReply) -> bool {
+    let known = record
+        .replica(member)
+        .and_then(|it| it.checkpoint.get(&member));
+    known.is_some_and(|it| opened.generation < *it)
+}
+
+impl Session {
+    /// Links a majority of equal replicas.
+    pub(super) async fn gather(&self) -> ObjectStoreResult<()> {
+        let record = self.record()?;
+        let mut failure = ObjectStoreError::NoQuorum;
+        let mut opened = Vec::new();
+        for (link, response) in self.open_links(record.in_sync().collect(), true).await {
+            match response {
+                Ok(reply)
+                    if has_regressed(&record, link.member, &reply)
+                        && self.record()?.in_sync().count() > 1 =>
+                {
+                    // Its generation will catch up, so this must be remembered.
+                    self.invalidate(link.member).await?;
+                }
+                Ok(reply) => opened.push((link, reply.term)),
+                Err(fault) => failure = fault.into(),
+            }
+        }
+        // The first is the source. One that has not rebooted has the unflushed writes too.
+        opened.sort_unstable_by_key(|(link, term)| (Reverse(*term), self.distance(link)));
+        self.state().links = opened.into_iter().map(|it| it.0).collect();
+        self.reconcile(&record).await?;
+        self.state()
+            .links
+            .sort_unstable_by_key(|it| self.distance(it));
+        for member in self.absent_members(&record) {
+            if !self.has_quorum()? && !self.links().is_empty() {
+                failure = self.join(member).await.err().unwrap_or(failure);
+            }
+        }
+        if !self.has_quorum()? {
+            return Err(failure);
+        }
+        Ok(())
+    }
+
+    /// Sorts this node's replica first.
+    const fn distance(&self, link: &Link) -> u8 {
+        link.member.node.wrapping_sub(self.node.number)
+    }
+
+    async fn open_links(
+        &self,
+        members: Vec<ShardMember>,
+        is_in_sync: bool,
+    ) -> Vec<(Link, VolumeResponse)> {
+        let mut links = Vec::new();
+        let mut calls = Vec::new();
+        for member in members.into_iter().filter(|it| self.node.is_up(*it)) {
+            let token = SessionToken {
+                term: self.data.term,
+                serial: self.node.state().next_serial(),
+                disk: member.disk,
+            };
+            let boot = self.node.heartbeat_of(member.node).unwrap_or_default().boot;
+            links.push(Link {
+                member,
+                token,
+                boot,
+                is_in_sync,
+            });
+            calls.push((
+                member.node,
+                VolumeRequest::new(self.data.volume, VolumeCall::Open(token)),
+            ));
+        }
+        let responses = self.node.volumes().call_all(&calls).await;
+        links.into_iter().zip(responses).collect()
+    }
+
+    async fn reconcile(&self, record: &VolumeRecord) -> ObjectStoreResult<()> {
+        let in_sync = record.replicas.iter().find(|it| it.is_in_sync);
+        let checkpoint = &in_sync.ok_or(ObjectStoreError::Lost)?.checkpoint;
+        loop {
+            let links = self.links();
+            if links.len() < 2 || record.contents != HeadContents::Stored {
+                return Ok(());
+            }
+            let queries: Vec<_> = links
+                .iter()
+                .map(|it| self.changes_since(*it, checkpoint))
+                .collect();
+            match self
+                .walk(record.head, &queries, WalkAction::Reconcile)
+                .await
+            {
+                Ok(()) | Err(ObjectStoreError::Lost) => return Ok(()),
+                Err(_) if self.links().len() < links.len() => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn changes_since(&self, link: Link, checkpoint: &Checkpoint) -> ChangeQuery {
+        let generation = checkpoint.get(&link.member).copied().unwrap_or(0);
+        ChangeQuery {
+            link,
+            image: self.data.head,
+            base: ChangeBase::Generation(generation),
+        }
+    }
+
+    /// The members that have no link, but could.
+    fn absent_members(&self, record: &VolumeRecord) -> Vec<ShardMember> {
+        let links = self.links();
+        let is_absent = |member: &ShardMember| {
+            links.iter().all(|it| it.member != *member) && self.node.is_writable(*member)
+        };
+        record.members(&self.node.map()).filter(is_absent).collect()
+    }
+
+    /// A replica that has rebooted would fail its next request anyway.
+    pub(super) fn evict_rebooted(&self) {
+        for link in self.links() {
+            let heartbeat = self.node.heartbeat_of(link.member.node);
+            if heartbeat.is_some_and(|it| it.boot != link.boot) {
+                self.evict(link);
+            }
+        }
+    }
+
+    /// The repairs that are possible now, most urgent first.
+    pub(super) fn due_repairs(&self, record: &VolumeRecord) -> Vec<Repair> {
+        let surplus = record.surplus(&self.node.map());
+        if let Some(member) = surplus.first() {
+            return [Repair::Drop(*member)].into();
+        }
+        let bad_images = self.data.shared.bad_images.borrow();
+        let bad_snapshots = bad_images.iter().filter(|it| it.1 != record.head);
+        let mut repairs: Vec<_> = bad_snapshots
+            .map(|it| Repair::ForgetImage(it.0, it.1))
+            .collect();
+        repairs.extend(self.absent_members(record).into_iter().map(Repair::Join));
+        // Newest first, because each is built from its successor.
+        for link in self.links() {
+            let missing = record
+                .snapshots
+                .iter()
+                .rev()
+                .filter(|it| !it.holders.contains(&link.member));
+            repairs.extend(missing.map(|it| Repair::CopySnapshot(link, it.image)));
+        }
+        repairs
+    }
+
+    pub(super) async fn repair(&self, repair: Repair) -> ObjectStoreResult<()> {
+        match repair {
+            Repair::ForgetImage(member, image) => self.forget_image(member, image).await,
+            Repair::Join(member) => {
+                self.join(member).await?;
+                self.save().await
+            }
+            Repair::CopySnapshot(link, image) => self.copy_snapshot(link, image).await,
+            Repair::Drop(member) => self.drop_replica(member).await,
+        }
+    }
+
+    /// Brings a replica's head in sync, while writes go on.
+    async fn join(&self, member: ShardMember) -> ObjectStoreResult<()> {
+        let opened = self.open_links([member].into(), false).await.pop();
+        let (link, response) = opened.ok_or(ObjectStoreError::NoQuorum)?;
+        let record = self.record()?;
+        match response {
+            Ok(reply) if !has_regressed(&record, member, &reply) => {}
+            Ok(_) | Err(VolumeFault::NoImage) => self.on_bad_image(link, record.head),
+            Err(fault) => return Err(fault.into()),
+        }
+        let is_bad = self
+            .data
+            .shared
+            .bad_images
+            .borrow()
+            .contains(&(member, record.head));
+        let checkpoint = record.replica(member).map(|it| &it.checkpoint);
+        let queries: Vec<_> = match checkpoint.filter(|it| !is_bad && !it.is_empty()) {
+            Some(checkpoint) => {
+                let holders = self.holders(record.head)?.into_iter();
+                let source = holders.min_by_key(|it| !checkpoint.contains_key(&it.member));
+                let source = source.ok_or(ObjectStoreError::NoQuorum)?;
+                [source, link]
+                    .map(|it| self.changes_since(it, checkpoint))
+                    .into()
+            }
+            None => [self.replace_head(link, &record).await?].into(),
+        };
+        let caught_up = self.catch_up(link, &queries).await;
+        if caught_up.is_err() {
+            self.evict(link);
+        }
+        caught_up
+    }
+
+    async fn catch_up(&self, link: Link, queries: &[ChangeQuery]) -> ObjectStoreResult<()> {
+        let head = self.data.head;
+        // Each write must either precede the lists of changes, or go to the new link.
+        let paused = self.pause_writes(ALL_BLOCKS).await?;
+        self.state().links.push(link);
+        self.state()
+            .links
+            .sort_unstable_by_key(|it| self.distance(it));
+        drop(paused);
+        let copied = self.walk(head, queries, WalkAction::CopyTo(link)).await;
+        if copied == Err(ObjectStoreError::Full) {
+            // The discards that the replica has missed may make room for the next attempt.
+            self.walk(head, &queries[..1], WalkAction::TrimOn(link))
+                .await?;
+        }
+        copied?;
+        self.checkpoint(Some(link)).await
+    }
+
+    async fn invalidate(&self, member: ShardMember) -> ObjectStoreResult<()> {
+        let invalidated = self.edit(move |_, record| {
+            record.invalidate(member);
+            Ok(())
+        });
+        invalidated.await
+    }
+
+    /// Gives a replica a new head, from its newest snapshot if it has one. Returns the query for what it lacks.
+    async fn replace_head(
+        &self,
+        link: Link,
+        record: &VolumeRecord,
+    ) -> ObjectStoreResult<ChangeQuery> {
+        let head = record.head;
+        let sources = self.holders(head)?;
+        let source = *sources.first().ok_or(ObjectStoreError::NoQuorum)?;
+        self.invalidate(link.member).await?;
+        let origin = self.common_snapshots(record, [source, link]).pop();
+        self.recreate(link, head, origin).await?;
+        // A copy that cannot fit would only take the space of other volumes.
+        let disk = self
+            .node
+            .heartbeat_of(link.member.node)
+            .and_then(|it| it.disk);
+        if origin.is_none() && disk.is_some_and(|it| it.free_bytes < record.used_bytes) {
+            return Err(ObjectStoreError::Full);
+        }
+        Ok(ChangeQuery {
+            link: source,
+            image: head,
+            base: origin.map_or(ChangeBase::Empty, ChangeBase::Image),
+        })
+    }
+
+    /// The images of the snapshots that both replicas have, oldest first.
+    fn common_snapshots(&self, record: &VolumeRecord, links: [Link; 2]) -> Vec<u64> {
+        let bad_images = self.data.shared.bad_images.borrow();
+        let common = record.snapshots.iter().filter(|snapshot| {
+            links.iter().all(|it| {
+                snapshot.holders.contains(&it.member)
+                    && !bad_images.contains(&(it.member, snapshot.image))
+            })
+        });
+        common.map(|it| it.image).collect()
+    }
+
+    async fn recreate(&self, link: Link, image: u64, origin: Option<u64>) -> ObjectStoreResult<()> {
+        self.run_on(link, image, ImageOperation::Delete).await?;
+        let created = self
+            .run_on(link, image, ImageOperation::Create { origin })
+            .await;
+        if let (Err(VolumeFault::NoImage), Some(origin)) = (&created, origin) {
+            self.on_bad_image(link, origin);
+        }
+        created?;
+        self.data
+            .shared
+            .bad_images
+            .borrow_mut()
+            .retain(|it| *it != (link.member, image));
+        Ok(())
+    }
+
+    /// Builds a snapshot from the next newer image, so that the two share their blocks as they do on the source.
+    async fn copy_snapshot(&self, link: Link, image: u64) -> ObjectStoreResult<()> {
+        let paused = self.pause_writes(ALL_BLOCKS).await?;
+        let record = self.record()?;
+        let is_in_sync = self
+            .holders(record.head)?
+            .iter()
+            .any(|it| it.token == link.token);
+        let sources = self.holders(image)?;
+        let source = *sources
+            .first()
+            .filter(|_| is_in_sync)
+            .ok_or(ObjectStoreError::NoQuorum)?;
+        let mut common = self.common_snapshots(&record, [source, link]).into_iter();
+        let origin = common.find(|it| *it > image).unwrap_or(record.head);
+        let generation = self
+            .run_on(source, origin, ImageOperation::Commit)
+            .await?
+            .generation;
+        self.recreate(link, image, Some(origin)).await?;
+        drop(paused);
+        // The second query finds the blocks that the head has discarded since it was cloned.
+        let bases = [
+            (image, ChangeBase::Image(origin)),
+            (origin, ChangeBase::Generation(generation)),
+        ];
+        let queries = bases.map(|(image, base)| ChangeQuery {
+            link: source,
+            image,
+            base,
+        });
+        if let Err(error) = self.walk(image, &queries, WalkAction::CopyTo(link)).await {
+            self.run_on(link, image, ImageOperation::Delete).await?;
+            return Err(error);
+        }
+        self.run_on(link, image, ImageOperation::Flush).await?;
+        let recorded = self.edit(move |_, record| {
+            for snapshot in record.snapshots.iter_mut().filter(|it| it.image == image) {
+                snapshot.holders.push(link.member);
+            }
+            Ok(())
+        });
+        // The edit may still take effect, so the image must not be replaced in this term.
+        recorded.await.map_err(|_| self.close())
+    }
+
+    async fn forget_image(&self, member: ShardMember, image: u64) -> ObjectStoreResult<()> {
+        let holders = self.holders(image).unwrap_or_default();
+        let has_other = holders.iter().any(|it| it.member != member);
+        let forgotten = self.edit(move |_, record| {
+            for snapshot in &mut record.snapshots {
+                if snapshot.image == image && has_other {
+                    snapshot.holders.retain(|it| *it != member);
+                }
+            }
+            Ok(())
+        });
+        forgotten.await?;
+        self.data
+            .shared
+            .bad_images
+            .borrow_mut()
+            .retain(|it| *it != (member, image));
+        Ok(())
+    }
+
+    async fn drop_replica(&self, member: ShardMember) -> ObjectStoreResult<()> {
+        for link in self.links().into_iter().filter(|it| it.member == member) {
+            self.evict(link);
+        }
+        self.save().await?;
+        let node = self.node.clone();
+        let dropped = self.edit(move |edit, record| {
+            edit.depend_on(MAP_FIELD);
+            if record.surplus(&node.map()).contains(&member) {
+                record.invalidate(member);
+                record.replicas.retain(|it| it.member != member);
+                for snapshot in &mut record.snapshots {
+                    snapshot.holders.retain(|it| *it != member);
+                }
+            }
+            Ok(())
+        });
+        dropped.await
+    }
+
+    /// Reads all blocks of all replicas. A block that images share is read once, unless something needed a repair.
+    pub(super) async fn scrub(&self) -> ObjectStoreResult<()> {
+        let record = self.record()?;
+        let repaired = || self.node.state().counters.repaired;
+        let repaired_before = repaired();
+        let mut base = ChangeBase::Empty;
+        let mut result = Ok(());
+        for image in record
+            .snapshots
+            .iter()
+            .map(|it| it.image)
+            .chain([record.head])
+        {
+            let holders = self.holders(image)?;
+            let queries = |base| {
+                Vec::from_iter(
+                    holders
+                        .iter()
+                        .map(|&link| ChangeQuery { link, image, base }),
+                )
+            };
+            let mut scrubbed = self.walk(image, &queries(base), WalkAction::Scrub).await;
+            // Only a list without a base tells which of two images is bad.
+            if scrubbed == Err(ObjectStoreError::NoQuorum) {
+                scrubbed = self
+                    .walk(image, &queries(ChangeBase::Empty), WalkAction::Scrub)
+                    .await;
+            }
+            match scrubbed {
+                Err(ObjectStoreError::Lost) => result = Err(ObjectStoreError::Lost),
+                scrubbed => scrubbed?,
+            }
+            let is_good_base = repaired() == repaired_before && holders.len() == self.links().len();
+            base = if is_good_base {
+                ChangeBase::Image(image)
+            } else {
+                ChangeBase::Empty
+            };
+        }
+        result
+    }
+}

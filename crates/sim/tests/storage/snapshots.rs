@@ -1,0 +1,165 @@
+//! Snapshots of distributed volumes and of projects, and their schedules.
+
+use crate::assert_contains;
+use rayos_base::prng::Prng;
+use rayos_base::seeds::seeds;
+use rayos_base::time::Duration;
+use rayos_kernel::cluster::kv::Database;
+use rayos_kernel::registry::Lookup;
+use rayos_sim::segment::Segment;
+use rayos_sim::{Settings, World, programs};
+
+const SECOND: Duration = Duration::from_secs(1);
+const SHOP: &str = "services:
+  a: {image: web.wasm, expose: [80], volumes: ['a:/data']}
+  b: {image: web.wasm, expose: [80], volumes: ['b:/data']}
+";
+
+fn cluster() -> World {
+    let nodes = Settings::founding_nodes(&Segment::new(0), 3, "");
+    let mut world = World::with_formatted_disks(nodes, SECOND);
+    world.exec_ok(0, "diststore start");
+    world.run_for(SECOND);
+    world
+}
+
+fn scheduled_snapshots(world: &mut World, node: usize) -> Vec<String> {
+    let listed = world.exec_ok(node, "storage snapshots");
+    let names = listed
+        .split_whitespace()
+        .filter(|it| it.starts_with("auto:"));
+    names.map(String::from).collect()
+}
+
+#[test]
+fn a_project_is_rolled_back_as_a_whole_and_only_while_it_is_stopped() {
+    const RESTORE: &str = "storage restore project:shop monday";
+    let world = &mut cluster();
+    let program = programs::compile("web").unwrap();
+    world.put_file(0, "web.wasm", &program).unwrap();
+    world.put_file(0, "shop.yml", SHOP.as_bytes()).unwrap();
+    world.exec_ok(0, "schedule apply shop.yml");
+    let taken = world.exec_ok(0, "storage snapshot project:shop monday");
+    assert_contains(&taken, "of fs.shop-a, fs.shop-b");
+    world.exec_ok(0, "storage schedules add project:shop --every 24h --keep 1");
+    world.exec_ok(0, "storage schedules add fs.shop-a --every 24h --keep 1");
+    world.exec_ok(0, "schedule scale shop-a 0");
+    world.run_for(SECOND);
+    for node in 0..3 {
+        assert_contains(&world.exec(node, RESTORE).text, "service shop-b uses");
+    }
+    world.exec_ok(0, "schedule scale shop-b 0");
+    world.run_for(Duration::from_secs(6));
+    // Neither schedule counts or deletes the snapshots of the other.
+    assert_eq!(scheduled_snapshots(world, 0).len(), 3);
+
+    for (node, volume) in [(0, "fs.shop-a"), (1, "fs.shop-b")] {
+        world.exec_ok(node, &format!("diststore attach {volume}"));
+        world.exec_ok(node, &format!("storage write {volume} 0 mistake"));
+    }
+    world.exec_ok(2, RESTORE);
+    for volume in ["fs.shop-a", "fs.shop-b"] {
+        let read = world.exec_ok(2, &format!("storage read {volume} 0 --count 7"));
+        assert!(!read.contains("mistake"), "{read}");
+    }
+    assert_contains(
+        &world.exec(2, "storage delete monday").text,
+        "several volumes",
+    );
+    world.exec_ok(2, "storage delete project:shop@monday");
+    assert!(!world.exec_ok(2, "storage snapshots").contains("monday"));
+}
+
+#[test]
+fn a_schedule_outlives_the_leader_and_status_notices_its_failure() {
+    let world = &mut cluster();
+    let is_leader = |node: &usize| world.kernel(*node).cx().get::<Database>().is_leader();
+    let leader = (0..3).find(is_leader).unwrap();
+    let node = (leader + 1) % 3;
+    world.exec_ok(node, "storage create db --type distributed --size 1M");
+    world.exec_ok(node, "storage snapshot db manual");
+    world.exec_ok(node, "storage schedules add db --every 10s --keep 1");
+    world.run_for(SECOND);
+    let first = scheduled_snapshots(world, node);
+    assert_eq!(first.len(), 1);
+
+    world.crash(leader);
+    world.run_for(Duration::from_secs(17));
+    let later = scheduled_snapshots(world, node);
+    assert_eq!(later.len(), 1);
+    assert_ne!(later, first);
+    assert_contains(&world.exec_ok(node, "storage snapshots"), "manual");
+    assert!(!world.exec(node, "status problems").text.contains("overdue"));
+
+    world.exec_ok(node, "storage delete db --force");
+    world.run_for(Duration::from_secs(21));
+    let status = world.exec(node, "status problems").text;
+    assert_contains(&status, "the snapshot of db is overdue");
+}
+
+/// Each is in another leaf of the block map, and some are below other pages.
+const OFFSETS: [&str; 4] = ["0", "1M", "300M", "70G"];
+
+/// Checks a volume on each replica. At the level `eventual`, a node reads its own.
+fn assert_replicas_hold(world: &mut World, volume: &str, texts: &[String]) {
+    world.exec_ok(0, &format!("diststore consistency {volume} eventual"));
+    let is_healthy = (0..30).any(|_| {
+        world.run_for(SECOND);
+        world
+            .exec_ok(0, "diststore status | match state")
+            .contains("healthy")
+    });
+    assert!(is_healthy, "{}", world.exec_ok(0, "diststore volumes"));
+    for node in 0..3 {
+        for (offset, text) in OFFSETS.iter().zip(texts) {
+            let read = world.exec_ok(node, &format!("storage read {volume} {offset} --count 6"));
+            assert_contains(&read, text);
+        }
+    }
+}
+
+#[test]
+fn replicas_catch_up_on_writes_snapshots_and_rollbacks_for_any_seed() {
+    for seed in seeds(0..2) {
+        let mut prng = Prng::new(seed);
+        let world = &mut cluster();
+        world.exec_ok(0, "storage create db --type distributed --size 100G");
+        let mut texts = OFFSETS.map(|_| String::from("......"));
+        let mut snapshots = Vec::new();
+        for round in 0..4 {
+            let away = prng.below(3) as usize;
+            let writer = (away + 1 + prng.below(2) as usize) % 3;
+            world.crash(away);
+            if prng.one_in(2) {
+                world.power_cycle(writer);
+            }
+            world.run_for(Duration::from_secs(4));
+            world.exec_ok(writer, "diststore attach db");
+            for step in 0..4 {
+                let at = prng.below(OFFSETS.len() as u64) as usize;
+                texts[at] = format!("text{round}{step}");
+                world.exec_ok(
+                    writer,
+                    &format!("storage write db {} {}", OFFSETS[at], texts[at]),
+                );
+                if step == 1 {
+                    world.exec_ok(writer, &format!("storage snapshot db s{round}"));
+                    snapshots.push(texts.clone());
+                }
+            }
+            if prng.one_in(3) {
+                world.exec_ok(writer, &format!("storage restore db s{round}"));
+                texts = snapshots[round].clone();
+            }
+            world.restart(away);
+            // The next failure may come in the middle of the resync.
+            world.run_for(Duration::from_millis(prng.below(2000)));
+        }
+        world.run_for(Duration::from_secs(4));
+        assert_replicas_hold(world, "db", &texts);
+        for (round, texts) in snapshots.iter().enumerate() {
+            world.exec_ok(0, &format!("storage clone db@s{round} c{round}"));
+            assert_replicas_hold(world, &format!("c{round}"), texts);
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! PostgreSQL on a distributed volume, through kills and a restore.
+//!
+//! The clients run on the host, which leaves the emulator to the server.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use rayos_tests::poll;
+use xtask::deadline::Deadline;
+use xtask::process::{self, KillOnDrop};
+use xtask::workspace::{self, TempDir};
+
+use super::{RegistrySite, WITHIN};
+
+const NODES: [u8; 3] = [1, 2, 3];
+const KILLS: u32 = 20;
+/// With this many, one is nearly always in a commit.
+const WRITERS: usize = 4;
+/// The load is under way when it has committed this many rows.
+const ROWS_MIN: usize = 40;
+
+const COMPOSE: &str = "services:
+  db:
+    image: pgbench:1
+    volumes: [db:/var/lib/postgresql/data]
+    ports: ['5432:5432']
+    mem_limit: 256M
+";
+
+/// Makes psql insert rows until its connection breaks, and print each once it is committed.
+const INSERT_FOREVER: &str =
+    "insert into t values (gen_random_uuid()) returning id \\watch 0.001\n";
+
+/// Every transaction of pgbench adds the same amount to these four sums.
+const DISTINCT_SUMS: &str = "select sum(abalance) from pgbench_accounts
+    union select sum(tbalance) from pgbench_tellers
+    union select sum(bbalance) from pgbench_branches
+    union select sum(delta) from pgbench_history";
+
+/// Runs the image's own client programs against one node's port.
+struct PostgresClient {
+    root: PathBuf,
+    port: u16,
+}
+
+impl PostgresClient {
+    /// Waits until the database answers through `node`, which also gets the site's further commands.
+    fn connect(site: &mut RegistrySite, node: u8) -> Result<Self> {
+        site.nodes.at = node;
+        site.database_node()?;
+        let client = Self {
+            root: xtask::registry::pgbench_root()?,
+            port: site.nodes.cluster.forward_port(node, 5432)?,
+        };
+        let answer = poll::rarely_until("PostgreSQL", WITHIN, || Ok(client.query("select 1").ok()));
+        answer.with_context(|| format!("{:?}", site.nodes.run("schedule logs shop-db")))?;
+        Ok(client)
+    }
+
+    fn command(&self, program: &str, arguments: &[&str]) -> Command {
+        let mut command = process::bound_command(Path::new("chroot"));
+        command
+            .arg(&self.root)
+            .arg(format!("/usr/pgbin/{program}"))
+            .args(arguments)
+            .env("PGHOST", "127.0.0.1")
+            .env("PGPORT", self.port.to_string())
+            .env("PGUSER", "postgres")
+            .env("PGCONNECT_TIMEOUT", "120");
+        command
+    }
+
+    fn query(&self, sql: &str) -> Result<String> {
+        process::checked_output(&mut self.command("psql", &["-qAtc", sql]), WITHIN)
+    }
+
+    fn transaction_count(&self) -> Result<usize> {
+        let count = self.query("select count(*) from pgbench_history")?;
+        Ok(count.trim().parse()?)
+    }
+
+    /// Reads all tables and indexes, which also verifies their checksums.
+    fn amcheck(&self) -> Result<()> {
+        ensure!(self.query("show data_checksums")?.trim() == "on");
+        let mut command = self.command("pg_amcheck", &["--heapallindexed"]);
+        process::checked_output(&mut command, 3 * WITHIN).map(drop)
+    }
+
+    /// Inserts rows until `kill` has broken the connections, and returns those that were acknowledged.
+    fn insert_until(&self, kill: impl FnOnce() -> Result<()>) -> Result<BTreeSet<String>> {
+        let scratch = TempDir::new()?;
+        let input = scratch.path().join("input");
+        let output = scratch.path().join("output");
+        fs::write(&input, INSERT_FOREVER)?;
+        let mut writers = Vec::new();
+        for _ in 0..WRITERS {
+            let mut command = self.command("psql", &["-qAt"]);
+            command.stdin(File::open(&input)?);
+            command.stdout(File::options().create(true).append(true).open(&output)?);
+            writers.push(process::spawn_long_lived(command)?);
+        }
+        let acknowledged = || anyhow::Ok(row_ids(&fs::read_to_string(&output)?));
+        poll::until("commits", WITHIN, || {
+            Ok((acknowledged()?.len() >= ROWS_MIN).then_some(()))
+        })?;
+        kill()?;
+        for writer in &mut writers {
+            process::wait(&mut writer.0, Deadline::after(WITHIN))?.context("psql still runs")?;
+        }
+        acknowledged()
+    }
+}
+
+fn row_ids(output: &str) -> BTreeSet<String> {
+    output.split_whitespace().map(String::from).collect()
+}
+
+fn boot_with_database() -> Result<RegistrySite> {
+    let mut site = RegistrySite::boot(3, 1024)?;
+    site.registry.push_pgbench_image()?;
+    site.wait_for("diststore start --replicas 3", "started")?;
+    site.put_file("shop.yml", COMPOSE)?;
+    site.run("schedule apply shop.yml --detach")?;
+    Ok(site)
+}
+
+fn crash(site: &mut RegistrySite, nodes: &[u8]) -> Result<()> {
+    nodes
+        .iter()
+        .try_for_each(|it| site.nodes.cluster.crash(*it))
+}
+
+#[test]
+#[ignore = "it recovers a database 20 times"]
+fn postgresql_keeps_every_committed_row_when_its_node_or_all_are_killed() -> Result<()> {
+    let mut site = boot_with_database()?;
+    let mut client = PostgresClient::connect(&mut site, 1)?;
+    client.query("create table t (id uuid primary key)")?;
+    let mut committed = BTreeSet::new();
+    let mut kills_in_commit = 0;
+    for kill in 1..=KILLS {
+        let victim = site.database_node()?;
+        let neighbour = victim % 3 + 1;
+        let kills_all = kill.is_multiple_of(2);
+        let mut victims = vec![victim];
+        if kills_all {
+            victims.extend([neighbour, neighbour % 3 + 1]);
+        }
+        // Connections through the victim end with it.
+        client = PostgresClient::connect(&mut site, victim)?;
+        committed.extend(client.insert_until(|| crash(&mut site, &victims))?);
+        if kills_all {
+            site.nodes.cluster.start(&victims)?;
+        }
+        client = PostgresClient::connect(&mut site, neighbour)?;
+        let found = row_ids(&client.query("select id from t")?);
+        let lost = Vec::from_iter(committed.difference(&found));
+        ensure!(lost.is_empty(), "kill {kill} of {victims:?} lost {lost:?}");
+        // Such a row shows that the kill came between its commit record and the answer.
+        let unacknowledged = found.len() - committed.len();
+        if unacknowledged > 0 {
+            kills_in_commit += 1;
+        }
+        println!("kill {kill} of {victims:?}: {unacknowledged} rows were not acknowledged");
+        committed = found;
+        if !kills_all {
+            site.nodes.cluster.start(&victims)?;
+        }
+    }
+    ensure!(kills_in_commit > 0, "no kill interrupted a commit");
+    client.amcheck()
+}
+
+/// Returns the server, and a location on it as the nodes see it.
+fn start_s3_server() -> Result<(KillOnDrop, String)> {
+    let mut command = process::bound_command(Path::new("/usr/bin/python3"));
+    command
+        .arg(workspace::root().join("tests/clients/s3/server.py"))
+        .args(["127.0.0.1", "0", "sesame"])
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null());
+    let mut server = process::spawn_long_lived(command)?;
+    let mut line = String::new();
+    BufReader::new(server.0.stdout.as_mut().context("no pipe")?).read_line(&mut line)?;
+    let port = line.trim().strip_prefix("listening on ");
+    let port = port.context("the S3 server did not start")?;
+    Ok((server, format!("http://10.0.2.2:{port}/bucket/shop")))
+}
+
+#[test]
+#[ignore = "it takes many minutes"]
+fn a_backup_under_pgbench_is_consistent_on_blank_nodes() -> Result<()> {
+    let (_server, location) = start_s3_server()?;
+    let backup_key = "5a".repeat(32);
+    let put_keys = format!("put keys access_key=a secret_key=sesame backup_key={backup_key}");
+    let mut site = boot_with_database()?;
+    let client = PostgresClient::connect(&mut site, 1)?;
+    site.run(&put_keys)?;
+    site.run(&format!("backup target add far {location} --key keys"))?;
+
+    let pgbench = client.command("pgbench", &["-n", "-Mprepared", "-c2", "-T86400"]);
+    let mut pgbench = process::spawn_long_lived(pgbench)?;
+    let before = poll::rarely_until("transactions", WITHIN, || {
+        let count = client.transaction_count()?;
+        Ok((count >= ROWS_MIN).then_some(count))
+    })?;
+    site.run("backup create far")?;
+    let after = client.transaction_count()?;
+    ensure!(pgbench.0.try_wait()?.is_none(), "pgbench was interrupted");
+    drop(pgbench);
+
+    crash(&mut site, &NODES)?;
+    for node in NODES {
+        site.nodes.cluster.replace(node)?;
+    }
+    site.wait_until_ready()?;
+    site.run("kv delete ready")?;
+    site.run(&put_keys)?;
+    site.run(&format!("backup restore {location} --key keys"))?;
+
+    let client = PostgresClient::connect(&mut site, 1)?;
+    // A volume that is made anew from the image would be consistent too, but has no transactions.
+    let restored = client.transaction_count()?;
+    ensure!(
+        (before..after).contains(&restored),
+        "restored {restored} transactions, of {before} before the backup and {after} after it"
+    );
+    let sums = client.query(DISTINCT_SUMS)?;
+    ensure!(sums.lines().count() == 1, "the balances differ: {sums}");
+    client.amcheck()
+}
