@@ -6,6 +6,7 @@
 use crate::{Firmware, LoadError};
 
 const MAGIC: &[u8; 16] = b"rayos hand-over\0";
+/// An update does not replace the loader, so a change of this needs a new version of the disk format.
 const WORDS: usize = 7;
 const TRAILER_BYTES: usize = MAGIC.len() + WORDS * 8;
 

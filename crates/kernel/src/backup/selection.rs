@@ -87,6 +87,16 @@ impl Selection {
         if options.is_selective() && is_empty {
             return Err("the backup has no such project or volume".into());
         }
+        // Nodes may have unrelated local volumes of the same name.
+        let has_local_volume = manifest
+            .sections
+            .iter()
+            .any(|it| matches!(it.kind, SectionKind::LocalVolume(_)));
+        let author = manifest.node;
+        let is_foreign = author != cx.config.current().node() && options.number.is_none();
+        if options.is_selective() && has_local_volume && is_foreign {
+            return Err(format!("the newest backup has the local volumes of node {author}; add --local-volumes for this node's, or --id").into());
+        }
         let needs_cluster = manifest.sections.iter().any(|it| {
             matches!(
                 it.kind,

@@ -176,7 +176,8 @@ fn restore(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
             snapshot: name_argument(call, SNAPSHOT)?,
         });
     }
-    let name = String::from(call.text(SNAPSHOT).unwrap_or_default());
+    let word = call.text(SNAPSHOT).unwrap_or_default();
+    let name = String::from(word.strip_prefix(&format!("{target}@")).unwrap_or(word));
     let volumes = TargetResolver::default().volumes(cx, target)?;
     let node = object_node(cx)?;
     if let Some(volume) = volumes.iter().find(|it| !has_snapshot(node, it, &name)) {

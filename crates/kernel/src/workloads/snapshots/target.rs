@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 use core::cell::OnceCell;
 use rayos_base::sorted::SortedSet;
 use rayos_objects::node::ObjectNode;
+use rayos_objects::volume::SNAPSHOT_VOLUMES_MAX;
 use rayos_volumes::{VolumeError, is_valid_name};
 
 pub(super) fn project_of(target: &str) -> Option<&str> {
@@ -66,6 +67,12 @@ impl TargetResolver {
         }
         if volumes.is_empty() {
             return Err("no project of that name has volumes; see containers volumes".into());
+        }
+        if volumes.len() > SNAPSHOT_VOLUMES_MAX {
+            return Err(format!(
+                "a snapshot covers at most {SNAPSHOT_VOLUMES_MAX} volumes; name them one by one"
+            )
+            .into());
         }
         Ok(volumes.iter().cloned().collect())
     }
