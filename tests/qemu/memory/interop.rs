@@ -126,10 +126,10 @@ fn overcommitted_containers_get_every_page_back() -> Result<()> {
 
 #[test]
 fn pages_come_from_the_node_of_their_core_until_it_is_full() -> Result<()> {
-    // Programs run on core 1, whose NUMA node owns the lower 96 MiB. An allocator that ignored NUMA would give them the
+    // Programs run on core 1, whose NUMA node owns the lower 104 MiB. An allocator that ignored NUMA would give them the
     // highest frames instead.
     let mut node = boot_with_config(|config| {
-        let numa = "-object memory-backend-ram,id=low,size=96M -object memory-backend-ram,id=high,size=160M \
+        let numa = "-object memory-backend-ram,id=low,size=104M -object memory-backend-ram,id=high,size=152M \
             -numa node,nodeid=0,cpus=1,memdev=low -numa node,nodeid=1,cpus=0,memdev=high";
         config
             .memory_mib(256)
@@ -140,7 +140,7 @@ fn pages_come_from_the_node_of_their_core_until_it_is_full() -> Result<()> {
         let low = node.guest.run("mem numa | where node=0")?;
         let bytes =
             |column| Ok::<_, anyhow::Error>(low.column("nodes", column)?[0].as_u64().unwrap_or(0));
-        ensure!((bytes("unused_bytes")?..=96 << 20).contains(&bytes("usable_bytes")?));
+        ensure!((bytes("unused_bytes")?..=104 << 20).contains(&bytes("usable_bytes")?));
         bytes("unused_bytes")
     };
     let before = unused_low(&mut node)?;
