@@ -36,6 +36,7 @@ pub mod codec;
 pub mod failure;
 pub mod mmio_location;
 pub mod offenders;
+pub mod offload;
 pub mod oneshot;
 pub mod options;
 

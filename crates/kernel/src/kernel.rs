@@ -146,6 +146,7 @@ impl Kernel {
             phase(self);
             now = self.record_phase(index, now);
         }
+        self.cx.start_batch_jobs(now);
         self.cx.end_tick();
         self.cx.extend_timeouts_after_pause(now);
         let polls_at = self.cx.polls_at.take();
@@ -162,6 +163,7 @@ impl Kernel {
             cx.machine.next_device_deadline(now),
             polls_at,
             cx.power_deadline(),
+            cx.jobs.offload.next_deadline(),
             cx.background_deadline(now),
         ];
         let own = own.into_iter().flatten();
@@ -195,6 +197,7 @@ impl Kernel {
             self.cx.on_power_button();
         }
         self.cx.deliver_job_results();
+        self.cx.step_offload(now);
         self.cx.for_each_awake(|it, cx| it.receive(cx));
         if !self.cx.accepts_commands() {
             return;

@@ -147,6 +147,8 @@ impl KernelContext {
             pause_cursor: PauseCursor::default(),
             pending_power: None,
         });
+        let online_cores = cx.cpu().cores.iter().filter(|it| it.is_online).count();
+        cx.jobs.worker_cores = online_cores.saturating_sub(1);
         for entry in registry {
             let subsystem = (entry.new)(&mut cx);
             cx.slots.push(Some(subsystem));

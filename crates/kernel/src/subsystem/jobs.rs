@@ -10,6 +10,7 @@ use rayos_base::histogram::Histogram;
 use rayos_base::job::{Job, JobOptions, JobResult};
 use rayos_base::limits::JOBS_MAX;
 use rayos_base::metric::Usage;
+use rayos_base::offload::Offload;
 use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::time::Instant;
 
@@ -22,6 +23,11 @@ pub struct Jobs {
     refused: u64,
     /// One entry per call site that starts jobs.
     pub sites: Vec<JobSiteStats>,
+    pub offload: Offload,
+    /// The number of cores besides that of the control loop.
+    pub(super) worker_cores: usize,
+    /// The spare heap, read only once in a round because that takes a lock.
+    spare_bytes: usize,
 }
 
 struct PendingJob {
@@ -105,6 +111,34 @@ impl KernelContext {
         self.jobs.pending.push(job);
         self.jobs.high_water = self.jobs.high_water.max(self.jobs.pending.len());
         Ok(receiver)
+    }
+
+    /// Starts the jobs for the batches of this tick.
+    pub(crate) fn start_batch_jobs(&mut self, now: Instant) {
+        if self.jobs.offload.running_count() == 0 {
+            return;
+        }
+        let offload = self.jobs.offload.clone();
+        offload.start_jobs(now, |options, job| {
+            self.start_job(options, move || job.run()).ok()
+        });
+    }
+
+    /// Batches use only cores that nothing else wants, so they do not queue behind compilers, containers or guests.
+    pub(crate) fn step_offload(&mut self, now: Instant) {
+        if self.jobs.worker_cores == 0 {
+            return;
+        }
+        if self.is_end_of_round() {
+            self.jobs.spare_bytes = self.spare_heap_bytes();
+        }
+        let jobs = &self.jobs;
+        let other_jobs = jobs
+            .pending
+            .len()
+            .saturating_sub(jobs.offload.running_count());
+        let idle_cores = jobs.worker_cores.saturating_sub(other_jobs);
+        jobs.offload.step(now, idle_cores, jobs.spare_bytes);
     }
 
     /// Delivers the results of finished jobs to their receivers.
