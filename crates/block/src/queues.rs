@@ -12,6 +12,7 @@ use rayos_base::fixed::Text;
 use rayos_base::limits::DISKS_MAX;
 use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
+use rayos_base::offload::Offload;
 use rayos_base::sparse::SparseTable;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
@@ -28,6 +29,8 @@ pub struct BlockQueues {
     limits: SparseTable<Option<u64>>,
     /// Tenants whose default-priority requests are promoted to real time.
     pub real_time_tenants: Vec<Tenant>,
+    /// For the ciphers of the queues that are created from now on.
+    pub offload: Offload,
 }
 
 impl Default for BlockQueues {
@@ -39,6 +42,7 @@ impl Default for BlockQueues {
             policies: [Self::DEFAULT_POLICY; DISKS_MAX],
             limits: SparseTable::default(),
             real_time_tenants: Vec::new(),
+            offload: Offload::default(),
         }
     }
 }
@@ -122,6 +126,7 @@ impl BlockQueues {
     #[inline(never)]
     fn new_queue(&self, now: Instant, policy: IoPolicy) -> Box<BlockQueue> {
         let mut queue = Box::new(BlockQueue::new(policy.new_scheduler()));
+        queue.offload = self.offload.clone();
         for tenant in Tenant::all() {
             let limit = self.limits[tenant.index()];
             if limit.is_some() {

@@ -8,7 +8,7 @@ use crate::content::{DiskContents, DiskState};
 use crate::keys::{DiskKeys, KeyHeader, KeySlots};
 use crate::layouts::{DiskLayouts, LayoutError, LayoutJob};
 use alloc::boxed::Box;
-use alloc::rc::Rc;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cell::Ref;
 use rayos_base::disk::DiskOperation::{self, Flush, Read, Write};
@@ -31,7 +31,7 @@ pub(crate) struct EncryptionState {
     keys: Option<DiskKeys>,
     /// The slots of each disk that was locked at its last probe, unless they are damaged.
     locked: SortedMap<usize, KeySlots>,
-    cipher_change: Option<(usize, Option<Rc<Xts>>)>,
+    cipher_change: Option<(usize, Option<Arc<Xts>>)>,
 }
 
 impl DiskLayouts {
@@ -88,7 +88,7 @@ impl DiskLayouts {
     }
 
     /// Returns a disk that has just become usable, and the cipher that its queue must get before it is used.
-    pub fn take_cipher_change(&mut self) -> Option<(usize, Option<Rc<Xts>>)> {
+    pub fn take_cipher_change(&mut self) -> Option<(usize, Option<Arc<Xts>>)> {
         self.shared.encryption.borrow_mut().cipher_change.take()
     }
 
@@ -182,7 +182,7 @@ impl LayoutJob {
             (None, ..) if is_encrypted => return Ok(DiskContents::Unencrypted),
             (None, ..) => None,
             (_, Some((header, _)), Some(keys)) if keys.opens(&header) => {
-                Some(Rc::new(keys.cipher(&header)))
+                Some(Arc::new(keys.cipher(&header)))
             }
             (_, header, _) => {
                 state

@@ -22,14 +22,16 @@ use crate::schedulers::{DispatchState, FinishedIo, IoKind, IoScheduler, SlotInde
 use crate::xts::Xts;
 use crate::{IoCompletion, IoError, IoPriority, IoRequest};
 use alloc::boxed::Box;
-use alloc::rc::Rc;
-use cipher::CipherProgress;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+use cipher::{CipherBatch, CipherProgress};
 use flush::WriterSet;
 use rayos_base::disk::{Disk, DiskCompletion, DiskError, DiskInfo, DiskOperation, SECTOR_BYTES};
 use rayos_base::fixed::Queue;
 use rayos_base::histogram::Histogram;
 use rayos_base::limits::BLOCK_REQUESTS_MAX;
 use rayos_base::metric::Usage;
+use rayos_base::offload::Offload;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use slots::{IoSlots, IoStage, QueuedIo};
@@ -78,9 +80,12 @@ pub struct BlockQueue {
     head: u64,
     overdue_checked_at: Instant,
     counts: Box<Counts>,
-    cipher: Option<Rc<Xts>>,
+    cipher: Option<Arc<Xts>>,
     /// Whether a request may be at `IoStage::AwaitingCipher`.
     has_cipher_work: bool,
+    pub(crate) offload: Offload,
+    /// Oldest first. Each request at `IoStage::Offloaded` is in exactly one.
+    batches: Vec<CipherBatch>,
 }
 
 impl BlockQueue {
@@ -115,6 +120,8 @@ impl BlockQueue {
             counts: Box::default(),
             cipher: None,
             has_cipher_work: false,
+            offload: Offload::default(),
+            batches: Vec::new(),
         }
     }
 
@@ -525,6 +532,7 @@ impl BlockQueue {
 
     /// Fails all requests that are not in flight.
     fn fail_waiting(&mut self, error: IoError) {
+        self.batches.clear();
         let mut next = self.stalled.take().map(|transfer| transfer.first);
         while let Some(slot) = next {
             next = self.slots.occupied_mut(slot).next.take();
@@ -542,7 +550,7 @@ impl BlockQueue {
                     self.slots.remove_from_index(sector, slot);
                 }
                 IoStage::Throttled => self.limits.release(queued.request.tenant),
-                IoStage::AwaitingFlush | IoStage::AwaitingCipher => {}
+                IoStage::AwaitingFlush | IoStage::AwaitingCipher | IoStage::Offloaded => {}
                 IoStage::Sent | IoStage::Completed(_) => continue,
             }
             self.complete(slot, Err(error));

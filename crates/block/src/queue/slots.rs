@@ -31,6 +31,8 @@ pub(crate) struct QueuedIo {
 pub(crate) enum IoStage {
     /// A write is yet to be encrypted, or a completed read to be decrypted.
     AwaitingCipher,
+    /// Another core encrypts or decrypts a copy of the next sectors.
+    Offloaded,
     /// The tenant has used up its bandwidth.
     Throttled,
     /// The request is a flush that is waiting to be sent. Flushes bypass the scheduler.

@@ -4,7 +4,7 @@ use super::*;
 
 fn encrypted_queue() -> BlockQueue {
     let mut queue = queue();
-    queue.set_cipher(Some(Rc::new(Xts::new(&[1; 32], &[2; 32]))));
+    queue.set_cipher(Some(Arc::new(Xts::new(&[1; 32], &[2; 32]))));
     queue
 }
 
@@ -65,4 +65,45 @@ fn a_long_write_takes_several_steps_and_does_not_hold_up_an_urgent_one() {
                 .iter()
                 .all(|it| *it == 7)
     );
+}
+
+#[test]
+fn jobs_give_the_same_bytes_even_if_every_other_one_fails() {
+    let mut queue = encrypted_queue();
+    let mut disk = FakeDisk::new();
+    for (operation, fill) in [(Write, 7), (Read, 9)] {
+        for first in [0, 100, 200, 300] {
+            let request = by_volume(request(operation, fill, first, 100));
+            queue.submit(at(0), request).unwrap();
+        }
+        let mut jobs = 0;
+        for round in 0..40 {
+            jobs += queue.offload.run_jobs(round % 2 == 0);
+            queue.step(at(0), Some(&mut disk));
+            disk.complete(0);
+            disk.reap(&mut queue, at(0));
+        }
+        assert!(jobs > 1);
+        for _ in 0..4 {
+            let data = queue.take_completion().unwrap().request.data.unwrap();
+            assert!(data.bytes().iter().all(|it| *it == 7));
+        }
+    }
+    let mut ciphertext = vec![7; 400 * SECTOR_BYTES];
+    queue.cipher.unwrap().encrypt(0, &mut ciphertext);
+    assert!(disk.sectors.starts_with(&ciphertext));
+}
+
+#[test]
+fn a_write_gets_its_buffer_back_if_the_disk_is_unplugged_during_its_job() {
+    let mut queue = encrypted_queue();
+    queue.offload.run_jobs(true);
+    let write = by_volume(request(Write, 7, 0, 100));
+    queue.submit(at(0), write).unwrap();
+    queue.step(at(0), None);
+    let data = queue.take_completion().unwrap().request.data.unwrap();
+    assert!(data.bytes().iter().all(|it| *it == 7));
+    assert_eq!(queue.offload.run_jobs(true), 1);
+    queue.step(at(0), None);
+    assert!(queue.take_completion().is_none());
 }
