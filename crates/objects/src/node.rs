@@ -26,6 +26,7 @@ use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::{RefCell, RefMut};
 use core::ops::Range;
+use rayos_base::offload::Offload;
 use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::sorted::SortedMap;
 use rayos_base::task::{ExecutorHandle, LocalSet};
@@ -68,6 +69,8 @@ pub struct ObjectNodeState {
     pub is_leader: bool,
     /// The heap that optional work may use.
     pub spare_bytes: usize,
+    /// Whoever sets this must notify the tasks when it has progress.
+    pub offload: Option<Offload>,
     /// The leader moves object records to pages while they take more of the store than this.
     pub memtable_bytes_max: usize,
     pub access_keys: Rc<AccessKeys>,

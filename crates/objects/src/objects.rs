@@ -5,6 +5,7 @@
 use crate::catalog::{Catalog, CatalogEdit, LOOKUP_PAGES};
 use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks, shard_of};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::hasher::OffloadedHasher;
 use crate::lease::{LeaseField, LeaseKind};
 use crate::map::ChunkExtent;
 use crate::node::ObjectNode;
@@ -52,7 +53,7 @@ pub struct ObjectWriter {
     pub(crate) lease: LeaseField,
     pub(crate) extent: ChunkExtent,
     written: u64,
-    md5: Md5,
+    md5: OffloadedHasher<Md5>,
     writes: VecDeque<Receiver<ObjectStoreResult<Misses>>>,
     misses: Misses,
     /// `None` for admins and the kernel.
@@ -247,7 +248,7 @@ impl ObjectWriter {
             lease,
             extent,
             written: 0,
-            md5: Md5::new(),
+            md5: OffloadedHasher::new(Md5::new(), |md5: &mut Md5, data| md5.update(data)),
             writes: VecDeque::new(),
             misses: Misses::new(),
             reservation: None,
@@ -264,7 +265,8 @@ impl ObjectWriter {
         if let Some(reservation) = &self.reservation {
             self.node.check_bucket_share(&reservation.bucket, 0)?;
         }
-        self.md5.update(&data);
+        self.md5.ready(&self.node.tasks).await;
+        self.md5.update(&data, self.node.state().offload.as_ref());
         self.write_unhashed(data).await
     }
 
@@ -304,8 +306,9 @@ impl ObjectWriter {
         Ok(())
     }
 
-    pub(crate) fn md5(&self) -> [u8; 16] {
-        self.md5.clone().finalize().into()
+    pub(crate) async fn md5(&mut self) -> [u8; 16] {
+        self.md5.ready(&self.node.tasks).await;
+        self.md5.state().finalize().into()
     }
 
     /// Publishes the object with the metadata of `original`, whose ETag may be that of a multipart upload.
@@ -330,7 +333,7 @@ impl ObjectWriter {
         name: Rc<PublishFn>,
     ) -> ObjectStoreResult<ObjectRecord> {
         self.wait_for_writes(0).await?;
-        let etag = Hex(&self.md5()).to_string();
+        let etag = Hex(&self.md5().await).to_string();
         let modified_secs = self.node.state().wall_secs;
         let object = ObjectRecord {
             extents: [self.extent].into(),

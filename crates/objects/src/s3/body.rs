@@ -10,10 +10,13 @@ use super::checksum::{BAD_CHECKSUM, Checksum, ChecksumAlgorithm, ChecksumHasher,
 use super::exchange::{S3Request, UNSIGNED};
 use super::signature::ChunkSigner;
 use super::{MALFORMED, S3Error, S3Result, UNSUPPORTED};
+use crate::hasher::OffloadedHasher;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::mem::{swap, take};
 use rayos_base::digest::{Hasher, Hex, sha256};
+use rayos_base::offload::Offload;
+use rayos_base::task::ExecutorHandle;
 use rayos_http::{BodyFraming, ServerConnection};
 
 const LINE_BYTES_MAX: usize = 128;
@@ -47,8 +50,9 @@ pub struct S3Body {
     pub(super) remaining: Option<u64>,
     chunks: Option<AwsChunks>,
     /// Hashes a payload that is signed as a whole.
-    hasher: Option<Hasher>,
-    checksum: Option<ChecksumHasher>,
+    hasher: Option<OffloadedHasher<Hasher>>,
+    checksum: Option<OffloadedHasher<ChecksumHasher>>,
+    pub(super) offload: Option<Offload>,
 }
 
 #[derive(Default)]
@@ -85,6 +89,7 @@ impl S3Body {
             chunks: None,
             hasher: None,
             checksum: None,
+            offload: None,
         }
     }
 
@@ -100,7 +105,8 @@ impl S3Body {
             "STREAMING-UNSIGNED-PAYLOAD-TRAILER" => (false, true),
             other if other.starts_with("STREAMING") => return Err(UNSUPPORTED),
             other => {
-                self.hasher = (other != UNSIGNED).then(Hasher::default);
+                self.hasher = (other != UNSIGNED)
+                    .then(|| OffloadedHasher::new(Hasher::default(), Hasher::update));
                 return Ok(());
             }
         };
@@ -124,7 +130,8 @@ impl S3Body {
         if named.is_some() && required.is_some() && named != required {
             return Err(TWO_ALGORITHMS);
         }
-        self.checksum = named.or(required).map(ChecksumAlgorithm::hasher);
+        let hasher = named.or(required).map(ChecksumAlgorithm::hasher);
+        self.checksum = hasher.map(|it| OffloadedHasher::new(it, ChecksumHasher::update));
         Ok(())
     }
 
@@ -168,9 +175,22 @@ impl S3Body {
         if let Some(remaining) = &mut self.remaining {
             *remaining = (remaining.checked_sub(payload.len() as u64)).ok_or(INCOMPLETE)?;
         }
-        self.hasher.iter_mut().for_each(|it| it.update(payload));
-        self.checksum.iter_mut().for_each(|it| it.update(payload));
+        if let Some(hasher) = &mut self.hasher {
+            hasher.update(payload, self.offload.as_ref());
+        }
+        if let Some(checksum) = &mut self.checksum {
+            checksum.update(payload, self.offload.as_ref());
+        }
         Ok(())
+    }
+
+    pub(super) async fn wait_for_hashers(&self, tasks: &ExecutorHandle) {
+        if let Some(hasher) = &self.hasher {
+            hasher.ready(tasks).await;
+        }
+        if let Some(checksum) = &self.checksum {
+            checksum.ready(tasks).await;
+        }
     }
 
     /// Verifies a body that has ended, and returns the checksum of `expect_checksum`.
@@ -178,8 +198,8 @@ impl S3Body {
         if !self.is_done() || self.remaining.is_some_and(|it| it > 0) {
             return Err(INCOMPLETE);
         }
-        let digest = self.hasher.take().map(|it| Hex(&it.finish()).to_string());
-        if digest.is_some_and(|it| it != request.payload_hash()) {
+        let digest = self.hasher.take().map(|mut it| it.state().finish());
+        if digest.is_some_and(|it| Hex(&it).to_string() != request.payload_hash()) {
             return Err(NOT_SIGNED);
         }
         let trailer = self.chunks.take().map_or(Ok(None), AwsChunks::finish)?;
@@ -187,7 +207,7 @@ impl S3Body {
         if announced.as_ref() != trailer.as_ref().map(|it| &it.0) {
             return Err(BAD_TRAILER);
         }
-        let checksum = self.checksum.take().map(ChecksumHasher::finish);
+        let checksum = self.checksum.take().map(|mut it| it.state().finish());
         let is_wrong = |checksum: &Checksum| {
             let name = checksum.algorithm.header();
             let trailing = trailer.as_ref().filter(|it| it.0 == name).map(|it| &*it.1);

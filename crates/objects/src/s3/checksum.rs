@@ -41,6 +41,7 @@ pub struct Checksum {
     pub(super) digest: Vec<u8>,
 }
 
+#[derive(Clone)]
 pub(super) enum ChecksumHasher {
     Crc32(crc::Digest<'static, u32, Table<16>>),
     Crc32c(u32),

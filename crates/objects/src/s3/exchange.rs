@@ -224,6 +224,7 @@ impl S3Exchange {
         let rest = input.split_off(count);
         self.request = S3Request::parse(&replace(input, rest))?.into();
         self.body = S3Body::new(&self.request);
+        self.body.offload = self.node.state().offload.clone();
         Ok(())
     }
 
@@ -251,6 +252,7 @@ impl S3Exchange {
             let is_enough = |input: &[u8]| (input.len() >= needed).then_some(());
             self.wait_for_input(wanted, REQUEST_TIMEOUT, is_enough)
                 .await?;
+            self.body.wait_for_hashers(&self.node.tasks).await;
             let input = &mut self.socket.borrow_mut().input;
             self.body.decode(input, &mut data, count)?;
         }
@@ -292,6 +294,7 @@ impl S3Exchange {
     /// Reads what follows the payload, and verifies the payload, whose MD5 is `md5`. Returns its checksum.
     pub(crate) async fn finish_body(&mut self, md5: &[u8]) -> S3Result<Option<Checksum>> {
         self.read_up_to(1).await?;
+        self.body.wait_for_hashers(&self.node.tasks).await;
         self.socket.borrow_mut().input.shrink_to_fit();
         let checksum = self.body.finish(&self.request)?;
         let md5 = encode_base64(md5);

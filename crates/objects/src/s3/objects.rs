@@ -313,7 +313,7 @@ impl S3Exchange {
                 writer.write(data.drain(..count).collect()).await?;
             }
         }
-        let checksum = self.finish_body(&writer.md5()).await?;
+        let checksum = self.finish_body(&writer.md5().await).await?;
         Ok((writer, checksum))
     }
 

@@ -323,6 +323,36 @@ fn long_lists_that_never_arrive_take_no_more_memory_than_their_keys_slots() {
 }
 
 #[test]
+fn an_upload_is_hashed_in_jobs_only_if_there_is_a_second_core() {
+    let one_core = |it| Settings {
+        cores: 1,
+        ..with_256_mib(it)
+    };
+    let body = b"0123456789".repeat(14_000);
+    let hash = format!("x-amz-content-sha256:{}", Hex(&sha256(&[&body])));
+    for (mut lab, expects_jobs) in [
+        (boot_single("", one_core), false),
+        (boot_single("", with_256_mib), true),
+    ] {
+        let key = grant(&mut lab, "user");
+        let head = sign("PUT", "/notes/a", &[&hash], &key, &body.len().to_string());
+        let client = lab.request(0, 9000, &head);
+        let mut sent = 0;
+        while sent < body.len() {
+            sent += lab.socket(client).send_slice(&body[sent..]).unwrap();
+            lab.wait_ms(10);
+        }
+        lab.wait_ms(300);
+        let response = String::from_utf8(lab.receive(client)).unwrap();
+        let md5 = "a6bc16efb2984c5bd993131f7185e8b8";
+        assert!(response.contains(md5), "{response}");
+        let mut sites = lab.world.kernel(0).cx().jobs.sites.iter();
+        let has_jobs = sites.any(|it| it.location.file().ends_with("subsystem/jobs.rs"));
+        assert_eq!(has_jobs, expects_jobs);
+    }
+}
+
+#[test]
 fn a_lone_client_with_more_requests_than_slots_sees_no_error() {
     let lab = &mut boot_single("", with_256_mib);
     let key = grant(lab, "user");

@@ -230,6 +230,7 @@ impl Running {
         let boot = u64::from_le_bytes(cx.random_bytes());
         let number = cx.node_number().unwrap_or(1);
         let engine = ObjectStoreEngine::new(cx.now(), number, boot, catalog_of(cx)?)?;
+        engine.node.state().offload = Some(cx.jobs.offload.clone());
         Some(Box::new(Self {
             engine,
             swaps: Vec::new(),
@@ -311,6 +312,9 @@ impl Running {
         node.state().cluster_secs = wall_secs.min(cx.get::<Database>().clock_ms() / 1000);
         node.state().access_keys = cx.get::<Security>().accounts.s3.clone();
         node.state().spare_bytes = cx.spare_heap_bytes();
+        if cx.jobs.offload.has_progress() {
+            node.tasks.notify();
+        }
         let cluster = cx.get_mut::<Cluster>();
         while let Some((from, fragment)) = cluster.next_message(ClusterChannel::Diststore) {
             node.receive_fragment(now, from, fragment);
