@@ -11,15 +11,18 @@
 //! ```
 //!
 //! Invariants: a key serves one connection, and a record's number is its nonce; a connection ends as soon as its node
-//! is down, has restarted or is no longer trusted by the transport.
+//! is down, has restarted or is no longer trusted by the transport. A record gets its number and its place in
+//! the order before another core sees it.
 
 use crate::cipher::{self, Key, TAG_BYTES};
 use crate::{CLUSTER_PORT, ClusterChannel, ClusterTransport};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::mem::{replace, take};
 use core::net::IpAddr;
 use rayos_base::acceleration;
 use rayos_base::gcm::Aes256Gcm;
+use rayos_base::offload::{Batch, Offload};
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::packet::Endpoint;
@@ -37,6 +40,8 @@ pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 const UNACKED_BYTES_MAX: usize = 256 * 1024;
 /// The number of records that one connection encrypts or decrypts in a tick.
 const RECORDS_PER_TICK: usize = 2;
+/// The number of records that a receiver may give to other cores. `UNACKED_BYTES_MAX` limits the sender.
+const BATCHES_MAX: usize = 4;
 /// A connection and its key are replaced after this many records, within the limit of AES-GCM (RFC 8446, 5.5).
 const RECORDS_MAX: u64 = 1 << 22;
 const LENGTH_BYTES: usize = 4;
@@ -67,6 +72,48 @@ impl LinkKey {
     }
 }
 
+/// A whole record, with all that is needed to encrypt or decrypt it.
+#[derive(Clone)]
+struct LinkRecord {
+    key: LinkKey,
+    number: u64,
+    bytes: Vec<u8>,
+}
+
+impl LinkRecord {
+    fn seal(mut self) -> Vec<u8> {
+        let (length, rest) = self.bytes.split_at_mut(LENGTH_BYTES);
+        let (text, tag) = rest.split_at_mut(rest.len() - TAG_BYTES);
+        tag.copy_from_slice(&self.key.seal(self.number, length, text));
+        self.bytes
+    }
+
+    fn open(mut self) -> Result<OpenedRecord, BadRecord> {
+        let (length, sealed) = self.bytes.split_at_mut(LENGTH_BYTES);
+        self.key
+            .open(self.number, length, sealed)
+            .ok_or(BadRecord)?;
+        Ok(OpenedRecord(self.bytes))
+    }
+}
+
+/// A record that has passed authentication.
+struct OpenedRecord(Vec<u8>);
+
+impl OpenedRecord {
+    fn message(&self) -> &[u8] {
+        &self.0[LENGTH_BYTES..self.0.len() - TAG_BYTES]
+    }
+}
+
+/// Takes the oldest batch's result, if it is ready.
+fn finish_oldest<T: 'static>(batches: &mut VecDeque<Batch<T>>) -> Option<T> {
+    if !batches.front()?.is_ready() {
+        return None;
+    }
+    batches.pop_front().map(Batch::finish)
+}
+
 /// One direction's key, and the record that is being sent or received.
 pub struct RecordBuffer {
     key: LinkKey,
@@ -88,16 +135,26 @@ impl RecordBuffer {
 
     /// Encrypts a message, given in parts, as the next record.
     pub fn seal(&mut self, parts: &[&[u8]]) -> &[u8] {
-        let count: usize = parts.iter().map(|it| it.len()).sum();
-        let length = (count as u32).to_le_bytes();
-        self.bytes = Vec::with_capacity(LENGTH_BYTES + count + TAG_BYTES);
-        self.bytes.extend(length);
-        parts.iter().for_each(|it| self.bytes.extend_from_slice(it));
-        self.number += 1;
-        let text = &mut self.bytes[LENGTH_BYTES..];
-        let tag = self.key.seal(self.number, &length, text);
-        self.bytes.extend(tag);
+        self.bytes = self.frame(parts).seal();
         &self.bytes
+    }
+
+    fn frame(&mut self, parts: &[&[u8]]) -> LinkRecord {
+        let count: usize = parts.iter().map(|it| it.len()).sum();
+        let mut bytes = Vec::with_capacity(LENGTH_BYTES + count + TAG_BYTES);
+        bytes.extend((count as u32).to_le_bytes());
+        parts.iter().for_each(|it| bytes.extend_from_slice(it));
+        bytes.extend([0_u8; TAG_BYTES]);
+        self.next_record(bytes)
+    }
+
+    fn next_record(&mut self, bytes: Vec<u8>) -> LinkRecord {
+        self.number += 1;
+        LinkRecord {
+            key: self.key,
+            number: self.number,
+            bytes,
+        }
     }
 
     /// Takes bytes of the next record from `input`, and delivers its message once it is complete.
@@ -106,25 +163,25 @@ impl RecordBuffer {
         input: &mut &[u8],
         deliver: impl FnOnce(&[u8]),
     ) -> Result<(), BadRecord> {
+        if let Some(record) = self.read(input)? {
+            deliver(record.open()?.message());
+        }
+        Ok(())
+    }
+
+    fn read(&mut self, input: &mut &[u8]) -> Result<Option<LinkRecord>, BadRecord> {
         if !self.fill(LENGTH_BYTES, input) {
-            return Ok(());
+            return Ok(None);
         }
         let length = u32::from_le_bytes(self.bytes.as_chunks().0[0]) as usize;
         if length > LINK_MESSAGE_BYTES_MAX {
             return Err(BadRecord);
         }
         if !self.fill(LENGTH_BYTES + length + TAG_BYTES, input) {
-            return Ok(());
+            return Ok(None);
         }
-        let mut record = take(&mut self.bytes);
-        let (length, sealed) = record.split_at_mut(LENGTH_BYTES);
-        self.number += 1;
-        let message = self
-            .key
-            .open(self.number, length, sealed)
-            .ok_or(BadRecord)?;
-        deliver(message);
-        Ok(())
+        let bytes = take(&mut self.bytes);
+        Ok(Some(self.next_record(bytes)))
     }
 
     /// Returns whether the buffer has reached `length`.
@@ -165,6 +222,8 @@ struct Outbound {
 struct RecordWriter {
     stream: StreamId,
     record: RecordBuffer,
+    /// The records that follow `record`.
+    sealing: VecDeque<Batch<Vec<u8>>>,
     sent_bytes: usize,
     records_in_tick: usize,
     /// The number of unacknowledged bytes after the last write.
@@ -176,6 +235,8 @@ struct Inbound {
     boot_id: u64,
     stream: StreamId,
     record: RecordBuffer,
+    /// The records that precede `record`.
+    opening: VecDeque<Batch<Result<OpenedRecord, BadRecord>>>,
     is_greeted: bool,
 }
 
@@ -184,6 +245,7 @@ pub struct DataLinks {
     outbound: SortedMap<LinkId, Outbound>,
     inbound: SortedMap<LinkId, Inbound>,
     has_backlog: bool,
+    pub offload: Offload,
 }
 
 pub fn parse_offer(message: &[u8]) -> Option<(ClusterChannel, LinkKey)> {
@@ -248,6 +310,7 @@ impl DataLinks {
                     boot_id,
                     stream,
                     record: RecordBuffer::new(key),
+                    opening: VecDeque::new(),
                     is_greeted: false,
                 };
                 if let Some(old) = self.inbound.insert((node, channel as u8), link) {
@@ -276,6 +339,7 @@ impl DataLinks {
         link.writer = Some(RecordWriter {
             stream,
             record: RecordBuffer::new(link.offered_key.take_if(is_proven)?),
+            sealing: VecDeque::new(),
             sent_bytes: 0,
             records_in_tick: 0,
             unacked_bytes: 0,
@@ -298,7 +362,9 @@ impl DataLinks {
             if number != channel as u8 {
                 return true;
             }
-            let received = link.receive(streams, has_memory, &mut |it| deliver(node, it));
+            let received = link.receive(streams, &self.offload, has_memory, &mut |it| {
+                deliver(node, it)
+            });
             match received {
                 Ok(has_more) => self.has_backlog |= has_more,
                 Err(BadRecord) => close(link.stream, streams),
@@ -319,13 +385,21 @@ impl DataLinks {
         let link = self.outbound.entry((node, channel as u8)).or_default();
         link.used_at = now;
         let writer = link.writer.as_mut().ok_or(LinkSendError::NotConnected)?;
-        let has_room = writer.record.bytes.is_empty() && writer.unacked_bytes < UNACKED_BYTES_MAX;
+        let pending_bytes = writer.unacked_bytes + writer.sealing.len() * LINK_MESSAGE_BYTES_MAX;
+        let has_room = writer.record.bytes.is_empty() && pending_bytes < UNACKED_BYTES_MAX;
         if !has_room || writer.records_in_tick == RECORDS_PER_TICK {
             self.has_backlog |= has_room;
             return Err(LinkSendError::Busy);
         }
         writer.records_in_tick += 1;
-        writer.record.seal(parts);
+        let bytes: usize = parts.iter().map(|it| it.len()).sum();
+        if writer.sealing.is_empty() && !self.offload.accepts(bytes) {
+            writer.record.seal(parts);
+        } else {
+            let record = writer.record.frame(parts);
+            let batch = self.offload.spawn(bytes, move || record.clone().seal());
+            writer.sealing.push_back(batch);
+        }
         writer.flush(streams);
         Ok(())
     }
@@ -370,7 +444,7 @@ impl RecordWriter {
         if is_idle || streams.unacknowledged(self.stream) < self.unacked_bytes {
             self.acked_at = now;
         }
-        if !is_idle {
+        if !is_idle || !self.sealing.is_empty() {
             self.flush(streams);
         }
         self.records_in_tick = 0;
@@ -380,6 +454,16 @@ impl RecordWriter {
     }
 
     fn flush(&mut self, streams: &mut dyn Streams) {
+        self.write_record(streams);
+        while self.record.bytes.is_empty()
+            && let Some(sealed) = finish_oldest(&mut self.sealing)
+        {
+            self.record.bytes = sealed;
+            self.write_record(streams);
+        }
+    }
+
+    fn write_record(&mut self, streams: &mut dyn Streams) {
         self.sent_bytes += streams.write(self.stream, &self.record.bytes[self.sent_bytes..]);
         self.unacked_bytes = streams.unacknowledged(self.stream);
         if self.sent_bytes == self.record.bytes.len() {
@@ -406,21 +490,36 @@ impl Inbound {
     fn receive(
         &mut self,
         streams: &mut dyn Streams,
+        offload: &Offload,
         has_memory: bool,
         deliver: &mut dyn FnMut(&[u8]),
     ) -> Result<bool, BadRecord> {
+        while let Some(opened) = finish_oldest(&mut self.opening) {
+            deliver(opened?.message());
+        }
         let last = self.record.number + RECORDS_PER_TICK as u64;
-        loop {
+        while self.opening.len() < BATCHES_MAX {
             let mut input = streams.readable(self.stream);
             let length = input.len();
             let can_read = length > 0 && (has_memory || !self.record.bytes.is_empty());
             if !can_read || self.record.number == last {
                 return Ok(can_read);
             }
-            self.record.open(&mut input, &mut *deliver)?;
+            let record = self.record.read(&mut input)?;
             let count = length - input.len();
             streams.consume(self.stream, count);
+            let Some(record) = record else {
+                continue;
+            };
+            let bytes = record.bytes.len();
+            if self.opening.is_empty() && !offload.accepts(bytes) {
+                deliver(record.open()?.message());
+            } else {
+                let batch = offload.spawn(bytes, move || record.clone().open());
+                self.opening.push_back(batch);
+            }
         }
+        Ok(false)
     }
 }
 

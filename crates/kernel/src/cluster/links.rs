@@ -34,6 +34,7 @@ impl TcpLinks {
         let is_active = !self.links.is_idle(transport) && cx.accepts_commands();
         if self.is_active != is_active {
             self.is_active = is_active;
+            self.links.offload = cx.jobs.offload.clone();
             self.update_port(cx);
         }
         if !is_active {

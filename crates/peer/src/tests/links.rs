@@ -116,3 +116,32 @@ fn a_link_ends_when_either_node_restarts() {
         assert!(pair.links[1 - restarted].is_idle(&pair.sim.nodes[1 - restarted]));
     }
 }
+
+#[test]
+fn records_keep_their_order_when_jobs_are_slow_or_fail() {
+    let mut pair = Pair::new();
+    let channel = ClusterChannel::Diststore;
+    let lengths = [64 << 10, 10, 64 << 10].repeat(6);
+    let messages: Vec<_> = (0_u8..)
+        .zip(lengths)
+        .map(|(byte, length)| vec![byte; length])
+        .collect();
+    let mut unsent = messages.iter().peekable();
+    let mut received = Vec::new();
+    let mut jobs = [0; 2];
+    for round in 0..300 {
+        if round % 3 == 0 {
+            for (count, links) in jobs.iter_mut().zip(&pair.links) {
+                *count += links.offload.run_jobs(round % 2 == 0);
+            }
+        }
+        pair.tick();
+        let [sender, receiver] = &mut pair.links;
+        let tcp = &mut pair.tcp;
+        receiver.receive(tcp, channel, true, &mut |_, it| received.push(it.to_vec()));
+        let now = pair.sim.now;
+        unsent.next_if(|it| sender.send(now, tcp, 2, channel, &[it.as_slice()]).is_ok());
+    }
+    assert!(received == messages);
+    assert_eq!(jobs, [12, 12]);
+}
