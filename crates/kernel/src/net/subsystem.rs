@@ -89,8 +89,11 @@ impl Subsystem for Network {
         let is_accept_ready = self.tcp.take_accept_ready()
             | self.tls.take_accept_ready()
             | self.quic.http3.take_accept_ready();
+        if is_accept_ready {
+            cx.wake_listeners();
+        }
         // The certificates must be loaded or renewed before `send` starts a handshake.
-        if is_accept_ready || self.has_waiting_handshakes() {
+        if self.has_waiting_handshakes() {
             cx.wake_all();
         }
         let guard = &mut self.stack.firewall.guard;

@@ -287,6 +287,13 @@ impl KernelContext {
         owners.for_each(|(index, _)| self.wake_set.touch(index));
     }
 
+    /// Wakes the subsystems that may have a connection or a request to accept.
+    pub fn wake_listeners(&mut self) {
+        let entries = self.registry.iter().enumerate();
+        let listeners = entries.filter(|(_, entry)| entry.listens_while_idle);
+        listeners.for_each(|(index, _)| self.wake_set.touch(index));
+    }
+
     /// Selects the subsystems that this tick visits.
     pub fn begin_tick(&mut self, now: Instant) {
         self.tick.ticks += 1;

@@ -95,6 +95,8 @@ pub struct SubsystemEntry {
     pub consoles: usize,
     /// The service name and port of a subsystem that `recover` can restart. Saved settings survive the restart.
     pub service: Option<(&'static str, u16)>,
+    /// Whether the subsystem keeps ports open while it is idle, so that a client must wake it.
+    pub listens_while_idle: bool,
 }
 
 impl SubsystemEntry {
@@ -109,6 +111,7 @@ impl SubsystemEntry {
             routes: &[],
             consoles: 0,
             service: None,
+            listens_while_idle: false,
         }
     }
 }
@@ -132,7 +135,7 @@ pub trait Subsystem: Any {
     /// Returns whether the subsystem is idle, meaning that it expects no urgent event.
     ///
     /// Ticks skip an idle subsystem until its deadline passes, another part of the kernel changes it, or a client
-    /// connects. A busy node still visits it at least every 20 ms.
+    /// connects (see `listens_while_idle`). A busy node still visits it at least every 20 ms.
     fn is_idle(&self, _cx: &KernelContext) -> bool {
         false
     }

@@ -175,7 +175,7 @@ fn half_a_handshake_and_an_idle_connection_are_closed_in_time() {
 }
 
 #[test]
-fn a_tls_connection_wakes_idle_subsystems_only_for_a_request() {
+fn a_tls_connection_wakes_only_listeners_and_only_for_a_request() {
     let (mut world, mut peer) = cluster();
     world.exec_ok(0, "lb create web 8080 --tls node2 --check none");
     world.exec_ok(0, "lb add web 10.77.0.2:443");
@@ -197,7 +197,10 @@ fn a_tls_connection_wakes_idle_subsystems_only_for_a_request() {
         tls(world, 1).counters.received_bytes > 0
     });
     assert!(is_read);
-    assert!(are_all_woken(&mut world), "the request waited for a round");
+    let cx = world.kernel(1).cx();
+    let (web, _) = cx.find_service("web").unwrap();
+    assert!(cx.is_awake(web), "the request waited for a round");
+    assert!(!are_all_woken(&mut world));
 }
 
 #[test]

@@ -58,6 +58,7 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::COMMANDS],
     limits: &[LIMITS],
     service: Some(("ssh", PORT)),
+    listens_while_idle: true,
     ..SubsystemEntry::with_constructor(|cx| Box::new(Ssh::new(cx)))
 };
 

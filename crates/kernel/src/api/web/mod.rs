@@ -61,6 +61,7 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     ],
     consoles: API_WORKERS_MAX,
     service: Some(("web", HTTP_PORT)),
+    listens_while_idle: true,
     ..SubsystemEntry::with_constructor(|cx| Box::new(Web::new(cx)))
 };
 

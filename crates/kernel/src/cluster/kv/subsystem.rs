@@ -56,6 +56,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         shards::LIMITS,
     ],
     logs: &[LOG],
+    listens_while_idle: true,
     ..SubsystemEntry::with_constructor(|cx| Box::new(Database::new(cx)))
 };
 

@@ -47,6 +47,7 @@ uses!(ObjectStore: Security, Storage, Network, Cluster, Database);
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::COMMANDS],
     limits: &[LIMITS],
+    listens_while_idle: true,
     ..SubsystemEntry::with_constructor(|_| Box::new(ObjectStore::new()))
 };
 
