@@ -158,7 +158,7 @@ impl Storage {
     }
 
     /// Runs the volumes and the pool.
-    pub(super) fn step_pool(&mut self, now: Instant, memory: &mut dyn IoMemory) {
+    pub(crate) fn step_pool(&mut self, now: Instant, memory: &mut dyn IoMemory) {
         let pool = &mut *self.pool;
         let volumes = &mut *self.volumes;
         let queues = &mut self.queues;

@@ -103,7 +103,8 @@ pub struct VolumeClient {
     distributed_count: usize,
     changes: Vec<(ChangeId, Sender<Result<(), VolumeError>>)>,
     next_number: u64,
-    /// Whether new requests have been submitted. If so, the storage subsystem needs another tick to pick them up.
+    /// Whether another tick must follow, for the pool to pick up new requests or for the caller to see a result.
+    /// Distributed storage asks for its own ticks.
     pub has_submitted: bool,
 }
 
@@ -162,7 +163,7 @@ impl VolumeClient {
         let (sender, receiver) = channel();
         let number = self.next_number;
         self.next_number = number + 1;
-        self.has_submitted = true;
+        self.has_submitted |= !transfer.volume.is_distributed();
         self.pending.insert(number, sender);
         self.distributed_count += usize::from(transfer.volume.is_distributed());
         let request = VolumeRequest {
@@ -176,6 +177,7 @@ impl VolumeClient {
             priority,
         };
         if let Err((error, request)) = cx.get_mut::<Storage>().volumes.submit(request) {
+            self.has_submitted = true;
             self.on_done(VolumeCompletion {
                 request,
                 result: Err(error),
@@ -208,8 +210,7 @@ impl VolumeClient {
         let count = self.pending.len();
         cx.with(|storage: &mut Storage, cx| storage.step_pool(cx.now(), &mut cx.machine));
         self.step(cx);
-        let distributed = &cx.get::<Storage>().volumes.distributed;
-        self.has_submitted = self.pending.len() < count || !distributed.requests.is_empty();
+        self.has_submitted = self.pending.len() < count;
     }
 
     /// Collects completions.

@@ -1,8 +1,10 @@
 //! The buffers that the disks of all guests share. The simulator runs no guest, so the test acts as their disks.
 
+use rayos_base::time::{Duration, Instant};
 use rayos_kernel::registry::Lookup;
 use rayos_kernel::storage::{Storage, VolumeClient, VolumeTransfer};
 use rayos_kernel::subsystem::KernelContext;
+use rayos_sim::World;
 use rayos_volumes::{VolumeCompletion, VolumeId, VolumeOperation, VolumeOwner, VolumeRequest};
 
 use crate::api::lab::Lab;
@@ -63,4 +65,34 @@ fn a_local_disk_is_served_while_distributed_volumes_hang() {
     client.step(cx);
     let stalled_again = stall_reads(&mut client, cx, distributed);
     assert_eq!(stalled_again.len(), stalled_count);
+}
+
+#[test]
+fn a_write_to_a_distributed_volume_reaches_the_disk_in_one_tick() {
+    let mut lab = Lab::boot(&[""]);
+    lab.run("diststore start --replicas 1");
+    lab.run("storage create shared --type distributed --size 1M");
+    lab.wait_ms(2000);
+    let is_disk_idle = |world: &mut World| world.kernel(0).cx().get::<Storage>().queues.are_empty();
+    let timeout = Duration::from_secs(1);
+    assert!(lab.world.run_until(timeout, is_disk_idle));
+
+    let mut client = VolumeClient::default();
+    let cx = lab.world.kernel(0).cx();
+    let operation = VolumeOperation::Write { is_synced: false };
+    let write = VolumeTransfer::new(find(cx, "shared"), operation, &(0..1));
+    assert!(client.has_capacity_for(cx, write.volume));
+    let completion = client.submit(cx, write, |block| block.fill(1));
+    assert!(!client.has_submitted);
+    let ticks = cx.tick.ticks;
+    lab.world.wake(0);
+    lab.world
+        .run_until(timeout, |world| world.kernel(0).cx().tick.ticks > ticks);
+    assert!(!is_disk_idle(&mut lab.world));
+    let deadline = lab.world.kernel(0).cx().subsystems_deadline();
+    assert_ne!(deadline, Some(Instant::ZERO), "a needless tick follows");
+
+    lab.wait_ms(100);
+    client.step(lab.world.kernel(0).cx());
+    assert!(matches!(completion.try_recv(), Some(Ok(Ok(_)))));
 }

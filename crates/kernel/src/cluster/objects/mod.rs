@@ -345,8 +345,14 @@ impl Running {
         }
         self.wants_tick = cx.with(|storage: &mut Storage, cx| {
             let has_progress = local.step(&node, &mut storage.volumes, &mut *cx.machine);
+            if has_progress {
+                // The pool has had its turn, but its requests can still reach the disks in this tick.
+                storage.step_pool(cx.now(), &mut cx.machine);
+            }
+            // A busy disk causes the next tick by itself.
+            let needs_poll = has_progress && storage.queues.are_empty();
             let has_completed = self.complete_requests(&mut storage.volumes);
-            has_progress || has_completed
+            needs_poll || has_completed
         });
         self.transmit(cx);
     }
