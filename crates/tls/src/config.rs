@@ -124,6 +124,7 @@ impl Config {
             let name = ServerName::try_from(name).map_err(|_| TlsError::WrongName)?;
             let mut config = config.clone();
             config.alpn_protocols = alpn.names().iter().map(|&it| it.into()).collect();
+            config.enable_secret_extraction = true;
             config.resumption = Resumption::store(Arc::new(PeerTickets(peer, tickets.clone())));
             Ok(UnbufferedClientConnection::new(Arc::new(config), name.to_owned())?.into())
         };
@@ -146,6 +147,7 @@ fn server(
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(clients)
             .with_cert_resolver(certificates);
+    config.enable_secret_extraction = true;
     config.ignore_client_order = true;
     // Each role has its own ticket key; otherwise a ticket from a public port could bypass client authentication.
     config.ticketer = Arc::new(TicketKey::new(provider.random));

@@ -1,31 +1,37 @@
 //! A TLS connection, which encrypts and decrypts records.
 
 use crate::TlsError;
+use crate::provider::suites;
+use crate::record::{RecordLayer, TlsBuffers, TrafficSecrets, first_record};
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rustls::client::UnbufferedClientConnection;
 use rustls::server::UnbufferedServerConnection;
 use rustls::unbuffered::{
     ConnectionState, EncodeError, EncodeTlsData, EncryptError, UnbufferedStatus, WriteTraffic,
 };
-use rustls::{CommonState, HandshakeKind};
+use rustls::{AlertDescription, CommonState, HandshakeKind, Tls13CipherSuite};
 
 /// Space for a record's header and tag, and for a preceding key update.
 const OVERHEAD_BYTES: usize = 64;
 
-#[derive(Default)]
-pub struct TlsBuffers {
-    /// The bytes received from the peer. The caller must only append, because the buffer may still hold part of a
-    /// record or message.
-    pub incoming: Vec<u8>,
-    /// Decrypted application data.
-    pub plain: Vec<u8>,
-    /// Bytes to send to the peer.
-    pub outgoing: Vec<u8>,
-    /// Whether the peer has sent `close_notify`.
-    pub is_ended: bool,
+pub struct Connection {
+    stage: ConnectionStage,
+    is_resumed: bool,
 }
 
-pub struct Connection(Side);
+enum ConnectionStage {
+    /// The handshake, and all of TLS 1.2.
+    Rustls(Box<RustlsConnection>),
+    Records(Box<RecordLayer>),
+    Failed,
+}
+
+struct RustlsConnection {
+    side: Side,
+    /// The length of the start of `TlsBuffers::incoming` that rustls may see.
+    offered: usize,
+}
 
 enum Side {
     Client(UnbufferedClientConnection),
@@ -41,41 +47,127 @@ enum Output<'a> {
 
 impl From<UnbufferedClientConnection> for Connection {
     fn from(client: UnbufferedClientConnection) -> Self {
-        Self(Side::Client(client))
+        Self::new(Side::Client(client))
     }
 }
 
 impl From<UnbufferedServerConnection> for Connection {
     fn from(server: UnbufferedServerConnection) -> Self {
-        Self(Side::Server(server))
+        Self::new(Side::Server(server))
     }
 }
 
 impl Connection {
+    fn new(side: Side) -> Self {
+        Self {
+            stage: ConnectionStage::Rustls(Box::new(RustlsConnection { side, offered: 0 })),
+            is_resumed: false,
+        }
+    }
+
     /// Returns whether the handshake is in progress. During the handshake, `receive` may take milliseconds.
     pub fn is_handshaking(&self) -> bool {
-        self.state().is_handshaking()
+        matches!(&self.stage, ConnectionStage::Rustls(it) if it.state().is_handshaking())
     }
 
     pub fn is_resumed(&self) -> bool {
-        self.state().handshake_kind() == Some(HandshakeKind::Resumed)
+        self.is_resumed
+    }
+
+    /// Whether `RecordBatches` can seal and open this connection's records.
+    pub const fn supports_batches(&self) -> bool {
+        matches!(self.stage, ConnectionStage::Records(_))
     }
 
     /// Processes all whole records. After an error, `outgoing` ends with the alert, and the connection must be dropped.
     pub fn receive(&mut self, buffers: &mut TlsBuffers) -> Result<(), TlsError> {
-        self.run(buffers, Output::Nothing)
+        // rustls gets one record at a time. If it saw a KeyUpdate, its answer would be lost in the handover.
+        while let ConnectionStage::Rustls(inner) = &mut self.stage {
+            let unseen = &buffers.incoming[inner.offered..];
+            let length = first_record(unseen).map_or(0, <[u8]>::len);
+            let is_last = first_record(&unseen[length..]).is_none();
+            inner.offered += length;
+            inner.run(buffers, Output::Nothing)?;
+            self.is_resumed = inner.state().handshake_kind() == Some(HandshakeKind::Resumed);
+            if let Some(suite) = inner.established_suite() {
+                self.take_over_records(suite)?;
+            } else if is_last {
+                return Ok(());
+            }
+        }
+        Ok(self.record_layer()?.receive(buffers)?)
     }
 
     pub fn send(&mut self, bytes: &[u8], buffers: &mut TlsBuffers) -> Result<(), TlsError> {
-        self.run(buffers, Output::Bytes(bytes))
+        if let ConnectionStage::Rustls(inner) = &mut self.stage {
+            return inner.run(buffers, Output::Bytes(bytes));
+        }
+        Ok(self.record_layer()?.send(bytes, &mut buffers.outgoing)?)
     }
 
     pub fn send_close_notify(&mut self, buffers: &mut TlsBuffers) -> Result<(), TlsError> {
-        self.run(buffers, Output::CloseNotify)
+        if let ConnectionStage::Rustls(inner) = &mut self.stage {
+            return inner.run(buffers, Output::CloseNotify);
+        }
+        let layer = self.record_layer()?;
+        layer.send_alert(AlertDescription::CloseNotify, &mut buffers.outgoing);
+        Ok(())
+    }
+
+    /// For tests and fuzzing only: sends an authentic record of any content type.
+    #[cfg(not(target_os = "none"))]
+    pub fn send_record(
+        &mut self,
+        kind: u8,
+        bytes: &[u8],
+        buffers: &mut TlsBuffers,
+    ) -> Result<(), TlsError> {
+        let layer = self.record_layer()?;
+        layer.send_record(kind.into(), bytes, &mut buffers.outgoing);
+        Ok(())
+    }
+
+    pub(crate) fn record_layer(&mut self) -> Result<&mut RecordLayer, TlsError> {
+        match &mut self.stage {
+            ConnectionStage::Records(layer) => Ok(layer.as_mut()),
+            _ => Err(TlsError::Internal),
+        }
+    }
+
+    fn take_over_records(&mut self, suite: &Tls13CipherSuite) -> Result<(), TlsError> {
+        let stage = core::mem::replace(&mut self.stage, ConnectionStage::Failed);
+        let ConnectionStage::Rustls(inner) = stage else {
+            return Err(TlsError::Internal);
+        };
+        let limit = suite.common.confidentiality_limit;
+        let layer = match inner.side {
+            Side::Client(client) => {
+                let (keys, secrets) = client.dangerous_into_kernel_connection()?;
+                RecordLayer::new(TrafficSecrets::Client(secrets), keys, limit)?
+            }
+            Side::Server(server) => {
+                let (keys, secrets) = server.dangerous_into_kernel_connection()?;
+                RecordLayer::new(TrafficSecrets::Server(secrets), keys, limit)?
+            }
+        };
+        self.stage = ConnectionStage::Records(Box::new(layer));
+        Ok(())
+    }
+}
+
+impl RustlsConnection {
+    /// The suite of a completed TLS 1.3 handshake, unless a test has supplied a suite of its own.
+    fn established_suite(&self) -> Option<&'static Tls13CipherSuite> {
+        if self.state().is_handshaking() {
+            return None;
+        }
+        let suite = self.state().negotiated_cipher_suite()?.tls13()?;
+        let mut own = suites::ALL.iter().filter_map(|it| it.tls13());
+        own.find(|it| core::ptr::eq(*it, suite))
     }
 
     fn state(&self) -> &CommonState {
-        match &self.0 {
+        match &self.side {
             Side::Client(client) => client,
             Side::Server(server) => server,
         }
@@ -99,14 +191,16 @@ impl Connection {
     /// Advances the connection by one step, and returns whether there is more to do.
     fn step(&mut self, buffers: &mut TlsBuffers, output: Output<'_>) -> Result<bool, TlsError> {
         let mut incoming = core::mem::take(&mut buffers.incoming);
-        let (used, result) = match &mut self.0 {
+        let offered = &mut incoming[..self.offered];
+        let (used, result) = match &mut self.side {
             Side::Client(client) => {
-                handle_status(client.process_tls_records(&mut incoming), buffers, output)
+                handle_status(client.process_tls_records(offered), buffers, output)
             }
             Side::Server(server) => {
-                handle_status(server.process_tls_records(&mut incoming), buffers, output)
+                handle_status(server.process_tls_records(offered), buffers, output)
             }
         };
+        self.offered = self.offered.saturating_sub(used);
         // Free the buffer unless it holds unprocessed bytes. This saves memory on idle connections.
         if used < incoming.len() {
             incoming.drain(..used);

@@ -9,6 +9,7 @@ extern crate alloc;
 
 pub mod acme;
 mod authority;
+mod batches;
 mod cache;
 mod certificate;
 mod cmac;
@@ -17,19 +18,22 @@ mod connection;
 mod error;
 mod provider;
 pub mod quic;
+mod record;
 mod resources;
 mod resumption;
 #[cfg(test)]
 mod tests;
 
 pub use authority::Authority;
+pub use batches::RecordBatches;
 pub use certificate::{Certificate, TrustedRoots, certificate_names, certificates_pem};
 pub use cmac::cmac;
 pub use config::{Alpn, Config, Role, is_valid_server_name};
-pub use connection::{Connection, TlsBuffers};
+pub use connection::Connection;
 pub use error::TlsError;
 pub use provider::Provider;
 pub use quic::message::peek_server_name;
+pub use record::TlsBuffers;
 pub use resources::{
     AcmeCertificate, AcmeDomain, AuthorityOrigin, AuthoritySecret, DnsProvider,
     ImportedCertificate, ImportedRoots,

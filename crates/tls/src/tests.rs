@@ -1,8 +1,10 @@
 //! Tests with both sides of a connection in memory.
 
 use crate::*;
+use rayos_base::offload::Offload;
 use rustls::client::UnbufferedClientConnection;
-use rustls::{CipherSuite, ClientConfig};
+use rustls::crypto::CipherSuiteCommon;
+use rustls::{CipherSuite, ClientConfig, SupportedCipherSuite, Tls13CipherSuite};
 use std::sync::{Arc, LazyLock};
 
 pub const NOW: u64 = 1_800_000_000;
@@ -221,6 +223,182 @@ fn tls12_is_accepted_from_outside_clients_but_not_between_nodes() {
             let server = own.new_connection(&role, peer).unwrap();
             let result = exchange_between([tls12_client(&own, suite), server], |_| {});
             assert_eq!(result, expected, "{suite:?}");
+        }
+    }
+}
+
+const ALERT: u8 = 21;
+const HANDSHAKE: u8 = 22;
+const DATA: u8 = 23;
+
+struct Party {
+    connection: Connection,
+    buffers: TlsBuffers,
+}
+
+impl Party {
+    /// Returns a client that has yet to deliver its Finished, and its server.
+    fn pair(own: &Config) -> [Self; 2] {
+        let other = node_config(&OURS, 2, NOW);
+        let peer = "10.0.0.1:443".parse().unwrap();
+        let sides = [(own, client("node1")), (&other, Role::Server(Alpn::Http))];
+        let [mut client, mut server] = sides.map(|(config, role)| Self {
+            connection: config.new_connection(&role, peer).unwrap(),
+            buffers: TlsBuffers::default(),
+        });
+        client.receive(&mut server).unwrap();
+        server.receive(&mut client).unwrap();
+        client.receive(&mut server).unwrap();
+        [client, server]
+    }
+
+    fn send(&mut self, bytes: &[u8]) {
+        self.connection.send(bytes, &mut self.buffers).unwrap();
+    }
+
+    fn receive(&mut self, from: &mut Self) -> Result<(), TlsError> {
+        self.buffers.incoming.append(&mut from.buffers.outgoing);
+        self.connection.receive(&mut self.buffers)
+    }
+
+    fn receive_batch(&mut self, from: &mut Self) -> Result<(), TlsError> {
+        let wire = &mut from.buffers.outgoing;
+        let mut records: Vec<Vec<u8>> = Vec::new();
+        while let Some(length) = record::first_record(wire).map(<[u8]>::len) {
+            records.push(wire.drain(..length).collect());
+        }
+        let mut batches = RecordBatches::default();
+        batches.start_opening(records, &mut self.connection, &Offload::default())?;
+        batches.finish_opening(&mut self.connection, &mut self.buffers)
+    }
+}
+
+/// A node whose records stay with rustls, which requests a key update after every few.
+fn rustls_config(suite: SupportedCipherSuite) -> Config {
+    let suite = suite.tls13().unwrap();
+    let copy = Box::new(Tls13CipherSuite {
+        common: CipherSuiteCommon {
+            confidentiality_limit: 4,
+            ..suite.common
+        },
+        ..*suite
+    });
+    let provider =
+        Provider::new([1; 32]).for_fuzzing(|_| SupportedCipherSuite::Tls13(Box::leak(copy)));
+    provider.set_time(NOW);
+    let authorities = core::slice::from_ref(&*OURS);
+    let roots = TrustedRoots::mozilla();
+    Config::new(
+        &provider,
+        authorities,
+        &["node1".into()],
+        Vec::new(),
+        None,
+        roots,
+    )
+    .unwrap()
+}
+
+#[test]
+fn batches_keep_their_order_across_key_updates_with_rustls() {
+    let data = b"0123456789".repeat(5000);
+    for (suite, is_working) in provider::suites::ALL.into_iter().zip([true, false, true]) {
+        let [mut client, mut server] = Party::pair(&rustls_config(suite));
+        assert!(!client.connection.supports_batches());
+        // The first key updates arrive together with Finished.
+        for receive in [Party::receive, Party::receive_batch] {
+            data[..1000].chunks(99).for_each(|it| client.send(it));
+            receive(&mut server, &mut client).unwrap();
+        }
+        assert_eq!(server.buffers.plain, data[..2000]);
+
+        let offload = Offload::default();
+        offload.run_jobs(true);
+        let mut batches = RecordBatches::default();
+        server.send(b"head");
+        let Party {
+            connection,
+            buffers,
+        } = &mut server;
+        batches
+            .seal(data.clone(), connection, buffers, &offload)
+            .unwrap();
+        connection.send(b"tail", buffers).unwrap();
+        connection.send_close_notify(buffers).unwrap();
+        batches.flush(buffers, |_| panic!("output overtook the batch"));
+        assert!(batches.memory_bytes() > 2 * data.len());
+        assert_eq!(offload.run_jobs(is_working), 1);
+        while batches.unsent_bytes(buffers) > 0 {
+            batches.flush(buffers, |bytes| {
+                let count = bytes.len().min(7000);
+                client.buffers.incoming.extend(&bytes[..count]);
+                count
+            });
+        }
+        assert_eq!(batches.memory_bytes(), 0);
+        client.receive(&mut server).unwrap();
+        assert!(client.buffers.plain == [&b"head"[..], &data, b"tail"].concat());
+        assert!(client.buffers.is_ended);
+    }
+}
+
+#[test]
+fn a_key_is_replaced_on_request_and_at_its_confidentiality_limit() {
+    let [mut client, mut server] = Party::pair(&rustls_config(provider::suites::ALL[1]));
+    (0..5).for_each(|_| client.send(b"a"));
+    server.receive(&mut client).unwrap();
+    client.receive(&mut server).unwrap();
+    server
+        .connection
+        .record_layer()
+        .unwrap()
+        .confidentiality_limit = 4;
+    for expects_update in [true, false, false, true] {
+        server.send(b"b");
+        let has_update = server.buffers.outgoing.len() > record::sealed_size(1);
+        assert_eq!(has_update, expects_update);
+        client.receive(&mut server).unwrap();
+    }
+    assert_eq!(client.buffers.plain, b"bbbb");
+}
+
+#[test]
+fn only_authentic_data_in_a_valid_place_is_delivered() {
+    const PROTOCOL: Result<(), TlsError> = Err(TlsError::Protocol);
+    // A content type of 0 is padding, so the last other byte is the type.
+    let cases: [(u8, &[u8], usize, _, &str); _] = [
+        (0, &[b'b', DATA, 0], 1, Ok(()), "abc"),
+        (0, &[DATA], 32, Ok(()), "ac"),
+        (0, &[DATA], 33, PROTOCOL, "a"),
+        (0, &[0], 1, PROTOCOL, "a"),
+        (ALERT, &[1, 0], 1, Ok(()), "a"),
+        (ALERT, &[2, 80], 1, Err(TlsError::Alert), "a"),
+        // The sender keeps its old key, so its next record is not authentic.
+        (HANDSHAKE, &[24, 0, 0, 1, 0], 1, Err(TlsError::Damaged), "a"),
+        (HANDSHAKE, &[24, 0, 0, 1, 0, 24], 1, PROTOCOL, "a"),
+        (HANDSHAKE, &[24, 0], 1, PROTOCOL, "a"),
+        (HANDSHAKE, &[4, 0, 0, 0], 1, PROTOCOL, "a"),
+    ];
+    let own = node_config(&OURS, 1, NOW);
+    for (kind, content, count, expected, plain) in cases {
+        for receive in [Party::receive, Party::receive_batch] {
+            let [mut client, mut server] = Party::pair(&own);
+            server.receive(&mut client).unwrap();
+            client.send(b"a");
+            for _ in 0..count {
+                client
+                    .connection
+                    .send_record(kind, content, &mut client.buffers)
+                    .unwrap();
+            }
+            let result = receive(&mut server, &mut client).and_then(|()| {
+                client.send(b"c");
+                receive(&mut server, &mut client)
+            });
+            assert_eq!(result, expected, "{content:?}");
+            assert_eq!(server.buffers.plain, plain.as_bytes(), "{content:?}");
+            let is_alerted = client.receive(&mut server).is_err();
+            assert_eq!(is_alerted, result.is_err() && kind != ALERT);
         }
     }
 }

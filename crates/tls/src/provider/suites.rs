@@ -2,6 +2,7 @@
 
 use super::hash::{SHA256, SHA384};
 use alloc::boxed::Box;
+use alloc::sync::Arc;
 use chacha20poly1305::ChaCha20Poly1305;
 use core::marker::PhantomData;
 use rayos_base::gcm::aead::consts::{U12, U16};
@@ -15,8 +16,8 @@ use rustls::{
     SupportedCipherSuite, Tls13CipherSuite,
 };
 
-pub(super) const TAG_BYTES: usize = 16;
-/// Number of records after which rustls replaces an AES-GCM key (RFC 8446, 5.5). In TLS 1.2, it closes the connection.
+pub const TAG_BYTES: usize = 16;
+/// Number of records after which an AES-GCM key is replaced (RFC 8446, 5.5). In TLS 1.2, the connection is closed.
 pub(super) const GCM_RECORDS_MAX: u64 = 1 << 24;
 
 macro_rules! suite {
@@ -55,11 +56,26 @@ pub static ALL: [SupportedCipherSuite; 3] = [
 pub(super) trait Cipher:
     AeadInOut<NonceSize = U12, TagSize = U16> + KeyInit + Send + Sync + 'static
 {
+    fn secrets(key: AeadKey, iv: Iv) -> ConnectionTrafficSecrets;
 }
 
-impl Cipher for ChaCha20Poly1305 {}
-impl Cipher for Aes128Gcm {}
-impl Cipher for Aes256Gcm {}
+impl Cipher for ChaCha20Poly1305 {
+    fn secrets(key: AeadKey, iv: Iv) -> ConnectionTrafficSecrets {
+        ConnectionTrafficSecrets::Chacha20Poly1305 { key, iv }
+    }
+}
+
+impl Cipher for Aes128Gcm {
+    fn secrets(key: AeadKey, iv: Iv) -> ConnectionTrafficSecrets {
+        ConnectionTrafficSecrets::Aes128Gcm { key, iv }
+    }
+}
+
+impl Cipher for Aes256Gcm {
+    fn secrets(key: AeadKey, iv: Iv) -> ConnectionTrafficSecrets {
+        ConnectionTrafficSecrets::Aes256Gcm { key, iv }
+    }
+}
 
 pub(super) fn new_cipher<C: Cipher>(key: &AeadKey) -> C {
     let Ok(cipher) = C::new_from_slice(key.as_ref()) else {
@@ -94,10 +110,10 @@ impl<C: Cipher> Tls13AeadAlgorithm for Algorithm<C> {
 
     fn extract_keys(
         &self,
-        _: AeadKey,
-        _: Iv,
+        key: AeadKey,
+        iv: Iv,
     ) -> Result<ConnectionTrafficSecrets, UnsupportedOperationError> {
-        Err(UnsupportedOperationError)
+        Ok(C::secrets(key, iv))
     }
 }
 
@@ -111,12 +127,8 @@ impl<C: Cipher> MessageEncrypter for Keys<C> {
         let mut payload = PrefixedPayload::with_capacity(length);
         payload.extend_from_chunks(&message.payload);
         payload.extend_from_slice(&message.typ.to_array());
-        let nonce = Nonce::new(&self.1, sequence).0;
-        let header = make_tls13_aad(length);
-        let tag = self
-            .0
-            .encrypt_inout_detached(&nonce.into(), &header, payload.as_mut().into());
-        payload.extend_from_slice(&tag.map_err(|_| Error::EncryptError)?);
+        let tag = self.seal(payload.as_mut(), sequence);
+        payload.extend_from_slice(&tag);
         Ok(OutboundOpaqueMessage::new(
             ContentType::ApplicationData,
             ProtocolVersion::TLSv1_2,
@@ -132,6 +144,53 @@ impl<C: Cipher> MessageEncrypter for Keys<C> {
 impl<C: Cipher> MessageDecrypter for Keys<C> {
     fn decrypt<'a>(
         &mut self,
+        message: InboundOpaqueMessage<'a>,
+        sequence: u64,
+    ) -> Result<InboundPlainMessage<'a>, Error> {
+        self.open(message, sequence)
+    }
+}
+
+/// The keys of one direction, in a form that several cores can use at once.
+pub trait RecordCipher: Send + Sync {
+    /// Encrypts a record's content and type in place, and returns the tag.
+    fn seal(&self, text: &mut [u8], sequence: u64) -> [u8; TAG_BYTES];
+
+    /// Authenticates a record, decrypts it in place, and removes its padding.
+    fn open<'a>(
+        &self,
+        message: InboundOpaqueMessage<'a>,
+        sequence: u64,
+    ) -> Result<InboundPlainMessage<'a>, Error>;
+}
+
+pub fn record_cipher(secrets: ConnectionTrafficSecrets) -> Result<Arc<dyn RecordCipher>, Error> {
+    let cipher: Box<dyn RecordCipher> = match secrets {
+        ConnectionTrafficSecrets::Chacha20Poly1305 { key, iv } => {
+            Keys::<ChaCha20Poly1305>::new(&key, iv)
+        }
+        ConnectionTrafficSecrets::Aes128Gcm { key, iv } => Keys::<Aes128Gcm>::new(&key, iv),
+        ConnectionTrafficSecrets::Aes256Gcm { key, iv } => Keys::<Aes256Gcm>::new(&key, iv),
+        _ => return Err(UnsupportedOperationError.into()),
+    };
+    Ok(cipher.into())
+}
+
+impl<C: Cipher> RecordCipher for Keys<C> {
+    fn seal(&self, text: &mut [u8], sequence: u64) -> [u8; TAG_BYTES] {
+        let nonce = Nonce::new(&self.1, sequence).0;
+        let header = make_tls13_aad(text.len() + TAG_BYTES);
+        let tag = self
+            .0
+            .encrypt_inout_detached(&nonce.into(), &header, text.into());
+        let Ok(tag) = tag else {
+            unreachable!("no record is too long for its cipher");
+        };
+        tag.0
+    }
+
+    fn open<'a>(
+        &self,
         mut message: InboundOpaqueMessage<'a>,
         sequence: u64,
     ) -> Result<InboundPlainMessage<'a>, Error> {

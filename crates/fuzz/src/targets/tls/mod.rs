@@ -144,6 +144,8 @@ fn talk(config: &Config, roles: &[Role; 2], input: &[u8], is_encrypted: bool) ->
             4 => drop(own.outgoing.splice(at..at, bytes.iter().copied())),
             5 => drop(own.outgoing.splice(at.., bytes.iter().copied())),
             6 => held = own.outgoing.split_off(at),
+            // An authentic alert or handshake record. The action is its content type.
+            21 | 22 => connection.send_record(action, bytes, own).ok()?,
             _ => {}
         }
         let flight = std::mem::replace(&mut own.outgoing, held);
