@@ -40,6 +40,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         if let Some(name) = &cx.boot_view().config.name {
             network.links.host_name = name.clone();
         }
+        network.tls.offload = cx.jobs.offload.clone();
         network.stack.firewall.set_loading(true);
         network
     })

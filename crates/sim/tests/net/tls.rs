@@ -160,6 +160,31 @@ fn new_identities_break_no_connection_between_nodes() {
 }
 
 #[test]
+fn a_bulk_transfer_is_encrypted_by_other_cores_and_arrives_before_the_close() {
+    let (mut world, mut peer) = cluster();
+    world.exec_ok(0, "net serve echo");
+    world.exec_ok(0, "lb create front 8080 --tls node2 --check none");
+    world.exec_ok(0, "lb add front 10.77.0.2:8081");
+    world.exec_ok(1, "lb create back 8081 --listen tls --check none");
+    world.exec_ok(1, "lb add back 10.77.0.1:7");
+    let data: Vec<u8> = (0..100_000u32).flat_map(u32::to_be_bytes).collect();
+    let socket = peer.dial(([10, 77, 0, 1], 8080), data.len());
+    world.run_with_host(&mut peer, SECOND, |_, _| false);
+    assert_eq!(peer.socket(socket).send_slice(&data), Ok(data.len()));
+    peer.socket(socket).close();
+    world.run_with_host(&mut peer, Duration::from_secs(3), |_, _| false);
+    let mut echoed = vec![0; data.len()];
+    assert_eq!(peer.socket(socket).recv_slice(&mut echoed), Ok(data.len()));
+    assert!(echoed == data);
+    for node in 0..2 {
+        let tls = tls(&mut world, node);
+        let offloaded = tls.counters.offloaded_bytes;
+        assert!(offloaded > data.len() as u64 / 2, "{offloaded}");
+        assert_eq!(tls.connection_count(), 0);
+    }
+}
+
+#[test]
 fn half_a_handshake_and_an_idle_connection_are_closed_in_time() {
     let (mut world, mut peer) = cluster();
     world.exec_ok(0, "lb create web 8080 --tls node2 --check none");

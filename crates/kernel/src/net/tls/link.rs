@@ -1,21 +1,24 @@
 //! TLS connections and their table: moves records from and to TCP.
 //!
 //! Invariants: nothing is decrypted while unread plaintext remains, and nothing is encrypted until TCP has accepted the
-//! previous record. This provides backpressure, so a connection buffers about one record in each direction.
+//! previous record. This provides backpressure, so a connection buffers about one record in each direction. With
+//! batches, one is opened while the previous one is read, and about as much is sealed as TCP has space for.
 
 use super::step::HandshakeQueueKey;
 use super::{TIMEOUT, TLS_BYTES_PER_TICK, Tick};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 use rayos_base::heap::TryGrow;
+use rayos_base::offload::Offload;
 use rayos_base::time::{Duration, Instant};
 use rayos_socket::fairness::ClientKey;
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{SocketOwner, StreamId, StreamState};
 use rayos_tcp::Tcp;
-use rayos_tls::{Connection, Role, TlsBuffers, TlsError};
+use rayos_tls::{Connection, RecordBatches, Role, TlsBuffers, TlsError};
 
 /// The limit on buffered input. It fits rustls's largest handshake message (64 KiB) and the record headers.
 const INCOMING_BYTES_MAX: usize = 96 * 1024;
@@ -25,8 +28,14 @@ const RECORD_COST_BYTES: usize = 512;
 const STATE_BYTES: usize = 4096;
 /// The number of bytes that one connection may encrypt per tick. It drops to `SMALL_SHARE_BYTES` once the budget shared
 /// by all connections is spent.
-const SHARE_BYTES: usize = 64 * 1024;
+pub(super) const SHARE_BYTES: usize = 64 * 1024;
 pub(super) const SMALL_SHARE_BYTES: usize = 4096;
+/// A connection with this much unsent output gets no new share.
+const UNSENT_BYTES_MAX: usize = 2 * SHARE_BYTES;
+/// A record of this size is taken to be part of a bulk transfer.
+const BULK_RECORD_BYTES: usize = 2048;
+/// A batch of received records ends with the one that reaches this size.
+const BATCH_BYTES: usize = 64 * 1024;
 
 const HEADER_BYTES: usize = 5;
 /// The valid record content types, from `change_cipher_spec` to `application_data`.
@@ -77,6 +86,7 @@ pub(super) struct TlsLink {
     pub owner: LinkOwner,
     pub service: TlsService,
     pub buffers: TlsBuffers,
+    pub batches: RecordBatches,
     pub began: Instant,
     /// When bytes were last read or written.
     pub active_at: Instant,
@@ -110,6 +120,7 @@ impl TlsLink {
             owner,
             service,
             buffers: TlsBuffers::default(),
+            batches: RecordBatches::default(),
             began: now,
             active_at: now,
             deadline: Some(now + TIMEOUT),
@@ -133,8 +144,22 @@ impl TlsLink {
             _ => STATE_BYTES,
         };
         let buffers = &self.buffers;
-        let held = [&buffers.incoming, &buffers.plain, &buffers.outgoing].map(Vec::capacity);
-        size_of::<Self>() + state + held.iter().sum::<usize>()
+        let held = [
+            &buffers.incoming,
+            &buffers.plain,
+            &buffers.fragment,
+            &buffers.outgoing,
+        ]
+        .map(Vec::capacity);
+        size_of::<Self>() + state + held.iter().sum::<usize>() + self.batches.memory_bytes()
+    }
+
+    pub(super) fn unsent_bytes(&self) -> usize {
+        self.batches.unsent_bytes(&self.buffers)
+    }
+
+    pub(super) fn supports_batches(&self) -> bool {
+        matches!(&self.stage, LinkStage::Open(it) if it.supports_batches())
     }
 
     pub(super) fn state(&self) -> StreamState {
@@ -175,7 +200,16 @@ impl TlsLink {
             if incoming.len() + count > INCOMING_BYTES_MAX {
                 return Err("a TLS handshake message is too long");
             }
-            incoming.try_grow(count).map_err(|_| "out of memory")?;
+            // Growing step by step would copy a long record several times.
+            let is_bulk = incoming.len() + count >= BULK_RECORD_BYTES;
+            let missing = if is_bulk {
+                self.framing.missing_bytes()
+            } else {
+                0
+            };
+            incoming
+                .try_grow(count + missing)
+                .map_err(|_| "out of memory")?;
             incoming.extend_from_slice(&bytes[..count]);
             tcp.consume(self.id, count);
             tick.decrypted += count;
@@ -198,6 +232,7 @@ impl TlsLink {
         &mut self,
         tcp: &mut Tcp,
         tick: &mut Tick,
+        offload: Option<&Offload>,
     ) -> Result<bool, Reason> {
         let before = tick.decrypted;
         while self.plaintext().is_empty() && !self.buffers.is_ended {
@@ -208,8 +243,18 @@ impl TlsLink {
             if !self.is_tcp_closed && tick.decrypted >= TLS_BYTES_PER_TICK {
                 return Ok(false);
             }
-            if self.read_record(tcp, tick)? {
-                self.with_connection(Connection::receive)?;
+            if !self.is_tcp_closed && self.batches.awaits_plaintext() {
+                return Ok(true);
+            }
+            if self.batches.is_opening() {
+                self.with_batches(RecordBatches::finish_opening)?;
+                // Another core can open the next batch while the service reads this one.
+                let reads_ahead = offload.is_some() && !self.buffers.is_ended;
+                if reads_ahead && self.read_record(tcp, tick)? {
+                    self.on_record(tcp, tick, offload)?;
+                }
+            } else if self.read_record(tcp, tick)? {
+                self.on_record(tcp, tick, offload)?;
             } else if !self.is_drained(tcp) {
                 break;
             } else if self.framing.is_between_records() {
@@ -223,14 +268,47 @@ impl TlsLink {
         Ok(true)
     }
 
+    /// Decrypts the record in `buffers.incoming`, or starts a batch with it and those that have arrived behind it.
+    fn on_record(
+        &mut self,
+        tcp: &mut Tcp,
+        tick: &mut Tick,
+        offload: Option<&Offload>,
+    ) -> Result<(), Reason> {
+        let is_bulk = self.buffers.incoming.len() >= BULK_RECORD_BYTES;
+        let offload = match offload {
+            Some(offload) if is_bulk && !self.is_tcp_closed && self.supports_batches() => offload,
+            _ => return self.with_connection(Connection::receive),
+        };
+        let end = tick.decrypted + BATCH_BYTES.saturating_sub(self.buffers.incoming.len());
+        let mut records = vec![core::mem::take(&mut self.buffers.incoming)];
+        while tick.decrypted < end && self.read_record(tcp, tick)? {
+            records.push(core::mem::take(&mut self.buffers.incoming));
+        }
+        let bytes: usize = records.iter().map(Vec::len).sum();
+        if offload.accepts(bytes) {
+            tick.offloaded += bytes;
+        }
+        self.with_batches(|batches, connection, _| {
+            batches.start_opening(records, connection, offload)
+        })
+    }
+
     /// Runs `work` on the connection if its handshake is complete.
     pub(super) fn with_connection(
         &mut self,
         work: impl FnOnce(&mut Connection, &mut TlsBuffers) -> Result<(), TlsError>,
     ) -> Result<(), Reason> {
+        self.with_batches(|_, connection, buffers| work(connection, buffers))
+    }
+
+    pub(super) fn with_batches(
+        &mut self,
+        work: impl FnOnce(&mut RecordBatches, &mut Connection, &mut TlsBuffers) -> Result<(), TlsError>,
+    ) -> Result<(), Reason> {
         match &mut self.stage {
             LinkStage::Forwarding(connection) | LinkStage::Open(connection) => {
-                work(connection, &mut self.buffers).map_err(TlsError::text)
+                work(&mut self.batches, connection, &mut self.buffers).map_err(TlsError::text)
             }
             _ => Ok(()),
         }
@@ -240,17 +318,25 @@ impl TlsLink {
     pub(super) fn tick_budget(&self, tick: &Tick) -> usize {
         let is_writable =
             matches!(self.stage, LinkStage::Open(_)) && !self.is_finished && !self.is_tcp_closed;
-        if !is_writable || !self.buffers.outgoing.is_empty() {
+        if !is_writable || self.batches.is_blocked(&self.buffers) {
             return 0;
         }
         let (share_tick, bytes_left) = self.share;
         if share_tick == tick.number {
             bytes_left
+        } else if self.must_wait_for_batch(tick) {
+            0
         } else if tick.encrypted < TLS_BYTES_PER_TICK {
             SHARE_BYTES
         } else {
             SMALL_SHARE_BYTES
         }
+    }
+
+    /// This is decided only before a share begins, so that a write gets the space that `write_space` promised.
+    fn must_wait_for_batch(&self, tick: &Tick) -> bool {
+        self.batches.is_sealing()
+            && (!tick.has_batch_capacity || self.unsent_bytes() >= UNSENT_BYTES_MAX)
     }
 
     pub(super) fn spend_budget(&mut self, count: usize, tick: &mut Tick) {
@@ -261,12 +347,9 @@ impl TlsLink {
 
     /// Writes pending ciphertext to TCP, followed by FIN if the stream is finished.
     pub(super) fn flush(&mut self, tcp: &mut Tcp) {
-        let outgoing = &mut self.buffers.outgoing;
-        if !outgoing.is_empty() {
-            let written = tcp.write(self.id, outgoing);
-            *outgoing = outgoing[written..].to_vec();
-        }
-        if outgoing.is_empty() && self.is_finished {
+        self.batches
+            .flush(&mut self.buffers, |bytes| tcp.write(self.id, bytes));
+        if self.is_finished && self.unsent_bytes() == 0 {
             tcp.shutdown(self.id);
         }
     }
@@ -301,6 +384,13 @@ impl RecordFraming {
             *self = Self::default();
         }
         Some(header + body)
+    }
+
+    const fn missing_bytes(&self) -> usize {
+        if self.seen < HEADER_BYTES {
+            return 0;
+        }
+        HEADER_BYTES + self.body_bytes - self.seen
     }
 
     pub(super) const fn is_between_records(&self) -> bool {

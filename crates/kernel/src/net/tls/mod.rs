@@ -23,6 +23,7 @@ use alloc::vec::Vec;
 use link::{LinkOwner, LinkStage, Reason, TlsLink, TlsLinks, TlsService};
 use rayos_base::histogram::Histogram;
 use rayos_base::metric::Usage;
+use rayos_base::offload::Offload;
 use rayos_base::sorted::SortedMap;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
@@ -73,6 +74,8 @@ counters! {
         received_bytes,
         /// Bytes that were encrypted.
         sent_bytes,
+        /// Bytes that were given to other cores to encrypt or decrypt.
+        offloaded_bytes,
         /// Time from the start of a connection to the completion of its handshake.
         handshake_time: Histogram,
     }
@@ -95,9 +98,12 @@ pub struct Tls {
     is_accept_ready: bool,
     /// Connections with a pending event, per socket owner.
     events: [VecDeque<StreamId>; TCP_EVENT_QUEUES_MAX],
-    /// A buffer that collects consecutive writes to one connection, so that they are encrypted as one record.
+    /// A buffer that collects consecutive writes to one connection, so that they are encrypted as one record or batch.
     staged: Vec<u8>,
     staged_for: Option<StreamId>,
+    pub(super) offload: Offload,
+    /// The connections to wake when a batch becomes ready.
+    awaiting_jobs: Vec<StreamId>,
     tick: Tick,
     sweep_at: Instant,
     bytes_max: usize,
@@ -112,6 +118,9 @@ struct Tick {
     now: Instant,
     decrypted: usize,
     encrypted: usize,
+    offloaded: usize,
+    /// Whether there was room for a batch when the tick began.
+    has_batch_capacity: bool,
     /// A listener may have more connections to accept.
     has_more: bool,
 }

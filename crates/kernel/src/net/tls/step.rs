@@ -18,7 +18,7 @@ use rayos_http::virtual_hosts::{HTTP_PORT, VIRTUAL_HOSTS_BACKLOG};
 use rayos_socket::fairness::ClientKey;
 use rayos_socket::stream::{Alpn, StreamId, StreamState};
 use rayos_tcp::{Tcp, TcpCloseReason, TcpState};
-use rayos_tls::{Config, Connection, Role, TlsBuffers, TlsError, peek_server_name};
+use rayos_tls::{Config, Connection, RecordBatches, Role, TlsBuffers, TlsError, peek_server_name};
 
 /// Maximum number of connections served per step. This is below the number that a server accepts per tick, so that no
 /// ready connection is left waiting.
@@ -68,11 +68,18 @@ impl Handshakes {
 impl Tls {
     /// Serves the connections that are ready. Call this before the services run.
     pub fn step(&mut self, now: Instant, tcp: &mut Tcp) {
+        self.counters.offloaded_bytes += self.tick.offloaded as u64;
         self.tick = Tick {
             number: self.tick.number + 1,
             now,
+            has_batch_capacity: self.offload.has_capacity(),
             ..Tick::default()
         };
+        if !self.awaiting_jobs.is_empty() && self.offload.has_progress() {
+            for id in self.awaiting_jobs.drain(..) {
+                self.links.wake(id);
+            }
+        }
         self.accept_new(tcp);
         self.take_results(tcp);
         while let Some((id, _)) = tcp.next_event(TLS_OWNER) {
@@ -89,7 +96,7 @@ impl Tls {
             self.flush_or_fail(id, served, tcp);
             self.notify_owner(id, tcp);
         }
-        let allowed = self.bytes_max.min(self.spare_bytes + BYTES_MIN);
+        let allowed = self.allowed_bytes();
         if self.links.bytes() > allowed {
             self.evict(allowed, tcp);
         }
@@ -106,6 +113,15 @@ impl Tls {
         }
     }
 
+    fn allowed_bytes(&self) -> usize {
+        self.bytes_max.min(self.spare_bytes + BYTES_MIN)
+    }
+
+    /// Batches need larger buffers, so they stop long before connections would be evicted.
+    pub(super) fn can_offload(&self) -> bool {
+        self.offload.has_capacity() && self.links.bytes() < self.allowed_bytes() / 2
+    }
+
     fn serve(&mut self, id: StreamId, tcp: &mut Tcp) -> Result<(), Reason> {
         match self.links.get(id).map(|link| &link.stage) {
             Some(LinkStage::Handshake(_)) => self.read_handshake_flight(id, tcp),
@@ -119,10 +135,11 @@ impl Tls {
     }
 
     pub(super) fn fill(&mut self, id: StreamId, tcp: &mut Tcp) -> Result<(), Reason> {
+        let offload = self.can_offload().then_some(&self.offload);
         let Some(link) = self.links.get_mut(id) else {
             return Ok(());
         };
-        let is_done = link.fill_plaintext(tcp, &mut self.tick)?;
+        let is_done = link.fill_plaintext(tcp, &mut self.tick, offload)?;
         if !is_done {
             self.links.wake(id);
         }
@@ -137,7 +154,12 @@ impl Tls {
         tcp: &mut Tcp,
     ) {
         match (result, self.links.get_mut(id)) {
-            (Ok(()), Some(link)) => link.flush(tcp),
+            (Ok(()), Some(link)) => {
+                link.flush(tcp);
+                if link.batches.awaits_job() && !self.awaiting_jobs.contains(&id) {
+                    self.awaiting_jobs.push(id);
+                }
+            }
             (Ok(()), None) => {}
             (Err(reason), _) => self.fail(id, reason, tcp),
         }
@@ -157,7 +179,7 @@ impl Tls {
                 self.events[usize::from(socket_owner)].push_back(id);
             }
             (_, StreamState::Closed) => self.remove(id, tcp),
-            (LinkOwner::Released, _) if link.buffers.outgoing.is_empty() => self.remove(id, tcp),
+            (LinkOwner::Released, _) if link.unsent_bytes() == 0 => self.remove(id, tcp),
             (LinkOwner::Port, _) if is_wanted => {
                 link.owner = LinkOwner::Backlog;
                 self.is_accept_ready = true;
@@ -178,12 +200,26 @@ impl Tls {
             return;
         };
         let mut staged = core::mem::take(&mut self.staged);
+        if self.offload.accepts(staged.len())
+            && self.can_offload()
+            && let Some(link) = self.links.get_mut(id)
+            && link.supports_batches()
+        {
+            self.counters.sent_bytes += staged.len() as u64;
+            self.tick.offloaded += staged.len();
+            // The shared budget limits only what the loop encrypts itself.
+            self.tick.encrypted = self.tick.encrypted.saturating_sub(staged.len());
+            let sent = link.with_batches(|batches, connection, buffers| {
+                batches.seal(staged, connection, buffers, &self.offload)
+            });
+            return self.flush_or_fail(id, sent, tcp);
+        }
         self.encrypt(id, &staged, tcp);
         staged.clear();
         self.staged = staged;
     }
 
-    /// Sends `bytes` as one record.
+    /// Encrypts `bytes` on this core, and sends them.
     pub(super) fn encrypt(&mut self, id: StreamId, bytes: &[u8], tcp: &mut Tcp) {
         if let Some(link) = self.links.get_mut(id) {
             self.counters.sent_bytes += bytes.len() as u64;
@@ -208,7 +244,7 @@ impl Tls {
         self.finish(id, tcp);
         if let Some(link) = self.links.get_mut(id)
             && matches!(link.state(), StreamState::Open | StreamState::Ended)
-            && !link.buffers.outgoing.is_empty()
+            && link.unsent_bytes() > 0
         {
             link.owner = LinkOwner::Released;
             link.deadline = Some(self.tick.now + TIMEOUT);
@@ -237,7 +273,7 @@ impl Tls {
         let has_alert = !link.buffers.outgoing.is_empty();
         link.is_finished = true;
         link.flush(tcp);
-        if !has_alert || !link.buffers.outgoing.is_empty() {
+        if !has_alert || link.unsent_bytes() > 0 {
             tcp.abort(id);
         }
         self.mark_failed(id, Some(reason));
@@ -250,6 +286,7 @@ impl Tls {
             self.handshakes.waiting.remove(&link.queue_key());
             link.stage = LinkStage::Failed(reason);
             link.buffers = TlsBuffers::default();
+            link.batches = RecordBatches::default();
             link.deadline = None;
             self.links.update_memory_charge(id);
             self.links.wake(id);

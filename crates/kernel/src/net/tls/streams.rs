@@ -1,6 +1,6 @@
 //! Connections with and without TLS, as one set of byte streams.
 
-use super::link::{LinkOwner, LinkStage, SMALL_SHARE_BYTES, TlsLink, TlsService};
+use super::link::{LinkOwner, LinkStage, SHARE_BYTES, SMALL_SHARE_BYTES, TlsLink, TlsService};
 use super::{NODE_TLS_PORT, Tls};
 use core::net::IpAddr;
 use rayos_socket::packet::Endpoint;
@@ -49,20 +49,30 @@ impl<'a> TlsStreams<'a> {
         }
     }
 
-    /// Buffers bytes for the next record. Returns the number accepted.
+    /// Buffers bytes for the next record or batch. Returns the number accepted.
     fn stage(&mut self, id: StreamId, bytes: &[u8]) -> usize {
         let tls = &mut *self.tls;
         let tcp = &mut *self.plain.tcp;
         if tls.staged_for != Some(id) {
             tls.encrypt_staged(tcp);
         }
+        let can_offload = tls.can_offload();
         let Some(link) = tls.links.get_mut(id) else {
             return 0;
         };
-        // Make the record slightly larger than TCP can accept, because TCP signals writability only after a short
-        // write.
-        let record_bytes = tcp.write_space(id).clamp(OVERHEAD_BYTES, RECORD_BYTES);
-        let space = record_bytes.saturating_sub(tls.staged.len()).max(1);
+        let tcp_space = tcp.write_space(id).saturating_sub(link.unsent_bytes());
+        if tcp_space == 0 && link.batches.is_sealing() {
+            return 0;
+        }
+        let is_batch = can_offload && link.supports_batches();
+        // Take slightly more than TCP can accept, because TCP signals writability only after a short write. A batch
+        // takes at least a full record, because the space that one ACK frees is too small for a job.
+        let staged_max = if is_batch {
+            tcp_space.clamp(RECORD_BYTES, SHARE_BYTES)
+        } else {
+            tcp_space.clamp(OVERHEAD_BYTES, RECORD_BYTES)
+        };
+        let space = staged_max.saturating_sub(tls.staged.len()).max(1);
         let count = bytes.len().min(link.tick_budget(&tls.tick)).min(space);
         if count == 0 {
             return 0;
@@ -72,7 +82,7 @@ impl<'a> TlsStreams<'a> {
             tls.links.wake(id);
         }
         let is_whole_record = tls.staged.is_empty() && count == space;
-        if is_whole_record {
+        if is_whole_record && !is_batch {
             tls.encrypt(id, &bytes[..count], tcp);
             return count;
         }
@@ -222,13 +232,14 @@ impl Streams for TlsStreams<'_> {
     fn write_space(&self, id: StreamId) -> usize {
         let space = self.plain.write_space(id);
         self.link(id).map_or(space, |link| {
-            let space = space.saturating_sub(self.staged(id) + OVERHEAD_BYTES);
+            let space =
+                space.saturating_sub(link.unsent_bytes() + self.staged(id) + OVERHEAD_BYTES);
             space.min(link.tick_budget(&self.tls.tick))
         })
     }
 
     fn unacknowledged(&self, id: StreamId) -> usize {
-        let waiting = self.link(id).map_or(0, |link| link.buffers.outgoing.len());
+        let waiting = self.link(id).map_or(0, TlsLink::unsent_bytes);
         self.plain.unacknowledged(id) + waiting + self.staged(id)
     }
 
