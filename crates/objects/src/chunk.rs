@@ -1,9 +1,10 @@
 //! Chunks: 16 blocks, each with its version and its writer's checksum.
 //!
 //! On a node's volume a chunk is a header block with the stamps, then the data. One write holds both, so a power cut
-//! cannot separate them.
+//! cannot separate them. The pool takes the writer's checksums as its own, and verifies them on every read.
 
 use crate::DISTSTORE_SHARDS;
+use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -146,9 +147,11 @@ impl StampedBlocks {
         self.data.len() == self.stamps.len() * BLOCK_BYTES
     }
 
-    pub fn is_intact(&self) -> bool {
-        let mut blocks = self.stamps.iter().zip(self.data.chunks(BLOCK_BYTES));
-        blocks.all(|(stamp, block)| stamp.epoch == 0 || stamp.checksum == crc32c(block))
+    /// The checksum of each block that `emit` fills. The header and unwritten blocks have none.
+    pub fn stored_checksums(&self) -> Box<[Option<u32>]> {
+        let stamps = self.stamps.iter();
+        let of_data = stamps.map(|it| (it.epoch > 0).then_some(it.checksum));
+        core::iter::once(None).chain(of_data).collect()
     }
 
     pub(crate) fn digest(&self) -> u64 {

@@ -187,11 +187,7 @@ impl LocalReplica<'_> {
         if self.has_lost(span.chunk, &stored) {
             return Err(self.on_loss(span.chunk));
         }
-        let blocks = stored.slice(span);
-        blocks
-            .is_intact()
-            .then_some(blocks)
-            .ok_or_else(|| self.on_damage(span.chunk))
+        Ok(stored.slice(span))
     }
 
     /// Whether the catalog says that this replica has acknowledged newer data than it has. A hole passes every checksum.

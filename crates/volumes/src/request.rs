@@ -131,6 +131,8 @@ pub(crate) struct RunningRequest {
     /// `PoolMembers::resync_count` when the write began.
     pub resync_count: u64,
     pub pointers: [BlockPointer; VOLUME_REQUEST_BLOCKS_MAX],
+    /// The checksums that came with a write.
+    pub checksums: Box<[Option<u32>]>,
     /// Whether each block is transferred separately.
     pub is_split: bool,
     /// The first block that has no transfer yet.
@@ -181,6 +183,7 @@ impl VolumeRequests {
         &mut self,
         now: Instant,
         request: VolumeRequest,
+        checksums: Box<[Option<u32>]>,
     ) -> Result<(), VolumeRequest> {
         let used = self.used();
         let slot = self.slots.iter().position(Option::is_none);
@@ -196,6 +199,7 @@ impl VolumeRequests {
             was_throttled: false,
             resync_count: 0,
             pointers: [BlockPointer::NONE; VOLUME_REQUEST_BLOCKS_MAX],
+            checksums,
             is_split: false,
             next_segment: 0,
             in_flight: 0,

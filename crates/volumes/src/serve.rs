@@ -16,6 +16,7 @@ use crate::row::VolumeKind;
 use crate::transfers::{CompletedTransfer, TransferPurpose, TransferSpec};
 use crate::tree::{PAGES_PER_CHANGE, TreeMiss, TreeWriter, look_up, look_up_run};
 use crate::{BlockPool, Volumes};
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
 use rayos_base::crc32c::crc32c;
@@ -42,6 +43,17 @@ impl Volumes {
     #[expect(clippy::result_large_err, reason = "what is refused comes back whole")]
     /// Queues a request. Call `next_completion` to get the result. On error, the request is handed back.
     pub fn submit(&mut self, request: VolumeRequest) -> Result<(), (VolumeError, VolumeRequest)> {
+        self.submit_with_checksums(request, Box::default())
+    }
+
+    #[expect(clippy::result_large_err, reason = "what is refused comes back whole")]
+    /// Like `submit`, with the CRC-32C of each written block for which the caller has it. The pool stores these
+    /// unchecked, so a block that has changed since then reads as damaged.
+    pub fn submit_with_checksums(
+        &mut self,
+        request: VolumeRequest,
+        checksums: Box<[Option<u32>]>,
+    ) -> Result<(), (VolumeError, VolumeRequest)> {
         let checked = match request.volume.slot {
             crate::distributed::SLOT => self.distributed.check(&request),
             _ => self.pool.check_request(&request),
@@ -59,7 +71,7 @@ impl Volumes {
             self.distributed.requests.push(request);
             return Ok(());
         }
-        if let Err(request) = self.requests.add(self.pool.now, request) {
+        if let Err(request) = self.requests.add(self.pool.now, request, checksums) {
             return Err((VolumeError::Busy, request));
         }
         self.pool.live_mut(slot).pending += 1;
@@ -639,10 +651,12 @@ impl RunningRequest {
                 None => pool.counts.allocate_run(1),
             };
             let data = self.request.data.as_ref();
+            let compute = || data.map_or(0, |data| crc32c(block_of(data, segment)));
+            let given = self.checksums.get(segment).copied().flatten();
             self.pointers[segment] = BlockPointer {
                 // `prepare_run` has checked that there are enough free blocks.
                 block: block.unwrap_or(0),
-                crc: data.map_or(0, |data| crc32c(block_of(data, segment))),
+                crc: given.unwrap_or_else(compute),
                 birth: 0,
             };
         }

@@ -75,9 +75,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         page.rows_from(b"o/b/k").last().map(drop)
     }),
     ("diststore-chunk", |it| {
-        rayos_objects::StampedBlocks::parse(it)?
-            .is_intact()
-            .then_some(())
+        rayos_objects::StampedBlocks::parse(it).map(drop)
     }),
 ];
 

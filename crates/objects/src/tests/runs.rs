@@ -373,7 +373,7 @@ impl Run {
                 for (block, bytes) in &mut sim.hosts[1].blocks {
                     match (sim.prng.below(rarity), bytes) {
                         (0, bytes) => *bytes = None,
-                        // Corruption that the volume does not detect, such as a bit flip in memory.
+                        // Corruption that only the writer's checksum shows, such as a bit flip in memory.
                         (1, Some(bytes)) if block % STORED_CHUNK_BLOCKS > 0 && bytes[0] > 0 => {
                             bytes[9] ^= 1
                         }

@@ -16,6 +16,7 @@ use crate::volume::{
     ChangeBase, ImageIo, ImageOperation, VolumeCall, VolumeFault, VolumeRecord, VolumeReply,
     VolumeResponse,
 };
+use rayos_base::crc32c::crc32c;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::link::LinkSendError::NotConnected;
@@ -475,7 +476,13 @@ impl Simulation {
                         None => return Err(ChunkError::Damaged),
                     }
                 }
-                return StampedBlocks::parse(&read).ok_or(ChunkError::Damaged);
+                let chunk = StampedBlocks::parse(&read).ok_or(ChunkError::Damaged)?;
+                for (block, checksum) in read.chunks(BLOCK_BYTES).zip(chunk.stored_checksums()) {
+                    if checksum.is_some_and(|it| it != crc32c(block)) {
+                        return Err(ChunkError::Damaged);
+                    }
+                }
+                return Ok(chunk);
             }
         }
         Ok(StampedBlocks::default())

@@ -4,6 +4,8 @@ use super::super::*;
 use super::audit::audit;
 use super::{Rig, name};
 use core::ops::Range;
+use rayos_base::crc32c::crc32c;
+use rayos_block::IoPriority;
 use std::vec::Vec;
 
 #[test]
@@ -274,4 +276,31 @@ fn disk_removal_at_any_point_completes_all_requests_and_corrupts_nothing() {
         assert_eq!(rig.read("db", 3, 2), Ok([7, 8].into()));
         audit(&rig, 0);
     }
+}
+
+#[test]
+fn a_block_that_changed_after_its_writer_checksummed_it_is_damaged() {
+    let mut rig = Rig::with_db(1, 1024, 600);
+    let mut data = rig.buffer();
+    data.bytes_mut().fill(0);
+    data.bytes_mut()[2 * BLOCK_BYTES] = 1;
+    let request = VolumeRequest {
+        volume: rig.volumes.volume_named(rig.owner, "db").unwrap(),
+        caller: rig.caller,
+        tag: 0,
+        operation: VolumeOperation::Write { is_synced: true },
+        block: 0,
+        blocks: 3,
+        data: Some(data),
+        priority: IoPriority::DEFAULT,
+    };
+    let of_zeroes = Some(crc32c(&[0; BLOCK_BYTES]));
+    let checksums = [None, of_zeroes, of_zeroes].into();
+    let submitted = rig.volumes.submit_with_checksums(request, checksums);
+    assert!(submitted.is_ok());
+    assert_eq!(rig.wait().result, Ok(()));
+    let mut rig = rig.cut();
+    assert_eq!(rig.read("db", 0, 2), Ok([0, 0].into()));
+    let changed = rig.read("db", 2, 1);
+    assert!(matches!(changed, Err(VolumeError::Damaged { .. })));
 }

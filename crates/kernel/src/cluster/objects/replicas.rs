@@ -4,6 +4,7 @@
 //! index needed. Each image of a distributed volume is a volume of its own.
 
 use crate::subsystem::Machine;
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use core::mem::take;
@@ -256,11 +257,17 @@ impl PoolReplicas {
             return false;
         }
         self.is_turn_of_images = has_images && !(has_chunks && self.is_turn_of_images);
+        let mut checksums = Box::default();
         let prepared = if self.is_turn_of_images {
             let next = state.volumes.image_requests.pop_front();
             next.and_then(|(io, reply)| self.prepare_image_io(&node.map(), volumes, io, reply))
         } else {
             let next = state.replica.disk_requests.pop_front();
+            if let Some((io, _)) = &next
+                && let ReplicaIoKind::Write(blocks) = &io.operation
+            {
+                checksums = blocks.stored_checksums();
+            }
             next.and_then(|(io, reply)| Some((self.prepare_chunk_io(io)?, Requester::Chunk(reply))))
         };
         let Some((mut request, requester)) = prepared else {
@@ -269,7 +276,7 @@ impl PoolReplicas {
         };
         request.tag = slot as u64;
         self.requesters[slot] = Some(requester);
-        if let Err((error, request)) = volumes.submit(request) {
+        if let Err((error, request)) = volumes.submit_with_checksums(request, checksums) {
             let result = Err(error);
             volumes
                 .distributed
