@@ -104,14 +104,10 @@ impl StampedBlocks {
         }
     }
 
-    /// Whether these are all the blocks of a chunk of an object whose extent has `epoch`.
-    pub(crate) fn is_object_chunk(&self, epoch: u64) -> bool {
-        let version = (epoch, self.stamps.len() as u64);
-        !self.stamps.is_empty()
-            && self
-                .stamps
-                .iter()
-                .all(|it| (it.epoch, it.block_count) == version)
+    /// Whether these are all the blocks that were written to a chunk together.
+    pub(crate) fn is_whole(&self) -> bool {
+        let first = self.stamps.first();
+        first.is_some_and(|it| it.block_count == self.stamps.len() as u64)
     }
 
     /// Parses a header block, optionally followed by data.
@@ -135,12 +131,10 @@ impl StampedBlocks {
         data.copy_from_slice(&self.data[..data.len()]);
     }
 
-    /// Number of blocks up to and including the last written one.
-    pub(crate) fn used_blocks(&self) -> usize {
-        self.stamps
-            .iter()
-            .rposition(|it| it.epoch > 0)
-            .map_or(0, |last| last + 1)
+    /// The stamps of the written blocks. Of two versions of a chunk, the higher one is newer.
+    pub(crate) fn version(&self) -> &[BlockStamp] {
+        let count = self.stamps.first().map_or(0, |it| it.block_count as usize);
+        &self.stamps[..count.min(self.stamps.len())]
     }
 
     pub(crate) fn has_data(&self) -> bool {
@@ -173,25 +167,5 @@ impl StampedBlocks {
             stamps: self.stamps[first..end].into(),
             data: data.unwrap_or_default().to_vec().into(),
         }
-    }
-
-    /// Copies the blocks that are newer in `other`; returns whether there were any.
-    pub(crate) fn merge(&mut self, first: usize, other: &Self) -> bool {
-        let mut has_changed = false;
-        let own = self
-            .stamps
-            .iter_mut()
-            .zip(Rc::make_mut(&mut self.data).chunks_mut(BLOCK_BYTES))
-            .skip(first);
-        for ((stamp, block), (newer, data)) in
-            own.zip(other.stamps.iter().zip(other.data.chunks(BLOCK_BYTES)))
-        {
-            if *newer > *stamp {
-                *stamp = *newer;
-                has_changed = true;
-                block.copy_from_slice(data);
-            }
-        }
-        has_changed
     }
 }

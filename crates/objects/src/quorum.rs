@@ -5,7 +5,7 @@
 //! Invariant: the responses that form a quorum come from one round, and therefore from one epoch.
 
 use crate::DISTSTORE_TRANSFERS_MAX;
-use crate::chunk::{CHUNK_BYTES, ChunkSpan, StampedBlocks, shard_of};
+use crate::chunk::{BlockStamp, CHUNK_BYTES, ChunkSpan, StampedBlocks, shard_of};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{PlacementMap, ShardMember, ShardPlacement};
 use crate::node::{ObjectNode, REQUEST_TIMEOUT};
@@ -161,24 +161,21 @@ impl QuorumRound {
             .intersects_quorums(&|it| self.response_of(it).is_some())
     }
 
-    /// Takes the newest version of each block from the responses. Returns `None` if the data of such a version is
-    /// missing.
+    pub(crate) fn newest_version(&self) -> Option<&[BlockStamp]> {
+        self.responses.iter().map(|it| it.1.blocks.version()).max()
+    }
+
+    /// Takes the newest version from the responses. Returns `None` if its data is missing.
     pub(crate) fn take_newest(&mut self, span: ChunkSpan) -> Option<StampedBlocks> {
-        let responses = self.responses.iter_mut().map(|(_, it)| &mut it.blocks);
-        let mut with_data = responses.filter(|it| it.stamps.len() == span.count && it.has_data());
-        let first = with_data.next()?;
-        let mut newest = StampedBlocks {
-            stamps: first.stamps.clone(),
-            data: take(&mut first.data),
+        let newest = self.newest_version()?;
+        let is_wanted = |it: &StampedBlocks| {
+            it.version() == newest && it.stamps.len() == span.count && it.has_data()
         };
-        for other in with_data {
-            newest.merge(0, other);
-        }
-        let mut pairs = self
+        let at = self
             .responses
             .iter()
-            .flat_map(|(_, it)| it.blocks.stamps.iter().zip(&newest.stamps));
-        pairs.all(|(other, taken)| other <= taken).then_some(newest)
+            .position(|it| is_wanted(&it.1.blocks))?;
+        Some(take(&mut self.responses[at].1.blocks))
     }
 
     /// Waits for the remaining replicas to acknowledge a write, so that they do not fall behind. Records which replicas

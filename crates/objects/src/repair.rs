@@ -272,7 +272,7 @@ impl Repairer {
             && space.confirmed_epoch_at(chunk).is_some()
     }
 
-    /// Fetches the blocks of a chunk that are newer on other replicas.
+    /// Fetches a chunk if another replica has a newer version.
     async fn copy(&self, own: ShardMember, chunk: u64, replaces: bool) -> Option<()> {
         let mut round = QuorumRound::new(&self.node, chunk);
         round.send_to_all(&|_| ChunkOperation::Read {
@@ -283,24 +283,14 @@ impl Repairer {
         if self.may_rebuild_without(own, &round, chunk) {
             return Some(());
         }
-        let used = round
-            .responses
-            .iter()
-            .map(|(_, it)| it.blocks.used_blocks())
-            .max()?;
+        let newest = round.newest_version()?;
         if !round.intersects_quorums() && !self.has_final_version(&round, chunk).await? {
             return None;
         }
-        let span = ChunkSpan::new(chunk, 0, if replaces { CHUNK_BLOCKS } else { used });
+        let span = ChunkSpan::new(chunk, 0, if replaces { CHUNK_BLOCKS } else { newest.len() });
         let is_current = |member| {
-            let stamps = round.response_of(member).map(|it| &it.blocks.stamps);
-            stamps.is_some_and(|stamps| {
-                round
-                    .responses
-                    .iter()
-                    .flat_map(|(_, it)| it.blocks.stamps.iter().zip(stamps))
-                    .all(|(other, its)| other <= its)
-            })
+            let response = round.response_of(member);
+            response.is_some_and(|it| it.blocks.version() == newest)
         };
         if is_current(own) {
             return Some(());

@@ -1,4 +1,4 @@
-//! The local replica, which keeps the newest version of each block.
+//! The local replica, which keeps the newest version of each chunk.
 //!
 //! Invariants: Only durable data is returned. Once a request has accessed a chunk, no request from an older epoch may
 //! access that chunk. A damaged chunk serves no requests until it has been replaced.
@@ -58,7 +58,10 @@ impl LocalReplica<'_> {
     pub(crate) async fn serve(&self, request: ChunkRequest) -> ChunkResponse {
         let lock = |chunk: u64| self.lock(chunk..chunk + 1, request.epoch, request.disk);
         let fits = |span: ChunkSpan, blocks: &StampedBlocks| {
-            span.is_valid() && blocks.stamps.len() == span.count && blocks.has_data()
+            span.is_valid()
+                && span.first == 0
+                && blocks.stamps.len() == span.count
+                && blocks.has_data()
         };
         let mut contents = ChunkContents::default();
         match request.operation {
@@ -67,17 +70,12 @@ impl LocalReplica<'_> {
                     .load_checked(&lock(span.chunk).await?, span, with_data)
                     .await?;
             }
-            ChunkOperation::Write(span, blocks) if fits(span, &blocks) => {
+            ChunkOperation::Write(span, blocks) if fits(span, &blocks) && blocks.is_whole() => {
                 let lock = lock(span.chunk).await?;
-                if self.can_overwrite(request.epoch, span, &blocks) {
-                    self.store(&lock, span.chunk, span.count, blocks).await?;
-                    return Ok(contents);
-                }
-                let mut stored = self.load(&lock, span.chunk, CHUNK_BLOCKS).await?;
-                if stored.merge(span.first, &blocks) {
-                    drop(blocks);
-                    self.store(&lock, span.chunk, stored.used_blocks(), stored)
-                        .await?;
+                let is_newest = self.can_overwrite(request.epoch, span, &blocks)
+                    || self.load(&lock, span.chunk, 0).await?.version() < blocks.version();
+                if is_newest {
+                    self.store(&lock, span.chunk, blocks).await?;
                 }
             }
             ChunkOperation::Replace(span, blocks)
@@ -85,7 +83,7 @@ impl LocalReplica<'_> {
             {
                 let lock = lock(span.chunk).await?;
                 if self.state().damaged.contains_key(&span.chunk) {
-                    self.store(&lock, span.chunk, CHUNK_BLOCKS, blocks).await?;
+                    self.store(&lock, span.chunk, blocks).await?;
                     self.state().damaged.remove(&span.chunk);
                     self.node.state().counters.repaired += 1;
                 }
@@ -109,15 +107,14 @@ impl LocalReplica<'_> {
         Ok(contents)
     }
 
-    /// Whether the locked chunk can hold nothing newer than `blocks`, so that it need not be read.
+    /// Whether the locked chunk can hold nothing newer than `blocks`, so that its header need not be read.
     ///
     /// A chunk has one owner per arena, and an object's chunk has one version. The next owner comes with a new arena,
     /// and so with a higher epoch. After any request of that epoch, this one would not have got the lock.
     fn can_overwrite(&self, epoch: u64, span: ChunkSpan, blocks: &StampedBlocks) -> bool {
         let map = self.node.map();
         map.epoch == epoch
-            && span.first == 0
-            && blocks.is_object_chunk(map.arena.epoch)
+            && blocks.stamps.iter().all(|it| it.epoch == map.arena.epoch)
             && !self.state().damaged.contains_key(&span.chunk)
     }
 
@@ -240,15 +237,14 @@ impl LocalReplica<'_> {
         ChunkError::Damaged
     }
 
-    /// Writes all stamps and the data of the first `count` blocks.
     async fn store(
         &self,
         lock: &Lock,
         chunk: u64,
-        count: usize,
         blocks: StampedBlocks,
     ) -> Result<(), ChunkError> {
         self.node.state().own.stored.set(shard_of(chunk), true);
+        let count = blocks.stamps.len();
         let write = ReplicaIoKind::Write(blocks);
         self.disk_io(lock, chunk, 1 + count as u64, write)
             .await
