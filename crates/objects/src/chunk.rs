@@ -70,6 +70,17 @@ pub(crate) const fn mix(mut value: u64) -> u64 {
     value ^ value >> 31
 }
 
+/// Stamps the whole blocks of a chunk.
+pub(crate) fn stamp_blocks(epoch: u64, data: &[u8]) -> Vec<BlockStamp> {
+    let block_count = (data.len() / BLOCK_BYTES) as u64;
+    let stamps = data.chunks(BLOCK_BYTES).map(|block| BlockStamp {
+        epoch,
+        block_count,
+        checksum: crc32c(block),
+    });
+    stamps.collect()
+}
+
 impl ChunkSpan {
     pub(crate) const fn new(chunk: u64, first: usize, count: usize) -> Self {
         Self {
@@ -92,14 +103,8 @@ impl StampedBlocks {
     /// Pads a chunk of an object whose extent has `epoch` to whole blocks, and stamps each block.
     pub(crate) fn of_object(epoch: u64, mut data: Vec<u8>) -> Self {
         data.resize(data.len().next_multiple_of(BLOCK_BYTES), 0);
-        let block_count = (data.len() / BLOCK_BYTES) as u64;
-        let stamps = data.chunks(BLOCK_BYTES).map(|block| BlockStamp {
-            epoch,
-            block_count,
-            checksum: crc32c(block),
-        });
         Self {
-            stamps: stamps.collect(),
+            stamps: stamp_blocks(epoch, &data),
             data: data.into(),
         }
     }

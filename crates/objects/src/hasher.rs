@@ -1,5 +1,6 @@
 //! A hash whose large updates run on another core, one at a time.
 
+use alloc::sync::Arc;
 use rayos_base::offload::{Batch, Offload};
 use rayos_base::task::ExecutorHandle;
 use rayos_base::time::Instant;
@@ -7,36 +8,41 @@ use rayos_base::time::Instant;
 pub(crate) struct OffloadedHasher<H> {
     /// The state before `batch`.
     state: H,
-    update: fn(&mut H, &[u8]),
     batch: Option<Batch<H>>,
 }
 
+pub(crate) async fn wait_for_batch<T: 'static>(batch: &Batch<T>, tasks: &ExecutorHandle) {
+    let check = || batch.is_ready().then_some(());
+    tasks.timeout_at(Instant::FAR_FUTURE, check).await;
+}
+
 impl<H: Clone + Send + Sync + 'static> OffloadedHasher<H> {
-    pub(crate) fn new(state: H, update: fn(&mut H, &[u8])) -> Self {
-        Self {
-            state,
-            update,
-            batch: None,
-        }
+    pub(crate) fn new(state: H) -> Self {
+        Self { state, batch: None }
     }
 
     /// Waits for the job of the last update. Without this, the other methods repeat its work on this core.
     pub(crate) async fn ready(&self, tasks: &ExecutorHandle) {
         if let Some(batch) = &self.batch {
-            let check = || batch.is_ready().then_some(());
-            tasks.timeout_at(Instant::FAR_FUTURE, check).await;
+            wait_for_batch(batch, tasks).await;
         }
     }
 
-    pub(crate) fn update(&mut self, data: &[u8], offload: Option<&Offload>) {
+    /// A job gets a copy of `data`, unless that is an `Arc`.
+    pub(crate) fn update(
+        &mut self,
+        data: impl AsRef<[u8]> + Into<Arc<[u8]>>,
+        offload: Option<&Offload>,
+        update: impl Fn(&mut H, &[u8]) + Send + Sync + 'static,
+    ) {
         self.finish_batch();
-        let update = self.update;
-        let Some(offload) = offload.filter(|it| it.accepts(data.len())) else {
-            return update(&mut self.state, data);
+        let bytes = data.as_ref().len();
+        let Some(offload) = offload.filter(|it| it.accepts(bytes)) else {
+            return update(&mut self.state, data.as_ref());
         };
         let before = self.state.clone();
-        let copy = data.to_vec();
-        self.batch = Some(offload.spawn(data.len(), move || {
+        let copy: Arc<[u8]> = data.into();
+        self.batch = Some(offload.spawn(bytes, move || {
             let mut state = before.clone();
             update(&mut state, &copy);
             state
@@ -67,13 +73,13 @@ mod tests {
         let offload = Offload::default();
         offload.run_jobs(true);
         let chunks = [1, 2, 3].map(|byte| alloc::vec![byte; CHUNK_BYTES]);
-        let mut hasher = OffloadedHasher::new(Hasher::default(), Hasher::update);
-        hasher.update(&chunks[0], Some(&offload));
+        let mut hasher = OffloadedHasher::new(Hasher::default());
+        hasher.update(&chunks[0][..], Some(&offload), Hasher::update);
         assert_eq!(offload.run_jobs(true), 1);
-        hasher.update(&chunks[1], Some(&offload));
+        hasher.update(&chunks[1][..], Some(&offload), Hasher::update);
         assert_eq!(offload.run_jobs(false), 1);
-        hasher.update(&chunks[2], Some(&offload));
-        hasher.update(b"end", Some(&offload));
+        hasher.update(&chunks[2][..], Some(&offload), Hasher::update);
+        hasher.update(&b"end"[..], Some(&offload), Hasher::update);
         assert_eq!(offload.run_jobs(true), 1);
         assert_eq!(hasher.state().finish(), sha256(&[&chunks.concat(), b"end"]));
     }

@@ -3,9 +3,11 @@
 //! Invariant: an object becomes visible as a whole, once each of its chunks is on a majority of replicas.
 
 use crate::catalog::{Catalog, CatalogEdit, LOOKUP_PAGES};
-use crate::chunk::{BLOCK_BYTES, CHUNK_BYTES, ChunkSpan, StampedBlocks, shard_of};
+use crate::chunk::{
+    BLOCK_BYTES, BlockStamp, CHUNK_BYTES, ChunkSpan, StampedBlocks, shard_of, stamp_blocks,
+};
 use crate::error::{ObjectStoreError, ObjectStoreResult};
-use crate::hasher::OffloadedHasher;
+use crate::hasher::{OffloadedHasher, wait_for_batch};
 use crate::lease::{LeaseField, LeaseKind};
 use crate::map::ChunkExtent;
 use crate::node::ObjectNode;
@@ -15,10 +17,12 @@ use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::{String, ToString};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::{ControlFlow, Range};
 use md5::{Digest, Md5};
 use rayos_base::digest::Hex;
+use rayos_base::offload::Batch;
 use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::task::SemaphorePermit;
@@ -236,7 +240,7 @@ impl ObjectWriter {
     pub(crate) async fn write_page(node: &ObjectNode, page: &[u8]) -> ObjectStoreResult<Self> {
         let mut writer = Self::allocate(node, LeaseKind::Pages, page.len() as u64).await?;
         for chunk in page.chunks(CHUNK_BYTES) {
-            writer.write_unhashed(chunk.into()).await?;
+            writer.write_unhashed(chunk.into(), None).await?;
         }
         writer.wait_for_writes(0).await.map(|()| writer)
     }
@@ -248,7 +252,7 @@ impl ObjectWriter {
             lease,
             extent,
             written: 0,
-            md5: OffloadedHasher::new(Md5::new(), |md5: &mut Md5, data| md5.update(data)),
+            md5: OffloadedHasher::new(Md5::new()),
             writes: VecDeque::new(),
             misses: Misses::new(),
             reservation: None,
@@ -266,11 +270,30 @@ impl ObjectWriter {
             self.node.check_bucket_share(&reservation.bucket, 0)?;
         }
         self.md5.ready(&self.node.tasks).await;
-        self.md5.update(&data, self.node.state().offload.as_ref());
-        self.write_unhashed(data).await
+        let stamping = self.hash(&data);
+        self.write_unhashed(data, stamping).await
     }
 
-    async fn write_unhashed(&mut self, data: Vec<u8>) -> ObjectStoreResult<()> {
+    /// Updates the MD5. If a job does that for a full chunk, a second one stamps the blocks of the same copy.
+    fn hash(&mut self, data: &[u8]) -> Option<Batch<Vec<BlockStamp>>> {
+        let update = |md5: &mut Md5, data: &[u8]| md5.update(data);
+        let state = self.node.state();
+        let offload = state.offload.as_ref().filter(|it| it.accepts(data.len()));
+        if offload.is_none() || data.len() != CHUNK_BYTES {
+            self.md5.update(data, offload, update);
+            return None;
+        }
+        let copy = Arc::<[u8]>::from(data);
+        self.md5.update(copy.clone(), offload, update);
+        let epoch = self.extent.epoch;
+        Some(offload?.spawn(CHUNK_BYTES, move || stamp_blocks(epoch, &copy)))
+    }
+
+    async fn write_unhashed(
+        &mut self,
+        data: Vec<u8>,
+        stamping: Option<Batch<Vec<BlockStamp>>>,
+    ) -> ObjectStoreResult<()> {
         let slot = self.node.quorum().transfer_slot(true).await?;
         let span = ChunkSpan {
             chunk: self.extent.first + self.written / CHUNK_BYTES as u64,
@@ -278,9 +301,19 @@ impl ObjectWriter {
             count: data.len().div_ceil(BLOCK_BYTES),
         };
         self.written += data.len() as u64;
-        let blocks = StampedBlocks::of_object(self.extent.epoch, data);
+        let epoch = self.extent.epoch;
         let lease = self.lease.clone();
         self.writes.push_back(self.node.spawn(async move |node| {
+            let blocks = match stamping {
+                Some(batch) => {
+                    wait_for_batch(&batch, &node.tasks).await;
+                    StampedBlocks {
+                        stamps: batch.finish(),
+                        data: data.into(),
+                    }
+                }
+                None => StampedBlocks::of_object(epoch, data),
+            };
             let result = node.quorum().replicate(span, &blocks).await;
             node.quorum().count_write(result.is_ok(), blocks.data.len());
             let mut round = result?;

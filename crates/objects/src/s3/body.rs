@@ -8,7 +8,7 @@
 
 use super::checksum::{BAD_CHECKSUM, Checksum, ChecksumAlgorithm, ChecksumHasher, TWO_ALGORITHMS};
 use super::exchange::{S3Request, UNSIGNED};
-use super::signature::ChunkSigner;
+use super::signature::{ChunkSigner, WRONG};
 use super::{MALFORMED, S3Error, S3Result, UNSUPPORTED};
 use crate::hasher::OffloadedHasher;
 use alloc::string::{String, ToString};
@@ -21,6 +21,7 @@ use rayos_http::{BodyFraming, ServerConnection};
 
 const LINE_BYTES_MAX: usize = 128;
 const TRAILER_BYTES_MAX: usize = 512;
+const SIGNATURE_DIGITS: usize = 64;
 
 pub(super) const INCOMPLETE: S3Error = S3Error(
     400,
@@ -60,11 +61,26 @@ struct AwsChunks {
     state: AwsChunkState,
     /// The incomplete line, or the trailer so far.
     text: Vec<u8>,
-    signer: Option<ChunkSigner>,
-    /// The signature that the current chunk claims, and the hash of its data.
+    verifier: Option<OffloadedHasher<ChunkVerifier>>,
+    /// The signature that the current chunk claims.
     signature: String,
-    hasher: Hasher,
+    /// The chunks that have ended in the payload that the verifier has not seen yet.
+    ends: Vec<SignedChunkEnd>,
+    unverified_bytes: usize,
     has_trailer: bool,
+}
+
+struct SignedChunkEnd {
+    offset: usize,
+    signature: String,
+}
+
+#[derive(Clone)]
+struct ChunkVerifier {
+    /// Becomes an error at the first wrong signature.
+    signer: S3Result<ChunkSigner>,
+    /// The hash of the current chunk's data.
+    hasher: Hasher,
 }
 
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -105,15 +121,15 @@ impl S3Body {
             "STREAMING-UNSIGNED-PAYLOAD-TRAILER" => (false, true),
             other if other.starts_with("STREAMING") => return Err(UNSUPPORTED),
             other => {
-                self.hasher = (other != UNSIGNED)
-                    .then(|| OffloadedHasher::new(Hasher::default(), Hasher::update));
+                self.hasher = (other != UNSIGNED).then(|| OffloadedHasher::new(Hasher::default()));
                 return Ok(());
             }
         };
         let length = request.header("x-amz-decoded-content-length");
         self.remaining = (length.map(str::parse).transpose()).map_err(|_| MALFORMED)?;
+        let signer = is_signed.then(|| signer().ok_or(MALFORMED)).transpose()?;
         self.chunks = Some(AwsChunks {
-            signer: is_signed.then(|| signer().ok_or(MALFORMED)).transpose()?,
+            verifier: signer.map(ChunkVerifier::new).map(OffloadedHasher::new),
             has_trailer,
             ..AwsChunks::default()
         });
@@ -131,7 +147,7 @@ impl S3Body {
             return Err(TWO_ALGORITHMS);
         }
         let hasher = named.or(required).map(ChecksumAlgorithm::hasher);
-        self.checksum = hasher.map(|it| OffloadedHasher::new(it, ChecksumHasher::update));
+        self.checksum = hasher.map(OffloadedHasher::new);
         Ok(())
     }
 
@@ -158,7 +174,10 @@ impl S3Body {
         while result.is_ok() && data.len() < count && used < input.len() && !self.is_done() {
             // Decoding only removes bytes, so this piece cannot overfill `data`.
             let piece = &input[used..input.len().min(used + count - data.len())];
-            let (skipped, length) = self.http.body.next(piece).map_err(|_| BAD_CHUNK)?;
+            let Ok((skipped, length)) = self.http.body.next(piece) else {
+                result = Err(BAD_CHUNK);
+                break;
+            };
             used += skipped + length;
             match &mut self.chunks {
                 Some(chunks) => result = chunks.decode(&piece[skipped..][..length], data),
@@ -167,6 +186,9 @@ impl S3Body {
         }
         // Also after an error: the connection may be reused, and these bytes must not pass for the next request.
         input.drain(..used);
+        if let Some(chunks) = &mut self.chunks {
+            chunks.verify(&data[start..], self.offload.as_ref())?;
+        }
         result?;
         self.on_payload(&data[start..])
     }
@@ -176,10 +198,10 @@ impl S3Body {
             *remaining = (remaining.checked_sub(payload.len() as u64)).ok_or(INCOMPLETE)?;
         }
         if let Some(hasher) = &mut self.hasher {
-            hasher.update(payload, self.offload.as_ref());
+            hasher.update(payload, self.offload.as_ref(), Hasher::update);
         }
         if let Some(checksum) = &mut self.checksum {
-            checksum.update(payload, self.offload.as_ref());
+            checksum.update(payload, self.offload.as_ref(), ChecksumHasher::update);
         }
         Ok(())
     }
@@ -190,6 +212,9 @@ impl S3Body {
         }
         if let Some(checksum) = &self.checksum {
             checksum.ready(tasks).await;
+        }
+        if let Some(verifier) = self.chunks.as_ref().and_then(|it| it.verifier.as_ref()) {
+            verifier.ready(tasks).await;
         }
     }
 
@@ -227,9 +252,7 @@ impl AwsChunks {
             if let AwsChunkState::Data { left } = self.state {
                 let (piece, rest) = input.split_at(left.min(input.len() as u64) as usize);
                 data.extend_from_slice(piece);
-                if self.signer.is_some() {
-                    self.hasher.update(piece);
-                }
+                self.unverified_bytes += piece.len();
                 self.state = match left - piece.len() as u64 {
                     0 => AwsChunkState::DataEnd,
                     left => AwsChunkState::Data { left },
@@ -272,15 +295,34 @@ impl AwsChunks {
     }
 
     fn end_chunk(&mut self, next: AwsChunkState) -> S3Result {
-        if let Some(signer) = &mut self.signer {
-            signer.check_chunk(&take(&mut self.hasher).finish(), &self.signature)?;
+        if self.verifier.is_some() {
+            // This keeps `ends` about as small as the input.
+            if self.signature.len() != SIGNATURE_DIGITS {
+                return Err(WRONG);
+            }
+            self.ends.push(SignedChunkEnd {
+                offset: self.unverified_bytes,
+                signature: take(&mut self.signature),
+            });
         }
         self.state = next;
         Ok(())
     }
 
+    /// Starts to verify the payload since the last call. The next call, or `finish`, reports a wrong signature.
+    fn verify(&mut self, payload: &[u8], offload: Option<&Offload>) -> S3Result {
+        self.unverified_bytes = 0;
+        let ends = take(&mut self.ends);
+        if let Some(verifier) = &mut self.verifier {
+            verifier.state().signer?;
+            verifier.update(payload, offload, move |it, data| it.update(data, &ends));
+        }
+        Ok(())
+    }
+
     /// Returns the lower-case name and the value of the trailing header. S3 has at most one, besides the signature.
     fn finish(self) -> S3Result<Option<(String, String)>> {
+        let signer = self.verifier.map(|mut it| it.state().signer).transpose()?;
         if self.state != AwsChunkState::Trailer {
             return Err(INCOMPLETE);
         }
@@ -291,7 +333,7 @@ impl AwsChunks {
             Some((name.to_ascii_lowercase(), String::from(value.trim())))
         });
         let mut fields = fields.collect::<Option<Vec<_>>>().ok_or(BAD_TRAILER)?;
-        if let Some(mut signer) = self.signer.filter(|_| self.has_trailer) {
+        if let Some(mut signer) = signer.filter(|_| self.has_trailer) {
             let signature = fields.pop_if(|it| it.0 == "x-amz-trailer-signature");
             let signed = fields.iter().flat_map(|it| [&*it.0, ":", &*it.1, "\n"]);
             let digest = sha256(&[String::from_iter(signed).as_bytes()]);
@@ -302,6 +344,30 @@ impl AwsChunks {
         } else {
             Err(BAD_TRAILER)
         }
+    }
+}
+
+impl ChunkVerifier {
+    fn new(signer: ChunkSigner) -> Self {
+        Self {
+            signer: Ok(signer),
+            hasher: Hasher::default(),
+        }
+    }
+
+    fn update(&mut self, payload: &[u8], ends: &[SignedChunkEnd]) {
+        let mut start = 0;
+        for end in ends {
+            self.hasher.update(&payload[start..end.offset]);
+            start = end.offset;
+            let digest = take(&mut self.hasher).finish();
+            if let Ok(signer) = &mut self.signer
+                && let Err(error) = signer.check_chunk(&digest, &end.signature)
+            {
+                self.signer = Err(error);
+            }
+        }
+        self.hasher.update(&payload[start..]);
     }
 }
 
@@ -351,8 +417,7 @@ mod tests {
         (headers, body)
     }
 
-    /// Decodes a body that arrives in pieces, with the next request after it.
-    fn decode_as(head: &str, wire: &[u8], piece_bytes: usize) -> S3Result<Vec<u8>> {
+    fn begin(head: &str) -> S3Result<(S3Request, S3Body)> {
         let request = S3Request::parse(format!("PUT /a/b HTTP/1.1\r\n{head}\r\n\r\n").as_bytes())?;
         let mut body = S3Body::new(&request);
         body.expect_payload(&request, || {
@@ -360,6 +425,12 @@ mod tests {
             signed.chunk_signer("wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY")
         })?;
         body.expect_checksum(&request, None)?;
+        Ok((request, body))
+    }
+
+    /// Decodes a body that arrives in pieces, with the next request after it.
+    fn decode_as(head: &str, wire: &[u8], piece_bytes: usize) -> S3Result<Vec<u8>> {
+        let (request, mut body) = begin(head)?;
         let mut input = Vec::new();
         let mut data = Vec::new();
         for piece in [wire, b"GET"].concat().chunks(piece_bytes) {
@@ -399,6 +470,23 @@ mod tests {
             let (without_last_chunk, _) = body.split_once("\r\n0;").unwrap();
             let cut = format!("{without_last_chunk}\r\n");
             assert_eq!(decode(&headers, &cut), Err("IncompleteBody"));
+        }
+    }
+
+    #[test]
+    fn a_job_verifies_the_signatures_of_chunks() {
+        let (headers, signed) = example(SIGNED, "");
+        let head = format!("{headers}Content-Length: {}", signed.len());
+        let forged = signed.replacen("aaaa", "aaab", 1);
+        let offload = Offload::default();
+        offload.run_jobs(true);
+        for (wire, error) in [(signed, None), (forged, Some(WRONG))] {
+            let (request, mut body) = begin(&head).unwrap();
+            body.offload = Some(offload.clone());
+            let mut input = wire.into_bytes();
+            body.decode(&mut input, &mut Vec::new(), 1 << 20).unwrap();
+            assert_eq!(offload.run_jobs(true), 1);
+            assert_eq!(body.finish(&request).err(), error);
         }
     }
 

@@ -26,7 +26,7 @@ const EXPIRED: S3Error = S3Error(
     "RequestTimeTooSkewed",
     "the request has expired, or the clocks differ",
 );
-const WRONG: S3Error = S3Error(403, "SignatureDoesNotMatch", "the signature is wrong");
+pub(super) const WRONG: S3Error = S3Error(403, "SignatureDoesNotMatch", "the signature is wrong");
 
 pub struct SigV4<'a> {
     pub access_key: &'a str,
@@ -40,6 +40,7 @@ pub struct SigV4<'a> {
 
 /// Verifies the chunks of an `aws-chunked` body. Each signature covers the previous one, and the first covers that of
 /// the head, so chunks cannot be dropped, reordered or moved to another request.
+#[derive(Clone)]
 pub struct ChunkSigner {
     key: Hmac<Sha256>,
     time_and_scope: String,

@@ -9,6 +9,7 @@ use crate::map::PlacementMap;
 use crate::node::ObjectNode;
 use crate::objects::{ObjectName, ObjectRecord, ObjectWriter};
 use crate::peer::ChunkOperation;
+use rayos_base::offload::Offload;
 use rayos_base::oneshot::Receiver;
 
 fn sim_with_chunks(chunks: u64) -> Simulation {
@@ -209,4 +210,23 @@ fn the_window_follows_memory_and_latency() {
     sim.slow.extend([(0, 1), (0, 2)]);
     put(&mut sim, 0, "slow", &vec![3; 40 * CHUNK_BYTES]);
     assert!(sim.node(0).quorum().window() < 16);
+}
+
+#[test]
+fn a_full_chunk_is_stamped_in_a_job_that_may_fail() {
+    for is_working in [true, false] {
+        let mut sim = sim_with_chunks(CHUNK_COUNT);
+        put(&mut sim, 0, "first", b"text");
+        let offload = Offload::default();
+        offload.run_jobs(true);
+        sim.node(0).state().offload = Some(offload.clone());
+        let data: Vec<u8> = (0..251).cycle().take(CHUNK_BYTES).collect();
+        let stored = start_put(sim.node(0), "large", data.clone());
+        sim.run_for(1000);
+        // The other job computes the MD5.
+        assert_eq!(offload.run_jobs(is_working), 2);
+        sim.node(0).tasks.notify();
+        let object = finish(&mut sim, stored);
+        assert!(get(&mut sim, 1, &object) == Ok(data));
+    }
 }
