@@ -114,6 +114,7 @@ use mount::MountProgress;
 use objects::Objects;
 use rayos_base::buffer::Buffer;
 use rayos_base::fixed::Ring;
+use rayos_base::offload::Offload;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::{IoCompletion, IoError, SubmitIo};
 use reaper::Reaper;
@@ -172,6 +173,7 @@ struct BlockPool {
     commit: CommittingTransaction,
     reaper: Reaper,
     bounce_buffers: Vec<Buffer>,
+    offload: Offload,
     retry: ReadRetry,
     /// Number of lost pages that rebuilding the space map has found. The pool is read-only while this is non-zero.
     lost_pages: u64,
@@ -245,6 +247,7 @@ impl Volumes {
             commit: CommittingTransaction::default(),
             reaper: Reaper::default(),
             bounce_buffers: Vec::new(),
+            offload: Offload::default(),
             retry: ReadRetry::default(),
             lost_pages: 0,
             lost_blocks: Ring::new(),

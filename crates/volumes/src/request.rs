@@ -10,6 +10,7 @@ use alloc::boxed::Box;
 use rayos_base::buffer::Buffer;
 use rayos_base::fixed::{Queue, Vec};
 use rayos_base::metric::Usage;
+use rayos_base::offload::Batch;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_block::IoPriority;
@@ -139,6 +140,8 @@ pub(crate) struct RunningRequest {
     pub next_segment: usize,
     /// The number of transfers in flight.
     pub in_flight: usize,
+    /// Tells whether the data of a whole read matches its checksums.
+    pub verification: Option<Batch<bool>>,
     pub suspect: Option<SuspectBlock>,
     pub error: Option<VolumeError>,
 }
@@ -203,6 +206,7 @@ impl VolumeRequests {
             is_split: false,
             next_segment: 0,
             in_flight: 0,
+            verification: None,
             suspect: None,
             error: None,
         });

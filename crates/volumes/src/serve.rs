@@ -21,6 +21,7 @@ use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
 use rayos_base::crc32c::crc32c;
 use rayos_base::disk::DiskOperation;
+use rayos_base::offload::Offload;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::{IoPriority, SubmitIo};
@@ -28,6 +29,9 @@ use rayos_block::{IoPriority, SubmitIo};
 /// One in this many of the pool's blocks is reserved for map pages.
 const RESERVE_DIVISOR: u32 = 64;
 const RESERVE_BLOCKS: u32 = 16;
+
+/// A checksum is cheaper than a cipher, so a shorter read is not worth a copy and a tick.
+const OFFLOADED_BLOCKS_MIN: usize = 16;
 
 /// Outcome of advancing a request once.
 pub(crate) enum RequestStep {
@@ -91,6 +95,17 @@ impl Volumes {
     /// Number of further requests that can be accepted.
     pub fn available_request_slots(&self) -> usize {
         self.requests.space()
+    }
+
+    /// Lets idle cores verify large reads. The caller must step in every tick while `has_batches`.
+    pub fn set_offload(&mut self, offload: Offload) {
+        self.pool.offload = offload;
+    }
+
+    pub fn has_batches(&self) -> bool {
+        let requests = &self.requests;
+        let mut running = requests.order.iter().flat_map(|it| &requests.slots[*it]);
+        running.any(|it| it.verification.is_some())
     }
 
     /// Takes the next completed request.
@@ -628,7 +643,13 @@ impl RunningRequest {
                 return RequestStep::Blocked;
             }
         }
-        if self.in_flight > 0 {
+        if let Some(batch) = self.verification.take_if(|it| it.is_ready())
+            && !batch.finish()
+        {
+            self.retry_split();
+            return RequestStep::Progressed;
+        }
+        if self.in_flight > 0 || self.verification.is_some() {
             return RequestStep::Blocked;
         }
         if let Some(error) = self.error.take() {
@@ -694,7 +715,7 @@ impl RunningRequest {
     ) {
         let is_read = completed.spec.operation == DiskOperation::Read;
         match (segment, is_read) {
-            (None, true) => self.on_whole_read(completed),
+            (None, true) => self.on_whole_read(&pool.offload, completed),
             (Some(segment), true) => self.on_segment_read(pool, segment, completed),
             (_, false) => {
                 self.in_flight -= 1;
@@ -709,20 +730,31 @@ impl RunningRequest {
         }
     }
 
-    fn on_whole_read(&mut self, completed: CompletedTransfer) {
+    fn on_whole_read(&mut self, offload: &Offload, completed: CompletedTransfer) {
         self.in_flight = 0;
         self.request.data = completed.buffer;
         let Some(data) = &self.request.data else {
             return;
         };
-        let mut segments = 0..self.request.blocks as usize;
-        let is_good =
-            |segment: usize| crc32c(block_of(data, segment)) == self.pointers[segment].crc;
-        if completed.result.is_err() || !segments.all(is_good) {
-            // Retry block by block, to find the bad block and try other members.
-            self.is_split = true;
-            self.stage = RequestStage::Resolving;
+        if completed.result.is_err() {
+            return self.retry_split();
         }
+        let blocks = self.request.blocks as usize;
+        let bytes = &data.bytes()[..blocks * BLOCK_BYTES];
+        if blocks >= OFFLOADED_BLOCKS_MIN && offload.accepts(bytes.len()) {
+            let copy = bytes.to_vec();
+            let pointers = self.pointers;
+            let work = move || is_intact(&copy, &pointers);
+            self.verification = Some(offload.spawn(bytes.len(), work));
+        } else if !is_intact(bytes, &self.pointers) {
+            self.retry_split();
+        }
+    }
+
+    /// Repeats a read block by block, to find the bad block and try other members.
+    const fn retry_split(&mut self) {
+        self.is_split = true;
+        self.stage = RequestStage::Resolving;
     }
 
     fn on_segment_read(
@@ -819,6 +851,11 @@ fn count(
         VolumeOperation::Flush | VolumeOperation::Commit => counters.flushes += 1,
         VolumeOperation::Discard => counters.discards += 1,
     }
+}
+
+fn is_intact(bytes: &[u8], pointers: &[BlockPointer]) -> bool {
+    let mut blocks = bytes.chunks(BLOCK_BYTES).zip(pointers);
+    blocks.all(|(block, pointer)| crc32c(block) == pointer.crc)
 }
 
 fn is_run(pointers: &[BlockPointer]) -> bool {

@@ -48,6 +48,7 @@ fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
     let seed = u64::from_le_bytes(cx.random_bytes());
     let mut storage = Box::new(Storage::new(seed, areas, &mut cx.machine));
     storage.queues.offload = cx.jobs.offload.clone();
+    storage.volumes.set_offload(cx.jobs.offload.clone());
     storage.volumes.set_memory_bytes(cx.memory().total_bytes);
     storage
 }

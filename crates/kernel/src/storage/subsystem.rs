@@ -52,7 +52,7 @@ impl Subsystem for Storage {
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
-        self.queues.are_empty() && self.busy_logs() == 0
+        self.queues.are_empty() && self.busy_logs() == 0 && !self.volumes.has_batches()
     }
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {

@@ -304,3 +304,24 @@ fn a_block_that_changed_after_its_writer_checksummed_it_is_damaged() {
     let changed = rig.read("db", 2, 1);
     assert!(matches!(changed, Err(VolumeError::Damaged { .. })));
 }
+
+#[test]
+fn a_large_read_waits_for_the_job_that_verifies_it() {
+    for (is_damaged, is_working) in [(false, true), (false, false), (true, true), (true, false)] {
+        let mut rig = Rig::with_db(1, 1024, 600);
+        let offload = Offload::default();
+        offload.run_jobs(true);
+        rig.volumes.set_offload(offload.clone());
+        assert_eq!(rig.write("db", 0, &[7; 16], true), Ok(()));
+        if is_damaged {
+            let last = rig.volumes.pool.look_up(0, 15).unwrap();
+            rig.corrupt(0, last.block);
+        }
+        let data = Some(rig.buffer());
+        assert!(rig.submit("db", VolumeOperation::Read, 0, 16, data).is_ok());
+        rig.run_until(|it| it.has_batches().then_some(()));
+        assert!(rig.volumes.next_completion().is_none());
+        assert_eq!(offload.run_jobs(is_working), 1);
+        assert_eq!(rig.wait().result.is_err(), is_damaged);
+    }
+}
