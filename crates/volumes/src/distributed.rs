@@ -71,7 +71,9 @@ pub enum DistributedAction {
         snapshot: String,
         has_quota: bool,
     },
+    /// Rolls back the volume and `others` in one commit.
     Restore {
+        others: Vec<String>,
         snapshot: String,
     },
     /// Creates the volume from a snapshot of `volume`.
@@ -183,13 +185,17 @@ impl Volumes {
             .volumes
             .as_ref()
             .ok_or(VolumeError::NeedsCluster)?;
-        match action {
+        let check_unlocked = |name: &str| {
+            let found = self.volume_named(VolumeOwner::Users, &VolumeName::truncated(name));
+            found.map_or(Ok(()), |volume| self.pool.check_unlocked(volume))
+        };
+        match &action {
             DistributedAction::Clone { .. } => self.check_new_name(VolumeOwner::Users, &name)?,
-            DistributedAction::Attach
-            | DistributedAction::Delete
-            | DistributedAction::Restore { .. } => {
-                if let Ok(volume) = self.volume_named(VolumeOwner::Users, &name) {
-                    self.pool.check_unlocked(volume)?;
+            DistributedAction::Attach | DistributedAction::Delete => check_unlocked(name.as_str())?,
+            DistributedAction::Restore { others, .. } => {
+                check_unlocked(name.as_str())?;
+                for other in others {
+                    check_unlocked(other.as_str())?;
                 }
             }
             _ => {}

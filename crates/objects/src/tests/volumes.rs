@@ -132,7 +132,9 @@ fn a_rollback_is_refused_unless_a_majority_has_the_snapshot() {
     sim.crash(1);
     sim.run_for(2000);
     let rolled_back = sim.run_on(0, async |it| {
-        it.volumes().rollback("disk".into(), "monday".into()).await
+        it.volumes()
+            .rollback(vec!["disk".into()], "monday".into())
+            .await
     });
     assert_eq!(rolled_back, Err(ObjectStoreError::NoQuorum));
     sim.boot(2);
@@ -283,7 +285,9 @@ fn a_rollback_and_a_clone_reach_a_replica_that_was_away() {
     sim.crash(2);
     let copy = sim.run_on(0, async |node| {
         let volumes = node.volumes();
-        volumes.rollback("disk".into(), "monday".into()).await?;
+        volumes
+            .rollback(vec!["disk".into()], "monday".into())
+            .await?;
         volumes
             .clone_snapshot("disk".into(), "tuesday".into(), "copy".into(), None)
             .await?;
@@ -347,4 +351,25 @@ fn a_snapshot_whose_node_dies_holds_back_writes_briefly_and_leaves_nothing() {
     sim.crash(2);
     assert_eq!(write(&mut sim, 0, id, 2), Ok(()));
     assert!(sim.run_until(130, |it| it.hosts[0].pool.images.len() == 1));
+}
+
+#[test]
+fn volumes_are_rolled_back_together_even_if_their_writer_dies() {
+    let (mut sim, log) = sim_with_volume(3);
+    let data = create(&mut sim, "data", 1).unwrap();
+    let names = || vec![String::from("disk"), String::from("data")];
+    sim.run_on(0, async move |it| {
+        it.volumes().snapshot(names(), "empty".into(), false).await
+    })
+    .unwrap();
+    fill(&mut sim, log, 0..1, 7).unwrap();
+    fill(&mut sim, data, 0..1, 7).unwrap();
+    settle(&mut sim);
+    sim.node(0)
+        .spawn(async move |it| it.volumes().rollback(names(), "empty".into()).await);
+    while sim.node(0).volumes().get("disk").unwrap().head == log {
+        sim.run_for(1);
+    }
+    reboot(&mut sim, 0..1);
+    assert_eq!([log, data].map(|it| read(&mut sim, 0, it)), [Ok(0); 2]);
 }

@@ -202,26 +202,36 @@ impl VolumeClient<'_> {
         cloned.await
     }
 
-    /// Gives a volume the contents and the size of a snapshot. Only its writer may do so.
-    pub async fn rollback(&self, name: String, snapshot: String) -> ObjectStoreResult<()> {
-        let volume = name.clone();
+    /// Gives all the volumes the contents and the size of a snapshot, or none of them. Only their writer may do so.
+    pub async fn rollback(&self, names: Vec<String>, snapshot: String) -> ObjectStoreResult<()> {
+        let volumes = names.clone();
         let rolled_back = self.transact(move |node, edit| {
-            let mut record = edit.attached_volume(&name, node.number)?;
-            let snapshot = record.snapshot(&snapshot)?.clone();
-            if snapshot.bytes > record.bytes {
-                node.check_volume_share(record.user.as_deref(), snapshot.bytes - record.bytes)?;
+            let first = edit.allocate_images(names.len() as u64)?;
+            let mut growth_by_user = SortedMap::<Option<String>, u64>::new();
+            for (head, name) in (first..).zip(&names) {
+                let mut record = edit.attached_volume(name, node.number)?;
+                let snapshot = record.snapshot(&snapshot)?.clone();
+                if snapshot.bytes > record.bytes {
+                    let growth = growth_by_user.entry(record.user.clone()).or_default();
+                    *growth += snapshot.bytes - record.bytes;
+                    node.check_volume_share(record.user.as_deref(), *growth)?;
+                }
+                record.start_from(&snapshot, head);
+                // The old contents are given up, so the new ones must be able to start.
+                let up_count = record.in_sync().filter(|it| node.is_up(*it)).count();
+                if up_count < record.quorum(&node.map()) {
+                    return Err(ObjectStoreError::NoQuorum);
+                }
+                record.attach(node.number);
+                edit.set_volume(name, &record);
             }
-            record.start_from(&snapshot, edit.allocate_images(1)?);
-            // The old contents are given up, so the new ones must be able to start.
-            if record.in_sync().filter(|it| node.is_up(*it)).count() < record.quorum(&node.map()) {
-                return Err(ObjectStoreError::NoQuorum);
-            }
-            record.attach(node.number);
-            edit.set_volume(&name, &record);
             Ok(())
         });
         rolled_back.await?;
-        self.fence(&volume).await
+        for volume in &volumes {
+            self.fence(volume).await?;
+        }
+        Ok(())
     }
 
     /// Deletes a volume and its snapshots. Only its writer may do so.

@@ -423,8 +423,10 @@ impl Running {
                         let names = Vec::from([name.to_string()]);
                         node.volumes().snapshot(names, snapshot, has_quota).await
                     }
-                    DistributedAction::Restore { snapshot } => {
-                        node.volumes().rollback(name.to_string(), snapshot).await
+                    DistributedAction::Restore { others, snapshot } => {
+                        let mut names = others;
+                        names.push(name.to_string());
+                        node.volumes().rollback(names, snapshot).await
                     }
                     DistributedAction::Clone {
                         volume,

@@ -193,11 +193,16 @@ fn restore(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
                 change_distributed(&mut cx, volume, DistributedAction::Attach).await?;
             }
         }
+        // A service may have been started in the meantime.
+        cx.with(|kernel, _| check_unused(kernel, &volumes))?;
+        if let Some((first, others)) = volumes.split_first() {
+            let action = DistributedAction::Restore {
+                others: others.to_vec(),
+                snapshot: name.clone(),
+            };
+            change_distributed(&mut cx, first, action).await?;
+        }
         for volume in &volumes {
-            // A service may have been started in the meantime.
-            cx.with(|kernel, _| check_unused(kernel, &volumes))?;
-            let snapshot = name.clone();
-            change_distributed(&mut cx, volume, DistributedAction::Restore { snapshot }).await?;
             cx.print_line(format_args!("rolled {volume} back to {name}"));
         }
         Ok(())

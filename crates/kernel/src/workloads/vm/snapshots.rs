@@ -305,7 +305,10 @@ pub(super) fn restore(call: &Call, kernel: &mut KernelContext, _: &mut Report) -
         })?;
         if cx.with(|kernel, _| is_distributed(kernel, &settings.volume)) {
             let snapshot = disk_snapshot(&name)?.to_string();
-            let action = DistributedAction::Restore { snapshot };
+            let action = DistributedAction::Restore {
+                others: Vec::new(),
+                snapshot,
+            };
             change_distributed(&mut cx, &settings.volume, action).await?;
         } else if has_disks {
             change_volumes(
