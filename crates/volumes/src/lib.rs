@@ -372,9 +372,9 @@ impl Volumes {
                 VolumeCaller::Backup => self.raw.on_done(done),
                 VolumeCaller::Store => self.store_done.push(done),
                 VolumeCaller::Files => self.files_done.push(done),
-                VolumeCaller::Replica | VolumeCaller::ReplicaReserve => {
-                    self.distributed.replica_done.push(done)
-                }
+                VolumeCaller::Replica
+                | VolumeCaller::ReplicaReserve
+                | VolumeCaller::ReplicaPoison => self.distributed.replica_done.push(done),
                 _ => self.on_command_io(done),
             }
         }

@@ -44,6 +44,8 @@ pub enum VolumeCaller {
     Replica,
     /// The same, for a write that must succeed in a full pool. It may use half of the reserve for map pages.
     ReplicaReserve,
+    /// Like `Replica`, for a write that gets wrong checksums, so that its blocks fail to read.
+    ReplicaPoison,
     /// A backup or restore, which copies keyed volumes block by block, too.
     Backup,
     /// The replicated store, for its snapshots. It may use the reserved blocks.

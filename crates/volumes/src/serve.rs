@@ -315,6 +315,7 @@ impl VolumeRequests {
                 | VolumeCaller::Command
                 | VolumeCaller::Replica
                 | VolumeCaller::ReplicaReserve
+                | VolumeCaller::ReplicaPoison
                 | VolumeCaller::Backup
                 | VolumeCaller::Store
                 | VolumeCaller::Files
@@ -680,6 +681,9 @@ impl RunningRequest {
                 crc: given.unwrap_or_else(compute),
                 birth: 0,
             };
+            if self.request.caller == VolumeCaller::ReplicaPoison {
+                self.pointers[segment].crc ^= u32::MAX;
+            }
         }
         self.is_split = is_split || run.is_none();
         self.become_writing(pool)

@@ -66,10 +66,11 @@ impl Pool {
     pub(super) fn serve(&mut self, io: ImageIo, is_full: bool) -> VolumeResponse {
         let mut reply = VolumeReply::default();
         let birth = self.generation + 1;
+        let is_damaged = matches!(io.operation, ImageOperation::Write(_, WriteKind::Poison));
         let block = |data| Block {
             birth,
             data,
-            is_damaged: false,
+            is_damaged,
         };
         match io.operation {
             ImageOperation::Read(blocks) => reply.data = self.read(io.image, blocks)?.into(),

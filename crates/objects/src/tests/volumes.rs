@@ -373,3 +373,50 @@ fn volumes_are_rolled_back_together_even_if_their_writer_dies() {
     reboot(&mut sim, 0..1);
     assert_eq!([log, data].map(|it| read(&mut sim, 0, it)), [Ok(0); 2]);
 }
+
+fn damage(sim: &mut Simulation, host: usize, image: u64, block: u64) {
+    let pool = &mut sim.hosts[host].pool;
+    let blocks = pool.images.get_mut(&image).unwrap();
+    blocks.get_mut(&block).unwrap().is_damaged = true;
+    pool.commit();
+}
+
+#[test]
+fn a_lost_block_stops_no_copy_and_fails_to_read_until_it_is_overwritten() {
+    let (mut sim, id) = sim_with_volume(3);
+    fill(&mut sim, id, 0..20, 7).unwrap();
+    settle(&mut sim);
+    for (host, block) in [(0, 0), (1, 0), (0, 1), (1, 2)] {
+        damage(&mut sim, host, id, block);
+    }
+    sim.wipe(2);
+    sim.boot(2);
+    assert!(sim.run_until(60, |sim| {
+        let record = sim.node(0).volumes().get("disk").unwrap();
+        record.in_sync().any(|it| Some(it) == sim.node(2).member())
+    }));
+    let copied = sim.hosts[2].pool.contents(id).unwrap();
+    assert!(copied.iter().map(|it| it.0).eq(1..20));
+    reboot(&mut sim, 0..3);
+    sim.run_for(SETTLE_MILLIS);
+    assert_eq!(sim.node(1).health().name(), "damaged");
+    assert_eq!(read(&mut sim, 0, id), Err(ObjectStoreError::Lost));
+    fill(&mut sim, id, 0..1, 8).unwrap();
+    sim.node(0).start_scrub();
+    settle(&mut sim);
+}
+
+#[test]
+fn a_copy_waits_for_the_node_with_the_last_intact_block() {
+    let (mut sim, id) = sim_with_volume(3);
+    sim.crash(2);
+    fill(&mut sim, id, 0..1, 7).unwrap();
+    damage(&mut sim, 0, id, 0);
+    sim.crash(1);
+    reboot(&mut sim, 2..3);
+    reboot(&mut sim, 0..1);
+    sim.run_for(SETTLE_MILLIS);
+    sim.boot(1);
+    sim.run_for(SETTLE_MILLIS);
+    assert_eq!(read(&mut sim, 0, id), Ok(7));
+}

@@ -147,6 +147,7 @@ impl VolumeClient<'_> {
             shard,
             head: id,
             contents: HeadContents::New { origin: None },
+            has_lost_blocks: false,
             replicas,
             snapshots: Vec::new(),
             pending_image: None,

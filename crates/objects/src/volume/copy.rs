@@ -1,14 +1,21 @@
 //! Walks through the changed blocks of an image, and copies or compares them.
 
 use super::session::{Link, Session, SessionPhase};
-use super::{ALL_BLOCKS, COPIES_MAX, ChangeBase, ImageOperation, VolumeCall, WriteKind, pieces};
+use super::{
+    ALL_BLOCKS, COPIES_MAX, ChangeBase, ImageOperation, VolumeCall, VolumeReply, WriteKind, pieces,
+};
+use crate::chunk::BLOCK_BYTES;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::space::RangeSet;
 use alloc::rc::Rc;
+use alloc::vec;
 use alloc::vec::Vec;
 use core::iter::from_fn;
 use core::ops::Range;
-use rayos_base::time::Instant;
+use rayos_base::time::{Duration, Instant};
+
+/// For how long a copy waits for a silent node that may have the last intact replica of a block.
+const GIVE_UP_AFTER: Duration = Duration::from_secs(600);
 
 /// Asks a replica where one of its images has changed.
 #[derive(Clone, Copy)]
@@ -163,11 +170,19 @@ impl Session {
             let (mut source, mut reply) = self.query_any(sources, image, &list).await?;
             let mapped = reply.changes.extents.first();
             let operation = match mapped.and_then(|it| pieces(it.blocks.clone()).next()) {
-                Some(piece) if piece.start == rest.start => {
-                    let read = ImageOperation::Read(piece.clone());
-                    (source, reply) = self.query_any(sources, image, &read).await?;
+                Some(mut piece) if piece.start == rest.start => {
                     self.node.state().counters.copied += 1;
-                    ImageOperation::Write(piece, kind)
+                    match self.read_piece(sources, image, &mut piece).await {
+                        Err(ObjectStoreError::Lost) if !is_urgent => {
+                            self.accept_loss(sources, image).await?;
+                            reply.data = Rc::new(vec![0; BLOCK_BYTES]);
+                            ImageOperation::Write(piece, WriteKind::Poison)
+                        }
+                        read => {
+                            (source, reply) = read?;
+                            ImageOperation::Write(piece, kind)
+                        }
+                    }
                 }
                 Some(piece) => ImageOperation::Discard(rest.start..piece.start),
                 None => ImageOperation::Discard(rest.start..reply.changes.end),
@@ -185,6 +200,48 @@ impl Session {
                 }
             }
             rest.start = operation.blocks().end;
+        }
+        Ok(())
+    }
+
+    /// Shortens `piece` to its first block if no source can read all of it.
+    async fn read_piece(
+        &self,
+        sources: &[Link],
+        image: u64,
+        piece: &mut Range<u64>,
+    ) -> ObjectStoreResult<(Link, VolumeReply)> {
+        loop {
+            let read = ImageOperation::Read(piece.clone());
+            let first_end = piece.start + 1;
+            match self.query_any(sources, image, &read).await {
+                Err(ObjectStoreError::Lost) if piece.end > first_end => piece.end = first_end,
+                result => return result,
+            }
+        }
+    }
+
+    /// Reports a block that no source can read. Fails while another holder may return with it, because a finished copy
+    /// would replace that one.
+    async fn accept_loss(&self, sources: &[Link], image: u64) -> ObjectStoreResult<()> {
+        self.set_lost_blocks(true).await?;
+        let record = self.record()?;
+        let map = self.node.map();
+        let holders: Vec<_> = if image == record.head {
+            record.in_sync().collect()
+        } else {
+            record.snapshot_with(image)?.holders.clone()
+        };
+        for holder in holders {
+            let was_asked = sources.iter().any(|it| it.member == holder);
+            let has_disk = map
+                .nodes
+                .get(&holder.node)
+                .is_some_and(|it| it.disk == holder.disk);
+            let may_return = has_disk && !self.node.volumes().is_gone(holder.node, GIVE_UP_AFTER);
+            if may_return && !was_asked {
+                return Err(ObjectStoreError::Lost);
+            }
         }
         Ok(())
     }

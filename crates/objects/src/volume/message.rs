@@ -18,6 +18,8 @@ pub enum WriteKind {
     Data,
     /// The log of a file system, which every mount and every deletion writes. It may use the disks' reserve.
     Log,
+    /// The copy of a lost block. It fails to read until it is overwritten, as after NVMe's Write Uncorrectable.
+    Poison,
 }
 
 /// What an image is compared with.

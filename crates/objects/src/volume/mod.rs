@@ -172,11 +172,7 @@ impl<'a> VolumeClient<'a> {
         let primary = primary.filter(|_| record.primary == self.node.number);
         let working = record.in_sync().filter(|it| self.node.is_writable(*it));
         let working_count = working.count();
-        if record.is_lost()
-            || primary
-                .as_ref()
-                .is_some_and(|it| it.state().has_lost_blocks)
-        {
+        if record.is_lost() || record.has_lost_blocks {
             StorageHealth::Damaged
         } else if working_count < record.quorum(&map)
             || primary.is_some_and(|it| it.state().open_failure.is_some())

@@ -73,8 +73,6 @@ pub(super) struct PrimaryState {
     unflushed_bytes: usize,
     /// Whether an acknowledged write has failed since the last flush.
     pub has_lost_writes: bool,
-    /// Whether no replica could read a block since the last scrub.
-    pub has_lost_blocks: bool,
     /// Why the last session could not begin.
     pub open_failure: Option<ObjectStoreError>,
     pub wants_scrub: bool,
@@ -249,11 +247,13 @@ impl Primary {
                 .query(snapshot.unwrap_or(session.data.head), &operation)
                 .await;
             node.quorum().release(slot);
+            if matches!(reply, Err(ObjectStoreError::Lost)) {
+                // If this fails, the next read or scrub reports the block.
+                let _ = session.set_lost_blocks(true).await;
+            }
             reply
         };
-        let result = self.with_session(node, query).await;
-        self.state().has_lost_blocks |= matches!(result, Err(ObjectStoreError::Lost));
-        result
+        self.with_session(node, query).await
     }
 
     /// Writes or discards blocks that the caller has locked.
@@ -320,12 +320,11 @@ impl Primary {
         let Ok(record) = session.record() else { return };
         if !session.due_repairs(&record).is_empty() {
             let session = session.clone();
-            let repair = async move |primary: &Rc<Self>, _| {
+            let repair = async move |_: &Rc<Self>, _| {
                 let mut result = Ok(());
                 for repair in session.due_repairs(&*session.record()?) {
                     result = result.and(session.repair(repair).await);
                 }
-                primary.state().has_lost_blocks |= result == Err(ObjectStoreError::Lost);
                 result
             };
             self.maybe_start(node, |it| &mut it.repairing, REPAIR_BACKOFF_MAX, repair);
@@ -374,7 +373,7 @@ impl Primary {
         let result = session.scrub().await;
         let has_lost_blocks = result == Err(ObjectStoreError::Lost);
         if result.is_ok() || has_lost_blocks {
-            self.state().has_lost_blocks = has_lost_blocks;
+            session.set_lost_blocks(has_lost_blocks).await?;
             self.state().wants_scrub = false;
         }
         result

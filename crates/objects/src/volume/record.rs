@@ -37,6 +37,8 @@ pub struct VolumeRecord {
     /// The image that takes the writes.
     pub(crate) head: u64,
     pub(crate) contents: HeadContents,
+    /// Whether no replica could read a block, during or since the last scrub.
+    pub has_lost_blocks: bool,
     /// The replicas that have been in sync at some time. They count towards the majority.
     pub(crate) replicas: Vec<ReplicaRecord>,
     /// Oldest first.

@@ -334,6 +334,17 @@ impl Session {
         Err(ObjectStoreError::NoQuorum)
     }
 
+    pub(super) async fn set_lost_blocks(&self, has_lost_blocks: bool) -> ObjectStoreResult<()> {
+        if self.record()?.has_lost_blocks == has_lost_blocks {
+            return Ok(());
+        }
+        let recorded = self.edit(move |_, record| {
+            record.has_lost_blocks = has_lost_blocks;
+            Ok(())
+        });
+        recorded.await
+    }
+
     pub(super) fn is_checkpoint_due(&self) -> bool {
         self.state()
             .checkpoint_at

@@ -586,6 +586,12 @@ impl Subsystem for ObjectStore {
                 );
                 visit("storage snapshots", text);
             }
+            if volume.has_lost_blocks {
+                let text = format_args!(
+                    "volume {name} has blocks that no replica can read; overwrite or restore them, then run diststore scrub"
+                );
+                visit("diststore volumes", text);
+            }
             if volume.is_lost() {
                 let text = format_args!(
                     "volume {name} was lost in a rescue; look for it in an earlier backup"

@@ -360,9 +360,11 @@ impl PoolReplicas {
         let buffer = request.data.insert(self.buffers.pop()?);
         if let ImageOperation::Write(_, kind) = io.operation {
             buffer.bytes_mut()[..io.data.len()].copy_from_slice(&io.data);
-            if kind == WriteKind::Log {
-                request.caller = VolumeCaller::ReplicaReserve;
-            }
+            request.caller = match kind {
+                WriteKind::Data => VolumeCaller::Replica,
+                WriteKind::Log => VolumeCaller::ReplicaReserve,
+                WriteKind::Poison => VolumeCaller::ReplicaPoison,
+            };
         }
         Some((request, Requester::Image(reply)))
     }
