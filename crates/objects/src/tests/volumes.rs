@@ -420,3 +420,33 @@ fn a_copy_waits_for_the_node_with_the_last_intact_block() {
     sim.run_for(SETTLE_MILLIS);
     assert_eq!(read(&mut sim, 0, id), Ok(7));
 }
+
+#[test]
+fn the_first_copy_resumes_after_a_power_cut() {
+    const BLOCKS: u64 = 7000;
+    let (mut sim, id) = sim_with_volume(3);
+    fill(&mut sim, id, 0..1, 1).unwrap();
+    settle(&mut sim);
+    for host in &mut sim.hosts {
+        let image = host.pool.images.get_mut(&id).unwrap();
+        let block = image[&0].clone();
+        image.extend((1..BLOCKS).map(|at| (at, block.clone())));
+        host.pool.commit();
+    }
+    sim.wipe(2);
+    sim.boot(2);
+    assert!(sim.run_until(60, |sim| {
+        let record = sim.node(0).volumes().get("disk").unwrap();
+        !record.resyncs.is_empty()
+    }));
+    // The replica misses changes both in the part that it has, and beyond.
+    fill(&mut sim, id, BLOCKS..BLOCKS + 1, 2).unwrap();
+    let before = sim.hosts[2].pool.written_blocks;
+    sim.crash(2);
+    fill(&mut sim, id, 0..1, 3).unwrap();
+    discard(&mut sim, id, BLOCKS..BLOCKS + 1);
+    sim.run_for(SETTLE_MILLIS);
+    reboot(&mut sim, 0..3);
+    settle(&mut sim);
+    assert!(sim.hosts[2].pool.written_blocks - before < BLOCKS);
+}

@@ -149,6 +149,7 @@ impl VolumeClient<'_> {
             contents: HeadContents::New { origin: None },
             has_lost_blocks: false,
             replicas,
+            resyncs: SortedMap::new(),
             snapshots: Vec::new(),
             pending_image: None,
         })
@@ -317,6 +318,7 @@ impl VolumeClient<'_> {
                     record.contents = HeadContents::Lost;
                 }
                 record.replicas = [ReplicaRecord::new(own, true)].into();
+                record.resyncs.clear();
                 record.snapshots.retain_mut(|snapshot| {
                     snapshot.holders.retain(|it| *it == own);
                     !snapshot.holders.is_empty()

@@ -45,9 +45,22 @@ impl Session {
         action: WalkAction,
     ) -> ObjectStoreResult<()> {
         let mut rest = ALL_BLOCKS;
+        self.walk_until(image, queries, action, &mut rest, Instant::FAR_FUTURE)
+            .await
+    }
+
+    /// Like `walk`, but only in `rest`, which it advances. It stops soon after `deadline`.
+    pub(super) async fn walk_until(
+        &self,
+        image: u64,
+        queries: &[ChangeQuery],
+        action: WalkAction,
+        rest: &mut Range<u64>,
+        deadline: Instant,
+    ) -> ObjectStoreResult<()> {
         let mut result = Ok(());
-        while !rest.is_empty() {
-            let (holes, mut written) = self.next_changes(queries, &mut rest).await?;
+        while !rest.is_empty() && self.node.now() < deadline {
+            let (holes, mut written) = self.next_changes(queries, rest).await?;
             if matches!(action, WalkAction::TrimOn(_)) {
                 written = RangeSet::default();
             }

@@ -41,6 +41,8 @@ pub struct VolumeRecord {
     pub has_lost_blocks: bool,
     /// The replicas that have been in sync at some time. They count towards the majority.
     pub(crate) replicas: Vec<ReplicaRecord>,
+    /// The resyncs that have not finished, including those of new replicas.
+    pub(crate) resyncs: SortedMap<ShardMember, ResyncProgress>,
     /// Oldest first.
     pub snapshots: Vec<VolumeSnapshot>,
     /// The image of a snapshot that is being taken.
@@ -63,6 +65,13 @@ pub(crate) struct ReplicaRecord {
     pub member: ShardMember,
     pub is_in_sync: bool,
     /// The last checkpoint that the replica took part in. It is empty while the image is built anew.
+    pub checkpoint: Checkpoint,
+}
+
+/// A checkpoint that holds only for the blocks before `end`.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct ResyncProgress {
+    pub end: u64,
     pub checkpoint: Checkpoint,
 }
 
@@ -204,6 +213,7 @@ impl VolumeRecord {
     /// Replaces the contents with a new image that starts as `snapshot`.
     pub(super) fn start_from(&mut self, snapshot: &VolumeSnapshot, head: u64) {
         self.head = head;
+        self.resyncs.clear();
         self.bytes = snapshot.bytes;
         let origin = Some(snapshot.image);
         self.contents = HeadContents::New { origin };
@@ -215,6 +225,10 @@ impl VolumeRecord {
 
     /// Forgets all that is known about the head of `member`, so that it can be replaced.
     pub(super) fn invalidate(&mut self, member: ShardMember) {
+        self.resyncs.remove(&member);
+        for progress in self.resyncs.values_mut() {
+            progress.checkpoint.remove(&member);
+        }
         for replica in &mut self.replicas {
             replica.checkpoint.remove(&member);
             if replica.member == member {

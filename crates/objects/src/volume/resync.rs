@@ -4,8 +4,8 @@
 //! durable: as on a disk, what is read after a power cut stays.
 
 use super::copy::{ChangeQuery, WalkAction};
-use super::record::{Checkpoint, HeadContents};
-use super::session::{Link, Session};
+use super::record::{Checkpoint, HeadContents, ResyncProgress};
+use super::session::{CHECKPOINT_AFTER, Link, Session};
 use super::{
     ALL_BLOCKS, ChangeBase, ImageOperation, SessionToken, VolumeCall, VolumeFault, VolumeRecord,
     VolumeReply, VolumeRequest, VolumeResponse,
@@ -13,8 +13,10 @@ use super::{
 use crate::catalog::MAP_FIELD;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::ShardMember;
+use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
+use rayos_base::time::Instant;
 
 /// One step towards a settled volume.
 #[derive(Clone, Copy)]
@@ -28,9 +30,9 @@ pub(super) enum Repair {
 
 /// Whether the replica's disk is an older copy of itself, so that its generations mean nothing.
 fn has_regressed(record: &VolumeRecord, member: ShardMember, opened: &VolumeReply) -> bool {
-    let known = record
-        .replica(member)
-        .and_then(|it| it.checkpoint.get(&member));
+    let partial = record.resyncs.get(&member).map(|it| &it.checkpoint);
+    let whole = record.replica(member).map(|it| &it.checkpoint);
+    let known = partial.or(whole).and_then(|it| it.get(&member));
     known.is_some_and(|it| opened.generation < *it)
 }
 
@@ -210,13 +212,9 @@ impl Session {
             .contains(&(member, record.head));
         let checkpoint = record.replica(member).map(|it| &it.checkpoint);
         let queries: Vec<_> = match checkpoint.filter(|it| !is_bad && !it.is_empty()) {
-            Some(checkpoint) => {
-                let holders = self.holders(record.head)?.into_iter();
-                let source = holders.min_by_key(|it| !checkpoint.contains_key(&it.member));
-                let source = source.ok_or(ObjectStoreError::NoQuorum)?;
-                [source, link]
-                    .map(|it| self.changes_since(it, checkpoint))
-                    .into()
+            Some(checkpoint) => self.differences_since(link, checkpoint)?.into(),
+            None if !is_bad && record.resyncs.contains_key(&member) => {
+                self.unshared_blocks(link, &record)?.into()
             }
             None => [self.replace_head(link, &record).await?].into(),
         };
@@ -225,6 +223,32 @@ impl Session {
             self.evict(link);
         }
         caught_up
+    }
+
+    /// The queries for what a source, and then `target`, have changed.
+    fn differences_since(
+        &self,
+        target: Link,
+        checkpoint: &Checkpoint,
+    ) -> ObjectStoreResult<[ChangeQuery; 2]> {
+        let holders = self.holders(self.data.head)?.into_iter();
+        let source = holders.min_by_key(|it| !checkpoint.contains_key(&it.member));
+        let source = source.ok_or(ObjectStoreError::NoQuorum)?;
+        Ok([source, target].map(|it| self.changes_since(it, checkpoint)))
+    }
+
+    /// The queries for what a source, and then `target`, do not share with a snapshot that both have.
+    fn unshared_blocks(
+        &self,
+        target: Link,
+        record: &VolumeRecord,
+    ) -> ObjectStoreResult<[ChangeQuery; 2]> {
+        let image = record.head;
+        let sources = self.holders(image)?;
+        let source = *sources.first().ok_or(ObjectStoreError::NoQuorum)?;
+        let origin = self.common_snapshots(record, [source, target]).pop();
+        let base = origin.map_or(ChangeBase::Empty, ChangeBase::Image);
+        Ok([source, target].map(|link| ChangeQuery { link, image, base }))
     }
 
     async fn catch_up(&self, link: Link, queries: &[ChangeQuery]) -> ObjectStoreResult<()> {
@@ -236,14 +260,62 @@ impl Session {
             .links
             .sort_unstable_by_key(|it| self.distance(it));
         drop(paused);
-        let copied = self.walk(head, queries, WalkAction::CopyTo(link)).await;
+        let copied = self.copy_head(link, queries).await;
         if copied == Err(ObjectStoreError::Full) {
             // The discards that the replica has missed may make room for the next attempt.
             self.walk(head, &queries[..1], WalkAction::TrimOn(link))
                 .await?;
+            if !self.record()?.has_head_on(link.member) {
+                // A first copy that does not fit must give its space back.
+                self.on_bad_image(link, head);
+            }
         }
         copied?;
         self.checkpoint(Some(link)).await
+    }
+
+    /// Updates what earlier attempts have copied, and then copies what the queries report in the remaining blocks.
+    async fn copy_head(&self, link: Link, queries: &[ChangeQuery]) -> ObjectStoreResult<()> {
+        let head = self.data.head;
+        let action = WalkAction::CopyTo(link);
+        let progress = self.record()?.resyncs.get(&link.member).cloned();
+        let progress = progress.unwrap_or_default();
+        let updates = self.differences_since(link, &progress.checkpoint)?;
+        let mut copied = 0..progress.end;
+        self.walk_until(head, &updates, action, &mut copied, Instant::FAR_FUTURE)
+            .await?;
+        let mut rest = progress.end..ALL_BLOCKS.end;
+        loop {
+            let deadline = self.node.now() + CHECKPOINT_AFTER;
+            self.walk_until(head, queries, action, &mut rest, deadline)
+                .await?;
+            if rest.is_empty() {
+                return Ok(());
+            }
+            self.save_progress(link.member, rest.start).await?;
+        }
+    }
+
+    async fn save_progress(&self, member: ShardMember, end: u64) -> ObjectStoreResult<()> {
+        let paused = self.pause_writes(ALL_BLOCKS).await?;
+        let replies = self
+            .replicate(&ImageOperation::Commit, &Rc::default())
+            .await?;
+        drop(paused);
+        let checkpoint: Checkpoint = replies
+            .iter()
+            .map(|(link, reply)| (link.member, reply.generation))
+            .collect();
+        if !checkpoint.contains_key(&member) {
+            return Err(ObjectStoreError::NoQuorum);
+        }
+        let progress = ResyncProgress { end, checkpoint };
+        let saved = self.edit(move |_, record| {
+            record.resyncs.insert(member, progress.clone());
+            Ok(())
+        });
+        // The edit may still take effect, so the head must not be replaced in this term.
+        saved.await.map_err(|_| self.close())
     }
 
     async fn invalidate(&self, member: ShardMember) -> ObjectStoreResult<()> {

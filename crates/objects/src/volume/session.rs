@@ -24,7 +24,7 @@ use rayos_base::time::{Duration, Instant};
 /// A checkpoint follows this many written bytes. They are what a failover has to copy.
 const CHECKPOINT_BYTES: usize = 16 << 20;
 /// A checkpoint also follows this long after a write.
-const CHECKPOINT_AFTER: Duration = Duration::from_secs(5);
+pub(super) const CHECKPOINT_AFTER: Duration = Duration::from_secs(5);
 
 /// A replica that has been opened, and gets all writes.
 #[derive(Clone, Copy)]
@@ -447,6 +447,10 @@ fn set_in_sync(
             record.replicas.push(ReplicaRecord::new(member, true));
         }
     }
+    let members: Vec<_> = record.members(&node.map()).collect();
+    record
+        .resyncs
+        .retain(|member, _| members.contains(member) && !checkpoint.contains_key(member));
     for replica in &mut record.replicas {
         replica.is_in_sync = checkpoint.contains_key(&replica.member);
         if replica.is_in_sync {
