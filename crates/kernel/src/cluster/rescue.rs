@@ -273,7 +273,7 @@ fn show_loss(cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The distributed volumes of which this node may have no replica, an old one, or one that has caught up only in part.
+/// The distributed volumes of which this node may have no replica, or an old one.
 fn stale_volumes(node: &ObjectNode) -> String {
     let volumes = node.volumes().list();
     let stale = volumes

@@ -450,3 +450,45 @@ fn the_first_copy_resumes_after_a_power_cut() {
     settle(&mut sim);
     assert!(sim.hosts[2].pool.written_blocks - before < BLOCKS);
 }
+
+#[test]
+fn a_rescue_during_a_resync_yields_the_state_before_it_or_refuses() {
+    let lost = Err(ObjectStoreError::LostInRescue);
+    for (is_new, is_full, found) in [
+        (false, false, Ok(1)),
+        (true, false, lost),
+        (false, true, lost),
+    ] {
+        let (mut sim, id) = sim_with_volume(3);
+        fill(&mut sim, id, 0..50, 1).unwrap();
+        settle(&mut sim);
+        sim.crash(2);
+        fill(&mut sim, id, 0..100, 2).unwrap();
+        if is_new {
+            sim.wipe(2);
+        }
+        sim.hosts[2].is_full = is_full;
+        // The second attempt must not take the torn head for the state before the resync.
+        for _ in 0..2 {
+            reboot(&mut sim, 2..3);
+            let before = sim.hosts[2].pool.written_blocks;
+            assert!((0..60_000).any(|_| {
+                sim.run_for(1);
+                sim.hosts[2].pool.written_blocks > before
+            }));
+            sim.hosts[2].pool.commit();
+        }
+        if is_full {
+            sim.run_for(1000);
+        }
+        sim.crash(0);
+        sim.crash(1);
+        sim.run_on(2, async |node| {
+            node.catalog.refresh().await?;
+            node.planner().force_sole_replica(0).await
+        })
+        .unwrap();
+        sim.run_for(SETTLE_MILLIS);
+        assert_eq!(read(&mut sim, 2, id), found);
+    }
+}

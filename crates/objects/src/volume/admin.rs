@@ -1,6 +1,6 @@
 //! Changes of volumes that take only a transaction of the catalog.
 
-use super::record::{HeadContents, ReplicaRecord};
+use super::record::{ConsistentImage, HeadContents, ReplicaRecord};
 use super::{VOLUME_BYTES_MAX, VOLUME_FOLDER, VolumeClient, VolumeRecord};
 use crate::catalog::CatalogEdit;
 use crate::chunk::{BLOCK_BYTES, mix};
@@ -310,11 +310,20 @@ impl VolumeClient<'_> {
         changed.await
     }
 
-    /// Makes `own` the writer and the only replica of all volumes, whatever data it has.
+    /// Makes `own` the writer and the only replica of all volumes, with the last consistent state that it has.
     pub(crate) async fn force_sole_replica(&self, own: ShardMember) -> ObjectStoreResult<()> {
         for record in self.list().values() {
+            let replica = record.replica(own);
+            let head = match replica.and_then(ReplicaRecord::image_before_resync) {
+                Some(image) if self.has_image(own.disk, image).await? => image,
+                _ => record.head,
+            };
+            let is_current = head == record.head && replica.is_some_and(|it| it.is_in_sync);
+            let is_torn =
+                !is_current && replica.is_some_and(|it| it.consistent == ConsistentImage::Dropped);
             let rescued = self.edit(record.id, move |_, record| {
-                if !record.has_head_on(own) {
+                record.head = head;
+                if is_torn || !record.has_head_on(own) {
                     record.contents = HeadContents::Lost;
                 }
                 record.replicas = [ReplicaRecord::new(own, true)].into();
@@ -323,7 +332,8 @@ impl VolumeClient<'_> {
                     snapshot.holders.retain(|it| *it == own);
                     !snapshot.holders.is_empty()
                 });
-                if record.writer != own.node {
+                // Unflushed writes must not be repeated on an older state.
+                if record.writer != own.node || !is_current {
                     record.attach(own.node);
                 }
                 record.primary = own.node;

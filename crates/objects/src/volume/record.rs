@@ -56,7 +56,7 @@ pub(crate) enum HeadContents {
         origin: Option<u64>,
     },
     Stored,
-    /// The survivor of a rescue had no replica.
+    /// The survivor of a rescue had no consistent replica.
     Lost,
 }
 
@@ -66,6 +66,17 @@ pub(crate) struct ReplicaRecord {
     pub is_in_sync: bool,
     /// The last checkpoint that the replica took part in. It is empty while the image is built anew.
     pub checkpoint: Checkpoint,
+    pub consistent: ConsistentImage,
+}
+
+/// Where a rescue finds a state that the volume once had. A resync copies out of order, so it tears the head.
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(crate) enum ConsistentImage {
+    Head,
+    /// The replica clones its head as this image when it is opened. Until then, the head is intact.
+    BeforeResync(u64),
+    /// The resync needed the space of the clone.
+    Dropped,
 }
 
 /// A checkpoint that holds only for the blocks before `end`.
@@ -94,6 +105,14 @@ impl ReplicaRecord {
             member,
             is_in_sync,
             checkpoint: Checkpoint::new(),
+            consistent: ConsistentImage::Head,
+        }
+    }
+
+    pub(super) const fn image_before_resync(&self) -> Option<u64> {
+        match self.consistent {
+            ConsistentImage::BeforeResync(image) => Some(image),
+            _ => None,
         }
     }
 }
@@ -189,7 +208,11 @@ impl VolumeRecord {
             _ => None,
         };
         let snapshots = self.snapshots.iter().map(|it| it.image);
-        snapshots.chain(
+        let clones = self
+            .replicas
+            .iter()
+            .filter_map(ReplicaRecord::image_before_resync);
+        snapshots.chain(clones).chain(
             [Some(self.head), origin, self.pending_image]
                 .into_iter()
                 .flatten(),
@@ -234,6 +257,12 @@ impl VolumeRecord {
             if replica.member == member {
                 *replica = ReplicaRecord::new(member, false);
             }
+        }
+    }
+
+    pub(super) fn set_consistent(&mut self, member: ShardMember, image: ConsistentImage) {
+        for replica in self.replicas.iter_mut().filter(|it| it.member == member) {
+            replica.consistent = image;
         }
     }
 

@@ -3,7 +3,7 @@
 //! Invariant: once `Open` has been answered, no request with an earlier token is running, and no other node holds a
 //! lease from this replica. A boot forgets the token, which tells the primary that unflushed writes may be lost.
 
-use super::record::HeadContents;
+use super::record::{HeadContents, ReplicaRecord};
 use super::{
     ChangeBase, ImageIo, ImageOperation, SessionToken, VolumeCall, VolumeClient, VolumeFault,
     VolumeReply, VolumeRequest, VolumeResponse, WriteKind,
@@ -109,8 +109,27 @@ impl VolumeClient<'_> {
             run(ImageOperation::Create { origin }).await?;
             committed = run(ImageOperation::Commit).await;
         }
+        let committed = committed?;
+        let own = self.node.member().and_then(|it| record.replica(it));
+        if let Some(image) = own.and_then(ReplicaRecord::image_before_resync)
+            && !self.has_image(token.disk, image).await?
+        {
+            let origin = Some(record.head);
+            let create = ImageOperation::Create { origin };
+            self.image_io(token.disk, image, create, Rc::default())
+                .await?;
+        }
         let term = previous.term;
-        Ok(VolumeReply { term, ..committed? })
+        Ok(VolumeReply { term, ..committed })
+    }
+
+    pub(super) async fn has_image(&self, disk: u32, image: u64) -> Result<bool, VolumeFault> {
+        let probe = ImageOperation::Read(0..1);
+        match self.image_io(disk, image, probe, Rc::default()).await {
+            Ok(_) | Err(VolumeFault::Damaged) => Ok(true),
+            Err(VolumeFault::NoImage) => Ok(false),
+            Err(fault) => Err(fault),
+        }
     }
 
     /// Checks a request's token, and renews its sender's lease. The request must hold the result while it runs.

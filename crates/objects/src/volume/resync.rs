@@ -4,7 +4,7 @@
 //! durable: as on a disk, what is read after a power cut stays.
 
 use super::copy::{ChangeQuery, WalkAction};
-use super::record::{Checkpoint, HeadContents, ResyncProgress};
+use super::record::{Checkpoint, ConsistentImage, HeadContents, ResyncProgress};
 use super::session::{CHECKPOINT_AFTER, Link, Session};
 use super::{
     ALL_BLOCKS, ChangeBase, ImageOperation, SessionToken, VolumeCall, VolumeFault, VolumeRecord,
@@ -196,6 +196,41 @@ impl Session {
 
     /// Brings a replica's head in sync, while writes go on.
     async fn join(&self, member: ShardMember) -> ObjectStoreResult<()> {
+        // Opening refreshes the replica's catalog, so a rescue there knows of the clone.
+        if self.consistent_image(member)? == Some(ConsistentImage::Head) {
+            let reserved = self.edit(move |edit, record| {
+                let image = edit.allocate_images(1)?;
+                record.set_consistent(member, ConsistentImage::BeforeResync(image));
+                Ok(())
+            });
+            reserved.await?;
+        }
+        let result = self.resync(member).await;
+        if result == Err(ObjectStoreError::Full)
+            && matches!(
+                self.consistent_image(member)?,
+                Some(ConsistentImage::BeforeResync(_))
+            )
+        {
+            let dropped = self.edit(move |_, record| {
+                record.set_consistent(member, ConsistentImage::Dropped);
+                Ok(())
+            });
+            dropped.await?;
+        }
+        result
+    }
+
+    /// `None` if the replica has never been complete.
+    fn consistent_image(&self, member: ShardMember) -> ObjectStoreResult<Option<ConsistentImage>> {
+        let record = self.record()?;
+        let replica = record
+            .replica(member)
+            .filter(|it| !it.checkpoint.is_empty());
+        Ok(replica.map(|it| it.consistent))
+    }
+
+    async fn resync(&self, member: ShardMember) -> ObjectStoreResult<()> {
         let opened = self.open_links([member].into(), false).await.pop();
         let (link, response) = opened.ok_or(ObjectStoreError::NoQuorum)?;
         let record = self.record()?;

@@ -4,7 +4,7 @@
 //! Invariant: a request succeeds only once the catalog lists no replica as in sync that has not carried it out.
 
 use super::range_lock::{LockMode, RangeLock, RangeTicket};
-use super::record::{Checkpoint, HeadContents, ReplicaRecord};
+use super::record::{Checkpoint, ConsistentImage, HeadContents, ReplicaRecord};
 use super::replica::LEASE_TIME;
 use super::{
     ALL_BLOCKS, ChangeBase, ImageOperation, SessionToken, VolumeCall, VolumeFault, VolumeRecord,
@@ -455,6 +455,7 @@ fn set_in_sync(
         replica.is_in_sync = checkpoint.contains_key(&replica.member);
         if replica.is_in_sync {
             replica.checkpoint = checkpoint.clone();
+            replica.consistent = ConsistentImage::Head;
         }
     }
     Ok(())
