@@ -186,7 +186,7 @@ impl Volumes {
             .as_ref()
             .ok_or(VolumeError::NeedsCluster)?;
         let check_unlocked = |name: &str| {
-            let found = self.volume_named(VolumeOwner::Users, &VolumeName::truncated(name));
+            let found = self.volume_named(VolumeOwner::Users, name);
             found.map_or(Ok(()), |volume| self.pool.check_unlocked(volume))
         };
         match &action {

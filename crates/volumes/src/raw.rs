@@ -61,6 +61,13 @@ impl Volumes {
         self.pool.commit.durable
     }
 
+    /// The last durable transaction that changed a volume, or 0 if it is empty. Other volumes do not advance it.
+    pub fn volume_generation(&self, volume: VolumeId) -> u64 {
+        let row = self.pool.table.volume(volume.slot);
+        let birth = row.map_or(0, |it| it.tree.root.birth);
+        birth.min(self.durable_generation())
+    }
+
     /// Starts a read, a write of `data`, or a flush. The result is the contents of `blocks`.
     pub fn submit_raw(
         &mut self,

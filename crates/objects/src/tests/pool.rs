@@ -86,7 +86,10 @@ impl Pool {
                     .for_each(|it| *it.1 = block(None));
             }
             ImageOperation::Flush | ImageOperation::Commit => {
-                self.image(io.image)?;
+                let image = self.image(io.image)?;
+                if image.values().any(|it| it.data.is_some()) {
+                    reply.generation = image.values().map(|it| it.birth).max().unwrap();
+                }
                 self.flush_count += 1;
                 self.commit();
             }
@@ -106,7 +109,6 @@ impl Pool {
                 self.commit();
             }
         }
-        reply.generation = self.generation;
         Ok(reply)
     }
 

@@ -206,6 +206,8 @@ fn an_older_copy_of_a_disk_is_filled_again() {
     (2..8).for_each(|it| fill(&mut sim, id, 0..1, it).unwrap());
     settle(&mut sim);
     sim.hosts[0].pool = old;
+    // The pool commits other things before the replica is opened.
+    (0..100).for_each(|_| sim.hosts[0].pool.commit());
     reboot(&mut sim, 0..3);
     settle(&mut sim);
     assert_eq!(read(&mut sim, 0, id), Ok(7));
@@ -441,6 +443,7 @@ fn the_first_copy_resumes_after_a_power_cut() {
     }));
     // The replica misses changes both in the part that it has, and beyond.
     fill(&mut sim, id, BLOCKS..BLOCKS + 1, 2).unwrap();
+    assert_eq!(sim.node(0).volumes().get("disk").unwrap().resyncs.len(), 1);
     let before = sim.hosts[2].pool.written_blocks;
     sim.crash(2);
     fill(&mut sim, id, 0..1, 3).unwrap();
@@ -491,4 +494,16 @@ fn a_rescue_during_a_resync_yields_the_state_before_it_or_refuses() {
         sim.run_for(SETTLE_MILLIS);
         assert_eq!(read(&mut sim, 2, id), found);
     }
+}
+
+#[test]
+fn an_emptied_volume_is_not_taken_for_an_older_copy() {
+    let (mut sim, id) = sim_with_volume(3);
+    fill(&mut sim, id, 0..1, 1).unwrap();
+    settle(&mut sim);
+    discard(&mut sim, id, 0..1);
+    sim.hosts.iter_mut().for_each(|it| it.pool.commit());
+    sim.crash(2);
+    reboot(&mut sim, 0..2);
+    assert_eq!(read(&mut sim, 0, id), Ok(0));
 }

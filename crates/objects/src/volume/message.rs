@@ -53,7 +53,7 @@ pub enum ImageOperation {
     Write(Range<u64>, WriteKind),
     Discard(Range<u64>),
     Flush,
-    /// Flushes, and returns a generation that separates the earlier changes from the later ones.
+    /// Flushes, and returns the generation of the image's last change, or 0 if it is empty.
     Commit,
     ListChanges(Range<u64>, ChangeBase),
     /// Creates the image durably, empty or as a clone of `origin`.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// The start of the fields of volumes.
 pub const VOLUME_FOLDER: &str = "v/";
 
-/// The generation of each pool at a time when their images were equal.
+/// The generation of each head at a time when they were equal.
 ///
 /// A pool knows which generation wrote each block. So two of these images can differ only where one of them has
 /// changed since, whatever has failed in between.

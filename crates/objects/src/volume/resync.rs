@@ -29,6 +29,8 @@ pub(super) enum Repair {
 }
 
 /// Whether the replica's disk is an older copy of itself, so that its generations mean nothing.
+///
+/// A head that has been emptied since the checkpoint looks the same.
 fn has_regressed(record: &VolumeRecord, member: ShardMember, opened: &VolumeReply) -> bool {
     let partial = record.resyncs.get(&member).map(|it| &it.checkpoint);
     let whole = record.replica(member).map(|it| &it.checkpoint);
@@ -42,13 +44,18 @@ impl Session {
         let record = self.record()?;
         let mut failure = ObjectStoreError::NoQuorum;
         let mut opened = Vec::new();
-        for (link, response) in self.open_links(record.in_sync().collect(), true).await {
+        let responses = self.open_links(record.in_sync().collect(), true).await;
+        let replies: Vec<_> = responses.iter().flat_map(|it| &it.1).collect();
+        let is_emptied =
+            replies.len() >= self.quorum()? && replies.iter().all(|it| it.generation == 0);
+        for (link, response) in responses {
             match response {
                 Ok(reply)
-                    if has_regressed(&record, link.member, &reply)
+                    if !is_emptied
+                        && has_regressed(&record, link.member, &reply)
                         && self.record()?.in_sync().count() > 1 =>
                 {
-                    // Its generation will catch up, so this must be remembered.
+                    // A later session must not take it for the last replica in sync.
                     self.invalidate(link.member).await?;
                 }
                 Ok(reply) => opened.push((link, reply.term)),

@@ -49,7 +49,11 @@ fn changes_since_a_commit_or_a_fork_are_listed_also_after_a_power_cut() {
         assert_eq!(rig.write("db", block, &[1, 2, 3], false), Ok(()));
     }
     assert_eq!(rig.commit("db"), Ok(()));
-    let commit = ChangeBase::Generation(rig.volumes.durable_generation());
+    let db = rig.volumes.volume_named(rig.owner, "db").unwrap();
+    let generation = rig.volumes.volume_generation(db);
+    assert_eq!(rig.fork("db", "other"), Ok(()));
+    assert_eq!(rig.volumes.volume_generation(db), generation);
+    let commit = ChangeBase::Generation(generation);
     assert_eq!(rig.write("db", 1, &[4], false), Ok(()));
     assert_eq!(rig.fork("db", "old"), Ok(()));
     assert_eq!(rig.execute("db", VolumeOperation::Discard, 504, 3), Ok(()));

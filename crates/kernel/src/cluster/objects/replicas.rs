@@ -418,7 +418,7 @@ fn image_result(done: &VolumeCompletion, volumes: &Volumes) -> VolumeResponse {
     match (&done.result, read_bytes(&done.request)) {
         (Ok(()), read) => Ok(VolumeReply {
             data: read.unwrap_or_default().to_vec().into(),
-            generation: volumes.durable_generation(),
+            generation: volumes.volume_generation(done.request.volume),
             used_bytes: volumes.referenced_bytes(done.request.volume).unwrap_or(0),
             ..VolumeReply::default()
         }),
