@@ -11,6 +11,7 @@
 use crate::error::{PoolFailure, VolumeError};
 use crate::limits::VOLUME_INTENTS_MAX;
 use crate::page::BlockPointer;
+use crate::reaper::Reaper;
 use crate::row::{INTENTS_PER_RECORD, RowError, WriteIntent};
 use crate::tree::TreeMiss;
 use crate::{BlockPool, VolumeId};
@@ -93,8 +94,8 @@ impl BlockPool {
         // The volume may have been deleted while the pool was read-only.
         if let Some(slot) = self.table.slot_of_volume(intent.volume)
             && let Err(miss) = self.map_blocks(slot, intent.block.into(), &[pointer])
-            && !self.on_replay_miss(slot, miss)
         {
+            self.on_replay_miss(slot, miss);
             return false;
         }
         // The block is still reserved if the intent was skipped.
@@ -105,8 +106,7 @@ impl BlockPool {
         true
     }
 
-    /// Returns `true` if a page of the map is lost, and the write with it.
-    fn on_replay_miss(&mut self, slot: usize, miss: TreeMiss) -> bool {
+    fn on_replay_miss(&mut self, slot: usize, miss: TreeMiss) {
         let is_committed = self.commit.is_idle() && !self.open.has_changes();
         match miss {
             TreeMiss::NotCached(pointer, position) if !self.retry.is_waiting() => {
@@ -124,12 +124,15 @@ impl BlockPool {
                 let Some(error) = bad.transient_error() else {
                     let damage = self.damage(position.first, pointer.block, bad.member, bad.kind);
                     self.record_damage(slot, damage);
-                    return true;
+                    // The page may become readable again, and would lead to older data. So the intent must stay.
+                    self.lost_pages += 1;
+                    self.counts.invalidate();
+                    self.reaper = Reaper::default();
+                    return;
                 };
                 self.cache.clear_errors();
                 self.retry_later(error);
             }
         }
-        false
     }
 }

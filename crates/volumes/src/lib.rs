@@ -175,7 +175,7 @@ struct BlockPool {
     bounce_buffers: Vec<Buffer>,
     offload: Offload,
     retry: ReadRetry,
-    /// Number of lost pages that rebuilding the space map has found. The pool is read-only while this is non-zero.
+    /// Number of lost pages that a recount or a replay has found. The pool is read-only while this is non-zero.
     lost_pages: u64,
     lost_blocks: Ring<LostBlock, DAMAGES_SHOWN>,
     /// Set when a tree with a lost page may have been deleted.

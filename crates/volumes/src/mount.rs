@@ -308,7 +308,7 @@ impl MountProgress {
             pool.end_mount(scrub);
             return true;
         }
-        if pool.advance_commit(journal) || pool.replay_intents() {
+        if pool.advance_commit(journal) || pool.replay_intents() || pool.lost_pages > 0 {
             return true;
         }
         if !pool.commit.is_idle() {

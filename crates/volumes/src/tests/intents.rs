@@ -4,7 +4,7 @@ use super::super::*;
 use super::audit::audit;
 use super::power_cuts::PowerCutter;
 use super::space::{TEBIBYTE, remount, sparse};
-use super::{Rig, fill};
+use super::{FIRST, Rig, fill};
 use crate::space_map::SpacePage;
 use rayos_base::seeds::seeds;
 use rayos_block::region::DiskRegion;
@@ -142,7 +142,20 @@ fn a_read_only_pool_keeps_its_intents_and_returns_no_older_data() {
 }
 
 #[test]
-fn a_replay_into_a_lost_map_page_degrades_only_that_volume() {
+fn intents_outlast_a_map_page_that_is_unreadable_during_one_mount() {
+    let mut rig = with_intents(1);
+    let root = rig.volumes.pool.table.volume(0).unwrap().tree.root;
+    let sector = FIRST + u64::from(root.block) * BLOCK_SECTORS;
+    rig.disks.images[0].bad_sectors.push(sector);
+    let mut rig = rig.cut();
+    rig.disks.images[0].bad_sectors.clear();
+    assert_eq!(rig.read("db", 0, 1), Err(VolumeError::ReadOnly));
+    let rig = rig.cut();
+    rig.check(&audit(&rig, 0));
+}
+
+#[test]
+fn a_replay_into_a_lost_map_page_ends_when_that_volume_is_deleted() {
     let mut rig = with_intents(1);
     let root = rig.volumes.pool.table.volume(0).unwrap().tree.root;
     rig.corrupt(0, root.block);
