@@ -13,7 +13,7 @@ use crate::{BlockPool, COMMIT_AFTER};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::crc32c::crc32c;
-use rayos_base::disk::DiskOperation::{Flush, Write};
+use rayos_base::disk::DiskOperation::{Flush, Read, Write};
 use rayos_base::sorted::SortedSet;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
@@ -131,6 +131,10 @@ impl OpenTransaction {
         self.touch(now);
     }
 
+    fn is_expired(&self, now: Instant) -> bool {
+        self.next_deadline().is_some_and(|at| at <= now)
+    }
+
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let latest = self.since? + COMMIT_LOGGED_AFTER;
         let unlogged = self.unlogged_since.map(|since| since + COMMIT_AFTER);
@@ -176,11 +180,24 @@ impl CommittingTransaction {
 
 impl BlockPool {
     pub(crate) fn is_commit_due(&self) -> bool {
-        let is_due = self.open.next_deadline().is_some_and(|at| at <= self.now);
+        let is_due = self.open.is_expired(self.now) && self.open.unlogged_since.is_some();
         let is_large = self.counts.is_large();
         let is_requested = self.open.is_commit_requested
             || self.open.is_flush_requested && !self.can_log_intents();
         self.open.has_changes() && (is_requested || is_due || is_large)
+    }
+
+    /// A failed commit stops the pool. One whose writes are all logged can wait, so it first reads a header.
+    pub(crate) fn probe_before_commit(&mut self) {
+        if !self.open.is_expired(self.now) || self.open.unlogged_since.is_some() {
+            return;
+        }
+        self.open.since = Some(self.now);
+        for member in Vec::from_iter(self.members.healthy()) {
+            if self.transfers.space() > 0 {
+                self.begin_header(member, Read);
+            }
+        }
     }
 
     /// Starts logging the writes since the last record. The transaction stays open.

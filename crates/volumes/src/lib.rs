@@ -330,6 +330,7 @@ impl Volumes {
             pool.purge_deleted();
         }
         pool.start_discards();
+        pool.probe_before_commit();
         let is_recount_due = pool.is_recount_due();
         pool.open.is_commit_requested |=
             (is_recount_due || pool.is_unmounting) && pool.open.has_changes();

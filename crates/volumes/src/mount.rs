@@ -238,6 +238,9 @@ impl MountProgress {
                 (Ok(()), _) => {}
                 (Err(_), _) => pool.members.set_state(member, MemberState::Stale),
             }
+        } else if completed.spec.operation == DiskOperation::Read && completed.result.is_ok() {
+            // A disk has answered `probe_before_commit`.
+            pool.open.is_commit_requested |= pool.open.has_changes();
         }
         pool.bounce_buffers.extend(completed.buffer);
     }

@@ -271,3 +271,17 @@ fn every_record_advances_the_sequence_by_one_also_after_a_mount() {
         }
     }
 }
+
+#[test]
+fn a_disk_that_fails_for_a_while_after_a_flush_does_not_stop_the_pool() {
+    for (members, state) in [(1, "ready"), (2, "degraded")] {
+        let mut rig = with_intents(members);
+        rig.disks.images[0].is_gone = true;
+        let until = rig.now + Duration::from_secs(20);
+        while rig.now < until && rig.run_event() {}
+        rig.disks.images[0].is_gone = false;
+        rig.run_until_idle();
+        assert_eq!(rig.volumes.view().state, state);
+        rig.check(&audit(&rig, members - 1));
+    }
+}
