@@ -14,7 +14,7 @@ use crate::request::{
 };
 use crate::row::VolumeKind;
 use crate::transfers::{CompletedTransfer, TransferPurpose, TransferSpec};
-use crate::tree::{PAGES_PER_CHANGE, TreeMiss, TreeWriter, look_up, look_up_run};
+use crate::tree::{PAGES_PER_CHANGE, TreeMiss, TreeWriter, is_exclusive, look_up, look_up_run};
 use crate::{BlockPool, Volumes};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -399,7 +399,11 @@ impl RunningRequest {
             }
         }
         if is_write && !self.has_blocks(pool) {
-            return self.wait_for_blocks(pool);
+            match self.can_use_reserve(pool) {
+                Ok(true) => {}
+                Ok(false) => return self.wait_for_blocks(pool),
+                Err(miss) => return self.on_miss(pool, miss),
+            }
         }
         if is_write && let Err(miss) = pool.counts.prepare_run(blocks as u32) {
             return self.on_miss(pool, miss);
@@ -531,10 +535,6 @@ impl RunningRequest {
     /// Whether a write fits without using the reserve for map pages.
     pub(crate) fn has_blocks(&self, pool: &BlockPool) -> bool {
         let request = &self.request;
-        if request.caller == VolumeCaller::ReplicaReserve {
-            let kept = u64::from(pool.reserve() / 2) + pool.store_reserve;
-            return u64::from(pool.counts.free()) >= request.blocks + kept;
-        }
         // Deleting a key or a file from a full pool still needs a write to the directory or the log.
         let is_directory = match request.caller {
             VolumeCaller::Objects => request.block < VALUES_AT,
@@ -552,6 +552,25 @@ impl RunningRequest {
             pool.store_reserve
         };
         u64::from(pool.counts.free()) >= request.blocks + u64::from(reserve) + for_store
+    }
+
+    /// Half of the reserve is for the logs of replicas, and for overwrites that free as much as they take.
+    fn can_use_reserve(&self, pool: &mut BlockPool) -> Result<bool, TreeMiss> {
+        let request = &self.request;
+        let kept = u64::from(pool.reserve() / 2) + pool.store_reserve;
+        if u64::from(pool.counts.free()) < request.blocks + kept {
+            return Ok(false);
+        }
+        if request.caller == VolumeCaller::ReplicaReserve {
+            return Ok(true);
+        }
+        let LiveVolume { tree, levels, .. } = *pool.live_mut(request.volume.slot);
+        for block in request.block..request.block + request.blocks {
+            if !is_exclusive(&mut pool.cache, &mut pool.counts, tree.root, levels, block)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Waits if blocks may be about to be freed; otherwise fails the request with `NoSpace`.

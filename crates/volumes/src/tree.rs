@@ -77,6 +77,28 @@ pub(crate) fn is_on_path(
     Ok(pointer == wanted)
 }
 
+/// Whether a volume block is mapped, and no other tree shares it or a page above it.
+pub(crate) fn is_exclusive(
+    cache: &mut MapCache,
+    counts: &mut RefCounts,
+    root: BlockPointer,
+    levels: u8,
+    block: u64,
+) -> Result<bool, TreeMiss> {
+    let mut pointer = root;
+    let mut position = PagePosition::root(levels);
+    for _ in 0..levels {
+        if pointer.is_none() || counts.count(pointer.block)? != 1 {
+            return Ok(false);
+        }
+        let frame = cache.find(pointer, position)?;
+        let index = position.index_of(block);
+        pointer = cache.entry(frame, index);
+        position = position.child(index);
+    }
+    Ok(!pointer.is_none() && counts.count(pointer.block)? == 1)
+}
+
 /// Like `look_up`, for consecutive blocks.
 pub(crate) fn look_up_run(
     cache: &mut MapCache,

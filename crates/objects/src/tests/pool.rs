@@ -74,8 +74,13 @@ impl Pool {
         };
         match io.operation {
             ImageOperation::Read(blocks) => reply.data = self.read(io.image, blocks)?.into(),
-            ImageOperation::Write(_, WriteKind::Data) if is_full => return Err(VolumeFault::Full),
-            ImageOperation::Write(blocks, _) => {
+            ImageOperation::Write(blocks, kind) => {
+                let old = self.image(io.image)?.range(blocks.clone());
+                let mapped_count = old.filter(|(_, it)| it.data.is_some()).count();
+                let adds_blocks = mapped_count < blocks.clone().count();
+                if is_full && adds_blocks && kind == WriteKind::Data {
+                    return Err(VolumeFault::Full);
+                }
                 self.written_blocks += blocks.end - blocks.start;
                 let written = io.data.chunks(BLOCK_BYTES).map(|it| block(Some(it.into())));
                 self.image(io.image)?.extend(blocks.zip(written));

@@ -5,15 +5,14 @@
 
 use super::record::{HeadContents, ReplicaRecord};
 use super::{
-    ChangeBase, ImageIo, ImageOperation, SessionToken, VolumeCall, VolumeClient, VolumeFault,
-    VolumeReply, VolumeRequest, VolumeResponse, WriteKind,
+    ImageIo, ImageOperation, SessionToken, VolumeCall, VolumeClient, VolumeFault, VolumeReply,
+    VolumeRequest, VolumeResponse,
 };
 use crate::quorum::ROUND_TIMEOUT;
 use alloc::collections::BTreeSet;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::mem::{replace, take};
-use core::ops::Range;
 use rayos_base::crc32c::crc32c;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::{Duration, Instant};
@@ -44,12 +43,7 @@ impl VolumeClient<'_> {
             }
             VolumeCall::Image(token, image, operation) => {
                 let _running = self.admit(from, volume, token)?;
-                match operation {
-                    ImageOperation::Write(blocks, WriteKind::Data) => {
-                        self.write_data(token.disk, image, blocks, data).await
-                    }
-                    _ => self.image_io(token.disk, image, operation, data).await,
-                }
+                self.image_io(token.disk, image, operation, data).await
             }
             VolumeCall::Checksum(token, image, blocks) => {
                 let _running = self.admit(from, volume, token)?;
@@ -140,30 +134,6 @@ impl VolumeClient<'_> {
         fence.lease_holder = Some(from);
         fence.granted_at = self.node.now();
         Ok(fence.running.clone())
-    }
-
-    /// On a full disk, lets a write use the reserve if it only overwrites, because it then frees what it takes.
-    async fn write_data(
-        &self,
-        disk: u32,
-        image: u64,
-        blocks: Range<u64>,
-        data: Rc<Vec<u8>>,
-    ) -> VolumeResponse {
-        let run = |operation| self.image_io(disk, image, operation, data.clone());
-        match run(ImageOperation::Write(blocks.clone(), WriteKind::Data)).await {
-            Err(VolumeFault::Full) => {}
-            response => return response,
-        }
-        let mapped = run(ImageOperation::ListChanges(
-            blocks.clone(),
-            ChangeBase::Empty,
-        ))
-        .await?;
-        if !mapped.changes.extents.iter().any(|it| it.blocks == blocks) {
-            return Err(VolumeFault::Full);
-        }
-        run(ImageOperation::Write(blocks, WriteKind::Log)).await
     }
 
     fn submit(&self, io: ImageIo) -> Receiver<VolumeResponse> {

@@ -329,3 +329,26 @@ fn a_large_read_waits_for_the_job_that_verifies_it() {
         assert_eq!(rig.wait().result.is_err(), is_damaged);
     }
 }
+
+#[test]
+fn only_overwrites_that_no_snapshot_shares_borrow_the_reserve() {
+    let mut rig = Rig::with_db(6, 512, 1000);
+    assert_eq!(rig.create("old", 1000), Ok(()));
+    assert_eq!(rig.write("old", 251, &[1, 2, 3], false), Ok(()));
+    assert_eq!(rig.snapshot("old", "monday"), Ok(()));
+    assert_eq!(rig.write("old", 252, &[4], false), Ok(()));
+    rig.fill_pool();
+    let free = rig.volumes.pool.counts.free();
+    // The snapshot shares the whole leaf of the first, and only the data of the second.
+    for block in [251, 253] {
+        assert_eq!(
+            rig.write("old", block, &[5], true),
+            Err(VolumeError::NoSpace)
+        );
+    }
+    for tag in 1..30 {
+        assert_eq!(rig.write("old", 252, &[tag], true), Ok(()));
+    }
+    rig.run_until_idle();
+    assert_eq!(rig.volumes.pool.counts.free(), free);
+}
