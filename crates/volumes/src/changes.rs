@@ -15,7 +15,7 @@ use crate::owner::VolumeOwner;
 use crate::page::{BLOCK_BYTES, PagePosition};
 use crate::row::{
     BlockMapTree, JournalRow, SnapshotRow, VolumeKind, VolumeLimits, VolumeName, VolumeRow,
-    is_valid_name,
+    is_valid_name, levels_of,
 };
 use crate::share::Charge;
 use crate::table::TreeRoot;
@@ -84,6 +84,12 @@ pub enum VolumeChange {
     Replace {
         volume: VolumeName,
         target: VolumeName,
+    },
+    /// Raises the size to at least `bytes`, even in use. A `user` must be the one who is charged for the volume.
+    Grow {
+        volume: VolumeName,
+        bytes: u64,
+        user: Option<UserId>,
     },
     /// Deletes a volume or a snapshot.
     Delete {
@@ -288,6 +294,12 @@ impl VolumeChange {
     /// change that drops a tree waits until the reaper can take it.
     fn can_apply(&self, owner: VolumeOwner, pool: &BlockPool, objects: &Objects) -> bool {
         match self {
+            // These may allocate map pages.
+            VolumeChange::Grow { .. } | VolumeChange::Restore { .. }
+                if pool.is_recount_due() || pool.retry.is_waiting() =>
+            {
+                false
+            }
             VolumeChange::Detach { volume } => pool
                 .live_named(owner, volume)
                 .is_none_or(|it| it.pending == 0),
@@ -393,6 +405,13 @@ impl VolumeChange {
                     VolumeEvent::Restore,
                     distributed,
                 )
+            }
+            VolumeChange::Grow { volume, user, .. } => {
+                let (_, row) = pool.table.volume_named(owner, volume)?;
+                if user.is_some() && *user != pool.user_of(row.id) {
+                    return Err(VolumeError::ForeignVolume);
+                }
+                Ok(())
             }
             VolumeChange::Delete { name } => match pool.table.snapshot_named(owner, name) {
                 Ok(_) => Ok(()),
@@ -526,6 +545,7 @@ impl ChangeQueue {
             let checked = change.recheck(owner, pool, distributed);
             pending.progress = match checked.and_then(|()| pool.apply_change(owner, change)) {
                 Ok(()) => ChangeProgress::Sealed(pool.open.generation),
+                Err(VolumeError::Busy) => ChangeProgress::Waiting,
                 Err(error) => {
                     pool.on_change_done(owner, change);
                     ChangeProgress::Done(Err(error))
@@ -667,6 +687,7 @@ impl BlockPool {
                 Ok(())
             }
             VolumeChange::Replace { volume, target } => self.apply_replace(owner, volume, target),
+            VolumeChange::Grow { volume, bytes, .. } => self.apply_grow(owner, volume, *bytes),
             VolumeChange::Delete { name } => self.apply_delete(owner, name),
             VolumeChange::Attach { volume, tenant } => {
                 let live = self.edit(owner, volume, |row| row.tenant = Some(*tenant))?;
@@ -805,19 +826,47 @@ impl BlockPool {
         snapshot: &VolumeName,
     ) -> Result<(), VolumeError> {
         let (_, from) = self.table.snapshot_named(owner, snapshot)?;
-        let tree = from.tree;
+        let saved = from.tree;
+        let saved_levels = levels_of(from.kind, from.blocks).unwrap_or(1);
         let id = from.id;
         let (slot, row) = self.table.volume_named(owner, volume)?;
         let mut row = row.clone();
+        // The volume may have grown since, and keeps its size.
+        let levels = self.live_mut(slot).levels;
+        let tree = self.add_levels(slot, saved, saved_levels..levels)?;
         self.drop_tree(TreeRoot::Volume(slot));
-        if !tree.root.is_none() {
-            self.counts.increment(tree.root.block);
+        if !saved.root.is_none() {
+            self.counts.increment(saved.root.block);
         }
         row.tree = tree;
         row.latest_snapshot = id;
         let live = self.live_mut(slot);
         live.tree = tree;
-        live.growth = TreeGrowth::starting_at(&tree);
+        live.growth = TreeGrowth::starting_at(&saved);
+        live.growth.blocks += tree.map_pages - saved.map_pages;
+        self.put_row(JournalRow::Volume(slot, row));
+        self.put_charge(slot);
+        Ok(())
+    }
+
+    fn apply_grow(
+        &mut self,
+        owner: VolumeOwner,
+        volume: &VolumeName,
+        bytes: u64,
+    ) -> Result<(), VolumeError> {
+        let (slot, row) = self.table.volume_named(owner, volume)?;
+        let mut row = row.clone();
+        row.blocks = row.blocks.max(bytes.div_ceil(BLOCK_BYTES as u64));
+        let max_bytes = BYTES_MAX;
+        let levels = levels_of(row.kind, row.blocks).ok_or(VolumeError::TooLarge { max_bytes })?;
+        let old_levels = self.live_mut(slot).levels;
+        row.tree = self.add_levels(slot, row.tree, old_levels..levels)?;
+        let live = self.live_mut(slot);
+        live.growth.blocks += row.tree.map_pages - live.tree.map_pages;
+        live.tree = row.tree;
+        live.blocks = row.blocks;
+        live.levels = levels;
         self.put_row(JournalRow::Volume(slot, row));
         self.put_charge(slot);
         Ok(())

@@ -573,6 +573,7 @@ impl core::fmt::Display for Done<'_> {
             VolumeChange::Fork { from, name } => write!(f, "copied {from} to {name}"),
             VolumeChange::Publish { name, .. } => write!(f, "created volume {name}"),
             VolumeChange::Replace { target, .. } => write!(f, "replaced {target}"),
+            VolumeChange::Grow { volume, .. } => write!(f, "resized {volume}"),
             VolumeChange::Delete { name } => write!(f, "deleted {name}"),
             VolumeChange::Attach { volume, tenant } => {
                 write!(f, "attached {volume} to tenant {tenant}")

@@ -70,6 +70,8 @@ pub enum VolumeError {
     /// A snapshot can be restored only into its source volume.
     #[error("the snapshot belongs to another volume; clone it instead")]
     ForeignSnapshot,
+    #[error("the volume is not yours")]
+    ForeignVolume,
     #[error("{name} is not of type {kind}")]
     WrongKind {
         name: VolumeName,

@@ -10,6 +10,9 @@ use crate::cache::{BadPage, MapCache};
 use crate::page::{BlockPointer, ENTRIES, PagePosition, is_empty, set_entry};
 use crate::ref_counts::RefCounts;
 use crate::row::BlockMapTree;
+use crate::{BlockPool, VolumeError};
+use core::ops::Range;
+use rayos_base::crc32c::crc32c;
 
 /// The most pages that one change may need. A change can cross a leaf boundary, so it may touch two paths.
 pub(crate) const PAGES_PER_CHANGE: usize = 8;
@@ -402,5 +405,43 @@ pub(crate) fn seal(
         }
         pointer = cache.entry(parent, index);
         above = above.child(index);
+    }
+}
+
+impl BlockPool {
+    /// Puts pages above the root of a tree until it has `levels.end` levels. The lowest takes over the reference to the
+    /// old root. Call while the transaction is being sealed. A failure has no effect; `Busy` means to try the next one.
+    pub(crate) fn add_levels(
+        &mut self,
+        volume: usize,
+        mut tree: BlockMapTree,
+        levels: Range<u8>,
+    ) -> Result<BlockMapTree, VolumeError> {
+        if tree.root.is_none() || levels.is_empty() {
+            return Ok(tree);
+        }
+        match self.counts.prepare_blocks(levels.len() as u32) {
+            Ok(()) if self.cache.can_dirty(levels.len()) => {}
+            Err(TreeMiss::NoSpace) => return Err(VolumeError::NoSpace),
+            _ => return Err(VolumeError::Busy),
+        }
+        for level in levels {
+            let block = invariant!(some self.counts.allocate_run(1), "the blocks are prepared");
+            self.counts.claim(block, 1);
+            self.counts.map_pages = self.counts.map_pages.saturating_add(1);
+            let fresh = BlockPointer {
+                block,
+                crc: 0,
+                birth: self.open.generation,
+            };
+            let position = PagePosition { level, first: 0 };
+            let frame = self.cache.create_dirty(fresh, position, volume, None);
+            let frame = invariant!(some frame, "the cache has room");
+            set_entry(self.cache.bytes_mut(frame), 0, &tree.root);
+            let crc = crc32c(self.cache.bytes(frame));
+            tree.root = self.cache.seal(frame, crc);
+            tree.map_pages = tree.map_pages.saturating_add(1);
+        }
+        Ok(tree)
     }
 }

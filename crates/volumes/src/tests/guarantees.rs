@@ -2,10 +2,12 @@
 
 use super::super::*;
 use super::audit::audit;
+use super::power_cuts::PowerCutter;
 use super::{Rig, name};
 use core::ops::Range;
 use rayos_base::crc32c::crc32c;
 use rayos_block::IoPriority;
+use rayos_base::subject::UserId;
 use std::vec::Vec;
 
 #[test]
@@ -351,4 +353,32 @@ fn only_overwrites_that_no_snapshot_shares_borrow_the_reserve() {
     }
     rig.run_until_idle();
     assert_eq!(rig.volumes.pool.counts.free(), free);
+}
+
+#[test]
+fn a_volume_grows_by_levels_for_its_user_and_a_restore_keeps_the_size() {
+    const FAR: u64 = 1 << 29;
+    let grow = |user| VolumeChange::Grow {
+        volume: name("db"),
+        bytes: 2 * FAR * BLOCK_BYTES as u64,
+        user,
+    };
+    let mut rig = Rig::with_db(1, 512, 10);
+    assert_eq!(rig.write("db", 5, &[7], false), Ok(()));
+    assert_eq!(rig.snapshot("db", "small"), Ok(()));
+    // After a mount, the change has to wait for the space map.
+    let mut rig = rig.cut();
+    let foreign = rig.change(grow(UserId::named("ann")));
+    assert_eq!(foreign, Err(VolumeError::ForeignVolume));
+    rig.allowed_states = [audit(&rig, 0)].into();
+    rig.cutter = Some(PowerCutter::new(1));
+    assert_eq!(rig.change(grow(None)), Ok(()));
+    rig.cutter = None;
+    assert_eq!(rig.write("db", FAR, &[8], true), Ok(()));
+    let mut rig = rig.cut();
+    assert_eq!(audit(&rig, 0).volumes["db"], [(5, 7), (FAR, 8)].into());
+    assert_eq!(rig.restore("db", "small"), Ok(()));
+    assert_eq!(rig.read("db", FAR, 1), Ok([0].into()));
+    let rig = rig.cut();
+    rig.check(&audit(&rig, 0));
 }

@@ -512,3 +512,32 @@ fn a_compose_file_gives_the_same_result_on_one_node_and_on_three() -> Result<()>
     }
     Ok(())
 }
+
+#[test]
+#[ignore = "it boots Linux three times, and fills a pool"]
+fn a_local_volume_grows_fills_its_pool_and_is_emptied_after_a_restart() -> Result<()> {
+    const EXEC: &str = "containers exec -u root large";
+    let mut plan = ClusterConfig::new(1);
+    plan.disk_bytes = 1 << 30;
+    let mut site = RegistrySite::boot_with(plan, 512)?;
+    site.run("containers run busybox:1 --name small -d -v site:/srv --disk 64M")?;
+    site.run("containers stop small")?;
+    site.wait_for("containers list", "exit code")?;
+    site.run("containers run busybox:1 --name large -d -v site:/srv")?;
+    let append = format!(
+        "{EXEC} sh -c 'dd if=/dev/zero bs=1M count=32 conv=fsync 2>&1 >> /srv/heap && echo written'"
+    );
+    // This is more than the volume's first size.
+    for _ in 0..3 {
+        site.wait_for(&append, "written")?;
+    }
+    site.wait_for(&append, "No space left")?;
+    site.run("storage snapshot ext4.site full")?;
+    site.run("containers restart large")?;
+    site.wait_for(
+        &format!("{EXEC} sh -c 'rm /srv/heap && sync && echo deleted'"),
+        "deleted",
+    )?;
+    site.run("storage delete full")?;
+    site.wait_for(&append, "written")
+}

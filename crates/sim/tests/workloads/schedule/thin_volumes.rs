@@ -5,7 +5,7 @@ use rayos_kernel::registry::Lookup;
 use rayos_kernel::storage::Storage;
 use rayos_sim::segment::Segment;
 use rayos_sim::{World, programs};
-use rayos_volumes::{BLOCK_BYTES, Volumes};
+use rayos_volumes::{BLOCK_BYTES, VolumeOwner, Volumes};
 
 use super::kernels::empty_cluster;
 
@@ -83,4 +83,19 @@ fn a_stated_size_is_raised_while_the_volume_is_mounted() {
         world.exec_ok(node, &format!("storage resize fs.data --size {gibibytes}G"));
         wait_for_size(world, gibibytes << 30);
     }
+}
+
+#[test]
+fn a_local_volume_that_is_smaller_than_its_pool_grows() {
+    let world = &mut cluster_with("web");
+    world.exec_ok(0, "storage create fs.data --size 16M");
+    world.exec_ok(
+        0,
+        "containers run app.wasm --name web -d --expose 80 --volume data:/data",
+    );
+    assert!(world.run_until(WITHIN, |world| {
+        let pool = volumes(world, 0);
+        let id = pool.volume_named(VolumeOwner::Users, "fs.data").unwrap();
+        pool.size_in_blocks(id).unwrap() * BLOCK_BYTES as u64 > pool.view().size_bytes
+    }));
 }

@@ -1,17 +1,19 @@
-//! Sizes the distributed volumes of containers, and grows them in use.
+//! Sizes the volumes of containers, and grows them in use.
 //!
-//! A volume is thin, so without `--disk` it is simply as large as its pools allow. But a user is charged with the size,
-//! so theirs stays only some way ahead of its data.
+//! A volume is thin, so without `--disk` it is simply as large as its pools allow. But a user is charged with the size
+//! of a distributed one, so theirs stays only some way ahead of its data.
 
-use crate::storage::Storage;
-use crate::subsystem::{Failure, KernelContext};
-use crate::workloads::containers::Lookup;
+use crate::storage::{Storage, volume_client};
+use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::containers::{Containers, Lookup};
 use alloc::vec::Vec;
 use rayos_base::oneshot::Receiver;
 use rayos_base::subject::UserId;
 use rayos_base::time::{Duration, Instant};
 use rayos_objects::volume::VOLUME_BYTES_MAX;
-use rayos_volumes::{BLOCK_BYTES, DistributedAction, VolumeName, Volumes};
+use rayos_volumes::{
+    BLOCK_BYTES, DistributedAction, VolumeChange, VolumeName, VolumeOwner, Volumes,
+};
 use rayos_wasi::volume::volume_bytes_for;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -19,6 +21,25 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const CHARGED_ROOM_DIVISOR: u64 = 8;
 /// Half of this must outlast a fast writer until its use has been reported and the volume has grown.
 const CHARGED_HEADROOM_BYTES: u64 = 4 << 30;
+/// A local volume is sparse, and larger than the pool, so that it can be restored to a larger one and fill it.
+const POOL_MULTIPLE: u64 = 4;
+const LOCAL_BYTES_MIN: u64 = 60 << 30;
+/// The journal of ext4 takes a quarter of this.
+pub(super) const LINUX_BYTES_MIN: u64 = 64 << 20;
+const LOCAL_BYTES_MAX: u64 = 15 << 40;
+const GROW_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The size that the local volume of a WebAssembly container should have.
+pub(super) fn local_wasm_bytes(pool_bytes: u64) -> u64 {
+    (pool_bytes * POOL_MULTIPLE).clamp(LOCAL_BYTES_MIN, LOCAL_BYTES_MAX)
+}
+
+/// The same for a Linux container, whose `--disk` is `limit`.
+pub(super) fn local_linux_bytes(pool_bytes: u64, limit: Option<u64>) -> u64 {
+    limit
+        .unwrap_or(pool_bytes)
+        .clamp(LINUX_BYTES_MIN, LOCAL_BYTES_MAX)
+}
 
 /// How far a volume without a stated size extends beyond its data.
 pub(super) fn headroom(used_bytes: u64, room_bytes: u64, is_charged: bool) -> u64 {
@@ -35,9 +56,19 @@ pub(super) fn size_for(data_bytes: u64) -> u64 {
     volume_bytes_for(data_bytes).min(VOLUME_BYTES_MAX)
 }
 
-/// The size to which a volume should grow now, if any. `limit` is its container's `--disk`.
-pub(super) fn wanted_bytes(volumes: &Volumes, name: &str, limit: Option<u64>) -> Option<u64> {
-    let volume = volumes.find_distributed(name)?;
+/// The size to which a volume should grow now, if any. `limit` is its container's `--disk`. `local_bytes` is
+/// the size that it should have if it is local.
+pub(super) fn wanted_bytes(
+    volumes: &Volumes,
+    name: &str,
+    limit: Option<u64>,
+    local_bytes: u64,
+) -> Option<u64> {
+    let Some(volume) = volumes.find_distributed(name) else {
+        let id = volumes.volume_named(VolumeOwner::Users, name).ok()?;
+        let bytes = volumes.size_in_blocks(id)? * BLOCK_BYTES as u64;
+        return (bytes < local_bytes).then_some(local_bytes);
+    };
     let bytes = volume.blocks * BLOCK_BYTES as u64;
     if let Some(limit) = limit {
         return Some(size_for(limit)).filter(|it| *it > bytes);
@@ -52,6 +83,43 @@ pub(super) struct GrowthRequest {
     pub name: VolumeName,
     pub bytes: u64,
     pub user: Option<UserId>,
+}
+
+impl GrowthRequest {
+    pub(super) async fn run(self, cx: &mut TaskContext) -> Result<(), Failure> {
+        let Self { name, bytes, user } = self;
+        if cx.with(|kernel, _| volume_client::is_distributed(kernel, &name)) {
+            let action = DistributedAction::Grow { bytes, user };
+            return volume_client::change_distributed(cx, &name, action).await;
+        }
+        change_local(
+            cx,
+            VolumeChange::Grow {
+                volume: name,
+                bytes,
+                user,
+            },
+        )
+        .await
+    }
+}
+
+pub(super) async fn change_local(
+    cx: &mut TaskContext,
+    change: VolumeChange,
+) -> Result<(), Failure> {
+    let submitted = cx.poll_each_tick(|kernel| {
+        if !kernel.get::<Storage>().volumes.can_submit_change() {
+            return None;
+        }
+        Some(kernel.with(|it: &mut Containers, kernel| {
+            it.volumes
+                .client
+                .submit_change(kernel, VolumeOwner::Users, change.clone())
+        }))
+    });
+    let changed = submitted.await;
+    Ok(changed.await??)
 }
 
 struct GrowthAttempt {
@@ -82,8 +150,8 @@ impl VolumeGrowth {
         self.check_at = Some(cx.now() + CHECK_INTERVAL);
         self.attempts
             .retain(|attempt| wanted.iter().any(|it| it.name == attempt.name));
-        let volumes = &mut cx.get_mut::<Storage>().volumes;
-        for GrowthRequest { name, bytes, user } in wanted {
+        for request in wanted {
+            let name = request.name.clone();
             let mut failure = None;
             if let Some(index) = self.attempts.iter().position(|it| it.name == name) {
                 let Some(result) = self.attempts[index].result.try_recv() else {
@@ -92,14 +160,13 @@ impl VolumeGrowth {
                 failure = result.ok().and_then(Result::err);
                 self.attempts.remove(index);
             }
-            let action = DistributedAction::Grow { bytes, user };
-            if let Ok(result) = volumes.change_distributed(name.clone(), action) {
-                self.attempts.push(GrowthAttempt {
-                    name,
-                    result,
-                    failure,
-                });
-            }
+            let result =
+                cx.start_task(GROW_TIMEOUT, async move |mut cx| request.run(&mut cx).await);
+            self.attempts.push(GrowthAttempt {
+                name,
+                result,
+                failure,
+            });
         }
     }
 

@@ -302,7 +302,7 @@ impl ContainerVolumes {
     pub(super) fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
         for (name, why) in self.growth.failures() {
             visit(
-                "diststore volumes",
+                "storage volumes",
                 format_args!("volume {name} cannot grow: {}", why.text),
             );
         }
@@ -330,20 +330,25 @@ impl ContainerVolumes {
 
 fn growth_requests(containers: &[Container], cx: &KernelContext) -> Vec<GrowthRequest> {
     let volumes = &cx.get::<Storage>().volumes;
+    let pool_bytes = volumes.view().size_bytes;
     let mut requests = Vec::new();
     for container in containers {
         let settings = &container.settings;
-        if container.state != State::Running || !settings.has_distributed_volumes {
+        if container.state != State::Running {
             continue;
         }
-        let prefix = if container.is_linux() {
-            mount::LINUX_PREFIX
+        let limit = settings.disk_bytes;
+        let (prefix, local_bytes) = if container.is_linux() {
+            (
+                mount::LINUX_PREFIX,
+                growth::local_linux_bytes(pool_bytes, limit),
+            )
         } else {
-            mount::PREFIX
+            (mount::PREFIX, growth::local_wasm_bytes(pool_bytes))
         };
         for (name, _) in &settings.volumes {
             let name = VolumeName::format(format_args!("{prefix}{name}"));
-            if let Some(bytes) = growth::wanted_bytes(volumes, &name, settings.disk_bytes) {
+            if let Some(bytes) = growth::wanted_bytes(volumes, &name, limit, local_bytes) {
                 let user = user_of(cx, settings);
                 requests.push(GrowthRequest { name, bytes, user });
             }

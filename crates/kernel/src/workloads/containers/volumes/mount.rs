@@ -1,6 +1,7 @@
 //! Finds or creates a container's volume, and mounts it.
 
 use super::copy::TreeAccess;
+use super::growth::{GrowthRequest, LINUX_BYTES_MIN};
 use super::{SharedVolume, growth};
 use crate::storage::Storage;
 use crate::storage::commands::files::is_storage_ready;
@@ -15,7 +16,9 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::subject::UserId;
 use rayos_base::time::Duration;
 use rayos_volumes::limits::VOLUME_NAME_MAX;
-use rayos_volumes::{DistributedAction, VolumeError, VolumeId, VolumeOperation, VolumeOwner};
+use rayos_volumes::{
+    DistributedAction, VolumeError, VolumeId, VolumeName, VolumeOperation, VolumeOwner,
+};
 use rayos_wasi::volume::{FileVolume, VolumeMount};
 
 /// Keeps `--volume` away from the disks of machines.
@@ -26,12 +29,6 @@ pub(super) const LINUX_PREFIX: &str = "ext4.";
 const SYSTEM_FOLDERS: [&str; 4] = ["tls", "images", "efi", "backups"];
 /// Long enough to copy a full exchange partition from a slow stick.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(6 * 3600);
-/// A local volume is sparse, and larger than the pool, so that it can be restored to a larger one and fill it.
-const POOL_MULTIPLE: u64 = 4;
-const LOCAL_BYTES_MIN: u64 = 60 << 30;
-/// The journal of ext4 takes a quarter of this.
-const LINUX_BYTES_MIN: u64 = 64 << 20;
-const LOCAL_BYTES_MAX: u64 = 15 << 40;
 
 #[derive(Clone, Copy)]
 pub(super) enum VolumeLocation {
@@ -86,7 +83,7 @@ pub(super) fn start(
     let number = volume.borrow().number;
     let access = TreeAccess::new(volume);
     cx.start_task(TIMEOUT, async move |mut cx| {
-        let size = |pool: u64| (pool * POOL_MULTIPLE).clamp(LOCAL_BYTES_MIN, LOCAL_BYTES_MAX);
+        let size = growth::local_wasm_bytes;
         let found = find_or_create(&mut cx, PREFIX, &name, location, user, size).await?;
         cx.with(|kernel, _| kernel.get_mut::<Storage>().volumes.lock(found.id));
         access.volume()?.borrow_mut().id = Some(found.id);
@@ -140,12 +137,7 @@ pub(crate) async fn prepare_disk(
     if settings.disk_bytes.is_some_and(|it| it < LINUX_BYTES_MIN) {
         return Err("--disk must be at least 64M".into());
     }
-    let size = |pool: u64| {
-        settings
-            .disk_bytes
-            .unwrap_or(pool)
-            .clamp(LINUX_BYTES_MIN, LOCAL_BYTES_MAX)
-    };
+    let size = |pool| growth::local_linux_bytes(pool, settings.disk_bytes);
     let user = cx.with(|kernel, _| user_of(kernel, settings));
     find_or_create(
         cx,
@@ -159,7 +151,7 @@ pub(crate) async fn prepare_disk(
     Ok(format!("{LINUX_PREFIX}{name}"))
 }
 
-/// `local_bytes` computes the size of a new local volume from the pool's size.
+/// `local_bytes` computes the size of a local volume from the pool's size.
 async fn find_or_create(
     cx: &mut TaskContext,
     prefix: &str,
@@ -202,21 +194,10 @@ async fn find_or_create(
         location.check(id)?;
     }
     let pool = cx.with(|kernel, _| kernel.get::<Storage>().volumes.view());
+    let local_bytes = local_bytes(pool.size_bytes);
     match (found, location) {
         (Err(VolumeError::NoVolume), VolumeLocation::Pool) => {
-            let submitted = cx.poll_each_tick(|kernel| {
-                if !kernel.get::<Storage>().volumes.can_submit_change() {
-                    return None;
-                }
-                let change = volume_client::creation(name, local_bytes(pool.size_bytes), user);
-                Some(kernel.with(|it: &mut Containers, kernel| {
-                    it.volumes
-                        .client
-                        .submit_change(kernel, VolumeOwner::Users, change)
-                }))
-            });
-            let created = submitted.await;
-            created.await??;
+            growth::change_local(cx, volume_client::creation(name, local_bytes, user)).await?;
         }
         (found @ (Ok(_) | Err(VolumeError::NoVolume)), VolumeLocation::Cluster(limit)) => {
             let headroom = growth::headroom(0, pool.free_bytes, user.is_some());
@@ -226,25 +207,32 @@ async fn find_or_create(
                 Err(_) => DistributedAction::Create { bytes, user },
             };
             volume_client::change_distributed(cx, name, action).await?;
-            let wanted = cx.with(|kernel, _| {
-                growth::wanted_bytes(&kernel.get::<Storage>().volumes, name, limit)
-            });
-            // The service may have failed for lack of space. If the volume cannot grow, it can still delete files.
-            if let Some(bytes) = wanted {
-                let _ = volume_client::change_distributed(
-                    cx,
-                    name,
-                    DistributedAction::Grow { bytes, user },
-                )
-                .await;
-            }
+            try_grow(cx, name, limit, local_bytes, user).await;
             cx.wait_until(|it| volume_client::find(it, VolumeOwner::Users, name).is_ok())
                 .await;
         }
         (Err(error), _) => return Err(error.into()),
-        (Ok(_), _) => {}
+        (Ok(_), VolumeLocation::Pool) => try_grow(cx, name, None, local_bytes, user).await,
+        (Ok(_), VolumeLocation::Any) => {}
     }
     cx.with(|kernel, _| volume_client::find(kernel, VolumeOwner::Users, name))
+}
+
+/// The service may have failed for lack of space. If the volume cannot grow, it can still delete files.
+async fn try_grow(
+    cx: &mut TaskContext,
+    name: &str,
+    limit: Option<u64>,
+    local_bytes: u64,
+    user: Option<UserId>,
+) {
+    let wanted = cx.with(|kernel, _| {
+        growth::wanted_bytes(&kernel.get::<Storage>().volumes, name, limit, local_bytes)
+    });
+    if let Some(bytes) = wanted {
+        let name = VolumeName::truncated(name);
+        let _ = GrowthRequest { name, bytes, user }.run(cx).await;
+    }
 }
 
 async fn replay(

@@ -126,7 +126,7 @@ impl GuestDisk {
 
     /// Follows the size of the volume, unless a seed is at its end.
     pub(crate) fn maybe_grow(&mut self, cx: &KernelContext) -> bool {
-        if !self.volume.id.is_distributed() || self.block_count() != self.volume.blocks {
+        if self.block_count() != self.volume.blocks {
             return false;
         }
         let size = cx.get::<Storage>().volumes.size_in_blocks(self.volume.id);
