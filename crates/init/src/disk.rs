@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use rayos_oci::VolumeSpace;
@@ -31,6 +31,7 @@ const RESERVED_BLOCKS: u64 = 4096;
 /// Even in a full pool, a service can write the small files that it needs to start.
 const ROOM_BLOCKS_MIN: u64 = 256;
 const CAPACITY_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const CAPACITY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The index and the top directory of each volume, for the threads outside of the container's mount namespace.
 static VOLUMES: Mutex<Vec<(usize, File)>> = Mutex::new(Vec::new());
@@ -135,7 +136,9 @@ pub fn fit_volumes(spaces: &[VolumeSpace]) -> Result<()> {
 fn grow(index: usize, top: &File, size_bytes: u64) -> Result<()> {
     let blocks = (size_bytes / BLOCK_BYTES).saturating_sub(1);
     // The request may overtake the disk's interrupt.
+    let deadline = Instant::now() + CAPACITY_TIMEOUT;
     while last_block(index)? < blocks {
+        ensure!(Instant::now() < deadline, "its disk has not grown");
         thread::sleep(CAPACITY_POLL_INTERVAL);
     }
     Ok(ext4_ioc_resize_fs(top, blocks)?)
