@@ -514,16 +514,14 @@ fn a_compose_file_gives_the_same_result_on_one_node_and_on_three() -> Result<()>
 }
 
 #[test]
-#[ignore = "it boots Linux three times, and fills a pool"]
+#[ignore = "it fills a pool"]
 fn a_local_volume_grows_fills_its_pool_and_is_emptied_after_a_restart() -> Result<()> {
-    const EXEC: &str = "containers exec -u root large";
+    const EXEC: &str = "containers exec -u root busybox";
     let mut plan = ClusterConfig::new(1);
     plan.disk_bytes = 1 << 30;
     let mut site = RegistrySite::boot_with(plan, 512)?;
-    site.run("containers run busybox:1 --name small -d -v site:/srv --disk 64M")?;
-    site.run("containers stop small")?;
-    site.wait_for("containers list", "exit code")?;
-    site.run("containers run busybox:1 --name large -d -v site:/srv")?;
+    site.run("containers run busybox:1 -v site:/srv --disk 64M")?;
+    site.run("containers set busybox --disk 2G")?;
     let append = format!(
         "{EXEC} sh -c 'dd if=/dev/zero bs=1M count=32 conv=fsync 2>&1 >> /srv/heap && echo written'"
     );
@@ -533,7 +531,7 @@ fn a_local_volume_grows_fills_its_pool_and_is_emptied_after_a_restart() -> Resul
     }
     site.wait_for(&append, "No space left")?;
     site.run("storage snapshot ext4.site full")?;
-    site.run("containers restart large")?;
+    site.run("containers restart busybox")?;
     site.wait_for(
         &format!("{EXEC} sh -c 'rm /srv/heap && sync && echo deleted'"),
         "deleted",

@@ -457,11 +457,10 @@ fn limit(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let is_later = container.state.is_alive() && arguments.contains(&"--memory");
     let mut settings = container.settings.clone();
     settings.apply_options(arguments, Changeable)?;
-    if container.is_linux() && settings.disk_bytes != container.settings.disk_bytes {
-        return Err(
-            "the local volumes of a Linux container cannot be resized; copy the files to a new one"
-                .into(),
-        );
+    let limit_of = |bytes: Option<u64>| bytes.unwrap_or(u64::MAX);
+    let is_lowered = limit_of(settings.disk_bytes) < limit_of(container.settings.disk_bytes);
+    if container.is_linux() && is_lowered {
+        return Err("the volumes of a Linux container cannot shrink".into());
     }
     let change = local(&ConfigChange::by_caller(call, cx));
     let mut edit = move |config: &mut Configuration, _: &KernelContext| {
