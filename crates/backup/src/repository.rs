@@ -239,6 +239,17 @@ impl<B: Backend> Repository<B> {
         }
     }
 
+    /// Returns the number and the manifest of the newest backup that `node` has written.
+    pub async fn newest_of(&mut self, node: u8) -> Result<Option<(u64, Manifest)>> {
+        for number in self.backups().await? {
+            let manifest = self.manifest(number).await?;
+            if manifest.node == node {
+                return Ok(Some((number, manifest)));
+            }
+        }
+        Ok(None)
+    }
+
     /// Returns the distributed volumes of the newest backup that lack no chunk, so that the next inherits no gap.
     pub(crate) async fn intact_volumes(&mut self) -> Result<Vec<Section>> {
         let mut sections = self.newest().await.unwrap_or_default().sections;

@@ -16,6 +16,7 @@ use crate::cluster::objects::ObjectStore;
 use crate::storage::Storage;
 use crate::subsystem::*;
 use crate::workloads::containers::Containers;
+use crate::workloads::vm::Guests;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -31,7 +32,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_config::{Configuration, Kind, Resource, ResourceError, Schema};
 use serde::{Deserialize, Serialize};
 
-uses!(Backups: Storage, NetClients, Containers, Cluster, Database, ObjectStore);
+uses!(Backups: Storage, NetClients, Containers, Guests, Cluster, Database, ObjectStore);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::COMMANDS],

@@ -16,7 +16,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_backup::volumes::{self as distributed_volumes, BackupSnapshot, StagingVolume};
 use rayos_backup::{
-    ArchiveEntry, DistributedVolume, KeyFile, Manifest, Repository, Result, SectionKind,
+    ArchiveEntry, DistributedVolume, KeyFile, Manifest, Repository, Result, Section, SectionKind,
     distributed,
 };
 use rayos_base::digest::Hex;
@@ -33,6 +33,10 @@ const NEVER_SAVED: [&str; 2] = [
     "boot settings, node keys, membership, logs, the audit trail and the notary's ledger",
     "snapshots, unfinished uploads, and files outside the volumes of containers",
 ];
+
+fn other_nodes_note(node: u8) -> String {
+    format!("local volumes of nodes other than {node}; each node backs up its own")
+}
 
 fn describe(what: &str, number: u64, manifest: &Manifest) -> String {
     let node = manifest.node;
@@ -154,9 +158,7 @@ async fn save(
     volumes::save(task, &mut archive).await?;
     let (config, programs) = task.with(|cx, _| {
         if cx.config.is_shared {
-            left_out.push(format!(
-                "local volumes of nodes other than {node}; each node backs up its own"
-            ));
+            left_out.push(other_nodes_note(node));
         }
         for digest in Containers::missing_programs(cx) {
             left_out.push(format!("image {}, which node {node} lacks", Hex(&digest)));
@@ -187,15 +189,42 @@ async fn select(
     wanted: Option<u64>,
     node: Option<u8>,
 ) -> Result<(u64, Manifest)> {
-    for number in repository.backups().await? {
-        if wanted.is_none_or(|it| it == number) {
-            let manifest = repository.manifest(number).await?;
-            if wanted.is_some() || node.is_none_or(|it| it == manifest.node) {
-                return Ok((number, manifest));
-            }
-        }
+    const NO_BACKUP: &str = "no such backup; see backup list";
+    if let (None, Some(node)) = (wanted, node) {
+        return Ok(repository.newest_of(node).await?.ok_or(NO_BACKUP)?);
     }
-    Err("no such backup; see backup list".into())
+    let mut numbers = repository.backups().await?.into_iter();
+    let number = numbers.find(|number| wanted.is_none_or(|it| it == *number));
+    let number = number.ok_or(NO_BACKUP)?;
+    Ok((number, repository.manifest(number).await?))
+}
+
+/// Replaces the local volumes in another node's manifest with the newest of `node`. Returns a line for the answer.
+async fn use_own_volumes(
+    repository: &mut Repository<TargetBackend>,
+    manifest: &mut Manifest,
+    node: u8,
+) -> Result<String> {
+    let is_local =
+        |it: &Section| matches!(it.kind, SectionKind::LocalVolume(_) | SectionKind::Files);
+    let author = manifest.node;
+    manifest.sections.retain(|it| !is_local(it));
+    manifest
+        .left_out
+        .retain(|it| *it != other_nodes_note(author));
+    manifest.left_out.push(other_nodes_note(node));
+    let Some((number, own)) = repository.newest_of(node).await? else {
+        return Ok(format!(
+            "node {node} has no backup; add --id for the local volumes of node {author}"
+        ));
+    };
+    let time = WallTime::from_secs(own.unix_secs);
+    manifest
+        .sections
+        .extend(own.sections.into_iter().filter(is_local));
+    Ok(format!(
+        "local volumes are from backup {number} (node {node}, {time})"
+    ))
 }
 
 pub(super) async fn verify(
@@ -317,6 +346,12 @@ pub(super) async fn restore(
     let node = task.with(|cx, _| cx.config.current().node());
     let author = options.is_local.then_some(node);
     let (number, mut manifest) = select(&mut repository, options.number, author).await?;
+    let is_foreign = manifest.node != node && options.number.is_none();
+    let origin = if is_foreign && !options.is_selective() {
+        use_own_volumes(&mut repository, &mut manifest, node).await?
+    } else {
+        String::new()
+    };
     let saved = read_config(&mut repository, &manifest, node).await?;
     // The checks must see the distributed volumes, also right after a boot.
     let storage = object_node(task).await?;
@@ -373,7 +408,7 @@ pub(super) async fn restore(
         result => result?,
     }
     let mut answer = describe("restored", number, &manifest);
-    for line in warnings.lines() {
+    for line in origin.lines().chain(warnings.lines()) {
         answer += &format!("\n{line}");
     }
     task.with(|cx, _| {

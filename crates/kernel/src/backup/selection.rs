@@ -3,6 +3,7 @@
 use super::{Lookup, volumes};
 use crate::subsystem::{Failure, KernelContext};
 use crate::workloads::containers::{Containers, ProjectParts, storage_names};
+use crate::workloads::vm::Guests;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -45,7 +46,7 @@ pub(super) struct Selection {
     pub resources: Configuration,
     /// `None` stands for all.
     programs: Option<Vec<Digest>>,
-    /// The names that the volumes of a selective restore get.
+    /// The names that the restored volumes get.
     volumes: Vec<String>,
 }
 
@@ -79,6 +80,10 @@ impl Selection {
             let mut names = SortedMap::new();
             names.insert(volume.clone(), new_name.clone());
             selection.keep_volumes(&names, manifest)?;
+        } else {
+            let sections = manifest.sections.iter_mut();
+            let names = sections.filter_map(|it| it.kind.volume_name_mut().cloned());
+            selection.volumes = names.collect();
         }
         if options.is_local || options.volume.is_some() {
             selection.resources.retain(|_| false);
@@ -171,6 +176,31 @@ impl Selection {
         }
     }
 
+    /// Fails if a virtual machine may be using a volume. Only the volume's writer knows whether one does.
+    fn check_machines(
+        &self,
+        cx: &KernelContext,
+        options: &RestoreOptions,
+        storage: Option<&ObjectNode>,
+    ) -> Result {
+        let container_prefixes = storage_names("");
+        for name in &self.volumes {
+            let unused = cx.get::<Guests>().check_volume_unused(name);
+            unused.map_err(|it| format!("volume {name}: {}", it.text))?;
+            // The configuration tells whether a service runs, on whichever node.
+            let is_of_service = container_prefixes.iter().any(|it| name.starts_with(it));
+            if is_of_service && options.volume.is_none() {
+                continue;
+            }
+            let record = storage.and_then(|it| it.volumes().get(name).ok());
+            if record.is_some_and(|it| it.writer != cx.config.current().node()) {
+                let advice = "stop what uses it there, and run diststore attach here";
+                return Err(format!("volume {name} is attached to another node; {advice}").into());
+            }
+        }
+        Ok(())
+    }
+
     /// Fails if a volume is in use, or if a selective restore would replace something without `--force`.
     pub(super) fn check_conflicts(
         &self,
@@ -184,6 +214,9 @@ impl Selection {
                 return Err(format!("volume {name} is in use; {advice}").into());
             }
         }
+        if options.is_forced {
+            self.check_machines(cx, options, storage)?;
+        }
         if !options.is_selective() {
             return Ok(());
         }
@@ -194,12 +227,6 @@ impl Selection {
             let record = storage.and_then(|it| it.volumes().get(name).ok());
             if record.is_some() || local.iter().any(|it| it.name == *name) {
                 existing.push(format!("volume {name}"));
-            }
-            // Only the writer knows whether a virtual machine uses the volume.
-            let is_elsewhere = record.is_some_and(|it| it.writer != config.node());
-            if is_elsewhere && options.is_forced && options.volume.is_some() {
-                let advice = "restore it there, or see diststore attach";
-                return Err(format!("volume {name} is attached to another node; {advice}").into());
             }
         }
         for (key, _) in self.resources.iter() {

@@ -154,12 +154,26 @@ fn a_backup_on_s3_brings_back_a_cluster_that_lost_all_disks() {
     assert_eq!(redis(world, &[b"GET", b"long"])[8..70_008], noise[..70_000]);
 
     assert_fails(world, &restore, "add --force");
-    run(
+    run(world, 1, "backup create far");
+    assert_fails(
+        world,
+        "backup restore far --volume own",
+        "has the local volumes of node 2",
+    );
+    assert_fails(
+        world,
+        "backup restore far --force",
+        "shared is attached to another node",
+    );
+    let answer = run(
         world,
         0,
-        "diststore put notes/a other; storage keys put things a other; backup restore far --force",
+        "diststore put notes/a other; storage keys put things a other; diststore attach shared; backup restore far --force",
     );
+    assert_contains(&answer, "restored backup 4 (node 2");
+    assert_contains(&answer, "local volumes are from backup 3 (node 1");
     assert_eq!(run(world, 0, VIEW), before);
+    assert!(!world.exec(0, "storage keys get own a").has_succeeded);
 }
 
 #[test]
@@ -547,4 +561,42 @@ fn the_span_of_a_backup_follows_from_its_command() {
     let trace = operation.context.trace;
     let shown = run(world, 0, &format!("trace show {trace} --json"));
     assert_contains(&shown, &format!("follows={}", command.trace));
+}
+
+#[test]
+fn a_project_with_too_many_volumes_for_one_snapshot_is_backed_up() {
+    let machines = Settings::founding_nodes(&Segment::new(0), 3, "");
+    let world = &mut World::with_formatted_disks(machines, Duration::from_secs(2));
+    let program = programs::compile("hello").unwrap();
+    world.put_file(0, "hello.wasm", &program).unwrap();
+    run(
+        world,
+        0,
+        "diststore start --replicas 1; backup target add local backups",
+    );
+    for service in 0..11 {
+        let mut line =
+            format!("schedule run hello.wasm -d --replicas 0 --name shop-{service} --project shop");
+        for mount in ["a", "b", "c"] {
+            let name = format!("shop-{service}{mount}");
+            run(
+                world,
+                0,
+                &format!("storage create fs.{name} --type distributed --size 1M"),
+            );
+            line += &format!(" --volume {name}:/{mount}");
+        }
+        run(world, 0, &line);
+    }
+    assert_fails(
+        world,
+        "storage snapshot project:shop monday",
+        "at most 32 volumes",
+    );
+    let answer = run(world, 0, "backup create local");
+    assert_contains(&answer, "33 distributed volumes");
+    assert_contains(
+        &answer,
+        "project shop, whose volumes were not taken at one instant",
+    );
 }

@@ -233,7 +233,7 @@ impl Guests {
         self.is_changed = true;
     }
 
-    pub(super) fn check_volume_unused(&self, volume: &str) -> Result<(), Failure> {
+    pub(crate) fn check_volume_unused(&self, volume: &str) -> Result<(), Failure> {
         let mut on = self.all.iter().filter(|it| it.running().is_some());
         match on.find(|guest| guest.settings.volumes().any(|name| name == volume)) {
             Some(it) => Err(Failure::new(format_args!(
