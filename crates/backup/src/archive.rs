@@ -20,7 +20,7 @@ const CHUNK_BYTES_MIN: usize = if cfg!(test) { 1024 } else { 128 * 1024 };
 const CHUNK_BYTES_MAX: usize = 4 * CHUNK_BYTES_MIN;
 /// The IDs in an index chunk.
 const INDEX_IDS: usize = CHUNK_IDS_MAX / 2;
-const HEADER_BYTES: usize = size_of::<u32>();
+pub(crate) const HEADER_BYTES: usize = size_of::<u32>();
 const BLOCK_BYTES: usize = rayos_objects::chunk::BLOCK_BYTES;
 /// The most that one request to a volume can transfer.
 pub(crate) const EXTENT_BLOCKS: usize = 32;
@@ -52,7 +52,7 @@ pub enum ArchiveEntry {
     },
 }
 
-pub(crate) struct BlockChange {
+pub struct BlockChange {
     pub blocks: Range<u64>,
     /// `None` for a discard.
     pub data: Option<Vec<u8>>,
@@ -133,9 +133,7 @@ impl<'a, B: Backend> ArchiveWriter<'a, B> {
 
     /// Makes a section of all that was added since the last one.
     pub async fn end_section(&mut self, kind: SectionKind) -> Result {
-        if !self.chunk.is_empty() {
-            self.end_chunk().await?;
-        }
+        self.end_chunk().await?;
         if !self.index.is_empty() {
             self.end_index().await?;
         }
@@ -167,7 +165,7 @@ impl<'a, B: Backend> ArchiveWriter<'a, B> {
         if self.find_boundary(&bytes).is_some() {
             self.end_chunk().await?;
         }
-        self.chunk.extend((2 * bytes.len() as u32).to_le_bytes());
+        self.chunk.extend(entry_header(bytes.len()));
         self.chunk.extend(bytes);
         self.data_frame = None;
         self.next_block = None;
@@ -185,7 +183,7 @@ impl<'a, B: Backend> ArchiveWriter<'a, B> {
             let (head, rest) = data.split_at(boundary.unwrap_or(data.len()));
             self.chunk.extend_from_slice(head);
             let (header, body) = self.chunk[start..].split_at_mut(HEADER_BYTES);
-            header.copy_from_slice(&(2 * body.len() as u32 + 1).to_le_bytes());
+            header.copy_from_slice(&data_header(body.len()));
             if boundary.is_some() {
                 self.end_chunk().await?;
             }
@@ -195,7 +193,7 @@ impl<'a, B: Backend> ArchiveWriter<'a, B> {
     }
 
     /// Appends blocks of a volume. Those that hold only zeros are skipped, unless they may replace earlier data.
-    pub async fn write_blocks(&mut self, first: u64, data: &[u8]) -> Result {
+    pub(crate) async fn write_blocks(&mut self, first: u64, data: &[u8]) -> Result {
         let is_resumed = self.initial_bytes.is_some();
         let blocks = (first..).zip(data.chunks(BLOCK_BYTES));
         for (block, data) in blocks.filter(|it| is_resumed || it.1 != [0; BLOCK_BYTES]) {
@@ -218,15 +216,26 @@ impl<'a, B: Backend> ArchiveWriter<'a, B> {
         })
     }
 
-    async fn end_chunk(&mut self) -> Result {
-        if self.index.len() >= INDEX_IDS {
-            self.end_index().await?;
-        }
+    pub(crate) async fn end_chunk(&mut self) -> Result {
         let chunk = take(&mut self.chunk);
         self.data_frame = None;
         self.hash = 0;
-        self.section_bytes = self.section_bytes.saturating_add(chunk.len() as u64);
-        self.store(chunk).await.map(|id| self.index.push(id))
+        if chunk.is_empty() {
+            return Ok(());
+        }
+        let bytes = chunk.len();
+        let id = self.store(chunk).await?;
+        self.append_chunk(id, bytes).await
+    }
+
+    /// Appends a stored chunk to the section. The previous one must have ended.
+    pub(crate) async fn append_chunk(&mut self, id: ChunkId, bytes: usize) -> Result {
+        if self.index.len() >= INDEX_IDS {
+            self.end_index().await?;
+        }
+        self.section_bytes = self.section_bytes.saturating_add(bytes as u64);
+        self.index.push(id);
+        Ok(())
     }
 
     async fn end_index(&mut self) -> Result {
@@ -238,27 +247,36 @@ impl<'a, B: Backend> ArchiveWriter<'a, B> {
 
     async fn store(&mut self, chunk: Vec<u8>) -> Result<ChunkId> {
         let key = self.repository.key;
-        let repository = &mut *self.repository;
         let hash = move || (key.hash("chunk", &chunk), chunk);
-        let (id, chunk) = repository.backend.compute(hash).await?;
-        repository.refresh_lock().await?;
-        let is_unlisted = self.stored.len() >= CHUNK_IDS_MAX && self.stored.last() < Some(&id);
-        // A chunk of changes is almost always new, so asking for it would waste a request.
-        let is_stored = if is_unlisted && self.initial_bytes.is_none() {
-            repository.chunks(id - 1, 1).await?.contains(&id)
-        } else {
-            self.stored.contains(&id)
-        };
-        if !is_stored {
-            self.manifest.added_bytes += repository.write_chunk(id, chunk).await?;
+        let (id, chunk) = self.repository.backend.compute(hash).await?;
+        if !self.is_stored(id).await? {
+            self.manifest.added_bytes += self.repository.write_chunk(id, chunk).await?;
         }
         Ok(id)
+    }
+
+    pub(crate) async fn is_stored(&mut self, id: ChunkId) -> Result<bool> {
+        self.repository.refresh_lock().await?;
+        let is_unlisted = self.stored.len() >= CHUNK_IDS_MAX && self.stored.last() < Some(&id);
+        // A chunk of changes is almost always new, so asking for it would waste a request.
+        if is_unlisted && self.initial_bytes.is_none() {
+            return Ok(self.repository.chunks(id - 1, 1).await?.contains(&id));
+        }
+        Ok(self.stored.contains(&id))
     }
 
     /// Completes the backup, and returns its number.
     pub async fn finish(self) -> Result<(u64, Manifest)> {
         Ok((self.repository.commit(&self.manifest).await?, self.manifest))
     }
+}
+
+pub(crate) const fn entry_header(bytes: usize) -> [u8; HEADER_BYTES] {
+    (2 * bytes as u32).to_le_bytes()
+}
+
+pub(crate) const fn data_header(bytes: usize) -> [u8; HEADER_BYTES] {
+    (2 * bytes as u32 + 1).to_le_bytes()
 }
 
 /// Parses the first frame. Returns its entry, unless it holds data, and the length of its body.
@@ -340,7 +358,7 @@ impl<'a, B: Backend> ArchiveReader<'a, B> {
     }
 
     /// Reads the current volume's next blocks, and returns the number of the first.
-    pub async fn read_blocks(&mut self) -> Result<Option<(u64, Vec<u8>)>> {
+    async fn read_blocks(&mut self) -> Result<Option<(u64, Vec<u8>)>> {
         if !self.has_data().await? {
             let Some(ArchiveEntry::Extent(block)) = self.entry else {
                 return Ok(None);
@@ -354,7 +372,7 @@ impl<'a, B: Backend> ArchiveReader<'a, B> {
     }
 
     /// Reads the next record of a volume's log.
-    pub(crate) async fn next_change(&mut self) -> Result<Option<BlockChange>> {
+    pub async fn next_change(&mut self) -> Result<Option<BlockChange>> {
         if let Some((first, data)) = self.read_blocks().await? {
             if !data.len().is_multiple_of(BLOCK_BYTES) {
                 return Err("the backup has an incomplete block".into());

@@ -7,7 +7,7 @@
 //! ```text
 //! repository     empty; tells a wrong key from damage
 //! backups/N      the manifest of backup N, which names index chunks; those name the archive's chunks
-//! data/X/ID      a chunk, named by its keyed hash; X is the first digit
+//! data/X/ID      a chunk, named by a keyed hash of its bytes or its objects' metadata; X is the first digit
 //! locks/OWNER    when a writer last made progress
 //! ```
 //!
@@ -27,7 +27,7 @@ mod repository;
 mod tests;
 pub mod volumes;
 
-pub use archive::{ArchiveEntry, ArchiveReader, ArchiveWriter, parse_frame};
+pub use archive::{ArchiveEntry, ArchiveReader, ArchiveWriter, BlockChange, parse_frame};
 pub use keys::{KeyFile, RepositoryKey};
 pub use manifest::{DistributedVolume, LocalVolume, Manifest, Section, SectionKind};
 pub use repository::{Backend, Repository};

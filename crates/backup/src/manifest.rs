@@ -47,7 +47,7 @@ pub enum SectionKind {
     Configuration,
 }
 
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct LocalVolume {
     pub name: String,
     pub kind: String,
@@ -55,6 +55,10 @@ pub struct LocalVolume {
     pub tenant: Option<usize>,
     pub requests_per_s: Option<u64>,
     pub bytes_per_s: Option<u64>,
+    /// The pool's generation that was saved. It has a meaning only in the same boot and lineage.
+    pub generation: u64,
+    pub boot_id: u64,
+    pub lineage: [u64; 3],
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -90,6 +94,13 @@ impl Manifest {
 }
 
 impl Section {
+    pub const fn local_volume(&self) -> Option<&LocalVolume> {
+        match &self.kind {
+            SectionKind::LocalVolume(volume) => Some(volume),
+            _ => None,
+        }
+    }
+
     pub(crate) const fn distributed_volume(&self) -> Option<&DistributedVolume> {
         match &self.kind {
             SectionKind::DistributedVolume(volume) => Some(volume),

@@ -250,10 +250,15 @@ impl<B: Backend> Repository<B> {
         Ok(None)
     }
 
-    /// Returns the distributed volumes of the newest backup that lack no chunk, so that the next inherits no gap.
+    /// Returns the distributed volumes of the newest backup that lack no chunk.
     pub(crate) async fn intact_volumes(&mut self) -> Result<Vec<Section>> {
         let mut sections = self.newest().await.unwrap_or_default().sections;
         sections.retain(|it| it.distributed_volume().is_some());
+        self.keep_intact(sections).await
+    }
+
+    /// Drops the sections that lack a chunk, so that the next backup inherits no gap.
+    pub(crate) async fn keep_intact(&mut self, mut sections: Vec<Section>) -> Result<Vec<Section>> {
         let mut next = Some(0);
         while let Some(after) = next.filter(|_| !sections.is_empty()) {
             let (stored, last) = self.chunk_batch(after).await?;

@@ -298,9 +298,16 @@ impl Volume {
             snapshot: String::new(),
             unix_secs: 0,
         };
+        let kind = SectionKind::DistributedVolume(volume);
         let mut archive = now(ArchiveWriter::new(&mut repository, 1)).unwrap();
         assert_eq!(
-            now(save_changes(&*self, volume, base, &mut archive)),
+            now(save_changes(
+                &*self,
+                kind,
+                VOLUME_BLOCKS,
+                base,
+                &mut archive
+            )),
             Ok(Ok(()))
         );
         self.snapshots.push(self.current.clone());

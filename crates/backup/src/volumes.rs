@@ -1,4 +1,4 @@
-//! Saves distributed volumes from snapshots, and restores them.
+//! Saves volumes from snapshots, and restores distributed ones.
 //!
 //! A volume's section is a log of writes and discards. A backup appends what differs between its snapshot and that of
 //! the previous backup. It names all chunks of the log itself, so it needs no other backup.
@@ -32,7 +32,8 @@ const STAGING_PREFIX: &str = "restore:";
 /// The outer error is the repository's and ends the backup. The inner one concerns only one volume.
 type VolumeResult = Result<Result>;
 
-pub(crate) trait SnapshotSource {
+#[expect(async_fn_in_trait, reason = "the futures stay on one core")]
+pub trait SnapshotSource {
     /// Lists the first blocks that differ from the snapshot `base`, or from an empty volume.
     async fn changes(&self, base: Option<u64>, blocks: Range<u64>) -> Result<ChangeList>;
     async fn read(&self, blocks: Range<u64>) -> Result<Vec<u8>>;
@@ -59,21 +60,28 @@ impl SnapshotSource for ClusterSnapshot<'_> {
 }
 
 /// A volume's section in the previous backup, and the snapshot that it holds.
-pub(crate) struct IncrementalBase<'a> {
+pub struct IncrementalBase<'a> {
     pub section: &'a Section,
+    /// For a local volume, its generation.
     pub image: u64,
     /// What the volume holds now.
     pub used_bytes: u64,
 }
 
 impl IncrementalBase<'_> {
-    fn can_be_extended_to(&self, volume: &DistributedVolume) -> bool {
+    fn is_compact(&self) -> bool {
         let data_bytes = self.used_bytes.max(self.section.initial_bytes);
-        let is_compact = self.section.bytes / LOG_GROWTH_MAX <= data_bytes;
-        // A rollback can shrink a volume.
-        let saved = self.section.distributed_volume();
-        is_compact && saved.is_some_and(|it| it.bytes <= volume.bytes)
+        self.section.bytes / LOG_GROWTH_MAX <= data_bytes
     }
+}
+
+/// Returns the local volumes of this node's last backup that the next can build on.
+pub async fn previous_local(archive: &mut ArchiveWriter<'_, impl Backend>) -> Result<Vec<Section>> {
+    let Ok(Some((_, mut own))) = archive.repository.newest_of(archive.manifest.node).await else {
+        return Ok(Vec::new());
+    };
+    own.sections.retain(|it| it.local_volume().is_some());
+    archive.repository.keep_intact(own.sections).await
 }
 
 /// Returns the volumes, except those that are being restored.
@@ -198,21 +206,29 @@ async fn save_volume(
         snapshot: snapshot.name.clone(),
         unix_secs: archive.manifest.unix_secs,
     };
-    save_changes(&source, volume, base, archive).await
+    // A rollback can shrink a volume.
+    let saved = base.as_ref().and_then(|it| it.section.distributed_volume());
+    let has_shrunk = saved.is_some_and(|it| it.bytes > volume.bytes);
+    let base = base.filter(|_| !has_shrunk);
+    let block_count = volume.bytes / BLOCK_BYTES as u64;
+    let kind = SectionKind::DistributedVolume(volume);
+    save_changes(&source, kind, block_count, base, archive).await
 }
 
-pub(crate) async fn save_changes(
+/// Writes the section of a volume.
+pub async fn save_changes(
     source: &impl SnapshotSource,
-    volume: DistributedVolume,
+    kind: SectionKind,
+    block_count: u64,
     base: Option<IncrementalBase<'_>>,
     archive: &mut ArchiveWriter<'_, impl Backend>,
 ) -> VolumeResult {
-    let base = base.filter(|it| it.can_be_extended_to(&volume));
+    let base = base.filter(IncrementalBase::is_compact);
     if let Some(base) = &base {
         archive.resume_section(base.section).await?;
     }
     let base_image = base.map(|it| it.image);
-    let mut rest = 0..volume.bytes / BLOCK_BYTES as u64;
+    let mut rest = 0..block_count;
     while !rest.is_empty() {
         let changes = match source.changes(base_image, rest.clone()).await {
             Ok(changes) => changes,
@@ -234,7 +250,6 @@ pub(crate) async fn save_changes(
         }
         archive.repository.refresh_lock().await?;
     }
-    let kind = SectionKind::DistributedVolume(volume);
     archive.end_section(kind).await.map(Ok)
 }
 

@@ -842,6 +842,7 @@ impl BlockPool {
         row.latest_snapshot = id;
         let live = self.live_mut(slot);
         live.tree = tree;
+        live.replacements += 1;
         live.growth = TreeGrowth::starting_at(&saved);
         live.growth.blocks += tree.map_pages - saved.map_pages;
         self.put_row(JournalRow::Volume(slot, row));
@@ -894,6 +895,7 @@ impl BlockPool {
         self.put_row(JournalRow::VolumeDeleted(source));
         let live = self.live_mut(slot);
         live.tree = tree;
+        live.replacements += 1;
         live.growth = TreeGrowth {
             since: 0,
             blocks: tree.cap(u64::MAX).into(),

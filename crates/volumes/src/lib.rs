@@ -94,6 +94,7 @@ pub use mount::{MemberLocation, MemberLocations};
 pub use objects::{KeyListing, KeyOperation, VolumeKey};
 pub use owner::VolumeOwner;
 pub use page::{BLOCK_BYTES, BLOCK_SECTORS};
+pub use raw::RawVolume;
 pub use request::{VolumeCaller, VolumeCompletion, VolumeId, VolumeOperation, VolumeRequest};
 pub use row::{PoolOrigin, PoolRow, RowError, VolumeKind, VolumeLimits, VolumeName, is_valid_name};
 pub use scrub::{LostBlock, ScrubMode, ScrubProgress};

@@ -23,6 +23,8 @@ pub(crate) struct LiveVolume {
     /// The volume's map tree, including the changes of the open transaction.
     pub tree: BlockMapTree,
     pub growth: TreeGrowth,
+    /// How often a rollback or an import has replaced the tree since the mount.
+    pub replacements: u64,
     /// Whether data was lost; persisted in the volume's row.
     pub is_damaged: bool,
     /// The number of running requests.
@@ -89,6 +91,7 @@ impl LiveVolume {
             blocks: row.blocks,
             tree: row.tree,
             growth: TreeGrowth::starting_at(&row.tree),
+            replacements: 0,
             is_damaged: row.is_damaged,
             pending: 0,
             counters: VolumeCounters::default(),

@@ -5,8 +5,8 @@
 use crate::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use crate::objects::KEYED_BLOCKS;
 use crate::{
-    BLOCK_BYTES, ChangeBase, VolumeCaller, VolumeCompletion, VolumeError, VolumeId,
-    VolumeOperation, VolumeRequest, Volumes,
+    BLOCK_BYTES, VolumeCaller, VolumeCompletion, VolumeError, VolumeId, VolumeOperation,
+    VolumeRequest, Volumes,
 };
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -26,34 +26,44 @@ pub(crate) struct RawAccess {
 impl RawAccess {
     pub(crate) fn on_done(&mut self, VolumeCompletion { request, result }: VolumeCompletion) {
         if let (Some(reply), Some(buffer)) = (self.reply.take(), &request.data) {
-            let bytes = || buffer.bytes()[..request.blocks as usize * BLOCK_BYTES].into();
+            let is_discard = request.operation == VolumeOperation::Discard;
+            let blocks = if is_discard { 0 } else { request.blocks };
+            let bytes = || buffer.bytes()[..blocks as usize * BLOCK_BYTES].into();
             reply.send(result.map(|()| bytes()));
         }
         self.buffer = request.data;
     }
 }
 
+/// What a backup must know to list the changes of a volume.
+#[derive(Clone, Copy)]
+pub struct RawVolume {
+    pub id: VolumeId,
+    /// The number of addressable blocks.
+    pub blocks: u64,
+    pub data_bytes: u64,
+    /// No block was born later.
+    pub generation: u64,
+    /// Within one boot, births show all changes for as long as this stays the same. A rollback brings old births back,
+    /// and so does a mount from an outdated mirror.
+    pub lineage: [u64; 3],
+}
+
 impl Volumes {
-    /// Skips the holes at block `from`, and returns the range for one request; it is empty at the end of the volume.
-    ///
-    /// Fails with `Busy` while a page of the map is being read.
-    pub fn next_extent(&mut self, volume: VolumeId, from: u64) -> Result<Range<u64>, VolumeError> {
-        self.pool.check_ready()?;
-        let live = self.pool.live_of(volume).ok_or(VolumeError::NoVolume)?;
-        let end = if live.kind.has_keys() {
+    pub fn raw_volume(&self, id: VolumeId) -> Result<RawVolume, VolumeError> {
+        let live = self.pool.live_of(id).ok_or(VolumeError::NoVolume)?;
+        let blocks = if live.kind.has_keys() {
             KEYED_BLOCKS
         } else {
             live.blocks
         };
-        let mut rest = from..end;
-        let mut first = None;
-        while first.is_none() && !rest.is_empty() {
-            self.list_changes(volume, ChangeBase::Empty, &mut rest, &mut |extent, _| {
-                first.get_or_insert(extent.start);
-            })?;
-        }
-        let start = first.unwrap_or(end);
-        Ok(start..end.min(start + VOLUME_REQUEST_BLOCKS_MAX as u64))
+        Ok(RawVolume {
+            id,
+            blocks,
+            data_bytes: live.tree.data_blocks.saturating_mul(BLOCK_BYTES as u64),
+            generation: live.tree.root.birth,
+            lineage: [self.unmounts(), live.id.into(), live.replacements],
+        })
     }
 
     /// The last durable transaction. Every later write has a higher generation, even after a power cut.
@@ -68,7 +78,7 @@ impl Volumes {
         birth.min(self.durable_generation())
     }
 
-    /// Starts a read, a write of `data`, or a flush. The result is the contents of `blocks`.
+    /// Starts a read, a write of `data`, a discard or a flush. The result of a read is the contents of `blocks`.
     pub fn submit_raw(
         &mut self,
         (volume, blocks): (VolumeId, Range<u64>),

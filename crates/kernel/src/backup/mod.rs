@@ -183,6 +183,8 @@ pub struct Backups {
     /// The answer of the last operation.
     last: String,
     check_at: Instant,
+    /// A random number, drawn by the first backup of a local volume.
+    boot_id: Option<u64>,
 }
 
 fn unix_secs(cx: &KernelContext) -> u64 {

@@ -1,7 +1,7 @@
 //! Saves and restores this node's volumes, and their containers' directories.
 
-use super::Lookup;
 use super::backend::{Reader, Writer};
+use super::{Backups, Lookup};
 use crate::storage::Storage;
 use crate::storage::commands::files::access_file;
 use crate::subsystem::{KernelContext, TaskContext};
@@ -10,12 +10,14 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
 use core::ops::Range;
-use rayos_backup::{ArchiveEntry, LocalVolume, Result, SectionKind};
+use rayos_backup::volumes::{IncrementalBase, SnapshotSource, previous_local, save_changes};
+use rayos_backup::{ArchiveEntry, BlockChange, LocalVolume, Result, Section, SectionKind};
 use rayos_base::tenant::Tenant;
 use rayos_fat::files::{FileAction, listing};
+use rayos_objects::volume::ChangeList;
 use rayos_volumes::{
-    BLOCK_BYTES, VolumeChange, VolumeCommand, VolumeError, VolumeId, VolumeKind, VolumeLimits,
-    VolumeName, VolumeOperation, VolumeOwner,
+    ChangeBase, RawVolume, VolumeChange, VolumeCommand, VolumeError, VolumeId, VolumeKind,
+    VolumeLimits, VolumeName, VolumeOperation, VolumeOwner,
 };
 
 /// The copy through which a volume is read.
@@ -36,6 +38,7 @@ pub(super) fn list(cx: &KernelContext) -> Vec<LocalVolume> {
                 tenant: volume.tenant.map(|it| it.index()),
                 requests_per_s: volume.limits.requests_per_s,
                 bytes_per_s: volume.limits.bytes_per_s,
+                ..LocalVolume::default()
             }));
         });
     found
@@ -92,14 +95,12 @@ async fn delete_copy(task: &mut TaskContext) -> Result {
 pub(super) async fn save(task: &mut TaskContext, archive: &mut Writer<'_>) -> Result {
     // A cancelled backup leaves it behind. This also fails if the pool is not usable.
     delete_copy(task).await?;
+    let previous = previous_local(archive).await?;
     for volume in task.with(|cx, _| list(cx)) {
         let name = VolumeName::truncated(&volume.name);
-        let saved = save_blocks(task, name.clone(), archive).await;
+        let saved = save_blocks(task, volume, &previous, archive).await;
         let saved = saved.and(delete_copy(task).await);
         saved.map_err(|it| format!("volume {name}: {}", it.text))?;
-        archive
-            .end_section(SectionKind::LocalVolume(volume))
-            .await?;
     }
     let mut directories = task.with(|cx, _| Containers::volume_directories(cx));
     while let Some(directory) = directories.pop_first() {
@@ -130,36 +131,75 @@ pub(super) async fn save(task: &mut TaskContext, archive: &mut Writer<'_>) -> Re
     archive.end_section(SectionKind::Files).await
 }
 
+struct VolumeCopy {
+    task: TaskContext,
+    id: VolumeId,
+}
+
+impl SnapshotSource for VolumeCopy {
+    async fn changes(&self, base: Option<u64>, mut blocks: Range<u64>) -> Result<ChangeList> {
+        let base = base.map_or(ChangeBase::Empty, ChangeBase::Generation);
+        let mut changes = ChangeList::default();
+        let mut found = |extent, is_hole| changes.push(extent, is_hole);
+        retry_while_busy(&mut self.task.clone(), |it, _| {
+            it.volumes
+                .list_changes(self.id, base, &mut blocks, &mut found)
+        })
+        .await?;
+        changes.end = blocks.start;
+        Ok(changes)
+    }
+
+    async fn read(&self, blocks: Range<u64>) -> Result<Vec<u8>> {
+        let mut task = self.task.clone();
+        transfer(&mut task, (self.id, blocks), VolumeOperation::Read, &[]).await
+    }
+}
+
+fn find(task: &mut TaskContext, owner: VolumeOwner, name: &str) -> Result<RawVolume> {
+    task.with(|cx, _| {
+        let volumes = &cx.get::<Storage>().volumes;
+        let id = volumes.volume_named(owner, name)?;
+        Ok(volumes.raw_volume(id)?)
+    })
+}
+
 async fn save_blocks(
     task: &mut TaskContext,
-    volume: VolumeName,
+    mut volume: LocalVolume,
+    previous: &[Section],
     archive: &mut Writer<'_>,
 ) -> Result {
-    let name = VolumeName::truncated(COPY);
-    change(
-        task,
-        VolumeOwner::Backup,
-        VolumeChange::Copy {
-            volume,
-            name,
-            user: None,
-        },
-    )
-    .await?;
-    let id = task.with(|cx, _| {
-        cx.get::<Storage>()
-            .volumes
-            .volume_named(VolumeOwner::Backup, COPY)
-    })?;
-    let mut blocks = 0..0;
-    loop {
-        blocks = retry_while_busy(task, |it, _| it.volumes.next_extent(id, blocks.end)).await?;
-        if blocks.is_empty() {
-            return Ok(());
-        }
-        let data = transfer(task, (id, blocks.clone()), VolumeOperation::Read, &[]).await?;
-        archive.write_blocks(blocks.start, &data).await?;
-    }
+    volume.boot_id = task.with(|cx, _| {
+        let random = u64::from_le_bytes(cx.random_bytes());
+        *cx.get_mut::<Backups>().boot_id.get_or_insert(random)
+    });
+    // A rollback may come just before or after the copy. So the earlier lineage is saved, and the later one compared.
+    volume.lineage = find(task, VolumeOwner::Users, &volume.name)?.lineage;
+    let copying = VolumeChange::Copy {
+        volume: VolumeName::truncated(&volume.name),
+        name: VolumeName::truncated(COPY),
+        user: None,
+    };
+    change(task, VolumeOwner::Backup, copying).await?;
+    let lineage = find(task, VolumeOwner::Users, &volume.name)?.lineage;
+    let copy = find(task, VolumeOwner::Backup, COPY)?;
+    volume.generation = copy.generation;
+    let base = previous.iter().find_map(|section| {
+        let saved = section.local_volume()?;
+        let is_ancestor = saved.boot_id == volume.boot_id && saved.lineage == lineage;
+        is_ancestor.then_some(IncrementalBase {
+            section,
+            image: saved.generation,
+            used_bytes: copy.data_bytes,
+        })
+    });
+    let source = VolumeCopy {
+        task: task.clone(),
+        id: copy.id,
+    };
+    let kind = SectionKind::LocalVolume(volume);
+    save_changes(&source, kind, copy.blocks, base, archive).await?
 }
 
 /// Restores a volume, and replaces one of the same name if that is forced.
@@ -186,10 +226,15 @@ pub(super) async fn restore(
     };
     change(task, owner, creation).await?;
     let id = task.with(|cx, _| cx.get::<Storage>().volumes.volume_named(owner, &saved.name))?;
-    while let Some((first, data)) = archive.read_blocks().await? {
-        let blocks = first..first.saturating_add((data.len() / BLOCK_BYTES) as u64);
-        let write = VolumeOperation::Write { is_synced: false };
-        transfer(task, (id, blocks), write, &data).await?;
+    while let Some(BlockChange { blocks, data }) = archive.next_change().await? {
+        if blocks.is_empty() {
+            return Err("the backup has blocks outside a volume".into());
+        }
+        let operation = match data {
+            Some(_) => VolumeOperation::Write { is_synced: false },
+            None => VolumeOperation::Discard,
+        };
+        transfer(task, (id, blocks), operation, &data.unwrap_or_default()).await?;
     }
     transfer(task, (id, 0..0), VolumeOperation::Flush, &[]).await?;
     let volume = own();

@@ -103,6 +103,10 @@ impl SimDisk {
         self.boundaries
     }
 
+    pub const fn read_bytes(&self) -> u64 {
+        self.view.read_bytes
+    }
+
     /// Cuts the power once `mutation_count()` reaches `boundaries`. No request completes after that.
     pub const fn cut_power_after(&mut self, boundaries: u64) {
         self.cut_at = Some(boundaries);

@@ -600,3 +600,93 @@ fn a_project_with_too_many_volumes_for_one_snapshot_is_backed_up() {
         "project shop, whose volumes were not taken at one instant",
     );
 }
+
+/// Starts S3 on the machine `server`, whose address ends with `server + 1`, and makes it the target `far` of `client`.
+fn add_s3_target(world: &mut World, client: usize, server: usize) {
+    let keys = run(
+        world,
+        server,
+        "diststore start --replicas 1; diststore put vault/a b; diststore keys create backup",
+    );
+    world.put_file(client, "keys", keys.as_bytes()).unwrap();
+    let url = format!("http://10.77.0.{}:9000/vault/prod", server + 1);
+    run(
+        world,
+        client,
+        &format!("backup target add far {url} --credentials keys"),
+    );
+}
+
+fn bytes_read_by_backup(world: &mut World, node: usize) -> u64 {
+    let before = world.machine(node).disks[0].read_bytes();
+    run(world, node, "backup create far");
+    world.machine(node).disks[0].read_bytes() - before
+}
+
+#[test]
+fn a_second_backup_reads_from_the_disk_only_what_has_changed() {
+    const BYTES: u64 = 2 << 20;
+    let lan = Segment::new(0);
+    let machines = [1, 2].map(|it| lan_node(&lan, it, DiskSettings::ssd(64), ""));
+    let world = &mut World::with_formatted_disks(machines.into(), SECOND);
+    add_s3_target(world, 0, 1);
+    add_s3_target(world, 1, 0);
+    let mut noise = vec![0; BYTES as usize];
+    Prng::new(1).fill(&mut noise);
+    world.put_file(0, "image", &noise).unwrap();
+    run(
+        world,
+        0,
+        "storage create db --type distributed --size 2M; vm import image db; vm import image disk",
+    );
+    assert!(bytes_read_by_backup(world, 0) >= 2 * BYTES);
+    // One block in a hundred.
+    for kib in (200..2048).step_by(400) {
+        run(
+            world,
+            0,
+            &format!("storage write db {kib}K new; storage write disk {kib}K new"),
+        );
+    }
+    let read = bytes_read_by_backup(world, 0);
+    assert!(read <= 2 * BYTES / 20, "{read}");
+    assert_eq!(ids(world, "far | where added_bytes>100000"), [1]);
+
+    // The files of those backups are the other machine's objects, small and large.
+    assert!(bytes_read_by_backup(world, 1) >= BYTES);
+    let read = bytes_read_by_backup(world, 1);
+    assert!(read <= BYTES / 20, "{read}");
+    run(world, 1, "diststore put vault/a c; backup create far");
+    let listed = run(world, 1, "diststore list");
+    let changed = run(world, 1, "diststore get vault/a");
+    for path in listed
+        .split_whitespace()
+        .filter(|it| it.starts_with("vault/"))
+    {
+        run(world, 1, &format!("diststore delete {path}"));
+    }
+    run(world, 1, "backup restore far");
+    assert_eq!(run(world, 1, "diststore get vault/a"), changed);
+    run(world, 0, "backup verify far");
+}
+
+#[test]
+fn the_changes_of_a_local_volume_include_deletions_and_rollbacks() {
+    let world = &mut single();
+    run(
+        world,
+        0,
+        "storage create things --type object --size 1M; storage keys put things a first; storage snapshot things monday; \
+        backup create local; storage keys delete things a; storage keys put things b second; \
+        backup create local; backup restore local --volume things --as changed",
+    );
+    assert_contains(&run(world, 0, "storage keys get changed b"), "second");
+    assert!(!world.exec(0, "storage keys get changed a").has_succeeded);
+    run(
+        world,
+        0,
+        "storage restore things monday; backup create local; backup restore local --volume things --as old",
+    );
+    assert_contains(&run(world, 0, "storage keys get old a"), "first");
+    assert!(!world.exec(0, "storage keys get old b").has_succeeded);
+}
