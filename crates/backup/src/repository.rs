@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_base::sorted::SortedSet;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 pub(crate) const CHUNK_IDS_MAX: usize = if cfg!(test) { 8 } else { 32_768 };
 const MARKER: &str = "repository";
@@ -40,12 +41,20 @@ pub trait Backend {
     fn unix_secs(&mut self) -> u64;
 }
 
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct LockFile {
+    written_secs: u64,
+    /// Whether the writer commits or prunes. Until then it only adds chunks, which harms no other writer.
+    is_exclusive: bool,
+}
+
 pub struct Repository<B> {
     pub(crate) backend: B,
     pub(crate) key: RepositoryKey,
     has_marker: bool,
-    /// The file of the lock that is held, and when it was written.
-    lock: Option<(String, u64)>,
+    /// The name and the contents of the lock that is held.
+    lock: Option<(String, LockFile)>,
+    has_other_writer: bool,
 }
 
 pub(crate) fn chunk_name(id: ChunkId) -> String {
@@ -73,6 +82,7 @@ impl<B: Backend> Repository<B> {
             key,
             has_marker,
             lock: None,
+            has_other_writer: false,
         })
     }
 
@@ -114,47 +124,78 @@ impl<B: Backend> Repository<B> {
     /// Keeps other writers out, whose pruning would remove the chunks of an unfinished backup.
     ///
     /// `owner` must survive a reboot, so that a writer takes over its own lock after a power cut.
-    pub async fn lock(&mut self, owner: &str) -> Result {
-        let now = self.write_lock(format!("locks/{owner}")).await?;
-        let owners = self.backend.list("locks", "").await?.0;
-        for other in owners.iter().filter(|it| *it != owner) {
-            let name = format!("locks/{other}");
-            if now.abs_diff(self.read_value(&name).await?) < LOCK_STALE_SECS {
-                return Err(format!(
-                    "another node has locked the backups ({name}); try again later"
-                )
-                .into());
-            }
-            self.backend.remove(&name).await?;
-        }
+    ///
+    /// A writer for which `is_down` holds is not waited for. It may only be cut off, so its lock still protects all chunks.
+    pub async fn lock(&mut self, owner: &str, is_down: &dyn Fn(&str) -> bool) -> Result {
+        self.write_lock(format!("locks/{owner}"), false).await?;
+        self.check_other_locks(is_down).await?;
         if !self.has_marker {
             self.write(MARKER, Vec::new()).await?;
         }
         Ok(())
     }
 
-    async fn write_lock(&mut self, name: String) -> Result<u64> {
-        let now = self.backend.unix_secs();
-        self.write(&name, postcard::to_allocvec(&now)?).await?;
-        self.lock = Some((name, now));
-        Ok(now)
+    /// Whether another writer's lock keeps `prune` from removing chunks.
+    pub const fn has_other_writer(&self) -> bool {
+        self.has_other_writer
+    }
+
+    /// Each writer writes its lock before it reads the others, so of two that conflict, at least one fails.
+    async fn check_other_locks(&mut self, may_share: &dyn Fn(&str) -> bool) -> Result {
+        self.has_other_writer = false;
+        let owners = self.backend.list("locks", "").await?.0;
+        for owner in &owners {
+            let name = format!("locks/{owner}");
+            if self.lock.as_ref().is_some_and(|it| it.0 == name) {
+                continue;
+            }
+            let other: LockFile = self.read_value(&name).await?;
+            if self.backend.unix_secs().abs_diff(other.written_secs) >= LOCK_STALE_SECS {
+                self.backend.remove(&name).await?;
+            } else if other.is_exclusive || !may_share(owner) {
+                return Err(format!(
+                    "another node has locked the backups ({name}); try again later"
+                )
+                .into());
+            } else {
+                self.has_other_writer = true;
+            }
+        }
+        Ok(())
+    }
+
+    async fn write_lock(&mut self, name: String, is_exclusive: bool) -> Result {
+        let file = LockFile {
+            written_secs: self.backend.unix_secs(),
+            is_exclusive,
+        };
+        self.write(&name, postcard::to_allocvec(&file)?).await?;
+        self.lock = Some((name, file));
+        Ok(())
     }
 
     /// Fails if another writer has removed the lock as stale.
-    async fn confirm_lock(&mut self) -> Result {
+    async fn confirm_lock(&mut self, is_exclusive: bool) -> Result {
         match self.lock.clone() {
             Some((name, _)) if self.backend.get(&name).await?.is_some() => {
-                self.write_lock(name).await.map(drop)
+                self.write_lock(name, is_exclusive).await
             }
             _ => Err("another node has taken over the lock; try again".into()),
         }
     }
 
+    /// Keeps all other writers from starting, committing and pruning.
+    async fn upgrade_lock(&mut self) -> Result {
+        self.confirm_lock(true).await?;
+        self.check_other_locks(&|_| true).await
+    }
+
     pub(crate) async fn refresh_lock(&mut self) -> Result {
-        match self.lock {
-            Some((_, at)) if self.backend.unix_secs().abs_diff(at) < LOCK_REFRESH_SECS => Ok(()),
-            _ => self.confirm_lock().await,
+        let file = self.lock.as_ref().ok_or("the backups are not locked")?.1;
+        if self.backend.unix_secs().abs_diff(file.written_secs) < LOCK_REFRESH_SECS {
+            return Ok(());
         }
+        self.confirm_lock(file.is_exclusive).await
     }
 
     pub async fn unlock(&mut self) {
@@ -282,11 +323,11 @@ impl<B: Backend> Repository<B> {
 
     pub(crate) async fn commit(&mut self, manifest: &Manifest) -> Result<u64> {
         self.backend.flush().await?;
+        self.upgrade_lock().await?;
         let newest = self.backups().await?.first().copied().unwrap_or(0);
         let number = newest
             .checked_add(1)
             .ok_or("the backup numbers at this location are exhausted; use another location")?;
-        self.confirm_lock().await?;
         let name = format!("backups/{number}");
         self.write(&name, postcard::to_allocvec(manifest)?).await?;
         Ok(number)
@@ -294,8 +335,9 @@ impl<B: Backend> Repository<B> {
 
     /// Removes all but the newest `keep` backups of `node`, and then all unused chunks. Returns the backups removed.
     ///
-    /// No chunk is removed while a manifest or an index is unreadable.
+    /// No chunk is removed while a manifest or an index is unreadable, or while another writer has a lock.
     pub async fn prune(&mut self, node: u8, keep: usize) -> Result<usize> {
+        self.upgrade_lock().await?;
         let mut kept = Vec::new();
         let mut own_count = 0_usize;
         for number in self.backups().await? {
@@ -308,7 +350,7 @@ impl<B: Backend> Repository<B> {
                 kept.push(number)
             }
         }
-        let mut next = Some(0);
+        let mut next = (!self.has_other_writer).then_some(0);
         while let Some(after) = next {
             let (mut unused, last) = self.chunk_batch(after).await?;
             next = last;

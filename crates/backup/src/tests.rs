@@ -98,7 +98,7 @@ impl Memory {
     /// Writes a backup, and removes the node's older ones.
     fn back_up(&self, node: u8, data: &[u8]) -> Result<Manifest> {
         let mut repository = self.open()?;
-        now(repository.lock("own"))?;
+        now(repository.lock("own", &|_| false))?;
         let mut archive = now(ArchiveWriter::new(&mut repository, node))?;
         now(archive.add(ArchiveEntry::Store))?;
         data.chunks(700).try_for_each(|it| now(archive.write(it)))?;
@@ -203,13 +203,36 @@ fn retention_spares_the_backups_of_other_nodes() {
 fn a_writer_whose_lock_went_stale_cannot_complete_its_backup() {
     let memory = Memory::default();
     let mut slow = memory.open().unwrap();
-    now(slow.lock("slow")).unwrap();
+    now(slow.lock("slow", &|_| false)).unwrap();
     let mut archive = now(ArchiveWriter::new(&mut slow, 2)).unwrap();
     now(archive.write(&noise(1, 10_000))).unwrap();
     assert!(memory.back_up(1, b"a").is_err());
     memory.secs.set(3600);
     memory.back_up(1, b"a").unwrap();
     assert!(now(archive.finish()).is_err());
+}
+
+#[test]
+fn a_writer_that_only_seems_down_delays_no_backup_and_loses_no_chunk() {
+    let memory = Memory::default();
+    let data = noise(1, 10_000);
+    let mut cut_off = memory.open().unwrap();
+    now(cut_off.lock("cut-off", &|_| true)).unwrap();
+    let mut archive = now(ArchiveWriter::new(&mut cut_off, 2)).unwrap();
+    now(archive.add(ArchiveEntry::Store)).unwrap();
+    now(archive.write(&data)).unwrap();
+    now(archive.end_section(SectionKind::ClusterData)).unwrap();
+
+    let mut stand_in = memory.open().unwrap();
+    now(stand_in.lock("own", &|_| true)).unwrap();
+    assert_eq!(now(stand_in.commit(&Manifest::default())), Ok(1));
+    now(stand_in.prune(1, 1)).unwrap();
+    now(stand_in.unlock());
+
+    now(archive.finish()).unwrap();
+    assert_eq!(memory.read(2), Ok(data));
+    // From its commit on, it may be pruning.
+    assert!(now(stand_in.lock("own", &|_| true)).is_err());
 }
 
 #[test]
@@ -282,7 +305,7 @@ impl Volume {
     fn back_up(&mut self) -> Manifest {
         self.read_blocks.set(0);
         let mut repository = self.memory.open().unwrap();
-        now(repository.lock("own")).unwrap();
+        now(repository.lock("own", &|_| false)).unwrap();
         let previous = now(repository.intact_volumes()).unwrap();
         let base = previous.first().map(|section| IncrementalBase {
             section,
@@ -362,7 +385,7 @@ fn every_backup_of_a_volume_survives_the_pruning_of_any_other() {
             .borrow_mut()
             .remove(&format!("backups/{removed}"));
         let mut repository = memory.open().unwrap();
-        now(repository.lock("own")).unwrap();
+        now(repository.lock("own", &|_| false)).unwrap();
         now(repository.prune(1, 4)).unwrap();
         for number in (1..=4).filter(|it| *it != removed) {
             volume.assert_restorable(&memory, number);

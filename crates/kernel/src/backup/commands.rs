@@ -214,7 +214,10 @@ fn prune(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         "pruning",
         BackupOptions::default(),
         async move |mut task, _| {
-            operations::change_and_prune(&mut task, &name, &target, keys, async |_, _| {
+            operations::change_and_prune(&mut task, &name, &target, keys, async |_, it| {
+                if it.has_other_writer() {
+                    return Err("another node has locked the backups; try again later".into());
+                }
                 Ok("removed unused data".into())
             })
             .await

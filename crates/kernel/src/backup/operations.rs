@@ -3,6 +3,7 @@
 use super::backend::{self, Reader, TargetBackend, Writer};
 use super::selection::{RestoreOptions, Selection};
 use super::{BackupTarget, Lookup, is_abandoned, unix_secs, volumes};
+use crate::cluster::Cluster;
 use crate::cluster::kv::backup as store;
 use crate::cluster::objects::{self, ObjectStore, catalog_of};
 use crate::security::users::{describe_revived, exclude_revoked};
@@ -64,8 +65,17 @@ pub(super) async fn change_and_prune(
     let node = task.with(|cx, _| cx.config.current().node());
     let pool = task.with(|cx, _| cx.get::<Storage>().volumes.pool_id().unwrap_or(0));
     let series = target.snapshot_series(name, node);
+    // Nodes that are up take turns, because each would delete the other's snapshots as leftovers.
+    let peers = task.with(|cx, _| cx.get::<Cluster>().joined_nodes());
+    let is_down = |owner: &str| {
+        !peers
+            .iter()
+            .any(|it| owner.starts_with(&format!("node{it}-")))
+    };
     let locked = async {
-        repository.lock(&format!("node{node}-{pool:x}")).await?;
+        repository
+            .lock(&format!("node{node}-{pool:x}"), &is_down)
+            .await?;
         // A leftover that stays must not prevent a backup. The next one tries again.
         let _ = delete_leftovers(task, &mut repository, &series).await;
         let answer = work(task, &mut repository).await;

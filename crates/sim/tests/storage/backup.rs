@@ -690,3 +690,24 @@ fn the_changes_of_a_local_volume_include_deletions_and_rollbacks() {
     assert_contains(&run(world, 0, "storage keys get old a"), "first");
     assert!(!world.exec(0, "storage keys get old b").has_succeeded);
 }
+
+#[test]
+fn the_lock_of_a_dead_node_delays_only_pruning() {
+    let lan = Segment::new(0);
+    let mut machines = Settings::founding_nodes(&lan, 3, "");
+    machines.push(lan_node(&lan, 4, DiskSettings::ssd(64), ""));
+    let world = &mut World::with_formatted_disks(machines, Duration::from_secs(2));
+    add_s3_target(world, 0, 3);
+    run(
+        world,
+        0,
+        "diststore start; storage create db --type distributed --size 1M",
+    );
+    world.feed(1, b"backup create far\n");
+    assert!(world.run_until(Duration::from_secs(5), |it| snapshot_count(it, "db") == 1));
+    world.crash(1);
+    world.run_for(Duration::from_secs(20));
+    let answer = world.try_exec(0, "backup create far", Duration::from_secs(60));
+    assert_contains(&answer.unwrap().text, "created backup 1");
+    assert_fails(world, "backup prune far", "another node has locked");
+}
