@@ -18,15 +18,15 @@ use core::cell::RefCell;
 use core::marker::PhantomData;
 
 /// Less than this is computed directly: a job costs a copy and a tick.
-const BATCH_BYTES_MIN: usize = 48 << 10;
+const BATCH_BYTES_MIN: usize = 12 << 10;
 /// The spare heap that each batch needs, which is several times its input and output.
 const SPARE_BYTES_PER_BATCH: usize = 1 << 20;
-const BATCHES_PER_CORE: usize = 8;
-const BATCHES_MAX: usize = JOBS_MAX / 4;
+const BATCHES_PER_CORE: usize = 16;
+const BATCHES_MAX: usize = JOBS_MAX / 2;
 /// All batches go back to their owners once one has been the oldest for this long.
-const TIMEOUT: Duration = Duration::from_millis(10);
+const TIMEOUT: Duration = Duration::from_millis(50);
 /// How long no batch is accepted after a timeout.
-const BACKOFF: Duration = Duration::from_millis(100);
+const BACKOFF: Duration = Duration::from_millis(500);
 /// Above the slices of containers and guests.
 const PRIORITY: u8 = 3;
 

@@ -6,8 +6,8 @@ use super::power_cuts::PowerCutter;
 use super::{Rig, name};
 use core::ops::Range;
 use rayos_base::crc32c::crc32c;
-use rayos_block::IoPriority;
 use rayos_base::subject::UserId;
+use rayos_block::IoPriority;
 use std::vec::Vec;
 
 #[test]
