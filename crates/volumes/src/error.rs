@@ -125,6 +125,8 @@ pub struct VolumeDamage {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DamageKind {
     Data,
+    /// The disk returns what `VolumeCaller::ReplicaPoison` wrote, so the pool has lost nothing.
+    Poisoned,
     Unreadable(IoError),
     Map(PageError),
 }
@@ -175,6 +177,7 @@ impl fmt::Display for VolumeDamage {
                 f,
                 "block {block} is damaged (disk{disk}, sector {sector}): checksum mismatch; restore a snapshot"
             ),
+            DamageKind::Poisoned => write!(f, "block {block} was lost on another node"),
             DamageKind::Unreadable(error) => {
                 write!(f, "block {block} cannot be read (disk{disk}): {error}")
             }

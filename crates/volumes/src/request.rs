@@ -44,7 +44,7 @@ pub enum VolumeCaller {
     Replica,
     /// The same, for a write that must succeed in a full pool. It may use half of the reserve for map pages.
     ReplicaReserve,
-    /// Like `Replica`, for a write that gets wrong checksums, so that its blocks fail to read.
+    /// Like `Replica`, for a write that gets inverted checksums, so that its blocks fail to read.
     ReplicaPoison,
     /// A backup or restore, which copies keyed volumes block by block, too.
     Backup,

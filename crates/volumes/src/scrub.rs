@@ -679,6 +679,7 @@ impl ScrubRun {
             return;
         }
         let damage = completed.verify(job.pointer.crc).err();
+        let damage = damage.filter(|it| *it != DamageKind::Poisoned);
         match (job.stage, damage) {
             (ScrubJobStage::Checking(member), None) => {
                 pool.bounce_buffers.extend(completed.buffer);

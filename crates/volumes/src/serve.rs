@@ -844,7 +844,9 @@ impl RunningRequest {
 
     /// Records data loss and fails the request.
     pub(crate) fn on_damage(&mut self, pool: &mut BlockPool, damage: VolumeDamage) -> RequestStep {
-        pool.record_damage(self.request.volume.slot, damage);
+        if damage.kind != DamageKind::Poisoned {
+            pool.record_damage(self.request.volume.slot, damage);
+        }
         self.abort(pool, VolumeError::Damaged { damage })
     }
 }

@@ -393,7 +393,12 @@ impl CompletedTransfer {
     pub(crate) fn verify(&self, crc: u32) -> Result<&[u8], DamageKind> {
         self.result.map_err(DamageKind::Unreadable)?;
         let block = self.buffer.as_ref().map(|it| &it.bytes()[..BLOCK_BYTES]);
-        block.filter(|it| crc32c(it) == crc).ok_or(DamageKind::Data)
+        let block = block.ok_or(DamageKind::Data)?;
+        match crc32c(block) ^ crc {
+            0 => Ok(block),
+            u32::MAX => Err(DamageKind::Poisoned),
+            _ => Err(DamageKind::Data),
+        }
     }
 
     /// Returns the members that failed the read before another member served it.

@@ -422,3 +422,26 @@ fn a_recheck_gives_way_to_a_scrub_and_clears_no_damage() {
     }
     assert_eq!(rig.volumes.view().scrubbed.map(|it| it.lost), Some(1));
 }
+
+#[test]
+fn a_poisoned_block_fails_to_read_but_is_mirrored_and_scrubbed_like_any_other() {
+    let mut rig = populated(2);
+    rig.disks.images[1].is_gone = true;
+    rig.caller = VolumeCaller::ReplicaPoison;
+    let data = rig.buffer();
+    let write = VolumeOperation::Write { is_synced: true };
+    assert!(rig.submit("db", write, 500, 1, Some(data)).is_ok());
+    let done = rig.run_until(|it| it.distributed.replica_done.pop());
+    rig.data.extend(done.request.data);
+    rig.caller = VolumeCaller::Kernel;
+    rig.run_until_idle();
+    rig.disks.images[1].is_gone = false;
+    let mut rig = rig.cut();
+    rig.run_until_idle();
+    assert_eq!(rig.volumes.pool.members.state(1), MemberState::Healthy);
+    let read = rig.read("db", 500, 1);
+    assert!(matches!(read, Err(VolumeError::Damaged { .. })));
+    assert_eq!(problem_count(&rig), 0);
+    let progress = scrub(&mut rig);
+    assert_eq!((progress.lost, progress.repaired), (0, 0));
+}
