@@ -507,3 +507,17 @@ fn an_emptied_volume_is_not_taken_for_an_older_copy() {
     reboot(&mut sim, 0..2);
     assert_eq!(read(&mut sim, 0, id), Ok(0));
 }
+
+#[test]
+fn a_full_replica_of_a_busy_volume_gives_up_its_clone() {
+    let (mut sim, id) = sim_with_volume(3);
+    fill(&mut sim, id, 1..2, 1).unwrap();
+    settle(&mut sim);
+    sim.hosts[2].is_full = true;
+    for image_count in [2, 1] {
+        assert!((0..SETTLE_MILLIS).any(|_| {
+            write(&mut sim, 0, id, 7).unwrap();
+            sim.hosts[2].pool.images.len() == image_count
+        }));
+    }
+}

@@ -303,14 +303,18 @@ impl Session {
             .sort_unstable_by_key(|it| self.distance(it));
         drop(paused);
         let copied = self.copy_head(link, queries).await;
-        if copied == Err(ObjectStoreError::Full) {
+        // A busy writer finds the pool full before the copy does.
+        let has_refused_write = self.state().full_target == Some(link.token);
+        if has_refused_write || copied == Err(ObjectStoreError::Full) {
             // The discards that the replica has missed may make room for the next attempt.
-            self.walk(head, &queries[..1], WalkAction::TrimOn(link))
-                .await?;
+            let _ = self
+                .walk(head, &queries[..1], WalkAction::TrimOn(link))
+                .await;
             if !self.record()?.has_head_on(link.member) {
                 // A first copy that does not fit must give its space back.
                 self.on_bad_image(link, head);
             }
+            return Err(ObjectStoreError::Full);
         }
         copied?;
         self.checkpoint(Some(link)).await

@@ -49,6 +49,8 @@ pub(super) struct SessionState {
     pub phase: SessionPhase,
     /// In the order in which reads try them.
     pub links: Vec<Link>,
+    /// The last link that had no room for a write while it was catching up.
+    pub full_target: Option<SessionToken>,
     /// Counts the changes of who is in sync.
     pub version: u64,
     /// The version that the catalog has.
@@ -234,6 +236,10 @@ impl Session {
             match response {
                 Ok(reply) => replies.push((link, reply)),
                 Err(VolumeFault::Full) if link.is_in_sync => full.push(link),
+                Err(VolumeFault::Full) => {
+                    self.state().full_target = Some(link.token);
+                    self.evict(link);
+                }
                 Err(_) => self.evict(link),
             }
         }
