@@ -439,7 +439,8 @@ fn the_first_copy_resumes_after_a_power_cut() {
     sim.boot(2);
     assert!(sim.run_until(60, |sim| {
         let record = sim.node(0).volumes().get("disk").unwrap();
-        !record.resyncs.is_empty()
+        let percent = record.resync_percent(&sim.node(0).map());
+        percent.is_some_and(|it| it < 100)
     }));
     // The replica misses changes both in the part that it has, and beyond.
     fill(&mut sim, id, BLOCKS..BLOCKS + 1, 2).unwrap();

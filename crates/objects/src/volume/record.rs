@@ -1,5 +1,6 @@
 //! A volume's record in the catalog.
 
+use crate::chunk::BLOCK_BYTES;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
 use crate::map::{Consistency, PlacementMap, ShardMember};
 use alloc::string::String;
@@ -127,6 +128,17 @@ impl VolumeRecord {
         let mut nodes: Vec<_> = self.in_sync().map(|it| it.node).collect();
         nodes.sort_unstable();
         nodes
+    }
+
+    /// How far into the volume the slowest resync has come. `None` until one has saved its progress.
+    pub fn resync_percent(&self, map: &PlacementMap) -> Option<u64> {
+        if self.is_settled(map) {
+            return Some(100);
+        }
+        let resyncs = self.placement(map).filter_map(|it| self.resyncs.get(&it));
+        let end = resyncs.map(|it| it.end).min()?;
+        let blocks = self.bytes / BLOCK_BYTES as u64;
+        (100 * end.min(blocks)).checked_div(blocks)
     }
 
     pub fn has_replica_on(&self, node: u8) -> bool {

@@ -12,7 +12,7 @@ use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use rayos_base::report::Report;
+use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
 use rayos_objects::catalog::{self, CatalogSwap, MAP_FIELD, decode, encode};
 use rayos_objects::chunk::CHUNK_COUNT;
@@ -172,15 +172,16 @@ fn shards(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 
 fn volumes(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let node = node(cx)?;
-    let columns =
-        columns![name size_bytes used_bytes health in_sync snapshots consistency attached_to];
+    let columns = columns![name size_bytes used_bytes health in_sync resync_ratio snapshots consistency attached_to];
     let mut table = report.table("volumes", columns);
     for (name, volume) in node.volumes().list().iter() {
         let health = node.volumes().health(volume);
         let in_sync = Vec::from_iter(volume.in_sync_nodes().iter().map(u8::to_string));
+        let percent = volume.resync_percent(&node.map());
+        let resync = percent.map(|of| Value::Ratio { of, to: 100 });
         table.row(cells! {
             name.as_str(), volume.bytes, volume.used_bytes, health.name(), in_sync.join(",").as_str(),
-            volume.snapshots.len(), volume.consistency.name(), volume.writer
+            resync, volume.snapshots.len(), volume.consistency.name(), volume.writer
         });
     }
     Ok(())
