@@ -41,6 +41,7 @@ pub struct RawVolume {
     pub id: VolumeId,
     /// The number of addressable blocks.
     pub blocks: u64,
+    pub size_bytes: u64,
     pub data_bytes: u64,
     /// No block was born later.
     pub generation: u64,
@@ -60,6 +61,7 @@ impl Volumes {
         Ok(RawVolume {
             id,
             blocks,
+            size_bytes: live.blocks * BLOCK_BYTES as u64,
             data_bytes: live.tree.data_blocks.saturating_mul(BLOCK_BYTES as u64),
             generation: live.tree.root.birth,
             lineage: [self.unmounts(), live.id.into(), live.replacements],

@@ -185,6 +185,8 @@ async fn save_blocks(
     let lineage = find(task, VolumeOwner::Users, &volume.name)?.lineage;
     let copy = find(task, VolumeOwner::Backup, COPY)?;
     volume.generation = copy.generation;
+    // It may have grown since it was listed.
+    volume.bytes = copy.size_bytes;
     let base = previous.iter().find_map(|section| {
         let saved = section.local_volume()?;
         let is_ancestor = saved.boot_id == volume.boot_id && saved.lineage == lineage;

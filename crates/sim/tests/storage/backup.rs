@@ -7,10 +7,12 @@ use rayos_base::prng::Prng;
 use rayos_base::time::Duration;
 use rayos_kernel::cluster::kv::Database;
 use rayos_kernel::registry::Lookup;
+use rayos_kernel::storage::Storage;
 use rayos_kernel::subsystem::ConfigChange;
 use rayos_redis::resp::encode_request;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, SimDisk, World, programs};
+use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -689,6 +691,36 @@ fn the_changes_of_a_local_volume_include_deletions_and_rollbacks() {
     );
     assert_contains(&run(world, 0, "storage keys get old a"), "first");
     assert!(!world.exec(0, "storage keys get old b").has_succeeded);
+}
+
+#[test]
+fn a_local_volume_that_grows_during_a_backup_is_saved_with_its_new_size() {
+    let world = &mut single();
+    run(
+        world,
+        0,
+        "storage create first --size 1M; storage write first 0 data; storage create second --size 1M",
+    );
+    world.feed(0, b"backup create local\n");
+    assert!(world.run_until(Duration::from_secs(5), |it| {
+        let volumes = &it.kernel(0).cx().get::<Storage>().volumes;
+        volumes
+            .volume_named(VolumeOwner::Backup, "rayos.backup.clone")
+            .is_ok()
+    }));
+    let grow = VolumeChange::Grow {
+        volume: VolumeName::truncated("second"),
+        bytes: 2 << 20,
+        user: None,
+    };
+    let volumes = &mut world.kernel(0).cx().get_mut::<Storage>().volumes;
+    volumes.submit_change(VolumeOwner::Users, grow).unwrap();
+    world.run_for(Duration::from_secs(5));
+    run(
+        world,
+        0,
+        "backup restore local --volume second --as grown; storage write grown 1500K far",
+    );
 }
 
 #[test]
