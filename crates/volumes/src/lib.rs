@@ -175,6 +175,8 @@ struct BlockPool {
     reaper: Reaper,
     bounce_buffers: Vec<Buffer>,
     offload: Offload,
+    /// Whether an earlier request of this pass waits for blocks to be freed.
+    has_space_waiter: bool,
     retry: ReadRetry,
     /// Number of lost pages that a recount or a replay has found. The pool is read-only while this is non-zero.
     lost_pages: u64,
@@ -249,6 +251,7 @@ impl Volumes {
             reaper: Reaper::default(),
             bounce_buffers: Vec::new(),
             offload: Offload::default(),
+            has_space_waiter: false,
             retry: ReadRetry::default(),
             lost_pages: 0,
             lost_blocks: Ring::new(),

@@ -259,6 +259,7 @@ impl VolumeRequests {
     /// Advances all requests. Returns whether any made progress.
     pub(crate) fn serve(&mut self, pool: &mut BlockPool, io: &mut dyn SubmitIo) -> bool {
         self.ready_at = None;
+        pool.has_space_waiter = false;
         let mut has_progressed = false;
         let mut throttled = Vec::new();
         let mut at = 0;
@@ -564,6 +565,10 @@ impl RunningRequest {
         if request.caller == VolumeCaller::ReplicaReserve {
             return Ok(true);
         }
+        // A waiter fails only once nothing is left to commit, which a stream of overwrites would prevent.
+        if pool.has_space_waiter {
+            return Ok(false);
+        }
         let LiveVolume { tree, levels, .. } = *pool.live_mut(request.volume.slot);
         for block in request.block..request.block + request.blocks {
             if !is_exclusive(&mut pool.cache, &mut pool.counts, tree.root, levels, block)? {
@@ -580,6 +585,7 @@ impl RunningRequest {
             || !pool.reaper.is_idle()
             || !pool.commit.is_idle();
         if may_free_blocks {
+            pool.has_space_waiter = true;
             pool.open.is_commit_requested |= pool.open.has_changes();
             return RequestStep::Blocked;
         }

@@ -356,6 +356,22 @@ fn only_overwrites_that_no_snapshot_shares_borrow_the_reserve() {
 }
 
 #[test]
+fn overwrites_do_not_overtake_a_write_that_waits_for_space() {
+    let mut rig = Rig::with_db(6, 512, 1000);
+    assert_eq!(rig.create("old", 1000), Ok(()));
+    assert_eq!(rig.write("old", 0, &[1], false), Ok(()));
+    rig.fill_pool();
+    assert_eq!(rig.write("old", 0, &[2], false), Ok(()));
+    for block in [1, 0] {
+        let data = Some(rig.buffer());
+        let write = VolumeOperation::Write { is_synced: false };
+        assert!(rig.submit("old", write, block, 1, data).is_ok());
+    }
+    assert_eq!(rig.wait().result, Err(VolumeError::NoSpace));
+    assert_eq!(rig.wait().result, Ok(()));
+}
+
+#[test]
 fn a_volume_grows_by_levels_for_its_user_and_a_restore_keeps_the_size() {
     const FAR: u64 = 1 << 29;
     let grow = |user| VolumeChange::Grow {
