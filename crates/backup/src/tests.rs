@@ -415,3 +415,23 @@ fn a_backup_does_not_build_on_one_that_lacks_a_chunk() {
         volume.assert_restorable(&volume.memory, number);
     }
 }
+
+#[test]
+fn the_backup_of_an_emptied_local_volume_drops_its_old_data() {
+    let kind = || SectionKind::LocalVolume(LocalVolume::default());
+    let mut volume = Volume::filled(8);
+    let mut section = volume.back_up().sections.remove(0);
+    section.kind = kind();
+    volume.current.clear();
+    let base = Some(IncrementalBase {
+        section: &section,
+        image: 0,
+        used_bytes: 0,
+    });
+    let mut repository = volume.memory.open().unwrap();
+    now(repository.lock("own", &|_| false)).unwrap();
+    let mut archive = now(ArchiveWriter::new(&mut repository, 1)).unwrap();
+    let saved = save_changes(&volume, kind(), VOLUME_BLOCKS, base, &mut archive);
+    assert_eq!(now(saved), Ok(Ok(())));
+    assert_eq!(archive.manifest.sections[0].bytes, 0);
+}

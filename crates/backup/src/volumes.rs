@@ -70,7 +70,11 @@ pub struct IncrementalBase<'a> {
 
 impl IncrementalBase<'_> {
     fn is_compact(&self) -> bool {
-        let data_bytes = self.used_bytes.max(self.section.initial_bytes);
+        // A restore needs space for the deleted data of a log, too. Only a local volume's use is known exactly.
+        let data_bytes = match self.section.kind {
+            SectionKind::LocalVolume(_) => self.used_bytes,
+            _ => self.used_bytes.max(self.section.initial_bytes),
+        };
         self.section.bytes / LOG_GROWTH_MAX <= data_bytes
     }
 }
