@@ -56,6 +56,8 @@ pub struct ReplicaHeartbeat {
     /// Shards with chunks that wait for repair.
     pub damaged: ShardSet,
     pub unscrubbed_volumes: u32,
+    /// Whether the node may be reading the snapshots of backups.
+    pub is_backup_running: bool,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

@@ -306,6 +306,9 @@ impl Backups {
 impl Subsystem for Backups {
     fn step(&mut self, cx: &mut KernelContext) {
         self.running.take_if(|it| it.1.is_ready());
+        if let Some(node) = cx.get::<ObjectStore>().node() {
+            node.state().own.is_backup_running = self.running.is_some();
+        }
         if cx.now() < self.check_at {
             return;
         }

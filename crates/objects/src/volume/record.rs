@@ -36,7 +36,7 @@ pub struct VolumeRecord {
     /// The replicas belong on the nodes of this shard.
     pub(crate) shard: u8,
     /// The image that takes the writes.
-    pub(crate) head: u64,
+    pub head: u64,
     pub(crate) contents: HeadContents,
     /// Whether no replica could read a block, during or since the last scrub.
     pub has_lost_blocks: bool,

@@ -232,6 +232,26 @@ impl VolumeClient<'_> {
         published.await
     }
 
+    /// Counts the data of a snapshot that the image `base` does not share. It may stop at `enough_bytes`.
+    pub async fn unshared_bytes(
+        &self,
+        id: u64,
+        image: u64,
+        base: Option<u64>,
+        enough_bytes: u64,
+    ) -> ObjectStoreResult<u64> {
+        let mut rest = ALL_BLOCKS;
+        let mut bytes = 0;
+        while !rest.is_empty() && bytes < enough_bytes {
+            let changes = self.changes(id, image, base, rest.clone()).await?;
+            for extent in changes.extents.iter().filter(|it| !it.is_hole) {
+                bytes += (extent.blocks.end - extent.blocks.start) * BLOCK_BYTES as u64;
+            }
+            rest.start = changes.end;
+        }
+        Ok(bytes)
+    }
+
     /// Lowers the charge of a snapshot to what it does not share with its predecessor.
     async fn measure_charge(&self, id: u64, image: u64) -> ObjectStoreResult<()> {
         let record = self.find(id)?;
@@ -243,15 +263,7 @@ impl VolumeClient<'_> {
             .iter()
             .map(|it| it.image)
             .rfind(|it| *it < image);
-        let mut rest = ALL_BLOCKS;
-        let mut bytes = 0;
-        while !rest.is_empty() {
-            let changes = self.changes(id, image, base, rest.clone()).await?;
-            for extent in changes.extents.iter().filter(|it| !it.is_hole) {
-                bytes += (extent.blocks.end - extent.blocks.start) * BLOCK_BYTES as u64;
-            }
-            rest.start = changes.end;
-        }
+        let bytes = self.unshared_bytes(id, image, base, u64::MAX).await?;
         let charged = self.edit(id, move |_, record| {
             if let Some(base) = base {
                 record.snapshot_with(base)?;
@@ -265,21 +277,37 @@ impl VolumeClient<'_> {
     }
 
     pub async fn delete_snapshot(&self, volume: String, name: String) -> ObjectStoreResult<()> {
-        self.node.catalog.refresh().await?;
-        let record = self.get(&volume)?;
-        let image = record.snapshot(&name)?.image;
-        let deleted = self.edit(record.id, move |_, record| {
-            let charged_bytes = record.snapshot_with(image)?.charged_bytes;
-            record.snapshots.retain(|it| it.image != image);
-            // The successor may keep all of the blocks.
-            if let Some(next) = record.snapshots.iter_mut().find(|it| it.image > image) {
-                next.charged_bytes = next.bytes.min(next.charged_bytes + charged_bytes);
+        self.delete_snapshots([volume].into(), name).await
+    }
+
+    /// Deletes a snapshot of all the volumes, or of none.
+    pub async fn delete_snapshots(
+        &self,
+        volumes: Vec<String>,
+        name: String,
+    ) -> ObjectStoreResult<()> {
+        let successors = Rc::new(RefCell::new(Vec::new()));
+        let found = successors.clone();
+        let deleted = self.transact(move |_, edit| {
+            found.take();
+            for volume in &volumes {
+                let mut record = edit.volume(volume)?;
+                let snapshot = record.snapshot(&name)?;
+                let image = snapshot.image;
+                let charged_bytes = snapshot.charged_bytes;
+                record.snapshots.retain(|it| it.image != image);
+                // The successor may keep all of the blocks.
+                if let Some(next) = record.snapshots.iter_mut().find(|it| it.image > image) {
+                    next.charged_bytes = next.bytes.min(next.charged_bytes + charged_bytes);
+                    found.borrow_mut().push((record.id, next.image));
+                }
+                edit.set_volume(volume, &record);
             }
             Ok(())
         });
         deleted.await?;
-        if let Some(next) = record.snapshots.iter().find(|it| it.image > image) {
-            let _ = self.measure_charge(record.id, next.image).await;
+        for (id, image) in successors.take() {
+            let _ = self.measure_charge(id, image).await;
         }
         Ok(())
     }

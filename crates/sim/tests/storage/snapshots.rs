@@ -6,6 +6,7 @@ use rayos_base::seeds::seeds;
 use rayos_base::time::Duration;
 use rayos_kernel::cluster::kv::Database;
 use rayos_kernel::registry::Lookup;
+use rayos_kernel::storage::Storage;
 use rayos_sim::segment::Segment;
 use rayos_sim::{Settings, World, programs};
 
@@ -95,6 +96,74 @@ fn a_schedule_outlives_the_leader_and_status_notices_its_failure() {
     world.run_for(Duration::from_secs(21));
     let status = world.exec(node, "status problems").text;
     assert_contains(&status, "the snapshot of db is overdue");
+}
+
+/// Adds local volumes until the pool is just over 90 % full.
+fn fill_pool(world: &mut World, node: usize) {
+    loop {
+        let pool = world.kernel(node).cx().get::<Storage>().volumes.view();
+        if pool.free_bytes < pool.size_bytes / 11 {
+            return;
+        }
+        world.exec_ok(node, &format!("vm import filler f{}", pool.transactions));
+        world.run_for(Duration::from_millis(100));
+    }
+}
+
+#[test]
+fn a_full_pool_loses_only_the_oldest_automatic_snapshots_that_hold_space() {
+    let world = &mut cluster();
+    let is_follower = |node: &usize| !world.kernel(*node).cx().get::<Database>().is_leader();
+    let node = (0..3).find(is_follower).unwrap();
+    let program = programs::compile("web").unwrap();
+    world.put_file(node, "web.wasm", &program).unwrap();
+    world.put_file(node, "shop.yml", SHOP.as_bytes()).unwrap();
+    world.put_file(node, "data", &vec![1; 1536 << 10]).unwrap();
+    world.put_file(node, "filler", &vec![1; 512 << 10]).unwrap();
+    world.exec_ok(node, "schedule apply shop.yml");
+    world.exec_ok(node, "schedule scale shop-a 0; schedule scale shop-b 0");
+    world.run_for(Duration::from_secs(6));
+    for line in [
+        "storage create db --type distributed --size 1M",
+        "storage create kept --type distributed --size 1M",
+        "diststore attach fs.shop-a",
+        "vm import data fs.shop-a; vm import filler db; vm import filler kept",
+        "storage snapshot kept monday",
+        "storage schedules add project:shop --every 24h --keep 1",
+    ] {
+        world.exec_ok(node, line);
+    }
+    world.run_for(SECOND);
+    for line in [
+        "storage schedules remove project:shop",
+        "vm import data fs.shop-a",
+        "backup target add daily backups",
+        "backup create daily",
+        "vm import filler db; vm import filler kept",
+    ] {
+        world.exec_ok(node, line);
+    }
+    let counts = |world: &mut World| {
+        let listed = world.exec_ok(node, "storage snapshots");
+        ["auto:", "backup:", "monday"].map(|it| listed.matches(it).count())
+    };
+    assert_eq!(counts(world), [2, 4, 1]);
+
+    // The project's snapshot goes whole, and that is enough.
+    fill_pool(world, node);
+    world.run_for(Duration::from_secs(16));
+    assert_eq!(counts(world), [0, 4, 1]);
+    let logs = [0, 1, 2].map(|it| world.exec_ok(it, "log warn"));
+    assert_contains(&logs.concat(), "of fs.shop-a, fs.shop-b");
+
+    // Of the backup's snapshots, only that of db has blocks of its own.
+    for _ in 0..2 {
+        fill_pool(world, node);
+        world.run_for(Duration::from_secs(12));
+        assert_eq!(counts(world), [0, 3, 1]);
+    }
+    let status = world.exec(node, "status problems").text;
+    assert_contains(&status, "storage delete kept@monday");
 }
 
 /// Each is in another leaf of the block map, and some are below other pages.

@@ -2,6 +2,7 @@
 //!
 //! The pool and the distributed storage take them. This subsystem knows which volumes belong together, and who uses them.
 
+mod cleanup;
 mod commands;
 mod schedule;
 mod target;

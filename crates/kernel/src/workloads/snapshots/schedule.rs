@@ -4,7 +4,8 @@
 //! notices a missing snapshot.
 
 use super::Lookup;
-use super::target::{TargetResolver, is_valid_target, object_node, project_of};
+use super::cleanup::SnapshotCleanup;
+use super::target::{SCHEDULE_PREFIX, TargetResolver, is_valid_target, object_node, project_of};
 use crate::cluster::kv::Database;
 use crate::storage::commands::volumes::VOLUME;
 use crate::subsystem::*;
@@ -206,8 +207,8 @@ impl ScheduleRunner {
         let series = SnapshotSeries {
             volumes: resolver.volumes(cx, target)?,
             prefix: match project_of(target) {
-                Some(project) => format!("auto:{project}/"),
-                None => "auto:".into(),
+                Some(project) => format!("{SCHEDULE_PREFIX}{project}/"),
+                None => SCHEDULE_PREFIX.into(),
             },
             keep: self.schedule.keep as usize,
         };
@@ -244,10 +245,12 @@ impl ScheduleRunner {
 pub(crate) struct Snapshots {
     schedules: SortedMap<String, ScheduleRunner>,
     check_at: Instant,
+    cleanup: SnapshotCleanup,
 }
 
 impl Subsystem for Snapshots {
     fn step(&mut self, cx: &mut KernelContext) {
+        self.cleanup.step(cx);
         if self.schedules.is_empty() || cx.now() < self.check_at {
             return;
         }
@@ -258,8 +261,10 @@ impl Subsystem for Snapshots {
         }
     }
 
-    fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
-        (!self.schedules.is_empty()).then_some(self.check_at)
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        let check_at = (!self.schedules.is_empty()).then_some(self.check_at);
+        let cleanup_at = self.cleanup.next_deadline(cx);
+        check_at.into_iter().chain(cleanup_at).min()
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
@@ -267,6 +272,9 @@ impl Subsystem for Snapshots {
     }
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        if let Some(warning) = &self.cleanup.warning {
+            visit("storage snapshots", format_args!("{warning}"));
+        }
         for (target, runner) in &self.schedules {
             if let Some(problem) = runner.problem() {
                 let text = format_args!("the snapshot of {target} is {problem}");

@@ -1,0 +1,243 @@
+//! Deletes snapshots of schedules and backups when a pool is almost full.
+//!
+//! Under a snapshot, overwriting a file takes space, and deleting it frees none. So a service cannot help itself.
+
+use super::Lookup;
+use super::target::{SCHEDULE_PREFIX, object_node};
+use crate::cluster::kv::Database;
+use crate::subsystem::KernelContext;
+use crate::workloads::containers::volume_groups;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_backup::volumes::SNAPSHOT_PREFIX as BACKUP_PREFIX;
+use rayos_base::log::Level;
+use rayos_base::oneshot::Receiver;
+use rayos_base::sorted::SortedMap;
+use rayos_base::time::{Duration, Instant};
+use rayos_objects::node::ObjectNode;
+use rayos_objects::volume::{SNAPSHOT_VOLUMES_MAX, VolumeRecord, VolumeSnapshot};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Long enough for the replicas to begin freeing a deleted snapshot.
+const PAUSE: Duration = Duration::from_secs(8);
+/// This part of a pool should be free. It is less than the shares of users leave, and more than `room_for_files` does.
+const FREE_DIVISOR: u64 = 10;
+/// A snapshot that holds less than this part of the pool is not worth losing.
+const HELD_DIVISOR: u64 = 1000;
+
+struct FullPool {
+    node: u8,
+    size_bytes: u64,
+    missing_bytes: u64,
+}
+
+fn full_pool(node: &ObjectNode, number: u8) -> Option<FullPool> {
+    // A read-only pool frees nothing.
+    let disk = node
+        .heartbeat_of(number)?
+        .disk
+        .filter(|it| it.is_writable)?;
+    Some(FullPool {
+        node: number,
+        size_bytes: disk.pool_bytes,
+        missing_bytes: (disk.pool_bytes / FREE_DIVISOR).checked_sub(disk.free_bytes)?,
+    })
+}
+
+enum CleanupOutcome {
+    /// The line for the log.
+    Deleted(String),
+    /// The warning for `status`.
+    Blocked(String),
+}
+
+/// Deletes at most one snapshot. Followers only look for a reason to warn.
+struct CleanupPass {
+    node: ObjectNode,
+    is_leader: bool,
+    pools: Vec<FullPool>,
+    /// Backups take volumes of the same group at one instant.
+    groups: SortedMap<String, String>,
+    /// The volumes that did not answer. Each further query would wait for a timeout.
+    unreachable: Vec<u64>,
+}
+
+impl CleanupPass {
+    async fn run(mut self) -> Option<CleanupOutcome> {
+        let records = self.node.volumes().list();
+        let mut oldest_first = SortedMap::new();
+        for (volume, record) in records.iter() {
+            for snapshot in &record.snapshots {
+                oldest_first.insert(snapshot.image, (volume, record, snapshot));
+            }
+        }
+        let mut warning = None;
+        for &(volume, record, snapshot) in oldest_first.values() {
+            let name = &snapshot.name;
+            let is_worth_measuring = if self.may_delete(name) {
+                self.is_leader
+            } else {
+                warning.is_none()
+            };
+            if !is_worth_measuring {
+                continue;
+            }
+            let Some(number) = self.node_relieved_by(record, snapshot).await else {
+                continue;
+            };
+            let problem = format!("the pool of node {number} is almost full");
+            // A backup may have begun in the meantime.
+            if self.is_leader && self.may_delete(name) {
+                let volumes = self.taken_with(volume, name);
+                let line = format!(
+                    "{problem}; deleted snapshot {name} of {}",
+                    volumes.join(", ")
+                );
+                let client = self.node.volumes();
+                // The next pass tries again.
+                client.delete_snapshots(volumes, name.clone()).await.ok()?;
+                return Some(CleanupOutcome::Deleted(line));
+            }
+            let remedy = if name.starts_with(BACKUP_PREFIX) {
+                "wait for the running backup, or cancel it".into()
+            } else {
+                format!("run storage delete {volume}@{name}")
+            };
+            warning = Some(format!("{problem}, and a snapshot holds space; {remedy}"));
+        }
+        warning.map(CleanupOutcome::Blocked)
+    }
+
+    fn may_delete(&self, name: &str) -> bool {
+        if !name.starts_with(BACKUP_PREFIX) {
+            return name.starts_with(SCHEDULE_PREFIX);
+        }
+        let map = self.node.map();
+        let mut heartbeats = map
+            .nodes
+            .keys()
+            .filter_map(|it| self.node.heartbeat_of(*it));
+        !heartbeats.any(|it| it.is_backup_running)
+    }
+
+    /// Returns a node in whose full pool the snapshot holds enough blocks that the volume has overwritten or discarded.
+    async fn node_relieved_by(
+        &mut self,
+        record: &VolumeRecord,
+        snapshot: &VolumeSnapshot,
+    ) -> Option<u8> {
+        if self.unreachable.contains(&record.id) {
+            return None;
+        }
+        let pool = self
+            .pools
+            .iter()
+            .find(|it| record.has_replica_on(it.node))?;
+        let enough_bytes = pool.size_bytes / HELD_DIVISOR;
+        let mut bases = Vec::from([record.head]);
+        if self.may_delete(&snapshot.name) {
+            // What it shares with the nearest snapshots that stay would not be freed.
+            let kept = record
+                .snapshots
+                .iter()
+                .filter(|it| !self.may_delete(&it.name));
+            let images = Vec::from_iter(kept.map(|it| it.image));
+            bases.extend(images.iter().rfind(|it| **it < snapshot.image));
+            bases.extend(images.iter().find(|it| **it > snapshot.image));
+        }
+        let client = self.node.volumes();
+        for base in bases {
+            let measured =
+                client.unshared_bytes(record.id, snapshot.image, Some(base), enough_bytes);
+            let Ok(bytes) = measured.await else {
+                self.unreachable.push(record.id);
+                return None;
+            };
+            if bytes < enough_bytes {
+                return None;
+            }
+        }
+        Some(pool.node)
+    }
+
+    /// Returns the volumes whose snapshots called `name` form a set with that of `volume`.
+    fn taken_with(&self, volume: &str, name: &str) -> Vec<String> {
+        let is_of_project = name.contains('/');
+        let group = self
+            .groups
+            .get(volume)
+            .filter(|_| name.starts_with(BACKUP_PREFIX));
+        let mut volumes = Vec::new();
+        for (other, record) in self.node.volumes().list().iter() {
+            let is_in_group = group.is_some() && self.groups.get(other) == group;
+            let is_member = other == volume || is_of_project || is_in_group;
+            if is_member && record.snapshot(name).is_ok() {
+                volumes.push(other.clone());
+            }
+        }
+        // A larger group was not taken at one instant.
+        volumes.truncate(SNAPSHOT_VOLUMES_MAX);
+        volumes
+    }
+}
+
+#[derive(Default)]
+pub(super) struct SnapshotCleanup {
+    pub warning: Option<String>,
+    running: Option<Receiver<Option<CleanupOutcome>>>,
+    /// What the full pools lacked at the last check.
+    missing_bytes: u64,
+    check_at: Instant,
+}
+
+impl SnapshotCleanup {
+    pub(super) fn step(&mut self, cx: &KernelContext) {
+        if cx.now() < self.check_at {
+            return;
+        }
+        self.check_at = cx.now() + CHECK_INTERVAL;
+        if let Some(finished) = self.running.take_if(|it| it.is_ready()) {
+            self.check_at = cx.now() + PAUSE;
+            self.warning = None;
+            match finished.try_recv() {
+                Some(Ok(Some(CleanupOutcome::Deleted(line)))) => {
+                    cx.write_log(Level::Warn, "storage", format_args!("{line}"));
+                }
+                Some(Ok(Some(CleanupOutcome::Blocked(warning)))) => self.warning = Some(warning),
+                _ => {}
+            }
+        } else if self.running.is_none()
+            && let Ok(node) = object_node(cx)
+        {
+            self.check_pools(cx, node);
+        }
+    }
+
+    fn check_pools(&mut self, cx: &KernelContext, node: &ObjectNode) {
+        let map = node.map();
+        let pools = Vec::from_iter(map.nodes.keys().filter_map(|it| full_pool(node, *it)));
+        let missing_bytes = pools
+            .iter()
+            .map(|it| it.missing_bytes)
+            .fold(0, u64::saturating_add);
+        let is_freeing = missing_bytes < self.missing_bytes;
+        self.missing_bytes = missing_bytes;
+        if pools.is_empty() {
+            self.warning = None;
+        } else if !is_freeing {
+            let pass = CleanupPass {
+                node: node.clone(),
+                is_leader: cx.get::<Database>().is_leader(),
+                pools,
+                groups: volume_groups(cx.config.current()),
+                unreachable: Vec::new(),
+            };
+            self.running = Some(node.spawn(async move |_| pass.run().await));
+        }
+    }
+
+    pub(super) fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        object_node(cx).is_ok().then_some(self.check_at)
+    }
+}
