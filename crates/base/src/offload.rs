@@ -99,10 +99,11 @@ impl Offload {
         }
     }
 
-    /// The number of batches whose job has not ended.
+    /// The number of batches whose job has been started and has not ended.
     pub fn running_count(&self) -> usize {
         let queue = self.0.borrow();
-        queue.batches.iter().filter(|it| !it.has_ended()).count()
+        let jobs = queue.batches.iter().flat_map(|it| &it.job);
+        jobs.filter(|it| !it.is_ready()).count()
     }
 
     /// Starts a job for each new batch, at the end of a tick. `start` returns `None` to refuse one.
@@ -117,10 +118,10 @@ impl Offload {
                 priority: PRIORITY,
                 ..JobOptions::normal(Duration::from_nanos(batch.bytes as u64))
             };
-            batch.job = start(options, BatchJob(batch.work.clone()));
-            if batch.job.is_none() {
-                queue.timeout_at = Some(now);
-            } else if queue.timeout_at.is_none() {
+            let job = start(options, BatchJob(batch.work.clone()));
+            // A refused job ends at once, without a result.
+            batch.job = Some(job.unwrap_or_else(|| channel().1));
+            if queue.timeout_at.is_none() {
                 queue.timeout_at = Some(now + TIMEOUT);
             }
         }
@@ -150,14 +151,19 @@ impl Offload {
     }
 
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.0.borrow().timeout_at
+        let queue = self.0.borrow();
+        if queue.batches.iter().any(QueuedBatch::has_ended) {
+            return Some(Instant::ZERO);
+        }
+        queue.timeout_at
     }
 
     /// Stands in for the workers in tests of engines. Returns the number of jobs, which fail unless `is_working`.
     #[cfg(not(target_os = "none"))]
     pub fn run_jobs(&self, is_working: bool) -> usize {
-        let count = self.running_count();
+        let mut count = 0;
         self.start_jobs(Instant::ZERO, |_, job| {
+            count += 1;
             let (sender, receiver) = channel();
             if is_working {
                 sender.send(job.run());
@@ -187,7 +193,6 @@ impl BatchQueue {
     }
 
     fn on_timeout(&mut self, now: Instant) {
-        self.batches.retain(|it| it.job.is_some());
         for batch in &mut self.batches {
             batch.owner = None;
         }
@@ -269,6 +274,7 @@ mod tests {
         assert_eq!(offload.next_deadline(), Some(START));
         offload.step(START, 1, usize::MAX);
         assert!(batch.is_ready() && offload.has_progress());
+        assert!(offload.has_capacity());
         assert_eq!(batch.finish(), 7);
     }
 

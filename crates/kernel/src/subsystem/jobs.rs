@@ -26,6 +26,8 @@ pub struct Jobs {
     pub offload: Offload,
     /// The number of cores besides that of the control loop.
     pub(super) worker_cores: usize,
+    /// Those with no jobs but batches when the last tick ended. During a tick, a busy guest is between two slices.
+    idle_cores: usize,
     /// The spare heap, read only once in a round because that takes a lock.
     spare_bytes: usize,
 }
@@ -113,18 +115,23 @@ impl KernelContext {
         Ok(receiver)
     }
 
-    /// Starts the jobs for the batches of this tick.
+    /// Batches use only cores that nothing else wants, so they do not queue behind compilers, containers or guests.
     pub(crate) fn start_batch_jobs(&mut self, now: Instant) {
-        if self.jobs.offload.running_count() == 0 {
+        if self.jobs.worker_cores == 0 {
             return;
         }
         let offload = self.jobs.offload.clone();
+        let batch_jobs = offload.running_count();
+        let other_jobs = self.jobs.pending.len().saturating_sub(batch_jobs);
+        self.jobs.idle_cores = self.jobs.worker_cores.saturating_sub(other_jobs);
         offload.start_jobs(now, |options, job| {
+            if self.jobs.idle_cores == 0 {
+                return None;
+            }
             self.start_job(options, move || job.run()).ok()
         });
     }
 
-    /// Batches use only cores that nothing else wants, so they do not queue behind compilers, containers or guests.
     pub(crate) fn step_offload(&mut self, now: Instant) {
         if self.jobs.worker_cores == 0 {
             return;
@@ -133,12 +140,7 @@ impl KernelContext {
             self.jobs.spare_bytes = self.spare_heap_bytes();
         }
         let jobs = &self.jobs;
-        let other_jobs = jobs
-            .pending
-            .len()
-            .saturating_sub(jobs.offload.running_count());
-        let idle_cores = jobs.worker_cores.saturating_sub(other_jobs);
-        jobs.offload.step(now, idle_cores, jobs.spare_bytes);
+        jobs.offload.step(now, jobs.idle_cores, jobs.spare_bytes);
     }
 
     /// Delivers the results of finished jobs to their receivers.

@@ -1,5 +1,6 @@
 //! TLS between whole kernels: the cluster's authority, mutual TLS, renewal, and time limits.
 
+use rayos_base::job::JobOptions;
 use rayos_base::time::Duration;
 use rayos_kernel::backup::Backups;
 use rayos_kernel::net::network::Network;
@@ -182,6 +183,22 @@ fn a_bulk_transfer_is_encrypted_by_other_cores_and_arrives_before_the_close() {
         assert!(offloaded > data.len() as u64 / 2, "{offloaded}");
         assert_eq!(tls.connection_count(), 0);
     }
+}
+
+#[test]
+fn a_batch_does_not_wait_behind_a_job_of_the_same_tick() {
+    let mut world = single(Settings {
+        memory_bytes: 256 << 20,
+        ..Settings::default()
+    });
+    world.exec_ok(0, "uptime");
+    let cx = world.kernel(0).cx();
+    let batch = cx.jobs.offload.spawn(64 << 10, || ());
+    assert!(!batch.is_ready());
+    cx.start_job(JobOptions::normal(SECOND), || ()).unwrap();
+    world.wake(0);
+    world.run_for(Duration::from_millis(5));
+    assert!(batch.is_ready());
 }
 
 #[test]
