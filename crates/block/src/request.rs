@@ -160,6 +160,11 @@ impl IoPriority {
         Self(9 + if level > 7 { 7 } else { level })
     }
 
+    /// Whether this is urgent or real time. Such a request does not wait for a worker, which any task can preempt.
+    pub const fn is_time_critical(self) -> bool {
+        self.0 < Self::best_effort(0).0
+    }
+
     pub const fn index(self) -> usize {
         self.0 as usize
     }

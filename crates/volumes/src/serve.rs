@@ -770,7 +770,8 @@ impl RunningRequest {
         }
         let blocks = self.request.blocks as usize;
         let bytes = &data.bytes()[..blocks * BLOCK_BYTES];
-        if blocks >= OFFLOADED_BLOCKS_MIN && offload.accepts(bytes.len()) {
+        let can_wait = !self.request.priority.is_time_critical();
+        if can_wait && blocks >= OFFLOADED_BLOCKS_MIN && offload.accepts(bytes.len()) {
             let copy = bytes.to_vec();
             let pointers = self.pointers;
             let work = move || is_intact(&copy, &pointers);

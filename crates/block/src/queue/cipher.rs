@@ -161,14 +161,14 @@ impl BlockQueue {
         }
     }
 
-    /// Gives the oldest waiting requests to another core, if together they are worth it. Urgent ones stay here.
+    /// Gives the oldest waiting requests to another core, if together they are worth it. Time-critical ones stay here.
     fn start_batch(&mut self) -> Option<CipherBatch> {
         if !self.offload.has_capacity() {
             return None;
         }
         let waiting = || {
             self.slots.iter().filter(|(_, it)| {
-                it.stage == IoStage::AwaitingCipher && it.request.priority != IoPriority::URGENT
+                it.stage == IoStage::AwaitingCipher && !it.request.priority.is_time_critical()
             })
         };
         let left = waiting()

@@ -68,6 +68,18 @@ fn a_long_write_takes_several_steps_and_does_not_hold_up_an_urgent_one() {
 }
 
 #[test]
+fn a_real_time_write_does_not_wait_for_a_worker() {
+    let mut queue = encrypted_queue();
+    let mut disk = FakeDisk::new();
+    queue.offload.run_jobs(true);
+    let mut write = by_volume(request(Write, 7, 0, 32));
+    write.priority = IoPriority::REAL_TIME;
+    queue.submit(at(0), write).unwrap();
+    queue.step(at(0), Some(&mut disk));
+    assert_eq!(disk.seen, [(Write, 0, 32)]);
+}
+
+#[test]
 fn jobs_give_the_same_bytes_even_if_every_other_one_fails() {
     let mut queue = encrypted_queue();
     let mut disk = FakeDisk::new();
