@@ -44,6 +44,7 @@ struct BatchQueue {
     timeout_at: Option<Instant>,
     backoff_until: Instant,
     has_progress: bool,
+    timed_out_count: u64,
 }
 
 struct QueuedBatch {
@@ -150,6 +151,11 @@ impl Offload {
         self.0.borrow().has_progress
     }
 
+    /// The number of batches that went back to their owners because a job was late.
+    pub fn timed_out_count(&self) -> u64 {
+        self.0.borrow().timed_out_count
+    }
+
     pub fn next_deadline(&self) -> Option<Instant> {
         let queue = self.0.borrow();
         if queue.batches.iter().any(QueuedBatch::has_ended) {
@@ -194,7 +200,9 @@ impl BatchQueue {
 
     fn on_timeout(&mut self, now: Instant) {
         for batch in &mut self.batches {
-            batch.owner = None;
+            if batch.owner.take().is_some() {
+                self.timed_out_count += 1;
+            }
         }
         self.has_progress = true;
         self.timeout_at = None;
@@ -291,6 +299,7 @@ mod tests {
         let later = START + TIMEOUT + BACKOFF;
         offload.step(later, 1, usize::MAX);
         assert!(!offload.has_capacity());
+        assert_eq!(offload.timed_out_count(), 1);
         drop(worker);
         offload.step(later, 1, usize::MAX);
         assert!(offload.has_capacity());

@@ -93,6 +93,11 @@ fn visit_machine(cx: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
             Counter(tick.stalls),
         ),
         (
+            "batches_timed_out",
+            "Cipher and hash batches that the control loop took back from a late core.",
+            Counter(cx.jobs.offload.timed_out_count()),
+        ),
+        (
             "memory_total_bytes",
             "Memory of the machine.",
             Gauge(memory.total_bytes),
