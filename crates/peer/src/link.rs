@@ -157,7 +157,8 @@ impl RecordBuffer {
         }
     }
 
-    /// Takes bytes of the next record from `input`, and delivers its message once it is complete.
+    /// For tests and fuzzing only: takes bytes of the next record, and delivers its message once it is complete.
+    #[cfg(not(target_os = "none"))]
     pub fn open(
         &mut self,
         input: &mut &[u8],
