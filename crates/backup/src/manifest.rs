@@ -52,6 +52,7 @@ pub struct LocalVolume {
     pub name: String,
     pub kind: String,
     pub bytes: u64,
+    pub user: Option<String>,
     pub tenant: Option<usize>,
     pub requests_per_s: Option<u64>,
     pub bytes_per_s: Option<u64>,

@@ -186,8 +186,9 @@ impl BlockPool {
         request: &VolumeRequest,
     ) -> Result<Result<(), VolumeError>, TreeMiss> {
         // A refused write would end a file system's mount. It keeps to `Volumes::writable_blocks_of` instead.
-        let user = self.user_of(request.volume.id);
-        let Some(user) = user.filter(|_| request.caller != VolumeCaller::Files) else {
+        // A restore brings back what the user had, even if the share is smaller now.
+        let is_exempt = matches!(request.caller, VolumeCaller::Files | VolumeCaller::Backup);
+        let Some(user) = self.user_of(request.volume.id).filter(|_| !is_exempt) else {
             return Ok(Ok(()));
         };
         let Err(refusal) = check(self.space_usage(user).plus(request.blocks)) else {

@@ -9,6 +9,7 @@ use crate::scrub::{LostBlock, ScrubProgress};
 use crate::{Phase, PoolFailure, VolumeId, VolumeOwner, Volumes};
 use rayos_base::log::{Level, LogFn};
 use rayos_base::metric::Usage;
+use rayos_base::subject::UserId;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
 
@@ -52,6 +53,8 @@ pub struct VolumeView<'a> {
     pub new_bytes: u64,
     /// Space that deleting the volume would free; `None` until counted.
     pub exclusive_bytes: Option<u64>,
+    /// Who is charged for it.
+    pub user: Option<UserId>,
     pub tenant: Option<Tenant>,
     pub limits: VolumeLimits,
     pub counters: VolumeCounters,
@@ -160,6 +163,7 @@ impl Volumes {
                 name: &live.name,
                 kind: row.map(|row| row.kind),
                 state: live.state,
+                user: pool.user_of(live.id),
                 size_bytes: bytes(live.blocks),
                 referenced_bytes: bytes(live.tree.data_blocks + live.tree.map_pages),
                 new_bytes: bytes(live.growth.blocks),

@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_backup::volumes::{IncrementalBase, SnapshotSource, previous_local, save_changes};
 use rayos_backup::{ArchiveEntry, BlockChange, LocalVolume, Result, Section, SectionKind};
+use rayos_base::subject::UserId;
 use rayos_base::tenant::Tenant;
 use rayos_fat::files::{FileAction, listing};
 use rayos_objects::volume::ChangeList;
@@ -35,6 +36,7 @@ pub(super) fn list(cx: &KernelContext) -> Vec<LocalVolume> {
                 name: volume.name.as_str().into(),
                 kind: kind.name().into(),
                 bytes: volume.size_bytes,
+                user: volume.user.map(|it| it.name().into()),
                 tenant: volume.tenant.map(|it| it.index()),
                 requests_per_s: volume.limits.requests_per_s,
                 bytes_per_s: volume.limits.bytes_per_s,
@@ -218,15 +220,17 @@ pub(super) async fn restore(
         change(task, owner, VolumeChange::Detach { volume: own() }).await?;
         change(task, owner, VolumeChange::Delete { name: own() }).await?;
     }
-    let name = own();
-    let bytes = saved.bytes;
-    let creation = VolumeChange::Create {
-        name,
+    let creation = |user| VolumeChange::Create {
+        name: own(),
         kind,
-        bytes,
-        user: None,
+        bytes: saved.bytes,
+        user,
     };
-    change(task, owner, creation).await?;
+    let user = saved.user.as_deref().and_then(UserId::named);
+    // A user who may have no more volumes must not keep the data from being restored.
+    if change(task, owner, creation(user)).await.is_err() {
+        change(task, owner, creation(None)).await?;
+    }
     let id = task.with(|cx, _| cx.get::<Storage>().volumes.volume_named(owner, &saved.name))?;
     while let Some(BlockChange { blocks, data }) = archive.next_change().await? {
         if blocks.is_empty() {

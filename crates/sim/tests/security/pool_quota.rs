@@ -3,7 +3,11 @@
 use super::config_quota::Operator;
 use crate::api::lab::Lab;
 use crate::assert_contains;
+use rayos_base::subject::UserId;
+use rayos_kernel::registry::Lookup;
+use rayos_kernel::storage::Storage;
 use rayos_sim::{DiskSettings, Settings, programs};
+use rayos_volumes::VolumeOwner;
 
 const REFUSAL: &str = "quota exceeded";
 
@@ -167,4 +171,18 @@ fn an_operator_pays_for_distributed_clones_and_cannot_delete_the_snapshot_of_a_b
     );
     greedy.run(lab, "storage delete monday").unwrap();
     greedy.run(lab, "storage delete db").unwrap();
+}
+
+#[test]
+fn a_restored_local_volume_is_charged_to_its_user_again() {
+    let lab = &mut boot();
+    let mut greedy = Operator::create(lab, "greedy", "", 1);
+    greedy.run(lab, "storage create own --size 1M").unwrap();
+    lab.run("backup target add daily backups");
+    lab.run("backup create daily");
+    lab.run("backup restore daily --volume own --force");
+    let mut users = Vec::new();
+    let volumes = &lab.world.kernel(0).cx().get::<Storage>().volumes;
+    volumes.visit_volumes(VolumeOwner::Users, &mut |it| users.push(it.user));
+    assert_eq!(users, [UserId::named("greedy")]);
 }
