@@ -133,7 +133,7 @@ fn an_insertion_adds_only_the_chunks_around_it() {
 fn a_repository_of_another_version_is_neither_read_nor_changed() {
     let memory = Memory::default();
     memory.back_up(1, b"data").unwrap();
-    for version in [3, 5] {
+    for version in [4, 6] {
         for file in memory.files.borrow_mut().values_mut() {
             file[0] = version;
         }

@@ -40,7 +40,7 @@ use serde::de::DeserializeOwned;
 pub const MAP_FIELD: &str = "map";
 pub(crate) const NEXT_FIELD: &str = "next";
 /// The format version, which is the first byte of every record and message.
-pub(crate) const FORMAT: u8 = 1;
+pub(crate) const FORMAT: u8 = 2;
 /// The number of pages that a lookup should need at most. Longer listings and deletions are split.
 pub(crate) const LOOKUP_PAGES: usize = 32;
 /// A lookup gives up after this many loads, because its pages keep being replaced.
