@@ -293,13 +293,11 @@ impl VolumeChange {
     /// Whether the change can be applied now. A detach or a restore waits for running operations on its volume, and a
     /// change that drops a tree waits until the reaper can take it.
     fn can_apply(&self, owner: VolumeOwner, pool: &BlockPool, objects: &Objects) -> bool {
+        let can_allocate = !pool.is_recount_due() && !pool.retry.is_waiting();
+        if !can_allocate && self.may_add_levels(owner, pool) {
+            return false;
+        }
         match self {
-            // These may allocate map pages.
-            VolumeChange::Grow { .. } | VolumeChange::Restore { .. }
-                if pool.is_recount_due() || pool.retry.is_waiting() =>
-            {
-                false
-            }
             VolumeChange::Detach { volume } => pool
                 .live_named(owner, volume)
                 .is_none_or(|it| it.pending == 0),
@@ -308,6 +306,18 @@ impl VolumeChange {
             }
             VolumeChange::Delete { .. } | VolumeChange::Replace { .. } => pool.reaper.has_space(),
             _ => true,
+        }
+    }
+
+    fn may_add_levels(&self, owner: VolumeOwner, pool: &BlockPool) -> bool {
+        match self {
+            VolumeChange::Grow { .. } => true,
+            VolumeChange::Restore { volume, snapshot } => {
+                let current = pool.live_named(owner, volume).map(|it| it.blocks);
+                let saved = pool.table.snapshot_named(owner, snapshot);
+                saved.is_ok_and(|(_, row)| Some(row.blocks) != current)
+            }
+            _ => false,
         }
     }
 
