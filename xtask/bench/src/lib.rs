@@ -8,6 +8,7 @@ mod disk;
 mod forward;
 mod guest;
 mod host;
+mod instructions;
 mod keys;
 mod linux_server;
 mod llvm_lines;

@@ -17,6 +17,7 @@ use super::comparison::{Bench, Comparison, Contender};
 use super::disk::image::Image;
 use super::disk::load::{self as disk_load, RUN_SECONDS};
 use super::guest::{Guest, cell, table};
+use super::instructions::InstructionCounter;
 use super::net::guest::{GUEST, PREFIX_LEN, TapGuest};
 use super::net::load::{self, HTTP_SECONDS, ROUND_TRIPS, TRANSFER_BYTES, WARM_UP_TRIPS};
 use super::quantity::{RatioTarget, Unit};
@@ -131,13 +132,13 @@ pub fn bench(against: &str) -> anyhow::Result<Bench> {
     );
     let mut comparisons = Vec::new();
     let mut notes = vec![
-        "QEMU counts the guest's instructions (-icount); those of idle threads are left out. The guest that is not measured stands still.".to_string(),
+        "QEMU counts the instructions of the first core, which runs the control loop. The guest that is not measured stands still.".to_string(),
     ];
     for kind in [Kind::Plain, Kind::Store] {
         let share = |machine| Rc::new(RefCell::new(machine));
         let ours = share(boot(kind, &kernel, "", "ours")?);
         let peer = share(boot(kind, &other, settings, "peer")?);
-        if kind == Kind::Store && !peer.borrow_mut().has_store()? {
+        if kind == Kind::Store && !peer.borrow_mut().machine.has_store()? {
             notes.push("The other kernel has no store.".to_string());
             continue;
         }
@@ -182,40 +183,43 @@ pub fn bench(against: &str) -> anyhow::Result<Bench> {
 
 fn contender(
     name: &str,
-    machine: &Rc<RefCell<TapGuest>>,
+    machine: &Rc<RefCell<CountedGuest>>,
     load: &'static Load,
     idle_connections: usize,
 ) -> Contender {
-    Contender::from_guest(name, machine, move |machine| {
-        let clients = (0..idle_connections).map(|_| tls_loads::open_idle_connection(machine));
+    Contender::from_guest(name, machine, move |counted| {
+        let clients =
+            (0..idle_connections).map(|_| tls_loads::open_idle_connection(&counted.machine));
         let _clients = clients.collect::<anyhow::Result<Vec<_>>>()?;
-        machine.instructions_per_unit(load.run)
+        counted.instructions_per_unit(load.run)
     })
 }
 
 /// Stores a large object. The returned function gives the contender for an HTTP method.
 fn object_contender(
     name: &str,
-    mut machine: TapGuest,
+    mut counted: CountedGuest,
 ) -> anyhow::Result<impl Fn(&'static str) -> Contender> {
-    let object = LargeObject::create(&mut machine)?;
-    let machine = Rc::new(RefCell::new(machine));
+    let object = LargeObject::create(&mut counted.machine)?;
+    let machine = Rc::new(RefCell::new(counted));
     Ok(move |method: &'static str| {
         let object = object.clone();
-        Contender::from_guest(name, &machine, move |machine| {
-            machine.instructions_per_unit(|machine| object.transfer(machine, method))
+        Contender::from_guest(name, &machine, move |counted| {
+            counted.instructions_per_unit(|machine| object.transfer(machine, method))
         })
     })
 }
 
-fn boot(kind: Kind, kernel: &Path, settings: &str, name: &str) -> anyhow::Result<TapGuest> {
+fn boot(kind: Kind, kernel: &Path, settings: &str, name: &str) -> anyhow::Result<CountedGuest> {
     let (offers, mib) = match kind {
         Kind::Plain => ("services=discard,echo,chargen", DISK_MIB),
         Kind::Store | Kind::Objects => ("store=open", STORE_DISK_MIB),
     };
     let name = format!("work-{name}-{mib}.img");
-    TapGuest::boot(Some(Image::create_in_cache(&name, mib)?), |config, _| {
-        let config = config
+    let counter = InstructionCounter::new()?;
+    let machine = TapGuest::boot(Some(Image::create_in_cache(&name, mib)?), |config, _| {
+        let config = counter
+            .attach(config)
             .cores(if kind == Kind::Objects { 2 } else { 1 })
             .setting(&format!("ip={GUEST}/{PREFIX_LEN} {offers} {settings}"))
             .qemu_args(&ICOUNT_ARGS);
@@ -227,33 +231,34 @@ fn boot(kind: Kind, kernel: &Path, settings: &str, name: &str) -> anyhow::Result
         }
         wait_until_measured(&mut guest)?;
         Ok(guest)
-    })
+    })?;
+    Ok(CountedGuest { machine, counter })
 }
 
-impl TapGuest {
+struct CountedGuest {
+    machine: TapGuest,
+    counter: InstructionCounter,
+}
+
+impl AsMut<Guest> for CountedGuest {
+    fn as_mut(&mut self) -> &mut Guest {
+        &mut self.machine.guest
+    }
+}
+
+impl CountedGuest {
     /// Measures `run`, which returns the number of units done.
     fn instructions_per_unit(
         &mut self,
-        run: impl FnOnce(&mut Self) -> anyhow::Result<f64>,
+        run: impl FnOnce(&mut TapGuest) -> anyhow::Result<f64>,
     ) -> anyhow::Result<f64> {
-        let before = self.instructions()?;
-        let count = run(self)?;
-        Ok((self.instructions()? - before) / count)
+        let before = self.counter.read()?;
+        let units = run(&mut self.machine)?;
+        Ok((self.counter.read()? - before) as f64 / units)
     }
+}
 
-    /// Instructions since boot on the first core, which runs the control loop, excluding its idle thread.
-    ///
-    /// With two cores this is an upper bound: they take turns on one clock.
-    fn instructions(&mut self) -> anyhow::Result<f64> {
-        let document = self.guest.run_rayos("cpu", COMMAND_TIMEOUT)?;
-        let busy = table(&document, "cores").and_then(|table| {
-            let columns = table["columns"].as_array()?;
-            let index = columns.iter().position(|column| column == "busy_ns")?;
-            table["rows"][0][index].as_f64()
-        });
-        busy.with_context(|| format!("`cpu` shows no busy time: {document}"))
-    }
-
+impl TapGuest {
     /// Runs a transfer from `bench net`, and returns the number of KiB transferred.
     fn transfer(&self, work: fn(Ipv4Addr) -> anyhow::Result<f64>) -> anyhow::Result<f64> {
         self.namespace.run_inside(|| work(GUEST))??;

@@ -85,7 +85,7 @@ fn can_run_jco(version: &str) -> bool {
     }
 }
 
-fn qemu_major_version() -> Option<u32> {
+pub fn qemu_major_version() -> Option<u32> {
     let text = output_of(qemu::PROGRAM, "--version")?;
     text.split([' ', '.']).find_map(|word| word.parse().ok())
 }
