@@ -124,6 +124,27 @@ fn admit(world: &mut World, machine: usize) {
 }
 
 #[test]
+fn a_volume_of_the_first_node_outlives_it_once_two_more_have_joined() {
+    let mut world = installed(3);
+    world.exec_ok(0, "cluster create");
+    let program = programs::compile("web").unwrap();
+    let file = b"services: {db: {image: web.wasm, expose: [80], volumes: ['data:/data']}}";
+    world.put_file(0, "web.wasm", &program).unwrap();
+    world.put_file(0, "shop.yml", file).unwrap();
+    expect(&mut world, 0, "schedule apply shop.yml", "started shop-db");
+    world.exec_ok(0, "mkdir seed; put seed/note hello");
+    world.exec_ok(0, "containers volumes import shop-data seed");
+    (1..3).for_each(|machine| admit(&mut world, machine));
+    world.run_for(Duration::from_secs(10));
+    expect(&mut world, 1, "diststore volumes", "healthy");
+    world.crash(0);
+    world.run_for(Duration::from_secs(15));
+    expect(&mut world, 1, "schedule status", "running");
+    let files = [1, 2].map(|it| world.exec(it, "containers volumes show shop-data").text);
+    assert!(files.concat().contains("note"), "{files:?}");
+}
+
+#[test]
 fn admitted_nodes_take_replicas_by_the_size_of_their_pools() {
     let mut world = with_disks(&Segment::new(0), &[148, 148, 240, 280], "");
     (0..4).for_each(|machine| install(&mut world, machine));

@@ -33,6 +33,8 @@ const READ_LEVEL: Argument = optional("LEVEL", LEVEL).named("--consistency");
 const REPLICAS: Argument =
     optional("REPLICAS", ArgumentKind::Number { min: 1, max: 3 }).named("--replicas");
 const USER: Argument = optional("USER", ArgumentKind::Text).named("--user");
+/// The fewest that keep a majority when a node dies. A smaller cluster gets the missing ones as nodes join.
+pub(crate) const DEFAULT_REPLICAS: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SHOWN_BYTES_MAX: u64 = 4096;
 const OFF: &str = "distributed storage is not running; see diststore start";
@@ -208,7 +210,9 @@ pub(crate) async fn start_storage(cx: &mut TaskContext, replicas: usize) -> Resu
 }
 
 fn start(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let replicas = call.number(REPLICAS).unwrap_or(3) as usize;
+    let replicas = call
+        .number(REPLICAS)
+        .map_or(DEFAULT_REPLICAS, |it| it as usize);
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         if !start_storage(&mut cx, replicas).await? {
             return Err("distributed storage is already running".into());

@@ -6,7 +6,7 @@ mod commands;
 mod replicas;
 mod volume_space;
 
-pub(crate) use commands::start_storage;
+pub(crate) use commands::{DEFAULT_REPLICAS, start_storage};
 
 use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, FieldCondition, SystemError, SystemResult, TableUpdate};

@@ -4,6 +4,7 @@ use super::commands::{NO_SERVICE, SERVICE, binding_of};
 use super::resource::SchedulerResource;
 use super::{Lookup, Scheduler};
 use crate::cluster::kv::{self, Database, TableUpdate};
+use crate::cluster::objects::{DEFAULT_REPLICAS, has_placement_map, start_storage};
 use crate::storage::Storage;
 use crate::storage::bundle;
 use crate::storage::commands::files;
@@ -23,7 +24,6 @@ use rayos_base::failure::Failure;
 use rayos_base::options::OptionSpec;
 use rayos_base::report::Report;
 use rayos_base::subject::Subject;
-use rayos_base::time::Duration;
 use rayos_base::verdict::Verdict;
 use rayos_config::Configuration;
 use rayos_workloads::REPLICAS_MAX;
@@ -57,8 +57,6 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
             "set how nodes are filled, and how much of their CPU may be reserved", ADMINISTER, mutating(policy);
     },
 )];
-
-const NO_DISTSTORE: &str = "--volume needs distributed storage; add --node NUMBER for a local volume, or run diststore start on three nodes or more";
 
 /// Refreshes and returns this node's view of the state.
 pub(super) fn refreshed_state(cx: &mut KernelContext) -> &ScheduleState {
@@ -157,12 +155,10 @@ pub(super) async fn prepare(
     if !is_bound {
         cx.with(|kernel, _| kernel.get::<Database>().check_running())?;
     }
-    if spec.has_distributed_volumes() {
-        wait_for_diststore(cx).await?;
-    }
     if spec.needs.is_machine() {
         return Ok(None);
     }
+    let needs_diststore = spec.has_distributed_volumes();
     let settings = &mut spec.settings;
     if let Err(failure) = containers::resolve_image(cx, subject, change, settings).await {
         if is_bound || failure.verdict == Verdict::Forbidden {
@@ -172,6 +168,9 @@ pub(super) async fn prepare(
         let known = known.ok_or(failure)?;
         settings.image = known.image;
         settings.digest = known.digest;
+    }
+    if needs_diststore {
+        ensure_diststore(cx).await?;
     }
     if is_bound {
         containers::wait_for_program(cx, settings).await;
@@ -202,15 +201,21 @@ fn template_with_image(cx: &mut KernelContext, image: &str) -> Option<ServiceTem
     templates.find(|it| names.contains(&it.image)).cloned()
 }
 
-/// `diststore start` can return before the storage subsystem has the list of volumes.
-async fn wait_for_diststore(cx: &mut TaskContext) -> Result<(), &'static str> {
-    let deadline = cx.with(|kernel, _| kernel.now()) + Duration::from_secs(1);
-    let check =
-        |kernel: &mut KernelContext| match kernel.get::<Storage>().volumes.distributed.volumes {
-            Some(_) => Ok(()),
-            None => Err(NO_DISTSTORE),
-        };
-    cx.retry(Duration::from_millis(100), deadline, check).await
+/// Starts distributed storage if this is its first use, and waits until this node has the list of volumes.
+async fn ensure_diststore(cx: &mut TaskContext) -> Result<(), Failure> {
+    let is_started = cx.with(|kernel, _| has_placement_map(kernel));
+    if !is_started && start_storage(cx, DEFAULT_REPLICAS).await? {
+        cx.print_line(format_args!("started distributed storage"));
+    }
+    let is_ready = |kernel: &KernelContext| {
+        let distributed = &kernel.get::<Storage>().volumes.distributed;
+        distributed.volumes.is_some()
+    };
+    cx.wait_until(is_ready).await;
+    if !cx.with(|kernel, _| is_ready(kernel)) {
+        return Err("distributed storage is not ready; see diststore status".into());
+    }
+    Ok(())
 }
 
 /// An update by `schedule run` names no project, but must not take the service out of its own.

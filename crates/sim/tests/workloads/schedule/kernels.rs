@@ -146,9 +146,7 @@ fn a_volume_follows_its_service() {
     world
         .put_file(0, "web.wasm", &programs::compile("web").unwrap())
         .unwrap();
-    assert_contains(&world.exec(0, RUN).text, "run diststore start");
-    world.exec_ok(0, "diststore start");
-    world.exec_ok(0, RUN);
+    assert_contains(&world.exec_ok(0, RUN), "started distributed storage");
     for (line, error) in [
         ("schedule scale a-one 2", "can have 1"),
         ("schedule set a-one --node 1", "cannot change --node"),
