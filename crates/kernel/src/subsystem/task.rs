@@ -11,6 +11,7 @@ use super::context::KernelContext;
 use super::{CommandSlot, SharedPipe};
 use alloc::boxed::Box;
 use alloc::rc::Rc;
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::task::Wake;
 use alloc::vec::Vec;
@@ -31,6 +32,8 @@ use rayos_base::time::{Duration, Instant};
 
 /// How long a command waits for a disk or an address that is not ready yet.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The shortest time between two lines of progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The result of a handler, which determines what the session does next.
 pub enum CommandOutcome {
@@ -103,6 +106,15 @@ struct Shared {
     polls_until: Cell<Option<Instant>>,
     stdin: Cell<Option<SharedPipe>>,
     caller: Cell<Subject>,
+    progress: RefCell<ProgressLine>,
+}
+
+/// What a task is waiting for.
+#[derive(Default)]
+struct ProgressLine {
+    text: String,
+    /// When to show it, unless it has been shown.
+    due: Option<Instant>,
 }
 
 struct WakeFlag(AtomicBool);
@@ -133,6 +145,7 @@ impl Task {
             polls_until: Cell::new(None),
             stdin: Cell::new(None),
             caller: Cell::new(Subject::KERNEL),
+            progress: RefCell::default(),
         });
         let cx = TaskContext(shared.clone());
         Self {
@@ -187,6 +200,17 @@ impl Task {
         let timeout = self.timeout;
         let failure = || Failure::new(format_args!("timed out after {timeout}; try again"));
         (now >= deadline).then(|| Err(failure()))
+    }
+
+    pub(crate) fn progress_deadline(&self) -> Option<Instant> {
+        self.shared.progress.borrow().due
+    }
+
+    /// Returns the latest line of progress once, when it is due.
+    pub(crate) fn take_progress(&self, now: Instant) -> Option<String> {
+        let mut progress = self.shared.progress.borrow_mut();
+        progress.due.take_if(|due| *due <= now)?;
+        Some(progress.text.clone())
     }
 
     /// Moves the context and the report into the task, or back out.
@@ -257,6 +281,16 @@ impl TaskContext {
         self.with_report(|report| {
             report.continue_text("").line(line);
         });
+    }
+
+    /// Tells the user what the command is waiting for, if that takes a while. It is no part of the report.
+    pub(crate) fn set_progress(&mut self, text: String) {
+        let now = self.with(|cx, _| cx.now());
+        let mut progress = self.0.progress.borrow_mut();
+        if progress.text != text {
+            progress.text = text;
+            progress.due.get_or_insert(now + PROGRESS_INTERVAL);
+        }
     }
 
     /// Submits a request, which may be rejected immediately, and returns the receiver for its response.

@@ -334,6 +334,7 @@ impl ShellSession {
                 task.next_deadline(now)
                     .into_iter()
                     .chain(listing_deadline)
+                    .chain(task.progress_deadline())
                     .min()
             }
             State::Draining { deadline, .. } => Some((*deadline).min(now + DRAIN_POLL)),
@@ -561,6 +562,9 @@ impl ShellSession {
         cx.spans.set_current_context(None);
         let permit = execution.permit.take();
         let Some(result) = result else {
+            if let Some(text) = task.take_progress(cx.now()) {
+                self.show_progress(&text, cx);
+            }
             self.state = State::Awaiting { execution, task };
             return false;
         };

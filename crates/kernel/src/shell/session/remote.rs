@@ -7,12 +7,13 @@ use super::framed::FramedLineError;
 use super::frontend::InputOutcome;
 use super::output::LogNotices;
 use super::run::CommandExecution;
-use super::{Progress, ShellSession, State};
+use super::{OUTPUT_RESERVE, Progress, ShellSession, State};
 use crate::config::ShellMode;
 use crate::subsystem::{ContextOwner, KernelContext, Login, SharedPipe};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
+use rayos_base::console::Console;
 use rayos_base::limits::LINE_MAX;
 use rayos_base::time::Instant;
 use rayos_base::verdict::Verdict;
@@ -172,6 +173,23 @@ impl ShellSession {
             is_repeat: false,
         });
         true
+    }
+
+    /// Writes to the terminal, or else to the client's standard error. A slow reader misses lines.
+    pub(super) fn show_progress(&mut self, text: &str, cx: &mut KernelContext) {
+        let line = format!("{}\n", EscapedText(text));
+        if self.frontend.is_terminal() {
+            if self.output.space() >= line.len() + OUTPUT_RESERVE {
+                self.output.push_lines(line.as_bytes());
+            }
+        } else if let Some(remote) = &self.remote {
+            let mut pipe = remote.pipe.borrow_mut();
+            if pipe.write_space() >= line.len() {
+                pipe.errors.extend(line.as_bytes());
+                // The server must send it.
+                cx.wake_all();
+            }
+        }
     }
 
     /// Fails on a truncated report, so that a script cannot mistake it for a complete one.

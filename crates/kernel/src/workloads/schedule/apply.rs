@@ -4,6 +4,7 @@
 //! puts the project's earlier resources back if an update fails.
 
 use super::changes::{ServiceChange, commit, prepare, revise, store};
+use super::commands::replica_state;
 use super::subsystem::ROUND;
 use super::{Lookup, Scheduler};
 use crate::storage::commands::files;
@@ -150,7 +151,7 @@ impl ProjectUpdate {
         for ServiceEdit { name, change, .. } in &edits {
             if is_detached || *change == ServiceChange::Unchanged {
                 cx.print_line(format_args!("{change} {name}"));
-            } else if let Some(why) = self.wait_for(cx, name).await? {
+            } else if let Some(why) = wait_for(cx, self.binding, name).await? {
                 failures.push(format!("service {name}: {why}"));
             } else {
                 cx.print_line(format_args!("{} {name}", outcome(*change)));
@@ -252,29 +253,6 @@ impl ProjectUpdate {
         Ok(())
     }
 
-    /// Waits until a service is as desired, or returns why it will not be.
-    async fn wait_for(&self, cx: &mut TaskContext, name: &str) -> Result<Option<String>, Failure> {
-        let started = cx.with(|kernel, _| kernel.now());
-        let mut deadline = started + STALL_TIMEOUT;
-        loop {
-            let now = cx.with(|kernel, _| kernel.now());
-            match cx.with(|kernel, _| progress(kernel, self.binding, name)) {
-                Some(RolloutProgress::Done) => return Ok(None),
-                Some(RolloutProgress::Failed(why)) => return Ok(Some(why)),
-                Some(RolloutProgress::Underway | RolloutProgress::Awaiting(_)) => {
-                    deadline = now + STALL_TIMEOUT
-                }
-                _ if now < deadline => {}
-                Some(RolloutProgress::Stalled(why)) => return Ok(Some(why)),
-                None => return Err(
-                    "the file is applied, but this node has lost the cluster; see schedule status"
-                        .into(),
-                ),
-            }
-            cx.sleep(ROUND).await;
-        }
-    }
-
     /// Restores the earlier resources, except those that have changed again. Returns a description of the outcome.
     async fn roll_back(
         &self,
@@ -313,7 +291,7 @@ impl ProjectUpdate {
         }
         let mut outcome = String::from("rolled back");
         for ServiceEdit { name, .. } in changed {
-            if let Some(why) = self.wait_for(cx, name).await? {
+            if let Some(why) = wait_for(cx, binding, name).await? {
                 outcome += &format!(", except {name}: {why}");
             }
         }
@@ -345,6 +323,50 @@ const fn outcome(change: ServiceChange) -> &'static str {
         ServiceChange::Created | ServiceChange::Scaled => "started",
         ServiceChange::Updated => "updated",
         ServiceChange::Unchanged | ServiceChange::Removed => change.name(),
+    }
+}
+
+/// Waits until a service is as desired, or returns why it will not be.
+pub(super) async fn wait_for(
+    cx: &mut TaskContext,
+    binding: Binding,
+    name: &str,
+) -> Result<Option<String>, Failure> {
+    let started = cx.with(|kernel, _| kernel.now());
+    let mut deadline = started + STALL_TIMEOUT;
+    loop {
+        let now = cx.with(|kernel, _| kernel.now());
+        match cx.with(|kernel, _| progress(kernel, binding, name)) {
+            Some(RolloutProgress::Done) => return Ok(None),
+            Some(RolloutProgress::Failed(why)) => return Ok(Some(why)),
+            Some(RolloutProgress::Underway | RolloutProgress::Awaiting(_)) => {
+                deadline = now + STALL_TIMEOUT
+            }
+            _ if now < deadline => {}
+            Some(RolloutProgress::Stalled(why)) => return Ok(Some(why)),
+            None => {
+                return Err(
+                    "the change is stored, but this node has lost the cluster; see schedule status"
+                        .into(),
+                );
+            }
+        }
+        let text = cx.with(|kernel, _| describe_wait(&Scheduler::view(kernel, binding), name));
+        cx.set_progress(text);
+        cx.sleep(ROUND).await;
+    }
+}
+
+fn describe_wait(state: &ScheduleState, name: &str) -> String {
+    if let RolloutProgress::Stalled(why) = rollout_progress(state, name) {
+        return format!("waiting for {name}: {why}");
+    }
+    let mut replicas = state.plan.staying_replicas(name);
+    let unready = replicas.find(|it| !state.is_ready(it));
+    match unready.map(|it| replica_state(state, it)) {
+        Some((status, "")) => format!("waiting for {name}: {status}"),
+        Some((status, problem)) => format!("waiting for {name}: {status} ({problem})"),
+        None => format!("waiting for {name}"),
     }
 }
 

@@ -160,6 +160,7 @@ pub(super) async fn prepare(
     }
     let needs_diststore = spec.has_distributed_volumes();
     let settings = &mut spec.settings;
+    cx.set_progress(format!("waiting for image {}", settings.image));
     if let Err(failure) = containers::resolve_image(cx, subject, change, settings).await {
         if is_bound || failure.verdict == Verdict::Forbidden {
             return Err(failure);
@@ -203,6 +204,7 @@ fn template_with_image(cx: &mut KernelContext, image: &str) -> Option<ServiceTem
 
 /// Starts distributed storage if this is its first use, and waits until this node has the list of volumes.
 async fn ensure_diststore(cx: &mut TaskContext) -> Result<(), Failure> {
+    cx.set_progress("waiting for distributed storage".into());
     let is_started = cx.with(|kernel, _| has_placement_map(kernel));
     if !is_started && start_storage(cx, DEFAULT_REPLICAS).await? {
         cx.print_line(format_args!("started distributed storage"));

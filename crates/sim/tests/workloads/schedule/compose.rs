@@ -1,8 +1,12 @@
 //! One model: a Compose file does the same bound to a node, scheduled on one node, and scheduled on three.
 
 use super::ports::{GET, Site};
+use crate::api::lab::Lab;
+use crate::api::ssh_logins::log_in;
 use crate::assert_contains;
+use crate::security::ways::{create_user, drain};
 use rayos_base::time::Duration;
+use rayos_sim::programs;
 
 /// `migrate` runs once, and fails unless `db` is ready, which takes two seconds.
 const SHOP: &str = "services:
@@ -264,4 +268,37 @@ fn a_bound_update_survives_a_power_cut_and_gives_up_on_a_paused_dependency() {
         &site.apply("containers", SHOP),
         "depends on shop-db: paused; rolled back",
     );
+}
+
+const SLOW: &[u8] = b"services:
+  db: {image: web.wasm, mem_limit: 128K, expose: [80], readinessProbe: {tcpSocket: {port: 80}, initialDelaySeconds: 30}}";
+
+#[test]
+fn apply_tells_a_terminal_once_what_it_waits_for() {
+    let mut site = Site::new(1);
+    site.world.put_file(0, "shop.yml", SLOW).unwrap();
+    let line = &mut site.world.machine(0).settings.command_line;
+    *line = line.replace("shell=framed", "");
+    site.world.power_cycle(0);
+    site.wait(3000);
+    site.world.feed(0, b"schedule apply shop.yml\r");
+    site.wait(6000);
+    let output = site.world.serial(0).take_output();
+    let shown = String::from_utf8_lossy(&output);
+    let lines = shown.matches("waiting for shop-db: starting");
+    assert_eq!(lines.count(), 1, "{shown}");
+}
+
+#[test]
+fn apply_tells_an_ssh_client_what_it_waits_for() {
+    let lab = &mut Lab::boot(&[""]);
+    let program = programs::compile("web").unwrap();
+    lab.world.put_file(0, "web.wasm", &program).unwrap();
+    lab.world.put_file(0, "shop.yml", SLOW).unwrap();
+    create_user(lab, "root", "--role admin", 1);
+    let mut client = log_in(lab, 1, 0);
+    client.open(lab, 0, b"exec", &[b"containers apply shop.yml"]);
+    lab.wait_ms(3000);
+    let output = client.decrypt(&drain(lab, client.stream));
+    assert_contains(&String::from_utf8_lossy(&output), "waiting for shop-db");
 }
