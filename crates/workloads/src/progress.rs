@@ -15,7 +15,7 @@ pub enum RolloutProgress {
     /// A replica fits on no node or is blocked, for this reason. That may pass.
     Stalled(String),
     Failed(String),
-    /// All replicas have the desired version and are ready or have succeeded. Of a deleted service, none is left.
+    /// All replicas have the desired version and are ready or have succeeded. Of a deleted or stopped service, none is left.
     Done,
 }
 
@@ -39,7 +39,8 @@ pub fn rollout_progress(state: &ScheduleState, name: &str) -> RolloutProgress {
 }
 
 fn own_progress(state: &ScheduleState, name: &str) -> RolloutProgress {
-    let Some(service) = state.desired.services.get(name) else {
+    let service = state.desired.services.get(name);
+    let Some(service) = service.filter(|it| it.replicas > 0) else {
         return match state.plan.replicas_of(name).next() {
             Some(_) => RolloutProgress::Underway,
             None => RolloutProgress::Done,

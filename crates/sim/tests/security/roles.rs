@@ -15,7 +15,7 @@ use rayos_kernel::subsystem::*;
 const LIMITS: &str = "--service web --key-prefix web/ --bucket pics";
 const READER: &str = "kv get, kv list, kv watch, diststore get, diststore list, containers logs, containers secrets, \
     schedule logs, schedule crashes, threat status, threat events, threat baselines, config history";
-const OPERATOR: &str = "containers, schedule, vm, network, lb, mesh, kv, dtxn, diststore, storage, monitor, dhcp, ls, \
+const OPERATOR: &str = "containers, schedule, project, vm, network, lb, mesh, kv, dtxn, diststore, storage, monitor, dhcp, ls, \
     df, net ping, net dns, net fetch, cluster ping";
 /// Includes the actions whose sample names a file outside `apps/`.
 const NOT_OPERATOR: &str = "containers apply, containers secrets create, schedule apply, schedule policy, vm import, \
@@ -60,6 +60,7 @@ const LINES: &[(&str, &str)] = &[
     ("diststore put pics/a 1", "operator, limited"),
     ("diststore list pics", "operator, reader"),
     ("schedule scale web 2", "operator, limited"),
+    ("project stop web", "operator"),
     ("schedule scale web2 2", "operator"),
     ("containers secrets delete web_db", "operator, limited"),
     (

@@ -29,6 +29,8 @@ fn boot(nodes: u64) -> World {
             .put_file(0, file, &programs::compile("web").unwrap())
             .unwrap();
     }
+    let shop = b"services: {web: {image: web.wasm, expose: [80]}}";
+    world.put_file(0, "shop.yml", shop).unwrap();
     world.exec_ok(0, "put notes.txt hello; put password.txt secret");
     world
 }

@@ -42,6 +42,7 @@ const OPERATOR: &[Permission] = &[
     ("schedule", "set, migrate, move, drain, undrain", Unlimited),
     ("schedule", "apply", Input),
     ("schedule", "vm", BootFiles),
+    ("project", "start, stop, delete", Unlimited),
     ("containers", "run, create, pull", AnyFile),
     ("containers", "show, exec, start, stop, restart, pause, resume, set, delete", Unlimited),
     ("containers", "pods start, pods stop, pods delete, serve, images delete, images prune", Unlimited),

@@ -62,6 +62,7 @@ pub(super) use self::service::as_strs;
 pub(super) use self::settings::{ContainerSettings, RestartPolicy, ScheduledReplica};
 pub use self::throttle::ProgramUsage;
 pub(crate) use self::volumes::backup::{ProjectParts, volume_groups};
+pub(super) use self::volumes::growth::change_local;
 pub(crate) use self::volumes::storage_names;
 pub use pull::MANIFEST_MEDIA_TYPE;
 pub(super) use settings::ContainerOptions;

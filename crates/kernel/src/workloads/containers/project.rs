@@ -22,7 +22,7 @@ const VOLUME_BYTES_MAX: usize = rayos_volumes::limits::VOLUME_NAME_MAX - "ext4."
 pub struct ProjectName(Name);
 
 impl ProjectName {
-    pub(super) fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         if text.starts_with('-') {
             return None;
         }
@@ -50,6 +50,12 @@ impl ProjectName {
             return None;
         }
         name::parse(&format!("{}-{short}", self.0.replace('-', "--")))
+    }
+
+    /// Whether `qualify` gives this name.
+    pub(crate) fn owns(&self, name: &str) -> bool {
+        let qualified = self.qualify(self.short_name(name));
+        qualified.is_some_and(|it| it.as_str() == name)
     }
 
     /// Undoes `qualify`. A name from outside the project stays as it is.

@@ -119,6 +119,8 @@ pub(crate) struct ServiceResource {
     pub replicas: usize,
     /// Another number repeats an update that was rolled back.
     pub retry: Option<u32>,
+    /// The replicas that `project stop` has taken, and that `project start` gives back.
+    pub stopped: Option<usize>,
     #[serde(flatten)]
     pub(super) run: RunOptions,
 }
@@ -195,6 +197,7 @@ impl ServiceResource {
             return false;
         };
         service.replicas = replicas;
+        service.stopped = None;
         service.put(config, binding, name);
         true
     }
@@ -207,6 +210,7 @@ impl ServiceResource {
         Ok(Self {
             replicas,
             retry: None,
+            stopped: None,
             run: RunOptions::new(settings)?,
         })
     }
@@ -249,6 +253,7 @@ impl ServiceResource {
         Ok(Self {
             replicas: service.replicas,
             retry: None,
+            stopped: None,
             run,
         })
     }

@@ -208,8 +208,10 @@ impl ProjectUpdate {
         }
         for spec in &mut self.services {
             let name = spec.settings.name.to_string();
-            if ServiceResource::get(config, binding, &name).is_some_and(|it| it.replicas == 0) {
-                spec.replicas.get_or_insert(1);
+            if let Some(old) = ServiceResource::get(config, binding, &name)
+                && old.replicas == 0
+            {
+                spec.replicas.get_or_insert(old.stopped.unwrap_or(1));
             }
             spec.adopt_image_defaults(config);
             changes.push((name, revise(config, state, spec)?));
@@ -385,6 +387,14 @@ fn progress(cx: &mut KernelContext, binding: Binding, name: &str) -> Option<Roll
         let is_removed = !bound.state.desired.services.contains_key(name);
         if is_removed && table.replicas(binding).any(|it| it.settings.name == *name) {
             return Some(RolloutProgress::Underway);
+        }
+        let service = bound.state.desired.services.get(name);
+        if service.is_some_and(|it| it.replicas == 0) {
+            let container = table.get(name);
+            if container.is_some_and(|it| it.state.is_alive() || it.is_syncing()) {
+                return Some(RolloutProgress::Underway);
+            }
+            return Some(RolloutProgress::Done);
         }
         Some(rollout_progress(&bound.state, name))
     })

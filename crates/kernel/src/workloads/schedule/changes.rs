@@ -330,6 +330,9 @@ pub(super) fn revise(
     };
     let service = Service { replicas, template };
     let mut resource = ServiceResource::new(name, &service)?;
+    if spec.replicas.is_none() {
+        resource.stopped = old.as_ref().and_then(|it| it.stopped);
+    }
     if is_repeated {
         let retry = old.and_then(|it| it.retry);
         resource.retry = if rolled_back.is_some() {
@@ -373,7 +376,9 @@ fn rollback(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
         service.template = template
             .ok_or("the service has no earlier version to roll back to")?
             .clone();
-        config.put(&name, &ServiceResource::new(&name, &service)?);
+        let mut resource = ServiceResource::new(&name, &service)?;
+        resource.stopped = ServiceResource::get(config, binding, &name).and_then(|it| it.stopped);
+        config.put(&name, &resource);
         Ok(format!("rolling back {name} to {}", service.template.image))
     };
     edit_schedule(call, cx, binding, Box::new(edit))

@@ -20,6 +20,7 @@ pub(crate) mod maintenance;
 mod moves;
 pub(crate) mod overview;
 mod ports;
+mod projects;
 mod reconciler;
 mod referral;
 mod resource;

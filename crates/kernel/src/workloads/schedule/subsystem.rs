@@ -49,6 +49,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         super::amend::COMMANDS,
         super::moves::COMMANDS,
         super::overview::COMMANDS,
+        super::projects::COMMANDS,
         address::COMMANDS,
     ],
     controllers: &[resource::CONTROLLER, address::CONTROLLER],

@@ -238,16 +238,23 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     if !is_distributed(cx, &name) {
         return submit_change(VolumeChange::Delete { name });
     }
-    // Local snapshots outlive their volume, so nobody expects to lose these.
-    let record = object_node(cx)?.volumes().get(&name)?;
+    if !call.has(FORCE) {
+        check_no_snapshots(cx, &name)?;
+    }
+    pool::change_distributed(cx, name, DistributedAction::Delete)
+}
+
+/// Local snapshots outlive their volume, so nobody expects to lose those of a distributed one.
+pub(crate) fn check_no_snapshots(cx: &KernelContext, name: &str) -> Result<(), Failure> {
+    let record = object_node(cx)?.volumes().get(name)?;
     let has_snapshots = record
         .snapshots
         .iter()
         .any(|it| !it.name.starts_with(BACKUP_PREFIX));
-    if has_snapshots && !call.has(FORCE) {
+    if has_snapshots {
         return Err(format!("{name} has snapshots; add {FORCE} to delete them too").into());
     }
-    pool::change_distributed(cx, name, DistributedAction::Delete)
+    Ok(())
 }
 
 fn delete_snapshots(call: &Call, cx: &KernelContext, group: SnapshotGroup) -> CommandResult {

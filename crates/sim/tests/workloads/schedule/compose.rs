@@ -1,5 +1,6 @@
 //! One model: a Compose file does the same bound to a node, scheduled on one node, and scheduled on three.
 
+use super::kernels::containers;
 use super::ports::{GET, Site};
 use crate::api::lab::Lab;
 use crate::api::ssh_logins::log_in;
@@ -301,4 +302,103 @@ fn apply_tells_an_ssh_client_what_it_waits_for() {
     lab.wait_ms(3000);
     let output = client.decrypt(&drain(lab, client.stream));
     assert_contains(&String::from_utf8_lossy(&output), "waiting for shop-db");
+}
+
+#[test]
+fn a_project_stops_in_reverse_order_and_starts_again_without_its_job() {
+    for (command, suffixes) in [
+        ("containers", &[""][..]),
+        ("schedule", &["-1", "-2", "-3"][..]),
+    ] {
+        let mut site = Site::new(1);
+        assert_eq!(site.apply(command, SHOP), STARTED);
+        site.world.feed(0, b"project stop shop\n");
+        let mut history = Vec::new();
+        site.world.run_until(Duration::from_secs(6), |world| {
+            let containers = containers(world, 0);
+            history.push(["shop-web", "shop-db"].map(|service| {
+                let mut names = suffixes.iter().map(|it| format!("{service}{it}"));
+                names.any(|name| {
+                    containers
+                        .table
+                        .get(&name)
+                        .is_some_and(|it| it.state.is_alive())
+                })
+            }));
+            false
+        });
+        history.dedup();
+        assert!(
+            history.ends_with(&[[false, true], [false, false]]),
+            "{history:?}"
+        );
+        site.world.serial(0).take_output();
+        site.world.power_cycle(0);
+        site.wait(3000);
+        assert_contains(&site.answer("project list"), "3 0 stopped");
+        assert_eq!(
+            site.answer("project start project:shop"),
+            "started shop-db unchanged shop-migrate started shop-web"
+        );
+        assert_contains(&site.fetch(1, 8080, GET), "hello");
+    }
+}
+
+#[test]
+fn a_stopped_project_keeps_its_replica_counts_and_its_owner() {
+    let lab = &mut Lab::boot(&[""]);
+    let program = programs::compile("sleep").unwrap();
+    let file = b"services: {a: {image: a.wasm, mem_limit: 128K, deploy: {replicas: 2}}}";
+    lab.world.put_file(0, "a.wasm", &program).unwrap();
+    lab.world.put_file(0, "shop.yml", file).unwrap();
+    lab.run("schedule apply shop.yml");
+    create_user(lab, "root", "--role admin", 1);
+    let token = create_user(lab, "op", "--role operator", 2);
+    lab.run("user console-login on");
+    lab.run(&token);
+    let is_charged = |lab: &mut Lab| {
+        let config = lab.world.kernel(0).cx().config.current();
+        config
+            .iter()
+            .any(|(key, _)| key.name == "shop-a" && config.owner(key).is_some())
+    };
+    lab.run("project stop shop; project stop shop");
+    assert!(!is_charged(lab));
+    lab.run("project start shop");
+    assert!(is_charged(lab));
+    lab.run("project stop shop; schedule set shop-a --env A=1; project start shop");
+    assert_eq!(lab.run("schedule containers").matches("ready").count(), 2);
+}
+
+#[test]
+fn a_deleted_project_loses_only_its_own_volumes_and_only_on_request() {
+    const FILE: &str = "services:
+  db: {image: sleep.wasm, mem_limit: 128K, volumes: ['data:/a', 'photos:/b']}
+volumes: {data: {}, photos: {external: true}}";
+    const DELETE: &str = "project delete shop --volumes";
+    for (command, node_count) in [("containers", 1), ("schedule", 3)] {
+        let mut site = Site::new(node_count);
+        assert_contains(&site.apply(command, FILE), "started shop-db");
+        site.world.exec_ok(0, "project delete shop");
+        assert_eq!(site.answer("project list"), "none");
+        assert_contains(&site.answer("containers volumes"), "shop-data");
+
+        assert_eq!(site.apply(command, FILE), "started shop-db");
+        site.world
+            .exec_ok(0, "containers create sleep -m 128K -v shop-data:/a");
+        assert_contains(&site.answer(DELETE), "service sleep also uses");
+        site.world.exec_ok(0, "containers delete sleep");
+        if node_count > 1 {
+            site.world
+                .exec_ok(0, "storage snapshot project:shop monday");
+            assert_contains(&site.answer(DELETE), "has snapshots");
+        }
+        assert_contains(&site.answer("project list"), "1 1 running");
+        site.world
+            .exec_ok(usize::from(node_count - 1), &format!("{DELETE} --force"));
+        site.wait(500);
+        let volumes = site.answer("containers volumes");
+        assert_contains(&volumes, "photos");
+        assert!(!volumes.contains("shop-data"), "{volumes}");
+    }
 }

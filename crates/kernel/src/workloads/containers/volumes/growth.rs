@@ -104,7 +104,7 @@ impl GrowthRequest {
     }
 }
 
-pub(super) async fn change_local(
+pub(crate) async fn change_local(
     cx: &mut TaskContext,
     change: VolumeChange,
 ) -> Result<(), Failure> {

@@ -8,7 +8,7 @@
 pub(super) mod backup;
 pub(super) mod commands;
 mod copy;
-mod growth;
+pub(super) mod growth;
 mod mount;
 
 use super::Lookup;

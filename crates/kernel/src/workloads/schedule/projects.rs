@@ -1,0 +1,303 @@
+//! `project`: lists, stops, starts and deletes the services of Compose files.
+//!
+//! Invariant: a command that was interrupted can be repeated. So the services, which name the volumes, are deleted last.
+
+use super::apply::wait_for;
+use super::changes::commit;
+use super::commands::{service_state, warn};
+use super::overview::ServiceState;
+use super::{Lookup, Scheduler};
+use crate::cluster::objects::has_placement_map;
+use crate::storage::Storage;
+use crate::storage::commands::volumes::FORCE;
+use crate::storage::volume_client::{change_distributed, is_distributed};
+use crate::subsystem::*;
+use crate::workloads::containers::service::{ServiceResource, settings_of};
+use crate::workloads::containers::{
+    ContainerSettings, ProjectName, change_local, command_task, confirm, storage_names,
+};
+use crate::workloads::snapshots::check_no_snapshots;
+use crate::workloads::vm::Guests;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::report::Report;
+use rayos_base::sorted::{SortedMap, SortedSet};
+use rayos_volumes::{DistributedAction, VolumeChange, VolumeError, VolumeName, VolumeOwner};
+use rayos_workloads::dependency::start_order;
+use rayos_workloads::state::Binding;
+
+const NO_PROJECT: &str = "no such project; see project list";
+/// If both have a project of one name, commands mean the cluster's.
+const BINDINGS: [Binding; 2] = [Binding::Cluster, Binding::Node];
+const PROJECT: Argument = required("PROJECT", ArgumentKind::Text);
+const VOLUMES: Argument = flag("--volumes");
+
+pub(super) const COMMANDS: CommandTable = &[command(
+    Group::Workloads,
+    "project",
+    "stop, start or delete all services of a Compose file",
+    "schedule apply creates and updates a project. A service stops before those that it depends on. Volumes that have snapshots are deleted only with --force.",
+    actions! {
+        "list" [] "list the projects of the cluster and of this node", READ_ONLY, read_only(list);
+        "stop" [PROJECT] "stop a project's services", ADMINISTER, mutating(stop);
+        "start" [PROJECT] "start the services that project stop has stopped", ADMINISTER, mutating(start);
+        "delete" [PROJECT, VOLUMES, FORCE] "delete a project's services, and with --volumes its data",
+            ADMINISTER_TO_FILE, mutating(delete);
+    },
+).with_examples(&["schedule apply shop.yml", "project stop shop", "project start shop", "project delete shop --volumes"])];
+
+fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let mut table = report.table("projects", columns![project scope services running state]);
+    for binding in BINDINGS {
+        let view = Scheduler::view(cx, binding);
+        let mut projects = SortedMap::<&str, Vec<ServiceState>>::new();
+        for (name, service) in &view.desired.services {
+            if let Some(peers) = &service.template.peer_scope {
+                let states = projects.entry(peers.project.as_str()).or_default();
+                states.push(service_state(&view, name, service));
+            }
+        }
+        let scope = match binding {
+            Binding::Cluster => "cluster",
+            Binding::Node => "node",
+        };
+        for (name, states) in projects {
+            let running = states
+                .iter()
+                .filter(|it| matches!(it, ServiceState::Running));
+            let most_notable = states.iter().max_by_key(|it| match it {
+                ServiceState::Completed => 0,
+                ServiceState::Stopped => 1,
+                ServiceState::Running => 2,
+                ServiceState::Failing => 4,
+                _ => 3,
+            });
+            let state = most_notable.map(|it| it.name());
+            table.row(cells! { name, scope, states.len(), running.count(), state });
+        }
+    }
+    warn(cx, report);
+    Ok(())
+}
+
+fn stop(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let project = Project::find(call, cx)?;
+    command_task(async move |mut cx| project.stop(&mut cx).await)
+}
+
+fn start(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let project = Project::find(call, cx)?;
+    command_task(async move |mut cx| project.start(&mut cx).await)
+}
+
+fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let project = Project::find(call, cx)?;
+    let deletes_volumes = call.has(VOLUMES);
+    let is_forced = call.has(FORCE);
+    if deletes_volumes {
+        // Refuse before anything is stopped.
+        project.deletable_volumes(cx, is_forced)?;
+    }
+    command_task(async move |mut cx| {
+        project.stop(&mut cx).await?;
+        if deletes_volumes {
+            let volumes = cx.with(|kernel, _| project.deletable_volumes(kernel, is_forced))?;
+            for volume in volumes {
+                delete_volume(&mut cx, &volume).await?;
+            }
+        }
+        for volume in project.volumes() {
+            if !deletes_volumes || !project.name.owns(volume) {
+                cx.print_line(format_args!("kept volume {volume}"));
+            }
+        }
+        project.remove(&mut cx).await
+    })
+}
+
+async fn delete_volume(cx: &mut TaskContext, volume: &str) -> Result<(), Failure> {
+    if cx.with(|kernel, _| is_distributed(kernel, volume)) {
+        // Only its writer may delete it.
+        change_distributed(cx, volume, DistributedAction::Attach).await?;
+        change_distributed(cx, volume, DistributedAction::Delete).await?;
+    } else {
+        let name = VolumeName::truncated(volume);
+        change_local(cx, VolumeChange::Delete { name }).await?;
+    }
+    cx.print_line(format_args!("deleted volume {volume}"));
+    Ok(())
+}
+
+struct Project {
+    name: ProjectName,
+    binding: Binding,
+    change: ConfigChange,
+    /// Dependencies come first.
+    services: Vec<ContainerSettings>,
+}
+
+impl Project {
+    fn find(call: &Call, cx: &KernelContext) -> Result<Self, Failure> {
+        let word = call.text(PROJECT).unwrap_or_default();
+        let word = word.strip_prefix("project:").unwrap_or(word);
+        let name = ProjectName::parse(word).ok_or(NO_PROJECT)?;
+        for binding in BINDINGS {
+            let mut members = Vec::from_iter(settings_of(cx.config.current(), binding));
+            members.retain(|it| it.project.as_ref() == Some(&name));
+            if members.is_empty() {
+                continue;
+            }
+            let graph = members
+                .iter()
+                .map(|it| (it.name.as_str(), &it.dependencies[..]));
+            let order = start_order(&Vec::from_iter(graph));
+            let order = order.map_err(|_| "depends_on leads to a cycle; see config export")?;
+            return Ok(Self {
+                name,
+                binding,
+                change: ConfigChange::by_caller(call, cx),
+                services: order.into_iter().map(|it| members[it].clone()).collect(),
+            });
+        }
+        Err(NO_PROJECT.into())
+    }
+
+    fn service_names(&self) -> impl DoubleEndedIterator<Item = &str> {
+        self.services.iter().map(|it| it.name.as_str())
+    }
+
+    fn volumes(&self) -> SortedSet<&str> {
+        let mounts = self.services.iter().flat_map(|it| &it.volumes);
+        mounts.map(|(volume, _)| volume.as_str()).collect()
+    }
+
+    async fn stop(&self, cx: &mut TaskContext) -> Result<(), Failure> {
+        let binding = self.binding;
+        // The key `stopped` makes a resource longer, which must neither change its owner nor fail on a full share.
+        let mut change = self.change.clone();
+        change.has_quota = false;
+        for name in self.service_names().rev() {
+            commit(cx, &change, binding, &mut |config, state| {
+                if let Some(mut service) = ServiceResource::get(config, binding, name)
+                    && service.replicas > 0
+                {
+                    let replicas = state.plan.staying_replicas(name);
+                    let completed = replicas.filter(|it| state.is_completed(it));
+                    let is_unfinished = completed.count() < service.replicas;
+                    service.stopped = is_unfinished.then_some(service.replicas);
+                    service.replicas = 0;
+                    service.put(config, binding, name);
+                }
+                Ok(String::new())
+            })
+            .await?;
+            self.settle(cx, name).await?;
+            cx.print_line(format_args!("stopped {name}"));
+        }
+        Ok(())
+    }
+
+    /// This is one change, so it fits the caller's share as a whole or not at all. The reconcilers keep the order.
+    async fn start(&self, cx: &mut TaskContext) -> Result<(), Failure> {
+        let binding = self.binding;
+        let mut started = Vec::new();
+        commit(cx, &self.change, binding, &mut |config, _| {
+            started.clear();
+            for name in self.service_names() {
+                let service = ServiceResource::get(config, binding, name);
+                if let Some(replicas) = service.and_then(|it| it.stopped) {
+                    ServiceResource::scale(config, binding, name, replicas);
+                    started.push(name);
+                }
+            }
+            Ok(String::new())
+        })
+        .await?;
+        for name in self.service_names() {
+            if started.contains(&name) {
+                self.settle(cx, name).await?;
+                cx.print_line(format_args!("started {name}"));
+            } else {
+                cx.print_line(format_args!("unchanged {name}"));
+            }
+        }
+        Ok(())
+    }
+
+    async fn remove(&self, cx: &mut TaskContext) -> Result<(), Failure> {
+        commit(cx, &self.change, self.binding, &mut |config, _| {
+            for name in self.service_names() {
+                ServiceResource::remove(config, self.binding, name);
+            }
+            Ok(format!("deleted project {}", self.name))
+        })
+        .await
+    }
+
+    /// Waits until a service is as desired, and will be so after a power cut.
+    async fn settle(&self, cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
+        if let Some(why) = wait_for(cx, self.binding, name).await? {
+            return Err(format!("service {name}: {why}").into());
+        }
+        if self.binding == Binding::Node {
+            confirm(cx, &self.change, "").await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the storage names of the project's own volumes. Fails rather than leave one out.
+    fn deletable_volumes(
+        &self,
+        cx: &KernelContext,
+        is_forced: bool,
+    ) -> Result<Vec<String>, Failure> {
+        let mut own = self.volumes();
+        own.retain(|it| self.name.owns(it));
+        self.check_users(cx, &own)?;
+        let storage = &cx.get::<Storage>().volumes;
+        if has_placement_map(cx) && storage.distributed.volumes.is_none() {
+            return Err(VolumeError::NeedsCluster.into());
+        }
+        let mut found = Vec::new();
+        for name in own.into_iter().flat_map(storage_names) {
+            match storage.volume_named(VolumeOwner::Users, &name) {
+                Ok(_) => cx.get::<Guests>().check_volume_unused(&name)?,
+                Err(VolumeError::NoVolume) => continue,
+                Err(error) => return Err(error.into()),
+            }
+            if is_distributed(cx, &name) && !is_forced {
+                check_no_snapshots(cx, &name)?;
+            }
+            found.push(name);
+        }
+        Ok(found)
+    }
+
+    /// Fails if one of the volumes is mounted from outside the project, or is in the pool of another node.
+    fn check_users(&self, cx: &KernelContext, volumes: &SortedSet<&str>) -> Result<(), Failure> {
+        let config = cx.config.current();
+        for binding in BINDINGS {
+            for (name, resource) in ServiceResource::all(config, binding) {
+                let Ok(spec) = resource.spec(config, binding, name) else {
+                    continue;
+                };
+                let mut mounted = spec.settings.volumes.iter().map(|(it, _)| it.as_str());
+                let Some(volume) = mounted.find(|it| volumes.iter().any(|own| own == it)) else {
+                    continue;
+                };
+                if binding != self.binding || self.service_names().all(|it| it != name) {
+                    return Err(format!("service {name} also uses the volume {volume}").into());
+                }
+                if let Some(node) = spec.needs.node
+                    && node != super::subsystem::node(cx)
+                {
+                    return Err(
+                        format!("volume {volume} can be deleted only on node {node}").into(),
+                    );
+                }
+            }
+        }
+        Ok(())
+    }
+}
