@@ -10,6 +10,8 @@ mod acme;
 mod bundle;
 mod commands;
 
+pub(crate) use acme::ensure_certificate;
+
 use crate::clients::NetClients;
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;

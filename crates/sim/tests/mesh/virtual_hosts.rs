@@ -220,3 +220,34 @@ fn a_route_gets_no_certificate_for_a_name_outside_the_mesh() {
         assert_eq!(answer, "");
     }
 }
+
+#[test]
+fn one_command_routes_a_host_and_orders_a_certificate_if_it_has_none() {
+    let mut site = Site::new();
+    let pem = include_bytes!("../net/web.test.pem");
+    site.world.put_file(0, "web.pem", pem).unwrap();
+    site.world.exec_ok(0, "tls import web web.pem");
+    site.wait();
+    for (arguments, part) in [
+        ("shop.mesh web", "added"),
+        ("web.test web", "added"),
+        ("A.b.test web", "letsencrypt.org"),
+        ("a.b.test web --directory https://ca.test/", "ca.test"),
+        ("a-b.test web", "for another host"),
+        ("admin.test web", "dashboard"),
+        ("c.test typo", "no such service"),
+        ("c.test web --dns typo", "error"),
+    ] {
+        let answer = site.world.exec(0, &format!("mesh serve {arguments}"));
+        assert_contains(&answer.text, part);
+    }
+    site.world.run_for(SECOND);
+    let config = site.world.exec_ok(1, "config export");
+    assert_eq!(config.matches("[acme.").count(), 1, "{config}");
+    assert_contains(&site.get(80, "a.b.test", "/"), SERVICE);
+    assert_contains(&site.get(80, "c.test", "/"), " 421 ");
+    assert_contains(
+        &site.world.exec_ok(1, "net fetch https://shop.mesh/"),
+        "hello",
+    );
+}

@@ -23,7 +23,7 @@ const NOT_OPERATOR: &str = "containers apply, containers secrets create, schedul
     network capture, kv restore, diststore start, diststore keys, diststore keys create, diststore keys delete, \
     diststore rebalance, diststore drain, diststore undrain, storage format, storage accept-loss, storage join, \
     storage degraded, storage system delete, storage unlock, storage seal, monitor webhook, containers volumes import, \
-    containers volumes export, containers registry set";
+    containers volumes export, containers registry set, mesh serve";
 
 /// Lines whose arguments decide, with the users other than the admin who may run them.
 const LINES: &[(&str, &str)] = &[

@@ -27,6 +27,7 @@ use rayos_tls::acme::{
 use rayos_tls::{AcmeCertificate, AcmeDomain, DnsProvider};
 use serde::{Deserialize, Serialize};
 
+const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 const TABLE: &str = "acme";
 /// The fields without a space are domain names.
 const CHALLENGE_FIELD: &str = "key authorization";
@@ -395,6 +396,38 @@ fn add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         config.put(&name, &domain);
         Ok(format!("added {name}; see tls status"))
     })
+}
+
+/// Orders a certificate for `host`. Without a directory or a provider, one that exists or is on order will do.
+///
+/// Returns the directory if it has placed an order.
+pub(crate) fn ensure_certificate(
+    config: &mut Configuration,
+    host: &str,
+    is_certified: bool,
+    directory: Option<&str>,
+    dns: Option<&str>,
+) -> Result<Option<String>, Failure> {
+    let is_ordered = config
+        .all::<AcmeDomain>()
+        .any(|(name, domain)| domain.names(name).iter().any(|it| it == host));
+    if (is_certified || is_ordered) && directory.is_none() && dns.is_none() {
+        return Ok(None);
+    }
+    let mut domain = config.get(host).unwrap_or_else(|| AcmeDomain {
+        directory: LETS_ENCRYPT.into(),
+        aliases: Vec::new(),
+        dns: None,
+    });
+    if let Some(directory) = directory {
+        domain.directory = directory.into();
+    }
+    if let Some(provider) = dns {
+        dns01::find_provider(config, provider)?;
+        domain.dns = Some(provider.into());
+    }
+    config.put(host, &domain);
+    Ok(Some(domain.directory))
 }
 
 fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
