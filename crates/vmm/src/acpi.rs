@@ -157,7 +157,7 @@ fn power_button() -> Vec<u8> {
 fn virtio_device(index: usize, pin: usize) -> Vec<u8> {
     let address = devices::BASE_ADDRESS + index as u64 * devices::REGISTER_BLOCK_BYTES;
     let registers = Memory32Fixed::new(true, address as u32, devices::REGISTER_BLOCK_BYTES as u32);
-    let name = alloc::format!("VIO{index:X}");
+    let name = alloc::format!("VI{index:02X}");
     device(&name, &VIRTIO, index as u8, &registers, pin)
 }
 

@@ -28,9 +28,12 @@ pub(crate) const REGISTER_BLOCK_BYTES: u64 = 0x200;
 pub const DEVICE_COUNT: usize = VmDeviceKind::ALL.len();
 /// The devices that a machine has take consecutive pins, from this one.
 pub(crate) const FIRST_PIN: usize = 5;
-pub const DISKS: [VmDeviceKind; 5] = {
+pub const DISKS: [VmDeviceKind; 16] = {
     use VmDeviceKind::*;
-    [Disk, Disk1, Disk2, Disk3, Disk4]
+    [
+        Disk, Disk1, Disk2, Disk3, Disk4, Disk5, Disk6, Disk7, Disk8, Disk9, Disk10, Disk11,
+        Disk12, Disk13, Disk14, Disk15,
+    ]
 };
 const NOTIFY: u64 = 0x50;
 const STATUS: u64 = 0x70;
@@ -54,6 +57,17 @@ named_enum! {
         Disk3 => "disk3",
         Disk4 => "disk4",
         Vsock => "vsock",
+        Disk5 => "disk5",
+        Disk6 => "disk6",
+        Disk7 => "disk7",
+        Disk8 => "disk8",
+        Disk9 => "disk9",
+        Disk10 => "disk10",
+        Disk11 => "disk11",
+        Disk12 => "disk12",
+        Disk13 => "disk13",
+        Disk14 => "disk14",
+        Disk15 => "disk15",
     }
 }
 
@@ -66,15 +80,13 @@ impl VmDeviceKind {
     pub const fn id_and_features(self) -> (u32, u64) {
         match self {
             Self::Network => (1, network_card::FEATURES),
-            Self::Disk | Self::Disk1 | Self::Disk2 | Self::Disk3 | Self::Disk4 => {
-                (2, disk_request::FEATURES)
-            }
             Self::Console => (3, 0),
             Self::Entropy => (4, 0),
             Self::Balloon => (5, balloon::FEATURES),
             Self::Gpu => (16, 0),
             Self::Keyboard => (18, 0),
             Self::Vsock => (19, 0),
+            _ => (2, disk_request::FEATURES),
         }
     }
 }

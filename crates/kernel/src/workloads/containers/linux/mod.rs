@@ -30,6 +30,7 @@ use rayos_editor::plain_text::PlainTextFilter;
 use rayos_oci::{
     ContainerSpec, Event, ExecSpec, GuestRequest, HostRequest, PORT, VERSION, decode, encode,
 };
+use rayos_vmm::devices::DISKS;
 use rayos_vmm::devices::vsock::VsockStream;
 use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeOwner};
 use serde::de::DeserializeOwned;
@@ -39,7 +40,8 @@ const MEMORY_BYTES_MIN: usize = 96 << 20;
 pub(super) const MEMORY_BYTES_DEFAULT: usize = 256 << 20;
 /// A container may have one client for each MiB of its memory, because their buffers are on the node's heap.
 const CLIENTS_MAX: usize = 1024;
-const VOLUMES_MAX: usize = 4;
+/// The first disk is the root.
+const VOLUMES_MAX: usize = DISKS.len() - 1;
 /// How long the init may make no progress. Filling a new volume or replaying a journal can be slow.
 const INIT_TIMEOUT: Duration = Duration::from_secs(600);
 /// The time between the stop signal and SIGKILL, as in Docker.

@@ -26,6 +26,8 @@ use rayos_volumes::{BLOCK_BYTES, VolumeError, VolumeOperation};
 
 /// The maximum number of transfers that a disk has in flight.
 const WINDOW_MAX: usize = 8;
+// Every disk needs a window of at least one transfer.
+const _: () = assert!(DISKS.len() <= BLOCK_TENANT_REQUESTS_MAX);
 /// How long a disk waits before it tries a busy or unreachable volume again.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
