@@ -11,7 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use rayos_oci::{ContainerSpec, Event, ExecIo, ExecSpec, UnixUser};
+use rayos_oci::{ContainerSpec, Event, ExecIo, ExecSpec, UnixUser, signal_number};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::retry_on_intr;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
@@ -19,12 +19,9 @@ use rustix::thread::{ThreadNameSpaceType, UnshareFlags, move_into_thread_name_sp
 
 use crate::stdio::StandardStreams;
 use crate::stream::NodeStream;
-use crate::{cgroup, disk, network, rootfs, sys, user};
+use crate::{cgroup, disk, network, rootfs, sys, sysctl, user};
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// In the order of their numbers, from 1.
-const SIGNALS: &str = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP \
-    TSTP TTIN TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS";
 const CLOSE_CHECK_INTERVAL: Timespec = Timespec {
     tv_sec: 1,
     tv_nsec: 0,
@@ -57,9 +54,17 @@ pub fn run(stream: &NodeStream, spec: ContainerSpec) -> Result<u8> {
     let stop_signal = signal_number(&spec.stop_signal)
         .with_context(|| format!("unknown stop signal {:?}", spec.stop_signal))?;
     network::start(spec.is_in_pod)?;
+    for (name, value) in &spec.options.sysctls {
+        sysctl(name, value)?;
+    }
     let cgroup = cgroup::create().context("cannot create the control group")?;
     rootfs::enter(&spec)?;
-    let user = user::look_up(&spec.user)?;
+    stream.send(&Event::Mounted)?;
+    ensure!(
+        stream.receive::<Event>()? == Event::Mounted,
+        "invalid message"
+    );
+    let user = user::look_up(&spec.user, &spec.options.groups)?;
     let streams = StandardStreams::open(ExecIo::Log, stream)?;
     sys::unshare(UnshareFlags::NEWPID)?;
     let process = ContainerProcess::spawn(&spec, &user, &cgroup, &spec.arguments, streams)?;
@@ -88,7 +93,8 @@ pub fn exec(stream: &NodeStream, exec: &ExecSpec) -> Result<u8> {
     };
     sys::unshare(UnshareFlags::empty())?;
     enter(ThreadNameSpaceType::MOUNT)?;
-    let user = exec.user.as_deref().map(user::look_up).transpose()?;
+    let look_up = |text| user::look_up(text, &container.spec.options.groups);
+    let user = exec.user.as_deref().map(look_up).transpose()?;
     let user = user.as_ref().unwrap_or(&container.user);
     let streams = StandardStreams::open(exec.io, stream)?;
     enter(ThreadNameSpaceType::PROCESS_ID)?;
@@ -106,31 +112,16 @@ fn has_run_out_of_memory() -> bool {
     fs::read_to_string("/proc/vmstat").is_ok_and(|it| !it.contains("oom_kill 0\n"))
 }
 
+pub fn grace() -> Duration {
+    Duration::from_secs(CONTAINER.wait().spec.options.grace_seconds)
+}
+
 pub fn stop(grace: Duration) -> Result<()> {
     let container = CONTAINER.wait();
     sys::send_signal(&container.pidfd, container.stop_signal);
     thread::sleep(grace);
     sys::send_signal(&container.pidfd, libc::SIGKILL);
     Ok(())
-}
-
-fn signal_number(text: &str) -> Option<i32> {
-    let text = text.to_ascii_uppercase();
-    let name = text.trim_start_matches("SIG");
-    let offset = |text: &str| {
-        text.parse::<i8>()
-            .ok()
-            .or(text.is_empty().then_some(0))
-            .map(i32::from)
-    };
-    let number = match name.split_at_checked(5) {
-        _ if text.is_empty() => libc::SIGTERM,
-        Some(("RTMIN", rest)) => libc::SIGRTMIN() + offset(rest)?,
-        Some(("RTMAX", rest)) => libc::SIGRTMAX() + offset(rest)?,
-        _ => offset(name)
-            .or_else(|| Some(SIGNALS.split(' ').position(|it| it == name)? as i32 + 1))?,
-    };
-    (1..=libc::SIGRTMAX()).contains(&number).then_some(number)
 }
 
 impl ContainerProcess {
@@ -163,6 +154,7 @@ impl ContainerProcess {
         sys::confine(
             &mut command,
             user,
+            &spec.options,
             cgroup.try_clone()?.into(),
             !has_started(),
         );

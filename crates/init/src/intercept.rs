@@ -27,6 +27,11 @@ pub fn listen(is_in_pod: bool) -> Result<TcpListener> {
     configure_loopback().context("cannot configure the loopback interface")?;
     sysctl("net/ipv4/ip_unprivileged_port_start", 0)?;
     sysctl("net/ipv6/ip_nonlocal_bind", 1)?;
+    // `--sysctl` may widen the range of ephemeral ports.
+    sysctl(
+        "net/ipv4/ip_local_reserved_ports",
+        format!("{INIT_PORT_MIN}-65535"),
+    )?;
     // Large buffers gain nothing on loopback, and would let a process exit far ahead of a slow client.
     sysctl("net/ipv4/tcp_rmem", "4096 131072 262144")?;
     sysctl("net/ipv4/tcp_wmem", "4096 16384 262144")?;

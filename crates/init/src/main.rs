@@ -22,7 +22,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use rayos_oci::{Event, GuestRequest, HostRequest, VERSION};
+use rayos_oci::{Event, GuestRequest, HostRequest, OPEN_FILES_MAX, VERSION};
 use rustix::mount::{MountFlags, mount};
 use rustix::net::{SocketFlags, accept_with};
 use rustix::process::{Resource, Rlimit, setrlimit};
@@ -31,7 +31,8 @@ use rustix::time::{ClockId, clock_settime};
 
 use stream::NodeStream;
 
-const POWER_BUTTON_GRACE: Duration = Duration::from_secs(10);
+/// A node that shuts down waits 30 s for its machines, which must also unmount their volumes in that time.
+const POWER_BUTTON_GRACE_MAX: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 fn main() -> Result<()> {
@@ -59,7 +60,7 @@ fn boot() -> Result<()> {
             .with_context(|| format!("cannot load {name}"))?;
     }
     // Linux derives its defaults from the size of memory, and images expect those of a large host.
-    set_limit(Resource::Nofile, 1 << 20)?;
+    set_limit(Resource::Nofile, OPEN_FILES_MAX)?;
     set_limit(Resource::Nproc, libc::RLIM_INFINITY)?;
     sysctl("fs/file-max", 1 << 20)?;
     sysctl("kernel/threads-max", 1 << 15)
@@ -71,9 +72,9 @@ fn answer(stream: &NodeStream) -> Result<()> {
             layer::unpack(&stream.0, &layer_sizes)?;
             stream.send(&Event::Exited(0))
         }
-        HostRequest::Start(spec) => stream.send(&Event::Exited(container::run(stream, spec)?)),
+        HostRequest::Start(spec) => stream.send(&Event::Exited(container::run(stream, *spec)?)),
         HostRequest::Exec(spec) => stream.send(&Event::Exited(container::exec(stream, &spec)?)),
-        HostRequest::Stop { grace_seconds } => container::stop(Duration::from_secs(grace_seconds)),
+        HostRequest::Stop => container::stop(container::grace()),
         HostRequest::Connect { port, client } => network::forward_incoming(stream, port, client),
         HostRequest::FitVolumes(spaces) => {
             disk::fit_volumes(&spaces)?;
@@ -90,7 +91,7 @@ fn watch_power_button() -> Result<()> {
     // The button is the only input device.
     File::open("/dev/input/event0")?.read_exact(&mut [0; size_of::<libc::input_event>()])?;
     if container::has_started() {
-        container::stop(POWER_BUTTON_GRACE)
+        container::stop(container::grace().min(POWER_BUTTON_GRACE_MAX))
     } else {
         Ok(reboot(RebootCommand::PowerOff)?)
     }

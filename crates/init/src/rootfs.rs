@@ -1,12 +1,13 @@
 //! Assembles the file system that the container sees.
 
+use std::ffi::CString;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, lchown, symlink};
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use rayos_oci::ContainerSpec;
+use rayos_oci::{ContainerSpec, TmpfsMount};
 use rustix::fs::{
     AtFlags, CWD, FileType, Mode, Timespec, Timestamps, chmod, makedev, mknodat, syncfs, utimensat,
 };
@@ -33,6 +34,11 @@ const DEVICE_LINKS: [(&str, &str); 5] = [
 ];
 /// The directory of a volume that the container gets, which keeps `lost+found` out of sight.
 const DATA: &str = "data";
+
+enum MountSource<'a> {
+    Disk(usize),
+    Tmpfs(&'a TmpfsMount),
+}
 
 /// Makes the root disk the root of the calling thread, so that no symbolic link leads out of it.
 pub fn change_root() -> Result<()> {
@@ -65,15 +71,60 @@ pub fn enter(spec: &ContainerSpec) -> Result<()> {
     }
     change_root()?;
     for_each_volume(prepare_volume)?;
-    for_each_volume(|path, index| {
-        make_directory(path)?;
-        Ok(mount_bind(disk::mount_point(index).join(DATA), path)?)
-    })?;
-    mount_system().context("cannot mount /dev, /proc and /sys")?;
-    write_names(&spec.hostname).context("cannot write to /etc")?;
+    mount_system(spec.options.shm_bytes).context("cannot mount /dev, /proc and /sys")?;
+    mount_volumes_and_tmpfs(spec)?;
+    write_names(spec).context("cannot write to /etc")?;
+    if spec.options.has_node_time_zone {
+        write_time_zone().context("cannot set the time zone")?;
+    }
     write_secrets(&spec.secrets).context("cannot write to /run/secrets")?;
     make_directory(&Path::new("/").join(&spec.working_directory))
-        .context("cannot create the working directory")
+        .context("cannot create the working directory")?;
+    // This comes last, because read-only disks need their mount points, too.
+    for index in 1..=volumes.len() {
+        if spec.read_only_disks.contains(&index) {
+            disk::close(index)?;
+        } else {
+            disk::share(index)?;
+        }
+    }
+    if spec.options.has_read_only_root {
+        disk::close(disk::ROOT)?;
+    }
+    Ok(())
+}
+
+fn mount_volumes_and_tmpfs(spec: &ContainerSpec) -> Result<()> {
+    let mut mounts = Vec::new();
+    for (path, index) in spec.volumes.iter().zip(1..) {
+        mounts.push((Path::new(path), MountSource::Disk(index)));
+    }
+    for tmpfs in &spec.options.tmpfs_mounts {
+        mounts.push((Path::new(&tmpfs.path), MountSource::Tmpfs(tmpfs)));
+    }
+    // Either kind may be inside the other.
+    mounts.sort_by_key(|(path, _)| *path);
+    for (path, source) in mounts {
+        mount_at(path, source).with_context(|| format!("cannot mount {path:?}"))?;
+    }
+    Ok(())
+}
+
+fn mount_at(path: &Path, source: MountSource) -> Result<()> {
+    // As with runc, a tmpfs has the mode of the directory that it covers, unless a later option sets one.
+    let mode = path.metadata().map_or(0o1777, |it| it.mode() & 0o7777);
+    make_directory(path)?;
+    match source {
+        MountSource::Disk(index) => mount_bind(disk::mount_point(index).join(DATA), path)?,
+        MountSource::Tmpfs(tmpfs) => {
+            let mut options = vec![format!("mode={mode:o}")];
+            options.extend_from_slice(&tmpfs.options);
+            let options = CString::new(options.join(","))?;
+            let flags = MountFlags::from_bits_retain(tmpfs.flags);
+            mount("tmpfs", path, "tmpfs", flags, options.as_c_str())?;
+        }
+    }
+    Ok(())
 }
 
 /// Mounts a volume. A new one gets a copy of its mount point, atomically.
@@ -83,7 +134,6 @@ fn prepare_volume(path: &Path, index: usize) -> Result<()> {
     let top = disk::mount_point(index);
     ensure!(source.parent().is_some(), "it would hide the image");
     disk::mount(index)?;
-    disk::share(index)?;
     if !top.join(DATA).try_exists()? {
         let partial = top.join(".rayos-partial");
         let volume = File::open(&top)?;
@@ -117,11 +167,12 @@ fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     set_time(to, metadata.mtime())
 }
 
-fn mount_system() -> io::Result<()> {
+fn mount_system(shm_bytes: u64) -> io::Result<()> {
+    let shm_options = CString::new(format!("size={shm_bytes}"))?;
     for (kind, path, options) in [
         ("tmpfs", "/dev", c"mode=755"),
         ("devpts", "/dev/pts", c"ptmxmode=666,mode=620,gid=5"),
-        ("tmpfs", "/dev/shm", c""),
+        ("tmpfs", "/dev/shm", shm_options.as_c_str()),
     ] {
         make_directory(Path::new(path))?;
         mount(kind, path, kind, MountFlags::NOSUID, options)?;
@@ -146,19 +197,44 @@ fn mount_system() -> io::Result<()> {
     make_directory(Path::new("/proc"))
 }
 
-fn write_names(hostname: &str) -> io::Result<()> {
+fn write_names(spec: &ContainerSpec) -> io::Result<()> {
+    let hostname = &spec.hostname;
     rustix::system::sethostname(hostname.as_bytes())?;
     make_directory(Path::new("/etc"))?;
-    let hosts = format!("127.0.0.1 localhost\n::1 localhost\n{OWN_V4} {hostname}\n");
+    let mut hosts = format!("127.0.0.1 localhost\n::1 localhost\n{OWN_V4} {hostname}\n");
+    for (name, address) in &spec.options.hosts {
+        hosts += &format!("{address} {name}\n");
+    }
     for (path, text) in [
         ("/etc/hostname", format!("{hostname}\n")),
         ("/etc/hosts", hosts),
         ("/etc/resolv.conf", format!("nameserver {INIT_ADDRESS}\n")),
     ] {
-        remove(Path::new(path))?;
-        fs::write(path, text)?;
+        replace_file(path, text)?;
     }
     Ok(())
+}
+
+/// A node's time zone is UTC.
+fn write_time_zone() -> io::Result<()> {
+    // One local time type and no transitions, for versions 1 and 2 alike (RFC 8536).
+    let counts = [0, 0, 0, 0, 1, 4].map(u32::to_be_bytes);
+    let block = [
+        &b"TZif2"[..],
+        &[0; 15],
+        counts.as_flattened(),
+        &[0; 6],
+        b"UTC\0",
+    ]
+    .concat();
+    replace_file("/etc/localtime", [&block[..], &block, b"\nUTC0\n"].concat())?;
+    replace_file("/etc/timezone", "Etc/UTC\n")
+}
+
+/// Does not follow a symbolic link at `path`.
+fn replace_file(path: &str, contents: impl AsRef<[u8]>) -> io::Result<()> {
+    remove(Path::new(path))?;
+    fs::write(path, contents)
 }
 
 fn write_secrets(secrets: &[(String, Vec<u8>)]) -> io::Result<()> {

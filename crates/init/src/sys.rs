@@ -6,15 +6,12 @@ use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use rayos_oci::UnixUser;
-use rustix::mount::{MountFlags, mount};
+use rayos_oci::{LinuxOptions, Ulimit, UnixUser};
+use rustix::mount::{MountFlags, mount, mount_bind, mount_remount};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, listen, socket_with};
 use rustix::process::{Gid, Uid};
 use rustix::stdio::stdin;
 use rustix::thread::{self, CapabilitySet, UnshareFlags};
-
-/// Docker's default capabilities, as `/proc/self/status` shows them.
-const CAPABILITIES: CapabilitySet = CapabilitySet::from_bits_retain(0xa804_25fb);
 
 type AddressCall = unsafe extern "C" fn(c_int, *const libc::sockaddr, u32) -> c_int;
 
@@ -91,15 +88,35 @@ pub fn send_signal(pidfd: &OwnedFd, signal: c_int) {
     };
 }
 
+fn set_ulimit(ulimit: &Ulimit) -> io::Result<()> {
+    let limit = libc::rlimit {
+        rlim_cur: ulimit.soft,
+        rlim_max: ulimit.hard,
+    };
+    // SAFETY: the call only reads `limit`.
+    check(unsafe { libc::setrlimit(ulimit.resource, &limit) }).map(drop)
+}
+
 /// Makes the command run as `user` in `cgroup` and in a new session. Only a member of a PID namespace can mount its
 /// `/proc`.
-pub fn confine(command: &mut Command, user: &UnixUser, cgroup: OwnedFd, mounts_proc: bool) {
+pub fn confine(
+    command: &mut Command,
+    user: &UnixUser,
+    options: &LinuxOptions,
+    cgroup: OwnedFd,
+    mounts_proc: bool,
+) {
     let uid = Uid::from_raw(user.uid);
     let gid = Gid::from_raw(user.gid);
     let groups = Vec::from_iter(user.groups.iter().copied().map(Gid::from_raw));
+    let capabilities = CapabilitySet::from_bits_retain(options.capabilities());
+    let options = options.clone();
     let prepare = move || {
         if mounts_proc {
             mount(c"proc", c"/proc", c"proc", MountFlags::empty(), None)?;
+            // Through `kernel.core_pattern`, root would get all capabilities back.
+            mount_bind(c"/proc/sys", c"/proc/sys")?;
+            mount_remount(c"/proc/sys", MountFlags::BIND | MountFlags::RDONLY, c"")?;
         }
         rustix::io::write(&cgroup, b"0")?;
         rustix::process::setsid()?;
@@ -107,7 +124,11 @@ pub fn confine(command: &mut Command, user: &UnixUser, cgroup: OwnedFd, mounts_p
             rustix::process::ioctl_tiocsctty(stdin())?;
             rustix::fs::fchown(stdin(), Some(uid), None)?;
         }
-        for (_, capability) in CAPABILITIES.complement().iter_names() {
+        options.ulimits.iter().try_for_each(set_ulimit)?;
+        if options.forbids_new_privileges {
+            thread::set_no_new_privs(true)?;
+        }
+        for (_, capability) in capabilities.complement().iter_names() {
             thread::remove_capability_from_bounding_set(capability)?;
         }
         thread::set_thread_groups(&groups)?;

@@ -9,11 +9,15 @@ use rayos_oci::UnixUser;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Resolves `USER[:GROUP]`.
-pub fn look_up(text: &str) -> Result<UnixUser> {
+/// Resolves `USER[:GROUP]`, and adds supplementary groups.
+pub fn look_up(text: &str, more_groups: &[String]) -> Result<UnixUser> {
     let passwd = read("/etc/passwd")?;
     let group = read("/etc/group")?;
-    UnixUser::look_up(text, &passwd, &group).map_err(anyhow::Error::msg)
+    let mut user = UnixUser::look_up(text, &passwd, &group).map_err(anyhow::Error::msg)?;
+    for name in more_groups {
+        user.add_group(name, &group).map_err(anyhow::Error::msg)?;
+    }
+    Ok(user)
 }
 
 fn read(path: &str) -> Result<String> {

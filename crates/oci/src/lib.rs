@@ -18,12 +18,18 @@
 
 extern crate alloc;
 
+mod options;
 mod resolver;
 mod user;
 
+pub use options::{
+    LinuxOptions, OPEN_FILES_MAX, TmpfsMount, Ulimit, capability_mask, is_dotted_name,
+    signal_number,
+};
 pub use resolver::answer_query;
 pub use user::UnixUser;
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::{IpAddr, SocketAddr};
@@ -53,12 +59,12 @@ pub enum HostRequest {
     /// Formats the first disk and applies the layers, whose bytes follow. `Exited(0)` means that the disk is unmounted.
     Unpack { layer_sizes: Vec<u64> },
     /// Starts the container's first process. `Exited` is sent once the volumes are unmounted.
-    Start(ContainerSpec),
+    Start(Box<ContainerSpec>),
     /// Runs another process with the first one's directory and environment. Its input follows. Closing the stream kills
     /// it.
     Exec(ExecSpec),
     /// Sends the stop signal, and SIGKILL after the grace period. This is not answered.
-    Stop { grace_seconds: u64 },
+    Stop,
     /// `Started` is sent once a process listens at the port. The stream then carries the connection.
     Connect { port: u16, client: Option<IpAddr> },
     /// Sets the wall clock, in nanoseconds since 1970. This is not answered.
@@ -85,6 +91,9 @@ pub enum Event {
     /// Ends any stream, with a message for the user.
     Failed(String),
     ErrorOutput(Vec<u8>),
+    /// The first answer to `Start`. The node sends it back once it refuses writes to the read-only disks, and only then
+    /// does any code of the image run.
+    Mounted,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,6 +132,9 @@ pub struct ContainerSpec {
     pub secrets: Vec<(String, Vec<u8>)>,
     /// Whether a connection to a loopback port at which nothing listens goes to the node.
     pub is_in_pod: bool,
+    /// The indices of the disks of read-only volumes.
+    pub read_only_disks: Vec<usize>,
+    pub options: LinuxOptions,
 }
 
 #[derive(Debug, PartialEq, Eq)]

@@ -38,6 +38,16 @@ impl UnixUser {
             home: home.into(),
         })
     }
+
+    /// Adds a supplementary group. A number needs no entry.
+    pub fn add_group(&mut self, group: &str, group_file: &str) -> Result<(), String> {
+        let gid = find(group_file, group).map_or(group, |[_, _, gid, ..]| gid);
+        let gid = id(gid).ok_or_else(|| format!("the image has no group {group:?}"))?;
+        if !self.groups.contains(&gid) {
+            self.groups.push(gid);
+        }
+        Ok(())
+    }
 }
 
 fn records(file: &str) -> impl Iterator<Item = [&str; 6]> {

@@ -10,7 +10,7 @@ use rayos_kernel::api::agent::{AGENT_REQUEST_BYTES_MAX, GuestAgent};
 use rayos_kernel::boot::cloud;
 use rayos_kernel::config::Config;
 use rayos_kernel::subsystem::ConfigState;
-use rayos_kernel::workloads::containers::compose;
+use rayos_kernel::workloads::containers::{ContainerSettings, compose};
 use rayos_kernel::workloads::vm;
 use rayos_monitoring::alert::rule::AlertRule;
 use rayos_objects::s3::S3Client;
@@ -30,6 +30,9 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("cloud-init", cloud_init),
     ("compose", |it| {
         accepted(compose::parse("a.yml", text(it)?).ok()?.services)
+    }),
+    ("container", |it| {
+        accepted(ContainerSettings::parse("a", &words(it)?))
     }),
     ("vm", |it| {
         accepted(vm::settings::VmSettings::parse("vm", &words(it)?))

@@ -218,6 +218,34 @@ fn a_service_without_ready_replicas_raises_an_alert_unless_it_is_scaled_to_zero(
 }
 
 #[test]
+fn linux_options_survive_a_reboot_and_are_refused_for_webassembly() {
+    const OPTIONS: &str = "--read-only --ulimit core=0 --group-add 7 -v data:/data:ro -m 128K";
+    let mut node = Node::new("", None);
+    for option in ["--read-only", "--tmpfs /tmp", "-v other:/data:ro"] {
+        node.expect(
+            &format!("containers run {option} sleep"),
+            "is for Linux images",
+        );
+    }
+    node.expect(
+        &format!("containers create {OPTIONS} --name own sleep -v"),
+        "created",
+    );
+    node.expect(
+        &format!("schedule run sleep --replicas 0 --node 1 {OPTIONS}"),
+        "created",
+    );
+    node.0
+        .exec_ok(0, "schedule set sleep --no-new-privileges --ulimit nproc=9");
+    node.cut_power();
+    for part in ["--read-only", "core=0", "--group-add", "data:/data:ro"] {
+        node.expect("containers show own", part);
+        node.expect("schedule options sleep", part);
+    }
+    node.expect("schedule options sleep", "--no-new-privileges");
+}
+
+#[test]
 fn a_volume_is_populated_once_and_has_snapshots_and_backups() {
     let mut node = Node::new("", None);
     let noise = Vec::from_iter((0..700_001_u32).map(|it| (it % 251) as u8));

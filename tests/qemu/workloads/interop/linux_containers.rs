@@ -1,5 +1,6 @@
 //! Linux images from the stock registry; `tests/images` builds them.
 
+mod options;
 mod postgres;
 
 use std::io;
@@ -280,6 +281,7 @@ fn a_linux_image_runs_as_its_configuration_says() -> Result<()> {
     for (command, is_ok, text) in [
         ("check-layers", true, "the layers are applied"),
         ("cat /run/secrets/word", true, "sesame"),
+        ("grep /dev/shm /proc/mounts", true, "size=65536k"),
         ("sh -c 'touch new; echo [ * ]'", true, "[ index.html new ]"),
         (&format!("wget -qO- 10.0.2.2:{port}"), true, "from outside"),
         (

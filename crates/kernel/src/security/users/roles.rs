@@ -167,7 +167,7 @@ impl User {
         self.has_service(name) || (self.has_service(service) && !suffix.contains('-'))
     }
 
-    /// Accepts only `--option value` pairs, so that `schedule run` cannot read the words in another way.
+    /// Accepts only flags and `--option value` pairs, so that `schedule run` cannot read the words in another way.
     fn may_deploy(&self, words: &[&str]) -> bool {
         let options = words.split(|it| *it == "--").next().unwrap_or_default();
         let is_allowed = |pair: &[&str]| match *pair {
@@ -179,6 +179,10 @@ impl User {
             ["--secret" | "--network" | "--group", name] => self.owns(name),
             ["--replicas" | "--placement" | "--node" | "--restart", _]
             | ["--entrypoint" | "--user" | "--workdir", _]
+            | ["--tmpfs" | "--shm-size" | "--ulimit" | "--sysctl", _]
+            | ["--cap-add" | "--cap-drop" | "--group-add", _]
+            | ["--add-host" | "--hostname", _]
+            | ["--stop-signal" | "--stop-timeout", _]
             | ["--memory" | "--cpu" | "--disk" | "--bandwidth", _]
             | [
                 "--port" | "--expose" | "--connect" | "--handler" | "--env",
@@ -187,7 +191,9 @@ impl User {
             | ["--health" | "--startup" | "--liveness" | "--readiness", _] => true,
             _ => false,
         };
-        options.contains(&"--name") && options.chunks(2).all(is_allowed)
+        // A flag in the place of a value leaves half a pair, which is not allowed.
+        let runs = options.split(|it| matches!(*it, "--read-only" | "--no-new-privileges"));
+        options.contains(&"--name") && runs.flat_map(|it| it.chunks(2)).all(is_allowed)
     }
 }
 

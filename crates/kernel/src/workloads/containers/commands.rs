@@ -5,7 +5,7 @@ use super::images::{self, Image, ImageResource, command_task, parse_name, stem};
 use super::linux::image::RUNTIME_IMAGE;
 use super::program::{Program, ProgramError};
 use super::pull::{ImageReference, RegistryClient};
-use super::service::{RunOptions, ServiceResource, check_dependencies};
+use super::service::{RunOptions, ServiceResource, as_strs, check_dependencies, group_options};
 use super::settings::ContainerOptions::{All, Changeable};
 use super::settings::ContainerSettings;
 use super::{Containers, Lookup};
@@ -299,8 +299,10 @@ fn inspect(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         );
     let mut table = report.table("options", columns![option value]);
     let arguments = settings.to_arguments();
-    for pair in arguments.chunks_exact(2).take_while(|it| it[0] != "--") {
-        table.row(cells! { pair[0].as_str(), pair[1].as_str() });
+    for option in group_options(&as_strs(&arguments)) {
+        if option[0] != "--" {
+            table.row(cells! { option[0], option[1..].concat().as_str() });
+        }
     }
     if !settings.arguments.is_empty() {
         let words = Vec::from_iter(

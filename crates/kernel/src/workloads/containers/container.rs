@@ -347,7 +347,7 @@ impl Container {
     pub fn stop(&mut self, now: Instant) -> Result<(), &'static str> {
         let must_wait = match (self.state, &self.instance) {
             (State::Running | State::Paused, InstanceSlot::OnWorker(_)) => true,
-            (State::Running | State::Paused, _) => self.linux.maybe_signal(now),
+            (State::Running | State::Paused, _) => self.linux.maybe_signal(now, &self.settings),
             (State::Starting | State::Restarting, _) => false,
             (state, _) if self.is_pending => state == State::Stopping,
             _ => return Err("the container is not running"),

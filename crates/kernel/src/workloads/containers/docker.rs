@@ -1,5 +1,6 @@
 //! Docker's spellings of options and durations.
 
+use super::ContainerOptions;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -16,7 +17,8 @@ pub(super) const DETACH: [&str; 2] = ["-d", "--detach"];
 pub(super) fn split_image<'a>(arguments: &[&'a str]) -> Option<(&'a str, Vec<&'a str>)> {
     let mut at = 0;
     while arguments.get(at)?.starts_with('-') {
-        let is_whole = arguments[at].contains('=') || DETACH.contains(&arguments[at]);
+        let is_flag = DETACH.contains(&arguments[at]) || ContainerOptions::is_flag(arguments[at]);
+        let is_whole = arguments[at].contains('=') || is_flag;
         at += if is_whole { 1 } else { 2 };
     }
     let rest = &arguments[at + 1..];

@@ -59,7 +59,8 @@ pub(super) use self::images::{ImageResource, command_task, configured_digests, i
 pub(super) use self::project::ProjectName;
 pub use self::secrets::SECRET_BYTES_MAX;
 pub(super) use self::service::as_strs;
-pub(super) use self::settings::{ContainerSettings, RestartPolicy, ScheduledReplica};
+pub use self::settings::ContainerSettings;
+pub(super) use self::settings::{RestartPolicy, ScheduledReplica};
 pub use self::throttle::ProgramUsage;
 pub(crate) use self::volumes::backup::{ProjectParts, volume_groups};
 pub(super) use self::volumes::growth::change_local;

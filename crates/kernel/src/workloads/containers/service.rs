@@ -70,11 +70,15 @@ impl RunOptions {
     /// Describes `settings`, leaving out the defaults.
     pub(super) fn new(settings: &ContainerSettings) -> Result<Self, Failure> {
         let mut words = Vec::new();
-        for [option, value] in settings.to_arguments().as_chunks().0 {
+        for group in group_options(&as_strs(&settings.to_arguments())) {
+            let [option, value, ..] = *group else {
+                words.push(String::from(group[0]));
+                continue;
+            };
             let kib = value
                 .strip_suffix('K')
                 .and_then(|it| it.parse::<u64>().ok());
-            let value = match (option.as_str(), kib) {
+            let value = match (option, kib) {
                 ("--", _) => break,
                 ("--name", _) => continue,
                 ("--cpu", _) if settings.cpu_percent == 100 => continue,
@@ -82,9 +86,9 @@ impl RunOptions {
                 ("--memory" | "--disk" | "--bandwidth", Some(kib)) if kib % 1024 == 0 => {
                     format!("{}M", kib / 1024)
                 }
-                _ => value.clone(),
+                _ => value.into(),
             };
-            words.extend([option.clone(), value]);
+            words.extend([String::from(option), value]);
         }
         let keys = option_keys(ContainerOptions::All.tables());
         Ok(Self {
@@ -110,6 +114,23 @@ impl RunOptions {
 
 pub(crate) fn as_strs(words: &[String]) -> Vec<&str> {
     words.iter().map(String::as_str).collect()
+}
+
+/// Groups each option with its value. `--` and all that follows it are one group.
+pub(crate) fn group_options<'w, 't>(mut words: &'w [&'t str]) -> Vec<&'w [&'t str]> {
+    let mut groups = Vec::new();
+    while let Some(&first) = words.first() {
+        let count = match first {
+            "--" => words.len(),
+            "--exclusive" => 1,
+            _ if ContainerOptions::is_flag(first) => 1,
+            _ => words.len().min(2),
+        };
+        let (group, rest) = words.split_at(count);
+        groups.push(group);
+        words = rest;
+    }
+    groups
 }
 
 /// A service of containers, or of virtual machines if it has no image.
@@ -351,6 +372,7 @@ impl ServiceSpec {
                     own.push((key, arguments.next().unwrap_or_default().into()))
                 }
                 "-d" => {}
+                _ if ContainerOptions::is_flag(argument) => others.push(argument),
                 _ if let Some((option, value)) = argument.split_once('=') => {
                     match deploy_key(option) {
                         Some(key) => own.push((key, value.into())),

@@ -18,6 +18,7 @@ use rayos_base::sort::IndirectSort;
 use rayos_base::tenant::Tenant;
 use rayos_fat::files::FileOwner;
 use rayos_objects::objects::check_name;
+use rayos_oci::{LinuxOptions, capability_mask, is_dotted_name, signal_number};
 use rayos_workloads::state::{Binding, Dependency, DependencyCondition, ReplicaId};
 
 /// How far a program's memory may grow beyond its initial size by default.
@@ -26,14 +27,21 @@ const DEFAULT_GROWTH_BYTES: usize = 4 << 20;
 const PROJECT_NETWORKS_MAX: usize = 8;
 /// Bounds the search for cycles.
 const DEPENDENCIES_MAX: usize = 32;
+const LINUX_OPTIONS_MAX: usize = 128;
+const LINUX_OPTION_BYTES_MAX: usize = 512;
+/// Linux's `HOST_NAME_MAX`.
+const HOSTNAME_BYTES_MAX: usize = 64;
+/// An update of the cluster gives a node 15 minutes to drain.
+const GRACE_SECONDS_MAX: u64 = 600;
 
 const NAME: &str = "at most 32 letters, digits, - or _";
+const CAPABILITY: &str = "ALL or a capability, such as NET_ADMIN";
 const SIZE: &str = "a size, such as 16M";
 const CPU_SHARE: &str = "a share of one core, such as 50%";
 const PROBE: &str = "/PATH, tcp or exec:ARGUMENTS, optionally followed by ,period=10s,timeout=5s,failures=3,delay=0s,port=80";
 
-/// Ends the value of a `--volume` that does not start with a copy of the directory of its name.
-const NO_IMPORT: &str = ":noimport";
+/// The `--volume` that gives a container the node's time zone.
+const TIME_ZONE_MOUNT: &str = "/etc/localtime:/etc/localtime:ro";
 
 const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     "--name NAME" "its name; by default that of the image",
@@ -71,21 +79,8 @@ const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         }
         it.working_directory = Some(word.into());
     };
-    "--volume NAME:PATH" "mount a volume, which is created if necessary",
-        "a name and its mount point, such as data:/data" => {
-        let (name, path) = word.split_once(':')?;
-        let name = name::parse(name)?;
-        let bare_path = path.strip_suffix(NO_IMPORT);
-        if bare_path.is_some() {
-            it.unimported_volumes.push(name.clone());
-        }
-        let path = bare_path.unwrap_or(path);
-        let is_known = it.volumes.iter().any(|(volume, mount_point)| *volume == name || mount_point == path);
-        if !path.starts_with('/') || path.contains(':') || is_known {
-            return None;
-        }
-        it.volumes.push((name, path.into()));
-    };
+    "--volume NAME:PATH[:ro]" "mount a volume, which is created if necessary",
+        "a name and its mount point, such as data:/data" => it.add_volume(word)?;
     "--secret NAME" "let the program read a secret",
         NAME => it.secrets.push(name::parse(word).filter(|name| !it.secrets.contains(name))?);
     "--depends-on SERVICE[:completed]" "start when that service is ready, or has exited with 0",
@@ -162,6 +157,50 @@ const PROJECT: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         }
         it.project_networks.push(name::parse(word)?);
     };
+};
+
+/// `apply_option` records the values of these options, so they need no code that prints them.
+const LINUX: &[OptionSpec<ContainerSettings>] = choices! { it, word;
+    "--tmpfs PATH[:OPTIONS]" "mount a file system in memory (Linux)",
+        "a new mount point and options of tmpfs, such as /tmp:size=16m,mode=1777,exec" => it.linux.add_tmpfs(word)?;
+    "--shm-size SIZE" "the size of /dev/shm (Linux)",
+        SIZE => it.linux.set_shm_size(word)?;
+    "--ulimit NAME=SOFT[:HARD]" "limit a resource of each process (Linux)",
+        "NAME=SOFT[:HARD], such as memlock=-1 or nofile=1024:4096; nofile is at most 1048576" =>
+        it.linux.add_ulimit(word)?;
+    "--cap-add CAPABILITY" "grant a capability (Linux)",
+        CAPABILITY => it.linux.added_capabilities |= capability_mask(word)?;
+    "--cap-drop CAPABILITY" "withhold a capability (Linux)",
+        CAPABILITY => it.linux.dropped_capabilities |= capability_mask(word)?;
+    "--sysctl KEY=VALUE" "set a kernel parameter (Linux)",
+        "a kernel parameter, such as net.core.somaxconn=1024" => it.linux.add_sysctl(word)?;
+    "--add-host NAME:IP" "add an entry to /etc/hosts (Linux)",
+        "a name and an IP address, such as db:10.0.0.5" => it.linux.add_host(word)?;
+    "--hostname NAME" "its host name (Linux)",
+        "a host name of at most 64 characters" => {
+        if !is_dotted_name(word) || word.len() > HOSTNAME_BYTES_MAX {
+            return None;
+        }
+        it.hostname = Some(word.into());
+    };
+    "--group-add GROUP" "add a supplementary group (Linux)",
+        "the name or number of a group" => {
+        if !is_dotted_name(word) {
+            return None;
+        }
+        it.linux.groups.push(word.into());
+    };
+    "--read-only" "make the image's files read-only (Linux)",
+        "" => it.linux.has_read_only_root = true;
+    "--no-new-privileges" "ignore setuid bits and file capabilities (Linux)",
+        "" => it.linux.forbids_new_privileges = true;
+    "--stop-signal SIGNAL" "stop it with this signal (Linux)",
+        "a signal, such as SIGINT" => {
+        signal_number(word)?;
+        it.stop_signal = Some(word.into());
+    };
+    "--stop-timeout DURATION" "kill it this long after the stop signal (Linux)",
+        "a duration of at most 10m, such as 1m30s" => it.linux.grace_seconds = grace_seconds(word)?;
 };
 
 named_enum! {
@@ -242,6 +281,12 @@ pub struct ContainerSettings {
     /// Bandwidth limit for both directions together.
     pub network_bytes_per_s: Option<u64>,
     pub restart: RestartPolicy,
+    pub read_only_volumes: Vec<Name>,
+    pub hostname: Option<String>,
+    pub stop_signal: Option<String>,
+    pub linux: LinuxOptions,
+    /// The options of the table `LINUX` that have a value, as they were given.
+    pub linux_values: Vec<(&'static str, String)>,
 }
 
 impl Default for ContainerSettings {
@@ -282,6 +327,11 @@ impl Default for ContainerSettings {
             disk_bytes: None,
             network_bytes_per_s: None,
             restart: RestartPolicy::Never,
+            read_only_volumes: Vec::new(),
+            hostname: None,
+            stop_signal: None,
+            linux: LinuxOptions::default(),
+            linux_values: Vec::new(),
         }
     }
 }
@@ -296,7 +346,7 @@ pub enum ContainerOptions {
 impl ContainerOptions {
     pub(super) const fn tables(self) -> &'static [&'static [OptionSpec<ContainerSettings>]] {
         match self {
-            Self::All => &[FIXED, CHANGEABLE, PROJECT],
+            Self::All => &[FIXED, CHANGEABLE, PROJECT, LINUX],
             Self::Changeable => &[CHANGEABLE],
         }
     }
@@ -313,6 +363,12 @@ impl ContainerOptions {
 
     pub fn contains(self, option: &str) -> bool {
         self.names().any(|it| it == option)
+    }
+
+    /// Whether the word is an option that takes no value.
+    pub fn is_flag(word: &str) -> bool {
+        let mut options = Self::All.tables().iter().copied().flatten();
+        options.any(|it| it.expected.is_empty() && it.name == word)
     }
 }
 
@@ -342,6 +398,14 @@ impl ContainerSettings {
             return Err(Failure::malformed(format_args!(
                 "a volume at / would hide the secrets; mount it elsewhere, such as /data"
             )));
+        }
+        for (name, path) in &self.volumes {
+            let path = path.trim_end_matches('/');
+            if self.linux.tmpfs_mounts.iter().any(|it| it.path == path) {
+                return Err(Failure::malformed(format_args!(
+                    "a --tmpfs at {path} would hide the volume {name}"
+                )));
+            }
         }
         if self.is_handler && self.listening_ports().next().is_none() {
             return Err(Failure::malformed(format_args!("--handler needs a --port")));
@@ -381,7 +445,7 @@ impl ContainerSettings {
     }
 
     /// Returns the options that override a Linux image's configuration, with their values.
-    pub(super) fn linux_options(&self) -> impl Iterator<Item = (&str, String)> {
+    fn linux_options(&self) -> impl Iterator<Item = (&'static str, String)> {
         let options = [
             ("--entrypoint", &self.entrypoint),
             ("--user", &self.user),
@@ -390,6 +454,29 @@ impl ContainerSettings {
         options
             .into_iter()
             .filter_map(|(option, value)| Some((option, value.clone()?)))
+            .chain(self.linux_values.iter().cloned())
+    }
+
+    fn linux_flags(&self) -> impl Iterator<Item = &'static str> {
+        let flags = [
+            ("--read-only", self.linux.has_read_only_root),
+            ("--no-new-privileges", self.linux.forbids_new_privileges),
+        ];
+        flags
+            .into_iter()
+            .filter_map(|(flag, is_set)| is_set.then_some(flag))
+    }
+
+    /// Names one of the options that a WebAssembly program cannot have.
+    pub(super) fn linux_only_option(&self) -> Option<&'static str> {
+        if !self.read_only_volumes.is_empty() {
+            return Some("a read-only --volume");
+        }
+        if self.linux.has_node_time_zone {
+            return Some("--volume /etc/localtime");
+        }
+        let options = self.linux_options().map(|(option, _)| option);
+        options.chain(self.linux_flags()).next()
     }
 
     /// Each published port, with the container's port that it leads to.
@@ -524,6 +611,9 @@ impl ContainerSettings {
                 Some((option, value)) if argument.starts_with('-') => {
                     self.apply_option(option, Some(value), allowed)?
                 }
+                _ if ContainerOptions::is_flag(argument) => {
+                    self.apply_option(argument, None, allowed)?
+                }
                 _ => self.apply_option(argument, arguments.next(), allowed)?,
             }
         }
@@ -546,13 +636,37 @@ impl ContainerSettings {
             return Ok(());
         }
         let option = docker::native_name(option);
+        if value.is_some() && ContainerOptions::is_flag(option) {
+            return Err(Failure::malformed(format_args!("{option} takes no value")));
+        }
         let words = [&[option], value.as_slice()].concat();
         parse_options(&words, allowed.tables(), self).map_err(|mut failure| {
             if allowed == ContainerOptions::All && !allowed.contains(option) {
                 failure.text += ", and arguments of the program follow --";
             }
             failure
-        })
+        })?;
+        match (LINUX.iter().find(|it| it.name == option), value) {
+            (Some(spec), Some(value)) => self.record_linux_value(spec.name, value),
+            _ => Ok(()),
+        }
+    }
+
+    fn record_linux_value(&mut self, option: &'static str, value: &str) -> Result<(), Failure> {
+        if self.linux_values.len() == LINUX_OPTIONS_MAX {
+            return Err(Failure::malformed(format_args!(
+                "too many options for Linux (at most {LINUX_OPTIONS_MAX})"
+            )));
+        }
+        if value.len() > LINUX_OPTION_BYTES_MAX || value.contains(['\0', '\n']) {
+            return Err(Failure::malformed(format_args!(
+                "invalid {option}; expected one line of at most {LINUX_OPTION_BYTES_MAX} bytes"
+            )));
+        }
+        // A resource keeps only the order of options that have the same name.
+        let index = self.linux_values.partition_point(|(it, _)| *it <= option);
+        self.linux_values.insert(index, (option, value.into()));
+        Ok(())
     }
 
     /// The arguments from which `parse` recreates these settings.
@@ -580,8 +694,16 @@ impl ContainerSettings {
             .for_each(|variable| add("--env", variable.clone()));
         for (volume, path) in &self.volumes {
             let is_unimported = self.unimported_volumes.contains(volume);
-            let suffix = if is_unimported { NO_IMPORT } else { "" };
+            let suffix = match (self.read_only_volumes.contains(volume), is_unimported) {
+                (true, true) => ":ro,noimport",
+                (true, false) => ":ro",
+                (false, true) => ":noimport",
+                (false, false) => "",
+            };
             add("--volume", format!("{volume}:{path}{suffix}"));
+        }
+        if self.linux.has_node_time_zone {
+            add("--volume", TIME_ZONE_MOUNT.into());
         }
         for prefix in &self.key_prefixes {
             add("--key-prefix", prefix.clone());
@@ -633,11 +755,38 @@ impl ContainerSettings {
         for network in &self.project_networks {
             add("--project-network", network.to_string());
         }
+        arguments.extend(self.linux_flags().map(String::from));
         if !self.arguments.is_empty() {
             arguments.push("--".into());
             arguments.extend(self.arguments.iter().cloned());
         }
         arguments
+    }
+
+    fn add_volume(&mut self, text: &str) -> Option<()> {
+        let (name, rest) = text.split_once(':')?;
+        let (path, options) = rest.split_once(':').unwrap_or((rest, "rw"));
+        let is_time_zone = name == path && matches!(path, "/etc/localtime" | "/etc/timezone");
+        if is_time_zone && matches!(options, "ro" | "rw") {
+            self.linux.has_node_time_zone = true;
+            return Some(());
+        }
+        let name = name::parse(name)?;
+        let mut known = self.volumes.iter();
+        let is_known = known.any(|(volume, mount_point)| *volume == name || mount_point == path);
+        if !path.starts_with('/') || is_known {
+            return None;
+        }
+        match options {
+            "rw" | "noimport" => {}
+            "ro" | "ro,noimport" => self.read_only_volumes.push(name.clone()),
+            _ => return None,
+        }
+        if options.ends_with("noimport") {
+            self.unimported_volumes.push(name.clone());
+        }
+        self.volumes.push((name, path.into()));
+        Some(())
     }
 
     fn add_dependency(&mut self, text: &str) -> Option<()> {
@@ -672,6 +821,15 @@ fn name_of(image: &str) -> Name {
 
 fn cpu_share(percent: u64) -> Option<u64> {
     (1..=100).contains(&percent).then_some(percent)
+}
+
+/// Takes seconds as `docker run` does, or a duration as Compose does.
+fn grace_seconds(text: &str) -> Option<u64> {
+    let seconds = match docker::parse_go_duration(text) {
+        Some(duration) => duration.as_millis().div_ceil(1000),
+        None => text.parse().ok()?,
+    };
+    (seconds <= GRACE_SECONDS_MAX).then_some(seconds)
 }
 
 fn parse_port(text: &str) -> Option<u16> {
@@ -710,6 +868,26 @@ mod tests {
     }
 
     #[test]
+    fn linux_options_mean_what_they_do_in_docker() {
+        let parse = |line: &str| {
+            let options = Vec::from_iter(line.split(' '));
+            ContainerSettings::parse("a:1", &options)
+                .expect("they are valid")
+                .linux
+        };
+        for (line, capabilities) in [
+            ("--cap-add net_admin --cap-drop CAP_CHOWN", 0xa804_35fa),
+            ("--cap-add KILL --cap-drop ALL", 1 << 5),
+            ("--cap-drop CHECKPOINT_RESTORE --cap-add ALL", !(1 << 40)),
+        ] {
+            assert_eq!(parse(line).capabilities(), capabilities, "{line}");
+        }
+        assert_eq!(parse("--shm-size 1.5gb").shm_bytes, 3 << 29);
+        assert_eq!(parse("--stop-timeout 90"), parse("--stop-timeout 1m30s"));
+        assert_eq!(parse("--add-host a:::1"), parse("--add-host a=[::1]"));
+    }
+
+    #[test]
     fn a_program_gets_the_memory_that_it_needs_and_some_more() {
         let plain = ContainerSettings::parse("hello:1", &[]).expect("there is nothing wrong");
         assert_eq!(plain.name.as_str(), "hello");
@@ -743,6 +921,23 @@ mod tests {
             &["--name", "a b"],
             &["--name", "."],
             &["hello"],
+            &["--volume=a:/a:rx"],
+            &["--volume=/etc/localtime:/a"],
+            &["--tmpfs=/"],
+            &["--tmpfs=/a:size=much"],
+            &["--tmpfs=/a", "--volume=a:/a/"],
+            &["--shm-size=0"],
+            &["--ulimit=core=2:1"],
+            &["--ulimit=nofile=-1"],
+            &["--cap-add=FLY"],
+            &["--sysctl=../../init=1"],
+            &["--add-host=a:host-gateway"],
+            &["--hostname=a/b"],
+            &["--group-add="],
+            &["--read-only=false"],
+            &["--stop-signal=65"],
+            &["--stop-timeout=11m"],
+            &["--group-add=1"; LINUX_OPTIONS_MAX + 1],
         ] {
             assert!(
                 ContainerSettings::parse("a.wasm", options).is_err(),

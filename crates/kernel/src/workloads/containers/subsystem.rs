@@ -124,8 +124,8 @@ impl Containers {
             is_http_handler: program.is_http_handler(),
         };
         container.reserved_bytes = match program.linux_image() {
-            None if settings.linux_options().next().is_some() => {
-                return Err("--entrypoint, --user and --workdir are for Linux images".into());
+            None if let Some(option) = settings.linux_only_option() => {
+                return Err(format!("{option} is for Linux images"));
             }
             None => {
                 settings.memory_limit(min_bytes, shape.default_memory_bytes().unwrap_or(0), free)?

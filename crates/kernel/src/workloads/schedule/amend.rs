@@ -5,7 +5,7 @@ use super::changes::{commit, deploy, revise_and_describe, run_options};
 use super::commands::{NO_SERVICE, SERVICE, binding_of};
 use crate::storage::commands::files::owner_for;
 use crate::subsystem::*;
-use crate::workloads::containers::service::{ServiceResource, ServiceSpec};
+use crate::workloads::containers::service::{ServiceResource, ServiceSpec, group_options};
 use crate::workloads::containers::{as_strs, command_task};
 use alloc::format;
 use alloc::string::String;
@@ -59,26 +59,12 @@ fn rollback_warning(name: &str, cx: &KernelContext) -> Option<String> {
     ))
 }
 
-/// Groups each option with its value. `--` and all that follows it are one group.
-fn group<'w, 't>(mut words: &'w [&'t str]) -> Vec<&'w [&'t str]> {
-    let mut groups = Vec::new();
-    while let Some(&first) = words.first() {
-        let count = match first {
-            "--" => words.len(),
-            "--exclusive" => 1,
-            _ => words.len().min(2),
-        };
-        let (group, rest) = words.split_at(count);
-        groups.push(group);
-        words = rest;
-    }
-    groups
-}
-
-/// An option replaces those with the same key: of `--env`, only the same variable.
+/// An option replaces those with the same key: of `--env` and its like, only the same variable.
 fn key<'t>(option: &[&'t str]) -> (&'t str, Option<&'t str>) {
     match *option {
-        [name @ "--env", variable] => (name, variable.split('=').next()),
+        [name @ ("--env" | "--sysctl" | "--ulimit"), variable] => {
+            (name, variable.split('=').next())
+        }
         _ => (option[0], None),
     }
 }
@@ -91,11 +77,11 @@ fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
     parse_options(own, &[&set_options()], &mut ())?;
     let (old, words) = current(call, cx)?;
     let words = as_strs(&words);
-    let mut changes = group(changes);
+    let mut changes = group_options(changes);
     let image_option = changes.iter().rfind(|it| it[0] == "--image");
     let image = image_option.map(|it| it[1]);
     changes.retain(|it| it[0] != "--image");
-    let mut merged = group(&words);
+    let mut merged = group_options(&words);
     merged.retain(|old| changes.iter().all(|new| key(new) != key(old)));
     merged.extend(changes);
     merged.sort_indirect_by_key(|it| it[0] == "--");
@@ -135,7 +121,7 @@ fn options(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
     let (spec, words) = current(call, cx)?;
     let mut table = report.table("options", columns![option value]);
     table.row(cells! { "--image", spec.settings.image.as_str() });
-    for option in group(&as_strs(&words))
+    for option in group_options(&as_strs(&words))
         .into_iter()
         .filter(|it| **it != ["--"])
     {

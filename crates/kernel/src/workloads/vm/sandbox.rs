@@ -130,6 +130,15 @@ impl Sandbox {
         })
     }
 
+    /// Refuses all further writes to these disks, whatever the guest's kernel does.
+    pub fn write_protect(&self, cx: &mut KernelContext, disks: &[usize]) -> Result<(), Failure> {
+        let running = cx.get_mut::<Guests>().find(&self.name)?.running_mut()?;
+        for (index, disk) in running.disks.iter_mut().enumerate() {
+            disk.is_read_only = disks.contains(&index);
+        }
+        Ok(())
+    }
+
     /// Applies the limits. Returns the processor time and the memory that the machine has used, or why it has ended.
     pub fn supervise(
         &self,

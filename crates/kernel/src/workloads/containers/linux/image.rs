@@ -90,8 +90,16 @@ impl ImageProcess {
         } else {
             arguments.extend_from_slice(&settings.arguments);
         }
+        let mut read_only_disks = Vec::new();
+        for ((name, _), disk) in settings.volumes.iter().zip(1..) {
+            if settings.read_only_volumes.contains(name) {
+                read_only_disks.push(disk);
+            }
+        }
+        let hostname = settings.hostname.as_deref();
+        let stop_signal = settings.stop_signal.clone().or(self.stop_signal);
         ContainerSpec {
-            hostname: settings.name.as_str().into(),
+            hostname: hostname.unwrap_or(settings.name.as_str()).into(),
             arguments,
             environment: self.env.unwrap_or_default(),
             user: settings.user.clone().or(self.user).unwrap_or_default(),
@@ -100,7 +108,7 @@ impl ImageProcess {
                 .clone()
                 .or(self.working_dir)
                 .unwrap_or_default(),
-            stop_signal: self.stop_signal.unwrap_or_default(),
+            stop_signal: stop_signal.unwrap_or_default(),
             volumes: settings
                 .volumes
                 .iter()
@@ -108,6 +116,8 @@ impl ImageProcess {
                 .collect(),
             secrets: Vec::new(),
             is_in_pod: settings.pod.is_some(),
+            read_only_disks,
+            options: settings.linux.clone(),
         }
     }
 }

@@ -44,10 +44,8 @@ const CLIENTS_MAX: usize = 1024;
 const VOLUMES_MAX: usize = DISKS.len() - 1;
 /// How long the init may make no progress. Filling a new volume or replaying a journal can be slow.
 const INIT_TIMEOUT: Duration = Duration::from_secs(600);
-/// The time between the stop signal and SIGKILL, as in Docker.
-const GRACE_SECONDS: u64 = 10;
-/// After this time the machine is killed, even if it has not unmounted its volumes.
-const STOP_TIMEOUT: Duration = Duration::from_secs(GRACE_SECONDS + 30);
+/// This long after its grace period, the machine is killed, even if it has not unmounted its volumes.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long slow clients have for the last bytes of a process that has exited.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Root disks leave this part of the pool to its other users.
@@ -251,7 +249,12 @@ impl LinuxProcess {
         )
         .await?;
         init.boot(cx, settings.memory_bytes, disks.clone()).await?;
-        let events = init.request(&HostRequest::Start(spec));
+        let read_only_disks = spec.read_only_disks.clone();
+        let events = init.request(&HostRequest::Start(Box::new(spec)));
+        // Until then, the init may have to format a read-only volume, or replay its journal.
+        init.expect_event(cx, &events, Event::Mounted).await?;
+        cx.with(|cx, _| init.sandbox.write_protect(cx, &read_only_disks))?;
+        events.write_all(&encode(&Event::Mounted));
         init.expect_event(cx, &events, Event::Started).await?;
         let mut process = Self::new(events, Some(init));
         process.space.volumes = disks;
@@ -261,17 +264,15 @@ impl LinuxProcess {
 
 impl LinuxState {
     /// Sends the stop signal, if there is a process that takes one.
-    pub(super) fn maybe_signal(&mut self, now: Instant) -> bool {
+    pub(super) fn maybe_signal(&mut self, now: Instant, settings: &ContainerSettings) -> bool {
         let Self::Running(process) = self else {
             return false;
         };
-        let request = HostRequest::Stop {
-            grace_seconds: GRACE_SECONDS,
-        };
         if let Some(init) = &process.init {
-            process.notice = Some((init.request(&request), now));
+            process.notice = Some((init.request(&HostRequest::Stop), now));
         }
-        process.kill_at = Some(now + STOP_TIMEOUT);
+        let grace = Duration::from_secs(settings.linux.grace_seconds);
+        process.kill_at = Some(now + grace + UNMOUNT_TIMEOUT);
         process.init.is_some()
     }
 

@@ -42,7 +42,7 @@ pub(crate) struct GuestDisk {
     pub dirty_chunks: Option<BTreeSet<u64>>,
     /// The blocks of the volume that the guest sees as this disk.
     blocks: Range<u64>,
-    is_read_only: bool,
+    pub is_read_only: bool,
     /// Whether the guest has yet to learn that the disk has grown.
     has_grown: bool,
     index: usize,
