@@ -11,6 +11,7 @@ use super::session::ProxiedRequest;
 use super::{INSTANCES_MAX, ROUTES_MAX, SERVICES_MAX};
 use crate::backend::{Backend, BackendId};
 use crate::group::{BackendGroup, digest, hash_address};
+use crate::probe::HealthCheck;
 use crate::settings::{
     self, COUNT_HINT, Name, ProxySettings, SERVICE_OPTIONS, SHARED_OPTIONS, parse_count,
 };
@@ -183,12 +184,19 @@ impl MeshRegistry {
         self.remove_drained();
         for name in names {
             let wanted = settings.iter().find(|(it, _)| it == name);
-            let wanted = wanted.map_or_else(ProxySettings::service_defaults, |(_, it)| it.clone());
+            let mut wanted =
+                wanted.map_or_else(ProxySettings::service_defaults, |(_, it)| it.clone());
             let own = instances.iter().filter(|(service, ..)| service == name);
             let weights: Vec<_> = own
                 .clone()
                 .map(|(_, address, it)| (*address, it.weight))
                 .collect();
+            // Only ready replicas are listed, and empty connections from every node would fill their logs.
+            let listed = self.listings.get(name);
+            let has_only_replicas = listed.is_some_and(|it| weights.len() <= it.len());
+            if has_only_replicas && wanted.policy.check == HealthCheck::Connect {
+                wanted.policy.check = HealthCheck::None;
+            }
             let here = self.region.clone();
             let Some(service) = self.service(name, wanted) else {
                 continue;
@@ -451,6 +459,23 @@ mod tests {
 
     fn host<'a>(host: &'a str, path: &'a str) -> RouteQuery<'a> {
         RouteQuery::new(host, path, &|_| None)
+    }
+
+    #[test]
+    fn replicas_are_checked_only_by_http_or_beside_other_instances() {
+        let mut registry = MeshRegistry::new(1);
+        let replica = (parse_endpoint("10.0.0.1:80").unwrap(), None);
+        registry.listings.insert("db".into(), [replica].into());
+        for (field, is_checked) in [
+            (None, false),
+            (Some(("service db", "--algorithm leastconn")), false),
+            (Some(("service db", "--check /health")), true),
+            (Some(("instance db 10.0.0.2:80", "")), true),
+        ] {
+            registry.reload(field.into_iter());
+            let next_check = registry.services[0].group.next_deadline();
+            assert_eq!(next_check.is_some(), is_checked, "{field:?}");
+        }
     }
 
     #[test]
