@@ -75,7 +75,8 @@ fn is_met(state: &ScheduleState, dependency: &Dependency) -> bool {
     let mut replicas = state.plan.staying_replicas(name);
     match dependency.condition {
         DependencyCondition::Ready => {
-            replicas.any(|it| state.is_ready(it) || state.has_succeeded(it))
+            let is_up = |it: &Replica| state.is_ready(it) && !state.unconfirmed.contains(&it.node);
+            replicas.any(|it| is_up(it) || state.has_succeeded(it))
         }
         DependencyCondition::Completed => {
             let updated = replicas.filter(|it| it.revision == service.template.revision);

@@ -25,6 +25,8 @@ pub struct NodeLeases {
     renewed: Option<Instant>,
     /// Start of this node's current uninterrupted lease.
     since: Option<Instant>,
+    /// Start of this node's first lease since it booted.
+    first_held: Option<Instant>,
 }
 
 #[derive(Clone, Copy)]
@@ -72,6 +74,7 @@ impl NodeLeases {
                 self.since = Some(now);
             }
             self.renewed = Some(sent.at);
+            self.first_held.get_or_insert(now);
         }
     }
 
@@ -98,6 +101,13 @@ impl NodeLeases {
             .iter()
             .filter(|(_, seen)| renewed >= seen.at + GONE_AFTER);
         silent.map(|(node, _)| *node).collect()
+    }
+
+    /// Returns the nodes that have not reported since this node's first heartbeat reached the log.
+    pub(crate) fn unconfirmed_nodes(&self) -> SortedSet<NodeNumber> {
+        let is_old = |seen: &Heartbeat| self.first_held.is_none_or(|first| seen.at <= first);
+        let old = self.seen.iter().filter(|(_, seen)| is_old(seen));
+        old.map(|(node, _)| *node).collect()
     }
 
     pub fn action_for(&self, now: Instant, replica: &Replica) -> ReplicaAction {

@@ -213,6 +213,7 @@ impl Planner {
             plan,
             reports,
             gone,
+            ..
         } = &mut self.state;
         plan.replicas.retain_mut(|replica| {
             if let ReplicaPhase::Leaving(since) = replica.phase {

@@ -533,6 +533,8 @@ pub struct ScheduleState {
     pub reports: SortedMap<NodeNumber, NodeReport>,
     /// Nodes whose leases have certainly run out.
     pub gone: SortedSet<NodeNumber>,
+    /// Nodes whose reports may be from before a power cut of the whole cluster.
+    pub unconfirmed: SortedSet<NodeNumber>,
 }
 
 impl ScheduleState {
@@ -774,6 +776,7 @@ impl ScheduleReader {
         let gone = leases.expired_nodes();
         has_changed |= gone != state.gone;
         state.gone = gone;
+        state.unconfirmed = leases.unconfirmed_nodes();
         Some(has_changed)
     }
 
