@@ -87,8 +87,8 @@ def blob(kind, data, stored=None, links="_layers"):
     return {"mediaType": MEDIA + kind, "digest": f"sha256:{digest}", "size": len(data)}
 
 
-def image(tag, *layers, stored=None):
-    config = {"os": "linux", "architecture": "amd64", "config": PROCESS}
+def image(tag, *layers, stored=None, **process):
+    config = {"os": "linux", "architecture": "amd64", "config": PROCESS | process}
     manifest = {
         "schemaVersion": 2,
         "mediaType": MEDIA + "manifest.v1+json",
@@ -128,6 +128,7 @@ application = tar(
     entry("srv/index.html", b"hello from busybox\n"),
 )
 image("1", gzipped(base), zstd(changes), application)
+image("checked", base, application, Healthcheck={"Test": ["CMD-SHELL", "test ! -e /tmp/ill"], "Retries": 1})
 image("cut-tar", base[:100_000])
 image("cut-gzip", changes[:512], gzipped(base)[:100_000])
 image("cut-zstd", zstd(application)[:2000])

@@ -81,6 +81,10 @@ pub fn run(stream: &NodeStream, spec: ContainerSpec) -> Result<u8> {
     let code = process.wait(stream);
     (1..=volume_count).try_for_each(disk::close)?;
     network::drain();
+    // The machine ends before its next report.
+    if has_run_out_of_memory() {
+        stream.send(&Event::OutOfMemory)?;
+    }
     code
 }
 
@@ -108,7 +112,7 @@ pub fn exec(stream: &NodeStream, exec: &ExecSpec) -> Result<u8> {
     .wait(stream)
 }
 
-fn has_run_out_of_memory() -> bool {
+pub fn has_run_out_of_memory() -> bool {
     fs::read_to_string("/proc/vmstat").is_ok_and(|it| !it.contains("oom_kill 0\n"))
 }
 

@@ -15,6 +15,7 @@ mod stdio;
 mod stream;
 mod sys;
 mod user;
+mod watch;
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -80,6 +81,7 @@ fn answer(stream: &NodeStream) -> Result<()> {
             disk::fit_volumes(&spaces)?;
             stream.send(&Event::Exited(0))
         }
+        HostRequest::Watch => watch::report(stream),
         HostRequest::SetTime(ns) => Ok(clock_settime(
             ClockId::Realtime,
             Duration::from_nanos(ns).try_into()?,

@@ -20,6 +20,7 @@ extern crate alloc;
 
 mod options;
 mod resolver;
+mod sockets;
 mod user;
 
 pub use options::{
@@ -27,6 +28,7 @@ pub use options::{
     signal_number,
 };
 pub use resolver::answer_query;
+pub use sockets::listening_address;
 pub use user::UnixUser;
 
 use alloc::boxed::Box;
@@ -41,6 +43,8 @@ pub const VERSION: u32 = 3;
 pub const PORT: u32 = 1;
 /// The longest message that a guest may send, with its length.
 pub const MESSAGE_BYTES_MAX: usize = 8 << 10;
+/// The longest time between two answers to `Watch`.
+pub const REPORT_INTERVAL_SECONDS_MAX: u64 = 5;
 /// A runtime file has this signature, the kernel's length as a little-endian `u32`, the kernel, and the initramfs.
 pub const RUNTIME_SIGNATURE: &[u8; 8] = b"RAYLINUX";
 
@@ -71,6 +75,8 @@ pub enum HostRequest {
     SetTime(u64),
     /// Fits the file systems to the volumes, which are in the order of their disks. Answered by `Exited(0)`.
     FitVolumes(Vec<VolumeSpace>),
+    /// Answered by `Listening` again and again, and by `OutOfMemory`.
+    Watch,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,6 +100,10 @@ pub enum Event {
     /// The first answer to `Start`. The node sends it back once it refuses writes to the read-only disks, and only then
     /// does any code of the image run.
     Mounted,
+    /// The TCP ports that listen on an address other than loopback.
+    Listening(Vec<u16>),
+    /// Linux has killed a process for lack of memory since it booted.
+    OutOfMemory,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,7 +7,7 @@ use rayos_kernel::workloads::containers::linux::image::ImageProcess;
 use rayos_kernel::workloads::containers::program::Program;
 use rayos_kernel::workloads::containers::pull;
 use rayos_kernel::workloads::containers::sizing::ProgramShape;
-use rayos_oci::{Event, UnixUser, answer_query};
+use rayos_oci::{Event, UnixUser, answer_query, listening_address};
 use rayos_platform::memory::guest::GuestMemory;
 use rayos_vmm::devices::vsock::Vsock;
 use rayos_vmm::{LinuxLoader, mmio};
@@ -29,6 +29,9 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("vsock", vsock),
     ("init-user", init_user),
     ("init-dns", init_dns),
+    ("init-sockets", |it| {
+        listening_address(&String::from_utf8_lossy(it)).map(drop)
+    }),
 ];
 
 /// The messages are `USER[:GROUP]`, `/etc/passwd` and `/etc/group`.

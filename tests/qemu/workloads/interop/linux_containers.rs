@@ -403,6 +403,30 @@ fn a_volume_survives_a_power_cut_and_its_errors_end_the_container() -> Result<()
     site.expect(&damage, false, "has ended")
 }
 
+#[test]
+#[ignore = "it exhausts a container's memory"]
+fn a_container_is_ready_when_it_listens_and_status_shows_its_troubles() -> Result<()> {
+    const PORT_PROBE: &str = "containers health | where probe=port";
+    let mut site = RegistrySite::boot(1, 512)?;
+    let script = "httpd -p 127.0.0.1:81; until [ -e /tmp/go ]; do sleep 1; done; exec serve";
+    site.run(&format!(
+        "containers run busybox:checked -m 128M --expose 80 --expose 81 --health-interval 3s -- sh -c '{script}'"
+    ))?;
+    site.wait_for("containers exec busybox netstat -ltn", "127.0.0.1:81")?;
+    site.run("containers exec busybox touch /tmp/ill")?;
+    site.wait_for("status", "busybox is unhealthy: exit code 1")?;
+    site.expect(PORT_PROBE, true, "nothing listens")?;
+    site.run("containers exec busybox mv /tmp/ill /tmp/go")?;
+    site.wait_for(PORT_PROBE, "healthy")?;
+    site.wait_until("status", |it| !it.contains("unhealthy"))?;
+    site.expect(
+        "containers exec busybox tail /dev/zero",
+        false,
+        "lack of memory",
+    )?;
+    site.wait_for("status", "busybox has reached its memory limit")
+}
+
 /// A pause makes QEMU repeat an injected interrupt, which deadlocks Linux.
 #[test]
 #[ignore = "it needs thousands of pauses"]

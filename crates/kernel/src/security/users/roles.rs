@@ -188,11 +188,15 @@ impl User {
                 "--port" | "--expose" | "--connect" | "--handler" | "--env",
                 _,
             ]
+            | ["--health-cmd" | "--health-retries", _]
+            | ["--health-interval" | "--health-timeout", _]
+            | ["--health-start-period" | "--health-start-interval", _]
             | ["--health" | "--startup" | "--liveness" | "--readiness", _] => true,
             _ => false,
         };
+        let flags = ["--read-only", "--no-new-privileges", "--no-healthcheck"];
         // A flag in the place of a value leaves half a pair, which is not allowed.
-        let runs = options.split(|it| matches!(*it, "--read-only" | "--no-new-privileges"));
+        let runs = options.split(|it| flags.contains(it));
         options.contains(&"--name") && runs.flat_map(|it| it.chunks(2)).all(is_allowed)
     }
 }

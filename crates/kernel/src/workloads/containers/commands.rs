@@ -88,7 +88,7 @@ fn new_container(call: &Call, cx: &KernelContext, is_started: bool) -> CommandRe
     let subject = call.subject;
     let change = ConfigChange::by_caller(call, cx);
     let (image, arguments) = super::docker::split_image(call.arguments)
-        .ok_or("missing IMAGE; every option but -d takes a value")?;
+        .ok_or("missing IMAGE; most options take a value")?;
     let mut settings = ContainerSettings::parse(image, &arguments)?;
     images::image_task(async move |mut cx| {
         cx.wait_until(files::is_storage_ready).await;
@@ -291,7 +291,10 @@ fn inspect(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
             "cpu_limit",
             Value::Format(format_args!("{}%", settings.cpu_percent)),
         )
-        .text("restart", settings.restart.name())
+        .value(
+            "restart",
+            Value::Format(format_args!("{}", settings.restart)),
+        )
         .value("restarts", container.restarts)
         .value(
             "tenant",

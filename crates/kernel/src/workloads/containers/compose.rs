@@ -88,6 +88,7 @@ impl ProbeKeys {
                         format!("{} {}", self.action, quote_word(value))
                     }
                     (["test"], "CMD-SHELL") => "exec:/bin/sh -c".into(),
+                    (["test"], "NONE") => "none".into(),
                     (["test"], "CMD") => "exec:".into(),
                     (["exec", _], _) => format!("exec:{value}"),
                     (["test"], _) if value.contains(' ') && !value.starts_with("exec:") => {
@@ -106,7 +107,8 @@ impl ProbeKeys {
             ["periodSeconds"] => ("period", "s"),
             ["timeout"] => ("timeout", ""),
             ["timeoutSeconds"] => ("timeout", "s"),
-            ["start_period"] => ("delay", ""),
+            ["start_period"] => ("start-period", ""),
+            ["start_interval"] => ("start-interval", ""),
             ["initialDelaySeconds"] => ("delay", "s"),
             ["retries" | "failureThreshold"] => ("failures", ""),
             _ => return Err(format!("unknown key \"{}\" of a probe", keys.join("."))),

@@ -102,6 +102,10 @@ pub struct Container {
     pub restarts: u32,
     /// Number of restarts in quick succession.
     tries: u32,
+    /// The value of `restarts` at the last start that its restart policy did not make.
+    restarts_at_start: u32,
+    /// Whether Linux has killed one of its processes for lack of memory since that start.
+    pub(super) is_oom_killed: bool,
     pub exit_reason: Text<160>,
     /// How the last run ended, even if a restart follows.
     pub ended_as: Option<State>,
@@ -183,6 +187,8 @@ impl Container {
         self.state = State::Starting;
         self.due = Some(now);
         self.tries = 0;
+        self.restarts_at_start = self.restarts;
+        self.is_oom_killed = false;
         self.starter = starter;
         self.has_outdated_limit = false;
         if self.is_pending {
@@ -253,7 +259,10 @@ impl Container {
         let should_restart = match self.settings.restart {
             _ if self.state == State::Stopping => false,
             RestartPolicy::Never => false,
-            RestartPolicy::OnFailure => state == State::Failed,
+            RestartPolicy::OnFailure(limit) => {
+                let retries = self.restarts.saturating_sub(self.restarts_at_start);
+                state == State::Failed && limit.is_none_or(|it| retries < it.get())
+            }
             RestartPolicy::Always => state != State::Stopped,
         };
         // After a failed start, `started` still refers to an earlier run.
@@ -314,10 +323,11 @@ impl Container {
                 self.started = now;
                 self.due = Some(now);
                 self.has_run = true;
-                self.probes = Probes::new(now, &self.settings.probes);
-                if self.is_linux() {
-                    self.probes.allow_slow_start();
-                }
+                let probes = match self.program.as_ref().and_then(Program::linux_image) {
+                    Some(image) => image.process.probes(&self.settings),
+                    None => self.settings.probes.clone(),
+                };
+                self.probes = Probes::new(now, &probes, self.is_linux());
                 self.outgoing = OutgoingState::default();
                 self.apply_bandwidth_limit();
                 Ok(())

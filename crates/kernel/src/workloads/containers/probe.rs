@@ -1,4 +1,4 @@
-//! Start-up, liveness and readiness probes.
+//! Kubernetes' three probes, Docker's health check, and the port probe.
 //!
 //! Invariant: a probe makes one attempt at a time, and each attempt has a result by the time it times out.
 //!
@@ -6,7 +6,7 @@
 
 use super::ContainerTable;
 use super::container::{Container, InstanceSlot, State};
-use super::docker::{parse_go_duration, split_words, unquoted};
+use super::docker::{parse_go_duration, quote_word, split_words, unquoted};
 use super::links::Pipe;
 use alloc::format;
 use alloc::string::String;
@@ -17,18 +17,24 @@ use rayos_base::time::{Duration, Instant};
 use rayos_http::probe::{HealthThresholds, ProbeError, ProbeExchange, ProbeIo, ServerHealth};
 use rayos_socket::stream::StreamState;
 
-/// The period and the grace time that a `--health` probe uses until it first succeeds.
-const INITIAL_PERIOD: Duration = Duration::from_secs(1);
+/// How long a program may take to become ready before its rollout fails.
 const GRACE_PERIOD: Duration = Duration::from_secs(60);
-
-/// The same for Linux containers. Ending a database while it initialises its volume would leave it broken.
-const LINUX_INITIAL_PERIOD: Duration = Duration::from_secs(5);
+/// Ending a database while it initialises its volume would leave it broken.
 const LINUX_GRACE_PERIOD: Duration = Duration::from_secs(15 * 60);
+/// How long a port probe waits for a program that may be no server.
+const OPTIONAL_PORT_TIMEOUT: Duration = Duration::from_secs(120);
+const START_INTERVAL: Duration = Duration::from_secs(1);
+/// Docker's defaults.
+const LINUX_START_INTERVAL: Duration = Duration::from_secs(5);
+const HEALTH_PERIOD: Duration = Duration::from_secs(30);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(30);
 const PERIOD: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(5);
 const FAILURES: u32 = 3;
-const SPAN_MIN: Duration = Duration::from_millis(100);
-const SPAN_MAX: Duration = Duration::from_secs(24 * 3600);
+/// Bounds the time for merging the settings of two options.
+const SETTINGS_MAX: usize = 16;
+pub(super) const SPAN_MIN: Duration = Duration::from_millis(100);
+pub(super) const SPAN_MAX: Duration = Duration::from_secs(24 * 3600);
 
 pub enum ProbeResult {
     Passed,
@@ -56,7 +62,9 @@ pub struct Probe {
     /// When the attempt times out, or the next one begins.
     due: Instant,
     began: Instant,
-    initial_period: Duration,
+    /// Earlier failures do not count, unless the probe has passed.
+    counts_from: Instant,
+    start_interval: Duration,
     grace_period: Duration,
     pub last_passed: Option<Instant>,
     pub health: ServerHealth,
@@ -65,32 +73,15 @@ pub struct Probe {
 
 impl Probes {
     /// Creates the probes of a program that starts now.
-    pub fn new(now: Instant, settings: &[ProbeSettings]) -> Self {
-        let probe = |settings: &ProbeSettings| Probe {
-            settings: settings.clone(),
-            attempt: None,
-            draining: None,
-            due: now + settings.delay,
-            began: now + settings.delay,
-            initial_period: INITIAL_PERIOD,
-            grace_period: GRACE_PERIOD,
-            last_passed: None,
-            health: ServerHealth::with_initial_state(false),
-            error: String::new(),
-        };
-        Self(settings.iter().map(probe).collect())
-    }
-
-    pub(super) fn allow_slow_start(&mut self) {
-        for probe in &mut self.0 {
-            probe.initial_period = LINUX_INITIAL_PERIOD.min(probe.settings.period);
-            probe.grace_period = LINUX_GRACE_PERIOD;
-        }
+    pub fn new(now: Instant, settings: &[ProbeSettings], is_linux: bool) -> Self {
+        let enabled = settings.iter().filter(|it| it.is_enabled());
+        Self(enabled.map(|it| Probe::new(now, it, is_linux)).collect())
     }
 
     /// How long the program may take to become ready.
     pub fn grace_period(&self) -> Duration {
-        self.0.first().map_or(GRACE_PERIOD, |it| it.grace_period)
+        let periods = self.0.iter().map(|it| it.grace_period);
+        periods.max().unwrap_or(GRACE_PERIOD)
     }
 
     fn is_starting(&self) -> bool {
@@ -109,16 +100,32 @@ impl Probes {
     }
 
     /// Returns a probe whose failure means that the program must be ended, if there is one.
-    pub fn fatal_probe(&self, now: Instant) -> Option<&Probe> {
+    pub fn fatal_probe(&self) -> Option<&Probe> {
         let mut failed = self
             .0
             .iter()
             .filter(|it| it.health.failures >= it.settings.failure_threshold);
-        failed.find(|it| match it.settings.kind {
-            ProbeKind::Startup | ProbeKind::Liveness => true,
-            ProbeKind::Readiness => false,
-            ProbeKind::Health => it.last_passed.is_some() || now.since(it.began) >= it.grace_period,
-        })
+        failed.find(|it| matches!(it.settings.kind, ProbeKind::Startup | ProbeKind::Liveness))
+    }
+
+    /// Gives the port probe the ports at which a Linux container listens.
+    pub(super) fn on_listening(&mut self, now: Instant, open: &[u16]) {
+        for probe in &mut self.0 {
+            let ProbeAction::Listen { ports, is_optional } = &probe.settings.action else {
+                continue;
+            };
+            let is_awaited = |port: &u16| ports.is_empty() || ports.contains(port);
+            let is_wait_over =
+                probe.last_passed.is_some() || now.since(probe.began) >= OPTIONAL_PORT_TIMEOUT;
+            let result = if open.iter().any(is_awaited) || (*is_optional && is_wait_over) {
+                ProbeResult::Passed
+            } else if let Some(port) = ports.first() {
+                ProbeResult::Failed(format!("nothing listens at 0.0.0.0:{port}"))
+            } else {
+                ProbeResult::Failed("nothing listens yet".into())
+            };
+            probe.on_result(now, result);
+        }
     }
 
     /// Cancels the attempts in progress, because the program has ended or is paused.
@@ -140,8 +147,7 @@ impl Probes {
                     probe.draining = None;
                 }
             }
-            let is_active = probe.is_startup() == is_starting;
-            if !is_active {
+            if !probe.makes_attempts(is_starting) {
                 continue;
             }
             if let Some(result) = probe.step(now, begin) {
@@ -158,7 +164,7 @@ impl Probes {
         let active = self
             .0
             .iter()
-            .filter(|it| it.is_startup() == self.is_starting());
+            .filter(|it| it.makes_attempts(self.is_starting()));
         let deadlines = active.map(|it| match &it.attempt {
             Some(ProbeAttempt::Program(response)) if response.is_ready() => Instant::ZERO,
             _ => it.due,
@@ -168,14 +174,52 @@ impl Probes {
 }
 
 impl Probe {
+    fn new(now: Instant, settings: &ProbeSettings, is_linux: bool) -> Self {
+        let (start_interval, grace_period) = if is_linux {
+            (LINUX_START_INTERVAL, LINUX_GRACE_PERIOD)
+        } else {
+            (START_INTERVAL, GRACE_PERIOD)
+        };
+        let began = now + settings.delay;
+        Self {
+            settings: settings.clone(),
+            attempt: None,
+            draining: None,
+            due: began,
+            began,
+            counts_from: match settings.kind {
+                ProbeKind::Health => began + settings.start_period.max(settings.period),
+                _ => began,
+            },
+            start_interval: settings
+                .start_interval
+                .unwrap_or(start_interval.min(settings.period)),
+            grace_period: grace_period.saturating_add(settings.start_period),
+            last_passed: None,
+            health: ServerHealth::with_initial_state(false),
+            error: String::new(),
+        }
+    }
+
+    fn makes_attempts(&self, is_starting: bool) -> bool {
+        self.settings.kind != ProbeKind::Port && self.is_startup() == is_starting
+    }
+
+    pub(super) fn is_unhealthy(&self) -> bool {
+        self.settings.kind == ProbeKind::Health
+            && self.health.failures >= self.settings.failure_threshold
+    }
+
     fn is_startup(&self) -> bool {
         self.settings.kind == ProbeKind::Startup
     }
 
-    pub const fn state_name(&self) -> &'static str {
+    pub fn state_name(&self) -> &'static str {
         match (self.last_passed, self.health.failures) {
+            _ if self.is_unhealthy() => "unhealthy",
             (None, _) => "starting",
             (Some(_), 0) => "healthy",
+            (Some(_), _) if self.settings.kind == ProbeKind::Health => "healthy",
             (Some(_), _) => "failing",
         }
     }
@@ -211,15 +255,23 @@ impl Probe {
             pipe.close_write();
             self.draining = Some(pipe);
         }
-        if !matches!(result, ProbeResult::Skipped(_)) {
-            self.record_result(now, matches!(result, ProbeResult::Passed));
+        // Clients wait for the first success, so a health check runs more often than Docker's until then. Counting
+        // one failure in each period keeps it from becoming unhealthy sooner.
+        let is_counted = self.last_passed.is_some() || now >= self.counts_from;
+        match result {
+            ProbeResult::Passed => self.record_result(now, true),
+            ProbeResult::Failed(_) if is_counted => {
+                self.record_result(now, false);
+                self.counts_from = now + self.settings.period;
+            }
+            _ => {}
         }
         self.error = match result {
             ProbeResult::Passed => String::new(),
             ProbeResult::Failed(why) | ProbeResult::Skipped(why) => why,
         };
         let period = match (self.settings.kind, self.last_passed) {
-            (ProbeKind::Health, None) => self.initial_period,
+            (ProbeKind::Health, None) if !self.is_unhealthy() => self.start_interval,
             _ => self.settings.period,
         };
         self.due = now + period;
@@ -285,8 +337,10 @@ named_enum! {
         Liveness => "liveness",
         /// While this probe fails, the program gets no new clients.
         Readiness => "readiness",
-        /// Acts as both a start-up probe and a liveness probe.
+        /// A readiness probe with the timing and the states of Docker's health check.
         Health => "health",
+        /// A readiness probe that follows the reports of a Linux container's init, and so opens no connection.
+        Port => "port",
     }
 }
 
@@ -298,12 +352,20 @@ pub enum ProbeAction {
     Http(String),
     /// Passes if the program exits with 0 when run with these arguments.
     Exec(Vec<String>),
+    /// Passes if one of the ports listens, or any if there are none. If optional, it only delays the start.
+    Listen {
+        ports: Vec<u16>,
+        is_optional: bool,
+    },
+    /// The command of the image's health check, if it has one.
+    Inherited,
+    Disabled,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProbeSettings {
     pub kind: ProbeKind,
-    /// The option's value as it was typed.
+    /// The option's value. Docker's options for a health check are merged into it.
     pub text: String,
     pub action: ProbeAction,
     /// The container port to probe. `None` selects the container's first port.
@@ -313,28 +375,58 @@ pub struct ProbeSettings {
     pub timeout: Duration,
     /// Number of consecutive failures at which the probe fails.
     pub failure_threshold: u32,
+    start_period: Duration,
+    start_interval: Option<Duration>,
+}
+
+/// Splits the value of an option into its action and its settings.
+fn split_parts(text: &str) -> impl Iterator<Item = &str> {
+    text.split(unquoted(|it| it == ','))
+}
+
+/// Returns the value of an option that runs this command.
+pub(super) fn exec_text(command: &[String]) -> String {
+    let words = Vec::from_iter(command.iter().map(|it| quote_word(it)));
+    format!("exec:{}", words.join(" "))
 }
 
 impl ProbeSettings {
+    pub(super) const fn new(kind: ProbeKind, action: ProbeAction) -> Self {
+        let (period, timeout) = match kind {
+            ProbeKind::Health => (HEALTH_PERIOD, HEALTH_TIMEOUT),
+            _ => (PERIOD, TIMEOUT),
+        };
+        Self {
+            kind,
+            text: String::new(),
+            action,
+            port: None,
+            delay: Duration::ZERO,
+            period,
+            timeout,
+            failure_threshold: FAILURES,
+            start_period: Duration::ZERO,
+            start_interval: None,
+        }
+    }
+
     pub fn parse(kind: ProbeKind, text: &str) -> Option<Self> {
-        let mut parts = text.split(unquoted(|it| it == ','));
+        if split_parts(text).skip(1).count() > SETTINGS_MAX {
+            return None;
+        }
+        let is_health = kind == ProbeKind::Health;
+        let mut parts = split_parts(text);
         let action = match parts.next()? {
+            "image" if is_health => ProbeAction::Inherited,
+            "none" if is_health => ProbeAction::Disabled,
             "tcp" => ProbeAction::Tcp,
             path if path.starts_with('/') && !path.contains(char::is_whitespace) => {
                 ProbeAction::Http(path.into())
             }
             other => ProbeAction::Exec(split_words(other.strip_prefix("exec:")?)),
         };
-        let mut settings = Self {
-            kind,
-            text: text.into(),
-            action,
-            port: None,
-            delay: Duration::ZERO,
-            period: PERIOD,
-            timeout: TIMEOUT,
-            failure_threshold: FAILURES,
-        };
+        let mut settings = Self::new(kind, action);
+        settings.text = text.into();
         for part in parts {
             let (key, value) = part.split_once('=')?;
             let span = |min| parse_go_duration(value).filter(|it| (min..=SPAN_MAX).contains(it));
@@ -343,6 +435,8 @@ impl ProbeSettings {
                 "delay" => settings.delay = span(Duration::ZERO)?,
                 "period" => settings.period = span(SPAN_MIN)?,
                 "timeout" => settings.timeout = span(SPAN_MIN)?,
+                "start-period" if is_health => settings.start_period = span(Duration::ZERO)?,
+                "start-interval" if is_health => settings.start_interval = Some(span(SPAN_MIN)?),
                 "failures" => {
                     settings.failure_threshold = value.parse().ok().filter(|it| *it > 0)?
                 }
@@ -350,6 +444,31 @@ impl ProbeSettings {
             }
         }
         Some(settings)
+    }
+
+    /// Returns this probe with what it leaves open taken from `base`.
+    pub(super) fn inherit(&self, base: &Self) -> Option<Self> {
+        let mut inherited = split_parts(&base.text);
+        let base_action = inherited.next()?;
+        let mut own = split_parts(&self.text);
+        let mut action = own.next()?;
+        if self.action == ProbeAction::Inherited {
+            action = base_action;
+        }
+        let own = Vec::from_iter(own);
+        let mut parts = Vec::from([action]);
+        for setting in inherited {
+            let key = setting.split_inclusive('=').next()?;
+            if !own.iter().any(|it| it.starts_with(key)) {
+                parts.push(setting);
+            }
+        }
+        parts.extend(own);
+        Self::parse(self.kind, &parts.join(","))
+    }
+
+    pub(super) const fn is_enabled(&self) -> bool {
+        !matches!(self.action, ProbeAction::Inherited | ProbeAction::Disabled)
     }
 
     /// The index of the listener that the probe connects to.
@@ -373,7 +492,7 @@ impl ContainerTable {
                 failed += container.step_probes(now, &mut added);
                 // A Linux process stops answering before it has saved its data.
                 if !is_shutting_down {
-                    container.end_if_unhealthy(now);
+                    container.end_if_probe_failed(now);
                 }
             }
         }
@@ -428,9 +547,8 @@ impl Container {
         })
     }
 
-    fn end_if_unhealthy(&mut self, now: Instant) {
-        if let (InstanceSlot::Idle(_), Some(probe)) = (&self.instance, self.probes.fatal_probe(now))
-        {
+    fn end_if_probe_failed(&mut self, now: Instant) {
+        if let (InstanceSlot::Idle(_), Some(probe)) = (&self.instance, self.probes.fatal_probe()) {
             let why = format!("{} probe failed: {}", probe.settings.kind, probe.error);
             self.on_program_ended(now, State::Failed, format_args!("{why}"));
         }
@@ -445,8 +563,8 @@ mod tests {
         Instant::ZERO + Duration::from_secs(seconds)
     }
 
-    fn probes(kind: ProbeKind) -> Probes {
-        Probes::new(at(0), ProbeSettings::parse(kind, "/well").as_slice())
+    fn probes(kind: ProbeKind, text: &str) -> Probes {
+        Probes::new(at(0), &[ProbeSettings::parse(kind, text).unwrap()], false)
     }
 
     /// Simulates a program that answers every probe with `response` during the given range of seconds.
@@ -462,41 +580,73 @@ mod tests {
 
     #[test]
     fn readiness_can_flap_and_is_never_fatal() {
-        let mut probes = probes(ProbeKind::Readiness);
+        let mut probes = probes(ProbeKind::Readiness, "/well");
         assert!(!probes.is_ready());
         simulate(&mut probes, 0..40, b"HTTP/1.0 200 OK\r\n\r\n");
         assert!(probes.is_ready());
         simulate(&mut probes, 40..90, b"nonsense 200");
-        assert!(!probes.is_ready() && probes.fatal_probe(at(90)).is_none());
+        assert!(!probes.is_ready() && probes.fatal_probe().is_none());
         simulate(&mut probes, 90..110, b"HTTP/1.0 302 Found\r\n\r\n");
         assert!(probes.is_ready());
     }
 
     #[test]
-    fn a_program_has_time_to_start() {
-        let mut probes = probes(ProbeKind::Health);
-        simulate(&mut probes, 0..50, b"HTTP/1.0 503 No\r\n\r\n");
-        assert!(probes.fatal_probe(at(50)).is_none());
-        assert_eq!(
-            probes.fatal_probe(at(60)).map(|it| &*it.error),
-            Some("status 503")
+    fn a_health_check_has_the_states_of_docker_and_is_never_fatal() {
+        let check = |text: &str, phases: &[(u64, u16, &str)]| {
+            let mut probes = probes(ProbeKind::Health, text);
+            let mut from = 0;
+            for &(until, status, state) in phases {
+                let response = format!("HTTP/1.0 {status} X\r\n\r\n");
+                simulate(&mut probes, from..until, response.as_bytes());
+                assert_eq!(probes.0[0].state_name(), state, "{text} at {until}");
+                assert_eq!(probes.is_ready(), state == "healthy");
+                assert!(probes.fatal_probe().is_none());
+                from = until;
+            }
+        };
+        check(
+            "/",
+            &[
+                (89, 503, "starting"),
+                (99, 503, "unhealthy"),
+                (130, 200, "healthy"),
+            ],
+        );
+        let slow = "/,period=10s,start-period=100s";
+        check(slow, &[(119, 503, "starting"), (129, 503, "unhealthy")]);
+        // The first success ends the start period.
+        check(
+            slow,
+            &[
+                (2, 200, "healthy"),
+                (30, 503, "healthy"),
+                (40, 503, "unhealthy"),
+            ],
+        );
+        check(
+            "/,start-interval=9s",
+            &[
+                (2, 503, "starting"),
+                (9, 200, "starting"),
+                (13, 200, "healthy"),
+            ],
         );
     }
 
     #[test]
-    fn a_health_check_lets_a_linux_container_initialise_for_a_quarter_of_an_hour() {
-        let settings = ProbeSettings::parse(ProbeKind::Health, "tcp").unwrap();
-        let mut probes = Probes::new(Instant::ZERO, &[settings]);
-        for _ in 0..FAILURES {
-            probes.0[0].record_result(Instant::ZERO, false);
+    fn a_port_probe_makes_no_attempts_and_gives_up_only_if_it_is_optional() {
+        for is_optional in [false, true] {
+            let ports = Vec::from([80, 443]);
+            let action = ProbeAction::Listen { ports, is_optional };
+            let mut probes =
+                Probes::new(at(0), &[ProbeSettings::new(ProbeKind::Port, action)], true);
+            assert_eq!(probes.next_deadline(), None);
+            probes.on_listening(at(119), &[81]);
+            assert!(!probes.is_ready());
+            probes.on_listening(at(120), &[81]);
+            assert_eq!(probes.is_ready(), is_optional);
+            probes.on_listening(at(121), &[81, 443]);
+            assert!(probes.is_ready());
         }
-        let is_fatal_after = |probes: &Probes, minutes: u64| {
-            let now = Instant::ZERO + Duration::from_secs(60 * minutes);
-            probes.fatal_probe(now).is_some()
-        };
-        assert!(is_fatal_after(&probes, 1));
-        probes.allow_slow_start();
-        assert!(!is_fatal_after(&probes, 14));
-        assert!(is_fatal_after(&probes, 15));
     }
 }

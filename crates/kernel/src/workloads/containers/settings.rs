@@ -3,12 +3,14 @@
 use super::docker;
 use super::images::stem;
 use super::network::AllowedDestination;
-use super::probe::{ProbeAction, ProbeKind, ProbeSettings};
+use super::probe::{ProbeAction, ProbeKind, ProbeSettings, exec_text};
 use super::project::ProjectName;
 use crate::workloads::name::{self, Name};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::fmt;
+use core::num::NonZeroU32;
 use rayos_base::digest::Digest;
 use rayos_base::failure::Failure;
 use rayos_base::fixed::Text;
@@ -38,6 +40,7 @@ const NAME: &str = "at most 32 letters, digits, - or _";
 const CAPABILITY: &str = "ALL or a capability, such as NET_ADMIN";
 const SIZE: &str = "a size, such as 16M";
 const CPU_SHARE: &str = "a share of one core, such as 50%";
+const PROBE_SPAN: &str = "a duration from 100ms to 24h, such as 1m30s";
 const PROBE: &str = "/PATH, tcp or exec:ARGUMENTS, optionally followed by ,period=10s,timeout=5s,failures=3,delay=0s,port=80";
 
 /// The `--volume` that gives a container the node's time zone.
@@ -116,6 +119,22 @@ const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         };
     "--health PROBE" "check its health; PROBE is /PATH, tcp or exec:ARGUMENTS",
         PROBE => it.set_probe(ProbeKind::Health, word)?;
+    "--health-cmd COMMAND" "check its health with this command",
+        "a command" => it.set_probe(ProbeKind::Health, &exec_text(&docker::split_words(word)))?;
+    "--health-interval TIME" "the time between health checks",
+        PROBE_SPAN => it.set_health_span("period", word)?;
+    "--health-timeout TIME" "how long a health check may take",
+        PROBE_SPAN => it.set_health_span("timeout", word)?;
+    "--health-start-period TIME" "how long failed health checks do not count while it starts",
+        PROBE_SPAN => it.set_health_span("start-period", word)?;
+    "--health-start-interval TIME" "the time between health checks while it starts",
+        PROBE_SPAN => it.set_health_span("start-interval", word)?;
+    "--health-retries COUNT" "how many failures in a row make it unhealthy",
+        "a number" => if let Some(count) = NonZeroU32::new(word.parse().ok()?) {
+        it.set_probe(ProbeKind::Health, &format!("image,failures={count}"))?;
+    };
+    "--no-healthcheck" "turn off the health check of its image",
+        "" => it.set_probe(ProbeKind::Health, "none")?;
     "--startup PROBE" "wait for this probe before the others",
         PROBE => it.set_probe(ProbeKind::Startup, word)?;
     "--liveness PROBE" "end the program when this probe fails",
@@ -139,12 +158,8 @@ const CHANGEABLE: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     "--bandwidth SIZE" "limit its bytes per second",
         "bytes per second, such as 1M" =>
         it.network_bytes_per_s = if word == "none" { None } else { Some(positive_size(word)?) };
-    "--restart never|on-failure|always" "when to run it again",
-        "never, on-failure or always" => it.restart = match word {
-        "no" | "false" => RestartPolicy::Never,
-        "unless-stopped" => RestartPolicy::Always,
-        _ => RestartPolicy::parse(word)?,
-    };
+    "--restart POLICY" "when to run it again: no, always, unless-stopped or on-failure[:COUNT]",
+        "no, always, unless-stopped or on-failure[:COUNT]" => it.restart = RestartPolicy::parse(word)?;
 };
 
 const PROJECT: &[OptionSpec<ContainerSettings>] = choices! { it, word;
@@ -203,13 +218,38 @@ const LINUX: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         "a duration of at most 10m, such as 1m30s" => it.linux.grace_seconds = grace_seconds(word)?;
 };
 
-named_enum! {
-    /// Whether a program is restarted after it has ended.
-    #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-    pub enum RestartPolicy {
-        Never => "never",
-        OnFailure => "on-failure",
-        Always => "always",
+/// Whether a program is restarted after it has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RestartPolicy {
+    Never,
+    /// With the most retries, if there is a limit.
+    OnFailure(Option<NonZeroU32>),
+    Always,
+}
+
+impl RestartPolicy {
+    fn parse(text: &str) -> Option<Self> {
+        Some(match text {
+            "no" | "never" | "false" => Self::Never,
+            // A stop is part of the configuration, so no reboot undoes it.
+            "always" | "unless-stopped" => Self::Always,
+            "on-failure" => Self::OnFailure(None),
+            _ => {
+                let count = text.strip_prefix("on-failure:")?.parse().ok()?;
+                Self::OnFailure(NonZeroU32::new(count))
+            }
+        })
+    }
+}
+
+impl fmt::Display for RestartPolicy {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Never => formatter.write_str("never"),
+            Self::OnFailure(None) => formatter.write_str("on-failure"),
+            Self::OnFailure(Some(count)) => write!(formatter, "on-failure:{count}"),
+            Self::Always => formatter.write_str("always"),
+        }
     }
 }
 
@@ -411,7 +451,7 @@ impl ContainerSettings {
             return Err(Failure::malformed(format_args!("--handler needs a --port")));
         }
         for probe in &self.probes {
-            if !matches!(probe.action, ProbeAction::Exec(_))
+            if matches!(probe.action, ProbeAction::Tcp | ProbeAction::Http(_))
                 && probe.listener_index(self.listening_ports()).is_none()
             {
                 let option = probe.kind;
@@ -748,7 +788,7 @@ impl ContainerSettings {
             }
         }
         add("--cpu", format!("{}%", self.cpu_percent));
-        add("--restart", self.restart.name().into());
+        add("--restart", self.restart.to_string());
         if let Some(project) = &self.project {
             add("--project", project.to_string());
         }
@@ -801,9 +841,21 @@ impl ContainerSettings {
         Some(())
     }
 
+    /// As in Docker, zero keeps the image's value or the default.
+    fn set_health_span(&mut self, key: &str, span: &str) -> Option<()> {
+        if docker::parse_go_duration(span)?.as_nanos() == 0 {
+            return Some(());
+        }
+        self.set_probe(ProbeKind::Health, &format!("image,{key}={span}"))
+    }
+
     fn set_probe(&mut self, kind: ProbeKind, text: &str) -> Option<()> {
+        let mut probe = ProbeSettings::parse(kind, text)?;
+        if let Some(earlier) = self.probes.iter().find(|it| it.kind == kind) {
+            probe = probe.inherit(earlier)?;
+        }
         self.probes.retain(|it| it.kind != kind);
-        self.probes.push(ProbeSettings::parse(kind, text)?);
+        self.probes.push(probe);
         // A resource does not keep the order of options.
         self.probes.sort_indirect_by_key(|it| it.kind as u8);
         Some(())
@@ -917,6 +969,8 @@ mod tests {
             &["--volume", "data:data"],
             &["--volume", "a:/a", "--volume", "a:/b"],
             &["--cpu", "0"],
+            &["--health-interval", "1s,delay=1s"],
+            &["--liveness", "none"],
             &["--restart", "perhaps"],
             &["--name", "a b"],
             &["--name", "."],

@@ -384,6 +384,31 @@ fn instance(
 impl Subsystem for Containers {
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
         self.volumes.visit_warnings(visit);
+        for container in self.table.listed() {
+            let name = &container.settings.name;
+            if container.is_oom_killed && container.state != State::Stopped {
+                visit(
+                    "containers",
+                    format_args!(
+                        "{name} has reached its memory limit, and a process was killed; raise --memory"
+                    ),
+                );
+            }
+            if container.state != State::Running {
+                continue;
+            }
+            if container.is_silent() {
+                visit(
+                    "vm list",
+                    format_args!("the virtual machine of {name} does not answer"),
+                );
+            } else if let Some(probe) = container.probes.0.iter().find(|it| it.is_unhealthy()) {
+                visit(
+                    "containers health",
+                    format_args!("{name} is unhealthy: {}", probe.error),
+                );
+            }
+        }
         for container in self.table.all.iter().filter(|it| it.linux.is_crowded()) {
             let name = &container.settings.name;
             visit(

@@ -410,6 +410,9 @@ fn status(now: Instant, container: &Container) -> ReplicaStatus {
         _ if container.is_pending && reason.is_empty() => ReplicaStatus::Starting,
         _ if container.is_waiting => ReplicaStatus::Blocked(reason.into()),
         _ if container.is_pending => ReplicaStatus::Unready(reason.into()),
+        ContainerState::Running if container.is_silent() => {
+            ReplicaStatus::Unready("its virtual machine does not answer".into())
+        }
         ContainerState::Running => running_status(now, container),
         ContainerState::Paused => ReplicaStatus::Blocked("paused".into()),
         ContainerState::Exited if container.is_syncing() => ReplicaStatus::Starting,

@@ -17,14 +17,14 @@ const SHOP: &str = "services:
     ports: ['8080:80']
     depends_on: {migrate: {condition: service_completed_successfully}, db: {condition: service_healthy}}
   migrate: {image: dial.wasm, mem_limit: 128K, command: db 5432, depends_on: [db]}
-  db: {image: web.wasm, mem_limit: 128K, expose: [5432], healthcheck: {test: /, start_period: 2s}}
+  db: {image: web.wasm, mem_limit: 128K, expose: [5432], readinessProbe: {httpGet: {path: /}, initialDelaySeconds: 2}}
 ";
 const STARTED: &str = "started shop-db started shop-migrate started shop-web";
 const WAYS: [(&str, u8); 3] = [("containers", 1), ("schedule", 1), ("schedule", 3)];
 
 impl Site {
     /// Returns the answer of the first node, in one line.
-    fn answer(&mut self, line: &str) -> String {
+    pub(super) fn answer(&mut self, line: &str) -> String {
         let answer = self.world.try_exec(0, line, Duration::from_secs(100));
         Vec::from_iter(answer.unwrap().text.split_whitespace()).join(" ")
     }

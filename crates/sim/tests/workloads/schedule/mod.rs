@@ -2,6 +2,7 @@
 
 mod application;
 mod compose;
+mod health;
 mod kernels;
 mod migration;
 mod packing;

@@ -5,9 +5,11 @@
 //!
 //! Invariant: an image's snapshot exists only if all layers have matched their digests.
 
+use super::health::ImageHealthcheck;
 use super::{Init, MEMORY_BYTES_MIN, SandboxLimits};
 use crate::storage::{Storage, bundle, volume_client};
 use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
+use crate::workloads::containers::probe::{ProbeAction, ProbeKind, ProbeSettings};
 use crate::workloads::containers::program::{
     EngineInstance, EngineModule, ProgramError, SliceOutcome,
 };
@@ -22,6 +24,7 @@ use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hasher, Hex, sha256};
+use rayos_base::sorted::SortedMap;
 use rayos_base::subject::{Subject, UserId};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Duration;
@@ -61,7 +64,13 @@ pub struct ImageProcess {
     user: Option<String>,
     working_dir: Option<String>,
     stop_signal: Option<String>,
+    healthcheck: Option<ImageHealthcheck>,
+    /// The keys are `PORT`, `PORT/tcp` or `PORT/udp`.
+    exposed_ports: Option<SortedMap<String, EmptyObject>>,
 }
+
+#[derive(Clone, Serialize, Deserialize)]
+struct EmptyObject {}
 
 impl ImageProcess {
     pub fn parse(bytes: &[u8]) -> Result<Self, &'static str> {
@@ -77,6 +86,47 @@ impl ImageProcess {
             ("linux", "amd64") => Ok(image.config.unwrap_or_default()),
             _ => Err("the image is for another platform; a node runs linux/amd64 and WebAssembly"),
         }
+    }
+
+    /// Returns the container's probes, with the image's health check and a port probe.
+    pub(crate) fn probes(&self, settings: &ContainerSettings) -> Vec<ProbeSettings> {
+        if settings.parent.is_some() {
+            return Vec::new();
+        }
+        let mut probes = settings.probes.clone();
+        if let Some(base) = self
+            .healthcheck
+            .as_ref()
+            .and_then(ImageHealthcheck::to_probe)
+        {
+            match probes.iter_mut().find(|it| it.kind == ProbeKind::Health) {
+                Some(own) => *own = own.inherit(&base).unwrap_or_else(|| own.clone()),
+                None => probes.push(base),
+            }
+        }
+        let ports = Vec::from_iter(settings.listening_ports());
+        if ports.is_empty() && !self.is_likely_server(settings) {
+            return probes;
+        }
+        // A check does not replace the port probe: `pg_isready` passes on a Unix socket while a database is set up.
+        let has_check = probes
+            .iter()
+            .any(|it| it.is_enabled() && it.kind != ProbeKind::Liveness);
+        // In a pod, a server may listen only on loopback.
+        let is_optional = has_check || ports.is_empty() || settings.pod.is_some();
+        let action = ProbeAction::Listen { ports, is_optional };
+        probes.push(ProbeSettings::new(ProbeKind::Port, action));
+        probes
+    }
+
+    /// Workers and jobs often use a server's image, so `EXPOSE` counts only for the image's command with more options.
+    fn is_likely_server(&self, settings: &ContainerSettings) -> bool {
+        let command = self.cmd.as_deref().unwrap_or_default();
+        let arguments = settings.arguments.as_slice();
+        let added = arguments.strip_prefix(command).unwrap_or(arguments);
+        let adds_only_options = added.first().is_none_or(|it| it.starts_with('-'));
+        let mut ports = self.exposed_ports.iter().flat_map(|it| it.keys());
+        settings.entrypoint.is_none() && adds_only_options && ports.any(|it| !it.ends_with("/udp"))
     }
 
     /// Combines the image's parameters with the container's, as Docker does.
@@ -375,6 +425,49 @@ impl EngineInstance for LinuxInstance {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn probes(config: &str, options: &str) -> Vec<ProbeSettings> {
+        let process: ImageProcess = serde_json::from_str(config).unwrap();
+        let stored = postcard::to_allocvec(&process).unwrap();
+        let process: ImageProcess = postcard::from_bytes(&stored).unwrap();
+        let options = Vec::from_iter(options.split_whitespace());
+        process.probes(&ContainerSettings::parse("a", &options).unwrap())
+    }
+
+    #[test]
+    fn options_override_the_health_check_of_an_image_field_by_field() {
+        let config =
+            r#"{"Healthcheck":{"Test":["CMD-SHELL","a, b"],"Interval":2000000000,"Retries":5}}"#;
+        for (options, text) in [
+            (
+                "--health-interval 0s",
+                "exec:/bin/sh -c 'a, b',period=2000ms,failures=5",
+            ),
+            (
+                "--health-retries 1",
+                "exec:/bin/sh -c 'a, b',period=2000ms,failures=1",
+            ),
+            (
+                "--health-interval 1m --health-cmd c,d",
+                "exec:'c,d',failures=5,period=1m",
+            ),
+            ("--no-healthcheck --name b", "none,period=2000ms,failures=5"),
+        ] {
+            assert_eq!(probes(config, options)[0].text, text);
+        }
+    }
+
+    #[test]
+    fn the_exposed_ports_of_an_image_count_only_for_its_own_command() {
+        let config = r#"{"Cmd":["postgres"],"ExposedPorts":{"5432/tcp":{}}}"#;
+        for options in ["", "-- -c a", "-- postgres -c a", "--expose 1 -- psql"] {
+            assert_eq!(probes(config, options)[0].kind, ProbeKind::Port);
+        }
+        for options in ["-- psql", "--entrypoint cron"] {
+            assert!(probes(config, options).is_empty());
+        }
+        assert!(probes(&config.replace("tcp", "udp"), "").is_empty());
+    }
 
     #[test]
     fn arguments_replace_the_command_and_an_entry_point_replaces_both() {

@@ -3,10 +3,12 @@
 //! The sandbox has no network card. Its init, `crates/init`, takes requests over vsock, and is not trusted.
 
 pub(super) mod exec;
+mod health;
 pub mod image;
 mod relay;
 mod space;
 
+use self::health::Watchdog;
 use self::image::LinuxImage;
 use self::relay::ConnectionRelay;
 use self::space::SpaceNotifier;
@@ -80,6 +82,9 @@ pub(super) struct LinuxProcess {
     init: Option<Init>,
     relay: ConnectionRelay,
     space: SpaceNotifier,
+    /// The answers to `Watch`. An exec probe has none.
+    reports: Option<VsockStream>,
+    watchdog: Watchdog,
     busy: Duration,
     /// The last `Stop` or `SetTime`, whose stream must stay open until it is delivered, and when it was sent.
     notice: Option<(VsockStream, Instant)>,
@@ -209,6 +214,8 @@ impl LinuxProcess {
     fn new(events: VsockStream, init: Option<Init>) -> Self {
         Self {
             events,
+            reports: init.as_ref().map(|it| it.request(&HostRequest::Watch)),
+            watchdog: Watchdog::default(),
             init,
             relay: ConnectionRelay::default(),
             space: SpaceNotifier::default(),
@@ -308,7 +315,10 @@ impl LinuxState {
         match self {
             Self::None => None,
             Self::Starting { task, .. } => task.is_ready().then_some(Instant::ZERO),
-            Self::Running(process) => process.kill_at,
+            Self::Running(process) => {
+                let deadlines = [process.kill_at, process.watchdog.next_deadline()];
+                deadlines.into_iter().flatten().min()
+            }
         }
     }
 }
@@ -417,6 +427,11 @@ impl Container {
             .is_some_and(|it| it.linux_image().is_some())
     }
 
+    /// Whether its init has stopped reporting.
+    pub(crate) fn is_silent(&self) -> bool {
+        matches!(&self.linux, LinuxState::Running(process) if process.watchdog == Watchdog::Expired)
+    }
+
     fn sandbox_limits(&self, halvings: u32) -> SandboxLimits {
         // A small share would make the boot and the shutdown time out.
         let share = if self.state == State::Running {
@@ -452,11 +467,24 @@ impl Container {
                 self.due = process.relay.step(cx, init, connections);
             }
         }
+        if let Some(reports) = &process.reports {
+            // A broken stream counts as silence.
+            while let Ok(Some(event)) = next_event(reports) {
+                process.watchdog = Watchdog::Reset;
+                match event {
+                    Event::Listening(ports) => self.probes.on_listening(now, &ports),
+                    Event::OutOfMemory => self.is_oom_killed = true,
+                    _ => {}
+                }
+            }
+            process.watchdog.step(now, limits.is_paused);
+        }
         while process.exit_code.is_none()
             && let Some(event) = next_event(&process.events)?
         {
             match event {
                 Event::Output(bytes) => self.stdout.append(&bytes),
+                Event::OutOfMemory => self.is_oom_killed = true,
                 Event::Exited(code) => {
                     process.exit_code = Some(code);
                     process.kill_at = Some(now + DRAIN_TIMEOUT);

@@ -1,0 +1,94 @@
+//! An image's `HEALTHCHECK`, and the watchdog of a container's machine.
+
+use crate::workloads::containers::probe::{
+    ProbeKind, ProbeSettings, SPAN_MAX, SPAN_MIN, exec_text,
+};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::time::{Duration, Instant};
+use rayos_oci::REPORT_INTERVAL_SECONDS_MAX;
+use serde::{Deserialize, Serialize};
+
+const SILENCE_MAX: Duration = Duration::from_secs(6 * REPORT_INTERVAL_SECONDS_MAX);
+
+/// Docker's extension of an image's configuration. Times are in nanoseconds, and zero selects the default.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct ImageHealthcheck {
+    test: Option<Vec<String>>,
+    interval: u64,
+    timeout: u64,
+    start_period: u64,
+    start_interval: u64,
+    retries: u32,
+}
+
+impl ImageHealthcheck {
+    pub(super) fn to_probe(&self) -> Option<ProbeSettings> {
+        let mut text = match self.test.as_deref().unwrap_or_default() {
+            [form, command @ ..] if form == "CMD" => exec_text(command),
+            [form, script, ..] if form == "CMD-SHELL" => {
+                exec_text(&["/bin/sh".into(), "-c".into(), script.clone()])
+            }
+            _ => "none".into(),
+        };
+        for (key, nanos) in [
+            ("period", self.interval),
+            ("timeout", self.timeout),
+            ("start-period", self.start_period),
+            ("start-interval", self.start_interval),
+        ] {
+            if nanos > 0 {
+                let span = Duration::from_nanos(nanos).clamp(SPAN_MIN, SPAN_MAX);
+                text += &format!(",{key}={}ms", span.as_millis());
+            }
+        }
+        if self.retries > 0 {
+            text += &format!(",failures={}", self.retries);
+        }
+        ProbeSettings::parse(ProbeKind::Health, &text)
+    }
+}
+
+/// Expires unless reports of the init keep resetting it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum Watchdog {
+    #[default]
+    Reset,
+    Armed(Instant),
+    Expired,
+}
+
+impl Watchdog {
+    pub(super) fn step(&mut self, now: Instant, is_paused: bool) {
+        *self = match *self {
+            _ if is_paused => Self::Reset,
+            Self::Reset => Self::Armed(now + SILENCE_MAX),
+            Self::Armed(deadline) if now >= deadline => Self::Expired,
+            unchanged => unchanged,
+        };
+    }
+
+    pub(super) const fn next_deadline(self) -> Option<Instant> {
+        match self {
+            Self::Armed(deadline) => Some(deadline),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_machine_is_silent_after_half_a_minute_but_a_pause_does_not_count() {
+        let mut watchdog = Watchdog::default();
+        for seconds in [0, 29, 40, 100, 129, 130] {
+            let is_paused = seconds == 40;
+            watchdog.step(Instant::ZERO + Duration::from_secs(seconds), is_paused);
+            assert_eq!(watchdog == Watchdog::Expired, seconds == 130);
+        }
+    }
+}
