@@ -74,6 +74,10 @@ pub enum VolumeChange {
         from: VolumeName,
         name: VolumeName,
     },
+    Rename {
+        volume: VolumeName,
+        name: VolumeName,
+    },
     /// Hands a volume over *to the users*, who know it as `name`. Its handle stays valid.
     Publish {
         volume: VolumeName,
@@ -393,6 +397,10 @@ impl VolumeChange {
                 pool.table.volume_named(owner, from)?;
                 pool.free_slot(owner).map(drop)
             }
+            VolumeChange::Rename { volume, name } => {
+                pool.check_name(owner, name, distributed)?;
+                pool.table.volume_named(owner, volume).map(drop)
+            }
             VolumeChange::Publish { volume, name } => {
                 pool.check_name(VolumeOwner::Users, name, distributed)?;
                 pool.table.volume_named(owner, volume).map(drop)
@@ -685,6 +693,11 @@ impl BlockPool {
             VolumeChange::Fork { from, name } => {
                 let (_, row) = self.table.volume_named(owner, from)?;
                 self.add_volume(owner, name, VolumeOrigin::copy_of(row), None)
+            }
+            VolumeChange::Rename { volume, name } => {
+                let live = self.edit(owner, volume, |row| row.name = name.clone())?;
+                live.name = name.clone();
+                Ok(())
             }
             VolumeChange::Publish { volume, name } => {
                 let live = self.edit(owner, volume, |row| {

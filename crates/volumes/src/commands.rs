@@ -571,6 +571,7 @@ impl core::fmt::Display for Done<'_> {
             }
             VolumeChange::Copy { volume, name, .. } => write!(f, "copied {volume} to {name}"),
             VolumeChange::Fork { from, name } => write!(f, "copied {from} to {name}"),
+            VolumeChange::Rename { volume, name } => write!(f, "renamed {volume} to {name}"),
             VolumeChange::Publish { name, .. } => write!(f, "created volume {name}"),
             VolumeChange::Replace { target, .. } => write!(f, "replaced {target}"),
             VolumeChange::Grow { volume, .. } => write!(f, "resized {volume}"),

@@ -20,6 +20,8 @@ named_enum! {
         Containers = 4 => "containers",
         /// Disk images that are being imported.
         Import = 5 => "import",
+        /// The layers of Linux images.
+        Layers = 6 => "layers",
     }
 }
 

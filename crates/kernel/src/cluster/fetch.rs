@@ -35,12 +35,17 @@ pub enum FetchRequest {
     },
     /// The update whose header has this digest. The client must verify it by its signature.
     Update(Digest),
+    /// A layer of a Linux image. The client verifies it while it stores it.
+    Layer {
+        digest: Digest,
+        size: u64,
+    },
 }
 
 impl FetchRequest {
     const fn service(self) -> BulkService {
         match self {
-            Self::Image(_) | Self::Code { .. } => BulkService::Files,
+            Self::Image(_) | Self::Code { .. } | Self::Layer { .. } => BulkService::Files,
             Self::Update(_) => BulkService::Updates,
         }
     }
@@ -102,7 +107,7 @@ impl Fetch {
         let digest = match self.request {
             FetchRequest::Image(digest) => Some(digest),
             FetchRequest::Code { .. } => Some(header.digest),
-            FetchRequest::Update(_) => None,
+            FetchRequest::Update(_) | FetchRequest::Layer { .. } => None,
         };
         Ok(Some(Download {
             node,

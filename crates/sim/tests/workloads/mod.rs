@@ -5,6 +5,7 @@ mod core_suite;
 mod footprint;
 mod handler;
 mod hostile;
+mod layers;
 mod pods;
 mod projects;
 mod resources;

@@ -81,6 +81,13 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
             container.exit_reason.as_str()
         });
     }
+    for progress in containers
+        .image_progress
+        .iter()
+        .filter_map(|it| it.upgrade())
+    {
+        report.continue_text("").line(format_args!("{progress}"));
+    }
     Ok(())
 }
 

@@ -79,6 +79,7 @@ use crate::storage::Storage;
 use crate::subsystem::{Call, KernelContext, SubsystemEntry, uses};
 use crate::workloads::vm::Guests;
 use alloc::boxed::Box;
+use alloc::rc::{Rc, Weak};
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::Digest;
@@ -156,8 +157,13 @@ pub struct Containers {
     pub served: Vec<(String, Vec<u8>)>,
     volumes: ContainerVolumes,
     loader: ProgramLoader,
-    /// Held by the task that unpacks a Linux image.
-    unpacking: alloc::rc::Weak<()>,
+    layers: linux::layers::LayerStore,
+    replicator: linux::replication::LayerReplicator,
+    image_progress: Vec<Weak<linux::progress::ImageProgress>>,
+    /// Shared with each task that downloads a layer from a registry.
+    downloading: Rc<()>,
+    /// Shared with each task that unpacks a Linux image.
+    unpacking: Rc<()>,
     pub(super) migration: migration::MigrationSlot,
     slices: subsystem::SliceScheduler,
     network: network::ContainerNetwork,

@@ -168,6 +168,7 @@ pub(super) async fn remove_unused(cx: &mut TaskContext, time: Option<Instant>) {
         }
     }
     super::linux::image::delete_unused_snapshots(cx).await;
+    super::linux::layers::collect(cx, Duration::ZERO).await;
 }
 
 /// The caller's share pays for a program and its code. If the kernel fetches or compiles a program, that of the image's

@@ -1,13 +1,10 @@
 //! `containers pull` and `serve`: downloads and serves images.
 
 use super::images::{
-    self, Image, ImageName, ImageResource, command_task, image_task, parse_name, path_of,
-    read_program, report_stored, stem, store_image,
+    self, Image, ImageName, command_task, image_task, parse_name, path_of, read_program,
+    report_stored, stem, store_image,
 };
-use super::linux::{
-    self,
-    image::{ImageProcess, LinuxImage},
-};
+use super::linux::image::{ImageProcess, LinuxImage};
 use super::{Containers, Lookup};
 use crate::clients::commands::{check_capability, fetch_url};
 use crate::clients::download::{check_fetch, stream_url};
@@ -18,7 +15,6 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::num::NonZeroU32;
 use rayos_base::capability::Capability;
 use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::failure::Failure;
@@ -235,36 +231,14 @@ impl RegistryClient {
                 if sha256(&[&bytes]) != config.digest {
                     return Err("the image's configuration does not match its digest".into());
                 }
-                let secret = match &self.secret {
-                    Some(RegistrySecret::Token(name) | RegistrySecret::Login(name)) => {
-                        Some(name.clone())
-                    }
-                    None => None,
-                };
-                let resource = ImageResource {
-                    memory_mib: NonZeroU32::new((linux::MEMORY_BYTES_DEFAULT >> 20) as u32),
-                    is_linux: true,
-                    volumes: linux::image::declared_volumes(&bytes),
-                    secret,
-                    ..ImageResource::default()
-                };
                 let linux = LinuxImage {
                     repository: reference.base.clone(),
                     secret: self.secret,
                     layers,
                     process: ImageProcess::parse(&bytes)?,
                 };
-                let file = linux.encode();
-                let image = Image {
-                    name,
-                    digest: linux.digest(),
-                };
-                if file.len() as u64 > LinuxImage::FILE_BYTES_MAX {
-                    return Err("the image's command and environment are too long".into());
-                }
                 let user = cx.with(|kernel, _| kernel.charged_user(self.subject));
-                linux.unpack(cx, user).await?;
-                images::commit_image(cx, change, image, &file, resource).await
+                linux.store(cx, change, name, &bytes, user).await
             }
         }
     }
@@ -334,7 +308,7 @@ impl RegistryClient {
         &mut self,
         cx: &mut TaskContext,
         url: &str,
-        accept: &str,
+        header: &str,
         mut consume: impl AsyncFnMut(&mut TaskContext, &[u8]) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let allowed = cx.with(|kernel, _| check_capability(Capability::Net, self.subject, kernel));
@@ -346,7 +320,7 @@ impl RegistryClient {
             let fetched = stream_url(
                 cx,
                 url.clone(),
-                format!("{}{accept}", self.headers),
+                format!("{}{header}", self.headers),
                 &mut consume,
             )
             .await?;
@@ -364,6 +338,10 @@ impl RegistryClient {
                 None => break fetched,
             }
         };
+        let is_partial = matches!(fetched.result(), Some(Ok(summary)) if summary.status == 206);
+        if is_partial && header.starts_with("Range:") {
+            return Ok(());
+        }
         check_fetch(&fetched)
     }
 }

@@ -409,6 +409,9 @@ impl Subsystem for Containers {
                 );
             }
         }
+        if let Some(warning) = &self.replicator.warning {
+            visit("containers", format_args!("{warning}"));
+        }
         for container in self.table.all.iter().filter(|it| it.linux.is_crowded()) {
             let name = &container.settings.name;
             visit(

@@ -9,6 +9,7 @@ use crate::cluster::Cluster;
 use crate::cluster::fetch::{Fetch, FetchRequest, Upload};
 use crate::cluster::kv::Database;
 use crate::subsystem::{KernelContext, TaskContext};
+use crate::workloads::containers::linux::replication;
 use crate::workloads::containers::{Containers, configured_digests};
 use crate::workloads::loading::LOAD_TIMEOUT;
 use alloc::string::String;
@@ -83,6 +84,7 @@ impl ImageReplicator {
             programs.step(cx);
             programs.expire(cx.get::<Database>().has_leader(), cx);
         });
+        replication::reconcile(cx);
         let missing = Containers::missing_programs(cx);
         let programs = &cx.get::<Containers>().programs;
         self.failures.retain(|it, _| missing.contains(it));
@@ -144,6 +146,9 @@ async fn serve(cx: &mut TaskContext, upload: Upload) -> Result<(), Failure> {
         FetchRequest::Image(digest) => Containers::upload_program(cx, upload, digest).await,
         FetchRequest::Code { compiler, module } => {
             Containers::upload_code(cx, upload, compiler, module).await
+        }
+        FetchRequest::Layer { digest, size } => {
+            replication::upload_layer(cx, upload, digest, size).await
         }
         FetchRequest::Update(_) => upload.finish(cx, Ok(())).await,
     }

@@ -586,7 +586,7 @@ pub(super) async fn read_chunk(
     transfer(cx, request, &[]).await
 }
 
-pub(super) async fn change_volumes(
+pub(crate) async fn change_volumes(
     cx: &mut TaskContext,
     owner: VolumeOwner,
     change: VolumeChange,

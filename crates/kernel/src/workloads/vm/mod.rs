@@ -21,6 +21,9 @@ mod shutdown;
 mod snapshots;
 mod zones;
 
+pub(super) use self::guest::change_volumes;
+pub(super) use self::image::import::ChunkCursor;
+
 use self::devices::disk::GuestDisk;
 use self::guest::{AfterStop, Guest, GuestPhase};
 use self::running::RunningVm;

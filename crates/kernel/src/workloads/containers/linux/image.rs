@@ -1,19 +1,23 @@
 //! Linux images: what the cluster stores of one, and how a node unpacks it.
 //!
-//! The program file of a Linux image only describes it. Each node fetches the layers from the registry, and a sandbox
-//! unpacks them, so the kernel never parses an archive.
+//! The program file of a Linux image only describes it. A sandbox unpacks the layers, so the kernel never parses one.
 //!
 //! Invariant: an image's snapshot exists only if all layers have matched their digests.
 
+use super::download::download_layers;
 use super::health::ImageHealthcheck;
-use super::{Init, MEMORY_BYTES_MIN, SandboxLimits};
+use super::progress::ImageProgress;
+use super::replication::copy_layers;
+use super::{Init, MEMORY_BYTES_MIN, SandboxLimits, layers};
+use crate::storage::commands::files::is_storage_ready;
 use crate::storage::{Storage, bundle, volume_client};
 use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
+use crate::workloads::containers::images::{Image, ImageName, ImageResource};
 use crate::workloads::containers::probe::{ProbeAction, ProbeKind, ProbeSettings};
 use crate::workloads::containers::program::{
     EngineInstance, EngineModule, ProgramError, SliceOutcome,
 };
-use crate::workloads::containers::pull::{Blob, RegistryClient, RegistrySecret};
+use crate::workloads::containers::pull::{Blob, RegistrySecret};
 use crate::workloads::containers::{ContainerSettings, Containers, docker};
 use crate::workloads::containers::{Lookup, images};
 use crate::workloads::support_files;
@@ -23,14 +27,13 @@ use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::digest::{Digest, Hasher, Hex, sha256};
+use core::num::NonZeroU32;
+use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::sorted::SortedMap;
-use rayos_base::subject::{Subject, UserId};
+use rayos_base::subject::UserId;
 use rayos_base::tenant::Tenant;
-use rayos_base::time::Duration;
 use rayos_boot::BundledFile;
 use rayos_oci::{ContainerSpec, Event, HostRequest};
-use rayos_vmm::devices::vsock::VsockStream;
 use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
 use rayos_wasi::WasiContext;
 use serde::{Deserialize, Serialize};
@@ -42,8 +45,8 @@ const UNPACK_MEMORY_BYTES: usize = 128 << 20;
 /// The root disk is sparse. It has this size, plus `EXPANSION` times that of the compressed layers.
 const ROOT_BYTES: u64 = 16 << 30;
 const EXPANSION: u64 = 4;
-/// A slower download is given up, because other images wait for it.
-const BYTES_PER_S_MIN: u64 = 32 << 10;
+/// A second image is unpacked at the same time only if this much memory is free.
+const SECOND_UNPACK_FREE_BYTES: u64 = 4 * UNPACK_MEMORY_BYTES as u64;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct LinuxImage {
@@ -173,7 +176,7 @@ impl ImageProcess {
 }
 
 /// Returns up to `VOLUMES_MAX` paths that an image's configuration declares as volumes.
-pub fn declared_volumes(config: &[u8]) -> Vec<String> {
+fn declared_volumes(config: &[u8]) -> Vec<String> {
     const PATH_BYTES_MAX: usize = 128;
     let config: serde_json::Value = serde_json::from_slice(config).unwrap_or_default();
     let paths = config["config"]["Volumes"]
@@ -235,6 +238,7 @@ pub(super) async fn runtime(cx: &mut TaskContext) -> Result<LinuxRuntime, Failur
             image_path: None,
         });
     }
+    let _lock = layers::lock(cx, RUNTIME_IMAGE).await;
     let image = match cx.with(|cx, _| images::find(cx.config.current(), RUNTIME_IMAGE)) {
         Some(image) => image,
         None => {
@@ -257,6 +261,14 @@ pub(super) async fn runtime(cx: &mut TaskContext) -> Result<LinuxRuntime, Failur
     })
 }
 
+fn unpack_permit(cx: &mut KernelContext) -> Option<Rc<()>> {
+    let has_memory = cx.memory().free_bytes >= SECOND_UNPACK_FREE_BYTES;
+    let permit = &cx.get::<Containers>().unpacking;
+    let running = Rc::strong_count(permit) - 1;
+    let may_start = running == 0 || (running == 1 && has_memory);
+    may_start.then(|| permit.clone())
+}
+
 impl LinuxImage {
     pub const FILE_BYTES_MAX: u64 = 32 << 10;
 
@@ -272,33 +284,67 @@ impl LinuxImage {
         sha256(&[&self.encode()])
     }
 
-    /// Makes sure that the image's snapshot exists. A node unpacks one image at a time, and charges it to `user`.
-    pub async fn unpack(&self, cx: &mut TaskContext, user: Option<UserId>) -> Result<(), Failure> {
+    /// Gets the layers, and gives the image its name. `config` is its OCI configuration.
+    pub(crate) async fn store(
+        &self,
+        cx: &mut TaskContext,
+        change: &ConfigChange,
+        name: ImageName,
+        config: &[u8],
+        user: Option<UserId>,
+    ) -> Result<Image, Failure> {
+        let file = self.encode();
+        if file.len() as u64 > Self::FILE_BYTES_MAX {
+            return Err("the image's command and environment are too long".into());
+        }
+        let _pins = Vec::from_iter(self.layers.iter().map(|it| layers::pin(cx, it)));
+        cx.wait_until(is_storage_ready).await;
+        download_layers(cx, &name, self, user).await?;
+        // A node that cannot run the image can still pull it for the others.
+        if cx.with(|cx, _| cx.machine.check_virtualization()).is_ok() {
+            self.unpack(cx, &name, user).await?;
+        }
+        let secret = match &self.secret {
+            Some(RegistrySecret::Token(name) | RegistrySecret::Login(name)) => Some(name.clone()),
+            None => None,
+        };
+        let resource = ImageResource {
+            memory_mib: NonZeroU32::new((super::MEMORY_BYTES_DEFAULT >> 20) as u32),
+            is_linux: true,
+            volumes: declared_volumes(config),
+            secret,
+            ..ImageResource::default()
+        };
         let digest = self.digest();
-        let turn = Rc::new(());
+        images::commit_image(cx, change, Image { name, digest }, &file, resource).await
+    }
+
+    /// Makes sure that the image's snapshot exists, and charges it to `user`.
+    pub async fn unpack(
+        &self,
+        cx: &mut TaskContext,
+        name: &str,
+        user: Option<UserId>,
+    ) -> Result<(), Failure> {
+        let digest = self.digest();
         cx.with(|cx, _| cx.machine.check_virtualization())?;
-        let is_unpacked = cx.poll_each_tick(|cx| {
+        cx.poll_each_tick(|cx| {
             let found = cx
                 .get::<Storage>()
                 .volumes
                 .volume_named(VolumeOwner::Containers, "");
-            if found == Err(rayos_volumes::VolumeError::Mounting) {
-                return None;
-            } else if unpacked_bytes(cx, &digest).is_some() {
-                return Some(true);
-            }
-            let holder = &mut cx.get_mut::<Containers>().unpacking;
-            if holder.strong_count() > 0 {
-                return None;
-            }
-            *holder = Rc::downgrade(&turn);
-            Some(false)
-        });
-        if is_unpacked.await {
+            (found != Err(rayos_volumes::VolumeError::Mounting)).then_some(())
+        })
+        .await;
+        let _lock = layers::lock(cx, &snapshot_of(&digest)).await;
+        if cx.with(|cx, _| unpacked_bytes(cx, &digest)).is_some() {
             return Ok(());
         }
-        let mut registry =
-            cx.with(|cx, _| RegistryClient::new(cx, Subject::KERNEL, self.secret.as_ref()))?;
+        if copy_layers(cx, name, &self.layers, user).await.is_err() {
+            download_layers(cx, name, self, user).await?;
+        }
+        let progress = ImageProgress::start(cx, format!("unpacking {name}"), &self.layers);
+        let _permit = cx.poll_each_tick(unpack_permit).await;
         let limits = SandboxLimits {
             tenant: Tenant::KERNEL,
             cpu_percent: 100,
@@ -319,9 +365,18 @@ impl LinuxImage {
             if stream.is_peer_finished() {
                 break;
             }
-            let result = self
-                .send_layer(cx, &mut registry, &init, &stream, layer)
-                .await;
+            let send = async |cx: &mut TaskContext, chunk: &[u8]| {
+                if !stream.is_peer_finished() {
+                    stream.write_all(chunk);
+                }
+                progress.advance(chunk.len() as u64);
+                init.wait(cx, || {
+                    let can_continue = stream.has_room() || stream.is_peer_finished();
+                    Ok(can_continue.then_some(()))
+                })
+                .await
+            };
+            let result = layers::read(cx, layer, send).await;
             result.map_err(|why| format!("layer {number}: {}", why.text))?;
         }
         init.expect_event(cx, &stream, Event::Exited(0)).await?;
@@ -334,48 +389,6 @@ impl LinuxImage {
             },
         )
         .await
-    }
-
-    /// This reads the whole layer even if the guest refuses it, because a wrong digest is the better explanation.
-    async fn send_layer(
-        &self,
-        cx: &mut TaskContext,
-        registry: &mut RegistryClient,
-        init: &Init,
-        stream: &VsockStream,
-        layer: &Blob,
-    ) -> Result<(), Failure> {
-        const MISMATCH: &str = "it does not match the size and the SHA-256 digest in the manifest";
-        let mut hasher = Hasher::default();
-        let mut size = 0;
-        let start = cx.with(|cx, _| cx.now());
-        let send = async |cx: &mut TaskContext, chunk: &[u8]| {
-            hasher.update(chunk);
-            size += chunk.len() as u64;
-            if size > layer.size {
-                return Err(MISMATCH.into());
-            }
-            let deadline =
-                start + super::INIT_TIMEOUT + Duration::from_secs(size / BYTES_PER_S_MIN);
-            if cx.with(|cx, _| cx.now()) > deadline {
-                return Err("the registry is too slow".into());
-            }
-            if !stream.is_peer_finished() {
-                stream.write_all(chunk);
-            }
-            init.wait(cx, || {
-                let can_continue = stream.has_room() || stream.is_peer_finished();
-                Ok(can_continue.then_some(()))
-            })
-            .await
-        };
-        registry
-            .stream(cx, &layer.url(&self.repository), "", send)
-            .await?;
-        if hasher.finish() != layer.digest || size != layer.size {
-            return Err(MISMATCH.into());
-        }
-        Ok(())
     }
 }
 

@@ -2,10 +2,14 @@
 //!
 //! The sandbox has no network card. Its init, `crates/init`, takes requests over vsock, and is not trusted.
 
+mod download;
 pub(super) mod exec;
 mod health;
 pub mod image;
+pub(super) mod layers;
+pub(super) mod progress;
 mod relay;
+pub(crate) mod replication;
 mod space;
 
 use self::health::Watchdog;
@@ -234,7 +238,7 @@ impl LinuxProcess {
         limits: SandboxLimits,
     ) -> Result<Self, Failure> {
         let user = cx.with(|cx, _| volumes::user_of(cx, &settings));
-        image.unpack(cx, user).await?;
+        image.unpack(cx, &settings.image, user).await?;
         let mut disks = Vec::new();
         for (name, _) in &settings.volumes {
             let disk = volumes::prepare_disk(cx, name, &settings).await;

@@ -264,7 +264,7 @@ impl StagedImage {
 }
 
 /// Accesses a volume by bytes. Writes must ascend, and be flushed before the first read.
-pub(super) struct ChunkCursor {
+pub(crate) struct ChunkCursor {
     volume: SizedVolume,
     /// The chunk that `bytes` holds, unless that is empty.
     number: u64,
@@ -273,7 +273,7 @@ pub(super) struct ChunkCursor {
 }
 
 impl ChunkCursor {
-    pub(super) const fn new(volume: SizedVolume) -> Self {
+    pub(crate) const fn new(volume: SizedVolume) -> Self {
         Self {
             volume,
             number: 0,
@@ -282,7 +282,7 @@ impl ChunkCursor {
         }
     }
 
-    pub(super) async fn read(
+    pub(crate) async fn read(
         &mut self,
         cx: &mut TaskContext,
         range: Range<u64>,
@@ -298,7 +298,7 @@ impl ChunkCursor {
         Ok(data)
     }
 
-    pub(super) async fn write(
+    pub(crate) async fn write(
         &mut self,
         cx: &mut TaskContext,
         at: u64,
@@ -341,14 +341,14 @@ impl ChunkCursor {
     }
 
     /// Writes hold buffers that all machines share, so call this before waiting for anything else.
-    async fn finish_writes(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn finish_writes(&mut self) -> Result<(), Failure> {
         for write in self.writes.drain(..) {
             write.await??;
         }
         Ok(())
     }
 
-    pub(super) async fn flush(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
+    pub(crate) async fn flush(&mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         self.write_back(cx).await?;
         self.finish_writes().await?;
         transfer(cx, VolumeTransfer::flush(self.volume.id), &[])

@@ -1,0 +1,133 @@
+//! Downloads layers from a registry, side by side, and resumes broken ones.
+//!
+//! Limits: `IMAGE_DOWNLOADS_MAX` at a time for an image, and `NODE_DOWNLOADS_MAX` for all.
+
+use super::image::LinuxImage;
+use super::layers::{self, LayerWriter, POLL_INTERVAL};
+use super::progress::ImageProgress;
+use crate::subsystem::{Failure, TaskContext};
+use crate::workloads::containers::pull::{Blob, RegistryClient};
+use crate::workloads::containers::{Containers, Lookup};
+use crate::workloads::loading::LOAD_TIMEOUT;
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::rc::Rc;
+use alloc::string::String;
+use rayos_base::subject::{Subject, UserId};
+use rayos_base::time::Duration;
+
+const IMAGE_DOWNLOADS_MAX: usize = 2;
+/// The HTTP client's other fetches are left to its other users.
+const NODE_DOWNLOADS_MAX: usize = 4;
+/// A download is given up after this many attempts in a row that add nothing.
+const RETRIES_MAX: u64 = 5;
+/// A slower download is given up, because others may wait for it.
+const BYTES_PER_S_MIN: u64 = 32 << 10;
+
+struct LayerDownload {
+    registry: RegistryClient,
+    url: String,
+    layer: Blob,
+    user: Option<UserId>,
+    progress: Rc<ImageProgress>,
+}
+
+/// Downloads the layers that this node lacks.
+pub(super) async fn download_layers(
+    cx: &mut TaskContext,
+    name: &str,
+    image: &LinuxImage,
+    user: Option<UserId>,
+) -> Result<(), Failure> {
+    let progress = ImageProgress::start(cx, format!("pulling {name}"), &image.layers);
+    let mut tasks = VecDeque::new();
+    for (index, layer) in image.layers.iter().enumerate() {
+        let secret = image.secret.as_ref();
+        let download = LayerDownload {
+            registry: cx.with(|cx, _| RegistryClient::new(cx, Subject::KERNEL, secret))?,
+            url: layer.url(&image.repository),
+            layer: layer.clone(),
+            user,
+            progress: progress.clone(),
+        };
+        let work = async move |mut cx: TaskContext| {
+            let result = download.run(&mut cx).await;
+            result.map_err(|why| Failure::from(format!("layer {}: {}", index + 1, why.text)))
+        };
+        tasks.push_back(cx.with(|cx, _| cx.start_task(LOAD_TIMEOUT, work)));
+        let is_last = index + 1 == image.layers.len();
+        while (is_last || tasks.len() == IMAGE_DOWNLOADS_MAX)
+            && let Some(task) = tasks.pop_front()
+        {
+            // Polling restarts the command's timeout, which a large layer can outlast.
+            while !task.is_ready() {
+                cx.sleep(POLL_INTERVAL).await;
+            }
+            task.await??;
+        }
+    }
+    Ok(())
+}
+
+async fn acquire_permit(cx: &mut TaskContext) -> Rc<()> {
+    // The subsystem holds one reference itself.
+    while cx.with(|cx, _| Rc::strong_count(&cx.get::<Containers>().downloading))
+        > NODE_DOWNLOADS_MAX
+    {
+        cx.sleep(POLL_INTERVAL).await;
+    }
+    cx.with(|cx, _| cx.get::<Containers>().downloading.clone())
+}
+
+impl LayerDownload {
+    async fn run(mut self, cx: &mut TaskContext) -> Result<(), Failure> {
+        let _lock = layers::lock(cx, &layers::volume_of(&self.layer)).await;
+        if cx.with(|cx, _| layers::is_stored(cx, &self.layer)) {
+            self.progress.advance(self.layer.size);
+            return Ok(());
+        }
+        let _permit = acquire_permit(cx).await;
+        let mut writer = LayerWriter::create(cx, self.layer.size, self.user).await?;
+        self.receive(cx, &mut writer).await?;
+        writer.commit(cx, &self.layer).await
+    }
+
+    async fn receive(
+        &mut self,
+        cx: &mut TaskContext,
+        writer: &mut LayerWriter,
+    ) -> Result<(), Failure> {
+        let grace_end = cx.with(|cx, _| cx.now() + super::INIT_TIMEOUT);
+        let progress = &self.progress;
+        let mut retries = 0;
+        loop {
+            let offset = writer.written;
+            let range = match offset {
+                0 => String::new(),
+                _ => format!("Range: bytes={offset}-\r\n"),
+            };
+            // Only a failure of the connection or the server is worth another attempt.
+            let mut can_resume = offset > 0;
+            let store = async |cx: &mut TaskContext, chunk: &[u8]| {
+                can_resume = false;
+                let deadline = grace_end + Duration::from_secs(writer.written / BYTES_PER_S_MIN);
+                if cx.with(|cx, _| cx.now()) > deadline {
+                    return Err(Failure::from("the registry is too slow"));
+                }
+                writer.write(cx, chunk).await?;
+                progress.advance(chunk.len() as u64);
+                can_resume = true;
+                Ok(())
+            };
+            let result = self.registry.stream(cx, &self.url, &range, store).await;
+            if writer.written > offset {
+                retries = 0;
+            }
+            if result.is_ok() || !can_resume || retries == RETRIES_MAX {
+                return result;
+            }
+            retries += 1;
+            cx.sleep(Duration::from_secs(retries)).await;
+        }
+    }
+}

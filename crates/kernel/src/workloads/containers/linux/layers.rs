@@ -1,0 +1,280 @@
+//! The layers of Linux images on this node: one volume of the pool for each.
+//!
+//! Limits: layers are charged like any volume, and leave an eighth of the pool free.
+//! Invariant: a volume gets a layer's name only once it is durable, and that name is computed from what was written.
+
+use super::image::LinuxImage;
+use crate::storage::Storage;
+use crate::storage::volume_client::{self, CHUNK_BYTES};
+use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::containers::pull::Blob;
+use crate::workloads::containers::{Containers, Lookup, images};
+use crate::workloads::loading::read_file;
+use crate::workloads::vm::{ChunkCursor, change_volumes};
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::rc::{Rc, Weak};
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::digest::{Digest, Hasher, Hex, sha256};
+use rayos_base::subject::UserId;
+use rayos_base::time::{Duration, Instant};
+use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeName, VolumeOwner};
+
+const OWNER: VolumeOwner = VolumeOwner::Layers;
+const LAYER_PREFIX: &str = "layer.";
+const PARTIAL_PREFIX: &str = "partial.";
+const POOL_RESERVE_DIVISOR: u64 = 8;
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const MISMATCH: &str = "it does not match the size and the SHA-256 digest in the manifest";
+
+#[derive(Default)]
+pub struct LayerStore {
+    /// The layers of the program files that have been read. A WebAssembly program has none.
+    pub(super) of_program: BTreeMap<Digest, Vec<Blob>>,
+    /// Volumes that are in use, although no image may have them yet.
+    pins: HeldNames,
+    /// Volumes and snapshots that a task is creating or deleting.
+    locks: HeldNames,
+    unused_since: BTreeMap<String, Instant>,
+}
+
+/// Holds a name until it is dropped, which also happens if its task is cancelled.
+pub type NameGuard = Rc<()>;
+
+#[derive(Default)]
+struct HeldNames(BTreeMap<String, Weak<()>>);
+
+impl HeldNames {
+    fn contains(&self, name: &str) -> bool {
+        self.0.get(name).is_some_and(|it| it.strong_count() > 0)
+    }
+
+    fn hold(&mut self, name: &str) -> NameGuard {
+        self.0.retain(|_, holders| holders.strong_count() > 0);
+        let holders = self.0.entry(name.into()).or_default();
+        let guard = holders.upgrade().unwrap_or_default();
+        *holders = Rc::downgrade(&guard);
+        guard
+    }
+}
+
+fn with_store<R>(cx: &mut TaskContext, work: impl FnOnce(&mut LayerStore) -> R) -> R {
+    cx.with(|cx, _| work(&mut cx.get_mut::<Containers>().layers))
+}
+
+/// The size is part of the name, so a manifest that lies about it finds nothing.
+pub(super) fn volume_of(layer: &Blob) -> String {
+    let id = sha256(&[&layer.digest[..], &layer.size.to_le_bytes()[..]]);
+    format!("{LAYER_PREFIX}{}", Hex(&id[..13]))
+}
+
+pub(super) fn is_stored(cx: &KernelContext, layer: &Blob) -> bool {
+    let volumes = &cx.get::<Storage>().volumes;
+    layer.size == 0 || volumes.volume_named(OWNER, &volume_of(layer)).is_ok()
+}
+
+/// Keeps a layer from being collected.
+pub(super) fn pin(cx: &mut TaskContext, layer: &Blob) -> NameGuard {
+    with_store(cx, |store| store.pins.hold(&volume_of(layer)))
+}
+
+pub(super) async fn lock(cx: &mut TaskContext, name: &str) -> NameGuard {
+    while with_store(cx, |store| store.locks.contains(name)) {
+        cx.sleep(POLL_INTERVAL).await;
+    }
+    with_store(cx, |store| store.locks.hold(name))
+}
+
+async fn change_layers(cx: &mut TaskContext, change: VolumeChange) -> Result<(), Failure> {
+    cx.wait_until(|it| it.get::<Storage>().volumes.can_submit_change())
+        .await;
+    change_volumes(cx, OWNER, change).await
+}
+
+fn check_room(cx: &KernelContext, bytes: u64) -> Result<(), Failure> {
+    let volumes = &cx.get::<Storage>().volumes;
+    let reserve_bytes = volumes.view().size_bytes / POOL_RESERVE_DIVISOR;
+    if volumes.writable_blocks() * (BLOCK_BYTES as u64) < reserve_bytes + bytes {
+        return Err("the pool has no room for the image; see storage status".into());
+    }
+    Ok(())
+}
+
+/// Writes a layer to a temporary volume, which is collected unless it is committed.
+pub(super) struct LayerWriter {
+    volume: VolumeName,
+    _pin: NameGuard,
+    cursor: ChunkCursor,
+    hasher: Hasher,
+    size: u64,
+    pub written: u64,
+}
+
+impl LayerWriter {
+    pub(super) async fn create(
+        cx: &mut TaskContext,
+        size: u64,
+        user: Option<UserId>,
+    ) -> Result<Self, Failure> {
+        cx.with(|cx, _| check_room(cx, size))?;
+        let id: [u8; 8] = cx.with(|cx, _| cx.random_bytes());
+        let name = format!("{PARTIAL_PREFIX}{}", Hex(&id));
+        let pin = with_store(cx, |store| store.pins.hold(&name));
+        let bytes = size.next_multiple_of(BLOCK_BYTES as u64);
+        change_layers(cx, volume_client::creation(&name, bytes, user)).await?;
+        let volume = cx.with(|cx, _| volume_client::find(cx, OWNER, &name))?;
+        Ok(Self {
+            volume: VolumeName::truncated(&name),
+            _pin: pin,
+            cursor: ChunkCursor::new(volume),
+            hasher: Hasher::default(),
+            size,
+            written: 0,
+        })
+    }
+
+    pub(super) async fn write(
+        &mut self,
+        cx: &mut TaskContext,
+        bytes: &[u8],
+    ) -> Result<(), Failure> {
+        let count = bytes.len() as u64;
+        if count > self.size - self.written {
+            return Err(MISMATCH.into());
+        }
+        cx.with(|cx, _| check_room(cx, count))?;
+        self.hasher.update(bytes);
+        self.cursor.write(cx, self.written, bytes).await?;
+        self.written += count;
+        self.cursor.finish_writes().await
+    }
+
+    /// Describes what has been written.
+    pub(super) fn blob(&self) -> Blob {
+        Blob {
+            digest: self.hasher.clone().finish(),
+            size: self.written,
+        }
+    }
+
+    /// The caller must hold the layer's lock.
+    pub(super) async fn commit(
+        mut self,
+        cx: &mut TaskContext,
+        layer: &Blob,
+    ) -> Result<(), Failure> {
+        if self.blob() != *layer {
+            return Err(MISMATCH.into());
+        }
+        self.cursor.flush(cx).await?;
+        let volume = self.volume.clone();
+        let name = VolumeName::truncated(&volume_of(layer));
+        change_layers(cx, VolumeChange::Rename { volume, name }).await
+    }
+}
+
+/// Passes a stored layer to `consume`.
+pub(super) async fn read(
+    cx: &mut TaskContext,
+    layer: &Blob,
+    mut consume: impl AsyncFnMut(&mut TaskContext, &[u8]) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let name = volume_of(layer);
+    for start in (0..layer.size).step_by(CHUNK_BYTES) {
+        let volume = cx.with(|cx, _| volume_client::find(cx, OWNER, &name))?;
+        let end = layer.size.min(start + CHUNK_BYTES as u64);
+        let chunk = ChunkCursor::new(volume).read(cx, start..end).await;
+        let chunk = chunk.map_err(|why| format!("{name}: {}", why.text))?;
+        consume(cx, &chunk).await?;
+    }
+    Ok(())
+}
+
+/// Returns the volumes of complete and of partial layers.
+pub(super) fn volume_names(cx: &KernelContext) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    cx.get::<Storage>()
+        .volumes
+        .visit_volumes(OWNER, &mut |volume| {
+            let name = volume.name.as_str();
+            if name.starts_with(LAYER_PREFIX) || name.starts_with(PARTIAL_PREFIX) {
+                names.insert(String::from(name));
+            }
+        });
+    names
+}
+
+/// Returns the program files that may describe a Linux image, and have not been read.
+fn unread_programs(cx: &KernelContext) -> Vec<Digest> {
+    let Containers {
+        programs, layers, ..
+    } = cx.get::<Containers>();
+    let stored = programs.stored.keys().copied();
+    let small = stored.filter(|it| programs.size(it) <= Some(LinuxImage::FILE_BYTES_MAX));
+    small
+        .filter(|it| !layers.of_program.contains_key(it))
+        .collect()
+}
+
+/// Brings `LayerStore::of_program` up to date.
+pub(super) async fn read_programs(cx: &mut TaskContext) {
+    for digest in cx.with(|cx, _| unread_programs(cx)) {
+        let path = images::path_of(&digest);
+        let Ok(file) = read_file(cx, &path, LinuxImage::FILE_BYTES_MAX as usize).await else {
+            continue;
+        };
+        let image = file.as_deref().and_then(LinuxImage::decode);
+        let intact = image.filter(|it| it.digest() == digest);
+        let layers = intact.map(|it| it.layers).unwrap_or_default();
+        with_store(cx, |store| store.of_program.insert(digest, layers));
+    }
+    cx.with(|cx, _| {
+        let Containers {
+            programs, layers, ..
+        } = cx.get_mut::<Containers>();
+        layers.of_program.retain(|it, _| programs.contains(it));
+    });
+}
+
+/// Deletes abandoned partial layers, and the layers that no image on this node has had for `retention`.
+pub async fn collect(cx: &mut TaskContext, retention: Duration) {
+    if cx.with(|cx, _| volume_names(cx).is_empty()) {
+        return;
+    }
+    read_programs(cx).await;
+    while let Some(name) = cx.with(|cx, _| next_unused(cx, retention)) {
+        let _lock = lock(cx, &name).await;
+        let name = VolumeName::truncated(&name);
+        if change_layers(cx, VolumeChange::Delete { name })
+            .await
+            .is_err()
+        {
+            // The next collection tries again.
+            return;
+        }
+    }
+}
+
+fn next_unused(cx: &mut KernelContext, retention: Duration) -> Option<String> {
+    let are_images_known =
+        cx.get::<Containers>().programs.is_listed && unread_programs(cx).is_empty();
+    if !are_images_known {
+        return None;
+    }
+    let now = cx.now();
+    let mut unused = volume_names(cx);
+    let store = &mut cx.get_mut::<Containers>().layers;
+    for layer in store.of_program.values().flatten() {
+        unused.remove(&volume_of(layer));
+    }
+    unused.retain(|name| !store.pins.contains(name) && !store.locks.contains(name));
+    store.unused_since.retain(|name, _| unused.contains(name));
+    for name in unused {
+        let since = *store.unused_since.entry(name.clone()).or_insert(now);
+        if name.starts_with(PARTIAL_PREFIX) || now >= since + retention {
+            return Some(name);
+        }
+    }
+    None
+}

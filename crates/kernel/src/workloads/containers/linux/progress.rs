@@ -1,0 +1,45 @@
+//! How far the transfers and the unpacking of images have come.
+
+use crate::subsystem::TaskContext;
+use crate::workloads::containers::pull::Blob;
+use crate::workloads::containers::{Containers, Lookup};
+use alloc::rc::Rc;
+use alloc::string::String;
+use core::cell::Cell;
+use core::fmt;
+use rayos_base::report::ByteCount;
+
+pub struct ImageProgress {
+    activity: String,
+    done_bytes: Cell<u64>,
+    total_bytes: u64,
+}
+
+impl ImageProgress {
+    /// `containers` shows the activity until the result is dropped.
+    pub(super) fn start(cx: &mut TaskContext, activity: String, layers: &[Blob]) -> Rc<Self> {
+        let progress = Rc::new(Self {
+            activity,
+            done_bytes: Cell::new(0),
+            total_bytes: layers.iter().map(|it| it.size).sum(),
+        });
+        cx.with(|cx, _| {
+            let all = &mut cx.get_mut::<Containers>().image_progress;
+            all.retain(|it| it.strong_count() > 0);
+            all.push(Rc::downgrade(&progress));
+        });
+        progress
+    }
+
+    pub(super) fn advance(&self, bytes: u64) {
+        self.done_bytes.set(self.done_bytes.get() + bytes);
+    }
+}
+
+impl fmt::Display for ImageProgress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let done = ByteCount(self.done_bytes.get());
+        let total = ByteCount(self.total_bytes);
+        write!(f, "{}: {done} of {total}", self.activity)
+    }
+}

@@ -1,0 +1,166 @@
+//! Copies the layers of the cluster's images to every node.
+//!
+//! Limits: in the background, a node copies one layer at a time, and never asks a registry.
+
+use super::layers::{self, LayerWriter};
+use super::progress::ImageProgress;
+use crate::cluster::Cluster;
+use crate::cluster::fetch::{Download, Fetch, FetchRequest, FileHeader, Upload};
+use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::containers::images::{self, ImageResource, SHORT_DIGEST_BYTES};
+use crate::workloads::containers::pull::Blob;
+use crate::workloads::containers::{Containers, Lookup, programs};
+use crate::workloads::loading::LOAD_TIMEOUT;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::digest::{Digest, Hex};
+use rayos_base::oneshot::Receiver;
+use rayos_base::subject::UserId;
+use rayos_base::time::{Duration, Instant};
+
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_AFTER: Duration = Duration::from_secs(10);
+/// How long to wait for nodes that are busy with other uploads.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a layer without an image is kept, so that a pull that is repeated finds it.
+const RETENTION: Duration = Duration::from_secs(600);
+
+#[derive(Default)]
+pub struct LayerReplicator {
+    round: Option<Receiver<Result<(), Failure>>>,
+    due: Instant,
+    /// Why the last round has left an image incomplete.
+    pub warning: Option<String>,
+}
+
+/// Starts a round if one is due.
+pub(crate) fn reconcile(cx: &mut KernelContext) {
+    let now = cx.now();
+    let replicator = &mut cx.get_mut::<Containers>().replicator;
+    if let Some(round) = replicator.round.take_if(|it| it.is_ready()) {
+        replicator.warning = None;
+        if let Some(Ok(Err(failure))) = round.try_recv() {
+            replicator.warning = Some(failure.text);
+            replicator.due = now + RETRY_AFTER;
+        }
+    }
+    if replicator.round.is_some() || now < replicator.due {
+        return;
+    }
+    replicator.due = now + ROUND_INTERVAL;
+    let has_failed = replicator.warning.is_some();
+    if has_failed || !layers::volume_names(cx).is_empty() || has_linux_image(cx) {
+        let round = cx.start_task(LOAD_TIMEOUT, async |mut cx| run_round(&mut cx).await);
+        cx.get_mut::<Containers>().replicator.round = Some(round);
+    }
+}
+
+fn has_linux_image(cx: &KernelContext) -> bool {
+    let mut images = cx.config.current().all::<ImageResource>();
+    images.any(|(_, image)| image.is_linux)
+}
+
+async fn run_round(cx: &mut TaskContext) -> Result<(), Failure> {
+    if !cx.with(|cx, _| cx.get::<Containers>().programs.is_listed) {
+        // Without the listing nothing is collected, and the next round tries again.
+        let _ = programs::list(cx).await;
+    }
+    layers::read_programs(cx).await;
+    layers::collect(cx, RETENTION).await;
+    let mut result = Ok(());
+    for digest in cx.with(|cx, _| Containers::stored_programs(cx)) {
+        let missing = cx.with(|cx, _| missing_layers(cx, &digest));
+        if missing.is_empty() {
+            continue;
+        }
+        let user = cx.with(|cx, _| images::owner(cx.config.current(), &digest));
+        let name = format!("image {}", Hex(&digest[..SHORT_DIGEST_BYTES]));
+        if let Err(why) = copy_layers(cx, &name, &missing, user).await {
+            result = Err(format!("this node lacks a layer of {name}: {}", why.text).into());
+        }
+    }
+    result
+}
+
+fn missing_layers(cx: &KernelContext, image: &Digest) -> Vec<Blob> {
+    let known = cx.get::<Containers>().layers.of_program.get(image);
+    let all = known.into_iter().flatten();
+    all.filter(|it| !layers::is_stored(cx, it))
+        .cloned()
+        .collect()
+}
+
+/// Fetches the layers that this node lacks from other nodes.
+pub(super) async fn copy_layers(
+    cx: &mut TaskContext,
+    name: &str,
+    wanted: &[Blob],
+    user: Option<UserId>,
+) -> Result<(), Failure> {
+    let progress = ImageProgress::start(cx, format!("copying {name}"), wanted);
+    for layer in wanted {
+        let _lock = layers::lock(cx, &layers::volume_of(layer)).await;
+        if cx.with(|cx, _| layers::is_stored(cx, layer)) {
+            progress.advance(layer.size);
+        } else {
+            copy_layer(cx, layer, user, &progress).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn copy_layer(
+    cx: &mut TaskContext,
+    layer: &Blob,
+    user: Option<UserId>,
+    progress: &ImageProgress,
+) -> Result<(), Failure> {
+    let nodes = cx.with(|cx, _| cx.get::<Cluster>().joined_nodes());
+    let request = FetchRequest::Layer {
+        digest: layer.digest,
+        size: layer.size,
+    };
+    let mut fetch = Fetch::new(request, nodes, BUSY_TIMEOUT);
+    let mut result = Err("no other node has sent it; see cluster peers, or pull it again".into());
+    while let Some(mut download) = fetch.next_download(cx).await {
+        let writer = LayerWriter::create(cx, layer.size, user).await?;
+        result = receive(cx, &mut download, writer, layer, progress).await;
+        if result.is_ok() {
+            break;
+        }
+    }
+    result
+}
+
+async fn receive(
+    cx: &mut TaskContext,
+    download: &mut Download,
+    mut writer: LayerWriter,
+    layer: &Blob,
+    progress: &ImageProgress,
+) -> Result<(), Failure> {
+    loop {
+        let chunk = download.read(cx).await?;
+        if chunk.is_empty() {
+            return writer.commit(cx, layer).await;
+        }
+        writer.write(cx, &chunk).await?;
+        progress.advance(chunk.len() as u64);
+    }
+}
+
+pub(crate) async fn upload_layer(
+    cx: &mut TaskContext,
+    mut upload: Upload,
+    digest: Digest,
+    size: u64,
+) -> Result<(), Failure> {
+    let header = FileHeader {
+        digest,
+        size: size as usize,
+    };
+    let send = async |cx: &mut TaskContext, chunk: &[u8]| upload.write(cx, header, chunk).await;
+    let sent = layers::read(cx, &Blob { digest, size }, send).await;
+    upload.finish(cx, sent).await
+}

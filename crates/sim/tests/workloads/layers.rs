@@ -1,0 +1,252 @@
+//! Tests how the layers of Linux images reach the nodes, and leave them.
+//!
+//! The simulator has no virtual machines, so nothing is unpacked.
+
+use rayos_base::digest::{Hex, sha256};
+use rayos_base::time::{Duration, Instant};
+use rayos_kernel::registry::Lookup;
+use rayos_kernel::storage::Storage;
+use rayos_sim::framed::Decoder;
+use rayos_sim::peer::Peer;
+use rayos_sim::segment::Segment;
+use rayos_sim::{Host, Settings, World};
+use rayos_volumes::VolumeOwner;
+use serde_json::{Value, json};
+use smoltcp::iface::SocketHandle;
+use smoltcp::socket::tcp::{Socket, SocketBuffer};
+use std::collections::BTreeMap;
+
+use crate::assert_contains;
+
+const WITHIN: Duration = Duration::from_secs(30);
+const CONFIG: &[u8] = br#"{"os":"linux","architecture":"amd64"}"#;
+const REGISTRY: &str = "10.77.0.100:5000";
+const CDN: &str = "10.77.0.101:5000";
+const CHALLENGE: &str = "401 Unauthorized\r\nWWW-Authenticate: Bearer realm=\"http://10.77.0.100:5000/token\",service=\"hub\",scope=\"repository:app:pull\"";
+
+/// Stands in for Docker Hub: a registry, its token server, and the host to which it redirects for blobs.
+struct Hub {
+    peer: Peer,
+    listeners: Vec<SocketHandle>,
+    /// Manifests by their tags, and blobs by their digests.
+    files: BTreeMap<String, Vec<u8>>,
+    cdn_requests: Vec<String>,
+    /// A connection breaks after this much of a body.
+    body_bytes_max: usize,
+}
+
+fn digest(bytes: &[u8]) -> String {
+    format!("sha256:{}", Hex(&sha256(&[bytes])))
+}
+
+fn descriptor(bytes: &[u8]) -> Value {
+    json!({"mediaType": "v1.tar", "digest": digest(bytes), "size": bytes.len()})
+}
+
+fn manifest(layers: &[&[u8]]) -> Vec<u8> {
+    let layers = Vec::from_iter(layers.iter().copied().map(descriptor));
+    json!({"config": descriptor(CONFIG), "layers": layers})
+        .to_string()
+        .into()
+}
+
+/// It is longer than a request to the pool.
+fn large_layer() -> Vec<u8> {
+    (0..150_000).map(|at| (at % 251) as u8).collect()
+}
+
+impl Hub {
+    fn push(&mut self, tag: &str, layers: &[&[u8]]) {
+        self.files.insert(tag.into(), manifest(layers));
+        for blob in layers.iter().copied().chain([CONFIG]) {
+            self.files.insert(digest(blob), blob.into());
+        }
+    }
+
+    /// Returns the status with any headers, and the body.
+    fn answer(&mut self, request: &str) -> (String, Vec<u8>) {
+        let path = request.split(' ').nth(1).unwrap();
+        let name = path.rsplit('/').next().unwrap();
+        if path == "/token?service=hub&scope=repository:app:pull" {
+            assert_contains(request, "Authorization: Basic YTpi");
+            (
+                "200 OK\r\nContent-Type: application/json".into(),
+                br#"{"token":"sesame"}"#.into(),
+            )
+        } else if path.starts_with("/cdn/") {
+            assert!(!request.contains("Authorization"), "{request}");
+            self.cdn_requests.push(name.into());
+            let Some((_, range)) = request.split_once("Range: bytes=") else {
+                return ("200 OK".into(), self.files[name].clone());
+            };
+            let offset: usize = range.split('-').next().unwrap().parse().unwrap();
+            (
+                "206 Partial Content".into(),
+                self.files[name][offset..].into(),
+            )
+        } else if !request.contains("Authorization: Bearer sesame") {
+            (CHALLENGE.into(), Vec::new())
+        } else if path.contains("/blobs/") {
+            (
+                format!("307 Temporary Redirect\r\nLocation: http://{CDN}/cdn/{name}"),
+                Vec::new(),
+            )
+        } else {
+            ("200 OK".into(), self.files[name].clone())
+        }
+    }
+
+    fn request_count(&self, layer: &[u8]) -> usize {
+        let name = digest(layer);
+        self.cdn_requests.iter().filter(|it| **it == name).count()
+    }
+
+    /// Pulls on the first node. The hub answers only meanwhile.
+    fn pull(&mut self, world: &mut World, tag: &str) -> String {
+        world.serial(0).take_output();
+        world.feed(
+            0,
+            format!("containers pull {REGISTRY}/app:{tag} --login hub\n").as_bytes(),
+        );
+        let mut decoder = Decoder::default();
+        let mut answers = Vec::new();
+        world.run_with_host(self, WITHIN, |world, _| {
+            answers.extend(decoder.decode_answers(&world.serial(0).take_output()));
+            !answers.is_empty()
+        });
+        answers.pop().expect("the pull ends").text
+    }
+}
+
+impl Host for Hub {
+    fn poll(&mut self, now: Instant) {
+        while self.listeners.len() < 4 {
+            let buffer = |bytes| SocketBuffer::new(vec![0; bytes]);
+            let socket = Socket::new(buffer(4096), buffer(160_000));
+            self.listeners.push(self.peer.listen(socket, 5000));
+        }
+        self.peer.poll(now);
+        for handle in std::mem::take(&mut self.listeners) {
+            let bytes = self.peer.socket(handle).peek(4096).unwrap_or_default();
+            let request = String::from_utf8_lossy(bytes).into_owned();
+            if !request.ends_with("\r\n\r\n") {
+                self.listeners.push(handle);
+                continue;
+            }
+            let (status, mut body) = self.answer(&request);
+            let head = format!(
+                "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n",
+                body.len()
+            );
+            body.truncate(self.body_bytes_max);
+            let socket = self.peer.socket(handle);
+            socket.send_slice(head.as_bytes()).unwrap();
+            socket.send_slice(&body).unwrap();
+            socket.close();
+        }
+    }
+
+    fn next_event(&mut self) -> Option<Instant> {
+        self.peer.next_event()
+    }
+}
+
+fn boot(node_count: usize) -> (World, Hub) {
+    let lan = Segment::new(0);
+    let nodes = Settings::founding_nodes(&lan, node_count, "token=correct-horse");
+    let mut world = World::with_formatted_disks(nodes, Duration::from_secs(3));
+    world.put_file(0, "login", b"a:b").unwrap();
+    world.exec_ok(0, "containers secrets create hub login");
+    let addresses = [100, 101].map(|last: u8| ([10, 77, 0, last].into(), 24));
+    let hub = Hub {
+        peer: Peer::new(&lan, 1, &addresses, 1500),
+        listeners: Vec::new(),
+        files: BTreeMap::new(),
+        cdn_requests: Vec::new(),
+        body_bytes_max: usize::MAX,
+    };
+    (world, hub)
+}
+
+fn volumes(world: &mut World, node: usize) -> Vec<String> {
+    let mut names = Vec::new();
+    let pool = &world.kernel(node).cx().get::<Storage>().volumes;
+    pool.visit_volumes(VolumeOwner::Layers, &mut |it| {
+        names.push(it.name.to_string())
+    });
+    names
+}
+
+#[track_caller]
+fn wait_for_layers(world: &mut World, node: usize, count: usize) {
+    let has_them = world.run_until(WITHIN, |world| {
+        let names = volumes(world, node);
+        names.len() == count && names.iter().all(|it| it.starts_with("layer."))
+    });
+    assert!(
+        has_them,
+        "{}",
+        world.exec(node, "storage volumes; status").text
+    );
+}
+
+#[test]
+fn layers_outlive_the_registry_the_node_that_pulled_them_and_a_power_cut() {
+    let (world, hub) = &mut boot(3);
+    hub.push("1", &[&large_layer(), b"top"]);
+    world.crash(2);
+    world.run_for(Duration::from_secs(3));
+    assert_contains(&hub.pull(world, "1"), "stored app:1");
+    wait_for_layers(world, 1, 2);
+    // A name shows a moment before it is durable.
+    world.run_for(Duration::from_millis(100));
+    world.crash(0);
+    world.power_cycle(1);
+    world.restart(2);
+    wait_for_layers(world, 2, 2);
+}
+
+#[test]
+fn images_share_a_layer_until_the_last_is_gone() {
+    let (world, hub) = &mut boot(1);
+    for tag in ["1", "2"] {
+        hub.push(tag, &[b"base", tag.as_bytes()]);
+        assert_contains(&hub.pull(world, tag), "stored");
+    }
+    assert_eq!(hub.request_count(b"base"), 1);
+    wait_for_layers(world, 0, 3);
+    world.exec_ok(0, "containers create app:2");
+    world.exec_ok(0, "containers images prune");
+    wait_for_layers(world, 0, 2);
+    world.exec_ok(0, "containers delete app");
+    world.exec_ok(0, "containers images prune");
+    wait_for_layers(world, 0, 0);
+}
+
+#[test]
+fn a_broken_download_resumes_and_does_not_hold_up_the_next_layer() {
+    let (world, hub) = &mut boot(1);
+    let layer = large_layer();
+    hub.push("1", &[&layer, b"top"]);
+    hub.body_bytes_max = 60_000;
+    assert_contains(&hub.pull(world, "1"), "stored");
+    assert_eq!(hub.request_count(&layer), 3);
+    assert_eq!(hub.cdn_requests.last(), Some(&digest(&layer)));
+}
+
+#[test]
+fn a_forged_layer_is_not_stored_and_a_lost_one_shows_in_status() {
+    let (world, hub) = &mut boot(1);
+    hub.push("1", &[b"good"]);
+    for forged in ["evil", "goo", "goodness"] {
+        hub.files.insert(digest(b"good"), forged.into());
+        assert_contains(&hub.pull(world, "1"), "does not match");
+    }
+    wait_for_layers(world, 0, 0);
+    hub.push("1", &[b"good"]);
+    assert_contains(&hub.pull(world, "1"), "stored");
+    let name = volumes(world, 0).remove(0);
+    world.exec_ok(0, &format!("storage system delete layers {name} --force"));
+    world.run_for(Duration::from_secs(3));
+    assert_contains(&world.exec(0, "status").text, "lacks a layer");
+}
