@@ -2,7 +2,7 @@
 
 use super::state::{
     LinuxMemory, NodeNumber, Placement, PlacementStrategy, Replica, Requirements, Resources,
-    ScheduleState, ServiceTemplate,
+    ScheduleState, ServiceTemplate, short_id,
 };
 use alloc::vec::Vec;
 
@@ -66,6 +66,7 @@ pub struct CandidateNode {
     has_conflict: bool,
     is_pod_elsewhere: bool,
     linux_memory: LinuxMemory,
+    has_unpacked_image: bool,
 }
 
 /// Ranks are compared field by field, in this order.
@@ -97,6 +98,14 @@ impl<'a> PlacementRequest<'a> {
         state.is_linux(self.revision)
     }
 
+    fn image(self, state: &ScheduleState) -> Option<u64> {
+        let rollout = state.plan.rollouts.get(self.service)?;
+        let template = rollout
+            .templates()
+            .find(|it| it.revision == self.revision)?;
+        Some(short_id(&template.digest))
+    }
+
     pub fn rejection_on(self, state: &ScheduleState, node: NodeNumber) -> Option<IneligibleReason> {
         let nodes = self.candidates(state, &|_| false);
         nodes.iter().find(|it| it.node == node)?.rejection
@@ -109,6 +118,7 @@ impl<'a> PlacementRequest<'a> {
         ignored: &dyn Fn(&Replica) -> bool,
     ) -> Vec<CandidateNode> {
         let is_linux = self.is_linux(state);
+        let image = self.image(state);
         let placed = state.plan.replicas.iter().filter(|it| !ignored(it));
         let pod = placed
             .clone()
@@ -133,6 +143,7 @@ impl<'a> PlacementRequest<'a> {
                 load: report.load,
                 is_pod_elsewhere: pod_node.is_some_and(|it| it != *node),
                 linux_memory: report.linux_memory,
+                has_unpacked_image: image.is_some_and(|it| report.unpacked.contains(&it)),
                 is_saturated: is_saturated(CPU) || is_saturated(NETWORK),
                 ..CandidateNode::default()
             }
@@ -282,10 +293,16 @@ impl<'a> PlacementRequest<'a> {
             PlacementStrategy::BinPack if node.used == Resources::NONE => i64::MAX,
             PlacementStrategy::BinPack => 2 * (cpu - memory).abs() - all,
         };
+        // This is only a bonus, or the node that pulls the images would get all services.
+        let image_bonus = if node.has_unpacked_image {
+            WHOLE / 4
+        } else {
+            0
+        };
         NodeRank {
             by_group,
             is_saturated: node.is_saturated,
-            by_strategy,
+            by_strategy: by_strategy - image_bonus,
         }
     }
 }
@@ -293,6 +310,25 @@ impl<'a> PlacementRequest<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_with_the_unpacked_image_is_preferred_unless_it_is_much_busier() {
+        let template = ServiceTemplate::default();
+        let mut state = ScheduleState::default();
+        state.plan.rollouts.entry("db".into()).or_default().target = template.clone();
+        for node in [1, 2] {
+            let capacity = &mut state.reports.entry(node).or_default().capacity;
+            capacity.containers = 1;
+            capacity.network_bytes_per_s = 100;
+        }
+        for (load, chosen) in [(10, 2), (50, 1)] {
+            let report = state.reports.entry(2).or_default();
+            report.unpacked.insert(short_id(&template.digest));
+            report.load.network_bytes_per_s = load;
+            let request = PlacementRequest::for_template("db", &template);
+            assert_eq!(request.choose_node(&state, &|_| true), Some(chosen));
+        }
+    }
 
     #[test]
     fn a_linux_service_needs_virtualization_and_memory_outside_of_the_heap() {

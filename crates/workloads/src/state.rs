@@ -511,6 +511,13 @@ pub struct NodeReport {
     /// The memory available to scheduled virtual machines.
     pub machine_bytes: u64,
     pub linux_memory: LinuxMemory,
+    /// Digest prefixes of the Linux images that the node has unpacked.
+    pub unpacked: SortedSet<u64>,
+}
+
+/// The digest prefix that identifies an image in reports.
+pub fn short_id(digest: &Digest) -> u64 {
+    digest.first_chunk().copied().map_or(0, u64::from_be_bytes)
 }
 
 /// The memory that a node offers to Linux containers.

@@ -9,7 +9,7 @@ use crate::cluster::Cluster;
 use crate::cluster::fetch::{Fetch, FetchRequest, Upload};
 use crate::cluster::kv::Database;
 use crate::subsystem::{KernelContext, TaskContext};
-use crate::workloads::containers::linux::replication;
+use crate::workloads::containers::linux::{image, replication};
 use crate::workloads::containers::{Containers, configured_digests};
 use crate::workloads::loading::LOAD_TIMEOUT;
 use alloc::string::String;
@@ -21,7 +21,7 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::bulk::BulkService;
-use rayos_workloads::state::{NodeNumber, ScheduleState};
+use rayos_workloads::state::{NodeNumber, ScheduleState, short_id};
 
 /// How long a new image is searched for before that counts as a failure. The node that has it may still be starting.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -45,11 +45,6 @@ pub struct FetchFailure {
     at: Instant,
 }
 
-/// The digest prefix that identifies an image in reports.
-pub fn short_id(digest: &Digest) -> u64 {
-    digest.first_chunk().copied().map_or(0, u64::from_be_bytes)
-}
-
 pub fn nodes_with_image<'a>(
     state: &'a ScheduleState,
     digest: &Digest,
@@ -71,6 +66,10 @@ pub(super) fn reported_images(cx: &KernelContext) -> SortedSet<u64> {
         .filter(|it| programs.contains(it))
         .map(short_id)
         .collect()
+}
+
+pub(super) fn reported_unpacked(cx: &KernelContext) -> SortedSet<u64> {
+    image::unpacked_images(cx).iter().map(short_id).collect()
 }
 
 impl ImageReplicator {

@@ -5,7 +5,7 @@
 use super::address::{self, AddressAgent};
 use super::bound::BoundServices;
 use super::gauge::{ResourceGauge, linux_memory};
-use super::images::{ImageReplicator, reported_images};
+use super::images::{ImageReplicator, reported_images, reported_unpacked};
 use super::logs::ServiceLogs;
 use super::machines::{MachineAgent, MachineMover};
 use super::reconciler::{ContainerMover, ReconcileOutcome, Reconciler, savable_replicas};
@@ -335,6 +335,7 @@ impl Scheduler {
             images: reported_images(cx),
             machine_bytes: self.gauge.machine_bytes,
             linux_memory: linux_memory(cx),
+            unpacked: reported_unpacked(cx),
         }
     }
 

@@ -214,6 +214,19 @@ pub async fn delete_unused_snapshots(cx: &mut TaskContext) {
     }
 }
 
+/// Returns the cluster's images that this node has unpacked.
+pub fn unpacked_images(cx: &KernelContext) -> Vec<Digest> {
+    let mut snapshots = Vec::new();
+    let volumes = &cx.get::<Storage>().volumes;
+    volumes.visit_snapshots(VolumeOwner::Containers, &mut |it| {
+        snapshots.push(it.name.clone())
+    });
+    let needed = cx.get::<Containers>().programs.needed().copied();
+    needed
+        .filter(|it| snapshots.contains(&snapshot_of(it)))
+        .collect()
+}
+
 /// The space that an image takes in the pool, if it is unpacked.
 pub fn unpacked_bytes(cx: &KernelContext, digest: &Digest) -> Option<u64> {
     let name = snapshot_of(digest);
