@@ -365,6 +365,11 @@ pub trait HttpService {
 
     fn consume(&mut self, job: HttpJobId, count: usize);
 
+    /// Whether the job takes more of its upload now. If not, the client has to wait.
+    fn can_receive(&self, _job: HttpJobId) -> bool {
+        true
+    }
+
     /// Passes the next bytes of an upload to the job.
     fn receive(&mut self, now: Instant, job: HttpJobId, bytes: &[u8]);
 

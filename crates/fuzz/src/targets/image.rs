@@ -2,7 +2,9 @@
 
 use crate::{Harness, accepted, messages, text};
 use rayos_base::crc32c::crc32c;
+use rayos_base::digest::sha256;
 use rayos_base::virtual_processor::{VcpuMode, VcpuState};
+use rayos_kernel::workloads::containers::linux::archive::{ArchiveIndex, TarHeader};
 use rayos_kernel::workloads::containers::linux::image::ImageProcess;
 use rayos_kernel::workloads::containers::program::Program;
 use rayos_kernel::workloads::containers::pull;
@@ -32,7 +34,26 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("init-sockets", |it| {
         listening_address(&String::from_utf8_lossy(it)).map(drop)
     }),
+    ("tar-header", |it| TarHeader::parse(it).map(drop)),
+    ("docker-archive", docker_archive),
 ];
+
+/// The messages are the paths and the contents of files, in turn.
+fn docker_archive(input: &[u8]) -> Option<()> {
+    let mut index = ArchiveIndex::default();
+    let mut parts = messages(input);
+    while let Some(path) = parts.next() {
+        let path = text(path)?;
+        let bytes = parts.next()?;
+        let blob = pull::Blob {
+            digest: sha256(&[bytes]),
+            size: bytes.len() as u64,
+        };
+        index.layers.insert(path.into(), blob);
+        index.documents.insert(path.into(), bytes.into());
+    }
+    accepted(index.image())
+}
 
 /// The messages are `USER[:GROUP]`, `/etc/passwd` and `/etc/group`.
 fn init_user(input: &[u8]) -> Option<()> {

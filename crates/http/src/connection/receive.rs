@@ -176,7 +176,7 @@ impl Connection {
     /// Passes received upload bytes to the job.
     pub(super) fn forward_upload(&mut self, job: HttpJobId, cx: &mut ConnectionContext<'_>) {
         self.maybe_send_continue(cx);
-        loop {
+        while cx.service.can_receive(job) {
             let arrived = cx.streams.readable(self.stream);
             // An upload is never chunked, so all of it is data.
             let Ok(count @ 1..) = self.exchange.http.body.advance(arrived) else {

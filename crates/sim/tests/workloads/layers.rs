@@ -250,3 +250,68 @@ fn a_forged_layer_is_not_stored_and_a_lost_one_shows_in_status() {
     world.run_for(Duration::from_secs(3));
     assert_contains(&world.exec(0, "status").text, "lacks a layer");
 }
+
+fn tar_entry(path: &str, bytes: &[u8]) -> Vec<u8> {
+    let size = format!("{:o}", bytes.len());
+    let mut entry = format!("{path:\0<124}{size:\0<133}{:\0<255}", "ustar").into_bytes();
+    entry.extend(bytes);
+    entry.resize(entry.len().next_multiple_of(512), 0);
+    entry
+}
+
+/// An archive whose only layer is to be `large_layer`.
+fn archive(layer_path: &str, layer: &[u8]) -> Vec<u8> {
+    let rootfs = json!({"diff_ids": [digest(&large_layer())]});
+    let config = json!({"os": "linux", "architecture": "amd64", "rootfs": rootfs}).to_string();
+    let config_path = digest(config.as_bytes());
+    let manifest = json!([{"Config": config_path, "Layers": [layer_path]}]).to_string();
+    [
+        tar_entry("a/VERSION", b"1.0"),
+        tar_entry(layer_path, layer),
+        tar_entry(&config_path, config.as_bytes()),
+        tar_entry("manifest.json", manifest.as_bytes()),
+        vec![0; 1024],
+    ]
+    .concat()
+}
+
+fn upload(world: &mut World, peer: &mut Peer, length: usize, bytes: &[u8]) -> SocketHandle {
+    let head = format!(
+        "PUT /images/app:1?format=tar HTTP/1.1\r\nHost: 10.77.0.1\r\nAuthorization: Bearer correct-horse\r\nContent-Length: {length}\r\n\r\n"
+    );
+    let handle = peer.dial(([10, 77, 0, 1], 80), 200_000);
+    world.run_with_host(peer, WITHIN, |_, peer| peer.socket(handle).may_send());
+    peer.socket(handle).send_slice(head.as_bytes()).unwrap();
+    peer.socket(handle).send_slice(bytes).unwrap();
+    handle
+}
+
+#[test]
+fn an_archive_in_either_layout_is_stored_while_it_arrives() {
+    let (world, Hub { peer, .. }) = &mut boot(1);
+    let legacy = archive("a/layer.tar", &large_layer());
+    // No node has the memory for this length, and the rest never comes.
+    let stalled = upload(world, peer, 1 << 30, &legacy);
+    assert!(world.run_with_host(peer, WITHIN, |world, _| {
+        volumes(world, 0).iter().any(|it| it.starts_with("layer."))
+    }));
+    peer.socket(stalled).abort();
+    let blob_path = digest(b"compressed").replace("sha256:", "blobs/sha256/");
+    for (bytes, answer) in [
+        (&legacy[..], "stored app:1"),
+        (&legacy[..9000], "truncated"),
+        (&archive(&blob_path, b"compressed")[..], "stored app:1"),
+        (&archive(&blob_path, b"forged")[..], "does not match"),
+        (&archive("a/layer.tar", b"forged")[..], "does not match"),
+    ] {
+        let handle = upload(world, peer, bytes.len(), bytes);
+        let mut response = String::new();
+        world.run_with_host(peer, WITHIN, |_, peer| {
+            let arrived = peer.socket(handle).peek(4096).unwrap_or_default();
+            response = String::from_utf8_lossy(arrived).into_owned();
+            response.contains(answer)
+        });
+        assert_contains(&response, answer);
+        peer.socket(handle).abort();
+    }
+}

@@ -32,6 +32,8 @@ const LINGER_TIME: Duration = Duration::from_millis(200);
 const PUBLIC_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The number of buffered bytes at which sending starts, even though the response is incomplete.
 const STREAM_BYTES: usize = API_RESPONSE_BYTES / 2;
+/// A piped upload pauses while its command has this much to read.
+const PIPE_BYTES: usize = 128 << 10;
 /// How much of a document one step generates, so that ticks stay short.
 const DOCUMENT_STEP_BYTES: usize = 2048;
 
@@ -66,7 +68,7 @@ pub(super) struct ApiWorker {
     file_left: usize,
     /// Replaces `COMMAND_TIMEOUT` once the file is complete.
     file_timeout: Option<Duration>,
-    /// The complete file, as the standard input of the command.
+    /// The standard input of the command: the complete file, or what has arrived of a piped one.
     pub upload: Option<SharedPipe>,
     /// The path of a file that the command is to read.
     pub awaited_path: Option<Box<str>>,
@@ -165,6 +167,22 @@ impl ApiWorker {
         self.file_left > 0
     }
 
+    /// Prepares an upload that the command reads while it arrives.
+    pub(super) fn start_piped_upload(&mut self, length: usize, timeout: Duration) {
+        self.file_left = length;
+        self.file_timeout = Some(timeout);
+        self.upload = Some(SharedPipe::default());
+    }
+
+    const fn is_buffering(&self) -> bool {
+        self.file_left > 0 && self.upload.is_none()
+    }
+
+    pub(super) fn can_receive(&self) -> bool {
+        let pipe = self.upload.as_ref();
+        pipe.is_none_or(|it| it.borrow().input.len() < PIPE_BYTES)
+    }
+
     pub(super) fn receive_upload(&mut self, now: Instant, bytes: &[u8]) {
         self.busy_until = Some(now + COMMAND_TIMEOUT);
         let count = bytes.len().min(self.file_left);
@@ -172,8 +190,14 @@ impl ApiWorker {
             self.file.extend_from_slice(&bytes[..count]);
         }
         self.file_left -= count;
-        if self.file_left == 0 && !self.file.is_empty() {
+        if self.file_left == 0 {
             self.busy_until = Some(now + self.file_timeout.unwrap_or(COMMAND_TIMEOUT));
+        }
+        if let Some(pipe) = &self.upload {
+            let mut pipe = pipe.borrow_mut();
+            pipe.input.extend(&bytes[..count]);
+            pipe.has_input_ended = self.file_left == 0;
+        } else if self.file_left == 0 && !self.file.is_empty() {
             let mut pipe = self.upload.insert(SharedPipe::default()).borrow_mut();
             pipe.input = core::mem::take(&mut self.file).into();
             pipe.has_input_ended = true;
@@ -333,7 +357,7 @@ impl ApiWorker {
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         if self.is_resetting
             || self.can_generate()
-            || (self.is_busy() && self.unread > 0 && self.file_left == 0)
+            || (self.is_busy() && self.unread > 0 && !self.is_buffering())
         {
             return Some(now);
         }
@@ -400,7 +424,7 @@ impl Console for ApiWorker {
     }
 
     fn read(&mut self, buffer: &mut [u8]) -> usize {
-        if self.file_left > 0 {
+        if self.is_buffering() {
             return 0;
         }
         let consumed = self.line.len() + 1 - self.unread.min(self.line.len() + 1);

@@ -3,6 +3,7 @@
 //! Limits: `IMAGES_MAX` names.
 
 use super::linux::image::{RUNTIME_IMAGE, unpacked_bytes};
+use super::linux::load::{is_archive, load_archive};
 use super::program::Program;
 use super::resource::remove_everywhere;
 use super::service::{ServiceResource, all_containers};
@@ -337,9 +338,14 @@ impl Containers {
 fn receive(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = new_name(kernel, call.subject, call.text(0).unwrap_or_default())?;
     let change = ConfigChange::by_caller(call, kernel);
+    let user = kernel.charged_user(call.subject);
     image_task(async move |mut cx| {
-        let bytes = read_program(&mut cx, files::STDIN).await?;
-        let image = store_image(&mut cx, &change, name, bytes, None).await?;
+        let image = if is_archive(&mut cx).await? {
+            load_archive(&mut cx, &change, name, user).await?
+        } else {
+            let bytes = read_program(&mut cx, files::STDIN).await?;
+            store_image(&mut cx, &change, name, bytes, None).await?
+        };
         report_stored(&mut cx, &image);
         Ok(())
     })

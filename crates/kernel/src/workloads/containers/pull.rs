@@ -50,7 +50,7 @@ const DOCKER_MEDIA_TYPES: &str = "application/vnd.docker.distribution.manifest.v
 /// Maximum size of a manifest, an index or an image's configuration.
 pub const MANIFEST_BYTES_MAX: usize = 128 << 10;
 /// Docker cannot build more layers either.
-const LAYERS_MAX: usize = 128;
+pub(super) const LAYERS_MAX: usize = 128;
 const BLOB_BYTES_MAX: u64 = 1 << 40;
 const DOCKER_HUB: &str = "docker.io";
 /// The placeholder that OCI uses as the config blob of an artefact without configuration.

@@ -482,13 +482,20 @@ impl Api {
                 INPUT_TOO_LONG,
             ),
         };
-        if length > bytes_max {
+        // An archive goes to the pool while it arrives, so the node's memory does not limit it.
+        let is_archive = upload == UploadKind::Image && request.head.query == Some("format=tar");
+        if length > bytes_max && !is_archive {
             return Err(reject(StatusCode::CONTENT_TOO_LARGE, too_long));
         }
         let free = self.free_worker(caller.subject);
         let Some(index) = free.filter(|_| self.may_upload(caller.subject)) else {
             return Err(HttpAction::Wait);
         };
+        if is_archive {
+            let line = line::build(&path, None, &[])?;
+            self.workers[index].start_piped_upload(length, IMAGE_TIMEOUT);
+            return Ok(self.start_command(now, &line, caller, JSON_CONTENT_TYPE));
+        }
         let line = line::build(&path, self.query(&path, request), &[])?;
         // Do not buffer an unauthorised upload. The command still runs, so that the gate denies and records the
         // attempt.
@@ -575,6 +582,10 @@ impl HttpService for Api {
         if let Some(worker) = self.workers.get_mut(job) {
             worker.consume(count);
         }
+    }
+
+    fn can_receive(&self, job: HttpJobId) -> bool {
+        self.workers.get(job).is_none_or(ApiWorker::can_receive)
     }
 
     fn receive(&mut self, now: Instant, job: HttpJobId, bytes: &[u8]) {

@@ -50,7 +50,7 @@ const SECOND_UNPACK_FREE_BYTES: u64 = 4 * UNPACK_MEMORY_BYTES as u64;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct LinuxImage {
-    /// The repository's URL.
+    /// The repository's URL. It is empty for an image from an archive.
     pub repository: String,
     pub secret: Option<RegistrySecret>,
     pub layers: Vec<Blob>,
@@ -353,7 +353,10 @@ impl LinuxImage {
         if cx.with(|cx, _| unpacked_bytes(cx, &digest)).is_some() {
             return Ok(());
         }
-        if copy_layers(cx, name, &self.layers, user).await.is_err() {
+        if let Err(why) = copy_layers(cx, name, &self.layers, user).await {
+            if self.repository.is_empty() {
+                return Err(format!("a layer is missing: {}", why.text).into());
+            }
             download_layers(cx, name, self, user).await?;
         }
         let progress = ImageProgress::start(cx, format!("unpacking {name}"), &self.layers);

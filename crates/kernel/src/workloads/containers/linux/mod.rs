@@ -2,11 +2,13 @@
 //!
 //! The sandbox has no network card. Its init, `crates/init`, takes requests over vsock, and is not trusted.
 
+pub mod archive;
 mod download;
 pub(super) mod exec;
 mod health;
 pub mod image;
 pub(super) mod layers;
+pub(super) mod load;
 pub(super) mod progress;
 mod relay;
 pub(crate) mod replication;

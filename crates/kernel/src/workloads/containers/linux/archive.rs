@@ -1,0 +1,104 @@
+//! Parses the archives of `docker save`, in the legacy and the OCI layout.
+//!
+//! Only the outer archive is parsed. Its layers stay opaque.
+
+use crate::workloads::containers::pull::{Blob, LAYERS_MAX, parse_digest};
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::digest::{Digest, Hex, sha256};
+use serde::Deserialize;
+use serde_json::Value;
+
+pub const HEADER_BYTES: usize = 512;
+pub(super) const INVALID: &str = "invalid archive; expected the output of docker save";
+const MISMATCH: &str = "a file of the archive does not match its SHA-256 digest";
+
+/// A ustar header (POSIX.1-2017, pax).
+pub struct TarHeader {
+    pub path: String,
+    pub size: u64,
+    pub kind: TarEntryKind,
+}
+
+pub enum TarEntryKind {
+    File,
+    /// The legacy layout has a link for a layer that occurs twice.
+    Link(String),
+    Other,
+}
+
+impl TarHeader {
+    pub fn parse(bytes: &[u8]) -> Option<Self> {
+        let header = bytes.get(..HEADER_BYTES)?;
+        let text = |start: usize, length: usize| {
+            let field = header[start..][..length].split(|byte| *byte == 0).next()?;
+            str::from_utf8(field).ok()
+        };
+        if text(257, 5)? != "ustar" {
+            return None;
+        }
+        let kind = match header[156] {
+            0 | b'0' => TarEntryKind::File,
+            b'1' | b'2' => TarEntryKind::Link(text(157, 100)?.trim_start_matches("../").into()),
+            _ => TarEntryKind::Other,
+        };
+        let path = text(0, 100)?.trim_start_matches("./").into();
+        let size = u64::from_str_radix(text(124, 12)?.trim(), 8).ok()?;
+        Some(Self { path, size, kind })
+    }
+}
+
+/// The files of an archive, by their paths.
+#[derive(Default)]
+pub struct ArchiveIndex {
+    pub documents: BTreeMap<String, Vec<u8>>,
+    pub layers: BTreeMap<String, Blob>,
+    pub links: BTreeMap<String, String>,
+}
+
+/// An entry of `manifest.json`, which Docker writes in both layouts.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct SavedImage {
+    config: String,
+    layers: Vec<String>,
+}
+
+impl ArchiveIndex {
+    /// Returns the configuration and the layers of the archive's only image.
+    pub fn image(&self) -> Result<(&[u8], Vec<Blob>), &'static str> {
+        let manifest = self.documents.get("manifest.json").ok_or(INVALID)?;
+        let images: Vec<SavedImage> = serde_json::from_slice(manifest).map_err(|_| INVALID)?;
+        let [image] = &images[..] else {
+            return Err("the archive must have exactly one image; give docker save one NAME:TAG");
+        };
+        if !(1..=LAYERS_MAX).contains(&image.layers.len()) {
+            return Err("an image must have 1 to 128 layers");
+        }
+        let config = self.documents.get(&image.config).ok_or(INVALID)?.as_slice();
+        if !is_named_after(&image.config, &sha256(&[config])) {
+            return Err(MISMATCH);
+        }
+        let parsed: Value = serde_json::from_slice(config).map_err(|_| INVALID)?;
+        let mut layers = Vec::new();
+        for (index, path) in image.layers.iter().enumerate() {
+            let path = self.links.get(path).unwrap_or(path);
+            let layer = self.layers.get(path).ok_or(INVALID)?;
+            // A legacy layer is not named after its digest. It is not compressed, so the configuration has that.
+            let diff_id = parsed["rootfs"]["diff_ids"][index]
+                .as_str()
+                .and_then(parse_digest);
+            if diff_id != Some(layer.digest) && !is_named_after(path, &layer.digest) {
+                return Err(MISMATCH);
+            }
+            layers.push(layer.clone());
+        }
+        Ok((config, layers))
+    }
+}
+
+fn is_named_after(path: &str, digest: &Digest) -> bool {
+    path.contains(&format!("{}", Hex(digest)))
+}
