@@ -48,6 +48,7 @@ pub(crate) use settings::settings;
 pub use settings::{
     LEASED_TENANT_NOTE, change_setting, number_in, or_off, parse_time, tenant_named,
 };
+pub(crate) use task::ProgressLine;
 pub use task::{
     CommandOutcome, ContextOwner, DeferredAction, Task, TaskContext, TaskPurpose, Terminal,
     TerminalOutput,

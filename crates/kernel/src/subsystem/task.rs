@@ -106,15 +106,28 @@ struct Shared {
     polls_until: Cell<Option<Instant>>,
     stdin: Cell<Option<SharedPipe>>,
     caller: Cell<Subject>,
-    progress: RefCell<ProgressLine>,
+    progress: ProgressLine,
 }
 
-/// What a task is waiting for.
+/// What a task is waiting for. Other tasks that work for it may set it too.
+#[derive(Clone, Default)]
+pub(crate) struct ProgressLine(Rc<RefCell<ProgressState>>);
+
 #[derive(Default)]
-struct ProgressLine {
+struct ProgressState {
     text: String,
     /// When to show it, unless it has been shown.
     due: Option<Instant>,
+}
+
+impl ProgressLine {
+    pub(crate) fn set(&self, now: Instant, text: String) {
+        let mut progress = self.0.borrow_mut();
+        if progress.text != text {
+            progress.text = text;
+            progress.due.get_or_insert(now + PROGRESS_INTERVAL);
+        }
+    }
 }
 
 struct WakeFlag(AtomicBool);
@@ -145,7 +158,7 @@ impl Task {
             polls_until: Cell::new(None),
             stdin: Cell::new(None),
             caller: Cell::new(Subject::KERNEL),
-            progress: RefCell::default(),
+            progress: ProgressLine::default(),
         });
         let cx = TaskContext(shared.clone());
         Self {
@@ -203,12 +216,12 @@ impl Task {
     }
 
     pub(crate) fn progress_deadline(&self) -> Option<Instant> {
-        self.shared.progress.borrow().due
+        self.shared.progress.0.borrow().due
     }
 
     /// Returns the latest line of progress once, when it is due.
     pub(crate) fn take_progress(&self, now: Instant) -> Option<String> {
-        let mut progress = self.shared.progress.borrow_mut();
+        let mut progress = self.shared.progress.0.borrow_mut();
         progress.due.take_if(|due| *due <= now)?;
         Some(progress.text.clone())
     }
@@ -286,11 +299,11 @@ impl TaskContext {
     /// Tells the user what the command is waiting for, if that takes a while. It is no part of the report.
     pub(crate) fn set_progress(&mut self, text: String) {
         let now = self.with(|cx, _| cx.now());
-        let mut progress = self.0.progress.borrow_mut();
-        if progress.text != text {
-            progress.text = text;
-            progress.due.get_or_insert(now + PROGRESS_INTERVAL);
-        }
+        self.0.progress.set(now, text);
+    }
+
+    pub(crate) fn progress_line(&self) -> ProgressLine {
+        self.0.progress.clone()
     }
 
     /// Submits a request, which may be rejected immediately, and returns the receiver for its response.

@@ -275,9 +275,15 @@ fn archive(layer_path: &str, layer: &[u8]) -> Vec<u8> {
     .concat()
 }
 
-fn upload(world: &mut World, peer: &mut Peer, length: usize, bytes: &[u8]) -> SocketHandle {
+fn request(
+    world: &mut World,
+    peer: &mut Peer,
+    target: &str,
+    length: usize,
+    bytes: &[u8],
+) -> SocketHandle {
     let head = format!(
-        "PUT /images/app:1?format=tar HTTP/1.1\r\nHost: 10.77.0.1\r\nAuthorization: Bearer correct-horse\r\nContent-Length: {length}\r\n\r\n"
+        "{target} HTTP/1.1\r\nHost: 10.77.0.1\r\nAuthorization: Bearer correct-horse\r\nContent-Length: {length}\r\n\r\n"
     );
     let handle = peer.dial(([10, 77, 0, 1], 80), 200_000);
     world.run_with_host(peer, WITHIN, |_, peer| peer.socket(handle).may_send());
@@ -286,12 +292,25 @@ fn upload(world: &mut World, peer: &mut Peer, length: usize, bytes: &[u8]) -> So
     handle
 }
 
+#[track_caller]
+fn expect_response(world: &mut World, peer: &mut Peer, handle: SocketHandle, part: &str) {
+    let mut response = String::new();
+    world.run_with_host(peer, WITHIN, |_, peer| {
+        let arrived = peer.socket(handle).peek(4096).unwrap_or_default();
+        response = String::from_utf8_lossy(arrived).into_owned();
+        response.contains(part)
+    });
+    assert_contains(&response, part);
+    peer.socket(handle).abort();
+}
+
 #[test]
 fn an_archive_in_either_layout_is_stored_while_it_arrives() {
+    const UPLOAD: &str = "PUT /images/app:1?format=tar";
     let (world, Hub { peer, .. }) = &mut boot(1);
     let legacy = archive("a/layer.tar", &large_layer());
     // No node has the memory for this length, and the rest never comes.
-    let stalled = upload(world, peer, 1 << 30, &legacy);
+    let stalled = request(world, peer, UPLOAD, 1 << 30, &legacy);
     assert!(world.run_with_host(peer, WITHIN, |world, _| {
         volumes(world, 0).iter().any(|it| it.starts_with("layer."))
     }));
@@ -304,14 +323,31 @@ fn an_archive_in_either_layout_is_stored_while_it_arrives() {
         (&archive(&blob_path, b"forged")[..], "does not match"),
         (&archive("a/layer.tar", b"forged")[..], "does not match"),
     ] {
-        let handle = upload(world, peer, bytes.len(), bytes);
-        let mut response = String::new();
-        world.run_with_host(peer, WITHIN, |_, peer| {
-            let arrived = peer.socket(handle).peek(4096).unwrap_or_default();
-            response = String::from_utf8_lossy(arrived).into_owned();
-            response.contains(answer)
-        });
-        assert_contains(&response, answer);
-        peer.socket(handle).abort();
+        let handle = request(world, peer, UPLOAD, bytes.len(), bytes);
+        expect_response(world, peer, handle, answer);
     }
+}
+
+#[test]
+fn a_slow_pull_shows_on_its_terminal_and_in_containers() {
+    const PROGRESS: &str = "pulling app:1: ";
+    let (world, hub) = &mut boot(1);
+    let settings = &mut world.machine(0).settings;
+    settings.command_line = settings.command_line.replace("framed", "interactive");
+    world.restart(0);
+    world.run_for(Duration::from_secs(3));
+    hub.push("1", &[&large_layer()]);
+    hub.body_bytes_max = 1000;
+    world.feed(
+        0,
+        format!("containers pull {REGISTRY}/app:1 --login hub\r").as_bytes(),
+    );
+    let mut screen = String::new();
+    world.run_with_host(hub, WITHIN, |world, _| {
+        screen += &String::from_utf8_lossy(&world.serial(0).take_output());
+        screen.contains(PROGRESS)
+    });
+    assert_contains(&screen, PROGRESS);
+    let handle = request(world, &mut hub.peer, "GET /api/v1/containers/list", 0, b"");
+    expect_response(world, &mut hub.peer, handle, PROGRESS);
 }

@@ -83,7 +83,7 @@ impl LayerDownload {
     async fn run(mut self, cx: &mut TaskContext) -> Result<(), Failure> {
         let _lock = layers::lock(cx, &layers::volume_of(&self.layer)).await;
         if cx.with(|cx, _| layers::is_stored(cx, &self.layer)) {
-            self.progress.advance(self.layer.size);
+            self.progress.advance(cx, self.layer.size);
             return Ok(());
         }
         let _permit = acquire_permit(cx).await;
@@ -115,7 +115,7 @@ impl LayerDownload {
                     return Err(Failure::from("the registry is too slow"));
                 }
                 writer.write(cx, chunk).await?;
-                progress.advance(chunk.len() as u64);
+                progress.advance(cx, chunk.len() as u64);
                 can_resume = true;
                 Ok(())
             };

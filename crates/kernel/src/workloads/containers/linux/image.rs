@@ -385,7 +385,7 @@ impl LinuxImage {
                 if !stream.is_peer_finished() {
                     stream.write_all(chunk);
                 }
-                progress.advance(chunk.len() as u64);
+                progress.advance(cx, chunk.len() as u64);
                 init.wait(cx, || {
                     let can_continue = stream.has_room() || stream.is_peer_finished();
                     Ok(can_continue.then_some(()))

@@ -1,10 +1,10 @@
 //! How far the transfers and the unpacking of images have come.
 
-use crate::subsystem::TaskContext;
+use crate::subsystem::{ProgressLine, TaskContext};
 use crate::workloads::containers::pull::Blob;
 use crate::workloads::containers::{Containers, Lookup};
 use alloc::rc::Rc;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use core::cell::Cell;
 use core::fmt;
 use rayos_base::report::ByteCount;
@@ -13,26 +13,31 @@ pub struct ImageProgress {
     activity: String,
     done_bytes: Cell<u64>,
     total_bytes: u64,
+    line: ProgressLine,
 }
 
 impl ImageProgress {
-    /// `containers` shows the activity until the result is dropped.
+    /// The task's session and `containers` show the activity until the result is dropped.
     pub(super) fn start(cx: &mut TaskContext, activity: String, layers: &[Blob]) -> Rc<Self> {
         let progress = Rc::new(Self {
             activity,
             done_bytes: Cell::new(0),
             total_bytes: layers.iter().map(|it| it.size).sum(),
+            line: cx.progress_line(),
         });
         cx.with(|cx, _| {
             let all = &mut cx.get_mut::<Containers>().image_progress;
             all.retain(|it| it.strong_count() > 0);
             all.push(Rc::downgrade(&progress));
         });
+        cx.set_progress(progress.to_string());
         progress
     }
 
-    pub(super) fn advance(&self, bytes: u64) {
+    pub(super) fn advance(&self, cx: &mut TaskContext, bytes: u64) {
         self.done_bytes.set(self.done_bytes.get() + bytes);
+        let now = cx.with(|cx, _| cx.now());
+        self.line.set(now, self.to_string());
     }
 }
 

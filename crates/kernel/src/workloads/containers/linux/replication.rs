@@ -102,7 +102,7 @@ pub(super) async fn copy_layers(
     for layer in wanted {
         let _lock = layers::lock(cx, &layers::volume_of(layer)).await;
         if cx.with(|cx, _| layers::is_stored(cx, layer)) {
-            progress.advance(layer.size);
+            progress.advance(cx, layer.size);
         } else {
             copy_layer(cx, layer, user, &progress).await?;
         }
@@ -146,7 +146,7 @@ async fn receive(
             return writer.commit(cx, layer).await;
         }
         writer.write(cx, &chunk).await?;
-        progress.advance(chunk.len() as u64);
+        progress.advance(cx, chunk.len() as u64);
     }
 }
 
