@@ -39,7 +39,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Change this whenever a message changes. Prefer adding one, because all nodes share a runtime during an update.
-pub const VERSION: u32 = 3;
+pub const VERSION: u32 = 4;
 pub const PORT: u32 = 1;
 /// The longest message that a guest may send, with its length.
 pub const MESSAGE_BYTES_MAX: usize = 8 << 10;
