@@ -153,12 +153,24 @@ impl Task {
     where
         W: AsyncFnOnce(TaskContext) -> Result<(), Failure> + 'static,
     {
+        Self::with_progress(timeout, purpose, ProgressLine::default(), work)
+    }
+
+    fn with_progress<W>(
+        timeout: Duration,
+        purpose: TaskPurpose,
+        progress: ProgressLine,
+        work: W,
+    ) -> Self
+    where
+        W: AsyncFnOnce(TaskContext) -> Result<(), Failure> + 'static,
+    {
         let shared = Rc::new(Shared {
             lent: RefCell::new((ContextOwner(None), Box::new(Report::placeholder()))),
             polls_until: Cell::new(None),
             stdin: Cell::new(None),
             caller: Cell::new(Subject::KERNEL),
-            progress: ProgressLine::default(),
+            progress,
         });
         let cx = TaskContext(shared.clone());
         Self {
@@ -304,6 +316,23 @@ impl TaskContext {
 
     pub(crate) fn progress_line(&self) -> ProgressLine {
         self.0.progress.clone()
+    }
+
+    /// Like `start_task`, with the caller, the share and the line of progress of this task.
+    pub(crate) fn start_subtask<W>(
+        &mut self,
+        timeout: Duration,
+        work: W,
+    ) -> Receiver<Result<(), Failure>>
+    where
+        W: AsyncFnOnce(Self) -> Result<(), Failure> + 'static,
+    {
+        let mut task = Task::with_progress(timeout, TaskPurpose::Show, self.progress_line(), work);
+        task.set_caller(self.caller());
+        task.slot = self.with(|cx, _| cx.user_commands.current.clone());
+        let (sender, receiver) = channel();
+        self.with(|cx, _| cx.background.push((task, sender)));
+        receiver
     }
 
     /// Submits a request, which may be rejected immediately, and returns the receiver for its response.

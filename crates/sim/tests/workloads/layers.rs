@@ -33,6 +33,7 @@ struct Hub {
     cdn_requests: Vec<String>,
     /// A connection breaks after this much of a body.
     body_bytes_max: usize,
+    is_private: bool,
 }
 
 fn digest(bytes: &[u8]) -> String {
@@ -68,7 +69,10 @@ impl Hub {
         let path = request.split(' ').nth(1).unwrap();
         let name = path.rsplit('/').next().unwrap();
         if path == "/token?service=hub&scope=repository:app:pull" {
-            assert_contains(request, "Authorization: Basic YTpi");
+            assert_eq!(
+                request.contains("Authorization: Basic YTpi"),
+                self.is_private
+            );
             (
                 "200 OK\r\nContent-Type: application/json".into(),
                 br#"{"token":"sesame"}"#.into(),
@@ -101,20 +105,24 @@ impl Hub {
         self.cdn_requests.iter().filter(|it| **it == name).count()
     }
 
-    /// Pulls on the first node. The hub answers only meanwhile.
     fn pull(&mut self, world: &mut World, tag: &str) -> String {
+        self.exec(
+            world,
+            &format!("containers pull {REGISTRY}/app:{tag} --login hub"),
+        )
+    }
+
+    /// Runs a command on the first node. The hub answers only meanwhile.
+    fn exec(&mut self, world: &mut World, line: &str) -> String {
         world.serial(0).take_output();
-        world.feed(
-            0,
-            format!("containers pull {REGISTRY}/app:{tag} --login hub\n").as_bytes(),
-        );
+        world.feed(0, format!("{line}\n").as_bytes());
         let mut decoder = Decoder::default();
         let mut answers = Vec::new();
         world.run_with_host(self, WITHIN, |world, _| {
             answers.extend(decoder.decode_answers(&world.serial(0).take_output()));
             !answers.is_empty()
         });
-        answers.pop().expect("the pull ends").text
+        answers.pop().expect("the command ends").text
     }
 }
 
@@ -164,6 +172,7 @@ fn boot(node_count: usize) -> (World, Hub) {
         files: BTreeMap::new(),
         cdn_requests: Vec::new(),
         body_bytes_max: usize::MAX,
+        is_private: true,
     };
     (world, hub)
 }
@@ -232,6 +241,25 @@ fn a_broken_download_resumes_and_does_not_hold_up_the_next_layer() {
     assert_contains(&hub.pull(world, "1"), "stored");
     assert_eq!(hub.request_count(&layer), 3);
     assert_eq!(hub.cdn_requests.last(), Some(&digest(&layer)));
+}
+
+#[test]
+fn apply_pulls_its_images_side_by_side_and_each_once() {
+    let (world, hub) = &mut boot(1);
+    let layer = large_layer();
+    hub.push("1", &[&layer]);
+    hub.push("2", &[b"small"]);
+    hub.body_bytes_max = 60_000;
+    hub.is_private = false;
+    let mut file = String::from("services:\n");
+    for (service, tag) in [("a", 1), ("b", 2), ("c", 1)] {
+        file += &format!("  {service}:\n    image: {REGISTRY}/app:{tag}\n");
+    }
+    world.put_file(0, "shop.yml", file.as_bytes()).unwrap();
+    let answer = hub.exec(world, "schedule apply shop.yml --detach");
+    assert_eq!(hub.request_count(CONFIG), 2, "{answer}");
+    assert_eq!(hub.cdn_requests.last(), Some(&digest(&layer)));
+    assert_contains(&answer, "shop-c");
 }
 
 #[test]

@@ -2,9 +2,9 @@
 
 use super::container::Container;
 use super::images::{self, Image, ImageResource, command_task, parse_name, stem};
-use super::linux::image::RUNTIME_IMAGE;
+use super::prefetch::PulledImages;
 use super::program::{Program, ProgramError};
-use super::pull::{ImageReference, RegistryClient};
+use super::pull::pull_by_name;
 use super::service::{RunOptions, ServiceResource, as_strs, check_dependencies, group_options};
 use super::settings::ContainerOptions::{All, Changeable};
 use super::settings::ContainerSettings;
@@ -100,7 +100,8 @@ fn new_container(call: &Call, cx: &KernelContext, is_started: bool) -> CommandRe
     images::image_task(async move |mut cx| {
         cx.wait_until(files::is_storage_ready).await;
         cx.with(|kernel, _| kernel.get::<Containers>().table.check_name(&settings))?;
-        resolve_image(&mut cx, subject, &change, &mut settings).await?;
+        let pulled = PulledImages::default();
+        resolve_image(&mut cx, subject, &change, &mut settings, &pulled).await?;
         wait_for_program(&mut cx, &settings).await;
         let name = &settings.name;
         cx.with(|kernel, _| check_dependencies(kernel.config.current(), Binding::Node, &settings))?;
@@ -185,10 +186,11 @@ pub(crate) async fn resolve_image(
     subject: Subject,
     change: &ConfigChange,
     settings: &mut ContainerSettings,
+    pulled: &PulledImages,
 ) -> Result<(), Failure> {
     let author = cx.with(|kernel, _| files::owner_for(kernel, subject));
     settings.restrict_imports(author, None);
-    let image = image_of(cx, subject, change, &settings.image, &settings.name).await?;
+    let image = image_of(cx, subject, change, &settings.image, &settings.name, pulled).await?;
     settings.image = image.name.as_str().into();
     settings.digest = image.digest;
     let resource =
@@ -234,24 +236,21 @@ async fn image_of(
     change: &ConfigChange,
     argument: &str,
     container: &Name,
+    pulled: &PulledImages,
 ) -> Result<Image, Failure> {
-    let image_stem = stem(argument.split('@').next().unwrap_or_default());
-    let reserved = stem(RUNTIME_IMAGE);
     // A Compose file must not replace the runtime in passing.
-    if image_stem == reserved || container.as_str() == reserved {
+    if images::is_runtime(argument) || images::is_runtime(container) {
         return Err(images::RUNTIME_RESERVED.into());
     }
     let known = cx.with(|kernel, _| images::find(kernel.config.current(), argument));
     if let Some(image) = known {
         return Ok(image);
     }
+    if let Some(result) = pulled.get(argument) {
+        return result;
+    }
     if !is_program_file(argument) {
-        let reference = cx
-            .with(|kernel, _| ImageReference::resolve(kernel, argument))
-            .ok_or(Containers::NO_IMAGE)?;
-        let name = images::canonical_name(&reference.name)?;
-        let registry = cx.with(|kernel, _| RegistryClient::new(kernel, subject, None))?;
-        return registry.pull(cx, change, name, &reference).await;
+        return pull_by_name(cx, subject, change, argument).await;
     }
     let bytes = images::read_program(cx, argument).await?;
     let name = parse_name(stem(argument)).or_else(|| parse_name(container));

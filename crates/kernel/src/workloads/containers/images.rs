@@ -3,6 +3,7 @@
 //! Limits: `IMAGES_MAX` names.
 
 use super::linux::image::{RUNTIME_IMAGE, unpacked_bytes};
+use super::linux::layers;
 use super::linux::load::{is_archive, load_archive};
 use super::program::Program;
 use super::resource::remove_everywhere;
@@ -245,6 +246,10 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     Ok(())
 }
 
+pub(super) fn is_runtime(reference: &str) -> bool {
+    stem(reference.split('@').next().unwrap_or_default()) == stem(RUNTIME_IMAGE)
+}
+
 /// Parses an image name into its canonical form.
 pub(super) fn canonical_name(text: &str) -> Result<ImageName, Failure> {
     parse_name(text).ok_or_else(|| {
@@ -410,6 +415,8 @@ pub(super) async fn commit_image(
     mut resource: ImageResource,
 ) -> Result<Image, Failure> {
     cx.wait_until(files::is_storage_ready).await;
+    // Two pulls may write the same file, and `make_room` deletes one that has no name yet.
+    let _lock = layers::lock(cx, "images").await;
     Containers::make_room(cx, bytes.len()).await;
     programs::write(cx, image.digest, bytes).await?;
     resource.sha256 = format!("{}", Hex(&image.digest));

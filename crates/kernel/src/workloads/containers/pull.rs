@@ -174,6 +174,21 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     })
 }
 
+/// Pulls the image that a container names.
+pub(super) async fn pull_by_name(
+    cx: &mut TaskContext,
+    subject: Subject,
+    change: &ConfigChange,
+    argument: &str,
+) -> Result<Image, Failure> {
+    let reference = cx
+        .with(|kernel, _| ImageReference::resolve(kernel, argument))
+        .ok_or(Containers::NO_IMAGE)?;
+    let name = images::canonical_name(&reference.name)?;
+    let registry = cx.with(|kernel, _| RegistryClient::new(kernel, subject, None))?;
+    registry.pull(cx, change, name, &reference).await
+}
+
 impl RegistryClient {
     pub(super) fn new(
         cx: &KernelContext,

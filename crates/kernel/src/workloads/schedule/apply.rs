@@ -12,7 +12,8 @@ use crate::subsystem::*;
 use crate::workloads::containers::compose::{self, ComposeService};
 use crate::workloads::containers::service::{ServiceResource, ServiceSpec, settings_of};
 use crate::workloads::containers::{
-    ContainerState, Containers, ProjectName, RestartPolicy, confirm, image_task, secrets,
+    ContainerState, Containers, ProjectName, PulledImages, RestartPolicy, confirm, image_task,
+    secrets,
 };
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -128,9 +129,12 @@ impl ProjectUpdate {
         is_detached: bool,
     ) -> Result<Vec<String>, Failure> {
         cx.with(|kernel, _| self.check(kernel.config.current()))?;
+        let images = Vec::from_iter(self.services.iter().map(|it| it.settings.image.as_str()));
+        cx.set_progress("waiting for images".into());
+        let pulled = PulledImages::pull(cx, subject, &self.change, &images).await;
         let mut programs = Vec::new();
         for spec in &mut self.services {
-            programs.push(prepare(cx, subject, &self.change, spec).await?);
+            programs.push(prepare(cx, subject, &self.change, spec, &pulled).await?);
         }
         let ended = cx.with(|kernel, _| ended_containers(kernel));
         let mut edits = Vec::new();

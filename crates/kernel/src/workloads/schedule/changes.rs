@@ -13,7 +13,9 @@ use crate::workloads::containers::loader::Preload;
 use crate::workloads::containers::service::{
     OPTIONS, ServiceResource, ServiceSpec, check_dependencies, placement_keys,
 };
-use crate::workloads::containers::{self, ContainerOptions, command_task, image_task};
+use crate::workloads::containers::{
+    self, ContainerOptions, PulledImages, command_task, image_task,
+};
 use crate::workloads::vm;
 use alloc::boxed::Box;
 use alloc::format;
@@ -128,7 +130,8 @@ pub(super) fn deploy(call: &Call, cx: &KernelContext, mut spec: ServiceSpec) -> 
     let subject = call.subject;
     let change = ConfigChange::by_caller(call, cx);
     image_task(async move |mut cx| {
-        let _program = prepare(&mut cx, subject, &change, &mut spec).await?;
+        let pulled = PulledImages::default();
+        let _program = prepare(&mut cx, subject, &change, &mut spec, &pulled).await?;
         commit(
             &mut cx,
             &change,
@@ -149,6 +152,7 @@ pub(super) async fn prepare(
     subject: Subject,
     change: &ConfigChange,
     spec: &mut ServiceSpec,
+    pulled: &PulledImages,
 ) -> Result<Option<Rc<Preload>>, Failure> {
     cx.wait_until(files::is_storage_ready).await;
     let is_bound = spec.needs.binding == Binding::Node;
@@ -161,7 +165,7 @@ pub(super) async fn prepare(
     let needs_diststore = spec.has_distributed_volumes();
     let settings = &mut spec.settings;
     cx.set_progress(format!("waiting for image {}", settings.image));
-    if let Err(failure) = containers::resolve_image(cx, subject, change, settings).await {
+    if let Err(failure) = containers::resolve_image(cx, subject, change, settings, pulled).await {
         if is_bound || failure.verdict == Verdict::Forbidden {
             return Err(failure);
         }

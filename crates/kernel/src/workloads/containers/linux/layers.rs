@@ -25,7 +25,7 @@ const OWNER: VolumeOwner = VolumeOwner::Layers;
 const LAYER_PREFIX: &str = "layer.";
 const PARTIAL_PREFIX: &str = "partial.";
 const POOL_RESERVE_DIVISOR: u64 = 8;
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MISMATCH: &str = "it does not match the size and the SHA-256 digest in the manifest";
 
 #[derive(Default)]
@@ -79,7 +79,7 @@ pub(super) fn pin(cx: &mut TaskContext, layer: &Blob) -> NameGuard {
     with_store(cx, |store| store.pins.hold(&volume_of(layer)))
 }
 
-pub(super) async fn lock(cx: &mut TaskContext, name: &str) -> NameGuard {
+pub(crate) async fn lock(cx: &mut TaskContext, name: &str) -> NameGuard {
     while with_store(cx, |store| store.locks.contains(name)) {
         cx.sleep(POLL_INTERVAL).await;
     }

@@ -1,0 +1,97 @@
+//! Pulls the images of a Compose file side by side.
+//!
+//! Limits: `PULLS_MAX` at a time for a command.
+
+use super::images::{self, IMAGE_TIMEOUT, Image};
+use super::linux::layers::POLL_INTERVAL;
+use super::pull::pull_by_name;
+use crate::subsystem::{ConfigChange, Failure, TaskContext};
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::oneshot::{Receiver, channel};
+use rayos_base::subject::Subject;
+use rayos_fat::files::is_program_file;
+
+const PULLS_MAX: usize = 3;
+
+/// How each pull has ended, by the name that the file gives the image.
+#[derive(Default)]
+pub(crate) struct PulledImages(Vec<(String, Result<Image, Failure>)>);
+
+struct RunningPull {
+    name: String,
+    task: Receiver<Result<(), Failure>>,
+    image: Receiver<Image>,
+}
+
+impl PulledImages {
+    /// Pulls those that the cluster lacks. After a failure, no further pull starts.
+    pub(crate) async fn pull(
+        cx: &mut TaskContext,
+        subject: Subject,
+        change: &ConfigChange,
+        names: &[&str],
+    ) -> Self {
+        let mut pulled = Self::default();
+        let mut running = Vec::new();
+        for (index, name) in names.iter().enumerate() {
+            let known = cx.with(|kernel, _| images::find(kernel.config.current(), name));
+            let needs_pull = known.is_none() && !is_program_file(name) && !images::is_runtime(name);
+            if !needs_pull || names[..index].contains(name) {
+                continue;
+            }
+            if running.len() == PULLS_MAX {
+                pulled.join_next(cx, &mut running).await;
+            }
+            if pulled.0.iter().any(|(_, result)| result.is_err()) {
+                break;
+            }
+            running.push(RunningPull::start(cx, subject, change.clone(), name));
+        }
+        while !running.is_empty() {
+            pulled.join_next(cx, &mut running).await;
+        }
+        pulled
+    }
+
+    async fn join_next(&mut self, cx: &mut TaskContext, running: &mut Vec<RunningPull>) {
+        let index = loop {
+            match running.iter().position(|it| it.task.is_ready()) {
+                Some(index) => break index,
+                None => cx.sleep(POLL_INTERVAL).await,
+            }
+        };
+        let pull = running.remove(index);
+        let name = pull.name.clone();
+        self.0.push((name, pull.join().await));
+    }
+
+    pub(super) fn get(&self, name: &str) -> Option<Result<Image, Failure>> {
+        let (_, result) = self.0.iter().find(|(it, _)| it == name)?;
+        Some(result.as_ref().cloned().map_err(|why| Failure {
+            verdict: why.verdict,
+            text: why.text.clone(),
+        }))
+    }
+}
+
+impl RunningPull {
+    fn start(cx: &mut TaskContext, subject: Subject, change: ConfigChange, name: &str) -> Self {
+        let (sender, image) = channel();
+        let source = String::from(name);
+        let task = cx.start_subtask(IMAGE_TIMEOUT, async move |mut cx: TaskContext| {
+            sender.send(pull_by_name(&mut cx, subject, &change, &source).await?);
+            Ok(())
+        });
+        Self {
+            name: name.into(),
+            task,
+            image,
+        }
+    }
+
+    async fn join(self) -> Result<Image, Failure> {
+        self.task.await??;
+        Ok(self.image.await?)
+    }
+}
