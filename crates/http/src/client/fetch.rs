@@ -153,6 +153,11 @@ impl Fetch {
         }
     }
 
+    /// Whether the response, which may still be arriving, has only a range of the file.
+    pub const fn is_partial(&self) -> bool {
+        self.summary.status == 206
+    }
+
     pub fn response_head(&self) -> Option<response::ResponseHead<'_>> {
         response::parse(&self.head).ok()?
     }

@@ -4,10 +4,11 @@ use super::{Lookup, NetClients, PendingFetch, report};
 use crate::net::network::Network;
 use crate::subsystem::{Failure, TaskContext};
 use alloc::boxed::Box;
+use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::cell::RefCell;
+use core::cell::{Cell, RefCell};
 use rayos_base::file_sink::{FileId, FileSink, SinkError};
 use rayos_base::oneshot::{Sender, channel};
 use rayos_http::{Fetch, Url};
@@ -18,6 +19,7 @@ const PIPE_BYTES: usize = 128 << 10;
 pub(super) struct DownloadPipe {
     bytes: Rc<RefCell<Vec<u8>>>,
     notifier: Sender<()>,
+    pub(super) is_partial: Rc<Cell<bool>>,
 }
 
 impl FileSink for DownloadPipe {
@@ -40,15 +42,20 @@ impl FileSink for DownloadPipe {
     }
 }
 
-/// Returns the finished fetch, which may have failed; see `check_fetch`.
+/// Streams the file from `offset` on. Returns the finished fetch, which may have failed; see `check_fetch`.
 pub(crate) async fn stream_url(
     cx: &mut TaskContext,
     url: Url,
-    headers: String,
+    mut headers: String,
+    offset: u64,
     mut consume: impl AsyncFnMut(&mut TaskContext, &[u8]) -> Result<(), Failure>,
 ) -> Result<Box<Fetch>, Failure> {
     cx.wait_until(|kernel| kernel.get::<Network>().stack().is_ready_for(url.address()))
         .await;
+    if offset > 0 {
+        headers += &format!("Range: bytes={offset}-\r\n");
+    }
+    let is_partial = Rc::new(Cell::new(false));
     let bytes = Rc::new(RefCell::new(Vec::new()));
     let (notifier, mut arrivals) = channel();
     let finished = cx.start_request(|kernel, reply| {
@@ -58,14 +65,26 @@ pub(crate) async fn stream_url(
                 .saving_to(FileId(0)),
         );
         let bytes = bytes.clone();
-        let pipe = Some(DownloadPipe { bytes, notifier });
+        let pipe = Some(DownloadPipe {
+            bytes,
+            notifier,
+            is_partial: is_partial.clone(),
+        });
         let fetches = &mut kernel.get_mut::<NetClients>().fetches;
         let pushed = fetches.push(PendingFetch { reply, fetch, pipe });
         pushed.map_err(|_| NetClients::BUSY_MESSAGE)
     })?;
+    // A server may ignore the range, and send the whole file (RFC 9110, 14.2).
+    let mut unwanted_bytes = offset as usize;
     while arrivals.recv().await.is_ok() {
         cx.with(|kernel, _| kernel.get_mut::<NetClients>().has_more = true);
-        consume(cx, &bytes.take()).await?;
+        if is_partial.get() {
+            unwanted_bytes = 0;
+        }
+        let chunk: Vec<u8> = bytes.take();
+        let skipped = unwanted_bytes.min(chunk.len());
+        unwanted_bytes -= skipped;
+        consume(cx, &chunk[skipped..]).await?;
     }
     Ok(finished.await?)
 }

@@ -231,6 +231,9 @@ impl NetClients {
             } else {
                 self.has_more |= fetch.step(cx);
             }
+            if let Some(pipe) = pipe {
+                pipe.is_partial.set(fetch.is_partial());
+            }
         }
         let is_over = |pending: &PendingFetch| pending.fetch.result().is_some();
         while let Some(index) = self.fetches.iter().position(is_over) {

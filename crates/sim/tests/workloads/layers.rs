@@ -34,6 +34,8 @@ struct Hub {
     /// A connection breaks after this much of a body.
     body_bytes_max: usize,
     is_private: bool,
+    /// A request for a range gets the whole file, and ends the breaking of connections.
+    ignores_range: bool,
 }
 
 fn digest(bytes: &[u8]) -> String {
@@ -83,6 +85,10 @@ impl Hub {
             let Some((_, range)) = request.split_once("Range: bytes=") else {
                 return ("200 OK".into(), self.files[name].clone());
             };
+            if self.ignores_range {
+                self.body_bytes_max = usize::MAX;
+                return ("200 OK".into(), self.files[name].clone());
+            }
             let offset: usize = range.split('-').next().unwrap().parse().unwrap();
             (
                 "206 Partial Content".into(),
@@ -173,6 +179,7 @@ fn boot(node_count: usize) -> (World, Hub) {
         cdn_requests: Vec::new(),
         body_bytes_max: usize::MAX,
         is_private: true,
+        ignores_range: false,
     };
     (world, hub)
 }
@@ -241,6 +248,17 @@ fn a_broken_download_resumes_and_does_not_hold_up_the_next_layer() {
     assert_contains(&hub.pull(world, "1"), "stored");
     assert_eq!(hub.request_count(&layer), 3);
     assert_eq!(hub.cdn_requests.last(), Some(&digest(&layer)));
+}
+
+#[test]
+fn a_broken_download_resumes_from_a_server_that_ignores_the_range() {
+    let (world, hub) = &mut boot(1);
+    let layer = large_layer();
+    hub.push("1", &[&layer]);
+    hub.body_bytes_max = 60_000;
+    hub.ignores_range = true;
+    assert_contains(&hub.pull(world, "1"), "stored");
+    assert_eq!(hub.request_count(&layer), 2);
 }
 
 #[test]

@@ -292,7 +292,7 @@ impl RegistryClient {
                 Err("the manifest or the configuration is larger than 128 KiB".into())
             }
         };
-        self.stream(cx, url, accept, append).await?;
+        self.stream(cx, url, accept, 0, append).await?;
         Ok(bytes)
     }
 
@@ -314,16 +314,17 @@ impl RegistryClient {
                 error => Failure::from(error),
             })
         };
-        self.stream(cx, url, "", append).await?;
+        self.stream(cx, url, "", 0, append).await?;
         Ok(bytes)
     }
 
-    /// Passes a response body to `consume`, after logging in if the server asks for that.
+    /// Passes a file from `offset` on to `consume`, after logging in if the server asks for that.
     pub(super) async fn stream(
         &mut self,
         cx: &mut TaskContext,
         url: &str,
         header: &str,
+        offset: u64,
         mut consume: impl AsyncFnMut(&mut TaskContext, &[u8]) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let allowed = cx.with(|kernel, _| check_capability(Capability::Net, self.subject, kernel));
@@ -336,6 +337,7 @@ impl RegistryClient {
                 cx,
                 url.clone(),
                 format!("{}{header}", self.headers),
+                offset,
                 &mut consume,
             )
             .await?;
@@ -354,7 +356,7 @@ impl RegistryClient {
             }
         };
         let is_partial = matches!(fetched.result(), Some(Ok(summary)) if summary.status == 206);
-        if is_partial && header.starts_with("Range:") {
+        if is_partial && offset > 0 {
             return Ok(());
         }
         check_fetch(&fetched)

@@ -102,10 +102,6 @@ impl LayerDownload {
         let mut retries = 0;
         loop {
             let offset = writer.written;
-            let range = match offset {
-                0 => String::new(),
-                _ => format!("Range: bytes={offset}-\r\n"),
-            };
             // Only a failure of the connection or the server is worth another attempt.
             let mut can_resume = offset > 0;
             let store = async |cx: &mut TaskContext, chunk: &[u8]| {
@@ -119,7 +115,7 @@ impl LayerDownload {
                 can_resume = true;
                 Ok(())
             };
-            let result = self.registry.stream(cx, &self.url, &range, store).await;
+            let result = self.registry.stream(cx, &self.url, "", offset, store).await;
             if writer.written > offset {
                 retries = 0;
             }
