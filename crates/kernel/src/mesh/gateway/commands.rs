@@ -231,7 +231,9 @@ fn serve(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     }
     let registry = &cx.get::<Mesh>().gateway.registry;
     if registry.service_named(service).is_none() {
-        return Err("no such service, or it exposes no port; see mesh status".into());
+        return Err(
+            "no such service, or its port is published instead of exposed; see mesh status".into(),
+        );
     }
     let is_certified = host.ends_with(".mesh") || registry.https_hosts.covers(&host);
     let words = ["--host", host.as_str(), "--to", service];
