@@ -111,10 +111,10 @@ struct Shared {
 
 /// What a task is waiting for. Other tasks that work for it may set it too.
 #[derive(Clone, Default)]
-pub(crate) struct ProgressLine(Rc<RefCell<ProgressState>>);
+pub(crate) struct ProgressLine(Rc<RefCell<ProgressText>>);
 
 #[derive(Default)]
-struct ProgressState {
+struct ProgressText {
     text: String,
     /// When to show it, unless it has been shown.
     due: Option<Instant>,
