@@ -183,6 +183,11 @@ impl Volumes {
         Some(bytes(tree.data_blocks.saturating_add(tree.map_pages)))
     }
 
+    /// Whether a read or a scrub has found that the volume has lost data.
+    pub fn is_damaged(&self, volume: VolumeId) -> bool {
+        self.pool.live_of(volume).is_some_and(|it| it.has_damage())
+    }
+
     pub fn visit_snapshots(&self, owner: VolumeOwner, visit: &mut dyn FnMut(&SnapshotView<'_>)) {
         let pool = &self.pool;
         let generation = pool.table.generation();

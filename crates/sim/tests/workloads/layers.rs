@@ -297,6 +297,29 @@ fn a_forged_layer_is_not_stored_and_a_lost_one_shows_in_status() {
     assert_contains(&world.exec(0, "status").text, "lacks a layer");
 }
 
+#[test]
+fn a_damaged_layer_is_replaced_from_another_node() {
+    const LAYER: &[u8] = b"this layer rots";
+    let (world, hub) = &mut boot(2);
+    hub.push("1", &[LAYER]);
+    assert_contains(&hub.pull(world, "1"), "stored");
+    wait_for_layers(world, 1, 1);
+    let name = volumes(world, 0).remove(0);
+    let find = |world: &mut World| {
+        let pool = &world.kernel(0).cx().get::<Storage>().volumes;
+        pool.volume_named(VolumeOwner::Layers, &name).ok()
+    };
+    let damaged = find(world).unwrap();
+    let disk = &mut world.machine(0).disks[0];
+    let sector = disk
+        .durable_contents()
+        .chunks(512)
+        .position(|it| it.starts_with(LAYER));
+    disk.tamper(sector.unwrap() as u64, |bytes| bytes[0] ^= 1);
+    world.exec_ok(0, "storage scrub");
+    assert!(world.run_until(WITHIN, |world| find(world).is_some_and(|it| it != damaged)));
+}
+
 fn tar_entry(path: &str, bytes: &[u8]) -> Vec<u8> {
     let size = format!("{:o}", bytes.len());
     let mut entry = format!("{path:\0<124}{size:\0<133}{:\0<255}", "ustar").into_bytes();

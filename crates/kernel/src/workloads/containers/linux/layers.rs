@@ -69,9 +69,11 @@ pub(super) fn volume_of(layer: &Blob) -> String {
     format!("{LAYER_PREFIX}{}", Hex(&id[..13]))
 }
 
+/// A damaged layer counts as missing, so that it is fetched again.
 pub(super) fn is_stored(cx: &KernelContext, layer: &Blob) -> bool {
     let volumes = &cx.get::<Storage>().volumes;
-    layer.size == 0 || volumes.volume_named(OWNER, &volume_of(layer)).is_ok()
+    let volume = volumes.volume_named(OWNER, &volume_of(layer));
+    layer.size == 0 || volume.is_ok_and(|it| !volumes.is_damaged(it))
 }
 
 /// Keeps a layer from being collected.
@@ -158,7 +160,7 @@ impl LayerWriter {
         }
     }
 
-    /// The caller must hold the layer's lock.
+    /// Replaces any damaged copy. The caller must hold the layer's lock.
     pub(super) async fn commit(
         mut self,
         cx: &mut TaskContext,
@@ -170,6 +172,9 @@ impl LayerWriter {
         self.cursor.flush(cx).await?;
         let volume = self.volume.clone();
         let name = VolumeName::truncated(&volume_of(layer));
+        if cx.with(|cx, _| volume_client::find(cx, OWNER, &name).is_ok()) {
+            change_layers(cx, VolumeChange::Delete { name: name.clone() }).await?;
+        }
         change_layers(cx, VolumeChange::Rename { volume, name }).await
     }
 }

@@ -156,11 +156,15 @@ pub(crate) async fn upload_layer(
     digest: Digest,
     size: u64,
 ) -> Result<(), Failure> {
+    let layer = Blob { digest, size };
+    if !cx.with(|cx, _| layers::is_stored(cx, &layer)) {
+        return upload.finish(cx, Ok(())).await;
+    }
     let header = FileHeader {
         digest,
         size: size as usize,
     };
     let send = async |cx: &mut TaskContext, chunk: &[u8]| upload.write(cx, header, chunk).await;
-    let sent = layers::read(cx, &Blob { digest, size }, send).await;
+    let sent = layers::read(cx, &layer, send).await;
     upload.finish(cx, sent).await
 }
