@@ -525,6 +525,11 @@ impl BlockPool {
     }
 
     pub(crate) fn free_slot(&self, owner: VolumeOwner) -> Result<usize, VolumeError> {
+        // Layers arrive from other nodes unasked, and each start of a container needs a slot for its root disk.
+        let own = self.live.iter().flatten().filter(|it| it.owner == owner);
+        if owner == VolumeOwner::Layers && own.count() >= self.volumes_max() * 3 / 4 {
+            return Err(VolumeError::TooManyLayers);
+        }
         let limit = match owner {
             VolumeOwner::Diststore => self.diststore_volumes_max(),
             _ if owner.may_use_reserve() => self.volumes_max() + VOLUMES_RESERVED,

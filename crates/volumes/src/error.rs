@@ -35,6 +35,8 @@ pub enum VolumeError {
     BadName,
     #[error("too many volumes (at most {VOLUMES_MAX}); delete one first")]
     TooManyVolumes,
+    #[error("too many layers for a disk of this size; see containers images prune")]
+    TooManyLayers,
     #[error("too many snapshots (at most {VOLUME_SNAPSHOTS_MAX}); delete one first")]
     TooManySnapshots,
     #[error("invalid size; a volume has 1 to {max_bytes} bytes")]

@@ -193,6 +193,16 @@ fn a_clone_counts_the_shared_blocks_that_it_overwrites_as_new() {
 }
 
 #[test]
+fn layers_leave_slots_for_root_disks() {
+    let mut rig = Rig::new(1, 2048, 1);
+    rig.owner = VolumeOwner::Layers;
+    let refusal = (0..).find_map(|number| rig.create(&format!("v{number}"), 1).err());
+    assert_eq!(refusal, Some(VolumeError::TooManyLayers));
+    rig.owner = VolumeOwner::Containers;
+    assert_eq!(rig.create("root", 1), Ok(()));
+}
+
+#[test]
 fn distributed_storage_takes_no_slots_from_others() {
     let mut rig = Rig::new(1, 2048, 1);
     rig.owner = VolumeOwner::Diststore;
