@@ -209,6 +209,11 @@ impl BlockPool {
 }
 
 impl Volumes {
+    /// Checks that a user's share has room for this many further blocks.
+    pub fn check_share(&self, user: UserId, blocks: u64) -> Result<(), VolumeError> {
+        check(self.pool.space_usage(user).plus(blocks))
+    }
+
     /// How many blocks can be added to a volume. Near the end of a share this is as little as half of the true number.
     pub fn writable_blocks_of(&self, volume: VolumeId) -> u64 {
         let mut blocks = self.pool.writable_blocks();

@@ -120,6 +120,11 @@ impl LayerWriter {
         user: Option<UserId>,
     ) -> Result<Self, Failure> {
         cx.with(|cx, _| check_room(cx, size))?;
+        // Otherwise every retry of a copy would fill the share, which the user's containers need too.
+        if let Some(user) = user {
+            let blocks = size.div_ceil(BLOCK_BYTES as u64);
+            cx.with(|cx, _| cx.get::<Storage>().volumes.check_share(user, blocks))?;
+        }
         let id: [u8; 8] = cx.with(|cx, _| cx.random_bytes());
         let name = format!("{PARTIAL_PREFIX}{}", Hex(&id));
         let pin = with_store(cx, |store| store.pins.hold(&name));
