@@ -228,11 +228,9 @@ async fn write_chunks<Chunk: AsRef<[u8]>>(
             size_bytes: size as u64,
             needed_at: kernel.now(),
         };
-        kernel
-            .get_mut::<Containers>()
-            .programs
-            .stored
-            .insert(digest, file);
+        let containers = kernel.get_mut::<Containers>();
+        containers.programs.stored.insert(digest, file);
+        containers.layers.forget_program(&digest);
     });
     Ok(())
 }

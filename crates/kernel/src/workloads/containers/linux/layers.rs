@@ -39,6 +39,13 @@ pub struct LayerStore {
     unused_since: BTreeMap<String, Instant>,
 }
 
+impl LayerStore {
+    /// The file has been written, and may have been damaged when it was last read.
+    pub(crate) fn forget_program(&mut self, digest: &Digest) {
+        self.of_program.remove(digest);
+    }
+}
+
 /// Holds a name until it is dropped, which also happens if its task is cancelled.
 pub type NameGuard = Rc<()>;
 
