@@ -83,7 +83,7 @@ impl ImageReplicator {
             programs.step(cx);
             programs.expire(cx.get::<Database>().has_leader(), cx);
         });
-        replication::reconcile(cx);
+        replication::reconcile(cx, !state.plan.linux_revisions.is_empty());
         let missing = Containers::missing_programs(cx);
         let programs = &cx.get::<Containers>().programs;
         self.failures.retain(|it, _| missing.contains(it));

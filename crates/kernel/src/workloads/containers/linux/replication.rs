@@ -6,6 +6,7 @@ use super::layers::{self, LayerWriter};
 use super::progress::ImageProgress;
 use crate::cluster::Cluster;
 use crate::cluster::fetch::{Download, Fetch, FetchRequest, FileHeader, Upload};
+use crate::storage::commands::files::is_storage_ready;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::images::{self, ImageResource, SHORT_DIGEST_BYTES};
 use crate::workloads::containers::pull::Blob;
@@ -34,8 +35,8 @@ pub struct LayerReplicator {
     pub warning: Option<String>,
 }
 
-/// Starts a round if one is due.
-pub(crate) fn reconcile(cx: &mut KernelContext) {
+/// Starts a round if one is due. A service keeps its image even after that has lost its name.
+pub(crate) fn reconcile(cx: &mut KernelContext, has_linux_service: bool) {
     let now = cx.now();
     let replicator = &mut cx.get_mut::<Containers>().replicator;
     if let Some(round) = replicator.round.take_if(|it| it.is_ready()) {
@@ -49,8 +50,16 @@ pub(crate) fn reconcile(cx: &mut KernelContext) {
         return;
     }
     replicator.due = now + ROUND_INTERVAL;
+    // Until the pool is mounted, every layer seems to be missing.
+    if !is_storage_ready(cx) {
+        return;
+    }
     let has_failed = replicator.warning.is_some();
-    if has_failed || !layers::volume_names(cx).is_empty() || has_linux_image(cx) {
+    if has_failed
+        || has_linux_service
+        || !layers::volume_names(cx).is_empty()
+        || has_linux_image(cx)
+    {
         let round = cx.start_task(LOAD_TIMEOUT, async |mut cx| run_round(&mut cx).await);
         cx.get_mut::<Containers>().replicator.round = Some(round);
     }
