@@ -320,6 +320,19 @@ fn a_damaged_layer_is_replaced_from_another_node() {
     assert!(world.run_until(WITHIN, |world| find(world).is_some_and(|it| it != damaged)));
 }
 
+#[test]
+fn apply_ends_when_a_second_node_has_the_layers() {
+    let (world, hub) = &mut boot(2);
+    hub.push("1", &[&large_layer()]);
+    assert_contains(&hub.pull(world, "1"), "stored");
+    let file = b"services:\n  a:\n    image: app:1\n";
+    world.put_file(0, "shop.yml", file).unwrap();
+    // No replica can start here, but an unchanged service is not awaited.
+    world.exec_ok(0, "schedule apply shop.yml --detach");
+    assert_contains(&hub.exec(world, "schedule apply shop.yml"), "unchanged");
+    assert!(volumes(world, 1).iter().any(|it| it.starts_with("layer.")));
+}
+
 fn tar_entry(path: &str, bytes: &[u8]) -> Vec<u8> {
     let size = format!("{:o}", bytes.len());
     let mut entry = format!("{path:\0<124}{size:\0<133}{:\0<255}", "ustar").into_bytes();

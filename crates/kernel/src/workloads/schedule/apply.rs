@@ -5,8 +5,10 @@
 
 use super::changes::{ServiceChange, commit, prepare, revise, store};
 use super::commands::replica_state;
+use super::images::nodes_with_image;
 use super::subsystem::ROUND;
 use super::{Lookup, Scheduler};
+use crate::cluster::Cluster;
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use crate::workloads::containers::compose::{self, ComposeService};
@@ -28,6 +30,8 @@ use rayos_workloads::state::{Binding, DesiredEntry, ScheduleState};
 
 /// How long a rollout may stall. It covers an election, and the first reports of the nodes.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long to wait for a second copy of the images. The other nodes may have no room for one.
+const COPY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// More volumes would not fit into the options of a service, which is then refused.
 const SHARED_VOLUMES_MAX: usize = SERVICE_OPTIONS_BYTES_MAX / "--volume".len();
@@ -169,7 +173,28 @@ impl ProjectUpdate {
             let result = self.roll_back(cx, &edits).await;
             failures.push(result.unwrap_or_else(|why| format!("cannot roll back: {}", why.text)));
         }
+        if self.binding == Binding::Cluster && !is_detached && failures.is_empty() {
+            self.wait_for_copies(cx).await;
+        }
         Ok(failures)
+    }
+
+    /// A service outlives its node only once another node has the layers of its image.
+    async fn wait_for_copies(&self, cx: &mut TaskContext) {
+        let deadline = cx.with(|kernel, _| kernel.now() + COPY_TIMEOUT);
+        for ServiceSpec { settings, .. } in &self.services {
+            let image = &settings.image;
+            while cx.with(|kernel, _| awaits_copy(kernel, &settings.name)) {
+                if cx.with(|kernel, _| kernel.now()) >= deadline {
+                    cx.print_line(format_args!(
+                        "warning: no second node has {image} yet; see status on the other nodes"
+                    ));
+                    break;
+                }
+                cx.set_progress(format!("waiting for another node to copy {image}"));
+                cx.sleep(ROUND).await;
+            }
+        }
     }
 
     fn check(&self, config: &Configuration) -> Result<(), Failure> {
@@ -361,6 +386,16 @@ pub(super) async fn wait_for(
         cx.set_progress(text);
         cx.sleep(ROUND).await;
     }
+}
+
+fn awaits_copy(cx: &KernelContext, name: &str) -> bool {
+    let state = &cx.get::<Scheduler>().state;
+    let Some(service) = state.desired.services.get(name) else {
+        return false;
+    };
+    let has_peers = !cx.get::<Cluster>().joined_nodes().is_empty();
+    let copies = nodes_with_image(state, &service.template.digest).count();
+    state.is_linux(service.template.revision) && has_peers && copies < 2
 }
 
 fn describe_wait(state: &ScheduleState, name: &str) -> String {

@@ -21,7 +21,7 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
 use rayos_peer::bulk::BulkService;
-use rayos_workloads::state::{NodeNumber, ScheduleState, short_id};
+use rayos_workloads::state::{NodeNumber, ScheduleState, ServiceTemplate, short_id};
 
 /// How long a new image is searched for before that counts as a failure. The node that has it may still be starting.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,13 +57,22 @@ pub fn nodes_with_image<'a>(
     reports.map(|(node, _)| *node)
 }
 
-/// Returns the images of services that this node has.
-pub(super) fn reported_images(cx: &KernelContext) -> SortedSet<u64> {
+fn container_templates(state: &ScheduleState) -> impl Iterator<Item = &ServiceTemplate> {
+    let desired = state.desired.services.values().map(|it| &it.template);
+    let planned = state.plan.rollouts.values().flat_map(|it| it.templates());
+    desired.chain(planned).filter(|it| !it.needs.is_machine())
+}
+
+/// Returns the images of services that this node has, with all their layers.
+pub(super) fn reported_images(state: &ScheduleState, cx: &KernelContext) -> SortedSet<u64> {
+    let linux = container_templates(state).filter(|it| state.is_linux(it.revision));
+    let linux: SortedSet<Digest> = linux.map(|it| it.digest).collect();
     let programs = &cx.get::<Containers>().programs;
     programs
         .scheduled
         .iter()
         .filter(|it| programs.contains(it))
+        .filter(|it| !linux.contains(*it) || replication::has_layers(cx, it))
         .map(short_id)
         .collect()
 }
@@ -75,9 +84,7 @@ pub(super) fn reported_unpacked(cx: &KernelContext) -> SortedSet<u64> {
 impl ImageReplicator {
     /// Keeps the images of services, lets unused ones expire, and starts fetching a missing one.
     pub fn reconcile(&mut self, state: &ScheduleState, cx: &mut KernelContext) {
-        let desired = state.desired.services.values().map(|it| &it.template);
-        let planned = state.plan.rollouts.values().flat_map(|it| it.templates());
-        let templates = desired.chain(planned).filter(|it| !it.needs.is_machine());
+        let templates = container_templates(state);
         cx.with(|Containers { programs, .. }: &mut Containers, cx| {
             programs.scheduled = templates.map(|it| it.digest).collect();
             programs.step(cx);

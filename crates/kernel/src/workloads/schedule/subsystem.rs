@@ -332,7 +332,7 @@ impl Scheduler {
             savable: savable_replicas(&cx.get::<Containers>().table),
             migrations: self.migrator.known.clone(),
             replicas,
-            images: reported_images(cx),
+            images: reported_images(&self.state, cx),
             machine_bytes: self.gauge.machine_bytes,
             linux_memory: linux_memory(cx),
             unpacked: reported_unpacked(cx),

@@ -12,6 +12,7 @@ use crate::workloads::containers::images::{self, ImageResource, SHORT_DIGEST_BYT
 use crate::workloads::containers::pull::Blob;
 use crate::workloads::containers::{Containers, Lookup, programs};
 use crate::workloads::loading::LOAD_TIMEOUT;
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -33,6 +34,8 @@ pub struct LayerReplicator {
     due: Instant,
     /// Why the last round has left an image incomplete.
     pub warning: Option<String>,
+    /// The Linux images of which this node had all layers when it last looked.
+    complete: BTreeSet<Digest>,
 }
 
 /// Starts a round if one is due. A service keeps its image even after that has lost its name.
@@ -77,6 +80,7 @@ async fn run_round(cx: &mut TaskContext) -> Result<(), Failure> {
     }
     layers::read_programs(cx).await;
     layers::collect(cx, RETENTION).await;
+    cx.with(|cx, _| update_complete(cx));
     let mut result = Ok(());
     for digest in cx.with(|cx, _| Containers::stored_programs(cx)) {
         let missing = cx.with(|cx, _| missing_layers(cx, &digest));
@@ -88,8 +92,23 @@ async fn run_round(cx: &mut TaskContext) -> Result<(), Failure> {
         if let Err(why) = copy_layers(cx, &name, &missing, user).await {
             result = Err(format!("this node lacks a layer of {name}: {}", why.text).into());
         }
+        cx.with(|cx, _| update_complete(cx));
     }
     result
+}
+
+fn update_complete(cx: &mut KernelContext) {
+    let mut complete = BTreeSet::new();
+    for (digest, blobs) in &cx.get::<Containers>().layers.of_program {
+        if !blobs.is_empty() && blobs.iter().all(|it| layers::is_stored(cx, it)) {
+            complete.insert(*digest);
+        }
+    }
+    cx.get_mut::<Containers>().replicator.complete = complete;
+}
+
+pub(crate) fn has_layers(cx: &KernelContext, image: &Digest) -> bool {
+    cx.get::<Containers>().replicator.complete.contains(image)
 }
 
 fn missing_layers(cx: &KernelContext, image: &Digest) -> Vec<Blob> {
