@@ -129,6 +129,25 @@ async fn delete_volume(cx: &mut TaskContext, volume: &str) -> Result<(), Failure
     Ok(())
 }
 
+/// A project that moves between a node and the cluster cannot mount its old volume, which still has the data.
+fn check_location(
+    cx: &KernelContext,
+    volume: &str,
+    wants_distributed: bool,
+) -> Result<(), Failure> {
+    let storage = &cx.get::<Storage>().volumes;
+    for name in storage_names(volume) {
+        let found = storage.volume_named(VolumeOwner::Users, &name);
+        if found.is_ok_and(|id| id.is_distributed() != wants_distributed) {
+            return Err(format!(
+                "{name} is not the volume that the project mounts; see storage volumes"
+            )
+            .into());
+        }
+    }
+    Ok(())
+}
+
 struct Project {
     name: ProjectName,
     binding: Binding,
@@ -288,6 +307,11 @@ impl Project {
                 };
                 if binding != self.binding || self.service_names().all(|it| it != name) {
                     return Err(format!("service {name} also uses the volume {volume}").into());
+                }
+                for (volume, _) in &spec.settings.volumes {
+                    if volumes.iter().any(|own| *own == volume.as_str()) {
+                        check_location(cx, volume, spec.has_distributed_volumes())?;
+                    }
                 }
                 if let Some(node) = spec.needs.node
                     && node != super::subsystem::node(cx)

@@ -402,3 +402,16 @@ volumes: {data: {}, photos: {external: true}}";
         assert!(!volumes.contains("shop-data"), "{volumes}");
     }
 }
+
+#[test]
+fn a_project_that_moved_to_the_cluster_does_not_delete_its_old_local_volume() {
+    const FILE: &str = "services: {db: {image: sleep.wasm, mem_limit: 128K, volumes: ['data:/a']}}";
+    let mut site = Site::new(1);
+    assert_contains(&site.apply("containers", FILE), "started shop-db");
+    site.world.exec_ok(0, "project delete shop");
+    site.world.exec_ok(0, "schedule apply shop.yml --detach");
+    assert_contains(
+        &site.answer("project delete shop --volumes"),
+        "is not the volume",
+    );
+}
