@@ -110,6 +110,10 @@ impl ProjectScope {
             return Ok(mount.into());
         };
         let name = match self.volumes.get(short) {
+            Some(Ownership::Shared(name)) if self.name.owns(name) => {
+                let separator = if path.contains(':') { ',' } else { ':' };
+                return Ok(format!("{name}:{path}{separator}external"));
+            }
             Some(Ownership::Shared(name)) => name.clone(),
             Some(Ownership::Project) | None => self.qualify_within(short, VOLUME_BYTES_MAX)?,
         };

@@ -322,6 +322,8 @@ pub struct ContainerSettings {
     pub network_bytes_per_s: Option<u64>,
     pub restart: RestartPolicy,
     pub read_only_volumes: Vec<Name>,
+    /// Volumes that do not belong to its project, although their names say so.
+    pub external_volumes: Vec<Name>,
     pub hostname: Option<String>,
     pub stop_signal: Option<String>,
     pub linux: LinuxOptions,
@@ -368,6 +370,7 @@ impl Default for ContainerSettings {
             network_bytes_per_s: None,
             restart: RestartPolicy::Never,
             read_only_volumes: Vec::new(),
+            external_volumes: Vec::new(),
             hostname: None,
             stop_signal: None,
             linux: LinuxOptions::default(),
@@ -733,14 +736,19 @@ impl ContainerSettings {
             .iter()
             .for_each(|variable| add("--env", variable.clone()));
         for (volume, path) in &self.volumes {
-            let is_unimported = self.unimported_volumes.contains(volume);
-            let suffix = match (self.read_only_volumes.contains(volume), is_unimported) {
-                (true, true) => ":ro,noimport",
-                (true, false) => ":ro",
-                (false, true) => ":noimport",
-                (false, false) => "",
-            };
-            add("--volume", format!("{volume}:{path}{suffix}"));
+            let mut mount = format!("{volume}:{path}");
+            let mut separator = ':';
+            for (option, volumes) in [
+                ("ro", &self.read_only_volumes),
+                ("noimport", &self.unimported_volumes),
+                ("external", &self.external_volumes),
+            ] {
+                if volumes.contains(volume) {
+                    mount += &format!("{separator}{option}");
+                    separator = ',';
+                }
+            }
+            add("--volume", mount);
         }
         if self.linux.has_node_time_zone {
             add("--volume", TIME_ZONE_MOUNT.into());
@@ -817,13 +825,17 @@ impl ContainerSettings {
         if !path.starts_with('/') || is_known {
             return None;
         }
-        match options {
-            "rw" | "noimport" => {}
-            "ro" | "ro,noimport" => self.read_only_volumes.push(name.clone()),
-            _ => return None,
-        }
-        if options.ends_with("noimport") {
-            self.unimported_volumes.push(name.clone());
+        for option in options.split(',') {
+            let volumes = match option {
+                "rw" => continue,
+                "ro" => &mut self.read_only_volumes,
+                "noimport" => &mut self.unimported_volumes,
+                "external" => &mut self.external_volumes,
+                _ => return None,
+            };
+            if !volumes.contains(&name) {
+                volumes.push(name.clone());
+            }
         }
         self.volumes.push((name, path.into()));
         Some(())

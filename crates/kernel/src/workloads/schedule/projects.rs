@@ -108,7 +108,7 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
             }
         }
         for volume in project.volumes() {
-            if !deletes_volumes || !project.name.owns(volume) {
+            if !deletes_volumes || !project.owns(volume) {
                 cx.print_line(format_args!("kept volume {volume}"));
             }
         }
@@ -189,6 +189,11 @@ impl Project {
     fn volumes(&self) -> SortedSet<&str> {
         let mounts = self.services.iter().flat_map(|it| &it.volumes);
         mounts.map(|(volume, _)| volume.as_str()).collect()
+    }
+
+    fn owns(&self, volume: &str) -> bool {
+        let mut external = self.services.iter().flat_map(|it| &it.external_volumes);
+        self.name.owns(volume) && external.all(|it| it.as_str() != volume)
     }
 
     async fn stop(&self, cx: &mut TaskContext) -> Result<(), Failure> {
@@ -272,7 +277,7 @@ impl Project {
         is_forced: bool,
     ) -> Result<Vec<String>, Failure> {
         let mut own = self.volumes();
-        own.retain(|it| self.name.owns(it));
+        own.retain(|it| self.owns(it));
         self.check_users(cx, &own)?;
         let storage = &cx.get::<Storage>().volumes;
         if has_placement_map(cx) && storage.distributed.volumes.is_none() {

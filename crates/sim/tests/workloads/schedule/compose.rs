@@ -373,8 +373,8 @@ fn a_stopped_project_keeps_its_replica_counts_and_its_owner() {
 #[test]
 fn a_deleted_project_loses_only_its_own_volumes_and_only_on_request() {
     const FILE: &str = "services:
-  db: {image: sleep.wasm, mem_limit: 128K, volumes: ['data:/a', 'photos:/b']}
-volumes: {data: {}, photos: {external: true}}";
+  db: {image: sleep.wasm, mem_limit: 128K, volumes: ['data:/a', 'photos:/b', 'shop-old:/c']}
+volumes: {data: {}, photos: {external: true}, shop-old: {external: true}}";
     const DELETE: &str = "project delete shop --volumes";
     for (command, node_count) in [("containers", 1), ("schedule", 3)] {
         let mut site = Site::new(node_count);
@@ -399,6 +399,7 @@ volumes: {data: {}, photos: {external: true}}";
         site.wait(500);
         let volumes = site.answer("containers volumes");
         assert_contains(&volumes, "photos");
+        assert_contains(&volumes, "shop-old");
         assert!(!volumes.contains("shop-data"), "{volumes}");
     }
 }
