@@ -59,6 +59,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Root disks leave this part of the pool to its other users.
 const POOL_RESERVE_DIVISOR: u64 = 16;
 const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
+const WATCH_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const PROTOCOL_ERROR: &str = "its virtual machine sent an invalid message";
 
 /// The init of a sandbox.
@@ -90,6 +91,8 @@ pub(super) struct LinuxProcess {
     space: SpaceNotifier,
     /// The answers to `Watch`. An exec probe has none.
     reports: Option<VsockStream>,
+    /// The earliest time for another `Watch`.
+    watch_again_at: Instant,
     watchdog: Watchdog,
     busy: Duration,
     /// The last `Stop` or `SetTime`, whose stream must stay open until it is delivered, and when it was sent.
@@ -221,6 +224,7 @@ impl LinuxProcess {
         Self {
             events,
             reports: init.as_ref().map(|it| it.request(&HostRequest::Watch)),
+            watch_again_at: Instant::ZERO,
             watchdog: Watchdog::default(),
             init,
             relay: ConnectionRelay::default(),
@@ -229,6 +233,17 @@ impl LinuxProcess {
             notice: None,
             kill_at: None,
             exit_code: None,
+        }
+    }
+
+    /// An init that is short of memory can lose the stream. The container would then never be ready again.
+    fn renew_broken_watch(&mut self, now: Instant) {
+        if let (Some(init), Some(reports)) = (&self.init, &mut self.reports)
+            && now >= self.watch_again_at
+            && reports.is_peer_finished()
+        {
+            *reports = init.request(&HostRequest::Watch);
+            self.watch_again_at = now + WATCH_RETRY_INTERVAL;
         }
     }
 
@@ -485,6 +500,7 @@ impl Container {
             }
             process.watchdog.step(now, limits.is_paused);
         }
+        process.renew_broken_watch(now);
         while process.exit_code.is_none()
             && let Some(event) = next_event(&process.events)?
         {
