@@ -132,6 +132,7 @@ fn a_volume_of_the_first_node_outlives_it_once_two_more_have_joined() {
     world.put_file(0, "web.wasm", &program).unwrap();
     world.put_file(0, "shop.yml", file).unwrap();
     expect(&mut world, 0, "schedule apply shop.yml", "started shop-db");
+    expect(&mut world, 0, "status problems", "has one copy");
     world.exec_ok(0, "mkdir seed; put seed/note hello");
     world.exec_ok(0, "containers volumes import shop-data seed");
     (1..3).for_each(|machine| admit(&mut world, machine));

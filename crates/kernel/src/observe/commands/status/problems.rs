@@ -40,7 +40,7 @@ pub(super) fn find(cx: &KernelContext, cluster: &ClusterOverview) -> Vec<Problem
     found.check_fencing(cx);
     found.check_peer_versions(cx);
     found.check_nodes(cx, cluster);
-    found.check_replicated_data(cx);
+    found.check_replicated_data(cx, cluster);
     found.check_workloads(cluster);
     found.check_machine(cx);
     visit_warnings(cx, &mut |see, text| {
@@ -241,7 +241,7 @@ impl Problems {
         }
     }
 
-    fn check_replicated_data(&mut self, cx: &KernelContext) {
+    fn check_replicated_data(&mut self, cx: &KernelContext, cluster: &ClusterOverview) {
         visit_store_faults(cx, &mut |what, reason| {
             self.add(Critical, format!("{what}: {reason}"), "status all");
         });
@@ -254,6 +254,10 @@ impl Problems {
             let severity = match health {
                 StorageHealth::Healthy => return,
                 StorageHealth::Syncing => Info,
+                StorageHealth::Degraded if cluster.nodes.len() == 1 => {
+                    let text = "distributed storage has one copy until more nodes join";
+                    return self.add(Info, text, "help cluster");
+                }
                 StorageHealth::Degraded => Warning,
                 StorageHealth::Damaged | StorageHealth::Unavailable => Critical,
             };
