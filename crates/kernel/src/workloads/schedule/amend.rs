@@ -1,7 +1,7 @@
 //! Commands that show or change single options of a service.
 
 use super::Lookup;
-use super::changes::{commit, deploy, revise_and_describe, run_options};
+use super::changes::{commit, deploy, ensure_diststore, revise_and_describe, run_options};
 use super::commands::{NO_SERVICE, SERVICE, binding_of};
 use crate::storage::commands::files::owner_for;
 use crate::subsystem::*;
@@ -103,6 +103,9 @@ fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
     command_task(async move |mut cx| {
         if let Some(warning) = warning {
             cx.print_line(format_args!("{warning}"));
+        }
+        if spec.has_distributed_volumes() {
+            ensure_diststore(&mut cx).await?;
         }
         commit(&mut cx, &change, binding, &mut |config, state| {
             revise_and_describe(config, state, &spec)

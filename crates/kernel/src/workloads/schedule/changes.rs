@@ -207,7 +207,7 @@ fn template_with_image(cx: &mut KernelContext, image: &str) -> Option<ServiceTem
 }
 
 /// Starts distributed storage if this is its first use, and waits until this node has the list of volumes.
-async fn ensure_diststore(cx: &mut TaskContext) -> Result<(), Failure> {
+pub(super) async fn ensure_diststore(cx: &mut TaskContext) -> Result<(), Failure> {
     cx.set_progress("waiting for distributed storage".into());
     let is_started = cx.with(|kernel, _| has_placement_map(kernel));
     if !is_started && start_storage(cx, DEFAULT_REPLICAS).await? {

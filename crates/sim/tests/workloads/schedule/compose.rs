@@ -416,3 +416,14 @@ fn a_project_that_moved_to_the_cluster_does_not_delete_its_old_local_volume() {
         "is not the volume",
     );
 }
+
+#[test]
+fn a_volume_that_is_added_later_starts_distributed_storage() {
+    let mut site = Site::new(1);
+    site.apply(
+        "schedule",
+        "services: {db: {image: sleep.wasm, mem_limit: 128K}}",
+    );
+    let answer = site.answer("schedule set shop-db --volume data:/a");
+    assert_contains(&answer, "started distributed storage");
+}
