@@ -51,5 +51,5 @@ limits! {
     /// The maximum number of ports that scheduled services publish. Each is open on every node.
     PUBLISHED_PORTS_MAX = 64;
     /// The maximum size of a service's options in bytes. Every plan includes the options.
-    SERVICE_OPTIONS_BYTES_MAX = 2048;
+    SERVICE_OPTIONS_BYTES_MAX = 16 << 10;
 }

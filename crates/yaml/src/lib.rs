@@ -70,6 +70,16 @@ pub struct YamlError {
     kind: ErrorKind,
 }
 
+impl YamlError {
+    pub const fn line(&self) -> usize {
+        self.line
+    }
+
+    pub fn reason(&self) -> impl core::fmt::Display {
+        &self.kind
+    }
+}
+
 #[derive(PartialEq, Eq, Debug, thiserror::Error)]
 enum ErrorKind {
     #[error("{0}")]

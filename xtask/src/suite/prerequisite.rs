@@ -21,7 +21,24 @@ pub struct Prerequisite {
     pub(super) is_met: fn() -> bool,
 }
 
-pub(super) const ALL: &[Prerequisite] = &[IGB, LOOP_DEVICE, NODE_20, QEMU_9, RUSTFMT, WASIP2];
+pub(super) const ALL: &[Prerequisite] = &[
+    COMPOSE_CORPUS,
+    IGB,
+    LOOP_DEVICE,
+    NODE_20,
+    QEMU_9,
+    RUSTFMT,
+    WASIP2,
+];
+
+const COMPOSE_CORPUS: Prerequisite = Prerequisite {
+    module: "needs_compose_corpus",
+    reason: "install docker-compose, and set COMPOSE_CORPUS to a directory with NAME/compose.yaml",
+    is_met: || {
+        std::env::var_os("COMPOSE_CORPUS").is_some()
+            && output_of("docker-compose", "version").is_some()
+    },
+};
 
 pub const IGB: Prerequisite = Prerequisite {
     module: "needs_igb",

@@ -29,7 +29,10 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("yaml", |it| rayos_yaml::parse(text(it)?).ok().map(drop)),
     ("cloud-init", cloud_init),
     ("compose", |it| {
-        accepted(compose::parse("a.yml", text(it)?).ok()?.services)
+        // The files that it asks for follow the Compose file, starting with `.env`.
+        let mut files = text(it)?.split("===");
+        let project = compose::parse("a.yml", files.next()?, |_| files.next().map(Vec::from));
+        accepted(project.ok()?.services)
     }),
     ("container", |it| {
         accepted(ContainerSettings::parse("a", &words(it)?))

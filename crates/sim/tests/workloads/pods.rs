@@ -146,7 +146,7 @@ fn an_update_that_fails_brings_the_old_service_back() {
         ("image: web", "memory access"),
         ("image: sleep\n  mem_limit: 1K", "--memory"),
         (
-            "image: sleep\n  readinessProbe:\n   test: tcp",
+            "image: sleep\n  readinessProbe:\n   tcpSocket: {port: 8081}",
             "its probe fails: timed out",
         ),
     ] {

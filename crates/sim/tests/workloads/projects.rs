@@ -106,3 +106,38 @@ fn a_project_does_not_take_over_what_was_created_by_hand() {
         );
     }
 }
+
+#[test]
+fn apply_reads_the_files_beside_a_compose_file() {
+    let mut node = Node::new("", None);
+    let file = "x-job: &job {mem_limit: 128K, restart: no}
+services:
+  a_database_with_a_very_long_name: {image: $SERVER, mem_limit: 128K, expose: [80], env_file: db.env}
+  client: {<<: *job, image: dial, command: $DB 80, depends_on: [$DB]}
+  tool: {<<: *job, image: secret, secrets: [key], profiles: [tools]}
+secrets: {key: {file: ./key.txt}}";
+    node.expect("mkdir shop", "created");
+    node.put_file("shop/compose.yml", file);
+    node.put_file(
+        "shop/.env",
+        "SERVER=web\nDB=a_database_with_a_very_long_name",
+    );
+    let apply = "schedule apply shop/compose.yml";
+    node.expect(apply, "line 3: db.env does not exist");
+    node.put_file("shop/db.env", &format!("LONG={}", "a".repeat(3000)));
+    node.expect(apply, "started shop-client");
+    node.put_file("shop/key.txt", "sesame\n");
+    node.expect(&format!("{apply} --profile tools"), "started shop-tool");
+    node.0.run_for(Duration::from_secs(2));
+    node.expect("schedule logs shop-client", "200 OK");
+    node.expect("schedule logs shop-tool", "sesame");
+    node.expect("containers secrets", "shop-key");
+    node.expect(apply, "removed shop-tool");
+
+    let ports = "\n  - 53/sctp".repeat(20);
+    node.put_file(
+        "shop/compose.yml",
+        &format!("services:\n a:\n  ports:{ports}"),
+    );
+    node.expect(apply, "line 23: invalid port");
+}

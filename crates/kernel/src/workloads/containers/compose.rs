@@ -1,23 +1,40 @@
-//! Parser for Docker Compose files.
+//! Translates a Compose project into the options of `containers run`.
 //!
-//! Values go through the setters of `containers run`, so there is one validator. Unknown keys are errors.
+//! Values go through the setters of those options, so there is one validator. Unknown keys are errors.
 
-use super::CONTAINERS_MAX;
-use super::docker::{quote_word, split_words};
-use super::project::{DEFAULT_NETWORK, Ownership, ProjectName, ProjectScope};
+use super::docker::quote_word;
+use super::project::{ProjectName, VOLUME_BYTES_MAX, abbreviate};
+use super::secrets::SECRET_BYTES_MAX;
 use super::settings::{ContainerOptions, ContainerSettings, RestartPolicy};
-use crate::workloads::name;
+use crate::storage::commands::files;
+use crate::subsystem::TaskContext;
+use crate::workloads::name::{self, NAME_BYTES_MAX, Name};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::fmt::Display;
 use rayos_base::failure::Failure;
-use rayos_base::sorted::{SortedMap, SortedSet};
+use rayos_base::limits::REPORT_ERROR_MAX;
+use rayos_base::sorted::SortedMap;
+use rayos_compose::model::{
+    DEFAULT_NETWORK, FileMount, HealthTest, Healthcheck, Located, Mount, MountSource, Project,
+    Service, StartCondition,
+};
+use rayos_compose::{ComposeErrors, ComposeInput, NeededFiles, check_support, load};
+use rayos_fat::files::FileAction;
 use rayos_workloads::dependency::start_order;
-use rayos_workloads::state::{Dependency, DependencyCondition};
-use rayos_yaml::{YamlEntry, YamlNode, YamlValue};
 
-/// The maximum size of a Compose file. It is enough for more services than a node can run.
-pub const FILE_BYTES_MAX: usize = 64 << 10;
+/// The maximum size of a Compose file together with the files that it names.
+const FILES_BYTES_MAX: usize = 256 << 10;
+
+const INVALID_NAME: &str = "invalid name; use at most 32 letters, digits, - or _";
+
+/// The keys of Kubernetes' probes, with their options.
+const PROBES: [(&str, &str); 3] = [
+    ("startupProbe.", "--startup"),
+    ("livenessProbe.", "--liveness"),
+    ("readinessProbe.", "--readiness"),
+];
 
 /// The keys below `deploy` with their values.
 pub type DeployOptions = Vec<(String, String)>;
@@ -27,6 +44,8 @@ pub struct ComposeProject {
     pub name: ProjectName,
     /// Dependencies come first.
     pub services: Vec<ComposeService>,
+    /// The secrets that the project brings along, by their full names.
+    pub secrets: SortedMap<String, Vec<u8>>,
 }
 
 #[derive(Debug)]
@@ -35,504 +54,489 @@ pub struct ComposeService {
     pub deploy: DeployOptions,
 }
 
-const KNOWN_KEYS: &str = "image, entrypoint, command, user, working_dir, ports, expose, connect, environment, volumes, secrets, pod, networks, tenant, restart, \
-    key_prefixes, buckets, \
-    depends_on, handler, mem_limit, cpus, disk_limit, bandwidth, healthcheck, startupProbe, livenessProbe and readinessProbe";
-
-const INVALID_NAME: &str = "invalid name; use at most 32 letters, digits, - or _";
-
-/// Keys that most services can do without.
-const IGNORED_KEYS: [&str; 9] = [
-    "container_name",
-    "hostname",
-    "init",
-    "labels",
-    "logging",
-    "pull_policy",
-    "shm_size",
-    "stdin_open",
-    "tty",
-];
-/// More errors would not fit into a message.
-const ERRORS_MAX: usize = 6;
-/// The maximum length of the keys that lead from a service to a collection. Each of its values may copy them.
-const PATH_BYTES_MAX: usize = 64;
-
-#[derive(Default)]
-struct Service {
-    /// Its name in the file.
-    name: String,
-    settings: ContainerSettings,
-    has_restart_policy: bool,
-    /// The error from the service's first invalid value.
-    error: Option<Failure>,
-    deploy: DeployOptions,
-    /// The service's probes, keyed by option name.
-    probes: SortedMap<&'static str, ProbeKeys>,
-}
-
-/// The keys of a Compose `healthcheck` or Kubernetes probe. They are collected as the two parts of a probe option: its
-/// action and its settings.
-#[derive(Default)]
-struct ProbeKeys {
-    action: String,
-    settings: String,
-}
-
-impl ProbeKeys {
-    fn set(&mut self, keys: &[&str], value: &str) -> Result<(), String> {
-        let (name, unit) = match keys {
-            ["test"] | ["httpGet", "path"] | ["exec", "command"] => {
-                self.action = match (keys, value) {
-                    _ if self.action.starts_with("exec:") => {
-                        format!("{} {}", self.action, quote_word(value))
-                    }
-                    (["test"], "CMD-SHELL") => "exec:/bin/sh -c".into(),
-                    (["test"], "NONE") => "none".into(),
-                    (["test"], "CMD") => "exec:".into(),
-                    (["exec", _], _) => format!("exec:{value}"),
-                    (["test"], _) if value.contains(' ') && !value.starts_with("exec:") => {
-                        format!("exec:/bin/sh -c {}", quote_word(value))
-                    }
-                    _ => value.into(),
-                };
-                return Ok(());
-            }
-            ["tcpSocket", "port"] => {
-                self.action = "tcp".into();
-                ("port", "")
-            }
-            ["httpGet", "port"] => ("port", ""),
-            ["interval"] => ("period", ""),
-            ["periodSeconds"] => ("period", "s"),
-            ["timeout"] => ("timeout", ""),
-            ["timeoutSeconds"] => ("timeout", "s"),
-            ["start_period"] => ("start-period", ""),
-            ["start_interval"] => ("start-interval", ""),
-            ["initialDelaySeconds"] => ("delay", "s"),
-            ["retries" | "failureThreshold"] => ("failures", ""),
-            _ => return Err(format!("unknown key \"{}\" of a probe", keys.join("."))),
+/// Reads the file at `path` and those beside it that it needs, with the rights of the task's caller.
+pub(crate) async fn read(
+    cx: &mut TaskContext,
+    path: &str,
+    profiles: Option<&str>,
+) -> Result<ComposeProject, Failure> {
+    let bytes = files::read_file(cx, path, FILES_BYTES_MAX).await?;
+    let text = String::from_utf8(bytes).map_err(|_| format!("{path}: not a text file"))?;
+    let mut input = input_of(path, &text);
+    input.profiles = profiles;
+    let mut bytes_left = FILES_BYTES_MAX - text.len();
+    let (project, errors) = loop {
+        let names = match load(&input) {
+            Ok(loaded) => break loaded,
+            Err(NeededFiles(names)) => names,
         };
-        self.settings += &format!(",{name}={value}{unit}");
-        Ok(())
-    }
-}
-
-/// Parses the file at `path`. An error names the line or the service.
-pub fn parse(path: &str, text: &str) -> Result<ComposeProject, String> {
-    let (name, mut services) = read(path, text)?;
-    let dependencies = Vec::from_iter(
-        services
-            .iter()
-            .flat_map(|it| it.settings.dependencies.clone()),
-    );
-    for Dependency { service, condition } in dependencies {
-        let found = services.iter_mut().find(|it| it.settings.name == *service);
-        let awaited =
-            found.ok_or_else(|| format!("depends_on names the unknown service {service}"))?;
-        // Another service waits for this one to complete, so do not restart it by default.
-        if condition == DependencyCondition::Completed && !awaited.has_restart_policy {
-            awaited.settings.restart = RestartPolicy::Never;
+        for name in names {
+            let file = read_beside(cx, path, &name, bytes_left).await?;
+            bytes_left -= file.as_ref().map_or(0, Vec::len);
+            input.files.insert(name, file);
         }
-    }
-    let graph = Vec::from_iter(
-        services
-            .iter()
-            .map(|it| (it.settings.name.as_str(), &it.settings.dependencies[..])),
-    );
-    let order = start_order(&graph).map_err(|index| {
-        format!(
-            "service {}: depends_on leads to a cycle",
-            services[index].name
-        )
-    })?;
-    let sorted = order
-        .into_iter()
-        .map(|index| core::mem::take(&mut services[index]).finish());
-    let services = sorted.collect::<Result<_, _>>()?;
-    Ok(ComposeProject { name, services })
-}
-
-/// Returns the project and its services, in whose settings all names are qualified.
-fn read(path: &str, text: &str) -> Result<(ProjectName, Vec<Service>), String> {
-    let root = rayos_yaml::parse(text).map_err(|error| error.to_string())?;
-    let mut reader = FileReader {
-        scope: ProjectScope {
-            name: project_name(path, &root)?,
-            services: SortedSet::new(),
-            volumes: SortedMap::new(),
-            networks: SortedMap::new(),
-        },
-        services: Vec::new(),
-        errors: Vec::new(),
     };
-    reader.read_root(&root);
-    reader.check()?;
-    Ok((reader.scope.name, reader.services))
+    if !project.unset_variables.is_empty() {
+        let names = Vec::from_iter(project.unset_variables.iter().cloned()).join(", ");
+        cx.print_line(format_args!(
+            "warning: these variables are empty, because .env does not set them: {names}"
+        ));
+    }
+    translate(project, errors).map_err(|errors| report(cx, path, &errors.messages()))
 }
 
-fn project_name(path: &str, root: &YamlNode) -> Result<ProjectName, String> {
-    let Some(node) = root.get("name") else {
-        let name = ProjectName::from_path(path);
-        return name.ok_or("the project needs a name; add a line such as name: shop".into());
+async fn read_beside(
+    cx: &mut TaskContext,
+    compose_path: &str,
+    name: &str,
+    bytes_max: usize,
+) -> Result<Option<Vec<u8>>, Failure> {
+    if compose_path == files::STDIN {
+        return Ok(None);
+    }
+    let directory = compose_path.rsplit_once('/').map_or("", |it| it.0);
+    let path = format!("{directory}/{name}");
+    let entry = files::access_file(cx, &path, FileAction::List, Vec::new()).await?;
+    if entry.is_none() {
+        return Ok(None);
+    }
+    files::read_file(cx, &path, bytes_max).await.map(Some)
+}
+
+/// Returns the errors as one failure. Prints them if they do not all fit into it.
+fn report(cx: &mut TaskContext, path: &str, messages: &[String]) -> Failure {
+    let text = format!("{path}: {}", messages.join("; "));
+    if text.len() <= REPORT_ERROR_MAX {
+        return text.into();
+    }
+    for message in messages {
+        cx.print_line(format_args!("{message}"));
+    }
+    let first = messages.first().map_or("", String::as_str);
+    format!("{path}: {} errors; the first is in {first}", messages.len()).into()
+}
+
+/// Like `read`, for files that are in memory.
+pub fn parse(
+    path: &str,
+    text: &str,
+    mut file: impl FnMut(&str) -> Option<Vec<u8>>,
+) -> Result<ComposeProject, String> {
+    let mut input = input_of(path, text);
+    loop {
+        match load(&input) {
+            Ok((project, errors)) => {
+                return translate(project, errors).map_err(|it| it.messages().join("; "));
+            }
+            Err(NeededFiles(names)) => input
+                .files
+                .extend(names.iter().map(|it| (it.clone(), file(it)))),
+        }
+    }
+}
+
+fn input_of<'a>(path: &str, text: &'a str) -> ComposeInput<'a> {
+    ComposeInput::new(text, ProjectName::from_path(path).map(|it| it.to_string()))
+}
+
+fn translate(
+    mut project: Project,
+    mut errors: ComposeErrors,
+) -> Result<ComposeProject, ComposeErrors> {
+    check_support(&mut project, &mut errors);
+    let parse_name = |it: &Located<String>| {
+        errors.check(it.line, ProjectName::parse(&it.value).ok_or(INVALID_NAME))
     };
-    let with_line = |why: &str| format!("line {}: {why}", node.line);
-    let text = scalar(node).map_err(|why| with_line(&why))?;
-    ProjectName::parse(&text).ok_or_else(|| with_line(INVALID_NAME))
-}
-
-/// Reads the declaration of a volume or a network. As with Docker, `name` or `external` takes it out of the project.
-fn ownership(declaration: &YamlEntry) -> Result<Ownership, String> {
-    let mut is_external = false;
-    if let Some(node) = declaration.node.get("external") {
-        let text = scalar(node)?.to_ascii_lowercase();
-        is_external = text.parse().or(Err("external must be true or false"))?;
-    }
-    let name = match declaration.node.get("name") {
-        Some(node) => name::parse(&scalar(node)?),
-        None if is_external => name::parse(&declaration.key),
-        None => return Ok(Ownership::Project),
+    let Some(name) = project.name.as_ref().and_then(parse_name) else {
+        return Err(errors);
     };
-    Ok(Ownership::Shared(name.ok_or(INVALID_NAME)?))
-}
-
-/// Replaces `$$` by a dollar sign and `${NAME:-DEFAULT}` by the default, because a node has no variables.
-fn interpolate(mut text: &str) -> Result<String, &'static str> {
-    let mut result = String::new();
-    while let Some((before, after)) = text.split_once('$') {
-        let (value, rest) = match after.strip_prefix('{') {
-            Some(variable) => {
-                split_default(variable).ok_or("a variable needs a default, as in ${NAME:-VALUE}")?
-            }
-            None => ("$", after.strip_prefix('$').unwrap_or(after)),
-        };
-        result.extend([before, value]);
-        text = rest;
-    }
-    Ok(result + text)
-}
-
-/// Splits `NAME:-DEFAULT}REST` into the default and the rest.
-fn split_default(text: &str) -> Option<(&str, &str)> {
-    let (variable, rest) = text.split_once('}')?;
-    let (name, default) = variable.split_once('-')?;
-    if name.contains(['?', '+']) || default.contains('$') {
-        return None;
-    }
-    Some((default, rest))
-}
-
-fn is_extension(key: &str) -> bool {
-    key.starts_with("x-")
-}
-
-struct LineError {
-    line: usize,
-    text: String,
-}
-
-/// Walks the tree of a file. It continues after an error, so that one message can name several.
-struct FileReader {
-    scope: ProjectScope,
-    services: Vec<Service>,
-    errors: Vec<LineError>,
-}
-
-impl FileReader {
-    fn read_root(&mut self, root: &YamlNode) {
-        for entry in self.entries(root) {
-            match &*entry.key {
-                "volumes" => self.scope.volumes = self.read_declarations(&entry.node),
-                "networks" => self.scope.networks = self.read_declarations(&entry.node),
-                "secrets" => self.read_secrets(&entry.node),
-                "name" | "services" | "version" => {}
-                key if is_extension(key) => {}
-                _ => self.fail(
-                    entry.line,
-                    "unknown top-level key; expected name, services, volumes, networks or secrets",
-                ),
-            }
-        }
-        // The services refer to the declarations, which may follow them in the file.
-        if let Some(services) = root.get("services") {
-            self.read_services(services);
-        }
-    }
-
-    fn read_declarations(&mut self, node: &YamlNode) -> SortedMap<String, Ownership> {
-        let mut declared = SortedMap::new();
-        for entry in self.entries(node) {
-            match ownership(entry) {
-                Ok(ownership) => {
-                    declared.insert(entry.key.to_string(), ownership);
-                }
-                Err(why) => self.fail(entry.line, &why),
-            }
-        }
-        declared
-    }
-
-    fn read_secrets(&mut self, node: &YamlNode) {
-        for secret in self.entries(node) {
-            for entry in self.entries(&secret.node) {
-                if &*entry.key != "external" && !is_extension(&entry.key) {
-                    self.fail(
-                        entry.line,
-                        "a secret must be external: true; store it with containers secrets create",
-                    );
-                }
-            }
-        }
-    }
-
-    fn read_services(&mut self, node: &YamlNode) {
-        let entries = self.entries(node);
-        if let Some(excess) = entries.get(CONTAINERS_MAX) {
-            let error = format!("too many services (at most {CONTAINERS_MAX})");
-            return self.fail(excess.line, &error);
-        }
-        let names = entries.iter().map(|it| it.key.to_ascii_lowercase());
-        self.scope.services = names.collect();
-        for entry in entries {
-            let result = self.read_service(&entry.key, &entry.node);
-            self.record(entry.line, result);
-        }
-    }
-
-    fn read_service(&mut self, name: &str, node: &YamlNode) -> Result<(), String> {
-        let mut service = Service {
-            name: name.into(),
+    let mut secrets = SortedMap::new();
+    let mut services = Vec::new();
+    for service in &project.services {
+        let translator = ServiceTranslator {
+            project: &project,
+            project_name: &name,
+            errors: &mut errors,
+            secrets: &mut secrets,
             settings: ContainerSettings::new("", RestartPolicy::Always),
-            ..Service::default()
+            deploy: Vec::new(),
         };
-        service.settings.name = self.scope.qualify(name)?;
-        service.settings.project = Some(self.scope.name.clone());
-        for entry in self.entries(node) {
-            if !is_extension(&entry.key) && !IGNORED_KEYS.contains(&&*entry.key) {
-                self.read_value(&mut service, &entry.key, &[], &entry.node);
-            }
-        }
-        if service.settings.names_no_network()
-            && let Ownership::Shared(network) = self.scope.network(DEFAULT_NETWORK)?
-        {
-            service.set_option("--network", network);
-        }
-        self.services.push(service);
-        Ok(())
+        services.push(translator.translate(service));
     }
-
-    /// Passes every scalar in `node` to the service, with the keys that lead to it.
-    fn read_value(&mut self, service: &mut Service, key: &str, subkeys: &[&str], node: &YamlNode) {
-        let path_bytes = key.len() + subkeys.iter().map(|it| it.len()).sum::<usize>();
-        match &node.value {
-            YamlValue::Null => {}
-            YamlValue::Scalar(text) if text.is_empty() && key != "environment" => {}
-            YamlValue::Scalar(_) => {
-                let result =
-                    scalar(node).and_then(|value| service.set(&self.scope, key, subkeys, &value));
-                self.record(node.line, result);
-            }
-            _ if path_bytes > PATH_BYTES_MAX => self.fail(node.line, "the key is too long"),
-            YamlValue::Sequence(items) => {
-                for item in items.iter() {
-                    let result = scalar(item)
-                        .and_then(|value| service.add_item(&self.scope, key, subkeys, &value));
-                    self.record(item.line, result);
-                }
-            }
-            YamlValue::Mapping(_) if key == "networks" => {
-                self.fail(node.line, "write networks as a list, as in [back]")
-            }
-            YamlValue::Mapping(entries) => {
-                let has_names = matches!((key, subkeys), ("environment" | "depends_on", []));
-                for entry in entries.iter() {
-                    if has_names || !is_extension(&entry.key) {
-                        let subkeys = [subkeys, &[&*entry.key]].concat();
-                        self.read_value(service, key, &subkeys, &entry.node);
-                    }
-                }
-            }
-        }
+    let all = services.iter().map(|it| &it.settings);
+    let graph = Vec::from_iter(all.map(|it| (it.name.as_str(), &it.dependencies[..])));
+    let order = start_order(&graph).unwrap_or_else(|index| {
+        errors.add(project.services[index].line, "depends_on leads to a cycle");
+        Vec::new()
+    });
+    if !errors.is_empty() {
+        return Err(errors);
     }
-
-    /// Returns the entries of a node that must be a mapping or empty.
-    fn entries<'a>(&mut self, node: &'a YamlNode) -> &'a [YamlEntry] {
-        match &node.value {
-            YamlValue::Mapping(entries) => return entries,
-            YamlValue::Null => {}
-            YamlValue::Scalar(_) => {
-                self.fail(node.line, "a colon is missing, or the space after it")
-            }
-            YamlValue::Sequence(_) => self.fail(node.line, "expected keys, not a list"),
-        }
-        &[]
-    }
-
-    fn record(&mut self, line: usize, result: Result<(), String>) {
-        if let Err(text) = result {
-            self.fail(line, &text);
-        }
-    }
-
-    fn fail(&mut self, line: usize, text: &str) {
-        if self.errors.len() < ERRORS_MAX && self.errors.iter().all(|it| it.text != text) {
-            let text = text.into();
-            self.errors.push(LineError { line, text });
-        }
-    }
-
-    /// Fails with all errors so far.
-    fn check(&self) -> Result<(), String> {
-        if self.errors.is_empty() {
-            return Ok(());
-        }
-        let mut parts = Vec::new();
-        for LineError { line, text } in &self.errors {
-            parts.push(format!("line {line}: {text}"));
-        }
-        if self
-            .errors
-            .iter()
-            .any(|it| it.text.starts_with("unknown key"))
-        {
-            parts.push(format!("a service has {KNOWN_KEYS}"));
-        }
-        Err(parts.join("; "))
-    }
+    let mut slots = Vec::from_iter(services.into_iter().map(Some));
+    let services = Vec::from_iter(order.into_iter().filter_map(|index| slots[index].take()));
+    Ok(ComposeProject {
+        name,
+        services,
+        secrets,
+    })
 }
 
-/// Returns the interpolated text of a node that must be a scalar.
-fn scalar(node: &YamlNode) -> Result<String, String> {
-    let YamlValue::Scalar(text) = &node.value else {
-        return Err("expected a single value; put it in quotes".into());
-    };
-    if text.contains('\0') {
-        return Err("a value cannot contain a null character".into());
-    }
-    Ok(interpolate(text)?)
+/// A method that returns `None` has recorded an error.
+struct ServiceTranslator<'a> {
+    project: &'a Project,
+    project_name: &'a ProjectName,
+    errors: &'a mut ComposeErrors,
+    secrets: &'a mut SortedMap<String, Vec<u8>>,
+    settings: ContainerSettings,
+    deploy: DeployOptions,
 }
 
-impl Service {
-    fn add_item(
-        &mut self,
-        scope: &ProjectScope,
-        key: &str,
-        subkeys: &[&str],
-        item: &str,
-    ) -> Result<(), String> {
-        match key {
-            "command" | "entrypoint" => self.set(scope, key, subkeys, &quote_word(item)),
-            _ => self.set(scope, key, subkeys, item),
+impl ServiceTranslator<'_> {
+    fn translate(mut self, service: &Service) -> ComposeService {
+        self.settings.project = Some(self.project_name.clone());
+        if let Some(name) = self.qualify(service.line, &service.name) {
+            self.settings.name = name;
         }
-    }
-
-    fn set(
-        &mut self,
-        scope: &ProjectScope,
-        key: &str,
-        subkeys: &[&str],
-        value: &str,
-    ) -> Result<(), String> {
-        match (key, subkeys) {
-            ("image", []) => self.settings.image = value.into(),
-            ("deploy", ["group"]) => {
-                let group = scope.qualify(value)?.to_string();
-                self.deploy.push(("group".into(), group));
-            }
-            ("deploy", [_, ..]) => self.deploy.push((subkeys.join("."), value.into())),
-            ("command", []) => self.settings.arguments.extend(split_words(value)),
-            ("entrypoint", []) => {
-                let command = match &self.settings.entrypoint {
-                    Some(start) => format!("{start} {value}"),
-                    None => value.into(),
-                };
-                self.set_option("--entrypoint", &command);
-            }
-            ("user", []) => self.set_option("--user", value),
-            ("working_dir", []) => self.set_option("--workdir", value),
-            ("environment", [name]) => self.set_option("--env", &format!("{name}={value}")),
-            ("depends_on", [] | [_, "condition"]) => {
-                let (name, condition) = match (subkeys, value) {
-                    ([], name) | (&[name, _], "service_started" | "service_healthy") => {
-                        (name, DependencyCondition::Ready)
-                    }
-                    (&[name, _], "service_completed_successfully") => {
-                        (name, DependencyCondition::Completed)
-                    }
-                    _ => return Err(format!("unknown condition {value}")),
-                };
-                let name = scope.qualify(name)?;
-                self.set_option("--depends-on", &format!("{name}:{condition}"));
-            }
-            ("cpus", []) => self.set_option("--cpus", value),
-            ("restart", []) => {
-                self.has_restart_policy = true;
-                self.set_option("--restart", value);
-            }
-            ("handler", []) => self.set_option("--handler", value),
-            ("ports", []) => self.set_option("--port", value),
-            ("environment", []) => self.set_option("--env", value),
-            ("volumes", []) if value.starts_with(['.', '/', '~']) => {
-                return Err("only named volumes can be mounted, as in data:/data".into());
-            }
-            ("volumes", []) => self.set_option("--volume", &scope.mount(value)?),
-            ("mem_limit", []) => self.set_option("--memory", value),
-            ("disk_limit", []) => self.set_option("--disk", value),
-            ("bandwidth", []) => self.set_option("--bandwidth", value),
-            ("expose", []) => self.set_option("--expose", value),
-            ("connect", []) => self.set_option("--connect", &scope.destination(value)?),
-            ("key_prefixes", []) => self.set_option("--key-prefix", value),
-            ("buckets", []) => self.set_option("--bucket", value),
-            ("secrets", []) => self.set_option("--secret", value),
-            ("networks", []) => match scope.network(value)? {
-                Ownership::Project => self.set_option("--project-network", value),
-                Ownership::Shared(network) => self.set_option("--network", network),
-            },
-            ("pod", []) => self.set_option("--pod", &scope.qualify(value)?),
-            ("tenant", []) => self.set_option("--tenant", value),
-            ("healthcheck", _) => self.probe("--health").set(subkeys, value)?,
-            ("startupProbe", _) => self.probe("--startup").set(subkeys, value)?,
-            ("livenessProbe", _) => self.probe("--liveness").set(subkeys, value)?,
-            ("readinessProbe", _) => self.probe("--readiness").set(subkeys, value)?,
-            _ => {
-                let key = subkeys.last().unwrap_or(&key);
-                return Err(format!("unknown key {key}"));
+        self.set_process(service);
+        self.set_linux_options(service);
+        self.set_lifecycle(service);
+        self.set_ports(service);
+        self.set_networks(service);
+        for Located { line, value } in &service.volumes {
+            self.add_mount(*line, value);
+        }
+        for Located { line, value } in &service.secrets {
+            self.add_secret(*line, value);
+        }
+        if let Some(Located { line, value }) = &service.healthcheck {
+            self.set_healthcheck(*line, value);
+        }
+        for (prefix, option) in PROBES {
+            self.set_probe(service, prefix, option);
+        }
+        for (key, Located { line, value }) in &service.other {
+            for text in value {
+                self.set_own_key(*line, key, text);
             }
         }
-        Ok(())
-    }
-
-    fn probe(&mut self, option: &'static str) -> &mut ProbeKeys {
-        self.probes.entry(option).or_default()
-    }
-
-    fn set_option(&mut self, option: &str, value: &str) {
-        if let Err(failure) = self
-            .settings
-            .apply_option(option, Some(value), ContainerOptions::All)
-        {
-            self.error.get_or_insert(failure);
+        if let Err(failure) = self.settings.clone().with_options(&[]) {
+            self.errors.add(service.line, failure.text);
         }
-    }
-
-    fn finish(mut self) -> Result<ComposeService, String> {
-        for (option, keys) in core::mem::take(&mut self.probes) {
-            self.set_option(option, &(keys.action + &keys.settings));
-        }
-        let name = self.name;
-        if self.settings.image.is_empty() {
-            return Err(format!("service {name}: image is missing"));
-        }
-        let with_name = |failure: Failure| format!("service {name}: {}", failure.text);
-        if let Some(failure) = self.error {
-            return Err(with_name(failure));
-        }
-        let settings = self.settings.with_options(&[]).map_err(with_name)?;
-        Ok(ComposeService {
-            settings,
+        ComposeService {
+            settings: self.settings,
             deploy: self.deploy,
-        })
+        }
     }
+
+    fn set(&mut self, line: usize, option: &str, value: impl Display) {
+        let value = value.to_string();
+        let result = self
+            .settings
+            .apply_option(option, Some(&value), ContainerOptions::All);
+        self.errors.check(line, result.map_err(|it| it.text));
+    }
+
+    fn set_each(&mut self, option: &str, values: &[Located<String>]) {
+        for Located { line, value } in values {
+            self.set(*line, option, value);
+        }
+    }
+
+    fn qualify(&mut self, line: usize, short: &str) -> Option<Name> {
+        let name = self.project_name.qualify_within(short, NAME_BYTES_MAX);
+        self.errors.check(line, name)
+    }
+
+    fn set_process(&mut self, service: &Service) {
+        self.settings.image = service.image.clone().unwrap_or_default().value;
+        self.settings.arguments = service.command.clone().unwrap_or_default().value;
+        if let Some(Located { line, value }) = &service.entrypoint {
+            self.set(*line, "--entrypoint", join_words(value));
+        }
+        self.set_each("--user", service.user.as_slice());
+        self.set_each("--workdir", service.working_dir.as_slice());
+        for (name, Located { line, value }) in &service.environment {
+            // `--env` would remove the quotes that belong to the value.
+            if value.trim_start().starts_with('"') {
+                let quoted = serde_json::Value::from(value.as_str());
+                self.set(*line, "--env", format!("{name}={quoted}"));
+            } else {
+                self.set(*line, "--env", format!("{name}={value}"));
+            }
+        }
+        if let Some(bytes) = &service.mem_limit
+            && bytes.value != 0
+        {
+            self.set(bytes.line, "--memory", bytes.value);
+        }
+        // A container has one processor, so it keeps any higher limit.
+        if let Some(cpus) = &service.cpus
+            && cpus.value != 0.0
+        {
+            self.set(cpus.line, "--cpus", cpus.value.min(1.0));
+        }
+    }
+
+    fn set_linux_options(&mut self, service: &Service) {
+        self.set_each("--tmpfs", &service.tmpfs);
+        self.set_each("--cap-add", &service.cap_add);
+        self.set_each("--cap-drop", &service.cap_drop);
+        self.set_each("--group-add", &service.group_add);
+        self.set_each("--hostname", service.hostname.as_slice());
+        self.set_each("--stop-signal", service.stop_signal.as_slice());
+        if let Some(Located { line, value }) = &service.stop_grace_period {
+            self.set(*line, "--stop-timeout", value.as_millis().div_ceil(1000));
+        }
+        if let Some(Located { line, value }) = &service.shm_size {
+            self.set(*line, "--shm-size", value);
+        }
+        for (name, Located { line, value }) in &service.ulimits {
+            self.set(
+                *line,
+                "--ulimit",
+                format!("{name}={}:{}", value.soft, value.hard),
+            );
+        }
+        for (key, Located { line, value }) in &service.sysctls {
+            self.set(*line, "--sysctl", format!("{key}={value}"));
+        }
+        for (host, Located { line, value }) in &service.extra_hosts {
+            for address in value {
+                self.set(*line, "--add-host", format!("{host}:{address}"));
+            }
+        }
+        let linux = &mut self.settings.linux;
+        linux.has_read_only_root = service.read_only.as_ref().is_some_and(|it| it.value);
+        for option in &service.security_opt {
+            if let Some(rest) = option.value.strip_prefix("no-new-privileges") {
+                linux.forbids_new_privileges = !rest.ends_with("false");
+            }
+        }
+    }
+
+    fn set_lifecycle(&mut self, service: &Service) {
+        let others = self.project.services.iter();
+        let mut waits = others.filter_map(|it| it.depends_on.get(&service.name));
+        // Another service waits for this one to complete, so do not restart it by default.
+        if waits.any(|it| it.value.condition == StartCondition::Completed) {
+            self.settings.restart = RestartPolicy::Never;
+        }
+        self.set_each("--restart", service.restart.as_slice());
+        for (short, Located { line, value }) in &service.depends_on {
+            let condition = match value.condition {
+                StartCondition::Started | StartCondition::Healthy => "ready",
+                StartCondition::Completed => "completed",
+            };
+            if let Some(name) = self.qualify(*line, short) {
+                self.set(*line, "--depends-on", format!("{name}:{condition}"));
+            }
+        }
+    }
+
+    fn set_ports(&mut self, service: &Service) {
+        for Located { line, value: port } in service.ports.iter().filter(|it| !it.value.is_udp) {
+            let published = port
+                .published
+                .as_ref()
+                .map_or(port.target, |it| *it.start());
+            // A file may name a port once for IPv4 and once for IPv6.
+            if self
+                .settings
+                .port_pairs()
+                .all(|it| it != (published, port.target))
+            {
+                self.set(*line, "--port", format!("{published}:{}", port.target));
+            }
+        }
+        for Located { line, value: port } in &service.expose {
+            if self.settings.listening_ports().all(|it| it != port.target) {
+                self.set(*line, "--expose", port.target);
+            }
+        }
+    }
+
+    fn set_networks(&mut self, service: &Service) {
+        for (short, Located { line, .. }) in &service.networks {
+            let declared = self.project.networks.get(short);
+            if let Some(name) = declared.and_then(|it| it.value.name.as_ref()) {
+                self.set(*line, "--network", name);
+            } else if short != DEFAULT_NETWORK || service.networks.len() > 1 {
+                let name = abbreviate(short, NAME_BYTES_MAX);
+                self.set(*line, "--project-network", name.as_deref().unwrap_or(short));
+            }
+        }
+    }
+
+    fn add_mount(&mut self, line: usize, mount: &Mount) -> Option<()> {
+        let target = &mount.target;
+        let access = if mount.is_read_only { "ro" } else { "rw" };
+        match &mount.source {
+            MountSource::Volume(short) => {
+                let name = self.volume_name(line, short)?;
+                let mut text = format!("{name}:{target}:{access}");
+                let declared = self.project.volumes.get(short);
+                let is_shared = declared.is_some_and(|it| it.value.name.is_some());
+                if is_shared && self.project_name.owns(&name) {
+                    text += ",external";
+                }
+                self.set(line, "--volume", text);
+            }
+            MountSource::Tmpfs { size, mode } => {
+                let mut text = format!("{target}:{access}");
+                text.extend(size.map(|it| format!(",size={it}")));
+                text.extend(mode.map(|it| format!(",mode={it:o}")));
+                self.set(line, "--tmpfs", text);
+            }
+            MountSource::Bind(path) if mount.is_time_zone() => {
+                self.set(line, "--volume", format!("{path}:{target}:{access}"));
+            }
+            // `check_support` has refused them.
+            MountSource::Bind(_) | MountSource::Anonymous => {}
+        }
+        Some(())
+    }
+
+    /// As with Docker, `name` or `external` takes a volume out of the project.
+    fn volume_name(&mut self, line: usize, short: &str) -> Option<Name> {
+        let declared = self.project.volumes.get(short);
+        let name = match declared.and_then(|it| it.value.name.as_ref()) {
+            Some(shared) => name::parse(shared).ok_or_else(|| String::from(INVALID_NAME)),
+            None => self.project_name.qualify_within(short, VOLUME_BYTES_MAX),
+        };
+        self.errors.check(line, name)
+    }
+
+    fn add_secret(&mut self, line: usize, mount: &FileMount) -> Option<()> {
+        let file = mount.target.strip_prefix("/run/secrets/");
+        let file = self
+            .errors
+            .check(line, file.ok_or("the target must be in /run/secrets"))?;
+        let declared = self.project.secrets.get(&mount.source);
+        let Some(content) = declared.and_then(|it| it.value.content.as_ref()) else {
+            let name = declared.and_then(|it| it.value.name.as_ref());
+            let name = name.unwrap_or(&mount.source);
+            self.set(line, "--secret", format!("{name}:{file}"));
+            return Some(());
+        };
+        if content.len() > SECRET_BYTES_MAX {
+            let why = format!("the secret is longer than {SECRET_BYTES_MAX} bytes");
+            self.errors.add(line, why);
+            return None;
+        }
+        let name = self.qualify(line, &mount.source)?;
+        self.secrets.insert(name.to_string(), content.clone());
+        self.set(line, "--secret", format!("{name}:{file}"));
+        Some(())
+    }
+
+    fn set_healthcheck(&mut self, line: usize, check: &Healthcheck) {
+        if check.is_disabled {
+            return self.set(line, "--health", "none");
+        }
+        if let Some(test) = &check.test {
+            self.set(line, "--health", self.probe_action(test));
+        }
+        for (option, span) in [
+            ("--health-interval", check.interval),
+            ("--health-timeout", check.timeout),
+            ("--health-start-period", check.start_period),
+            ("--health-start-interval", check.start_interval),
+        ] {
+            if let Some(span) = span {
+                self.set(line, option, format!("{}ms", span.as_millis()));
+            }
+        }
+        if let Some(retries) = check.retries {
+            self.set(line, "--health-retries", retries);
+        }
+    }
+
+    fn probe_action(&self, test: &HealthTest) -> String {
+        let text = match test {
+            HealthTest::Command(words) => return format!("exec:{}", join_words(words)),
+            HealthTest::Shell(words) => return format!("exec:/bin/sh -c {}", join_words(words)),
+            HealthTest::Text(text) => text,
+        };
+        let is_command =
+            text.contains(char::is_whitespace) || text.contains("bin/") || text.ends_with(".sh");
+        let has_port = self.settings.listening_ports().next().is_some();
+        let is_http = text.starts_with('/') && has_port && !is_command;
+        if is_http || text.split(',').next() == Some("tcp") || text.starts_with("exec:") {
+            return text.clone();
+        }
+        format!("exec:/bin/sh -c {}", quote_word(text))
+    }
+
+    fn set_probe(&mut self, service: &Service, prefix: &str, option: &str) {
+        let mut action = String::new();
+        let mut settings = String::new();
+        let mut last_line = None;
+        for (path, Located { line, value }) in &service.other {
+            let Some(key) = path.strip_prefix(prefix) else {
+                continue;
+            };
+            last_line = Some(*line);
+            let text = value.join(" ");
+            match key {
+                "exec.command" => action = format!("exec:{}", join_words(value)),
+                "httpGet.path" => action = text,
+                "tcpSocket.port" => action = format!("tcp,port={text}"),
+                "httpGet.port" => settings += &format!(",port={text}"),
+                "periodSeconds" => settings += &format!(",period={text}s"),
+                "timeoutSeconds" => settings += &format!(",timeout={text}s"),
+                "initialDelaySeconds" => settings += &format!(",delay={text}s"),
+                "failureThreshold" => settings += &format!(",failures={text}"),
+                _ => self.errors.add(*line, format!("unknown key {path}")),
+            }
+        }
+        if let Some(line) = last_line {
+            self.set(line, option, action + &settings);
+        }
+    }
+
+    /// Handles a key that is not part of the specification.
+    fn set_own_key(&mut self, line: usize, key: &str, value: &str) -> Option<()> {
+        match key {
+            "handler" => self.set(line, "--handler", value),
+            "disk_limit" => self.set(line, "--disk", value),
+            "bandwidth" => self.set(line, "--bandwidth", value),
+            "key_prefixes" => self.set(line, "--key-prefix", value),
+            "buckets" => self.set(line, "--bucket", value),
+            "tenant" => self.set(line, "--tenant", value),
+            "pod" => self.settings.pod = self.qualify(line, value),
+            "connect" => {
+                let destination = self.destination(line, value)?;
+                self.set(line, "--connect", destination);
+            }
+            "deploy.group" => {
+                let group = self.qualify(line, value)?;
+                self.deploy.push(("group".into(), group.to_string()));
+            }
+            _ if let Some(option) = key.strip_prefix("deploy.")
+                && name::parse(option).is_some() =>
+            {
+                self.deploy.push((option.into(), value.into()));
+            }
+            _ if PROBES.iter().any(|(prefix, _)| key.starts_with(prefix)) => {}
+            _ => self.errors.add(line, format!("unknown key {key}")),
+        }
+        Some(())
+    }
+
+    /// Gives the host in `HOST:PORT` its full name, if it is a service of the project.
+    fn destination(&mut self, line: usize, text: &str) -> Option<String> {
+        let mut services = self.project.services.iter();
+        if let Some((host, port)) = text.split_once(':')
+            && services.any(|it| it.name.eq_ignore_ascii_case(host))
+        {
+            return Some(format!("{}:{port}", self.qualify(line, host)?));
+        }
+        Some(text.into())
+    }
+}
+
+fn join_words(words: &[String]) -> String {
+    Vec::from_iter(words.iter().map(|it| quote_word(it))).join(" ")
 }
 
 #[cfg(test)]
@@ -540,7 +544,7 @@ mod tests {
     use super::*;
 
     fn parse(text: &str) -> Result<Vec<ContainerSettings>, String> {
-        let services = super::parse("shop.yml", text)?.services;
+        let services = super::parse("shop.yml", text, |_| None)?.services;
         Ok(services.into_iter().map(|it| it.settings).collect())
     }
 
@@ -588,6 +592,33 @@ volumes:
     }
 
     #[test]
+    fn the_keys_for_linux_give_their_options() {
+        let file = "services:
+  a:
+    image: a
+    volumes: ['d:/d:ro', '/etc/localtime:/etc/localtime', {type: tmpfs, target: /t, tmpfs: {size: 1m, mode: 0700}}]
+    tmpfs: /run
+    cap_add: [KILL]
+    cap_drop: [ALL]
+    group_add: [7]
+    hostname: h
+    stop_signal: SIGINT
+    stop_grace_period: 1m
+    shm_size: 1mb
+    ulimits: {memlock: -1}
+    sysctls: [a.b=1]
+    extra_hosts: [b=10.0.0.1]
+    read_only: true
+    security_opt: ['no-new-privileges:true']";
+        let options = "--name shop-a --project shop --restart always -v shop-d:/d:ro -v /etc/localtime:/etc/localtime \
+            --tmpfs /run --tmpfs /t:rw,size=1048576,mode=700 --cap-add KILL --cap-drop ALL --group-add 7 --hostname h \
+            --stop-signal SIGINT --stop-timeout 60 --shm-size 1048576 --ulimit memlock=-1:-1 --sysctl a.b=1 \
+            --add-host b:10.0.0.1 --read-only --no-new-privileges";
+        let expected = ContainerSettings::parse("a", &Vec::from_iter(options.split(' ')));
+        assert_eq!(parse(file).unwrap(), [expected.unwrap()]);
+    }
+
+    #[test]
     fn probes_are_written_as_in_compose_or_kubernetes() {
         let file = "
 services:
@@ -615,11 +646,28 @@ services:
             arguments,
             [
                 "exec:a b",
-                "/live,period=3s,port=80",
+                "/live,port=80,period=3s",
                 "tcp,port=80",
-                "exec: --check all,failures=2"
+                "exec:--check all,failures=2"
             ]
         );
+    }
+
+    #[test]
+    fn a_healthcheck_changes_or_disables_that_of_the_image() {
+        for (keys, probe) in [
+            ("disable: true", "none"),
+            ("test: [NONE]", "none"),
+            (
+                "start_period: 2s, start_interval: 1s",
+                "image,start-period=2000ms,start-interval=1000ms",
+            ),
+            ("test: /check.sh", "exec:/bin/sh -c /check.sh"),
+        ] {
+            let file =
+                format!("services: {{a: {{image: a, expose: [80], healthcheck: {{{keys}}}}}}}");
+            assert_eq!(parse(&file).unwrap()[0].probes[0].text, probe);
+        }
     }
 
     #[test]
@@ -652,7 +700,7 @@ services:
   db:
     image: db:${TAG:-16}
     container_name: shop-db
-    environment: ['A=$${B} $C ${D-}']
+    environment: ['A=$${B} $$C ${D-}']
     healthcheck:
       test: check || exit 1";
         let db = &parse(file).unwrap()[0];
@@ -661,13 +709,13 @@ services:
             ["db:16", "A=${B} $C ", "exec:/bin/sh -c 'check || exit 1'"]
         );
         let error = parse(&format!(
-            "{file}\n    build: .\n    user: ${{U:?no-user}}\n    volumes: [./a:/a]"
+            "{file}\n    devices: [/dev/dri]\n    user: ${{U:?no-user}}\n    volumes: [./a:/a]"
         ))
         .unwrap_err();
         for part in [
-            "line 9: unknown key build",
-            "line 10: a variable",
-            "line 11: only named",
+            "line 9: devices is not supported",
+            "line 10: set U in .env",
+            "line 11: a bind mount",
         ] {
             assert!(error.contains(part), "{error}");
         }
@@ -692,10 +740,10 @@ services:
         let services = parse(file).unwrap();
         assert_eq!(services[0].image, "a");
         assert_eq!(services[1].image, "b");
-        assert_eq!(services[1].environment, ["x-a=1", "EMPTY="]);
+        assert_eq!(services[1].environment, ["EMPTY=", "x-a=1"]);
         assert_eq!(services[1].arguments, ["first", "second"]);
         assert_eq!(
-            super::parse("shop.yml", file).unwrap().services[1].deploy,
+            super::parse("shop.yml", file, |_| None).unwrap().services[1].deploy,
             []
         );
     }
@@ -716,7 +764,7 @@ networks: {default: {name: lan}}
         let ComposeService {
             settings: db,
             deploy,
-        } = &super::parse("-", file).unwrap().services[0];
+        } = &super::parse("-", file, |_| None).unwrap().services[0];
         let options = "--name my--app-db -v my--app-own:/a -v outer:/b -v other:/c --network lan \
             --connect my--app-db:1 --connect mail:2 --project my-app --restart always";
         let options = Vec::from_iter(options.split(' '));
@@ -724,19 +772,34 @@ networks: {default: {name: lan}}
         assert_eq!(deploy[0].1, "my--app-all");
         let error = |keys: &str| parse(&format!("services: {{a: {{{keys}}}}}")).unwrap_err();
         assert!(error("networks: [lan]").contains("unknown network lan"));
-        assert!(error("volumes: [twenty-three-characters:/a]").contains("at most 27"));
+    }
+
+    #[test]
+    fn long_names_are_abbreviated_and_stay_distinct() {
+        let file = "services:
+  a: {image: a, volumes: [twenty-three-characters:/a, twenty-three-characters2:/b]}";
+        let volumes = &parse(file).unwrap()[0].volumes;
+        assert_ne!(volumes[0].0, volumes[1].0);
+        assert_eq!(volumes[0].0.len(), VOLUME_BYTES_MAX);
+    }
+
+    #[test]
+    fn a_variable_keeps_its_quotes() {
+        let file = r#"services: {a: {image: a, environment: ['A="b"']}}"#;
+        assert_eq!(parse(file).unwrap()[0].variables(), [r#"A="b""#]);
     }
 
     #[test]
     fn errors_name_their_line() {
         let error = |text: &str| parse(text).expect_err("it is wrong");
-        assert!(
-            error("services:\n  a:\n    sysctls: x").starts_with("line 3: unknown key sysctls")
-        );
+        assert!(error("services:\n  a:\n    colours: x").ends_with("line 3: unknown key colours"));
         assert!(error("services:\n\ta:").starts_with("line 2: tab"));
         assert!(error("hello").starts_with("line 1: a colon"));
         assert!(error("apps:\n  a:").starts_with("line 1: unknown top-level key"));
         assert!(error("services:\n  a:\n    ports: [80]").contains("image is missing"));
-        assert!(error("services:\n  a:\n    image: x\n    ports: [no]").contains("invalid --port"));
+        assert!(
+            error("services:\n  a:\n    image: x\n    ports: [no]")
+                .contains("line 4: invalid port")
+        );
     }
 }

@@ -8,14 +8,13 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
+use rayos_base::crc32::crc32;
 use rayos_base::failure::excerpt;
-use rayos_base::sorted::{SortedMap, SortedSet};
+use rayos_compose::model::DEFAULT_NETWORK;
 use rayos_workloads::state::PeerScope;
 
-/// The network of the services that name none.
-pub(super) const DEFAULT_NETWORK: &str = "default";
 /// The pool puts `fs.` or `ext4.` before the name of a volume.
-const VOLUME_BYTES_MAX: usize = rayos_volumes::limits::VOLUME_NAME_MAX - "ext4.".len();
+pub(super) const VOLUME_BYTES_MAX: usize = rayos_volumes::limits::VOLUME_NAME_MAX - "ext4.".len();
 
 /// A project's name. It is in lower case, because host names ignore case.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -40,6 +39,15 @@ impl ProjectName {
             parts.pop();
         }
         Self::parse(&parts.join("-"))
+    }
+
+    /// Like `qualify`, but abbreviates `short` if necessary.
+    pub(super) fn qualify_within(&self, short: &str, bytes_max: usize) -> Result<Name, String> {
+        let prefix_bytes = self.0.replace('-', "--").len() + 1;
+        let fitting = abbreviate(short, bytes_max.saturating_sub(prefix_bytes));
+        fitting.and_then(|it| self.qualify(&it)).ok_or_else(|| {
+            format!("invalid name \"{}\"; use letters, digits, - or _, or give the project a shorter name than {self}", excerpt(short))
+        })
     }
 
     /// Returns `PROJECT-NAME`, if that is a valid name.
@@ -71,81 +79,22 @@ impl fmt::Display for ProjectName {
     }
 }
 
-/// Who a volume or a network of a Compose file belongs to.
-pub(super) enum Ownership {
-    Project,
-    /// It has this name for everybody.
-    Shared(Name),
-}
-
-/// The names that a Compose file declares.
-pub(super) struct ProjectScope {
-    pub name: ProjectName,
-    /// In lower case.
-    pub services: SortedSet<String>,
-    pub volumes: SortedMap<String, Ownership>,
-    pub networks: SortedMap<String, Ownership>,
-}
-
-impl ProjectScope {
-    /// Returns the full name of a service, a pod or a placement group.
-    pub(super) fn qualify(&self, short: &str) -> Result<Name, String> {
-        self.qualify_within(short, NAME_BYTES_MAX)
+/// Returns a name of at most `bytes_max`. One that is longer, or has dots, becomes its start and a checksum.
+pub(super) fn abbreviate(text: &str, bytes_max: usize) -> Option<Name> {
+    if text.len() <= bytes_max && !text.contains('.') {
+        return name::parse(text);
     }
-
-    fn qualify_within(&self, short: &str, bytes_max: usize) -> Result<Name, String> {
-        match self.name.qualify(short) {
-            Some(name) if name.len() <= bytes_max => Ok(name),
-            _ => Err(format!(
-                "invalid name \"{}\"; together with the project's name {}, use at most {bytes_max} letters, digits, - or _",
-                excerpt(short),
-                self.name
-            )),
-        }
-    }
-
-    /// Gives the volume in `NAME:PATH` its full name.
-    pub(super) fn mount(&self, mount: &str) -> Result<String, String> {
-        let Some((short, path)) = mount.split_once(':') else {
-            return Ok(mount.into());
-        };
-        let name = match self.volumes.get(short) {
-            Some(Ownership::Shared(name)) if self.name.owns(name) => {
-                let separator = if path.contains(':') { ',' } else { ':' };
-                return Ok(format!("{name}:{path}{separator}external"));
-            }
-            Some(Ownership::Shared(name)) => name.clone(),
-            Some(Ownership::Project) | None => self.qualify_within(short, VOLUME_BYTES_MAX)?,
-        };
-        Ok(format!("{name}:{path}"))
-    }
-
-    /// Gives the host in `HOST:PORT` its full name, if it is a service of the project.
-    pub(super) fn destination(&self, destination: &str) -> Result<String, String> {
-        match destination.split_once(':') {
-            Some((host, port)) if self.services.contains(&host.to_ascii_lowercase()) => {
-                Ok(format!("{}:{port}", self.qualify(host)?))
-            }
-            _ => Ok(destination.into()),
-        }
-    }
-
-    pub(super) fn network(&self, name: &str) -> Result<&Ownership, String> {
-        match self.networks.get(name) {
-            Some(ownership) => Ok(ownership),
-            None if name == DEFAULT_NETWORK => Ok(&Ownership::Project),
-            None => Err(format!(
-                "unknown network {}; declare it under the top-level key networks",
-                excerpt(name)
-            )),
-        }
-    }
+    // Host names ignore case.
+    let suffix = format!("-{:06x}", crc32(text.to_ascii_lowercase().as_bytes()) >> 8);
+    let end = text.floor_char_boundary(bytes_max.checked_sub(suffix.len())?);
+    name::parse(&(text[..end].replace('.', "-") + &suffix))
 }
 
 impl ContainerSettings {
     /// Returns the full name that a service called `short` would have in this container's project.
     pub(super) fn name_in_project(&self, short: &str) -> Option<Name> {
-        self.project.as_ref()?.qualify(short)
+        let project = self.project.as_ref()?;
+        project.qualify_within(short, NAME_BYTES_MAX).ok()
     }
 
     /// A probe or an `exec` has no scope: it is nobody's peer, and connects as its parent.

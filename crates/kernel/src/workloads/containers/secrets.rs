@@ -16,8 +16,9 @@ use crate::workloads::name::{self, Name};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
+use core::fmt;
 use rayos_base::metric::Usage;
 use rayos_base::report::Report;
 use rayos_base::sorted::SortedMap;
@@ -32,6 +33,7 @@ limits! {
 
 /// Maximum size of a secret. It is large enough for a 4096-bit RSA key in PEM format.
 pub const SECRET_BYTES_MAX: usize = 4096;
+const FILE_NAME_BYTES_MAX: usize = 255;
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
@@ -58,6 +60,37 @@ impl Resource for Secret {
     }
 }
 
+/// A secret, and the name of its file in `/run/secrets`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SecretMount {
+    pub name: Name,
+    pub file: String,
+}
+
+impl SecretMount {
+    /// Parses `NAME[:FILE]`.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let (name, file) = text.split_once(':').unwrap_or((text, text));
+        let is_file_name = !matches!(file, "" | "." | "..") && !file.contains(['/', '\0']);
+        if !is_file_name || file.len() > FILE_NAME_BYTES_MAX {
+            return None;
+        }
+        Some(Self {
+            name: name::parse(name)?,
+            file: file.into(),
+        })
+    }
+}
+
+impl fmt::Display for SecretMount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.file == self.name.as_str() {
+            return f.write_str(&self.file);
+        }
+        write!(f, "{}:{}", self.name, self.file)
+    }
+}
+
 pub(crate) fn value(config: &Configuration, name: &str) -> Result<Vec<u8>, ProgramError> {
     match config.get::<Secret>(name) {
         Some(secret) => Ok(secret.value.0),
@@ -68,10 +101,10 @@ pub(crate) fn value(config: &Configuration, name: &str) -> Result<Vec<u8>, Progr
 /// Copies the named secrets into the program's private in-memory files.
 pub(super) fn inject(
     config: &Configuration,
-    names: &[Name],
+    mounts: &[SecretMount],
     wasi: &mut WasiContext,
 ) -> Result<(), ProgramError> {
-    if names.is_empty() {
+    if mounts.is_empty() {
         return Ok(());
     }
     let now = wasi.wall_time_ns();
@@ -82,10 +115,10 @@ pub(super) fn inject(
     let empty = || InodeContent::Directory(BTreeMap::new());
     let run = create(InodeId::ROOT, "run", empty())?;
     let folder = create(run, "secrets", empty())?;
-    for name in names {
+    for SecretMount { name, file } in mounts {
         let value = value(config, name)?;
-        create(folder, name, InodeContent::File(value.clone()))?;
-        wasi.secrets.push((name.to_string(), value));
+        create(folder, file, InodeContent::File(value.clone()))?;
+        wasi.secrets.push((file.clone(), value));
     }
     Ok(())
 }
@@ -117,7 +150,7 @@ fn users(config: &Configuration) -> SortedMap<String, Vec<(&'static str, Name)>>
     for (kind, user) in containers.chain(all_services(config).map(|it| ("service", it))) {
         for secret in &user.secrets {
             users
-                .entry(secret.as_str().into())
+                .entry(secret.name.as_str().into())
                 .or_default()
                 .push((kind, user.name.clone()));
         }
@@ -171,7 +204,7 @@ fn create(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRes
     })
 }
 
-async fn store(
+pub(crate) async fn store(
     cx: &mut TaskContext,
     change: &ConfigChange,
     name: &str,

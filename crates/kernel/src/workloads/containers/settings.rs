@@ -5,6 +5,7 @@ use super::images::stem;
 use super::network::AllowedDestination;
 use super::probe::{ProbeAction, ProbeKind, ProbeSettings, exec_text};
 use super::project::ProjectName;
+use super::secrets::SecretMount;
 use crate::workloads::name::{self, Name};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -84,8 +85,14 @@ const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     };
     "--volume NAME:PATH[:ro]" "mount a volume, which is created if necessary",
         "a name and its mount point, such as data:/data" => it.add_volume(word)?;
-    "--secret NAME" "let the program read a secret",
-        NAME => it.secrets.push(name::parse(word).filter(|name| !it.secrets.contains(name))?);
+    "--secret NAME[:FILE]" "let the program read a secret",
+        "the name of a secret, and optionally that of its file in /run/secrets" => {
+        let mount = SecretMount::parse(word)?;
+        if it.secrets.iter().any(|other| other.file == mount.file) {
+            return None;
+        }
+        it.secrets.push(mount);
+    };
     "--depends-on SERVICE[:completed]" "start when that service is ready, or has exited with 0",
         "SERVICE or SERVICE:completed, at most 32 times" => it.add_dependency(word)?;
     "--pod POD" "join a pod",
@@ -305,7 +312,7 @@ pub struct ContainerSettings {
     pub unimported_volumes: Vec<Name>,
     /// Whether the volumes follow a service from node to node.
     pub has_distributed_volumes: bool,
-    pub secrets: Vec<Name>,
+    pub secrets: Vec<SecretMount>,
     /// The container's probes, at most one of each kind.
     pub probes: Vec<ProbeSettings>,
     pub arguments: Vec<String>,
@@ -759,8 +766,8 @@ impl ContainerSettings {
         for bucket in &self.buckets {
             add("--bucket", bucket.clone());
         }
-        for name in &self.secrets {
-            add("--secret", name.to_string());
+        for mount in &self.secrets {
+            add("--secret", mount.to_string());
         }
         for Dependency { service, condition } in &self.dependencies {
             match condition {

@@ -55,8 +55,8 @@ impl Containers {
                     let secret = settings
                         .secrets
                         .iter()
-                        .find(|it| !config.contains::<Secret>(it));
-                    secret.map(|it| ("secret", it.as_str()))
+                        .find(|it| !config.contains::<Secret>(&it.name));
+                    secret.map(|it| ("secret", it.name.as_str()))
                 };
             if let Some((kind, name)) = missing {
                 container.exit_reason = Text::format(format_args!("waiting for the {kind} {name}"));

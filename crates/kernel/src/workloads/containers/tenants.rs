@@ -72,8 +72,8 @@ impl Container {
                 self.check_policy(cx, verb, Object::new(ObjectClass::File, &folder))?;
             }
         }
-        for name in &settings.secrets {
-            self.check_policy(cx, Verb::Read, Object::new(ObjectClass::Key, name))?;
+        for secret in &settings.secrets {
+            self.check_policy(cx, Verb::Read, Object::new(ObjectClass::Key, &secret.name))?;
         }
         Ok(())
     }

@@ -9,9 +9,8 @@ use super::images::nodes_with_image;
 use super::subsystem::ROUND;
 use super::{Lookup, Scheduler};
 use crate::cluster::Cluster;
-use crate::storage::commands::files;
 use crate::subsystem::*;
-use crate::workloads::containers::compose::{self, ComposeService};
+use crate::workloads::containers::compose::{self, ComposeProject, ComposeService};
 use crate::workloads::containers::service::{ServiceResource, ServiceSpec, settings_of};
 use crate::workloads::containers::{
     ContainerState, Containers, ProjectName, PulledImages, RestartPolicy, confirm, image_task,
@@ -38,19 +37,20 @@ const SHARED_VOLUMES_MAX: usize = SERVICE_OPTIONS_BYTES_MAX / "--volume".len();
 
 const FILE: Argument = required("FILE", ArgumentKind::File);
 const DETACH: Argument = flag("--detach");
+const PROFILES: Argument = optional("PROFILES", ArgumentKind::Text).named("--profile");
 
 pub(super) const COMMANDS: CommandTable = &[
     extend_command(
         "containers",
         actions! {
-            "apply" [FILE, DETACH] "run the services of a Compose file on this node, and remove those that it no longer has",
+            "apply" [FILE, DETACH, PROFILES] "run the services of a Compose file on this node, and remove those that it no longer has",
                 ADMINISTER_FROM_FILE, mutating(|call, cx, _| apply(call, cx, Binding::Node));
         },
     ),
     extend_command(
         "schedule",
         actions! {
-            "apply" [FILE, DETACH] "run the services of a Compose file in the cluster, and remove those that it no longer has",
+            "apply" [FILE, DETACH, PROFILES] "run the services of a Compose file in the cluster, and remove those that it no longer has",
                 ADMINISTER_FROM_FILE, mutating(|call, cx, _| apply(call, cx, Binding::Cluster));
         },
     ),
@@ -59,14 +59,14 @@ pub(super) const COMMANDS: CommandTable = &[
 fn apply(call: &Call, cx: &KernelContext, binding: Binding) -> CommandResult {
     let path = String::from(call.text(FILE).unwrap_or_default());
     let is_detached = call.has(DETACH);
+    let profiles = call.text(PROFILES).map(String::from);
     let subject = call.subject;
     let change = ConfigChange::by_caller(call, cx);
     image_task(async move |mut cx| {
         let with_path = |why: &str| format!("{path}: {why}");
-        let bytes = files::read_file(&mut cx, &path, compose::FILE_BYTES_MAX).await?;
-        let text = String::from_utf8(bytes).map_err(|_| with_path("not a text file"))?;
+        let project = compose::read(&mut cx, &path, profiles.as_deref()).await?;
         let mut update =
-            ProjectUpdate::parse(&path, &text, binding, change).map_err(|why| with_path(&why))?;
+            ProjectUpdate::new(project, binding, change).map_err(|why| with_path(&why))?;
         let failures = update.perform(&mut cx, subject, is_detached).await?;
         if update.binding == Binding::Node {
             confirm(&mut cx, &update.change, "").await?;
@@ -85,6 +85,7 @@ struct ProjectUpdate {
     change: ConfigChange,
     /// Dependencies come first.
     services: Vec<ServiceSpec>,
+    secrets: SortedMap<String, Vec<u8>>,
 }
 
 /// What the file has done to one service.
@@ -98,13 +99,11 @@ struct ServiceEdit {
 }
 
 impl ProjectUpdate {
-    fn parse(
-        path: &str,
-        text: &str,
+    fn new(
+        mut project: ComposeProject,
         mut binding: Binding,
         change: ConfigChange,
     ) -> Result<Self, String> {
-        let mut project = compose::parse(path, text)?;
         if project.services.iter().any(|it| !it.deploy.is_empty()) {
             binding = Binding::Cluster;
         }
@@ -122,10 +121,11 @@ impl ProjectUpdate {
             binding,
             change,
             services,
+            secrets: project.secrets,
         })
     }
 
-    /// Returns why services have not come up. After an error, nothing has changed, or the rest goes on unwatched.
+    /// Returns why services have not come up. After an error, no service has changed, or the rest goes on unwatched.
     async fn perform(
         &mut self,
         cx: &mut TaskContext,
@@ -139,6 +139,9 @@ impl ProjectUpdate {
         let mut programs = Vec::new();
         for spec in &mut self.services {
             programs.push(prepare(cx, subject, &self.change, spec, &pulled).await?);
+        }
+        for (name, value) in core::mem::take(&mut self.secrets) {
+            secrets::store(cx, &self.change, &name, value).await?;
         }
         let ended = cx.with(|kernel, _| ended_containers(kernel));
         let mut edits = Vec::new();
@@ -199,7 +202,9 @@ impl ProjectUpdate {
 
     fn check(&self, config: &Configuration) -> Result<(), Failure> {
         for secret in self.services.iter().flat_map(|it| &it.settings.secrets) {
-            secrets::value(config, secret)?;
+            if !self.secrets.contains_key(secret.name.as_str()) {
+                secrets::value(config, &secret.name)?;
+            }
         }
         let (other, advice) = match self.binding {
             Binding::Cluster => (

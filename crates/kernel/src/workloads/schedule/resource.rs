@@ -40,6 +40,8 @@ pub(super) const CONTROLLER: Controller = Controller {
 /// The encoded services may use at most 1/1024 of the heap. The share is small because a node keeps several plans, and
 /// each plan holds three versions of every service.
 const SERVICES_HEAP_DIVISOR: usize = 1024;
+/// A plan must also fit into one value of the store.
+const SERVICES_BYTES_MAX: usize = rayos_redis::STORE_STRING_BYTES_MAX / 4;
 
 #[derive(PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
@@ -193,7 +195,7 @@ fn check_replicas(spec: &ServiceSpec, others: &[ServiceSpec]) -> Result<(), Stri
 }
 
 pub(super) fn options_bytes_max(cx: &KernelContext) -> usize {
-    cx.memory().heap_bytes as usize / SERVICES_HEAP_DIVISOR
+    SERVICES_BYTES_MAX.min(cx.memory().heap_bytes as usize / SERVICES_HEAP_DIVISOR)
 }
 
 fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {

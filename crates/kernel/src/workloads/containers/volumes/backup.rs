@@ -76,7 +76,7 @@ impl ProjectParts {
                     .push(config.key(ImageResource::KIND, &service.image));
                 let image = config.get::<ImageResource>(&service.image);
                 let pull_secret = image.and_then(|it| it.secret);
-                let secrets = service.secrets.iter().map(|it| it.as_str());
+                let secrets = service.secrets.iter().map(|it| it.name.as_str());
                 for secret in secrets.chain(pull_secret.as_deref()) {
                     parts.shared.push(config.key(Secret::KIND, secret));
                 }

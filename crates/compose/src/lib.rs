@@ -1,0 +1,43 @@
+//! The Compose specification: from files to a typed project.
+//!
+//! [`load`] asks its caller for the files that it needs, and continues after an error, so that all are found at once.
+//! [`check_support`] adds errors for what RayOS cannot honour.
+//!
+//! # Example
+//!
+//! ```
+//! use rayos_compose::{ComposeInput, NeededFiles, load};
+//!
+//! let mut input = ComposeInput::new("services: {db: {image: 'db:$TAG'}}", Some("shop".into()));
+//! let NeededFiles(paths) = load(&input).unwrap_err();
+//! assert_eq!(paths, [".env"]);
+//!
+//! input.files.insert(".env".into(), Some(b"TAG=16".into()));
+//! let (project, errors) = load(&input).unwrap();
+//! assert!(errors.is_empty());
+//! assert_eq!(project.services[0].image.as_ref().unwrap().value, "db:16");
+//! ```
+#![cfg_attr(target_os = "none", no_std)]
+#![forbid(unsafe_code)]
+#![warn(unreachable_pub)]
+
+extern crate alloc;
+
+mod dotenv;
+mod errors;
+mod interpolate;
+pub mod model;
+mod mounts;
+mod ports;
+mod project;
+mod reader;
+mod scalars;
+mod service;
+mod support;
+#[cfg(test)]
+mod tests;
+
+pub use errors::ComposeErrors;
+pub use project::load;
+pub use reader::{ComposeInput, NeededFiles};
+pub use support::check_support;

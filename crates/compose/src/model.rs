@@ -1,0 +1,189 @@
+//! A project after interpolation, with every short syntax expanded.
+//!
+//! Fields have the names of their keys. Relative paths start at the directory of the Compose file.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::net::IpAddr;
+use core::ops::RangeInclusive;
+use core::time::Duration;
+
+/// The network of the services that name none.
+pub const DEFAULT_NETWORK: &str = "default";
+
+/// A value and its line in the Compose file. One from another file has the line that names that file.
+#[derive(Clone, Debug, Default)]
+pub struct Located<T> {
+    pub line: usize,
+    pub value: T,
+}
+
+pub type ByName<T> = BTreeMap<String, Located<T>>;
+
+#[derive(Debug, Default)]
+pub struct Project {
+    pub name: Option<Located<String>>,
+    /// Those of the active profiles, in the order of the file.
+    pub services: Vec<Service>,
+    pub volumes: ByName<Declaration>,
+    pub networks: ByName<Declaration>,
+    pub secrets: ByName<Declaration>,
+    pub configs: ByName<Declaration>,
+    /// Variables without a value or a default, which were taken as empty.
+    pub unset_variables: BTreeSet<String>,
+}
+
+/// The keys that have no field, by their path, such as `deploy.replicas`, with their scalars.
+pub type OtherKeys = ByName<Vec<String>>;
+
+/// A top-level volume, network, secret or config.
+#[derive(Debug, Default)]
+pub struct Declaration {
+    /// Its name outside of the project, if it has `name` or is external.
+    pub name: Option<String>,
+    pub is_external: bool,
+    pub is_internal: bool,
+    pub file: Option<String>,
+    /// From `content`, `environment` or, if a service uses it, `file`.
+    pub content: Option<Vec<u8>>,
+    pub other: OtherKeys,
+}
+
+#[derive(Debug, Default)]
+pub struct Service {
+    pub name: String,
+    pub line: usize,
+    pub image: Option<Located<String>>,
+    /// The line of the key `build`.
+    pub build: Option<usize>,
+    pub profiles: Vec<Located<String>>,
+    pub command: Option<Located<Vec<String>>>,
+    pub entrypoint: Option<Located<Vec<String>>>,
+    /// Includes the variables of `env_file`.
+    pub environment: ByName<String>,
+    pub user: Option<Located<String>>,
+    pub working_dir: Option<Located<String>>,
+    pub container_name: Option<Located<String>>,
+    pub hostname: Option<Located<String>>,
+    pub restart: Option<Located<String>>,
+    pub stop_signal: Option<Located<String>>,
+    pub stop_grace_period: Option<Located<Duration>>,
+    pub healthcheck: Option<Located<Healthcheck>>,
+    pub depends_on: ByName<DependsOn>,
+    pub ports: Vec<Located<Port>>,
+    pub expose: Vec<Located<Port>>,
+    pub network_mode: Option<Located<String>>,
+    pub networks: ByName<NetworkAttachment>,
+    /// The addresses of each host.
+    pub extra_hosts: ByName<Vec<String>>,
+    pub volumes: Vec<Located<Mount>>,
+    /// `PATH[:OPTIONS]`
+    pub tmpfs: Vec<Located<String>>,
+    pub secrets: Vec<Located<FileMount>>,
+    pub configs: Vec<Located<FileMount>>,
+    /// In bytes. Like `cpus`, it may come from `deploy.resources.limits`.
+    pub mem_limit: Option<Located<u64>>,
+    pub cpus: Option<Located<f64>>,
+    pub shm_size: Option<Located<u64>>,
+    pub ulimits: ByName<Ulimit>,
+    pub sysctls: ByName<String>,
+    pub cap_add: Vec<Located<String>>,
+    pub cap_drop: Vec<Located<String>>,
+    pub group_add: Vec<Located<String>>,
+    pub security_opt: Vec<Located<String>>,
+    pub read_only: Option<Located<bool>>,
+    pub other: OtherKeys,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Port {
+    pub host_ip: Option<IpAddr>,
+    /// Any one of these.
+    pub published: Option<RangeInclusive<u16>>,
+    pub target: u16,
+    pub is_udp: bool,
+}
+
+#[derive(PartialEq, Eq, Debug)]
+pub struct Mount {
+    pub source: MountSource,
+    pub target: String,
+    pub is_read_only: bool,
+}
+
+impl Mount {
+    /// Whether it gives the container the time zone of its host.
+    pub fn is_time_zone(&self) -> bool {
+        let is_same_path = matches!(&self.source, MountSource::Bind(path) if *path == self.target);
+        is_same_path && matches!(&*self.target, "/etc/localtime" | "/etc/timezone")
+    }
+}
+
+#[derive(PartialEq, Eq, Debug)]
+pub enum MountSource {
+    Volume(String),
+    Anonymous,
+    Bind(String),
+    Tmpfs {
+        size: Option<u64>,
+        mode: Option<u32>,
+    },
+}
+
+/// A service's use of a secret or a config.
+#[derive(PartialEq, Eq, Debug)]
+pub struct FileMount {
+    pub source: String,
+    /// An absolute path.
+    pub target: String,
+}
+
+#[derive(PartialEq, Eq, Debug, Default)]
+pub struct NetworkAttachment {
+    pub aliases: Vec<String>,
+    pub addresses: Vec<IpAddr>,
+}
+
+#[derive(PartialEq, Eq, Debug, Default)]
+pub struct DependsOn {
+    pub condition: StartCondition,
+    pub is_optional: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum StartCondition {
+    #[default]
+    Started,
+    Healthy,
+    Completed,
+}
+
+/// What is `None` comes from the image.
+#[derive(PartialEq, Eq, Debug, Default)]
+pub struct Healthcheck {
+    pub is_disabled: bool,
+    pub test: Option<HealthTest>,
+    pub interval: Option<Duration>,
+    pub timeout: Option<Duration>,
+    pub start_period: Option<Duration>,
+    pub start_interval: Option<Duration>,
+    pub retries: Option<u32>,
+}
+
+#[derive(PartialEq, Eq, Debug)]
+pub enum HealthTest {
+    /// A string, which Docker passes to the shell.
+    Text(String),
+    /// What follows `CMD`.
+    Command(Vec<String>),
+    /// What follows `CMD-SHELL`.
+    Shell(Vec<String>),
+}
+
+/// -1 means unlimited.
+#[derive(PartialEq, Eq, Debug)]
+pub struct Ulimit {
+    pub soft: i64,
+    pub hard: i64,
+}

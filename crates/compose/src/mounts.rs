@@ -1,0 +1,140 @@
+//! A service's `volumes`, `secrets` and `configs`.
+
+use crate::model::{FileMount, Located, Mount, MountSource, OtherKeys, Service};
+use crate::reader::{Reader, is_mapping};
+use crate::scalars::{self, join_path};
+use alloc::format;
+use alloc::vec::Vec;
+use rayos_yaml::YamlNode;
+
+/// The defaults, and the options for SELinux and macOS.
+const NEUTRAL_OPTIONS: [&str; 8] = [
+    "",
+    "rw",
+    "rprivate",
+    "z",
+    "Z",
+    "cached",
+    "delegated",
+    "consistent",
+];
+
+impl Reader<'_> {
+    pub(crate) fn read_mounts(&mut self, node: &YamlNode, service: &mut Service) {
+        for item in self.items(node) {
+            let mount = if is_mapping(item) {
+                self.long_mount(item, &mut service.other)
+            } else {
+                self.short_mount(item, &mut service.other)
+            };
+            let Some(mount) = mount else { continue };
+            service.volumes.retain(|it| it.value.target != mount.target);
+            service.volumes.push(self.at(item.line, mount));
+        }
+    }
+
+    fn short_mount(&mut self, node: &YamlNode, other: &mut OtherKeys) -> Option<Mount> {
+        let text = self.text(node)?;
+        let (source, rest) = match text.split_once(':') {
+            None => (MountSource::Anonymous, &*text),
+            Some(("", _) | (_, "")) => {
+                self.fail(
+                    node.line,
+                    "invalid mount; expected SOURCE:TARGET, such as data:/data",
+                );
+                return None;
+            }
+            Some((path, rest)) if path.starts_with(['.', '/', '~']) => {
+                (MountSource::Bind(self.resolve(path)), rest)
+            }
+            Some((name, rest)) => (MountSource::Volume(name.into()), rest),
+        };
+        let (target, options) = rest.split_once(':').unwrap_or((rest, ""));
+        let mut options = options.split(',');
+        let is_read_only = options.clone().any(|it| it == "ro");
+        if let Some(option) = options.find(|it| *it != "ro" && !NEUTRAL_OPTIONS.contains(it)) {
+            other.insert(format!("volumes.{option}"), self.at(node.line, Vec::new()));
+        }
+        Some(Mount {
+            source,
+            target: join_path("", target),
+            is_read_only,
+        })
+    }
+
+    fn long_mount(&mut self, node: &YamlNode, other: &mut OtherKeys) -> Option<Mount> {
+        let mut source = None;
+        let mut is_read_only = false;
+        let mut size = None;
+        let mut mode = None;
+        for entry in self.fields(node) {
+            let value = &entry.node;
+            match &*entry.key {
+                "type" | "target" | "consistency" => {}
+                "source" => source = self.string(value),
+                "read_only" => is_read_only = self.flag(value),
+                "tmpfs" => {
+                    self.allow_keys(value, &["size", "mode"]);
+                    size = value
+                        .get("size")
+                        .and_then(|it| self.parse(it, scalars::size));
+                    mode = value
+                        .get("mode")
+                        .and_then(|it| self.parse(it, scalars::file_mode));
+                }
+                _ => self.keep("volumes.", entry, other),
+            }
+        }
+        let kind = self.required(node, "type")?;
+        let source = match (&*self.text(kind)?, source) {
+            ("volume", Some(name)) => MountSource::Volume(name.value),
+            ("volume", None) => MountSource::Anonymous,
+            ("bind", Some(path)) => MountSource::Bind(self.resolve(&path.value)),
+            ("tmpfs", None) => MountSource::Tmpfs { size, mode },
+            _ => {
+                self.fail(
+                    kind.line,
+                    "expected the type volume, bind with a source, or tmpfs without one",
+                );
+                return None;
+            }
+        };
+        let target = self.required(node, "target")?;
+        let target = join_path("", &self.text(target)?);
+        Some(Mount {
+            source,
+            target,
+            is_read_only,
+        })
+    }
+
+    /// Reads `secrets` or `configs`, whose relative targets are in `directory`.
+    pub(crate) fn read_file_mounts(
+        &mut self,
+        node: &YamlNode,
+        directory: &str,
+        mounts: &mut Vec<Located<FileMount>>,
+    ) {
+        for item in self.items(node) {
+            let Some(mount) = self.file_mount(item, directory) else {
+                continue;
+            };
+            mounts.retain(|it| it.value.target != mount.target);
+            mounts.push(self.at(item.line, mount));
+        }
+    }
+
+    fn file_mount(&mut self, node: &YamlNode, directory: &str) -> Option<FileMount> {
+        let mut source = node;
+        if is_mapping(node) {
+            // Docker ignores the owner and mode of a file, too.
+            self.allow_keys(node, &["source", "target", "uid", "gid", "mode"]);
+            source = self.required(node, "source")?;
+        }
+        let target = self.text(node.get("target").unwrap_or(source))?;
+        Some(FileMount {
+            source: self.text(source)?,
+            target: join_path(directory, &target),
+        })
+    }
+}

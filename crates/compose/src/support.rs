@@ -1,0 +1,235 @@
+//! What RayOS cannot honour, and what to do instead.
+
+use crate::errors::ComposeErrors;
+use crate::model::{Located, MountSource, OtherKeys, Project, Service};
+use alloc::string::String;
+
+/// Keys that describe a service, or concern only Docker's own tools.
+const DESCRIPTIVE_KEYS: &[&str] = &[
+    "annotations",
+    "attach",
+    "deploy.labels",
+    "develop",
+    "init",
+    "label_file",
+    "labels",
+    "logging",
+    "pull_policy",
+    "stdin_open",
+    "tty",
+    "volumes.bind.create_host_path",
+    "volumes.bind.selinux",
+];
+
+/// Keys with a value that asks for what RayOS does anyway.
+const DEFAULTS: &[(&str, &str)] = &[
+    ("deploy.mode", "replicated"),
+    ("platform", "linux/amd64"),
+    ("platform", "linux/x86_64"),
+    ("platform", "wasi/wasm"),
+    ("privileged", "false"),
+];
+
+const OWN_KERNEL: &str = "remove it, because each container has its own kernel";
+const NO_ALIAS: &str = "use the name of the service";
+
+/// Keys of the specification, with the remedy.
+const UNSUPPORTED_KEYS: &[(&[&str], &str)] = &[
+    (
+        &["devices", "device_cgroup_rules", "gpus"],
+        "remove it, because a container gets no device of the node",
+    ),
+    (&["privileged"], "name the capabilities in cap_add"),
+    (
+        &[
+            "cgroup",
+            "cgroup_parent",
+            "ipc",
+            "isolation",
+            "pid",
+            "runtime",
+            "userns_mode",
+            "uts",
+        ],
+        OWN_KERNEL,
+    ),
+    (&["platform"], "use an image for linux/amd64"),
+    (
+        &["dns", "dns_opt", "dns_search", "domainname"],
+        "remove it, because the node resolves names",
+    ),
+    (&["links", "external_links"], NO_ALIAS),
+    (&["volumes_from"], "name the volumes"),
+    (&["scale", "deploy.mode"], "use deploy.replicas"),
+    (&["deploy.restart_policy"], "use restart"),
+    (
+        &[
+            "deploy.placement.constraints",
+            "deploy.placement.preferences",
+        ],
+        "use deploy.node",
+    ),
+    (
+        &["post_start", "pre_stop"],
+        "move the command into the entry point",
+    ),
+    (
+        &[
+            "blkio_config",
+            "cpu_count",
+            "cpu_percent",
+            "cpu_period",
+            "cpu_quota",
+            "cpu_shares",
+            "cpuset",
+            "deploy.resources",
+            "mem_reservation",
+            "mem_swappiness",
+            "memswap_limit",
+            "oom_kill_disable",
+            "oom_score_adj",
+            "pids_limit",
+            "storage_opt",
+        ],
+        "use mem_limit, cpus or disk_limit",
+    ),
+    (
+        &[
+            "deploy.endpoint_mode",
+            "deploy.rollback_config",
+            "deploy.update_config",
+            "mac_address",
+            "use_api_socket",
+            "volumes",
+        ],
+        "remove it",
+    ),
+];
+
+/// Adds an error for all that cannot be honoured. Of a service's `other` keys, only those unknown here remain.
+pub fn check_support(project: &mut Project, errors: &mut ComposeErrors) {
+    for service in &mut project.services {
+        if let (Some(line), None) = (service.build, &service.image) {
+            refuse(
+                errors,
+                line,
+                "build",
+                "push the image to a registry, and name it in image",
+            );
+        }
+        check_network(service, errors);
+        check_mounts(service, errors);
+        check_process(service, errors);
+        check_other_keys(&mut service.other, errors);
+    }
+    let sections = [
+        &project.volumes,
+        &project.networks,
+        &project.secrets,
+        &project.configs,
+    ];
+    for (_, declaration) in sections.into_iter().flatten() {
+        for (path, Located { line, value }) in &declaration.value.other {
+            let key = path.split('.').next().unwrap_or_default();
+            match (key, value.first().map(String::as_str)) {
+                ("labels" | "attachable", _)
+                | ("driver", Some("local" | "bridge" | "overlay"))
+                | ("enable_ipv6", Some("false")) => {}
+                _ => refuse(errors, *line, key, "remove it"),
+            }
+        }
+    }
+}
+
+fn refuse(errors: &mut ComposeErrors, line: usize, what: &str, remedy: &str) {
+    errors.add(line, format_args!("{what} is not supported; {remedy}"));
+}
+
+fn check_network(service: &Service, errors: &mut ComposeErrors) {
+    if let Some(mode) = &service.network_mode
+        && mode.value != "bridge"
+    {
+        refuse(
+            errors,
+            mode.line,
+            "network_mode",
+            "publish ports, or put the services into one pod",
+        );
+    }
+    for Located { line, value: port } in service.ports.iter().chain(&service.expose) {
+        if port.is_udp {
+            refuse(errors, *line, "UDP", "remove the port");
+        }
+        if port.host_ip.is_some_and(|it| !it.is_unspecified()) {
+            refuse(
+                errors,
+                *line,
+                "a port on one address",
+                "use expose, or remove the address to publish it to everybody",
+            );
+        }
+    }
+    for Located { line, value } in service.networks.values() {
+        if value.aliases.iter().any(|it| *it != service.name) {
+            refuse(errors, *line, "a network alias", NO_ALIAS);
+        }
+        if !value.addresses.is_empty() {
+            refuse(errors, *line, "a fixed address", NO_ALIAS);
+        }
+    }
+}
+
+fn check_mounts(service: &Service, errors: &mut ComposeErrors) {
+    for Located { line, value: mount } in &service.volumes {
+        let (what, remedy) = match &mount.source {
+            MountSource::Bind(path) if path.ends_with("docker.sock") => (
+                "the Docker socket",
+                "remove the mount, or the service if it manages containers",
+            ),
+            MountSource::Bind(_) if mount.is_time_zone() => continue,
+            MountSource::Bind(_) => ("a bind mount", "use a named volume, as in data:/data"),
+            MountSource::Anonymous => ("an anonymous volume", "name it, as in data:/data"),
+            MountSource::Tmpfs { .. } | MountSource::Volume(_) => continue,
+        };
+        refuse(errors, *line, what, remedy);
+    }
+    for config in &service.configs {
+        refuse(errors, config.line, "a config", "use a secret");
+    }
+}
+
+fn check_process(service: &Service, errors: &mut ComposeErrors) {
+    for Located { line, value } in &service.security_opt {
+        match value.split_once([':', '=']).unwrap_or((value, "true")) {
+            ("no-new-privileges", "true" | "false")
+            | ("apparmor" | "seccomp", "unconfined")
+            | ("label", "disable") => {}
+            _ => refuse(errors, *line, value, OWN_KERNEL),
+        }
+    }
+    for Located { line, value } in service.extra_hosts.values() {
+        if value.iter().any(|it| it == "host-gateway") {
+            refuse(errors, *line, "host-gateway", "write an IP address");
+        }
+    }
+}
+
+fn check_other_keys(other: &mut OtherKeys, errors: &mut ComposeErrors) {
+    other.retain(|path, Located { line, value }| {
+        let is_within = |key: &&str| {
+            path.strip_prefix(key)
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+        };
+        let is_default = matches!(&value[..], [only] if DEFAULTS.contains(&(path, only)));
+        if is_default || DESCRIPTIVE_KEYS.iter().any(is_within) {
+            return false;
+        }
+        let unsupported = UNSUPPORTED_KEYS
+            .iter()
+            .find(|(keys, _)| keys.iter().any(is_within));
+        if let Some((_, remedy)) = unsupported {
+            refuse(errors, *line, path, remedy);
+        }
+        unsupported.is_none()
+    });
+}
