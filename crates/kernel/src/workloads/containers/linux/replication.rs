@@ -53,11 +53,11 @@ pub(crate) fn reconcile(cx: &mut KernelContext, has_linux_service: bool) {
         return;
     }
     replicator.due = now + ROUND_INTERVAL;
+    let has_failed = replicator.warning.is_some();
     // Until the pool is mounted, every layer seems to be missing.
     if !is_storage_ready(cx) {
         return;
     }
-    let has_failed = replicator.warning.is_some();
     if has_failed
         || has_linux_service
         || !layers::volume_names(cx).is_empty()
