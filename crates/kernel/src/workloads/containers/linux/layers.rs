@@ -29,7 +29,7 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const MISMATCH: &str = "it does not match the size and the SHA-256 digest in the manifest";
 
 #[derive(Default)]
-pub struct LayerStore {
+pub(crate) struct LayerStore {
     /// The layers of the program files that have been read. A WebAssembly program has none.
     pub(super) of_program: BTreeMap<Digest, Vec<Blob>>,
     /// Volumes that are in use, although no image may have them yet.
@@ -47,7 +47,7 @@ impl LayerStore {
 }
 
 /// Holds a name until it is dropped, which also happens if its task is cancelled.
-pub type NameGuard = Rc<()>;
+pub(crate) type NameGuard = Rc<()>;
 
 #[derive(Default)]
 struct HeldNames(BTreeMap<String, Weak<()>>);
@@ -255,7 +255,7 @@ pub(super) async fn read_programs(cx: &mut TaskContext) {
 }
 
 /// Deletes abandoned partial layers, and the layers that no image on this node has had for `retention`.
-pub async fn collect(cx: &mut TaskContext, retention: Duration) {
+pub(crate) async fn collect(cx: &mut TaskContext, retention: Duration) {
     if cx.with(|cx, _| volume_names(cx).is_empty()) {
         return;
     }

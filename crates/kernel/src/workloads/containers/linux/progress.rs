@@ -9,7 +9,7 @@ use core::cell::Cell;
 use core::fmt;
 use rayos_base::report::ByteCount;
 
-pub struct ImageProgress {
+pub(crate) struct ImageProgress {
     activity: String,
     done_bytes: Cell<u64>,
     total_bytes: u64,

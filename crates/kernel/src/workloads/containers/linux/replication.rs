@@ -29,7 +29,7 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETENTION: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
-pub struct LayerReplicator {
+pub(crate) struct LayerReplicator {
     round: Option<Receiver<Result<(), Failure>>>,
     due: Instant,
     /// Why the last round has left an image incomplete.
