@@ -77,7 +77,7 @@ impl Reader<'_> {
 
     fn read_name(&mut self, input: &ComposeInput<'_>, root: &YamlNode) -> Option<Located<String>> {
         let variable = self.interpolator.variables.get(NAME_VARIABLE);
-        if let Some(name) = variable.filter(|it| !it.is_empty()) {
+        if let Some(name) = variable.filter(|it| !it.is_empty() && !input.shares_directory) {
             return Some(self.at(1, name.clone()));
         }
         let own = root.get("name").and_then(|it| self.string(it));

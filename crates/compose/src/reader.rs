@@ -24,6 +24,8 @@ pub struct ComposeInput<'a> {
     pub profiles: Option<&'a str>,
     /// The answers to [`NeededFiles`]; `None` for a file that does not exist.
     pub files: BTreeMap<String, Option<Vec<u8>>>,
+    /// Whether other projects may have the same `.env`, which then cannot name this one.
+    pub shares_directory: bool,
 }
 
 impl<'a> ComposeInput<'a> {
@@ -33,6 +35,7 @@ impl<'a> ComposeInput<'a> {
             default_name,
             profiles: None,
             files: BTreeMap::new(),
+            shares_directory: false,
         }
     }
 }

@@ -136,7 +136,10 @@ pub fn parse(
 }
 
 fn input_of<'a>(path: &str, text: &'a str) -> ComposeInput<'a> {
-    ComposeInput::new(text, ProjectName::from_path(path).map(|it| it.to_string()))
+    let mut input = ComposeInput::new(text, ProjectName::from_path(path).map(|it| it.to_string()));
+    let file = path.rsplit('/').next().unwrap_or(path).to_ascii_lowercase();
+    input.shares_directory = !file.starts_with("compose.") && !file.starts_with("docker-compose.");
+    input
 }
 
 fn translate(
@@ -781,6 +784,16 @@ networks: {default: {name: lan}}
         let volumes = &parse(file).unwrap()[0].volumes;
         assert_ne!(volumes[0].0, volumes[1].0);
         assert_eq!(volumes[0].0.len(), VOLUME_BYTES_MAX);
+    }
+
+    #[test]
+    fn a_shared_env_file_does_not_make_two_projects_one() {
+        for (path, name) in [("apps/compose.yml", "shop"), ("apps/blog.yml", "apps-blog")] {
+            let project = super::parse(path, "services: {a: {image: a}}", |_| {
+                Some(b"COMPOSE_PROJECT_NAME=shop".into())
+            });
+            assert_eq!(project.unwrap().name.to_string(), name);
+        }
     }
 
     #[test]
