@@ -166,6 +166,27 @@ fn users(config: &Configuration) -> SortedMap<String, Vec<(&'static str, Name)>>
     users
 }
 
+/// Checks that a project's secret does not replace one that only others use.
+pub(crate) fn check_replaces(
+    config: &Configuration,
+    names: &[&str],
+    members: &[String],
+) -> Result<(), Failure> {
+    let users = users(config);
+    let is_member = |(kind, user): &(&str, Name)| {
+        *kind != "image" && members.iter().any(|it| it == user.as_str())
+    };
+    for name in names {
+        if let Some(users) = users.get(*name)
+            && let Some((kind, user)) = users.first()
+            && !users.iter().any(is_member)
+        {
+            return Err(format!("the secret {name} is used by the {kind} {user}; rename it in the file, or make it external").into());
+        }
+    }
+    Ok(())
+}
+
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let users = users(cx.config.current());
     let mut table = report.table("secrets", columns![secret encrypted used_by]);

@@ -216,7 +216,13 @@ impl ProjectUpdate {
         if !self.members(config, other).is_empty() {
             return Err(format!("project {} {advice}", self.project).into());
         }
-        Ok(())
+        let mut replaced = Vec::new();
+        for (name, value) in self.secrets.iter() {
+            if secrets::value(config, name).is_ok_and(|old| old != *value) {
+                replaced.push(name.as_str());
+            }
+        }
+        secrets::check_replaces(config, &replaced, &self.members(config, self.binding))
     }
 
     fn members(&self, config: &Configuration, binding: Binding) -> Vec<String> {

@@ -418,6 +418,19 @@ fn a_project_that_moved_to_the_cluster_does_not_delete_its_old_local_volume() {
 }
 
 #[test]
+fn a_file_does_not_overwrite_a_secret_that_only_others_use() {
+    const FILE: &str =
+        "services: {a: {image: sleep.wasm, secrets: [key]}}\nsecrets: {key: {file: shop.yml}}";
+    let mut site = Site::new(1);
+    site.world.put_file(0, "key", b"sesame").unwrap();
+    site.world
+        .exec_ok(0, "containers secrets create shop-key key");
+    site.world
+        .exec_ok(0, "containers create sleep.wasm -m 128K --secret shop-key");
+    assert_contains(&site.apply("containers", FILE), "shop-key is used by");
+}
+
+#[test]
 fn a_volume_that_is_added_later_starts_distributed_storage() {
     let mut site = Site::new(1);
     site.apply(
