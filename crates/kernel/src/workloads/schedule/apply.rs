@@ -6,6 +6,7 @@
 use super::changes::{ServiceChange, commit, prepare, revise, store};
 use super::commands::replica_state;
 use super::images::nodes_with_image;
+use super::resource::SERVICES_BYTES_MAX;
 use super::subsystem::ROUND;
 use super::{Lookup, Scheduler};
 use crate::cluster::Cluster;
@@ -108,7 +109,7 @@ impl ProjectUpdate {
             binding = Binding::Cluster;
         }
         if binding == Binding::Cluster {
-            share_volumes_in_pods(&mut project.services);
+            share_volumes_in_pods(&mut project.services)?;
         }
         let mut services = Vec::new();
         for ComposeService { settings, deploy } in project.services {
@@ -342,7 +343,7 @@ impl ProjectUpdate {
 }
 
 /// Gives each service the volumes of its pod. A bound one finds them when it starts.
-fn share_volumes_in_pods(services: &mut [ComposeService]) {
+fn share_volumes_in_pods(services: &mut [ComposeService]) -> Result<(), String> {
     let mut by_pod = SortedMap::<String, Vec<_>>::new();
     for ComposeService { settings, .. } in services.iter() {
         let Some(pod) = &settings.pod else { continue };
@@ -353,11 +354,21 @@ fn share_volumes_in_pods(services: &mut [ComposeService]) {
             }
         }
     }
+    // The copies multiply the file, so count them before they are made.
+    let mut copied_bytes = 0;
     for ComposeService { settings, .. } in services {
         if let Some(pod) = &settings.pod {
-            settings.volumes.clone_from(&by_pod[pod.as_str()]);
+            let shared = &by_pod[pod.as_str()];
+            for (name, path) in shared {
+                copied_bytes += "--volume".len() + name.len() + path.len();
+            }
+            if copied_bytes > SERVICES_BYTES_MAX {
+                return Err(format!("pod {pod} shares too many volumes; split it"));
+            }
+            settings.volumes.clone_from(shared);
         }
     }
+    Ok(())
 }
 
 const fn outcome(change: ServiceChange) -> &'static str {

@@ -41,7 +41,7 @@ pub(super) const CONTROLLER: Controller = Controller {
 /// each plan holds three versions of every service.
 const SERVICES_HEAP_DIVISOR: usize = 1024;
 /// A plan must also fit into one value of the store.
-const SERVICES_BYTES_MAX: usize = rayos_redis::STORE_STRING_BYTES_MAX / 4;
+pub(super) const SERVICES_BYTES_MAX: usize = rayos_redis::STORE_STRING_BYTES_MAX / 4;
 
 #[derive(PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]

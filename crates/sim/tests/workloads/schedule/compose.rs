@@ -431,6 +431,14 @@ fn a_file_does_not_overwrite_a_secret_that_only_others_use() {
 }
 
 #[test]
+fn a_pod_does_not_multiply_its_volumes_without_bound() {
+    let path = "a".repeat(8000);
+    let mut file = format!("services:\n a: {{image: a, pod: p, volumes: ['v:/{path}']}}");
+    file.extend((0..40).map(|it| format!("\n a{it}: {{image: a, pod: p}}")));
+    assert_contains(&Site::new(1).apply("schedule", &file), "too many volumes");
+}
+
+#[test]
 fn a_volume_that_is_added_later_starts_distributed_storage() {
     let mut site = Site::new(1);
     site.apply(
