@@ -117,6 +117,22 @@ pub fn check_support(project: &mut Project, errors: &mut ComposeErrors) {
                 "push the image to a registry, and name it in image",
             );
         }
+        let is_internal = |name: &String| {
+            project
+                .networks
+                .get(name)
+                .is_some_and(|it| it.value.is_internal)
+        };
+        let is_isolated = !service.networks.is_empty() && service.networks.keys().all(is_internal);
+        // Docker does not publish such a port, so the author may rely on it being closed.
+        if is_isolated && let Some(port) = service.ports.first() {
+            refuse(
+                errors,
+                port.line,
+                "publishing from an internal network",
+                "use expose, or join another network",
+            );
+        }
         check_network(service, errors);
         check_mounts(service, errors);
         check_process(service, errors);

@@ -188,6 +188,12 @@ fn no_file_outside_the_directory_is_read() {
 }
 
 #[test]
+fn an_internal_network_publishes_no_port() {
+    let text = "services: {a: {image: a, ports: [80]}}\nnetworks: {default: {internal: true}}";
+    assert!(errors(text, &[]).contains("internal network"));
+}
+
+#[test]
 fn expansion_is_bounded() {
     let doubling = format!("A=a\n{}", "A=$A$A\n".repeat(64));
     assert!(errors("", &[(".env", &doubling)]).contains("expands to more"));
