@@ -1,6 +1,7 @@
 //! Tables of options such as `--weight 2`, and their parser.
 
 use crate::failure::{Failure, excerpt};
+use crate::limits::REPORT_ERROR_MAX;
 
 /// An option of a command or a resource, and its setter.
 pub struct OptionSpec<T> {
@@ -57,10 +58,14 @@ pub fn parse_options<T>(
         let (name, attached) = split_option(word);
         let Some(choice) = choices.clone().find(|choice| choice.name == name) else {
             let names: alloc::vec::Vec<_> = choices.map(OptionSpec::long_name).collect();
+            let mut list = names.join(", ");
+            // A longer list would be cut off.
+            if list.len() > REPORT_ERROR_MAX * 3 / 4 {
+                list = "in the command's help".into();
+            }
             return Err(Failure::malformed(format_args!(
-                "unexpected \"{}\"; options are {}",
+                "unexpected \"{}\"; options are {list}",
                 excerpt(word),
-                names.join(", ")
             )));
         };
         let value = match choice.expected {

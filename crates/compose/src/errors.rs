@@ -38,9 +38,20 @@ impl ComposeErrors {
         self.by_line.is_empty()
     }
 
+    /// An error that several lines have is named once.
     pub fn messages(&self) -> Vec<String> {
-        let all = self.by_line.iter();
-        let mut messages = Vec::from_iter(all.map(|(line, text)| format!("line {line}: {text}")));
+        let mut groups = Vec::<(&str, Vec<String>)>::new();
+        for (line, text) in &self.by_line {
+            match groups.iter_mut().find(|(known, _)| known == text) {
+                Some((_, lines)) => lines.push(line.to_string()),
+                None => groups.push((text, [line.to_string()].into())),
+            }
+        }
+        let mut messages = Vec::new();
+        for (text, lines) in groups {
+            let noun = if lines.len() == 1 { "line" } else { "lines" };
+            messages.push(format!("{noun} {}: {text}", lines.join(", ")));
+        }
         if self.is_truncated {
             messages.push("further errors are not shown".into());
         }

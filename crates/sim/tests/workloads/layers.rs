@@ -325,11 +325,11 @@ fn apply_ends_when_a_second_node_has_the_layers() {
     let (world, hub) = &mut boot(2);
     hub.push("1", &[&large_layer()]);
     assert_contains(&hub.pull(world, "1"), "stored");
-    let file = b"services:\n  a:\n    image: app:1\n";
+    // No replica can start in the simulator.
+    let file = b"services: {a: {image: 'app:1', deploy: {replicas: 0}}}";
     world.put_file(0, "shop.yml", file).unwrap();
-    // No replica can start here, but an unchanged service is not awaited.
-    world.exec_ok(0, "schedule apply shop.yml --detach");
-    assert_contains(&hub.exec(world, "schedule apply shop.yml"), "unchanged");
+    assert!(volumes(world, 1).is_empty());
+    assert_contains(&hub.exec(world, "schedule apply shop.yml"), "shop-a");
     assert!(volumes(world, 1).iter().any(|it| it.starts_with("layer.")));
 }
 

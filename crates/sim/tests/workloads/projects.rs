@@ -139,5 +139,8 @@ secrets: {key: {file: ./key.txt}}";
         "shop/compose.yml",
         &format!("services:\n a:\n  ports:{ports}"),
     );
-    node.expect(apply, "line 23: invalid port");
+    node.expect(apply, "22, 23: invalid port");
+    let keys = String::from_iter((0..40).map(|it| format!("\n  key{it}: 1")));
+    node.put_file("shop/compose.yml", &format!("services:\n a:{keys}"));
+    node.expect(apply, " more");
 }

@@ -82,7 +82,7 @@ pub(crate) async fn read(
             "warning: these variables are empty, because .env does not set them: {names}"
         ));
     }
-    translate(project, errors).map_err(|errors| report(cx, path, &errors.messages()))
+    translate(project, errors).map_err(|errors| report(path, &errors.messages()))
 }
 
 async fn read_beside(
@@ -103,17 +103,20 @@ async fn read_beside(
     files::read_file(cx, &path, bytes_max).await.map(Some)
 }
 
-/// Returns the errors as one failure. Prints them if they do not all fit into it.
-fn report(cx: &mut TaskContext, path: &str, messages: &[String]) -> Failure {
-    let text = format!("{path}: {}", messages.join("; "));
-    if text.len() <= REPORT_ERROR_MAX {
-        return text.into();
+/// Returns as many errors as fit into one failure, and counts the rest.
+fn report(path: &str, messages: &[String]) -> Failure {
+    let mut text = format!("{path}: {}", messages.join("; "));
+    for shown in (1..messages.len()).rev() {
+        if text.len() <= REPORT_ERROR_MAX {
+            break;
+        }
+        let hidden = messages.len() - shown;
+        text = format!(
+            "{path}: {}; and {hidden} more",
+            messages[..shown].join("; ")
+        );
     }
-    for message in messages {
-        cx.print_line(format_args!("{message}"));
-    }
-    let first = messages.first().map_or("", String::as_str);
-    format!("{path}: {} errors; the first is in {first}", messages.len()).into()
+    text.into()
 }
 
 /// Like `read`, for files that are in memory.

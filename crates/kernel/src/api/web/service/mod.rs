@@ -299,7 +299,9 @@ impl Api {
             ApiAccess::Write
         };
         let caller = self.check_credentials(now, request, access)?;
-        if request.head.query.is_some() && !request.head.path.starts_with(route::COMMANDS_PATH) {
+        let takes_query =
+            request.head.path.starts_with(route::COMMANDS_PATH) || is_archive(request);
+        if request.head.query.is_some() && !takes_query {
             let message = "only commands below /api/v1/ take a query";
             return Err(reject(StatusCode::BAD_REQUEST, message));
         }
@@ -483,7 +485,7 @@ impl Api {
             ),
         };
         // An archive goes to the pool while it arrives, so the node's memory does not limit it.
-        let is_archive = upload == UploadKind::Image && request.head.query == Some("format=tar");
+        let is_archive = is_archive(request);
         if length > bytes_max && !is_archive {
             return Err(reject(StatusCode::CONTENT_TOO_LARGE, too_long));
         }
@@ -545,6 +547,10 @@ impl Api {
             worker.attach_file(content_type, bytes);
         }
     }
+}
+
+fn is_archive(request: &HttpRequest<'_>) -> bool {
+    request.head.path.starts_with("/images/") && request.head.query == Some("format=tar")
 }
 
 impl HttpService for Api {
