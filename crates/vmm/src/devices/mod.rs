@@ -19,6 +19,7 @@ use self::gpu::GuestGpu;
 use self::network_card::NetworkCard;
 use self::virtio::GuestTransport;
 use super::mmio::read_little_endian;
+use alloc::boxed::Box;
 use rayos_platform::memory::guest::GuestMemory;
 use serde::{Deserialize, Serialize};
 
@@ -93,7 +94,8 @@ impl VmDeviceKind {
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct VmDevices {
-    pub transports: [GuestTransport; DEVICE_COUNT],
+    /// On the heap, because a machine is moved through the stack several times.
+    pub transports: Box<[GuestTransport; DEVICE_COUNT]>,
     pub card: NetworkCard,
     #[serde(skip)]
     pub disk_configs: [[u32; 15]; DISKS.len()],
@@ -112,10 +114,10 @@ pub struct VmDevices {
 impl VmDevices {
     pub fn new(present: &[VmDeviceKind], display: Option<(u16, u16)>) -> Self {
         Self {
-            transports: VmDeviceKind::ALL.map(|kind| {
+            transports: Box::new(VmDeviceKind::ALL.map(|kind| {
                 let (number, features) = kind.id_and_features();
                 GuestTransport::new(if present.contains(&kind) { number } else { 0 }, features)
-            }),
+            })),
             gpu: GuestGpu::new(display.unwrap_or_default()),
             ..Self::default()
         }
@@ -124,7 +126,7 @@ impl VmDevices {
     /// Returns whether these saved devices can replace the VM's current devices, `own`. They must match `own` and be
     /// within their limits.
     pub fn can_replace(&self, own: &Self) -> bool {
-        let mut pairs = self.transports.iter().zip(&own.transports);
+        let mut pairs = self.transports.iter().zip(own.transports.iter());
         pairs.all(|(one, other)| one.device_id == other.device_id) && self.gpu.can_replace(&own.gpu)
     }
 

@@ -186,7 +186,7 @@ pub(super) async fn pull_by_name(
         .ok_or(Containers::NO_IMAGE)?;
     let name = images::canonical_name(&reference.name)?;
     let registry = cx.with(|kernel, _| RegistryClient::new(kernel, subject, None))?;
-    registry.pull(cx, change, name, &reference).await
+    Box::pin(registry.pull(cx, change, name, &reference)).await
 }
 
 impl RegistryClient {

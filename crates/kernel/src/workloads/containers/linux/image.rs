@@ -315,7 +315,7 @@ impl LinuxImage {
         download_layers(cx, &name, self, user).await?;
         // A node that cannot run the image can still pull it for the others.
         if cx.with(|cx, _| cx.machine.check_virtualization()).is_ok() {
-            self.unpack(cx, &name, user).await?;
+            Box::pin(self.unpack(cx, &name, user)).await?;
         }
         let secret = match &self.secret {
             Some(RegistrySecret::Token(name) | RegistrySecret::Login(name)) => Some(name.clone()),

@@ -146,17 +146,14 @@ impl Init {
         memory_bytes: usize,
         volumes: Vec<String>,
     ) -> Result<(), Failure> {
-        let runtime = image::runtime(cx).await?;
-        self.sandbox
-            .boot(
-                cx,
-                SandboxOptions {
-                    runtime,
-                    memory_bytes,
-                    volumes,
-                },
-            )
-            .await?;
+        // Each caller's stack frame would hold copies of these large futures.
+        let runtime = Box::pin(image::runtime(cx)).await?;
+        let options = SandboxOptions {
+            runtime,
+            memory_bytes,
+            volumes,
+        };
+        Box::pin(self.sandbox.boot(cx, options)).await?;
         let stream = self.wait(cx, || Ok(self.sandbox.vsock.accept())).await?;
         match self.wait(cx, || Ok(receive(&stream)?)).await? {
             GuestRequest::Ready { version: VERSION } => Ok(()),
