@@ -69,7 +69,8 @@ pub fn run(stream: &NodeStream, spec: ContainerSpec) -> Result<u8> {
     sys::unshare(UnshareFlags::NEWPID)?;
     let process = ContainerProcess::spawn(&spec, &user, &cgroup, &spec.arguments, streams)?;
     let pidfd = process.pidfd.try_clone()?;
-    let volume_count = spec.volumes.len();
+    let mut writable_disks = Vec::from_iter(1..=spec.volumes.len());
+    writable_disks.retain(|index| !spec.read_only_disks.contains(index));
     CONTAINER.get_or_init(|| StartedContainer {
         spec,
         user,
@@ -79,7 +80,7 @@ pub fn run(stream: &NodeStream, spec: ContainerSpec) -> Result<u8> {
     });
     // Linux ends all other processes of the namespace with the first one.
     let code = process.wait(stream);
-    (1..=volume_count).try_for_each(disk::close)?;
+    writable_disks.into_iter().try_for_each(disk::close)?;
     network::drain();
     // The machine ends before its next report.
     if has_run_out_of_memory() {
