@@ -7,7 +7,6 @@ use alloc::rc::Rc;
 use alloc::string::{String, ToString};
 use core::cell::Cell;
 use core::fmt;
-use rayos_base::report::ByteCount;
 
 pub(crate) struct ImageProgress {
     activity: String,
@@ -43,8 +42,8 @@ impl ImageProgress {
 
 impl fmt::Display for ImageProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let done = ByteCount(self.done_bytes.get());
-        let total = ByteCount(self.total_bytes);
-        write!(f, "{}: {done} of {total}", self.activity)
+        let done = self.done_bytes.get() >> 20;
+        let total = self.total_bytes.div_ceil(1 << 20);
+        write!(f, "{}: {done} of {total} MiB", self.activity)
     }
 }
