@@ -37,9 +37,11 @@ fn the_tour_and_the_examples_that_need_hardware_work() {
     let commands = ["dhcp", "display", "mem", "profile"].map(|it| catalog::find(it).unwrap());
     let tour = Vec::from_iter((1..=10).map(|stop| format!("tour {stop}")));
     let examples = commands.iter().flat_map(|it| it.examples).copied();
-    let output = exec(&Vec::from_iter(
-        tour.iter().map(String::as_str).chain(examples),
-    ));
+    let mut lines = Vec::from_iter(tour.iter().map(String::as_str).chain(examples));
+    // A profile has samples only if a core is busy for longer than their interval.
+    let stop = lines.iter().position(|it| *it == "profile stop").unwrap();
+    lines.insert(stop, "mem bench --size 32");
+    let output = exec(&lines);
     assert_exit_code(&output, 0);
     assert!(!output.stdout.contains("error:"), "{}", output.stdout);
 }
