@@ -69,7 +69,7 @@ pub struct ObjectNodeState {
     pub is_leader: bool,
     /// The heap that optional work may use.
     pub spare_bytes: usize,
-    /// Whoever sets this must notify the tasks when it has progress.
+    /// The caller must notify the tasks whenever a batch becomes ready.
     pub offload: Option<Offload>,
     /// The leader moves object records to pages while they take more of the store than this.
     pub memtable_bytes_max: usize,

@@ -407,7 +407,7 @@ fn a_volume_survives_a_power_cut_and_its_errors_end_the_container() -> Result<()
 
 #[test]
 #[ignore = "it exhausts a container's memory"]
-fn a_container_is_ready_when_it_listens_and_status_shows_its_troubles() -> Result<()> {
+fn a_container_is_ready_when_it_listens_and_status_shows_its_failures() -> Result<()> {
     const PORT_PROBE: &str = "containers health | where probe=port";
     let mut site = RegistrySite::boot(1, 512)?;
     let script = "httpd -p 127.0.0.1:81; until [ -e /tmp/go ]; do sleep 1; done; exec serve";

@@ -15,7 +15,7 @@ use rayos_objects::node::ObjectNode;
 use rayos_objects::volume::SNAPSHOT_VOLUMES_MAX;
 use rayos_volumes::{VolumeError, is_valid_name};
 
-/// Begins the names of the snapshots of schedules.
+/// The name prefix of scheduled snapshots.
 pub(super) const SCHEDULE_PREFIX: &str = "auto:";
 
 pub(super) fn project_of(target: &str) -> Option<&str> {

@@ -35,7 +35,7 @@ mknod /dev/volume b $(tr : ' ' < /sys/block/vdb/dev)
 dd if=/dev/zero of=/dev/volume bs=4096 seek=9999 count=1 conv=notrunc,fsync 2>&1 | grep 'Input/output error'
 "#;
 
-/// It takes longer to stop than the default allows.
+/// A script that takes longer to exit than the default stop timeout.
 const PROGRAM: &str = "trap \"sleep 12; exit 9\" HUP; sleep 9999 & wait";
 
 #[test]
