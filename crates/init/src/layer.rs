@@ -45,6 +45,7 @@ struct EndDetector<R> {
 }
 
 pub fn unpack(stream: &File, layer_sizes: &[u64]) -> Result<()> {
+    crate::hotplug::plug(disk::ROOT)?;
     disk::format(disk::ROOT)?;
     rootfs::change_root()?;
     fs::remove_dir("/lost+found")?;

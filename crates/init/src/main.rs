@@ -6,6 +6,7 @@
 mod cgroup;
 mod container;
 mod disk;
+mod hotplug;
 mod intercept;
 mod layer;
 mod network;
@@ -22,8 +23,8 @@ use std::io::{self, Read};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
-use rayos_oci::{Event, GuestRequest, HostRequest, OPEN_FILES_MAX, VERSION};
+use anyhow::{Context, Result, bail};
+use rayos_oci::{Event, GuestRequest, HostRequest, INIT_FAILED, OPEN_FILES_MAX, VERSION};
 use rustix::mount::{MountFlags, mount};
 use rustix::net::{SocketFlags, accept_with};
 use rustix::process::{Resource, Rlimit, setrlimit};
@@ -36,21 +37,57 @@ use stream::NodeStream;
 const POWER_BUTTON_GRACE_MAX: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-fn main() -> Result<()> {
-    boot()?;
-    let listener = sys::listen_vsock().context("cannot listen on vsock")?;
-    NodeStream::open(&GuestRequest::Ready { version: VERSION })?;
-    spawn(watch_power_button);
-    serve(
-        || {
-            Ok(NodeStream(
-                accept_with(&listener, SocketFlags::CLOEXEC)?.into(),
-            ))
-        },
-        |stream| answer(&stream).or_else(|error| stream.fail(&error)),
-    )
+fn main() {
+    if let Err(error) = run() {
+        give_up(&error);
+    }
 }
 
+fn give_up(error: &anyhow::Error) -> ! {
+    eprintln!("{INIT_FAILED}{error:#}");
+    // Linux panics as soon as its init exits.
+    let _ = rustix::termios::tcdrain(io::stderr());
+    std::process::exit(1)
+}
+
+fn run() -> Result<()> {
+    boot()?;
+    let listener = sys::listen_vsock().context("cannot listen on vsock")?;
+    let accept = || -> io::Result<NodeStream> {
+        let socket = accept_with(&listener, SocketFlags::CLOEXEC)?;
+        Ok(NodeStream(socket.into()))
+    };
+    spawn(watch_power_button);
+    NodeStream::open(&GuestRequest::Ready { version: VERSION })?;
+    // The template is frozen here. All that follows runs in each of its clones.
+    let first = accept().context("cannot accept on vsock")?;
+    if let Err(error) = resume(&first) {
+        // While the stream is open, the node waits for the reason.
+        give_up(&error);
+    }
+    drop(first);
+    serve(accept, |stream| {
+        answer(&stream).or_else(|error| stream.fail(&error))
+    })
+}
+
+fn resume(stream: &NodeStream) -> Result<()> {
+    let HostRequest::Resume { seed, time_ns } = stream.receive()? else {
+        bail!("the first request is not Resume");
+    };
+    sys::reseed(seed).context("cannot reseed /dev/urandom")?;
+    if let Some(time_ns) = time_ns {
+        set_time(time_ns)?;
+    }
+    stream.send(&Event::Started)
+}
+
+fn set_time(time_ns: u64) -> Result<()> {
+    let time = Duration::from_nanos(time_ns).try_into()?;
+    clock_settime(ClockId::Realtime, time).context("cannot set the clock")
+}
+
+/// Runs once, in the template. Whatever is the same for all containers belongs here.
 fn boot() -> Result<()> {
     for (kind, path) in [("devtmpfs", "/dev"), ("proc", "/proc"), ("sysfs", "/sys")] {
         fs::create_dir_all(path)?;
@@ -60,6 +97,7 @@ fn boot() -> Result<()> {
         finit_module(File::open(format!("/modules/{name}.ko"))?, c"", 0)
             .with_context(|| format!("cannot load {name}"))?;
     }
+    fs::remove_dir_all("/modules").context("cannot remove /modules")?;
     // Linux derives its defaults from the size of memory, and images expect those of a large host.
     set_limit(Resource::Nofile, OPEN_FILES_MAX)?;
     set_limit(Resource::Nproc, libc::RLIM_INFINITY)?;
@@ -82,10 +120,8 @@ fn answer(stream: &NodeStream) -> Result<()> {
             stream.send(&Event::Exited(0))
         }
         HostRequest::Watch => watch::report(stream),
-        HostRequest::SetTime(ns) => Ok(clock_settime(
-            ClockId::Realtime,
-            Duration::from_nanos(ns).try_into()?,
-        )?),
+        HostRequest::SetTime(time_ns) => set_time(time_ns),
+        HostRequest::Resume { .. } => bail!("the machine has resumed already"),
     }
 }
 

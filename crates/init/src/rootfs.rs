@@ -51,6 +51,9 @@ pub fn change_root() -> Result<()> {
 
 /// Moves the calling thread into the container's mount namespace.
 pub fn enter(spec: &ContainerSpec) -> Result<()> {
+    for slot in 0..=spec.volumes.len() {
+        crate::hotplug::plug(slot)?;
+    }
     let mut volumes = Vec::from_iter(
         spec.volumes
             .iter()
@@ -65,10 +68,6 @@ pub fn enter(spec: &ContainerSpec) -> Result<()> {
         })
     };
     for_each_volume(|_, index| disk::format_if_blank(index))?;
-    // These files take memory, and are no longer needed.
-    for path in ["/modules", "/lib", "/lib64", "/sbin"] {
-        remove(Path::new(path))?;
-    }
     change_root()?;
     for_each_volume(prepare_volume)?;
     mount_system(spec.options.shm_bytes).context("cannot mount /dev, /proc and /sys")?;

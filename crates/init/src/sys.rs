@@ -68,6 +68,27 @@ pub fn connect_vsock() -> io::Result<OwnedFd> {
     vsock(libc::connect, libc::VMADDR_CID_HOST)
 }
 
+/// Makes all further random numbers depend on `seed`.
+pub fn reseed(seed: [u8; 32]) -> io::Result<()> {
+    // From linux/random.h.
+    const RNDADDENTROPY: libc::Ioctl = 0x4008_5203;
+    const RNDRESEEDCRNG: libc::Ioctl = 0x5207;
+    let bytes = seed.len() as c_int;
+    let bits = 8 * bytes;
+    let pool_info = [&bits.to_ne_bytes()[..], &bytes.to_ne_bytes(), &seed].concat();
+    let device = std::fs::File::open("/dev/urandom")?;
+    // SAFETY: the first call only reads `pool_info`, which states its own size. The second accesses no memory.
+    unsafe {
+        check(libc::ioctl(
+            device.as_raw_fd(),
+            RNDADDENTROPY,
+            pool_info.as_ptr(),
+        ))?;
+        check(libc::ioctl(device.as_raw_fd(), RNDRESEEDCRNG, 0_usize))?;
+    }
+    Ok(())
+}
+
 /// Gives the calling thread its own root directory, and the namespaces in `flags`.
 pub fn unshare(flags: UnshareFlags) -> io::Result<()> {
     // SAFETY: the threads keep sharing their file descriptors.

@@ -12,7 +12,7 @@ use rayos_oci::{Event, REPORT_INTERVAL_SECONDS_MAX, listening_address};
 use crate::container;
 use crate::stream::NodeStream;
 
-const INTERVAL_MIN: Duration = Duration::from_millis(200);
+const INTERVAL_MIN: Duration = Duration::from_millis(50);
 const INTERVAL_MAX: Duration = Duration::from_secs(REPORT_INTERVAL_SECONDS_MAX);
 /// The interval is this part of the container's age, so that it adds little to a start and an idle machine sleeps.
 const AGE_DIVISOR: u32 = 16;

@@ -45,12 +45,14 @@ pub const PORT: u32 = 1;
 pub const MESSAGE_BYTES_MAX: usize = 8 << 10;
 /// The longest time between two answers to `Watch`.
 pub const REPORT_INTERVAL_SECONDS_MAX: u64 = 5;
+/// Begins the console line with which the init gives up.
+pub const INIT_FAILED: &str = "the init failed: ";
 /// A runtime file has this signature, the kernel's length as a little-endian `u32`, the kernel, and the initramfs.
 pub const RUNTIME_SIGNATURE: &[u8; 8] = b"RAYLINUX";
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GuestRequest {
-    /// The init is listening. This is not answered.
+    /// The init is listening, and its machine can be cloned. This is not answered.
     Ready { version: u32 },
     /// After `Started`, the stream carries a TCP connection.
     Connect(SocketAddr),
@@ -77,6 +79,12 @@ pub enum HostRequest {
     FitVolumes(Vec<VolumeSpace>),
     /// Answered by `Listening` again and again, and by `OutOfMemory`.
     Watch,
+    /// The first request to a clone, and only the first: its own entropy, and the time as in `SetTime`. Answered by
+    /// `Started`.
+    Resume {
+        seed: [u8; 32],
+        time_ns: Option<u64>,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -117,6 +117,11 @@ fn dsdt(devices: &[VmDeviceKind]) -> Vec<u8> {
 
     let off = Package::new(alloc::vec![&SLEEP_TYPE_S5, &0u8, &0u8, &0u8]);
     let mut code = device("COM1", &hardware_id, 0, &ports, serial::INTERRUPT_PIN);
+    // The slots come first, so that Linux gives each platform device the number of its slot.
+    for slot in 0..devices::slot_count(devices) {
+        let pin = devices::FIRST_PIN + devices.len() + slot % devices::SLOT_PINS;
+        code.extend(virtio_device(devices::DEVICE_COUNT + slot, pin));
+    }
     code.extend(
         devices
             .iter()

@@ -1,13 +1,13 @@
 //! The guest's I/O APIC, which routes device interrupts to vectors.
 
 use super::apic::ApicMessage;
-use super::devices::{DEVICE_COUNT, FIRST_PIN};
+use super::devices::{DEVICE_COUNT, FIRST_PIN, SLOT_PINS};
 use serde::{Deserialize, Serialize};
 
 /// The standard base address.
 pub(crate) const MMIO_ADDRESS: u64 = 0xfec0_0000;
 pub(crate) const MMIO_BYTES: u64 = 0x1000;
-const PINS_MAX: usize = FIRST_PIN + DEVICE_COUNT;
+const PINS_MAX: usize = FIRST_PIN + DEVICE_COUNT + SLOT_PINS;
 
 const SELECT: u64 = 0;
 const WINDOW: u64 = 0x10;
@@ -23,10 +23,10 @@ pub struct IoApic {
 
 impl IoApic {
     /// Linux reads each pin several times at boot, so it is told only of those that the machine's devices need.
-    pub const fn new(device_count: usize) -> Self {
+    pub const fn new(device_pins: usize) -> Self {
         Self {
             selected: 0,
-            last_pin: (FIRST_PIN + device_count - 1) as u8,
+            last_pin: (FIRST_PIN + device_pins - 1) as u8,
             pins: [MASKED; PINS_MAX],
         }
     }

@@ -106,13 +106,11 @@ impl VmBoard {
         let mut apics: Vec<_> = processors.iter().map(|_| Apic::default()).collect();
         apics[0].activity = VcpuActivity::Runs;
         let hz = processors[0].inner.time().hz;
-        let present = devices.transports.iter().filter(|it| it.device_id != 0);
-        let device_count = present.count();
         Self {
             memory,
             chipset: VmChipset {
                 apics,
-                io_apic: IoApic::new(device_count),
+                io_apic: IoApic::new(devices.pin_count()),
                 serial: GuestUart::default(),
                 pit: GuestPit::default(),
                 fw_cfg: GuestFwCfg::default(),
@@ -179,7 +177,21 @@ impl VmBoard {
             }
             pin += 1;
         }
+        while let Some(signal) = self.take_slot_interrupt(pin) {
+            let wakes_vcpu = self.send_interrupt(from, signal);
+            needs_core |= wakes_vcpu;
+        }
         needs_core
+    }
+
+    fn take_slot_interrupt(&mut self, first_pin: usize) -> Option<ApicMessage> {
+        let VmChipset {
+            devices, io_apic, ..
+        } = &mut self.chipset;
+        devices.slots.iter_mut().find_map(|(slot, disk)| {
+            let signal = io_apic.message_for(first_pin + slot % devices::SLOT_PINS)?;
+            disk.transport.take_interrupt().then_some(signal)
+        })
     }
 
     /// Serialises the state for `VmParts::restore`. All vCPUs must be stopped.

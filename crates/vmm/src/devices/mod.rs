@@ -20,6 +20,7 @@ use self::network_card::NetworkCard;
 use self::virtio::GuestTransport;
 use super::mmio::read_little_endian;
 use alloc::boxed::Box;
+use rayos_base::sorted::SortedMap;
 use rayos_platform::memory::guest::GuestMemory;
 use serde::{Deserialize, Serialize};
 
@@ -29,13 +30,11 @@ pub(crate) const REGISTER_BLOCK_BYTES: u64 = 0x200;
 pub const DEVICE_COUNT: usize = VmDeviceKind::ALL.len();
 /// The devices that a machine has take consecutive pins, from this one.
 pub(crate) const FIRST_PIN: usize = 5;
-pub const DISKS: [VmDeviceKind; 16] = {
-    use VmDeviceKind::*;
-    [
-        Disk, Disk1, Disk2, Disk3, Disk4, Disk5, Disk6, Disk7, Disk8, Disk9, Disk10, Disk11,
-        Disk12, Disk13, Disk14, Disk15,
-    ]
-};
+pub const DISKS: [VmDeviceKind; 2] = [VmDeviceKind::Disk, VmDeviceKind::Disk1];
+/// The slots for disks that come and go. Their registers and pins follow those of the other devices.
+pub const DISK_SLOTS: usize = 64;
+/// Slots share this many pins. Each interrupt costs two exits for every disk on its pin.
+pub(crate) const SLOT_PINS: usize = 16;
 const NOTIFY: u64 = 0x50;
 const STATUS: u64 = 0x70;
 const CONFIGURATION: u64 = 0x100;
@@ -54,21 +53,7 @@ named_enum! {
         Gpu => "gpu",
         Keyboard => "keyboard",
         Disk1 => "disk1",
-        Disk2 => "disk2",
-        Disk3 => "disk3",
-        Disk4 => "disk4",
         Vsock => "vsock",
-        Disk5 => "disk5",
-        Disk6 => "disk6",
-        Disk7 => "disk7",
-        Disk8 => "disk8",
-        Disk9 => "disk9",
-        Disk10 => "disk10",
-        Disk11 => "disk11",
-        Disk12 => "disk12",
-        Disk13 => "disk13",
-        Disk14 => "disk14",
-        Disk15 => "disk15",
     }
 }
 
@@ -92,13 +77,37 @@ impl VmDeviceKind {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DiskAddress {
+    /// An index into `DISKS`.
+    Fixed(usize),
+    Slot(usize),
+}
+
+pub(crate) struct SlotDisk {
+    pub transport: GuestTransport,
+    config: [u32; 15],
+}
+
+/// Only a machine with vsock has slots, because nothing else tells a guest that one has changed.
+pub(crate) fn slot_count(devices: &[VmDeviceKind]) -> usize {
+    if devices.contains(&VmDeviceKind::Vsock) {
+        DISK_SLOTS
+    } else {
+        0
+    }
+}
+
 #[derive(Default, Serialize, Deserialize)]
 pub struct VmDevices {
     /// On the heap, because a machine is moved through the stack several times.
     pub transports: Box<[GuestTransport; DEVICE_COUNT]>,
     pub card: NetworkCard,
     #[serde(skip)]
-    pub disk_configs: [[u32; 15]; DISKS.len()],
+    disk_configs: [[u32; 15]; DISKS.len()],
+    /// The slots that are not empty. No machine is saved while it has any.
+    #[serde(skip)]
+    pub(crate) slots: SortedMap<usize, SlotDisk>,
     pub balloon: Balloon,
     pub gpu: GuestGpu,
     keyboard_select: [u8; 2],
@@ -135,9 +144,53 @@ impl VmDevices {
         &mut self.transports[kind as usize]
     }
 
+    pub(crate) fn pin_count(&self) -> usize {
+        let mut present = VmDeviceKind::ALL.to_vec();
+        present.retain(|kind| self.transports[*kind as usize].device_id != 0);
+        present.len() + slot_count(&present).min(SLOT_PINS)
+    }
+
+    /// Returns a disk's transport and configuration space. An empty slot gets a new disk.
+    #[inline]
+    pub fn disk(&mut self, address: DiskAddress) -> (&mut GuestTransport, &mut [u32; 15]) {
+        match address {
+            DiskAddress::Fixed(index) => (
+                &mut self.transports[DISKS[index] as usize],
+                &mut self.disk_configs[index],
+            ),
+            DiskAddress::Slot(slot) => {
+                let (id, features) = VmDeviceKind::Disk.id_and_features();
+                let disk = self.slots.entry(slot).or_insert_with(|| SlotDisk {
+                    transport: GuestTransport::new(id, features),
+                    config: [0; 15],
+                });
+                (&mut disk.transport, &mut disk.config)
+            }
+        }
+    }
+
+    /// Forgets the disk's queues too, so that no request in them reaches the slot's next disk.
+    pub fn empty_slot(&mut self, slot: usize) {
+        self.slots.remove(&slot);
+    }
+
+    fn read_slot(&self, offset: u64) -> u64 {
+        let slot = (offset / REGISTER_BLOCK_BYTES) as usize - DEVICE_COUNT;
+        let register = offset % REGISTER_BLOCK_BYTES;
+        match (self.slots.get(&slot), register.checked_sub(CONFIGURATION)) {
+            (Some(disk), None) => disk.transport.read(register).into(),
+            (Some(disk), Some(at)) => {
+                let config = bytes_of(&disk.config);
+                read_little_endian(config.get(at as usize..).unwrap_or_default())
+            }
+            (None, _) if slot < DISK_SLOTS => GuestTransport::default().read(register).into(),
+            (None, _) => u64::MAX,
+        }
+    }
+
     pub fn read(&self, offset: u64) -> u64 {
         let Some(kind) = VmDeviceKind::ALL.get((offset / REGISTER_BLOCK_BYTES) as usize) else {
-            return u64::MAX;
+            return self.read_slot(offset);
         };
         let Some(at) = (offset % REGISTER_BLOCK_BYTES).checked_sub(CONFIGURATION) else {
             return self.transports[*kind as usize]
@@ -160,7 +213,17 @@ impl VmDevices {
     }
 
     pub fn write(&mut self, offset: u64, value: u32) {
-        let kind = VmDeviceKind::ALL.get((offset / REGISTER_BLOCK_BYTES) as usize);
+        let block = (offset / REGISTER_BLOCK_BYTES) as usize;
+        if let Some(slot) = block.checked_sub(DEVICE_COUNT)
+            && let Some(disk) = self.slots.get_mut(&slot)
+        {
+            disk.transport.write(offset % REGISTER_BLOCK_BYTES, value);
+            if offset % REGISTER_BLOCK_BYTES == NOTIFY {
+                self.needs_service = true;
+            }
+            return;
+        }
+        let kind = VmDeviceKind::ALL.get(block);
         let Some(&kind) = kind.filter(|kind| self.transport(**kind).device_id != 0) else {
             return;
         };
@@ -186,6 +249,9 @@ impl VmDevices {
             // Turn notifications off: the control loop is about to serve the disks and will see new requests.
             for disk in DISKS {
                 self.transport(disk).set_notification(0, memory, false);
+            }
+            for disk in self.slots.values() {
+                disk.transport.set_notification(0, memory, false);
             }
         }
         if self.has_work {

@@ -212,3 +212,35 @@ fn random_rings_frames_and_gpu_commands_never_panic() {
         gpu.read_line(&memory, prng.below(3) as u16, &mut [0; 256]);
     }
 }
+
+#[test]
+fn requests_for_a_removed_disk_do_not_reach_the_next_disk_of_its_slot() {
+    let mut devices = VmDevices::new(&[VmDeviceKind::Vsock], None);
+    let slot = DISK_SLOTS - 1;
+    let address = DiskAddress::Slot(slot);
+    let base = (DEVICE_COUNT + slot) as u64 * REGISTER_BLOCK_BYTES;
+    let (_, memory) = queue_with(0, &[(16, 0), (16, 0)]);
+    let start_driver = |devices: &mut VmDevices| {
+        for (offset, value) in [
+            (0x38, 8),
+            (0x90, 0x100),
+            (0xa0, 0x200),
+            (0x44, 1),
+            (NOTIFY, 0),
+        ] {
+            devices.write(base + offset, value);
+        }
+    };
+    *devices.disk(address).1 = disk_request::config_space(3, 512);
+    assert_eq!(devices.read(base + 8), 2);
+    assert_eq!(devices.read(base + CONFIGURATION), 24);
+    start_driver(&mut devices);
+    assert!(devices.needs_service);
+    assert!(devices.disk(address).0.pop_available(0, &memory).is_some());
+
+    devices.empty_slot(slot);
+    start_driver(&mut devices);
+    assert_eq!((devices.read(base) as u32).to_le_bytes(), *b"virt");
+    assert_eq!(devices.read(base + 8), 0);
+    assert!(devices.disk(address).0.pop_available(0, &memory).is_none());
+}

@@ -1,5 +1,6 @@
 //! Linux images from the stock registry; `tests/images` builds them.
 
+mod clones;
 mod options;
 mod postgres;
 

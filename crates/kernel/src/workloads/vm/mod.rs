@@ -41,6 +41,7 @@ use crate::subsystem::{
 };
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
+use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -60,8 +61,9 @@ use rayos_ip::vm_nics::VM_QUEUE_BYTES_MAX;
 use rayos_peer::bulk::BulkStreamId;
 use rayos_platform::memory::guest::{GuestMemory, METADATA_DIVISOR, RetiredPages};
 use rayos_platform::memory::sweep::{SweepMode, SweepProgress};
-use rayos_vmm::devices::DISKS;
+use rayos_vmm::devices::DiskAddress;
 use rayos_vmm::{SliceOutcome, VmParts};
+use rayos_volumes::{VolumeName, VolumeOwner};
 
 uses!(Guests: Security, Storage, Network, NetClients, Cluster);
 
@@ -117,6 +119,8 @@ pub struct Guests {
     all: Vec<Guest>,
     zones: Zones,
     sandboxes: sandbox::Sandboxes,
+    roots: sandbox::RootDisks,
+    template: sandbox::TemplateCache,
     volume_client: VolumeClient,
     screen: VmScreen,
     /// Whether the machines that were on before this boot have been started.
@@ -237,8 +241,10 @@ impl Guests {
     }
 
     pub(crate) fn check_volume_unused(&self, volume: &str) -> Result<(), Failure> {
-        let mut on = self.all.iter().filter(|it| it.running().is_some());
-        match on.find(|guest| guest.settings.volumes().any(|name| name == volume)) {
+        let has_volume =
+            |running: &RunningVm| running.disks.iter().any(|it| it.name.as_str() == volume);
+        let mut all = self.all.iter();
+        match all.find(|guest| guest.running().is_some_and(has_volume)) {
             Some(it) => Err(Failure::new(format_args!(
                 "virtual machine {} uses that volume; stop it first",
                 it.settings.name
@@ -253,29 +259,18 @@ impl Guests {
         cx: &KernelContext,
         settings: &VmSettings,
     ) -> Result<Vec<GuestDisk>, Failure> {
-        let mut disks = Vec::new();
-        let count = settings.disk_count();
-        if count > DISKS.len() {
-            return Err(format_args!("too many disks (at most {})", DISKS.len()).into());
+        if settings.volume.is_empty() {
+            return Ok(Vec::new());
         }
-        for name in settings.volumes() {
-            let volume = volume_client::find(cx, settings.owner_of(disks.len()), name)?;
-            let is_same = |it: &GuestDisk| it.volume.id == volume.id;
-            if self.running().flat_map(|it| &it.disks).any(is_same) {
-                return Err("another virtual machine uses that volume".into());
-            }
-            if disks.iter().any(is_same) {
-                return Err(format_args!("volume {name} is given twice").into());
-            }
-            disks.push(GuestDisk::new(cx, volume, disks.len(), count));
+        let volume = volume_client::find(cx, VolumeOwner::Users, &settings.volume)?;
+        let is_same = |it: &GuestDisk| it.volume.id == volume.id;
+        if self.running().flat_map(|it| &it.disks).any(is_same) {
+            return Err("another virtual machine uses that volume".into());
         }
-        if let [first] = &mut disks[..]
-            && settings.has_seed
-        {
-            let seed = first.split_off_seed(cx);
-            disks.push(seed);
-        }
-        Ok(disks)
+        let name = Rc::new(VolumeName::truncated(&settings.volume));
+        let mut first = GuestDisk::new(cx, name, volume, DiskAddress::Fixed(0));
+        let seed = settings.has_seed.then(|| first.split_off_seed(cx));
+        Ok([first].into_iter().chain(seed).collect())
     }
 
     /// Fails unless the heap has room for all that the running machines and a new one may still allocate.
@@ -440,7 +435,9 @@ impl Subsystem for Guests {
         }
         self.volume_client.step(cx);
         self.step_streams(cx);
-        self.step_sandboxes(cx);
+        self.step_sandboxes();
+        self.roots.step(cx);
+        self.step_template(cx);
         if !self.all.is_empty() {
             self.step_launch(cx);
             self.deliver_rule_changes(cx);
@@ -491,12 +488,14 @@ impl Subsystem for Guests {
         let is_due = self.volume_client.has_submitted
             || self.is_broadcast_due()
             || self.dropped_sandbox().is_some()
+            || self.roots.has_unused()
             || self.next_abandoned(cx).is_some()
             || self.next_launch().is_some_and(|(_, it)| it.is_new());
         let own = [
             is_due.then_some(Instant::ZERO),
             self.next_slice(cx).map(|slice| slice.due),
             self.screen.due,
+            self.template.check_at,
             self.shutdown.as_ref().and_then(|it| it.due),
         ];
         let machines = self.running().map(|it| it.next_deadline(cx.get()));
@@ -511,6 +510,7 @@ impl Subsystem for Guests {
         self.all.is_empty()
             && self.incoming.is_empty()
             && self.sandboxes.is_empty()
+            && self.roots.is_empty()
             && self.volume_client.is_idle()
             && self.rollbacks.iter().all(Receiver::is_ready)
     }

@@ -97,7 +97,7 @@ impl RunningVm {
         cx: &mut KernelContext,
         settings: &VmSettings,
         parts: VmParts,
-        disks: Vec<GuestDisk>,
+        mut disks: Vec<GuestDisk>,
     ) -> Result<Box<Self>, &'static str> {
         let VmParts {
             mut board,
@@ -116,8 +116,8 @@ impl RunningVm {
                 }
             }
         };
-        for disk in &disks {
-            disk.attach(settings, &mut board.chipset.devices);
+        for (index, disk) in disks.iter_mut().enumerate() {
+            disk.describe(settings.sector_bytes_of(index), &mut board.chipset.devices);
         }
         // The sizes of its volumes bound a machine, unless a rule sets a quota.
         cx.handlers
@@ -368,7 +368,7 @@ impl RunningVm {
     fn devices_due(&self, network: &Network) -> Option<Instant> {
         let needs_service = self.machine.needs_service.load(SeqCst)
             || self.vsock.as_ref().is_some_and(Vsock::has_packets)
-            || self.disks.iter().any(GuestDisk::has_completions)
+            || self.disks.iter().any(GuestDisk::needs_service)
             || self
                 .link
                 .as_ref()

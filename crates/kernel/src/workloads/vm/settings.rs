@@ -15,7 +15,7 @@ use rayos_vmm::COMMAND_LINE_MAX;
 use rayos_vmm::devices::VmDeviceKind;
 use rayos_vmm::devices::disk_request::SECTOR_BYTES;
 use rayos_vmm::devices::gpu::SIDE_PIXELS_MAX;
-use rayos_volumes::{BLOCK_BYTES, VolumeOwner};
+use rayos_volumes::BLOCK_BYTES;
 
 const MEMORY_DEFAULT: usize = 128 << 20;
 const MEMORY_MIN: usize = 8 << 20;
@@ -66,8 +66,6 @@ pub struct VmSettings {
     pub sector_bytes: Option<usize>,
     /// Whether the end of `volume` is a second, read-only disk. It thus follows every copy of the machine.
     pub has_seed: bool,
-    /// The volumes of up to four further disks. Only sandboxes have them, which are never copied.
-    pub data_volumes: Vec<String>,
     /// The NIC that the VM shares; empty if it has no network.
     pub port: String,
     pub command_line: String,
@@ -148,25 +146,13 @@ impl VmSettings {
         Ok(settings)
     }
 
-    /// The volumes of all disks, from `/dev/vda` on.
-    pub fn volumes(&self) -> impl Iterator<Item = &String> {
-        let first = Some(&self.volume).filter(|it| !it.is_empty());
-        first.into_iter().chain(&self.data_volumes)
-    }
-
-    /// Whose volume a disk is. Users name all disks but the root disk of a sandbox.
-    pub const fn owner_of(&self, disk: usize) -> VolumeOwner {
-        if self.is_sandbox && disk == 0 {
-            VolumeOwner::Containers
+    const fn disk_count(&self) -> usize {
+        if self.volume.is_empty() {
+            0
+        } else if self.has_seed {
+            2
         } else {
-            VolumeOwner::Users
-        }
-    }
-
-    pub fn disk_count(&self) -> usize {
-        match self.volumes().count() {
-            1 if self.has_seed => 2,
-            count => count,
+            1
         }
     }
 

@@ -368,7 +368,7 @@ impl LinuxImage {
         };
         let init = cx.with(|cx, _| Init::new(cx, "unpack", limits));
         let layer_sizes = Vec::from_iter(self.layers.iter().map(|it| it.size));
-        let volume = init.sandbox.root.clone();
+        let volume = init.root.name().clone();
         let bytes = ROOT_BYTES + EXPANSION * layer_sizes.iter().sum::<u64>();
         change_pool(
             cx,

@@ -25,7 +25,9 @@ use crate::storage::Storage;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::loading::LOAD_TIMEOUT;
 use crate::workloads::vm::Guests;
-use crate::workloads::vm::sandbox::{Sandbox, SandboxLimits, SandboxOptions, change_pool};
+use crate::workloads::vm::sandbox::{
+    RootDisk, Sandbox, SandboxLimits, SandboxOptions, change_pool,
+};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::rc::Rc;
@@ -35,10 +37,7 @@ use core::mem::take;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::{Duration, Instant};
 use rayos_editor::plain_text::PlainTextFilter;
-use rayos_oci::{
-    ContainerSpec, Event, ExecSpec, GuestRequest, HostRequest, PORT, VERSION, decode, encode,
-};
-use rayos_vmm::devices::DISKS;
+use rayos_oci::{ContainerSpec, Event, ExecSpec, HostRequest, PORT, decode, encode};
 use rayos_vmm::devices::vsock::VsockStream;
 use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeOwner};
 use serde::de::DeserializeOwned;
@@ -48,8 +47,7 @@ const MEMORY_BYTES_MIN: usize = 96 << 20;
 pub(super) const MEMORY_BYTES_DEFAULT: usize = 256 << 20;
 /// A container may have one client for each MiB of its memory, because their buffers are on the node's heap.
 const CLIENTS_MAX: usize = 1024;
-/// The first disk is the root.
-const VOLUMES_MAX: usize = DISKS.len() - 1;
+const VOLUMES_MAX: usize = 15;
 /// How long the init may make no progress. Filling a new volume or replaying a journal can be slow.
 const INIT_TIMEOUT: Duration = Duration::from_secs(600);
 /// This long after its grace period, the machine is killed, even if it has not unmounted its volumes.
@@ -65,6 +63,7 @@ const PROTOCOL_ERROR: &str = "its virtual machine sent an invalid message";
 /// The init of a sandbox.
 struct Init {
     sandbox: Rc<Sandbox>,
+    root: RootDisk,
     limits: SandboxLimits,
     /// Whether the root disk is becoming an image.
     is_unpacking: bool,
@@ -133,6 +132,7 @@ impl Init {
     fn new(cx: &mut KernelContext, owner: &str, limits: SandboxLimits) -> Self {
         Self {
             sandbox: Sandbox::new(cx, owner),
+            root: RootDisk::new(cx),
             limits,
             is_unpacking: true,
             pool_reserve_bytes: cx.get::<Storage>().volumes.view().size_bytes
@@ -151,14 +151,13 @@ impl Init {
         let options = SandboxOptions {
             runtime,
             memory_bytes,
-            volumes,
         };
         Box::pin(self.sandbox.boot(cx, options)).await?;
-        let stream = self.wait(cx, || Ok(self.sandbox.vsock.accept())).await?;
-        match self.wait(cx, || Ok(receive(&stream)?)).await? {
-            GuestRequest::Ready { version: VERSION } => Ok(()),
-            _ => Err("the Linux runtime is for another version of RayOS; install an update that has one, or replace the image linux-runtime".into()),
+        self.sandbox.attach_disk(cx, self.root.name()).await?;
+        for volume in &volumes {
+            self.sandbox.attach_disk(cx, volume).await?;
         }
+        Ok(())
     }
 
     /// Whether the pool is nearly full, and deleting the root disk would help.
@@ -170,7 +169,7 @@ impl Init {
         // Overwriting a file of the image takes space too, although the disk holds no more than before.
         let mut new_bytes = 0;
         volumes.visit_volumes(VolumeOwner::Containers, &mut |it| {
-            if *it.name == self.sandbox.root {
+            if it.name == self.root.name() {
                 new_bytes = it.new_bytes;
             }
         });
@@ -263,7 +262,7 @@ impl LinuxProcess {
             ..Init::new(cx, &settings.name, limits)
         });
         let snapshot = image::snapshot_of(&settings.digest);
-        let name = init.sandbox.root.clone();
+        let name = init.root.name().clone();
         change_pool(
             cx,
             VolumeChange::Clone {
@@ -278,7 +277,9 @@ impl LinuxProcess {
         let events = init.request(&HostRequest::Start(Box::new(spec)));
         // Until then, the init may have to format a read-only volume, or replay its journal.
         init.expect_event(cx, &events, Event::Mounted).await?;
-        cx.with(|cx, _| init.sandbox.write_protect(cx, &read_only_disks))?;
+        for slot in read_only_disks {
+            cx.with(|cx, _| init.sandbox.write_protect(cx, slot, true))?;
+        }
         events.write_all(&encode(&Event::Mounted));
         init.expect_event(cx, &events, Event::Started).await?;
         let mut process = Self::new(events, Some(init));

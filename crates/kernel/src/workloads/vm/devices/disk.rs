@@ -12,22 +12,20 @@ use crate::storage::volume_client::{
 };
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::Lookup;
-use crate::workloads::vm::settings::VmSettings;
 use alloc::collections::BTreeSet;
+use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::ops::Range;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
 use rayos_vmm::VmBoard;
 use rayos_vmm::devices::disk_request::{self, RequestPart};
-use rayos_vmm::devices::{BATCH_CHAINS, DISKS, VmDevices};
+use rayos_vmm::devices::{BATCH_CHAINS, DiskAddress, VmDevices};
 use rayos_vmm::image::seed::SEED_BYTES;
-use rayos_volumes::{BLOCK_BYTES, VolumeError, VolumeOperation};
+use rayos_volumes::{BLOCK_BYTES, VolumeError, VolumeName, VolumeOperation};
 
 /// The maximum number of transfers that a disk has in flight.
 const WINDOW_MAX: usize = 8;
-// Every disk needs a window of at least one transfer.
-const _: () = assert!(DISKS.len() <= BLOCK_TENANT_REQUESTS_MAX);
 /// How long a disk waits before it tries a busy or unreachable volume again.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -36,7 +34,17 @@ struct SubmittedTransfer {
     completion: Receiver<VolumeTransferResult>,
 }
 
+/// How the busy disks of a machine share its tenant's requests.
+struct TransferBudget {
+    /// How many transfers each may have in flight.
+    window: usize,
+    /// How many all of them have.
+    in_flight: usize,
+}
+
 pub(crate) struct GuestDisk {
+    /// The volume's name. A root disk is not deleted while this is held.
+    pub name: Rc<VolumeName>,
     pub volume: SizedVolume,
     /// Chunks changed during a migration.
     pub dirty_chunks: Option<BTreeSet<u64>>,
@@ -45,9 +53,11 @@ pub(crate) struct GuestDisk {
     pub is_read_only: bool,
     /// Whether the guest has yet to learn that the disk has grown.
     has_grown: bool,
-    index: usize,
-    /// How many of `parts` may be in flight: the disk's share of the tenant's requests.
-    window: usize,
+    pub address: DiskAddress,
+    /// Whether the guest can see the disk.
+    is_described: bool,
+    /// Whether the disk only waits for its transfers in flight, and then leaves its slot.
+    pub is_detached: bool,
     /// The unfinished parts, oldest first.
     parts: Vec<(RequestPart, Option<SubmittedTransfer>)>,
     retry_at: Instant,
@@ -57,7 +67,7 @@ pub(crate) struct GuestDisk {
 
 /// Serves the disks of a machine. A suspended machine only finishes the requests that it has begun.
 pub(crate) fn serve(
-    disks: &mut [GuestDisk],
+    disks: &mut Vec<GuestDisk>,
     cx: &mut KernelContext,
     account: &mut VmAccount,
     board: &mut VmBoard,
@@ -65,29 +75,54 @@ pub(crate) fn serve(
     is_suspended: bool,
 ) {
     for disk in &mut *disks {
+        if disk.is_detached {
+            disk.drop_requests(cx, account);
+            if let DiskAddress::Slot(slot) = disk.address {
+                board.chipset.devices.empty_slot(slot);
+            }
+            continue;
+        }
+        if !disk.is_described {
+            disk.describe(disk_request::SECTOR_BYTES, &mut board.chipset.devices);
+        }
         disk.announce_growth(&mut board.chipset.devices);
         disk.collect_transfers(cx, account, board);
         if !is_suspended {
             disk.accept_requests(cx, account, board);
         }
     }
-    let mut holds_quota = disks.iter().any(|it| it.in_flight().next().is_some());
+    disks.retain(|it| !it.can_leave());
+    let busy_count = disks.iter().filter(|it| !it.is_idle()).count();
+    if busy_count > BLOCK_TENANT_REQUESTS_MAX {
+        // Not all can have a transfer in flight, so they take turns.
+        disks.rotate_left(1);
+    }
+    let mut budget = TransferBudget {
+        window: (BLOCK_TENANT_REQUESTS_MAX / busy_count.max(1)).clamp(1, WINDOW_MAX),
+        in_flight: disks.iter().flat_map(GuestDisk::in_flight).count(),
+    };
     for disk in disks.iter_mut().filter(|it| !it.is_idle()) {
-        disk.submit_transfers(cx, account, board, client, &mut holds_quota);
+        disk.submit_transfers(cx, account, board, client, &mut budget);
     }
 }
 
 impl GuestDisk {
-    /// Creates disk number `index` of `count`.
-    pub(crate) fn new(cx: &KernelContext, volume: SizedVolume, index: usize, count: usize) -> Self {
+    pub(crate) fn new(
+        cx: &KernelContext,
+        name: Rc<VolumeName>,
+        volume: SizedVolume,
+        address: DiskAddress,
+    ) -> Self {
         Self {
+            name,
             volume,
             dirty_chunks: None,
             blocks: 0..volume.blocks,
             is_read_only: false,
             has_grown: false,
-            index,
-            window: WINDOW_MAX.min(BLOCK_TENANT_REQUESTS_MAX / count),
+            address,
+            is_described: false,
+            is_detached: false,
             parts: Vec::new(),
             retry_at: Instant::ZERO,
             unmounts: cx.get::<Storage>().volumes.unmounts(),
@@ -103,7 +138,7 @@ impl GuestDisk {
         Self {
             blocks: self.blocks.end..self.volume.blocks,
             is_read_only: true,
-            ..Self::new(cx, self.volume, 1, 2)
+            ..Self::new(cx, self.name.clone(), self.volume, DiskAddress::Fixed(1))
         }
     }
 
@@ -112,18 +147,16 @@ impl GuestDisk {
     }
 
     /// Describes the volume to the guest.
-    pub(crate) fn attach(&self, settings: &VmSettings, devices: &mut VmDevices) {
-        devices.disk_configs[self.index] =
-            disk_request::config_space(self.block_count(), settings.sector_bytes_of(self.index));
-        if self.is_read_only {
-            devices.transport(DISKS[self.index]).device_features |= disk_request::READ_ONLY;
-        } else {
-            devices.transport(DISKS[self.index]).device_features |= disk_request::DISCARD;
-        }
-        // A growing ext4 zeroes its new inode tables, which must take no space.
-        if settings.is_sandbox {
-            devices.transport(DISKS[self.index]).device_features |= disk_request::WRITE_ZEROES;
-        }
+    pub(crate) fn describe(&mut self, sector_bytes: usize, devices: &mut VmDevices) {
+        let (transport, config) = devices.disk(self.address);
+        *config = disk_request::config_space(self.block_count(), sector_bytes);
+        transport.device_features |= match self.address {
+            // A growing ext4 zeroes its new inode tables, which must take no space.
+            DiskAddress::Slot(_) => disk_request::DISCARD | disk_request::WRITE_ZEROES,
+            DiskAddress::Fixed(_) if self.is_read_only => disk_request::READ_ONLY,
+            DiskAddress::Fixed(_) => disk_request::DISCARD,
+        };
+        self.is_described = true;
     }
 
     /// Follows the size of the volume, unless a seed is at its end.
@@ -144,10 +177,9 @@ impl GuestDisk {
     fn announce_growth(&mut self, devices: &mut VmDevices) {
         if self.has_grown {
             self.has_grown = false;
-            disk_request::set_capacity(&mut devices.disk_configs[self.index], self.block_count());
-            devices
-                .transport(DISKS[self.index])
-                .on_configuration_changed();
+            let (transport, config) = devices.disk(self.address);
+            disk_request::set_capacity(config, self.block_count());
+            transport.on_configuration_changed();
         }
     }
 
@@ -158,12 +190,16 @@ impl GuestDisk {
     fn in_flight(&self) -> impl Iterator<Item = &SubmittedTransfer> {
         self.parts
             .iter()
-            .take(self.window)
+            .take(WINDOW_MAX)
             .flat_map(|(_, submitted)| submitted)
     }
 
-    pub(crate) fn has_completions(&self) -> bool {
-        self.in_flight().any(|it| it.completion.is_ready())
+    const fn can_leave(&self) -> bool {
+        self.is_detached && self.is_idle()
+    }
+
+    pub(crate) fn needs_service(&self) -> bool {
+        self.can_leave() || self.in_flight().any(|it| it.completion.is_ready())
     }
 
     fn accept_requests(
@@ -172,18 +208,18 @@ impl GuestDisk {
         account: &mut VmAccount,
         board: &mut VmBoard,
     ) {
-        let transport = board.chipset.devices.transport(DISKS[self.index]);
+        let (transport, _) = board.chipset.devices.disk(self.address);
+        let (DiskAddress::Fixed(index) | DiskAddress::Slot(index)) = self.address;
         let memory = &mut board.memory;
         transport.set_notification(0, memory, true);
         for _ in 0..BATCH_CHAINS {
-            if self.parts.len() >= self.window {
+            if self.parts.len() >= WINDOW_MAX {
                 return;
             }
             let Some(chain) = transport.pop_available(0, memory) else {
                 return;
             };
-            for part in RequestPart::split(chain, self.index, self.block_count(), transport, memory)
-            {
+            for part in RequestPart::split(chain, index, self.block_count(), transport, memory) {
                 if self.is_read_only && part.operation.is_change() {
                     part.on_transferred(None, transport, memory);
                 } else if part.operation == VolumeOperation::Discard && self.dirty_chunks.is_some()
@@ -204,7 +240,7 @@ impl GuestDisk {
         account: &mut VmAccount,
         board: &mut VmBoard,
         client: &mut VolumeClient,
-        holds_quota: &mut bool,
+        budget: &mut TransferBudget,
     ) {
         if cx.now() < self.retry_at {
             return account.schedule_retry(self.retry_at);
@@ -214,11 +250,14 @@ impl GuestDisk {
         // An unmount may have lost completed writes, so no later flush may succeed.
         let is_lost =
             !self.volume.id.is_distributed() && storage.volumes.unmounts() != self.unmounts;
-        for at in 0..self.parts.len().min(self.window) {
+        for at in 0..self.parts.len().min(budget.window) {
             let (part, submitted) = &self.parts[at];
             let earlier = &self.parts[..at];
             if submitted.is_some() || earlier.iter().any(|(other, _)| other.conflicts_with(part)) {
                 continue;
+            }
+            if budget.in_flight == BLOCK_TENANT_REQUESTS_MAX {
+                return;
             }
             if !client.has_capacity_for(cx, self.volume.id) {
                 return account.retry_soon(cx);
@@ -239,10 +278,10 @@ impl GuestDisk {
                         admitted,
                         completion,
                     });
-                    *holds_quota = true;
+                    budget.in_flight += 1;
                 }
                 // Quota may become available when another transfer completes.
-                Err(denial) if denial == VmDenial::Throttled || *holds_quota => return,
+                Err(denial) if denial == VmDenial::Throttled || budget.in_flight > 0 => return,
                 Err(_) => {
                     self.fail_part(at, board);
                     return account.retry_soon(cx);
@@ -252,7 +291,7 @@ impl GuestDisk {
     }
 
     fn fail_part(&mut self, at: usize, board: &mut VmBoard) {
-        let transport = board.chipset.devices.transport(DISKS[self.index]);
+        let (transport, _) = board.chipset.devices.disk(self.address);
         let (part, _) = self.parts.remove(at);
         part.on_transferred(None, transport, &mut board.memory);
     }
@@ -263,7 +302,7 @@ impl GuestDisk {
         account: &VmAccount,
         board: &mut VmBoard,
     ) {
-        let transport = board.chipset.devices.transport(DISKS[self.index]);
+        let (transport, _) = board.chipset.devices.disk(self.address);
         let parts = core::mem::take(&mut self.parts).into_iter();
         let unfinished = parts.filter_map(|(part, mut submitted)| {
             let Some(done) = submitted.take_if(|it| it.completion.is_ready()) else {
@@ -294,7 +333,7 @@ impl GuestDisk {
             .retain(|(part, submitted)| submitted.is_some() || !part.is_cancelled(transport));
     }
 
-    /// Forgets all that is not in flight, while the VM shuts down.
+    /// Forgets all that is not in flight, when the VM shuts down or the disk is detached.
     pub(crate) fn drop_requests(&mut self, cx: &mut KernelContext, account: &VmAccount) {
         self.parts.retain_mut(|(_, submitted)| {
             if let Some(done) = submitted.take_if(|it| it.completion.is_ready()) {

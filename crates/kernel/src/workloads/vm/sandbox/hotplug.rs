@@ -1,0 +1,150 @@
+//! The disks of a sandbox, which come and go while it runs.
+//!
+//! Invariant: a detached disk keeps its slot and its volume until its last transfer has ended.
+
+use super::{Sandbox, change_pool};
+use crate::storage::{Storage, volume_client};
+use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::vm::devices::disk::GuestDisk;
+use crate::workloads::vm::guest::{COPY_TIMEOUT, with_guests};
+use crate::workloads::vm::{Guests, Lookup};
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use rayos_base::digest::Hex;
+use rayos_base::oneshot::Receiver;
+use rayos_vmm::devices::{DISK_SLOTS, DiskAddress};
+use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
+
+const ID_BYTES: usize = 8;
+
+/// A container's root disk, whose volume the holder creates. It is deleted once it is dropped and detached. Those that a
+/// power cut has left are deleted when the next one is made.
+pub struct RootDisk(Rc<VolumeName>);
+
+#[derive(Default)]
+pub(crate) struct RootDisks {
+    /// Each is shared with its `RootDisk` and its `GuestDisk`.
+    names: Vec<Rc<VolumeName>>,
+    cleanup: Option<Receiver<Result<(), Failure>>>,
+}
+
+impl RootDisk {
+    pub fn new(cx: &mut KernelContext) -> Self {
+        let id: [u8; ID_BYTES] = cx.random_bytes();
+        let name = Rc::new(VolumeName::format(format_args!("sandbox.{}", Hex(&id))));
+        let cleanup = cx.start_task(COPY_TIMEOUT, delete_unused_roots);
+        let roots = &mut cx.get_mut::<Guests>().roots;
+        roots.cleanup = Some(cleanup);
+        roots.names.push(name.clone());
+        Self(name)
+    }
+
+    pub fn name(&self) -> &VolumeName {
+        &self.0
+    }
+}
+
+impl RootDisks {
+    fn find(&self, name: &str) -> Option<&Rc<VolumeName>> {
+        self.names.iter().find(|it| it.as_str() == name)
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.names.is_empty()
+    }
+
+    pub(crate) fn has_unused(&self) -> bool {
+        self.names.iter().any(|it| Rc::strong_count(it) == 1)
+    }
+
+    pub(crate) fn step(&mut self, cx: &mut KernelContext) {
+        if self.has_unused() {
+            self.names.retain(|it| Rc::strong_count(it) > 1);
+            self.cleanup = Some(cx.start_task(COPY_TIMEOUT, delete_unused_roots));
+        }
+    }
+}
+
+async fn delete_unused_roots(mut cx: TaskContext) -> Result<(), Failure> {
+    let mut unused = Vec::new();
+    with_guests(&mut cx, |guests, cx| {
+        let volumes = &cx.get::<Storage>().volumes;
+        volumes.visit_volumes(VolumeOwner::Containers, &mut |volume| {
+            if guests.roots.find(volume.name).is_none() {
+                unused.push(volume.name.clone());
+            }
+        });
+    });
+    for name in unused {
+        // An earlier run may be deleting it already.
+        let _ = change_pool(&mut cx, VolumeChange::Delete { name }).await;
+    }
+    Ok(())
+}
+
+impl Sandbox {
+    /// Puts a `RootDisk` or a user's volume into a free slot of the booted machine. The first disk gets slot 0.
+    pub async fn attach_disk(&self, cx: &mut TaskContext, name: &str) -> Result<usize, Failure> {
+        // A predecessor may still hold the volume.
+        cx.wait_until(|it| it.get::<Guests>().check_volume_unused(name).is_ok())
+            .await;
+        with_guests(cx, |guests, cx| {
+            guests.check_volume_unused(name)?;
+            let (owner, name) = match guests.roots.find(name) {
+                Some(root) => (VolumeOwner::Containers, root.clone()),
+                None => (VolumeOwner::Users, Rc::new(VolumeName::truncated(name))),
+            };
+            let volume = volume_client::find(cx, owner, &name)?;
+            let running = guests.find(&self.name)?.running_mut()?;
+            let slot = self.take_slot(&running.disks)?;
+            let disk = GuestDisk::new(cx, name, volume, DiskAddress::Slot(slot));
+            running.disks.push(disk);
+            running.account.schedule_retry(cx.now());
+            Ok(slot)
+        })
+    }
+
+    /// Slots take turns, so that one that the guest has failed to unplug does not fail every later start.
+    fn take_slot(&self, disks: &[GuestDisk]) -> Result<usize, Failure> {
+        let first = self.next_slot.get();
+        for slot in (first..DISK_SLOTS).chain(0..first) {
+            if disks.iter().all(|it| it.address != DiskAddress::Slot(slot)) {
+                self.next_slot.set(slot + 1);
+                return Ok(slot);
+            }
+        }
+        Err(
+            format_args!("too many containers and volumes in one machine (at most {DISK_SLOTS})")
+                .into(),
+        )
+    }
+
+    /// Takes a disk away, whatever the guest's kernel does. Does nothing if the machine has ended.
+    pub fn detach_disk(&self, cx: &mut KernelContext, slot: usize) {
+        if let Ok(disk) = self.disk(cx, slot) {
+            disk.is_detached = true;
+        }
+    }
+
+    /// Refuses or allows further writes to a disk, whatever the guest's kernel does.
+    pub fn write_protect(
+        &self,
+        cx: &mut KernelContext,
+        slot: usize,
+        is_protected: bool,
+    ) -> Result<(), Failure> {
+        self.disk(cx, slot)?.is_read_only = is_protected;
+        Ok(())
+    }
+
+    fn disk<'a>(
+        &self,
+        cx: &'a mut KernelContext,
+        slot: usize,
+    ) -> Result<&'a mut GuestDisk, &'static str> {
+        let running = cx.get_mut::<Guests>().find(&self.name)?.running_mut()?;
+        let mut disks = running.disks.iter_mut();
+        let disk = disks.find(|it| it.address == DiskAddress::Slot(slot));
+        disk.ok_or("the disk is not attached")
+    }
+}

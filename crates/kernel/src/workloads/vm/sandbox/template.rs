@@ -1,0 +1,240 @@
+//! The template: a machine that has booted, of which all sandboxes are clones.
+//!
+//! Invariant: a template has had no disk and no request, and never runs again. It is only memory and a saved state, so
+//! a node that shuts down does not wait for it.
+
+use super::{LinuxRuntime, Sandbox};
+use crate::storage::Storage;
+use crate::storage::commands::files::stream_chunks;
+use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::loading::code_bytes_max;
+use crate::workloads::support_files;
+use crate::workloads::vm::guest::{assemble, next_tick, with_guests};
+use crate::workloads::vm::running::RunningVm;
+use crate::workloads::vm::settings::VmSettings;
+use crate::workloads::vm::{Guests, Lookup};
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::rc::{Rc, Weak};
+use alloc::vec::Vec;
+use core::cell::RefCell;
+use rayos_base::digest::{Digest, Hasher};
+use rayos_base::time::{Duration, Instant};
+use rayos_boot::BundledFile;
+use rayos_oci::{GuestRequest, RUNTIME_SIGNATURE, VERSION, encode};
+use rayos_platform::memory::guest::{GuestMemory, PAGE_BYTES};
+use rayos_vmm::{LinuxLoader, SliceOutcome, VmParts};
+
+/// Whatever a machine with one small container does not need is off, to save time and memory. Each new disk,
+/// namespace and cgroup waits for RCU grace periods, so those are expedited.
+const COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 pci=off cryptomgr.notests tsc=reliable \
+    transparent_hugepage=never init_on_alloc=0 lsm=landlock audit=0 8250.nr_uarts=1 rcupdate.rcu_expedited=1";
+/// How much of the bundled runtime one tick copies.
+const COPY_BYTES: usize = 256 << 10;
+/// How long the template outlives the last sandbox, so that a restart is fast.
+const LINGER: Duration = Duration::from_secs(300);
+/// It goes sooner if less than this part of the node's memory would be free.
+const FREE_MEMORY_DIVISOR: u64 = 8;
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const DAMAGED: &str = "the image linux-runtime is damaged; delete it, and pull it again";
+
+pub(super) struct SandboxTemplate {
+    digest: Digest,
+    settings: VmSettings,
+    memory: RefCell<GuestMemory>,
+    saved: Vec<u8>,
+}
+
+#[derive(Default)]
+pub(crate) struct TemplateCache {
+    current: Option<Rc<SandboxTemplate>>,
+    /// Alive while a task boots a template. If that task is cancelled, the next one begins anew.
+    booting: Weak<()>,
+    unused_since: Option<Instant>,
+    pub check_at: Option<Instant>,
+}
+
+pub(super) async fn get_or_boot(
+    cx: &mut TaskContext,
+    settings: &VmSettings,
+    runtime: &LinuxRuntime,
+) -> Result<Rc<SandboxTemplate>, Failure> {
+    let is_free = |cx: &KernelContext| cx.get::<Guests>().template.booting.strong_count() == 0;
+    cx.poll_each_tick(|cx| is_free(cx).then_some(())).await;
+    if let Some(template) = with_guests(cx, |it, _| it.template.current.clone())
+        && template.digest == runtime.digest
+        && template.settings == *settings
+    {
+        return Ok(template);
+    }
+    let claim = Rc::new(());
+    with_guests(cx, |guests, _| {
+        guests.retire_template();
+        guests.template.booting = Rc::downgrade(&claim);
+    });
+    let template = Rc::new(Box::pin(SandboxTemplate::boot(cx, settings, runtime)).await?);
+    with_guests(cx, |it, _| it.template.current = Some(template.clone()));
+    Ok(template)
+}
+
+impl SandboxTemplate {
+    async fn boot(
+        cx: &mut TaskContext,
+        settings: &VmSettings,
+        runtime: &LinuxRuntime,
+    ) -> Result<Self, Failure> {
+        let parts = Box::pin(load(cx, settings, runtime)).await?;
+        let sandbox = cx.with(|cx, _| Sandbox::new(cx, "template"));
+        sandbox.power_on(cx, settings, parts, runtime.digest)?;
+        let stream = sandbox.wait(cx, |_, _| sandbox.vsock.accept()).await?;
+        let ready = encode(&GuestRequest::Ready { version: VERSION });
+        sandbox.expect_message(cx, stream, &ready).await?;
+        let mut memory = GuestMemory::new(PAGE_BYTES)?;
+        let freeze_when_idle = |running: &mut RunningVm, now: Instant| {
+            // Every clone would repeat the work that is left.
+            let is_due = running.next_due().is_some_and(|(due, _)| due <= now);
+            if is_due || running.is_suspended() || sandbox.vsock.has_packets() {
+                return None;
+            }
+            try_freeze(running, &mut memory)
+        };
+        let saved = sandbox.wait(cx, freeze_when_idle).await?;
+        // It will never need another page.
+        memory.set_ballooned_pages(settings.memory_bytes / PAGE_BYTES);
+        Ok(Self {
+            digest: runtime.digest,
+            settings: settings.clone(),
+            memory: RefCell::new(memory),
+            saved,
+        })
+    }
+
+    pub(super) async fn clone_machine(&self, cx: &mut TaskContext) -> Result<VmParts, Failure> {
+        let mut parts = with_guests(cx, |guests, cx| guests.new_parts(cx, &self.settings))?;
+        let batches = self.memory.borrow().batches(false);
+        for batch in batches {
+            self.memory
+                .borrow_mut()
+                .share(&batch, &mut parts.board.memory)?;
+            next_tick(cx, Duration::ZERO).await?;
+        }
+        parts.restore(&self.saved)?;
+        Ok(parts)
+    }
+}
+
+/// Ends a machine unless a vCPU is running, and returns its state. Its memory is swapped for `memory` in the same step,
+/// so that no device can write to it afterwards.
+fn try_freeze(running: &mut RunningVm, memory: &mut GuestMemory) -> Option<Vec<u8>> {
+    let machine = running.machine.clone();
+    let processors = running.processors()?;
+    let mut board = machine.try_lock()?;
+    let saved = board.save(processors)?;
+    core::mem::swap(&mut board.memory, memory);
+    running.stop_reason = Some(SliceOutcome::Killed);
+    Some(saved)
+}
+
+async fn load(
+    cx: &mut TaskContext,
+    settings: &VmSettings,
+    runtime: &LinuxRuntime,
+) -> Result<VmParts, Failure> {
+    let mut parts =
+        cx.with(|cx, _| assemble(cx, settings, GuestMemory::new(settings.memory_bytes)?))?;
+    let mut loader = LinuxLoader::default();
+    let mut kernel_bytes = None;
+    let memory = &mut parts.board.memory;
+    read_runtime(cx, runtime, |mut chunk| {
+        if kernel_bytes.is_none() && !chunk.is_empty() {
+            let header = chunk
+                .strip_prefix(RUNTIME_SIGNATURE)
+                .and_then(<[u8]>::split_first_chunk);
+            let (length, rest) = header.ok_or(DAMAGED)?;
+            kernel_bytes = Some(u32::from_le_bytes(*length) as usize);
+            chunk = rest;
+        }
+        if let Some(left) = &mut kernel_bytes {
+            let (kernel, initrd) = chunk.split_at(chunk.len().min(*left));
+            *left -= kernel.len();
+            loader.add_kernel(memory, kernel)?;
+            if !initrd.is_empty() {
+                loader.add_initrd(memory, initrd)?;
+            }
+        }
+        Ok(())
+    })
+    .await?;
+    loader.prepare_boot(&mut parts, &settings.devices(), COMMAND_LINE)?;
+    Ok(parts)
+}
+
+/// Passes the runtime to `consume` in chunks, and fails unless it matches its digest.
+async fn read_runtime(
+    cx: &mut TaskContext,
+    runtime: &LinuxRuntime,
+    mut consume: impl FnMut(&[u8]) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let Some(path) = &runtime.image_path else {
+        let file = BundledFile::LinuxRuntime;
+        let bytes_max = cx.with(|cx, _| code_bytes_max(cx));
+        let bytes = support_files::read_bundled(cx, file, runtime.digest, bytes_max).await;
+        let bytes = bytes.map_err(|why| format!("{}: {why}", file.name()))?;
+        for chunk in bytes.chunks(COPY_BYTES) {
+            consume(chunk)?;
+            next_tick(cx, Duration::ZERO).await?;
+        }
+        return Ok(());
+    };
+    let mut hasher = Hasher::default();
+    cx.wait_until(|it| it.get::<Storage>().files.has_free_slot())
+        .await;
+    stream_chunks(cx, path, async |_, chunk| {
+        hasher.update(chunk);
+        consume(chunk)
+    })
+    .await?;
+    if hasher.finish() != runtime.digest {
+        return Err(DAMAGED.into());
+    }
+    Ok(())
+}
+
+impl Guests {
+    /// Drops the template, and leaves its pages to `clear_abandoned`.
+    fn retire_template(&mut self) {
+        if let Some(template) = self.template.current.take() {
+            self.copies
+                .push(template.memory.borrow().retired_pages().clone());
+        }
+    }
+
+    /// Drops the template if no sandbox has used it for a while, or if its memory is needed.
+    pub(crate) fn step_template(&mut self, cx: &KernelContext) {
+        if self.template.current.is_none() || !self.sandboxes.is_empty() {
+            self.template.unused_since = None;
+            self.template.check_at = None;
+            return;
+        }
+        let now = cx.now();
+        let launch_bytes = match self.next_launch() {
+            Some((index, launch)) if launch.is_new() => {
+                self.all[index].settings.memory_bytes as u64
+            }
+            _ => 0,
+        };
+        if launch_bytes == 0 && self.template.check_at.is_some_and(|at| now < at) {
+            return;
+        }
+        self.template.check_at = Some(now + CHECK_INTERVAL);
+        let unused_since = *self.template.unused_since.get_or_insert(now);
+        let memory = cx.memory();
+        let is_short = memory.free_bytes < launch_bytes + memory.total_bytes / FREE_MEMORY_DIVISOR;
+        if is_short && launch_bytes > 0 {
+            // The launch reserves its memory in this tick, and cannot wait for a job.
+            self.template.current = None;
+        } else if is_short || now >= unused_since + LINGER {
+            self.retire_template();
+        }
+    }
+}
