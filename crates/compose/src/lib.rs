@@ -40,4 +40,5 @@ mod tests;
 pub use errors::ComposeErrors;
 pub use project::load;
 pub use reader::{ComposeInput, NeededFiles};
+pub use scalars::{duration as parse_duration, words as split_words};
 pub use support::check_support;

@@ -37,20 +37,11 @@ fn split_decimal(text: &str) -> Option<(f64, &str)> {
 }
 
 pub(crate) fn size(text: &str) -> Parsed<u64> {
-    const INVALID: &str = "expected a size, such as 512m";
-    let (count, unit) = split_decimal(text).ok_or(INVALID)?;
-    let unit_bytes: u64 = match &*unit.trim_start().to_ascii_lowercase() {
-        "" | "b" => 1,
-        "k" | "kb" | "kib" => 1 << 10,
-        "m" | "mb" | "mib" => 1 << 20,
-        "g" | "gb" | "gib" => 1 << 30,
-        "t" | "tb" | "tib" => 1 << 40,
-        _ => return Err(INVALID),
-    };
-    Ok((count * unit_bytes as f64) as u64)
+    rayos_oci::binary_size(text).ok_or("expected a size, such as 512m")
 }
 
-pub(crate) fn duration(mut text: &str) -> Parsed<Duration> {
+/// Parses a duration such as `10s` or `1m30s`.
+pub fn duration(mut text: &str) -> Parsed<Duration> {
     const INVALID: &str = "expected a duration, such as 1m30s";
     if text == "0" {
         return Ok(Duration::ZERO);
@@ -77,7 +68,7 @@ pub(crate) fn duration(mut text: &str) -> Parsed<Duration> {
 }
 
 /// Splits a command into words. Unlike in a shell, a backslash in double quotes escapes any character.
-pub(crate) fn words(text: &str) -> Parsed<Vec<String>> {
+pub fn words(text: &str) -> Parsed<Vec<String>> {
     const INVALID: &str = "the command ends inside quotes or after a backslash";
     let mut words = Vec::new();
     let mut word: Option<String> = None;

@@ -9,6 +9,8 @@ const DESCRIPTIVE_KEYS: &[&str] = &[
     "annotations",
     "attach",
     "deploy.labels",
+    "deploy.restart_policy.delay",
+    "deploy.restart_policy.window",
     "develop",
     "init",
     "label_file",
@@ -28,6 +30,9 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("platform", "linux/x86_64"),
     ("platform", "wasi/wasm"),
     ("privileged", "false"),
+    ("runtime", "io.containerd.wasmedge.v1"),
+    ("runtime", "io.containerd.wasmtime.v1"),
+    ("runtime", "runc"),
 ];
 
 const OWN_KERNEL: &str = "remove it, because each container has its own kernel";
@@ -60,8 +65,7 @@ const UNSUPPORTED_KEYS: &[(&[&str], &str)] = &[
     ),
     (&["links", "external_links"], NO_ALIAS),
     (&["volumes_from"], "name the volumes"),
-    (&["scale", "deploy.mode"], "use deploy.replicas"),
-    (&["deploy.restart_policy"], "use restart"),
+    (&["deploy.mode"], "use deploy.replicas"),
     (
         &[
             "deploy.placement.constraints",
@@ -88,7 +92,6 @@ const UNSUPPORTED_KEYS: &[(&[&str], &str)] = &[
             "memswap_limit",
             "oom_kill_disable",
             "oom_score_adj",
-            "pids_limit",
             "storage_opt",
         ],
         "use mem_limit, cpus or disk_limit",

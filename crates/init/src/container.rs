@@ -57,7 +57,8 @@ pub fn run(stream: &NodeStream, spec: ContainerSpec) -> Result<u8> {
     for (name, value) in &spec.options.sysctls {
         sysctl(name, value)?;
     }
-    let cgroup = cgroup::create().context("cannot create the control group")?;
+    let cgroup =
+        cgroup::create(spec.options.pids_limit).context("cannot create the control group")?;
     rootfs::enter(&spec)?;
     stream.send(&Event::Mounted)?;
     ensure!(

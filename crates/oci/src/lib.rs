@@ -24,7 +24,7 @@ mod sockets;
 mod user;
 
 pub use options::{
-    LinuxOptions, OPEN_FILES_MAX, TmpfsMount, Ulimit, capability_mask, is_dotted_name,
+    LinuxOptions, OPEN_FILES_MAX, TmpfsMount, Ulimit, binary_size, capability_mask, is_dotted_name,
     signal_number,
 };
 pub use resolver::answer_query;

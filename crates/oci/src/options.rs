@@ -51,6 +51,7 @@ pub struct LinuxOptions {
     pub grace_seconds: u64,
     /// Whether the node's time zone replaces that of the image.
     pub has_node_time_zone: bool,
+    pub pids_limit: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,6 +86,7 @@ impl Default for LinuxOptions {
             forbids_new_privileges: false,
             grace_seconds: 10,
             has_node_time_zone: false,
+            pids_limit: None,
         }
     }
 }
@@ -228,16 +230,17 @@ fn tmpfs_option(text: &str) -> Option<String> {
 }
 
 /// Parses a size of up to 1 TiB. For Docker, `1kb` is 1,024 bytes, too.
-fn binary_size(text: &str) -> Option<u64> {
+pub fn binary_size(text: &str) -> Option<u64> {
     const BYTES_MAX: f64 = (1_u64 << 40) as f64;
     let number = text.trim_end_matches(char::is_alphabetic);
-    let unit: u32 = match text[number.len()..].to_ascii_lowercase().as_str() {
+    let unit: u64 = match text[number.len()..].to_ascii_lowercase().as_str() {
         "" | "b" => 1,
         "k" | "kb" | "kib" => 1 << 10,
         "m" | "mb" | "mib" => 1 << 20,
         "g" | "gb" | "gib" => 1 << 30,
+        "t" | "tb" | "tib" => 1 << 40,
         _ => return None,
     };
-    let bytes = number.parse::<f64>().ok()? * f64::from(unit);
+    let bytes = number.trim_end().parse::<f64>().ok()? * unit as f64;
     (0.0..=BYTES_MAX).contains(&bytes).then_some(bytes as u64)
 }

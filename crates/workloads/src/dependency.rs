@@ -73,9 +73,14 @@ fn is_met(state: &ScheduleState, dependency: &Dependency) -> bool {
         return true;
     }
     let mut replicas = state.plan.staying_replicas(name);
+    let is_confirmed = |it: &Replica| !state.unconfirmed.contains(&it.node);
     match dependency.condition {
+        DependencyCondition::Started => {
+            let is_running = |it: &Replica| state.readiness(it).is_some() && is_confirmed(it);
+            replicas.any(|it| is_running(it) || state.has_succeeded(it))
+        }
         DependencyCondition::Ready => {
-            let is_up = |it: &Replica| state.is_ready(it) && !state.unconfirmed.contains(&it.node);
+            let is_up = |it: &Replica| state.is_healthy(it) && is_confirmed(it);
             replicas.any(|it| is_up(it) || state.has_succeeded(it))
         }
         DependencyCondition::Completed => {

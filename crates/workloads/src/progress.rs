@@ -31,11 +31,24 @@ pub fn rollout_progress(state: &ScheduleState, name: &str) -> RolloutProgress {
         progress = match own_progress(state, awaited) {
             RolloutProgress::Failed(why) => RolloutProgress::Failed(explain(why)),
             RolloutProgress::Stalled(why) => RolloutProgress::Stalled(explain(why)),
-            RolloutProgress::Done | RolloutProgress::Underway => break,
+            RolloutProgress::Done => match probe_failure(state, awaited) {
+                Some(why) => RolloutProgress::Failed(explain(why)),
+                None => break,
+            },
+            RolloutProgress::Underway => break,
             further => further,
         };
     }
     progress
+}
+
+/// The health check of an image fails no rollout but those that wait for it.
+fn probe_failure(state: &ScheduleState, name: &str) -> Option<String> {
+    let mut replicas = state.plan.staying_replicas(name);
+    replicas.find_map(|replica| match state.status(replica)? {
+        ReplicaStatus::Probing(probes) => Some(probes.failure.as_ref()?.reason.clone()),
+        _ => None,
+    })
 }
 
 fn own_progress(state: &ScheduleState, name: &str) -> RolloutProgress {
@@ -101,4 +114,51 @@ fn placement(state: &ScheduleState, request: PlacementRequest<'_>) -> RolloutPro
         reasons.push(format!("node {}: {reason}", candidate.node));
     }
     RolloutProgress::Stalled(format!("it fits on no node ({})", reasons.join("; ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::planner::bound_plan;
+    use crate::state::{Dependency, DependencyCondition, ProbeStatus, Readiness, ReplicaCrash};
+
+    #[test]
+    fn the_failing_check_of_an_image_matters_only_to_those_who_ask_or_have_a_choice() {
+        let mut state = ScheduleState::default();
+        state
+            .desired
+            .services
+            .entry("db".into())
+            .or_default()
+            .replicas = 1;
+        let web = state.desired.services.entry("web".into()).or_default();
+        web.replicas = 1;
+        web.template.dependencies.push(Dependency {
+            service: "db".into(),
+            condition: DependencyCondition::Ready,
+        });
+        state.plan = bound_plan(1, &state.desired);
+        let unhealthy = ReplicaStatus::Probing(ProbeStatus {
+            readiness: Readiness::Ready,
+            error: "exit code 1".into(),
+            failure: Some(ReplicaCrash::default()),
+        });
+        let report = state.reports.entry(1).or_default();
+        report
+            .replicas
+            .extend([(1, unhealthy), (3, ReplicaStatus::Ready)]);
+        assert_eq!(rollout_progress(&state, "db"), RolloutProgress::Done);
+        assert!(matches!(
+            rollout_progress(&state, "web"),
+            RolloutProgress::Failed(_)
+        ));
+        assert!(state.available_replicas("db").map(|it| it.id).eq([1]));
+
+        let healthy = Replica {
+            id: 3,
+            ..state.plan.replicas[0].clone()
+        };
+        state.plan.replicas.push(healthy);
+        assert!(state.available_replicas("db").map(|it| it.id).eq([3]));
+    }
 }

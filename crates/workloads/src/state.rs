@@ -151,10 +151,12 @@ pub struct Dependency {
 named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
     pub enum DependencyCondition {
-        /// A replica is ready, or has exited with code 0.
+        /// A replica passes all its probes, or has exited with code 0.
         Ready => "ready",
         /// All replicas have exited with code 0.
         Completed => "completed",
+        /// A replica runs, or has exited with code 0.
+        Started => "started",
     }
 }
 
@@ -479,6 +481,27 @@ pub enum ReplicaStatus {
     Completed,
     /// The replica needs an operator, because it is paused or lacks a secret.
     Blocked(String),
+    /// The program runs, but does not pass all its probes.
+    Probing(ProbeStatus),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ProbeStatus {
+    pub readiness: Readiness,
+    /// Empty until an attempt has failed.
+    pub error: String,
+    /// Set once the grace period is over.
+    pub failure: Option<ReplicaCrash>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Readiness {
+    /// It takes no clients.
+    Unready,
+    /// Only the service's health check does not pass. It takes clients, but holds up a rollout.
+    Accepting,
+    /// Only the image's health check does not pass, which the user has not asked for.
+    Ready,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -597,8 +620,37 @@ impl ScheduleState {
             .filter(|it| is_on_cluster_network(*it))
     }
 
+    /// Returns `None` unless the replica runs and stays.
+    pub(crate) fn readiness(&self, replica: &Replica) -> Option<Readiness> {
+        match self.status(replica)? {
+            _ if replica.is_leaving() => None,
+            ReplicaStatus::Ready => Some(Readiness::Ready),
+            ReplicaStatus::Probing(probes) => Some(probes.readiness),
+            _ => None,
+        }
+    }
+
     pub fn is_ready(&self, replica: &Replica) -> bool {
+        self.readiness(replica) == Some(Readiness::Ready)
+    }
+
+    pub(crate) fn is_healthy(&self, replica: &Replica) -> bool {
         !replica.is_leaving() && self.status(replica) == Some(&ReplicaStatus::Ready)
+    }
+
+    /// The replicas that get clients: the healthy ones, or else all that take any.
+    pub fn available_replicas<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Replica> {
+        let replicas = self.plan.replicas_of(service);
+        let has_healthy = replicas.clone().any(|it| self.is_healthy(it));
+        replicas.filter(move |it| {
+            if has_healthy {
+                return self.is_healthy(it);
+            }
+            matches!(
+                self.readiness(it),
+                Some(Readiness::Accepting | Readiness::Ready)
+            )
+        })
     }
 
     pub fn ready_replicas<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Replica> {
@@ -638,6 +690,9 @@ impl ScheduleState {
     pub fn crash_of(&self, replica: &Replica) -> Option<&ReplicaCrash> {
         match self.status(replica)? {
             ReplicaStatus::Failed(crash) => Some(crash),
+            ReplicaStatus::Probing(probes) if probes.readiness != Readiness::Ready => {
+                probes.failure.as_ref()
+            }
             _ => None,
         }
     }

@@ -265,8 +265,13 @@ impl Node {
                 output.stderr.trim()
             );
         };
-        ensure!(answer["ok"] == true, "{}", text(&answer["error"]));
-        Ok(Report(answer["report"].take()))
+        let report = Report(answer["report"].take());
+        ensure!(
+            answer["ok"] == true,
+            "{}",
+            format!("{}\n{}", text(&answer["error"]), report.text()).trim_end()
+        );
+        Ok(report)
     }
 }
 

@@ -24,9 +24,18 @@ pub(crate) fn write_part(report: &Report, part: ReportPart, out: &mut dyn Write)
 fn write_start(report: &Report, out: &mut dyn Write) -> fmt::Result {
     write!(out, "{{\"command\":{},", JsonString(report.command()))?;
     match report.error() {
-        Some(error) => write!(out, "\"ok\":false,\"error\":{}", JsonString(error)),
-        None => out.write_str("\"ok\":true,\"report\":["),
+        Some(error) => write!(out, "\"ok\":false,\"error\":{}", JsonString(error))?,
+        None => out.write_str("\"ok\":true")?,
     }
+    if has_block_list(report) {
+        out.write_str(",\"report\":[")?;
+    }
+    Ok(())
+}
+
+/// The blocks of a failed command are the details of its error.
+fn has_block_list(report: &Report) -> bool {
+    report.error().is_none() || report.block_count() > 0
 }
 
 fn write_open(block: &BlockView<'_>, index: usize, out: &mut dyn Write) -> fmt::Result {
@@ -75,7 +84,7 @@ fn write_table_row(block: &BlockView<'_>, row: usize, out: &mut dyn Write) -> fm
 }
 
 fn write_end(report: &Report, out: &mut dyn Write) -> fmt::Result {
-    if report.error().is_none() {
+    if has_block_list(report) {
         out.write_char(']')?;
     }
     if report.is_truncated() {

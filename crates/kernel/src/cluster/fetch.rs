@@ -40,12 +40,16 @@ pub enum FetchRequest {
         digest: Digest,
         size: u64,
     },
+    /// Like `Image`, but only from a node that also has its layers.
+    CompleteImage(Digest),
 }
 
 impl FetchRequest {
     const fn service(self) -> BulkService {
         match self {
-            Self::Image(_) | Self::Code { .. } | Self::Layer { .. } => BulkService::Files,
+            Self::Image(_) | Self::CompleteImage(_) | Self::Code { .. } | Self::Layer { .. } => {
+                BulkService::Files
+            }
             Self::Update(_) => BulkService::Updates,
         }
     }
@@ -105,7 +109,7 @@ impl Fetch {
             return Ok(None);
         };
         let digest = match self.request {
-            FetchRequest::Image(digest) => Some(digest),
+            FetchRequest::Image(digest) | FetchRequest::CompleteImage(digest) => Some(digest),
             FetchRequest::Code { .. } => Some(header.digest),
             FetchRequest::Update(_) | FetchRequest::Layer { .. } => None,
         };

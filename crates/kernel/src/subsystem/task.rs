@@ -308,6 +308,15 @@ impl TaskContext {
         });
     }
 
+    /// Replaces the output with an error and lines that explain it. The task must return the result.
+    pub(crate) fn fail_with_details(&mut self, text: String, details: &[String]) -> Failure {
+        self.with_report(|report| report.fail(format_args!("{text}")));
+        for line in details {
+            self.print_line(format_args!("{line}"));
+        }
+        text.into()
+    }
+
     /// Tells the user what the command is waiting for, if that takes a while. It is no part of the report.
     pub(crate) fn set_progress(&mut self, text: String) {
         let now = self.with(|cx, _| cx.now());

@@ -184,17 +184,6 @@ fn a_flood_on_a_service_evicts_no_request_of_an_admin() {
 }
 
 #[test]
-fn a_compose_file_with_port_80_is_told_the_remedy() {
-    let Site { mut world, .. } = Site::new();
-    let file =
-        "services:\n  www:\n    image: web.wasm\n    mem_limit: 1M\n    ports: [\"80:80\"]\n";
-    world.put_file(0, "shop.yaml", file.as_bytes()).unwrap();
-    for line in ["schedule apply shop.yaml", "containers apply shop.yaml"] {
-        assert_contains(&world.exec(0, line).text, "mesh routes add");
-    }
-}
-
-#[test]
 fn a_name_of_one_node_is_reserved_on_all_until_it_gives_it_up() {
     let mut site = Site::new();
     for (hosts, expected) in [(" hosts=web.test", " 421 "), (" hosts=admin.test", SERVICE)] {

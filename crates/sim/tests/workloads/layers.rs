@@ -321,16 +321,24 @@ fn a_damaged_layer_is_replaced_from_another_node() {
 }
 
 #[test]
-fn apply_ends_when_a_second_node_has_the_layers() {
+fn pull_and_apply_end_when_a_second_node_has_the_layers() {
     let (world, hub) = &mut boot(2);
-    hub.push("1", &[&large_layer()]);
+    let copied = |world: &mut World| {
+        volumes(world, 1)
+            .iter()
+            .filter(|it| it.starts_with("layer."))
+            .count()
+    };
+    hub.push("1", &[b"small"]);
     assert_contains(&hub.pull(world, "1"), "stored");
+    assert_eq!(copied(world), 1);
+    hub.push("2", &[&large_layer()]);
+    hub.is_private = false;
     // No replica can start in the simulator.
-    let file = b"services: {a: {image: 'app:1', deploy: {replicas: 0}}}";
-    world.put_file(0, "shop.yml", file).unwrap();
-    assert!(volumes(world, 1).is_empty());
+    let file = format!("services: {{a: {{image: '{REGISTRY}/app:2', deploy: {{replicas: 0}}}}}}");
+    world.put_file(0, "shop.yml", file.as_bytes()).unwrap();
     assert_contains(&hub.exec(world, "schedule apply shop.yml"), "shop-a");
-    assert!(volumes(world, 1).iter().any(|it| it.starts_with("layer.")));
+    assert_eq!(copied(world), 2);
 }
 
 fn tar_entry(path: &str, bytes: &[u8]) -> Vec<u8> {

@@ -141,6 +141,11 @@ secrets: {key: {file: ./key.txt}}";
     );
     node.expect(apply, "22, 23: invalid port");
     let keys = String::from_iter((0..40).map(|it| format!("\n  key{it}: 1")));
-    node.put_file("shop/compose.yml", &format!("services:\n a:{keys}"));
-    node.expect(apply, " more");
+    node.put_file(
+        "shop/compose.yml",
+        &format!("services:\n a:{keys}\n  deploy: {{node: x}}"),
+    );
+    node.expect(apply, "42 errors line 2: image is missing");
+    node.expect(apply, "line 42: unknown key key39 line 43: invalid node");
+    node.expect(&format!("{apply} | json"), r#"errors","report":[{"#);
 }

@@ -25,17 +25,20 @@ const COMPOSE: &str = "services:
   web:
     image: nginx:1
     expose: [80]
+    http_port: 80
     mem_limit: 128M
   db:
     image: postgres:1
     environment: [POSTGRES_PASSWORD=sesame]
     volumes: [db:/var/lib/postgresql/data]
     expose: [5432]
+    http_port: 5432
     mem_limit: 256M
   api:
     image: cgi
     handler: cgi
     expose: [80]
+    http_port: 80
     deploy:
       replicas: 3
 ";

@@ -574,7 +574,10 @@ impl ShellSession {
             if let Some(permit) = permit {
                 notify_failure(cx, &permit, &failure);
             }
-            self.report.fail(format_args!("{}", failure.text));
+            // A task that has reported its own error may have added details.
+            if self.report.error() != Some(failure.text.as_str()) {
+                self.report.fail(format_args!("{}", failure.text));
+            }
             execution.on_failure = failure.verdict;
         }
         execution.end_span(cx, self.report.error());

@@ -5,6 +5,7 @@
 use super::docker::quote_word;
 use super::project::{ProjectName, VOLUME_BYTES_MAX, abbreviate};
 use super::secrets::SECRET_BYTES_MAX;
+use super::service::ServiceSpec;
 use super::settings::{ContainerOptions, ContainerSettings, RestartPolicy};
 use crate::storage::commands::files;
 use crate::subsystem::TaskContext;
@@ -14,20 +15,26 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt::Display;
 use rayos_base::failure::Failure;
-use rayos_base::limits::REPORT_ERROR_MAX;
 use rayos_base::sorted::SortedMap;
 use rayos_compose::model::{
     DEFAULT_NETWORK, FileMount, HealthTest, Healthcheck, Located, Mount, MountSource, Project,
     Service, StartCondition,
 };
 use rayos_compose::{ComposeErrors, ComposeInput, NeededFiles, check_support, load};
+use rayos_config::Configuration;
 use rayos_fat::files::FileAction;
 use rayos_workloads::dependency::start_order;
+use rayos_workloads::state::Binding;
 
 /// The maximum size of a Compose file together with the files that it names.
 const FILES_BYTES_MAX: usize = 256 << 10;
+/// The API must have a whole error response before it chooses the status.
+const ERRORS_BYTES_MAX: usize = 6 << 10;
 
 const INVALID_NAME: &str = "invalid name; use at most 32 letters, digits, - or _";
+
+const RESTART_CONDITION: &str = "deploy.restart_policy.condition";
+const RESTART_ATTEMPTS: &str = "deploy.restart_policy.max_attempts";
 
 /// The keys of Kubernetes' probes, with their options.
 const PROBES: [(&str, &str); 3] = [
@@ -46,19 +53,43 @@ pub struct ComposeProject {
     pub services: Vec<ComposeService>,
     /// The secrets that the project brings along, by their full names.
     pub secrets: SortedMap<String, Vec<u8>>,
+    /// Where the result differs from Docker's.
+    pub notes: Vec<String>,
+}
+
+impl ComposeProject {
+    /// The key `deploy` hands a file to the cluster, whatever the command asks for.
+    pub(crate) fn binding(&self, requested: Binding) -> Binding {
+        if self.services.iter().any(|it| !it.deploy.is_empty()) {
+            return Binding::Cluster;
+        }
+        requested
+    }
 }
 
 #[derive(Debug)]
 pub struct ComposeService {
     pub settings: ContainerSettings,
     pub deploy: DeployOptions,
+    /// One for each of the settings' `ports`.
+    pub port_origins: Vec<PortOrigin>,
+}
+
+#[derive(Clone, Debug)]
+pub struct PortOrigin {
+    pub line: usize,
+    /// Whether the file names only the container's port.
+    pub is_any: bool,
 }
 
 /// Reads the file at `path` and those beside it that it needs, with the rights of the task's caller.
+///
+/// `adapt` fits the project to the cluster. Its errors are shown with all others.
 pub(crate) async fn read(
     cx: &mut TaskContext,
     path: &str,
     profiles: Option<&str>,
+    adapt: impl FnOnce(&Configuration, &mut ComposeProject, &mut ComposeErrors),
 ) -> Result<ComposeProject, Failure> {
     let bytes = files::read_file(cx, path, FILES_BYTES_MAX).await?;
     let text = String::from_utf8(bytes).map_err(|_| format!("{path}: not a text file"))?;
@@ -82,7 +113,12 @@ pub(crate) async fn read(
             "warning: these variables are empty, because .env does not set them: {names}"
         ));
     }
-    translate(project, errors).map_err(|errors| report(path, &errors.messages()))
+    let result = cx.with(|kernel, _| {
+        translate(project, errors, |project, errors| {
+            adapt(kernel.config.current(), project, errors)
+        })
+    });
+    result.map_err(|errors| report(cx, path, &errors.messages()))
 }
 
 async fn read_beside(
@@ -103,20 +139,21 @@ async fn read_beside(
     files::read_file(cx, &path, bytes_max).await.map(Some)
 }
 
-/// Returns as many errors as fit into one failure, and counts the rest.
-fn report(path: &str, messages: &[String]) -> Failure {
-    let mut text = format!("{path}: {}", messages.join("; "));
-    for shown in (1..messages.len()).rev() {
-        if text.len() <= REPORT_ERROR_MAX {
-            break;
-        }
-        let hidden = messages.len() - shown;
-        text = format!(
-            "{path}: {}; and {hidden} more",
-            messages[..shown].join("; ")
-        );
+fn report(cx: &mut TaskContext, path: &str, messages: &[String]) -> Failure {
+    if let [only] = messages {
+        return format!("{path}: {only}").into();
     }
-    text.into()
+    let mut bytes = 0;
+    let fitting = messages.iter().take_while(|it| {
+        bytes += it.len();
+        bytes <= ERRORS_BYTES_MAX
+    });
+    let shown = fitting.count();
+    let mut text = format!("{path}: {} errors", messages.len());
+    if shown < messages.len() {
+        text += &format!("; the first {shown} follow");
+    }
+    cx.fail_with_details(text, &messages[..shown])
 }
 
 /// Like `read`, for files that are in memory.
@@ -129,7 +166,8 @@ pub fn parse(
     loop {
         match load(&input) {
             Ok((project, errors)) => {
-                return translate(project, errors).map_err(|it| it.messages().join("; "));
+                return translate(project, errors, |_, _| {})
+                    .map_err(|it| it.messages().join("; "));
             }
             Err(NeededFiles(names)) => input
                 .files
@@ -148,7 +186,9 @@ fn input_of<'a>(path: &str, text: &'a str) -> ComposeInput<'a> {
 fn translate(
     mut project: Project,
     mut errors: ComposeErrors,
+    adapt: impl FnOnce(&mut ComposeProject, &mut ComposeErrors),
 ) -> Result<ComposeProject, ComposeErrors> {
+    let notes = unpublish_loopback_ports(&mut project);
     check_support(&mut project, &mut errors);
     let parse_name = |it: &Located<String>| {
         errors.check(it.line, ProjectName::parse(&it.value).ok_or(INVALID_NAME))
@@ -164,8 +204,10 @@ fn translate(
             project_name: &name,
             errors: &mut errors,
             secrets: &mut secrets,
-            settings: ContainerSettings::new("", RestartPolicy::Always),
+            // With Docker's default, `no`, a server would not come back after a reboot.
+            settings: ContainerSettings::new("", RestartPolicy::OnFailure(None)),
             deploy: Vec::new(),
+            port_origins: Vec::new(),
         };
         services.push(translator.translate(service));
     }
@@ -175,16 +217,39 @@ fn translate(
         errors.add(project.services[index].line, "depends_on leads to a cycle");
         Vec::new()
     });
-    if !errors.is_empty() {
-        return Err(errors);
-    }
     let mut slots = Vec::from_iter(services.into_iter().map(Some));
     let services = Vec::from_iter(order.into_iter().filter_map(|index| slots[index].take()));
-    Ok(ComposeProject {
+    let mut project = ComposeProject {
         name,
         services,
         secrets,
-    })
+        notes,
+    };
+    adapt(&mut project, &mut errors);
+    if !errors.is_empty() {
+        return Err(errors);
+    }
+    Ok(project)
+}
+
+/// Such a port is meant for a proxy on the host, which here is the mesh. Returns a note for each service that had any.
+fn unpublish_loopback_ports(project: &mut Project) -> Vec<String> {
+    let mut notes = Vec::new();
+    for service in &mut project.services {
+        let local = service.ports.extract_if(.., |port| {
+            port.value.host_ip.is_some_and(|it| it.is_loopback())
+        });
+        let mut numbers = Vec::new();
+        for mut port in local {
+            numbers.push(port.value.target.to_string());
+            port.value.host_ip = None;
+            service.expose.push(port);
+        }
+        if !numbers.is_empty() {
+            notes.push(format!("only the project reaches {} at port {}, which the file binds to loopback; see mesh serve", service.name, numbers.join(", ")));
+        }
+    }
+    notes
 }
 
 /// A method that returns `None` has recorded an error.
@@ -195,6 +260,7 @@ struct ServiceTranslator<'a> {
     secrets: &'a mut SortedMap<String, Vec<u8>>,
     settings: ContainerSettings,
     deploy: DeployOptions,
+    port_origins: Vec<PortOrigin>,
 }
 
 impl ServiceTranslator<'_> {
@@ -231,6 +297,7 @@ impl ServiceTranslator<'_> {
         ComposeService {
             settings: self.settings,
             deploy: self.deploy,
+            port_origins: self.port_origins,
         }
     }
 
@@ -320,6 +387,19 @@ impl ServiceTranslator<'_> {
         }
     }
 
+    fn set_restart_policy(&mut self, service: &Service) {
+        let Some(Located { line, value }) = service.other.get(RESTART_CONDITION) else {
+            return;
+        };
+        let policy = match (value.concat().as_str(), service.other.get(RESTART_ATTEMPTS)) {
+            ("none", _) => "no".into(),
+            ("any", _) => "always".into(),
+            ("on-failure", Some(attempts)) => format!("on-failure:{}", attempts.value.concat()),
+            (other, _) => other.into(),
+        };
+        self.set(*line, "--restart", policy);
+    }
+
     fn set_lifecycle(&mut self, service: &Service) {
         let others = self.project.services.iter();
         let mut waits = others.filter_map(|it| it.depends_on.get(&service.name));
@@ -328,9 +408,11 @@ impl ServiceTranslator<'_> {
             self.settings.restart = RestartPolicy::Never;
         }
         self.set_each("--restart", service.restart.as_slice());
+        self.set_restart_policy(service);
         for (short, Located { line, value }) in &service.depends_on {
             let condition = match value.condition {
-                StartCondition::Started | StartCondition::Healthy => "ready",
+                StartCondition::Started => "started",
+                StartCondition::Healthy => "ready",
                 StartCondition::Completed => "completed",
             };
             if let Some(name) = self.qualify(*line, short) {
@@ -353,6 +435,11 @@ impl ServiceTranslator<'_> {
             {
                 self.set(*line, "--port", format!("{published}:{}", port.target));
             }
+            let origin = PortOrigin {
+                line: *line,
+                is_any: port.published.is_none(),
+            };
+            self.port_origins.resize(self.settings.ports.len(), origin);
         }
         for Located { line, value: port } in &service.expose {
             if self.settings.listening_ports().all(|it| it != port.target) {
@@ -500,10 +587,14 @@ impl ServiceTranslator<'_> {
         }
     }
 
-    /// Handles a key that is not part of the specification.
+    /// Handles a key that has no field in the model.
     fn set_own_key(&mut self, line: usize, key: &str, value: &str) -> Option<()> {
         match key {
+            RESTART_CONDITION | RESTART_ATTEMPTS => {}
+            "scale" => self.set_deploy_key(line, "replicas", value),
+            "pids_limit" => self.set(line, "--pids-limit", value),
             "handler" => self.set(line, "--handler", value),
+            "http_port" => self.set(line, "--http-port", value),
             "disk_limit" => self.set(line, "--disk", value),
             "bandwidth" => self.set(line, "--bandwidth", value),
             "key_prefixes" => self.set(line, "--key-prefix", value),
@@ -521,12 +612,19 @@ impl ServiceTranslator<'_> {
             _ if let Some(option) = key.strip_prefix("deploy.")
                 && name::parse(option).is_some() =>
             {
-                self.deploy.push((option.into(), value.into()));
+                self.set_deploy_key(line, option, value);
             }
             _ if PROBES.iter().any(|(prefix, _)| key.starts_with(prefix)) => {}
             _ => self.errors.add(line, format!("unknown key {key}")),
         }
         Some(())
+    }
+
+    fn set_deploy_key(&mut self, line: usize, key: &str, value: &str) {
+        let option = [(String::from(key), String::from(value))];
+        let spec = ServiceSpec::new(Binding::Cluster, ContainerSettings::default(), &option);
+        self.errors.check(line, spec.map_err(|it| it.text));
+        self.deploy.extend(option);
     }
 
     /// Gives the host in `HOST:PORT` its full name, if it is a service of the project.
@@ -616,7 +714,7 @@ volumes:
     extra_hosts: [b=10.0.0.1]
     read_only: true
     security_opt: ['no-new-privileges:true']";
-        let options = "--name shop-a --project shop --restart always -v shop-d:/d:ro -v /etc/localtime:/etc/localtime \
+        let options = "--name shop-a --project shop --restart on-failure -v shop-d:/d:ro -v /etc/localtime:/etc/localtime \
             --tmpfs /run --tmpfs /t:rw,size=1048576,mode=700 --cap-add KILL --cap-drop ALL --group-add 7 --hostname h \
             --stop-signal SIGINT --stop-timeout 60 --shm-size 1048576 --ulimit memlock=-1:-1 --sysctl a.b=1 \
             --add-host b:10.0.0.1 --read-only --no-new-privileges";
@@ -770,9 +868,10 @@ networks: {default: {name: lan}}
         let ComposeService {
             settings: db,
             deploy,
+            ..
         } = &super::parse("-", file, |_| None).unwrap().services[0];
         let options = "--name my--app-db -v my--app-own:/a -v outer:/b -v other:/c --network lan \
-            --connect my--app-db:1 --connect mail:2 --project my-app --restart always";
+            --connect my--app-db:1 --connect mail:2 --project my-app --restart on-failure";
         let options = Vec::from_iter(options.split(' '));
         assert_eq!(Ok(db), ContainerSettings::parse("a", &options).as_ref());
         assert_eq!(deploy[0].1, "my--app-all");
@@ -797,6 +896,26 @@ networks: {default: {name: lan}}
             });
             assert_eq!(project.unwrap().name.to_string(), name);
         }
+    }
+
+    #[test]
+    fn other_spellings_of_docker_mean_the_same() {
+        let service = |keys: &str| {
+            let file = format!("services: {{a: {{image: a, {keys}}}}}");
+            let service = super::parse("a.yml", &file, |_| None)
+                .unwrap()
+                .services
+                .remove(0);
+            (service.settings, service.deploy)
+        };
+        assert_eq!(
+            service(
+                "scale: 2, deploy: {restart_policy: {condition: on-failure, max_attempts: 3, delay: 5s}}"
+            ),
+            service("deploy: {replicas: 2}, restart: 'on-failure:3', runtime: runc")
+        );
+        assert_eq!(service("pids_limit: 9").0.linux.pids_limit, Some(9));
+        assert_eq!(service("pids_limit: -1").0.linux.pids_limit, None);
     }
 
     #[test]

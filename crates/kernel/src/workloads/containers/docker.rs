@@ -5,7 +5,6 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::failure::{Failure, excerpt};
-use rayos_base::quantity::parse_duration;
 use rayos_base::time::Duration;
 use rayos_oci::{ExecIo, ExecSpec};
 
@@ -88,28 +87,10 @@ fn toggle_quote(quote: &mut Option<char>, character: char) -> bool {
     true
 }
 
-/// Splits a command at blanks and removes its quotes, as a shell does. There are no escapes.
-pub(super) fn split_words(text: &str) -> Vec<String> {
-    let mut words = Vec::new();
-    let mut quote = None;
-    for part in text.split(unquoted(char::is_whitespace)) {
-        if part.is_empty() {
-            continue;
-        }
-        let mut word = String::new();
-        for character in part.chars() {
-            if !toggle_quote(&mut quote, character) {
-                word.push(character);
-            }
-        }
-        words.push(word);
-    }
-    words
-}
-
 /// Quotes a word for `split_words` and for a probe, if necessary.
 pub(super) fn quote_word(word: &str) -> String {
-    if word.is_empty() || word.contains(|it: char| it.is_whitespace() || "\"',".contains(it)) {
+    if word.is_empty() || word.contains(|it: char| it.is_whitespace() || "\"',\\;&|<>".contains(it))
+    {
         format!("'{}'", word.replace('\'', r#"'"'"'"#))
     } else {
         word.into()
@@ -117,24 +98,25 @@ pub(super) fn quote_word(word: &str) -> String {
 }
 
 /// Parses a duration such as `10s` or `1m30s`.
-pub(super) fn parse_go_duration(mut text: &str) -> Option<Duration> {
-    let mut nanos = 0_u64;
-    loop {
-        let unit = text.find(char::is_alphabetic)?;
-        let rest = text[unit..].trim_start_matches(char::is_alphabetic);
-        let part = parse_duration(text.strip_suffix(rest)?)?;
-        nanos = nanos.checked_add(part.as_nanos())?;
-        if rest.is_empty() {
-            return Some(Duration::from_nanos(nanos));
-        }
-        text = rest;
-    }
+pub(super) fn parse_go_duration(text: &str) -> Option<Duration> {
+    let nanos = rayos_compose::parse_duration(text).ok()?.as_nanos();
+    u64::try_from(nanos).ok().map(Duration::from_nanos)
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::ContainerSettings;
     use super::*;
+
+    #[test]
+    fn a_quoted_word_is_split_into_itself() {
+        for word in ["", "it's", "a\\n", "||", "\"a b\""] {
+            assert_eq!(
+                rayos_compose::split_words(&quote_word(word)).unwrap(),
+                [word]
+            );
+        }
+    }
 
     #[test]
     fn docker_options_equal_their_native_spelling() {

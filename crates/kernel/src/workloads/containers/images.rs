@@ -5,6 +5,7 @@
 use super::linux::image::{RUNTIME_IMAGE, unpacked_bytes};
 use super::linux::layers;
 use super::linux::load::{is_archive, load_archive};
+use super::linux::replication::wait_for_copies;
 use super::program::Program;
 use super::resource::remove_everywhere;
 use super::service::{ServiceResource, all_containers};
@@ -351,12 +352,13 @@ fn receive(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
             let bytes = read_program(&mut cx, files::STDIN).await?;
             store_image(&mut cx, &change, name, bytes, None).await?
         };
-        report_stored(&mut cx, &image);
+        report_stored(&mut cx, &image).await;
         Ok(())
     })
 }
 
-pub(super) fn report_stored(cx: &mut TaskContext, image: &Image) {
+pub(super) async fn report_stored(cx: &mut TaskContext, image: &Image) {
+    wait_for_copies(cx, &[(image.name.as_str(), image.digest)]).await;
     let digest = Hex(&image.digest);
     cx.print_line(format_args!("stored {} with sha256 {digest}", image.name));
 }

@@ -21,6 +21,7 @@ mod docker;
 mod exec;
 mod footprint;
 pub mod handler;
+mod http_port;
 mod images;
 mod interpreted;
 mod links;
@@ -55,6 +56,7 @@ mod volumes;
 
 pub(super) use self::commands::{confirm, resolve_image, wait_for_program};
 pub(super) use self::container::{Container, State as ContainerState};
+pub(crate) use self::http_port::add_to_mesh;
 pub use self::images::IMAGE_TIMEOUT;
 pub(super) use self::images::{ImageResource, command_task, configured_digests, image_task};
 pub(super) use self::prefetch::PulledImages;

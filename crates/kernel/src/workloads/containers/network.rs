@@ -152,7 +152,10 @@ impl ContainerSettings {
         } else {
             &self.ports
         };
-        let for_mesh = self.mesh_port.map(|port| (self.inner_ports.len(), port));
+        let served = self
+            .listening_ports()
+            .position(|it| Some(it) == self.served_port());
+        let for_mesh = served.zip(self.mesh_port);
         published.iter().copied().enumerate().chain(for_mesh)
     }
 

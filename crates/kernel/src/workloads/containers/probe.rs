@@ -6,7 +6,7 @@
 
 use super::ContainerTable;
 use super::container::{Container, InstanceSlot, State};
-use super::docker::{parse_go_duration, quote_word, split_words, unquoted};
+use super::docker::{parse_go_duration, quote_word, unquoted};
 use super::links::Pipe;
 use alloc::format;
 use alloc::string::String;
@@ -14,6 +14,7 @@ use alloc::vec::Vec;
 use rayos_base::fixed::Text;
 use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::time::{Duration, Instant};
+use rayos_compose::split_words;
 use rayos_http::probe::{HealthThresholds, ProbeError, ProbeExchange, ProbeIo, ServerHealth};
 use rayos_socket::stream::StreamState;
 
@@ -95,8 +96,17 @@ impl Probes {
         let mut others = self
             .0
             .iter()
-            .filter(|it| it.settings.kind != ProbeKind::Liveness);
+            .filter(|it| !matches!(it.settings.kind, ProbeKind::Liveness | ProbeKind::Health));
         others.all(|it| it.health.is_healthy)
+    }
+
+    /// Whether the health check passes, if there is one.
+    pub fn is_healthy(&self) -> bool {
+        let mut checks = self
+            .0
+            .iter()
+            .filter(|it| it.settings.kind == ProbeKind::Health);
+        checks.all(|it| it.health.is_healthy)
     }
 
     /// Returns a probe whose failure means that the program must be ended, if there is one.
@@ -255,7 +265,7 @@ impl Probe {
             pipe.close_write();
             self.draining = Some(pipe);
         }
-        // Clients wait for the first success, so a health check runs more often than Docker's until then. Counting
+        // Rollouts wait for the first success, so a health check runs more often than Docker's until then. Counting
         // one failure in each period keeps it from becoming unhealthy sooner.
         let is_counted = self.last_passed.is_some() || now >= self.counts_from;
         match result {
@@ -337,7 +347,7 @@ named_enum! {
         Liveness => "liveness",
         /// While this probe fails, the program gets no new clients.
         Readiness => "readiness",
-        /// A readiness probe with the timing and the states of Docker's health check.
+        /// Docker's health check. While it fails, clients go to healthy replicas, if there are any.
         Health => "health",
         /// A readiness probe that follows the reports of a Linux container's init, and so opens no connection.
         Port => "port",
@@ -423,7 +433,7 @@ impl ProbeSettings {
             path if path.starts_with('/') && !path.contains(char::is_whitespace) => {
                 ProbeAction::Http(path.into())
             }
-            other => ProbeAction::Exec(split_words(other.strip_prefix("exec:")?)),
+            other => ProbeAction::Exec(split_words(other.strip_prefix("exec:")?).ok()?),
         };
         let mut settings = Self::new(kind, action);
         settings.text = text.into();
@@ -523,6 +533,12 @@ impl ContainerTable {
 }
 
 impl Container {
+    /// Whether its options name a health check, and not only its image.
+    pub fn has_own_health_check(&self) -> bool {
+        let mut probes = self.settings.probes.iter();
+        probes.any(|it| it.kind == ProbeKind::Health && it.is_enabled())
+    }
+
     fn is_abandoned(&self) -> bool {
         self.caller.as_ref().is_some_and(Sender::is_closed)
     }
@@ -599,7 +615,8 @@ mod tests {
                 let response = format!("HTTP/1.0 {status} X\r\n\r\n");
                 simulate(&mut probes, from..until, response.as_bytes());
                 assert_eq!(probes.0[0].state_name(), state, "{text} at {until}");
-                assert_eq!(probes.is_ready(), state == "healthy");
+                assert!(probes.is_ready());
+                assert_eq!(probes.is_healthy(), state == "healthy");
                 assert!(probes.fatal_probe().is_none());
                 from = until;
             }

@@ -1,6 +1,6 @@
 //! Projects: the names in a Compose file belong to it.
 //!
-//! Invariant: two projects never have the same qualified name.
+//! Invariant: two projects never have the same qualified name, unless their abbreviations have the same checksum.
 
 use super::settings::ContainerSettings;
 use crate::workloads::name::{self, NAME_BYTES_MAX, Name};
@@ -15,6 +15,8 @@ use rayos_workloads::state::PeerScope;
 
 /// The pool puts `fs.` or `ext4.` before the name of a volume.
 pub(super) const VOLUME_BYTES_MAX: usize = rayos_volumes::limits::VOLUME_NAME_MAX - "ext4.".len();
+/// A longer prefix would leave too little of a volume's name.
+const PLAIN_PREFIX_BYTES_MAX: usize = 16;
 
 /// A project's name. It is in lower case, because host names ignore case.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -22,10 +24,11 @@ pub struct ProjectName(Name);
 
 impl ProjectName {
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        if text.starts_with('-') {
+        let is_valid = |it: char| it.is_ascii_alphanumeric() || matches!(it, '-' | '_');
+        if text.starts_with('-') || !text.chars().all(is_valid) {
             return None;
         }
-        name::parse(&text.to_ascii_lowercase()).map(Self)
+        abbreviate(&text.to_ascii_lowercase(), NAME_BYTES_MAX).map(Self)
     }
 
     /// Names a project after its file: `shop.yml` and `shop/compose.yml` give `shop`, and `-` gives none.
@@ -41,23 +44,36 @@ impl ProjectName {
         Self::parse(&parts.join("-"))
     }
 
+    /// As in LVM, hyphens are doubled, so that `c` of `a-b` differs from `b-c` of `a`.
+    fn prefix(&self) -> String {
+        let plain = self.0.replace('-', "--");
+        if plain.len() <= PLAIN_PREFIX_BYTES_MAX {
+            return plain;
+        }
+        // One byte more keeps it apart from every plain prefix.
+        let suffix = checksum_suffix(&plain);
+        let start = &plain[..=PLAIN_PREFIX_BYTES_MAX - suffix.len()];
+        format!("{start}{suffix}").replace('-', "_")
+    }
+
     /// Like `qualify`, but abbreviates `short` if necessary.
     pub(super) fn qualify_within(&self, short: &str, bytes_max: usize) -> Result<Name, String> {
-        let prefix_bytes = self.0.replace('-', "--").len() + 1;
+        let prefix_bytes = self.prefix().len() + 1;
         let fitting = abbreviate(short, bytes_max.saturating_sub(prefix_bytes));
         fitting.and_then(|it| self.qualify(&it)).ok_or_else(|| {
-            format!("invalid name \"{}\"; use letters, digits, - or _, or give the project a shorter name than {self}", excerpt(short))
+            format!(
+                "invalid name \"{}\"; use letters, digits, - or _",
+                excerpt(short)
+            )
         })
     }
 
     /// Returns `PROJECT-NAME`, if that is a valid name.
-    ///
-    /// As in LVM, hyphens in the first part are doubled, so that `c` of `a-b` differs from `b-c` of `a`.
     pub(super) fn qualify(&self, short: &str) -> Option<Name> {
         if short.is_empty() || short.starts_with('-') {
             return None;
         }
-        name::parse(&format!("{}-{short}", self.0.replace('-', "--")))
+        name::parse(&format!("{}-{short}", self.prefix()))
     }
 
     /// Whether `qualify` gives this name.
@@ -68,7 +84,7 @@ impl ProjectName {
 
     /// Undoes `qualify`. A name from outside the project stays as it is.
     pub(super) fn short_name<'a>(&self, name: &'a str) -> &'a str {
-        let prefix = format!("{}-", self.0.replace('-', "--"));
+        let prefix = format!("{}-", self.prefix());
         name.strip_prefix(&prefix).unwrap_or(name)
     }
 }
@@ -79,13 +95,17 @@ impl fmt::Display for ProjectName {
     }
 }
 
+fn checksum_suffix(text: &str) -> String {
+    // Host names ignore case.
+    format!("-{:06x}", crc32(text.to_ascii_lowercase().as_bytes()) >> 8)
+}
+
 /// Returns a name of at most `bytes_max`. One that is longer, or has dots, becomes its start and a checksum.
 pub(super) fn abbreviate(text: &str, bytes_max: usize) -> Option<Name> {
     if text.len() <= bytes_max && !text.contains('.') {
         return name::parse(text);
     }
-    // Host names ignore case.
-    let suffix = format!("-{:06x}", crc32(text.to_ascii_lowercase().as_bytes()) >> 8);
+    let suffix = checksum_suffix(text);
     let end = text.floor_char_boundary(bytes_max.checked_sub(suffix.len())?);
     name::parse(&(text[..end].replace('.', "-") + &suffix))
 }
@@ -145,6 +165,20 @@ mod tests {
             assert_eq!(ProjectName::from_path(path).unwrap().0.as_str(), name);
         }
         assert_eq!(ProjectName::from_path("-"), None);
+    }
+
+    #[test]
+    fn long_project_names_leave_room_and_stay_distinct() {
+        let [first, second] = [1, 2].map(|number| {
+            let path = format!("apps/elasticsearch-logstash-kibana-{number}/compose.yml");
+            let project = ProjectName::from_path(&path).unwrap();
+            let volume = project
+                .qualify_within("elasticsearch-data", VOLUME_BYTES_MAX)
+                .unwrap();
+            assert!(project.owns(&volume));
+            volume
+        });
+        assert_ne!(first, second);
     }
 
     #[test]

@@ -169,7 +169,7 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
             };
             store_image(&mut cx, &change, name, bytes, None).await?
         };
-        report_stored(&mut cx, &image);
+        report_stored(&mut cx, &image).await;
         Ok(())
     })
 }

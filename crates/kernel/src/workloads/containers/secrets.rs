@@ -221,30 +221,27 @@ fn create(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRes
     let change = ConfigChange::by_caller(call, kernel);
     command_task(async move |mut cx| {
         let value = files::read_file(&mut cx, &path, SECRET_BYTES_MAX).await?;
-        store(&mut cx, &change, &name, value).await
+        cx.wait_until(files::is_storage_ready).await;
+        let mut edit = |config: &mut Configuration, kernel: &KernelContext| {
+            put(config, &name, &value);
+            Ok(describe_stored(kernel, &name))
+        };
+        Ok(change.commit(&mut cx, &mut edit).await?)
     })
 }
 
-pub(crate) async fn store(
-    cx: &mut TaskContext,
-    change: &ConfigChange,
-    name: &str,
-    value: Vec<u8>,
-) -> Result<(), Failure> {
-    cx.wait_until(files::is_storage_ready).await;
-    let secret = Secret {
-        value: Base64Bytes(value),
-    };
-    let mut edit = |config: &mut Configuration, kernel: &KernelContext| {
-        remove_everywhere(config, Secret::KIND, name);
-        config.put(name, &secret);
-        Ok(if kernel.get::<Storage>().is_encrypted() {
-            format!("stored secret {name}")
-        } else {
-            format!("stored secret {name} in clear text: this node has no encrypted disk")
-        })
-    };
-    Ok(change.commit(cx, &mut edit).await?)
+pub(crate) fn put(config: &mut Configuration, name: &str, value: &[u8]) {
+    let value = Base64Bytes(value.into());
+    remove_everywhere(config, Secret::KIND, name);
+    config.put(name, &Secret { value });
+}
+
+pub(crate) fn describe_stored(cx: &KernelContext, name: &str) -> String {
+    if cx.get::<Storage>().is_encrypted() {
+        format!("stored secret {name}")
+    } else {
+        format!("stored secret {name} in clear text: this node has no encrypted disk")
+    }
 }
 
 fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {

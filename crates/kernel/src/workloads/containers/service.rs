@@ -539,7 +539,7 @@ impl ServiceSpec {
                 .machine
                 .clone()
                 .unwrap_or_else(|| self.settings.to_arguments()),
-            is_served: !self.settings.exposed.is_empty(),
+            is_served: self.settings.served_port().is_some(),
             ports: self.settings.port_pairs().collect(),
             peer_scope: self.settings.peer_scope(),
         }
@@ -604,5 +604,5 @@ pub(super) fn exposed_port(config: &Configuration, name: &str) -> Option<u16> {
         .get::<ServiceResource>(name)?
         .spec(config, Binding::Cluster, name)
         .ok()?;
-    spec.settings.exposed.first().copied()
+    spec.settings.served_port()
 }

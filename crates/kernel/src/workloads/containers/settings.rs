@@ -19,6 +19,7 @@ use rayos_base::options::{OptionSpec, parse_options};
 use rayos_base::quantity::parse_size;
 use rayos_base::sort::IndirectSort;
 use rayos_base::tenant::Tenant;
+use rayos_compose::split_words;
 use rayos_fat::files::FileOwner;
 use rayos_objects::objects::check_name;
 use rayos_oci::{LinuxOptions, capability_mask, is_dotted_name, signal_number};
@@ -73,7 +74,10 @@ const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         it.environment.push(word.into());
     };
     "--entrypoint COMMAND" "replace the entry point and the command of a Linux image",
-    "a command" => it.entrypoint = Some(word.into());
+    "a command" => {
+        split_words(word).ok()?;
+        it.entrypoint = Some(word.into());
+    };
     "--user USER[:GROUP]" "run a Linux image as this user",
     "a user" => it.user = Some(word.into());
     "--workdir PATH" "run a Linux image in this directory",
@@ -93,8 +97,8 @@ const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         }
         it.secrets.push(mount);
     };
-    "--depends-on SERVICE[:completed]" "start when that service is ready, or has exited with 0",
-        "SERVICE or SERVICE:completed, at most 32 times" => it.add_dependency(word)?;
+    "--depends-on SERVICE[:CONDITION]" "start when that service is ready (the default), started or completed",
+        "SERVICE, SERVICE:started or SERVICE:completed, at most 32 times" => it.add_dependency(word)?;
     "--pod POD" "join a pod",
         NAME => it.pod = Some(name::parse(word)?);
     "--network NETWORK" "join a virtual network",
@@ -107,8 +111,10 @@ const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         };
     "--tenant TENANT" "run with the rights and quotas of a tenant",
         "the number of a tenant, from 1 to 63" => it.tenant = Tenant::parse(word).filter(|it| !it.is_leased())?;
-    "--expose PORT" "listen on a port without publishing it; the mesh sends a service's requests there",
+    "--expose PORT" "listen on a port without publishing it",
         "another port of the container, such as 6379" => it.exposed.push(it.new_listener(word)?);
+    "--http-port PORT" "the port that gets the mesh's requests; outside of projects, by default the first exposed one",
+        "a port of the container, such as 80" => it.http_port = Some(parse_port(word)?);
     "--connect HOST:PORT" "allow connections to this destination",
         "a host and a port, such as db.example:5432" => it.destinations.push(AllowedDestination::parse(word)?);
     "--key-prefix PREFIX" "allow these keys of the store",
@@ -127,7 +133,7 @@ const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     "--health PROBE" "check its health; PROBE is /PATH, tcp or exec:ARGUMENTS",
         PROBE => it.set_probe(ProbeKind::Health, word)?;
     "--health-cmd COMMAND" "check its health with this command",
-        "a command" => it.set_probe(ProbeKind::Health, &exec_text(&docker::split_words(word)))?;
+        "a command" => it.set_probe(ProbeKind::Health, &exec_text(&split_words(word).ok()?))?;
     "--health-interval TIME" "the time between health checks",
         PROBE_SPAN => it.set_health_span("period", word)?;
     "--health-timeout TIME" "how long a health check may take",
@@ -190,6 +196,11 @@ const LINUX: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     "--ulimit NAME=SOFT[:HARD]" "limit a resource of each process (Linux)",
         "NAME=SOFT[:HARD], such as memlock=-1 or nofile=1024:4096; nofile is at most 1048576" =>
         it.linux.add_ulimit(word)?;
+    "--pids-limit COUNT" "limit its processes and threads (Linux)",
+        "a number, or -1 for the default" => it.linux.pids_limit = match word {
+        "-1" | "0" => None,
+        _ => Some(word.parse().ok()?),
+    };
     "--cap-add CAPABILITY" "grant a capability (Linux)",
         CAPABILITY => it.linux.added_capabilities |= capability_mask(word)?;
     "--cap-drop CAPABILITY" "withhold a capability (Linux)",
@@ -290,6 +301,7 @@ pub struct ContainerSettings {
     pub inner_ports: Vec<u16>,
     /// Ports that are not published on the node.
     pub exposed: Vec<u16>,
+    pub http_port: Option<u16>,
     /// Allowed destinations of outgoing connections.
     pub destinations: Vec<AllowedDestination>,
     /// The keys and buckets that the container's credential allows.
@@ -299,7 +311,7 @@ pub struct ContainerSettings {
     pub network: Option<Name>,
     /// Ports published on the node. Those of a replica are opened by the load balancers of all nodes.
     pub ports: Vec<u16>,
-    /// The port of the node that leads to a replica's first exposed port.
+    /// The port of the node that leads to a replica's `served_port`.
     pub mesh_port: Option<u16>,
     /// The port of the node through which load balancers and peers reach a replica.
     pub proxy_port: Option<u16>,
@@ -354,6 +366,7 @@ impl Default for ContainerSettings {
             dependencies: Vec::new(),
             inner_ports: Vec::new(),
             exposed: Vec::new(),
+            http_port: None,
             destinations: Vec::new(),
             key_prefixes: Vec::new(),
             buckets: Vec::new(),
@@ -459,6 +472,13 @@ impl ContainerSettings {
         }
         if self.is_handler && self.listening_ports().next().is_none() {
             return Err(Failure::malformed(format_args!("--handler needs a --port")));
+        }
+        if let Some(port) = self.http_port
+            && self.listening_ports().all(|it| it != port)
+        {
+            return Err(Failure::malformed(format_args!(
+                "--http-port {port} needs a --port or --expose for it"
+            )));
         }
         for probe in &self.probes {
             if matches!(probe.action, ProbeAction::Tcp | ProbeAction::Http(_))
@@ -736,6 +756,9 @@ impl ContainerSettings {
         for port in &self.exposed {
             add("--expose", port.to_string());
         }
+        if let Some(port) = self.http_port {
+            add("--http-port", port.to_string());
+        }
         for destination in &self.destinations {
             add("--connect", destination.to_string());
         }
@@ -772,7 +795,7 @@ impl ContainerSettings {
         for Dependency { service, condition } in &self.dependencies {
             match condition {
                 DependencyCondition::Ready => add("--depends-on", service.clone()),
-                DependencyCondition::Completed => {
+                DependencyCondition::Started | DependencyCondition::Completed => {
                     add("--depends-on", format!("{service}:{condition}"))
                 }
             }

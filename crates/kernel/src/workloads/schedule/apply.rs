@@ -5,13 +5,13 @@
 
 use super::changes::{ServiceChange, commit, prepare, revise, store};
 use super::commands::replica_state;
-use super::images::nodes_with_image;
+use super::compose_ports::choose_ports;
 use super::resource::SERVICES_BYTES_MAX;
 use super::subsystem::ROUND;
 use super::{Lookup, Scheduler};
-use crate::cluster::Cluster;
 use crate::subsystem::*;
 use crate::workloads::containers::compose::{self, ComposeProject, ComposeService};
+use crate::workloads::containers::linux::replication::wait_for_copies;
 use crate::workloads::containers::service::{ServiceResource, ServiceSpec, settings_of};
 use crate::workloads::containers::{
     ContainerState, Containers, ProjectName, PulledImages, RestartPolicy, confirm, image_task,
@@ -30,8 +30,6 @@ use rayos_workloads::state::{Binding, DesiredEntry, ScheduleState};
 
 /// How long a rollout may stall. It covers an election, and the first reports of the nodes.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long to wait for a second copy of the images. The other nodes may have no room for one.
-const COPY_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// More volumes would not fit into the options of a service, which is then refused.
 const SHARED_VOLUMES_MAX: usize = SERVICE_OPTIONS_BYTES_MAX / "--volume".len();
@@ -65,7 +63,16 @@ fn apply(call: &Call, cx: &KernelContext, binding: Binding) -> CommandResult {
     let change = ConfigChange::by_caller(call, cx);
     image_task(async move |mut cx| {
         let with_path = |why: &str| format!("{path}: {why}");
-        let project = compose::read(&mut cx, &path, profiles.as_deref()).await?;
+        let project = compose::read(
+            &mut cx,
+            &path,
+            profiles.as_deref(),
+            move |config, project, errors| choose_ports(config, binding, project, errors),
+        )
+        .await?;
+        for note in &project.notes {
+            cx.print_line(format_args!("note: {note}"));
+        }
         let mut update =
             ProjectUpdate::new(project, binding, change).map_err(|why| with_path(&why))?;
         let failures = update.perform(&mut cx, subject, is_detached).await?;
@@ -102,17 +109,18 @@ struct ServiceEdit {
 impl ProjectUpdate {
     fn new(
         mut project: ComposeProject,
-        mut binding: Binding,
+        binding: Binding,
         change: ConfigChange,
     ) -> Result<Self, String> {
-        if project.services.iter().any(|it| !it.deploy.is_empty()) {
-            binding = Binding::Cluster;
-        }
+        let binding = project.binding(binding);
         if binding == Binding::Cluster {
             share_volumes_in_pods(&mut project.services)?;
         }
         let mut services = Vec::new();
-        for ComposeService { settings, deploy } in project.services {
+        for ComposeService {
+            settings, deploy, ..
+        } in project.services
+        {
             let name = settings.name.clone();
             let spec = ServiceSpec::new(binding, settings, &deploy);
             services.push(spec.map_err(|why| format!("service {name}: {}", why.text))?);
@@ -141,9 +149,6 @@ impl ProjectUpdate {
         for spec in &mut self.services {
             programs.push(prepare(cx, subject, &self.change, spec, &pulled).await?);
         }
-        for (name, value) in core::mem::take(&mut self.secrets) {
-            secrets::store(cx, &self.change, &name, value).await?;
-        }
         let ended = cx.with(|kernel, _| ended_containers(kernel));
         let mut edits = Vec::new();
         commit(
@@ -156,6 +161,10 @@ impl ProjectUpdate {
             },
         )
         .await?;
+        for name in self.secrets.keys() {
+            let text = cx.with(|kernel, _| secrets::describe_stored(kernel, name));
+            cx.print_line(format_args!("{text}"));
+        }
         for edit in &mut edits {
             self.revive(cx, edit).await?;
         }
@@ -178,27 +187,11 @@ impl ProjectUpdate {
             failures.push(result.unwrap_or_else(|why| format!("cannot roll back: {}", why.text)));
         }
         if self.binding == Binding::Cluster && !is_detached && failures.is_empty() {
-            self.wait_for_copies(cx).await;
+            let all = self.services.iter().map(|it| &it.settings);
+            let images = Vec::from_iter(all.map(|it| (it.image.as_str(), it.digest)));
+            wait_for_copies(cx, &images).await;
         }
         Ok(failures)
-    }
-
-    /// A service outlives its node only once another node has the layers of its image.
-    async fn wait_for_copies(&self, cx: &mut TaskContext) {
-        let deadline = cx.with(|kernel, _| kernel.now() + COPY_TIMEOUT);
-        for ServiceSpec { settings, .. } in &self.services {
-            let image = &settings.image;
-            while cx.with(|kernel, _| awaits_copy(kernel, &settings.name)) {
-                if cx.with(|kernel, _| kernel.now()) >= deadline {
-                    cx.print_line(format_args!(
-                        "warning: no second node has {image} yet; see status on the other nodes"
-                    ));
-                    break;
-                }
-                cx.set_progress(format!("waiting for another node to copy {image}"));
-                cx.sleep(ROUND).await;
-            }
-        }
     }
 
     fn check(&self, config: &Configuration) -> Result<(), Failure> {
@@ -240,6 +233,9 @@ impl ProjectUpdate {
     ) -> Result<Vec<ServiceEdit>, Failure> {
         let binding = self.binding;
         let before = config.clone();
+        for (name, value) in self.secrets.iter() {
+            secrets::put(config, name, value);
+        }
         let mut changes = Vec::new();
         for name in self.members(config, binding) {
             if self.services.iter().all(|it| it.settings.name != *name) {
@@ -253,6 +249,9 @@ impl ProjectUpdate {
                 && old.replicas == 0
             {
                 spec.replicas.get_or_insert(old.stopped.unwrap_or(1));
+            }
+            if binding == Binding::Cluster {
+                spec.settings.follow_routes(config);
             }
             spec.adopt_image_defaults(config);
             changes.push((name, revise(config, state, spec)?));
@@ -408,16 +407,6 @@ pub(super) async fn wait_for(
         cx.set_progress(text);
         cx.sleep(ROUND).await;
     }
-}
-
-fn awaits_copy(cx: &KernelContext, name: &str) -> bool {
-    let state = &cx.get::<Scheduler>().state;
-    let Some(service) = state.desired.services.get(name) else {
-        return false;
-    };
-    let has_peers = !cx.get::<Cluster>().joined_nodes().is_empty();
-    let copies = nodes_with_image(state, &service.template.digest).count();
-    state.is_linux(service.template.revision) && has_peers && copies < 2
 }
 
 fn describe_wait(state: &ScheduleState, name: &str) -> String {

@@ -167,6 +167,12 @@ pub(super) fn replica_state<'a>(
         Some(ReplicaStatus::Pulling) => ("pulling", "waiting for the image"),
         Some(ReplicaStatus::Starting) => ("starting", ""),
         Some(ReplicaStatus::Ready) => ("ready", ""),
+        Some(ReplicaStatus::Probing(probes)) => match &probes.failure {
+            _ if state.is_ready(replica) => ("ready", probes.error.as_str()),
+            Some(why) => ("failed", why.reason.as_str()),
+            None if probes.error.is_empty() => ("starting", ""),
+            None => ("not ready", probes.error.as_str()),
+        },
         Some(ReplicaStatus::Completed) => ("completed", ""),
         Some(ReplicaStatus::Failed(why)) => ("failed", why.reason.as_str()),
         Some(ReplicaStatus::Unready(why) | ReplicaStatus::Blocked(why)) => {

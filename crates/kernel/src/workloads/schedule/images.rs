@@ -156,7 +156,12 @@ async fn serve(cx: &mut TaskContext, upload: Upload) -> Result<(), Failure> {
         FetchRequest::Layer { digest, size } => {
             replication::upload_layer(cx, upload, digest, size).await
         }
-        FetchRequest::Update(_) => upload.finish(cx, Ok(())).await,
+        FetchRequest::CompleteImage(digest)
+            if cx.with(|kernel, _| replication::has_layers(kernel, &digest)) =>
+        {
+            Containers::upload_program(cx, upload, digest).await
+        }
+        FetchRequest::CompleteImage(_) | FetchRequest::Update(_) => upload.finish(cx, Ok(())).await,
     }
 }
 

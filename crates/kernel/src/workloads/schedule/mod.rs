@@ -12,6 +12,7 @@ mod bound;
 mod changes;
 mod claims;
 mod commands;
+mod compose_ports;
 pub mod gauge;
 pub mod images;
 pub mod logs;

@@ -167,15 +167,12 @@ fn services(state: &ScheduleState) -> Vec<ServiceSummary> {
         let mut replicas = state.plan.staying_replicas(name);
         let is_unplaced =
             state.plan.rollouts.contains_key(name) && replicas.clone().count() < service.replicas;
-        let is_unwell = |it| {
-            matches!(
-                state.status(it),
-                Some(
-                    ReplicaStatus::Failed(_)
-                        | ReplicaStatus::Unready(_)
-                        | ReplicaStatus::Blocked(_)
-                )
-            )
+        let is_unwell = |it| match state.status(it) {
+            Some(ReplicaStatus::Probing(probes)) => !probes.error.is_empty() && !state.is_ready(it),
+            Some(
+                ReplicaStatus::Failed(_) | ReplicaStatus::Unready(_) | ReplicaStatus::Blocked(_),
+            ) => true,
+            _ => false,
         };
         ServiceSummary {
             name: name.clone(),

@@ -34,7 +34,7 @@ use rayos_workloads::state::{
 };
 
 /// Returns what a node needs this TCP port for.
-fn reserved_for(port: u16) -> Option<&'static str> {
+pub(super) fn reserved_for(port: u16) -> Option<&'static str> {
     match port {
         22 => Some("SSH"),
         80 | 443 | 9100 => Some("the API"),
@@ -204,8 +204,8 @@ fn serving_replicas<'a>(
     service: &'a str,
 ) -> impl Iterator<Item = &'a Replica> {
     let is_responsive = |it: &Replica| !suspected.contains(&it.node);
-    let has_choice = state.ready_replicas(service).any(is_responsive);
-    let ready = state.ready_replicas(service);
+    let has_choice = state.available_replicas(service).any(is_responsive);
+    let ready = state.available_replicas(service);
     ready.filter(move |it| is_responsive(it) || !has_choice)
 }
 

@@ -23,8 +23,8 @@ use rayos_workloads::dependency::awaited_service;
 use rayos_workloads::lease::{NodeLeases, ReplicaAction};
 use rayos_workloads::migrator::WorkloadMigration;
 use rayos_workloads::state::{
-    Binding, MigrationOutcome, NodeNumber, Plan, PlannedMigration, Replica, ReplicaCrash,
-    ReplicaId, ReplicaStatus, ScheduleState, ServiceTemplate, address_of,
+    Binding, MigrationOutcome, NodeNumber, Plan, PlannedMigration, ProbeStatus, Readiness, Replica,
+    ReplicaCrash, ReplicaId, ReplicaStatus, ScheduleState, ServiceTemplate, address_of,
 };
 
 /// How long a program must run before it counts as ready. This keeps a program that fails at once from counting as
@@ -432,18 +432,32 @@ fn status(now: Instant, container: &Container) -> ReplicaStatus {
 
 fn running_status(now: Instant, container: &Container) -> ReplicaStatus {
     let uptime = now.since(container.started);
-    if container.probes.is_ready() && uptime >= READY_AFTER && container.is_initialised() {
+    if uptime < READY_AFTER || !container.is_initialised() {
+        return ReplicaStatus::Starting;
+    }
+    let probes = &container.probes;
+    let readiness = if !probes.is_ready() {
+        Readiness::Unready
+    } else if probes.is_healthy() {
         return ReplicaStatus::Ready;
-    }
-    let mut errors = container.probes.0.iter().map(|it| &it.error);
-    match errors.find(|it| !it.is_empty()) {
-        Some(error) if uptime >= container.probes.grace_period() => ReplicaStatus::Failed(crash(
-            &container.stdout,
-            &format!("its probe fails: {error}"),
-        )),
-        Some(error) => ReplicaStatus::Unready(error.clone()),
-        None => ReplicaStatus::Starting,
-    }
+    } else if container.has_own_health_check() {
+        Readiness::Accepting
+    } else {
+        Readiness::Ready
+    };
+    let mut errors = probes.0.iter().map(|it| &it.error);
+    let error = errors
+        .find(|it| !it.is_empty())
+        .cloned()
+        .unwrap_or_default();
+    let has_failed = !error.is_empty() && uptime >= probes.grace_period();
+    let failure =
+        has_failed.then(|| crash(&container.stdout, &format!("its probe fails: {error}")));
+    ReplicaStatus::Probing(ProbeStatus {
+        readiness,
+        error,
+        failure,
+    })
 }
 
 pub(super) fn status_after_failed_start(reason: String) -> ReplicaStatus {

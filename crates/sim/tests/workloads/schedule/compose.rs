@@ -16,7 +16,7 @@ const SHOP: &str = "services:
     mem_limit: 128K
     ports: ['8080:80']
     depends_on: {migrate: {condition: service_completed_successfully}, db: {condition: service_healthy}}
-  migrate: {image: dial.wasm, mem_limit: 128K, command: db 5432, depends_on: [db]}
+  migrate: {image: dial.wasm, mem_limit: 128K, command: db 5432, depends_on: {db: {condition: service_healthy}}}
   db: {image: web.wasm, mem_limit: 128K, expose: [5432], readinessProbe: {httpGet: {path: /}, initialDelaySeconds: 2}}
 ";
 const STARTED: &str = "started shop-db started shop-migrate started shop-web";
@@ -29,7 +29,7 @@ impl Site {
         Vec::from_iter(answer.unwrap().text.split_whitespace()).join(" ")
     }
 
-    fn apply(&mut self, command: &str, file: &str) -> String {
+    pub(super) fn apply(&mut self, command: &str, file: &str) -> String {
         self.world.put_file(0, "shop.yml", file.as_bytes()).unwrap();
         self.answer(&format!("{command} apply shop.yml"))
     }
@@ -428,6 +428,16 @@ fn a_file_does_not_overwrite_a_secret_that_only_others_use() {
     site.world
         .exec_ok(0, "containers create sleep.wasm -m 128K --secret shop-key");
     assert_contains(&site.apply("containers", FILE), "shop-key is used by");
+}
+
+#[test]
+fn a_refused_file_changes_no_secret() {
+    const FILE: &str =
+        "services: {a: {image: sleep.wasm, secrets: [key], pod: p, deploy: {replicas: 2}}}
+secrets: {key: {file: shop.yml}}";
+    let mut site = Site::new(1);
+    assert_contains(&site.apply("schedule", FILE), "too many replicas");
+    assert_eq!(site.answer("containers secrets"), "none");
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Health checks, restart policies, and dependencies after a power cut.
 
-use super::ports::Site;
+use super::ports::{GET, Site};
 use crate::assert_contains;
 
 #[test]
@@ -51,4 +51,25 @@ fn a_report_from_before_a_power_cut_does_not_meet_a_dependency() {
     site.world.restart(2);
     site.wait(6000);
     assert_contains(&site.answer("containers list"), "running");
+}
+
+#[test]
+fn an_unhealthy_service_gets_clients_and_a_job_without_restart_runs_once() {
+    const FILE: &[u8] = b"services:
+  web: {image: web.wasm, mem_limit: 128K, ports: ['8080:80'], expose: [81], healthcheck: {test: 'tcp,port=81'}}
+  eager: {image: dial.wasm, mem_limit: 128K, command: web 80, depends_on: [web]}
+  picky: {image: sleep.wasm, mem_limit: 128K, depends_on: {web: {condition: service_healthy}}}";
+    for command in ["containers", "schedule"] {
+        let mut site = Site::new(1);
+        site.world.put_file(0, "shop.yml", FILE).unwrap();
+        site.world
+            .exec_ok(0, &format!("{command} apply shop.yml --detach"));
+        site.wait(4000);
+        assert_contains(&site.answer("schedule show shop-eager"), "completed");
+        assert_contains(
+            &site.answer("schedule show shop-picky"),
+            "waiting for shop-web",
+        );
+        assert_contains(&site.fetch(1, 8080, GET), "hello");
+    }
 }

@@ -9,7 +9,7 @@ use rayos_sim::{Settings, World, programs};
 use crate::assert_contains;
 
 const SECOND: Duration = Duration::from_secs(1);
-const FILE: &str = "services:\n  one:\n    image: web.wasm\n    expose: [80]\n    deploy:\n      exclusive: true\n";
+const FILE: &str = "services:\n  one:\n    image: web.wasm\n    expose: [80]\n    http_port: 80\n    deploy:\n      exclusive: true\n";
 
 pub fn empty_cluster(lan: &Segment) -> World {
     World::with_formatted_disks(Settings::founding_nodes(lan, 3, ""), SECOND)

@@ -2,9 +2,11 @@
 
 mod application;
 mod compose;
+mod compose_ports;
 mod health;
 mod kernels;
 mod migration;
+mod needs_compose_corpus;
 mod packing;
 mod ports;
 mod thin_volumes;

@@ -33,7 +33,7 @@ function openDialog(label, { title, text, inputs, submit, isDestructive }) {
     const answer = await submit(Object.fromEntries(new FormData(event.target)));
     confirm.ariaDisabled = null;
     // The node calls an uploaded file "-".
-    error.textContent = answer.error?.replace(/^-: /, "") ?? "";
+    error.textContent = answer.error ? [answer.error.replace(/^-: /, ""), ...linesOf(answer)].join("\n") : "";
     if (answer.ok) dialog.close();
     if (!dialog.open) announce(answer);
   }

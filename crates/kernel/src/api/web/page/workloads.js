@@ -9,7 +9,7 @@ import { BYTES, sampledCharts } from "./metrics.js";
 import { reportCard, reportTable } from "./reports.js";
 import { report } from "./view.js";
 
-const COMPOSE_EXAMPLE = "name: shop\nservices:\n  web:\n    image: web:1\n    expose: [80]\n    deploy:\n      replicas: 3";
+const COMPOSE_EXAMPLE = "name: shop\nservices:\n  web:\n    image: web:1\n    expose: [80]\n    http_port: 80\n    deploy:\n      replicas: 3";
 
 export const services = () => rowsOf(report("schedule status"), "services");
 export const replicas = () => rowsOf(report("schedule containers"), "containers");

@@ -18,7 +18,7 @@ use crate::workloads::containers::program::{
     EngineInstance, EngineModule, ProgramError, SliceOutcome,
 };
 use crate::workloads::containers::pull::{Blob, RegistrySecret};
-use crate::workloads::containers::{ContainerSettings, Containers, docker};
+use crate::workloads::containers::{ContainerSettings, Containers};
 use crate::workloads::containers::{Lookup, images};
 use crate::workloads::support_files;
 use crate::workloads::vm::sandbox::{LinuxRuntime, change_pool};
@@ -135,7 +135,7 @@ impl ImageProcess {
     /// Combines the image's parameters with the container's, as Docker does.
     pub(super) fn into_spec(self, settings: &ContainerSettings) -> ContainerSpec {
         let (mut arguments, command) = match &settings.entrypoint {
-            Some(text) => (docker::split_words(text), None),
+            Some(text) => (rayos_compose::split_words(text).unwrap_or_default(), None),
             None => (self.entrypoint.unwrap_or_default(), self.cmd),
         };
         if settings.arguments.is_empty() {

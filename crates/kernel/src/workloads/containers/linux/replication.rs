@@ -12,6 +12,7 @@ use crate::workloads::containers::images::{self, ImageResource, SHORT_DIGEST_BYT
 use crate::workloads::containers::pull::Blob;
 use crate::workloads::containers::{Containers, Lookup, programs};
 use crate::workloads::loading::LOAD_TIMEOUT;
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
@@ -27,6 +28,9 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a layer without an image is kept, so that a pull that is repeated finds it.
 const RETENTION: Duration = Duration::from_secs(600);
+/// How long to wait for a second copy of images. The other nodes may have no room for one.
+const COPY_TIMEOUT: Duration = Duration::from_secs(120);
+const COPY_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(crate) struct LayerReplicator {
@@ -109,6 +113,42 @@ fn update_complete(cx: &mut KernelContext) {
 
 pub(crate) fn has_layers(cx: &KernelContext, image: &Digest) -> bool {
     cx.get::<Containers>().replicator.complete.contains(image)
+}
+
+/// Waits until two nodes have the layers of each Linux image, so that it outlives either of them.
+pub(crate) async fn wait_for_copies(cx: &mut TaskContext, wanted: &[(&str, Digest)]) {
+    let deadline = cx.with(|cx, _| cx.now() + COPY_TIMEOUT);
+    for &(name, digest) in wanted {
+        while Box::pin(needs_copy(cx, digest)).await {
+            if cx.with(|cx, _| cx.now()) >= deadline {
+                cx.print_line(format_args!(
+                    "warning: no second node has {name} yet; see status on the other nodes"
+                ));
+                break;
+            }
+            cx.set_progress(format!("waiting for another node to copy {name}"));
+            cx.sleep(ROUND_INTERVAL).await;
+        }
+    }
+}
+
+/// Asks the other nodes, because their reports name only the images of services.
+async fn needs_copy(cx: &mut TaskContext, digest: Digest) -> bool {
+    let image = cx.with(|cx, _| images::image_with_digest(cx.config.current(), digest));
+    let nodes = cx.with(|cx, _| cx.get::<Cluster>().joined_nodes());
+    if nodes.is_empty() || image.is_none_or(|it| !it.is_linux) {
+        return false;
+    }
+    let mut copies = usize::from(cx.with(|cx, _| has_layers(cx, &digest)));
+    let mut fetch = Fetch::new(
+        FetchRequest::CompleteImage(digest),
+        nodes,
+        COPY_QUERY_TIMEOUT,
+    );
+    while copies < 2 && fetch.next_download(cx).await.is_some() {
+        copies += 1;
+    }
+    copies < 2
 }
 
 fn missing_layers(cx: &KernelContext, image: &Digest) -> Vec<Blob> {

@@ -1,0 +1,59 @@
+//! The ports of Compose files that were written for Docker.
+
+use super::ports::{GET, Site};
+use crate::assert_contains;
+
+#[test]
+fn a_service_is_in_the_mesh_only_while_a_route_leads_to_it() {
+    const FILE: &str = "services:
+  web: {image: web.wasm, mem_limit: 128K, ports: ['3001:3000', '222:22']}
+  db: {image: web.wasm, mem_limit: 128K, expose: [5432]}";
+    const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: git.mesh\r\n\r\n";
+    let mut site = Site::new(1);
+    assert_contains(&site.apply("schedule", FILE), "started shop-db");
+    assert_eq!(site.answer("mesh status"), "none");
+    for (arguments, part) in [
+        ("git.mesh shop-web", "port 3000"),
+        ("db.mesh shop-db", "add --port"),
+        ("db.mesh shop-db --port 81", "port 81"),
+    ] {
+        assert_contains(&site.answer(&format!("mesh serve {arguments}")), part);
+    }
+    site.wait(4000);
+    assert_eq!(
+        site.apply("schedule", FILE),
+        "unchanged shop-web unchanged shop-db"
+    );
+    assert_contains(&site.fetch(1, 8000, REQUEST), "hello");
+    site.world.exec_ok(0, "mesh routes remove db-mesh");
+    assert_contains(&site.apply("schedule", FILE), "updated shop-db");
+    assert!(!site.answer("mesh status").contains("shop-db"));
+}
+
+#[test]
+fn ports_that_are_reserved_or_left_open_get_free_ones_and_keep_them() {
+    const FILE: &str = "services:
+  web: {image: web.wasm, mem_limit: 128K, ports: ['80:80', 81]}
+  api: {image: web.wasm, mem_limit: 128K, ports: ['8000:8000']}
+  db: {image: web.wasm, mem_limit: 128K, ports: ['127.0.0.1:5432:5432']}";
+    let mut site = Site::new(1);
+    let answer = site.apply("schedule", FILE);
+    assert_contains(&answer, "shop-web is published at port 30080");
+    assert_contains(&answer, "mesh serve HOST shop-web");
+    assert_contains(&answer, "only the project reaches db at port 5432");
+    let blog = format!("name: blog\n{FILE}");
+    assert_contains(&site.apply("containers", &blog), "port 30082, because 81");
+    for port in [30080, 30081, 38000, 38001] {
+        assert_contains(&site.fetch(1, port, GET), "hello");
+    }
+    assert_eq!(site.fetch(1, 5432, GET), "");
+    assert_contains(
+        &site.apply("schedule", &FILE.replace("8000:", "38001:")),
+        "line 3: service blog-api has port 38001",
+    );
+    site.apply("schedule", "services:");
+    assert_contains(
+        &site.apply("containers", &blog),
+        "unchanged blog-web unchanged blog-api",
+    );
+}
