@@ -120,7 +120,14 @@ changes = tar(
     entry("layers/device", type=tarfile.CHRTYPE, devmajor=1, devminor=3),
     entry("layers/out/through-link"),
 )
+# An ELF program that exits with the error number of socket(AF_VSOCK, SOCK_STREAM, 0).
+open_vsock = (
+    struct.pack("<16s2HI3QI6H", b"\x7fELF\2\1\1", 2, 62, 1, 0x400078, 64, 0, 0, 64, 56, 1, 0, 0, 0)
+    + struct.pack("<2I6Q", 1, 5, 0, 0x400000, 0, 141, 141, 4096)
+    + bytes.fromhex("6a2958 6a285f 6a015e 31d2 0f05 f7d8 97 6a3c58 0f05")
+)
 application = tar(
+    entry("bin/open-vsock", open_vsock),
     entry("bin/entrypoint", ENTRYPOINT),
     entry("bin/serve", SERVE),
     entry("bin/check-layers", CHECK),

@@ -60,6 +60,7 @@ pub const CONTAINER_MODULES: &[&str] = &[
     "virtio_mmio",
     "virtio_blk",
     "virtio-rng",
+    "virtio_balloon",
     "vsock",
     "vmw_vsock_virtio_transport_common",
     "vmw_vsock_virtio_transport",

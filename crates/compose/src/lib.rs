@@ -38,6 +38,7 @@ mod support;
 mod tests;
 
 pub use errors::ComposeErrors;
+pub use mounts::project_path;
 pub use project::load;
 pub use reader::{ComposeInput, NeededFiles};
 pub use scalars::{duration as parse_duration, words as split_words};

@@ -85,6 +85,9 @@ pub struct Service {
     /// In bytes. Like `cpus`, it may come from `deploy.resources.limits`.
     pub mem_limit: Option<Located<u64>>,
     pub cpus: Option<Located<f64>>,
+    pub mem_reservation: Option<Located<u64>>,
+    /// Zero and -1 mean no limit.
+    pub pids_limit: Option<Located<i64>>,
     pub shm_size: Option<Located<u64>>,
     pub ulimits: ByName<Ulimit>,
     pub sysctls: ByName<String>,
@@ -92,8 +95,33 @@ pub struct Service {
     pub cap_drop: Vec<Located<String>>,
     pub group_add: Vec<Located<String>>,
     pub security_opt: Vec<Located<String>>,
+    pub init: Option<Located<bool>>,
     pub read_only: Option<Located<bool>>,
     pub other: OtherKeys,
+    /// `SERVICE[:ALIAS]`
+    pub links: Vec<Located<String>>,
+}
+
+impl Service {
+    /// The service whose network namespace it joins.
+    pub fn network_owner(&self) -> Option<&str> {
+        self.network_mode.as_ref()?.value.strip_prefix("service:")
+    }
+
+    pub fn has_no_network(&self) -> bool {
+        self.network_mode
+            .as_ref()
+            .is_some_and(|it| it.value == "none")
+    }
+
+    /// Whether none of its own networks leads outside.
+    pub fn is_internal(&self, declared: &ByName<Declaration>) -> bool {
+        if self.networks.is_empty() {
+            return self.has_no_network();
+        }
+        let is_internal = |name: &String| declared.get(name).is_some_and(|it| it.value.is_internal);
+        self.networks.keys().all(is_internal)
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -110,13 +138,24 @@ pub struct Mount {
     pub source: MountSource,
     pub target: String,
     pub is_read_only: bool,
+    pub subpath: String,
+    pub is_nocopy: bool,
 }
 
 impl Mount {
+    /// Whether it replaces a standard directory with that of the host. A node has none, so the image's stays.
+    pub fn is_system_data(&self) -> bool {
+        let directories = ["/usr/share/zoneinfo", "/etc/ssl/certs"];
+        self.is_same_path() && directories.contains(&&*self.target)
+    }
+
+    fn is_same_path(&self) -> bool {
+        matches!(&self.source, MountSource::Bind(path) if *path == self.target)
+    }
+
     /// Whether it gives the container the time zone of its host.
     pub fn is_time_zone(&self) -> bool {
-        let is_same_path = matches!(&self.source, MountSource::Bind(path) if *path == self.target);
-        is_same_path && matches!(&*self.target, "/etc/localtime" | "/etc/timezone")
+        self.is_same_path() && matches!(&*self.target, "/etc/localtime" | "/etc/timezone")
     }
 }
 

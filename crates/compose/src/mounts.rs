@@ -4,6 +4,7 @@ use crate::model::{FileMount, Located, Mount, MountSource, OtherKeys, Service};
 use crate::reader::{Reader, is_mapping};
 use crate::scalars::{self, join_path};
 use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_yaml::YamlNode;
 
@@ -18,6 +19,17 @@ const NEUTRAL_OPTIONS: [&str; 8] = [
     "delegated",
     "consistent",
 ];
+
+/// Returns where the source of a bind mount is in the project's directory.
+pub fn project_path(source: &str) -> String {
+    let parts = source.split('/').enumerate().map(|part| match part {
+        (0, "") if !source.is_empty() => "_root",
+        (0, "~") => "_home",
+        (_, "..") => "_parent",
+        (_, name) => name,
+    });
+    Vec::from_iter(parts).join("/")
+}
 
 impl Reader<'_> {
     pub(crate) fn read_mounts(&mut self, node: &YamlNode, service: &mut Service) {
@@ -52,19 +64,26 @@ impl Reader<'_> {
         let (target, options) = rest.split_once(':').unwrap_or((rest, ""));
         let mut options = options.split(',');
         let is_read_only = options.clone().any(|it| it == "ro");
-        if let Some(option) = options.find(|it| *it != "ro" && !NEUTRAL_OPTIONS.contains(it)) {
+        let is_nocopy = options.clone().any(|it| it == "nocopy");
+        if let Some(option) =
+            options.find(|it| !matches!(*it, "ro" | "nocopy") && !NEUTRAL_OPTIONS.contains(it))
+        {
             other.insert(format!("volumes.{option}"), self.at(node.line, Vec::new()));
         }
         Some(Mount {
             source,
             target: join_path("", target),
             is_read_only,
+            subpath: String::new(),
+            is_nocopy,
         })
     }
 
     fn long_mount(&mut self, node: &YamlNode, other: &mut OtherKeys) -> Option<Mount> {
         let mut source = None;
         let mut is_read_only = false;
+        let mut subpath = None;
+        let mut is_nocopy = false;
         let mut size = None;
         let mut mode = None;
         for entry in self.fields(node) {
@@ -73,6 +92,11 @@ impl Reader<'_> {
                 "type" | "target" | "consistency" => {}
                 "source" => source = self.string(value),
                 "read_only" => is_read_only = self.flag(value),
+                "volume" => {
+                    self.allow_keys(value, &["subpath", "nocopy"]);
+                    subpath = value.get("subpath").and_then(|it| self.text(it));
+                    is_nocopy = value.get("nocopy").is_some_and(|it| self.flag(it));
+                }
                 "tmpfs" => {
                     self.allow_keys(value, &["size", "mode"]);
                     size = value
@@ -105,6 +129,8 @@ impl Reader<'_> {
             source,
             target,
             is_read_only,
+            subpath: join_path("", &subpath.unwrap_or_default()),
+            is_nocopy,
         })
     }
 

@@ -168,6 +168,14 @@ impl Reader<'_> {
     }
 
     fn resolve_dependencies(&mut self, service: &mut Service, active: &BTreeSet<String>) {
+        let linked = service
+            .links
+            .iter()
+            .filter_map(|it| it.value.split(':').next());
+        for name in Vec::from_iter(linked.chain(service.network_owner()).map(String::from)) {
+            let implied = self.at(service.line, Default::default());
+            service.depends_on.entry(name).or_insert(implied);
+        }
         for (name, dependency) in service
             .depends_on
             .extract_if(.., |name, _| !active.contains(name))

@@ -19,7 +19,7 @@ pub(crate) const ITEMS_MAX: usize = 1024;
 
 pub struct ComposeInput<'a> {
     pub(crate) text: &'a str,
-    pub(crate) default_name: Option<String>,
+    pub default_name: Option<String>,
     /// The active profiles, separated by commas. The default is `COMPOSE_PROFILES` of `.env`.
     pub profiles: Option<&'a str>,
     /// The answers to [`NeededFiles`]; `None` for a file that does not exist.

@@ -138,6 +138,7 @@ impl Reader<'_> {
             "extends" => {}
             "image" => service.image = self.string(node),
             "build" => service.build = Some(self.at(entry.line, ()).line),
+            "links" => self.read_set(node, &mut service.links),
             "profiles" => self.read_set(node, &mut service.profiles),
             "command" => service.command = self.command(node),
             "entrypoint" => service.entrypoint = self.command(node),
@@ -164,7 +165,6 @@ impl Reader<'_> {
             "depends_on" => {
                 self.read_named(node, &mut service.depends_on, Self::read_dependency_key)
             }
-            "links" => self.read_links(entry, service),
             "ports" => self.read_ports(node, &mut service.ports),
             "expose" => self.read_ports(node, &mut service.expose),
             "network_mode" => service.network_mode = self.string(node),
@@ -176,6 +176,8 @@ impl Reader<'_> {
             "configs" => self.read_file_mounts(node, "/", &mut service.configs),
             "mem_limit" => service.mem_limit = self.located(node, scalars::size),
             "cpus" => service.cpus = self.located(node, scalars::number),
+            "mem_reservation" => service.mem_reservation = self.located(node, scalars::size),
+            "pids_limit" => service.pids_limit = self.located(node, scalars::number),
             "deploy" => self.read_deploy("deploy.", node, service),
             "shm_size" => service.shm_size = self.located(node, scalars::size),
             "ulimits" => {
@@ -188,6 +190,7 @@ impl Reader<'_> {
             "cap_drop" => self.read_set(node, &mut service.cap_drop),
             "group_add" => self.read_set(node, &mut service.group_add),
             "security_opt" => self.read_set(node, &mut service.security_opt),
+            "init" => service.init = self.located(node, scalars::boolean),
             "read_only" => service.read_only = self.located(node, scalars::boolean),
             _ => self.keep("", entry, &mut service.other),
         }
@@ -311,22 +314,6 @@ impl Reader<'_> {
     }
 
     /// A link is a dependency, and may give it an alias.
-    fn read_links(&mut self, entry: &YamlEntry, service: &mut Service) {
-        for (name, Located { line, value: alias }) in self.pairs(&entry.node, &[':']) {
-            if let Some(alias) = alias.filter(|it| *it != name) {
-                let value = [alias].into();
-                service
-                    .other
-                    .insert(format!("links.{name}"), Located { line, value });
-            }
-            let value = DependsOn::default();
-            service
-                .depends_on
-                .entry(name)
-                .or_insert(Located { line, value });
-        }
-    }
-
     fn read_attachment_key(&mut self, entry: &YamlEntry, attachment: &mut NetworkAttachment) {
         match &*entry.key {
             "aliases" => attachment.aliases.extend(self.texts(&entry.node)),
@@ -353,6 +340,7 @@ impl Reader<'_> {
     fn read_deploy(&mut self, prefix: &str, node: &YamlNode, service: &mut Service) {
         const RESOURCES: &str = "deploy.resources.";
         const LIMITS: &str = "deploy.resources.limits.";
+        const RESERVATIONS: &str = "deploy.resources.reservations.";
         for entry in self.fields(node) {
             let node = &entry.node;
             match (prefix, &*entry.key) {
@@ -360,6 +348,11 @@ impl Reader<'_> {
                 (RESOURCES, "limits") => self.read_deploy(LIMITS, node, service),
                 (LIMITS, "memory") => service.mem_limit = self.located(node, scalars::size),
                 (LIMITS, "cpus") => service.cpus = self.located(node, scalars::number),
+                (LIMITS, "pids") => service.pids_limit = self.located(node, scalars::number),
+                (RESOURCES, "reservations") => self.read_deploy(RESERVATIONS, node, service),
+                (RESERVATIONS, "memory") => {
+                    service.mem_reservation = self.located(node, scalars::size)
+                }
                 _ => self.keep(prefix, entry, &mut service.other),
             }
         }

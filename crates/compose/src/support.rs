@@ -11,11 +11,15 @@ const DESCRIPTIVE_KEYS: &[&str] = &[
     "deploy.labels",
     "deploy.restart_policy.delay",
     "deploy.restart_policy.window",
+    // Docker Compose ignores it too.
+    "deploy.resources.reservations.cpus",
     "develop",
-    "init",
     "label_file",
     "labels",
     "logging",
+    // There is no swap.
+    "mem_swappiness",
+    "memswap_limit",
     "pull_policy",
     "stdin_open",
     "tty",
@@ -36,7 +40,29 @@ const DEFAULTS: &[(&str, &str)] = &[
 ];
 
 const OWN_KERNEL: &str = "remove it, because each container has its own kernel";
-const NO_ALIAS: &str = "use the name of the service";
+
+/// What is at or below these paths describes or controls a host, so an empty directory cannot stand in for it.
+const HOST_PATHS: &[&str] = &[
+    "/boot",
+    "/dev",
+    "/etc/group",
+    "/etc/hostname",
+    "/etc/hosts",
+    "/etc/localtime",
+    "/etc/machine-id",
+    "/etc/os-release",
+    "/etc/passwd",
+    "/etc/resolv.conf",
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/timezone",
+    "/lib/modules",
+    "/proc",
+    "/run",
+    "/sys",
+    "/usr/share/zoneinfo",
+    "/var/lib/docker",
+    "/var/run",
+];
 
 /// Keys of the specification, with the remedy.
 const UNSUPPORTED_KEYS: &[(&[&str], &str)] = &[
@@ -63,7 +89,7 @@ const UNSUPPORTED_KEYS: &[(&[&str], &str)] = &[
         &["dns", "dns_opt", "dns_search", "domainname"],
         "remove it, because the node resolves names",
     ),
-    (&["links", "external_links"], NO_ALIAS),
+    (&["external_links"], "use connect"),
     (&["volumes_from"], "name the volumes"),
     (&["deploy.mode"], "use deploy.replicas"),
     (
@@ -87,9 +113,6 @@ const UNSUPPORTED_KEYS: &[(&[&str], &str)] = &[
             "cpu_shares",
             "cpuset",
             "deploy.resources",
-            "mem_reservation",
-            "mem_swappiness",
-            "memswap_limit",
             "oom_kill_disable",
             "oom_score_adj",
             "storage_opt",
@@ -120,13 +143,7 @@ pub fn check_support(project: &mut Project, errors: &mut ComposeErrors) {
                 "push the image to a registry, and name it in image",
             );
         }
-        let is_internal = |name: &String| {
-            project
-                .networks
-                .get(name)
-                .is_some_and(|it| it.value.is_internal)
-        };
-        let is_isolated = !service.networks.is_empty() && service.networks.keys().all(is_internal);
+        let is_isolated = service.is_internal(&project.networks);
         // Docker does not publish such a port, so the author may rely on it being closed.
         if is_isolated && let Some(port) = service.ports.first() {
             refuse(
@@ -151,9 +168,8 @@ pub fn check_support(project: &mut Project, errors: &mut ComposeErrors) {
         for (path, Located { line, value }) in &declaration.value.other {
             let key = path.split('.').next().unwrap_or_default();
             match (key, value.first().map(String::as_str)) {
-                ("labels" | "attachable", _)
-                | ("driver", Some("local" | "bridge" | "overlay"))
-                | ("enable_ipv6", Some("false")) => {}
+                ("labels" | "attachable" | "ipam" | "enable_ipv6", _)
+                | ("driver", Some("local" | "bridge" | "overlay")) => {}
                 _ => refuse(errors, *line, key, "remove it"),
             }
         }
@@ -166,19 +182,17 @@ fn refuse(errors: &mut ComposeErrors, line: usize, what: &str, remedy: &str) {
 
 fn check_network(service: &Service, errors: &mut ComposeErrors) {
     if let Some(mode) = &service.network_mode
-        && mode.value != "bridge"
+        && !matches!(&*mode.value, "bridge" | "none")
+        && service.network_owner().is_none()
     {
         refuse(
             errors,
             mode.line,
             "network_mode",
-            "publish ports, or put the services into one pod",
+            "publish ports, or use network_mode: service:NAME",
         );
     }
     for Located { line, value: port } in service.ports.iter().chain(&service.expose) {
-        if port.is_udp {
-            refuse(errors, *line, "UDP", "remove the port");
-        }
         if port.host_ip.is_some_and(|it| !it.is_unspecified()) {
             refuse(
                 errors,
@@ -186,14 +200,6 @@ fn check_network(service: &Service, errors: &mut ComposeErrors) {
                 "a port on one address",
                 "use expose, or remove the address to publish it to everybody",
             );
-        }
-    }
-    for Located { line, value } in service.networks.values() {
-        if value.aliases.iter().any(|it| *it != service.name) {
-            refuse(errors, *line, "a network alias", NO_ALIAS);
-        }
-        if !value.addresses.is_empty() {
-            refuse(errors, *line, "a fixed address", NO_ALIAS);
         }
     }
 }
@@ -205,16 +211,22 @@ fn check_mounts(service: &Service, errors: &mut ComposeErrors) {
                 "the Docker socket",
                 "remove the mount, or the service if it manages containers",
             ),
-            MountSource::Bind(_) if mount.is_time_zone() => continue,
-            MountSource::Bind(_) => ("a bind mount", "use a named volume, as in data:/data"),
-            MountSource::Anonymous => ("an anonymous volume", "name it, as in data:/data"),
-            MountSource::Tmpfs { .. } | MountSource::Volume(_) => continue,
+            MountSource::Bind(_) if mount.is_time_zone() || mount.is_system_data() => continue,
+            MountSource::Bind(path) if is_host_path(path) => (
+                "a mount of the host's system",
+                "remove it, or mount a file of the project, such as ./file",
+            ),
+            _ => continue,
         };
         refuse(errors, *line, what, remedy);
     }
-    for config in &service.configs {
-        refuse(errors, config.line, "a config", "use a secret");
-    }
+}
+
+fn is_host_path(path: &str) -> bool {
+    let mut rests = HOST_PATHS.iter().filter_map(|it| path.strip_prefix(it));
+    let is_listed = rests.any(|rest| rest.is_empty() || rest.starts_with('/'));
+    let is_socket = path.starts_with('/') && path.ends_with(".sock");
+    is_listed || is_socket || matches!(path, "/" | "/etc")
 }
 
 fn check_process(service: &Service, errors: &mut ComposeErrors) {

@@ -1,25 +1,33 @@
-//! Starts, watches and stops the processes of the container.
+//! Starts, watches and stops the processes of containers.
+//!
+//! Each process has a parent thread, which enters the namespaces, and ends when it has reaped the process. Another
+//! thread forwards the output, so a slow reader keeps neither a container nor its mounts alive.
 
-use std::fs::{self, File};
+use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
-use std::process::{Child, Command};
-use std::sync::OnceLock;
+use std::process::{Child, Command, ExitStatus};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use rayos_oci::{ContainerSpec, Event, ExecIo, ExecSpec, UnixUser, signal_number};
+use rayos_oci::{
+    ContainerCommand, ContainerSpec, Event, ExecIo, ExecSpec, UnixUser, signal_number,
+};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::retry_on_intr;
-use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
+use rustix::process::{Pid, PidfdFlags, Signal, fchdir, kill_process_group, pidfd_open};
 use rustix::thread::{ThreadNameSpaceType, UnshareFlags, move_into_thread_name_spaces};
 
+use crate::cgroup::Cgroup;
+use crate::disk::MountedVolume;
 use crate::stdio::StandardStreams;
 use crate::stream::NodeStream;
-use crate::{cgroup, disk, network, rootfs, sys, sysctl, user};
+use crate::{lock, network, reaper, rootfs, seccomp, spawn, sys, sysctl, user};
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 const CLOSE_CHECK_INTERVAL: Timespec = Timespec {
@@ -29,24 +37,41 @@ const CLOSE_CHECK_INTERVAL: Timespec = Timespec {
 /// Enough reads to empty a terminal. Reading to the end would wait for children that outlive the process.
 const READS_AFTER_EXIT_MAX: usize = 32;
 
-static CONTAINER: OnceLock<StartedContainer> = OnceLock::new();
+static CONTAINERS: Mutex<BTreeMap<u32, Arc<StartedContainer>>> = Mutex::new(BTreeMap::new());
 
-struct StartedContainer {
+/// What all processes of a container have in common.
+pub struct ContainerSetup {
     spec: ContainerSpec,
+    pub cgroup: Cgroup,
+}
+
+pub struct StartedContainer {
+    pub setup: Arc<ContainerSetup>,
     user: UnixUser,
     stop_signal: i32,
-    cgroup: File,
-    pidfd: OwnedFd,
+    /// Its first process.
+    pub pid: Pid,
+    pidfd: Arc<OwnedFd>,
+}
+
+/// What a parent thread has prepared for its process.
+struct Invocation {
+    arguments: Vec<String>,
+    user: UnixUser,
+    streams: StandardStreams,
+    is_first: bool,
 }
 
 struct ContainerProcess {
-    child: Child,
-    pidfd: OwnedFd,
-    streams: StandardStreams,
+    invocation: Invocation,
+    pid: Pid,
+    pidfd: Arc<OwnedFd>,
+    status: mpsc::Receiver<ExitStatus>,
 }
 
-pub fn has_started() -> bool {
-    CONTAINER.get().is_some()
+pub fn find(id: u32) -> Result<Arc<StartedContainer>> {
+    let container = lock(&CONTAINERS).get(&id).cloned();
+    container.context("the container has ended")
 }
 
 /// Runs the first process, and returns its exit code.
@@ -54,90 +79,134 @@ pub fn run(stream: &NodeStream, spec: ContainerSpec) -> Result<u8> {
     let stop_signal = signal_number(&spec.stop_signal)
         .with_context(|| format!("unknown stop signal {:?}", spec.stop_signal))?;
     network::start(spec.is_in_pod)?;
-    for (name, value) in &spec.options.sysctls {
-        sysctl(name, value)?;
-    }
     let cgroup =
-        cgroup::create(spec.options.pids_limit).context("cannot create the control group")?;
-    rootfs::enter(&spec)?;
-    stream.send(&Event::Mounted)?;
-    ensure!(
-        stream.receive::<Event>()? == Event::Mounted,
-        "invalid message"
-    );
-    let user = user::look_up(&spec.user, &spec.options.groups)?;
-    let streams = StandardStreams::open(ExecIo::Log, stream)?;
-    sys::unshare(UnshareFlags::NEWPID)?;
-    let process = ContainerProcess::spawn(&spec, &user, &cgroup, &spec.arguments, streams)?;
-    let pidfd = process.pidfd.try_clone()?;
-    let mut writable_disks = Vec::from_iter(1..=spec.volumes.len());
-    writable_disks.retain(|index| !spec.read_only_disks.contains(index));
-    CONTAINER.get_or_init(|| StartedContainer {
-        spec,
-        user,
+        Cgroup::create(spec.id, &spec.resources).context("cannot create the control group")?;
+    let setup = Arc::new(ContainerSetup { spec, cgroup });
+    let process = ContainerProcess::start(&setup, stream, create_namespaces)?;
+    let container = Arc::new(StartedContainer {
+        setup: setup.clone(),
+        user: process.invocation.user.clone(),
         stop_signal,
-        cgroup,
-        pidfd,
+        pid: process.pid,
+        pidfd: process.pidfd.clone(),
     });
+    lock(&CONTAINERS).insert(setup.spec.id, container.clone());
     // Linux ends all other processes of the namespace with the first one.
-    let code = process.wait(stream);
-    writable_disks.into_iter().try_for_each(disk::close)?;
+    let code = process.wait(stream, &container);
+    lock(&CONTAINERS).remove(&setup.spec.id);
     network::drain();
-    // The machine ends before its next report.
-    if has_run_out_of_memory() {
+    // There is no further report.
+    if setup.cgroup.has_oom_kill() {
         stream.send(&Event::OutOfMemory)?;
+    }
+    // A job has not succeeded until its files are durable.
+    if matches!(code, Ok(0)) {
+        for mount in setup.spec.mounts.iter().filter(|it| !it.is_read_only) {
+            MountedVolume::open(mount.slot)?.disk.sync()?;
+        }
     }
     code
 }
 
-/// Runs another process, and returns its exit code.
-pub fn exec(stream: &NodeStream, exec: &ExecSpec) -> Result<u8> {
-    let container = CONTAINER.wait();
-    let enter = |namespace| {
-        move_into_thread_name_spaces(container.pidfd.as_fd(), namespace)
-            .context("the container has ended")
+fn create_namespaces(spec: &ContainerSpec, stream: &NodeStream) -> Result<Invocation> {
+    sys::unshare(UnshareFlags::NEWUTS | UnshareFlags::NEWIPC)
+        .context("cannot create the UTS and IPC namespaces")?;
+    for (name, value) in &spec.options.sysctls {
+        sysctl(name, value)?;
+    }
+    rootfs::enter(spec)?;
+    stream.send(&Event::Mounted)?;
+    let command: ContainerCommand = stream.receive()?;
+    ensure!(command == ContainerCommand::Run, "the start was cancelled");
+    let mut arguments = spec.arguments.clone();
+    if spec.options.has_init {
+        arguments.insert(0, reaper::PATH.into());
+    }
+    let invocation = Invocation {
+        arguments,
+        user: user::look_up(&spec.user, &spec.options.groups)?,
+        streams: StandardStreams::open(ExecIo::Log)?,
+        is_first: true,
     };
-    sys::unshare(UnshareFlags::empty())?;
-    enter(ThreadNameSpaceType::MOUNT)?;
-    let look_up = |text| user::look_up(text, &container.spec.options.groups);
-    let user = exec.user.as_deref().map(look_up).transpose()?;
-    let user = user.as_ref().unwrap_or(&container.user);
-    let streams = StandardStreams::open(exec.io, stream)?;
-    enter(ThreadNameSpaceType::PROCESS_ID)?;
-    ContainerProcess::spawn(
-        &container.spec,
-        user,
-        &container.cgroup,
-        &exec.arguments,
-        streams,
-    )?
-    .wait(stream)
+    sys::unshare(UnshareFlags::NEWPID).context("cannot create a PID namespace")?;
+    Ok(invocation)
 }
 
-pub fn has_run_out_of_memory() -> bool {
-    fs::read_to_string("/proc/vmstat").is_ok_and(|it| !it.contains("oom_kill 0\n"))
+/// Runs another process, and returns its exit code.
+pub fn exec(stream: &NodeStream, id: u32, exec: ExecSpec) -> Result<u8> {
+    let container = find(id)?;
+    let joined = container.clone();
+    let process =
+        ContainerProcess::start(&container.setup, stream, move |_, _| joined.enter(exec))?;
+    process.wait(stream, &container)
 }
 
-pub fn grace() -> Duration {
-    Duration::from_secs(CONTAINER.wait().spec.options.grace_seconds)
+pub fn maybe_stop_all(grace_max: Duration) -> bool {
+    let containers = lock(&CONTAINERS);
+    for container in containers.values() {
+        container.stop(grace_max);
+    }
+    !containers.is_empty()
 }
 
-pub fn stop(grace: Duration) -> Result<()> {
-    let container = CONTAINER.wait();
-    sys::send_signal(&container.pidfd, container.stop_signal);
-    thread::sleep(grace);
-    sys::send_signal(&container.pidfd, libc::SIGKILL);
-    Ok(())
+impl StartedContainer {
+    fn enter(&self, exec: ExecSpec) -> Result<Invocation> {
+        let namespaces = ThreadNameSpaceType::MOUNT
+            | ThreadNameSpaceType::NETWORK
+            | ThreadNameSpaceType::HOST_NAME_AND_NIS_DOMAIN_NAME
+            | ThreadNameSpaceType::INTER_PROCESS_COMMUNICATION
+            | ThreadNameSpaceType::PROCESS_ID;
+        sys::unshare(UnshareFlags::empty()).context("unshare")?;
+        move_into_thread_name_spaces(self.pidfd.as_fd(), namespaces)
+            .context("the container has ended: setns")?;
+        let user = match &exec.user {
+            Some(text) => user::look_up(text, &self.setup.spec.options.groups)?,
+            None => self.user.clone(),
+        };
+        Ok(Invocation {
+            arguments: exec.arguments,
+            user,
+            streams: StandardStreams::open(exec.io)?,
+            is_first: false,
+        })
+    }
+
+    fn on_command(&self, command: ContainerCommand) -> Result<()> {
+        match command {
+            ContainerCommand::Run => bail!("invalid message"),
+            ContainerCommand::Freeze => self.setup.cgroup.set_frozen(true)?,
+            ContainerCommand::Thaw => self.setup.cgroup.set_frozen(false)?,
+            ContainerCommand::LimitCpu(percent) => self.setup.cgroup.limit_cpu(percent)?,
+            ContainerCommand::Stop => self.stop(Duration::MAX),
+            // This signal also ends a frozen process.
+            ContainerCommand::Kill => sys::send_signal(&self.pidfd, libc::SIGKILL),
+        }
+        Ok(())
+    }
+
+    fn stop(&self, grace_max: Duration) {
+        let grace = Duration::from_secs(self.setup.spec.options.grace_seconds);
+        let pidfd = self.pidfd.clone();
+        sys::send_signal(&pidfd, self.stop_signal);
+        spawn(move || {
+            thread::sleep(grace.min(grace_max));
+            sys::send_signal(&pidfd, libc::SIGKILL);
+            Ok(())
+        });
+    }
 }
 
-impl ContainerProcess {
-    fn spawn(
-        spec: &ContainerSpec,
-        user: &UnixUser,
-        cgroup: &File,
-        arguments: &[String],
-        streams: StandardStreams,
-    ) -> Result<Self> {
+impl Invocation {
+    fn spawn(&self, spec: &ContainerSpec, cgroup: OwnedFd) -> Result<Child> {
+        let Self {
+            arguments,
+            user,
+            streams,
+            is_first,
+        } = self;
+        change_directory(&Path::new("/").join(&spec.working_directory))
+            .context("cannot enter the working directory")?;
+        sys::set_seccomp_filter(&seccomp::filter()).context("seccomp")?;
         let (program, arguments) = arguments
             .split_first()
             .context("no command to run; give one after --")?;
@@ -153,18 +222,11 @@ impl ContainerProcess {
             ])
             .envs((streams.kind == ExecIo::Terminal).then_some(("TERM", "xterm")))
             .envs(spec.environment.iter().filter_map(|it| it.split_once('=')))
-            .current_dir(Path::new("/").join(&spec.working_directory))
             .stdin(stdin?)
             .stdout(stdout?)
             .stderr(stderr?);
-        sys::confine(
-            &mut command,
-            user,
-            &spec.options,
-            cgroup.try_clone()?.into(),
-            !has_started(),
-        );
-        let child = match command.spawn() {
+        sys::confine(&mut command, user, &spec.options, cgroup, *is_first);
+        match command.spawn() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let place = if program.contains('/') {
                     "the image"
@@ -173,26 +235,78 @@ impl ContainerProcess {
                 };
                 bail!("cannot run {program:?}: not found in {place}, or its interpreter is missing")
             }
-            result => result.with_context(|| format!("cannot run {program:?}"))?,
+            result => result.with_context(|| format!("cannot run {program:?}")),
+        }
+    }
+}
+
+/// A link to `/proc/PID/fd` could lead to a directory that the init has open (CVE-2024-21626).
+fn change_directory(path: &Path) -> rustix::io::Result<()> {
+    let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let resolve = ResolveFlags::NO_MAGICLINKS;
+    fchdir(openat2(CWD, path, flags, Mode::empty(), resolve)?)
+}
+
+impl ContainerProcess {
+    /// Starts a parent thread, which `enter` moves into the container's namespaces.
+    fn start(
+        setup: &Arc<ContainerSetup>,
+        stream: &NodeStream,
+        enter: impl FnOnce(&ContainerSpec, &NodeStream) -> Result<Invocation> + Send + 'static,
+    ) -> Result<Self> {
+        let setup = setup.clone();
+        let stream = NodeStream(stream.0.try_clone()?);
+        let cgroup = setup.cgroup.procs_file()?;
+        let (process_sender, process) = mpsc::channel();
+        let (status_sender, status) = mpsc::channel();
+        let create = move || -> Result<(Child, Self)> {
+            let invocation = enter(&setup.spec, &stream)?;
+            let mut child = invocation.spawn(&setup.spec, cgroup.into())?;
+            let pid = Pid::from_child(&child);
+            let pidfd = pidfd_open(pid, PidfdFlags::empty());
+            if pidfd.is_err() {
+                child.kill()?;
+                child.wait()?;
+            }
+            let pidfd = Arc::new(pidfd.context("pidfd_open")?);
+            Ok((
+                child,
+                Self {
+                    invocation,
+                    pid,
+                    pidfd,
+                    status,
+                },
+            ))
         };
-        Ok(Self {
-            pidfd: pidfd_open(Pid::from_child(&child), PidfdFlags::empty())?,
-            child,
-            streams,
-        })
+        spawn(move || {
+            // The receivers wait for these messages.
+            match create() {
+                Ok((mut child, process)) => {
+                    let _ = process_sender.send(Ok(process));
+                    let _ = status_sender.send(child.wait()?);
+                }
+                Err(error) => drop(process_sender.send(Err(error))),
+            }
+            Ok(())
+        });
+        process.recv().context("cannot start a thread")?
     }
 
-    fn wait(mut self, stream: &NodeStream) -> Result<u8> {
-        let result = self.forward_output(stream);
-        if result.is_err() {
-            kill_process_group(Pid::from_child(&self.child), Signal::KILL)?;
-        }
-        let status = self.child.wait()?;
+    fn wait(mut self, stream: &NodeStream, container: &StartedContainer) -> Result<u8> {
+        let result = self.serve(stream, container);
+        // Once it is reaped, its number may be that of a neighbour's process.
+        let status = self.status.try_recv().or_else(|_| {
+            if result.is_err() {
+                let _ = kill_process_group(self.pid, Signal::KILL);
+            }
+            self.status.recv()
+        })?;
         result?;
         let code = status.code().unwrap_or(128 + status.signal().unwrap_or(0));
-        if code == 128 + libc::SIGKILL && has_run_out_of_memory() {
+        if code == 128 + libc::SIGKILL && container.setup.cgroup.has_oom_kill() {
             let text = "rayos: a process was killed for lack of memory; raise --memory\n";
-            stream.send(&match self.streams.kind {
+            stream.send(&match self.invocation.streams.kind {
                 ExecIo::Pipes => Event::ErrorOutput(text.into()),
                 _ => Event::Output(text.into()),
             })?;
@@ -200,14 +314,17 @@ impl ContainerProcess {
         Ok(code as u8)
     }
 
-    fn forward_output(&self, stream: &NodeStream) -> Result<()> {
+    /// Forwards the standard streams until the process ends. The first one has commands in place of input.
+    fn serve(&mut self, stream: &NodeStream, container: &StartedContainer) -> Result<()> {
+        let streams = &mut self.invocation.streams;
+        streams.forward_input(stream)?;
         stream.send(&Event::Started)?;
         // A stream that carries input is also readable while it is open.
-        let (watched, timeout) = match self.streams.kind {
+        let (watched, timeout) = match streams.kind {
             ExecIo::Log => (Some(stream.0.as_fd()), None),
             _ => (None, Some(&CLOSE_CHECK_INTERVAL)),
         };
-        let outputs = self.streams.outputs.iter().map(AsFd::as_fd);
+        let outputs = streams.outputs.iter().map(AsFd::as_fd);
         let fds = [self.pidfd.as_fd()]
             .into_iter()
             .chain(watched)
@@ -221,7 +338,10 @@ impl ContainerProcess {
             if has_exited && ready_count == 1 {
                 break;
             }
-            self.streams.forward_output(stream)?;
+            if self.invocation.is_first && !fds[1].revents().is_empty() {
+                container.on_command(stream.receive()?)?;
+            }
+            streams.forward_output(stream)?;
             reads_after_exit += usize::from(has_exited);
         }
         Ok(())

@@ -1,22 +1,29 @@
-//! Formats and mounts the machine's disks. Disk 0 is the root; volumes follow.
+//! Formats, mounts and unmounts the machine's disks.
 //!
+//! A volume is mounted once, in the init's namespace. A root disk is mounted only in that of its container.
 //! Paths are relative to the working directory, which stays in the initramfs when a thread changes its root.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use rayos_oci::VolumeSpace;
 use rustix::fs::{ext4_ioc_resize_fs, fstatvfs};
-use rustix::mount::{MountFlags, mount_remount};
+use rustix::mount::{MountFlags, UnmountFlags, mount, mount_remount, unmount};
 
-pub const ROOT: usize = 0;
+use crate::{RETRY_INTERVAL, hotplug, lock};
+
+pub const MOUNT_POINTS: &str = "disks";
+/// The directory of a volume that its users get, which keeps `lost+found` out of sight.
+const DATA: &str = "data";
+const MOUNT_FLAGS: MountFlags = MountFlags::NOATIME.union(MountFlags::NODEV);
 const BLOCK_BYTES: u64 = 4096;
 /// Every common file system and partition table has a signature within this many bytes.
 const SIGNATURE_AREA_BYTES: usize = 1 << 20;
@@ -30,139 +37,255 @@ const MKE2FS_OPTIONS: &str = "-q -F -t ext4 -b 4096 -m 0 \
 const RESERVED_BLOCKS: u64 = 4096;
 /// Even in a full pool, a service can write the small files that it needs to start.
 const ROOM_BLOCKS_MIN: u64 = 256;
-const CAPACITY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const CAPACITY_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long requests for files may go on after their lease.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// Unmounting a root disk first writes its dirty pages.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// The index and the top directory of each volume, for the threads outside of the container's mount namespace.
-static VOLUMES: Mutex<Vec<(usize, File)>> = Mutex::new(Vec::new());
+/// The disks that are plugged, by slot.
+static DISKS: Mutex<BTreeMap<usize, Arc<Disk>>> = Mutex::new(BTreeMap::new());
 
-fn device_name(index: usize) -> String {
-    format!("vd{}", char::from(b'a' + index as u8))
+pub struct Disk {
+    device: PathBuf,
+    pub mount_point: PathBuf,
+    /// `None` unless this is a mounted volume.
+    access: Mutex<Option<VolumeAccess>>,
 }
 
-fn device(index: usize) -> String {
-    format!("dev/{}", device_name(index))
+#[derive(Clone, Copy, PartialEq)]
+enum VolumeAccess {
+    ReadOnly,
+    ReadWrite,
 }
 
-pub fn mount_point(index: usize) -> PathBuf {
-    format!("disks/{index}").into()
+/// Keeps a volume mounted.
+pub struct MountedVolume {
+    pub disk: Arc<Disk>,
 }
 
-fn last_block(index: usize) -> Result<u64> {
-    Ok((File::open(device(index))?.seek(SeekFrom::End(0))? / BLOCK_BYTES).saturating_sub(1))
-}
-
-pub fn format(index: usize) -> Result<()> {
-    // A root disk is never used again after a crash. With `sparse_super2`, a mounted volume could not grow.
-    let features = if index == ROOT {
-        ["-O^has_journal", "-Osparse_super2"]
-    } else {
-        ["-Jsize=16", "-Ometa_bg"]
-    };
-    let output = Command::new("/sbin/mke2fs")
-        .args(MKE2FS_OPTIONS.split(' '))
-        .args(features)
-        .args([device(index), last_block(index)?.to_string()])
-        .output()
-        .context("cannot run mke2fs")?;
-    let message = String::from_utf8_lossy(&output.stderr);
-    ensure!(
-        output.status.success(),
-        "cannot format the disk: {}",
-        message.trim()
-    );
-    Ok(())
-}
-
-/// Formats a volume that is blank, or whose formatting was interrupted.
-pub fn format_if_blank(index: usize) -> Result<()> {
-    let disk = File::options()
-        .read(true)
-        .write(true)
-        .custom_flags(libc::O_SYNC)
-        .open(device(index))?;
-    let read = |offset, length| {
-        let mut bytes = vec![0; length];
-        disk.read_exact_at(&mut bytes, offset).map(|()| bytes)
-    };
-    let is_zero = |bytes: Vec<u8>| bytes.iter().all(|&it| it == 0);
-    let marker_offset = last_block(index)? * BLOCK_BYTES;
-    let tail = read(marker_offset, BLOCK_BYTES as usize)?;
-    if tail.starts_with(&FORMATTING)
-        || is_zero(tail)
-            && is_zero(read(0, BLOCK_BYTES as usize)?)
-            && is_zero(read(0, SIGNATURE_AREA_BYTES)?)
-    {
-        disk.write_all_at(&FORMATTING, marker_offset)?;
-        format(index)?;
-        disk.sync_all()?;
-        disk.write_all_at(&[0; FORMATTING.len()], marker_offset)?;
+impl MountedVolume {
+    /// The node has the volume formatted and mounted before it names the slot in any other request.
+    pub fn open(slot: usize) -> Result<Self> {
+        let disk = lock(&DISKS).get(&slot).cloned();
+        let disk = disk.filter(|it| it.is_volume());
+        let disk = disk.with_context(|| format!("slot {slot} has no volume"))?;
+        Ok(Self { disk })
     }
-    Ok(())
+
+    /// The directory with its files.
+    pub fn path(&self) -> PathBuf {
+        self.disk.mount_point.join(DATA)
+    }
 }
 
-pub fn mount(index: usize) -> Result<()> {
-    // A container that went on with a read-only disk would seem healthy, and never be restarted.
-    let options = c"discard,noinit_itable,no_prefetch_block_bitmaps,errors=panic";
-    let flags = MountFlags::NOATIME | MountFlags::NODEV;
-    fs::create_dir_all(mount_point(index))?;
-    rustix::mount::mount(device(index), mount_point(index), "ext4", flags, options)
+impl Disk {
+    pub fn plug(slot: usize) -> Result<Arc<Self>> {
+        let mount_point = Path::new(MOUNT_POINTS).join(slot.to_string());
+        fs::create_dir_all(&mount_point).context("cannot create a mount point")?;
+        let disk = Arc::new(Self {
+            device: hotplug::plug(slot)?,
+            mount_point,
+            access: Mutex::new(None),
+        });
+        lock(&DISKS).insert(slot, disk.clone());
+        Ok(disk)
+    }
+
+    fn is_volume(&self) -> bool {
+        lock(&self.access).is_some()
+    }
+
+    fn last_block(&self) -> Result<u64> {
+        let mut device = File::open(&self.device).context("cannot open the disk")?;
+        Ok((device.seek(SeekFrom::End(0))? / BLOCK_BYTES).saturating_sub(1))
+    }
+
+    /// A root disk is never used again after a crash.
+    pub fn format_as_root(&self) -> Result<()> {
+        self.format(["-O^has_journal", "-Osparse_super2"])
+    }
+
+    fn format(&self, features: [&str; 2]) -> Result<()> {
+        let output = Command::new("/sbin/mke2fs")
+            .args(MKE2FS_OPTIONS.split(' '))
+            .args(features)
+            .arg(&self.device)
+            .arg(self.last_block()?.to_string())
+            .output()
+            .context("cannot run mke2fs")?;
+        let message = String::from_utf8_lossy(&output.stderr);
+        ensure!(
+            output.status.success(),
+            "cannot format the disk: {}",
+            message.trim()
+        );
+        Ok(())
+    }
+
+    /// Formats a volume that is blank, or whose formatting was interrupted.
+    fn format_if_blank(&self) -> Result<()> {
+        let disk = File::options()
+            .read(true)
+            .write(true)
+            .custom_flags(libc::O_SYNC)
+            .open(&self.device)
+            .context("cannot open the disk")?;
+        let read = |offset, length| {
+            let mut bytes = vec![0; length];
+            disk.read_exact_at(&mut bytes, offset).map(|()| bytes)
+        };
+        let is_zero = |bytes: Vec<u8>| bytes.iter().all(|&it| it == 0);
+        let marker_offset = self.last_block()? * BLOCK_BYTES;
+        let tail = read(marker_offset, BLOCK_BYTES as usize)?;
+        if tail.starts_with(&FORMATTING)
+            || is_zero(tail)
+                && is_zero(read(0, BLOCK_BYTES as usize)?)
+                && is_zero(read(0, SIGNATURE_AREA_BYTES)?)
+        {
+            disk.write_all_at(&FORMATTING, marker_offset)?;
+            // With `sparse_super2`, a mounted volume could not grow.
+            self.format(["-Jsize=16", "-Ometa_bg"])?;
+            disk.sync_all()?;
+            disk.write_all_at(&[0; FORMATTING.len()], marker_offset)?;
+        }
+        Ok(())
+    }
+
+    pub fn mount(&self) -> Result<()> {
+        // A container that went on with a read-only disk would seem healthy, and never be restarted.
+        let options = c"discard,noinit_itable,no_prefetch_block_bitmaps,errors=panic";
+        mount(
+            &self.device,
+            &self.mount_point,
+            "ext4",
+            MOUNT_FLAGS,
+            options,
+        )
         .context("the disk has no usable ext4 file system")
+    }
+
+    fn fit(&self, space: &VolumeSpace) -> Result<()> {
+        let access = lock(&self.access);
+        if *access != Some(VolumeAccess::ReadWrite) {
+            return Ok(());
+        }
+        let top = File::open(&self.mount_point).context("cannot open a volume")?;
+        let grown = self.grow(&top, space.size_bytes);
+        self.limit_free_space(&top, space.room_bytes)
+            .context("cannot limit the free space of a volume")?;
+        grown.context("cannot grow a volume")
+    }
+
+    /// Does nothing if the file system has that size already.
+    fn grow(&self, top: &File, size_bytes: u64) -> Result<()> {
+        let blocks = (size_bytes / BLOCK_BYTES).saturating_sub(1);
+        // The request may overtake the disk's interrupt.
+        let has_grown = || self.last_block().is_ok_and(|it| it >= blocks);
+        wait_until(CAPACITY_TIMEOUT, has_grown).context("its disk has not grown")?;
+        Ok(ext4_ioc_resize_fs(top, blocks)?)
+    }
+
+    /// Reserves the free blocks that the pools cannot store. Not even root can use them, and `df` does not offer them.
+    fn limit_free_space(&self, top: &File, room_bytes: u64) -> Result<()> {
+        let name = self.device.strip_prefix("/dev")?;
+        let directory = format!("sys/fs/ext4/{}", name.display());
+        // These are no longer free, but have yet to reach the pools.
+        let delayed = fs::read_to_string(format!("{directory}/delayed_allocation_blocks"))?;
+        let delayed_blocks: u64 = delayed.trim().parse()?;
+        let usage = fstatvfs(top)?;
+        let room_blocks = (room_bytes / BLOCK_BYTES).max(ROOM_BLOCKS_MIN);
+        let unbacked = (usage.f_bfree + delayed_blocks).saturating_sub(room_blocks);
+        let reserved = unbacked.max(RESERVED_BLOCKS.min(usage.f_blocks / 50));
+        Ok(fs::write(
+            format!("{directory}/reserved_clusters"),
+            reserved.to_string(),
+        )?)
+    }
+
+    /// Unlike unmounting, this reports write errors.
+    pub fn sync(&self) -> Result<()> {
+        let top = File::open(&self.mount_point).context("cannot open a mount point")?;
+        rustix::fs::syncfs(top).context("cannot write to the disk")
+    }
+
+    /// Leaves the disk as unmounting does, wherever else it is mounted.
+    pub fn close(&self) -> Result<()> {
+        self.sync()?;
+        mount_remount(&self.mount_point, MOUNT_FLAGS | MountFlags::RDONLY, "")
+            .context("cannot remount the disk read-only")
+    }
+
+    /// A file system holds its device exclusively until its last mount in any namespace is gone.
+    fn is_released(&self) -> bool {
+        let mut options = File::options();
+        options.read(true).custom_flags(libc::O_EXCL);
+        options.open(&self.device).is_ok()
+    }
 }
 
-/// Makes a mounted volume known to `fit_volumes`.
-pub fn share(index: usize) -> Result<()> {
-    let top = File::open(mount_point(index))?;
-    let mut volumes = VOLUMES.lock().unwrap_or_else(PoisonError::into_inner);
-    volumes.push((index, top));
+pub fn has_volumes() -> bool {
+    lock(&DISKS).values().any(|it| it.is_volume())
+}
+
+pub fn mount_volume(slot: usize) -> Result<()> {
+    let disk = if let Ok(MountedVolume { disk }) = MountedVolume::open(slot) {
+        mount_remount(&disk.mount_point, MOUNT_FLAGS, "")
+            .context("cannot remount the disk writable")?;
+        disk
+    } else {
+        let disk = Disk::plug(slot)?;
+        disk.format_if_blank()?;
+        disk.mount()?;
+        disk
+    };
+    *lock(&disk.access) = Some(VolumeAccess::ReadWrite);
+    fs::create_dir_all(disk.mount_point.join(DATA)).context("cannot create its top directory")
+}
+
+pub fn make_read_only(slot: usize) -> Result<()> {
+    let disk = MountedVolume::open(slot)?.disk;
+    let mut access = lock(&disk.access);
+    disk.close()?;
+    *access = Some(VolumeAccess::ReadOnly);
     Ok(())
 }
 
 pub fn fit_volumes(spaces: &[VolumeSpace]) -> Result<()> {
-    let volumes = VOLUMES.lock().unwrap_or_else(PoisonError::into_inner);
     let mut result = Ok(());
-    for (index, top) in &*volumes {
-        let space = spaces.get(index - 1).context("a volume is missing")?;
-        let grown = grow(*index, top, space.size_bytes).context("cannot grow a volume");
-        let limited = limit_free_space(*index, top, space.room_bytes);
-        result = result
-            .and(grown)
-            .and(limited.context("cannot limit the free space of a volume"));
+    for space in spaces {
+        // It may have been unplugged meanwhile.
+        if let Ok(volume) = MountedVolume::open(space.slot) {
+            result = result.and(volume.disk.fit(space));
+        }
     }
     result
 }
 
-/// Does nothing if the file system has that size already.
-fn grow(index: usize, top: &File, size_bytes: u64) -> Result<()> {
-    let blocks = (size_bytes / BLOCK_BYTES).saturating_sub(1);
-    // The request may overtake the disk's interrupt.
-    let deadline = Instant::now() + CAPACITY_TIMEOUT;
-    while last_block(index)? < blocks {
-        ensure!(Instant::now() < deadline, "its disk has not grown");
-        thread::sleep(CAPACITY_POLL_INTERVAL);
+pub fn unplug(slot: usize) -> Result<()> {
+    let Some(disk) = lock(&DISKS).get(&slot).cloned() else {
+        return Ok(());
+    };
+    let was_volume = lock(&disk.access).take().is_some();
+    if was_volume {
+        disk.sync()?;
+        // One reference is the table's.
+        wait_until(REQUEST_TIMEOUT, || Arc::strong_count(&disk) == 2)
+            .context("the volume is still in use")?;
+        unmount(&disk.mount_point, UnmountFlags::DETACH).context("cannot unmount the volume")?;
     }
-    Ok(ext4_ioc_resize_fs(top, blocks)?)
+    // This also detaches the copy in the namespace of any container that is still being set up.
+    fs::remove_dir(&disk.mount_point).context("cannot remove a mount point")?;
+    wait_until(RELEASE_TIMEOUT, || disk.is_released()).context("the disk is still mounted")?;
+    lock(&DISKS).remove(&slot);
+    hotplug::unplug(slot)
 }
 
-/// Reserves the free blocks that the pools cannot store. Not even root can use them, and `df` does not offer them.
-fn limit_free_space(index: usize, top: &File, room_bytes: u64) -> Result<()> {
-    let directory = format!("sys/fs/ext4/{}", device_name(index));
-    // These are no longer free, but have yet to reach the pools.
-    let delayed = fs::read_to_string(format!("{directory}/delayed_allocation_blocks"))?;
-    let delayed_blocks: u64 = delayed.trim().parse()?;
-    let usage = fstatvfs(top)?;
-    let room_blocks = (room_bytes / BLOCK_BYTES).max(ROOM_BLOCKS_MIN);
-    let unbacked = (usage.f_bfree + delayed_blocks).saturating_sub(room_blocks);
-    let reserved = unbacked.max(RESERVED_BLOCKS.min(usage.f_blocks / 50));
-    Ok(fs::write(
-        format!("{directory}/reserved_clusters"),
-        reserved.to_string(),
-    )?)
-}
-
-/// Leaves the disk as unmounting does, wherever else it is mounted. Unlike unmounting, this reports write errors.
-pub fn close(index: usize) -> Result<()> {
-    rustix::fs::syncfs(File::open(mount_point(index))?)
-        .and_then(|()| mount_remount(mount_point(index), MountFlags::RDONLY, ""))
-        .context("cannot write to the disk")
+fn wait_until(timeout: Duration, holds: impl Fn() -> bool) -> Result<()> {
+    let start = Instant::now();
+    while !holds() {
+        ensure!(start.elapsed() < timeout, "timed out");
+        thread::sleep(RETRY_INTERVAL);
+    }
+    Ok(())
 }

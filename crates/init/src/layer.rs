@@ -13,13 +13,12 @@ use anyhow::{Context, Result, bail, ensure};
 use flate2::bufread::MultiGzDecoder;
 use rustix::fs::{CWD, FileType, Mode, XattrFlags, chmod, lsetxattr, makedev, mknodat};
 use rustix::io::Errno;
-use rustix::process::Resource;
 use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
 use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 use tar::{Archive, Entry, EntryType};
 
+use crate::disk;
 use crate::rootfs::{self, make_directory, remove, set_time};
-use crate::{disk, set_limit};
 
 const BUFFER_BYTES: usize = 128 << 10;
 
@@ -45,12 +44,10 @@ struct EndDetector<R> {
 }
 
 pub fn unpack(stream: &File, layer_sizes: &[u64]) -> Result<()> {
-    crate::hotplug::plug(disk::ROOT)?;
-    disk::format(disk::ROOT)?;
-    rootfs::change_root()?;
+    let root = disk::Disk::plug(0)?;
+    root.format_as_root()?;
+    rootfs::change_root(&root)?;
     fs::remove_dir("/lost+found")?;
-    // A huge header then gives an error. Otherwise Linux would panic, for lack of a process to kill.
-    set_limit(Resource::Data, rustix::system::sysinfo().freeram)?;
     for (&size, number) in layer_sizes.iter().zip(1..) {
         let mut layer = EndDetector {
             source: stream.take(size),
@@ -61,7 +58,7 @@ pub fn unpack(stream: &File, layer_sizes: &[u64]) -> Result<()> {
         ensure!(!is_truncated, "layer {number} is truncated");
         result.with_context(|| format!("cannot unpack layer {number}"))?;
     }
-    disk::close(disk::ROOT)
+    root.close()
 }
 
 fn decompress<'a>(mut layer: impl Read + 'a) -> Result<Box<dyn Read + 'a>> {

@@ -6,12 +6,16 @@
 mod cgroup;
 mod container;
 mod disk;
+mod files;
 mod hotplug;
 mod intercept;
 mod layer;
+mod memory;
 mod network;
+mod reaper;
 mod resolver;
 mod rootfs;
+mod seccomp;
 mod stdio;
 mod stream;
 mod sys;
@@ -20,6 +24,7 @@ mod watch;
 
 use std::fs::{self, File};
 use std::io::{self, Read};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -35,6 +40,8 @@ use stream::NodeStream;
 
 /// A node that shuts down waits 30 s for its machines, which must also unmount their volumes in that time.
 const POWER_BUTTON_GRACE_MAX: Duration = Duration::from_secs(20);
+/// A hostile layer gets an error before the node kills the machine, which runs nothing else.
+const UNPACK_HEAP_BYTES_MAX: u64 = 192 << 20;
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 fn main() {
@@ -51,6 +58,9 @@ fn give_up(error: &anyhow::Error) -> ! {
 }
 
 fn run() -> Result<()> {
+    if reaper::is_invoked() {
+        return reaper::run();
+    }
     boot()?;
     let listener = sys::listen_vsock().context("cannot listen on vsock")?;
     let accept = || -> io::Result<NodeStream> {
@@ -101,25 +111,45 @@ fn boot() -> Result<()> {
     // Linux derives its defaults from the size of memory, and images expect those of a large host.
     set_limit(Resource::Nofile, OPEN_FILES_MAX)?;
     set_limit(Resource::Nproc, libc::RLIM_INFINITY)?;
+    // In a user namespace, root could mount a writable /proc/sys. As in Docker, creating one takes SYS_ADMIN.
+    sysctl("kernel/unprivileged_userns_clone", 0)?;
     sysctl("fs/file-max", 1 << 20)?;
-    sysctl("kernel/threads-max", 1 << 15)
+    sysctl("kernel/threads-max", 1 << 15)?;
+    cgroup::set_up()?;
+    memory::set_up()
 }
 
 fn answer(stream: &NodeStream) -> Result<()> {
     match stream.receive()? {
         HostRequest::Unpack { layer_sizes } => {
+            set_limit(Resource::Data, UNPACK_HEAP_BYTES_MAX).context("cannot limit the heap")?;
             layer::unpack(&stream.0, &layer_sizes)?;
             stream.send(&Event::Exited(0))
         }
         HostRequest::Start(spec) => stream.send(&Event::Exited(container::run(stream, *spec)?)),
-        HostRequest::Exec(spec) => stream.send(&Event::Exited(container::exec(stream, &spec)?)),
-        HostRequest::Stop => container::stop(container::grace()),
+        HostRequest::Exec { container, spec } => {
+            stream.send(&Event::Exited(container::exec(stream, container, spec)?))
+        }
         HostRequest::Connect { port, client } => network::forward_incoming(stream, port, client),
         HostRequest::FitVolumes(spaces) => {
             disk::fit_volumes(&spaces)?;
             stream.send(&Event::Exited(0))
         }
-        HostRequest::Watch => watch::report(stream),
+        HostRequest::Watch { container } => watch::report(stream, container),
+        HostRequest::Mount { slot } => {
+            disk::mount_volume(slot)?;
+            stream.send(&Event::Exited(0))
+        }
+        HostRequest::MakeReadOnly { slot } => {
+            disk::make_read_only(slot)?;
+            stream.send(&Event::Exited(0))
+        }
+        HostRequest::Unplug { slot } => {
+            disk::unplug(slot)?;
+            stream.send(&Event::Exited(0))
+        }
+        HostRequest::ServeFiles { slot } => files::serve(stream, slot),
+        HostRequest::LimitCaches => memory::limit_caches(stream),
         HostRequest::SetTime(time_ns) => set_time(time_ns),
         HostRequest::Resume { .. } => bail!("the machine has resumed already"),
     }
@@ -128,11 +158,15 @@ fn answer(stream: &NodeStream) -> Result<()> {
 fn watch_power_button() -> Result<()> {
     // The button is the only input device.
     File::open("/dev/input/event0")?.read_exact(&mut [0; size_of::<libc::input_event>()])?;
-    if container::has_started() {
-        container::stop(container::grace().min(POWER_BUTTON_GRACE_MAX))
-    } else {
-        Ok(reboot(RebootCommand::PowerOff)?)
+    // The node ends the machine once its containers have ended, and its volumes are unmounted.
+    if container::maybe_stop_all(POWER_BUTTON_GRACE_MAX) || disk::has_volumes() {
+        return Ok(());
     }
+    Ok(reboot(RebootCommand::PowerOff)?)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn set_limit(resource: Resource, limit: u64) -> Result<()> {

@@ -43,6 +43,10 @@ impl Drop for DrainGuard {
 }
 
 pub fn start(is_in_pod: bool) -> Result<()> {
+    static START_COUNT: AtomicUsize = AtomicUsize::new(0);
+    if START_COUNT.fetch_add(1, Relaxed) > 0 {
+        return Ok(());
+    }
     let listener = intercept::listen(is_in_pod)?;
     spawn(move || {
         serve(

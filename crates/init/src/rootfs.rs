@@ -1,21 +1,32 @@
-//! Assembles the file system that the container sees.
+//! Assembles the file system that a container sees.
+//!
+//! Its neighbours can change a volume at any moment, so what is in one is reached through descriptors, not paths.
 
 use std::ffi::CString;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::{MetadataExt, lchown, symlink};
-use std::path::Path;
+use std::io::{self, ErrorKind, Write};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::{MetadataExt, fchown, lchown, symlink};
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 
-use anyhow::{Context, Result, ensure};
-use rayos_oci::{ContainerSpec, TmpfsMount};
+use anyhow::{Context, Result, bail, ensure};
+use rayos_oci::{ContainerSpec, MountSpec, TmpfsMount};
 use rustix::fs::{
-    AtFlags, CWD, FileType, Mode, Timespec, Timestamps, chmod, makedev, mknodat, syncfs, utimensat,
+    AtFlags, CWD, Dir, FileType, Mode, OFlags, RenameFlags, ResolveFlags, Timespec, Timestamps,
+    chmod, fstat, makedev, mkdirat, mknodat, openat, openat2, renameat_with, utimensat,
 };
-use rustix::mount::{MountFlags, mount, mount_bind};
+use rustix::io::Errno;
+use rustix::mount::{
+    FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, MoveMountFlags, OpenTreeFlags,
+    UnmountFlags, fsconfig_create, fsconfig_set_string, fsmount, fsopen, mount, mount_bind,
+    mount_remount, move_mount, open_tree, unmount,
+};
 use rustix::thread::UnshareFlags;
 
+use crate::disk::{self, Disk, MountedVolume};
 use crate::intercept::{INIT_ADDRESS, OWN_V4};
-use crate::{disk, sys};
+use crate::{lock, reaper, sys};
 
 const DEVICES: [(&str, u32, u32); 6] = [
     ("null", 1, 3),
@@ -32,115 +43,226 @@ const DEVICE_LINKS: [(&str, &str); 5] = [
     ("stderr", "/proc/self/fd/2"),
     ("ptmx", "pts/ptmx"),
 ];
-/// The directory of a volume that the container gets, which keeps `lost+found` out of sight.
-const DATA: &str = "data";
+const CLONE_FLAGS: OpenTreeFlags = OpenTreeFlags::OPEN_TREE_CLONE
+    .union(OpenTreeFlags::OPEN_TREE_CLOEXEC)
+    .union(OpenTreeFlags::AT_EMPTY_PATH);
+/// A lookup through `..` must be repeated if anything was renamed meanwhile.
+const LOOKUP_RETRIES: usize = 32;
+
+/// Held during a copy from an image, so that no neighbour starts with half of it.
+static COPYING: Mutex<()> = Mutex::new(());
 
 enum MountSource<'a> {
-    Disk(usize),
+    Detached { tree: OwnedFd, is_read_only: bool },
     Tmpfs(&'a TmpfsMount),
 }
 
-/// Makes the root disk the root of the calling thread, so that no symbolic link leads out of it.
-pub fn change_root() -> Result<()> {
-    disk::mount(disk::ROOT)?;
-    sys::unshare(UnshareFlags::NEWNS)?;
+/// Makes the disk the root of the calling thread, so that no symbolic link leads out of it.
+pub fn change_root(root: &Disk) -> Result<()> {
+    sys::unshare(UnshareFlags::NEWNS).context("cannot create a mount namespace")?;
+    root.mount()?;
     // An initramfs cannot be pivoted, only covered. Unlike "/", "/.." leads to the covering mount.
-    mount_bind(disk::mount_point(disk::ROOT), "/")?;
-    Ok(rustix::process::chroot("/..")?)
+    mount_bind(&root.mount_point, "/").context("cannot bind the root disk")?;
+    rustix::process::chroot("/..").context("chroot")
 }
 
-/// Moves the calling thread into the container's mount namespace.
+/// Moves the calling thread into a new mount namespace for the container.
 pub fn enter(spec: &ContainerSpec) -> Result<()> {
-    for slot in 0..=spec.volumes.len() {
-        crate::hotplug::plug(slot)?;
-    }
-    let mut volumes = Vec::from_iter(
-        spec.volumes
-            .iter()
-            .map(|it| Path::new("/").join(it))
-            .zip(1..),
-    );
-    // Outer mount points come first.
-    volumes.sort();
-    let for_each_volume = |step: fn(&Path, usize) -> Result<()>| {
-        volumes.iter().try_for_each(|(path, index)| {
-            step(path, *index).with_context(|| format!("cannot mount the volume at {path:?}"))
-        })
-    };
-    for_each_volume(|_, index| disk::format_if_blank(index))?;
-    change_root()?;
-    for_each_volume(prepare_volume)?;
+    let root = Disk::plug(spec.root_slot)?;
+    change_root(&root)?;
+    let mounts = open_sources(spec)?;
     mount_system(spec.options.shm_bytes).context("cannot mount /dev, /proc and /sys")?;
-    mount_volumes_and_tmpfs(spec)?;
+    for (target, source) in &mounts {
+        mount_at(target, source).with_context(|| format!("cannot mount {target:?}"))?;
+    }
+    for (index, (name, _)) in spec.secrets.iter().enumerate() {
+        if name.starts_with('/') {
+            bind_secret(index, name)
+                .with_context(|| format!("cannot mount the secret at {name:?}"))?;
+        }
+    }
     write_names(spec).context("cannot write to /etc")?;
     if spec.options.has_node_time_zone {
         write_time_zone().context("cannot set the time zone")?;
     }
-    write_secrets(&spec.secrets).context("cannot write to /run/secrets")?;
     make_directory(&Path::new("/").join(&spec.working_directory))
         .context("cannot create the working directory")?;
-    // This comes last, because read-only disks need their mount points, too.
-    for index in 1..=volumes.len() {
-        if spec.read_only_disks.contains(&index) {
-            disk::close(index)?;
-        } else {
-            disk::share(index)?;
+    // This comes last, because read-only mounts need their mount points, too.
+    for (target, source) in &mounts {
+        if let MountSource::Detached {
+            tree,
+            is_read_only: true,
+        } = source
+        {
+            sys::make_mount_read_only(tree).with_context(|| format!("mount_setattr {target:?}"))?;
         }
     }
     if spec.options.has_read_only_root {
-        disk::close(disk::ROOT)?;
+        root.close()?;
     }
-    Ok(())
+    detach_inherited_mounts().context("cannot detach the init's mounts")
 }
 
-fn mount_volumes_and_tmpfs(spec: &ContainerSpec) -> Result<()> {
+/// Returns the targets with their sources, outer ones first.
+fn open_sources(spec: &ContainerSpec) -> Result<Vec<(&Path, MountSource<'_>)>> {
+    let detached = |tree, is_read_only| MountSource::Detached { tree, is_read_only };
     let mut mounts = Vec::new();
-    for (path, index) in spec.volumes.iter().zip(1..) {
-        mounts.push((Path::new(path), MountSource::Disk(index)));
+    let mut volumes = Vec::from_iter(&spec.mounts);
+    // A directory is no longer empty once a subpath has been created in it.
+    volumes.sort_by_key(|it| it.subpath.len());
+    for volume in volumes {
+        let target = Path::new(&volume.target);
+        let tree = open_source(volume)
+            .with_context(|| format!("cannot mount the volume at {target:?}"))?;
+        mounts.push((target, detached(tree, volume.is_read_only)));
     }
     for tmpfs in &spec.options.tmpfs_mounts {
         mounts.push((Path::new(&tmpfs.path), MountSource::Tmpfs(tmpfs)));
     }
-    // Either kind may be inside the other.
-    mounts.sort_by_key(|(path, _)| *path);
-    for (path, source) in mounts {
-        mount_at(path, source).with_context(|| format!("cannot mount {path:?}"))?;
+    if !spec.secrets.is_empty() {
+        let tree = write_secrets(&spec.secrets).context("cannot write the secrets")?;
+        mounts.push((Path::new("/run/secrets"), detached(tree, false)));
     }
-    Ok(())
+    if spec.options.has_init {
+        let tree = open_tree(CWD, "init", CLONE_FLAGS).context("open_tree of the init")?;
+        mounts.push((Path::new(reaper::PATH), detached(tree, true)));
+    }
+    // Any other path would lead into the initramfs.
+    ensure!(
+        mounts.iter().all(|(it, _)| it.is_absolute()),
+        "a mount point is relative"
+    );
+    mounts.sort_by_key(|(target, _)| *target);
+    Ok(mounts)
 }
 
-fn mount_at(path: &Path, source: MountSource) -> Result<()> {
-    // As with runc, a tmpfs has the mode of the directory that it covers, unless a later option sets one.
-    let mode = path.metadata().map_or(0o1777, |it| it.mode() & 0o7777);
-    make_directory(path)?;
+fn open_source(spec: &MountSpec) -> Result<OwnedFd> {
+    let volume = MountedVolume::open(spec.slot)?;
+    let top = File::open(volume.path()).context("cannot open it")?;
+    let source = match open_or_create(&top, Path::new(&spec.subpath)) {
+        Err(Errno::XDEV) => bail!("{:?} leads out of the volume", spec.subpath),
+        result => result.with_context(|| format!("openat2 {:?}", spec.subpath))?,
+    };
+    let target = Path::new("/").join(&spec.target);
+    if !spec.is_nocopy && target.is_dir() && is_directory(&source)? {
+        copy_up(&resolve_target(&target)?, &volume.disk, &source)
+            .context("cannot copy the image's files")?;
+    }
+    open_tree(source, "", CLONE_FLAGS).context("open_tree")
+}
+
+/// Creates whatever is missing of `subpath` as directories.
+fn open_or_create(top: &File, subpath: &Path) -> rustix::io::Result<OwnedFd> {
+    let mut path = PathBuf::from(".");
+    let mut found = open_beneath(top, &path)?;
+    for name in subpath {
+        path.push(name);
+        found = match open_beneath(top, &path) {
+            Err(Errno::NOENT) => match mkdirat(&found, name, 0o755.into()) {
+                Ok(()) | Err(Errno::EXIST) => open_beneath(top, &path)?,
+                Err(error) => return Err(error),
+            },
+            result => result?,
+        };
+    }
+    Ok(found)
+}
+
+fn open_beneath(top: &File, path: &Path) -> rustix::io::Result<OwnedFd> {
+    let flags = OFlags::PATH | OFlags::CLOEXEC;
+    for _ in 0..LOOKUP_RETRIES {
+        match openat2(top, path, flags, Mode::empty(), ResolveFlags::BENEATH) {
+            Err(Errno::AGAIN) => {}
+            result => return result,
+        }
+    }
+    Err(Errno::AGAIN)
+}
+
+fn is_directory(file: &OwnedFd) -> Result<bool> {
+    let mode = fstat(file).context("fstat")?.st_mode;
+    Ok(FileType::from_raw_mode(mode) == FileType::Directory)
+}
+
+fn resolve_target(target: &Path) -> Result<PathBuf> {
+    let resolved = target.canonicalize().context("realpath")?;
+    ensure!(resolved.parent().is_some(), "it would hide the image");
+    Ok(resolved)
+}
+
+/// Fills `source` if it is empty. The copy is made out of any container's sight, and is durable before it is moved.
+fn copy_up(original: &Path, disk: &Disk, source: &OwnedFd) -> Result<()> {
+    let _lock = lock(&COPYING);
+    let source = openat(source, ".", OFlags::CLOEXEC, Mode::empty()).context("openat")?;
+    let source = File::from(source);
+    // Two entries are `.` and `..`.
+    if Dir::read_from(&source)?.nth(2).is_some() {
+        return Ok(());
+    }
+    let partial = disk.mount_point.join(".rayos-partial");
+    remove(&partial)?;
+    copy_tree(original, &partial)?;
+    disk.sync()?;
+    let metadata = original.metadata()?;
+    fchown(&source, Some(metadata.uid()), Some(metadata.gid())).context("fchown")?;
+    source.set_permissions(metadata.permissions())?;
+    // The directory itself must stay, because a neighbour may have it mounted.
+    for entry in fs::read_dir(original)? {
+        let name = entry?.file_name();
+        match renameat_with(
+            CWD,
+            partial.join(&name),
+            &source,
+            &name,
+            RenameFlags::NOREPLACE,
+        ) {
+            Err(Errno::EXIST) => {}
+            result => result.context("renameat2")?,
+        }
+    }
+    remove(&partial)?;
+    source.sync_all().context("fsync")
+}
+
+fn mount_at(target: &Path, source: &MountSource) -> Result<()> {
     match source {
-        MountSource::Disk(index) => mount_bind(disk::mount_point(index).join(DATA), path)?,
+        MountSource::Detached { tree, .. } => {
+            if is_directory(tree)? {
+                make_directory(target).context("the source is a directory, or was missing")?;
+            } else {
+                make_file(target).context("the source is a file")?;
+            }
+            let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
+            move_mount(tree, "", CWD, resolve_target(target)?, flags).context("move_mount")
+        }
         MountSource::Tmpfs(tmpfs) => {
+            // As with runc, a tmpfs has the mode of the directory that it covers, unless a later option sets one.
+            let mode = target.metadata().map_or(0o1777, |it| it.mode() & 0o7777);
+            make_directory(target)?;
             let mut options = vec![format!("mode={mode:o}")];
             options.extend_from_slice(&tmpfs.options);
             let options = CString::new(options.join(","))?;
             let flags = MountFlags::from_bits_retain(tmpfs.flags);
-            mount("tmpfs", path, "tmpfs", flags, options.as_c_str())?;
+            Ok(mount("tmpfs", target, "tmpfs", flags, options.as_c_str())?)
         }
     }
+}
+
+fn make_file(path: &Path) -> io::Result<()> {
+    path.parent().map_or(Ok(()), make_directory)?;
+    let flags = OFlags::CREATE | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    openat(CWD, path, flags, 0o644.into())?;
     Ok(())
 }
 
-/// Mounts a volume. A new one gets a copy of its mount point, atomically.
-fn prepare_volume(path: &Path, index: usize) -> Result<()> {
-    make_directory(path)?;
-    let source = path.canonicalize()?;
-    let top = disk::mount_point(index);
-    ensure!(source.parent().is_some(), "it would hide the image");
-    disk::mount(index)?;
-    if !top.join(DATA).try_exists()? {
-        let partial = top.join(".rayos-partial");
-        let volume = File::open(&top)?;
-        remove(&partial)?;
-        copy_tree(&source, &partial)?;
-        syncfs(&volume)?;
-        fs::rename(partial, top.join(DATA))?;
-        volume.sync_all()?;
+/// The new namespace began as a copy of the init's, with the volumes of all neighbours.
+fn detach_inherited_mounts() -> io::Result<()> {
+    for entry in fs::read_dir(disk::MOUNT_POINTS)?.chain(fs::read_dir(".")?) {
+        match unmount(entry?.path(), UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
+            // Nothing is mounted there.
+            Err(Errno::INVAL | Errno::NOENT) => {}
+            result => result?,
+        }
     }
     Ok(())
 }
@@ -166,7 +288,11 @@ fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     set_time(to, metadata.mtime())
 }
 
-fn mount_system(shm_bytes: u64) -> io::Result<()> {
+fn mount_system(shm_bytes: u64) -> Result<()> {
+    // A link into a volume could be changed between a mount and its restriction.
+    for path in ["/dev", "/proc"] {
+        ensure!(!Path::new(path).is_symlink(), "{path} is a symbolic link");
+    }
     let shm_options = CString::new(format!("size={shm_bytes}"))?;
     for (kind, path, options) in [
         ("tmpfs", "/dev", c"mode=755"),
@@ -188,12 +314,18 @@ fn mount_system(shm_bytes: u64) -> io::Result<()> {
         let path = format!("/dev/{name}");
         let number = makedev(major, minor);
         mknodat(CWD, &path, FileType::CharacterDevice, Mode::empty(), number)?;
-        chmod(path, 0o666.into())?;
+        chmod(&path, 0o666.into())?;
+        mount_bind(&path, &path).with_context(|| format!("cannot bind {path}"))?;
+    }
+    // Those devices are now mounts of their own. Any that the container creates, such as a disk, cannot be opened.
+    for path in ["/dev", "/dev/shm"] {
+        let flags = MountFlags::BIND | MountFlags::NOSUID | MountFlags::NODEV;
+        mount_remount(path, flags, "").with_context(|| format!("cannot remount {path}"))?;
     }
     for (name, target) in DEVICE_LINKS {
         symlink(target, format!("/dev/{name}"))?;
     }
-    make_directory(Path::new("/proc"))
+    Ok(make_directory(Path::new("/proc"))?)
 }
 
 fn write_names(spec: &ContainerSpec) -> io::Result<()> {
@@ -230,21 +362,44 @@ fn write_time_zone() -> io::Result<()> {
     replace_file("/etc/timezone", "Etc/UTC\n")
 }
 
-/// Does not follow a symbolic link at `path`.
+/// Does not follow a symbolic link at `path`, and leaves a file alone that is mounted there.
 fn replace_file(path: &str, contents: impl AsRef<[u8]>) -> io::Result<()> {
-    remove(Path::new(path))?;
-    fs::write(path, contents)
+    match remove(Path::new(path)) {
+        Ok(()) => File::create_new(path)?.write_all(contents.as_ref()),
+        Err(error) if error.kind() == ErrorKind::ResourceBusy => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
-fn write_secrets(secrets: &[(String, Vec<u8>)]) -> io::Result<()> {
-    let directory = Path::new("/run/secrets");
-    if !secrets.is_empty() {
-        make_directory(directory)?;
-        mount("tmpfs", directory, "tmpfs", MountFlags::NOSUID, c"mode=755")?;
+/// A secret with an absolute path is in the tmpfs too, so that it reaches no disk.
+fn secret_file(index: usize, name: &str) -> String {
+    if name.starts_with('/') {
+        return format!(".target-{index}");
     }
-    secrets
-        .iter()
-        .try_for_each(|(name, value)| fs::write(directory.join(name), value))
+    name.into()
+}
+
+/// Linux 6.1 cannot bind a file of a detached mount, so `/run/secrets` must be mounted by now.
+fn bind_secret(index: usize, name: &str) -> Result<()> {
+    let source = Path::new("/run/secrets").join(secret_file(index, name));
+    make_file(Path::new(name)).context("cannot create the mount point")?;
+    mount_bind(source, name).context("mount")
+}
+
+/// Returns a tmpfs that is not mounted anywhere yet.
+fn write_secrets(secrets: &[(String, Vec<u8>)]) -> Result<OwnedFd> {
+    let context = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC).context("fsopen")?;
+    fsconfig_set_string(&context, "mode", "755").context("fsconfig")?;
+    fsconfig_create(&context).context("fsconfig")?;
+    let attributes = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV;
+    let tree = fsmount(context, FsMountFlags::FSMOUNT_CLOEXEC, attributes).context("fsmount")?;
+    for (index, (name, value)) in secrets.iter().enumerate() {
+        let name = secret_file(index, name);
+        let flags = OFlags::CREATE | OFlags::TRUNC | OFlags::WRONLY | OFlags::CLOEXEC;
+        let file = openat(&tree, name, flags, 0o644.into()).context("openat")?;
+        File::from(file).write_all(value)?;
+    }
+    Ok(tree)
 }
 
 /// Like `create_dir_all`, but also creates the targets of dangling symbolic links.

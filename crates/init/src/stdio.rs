@@ -27,11 +27,12 @@ pub struct StandardStreams {
     pub inner: [OwnedFd; 3],
     /// Our ends of the standard output and, if it is separate, of the standard error.
     pub outputs: Vec<File>,
+    input: Option<OwnedFd>,
 }
 
 impl StandardStreams {
-    /// Starts a thread for the input, so the caller must not have changed its PID namespace yet.
-    pub fn open(kind: ExecIo, stream: &NodeStream) -> Result<Self> {
+    pub fn open(kind: ExecIo) -> Result<Self> {
+        let mut input = None;
         let (inner, outputs) = match kind {
             ExecIo::Log => {
                 let (output, stdout) = pipe()?;
@@ -41,10 +42,10 @@ impl StandardStreams {
                 )
             }
             ExecIo::Pipes => {
-                let (stdin, input) = pipe()?;
+                let (stdin, writer) = pipe()?;
                 let (output, stdout) = pipe()?;
                 let (errors, stderr) = pipe()?;
-                forward_input(stream, input.into())?;
+                input = Some(writer);
                 ([stdin, stdout, stderr], vec![output, errors])
             }
             ExecIo::Terminal => {
@@ -53,7 +54,7 @@ impl StandardStreams {
                 unlockpt(&master)?;
                 tcsetwinsize(&master, TERMINAL_SIZE)?;
                 let peer = ioctl_tiocgptpeer(&master, flags)?;
-                forward_input(stream, master.try_clone()?.into())?;
+                input = Some(master.try_clone()?);
                 ([peer.try_clone()?, peer.try_clone()?, peer], vec![master])
             }
         };
@@ -61,7 +62,14 @@ impl StandardStreams {
             kind,
             inner,
             outputs: outputs.into_iter().map(File::from).collect(),
+            input,
         })
+    }
+
+    /// Starts a thread, which would keep the caller's namespaces alive.
+    pub fn forward_input(&mut self, stream: &NodeStream) -> Result<()> {
+        let input = self.input.take();
+        input.map_or(Ok(()), |it| forward_input(stream, it.into()))
     }
 
     /// Sends the output that is available now.

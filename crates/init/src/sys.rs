@@ -1,17 +1,23 @@
 //! The system calls for which rustix has no safe wrapper.
 
-use std::ffi::c_int;
+use std::ffi::{CStr, c_int};
 use std::io;
+use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use rayos_oci::{LinuxOptions, Ulimit, UnixUser};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, RawDir, statat};
 use rustix::mount::{MountFlags, mount, mount_bind, mount_remount};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, listen, socket_with};
 use rustix::process::{Gid, Uid};
 use rustix::stdio::stdin;
 use rustix::thread::{self, CapabilitySet, UnshareFlags};
+
+/// Through `kernel.core_pattern`, root would get all capabilities back. The others also act on the whole machine.
+const READ_ONLY_PATHS: [&CStr; 3] = [c"/proc/sys", c"/proc/sysrq-trigger", c"/proc/irq"];
+const ALL_SIGNALS: u64 = u64::MAX;
 
 type AddressCall = unsafe extern "C" fn(c_int, *const libc::sockaddr, u32) -> c_int;
 
@@ -109,6 +115,76 @@ pub fn send_signal(pidfd: &OwnedFd, signal: c_int) {
     };
 }
 
+fn set_signal_mask(mask: u64) -> io::Result<()> {
+    // SAFETY: the call only reads `mask`, which has the given size.
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_rt_sigprocmask,
+            libc::SIG_SETMASK,
+            &raw const mask,
+            0_usize,
+            size_of_val(&mask),
+        )
+    };
+    check(result as c_int).map(drop)
+}
+
+pub fn block_signals_except_in(command: &mut Command) -> io::Result<()> {
+    // SAFETY: the closure only makes a system call.
+    unsafe { command.pre_exec(|| set_signal_mask(0)) };
+    set_signal_mask(ALL_SIGNALS)
+}
+
+pub fn wait_for_signal() -> io::Result<c_int> {
+    let mask = ALL_SIGNALS;
+    // SAFETY: without a `siginfo_t` and a timeout, the call only reads `mask`, which has the given size.
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_rt_sigtimedwait,
+            &raw const mask,
+            0_usize,
+            0_usize,
+            size_of_val(&mask),
+        )
+    };
+    check(result as c_int)
+}
+
+/// Changes neither the file system nor the mounts below this one.
+pub fn make_mount_read_only(mount: &OwnedFd) -> io::Result<()> {
+    let attributes = [libc::MOUNT_ATTR_RDONLY, 0, 0, 0];
+    // SAFETY: the call only reads the path, and a `mount_attr` of the given size.
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_mount_setattr,
+            mount.as_raw_fd(),
+            c"".as_ptr(),
+            libc::AT_EMPTY_PATH,
+            attributes.as_ptr(),
+            size_of_val(&attributes),
+        )
+    };
+    check(result as c_int).map(drop)
+}
+
+/// Filters the system calls of the calling thread, and of its future children.
+pub fn set_seccomp_filter(code: &[libc::sock_filter]) -> io::Result<()> {
+    let program = libc::sock_fprog {
+        len: code.len() as u16,
+        filter: code.as_ptr().cast_mut(),
+    };
+    // SAFETY: the call only reads `program` and `code`.
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_seccomp,
+            libc::SECCOMP_SET_MODE_FILTER,
+            0,
+            &raw const program,
+        )
+    };
+    check(result as c_int).map(drop)
+}
+
 fn set_ulimit(ulimit: &Ulimit) -> io::Result<()> {
     let limit = libc::rlimit {
         rlim_cur: ulimit.soft,
@@ -116,6 +192,29 @@ fn set_ulimit(ulimit: &Ulimit) -> io::Result<()> {
     };
     // SAFETY: the call only reads `limit`.
     check(unsafe { libc::setrlimit(ulimit.resource, &limit) }).map(drop)
+}
+
+/// Closes the init's files and directories in a child. `O_CLOEXEC` acts too late: a program or its interpreter could be
+/// a path through `/proc/self/fd` (CVE-2024-21626).
+fn close_files() -> io::Result<()> {
+    let directory = rustix::fs::open(c"/proc/self/fd", OFlags::CLOEXEC, Mode::empty())?;
+    let mut buffer = [MaybeUninit::uninit(); 1024];
+    let mut entries = RawDir::new(&directory, &mut buffer);
+    while let Some(entry) = entries.next() {
+        let entry = entry?;
+        let name = entry.file_name();
+        let Ok(fd) = name.to_str().unwrap_or_default().parse::<c_int>() else {
+            continue;
+        };
+        let kind = FileType::from_raw_mode(statat(&directory, name, AtFlags::empty())?.st_mode);
+        if fd != directory.as_raw_fd()
+            && matches!(kind, FileType::Directory | FileType::RegularFile)
+        {
+            // SAFETY: the child runs a program or exits, without using or dropping the descriptor's owner.
+            unsafe { libc::close(fd) };
+        }
+    }
+    Ok(())
 }
 
 /// Makes the command run as `user` in `cgroup` and in a new session. Only a member of a PID namespace can mount its
@@ -135,11 +234,24 @@ pub fn confine(
     let prepare = move || {
         if mounts_proc {
             mount(c"proc", c"/proc", c"proc", MountFlags::empty(), None)?;
-            // Through `kernel.core_pattern`, root would get all capabilities back.
-            mount_bind(c"/proc/sys", c"/proc/sys")?;
-            mount_remount(c"/proc/sys", MountFlags::BIND | MountFlags::RDONLY, c"")?;
+            for path in READ_ONLY_PATHS {
+                mount_bind(path, path)?;
+                mount_remount(path, MountFlags::BIND | MountFlags::RDONLY, c"")?;
+            }
         }
         rustix::io::write(&cgroup, b"0")?;
+        // Runtimes such as Java's read their limits there; /proc/meminfo shows the whole node.
+        unshare(UnshareFlags::NEWCGROUP)?;
+        if mounts_proc {
+            mount(
+                c"cgroup2",
+                c"/sys/fs/cgroup",
+                c"cgroup2",
+                MountFlags::RDONLY,
+                None,
+            )?;
+        }
+        close_files()?;
         rustix::process::setsid()?;
         if rustix::termios::isatty(stdin()) {
             rustix::process::ioctl_tiocsctty(stdin())?;

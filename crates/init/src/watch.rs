@@ -1,4 +1,4 @@
-//! Reports the container's listening ports, and whether memory has run out.
+//! Reports a container's listening ports, processor time and memory.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use rayos_oci::{Event, REPORT_INTERVAL_SECONDS_MAX, listening_address};
+use rustix::process::Pid;
 
 use crate::container;
 use crate::stream::NodeStream;
@@ -19,23 +20,30 @@ const AGE_DIVISOR: u32 = 16;
 /// This many fit in one message.
 const PORTS_MAX: usize = 2048;
 
-pub fn report(stream: &NodeStream) -> Result<()> {
+pub fn report(stream: &NodeStream, id: u32) -> Result<()> {
     let start = Instant::now();
     loop {
+        let container = container::find(id)?;
         // Reading can fail while memory is short.
-        if let Ok(ports) = listening_ports() {
+        if let Ok(ports) = listening_ports(container.pid) {
             stream.send(&Event::Listening(ports))?;
         }
-        if container::has_run_out_of_memory() {
+        if let Ok(usage) = container.setup.cgroup.usage() {
+            stream.send(&usage)?;
+        }
+        if container.setup.cgroup.has_oom_kill() {
             stream.send(&Event::OutOfMemory)?;
         }
+        drop(container);
         thread::sleep((start.elapsed() / AGE_DIVISOR).clamp(INTERVAL_MIN, INTERVAL_MAX));
     }
 }
 
-fn listening_ports() -> io::Result<Vec<u16>> {
+/// A thread that entered the network namespace of the process would keep it alive.
+fn listening_ports(pid: Pid) -> io::Result<Vec<u16>> {
     let mut ports = BTreeSet::new();
-    for path in ["/proc/net/tcp", "/proc/net/tcp6"] {
+    for table in ["tcp", "tcp6"] {
+        let path = format!("/proc/{}/net/{table}", pid.as_raw_nonzero());
         for line in BufReader::new(File::open(path)?).lines().skip(1) {
             // Linux lists all listeners before the connections, of which there may be many.
             let Some(address) = listening_address(&line?) else {

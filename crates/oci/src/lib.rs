@@ -18,8 +18,10 @@
 
 extern crate alloc;
 
+pub mod files;
 mod options;
 mod resolver;
+mod resources;
 mod sockets;
 mod user;
 
@@ -28,6 +30,7 @@ pub use options::{
     signal_number,
 };
 pub use resolver::answer_query;
+pub use resources::{CacheAllowance, ContainerResources, INIT_CACHE_BYTES_MAX};
 pub use sockets::listening_address;
 pub use user::UnixUser;
 
@@ -64,31 +67,53 @@ pub enum GuestRequest {
 pub enum HostRequest {
     /// Formats the first disk and applies the layers, whose bytes follow. `Exited(0)` means that the disk is unmounted.
     Unpack { layer_sizes: Vec<u64> },
-    /// Starts the container's first process. `Exited` is sent once the volumes are unmounted.
+    /// Starts a container. [`ContainerCommand`]s follow. After `Exited` or `Failed`, none of its processes is left.
     Start(Box<ContainerSpec>),
     /// Runs another process with the first one's directory and environment. Its input follows. Closing the stream kills
     /// it.
-    Exec(ExecSpec),
-    /// Sends the stop signal, and SIGKILL after the grace period. This is not answered.
-    Stop,
+    Exec { container: u32, spec: ExecSpec },
     /// `Started` is sent once a process listens at the port. The stream then carries the connection.
     Connect { port: u16, client: Option<IpAddr> },
     /// Sets the wall clock, in nanoseconds since 1970. This is not answered.
     SetTime(u64),
-    /// Fits the file systems to the volumes, which are in the order of their disks. Answered by `Exited(0)`.
+    /// Fits the file systems to the volumes. Answered by `Exited(0)`.
     FitVolumes(Vec<VolumeSpace>),
-    /// Answered by `Listening` again and again, and by `OutOfMemory`.
-    Watch,
+    /// Answered by `Listening` and `Usage` again and again, and by `OutOfMemory`.
+    Watch { container: u32 },
+    /// Followed by a [`CacheAllowance`] whenever that changes. This is not answered.
+    LimitCaches,
     /// The first request to a clone, and only the first: its own entropy, and the time as in `SetTime`. Answered by
     /// `Started`.
     Resume {
         seed: [u8; 32],
         time_ns: Option<u64>,
     },
+    /// Mounts a volume, which is formatted if it is blank, or makes it writable again. Answered by `Exited(0)`.
+    Mount { slot: usize },
+    /// After `Exited(0)`, Linux no longer writes to the volume. This fails while a deleted file is in use.
+    MakeReadOnly { slot: usize },
+    /// After `Exited(0)`, the disk is unmounted, and can be detached.
+    Unplug { slot: usize },
+    /// After `Started`, each [`files::PathRequest`] is answered by a [`files::PathResult`].
+    ServeFiles { slot: usize },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ContainerCommand {
+    /// The answer to `Mounted`.
+    Run,
+    Freeze,
+    Thaw,
+    /// 100 is one core.
+    LimitCpu(Option<u64>),
+    /// Sends the stop signal, and SIGKILL after the grace period.
+    Stop,
+    Kill,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeSpace {
+    pub slot: usize,
     pub size_bytes: u64,
     /// How much the pools can still store. Beyond that, writers must get `ENOSPC`.
     pub room_bytes: u64,
@@ -105,13 +130,17 @@ pub enum Event {
     /// Ends any stream, with a message for the user.
     Failed(String),
     ErrorOutput(Vec<u8>),
-    /// The first answer to `Start`. The node sends it back once it refuses writes to the read-only disks, and only then
+    /// The first answer to `Start`. The node sends `Run` once it refuses writes to the read-only disks, and only then
     /// does any code of the image run.
     Mounted,
     /// The TCP ports that listen on an address other than loopback.
     Listening(Vec<u16>),
-    /// Linux has killed a process for lack of memory since it booted.
+    /// Linux has killed a process of the container for lack of memory.
     OutOfMemory,
+    Usage {
+        cpu_us: u64,
+        memory_bytes: u64,
+    },
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -120,6 +149,17 @@ pub struct ExecSpec {
     /// `None` means the container's user.
     pub user: Option<String>,
     pub io: ExecIo,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MountSpec {
+    pub slot: usize,
+    /// A directory or a file of the volume. Empty means all of it.
+    pub subpath: String,
+    pub target: String,
+    pub is_read_only: bool,
+    /// Whether an empty source stays empty, whatever the image has at the target.
+    pub is_nocopy: bool,
 }
 
 /// What the standard streams of a process are.
@@ -134,6 +174,9 @@ pub enum ExecIo {
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerSpec {
+    /// No two starts in a machine have the same.
+    pub id: u32,
+    pub root_slot: usize,
     pub hostname: String,
     pub arguments: Vec<String>,
     /// `NAME=VALUE`; later entries override earlier ones.
@@ -144,15 +187,13 @@ pub struct ContainerSpec {
     pub working_directory: String,
     /// A name or a number. Empty means SIGTERM.
     pub stop_signal: String,
-    /// The mount points of the disks that follow the root disk.
-    pub volumes: Vec<String>,
+    pub mounts: Vec<MountSpec>,
     /// The files of `/run/secrets`.
     pub secrets: Vec<(String, Vec<u8>)>,
     /// Whether a connection to a loopback port at which nothing listens goes to the node.
     pub is_in_pod: bool,
-    /// The indices of the disks of read-only volumes.
-    pub read_only_disks: Vec<usize>,
     pub options: LinuxOptions,
+    pub resources: ContainerResources,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -165,12 +206,20 @@ pub fn encode(message: &impl Serialize) -> Vec<u8> {
 
 /// Returns the guest's message at the start of `bytes` and its length, once it is complete.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<Option<(T, usize)>, InvalidMessage> {
+    decode_within(bytes, MESSAGE_BYTES_MAX)
+}
+
+/// Like `decode`, with another limit.
+pub fn decode_within<T: DeserializeOwned>(
+    bytes: &[u8],
+    bytes_max: usize,
+) -> Result<Option<(T, usize)>, InvalidMessage> {
     let Some(header) = bytes.first_chunk() else {
         return Ok(None);
     };
     let end = header.len() + u32::from_le_bytes(*header) as usize;
     match bytes.get(header.len()..end) {
-        _ if end > MESSAGE_BYTES_MAX => Err(InvalidMessage),
+        _ if end > bytes_max => Err(InvalidMessage),
         None => Ok(None),
         Some(body) => {
             postcard::from_bytes(body).map_or(Err(InvalidMessage), |it| Ok(Some((it, end))))

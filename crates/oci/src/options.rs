@@ -11,6 +11,9 @@ pub const OPEN_FILES_MAX: u64 = 1 << 20;
 /// Docker's default capabilities, as `/proc/self/status` shows them.
 const CAPABILITIES_DEFAULT: u64 = 0xa804_25fb;
 const CAPABILITIES_ALL: u64 = u64::MAX;
+/// `IPC_LOCK`, `SYS_NICE` and `SYS_RESOURCE`, which give no access to a neighbour.
+const CAPABILITIES_HARMLESS: u64 = (1 << 14) | (1 << 23) | (1 << 24);
+const NAMESPACED_SYSCTLS: &str = "net/ fs/mqueue/ kernel/msg kernel/sem kernel/shm";
 /// In the order of their numbers, from 0.
 const CAPABILITIES: &str = "CHOWN DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSETID KILL SETGID SETUID SETPCAP \
     LINUX_IMMUTABLE NET_BIND_SERVICE NET_BROADCAST NET_ADMIN NET_RAW IPC_LOCK IPC_OWNER SYS_MODULE SYS_RAWIO \
@@ -51,7 +54,8 @@ pub struct LinuxOptions {
     pub grace_seconds: u64,
     /// Whether the node's time zone replaces that of the image.
     pub has_node_time_zone: bool,
-    pub pids_limit: Option<u64>,
+    /// Whether process 1 is a reaper, which runs the command.
+    pub has_init: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,7 +90,7 @@ impl Default for LinuxOptions {
             forbids_new_privileges: false,
             grace_seconds: 10,
             has_node_time_zone: false,
-            pids_limit: None,
+            has_init: false,
         }
     }
 }
@@ -98,6 +102,14 @@ impl LinuxOptions {
             (CAPABILITIES_ALL, dropped) => !dropped,
             (added, dropped) => (CAPABILITIES_DEFAULT & !dropped) | added,
         }
+    }
+
+    /// Whether the container may reach beyond its namespaces.
+    pub fn is_privileged(&self) -> bool {
+        let is_namespaced = |key: &str| NAMESPACED_SYSCTLS.split(' ').any(|it| key.starts_with(it));
+        self.capabilities() & !(CAPABILITIES_DEFAULT | CAPABILITIES_HARMLESS) != 0
+            || self.sysctls.iter().any(|(key, _)| !is_namespaced(key))
+            || self.tmpfs_mounts.iter().any(|it| it.flags & MS_NODEV == 0)
     }
 
     /// Takes `PATH[:OPTION,...]`.
@@ -158,7 +170,7 @@ impl LinuxOptions {
         Some(())
     }
 
-    /// Takes `KEY=VALUE`. Unlike in Docker, any key will do, because the container has a kernel of its own.
+    /// Takes `KEY=VALUE`. Unlike in Docker, any key will do, because the kernel is not the node's.
     pub fn add_sysctl(&mut self, text: &str) -> Option<()> {
         let (key, value) = text.split_once('=')?;
         if !is_dotted_name(key) || !key.contains('.') || value.is_empty() {

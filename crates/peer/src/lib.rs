@@ -138,6 +138,8 @@ named_enum! {
         Diststore => "diststore",
         /// Offers of keys for TCP connections.
         Links => "links",
+        /// Requests for the files of projects.
+        Files => "files",
     }
 }
 

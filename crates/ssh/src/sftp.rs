@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 pub const REQUEST_BYTES_MAX: usize = 65 * 1024;
 
 const HAS_SIZE: u32 = 1;
+const HAS_OWNER: u32 = 2;
 const HAS_PERMISSIONS: u32 = 4;
 const HAS_TIMES: u32 = 8;
 
@@ -30,14 +31,14 @@ pub enum Request<'a> {
     },
     Stat(&'a str),
     StatOpen(u32),
-    /// Holds the requested size; other attributes are ignored.
-    SetStat(&'a str, Option<u64>),
-    SetStatOpen(u32, Option<u64>),
+    SetStat(&'a str, AttributeChange),
+    SetStatOpen(u32, AttributeChange),
     OpenDirectory(&'a str),
     ReadDirectory(u32),
     Remove(&'a str),
     RemoveDirectory(&'a str),
-    MakeDirectory(&'a str),
+    /// Holds the path and the mode.
+    MakeDirectory(&'a str, Option<u32>),
     RealPath(&'a str),
     Rename(&'a str, &'a str),
     /// An unsupported request, such as a link operation or an extension.
@@ -51,6 +52,38 @@ pub struct OpenFlags {
     pub creates: bool,
     pub truncates: bool,
     pub is_exclusive: bool,
+    /// The mode of a new file.
+    pub mode: Option<u32>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct AttributeChange {
+    pub size_bytes: Option<u64>,
+    /// The user and the group.
+    pub owner: Option<(u32, u32)>,
+    pub mode: Option<u32>,
+    pub modified_unix_secs: Option<u32>,
+}
+
+impl AttributeChange {
+    fn parse(reader: &mut Reader<'_>) -> Result<Self, SshError> {
+        let flags = reader.u32()?;
+        let mut change = Self::default();
+        if flags & HAS_SIZE != 0 {
+            change.size_bytes = Some(reader.u64()?);
+        }
+        if flags & HAS_OWNER != 0 {
+            change.owner = Some((reader.u32()?, reader.u32()?));
+        }
+        if flags & HAS_PERMISSIONS != 0 {
+            change.mode = Some(reader.u32()?);
+        }
+        if flags & HAS_TIMES != 0 {
+            let _accessed = reader.u32()?;
+            change.modified_unix_secs = Some(reader.u32()?);
+        }
+        Ok(change)
+    }
 }
 
 impl<'a> Request<'a> {
@@ -64,11 +97,7 @@ impl<'a> Request<'a> {
 
     fn parse_fields(kind: u8, reader: &mut Reader<'a>) -> Result<Self, SshError> {
         let handle = |reader: &mut Reader<'_>| Reader::over(reader.string()?).u32();
-        let size = |reader: &mut Reader<'_>| {
-            (reader.u32()? & HAS_SIZE != 0)
-                .then(|| reader.u64())
-                .transpose()
-        };
+        let mode = |reader: &mut Reader<'_>| AttributeChange::parse(reader).ok()?.mode;
         Ok(match kind {
             1 => Self::Init,
             3 => {
@@ -84,6 +113,7 @@ impl<'a> Request<'a> {
                         creates,
                         truncates,
                         is_exclusive,
+                        mode: mode(reader),
                     },
                 )
             }
@@ -100,13 +130,13 @@ impl<'a> Request<'a> {
             },
             7 | 17 => Self::Stat(reader.text()?),
             8 => Self::StatOpen(handle(reader)?),
-            9 => Self::SetStat(reader.text()?, size(reader)?),
-            10 => Self::SetStatOpen(handle(reader)?, size(reader)?),
+            9 => Self::SetStat(reader.text()?, AttributeChange::parse(reader)?),
+            10 => Self::SetStatOpen(handle(reader)?, AttributeChange::parse(reader)?),
             11 => Self::OpenDirectory(reader.text()?),
             12 => Self::ReadDirectory(handle(reader)?),
             13 => Self::Remove(reader.text()?),
             15 => Self::RemoveDirectory(reader.text()?),
-            14 => Self::MakeDirectory(reader.text()?),
+            14 => Self::MakeDirectory(reader.text()?, mode(reader)),
             16 => Self::RealPath(reader.text()?),
             18 => Self::Rename(reader.text()?, reader.text()?),
             _ => Self::Unsupported,
@@ -130,17 +160,35 @@ pub struct Attributes {
     /// The size of a file, or `None` for a directory.
     pub size_bytes: Option<u64>,
     pub modified_unix_secs: Option<u32>,
+    pub mode: Option<u32>,
 }
 
 impl Attributes {
+    fn permissions(self) -> u32 {
+        let default = self.size_bytes.map_or(0o755, |_| 0o644);
+        self.mode.unwrap_or(default) & 0o777
+    }
+
+    /// The first column of `ls -l`.
+    fn mode_text(self) -> String {
+        let mut text = String::from(self.size_bytes.map_or('d', |_| '-'));
+        for (index, letter) in "rwxrwxrwx".char_indices() {
+            let is_set = self.permissions() & (0o400 >> index) != 0;
+            text.push(if is_set { letter } else { '-' });
+        }
+        text
+    }
+
     fn emit(self, writer: Writer) -> Writer {
         let times = self.modified_unix_secs.map_or(0, |_| HAS_TIMES);
         let writer = match self.size_bytes {
             Some(size) => writer
                 .u32(HAS_SIZE | HAS_PERMISSIONS | times)
                 .u64(size)
-                .u32(0o100_644),
-            None => writer.u32(HAS_PERMISSIONS | times).u32(0o040_755),
+                .u32(0o100_000 | self.permissions()),
+            None => writer
+                .u32(HAS_PERMISSIONS | times)
+                .u32(0o040_000 | self.permissions()),
         };
         let times = [self.modified_unix_secs; 2];
         times.into_iter().flatten().fold(writer, Writer::u32)
@@ -179,7 +227,7 @@ impl Response {
                 names
                     .iter()
                     .fold(head, |writer, (DirEntry { name, attributes }, time)| {
-                        let mode = attributes.size_bytes.map_or("drwxr-xr-x", |_| "-rw-r--r--");
+                        let mode = attributes.mode_text();
                         let size = attributes.size_bytes.unwrap_or(0);
                         let line = format!("{mode} 1 rayos rayos {size:>11} {time:>20} {name}");
                         attributes.emit(writer.string(name).string(line))

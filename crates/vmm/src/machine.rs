@@ -31,6 +31,8 @@ pub struct VirtualMachine {
     pub is_contended: AtomicBool,
     /// Asks the vCPUs to end their slices.
     pub should_yield: AtomicBool,
+    /// Whether a vCPU waits for the core of another, which then starts no further slice.
+    pub has_waiting_vcpu: AtomicBool,
 }
 
 pub struct VmBoard {
@@ -74,6 +76,7 @@ impl VirtualMachine {
             board: Mutex::new(board),
             needs_service: AtomicBool::new(true),
             should_yield: AtomicBool::new(false),
+            has_waiting_vcpu: AtomicBool::new(false),
             is_contended: AtomicBool::new(false),
         }
     }
@@ -215,9 +218,12 @@ impl VmParts {
     pub fn new(
         memory: GuestMemory,
         processors: Vec<Vcpu>,
-        devices: VmDevices,
+        mut devices: VmDevices,
         started_ns: u64,
     ) -> Self {
+        if memory.is_elastic() {
+            devices.offer_page_reporting();
+        }
         let board = VmBoard::new(memory, &processors, devices, started_ns);
         let mut parts = Self { board, processors };
         parts.set_tsc(0);

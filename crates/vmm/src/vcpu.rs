@@ -22,6 +22,7 @@ const SLICE_SLACK: Duration = Duration::from_micros(1500);
 /// up to `SPIN_BACKOFF_MAX`.
 const SPINS_MAX: u32 = 4;
 const SPIN_BACKOFF_MAX: Duration = Duration::from_millis(10);
+const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The BIOS accesses these ports at each switch between real and protected mode.
 const NMI_MASK_PORT: u16 = 0x70;
@@ -123,6 +124,7 @@ impl Vcpu {
                 || self.has_output
                 || self.shares_core && machine.needs_service.load(SeqCst)
                 || machine.should_yield.load(SeqCst)
+                || machine.has_waiting_vcpu.load(SeqCst)
                 || self.inner.is_core_wanted()
             {
                 return outcome;
@@ -176,6 +178,12 @@ impl Vcpu {
         let needs_core = board.deliver_interrupts(Some(self.index));
         self.must_wake_node |= needs_core;
         let time = self.time();
+        if let Some(reason) = board.memory.failure() {
+            return Err(SliceOutcome::Failed(reason));
+        }
+        if board.memory.must_wait() {
+            return Err(SliceOutcome::Idle(Some(time.now + MEMORY_RETRY_INTERVAL)));
+        }
         let apic = &mut board.chipset.apics[self.index];
         let has_ticked = apic.update_timer(time.count);
         let timer = apic.deadline().map(|count| tsc_to_instant(time, count));
@@ -288,10 +296,10 @@ impl Vcpu {
             }
             VmExit::Port(access) => return self.handle_port_io(board, access),
             VmExit::Memory { address } if board.memory.contains(address, 1) => {
-                return board
-                    .memory
-                    .on_fault(address)
-                    .ok_or(SliceOutcome::Failed(NO_MEMORY));
+                if board.memory.on_fault(address).is_none() {
+                    let reason = board.memory.failure().unwrap_or(NO_MEMORY);
+                    return Err(SliceOutcome::Failed(reason));
+                }
             }
             VmExit::Memory { address } => return self.handle_mmio(board, address),
             // No hypercalls are supported: return `-KVM_ENOSYS`.

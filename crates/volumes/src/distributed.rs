@@ -32,6 +32,8 @@ pub struct DistributedVolume {
     pub used_bytes: u64,
     /// Whether this node may write to the volume.
     pub is_attached: bool,
+    /// The node that may.
+    pub writer: u8,
 }
 
 /// The space of a distributed volume, as its replicas have last reported it.

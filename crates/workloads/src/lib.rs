@@ -29,6 +29,7 @@ extern crate alloc;
 extern crate rayos_base;
 
 pub mod address;
+mod colocation;
 pub mod dependency;
 pub mod lease;
 pub mod message;

@@ -1,8 +1,9 @@
 //! Chooses a node for a replica, and explains why others are ineligible.
 
+use super::colocation::ColocationGroup;
 use super::state::{
     LinuxMemory, NodeNumber, Placement, PlacementStrategy, Replica, Requirements, Resources,
-    ScheduleState, ServiceTemplate, short_id,
+    Rollout, ScheduleState, ServiceTemplate, short_id,
 };
 use alloc::vec::Vec;
 
@@ -23,7 +24,7 @@ pub enum IneligibleReason {
     Drained,
     #[error("--node names another node")]
     Pinned,
-    #[error("its pod is on another node")]
+    #[error("its pod or its volume is on another node")]
     Pod,
     #[error("--placement forbids sharing a node with its group")]
     Group,
@@ -120,10 +121,12 @@ impl<'a> PlacementRequest<'a> {
         let is_linux = self.is_linux(state);
         let image = self.image(state);
         let placed = state.plan.replicas.iter().filter(|it| !ignored(it));
-        let pod = placed
+        let group = ColocationGroup::of(&state.plan, self.needs);
+        // Its own replica stops first, because such a service is exclusive.
+        let colocated = placed
             .clone()
-            .filter(|it| it.needs.shares_pod_with(self.needs));
-        let pod_node = pod.flat_map(Replica::nodes).next();
+            .filter(|it| group.contains(&it.needs) && it.service != self.service);
+        let group_nodes = Vec::from_iter(colocated.flat_map(Replica::nodes));
         let nodes = state.reports.iter().map(|(node, report)| {
             let mut capacity = report.capacity;
             capacity.cpu_percent = capacity
@@ -137,11 +140,16 @@ impl<'a> PlacementRequest<'a> {
                 capacity.memory_bytes = bytes;
             }
             let is_saturated = |of: Dimension| of(&report.load) > of(&report.capacity) / 10 * 9;
+            let mut load = report.load;
+            // Linux containers borrow unreserved memory, which WebAssembly programs can take back at any time.
+            if !is_linux && !self.needs.is_machine() {
+                load.memory_bytes = 0;
+            }
             CandidateNode {
                 node: *node,
                 capacity,
-                load: report.load,
-                is_pod_elsewhere: pod_node.is_some_and(|it| it != *node),
+                load,
+                is_pod_elsewhere: group_nodes.iter().any(|it| it != node),
                 linux_memory: report.linux_memory,
                 has_unpacked_image: image.is_some_and(|it| report.unpacked.contains(&it)),
                 is_saturated: is_saturated(CPU) || is_saturated(NETWORK),
@@ -173,30 +181,27 @@ impl<'a> PlacementRequest<'a> {
                 }
             }
         }
-        for node in &mut nodes {
-            // The first replica of a pod chooses the node for all of it.
-            if self.needs.pod.is_some() && pod_node.is_none() {
-                for template in self.rest_of_pod(state) {
-                    reserve(node, &template.needs, template.revision);
+        // The first replica of a group chooses the node for all of it.
+        if group_nodes.is_empty() {
+            for (name, Rollout { target, .. }) in &state.plan.rollouts {
+                let is_colocated = group.contains(&target.needs) && name != self.service;
+                if is_colocated && state.wanted_running(name) > 0 {
+                    for node in &mut nodes {
+                        reserve(node, &target.needs, target.revision);
+                    }
                 }
             }
+        }
+        for node in &mut nodes {
             node.rejection = self.rejection(state, node);
         }
         nodes
     }
 
-    fn rest_of_pod(self, state: &ScheduleState) -> impl Iterator<Item = &ServiceTemplate> {
-        let others = state.plan.rollouts.iter().filter(move |(name, _)| {
-            let service = state.desired.services.get(*name);
-            *name != self.service && service.is_some_and(|it| it.replicas > 0)
-        });
-        let templates = others.map(|(_, rollout)| &rollout.target);
-        templates.filter(move |it| it.needs.shares_pod_with(self.needs))
-    }
-
-    /// Whether a node other than `node` could take the replica, with its pod.
+    /// Whether a node other than `node` could take the replica, with those that must be beside it.
     pub fn fits_elsewhere(self, state: &ScheduleState, node: NodeNumber) -> bool {
-        let nodes = self.candidates(state, &|it| it.needs.shares_pod_with(self.needs));
+        let group = ColocationGroup::of(&state.plan, self.needs);
+        let nodes = self.candidates(state, &|it| group.contains(&it.needs));
         nodes
             .iter()
             .any(|it| it.node != node && it.rejection.is_none())
@@ -276,9 +281,8 @@ impl<'a> PlacementRequest<'a> {
             let capacity = of(&node.capacity);
             (after.min(capacity).saturating_mul(WHOLE as u64) / capacity.max(1)) as i64
         };
-        // Memory use never exceeds the reservation, so the measured load is not needed.
         let cpu = share(CPU, CPU(&node.load));
-        let memory = share(MEMORY, 0);
+        let memory = share(MEMORY, MEMORY(&node.load));
         let all =
             cpu + memory + share(NETWORK, NETWORK(&node.load)) + share(GPUS, 0) + share(DISK, 0);
         let by_group = match self.needs.placement {
@@ -310,6 +314,22 @@ impl<'a> PlacementRequest<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_linux_container_avoids_a_node_whose_unreserved_memory_is_in_use() {
+        let template = ServiceTemplate::default();
+        let mut state = ScheduleState::default();
+        state.desired.linux_revisions.insert(template.revision);
+        for (node, used_bytes) in [(1, 80), (2, 10)] {
+            let report = state.reports.entry(node).or_default();
+            report.linux_memory = LinuxMemory::Shared;
+            report.capacity.containers = 1;
+            report.capacity.memory_bytes = 100;
+            report.load.memory_bytes = used_bytes;
+        }
+        let request = PlacementRequest::for_template("db", &template);
+        assert_eq!(request.choose_node(&state, &|_| true), Some(2));
+    }
 
     #[test]
     fn a_node_with_the_unpacked_image_is_preferred_unless_it_is_much_busier() {

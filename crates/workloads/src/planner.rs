@@ -6,6 +6,7 @@
 //! ready, unless both do not fit.
 
 use super::REPLICAS_MAX;
+use super::colocation::ColocationGroup;
 use super::dependency::awaited_job;
 use super::placement::PlacementRequest;
 use super::state::{
@@ -35,6 +36,9 @@ pub fn next_plan(state: &ScheduleState) -> Option<Plan> {
     planner.end_migrations();
     planner.choose_versions();
     planner.record_linux_revisions();
+    for id in stray_replicas(&planner.state) {
+        planner.stop(id);
+    }
     let mut services: Vec<_> = state.desired.services.iter().collect();
     // Within a priority, place large services first, so that small ones can fill the gaps.
     services.sort_indirect_by_key(|(name, _)| {
@@ -182,6 +186,30 @@ fn advance_rollout(
         }
         rollout.stable = Some(desired.clone());
     }
+}
+
+/// A new service can join groups that run on different nodes. Returns the replicas that must then leave theirs, if
+/// one of these nodes has room for all.
+fn stray_replicas(state: &ScheduleState) -> Vec<ReplicaId> {
+    let mut rest = Vec::from_iter(&state.plan.replicas);
+    rest.retain(|it| it.phase == ReplicaPhase::Active && it.needs.is_exclusive);
+    let mut strays = Vec::new();
+    while let Some(last) = rest.pop() {
+        let group = ColocationGroup::of(&state.plan, &last.needs);
+        let mut members = Vec::from_iter(rest.extract_if(.., |it| group.contains(&it.needs)));
+        if members.iter().all(|it| it.node == last.node) {
+            continue;
+        }
+        members.push(last);
+        let request = PlacementRequest::for_replica(last);
+        let mut fitting = request.candidates(state, &|it| group.contains(&it.needs));
+        fitting.retain(|it| it.rejection.is_none());
+        let mut nodes = members.iter().map(|it| it.node);
+        if let Some(home) = nodes.find(|node| fitting.iter().any(|it| it.node == *node)) {
+            strays.extend(members.iter().filter(|it| it.node != home).map(|it| it.id));
+        }
+    }
+    strays
 }
 
 struct Planner {
@@ -358,14 +386,15 @@ impl Planner {
             return false;
         }
         let own = state.plan.replicas_of(request.service);
-        // A pod leaves its node as a whole.
+        // A colocation group leaves its node as a whole.
         let is_moving = |old: &Replica| {
             let is_pinned_elsewhere = request.needs.node.is_some_and(|node| node != old.node);
             is_pinned_elsewhere || state.desired.drained.contains(&old.node)
         };
         let blocking = own.clone().filter(|it| !state.is_current(it)).find(|old| {
+            let group = ColocationGroup::of(&state.plan, &old.needs);
             let nodes = request.candidates(state, &|it| {
-                it.id == old.id || (is_moving(old) && it.needs.shares_pod_with(&old.needs))
+                it.id == old.id || (is_moving(old) && group.contains(&it.needs))
             });
             nodes
                 .iter()

@@ -174,6 +174,8 @@ pub struct Requirements {
     pub priority: u8,
     /// Whether the desired replica count must never be exceeded, even during an update or a partition.
     pub is_exclusive: bool,
+    /// Its distributed volumes. The replicas that have one in common are never on two nodes.
+    pub volumes: Vec<String>,
 }
 
 impl Requirements {
@@ -207,6 +209,8 @@ pub struct ServiceTemplate {
     /// The ports that every node opens for the service, each with the container's port that it leads to.
     pub ports: SortedMap<u16, u16>,
     pub peer_scope: Option<PeerScope>,
+    /// Like `ports`.
+    pub udp_ports: SortedMap<u16, u16>,
 }
 
 /// Decides which services reach each other by name.
@@ -216,6 +220,10 @@ pub struct PeerScope {
     pub tenant: usize,
     /// The networks of the project that the service has joined.
     pub networks: Vec<String>,
+    /// Further names of the service, in lower case.
+    pub aliases: Vec<String>,
+    /// Virtual addresses at which its peers reach it.
+    pub addresses: Vec<IpAddr>,
 }
 
 impl PeerScope {

@@ -1,6 +1,8 @@
-//! `deploy`: builds a program, rolls it out as a service and follows its log.
+//! `deploy`: rolls out a Compose file, or a program that it builds.
 
+mod compose;
 pub mod local;
+mod project;
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -26,7 +28,7 @@ const ROLLOUT_INTERVAL: Duration = Duration::from_millis(250);
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 const LOG_LINES: &str = "200";
 
-/// Build a program, roll it out as a service, and follow its log
+/// Apply a Compose file with its files; or build a program, roll it out, and follow its log
 #[derive(clap::Args, Debug)]
 pub struct Options {
     /// A node's address or URL; its token is read from RAYOS_TOKEN. The default is the running `run` or `cluster`
@@ -37,7 +39,7 @@ pub struct Options {
     #[arg(short, long)]
     detach: bool,
 
-    /// A .wasm file or what `cargo xtask wasm` builds, followed by options of `schedule run`
+    /// A Compose file; or a .wasm file or what `cargo xtask wasm` builds, followed by options of `schedule run`
     #[arg(
         required = true,
         trailing_var_arg = true,
@@ -53,6 +55,14 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let name = service_name(&path, run_options);
     let node = Node::find(options.to.as_deref())?;
     let mut purposes = vec![Purpose::Deploy];
+    if path
+        .extension()
+        .is_some_and(|it| it == "yaml" || it == "yml")
+    {
+        doctor::ensure_installed(&purposes)?;
+        compose::deploy(&node, &path, run_options)?;
+        return Ok(Outcome::Success.into());
+    }
     purposes.extend(examples::purpose(&path));
     doctor::ensure_installed(&purposes)?;
     let scratch = TempDir::new()?;
@@ -106,10 +116,10 @@ fn roll_out(node: &Node, name: &str, run_options: &[&str]) -> anyhow::Result<()>
         let report = node.run("schedule/show", &[name])?;
         let replicas = Vec::from_iter(report.rows("containers").filter(|it| !is_outdated(it)));
         for it in &replicas {
-            let [name, state, problem] = ["name", "state", "problem"].map(|key| text(&it[key]));
-            let line = format!("{name} (node {}): {state}; {problem}", it["node"]);
+            let name = text(&it["name"]);
+            let line = describe_replica(it);
             if states.insert(name.to_string(), line.clone()).as_ref() != Some(&line) {
-                eprintln!("{}", line.trim_end_matches("; "));
+                eprintln!("{line}");
                 [deadline, placement] = [TIMEOUT, PLACEMENT_TIMEOUT].map(Deadline::after);
             }
         }
@@ -140,6 +150,12 @@ fn roll_out(node: &Node, name: &str, run_options: &[&str]) -> anyhow::Result<()>
         );
         sleep(ROLLOUT_INTERVAL);
     }
+}
+
+fn describe_replica(replica: &Value) -> String {
+    let [name, state, problem] = ["name", "state", "problem"].map(|key| text(&replica[key]));
+    let line = format!("{name} (node {}): {state}; {problem}", replica["node"]);
+    line.trim_end_matches("; ").into()
 }
 
 fn follow_log(node: &Node, name: &str) -> anyhow::Result<()> {
@@ -246,7 +262,7 @@ impl Node {
         self.request(&format!("api/v1/{command}"), &["--data-raw", &body])
     }
 
-    fn request(&self, path: &str, options: &[&str]) -> anyhow::Result<Report> {
+    fn fetch(&self, path: &str, options: &[&str]) -> anyhow::Result<process::CommandOutput> {
         let mut curl = Command::new("curl");
         // The token goes through stdin, because other users can read a command line.
         curl.args(["--silent", "--show-error", "--globoff", "--header", "@-"]);
@@ -255,8 +271,11 @@ impl Node {
         }
         curl.args(options).arg(format!("{}/{path}", self.address));
         let header = format!("Authorization: Bearer {}\n", self.token);
-        let output =
-            process::output_with_input(&mut curl, header.as_bytes(), Deadline::after(TIMEOUT))?;
+        process::output_with_input(&mut curl, header.as_bytes(), Deadline::after(TIMEOUT))
+    }
+
+    fn request(&self, path: &str, options: &[&str]) -> anyhow::Result<Report> {
+        let output = self.fetch(path, options)?;
         let Ok(mut answer) = serde_json::from_str::<Value>(&output.stdout) else {
             bail!(
                 "{}: {}{}",

@@ -113,6 +113,10 @@ fn short_and_long_syntaxes_mean_the_same() {
             "mem_limit: 1.5g",
             "deploy: {resources: {limits: {memory: 1536MB}}}",
         ),
+        (
+            "mem_reservation: 1g",
+            "deploy: {resources: {reservations: {memory: 1024M}}}",
+        ),
         ("stop_grace_period: 1.5m", "stop_grace_period: 1m30s"),
         (r#"command: a\ b "c\"" ''"#, r#"command: [a b, 'c"', '']"#),
     ] {
@@ -160,7 +164,6 @@ fn all_errors_are_reported_with_their_lines() {
         ("devices: [/dev/dri]", "devices is not"),
         ("network_mode: host", "network_mode is not"),
         ("volumes: ['/run/docker.sock:/s']", "the Docker socket"),
-        ("ports: ['53:53/udp']", "UDP is not"),
         ("user: ${U:?who}", "set U in .env: who"),
         ("hostname: ${", "invalid variable"),
         ("mem_limit: much", "expected a size"),
@@ -184,6 +187,28 @@ fn no_file_outside_the_directory_is_read() {
     for path in ["/key", "../key", "a/../../key", "~/key"] {
         let text = format!("services: {{a: {{secrets: [s]}}}}\nsecrets: {{s: {{file: {path}}}}}");
         assert!(errors(&text, &[]).contains("is outside"), "{path}");
+    }
+}
+
+#[test]
+fn the_system_of_the_host_is_not_mounted() {
+    let errors_of = |path: &str| {
+        errors(
+            &format!("services: {{a: {{image: a, volumes: ['{path}:/a']}}}}"),
+            &[],
+        )
+    };
+    for path in [
+        "/",
+        "/dev/dri",
+        "/a/../proc",
+        "/var/run/dbus",
+        "/tmp/a.sock",
+    ] {
+        assert!(errors_of(path).contains("the host's system"), "{path}");
+    }
+    for path in ["/development", "./dev", "/etc/pihole/"] {
+        assert_eq!(errors_of(path), "");
     }
 }
 

@@ -106,6 +106,8 @@ fn flatten(root: &Value, is_from_docker: bool) -> BTreeSet<String> {
 fn canonical_line(path: &str, value: &str) -> Option<String> {
     let path = path
         .replace("deploy.resources.limits.memory", "mem_limit")
+        .replace("deploy.resources.reservations.memory", "mem_reservation")
+        .replace("deploy.resources.limits.pids", "pids_limit")
         .replace("deploy.resources.limits.cpus", "cpus");
     let keys = Vec::from_iter(path.split('.').skip(1));
     match keys[..] {
@@ -236,6 +238,8 @@ fn service_json(service: &Service, directory: &Path) -> Value {
         "secrets": list(&service.secrets, file_json),
         "configs": list(&service.configs, file_json),
         "mem_limit": one(&service.mem_limit),
+        "mem_reservation": one(&service.mem_reservation),
+        "pids_limit": one(&service.pids_limit),
         "cpus": one(&service.cpus),
         "shm_size": one(&service.shm_size),
         "ulimits": map(&service.ulimits, |it| json!({ "soft": it.soft, "hard": it.hard })),
@@ -244,6 +248,7 @@ fn service_json(service: &Service, directory: &Path) -> Value {
         "cap_drop": list(&service.cap_drop, String::clone),
         "group_add": list(&service.group_add, String::clone),
         "security_opt": list(&service.security_opt, String::clone),
+        "init": one(&service.init),
         "read_only": one(&service.read_only),
     });
     with_other(json, &service.other)

@@ -4,6 +4,7 @@ use crate::{Harness, accepted, messages, text};
 use rayos_base::time::{Duration, Instant};
 use rayos_kernel::cluster::{fetch, kv, notary, overlays, traces};
 use rayos_kernel::workloads::containers::migration::{saved::SavedContainer, wire};
+use rayos_kernel::workloads::schedule::directory::forward::DirectoryMessage;
 use rayos_objects::catalog;
 use rayos_peer::session::SessionPayload;
 use rayos_peer::{bulk, datagram, link};
@@ -62,6 +63,9 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("schedule", schedule),
     ("schedule-logs", |it| {
         accepted(state::decode::<message::LogMessage>(it))
+    }),
+    ("project-files", |it| {
+        accepted(state::decode::<DirectoryMessage>(it))
     }),
     ("mesh", mesh),
     ("diststore-volume", |it| {

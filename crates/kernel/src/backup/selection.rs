@@ -121,7 +121,8 @@ impl Selection {
         manifest: &mut Manifest,
     ) -> Result {
         let mut names = SortedMap::new();
-        for (name, new_name) in &parts.volumes {
+        let directory = parts.directory.as_ref().map(|(old, new)| (old, new));
+        for (name, new_name) in parts.volumes.iter().chain(directory) {
             for (old, new) in storage_names(name).into_iter().zip(storage_names(new_name)) {
                 names.insert(old, new);
             }

@@ -1,16 +1,20 @@
 //! The memory of a virtual machine, with its nested page tables.
 //!
-//! All pages are reserved up front and allocated on first use. Clones share pages copy-on-write. The guest may write at
-//! any time, so its memory is copied and never borrowed. Page tables are also allocated on first use, and work on all pages
-//! is split into batches, so that no call takes long for a large guest.
+//! Pages are allocated on first use, and reserved up front unless the memory is elastic. Clones share pages
+//! copy-on-write. The guest may write at any time, so its memory is copied and never borrowed. Page tables are also allocated
+//! on first use, and work on all pages is split into batches, so that no call takes long for a large guest.
 //!
 //! Invariants: a writable page has one owner, and was written or allocated since the last `write_protect`; a page is
 //! freed only after every vCPU has flushed its TLB.
 //!
 //! Invariant: a compressed page has no frame or reservation. Its entry only records whether the page was written.
 
+mod elastic;
 pub(super) mod page;
 mod table;
+
+pub use elastic::{ELASTIC_WATERMARK_BYTES, MemoryQuota, OVER_LIMIT};
+pub use page::source::free_bytes;
 
 use super::SharedMemory;
 use crate::memory::compression::{Compressor, PageBytes};
@@ -21,6 +25,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 use core::sync::atomic::AtomicU16;
 use core::sync::atomic::Ordering::{Relaxed, Release, SeqCst};
+use elastic::ElasticState;
 use page::Page;
 use rayos_base::memory_settings::CompressionLevel;
 use rayos_base::virtual_processor::Doorbell;
@@ -79,6 +84,8 @@ impl PageBatch {
 pub struct RetiredPages {
     tables: Vec<Option<Box<NestedTable>>>,
     reserved: usize,
+    /// The template, whose reservation covers the pages that an elastic memory shares with it.
+    _template: Option<Arc<Mutex<Self>>>,
 }
 
 impl Drop for RetiredPages {
@@ -92,6 +99,8 @@ impl Drop for RetiredPages {
 pub struct GuestMemory {
     page_count: usize,
     tables: Vec<Option<Box<NestedTable>>>,
+    /// The number of `tables` that exist.
+    table_count: usize,
     retired: Arc<Mutex<RetiredPages>>,
     compressed: usize,
     /// The page at which the search resumes the next time that this VM has to reclaim its own memory.
@@ -101,8 +110,9 @@ pub struct GuestMemory {
     directories_offset: usize,
     doorbells: Vec<Arc<Doorbell>>,
     present: usize,
-    /// Number of reserved frames; never less than `present`.
+    /// Number of reserved frames; never less than `present`, without the pages of an elastic memory's template.
     reserved: usize,
+    elastic: Option<ElasticState>,
 }
 
 fn ranges_of(page_count: usize) -> [Range<u64>; 2] {
@@ -113,7 +123,12 @@ fn ranges_of(page_count: usize) -> [Range<u64>; 2] {
 
 impl GuestMemory {
     pub fn new(bytes: usize) -> Result<Self, &'static str> {
+        Self::create(bytes, None)
+    }
+
+    fn create(bytes: usize, elastic: Option<ElasticState>) -> Result<Self, &'static str> {
         let count = bytes.min(BYTES_MAX) / PAGE_BYTES;
+        let reserved = if elastic.is_some() { 0 } else { count };
         let [low, high] = ranges_of(count);
         let end = if high.is_empty() { low.end } else { high.end };
         let [pointers, directories, table_count] =
@@ -122,7 +137,7 @@ impl GuestMemory {
         let upper_levels = SharedMemory::allocate(directories_offset + directories * PAGE_BYTES)
             .map_err(|_| NO_MEMORY)?;
         let mut tables = Vec::new();
-        if tables.try_reserve_exact(table_count).is_err() || !page::try_reserve(count + SPARE) {
+        if tables.try_reserve_exact(table_count).is_err() || !page::try_reserve(reserved + SPARE) {
             return Err(NO_MEMORY);
         }
         tables.resize_with(table_count, || None);
@@ -144,9 +159,11 @@ impl GuestMemory {
             compressed: 0,
             clock_hand: 0,
             tables,
+            table_count: 0,
             doorbells: Vec::new(),
             present: 0,
-            reserved: count,
+            reserved,
+            elastic,
         })
     }
 
@@ -171,7 +188,7 @@ impl GuestMemory {
     }
 
     pub const fn used_bytes(&self) -> usize {
-        self.present * PAGE_BYTES
+        self.own_pages() * PAGE_BYTES
     }
 
     pub const fn reserved_bytes(&self) -> usize {
@@ -261,9 +278,8 @@ impl GuestMemory {
     /// memory left for it.
     pub fn on_fault(&mut self, address: u64) -> Option<()> {
         let (index, ..) = self.chunks(address, 1)?.next()?;
-        if !self.is_used(index) && self.reserved + self.compressed >= self.page_count {
-            let (min, max) = PAGES_PER_FAULT;
-            let count = (self.page_count / max).next_power_of_two().clamp(min, max);
+        if !self.is_used(index) {
+            let count = self.pages_per_fault();
             for other in (index / count * count..).take(count) {
                 if !self.is_used(other) && self.contains((other * PAGE_BYTES) as u64, 1) {
                     self.make_writable(other)?;
@@ -273,13 +289,25 @@ impl GuestMemory {
         self.make_writable(index).map(drop)
     }
 
+    fn pages_per_fault(&self) -> usize {
+        let (min, max) = PAGES_PER_FAULT;
+        if self.is_elastic() {
+            elastic::PAGES_PER_FAULT
+        } else if self.reserved + self.compressed >= self.page_count {
+            (self.page_count / max).next_power_of_two().clamp(min, max)
+        } else {
+            1
+        }
+    }
+
     fn make_writable(&mut self, index: usize) -> Option<*mut u8> {
         let mut replaced = None;
+        self.commit(index)?;
         self.ensure_table(index / ENTRIES)?.is_written = true;
         match self.page(index) {
             GuestPage::Compressed(_) => self.restore(index)?,
             GuestPage::Unused => {
-                self.reserve(self.reserved.max(self.present + 1))?;
+                self.reserve(self.reserved.max(self.own_pages() + 1))?;
                 self.replace(index, GuestPage::Present(Arc::new(Page::allocate()?)));
             }
             GuestPage::Present(shared) if Arc::strong_count(shared) > 1 => {
@@ -311,6 +339,7 @@ impl GuestMemory {
             core::sync::atomic::fence(SeqCst);
             self.upper_levels
                 .write_u64(self.directories_offset + 8 * number, entry);
+            self.table_count += 1;
         }
         slot.as_deref_mut()
     }
@@ -350,7 +379,14 @@ impl GuestMemory {
             GuestPage::Compressed(_) => (0, 1),
         };
         let added = counts(&new);
+        let is_shared = new.is_shared();
         let old = core::mem::replace(self.page_mut(index)?, new);
+        if let Some(elastic) = &mut self.elastic
+            && elastic.template.is_some()
+        {
+            elastic.shared += usize::from(is_shared);
+            elastic.shared -= usize::from(old.is_shared());
+        }
         self.present = self.present + added.0 - counts(&old).0;
         self.compressed = self.compressed + added.1 - counts(&old).1;
         Some(old)
@@ -408,9 +444,13 @@ impl GuestMemory {
         written
     }
 
-    /// Shares pages copy-on-write with a new memory of the same size.
+    /// Shares pages copy-on-write with a new memory of the same size. If that is elastic, `self` is its template, and
+    /// must never change again.
     pub fn share(&mut self, batch: &PageBatch, copy: &mut Self) -> Result<(), &'static str> {
         self.write_protect(batch);
+        if let Some(elastic) = &mut copy.elastic {
+            elastic.template = Some(self.retired.clone());
+        }
         for index in batch.indices().filter(|index| self.is_used(*index)) {
             copy.ensure_table(index / ENTRIES).ok_or(NO_MEMORY)?;
             invariant!(!copy.is_used(index), "the clone's memory is not new");
@@ -433,6 +473,9 @@ impl GuestMemory {
     /// Gives up the reservation of `count` unused pages, so that the host can use that memory. A later call with a
     /// lower `count` tries to reserve the pages again. If that fails, each page is reserved when it is first used.
     pub fn set_ballooned_pages(&mut self, count: usize) {
+        if self.is_elastic() {
+            return self.settle();
+        }
         self.reserve(
             self.page_count
                 .saturating_sub(count + self.compressed)
@@ -531,7 +574,7 @@ impl GuestMemory {
         let mut laps = 0;
         let mut steps = 0;
         // A clone starts with a reservation for every page.
-        while self.reserved + self.compressed <= self.page_count {
+        while !self.is_elastic() && self.reserved + self.compressed <= self.page_count {
             if page::source::try_reserve_for_restore() {
                 self.reserved += 1;
                 break;
@@ -581,6 +624,7 @@ impl Drop for GuestMemory {
         *self.retired.lock() = RetiredPages {
             tables: core::mem::take(&mut self.tables),
             reserved: self.reserved + SPARE,
+            _template: self.elastic.take().and_then(|it| it.template),
         };
     }
 }

@@ -23,6 +23,8 @@ const LEFT_OUT: &[&str] = &[
     "containers receive",
     "containers secrets receive",
     "containers serve",
+    "project get",
+    "project put",
 ];
 
 fn download(lab: &mut Lab) -> Value {

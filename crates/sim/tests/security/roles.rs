@@ -30,6 +30,8 @@ const LINES: &[(&str, &str)] = &[
     ("cat apps/a", "operator"),
     ("cat apps/../tls/key.pem", ""),
     ("schedule apply -", "operator"),
+    ("schedule apply /projects/a/compose.yaml", "operator"),
+    ("containers secrets create a /projects/a/b", ""),
     ("cat -", ""),
     ("containers volumes import a apps/a", "operator"),
     ("cat apps2/a", ""),
@@ -75,6 +77,12 @@ const LINES: &[(&str, &str)] = &[
     ),
     ("schedule run db --name web", "operator"),
     ("schedule run web --name web --name db", "operator"),
+    (
+        "schedule run web --name web --volume shop-_dir/web:/x",
+        "operator",
+    ),
+    ("schedule run web --name web --secret db:/web", "operator"),
+    ("schedule run web --name web --network-alias db", "operator"),
     ("schedule run web --name web --secret db", "operator"),
     ("schedule run web --name web --secret=db -d", "operator"),
     (
@@ -201,6 +209,7 @@ fn sftp_and_the_other_routes_follow_the_roles() {
     let paths = [
         ("apps/a", 5, "admin, operator"),
         ("apps/../tls/key.pem", 5, "admin"),
+        ("/projects/shop/a", 4, "admin, operator"),
         ("/volumes/data/a", 4, "admin, operator"),
     ];
     let routes = [
@@ -209,6 +218,8 @@ fn sftp_and_the_other_routes_follow_the_roles() {
         ("PUT /secrets/web_db", "admin, operator, limited"),
         ("PUT /secrets/db", "admin, operator"),
         ("GET /v2/db/manifests/latest", "admin, operator"),
+        ("GET /projects/shop/a", "admin, operator"),
+        ("PUT /projects/shop/a", "admin, operator"),
         ("GET /metrics", "admin, operator, limited, reader"),
         ("GET /live", "admin, operator, limited, reader"),
     ];

@@ -221,7 +221,13 @@ fn a_service_without_ready_replicas_raises_an_alert_unless_it_is_scaled_to_zero(
 fn linux_options_survive_a_reboot_and_are_refused_for_webassembly() {
     const OPTIONS: &str = "--read-only --ulimit core=0 --group-add 7 -v data:/data:ro -m 128K";
     let mut node = Node::new("", None);
-    for option in ["--read-only", "--tmpfs /tmp", "-v other:/data:ro"] {
+    for option in [
+        "--read-only",
+        "--tmpfs /tmp",
+        "-v other:/data:ro",
+        "-v other/a:/data",
+        "-p 53/udp",
+    ] {
         node.expect(
             &format!("containers run {option} sleep"),
             "is for Linux images",

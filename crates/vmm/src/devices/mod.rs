@@ -132,6 +132,10 @@ impl VmDevices {
         }
     }
 
+    pub(crate) const fn offer_page_reporting(&mut self) {
+        self.transport(VmDeviceKind::Balloon).device_features |= balloon::PAGE_REPORTING;
+    }
+
     /// Returns whether these saved devices can replace the VM's current devices, `own`. They must match `own` and be
     /// within their limits.
     pub fn can_replace(&self, own: &Self) -> bool {

@@ -41,6 +41,20 @@ fn queue_with(queue: u32, buffers: &[(u32, u32)]) -> (GuestTransport, GuestMemor
     (transport, memory)
 }
 
+#[test]
+fn a_report_of_free_pages_is_completed_only_when_all_are_released() {
+    const BLOCK_BYTES: u32 = 4 << 20;
+    let (mut transport, rings) = queue_with(2, &[(BLOCK_BYTES, 3), (BLOCK_BYTES, 2)]);
+    let mut memory = GuestMemory::elastic(16 << 20).unwrap();
+    memory.write(0, &rings.read_array::<4096>(0).unwrap());
+    memory.write(DATA, &vec![7; 2 * BLOCK_BYTES as usize]);
+    for (completed, pages) in [(0, 1025), (1, 1)] {
+        assert!(Balloon::default().process_request(&mut transport, &mut memory));
+        assert_eq!(memory.load_u16(0x202), Some(completed));
+        assert_eq!(memory.reserved_bytes(), pages * 4096);
+    }
+}
+
 /// A TCP FIN segment without a checksum.
 fn segment(port: u16, payload_bytes: usize) -> Vec<u8> {
     let mut frame = vec![0; 54];

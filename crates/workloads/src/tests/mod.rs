@@ -1,4 +1,5 @@
 //! Tests the planner, the leases and migrations on a modelled log.
 
+mod colocation;
 mod model;
 mod runs;

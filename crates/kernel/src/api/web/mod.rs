@@ -167,6 +167,7 @@ impl Subsystem for Web {
         }
         for worker in &mut self.api.workers {
             worker.generate_document();
+            worker.relay_download(now);
             if let Some(path) = worker.awaited_public_path()
                 && let Poll::Ready(file) = Certificates::poll_public_file(cx, path)
             {

@@ -18,11 +18,13 @@ use rayos_base::limits::TENANTS_MAX;
 const BASE: &str = include_str!("openapi.json");
 
 const NEED_A_CONSOLE: &[&str] = &["watch", "edit", "run", "tour", "vm console"];
-/// These commands implement `/images/`, `/secrets/` and `/v2/`.
+/// These commands implement `/images/`, `/secrets/`, `/projects/` and `/v2/`.
 const HAVE_OWN_PATH: &[&str] = &[
     "containers receive",
     "containers secrets receive",
     "containers serve",
+    "project get",
+    "project put",
 ];
 
 const RESPONSES: &str = concat!(

@@ -2,6 +2,7 @@
 
 use super::page::{self, Asset};
 use crate::subsystem;
+use crate::workloads::schedule::directory::client::PROJECTS_PATH;
 use rayos_http::Method;
 
 pub(super) const COMMANDS_PATH: &str = "/api/v1";
@@ -19,6 +20,8 @@ pub(super) enum ApiRoute<'a> {
     Image(&'a str),
     /// Stores a secret under the name that follows `/secrets/`.
     Secret(&'a str),
+    /// Reads or writes the file whose path follows `/projects/`.
+    ProjectFile(&'a str),
     /// Serves an image to another node. Holds the path after `/v2/`.
     Registry(&'a str),
     /// An endless stream of per-second measurements.
@@ -50,6 +53,9 @@ pub(super) fn find<'a>(
     }
     if let Some(name) = path.strip_prefix(SECRETS) {
         return ApiRoute::Secret(name);
+    }
+    if let Some(path) = path.strip_prefix(PROJECTS_PATH) {
+        return ApiRoute::ProjectFile(path);
     }
     if let Some(path) = path.strip_prefix(REGISTRY) {
         return ApiRoute::Registry(path);
@@ -85,6 +91,7 @@ impl ApiRoute<'_> {
         match self {
             Self::Command(_) => "Allow: GET, HEAD, POST, PUT, OPTIONS\r\n",
             Self::Image(_) | Self::Secret(_) => "Allow: PUT, OPTIONS\r\n",
+            Self::ProjectFile(_) => "Allow: GET, HEAD, PUT, OPTIONS\r\n",
             _ => "Allow: GET, HEAD, OPTIONS\r\n",
         }
     }
@@ -94,6 +101,7 @@ impl ApiRoute<'_> {
         match self {
             Self::Command(_) => "method not allowed; commands accept only GET, HEAD, POST and PUT",
             Self::Image(_) | Self::Secret(_) => "method not allowed; this path accepts only PUT",
+            Self::ProjectFile(_) => "method not allowed; this path accepts only GET, HEAD and PUT",
             _ => "method not allowed; this path accepts only GET and HEAD",
         }
     }
@@ -101,7 +109,10 @@ impl ApiRoute<'_> {
     pub(super) const fn allows(&self, method: Method) -> bool {
         match method {
             Method::Options => true,
-            Method::Put => matches!(self, Self::Command(_) | Self::Image(_) | Self::Secret(_)),
+            Method::Put => matches!(
+                self,
+                Self::Command(_) | Self::Image(_) | Self::Secret(_) | Self::ProjectFile(_)
+            ),
             Method::Get | Method::Head => !matches!(self, Self::Image(_) | Self::Secret(_)),
             Method::Post => matches!(self, Self::Command(_)),
             _ => false,

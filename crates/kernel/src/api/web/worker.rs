@@ -7,6 +7,7 @@ use super::line::ApiCommandLine;
 use crate::api::web::limits::API_RESPONSE_BYTES;
 use crate::subsystem::OCTET_STREAM;
 use crate::subsystem::SharedPipe;
+use crate::workloads::containers::IMAGE_TIMEOUT;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -27,6 +28,13 @@ const ETX: u8 = 0x03;
 
 /// The longest time that a command may run, or that an upload may pause.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+/// These may wait for images or for Linux, and get `IMAGE_TIMEOUT` instead.
+const SLOW_COMMANDS: [&str; 4] = [
+    "containers apply ",
+    "schedule apply ",
+    "project get ",
+    "project put ",
+];
 /// Time allowed for the response to `poweroff` to leave the machine.
 const LINGER_TIME: Duration = Duration::from_millis(200);
 const PUBLIC_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -44,6 +52,15 @@ enum FrameState {
     Body,
     /// The next byte is the verdict.
     Verdict,
+}
+
+/// A response that the command writes to its pipe.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum DownloadState {
+    /// The command may still answer with an error.
+    Awaited,
+    /// The command's report is discarded.
+    Started,
 }
 
 /// How the command ended.
@@ -70,6 +87,7 @@ pub(super) struct ApiWorker {
     file_timeout: Option<Duration>,
     /// The standard input of the command: the complete file, or what has arrived of a piped one.
     pub upload: Option<SharedPipe>,
+    download: Option<DownloadState>,
     /// The path of a file that the command is to read.
     pub awaited_path: Option<Box<str>>,
     /// The content type and contents of the file at `awaited_path`. If the command succeeds, the file is sent instead
@@ -104,6 +122,7 @@ impl ApiWorker {
             file_left: 0,
             file_timeout: None,
             upload: None,
+            download: None,
             awaited_path: None,
             attached: None,
             public_path: None,
@@ -141,12 +160,21 @@ impl ApiWorker {
         self.content_type = content_type;
         self.high_nibble = None;
         self.is_ready = false;
-        self.busy_until = Some(now + COMMAND_TIMEOUT);
         self.line.clone_from(line);
+        self.busy_until = Some(now + self.timeout());
         self.unread = line.len() + 1;
         self.response.clear();
         self.end = None;
         self.caller = caller;
+    }
+
+    fn timeout(&self) -> Duration {
+        let is_slow = SLOW_COMMANDS.iter().any(|it| self.line.starts_with(it));
+        if is_slow && !self.is_receiving() {
+            IMAGE_TIMEOUT
+        } else {
+            COMMAND_TIMEOUT
+        }
     }
 
     /// Prepares to buffer or discard an upload of `length` bytes. Returns false if out of memory.
@@ -171,7 +199,46 @@ impl ApiWorker {
     pub(super) fn start_piped_upload(&mut self, length: usize, timeout: Duration) {
         self.file_left = length;
         self.file_timeout = Some(timeout);
+        let pipe = self.upload.insert(SharedPipe::default());
+        pipe.borrow_mut().has_input_ended = length == 0;
+    }
+
+    pub(super) fn start_download(&mut self) {
+        self.download = Some(DownloadState::Awaited);
         self.upload = Some(SharedPipe::default());
+    }
+
+    pub(super) const fn is_downloading(&self) -> bool {
+        self.download.is_some()
+    }
+
+    fn can_relay(&self) -> bool {
+        let has_output = self
+            .upload
+            .as_ref()
+            .is_some_and(|it| !it.borrow().output.is_empty());
+        self.is_downloading() && has_output && self.end.is_none() && self.response.free_space() > 0
+    }
+
+    /// Moves a part of a download from the pipe to the response.
+    pub(super) fn relay_download(&mut self, now: Instant) {
+        let Some(pipe) = self.upload.clone().filter(|_| self.can_relay()) else {
+            return;
+        };
+        self.begin_file_response();
+        let mut pipe = pipe.borrow_mut();
+        let count = self.response.push_partial(pipe.output.as_slices().0);
+        pipe.output.drain(..count);
+        self.busy_until = Some(now + COMMAND_TIMEOUT);
+        pipe.notify();
+    }
+
+    fn begin_file_response(&mut self) {
+        if self.download == Some(DownloadState::Awaited) {
+            self.download = Some(DownloadState::Started);
+            self.content_type = OCTET_STREAM;
+            self.response.clear();
+        }
     }
 
     const fn is_buffering(&self) -> bool {
@@ -191,7 +258,7 @@ impl ApiWorker {
         }
         self.file_left -= count;
         if self.file_left == 0 {
-            self.busy_until = Some(now + self.file_timeout.unwrap_or(COMMAND_TIMEOUT));
+            self.busy_until = Some(now + self.file_timeout.unwrap_or(self.timeout()));
         }
         if let Some(pipe) = &self.upload {
             let mut pipe = pipe.borrow_mut();
@@ -317,6 +384,7 @@ impl ApiWorker {
         self.file = Vec::new();
         self.file_left = 0;
         self.upload = None;
+        self.download = None;
         self.response.clear();
         self.awaited_path = None;
         self.attached = None;
@@ -357,6 +425,7 @@ impl ApiWorker {
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
         if self.is_resetting
             || self.can_generate()
+            || self.can_relay()
             || (self.is_busy() && self.unread > 0 && !self.is_buffering())
         {
             return Some(now);
@@ -392,6 +461,7 @@ impl ApiWorker {
     fn take_output(&mut self, bytes: &[u8]) -> usize {
         let first = bytes.first().copied().unwrap_or_default();
         match self.frame_state {
+            FrameState::Body if self.download == Some(DownloadState::Started) && first != ETX => {}
             FrameState::Body if self.content_type == OCTET_STREAM && first != ETX => {
                 self.take_digit(first)
             }
@@ -407,7 +477,14 @@ impl ApiWorker {
                 return pushed + 1;
             }
             FrameState::Verdict => {
-                let verdict = Verdict::from_digit(first).unwrap_or(Verdict::Failed);
+                let mut verdict = Verdict::from_digit(first).unwrap_or(Verdict::Failed);
+                if verdict == Verdict::Succeeded {
+                    // The file may be empty.
+                    self.begin_file_response();
+                } else if self.download == Some(DownloadState::Started) {
+                    // Only a server error breaks off a response that has begun.
+                    verdict = Verdict::Unavailable;
+                }
                 self.end = self.end.or(Some(WorkerOutcome::Verdict(verdict)));
                 self.frame_state = FrameState::Outside;
             }
@@ -488,6 +565,24 @@ mod tests {
         assert_eq!(worker.write(output), output.len());
         assert!(worker.is_complete());
         (worker.response().to_vec(), worker.content_type())
+    }
+
+    #[test]
+    fn a_download_has_only_the_file_and_breaks_off_after_an_error() {
+        for (file, digit, verdict) in [
+            ("", b'0', Verdict::Succeeded),
+            ("a\x03b", b'0', Verdict::Succeeded),
+            ("a", b'1', Verdict::Unavailable),
+        ] {
+            let mut worker = ApiWorker::new();
+            worker.start_download();
+            let pipe = worker.upload.clone().unwrap();
+            pipe.borrow_mut().output.extend(file.bytes());
+            worker.relay_download(Instant::ZERO);
+            worker.write(&[STX, b'{', b'}', ETX, digit]);
+            assert_eq!(worker.response(), file.as_bytes());
+            assert_eq!(worker.outcome(), Some(WorkerOutcome::Verdict(verdict)));
+        }
     }
 
     #[test]

@@ -460,6 +460,7 @@ impl Running {
                 blocks: it.bytes / BLOCK_BYTES as u64,
                 used_bytes: it.used_bytes,
                 is_attached: it.writer == self.engine.node.number,
+                writer: it.writer,
             });
             volumes.distributed.volumes = Some(listed.collect());
         }

@@ -40,15 +40,16 @@ const OPERATOR: &[Permission] = &[
     ("schedule", "run", Deployment),
     ("schedule", "scale, rollback, restart, options, delete", Service),
     ("schedule", "set, migrate, move, drain, undrain", Unlimited),
-    ("schedule", "apply", Input),
+    ("schedule", "apply", ComposeFile),
     ("schedule", "vm", BootFiles),
-    ("project", "start, stop, delete", Unlimited),
+    ("project", "start, stop, delete, get, put", Unlimited),
     ("containers", "run, create, pull", AnyFile),
     ("containers", "show, exec, start, stop, restart, pause, resume, set, delete", Unlimited),
     ("containers", "pods start, pods stop, pods delete, serve, images delete, images prune", Unlimited),
     ("containers", "receive, secrets receive, secrets delete", ServicePart),
     ("containers", "volumes show, volumes import, volumes export", Unlimited),
-    ("containers", "apply, secrets create", Input),
+    ("containers", "apply", ComposeFile),
+    ("containers", "secrets create", Input),
     ("vm", "start, stop, kill, delete, pause, resume, balloon, snapshot, migrate, console, type, logs", Unlimited),
     ("vm", "create, clone", BootFiles),
     ("vm", "import", Input),
@@ -74,6 +75,8 @@ enum Condition {
     Unlimited,
     /// Like `Unlimited`, but a file may also be `-`, the standard input.
     Input,
+    /// Like `Input`, but a file may also be in the directory of a project.
+    ComposeFile,
     /// Like `Unlimited`, but a file may be anywhere, because the command only lists it or loads it as a program.
     AnyFile,
     /// Like `Unlimited`, also for the files in the options of a virtual machine, which its guest can read.
@@ -96,7 +99,8 @@ impl Condition {
         let mut files =
             declared.filter(|(_, argument)| matches!(argument.kind, ArgumentKind::File));
         files.all(|(index, _)| match (self, request.arguments.get(index)) {
-            (AnyFile | Deployment, _) | (Input, Some(&"-")) => true,
+            (AnyFile | Deployment, _) | (Input | ComposeFile, Some(&"-")) => true,
+            (ComposeFile, Some(path)) if path.starts_with("/projects/") => true,
             (_, path) => path.is_some_and(|it| is_user_file(it)),
         })
     }
@@ -131,8 +135,8 @@ impl User {
     fn meets(&self, condition: Condition, arguments: &[&str]) -> bool {
         let first = arguments.first().copied().unwrap_or_default();
         match condition {
-            Unlimited | Input | AnyFile | BootFiles if self.is_limited() => false,
-            Unlimited | Input | AnyFile => true,
+            Unlimited | Input | ComposeFile | AnyFile | BootFiles if self.is_limited() => false,
+            Unlimited | Input | ComposeFile | AnyFile => true,
             BootFiles => {
                 let mut options = arguments.iter().filter_map(|it| it.split_once('='));
                 options.all(|(key, it)| match key {
@@ -175,8 +179,9 @@ impl User {
             ["--name", name] => self.has_service(name),
             ["--key-prefix", prefix] => self.allows_key(prefix.as_bytes()),
             ["--bucket", bucket] => self.allows_bucket(bucket),
-            ["--volume", mount] => self.owns(before(mount, &[':'])),
-            ["--secret" | "--network" | "--group", name] => self.owns(name),
+            ["--volume", mount] => self.owns(before(mount, &[':', '/'])),
+            ["--secret", mount] => self.owns(before(mount, &[':'])),
+            ["--network" | "--group", name] => self.owns(name),
             ["--replicas" | "--placement" | "--node" | "--restart", _]
             | ["--entrypoint" | "--user" | "--workdir", _]
             | ["--tmpfs" | "--shm-size" | "--ulimit" | "--sysctl", _]
@@ -194,7 +199,13 @@ impl User {
             | ["--health" | "--startup" | "--liveness" | "--readiness", _] => true,
             _ => false,
         };
-        let flags = ["--read-only", "--no-new-privileges", "--no-healthcheck"];
+        let flags = [
+            "--read-only",
+            "--init",
+            "--no-new-privileges",
+            "--no-healthcheck",
+            "--internal",
+        ];
         // A flag in the place of a value leaves half a pair, which is not allowed.
         let runs = options.split(|it| flags.contains(it));
         options.contains(&"--name") && runs.flat_map(|it| it.chunks(2)).all(is_allowed)

@@ -1,5 +1,6 @@
 //! `containers`: commands to run and inspect containers.
 
+use super::anonymous;
 use super::container::Container;
 use super::images::{self, Image, ImageResource, command_task, parse_name, stem};
 use super::prefetch::PulledImages;
@@ -102,6 +103,9 @@ fn new_container(call: &Call, cx: &KernelContext, is_started: bool) -> CommandRe
         cx.with(|kernel, _| kernel.get::<Containers>().table.check_name(&settings))?;
         let pulled = PulledImages::default();
         resolve_image(&mut cx, subject, &change, &mut settings, &pulled).await?;
+        let paths =
+            cx.with(|kernel, _| anonymous::unmounted_paths(kernel.config.current(), &settings));
+        anonymous::warn(&mut cx, &settings, &paths);
         wait_for_program(&mut cx, &settings).await;
         let name = &settings.name;
         cx.with(|kernel, _| check_dependencies(kernel.config.current(), Binding::Node, &settings))?;
@@ -199,19 +203,6 @@ pub(crate) async fn resolve_image(
     if settings.memory_bytes == 0 && change.has_quota {
         settings.memory_bytes = cx.with(|kernel, _| default_memory_of_user(kernel, &resource));
     }
-    let directory = |path: &str| format!("{}/", path.trim_end_matches('/'));
-    for path in resource.volumes {
-        let is_on_volume = settings
-            .volumes
-            .iter()
-            .any(|(_, mount_point)| directory(&path).starts_with(&directory(mount_point)));
-        if !is_on_volume {
-            cx.print_line(format_args!(
-                "warning: {} loses the files in {path} when it stops; add --volume NAME:{path}",
-                settings.name
-            ));
-        }
-    }
     Ok(())
 }
 
@@ -288,15 +279,21 @@ fn inspect(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         .text("exit_reason", &container.exit_reason)
         .text("image", &settings.image)
         .value("sha256", Value::Format(format_args!("{digest}")));
-    match container.reserved_bytes {
+    let limit_bytes = if container.is_linux() {
+        settings.memory_bytes
+    } else {
+        container.reserved_bytes
+    };
+    let cpu_limit = match settings.cpu_percent {
+        Some(percent) => format!("{percent}%"),
+        None => "none".into(),
+    };
+    match limit_bytes {
         0 => fields.unknown("memory_limit_bytes"),
         bytes => fields.value("memory_limit_bytes", bytes),
     };
     fields
-        .value(
-            "cpu_limit",
-            Value::Format(format_args!("{}%", settings.cpu_percent)),
-        )
+        .text("cpu_limit", &cpu_limit)
         .value(
             "restart",
             Value::Format(format_args!("{}", settings.restart)),
@@ -451,7 +448,7 @@ pub(super) async fn wait_until_ended(cx: &mut TaskContext, name: &str) {
             .all
             .iter()
             .filter(|it| it.settings.name.as_str() == name);
-        (table.has_ended(name) && all.all(|it| it.mounts.is_empty())).then_some(())
+        (table.has_ended(name) && all.all(|it| !it.is_syncing())).then_some(())
     })
     .await;
 }

@@ -2,34 +2,24 @@
 //!
 //! Values go through the setters of those options, so there is one validator. Unknown keys are errors.
 
+mod mounts;
+mod networks;
+
 use super::docker::quote_word;
-use super::project::{ProjectName, VOLUME_BYTES_MAX, abbreviate};
-use super::secrets::SECRET_BYTES_MAX;
+use super::mounts::VolumeMount;
+use super::project::ProjectName;
 use super::service::ServiceSpec;
 use super::settings::{ContainerOptions, ContainerSettings, RestartPolicy};
-use crate::storage::commands::files;
-use crate::subsystem::TaskContext;
 use crate::workloads::name::{self, NAME_BYTES_MAX, Name};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt::Display;
-use rayos_base::failure::Failure;
 use rayos_base::sorted::SortedMap;
-use rayos_compose::model::{
-    DEFAULT_NETWORK, FileMount, HealthTest, Healthcheck, Located, Mount, MountSource, Project,
-    Service, StartCondition,
-};
+use rayos_compose::model::{HealthTest, Healthcheck, Located, Project, Service, StartCondition};
 use rayos_compose::{ComposeErrors, ComposeInput, NeededFiles, check_support, load};
-use rayos_config::Configuration;
-use rayos_fat::files::FileAction;
 use rayos_workloads::dependency::start_order;
 use rayos_workloads::state::Binding;
-
-/// The maximum size of a Compose file together with the files that it names.
-const FILES_BYTES_MAX: usize = 256 << 10;
-/// The API must have a whole error response before it chooses the status.
-const ERRORS_BYTES_MAX: usize = 6 << 10;
 
 const INVALID_NAME: &str = "invalid name; use at most 32 letters, digits, - or _";
 
@@ -71,6 +61,8 @@ impl ComposeProject {
 pub struct ComposeService {
     pub settings: ContainerSettings,
     pub deploy: DeployOptions,
+    /// They get a volume once the number of replicas is known.
+    pub anonymous_mounts: Vec<VolumeMount>,
     /// One for each of the settings' `ports`.
     pub port_origins: Vec<PortOrigin>,
 }
@@ -82,81 +74,7 @@ pub struct PortOrigin {
     pub is_any: bool,
 }
 
-/// Reads the file at `path` and those beside it that it needs, with the rights of the task's caller.
-///
-/// `adapt` fits the project to the cluster. Its errors are shown with all others.
-pub(crate) async fn read(
-    cx: &mut TaskContext,
-    path: &str,
-    profiles: Option<&str>,
-    adapt: impl FnOnce(&Configuration, &mut ComposeProject, &mut ComposeErrors),
-) -> Result<ComposeProject, Failure> {
-    let bytes = files::read_file(cx, path, FILES_BYTES_MAX).await?;
-    let text = String::from_utf8(bytes).map_err(|_| format!("{path}: not a text file"))?;
-    let mut input = input_of(path, &text);
-    input.profiles = profiles;
-    let mut bytes_left = FILES_BYTES_MAX - text.len();
-    let (project, errors) = loop {
-        let names = match load(&input) {
-            Ok(loaded) => break loaded,
-            Err(NeededFiles(names)) => names,
-        };
-        for name in names {
-            let file = read_beside(cx, path, &name, bytes_left).await?;
-            bytes_left -= file.as_ref().map_or(0, Vec::len);
-            input.files.insert(name, file);
-        }
-    };
-    if !project.unset_variables.is_empty() {
-        let names = Vec::from_iter(project.unset_variables.iter().cloned()).join(", ");
-        cx.print_line(format_args!(
-            "warning: these variables are empty, because .env does not set them: {names}"
-        ));
-    }
-    let result = cx.with(|kernel, _| {
-        translate(project, errors, |project, errors| {
-            adapt(kernel.config.current(), project, errors)
-        })
-    });
-    result.map_err(|errors| report(cx, path, &errors.messages()))
-}
-
-async fn read_beside(
-    cx: &mut TaskContext,
-    compose_path: &str,
-    name: &str,
-    bytes_max: usize,
-) -> Result<Option<Vec<u8>>, Failure> {
-    if compose_path == files::STDIN {
-        return Ok(None);
-    }
-    let directory = compose_path.rsplit_once('/').map_or("", |it| it.0);
-    let path = format!("{directory}/{name}");
-    let entry = files::access_file(cx, &path, FileAction::List, Vec::new()).await?;
-    if entry.is_none() {
-        return Ok(None);
-    }
-    files::read_file(cx, &path, bytes_max).await.map(Some)
-}
-
-fn report(cx: &mut TaskContext, path: &str, messages: &[String]) -> Failure {
-    if let [only] = messages {
-        return format!("{path}: {only}").into();
-    }
-    let mut bytes = 0;
-    let fitting = messages.iter().take_while(|it| {
-        bytes += it.len();
-        bytes <= ERRORS_BYTES_MAX
-    });
-    let shown = fitting.count();
-    let mut text = format!("{path}: {} errors", messages.len());
-    if shown < messages.len() {
-        text += &format!("; the first {shown} follow");
-    }
-    cx.fail_with_details(text, &messages[..shown])
-}
-
-/// Like `read`, for files that are in memory.
+/// Loads and translates files that are in memory.
 pub fn parse(
     path: &str,
     text: &str,
@@ -176,14 +94,15 @@ pub fn parse(
     }
 }
 
-fn input_of<'a>(path: &str, text: &'a str) -> ComposeInput<'a> {
+pub(crate) fn input_of<'a>(path: &str, text: &'a str) -> ComposeInput<'a> {
     let mut input = ComposeInput::new(text, ProjectName::from_path(path).map(|it| it.to_string()));
     let file = path.rsplit('/').next().unwrap_or(path).to_ascii_lowercase();
     input.shares_directory = !file.starts_with("compose.") && !file.starts_with("docker-compose.");
     input
 }
 
-fn translate(
+/// `adapt` fits the project to the cluster. Its errors are shown with all others.
+pub(crate) fn translate(
     mut project: Project,
     mut errors: ComposeErrors,
     adapt: impl FnOnce(&mut ComposeProject, &mut ComposeErrors),
@@ -207,6 +126,7 @@ fn translate(
             // With Docker's default, `no`, a server would not come back after a reboot.
             settings: ContainerSettings::new("", RestartPolicy::OnFailure(None)),
             deploy: Vec::new(),
+            anonymous_mounts: Vec::new(),
             port_origins: Vec::new(),
         };
         services.push(translator.translate(service));
@@ -260,6 +180,7 @@ struct ServiceTranslator<'a> {
     secrets: &'a mut SortedMap<String, Vec<u8>>,
     settings: ContainerSettings,
     deploy: DeployOptions,
+    anonymous_mounts: Vec<VolumeMount>,
     port_origins: Vec<PortOrigin>,
 }
 
@@ -274,12 +195,8 @@ impl ServiceTranslator<'_> {
         self.set_lifecycle(service);
         self.set_ports(service);
         self.set_networks(service);
-        for Located { line, value } in &service.volumes {
-            self.add_mount(*line, value);
-        }
-        for Located { line, value } in &service.secrets {
-            self.add_secret(*line, value);
-        }
+        self.set_udp_ports(service);
+        self.set_mounts(service);
         if let Some(Located { line, value }) = &service.healthcheck {
             self.set_healthcheck(*line, value);
         }
@@ -297,6 +214,7 @@ impl ServiceTranslator<'_> {
         ComposeService {
             settings: self.settings,
             deploy: self.deploy,
+            anonymous_mounts: self.anonymous_mounts,
             port_origins: self.port_origins,
         }
     }
@@ -342,11 +260,20 @@ impl ServiceTranslator<'_> {
         {
             self.set(bytes.line, "--memory", bytes.value);
         }
-        // A container has one processor, so it keeps any higher limit.
+        if let Some(bytes) = &service.mem_reservation
+            && bytes.value != 0
+        {
+            self.set(bytes.line, "--memory-reservation", bytes.value);
+        }
+        if let Some(count) = &service.pids_limit
+            && count.value > 0
+        {
+            self.set(count.line, "--pids-limit", count.value);
+        }
         if let Some(cpus) = &service.cpus
             && cpus.value != 0.0
         {
-            self.set(cpus.line, "--cpus", cpus.value.min(1.0));
+            self.set(cpus.line, "--cpus", cpus.value);
         }
     }
 
@@ -379,6 +306,7 @@ impl ServiceTranslator<'_> {
             }
         }
         let linux = &mut self.settings.linux;
+        linux.has_init = service.init.as_ref().is_some_and(|it| it.value);
         linux.has_read_only_root = service.read_only.as_ref().is_some_and(|it| it.value);
         for option in &service.security_opt {
             if let Some(rest) = option.value.strip_prefix("no-new-privileges") {
@@ -441,85 +369,11 @@ impl ServiceTranslator<'_> {
             };
             self.port_origins.resize(self.settings.ports.len(), origin);
         }
-        for Located { line, value: port } in &service.expose {
+        for Located { line, value: port } in service.expose.iter().filter(|it| !it.value.is_udp) {
             if self.settings.listening_ports().all(|it| it != port.target) {
                 self.set(*line, "--expose", port.target);
             }
         }
-    }
-
-    fn set_networks(&mut self, service: &Service) {
-        for (short, Located { line, .. }) in &service.networks {
-            let declared = self.project.networks.get(short);
-            if let Some(name) = declared.and_then(|it| it.value.name.as_ref()) {
-                self.set(*line, "--network", name);
-            } else if short != DEFAULT_NETWORK || service.networks.len() > 1 {
-                let name = abbreviate(short, NAME_BYTES_MAX);
-                self.set(*line, "--project-network", name.as_deref().unwrap_or(short));
-            }
-        }
-    }
-
-    fn add_mount(&mut self, line: usize, mount: &Mount) -> Option<()> {
-        let target = &mount.target;
-        let access = if mount.is_read_only { "ro" } else { "rw" };
-        match &mount.source {
-            MountSource::Volume(short) => {
-                let name = self.volume_name(line, short)?;
-                let mut text = format!("{name}:{target}:{access}");
-                let declared = self.project.volumes.get(short);
-                let is_shared = declared.is_some_and(|it| it.value.name.is_some());
-                if is_shared && self.project_name.owns(&name) {
-                    text += ",external";
-                }
-                self.set(line, "--volume", text);
-            }
-            MountSource::Tmpfs { size, mode } => {
-                let mut text = format!("{target}:{access}");
-                text.extend(size.map(|it| format!(",size={it}")));
-                text.extend(mode.map(|it| format!(",mode={it:o}")));
-                self.set(line, "--tmpfs", text);
-            }
-            MountSource::Bind(path) if mount.is_time_zone() => {
-                self.set(line, "--volume", format!("{path}:{target}:{access}"));
-            }
-            // `check_support` has refused them.
-            MountSource::Bind(_) | MountSource::Anonymous => {}
-        }
-        Some(())
-    }
-
-    /// As with Docker, `name` or `external` takes a volume out of the project.
-    fn volume_name(&mut self, line: usize, short: &str) -> Option<Name> {
-        let declared = self.project.volumes.get(short);
-        let name = match declared.and_then(|it| it.value.name.as_ref()) {
-            Some(shared) => name::parse(shared).ok_or_else(|| String::from(INVALID_NAME)),
-            None => self.project_name.qualify_within(short, VOLUME_BYTES_MAX),
-        };
-        self.errors.check(line, name)
-    }
-
-    fn add_secret(&mut self, line: usize, mount: &FileMount) -> Option<()> {
-        let file = mount.target.strip_prefix("/run/secrets/");
-        let file = self
-            .errors
-            .check(line, file.ok_or("the target must be in /run/secrets"))?;
-        let declared = self.project.secrets.get(&mount.source);
-        let Some(content) = declared.and_then(|it| it.value.content.as_ref()) else {
-            let name = declared.and_then(|it| it.value.name.as_ref());
-            let name = name.unwrap_or(&mount.source);
-            self.set(line, "--secret", format!("{name}:{file}"));
-            return Some(());
-        };
-        if content.len() > SECRET_BYTES_MAX {
-            let why = format!("the secret is longer than {SECRET_BYTES_MAX} bytes");
-            self.errors.add(line, why);
-            return None;
-        }
-        let name = self.qualify(line, &mount.source)?;
-        self.secrets.insert(name.to_string(), content.clone());
-        self.set(line, "--secret", format!("{name}:{file}"));
-        Some(())
     }
 
     fn set_healthcheck(&mut self, line: usize, check: &Healthcheck) {
@@ -592,7 +446,6 @@ impl ServiceTranslator<'_> {
         match key {
             RESTART_CONDITION | RESTART_ATTEMPTS => {}
             "scale" => self.set_deploy_key(line, "replicas", value),
-            "pids_limit" => self.set(line, "--pids-limit", value),
             "handler" => self.set(line, "--handler", value),
             "http_port" => self.set(line, "--http-port", value),
             "disk_limit" => self.set(line, "--disk", value),
@@ -645,6 +498,7 @@ fn join_words(words: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::super::project::VOLUME_BYTES_MAX;
     use super::*;
 
     fn parse(text: &str) -> Result<Vec<ContainerSettings>, String> {
@@ -713,11 +567,12 @@ volumes:
     sysctls: [a.b=1]
     extra_hosts: [b=10.0.0.1]
     read_only: true
+    init: true
     security_opt: ['no-new-privileges:true']";
         let options = "--name shop-a --project shop --restart on-failure -v shop-d:/d:ro -v /etc/localtime:/etc/localtime \
             --tmpfs /run --tmpfs /t:rw,size=1048576,mode=700 --cap-add KILL --cap-drop ALL --group-add 7 --hostname h \
             --stop-signal SIGINT --stop-timeout 60 --shm-size 1048576 --ulimit memlock=-1:-1 --sysctl a.b=1 \
-            --add-host b:10.0.0.1 --read-only --no-new-privileges";
+            --add-host b:10.0.0.1 --read-only --init --no-new-privileges --network-alias h";
         let expected = ContainerSettings::parse("a", &Vec::from_iter(options.split(' ')));
         assert_eq!(parse(file).unwrap(), [expected.unwrap()]);
     }
@@ -813,13 +668,13 @@ services:
             ["db:16", "A=${B} $C ", "exec:/bin/sh -c 'check || exit 1'"]
         );
         let error = parse(&format!(
-            "{file}\n    devices: [/dev/dri]\n    user: ${{U:?no-user}}\n    volumes: [./a:/a]"
+            "{file}\n    devices: [/dev/dri]\n    user: ${{U:?no-user}}\n    volumes: [/sys:/a]"
         ))
         .unwrap_err();
         for part in [
             "line 9: devices is not supported",
             "line 10: set U in .env",
-            "line 11: a bind mount",
+            "line 11: a mount of the host",
         ] {
             assert!(error.contains(part), "{error}");
         }
@@ -884,8 +739,8 @@ networks: {default: {name: lan}}
         let file = "services:
   a: {image: a, volumes: [twenty-three-characters:/a, twenty-three-characters2:/b]}";
         let volumes = &parse(file).unwrap()[0].volumes;
-        assert_ne!(volumes[0].0, volumes[1].0);
-        assert_eq!(volumes[0].0.len(), VOLUME_BYTES_MAX);
+        assert_ne!(volumes[0].volume, volumes[1].volume);
+        assert_eq!(volumes[0].volume.len(), VOLUME_BYTES_MAX);
     }
 
     #[test]
@@ -914,8 +769,8 @@ networks: {default: {name: lan}}
             ),
             service("deploy: {replicas: 2}, restart: 'on-failure:3', runtime: runc")
         );
-        assert_eq!(service("pids_limit: 9").0.linux.pids_limit, Some(9));
-        assert_eq!(service("pids_limit: -1").0.linux.pids_limit, None);
+        assert_eq!(service("pids_limit: 9").0.pids_limit, Some(9));
+        assert_eq!(service("pids_limit: -1").0.pids_limit, None);
     }
 
     #[test]

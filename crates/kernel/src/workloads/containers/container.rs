@@ -5,6 +5,8 @@
 use super::behaviour::BehaviourCounters;
 use super::links::ConnectionLinks;
 use super::linux::LinuxState;
+use super::linux::member::Member;
+use super::mounts::VolumeMount;
 use super::network::OutgoingState;
 use super::probe::{ProbeResult, Probes};
 use super::program::{Instance, Program, ProgramError, SliceOutcome};
@@ -13,11 +15,9 @@ use super::tenants::{RightsSnapshot, TenantLease};
 use super::volumes::VolumeHandle;
 use crate::net::fabric::NetworkAttachment;
 use crate::security::accounts::WorkloadCredential;
-use crate::workloads::name::Name;
 use crate::workloads::stdout::StdoutBuffer;
 use alloc::boxed::Box;
-use alloc::rc::Rc;
-use alloc::string::String;
+use alloc::rc::{Rc, Weak};
 use alloc::vec::Vec;
 use rayos_base::fixed::Text;
 use rayos_base::oneshot::{Receiver, Sender};
@@ -90,6 +90,8 @@ pub struct Container {
     pub state: State,
     pub instance: InstanceSlot,
     pub(super) linux: LinuxState,
+    /// Alive until its machine has ended its processes, and released its disks.
+    pub(super) member: Weak<Member>,
     pub links: ConnectionLinks,
     /// The address of a container that the cluster has scheduled. The container keeps it when moving to another node.
     pub address: Option<core::net::IpAddr>,
@@ -124,7 +126,7 @@ pub struct Container {
     /// Whether the container is waiting for a volume that another program is using.
     pub lacks_volume: bool,
     /// The volumes of the container and of its pod, as they were when the container started.
-    pub volumes: Vec<(Name, String)>,
+    pub volumes: Vec<VolumeMount>,
     pub probes: Probes,
     /// Where to send the result, if this container is an exec probe.
     pub prober: Option<Sender<ProbeResult>>,
@@ -218,7 +220,8 @@ impl Container {
         let has_output = self.stdout.drain_from(&mut instance.wasi_mut().output);
         self.instance = InstanceSlot::Idle(instance);
         // A container limited to less than a whole core pauses after each slice.
-        let share = (self.settings.cpu_percent >> halvings).max(1);
+        let percent = self.settings.cpu_percent.unwrap_or(100).min(100);
+        let share = (percent >> halvings).max(1);
         let pause = Duration::from_nanos(elapsed.as_nanos() * (100 - share) / share);
         self.throttled_until = now + pause;
         self.due = match outcome {
@@ -370,22 +373,24 @@ impl Container {
         Ok(())
     }
 
-    /// Ends a Linux container without a grace period. Other programs never have one.
+    /// Ends a Linux container and its machine without a grace period. Other programs never have one.
     pub fn kill(&mut self, now: Instant) {
+        if let Some(member) = self.member.upgrade() {
+            member.fence();
+        }
         if self.is_linux() && self.is_serving() {
             self.on_program_ended(now, State::Stopped, format_args!("killed"));
         }
     }
 
     /// Whether the program has ended, but its last changes to volumes are not durable yet.
-    pub const fn is_syncing(&self) -> bool {
-        !self.state.is_alive() && !self.mounts.is_empty()
+    pub fn is_syncing(&self) -> bool {
+        !self.state.is_alive() && (!self.mounts.is_empty() || self.member.strong_count() > 0)
     }
 
     /// Whether the program can use its connections. A Linux process keeps them while it shuts down.
     pub(super) const fn is_serving(&self) -> bool {
-        matches!(self.state, State::Running | State::Paused)
-            || matches!(self.linux, LinuxState::Running(_))
+        matches!(self.state, State::Running | State::Paused) || self.linux.has_process()
     }
 
     pub fn pause(&mut self) -> Result<(), &'static str> {
@@ -427,11 +432,7 @@ impl Container {
         let is_due =
             self.state == State::Running && self.next_slice().is_some_and(|due| due <= now);
         match core::mem::replace(&mut self.instance, InstanceSlot::Empty) {
-            InstanceSlot::Idle(instance)
-                if is_due && !matches!(self.linux, LinuxState::Running(_)) =>
-            {
-                Some(instance)
-            }
+            InstanceSlot::Idle(instance) if is_due && !self.linux.has_process() => Some(instance),
             instance => {
                 self.instance = instance;
                 None

@@ -6,6 +6,7 @@
 //! Limits: `CONTAINERS_MAX`; a share of the heap for all interpreted programs, and a share of the remaining memory for
 //! compiled ones.
 
+pub(super) mod anonymous;
 mod behaviour;
 mod commands;
 mod compile_service;
@@ -29,6 +30,7 @@ pub mod linux;
 pub(super) mod loader;
 mod logs;
 pub mod migration;
+mod mounts;
 #[cfg(target_os = "none")]
 mod native;
 mod network;
@@ -46,6 +48,7 @@ pub(super) mod secrets;
 mod sections;
 pub(super) mod service;
 mod settings;
+mod sharing;
 pub mod sizing;
 #[cfg(target_os = "none")]
 mod slices;
@@ -59,8 +62,9 @@ pub(super) use self::container::{Container, State as ContainerState};
 pub(crate) use self::http_port::add_to_mesh;
 pub use self::images::IMAGE_TIMEOUT;
 pub(super) use self::images::{ImageResource, command_task, configured_digests, image_task};
+pub(super) use self::pods::inherit_mounts;
 pub(super) use self::prefetch::PulledImages;
-pub(super) use self::project::ProjectName;
+pub(super) use self::project::{ProjectName, directory_volume};
 pub use self::secrets::SECRET_BYTES_MAX;
 pub(super) use self::service::as_strs;
 pub use self::settings::ContainerSettings;
@@ -126,6 +130,8 @@ const PROGRAM_HEAP_DIVISOR: u64 = 4;
 /// A quarter of the memory that is free at boot is left for devices and other users, up to `RESERVE_BYTES_MAX`.
 const RESERVE_DIVISOR: u64 = 4;
 const RESERVE_BYTES_MAX: u64 = 128 << 20;
+/// This part comes on top, for the page descriptors in the template of Linux containers.
+const TEMPLATE_DIVISOR: u64 = 64;
 /// A program's file may take 1/8 of the memory, because loading it also needs room for its machine code.
 const PROGRAM_FILE_DIVISOR: u64 = 8;
 
@@ -180,6 +186,7 @@ pub struct Containers {
 #[derive(Default)]
 pub struct ContainerTable {
     all: Vec<Container>,
+    machines: linux::machine::SharedMachines,
     /// Whether a container's state may differ from the saved one.
     pub(super) is_dirty: bool,
     high_water: usize,
@@ -201,7 +208,8 @@ impl Containers {
     fn new(cx: &KernelContext) -> Self {
         program::trust_digests(&cx.boot_view().config.native);
         let memory = cx.memory();
-        let reserve = RESERVE_BYTES_MAX.min(memory.free_bytes / RESERVE_DIVISOR);
+        let reserve_max = RESERVE_BYTES_MAX + memory.free_bytes / TEMPLATE_DIVISOR;
+        let reserve = reserve_max.min(memory.free_bytes / RESERVE_DIVISOR);
         Self {
             volumes: ContainerVolumes::new(memory.heap_bytes as usize),
             memory: MemoryBudget {
@@ -253,6 +261,14 @@ impl Containers {
             CONTAINERS_MAX.saturating_sub(manual),
             self.free_bytes(is_compiled) + scheduled.sum::<usize>(),
         )
+    }
+
+    /// What compiled programs may still allocate, which Linux containers must therefore not borrow.
+    fn unallocated_bytes(&self) -> usize {
+        let all = self.table.all.iter();
+        let compiled = all.filter(|it| it.uses_engine(true) && !it.is_linux());
+        let unallocated = compiled.map(|it| it.reserved_bytes.saturating_sub(it.memory_bytes));
+        unallocated.sum::<usize>() * 100 / self.memory.overcommit_percent.max(100)
     }
 
     /// Memory still available to compiled or to interpreted programs.

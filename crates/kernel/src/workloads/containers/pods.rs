@@ -6,10 +6,10 @@
 
 use super::commands::Operation;
 use super::container::{Container, State};
+use super::mounts::VolumeMount;
 use super::settings::ContainerSettings;
 use super::{ContainerTable, Containers, Lookup};
 use crate::subsystem::*;
-use crate::workloads::name::Name;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -63,12 +63,13 @@ impl ContainerSettings {
         {
             return Some(format!("already listens on port {port}"));
         }
-        for (name, path) in &other.volumes {
-            for (own_name, own_path) in &self.volumes {
-                let is_same_volume = own_name == name;
-                let is_same_path = own_path == path;
-                if is_same_volume != is_same_path {
-                    return Some(format!("already has the volume {name} at {path}"));
+        for theirs in &other.volumes {
+            for own in &self.volumes {
+                let is_same_path = own.path == theirs.path;
+                let are_shared = !own.is_private && !theirs.is_private;
+                if are_shared && own.has_source_of(theirs) != is_same_path {
+                    let VolumeMount { volume, path, .. } = theirs;
+                    return Some(format!("already has the volume {volume} at {path}"));
                 }
             }
         }
@@ -108,18 +109,14 @@ impl ContainerTable {
     }
 
     /// The container's own volumes, followed by those of the other containers in its pod.
-    pub(super) fn volumes_of(&self, settings: &ContainerSettings) -> Vec<(Name, String)> {
+    pub(super) fn volumes_of(&self, settings: &ContainerSettings) -> Vec<VolumeMount> {
         let mut volumes = settings.volumes.clone();
         // The others may not be here yet, and the planner knows only the volumes that a service names.
         if settings.replica.is_some() {
             return volumes;
         }
         let members = settings.pod.iter().flat_map(|pod| self.members(pod));
-        for volume in members.flat_map(|it| &it.settings.volumes) {
-            if !volumes.contains(volume) {
-                volumes.push(volume.clone());
-            }
-        }
+        inherit_mounts(&mut volumes, members.flat_map(|it| &it.settings.volumes));
         volumes
     }
 
@@ -128,6 +125,21 @@ impl ContainerTable {
         let largest = pods.iter().map(|pod| self.members(pod).count()).max();
         // A full pod is normal, so do not report it as overload.
         usage!(POD_CONTAINERS_MAX, used: largest.unwrap_or(0)).evicting()
+    }
+}
+
+/// Adds the mounts that a container gets from the others of its pod.
+pub(crate) fn inherit_mounts<'a>(
+    own: &mut Vec<VolumeMount>,
+    others: impl Iterator<Item = &'a VolumeMount>,
+) {
+    for mount in others.filter(|it| !it.is_private) {
+        if !own
+            .iter()
+            .any(|it| it.has_source_of(mount) || it.path == mount.path)
+        {
+            own.push(mount.clone());
+        }
     }
 }
 

@@ -95,6 +95,11 @@ impl fmt::Display for ProjectName {
     }
 }
 
+/// Returns the volume that holds the sources of a project's bind mounts. Fails if the project's name is too long.
+pub(crate) fn directory_volume(project: &ProjectName) -> Result<Name, String> {
+    project.qualify_within("_dir", VOLUME_BYTES_MAX)
+}
+
 fn checksum_suffix(text: &str) -> String {
     // Host names ignore case.
     format!("-{:06x}", crc32(text.to_ascii_lowercase().as_bytes()) >> 8)
@@ -117,6 +122,13 @@ impl ContainerSettings {
         project.qualify_within(short, NAME_BYTES_MAX).ok()
     }
 
+    /// The volume whose directories are the anonymous volumes of a project's service.
+    pub(crate) fn anonymous_volume(&self) -> Option<Name> {
+        let project = self.project.as_ref()?;
+        let short = format!("{}_anon", project.short_name(&self.name));
+        project.qualify_within(&short, VOLUME_BYTES_MAX).ok()
+    }
+
     /// A probe or an `exec` has no scope: it is nobody's peer, and connects as its parent.
     pub(super) fn peer_scope(&self) -> Option<PeerScope> {
         if self.parent.is_some() {
@@ -126,6 +138,8 @@ impl ContainerSettings {
             project: self.project.as_ref()?.to_string(),
             tenant: self.tenant.index(),
             networks: self.joined_networks().map(String::from).collect(),
+            aliases: self.aliases.clone(),
+            addresses: self.addresses.clone(),
         })
     }
 

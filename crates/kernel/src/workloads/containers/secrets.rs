@@ -6,6 +6,7 @@
 
 use super::Lookup;
 use super::images::{ImageResource, command_task};
+use super::mounts::is_subpath;
 use super::program::ProgramError;
 use super::resource::remove_everywhere;
 use super::service::{all_containers, all_services};
@@ -60,7 +61,7 @@ impl Resource for Secret {
     }
 }
 
-/// A secret, and the name of its file in `/run/secrets`.
+/// A secret, and the name of its file in `/run/secrets`, or an absolute path.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SecretMount {
     pub name: Name,
@@ -71,8 +72,13 @@ impl SecretMount {
     /// Parses `NAME[:FILE]`.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (name, file) = text.split_once(':').unwrap_or((text, text));
-        let is_file_name = !matches!(file, "" | "." | "..") && !file.contains(['/', '\0']);
-        if !is_file_name || file.len() > FILE_NAME_BYTES_MAX {
+        let is_file_name = |it: &str| is_subpath(it) && !it.contains('/');
+        let short = file
+            .strip_prefix("/run/secrets/")
+            .filter(|it| is_file_name(it));
+        let file = short.unwrap_or(file);
+        let is_valid = is_file_name(file) || file.strip_prefix('/').is_some_and(is_subpath);
+        if !is_valid || file.len() > FILE_NAME_BYTES_MAX {
             return None;
         }
         Some(Self {
@@ -117,7 +123,10 @@ pub(super) fn inject(
     let folder = create(run, "secrets", empty())?;
     for SecretMount { name, file } in mounts {
         let value = value(config, name)?;
-        create(folder, file, InodeContent::File(value.clone()))?;
+        // Only Linux containers have absolute paths, and their init writes the files.
+        if !file.starts_with('/') {
+            create(folder, file, InodeContent::File(value.clone()))?;
+        }
         wasi.secrets.push((file.clone(), value));
     }
     Ok(())

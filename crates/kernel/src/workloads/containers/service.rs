@@ -4,6 +4,7 @@
 //! cluster's, and `[node.1.service.NAME]` is bound to node 1.
 
 use super::images::{image_with_digest, pinned_reference, resolve_reference};
+use super::mounts::VolumeMount;
 use super::resource::node_views;
 use super::settings::{ContainerOptions, ContainerSettings, RestartPolicy};
 use crate::workloads::{name, vm};
@@ -81,7 +82,6 @@ impl RunOptions {
             let value = match (option, kib) {
                 ("--", _) => break,
                 ("--name", _) => continue,
-                ("--cpu", _) if settings.cpu_percent == 100 => continue,
                 ("--restart", _) if settings.restart == RestartPolicy::Always => continue,
                 ("--memory" | "--disk" | "--bandwidth", Some(kib)) if kib % 1024 == 0 => {
                     format!("{}M", kib / 1024)
@@ -350,6 +350,10 @@ pub(crate) struct ServiceSpec {
     machine: Option<Vec<String>>,
     has_default_memory: bool,
     pub is_linux: bool,
+    /// The mounts of a Compose file that have no volume yet.
+    pub anonymous_mounts: Vec<VolumeMount>,
+    /// Whether its author has a quota, so that even a Linux image needs a memory limit.
+    pub has_quota: bool,
 }
 
 impl ServiceSpec {
@@ -429,22 +433,23 @@ impl ServiceSpec {
         }
         // The planner needs a figure before any node has loaded the program.
         let has_default_memory = binding == Binding::Cluster && settings.memory_bytes == 0;
-        if has_default_memory {
+        let is_linux = settings.memory_reservation_bytes > 0;
+        if has_default_memory && !is_linux {
             settings.memory_bytes = DEFAULT_MEMORY_BYTES;
         }
+        let memory_bytes = if is_linux {
+            settings.linux_reserved_bytes()
+        } else {
+            settings.memory_bytes
+        };
         let resources = Resources {
-            // A whole core is the default and means no limit; it reserves nothing.
-            cpu_percent: settings.cpu_percent % 100,
-            memory_bytes: settings.memory_bytes as u64,
+            // Whole cores are only a limit, so that a file that was written for a larger machine runs.
+            cpu_percent: settings.cpu_percent.filter(|it| *it < 100).unwrap_or(0),
+            memory_bytes: memory_bytes as u64,
             containers: 1,
             gpus: 0,
             network_bytes_per_s: settings.network_bytes_per_s.unwrap_or(0),
-            // Only volumes use disk space; a container's other files are in memory.
-            disk_bytes: if settings.volumes.is_empty() {
-                0
-            } else {
-                settings.disk_bytes.unwrap_or(0)
-            },
+            disk_bytes: 0,
         };
         let needs = Requirements {
             binding,
@@ -459,7 +464,9 @@ impl ServiceSpec {
             needs,
             machine: None,
             has_default_memory,
-            is_linux: false,
+            is_linux,
+            has_quota: false,
+            anonymous_mounts: Vec::new(),
         };
         for (option, value) in options {
             spec.set(option, value).map_err(|expected| {
@@ -470,37 +477,40 @@ impl ServiceSpec {
                 ))
             })?;
         }
+        spec.update_volume_needs();
         if binding == Binding::Node {
             return Ok(spec);
         }
         // In a pod, a replica and its replacement would listen on the same ports.
-        spec.needs.is_exclusive |= spec.has_distributed_volumes() || spec.needs.pod.is_some();
+        spec.needs.is_exclusive |= spec.needs.pod.is_some();
         spec.validated()
+    }
+
+    pub(super) fn update_volume_needs(&mut self) {
+        // Only volumes use disk space; a container's other files are in memory.
+        if !self.settings.volumes.is_empty() {
+            self.needs.resources.disk_bytes = self.settings.disk_bytes.unwrap_or(0);
+        }
+        if self.has_distributed_volumes() {
+            let names = self.settings.volume_names().into_iter();
+            self.needs.volumes = names.map(ToString::to_string).collect();
+            self.needs.is_exclusive = true;
+        }
     }
 
     pub(crate) fn has_distributed_volumes(&self) -> bool {
         !self.settings.volumes.is_empty() && self.needs.can_change_node()
     }
 
-    /// Returns a volume that both services name.
-    pub(crate) fn common_volume(&self, other: &Self) -> Option<&str> {
-        for (name, _) in &self.settings.volumes {
-            if other.settings.volumes.iter().any(|(it, _)| it == name) {
-                return Some(name.as_str());
-            }
-        }
-        None
-    }
-
     /// Tells the planner the image's default memory limit, and makes a Linux service with volumes exclusive.
     pub(crate) fn adopt_image_defaults(&mut self, config: &Configuration) {
-        if self.needs.binding == Binding::Node {
-            return;
-        }
         let Some(image) = image_with_digest(config, self.settings.digest) else {
             return;
         };
         self.is_linux = image.is_linux;
+        if self.needs.binding == Binding::Node {
+            return;
+        }
         // Only one machine at a time can mount an ext4 file system.
         self.needs.is_exclusive |= image.is_linux && !self.settings.volumes.is_empty();
         if self.has_default_memory
@@ -509,6 +519,13 @@ impl ServiceSpec {
             let bytes = (mib.get() as usize) << 20;
             self.settings.memory_bytes = bytes;
             self.needs.resources.memory_bytes = bytes as u64;
+        }
+        if image.is_linux {
+            if self.has_default_memory && !self.has_quota {
+                self.settings.memory_bytes = 0;
+            }
+            self.settings.pin_reservation();
+            self.needs.resources.memory_bytes = self.settings.linux_reserved_bytes() as u64;
         }
     }
 
@@ -542,6 +559,7 @@ impl ServiceSpec {
             is_served: self.settings.served_port().is_some(),
             ports: self.settings.port_pairs().collect(),
             peer_scope: self.settings.peer_scope(),
+            udp_ports: self.settings.udp_ports.iter().copied().collect(),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::docker;
 use super::images::stem;
+use super::mounts::VolumeMount;
 use super::network::AllowedDestination;
 use super::probe::{ProbeAction, ProbeKind, ProbeSettings, exec_text};
 use super::project::ProjectName;
@@ -11,6 +12,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
+use core::net::IpAddr;
 use core::num::NonZeroU32;
 use rayos_base::digest::Digest;
 use rayos_base::failure::Failure;
@@ -20,7 +22,6 @@ use rayos_base::quantity::parse_size;
 use rayos_base::sort::IndirectSort;
 use rayos_base::tenant::Tenant;
 use rayos_compose::split_words;
-use rayos_fat::files::FileOwner;
 use rayos_objects::objects::check_name;
 use rayos_oci::{LinuxOptions, capability_mask, is_dotted_name, signal_number};
 use rayos_workloads::state::{Binding, Dependency, DependencyCondition, ReplicaId};
@@ -29,6 +30,8 @@ use rayos_workloads::state::{Binding, Dependency, DependencyCondition, ReplicaId
 const DEFAULT_GROWTH_BYTES: usize = 4 << 20;
 /// Each connection between two services compares their networks.
 const PROJECT_NETWORKS_MAX: usize = 8;
+/// Each lookup of a peer compares its aliases or its addresses.
+const ALIASES_MAX: usize = 16;
 /// Bounds the search for cycles.
 const DEPENDENCIES_MAX: usize = 32;
 const LINUX_OPTIONS_MAX: usize = 128;
@@ -37,11 +40,12 @@ const LINUX_OPTION_BYTES_MAX: usize = 512;
 const HOSTNAME_BYTES_MAX: usize = 64;
 /// An update of the cluster gives a node 15 minutes to drain.
 const GRACE_SECONDS_MAX: u64 = 600;
+const CPU_PERCENT_MAX: u64 = 100 * 1024;
 
 const NAME: &str = "at most 32 letters, digits, - or _";
 const CAPABILITY: &str = "ALL or a capability, such as NET_ADMIN";
 const SIZE: &str = "a size, such as 16M";
-const CPU_SHARE: &str = "a share of one core, such as 50%";
+const CPU_SHARE: &str = "a share of one core, such as 50% or 200%, or none";
 const PROBE_SPAN: &str = "a duration from 100ms to 24h, such as 1m30s";
 const PROBE: &str = "/PATH, tcp or exec:ARGUMENTS, optionally followed by ,period=10s,timeout=5s,failures=3,delay=0s,port=80";
 
@@ -51,13 +55,8 @@ const TIME_ZONE_MOUNT: &str = "/etc/localtime:/etc/localtime:ro";
 const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     "--name NAME" "its name; by default that of the image",
         NAME => it.name = name::parse(word)?;
-    "--port PORT[:INNER]" "publish a port; for a scheduled service, on every node",
-        "PORT or NODE_PORT:CONTAINER_PORT, such as 8081:80" => {
-        let word = word.strip_suffix("/tcp").unwrap_or(word);
-        let (port, inner) = word.split_once(':').unwrap_or((word, word));
-        it.ports.push(parse_port(port)?);
-        it.inner_ports.push(it.new_listener(inner)?);
-    };
+    "--port PORT[:INNER][/udp]" "publish a port; for a scheduled service, on every node",
+        "PORT or NODE_PORT:CONTAINER_PORT, such as 8081:80" => it.add_port(word)?;
     "--handler cgi" "run the program once for each HTTP request",
         "cgi" => {
             if word != "cgi" {
@@ -87,10 +86,10 @@ const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         }
         it.working_directory = Some(word.into());
     };
-    "--volume NAME:PATH[:ro]" "mount a volume, which is created if necessary",
+    "--volume NAME[/SUB]:PATH[:ro]" "mount a volume, which is created if necessary",
         "a name and its mount point, such as data:/data" => it.add_volume(word)?;
     "--secret NAME[:FILE]" "let the program read a secret",
-        "the name of a secret, and optionally that of its file in /run/secrets" => {
+        "the name of a secret, and optionally that of its file in /run/secrets, or an absolute path" => {
         let mount = SecretMount::parse(word)?;
         if it.secrets.iter().any(|other| other.file == mount.file) {
             return None;
@@ -160,8 +159,11 @@ const FIXED: &[OptionSpec<ContainerSettings>] = choices! { it, word;
 const CHANGEABLE: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     "--memory SIZE" "limit its memory, such as 16M",
         SIZE => it.memory_bytes = usize::try_from(positive_size(word)?).ok()?;
-    "--cpu SHARE" "limit its share of a core, such as 50%",
-        CPU_SHARE => it.cpu_percent = cpu_share(word.strip_suffix('%').unwrap_or(word).parse().ok()?)?;
+    "--cpu SHARE" "limit its processor time; 100% is one core",
+        CPU_SHARE => it.cpu_percent = match word {
+        "none" => None,
+        _ => Some(cpu_share(word.strip_suffix('%').unwrap_or(word).parse().ok()?)?),
+    };
     "--disk SIZE" "limit the size of its files",
         SIZE => it.disk_bytes = match word {
         "none" => None,
@@ -185,6 +187,17 @@ const PROJECT: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         }
         it.project_networks.push(name::parse(word)?);
     };
+    "--network-alias NAME" "another name by which its project reaches it",
+        "a host name of at most 64 characters, at most 16 times" => {
+        if !is_hostname(word) || it.aliases.len() == ALIASES_MAX {
+            return None;
+        }
+        it.aliases.push(word.to_ascii_lowercase());
+    };
+    "--ip ADDRESS" "an address at which its project reaches it (Linux)",
+        "a unicast address, such as 172.20.0.2, at most 16 times" => it.add_address(word.parse().ok()?)?;
+    "--internal" "reach only its project and what --connect allows",
+        "" => it.is_internal = true;
 };
 
 /// `apply_option` records the values of these options, so they need no code that prints them.
@@ -197,7 +210,7 @@ const LINUX: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         "NAME=SOFT[:HARD], such as memlock=-1 or nofile=1024:4096; nofile is at most 1048576" =>
         it.linux.add_ulimit(word)?;
     "--pids-limit COUNT" "limit its processes and threads (Linux)",
-        "a number, or -1 for the default" => it.linux.pids_limit = match word {
+        "a number, or -1 for the default" => it.pids_limit = match word {
         "-1" | "0" => None,
         _ => Some(word.parse().ok()?),
     };
@@ -211,7 +224,7 @@ const LINUX: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         "a name and an IP address, such as db:10.0.0.5" => it.linux.add_host(word)?;
     "--hostname NAME" "its host name (Linux)",
         "a host name of at most 64 characters" => {
-        if !is_dotted_name(word) || word.len() > HOSTNAME_BYTES_MAX {
+        if !is_hostname(word) {
             return None;
         }
         it.hostname = Some(word.into());
@@ -225,6 +238,8 @@ const LINUX: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     };
     "--read-only" "make the image's files read-only (Linux)",
         "" => it.linux.has_read_only_root = true;
+    "--init" "run a process 1 that reaps orphans and forwards signals (Linux)",
+        "" => it.linux.has_init = true;
     "--no-new-privileges" "ignore setuid bits and file capabilities (Linux)",
         "" => it.linux.forbids_new_privileges = true;
     "--stop-signal SIGNAL" "stop it with this signal (Linux)",
@@ -234,6 +249,8 @@ const LINUX: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     };
     "--stop-timeout DURATION" "kill it this long after the stop signal (Linux)",
         "a duration of at most 10m, such as 1m30s" => it.linux.grace_seconds = grace_seconds(word)?;
+    "--memory-reservation SIZE" "reserve memory without limiting it (Linux)",
+        SIZE => it.memory_reservation_bytes = usize::try_from(positive_size(word)?).ok()?;
 };
 
 /// Whether a program is restarted after it has ended.
@@ -318,10 +335,8 @@ pub struct ContainerSettings {
     /// Whether the node serves HTTP on the container's ports and runs the program once per request.
     pub is_handler: bool,
     pub environment: Vec<String>,
-    /// Volume names and their mount paths.
-    pub volumes: Vec<(Name, String)>,
-    /// The volumes that start empty, even if the exchange partition has a directory of their name.
-    pub unimported_volumes: Vec<Name>,
+    /// Several mounts can have the same volume.
+    pub volumes: Vec<VolumeMount>,
     /// Whether the volumes follow a service from node to node.
     pub has_distributed_volumes: bool,
     pub secrets: Vec<SecretMount>,
@@ -334,20 +349,26 @@ pub struct ContainerSettings {
     /// Memory limit; 0 selects the default.
     pub memory_bytes: usize,
     /// CPU limit, in percent of one core.
-    pub cpu_percent: u64,
+    pub cpu_percent: Option<u64>,
+    pub memory_reservation_bytes: usize,
+    pub pids_limit: Option<u64>,
     /// Limit for files and volumes together.
     pub disk_bytes: Option<u64>,
     /// Bandwidth limit for both directions together.
     pub network_bytes_per_s: Option<u64>,
     pub restart: RestartPolicy,
-    pub read_only_volumes: Vec<Name>,
-    /// Volumes that do not belong to its project, although their names say so.
-    pub external_volumes: Vec<Name>,
     pub hostname: Option<String>,
     pub stop_signal: Option<String>,
     pub linux: LinuxOptions,
     /// The options of the table `LINUX` that have a value, as they were given.
     pub linux_values: Vec<(&'static str, String)>,
+    /// Each published UDP port, with the container's port that it leads to.
+    pub udp_ports: Vec<(u16, u16)>,
+    pub aliases: Vec<String>,
+    /// Virtual addresses, which count only within its project.
+    pub addresses: Vec<IpAddr>,
+    /// Whether it has no route to the outside. A WebAssembly program never has one.
+    pub is_internal: bool,
 }
 
 impl Default for ContainerSettings {
@@ -376,7 +397,6 @@ impl Default for ContainerSettings {
             is_handler: false,
             environment: Vec::new(),
             volumes: Vec::new(),
-            unimported_volumes: Vec::new(),
             has_distributed_volumes: false,
             secrets: Vec::new(),
             probes: Vec::new(),
@@ -385,16 +405,20 @@ impl Default for ContainerSettings {
             user: None,
             working_directory: None,
             memory_bytes: 0,
-            cpu_percent: 100,
+            cpu_percent: None,
+            memory_reservation_bytes: 0,
+            pids_limit: None,
             disk_bytes: None,
             network_bytes_per_s: None,
             restart: RestartPolicy::Never,
-            read_only_volumes: Vec::new(),
-            external_volumes: Vec::new(),
             hostname: None,
             stop_signal: None,
             linux: LinuxOptions::default(),
             linux_values: Vec::new(),
+            udp_ports: Vec::new(),
+            aliases: Vec::new(),
+            addresses: Vec::new(),
+            is_internal: false,
         }
     }
 }
@@ -457,16 +481,16 @@ impl ContainerSettings {
             )));
         }
         self.apply_options(options, ContainerOptions::All)?;
-        if !self.secrets.is_empty() && self.volumes.iter().any(|(_, path)| path == "/") {
+        if !self.secrets.is_empty() && self.volumes.iter().any(|it| it.path == "/") {
             return Err(Failure::malformed(format_args!(
                 "a volume at / would hide the secrets; mount it elsewhere, such as /data"
             )));
         }
-        for (name, path) in &self.volumes {
+        for VolumeMount { volume, path, .. } in &self.volumes {
             let path = path.trim_end_matches('/');
             if self.linux.tmpfs_mounts.iter().any(|it| it.path == path) {
                 return Err(Failure::malformed(format_args!(
-                    "a --tmpfs at {path} would hide the volume {name}"
+                    "a --tmpfs at {path} would hide the volume {volume}"
                 )));
             }
         }
@@ -493,22 +517,6 @@ impl ContainerSettings {
         Ok(self)
     }
 
-    /// Keeps the volumes from importing directories that the author of these settings may not read, unless `previous`
-    /// settings did so.
-    pub(crate) fn restrict_imports(&mut self, author: FileOwner, previous: Option<&Self>) {
-        let imported = Vec::from_iter(previous.into_iter().flat_map(Self::imported_volumes));
-        let may_import = |name: &Name| author.may_read(name) || imported.contains(&name);
-        let names = self.volumes.iter().map(|it| it.0.clone());
-        let unimported = names.filter(|it| self.unimported_volumes.contains(it) || !may_import(it));
-        self.unimported_volumes = unimported.collect();
-    }
-
-    /// Returns the names of the volumes that start with a copy of a directory.
-    pub(super) fn imported_volumes(&self) -> impl Iterator<Item = &Name> {
-        let names = self.volumes.iter().map(|it| &it.0);
-        names.filter(|it| !self.unimported_volumes.contains(it))
-    }
-
     /// Returns the ports that the program listens on, in the order of their file descriptors.
     pub fn listening_ports(&self) -> impl Iterator<Item = u16> {
         self.inner_ports.iter().chain(&self.exposed).copied()
@@ -530,6 +538,7 @@ impl ContainerSettings {
     fn linux_flags(&self) -> impl Iterator<Item = &'static str> {
         let flags = [
             ("--read-only", self.linux.has_read_only_root),
+            ("--init", self.linux.has_init),
             ("--no-new-privileges", self.linux.forbids_new_privileges),
         ];
         flags
@@ -539,11 +548,26 @@ impl ContainerSettings {
 
     /// Names one of the options that a WebAssembly program cannot have.
     pub(super) fn linux_only_option(&self) -> Option<&'static str> {
-        if !self.read_only_volumes.is_empty() {
-            return Some("a read-only --volume");
-        }
-        if self.linux.has_node_time_zone {
-            return Some("--volume /etc/localtime");
+        let has_mount = |test: fn(&VolumeMount) -> bool| self.volumes.iter().any(test);
+        let has_repeated_volume = self.volume_names().len() < self.volumes.len();
+        let has_secret_path = self.secrets.iter().any(|it| it.file.starts_with('/'));
+        let features = [
+            (
+                "a bind mount, anonymous volume, subpath or nocopy",
+                has_mount(|it| it.is_nocopy || !it.subpath.is_empty()),
+            ),
+            ("a read-only --volume", has_mount(|it| it.is_read_only)),
+            ("a second mount of a volume", has_repeated_volume),
+            ("--volume /etc/localtime", self.linux.has_node_time_zone),
+            (
+                "a secret or config outside of /run/secrets",
+                has_secret_path,
+            ),
+            ("a UDP port", !self.udp_ports.is_empty()),
+            ("--ip", !self.addresses.is_empty()),
+        ];
+        if let Some((feature, _)) = features.into_iter().find(|(_, is_used)| *is_used) {
+            return Some(feature);
         }
         let options = self.linux_options().map(|(option, _)| option);
         options.chain(self.linux_flags()).next()
@@ -557,11 +581,13 @@ impl ContainerSettings {
 
     /// The values of `--port`.
     pub fn published_ports(&self) -> impl Iterator<Item = String> {
-        self.port_pairs().map(|(port, inner)| {
+        let tcp = self.port_pairs().map(|pair| (pair, ""));
+        let udp = self.udp_ports.iter().map(|pair| (*pair, "/udp"));
+        tcp.chain(udp).map(|((port, inner), protocol)| {
             if port == inner {
-                port.to_string()
+                format!("{port}{protocol}")
             } else {
-                format!("{port}:{inner}")
+                format!("{port}:{inner}{protocol}")
             }
         })
     }
@@ -617,6 +643,7 @@ impl ContainerSettings {
             probes: Vec::new(),
             restart: RestartPolicy::Never,
             is_handler: false,
+            udp_ports: Vec::new(),
             ..self.clone()
         }
     }
@@ -654,15 +681,20 @@ impl ContainerSettings {
                 min_bytes.div_ceil(1 << 10)
             ));
         }
-        if limit > free {
+        self.check_free_memory(limit, free)?;
+        Ok(limit)
+    }
+
+    pub(super) fn check_free_memory(&self, bytes: usize, free: usize) -> Result<(), String> {
+        if bytes > free {
             return Err(format!(
                 "not enough memory: {} needs {} MiB, and {} MiB are free for containers; stop one, or give the node more memory",
                 self.name,
-                limit.div_ceil(1 << 20),
+                bytes.div_ceil(1 << 20),
                 free >> 20
             ));
         }
-        Ok(limit)
+        Ok(())
     }
 
     /// Applies the given options; fails on any that is not in `allowed`.
@@ -702,7 +734,7 @@ impl ContainerSettings {
         {
             let percent = (cores * 100.0 + 0.5) as u64;
             let invalid = format_args!("invalid --cpu \"{percent}%\"; expected {CPU_SHARE}");
-            self.cpu_percent = cpu_share(percent).ok_or_else(|| Failure::malformed(invalid))?;
+            self.cpu_percent = Some(cpu_share(percent).ok_or_else(|| Failure::malformed(invalid))?);
             return Ok(());
         }
         let option = docker::native_name(option);
@@ -765,20 +797,8 @@ impl ContainerSettings {
         self.environment
             .iter()
             .for_each(|variable| add("--env", variable.clone()));
-        for (volume, path) in &self.volumes {
-            let mut mount = format!("{volume}:{path}");
-            let mut separator = ':';
-            for (option, volumes) in [
-                ("ro", &self.read_only_volumes),
-                ("noimport", &self.unimported_volumes),
-                ("external", &self.external_volumes),
-            ] {
-                if volumes.contains(volume) {
-                    mount += &format!("{separator}{option}");
-                    separator = ',';
-                }
-            }
-            add("--volume", mount);
+        for mount in &self.volumes {
+            add("--volume", mount.to_string());
         }
         if self.linux.has_node_time_zone {
             add("--volume", TIME_ZONE_MOUNT.into());
@@ -825,13 +845,24 @@ impl ContainerSettings {
                 Some(bytes) => add(option, bytes.to_string()),
             }
         }
-        add("--cpu", format!("{}%", self.cpu_percent));
+        if let Some(percent) = self.cpu_percent {
+            add("--cpu", format!("{percent}%"));
+        }
         add("--restart", self.restart.to_string());
         if let Some(project) = &self.project {
             add("--project", project.to_string());
         }
         for network in &self.project_networks {
             add("--project-network", network.to_string());
+        }
+        for alias in &self.aliases {
+            add("--network-alias", alias.clone());
+        }
+        for address in &self.addresses {
+            add("--ip", address.to_string());
+        }
+        if self.is_internal {
+            arguments.push("--internal".into());
         }
         arguments.extend(self.linux_flags().map(String::from));
         if !self.arguments.is_empty() {
@@ -849,25 +880,37 @@ impl ContainerSettings {
             self.linux.has_node_time_zone = true;
             return Some(());
         }
-        let name = name::parse(name)?;
-        let mut known = self.volumes.iter();
-        let is_known = known.any(|(volume, mount_point)| *volume == name || mount_point == path);
-        if !path.starts_with('/') || is_known {
+        if self.volumes.iter().any(|it| it.path == path) {
             return None;
         }
-        for option in options.split(',') {
-            let volumes = match option {
-                "rw" => continue,
-                "ro" => &mut self.read_only_volumes,
-                "noimport" => &mut self.unimported_volumes,
-                "external" => &mut self.external_volumes,
-                _ => return None,
-            };
-            if !volumes.contains(&name) {
-                volumes.push(name.clone());
+        self.volumes.push(VolumeMount::parse(text)?);
+        Some(())
+    }
+
+    fn add_port(&mut self, text: &str) -> Option<()> {
+        let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+        let (outer, inner) = ports.split_once(':').unwrap_or((ports, ports));
+        let outer = parse_port(outer)?;
+        match protocol {
+            "tcp" => {
+                self.inner_ports.push(self.new_listener(inner)?);
+                self.ports.push(outer);
             }
+            "udp" if self.udp_ports.iter().all(|(port, _)| *port != outer) => {
+                self.udp_ports.push((outer, parse_port(inner)?));
+            }
+            _ => return None,
         }
-        self.volumes.push((name, path.into()));
+        Some(())
+    }
+
+    fn add_address(&mut self, address: IpAddr) -> Option<()> {
+        let is_special =
+            address.is_unspecified() || address.is_loopback() || address.is_multicast();
+        if is_special || self.addresses.len() == ALIASES_MAX {
+            return None;
+        }
+        self.addresses.push(address);
         Some(())
     }
 
@@ -914,7 +957,7 @@ fn name_of(image: &str) -> Name {
 }
 
 fn cpu_share(percent: u64) -> Option<u64> {
-    (1..=100).contains(&percent).then_some(percent)
+    (1..=CPU_PERCENT_MAX).contains(&percent).then_some(percent)
 }
 
 /// Takes seconds as `docker run` does, or a duration as Compose does.
@@ -924,6 +967,10 @@ fn grace_seconds(text: &str) -> Option<u64> {
         None => text.parse().ok()?,
     };
     (seconds <= GRACE_SECONDS_MAX).then_some(seconds)
+}
+
+fn is_hostname(text: &str) -> bool {
+    is_dotted_name(text) && text.len() <= HOSTNAME_BYTES_MAX
 }
 
 fn parse_port(text: &str) -> Option<u16> {
@@ -942,6 +989,7 @@ mod tests {
     fn options_parse_and_round_trip() {
         let line = "--name web -p 8081:80 -e A=1 -v data:/data --health /well --memory 16M --cpu 50% \
             --pod shop --tenant 2 --expose 81 --connect db.example:5432 --connect [fd00::1]:80 --secret key \
+            -v data/a/b:/b:ro,nocopy -p 8081:53/udp --network-alias www --ip 172.20.0.2 --internal \
             --readiness tcp,port=81,period=1s --disk 1M --bandwidth 1000 --restart always -- --verbose x";
         let options: Vec<&str> = line.split(' ').collect();
         let settings =
@@ -950,7 +998,7 @@ mod tests {
         assert_eq!((settings.ports[0], settings.memory_bytes), (8081, 16 << 20));
         assert_eq!(
             (settings.cpu_percent, settings.restart),
-            (50, RestartPolicy::Always)
+            (Some(50), RestartPolicy::Always)
         );
         assert_eq!(settings.arguments, ["--verbose", "x"]);
         let saved = settings.to_arguments();
@@ -1009,7 +1057,13 @@ mod tests {
             &["--volume", "data"],
             &["--health", "/"],
             &["--volume", "data:data"],
-            &["--volume", "a:/a", "--volume", "a:/b"],
+            &["--volume", "a:/a", "--volume", "b:/a"],
+            &["--volume=a/../b:/a"],
+            &["--volume=a//b:/a"],
+            &["--port=53/udp", "--port=53:54/udp"],
+            &["--port=53/sctp"],
+            &["--ip=127.0.0.1"],
+            &["--network-alias=a/b"],
             &["--cpu", "0"],
             &["--health-interval", "1s,delay=1s"],
             &["--liveness", "none"],

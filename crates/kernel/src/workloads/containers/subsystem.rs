@@ -2,7 +2,7 @@
 
 use super::container::{Container, InstanceSlot, SliceResult, State};
 use super::links::LinkIo;
-use super::linux::{self, LinuxState};
+use super::linux::LinuxState;
 use super::network::ContainerNetwork;
 use super::program::{Instance, Program, ProgramError, SLICE, end_slices, set_alone};
 use super::secrets::{self, Secret};
@@ -97,6 +97,11 @@ impl Containers {
         if matches!(table.all[index].linux, LinuxState::Starting { .. }) {
             return table.all[index].linux.poll_start();
         }
+        // The processes of its last run may still be writing to its volumes.
+        if table.all[index].member.strong_count() > 0 {
+            table.all[index].due = None;
+            return Ok(None);
+        }
         if table.all[index].checked.is_none() {
             table.all[index].volumes = table.volumes_of(&table.all[index].settings);
             self.leases.assign_tenant(&mut table.all, index, cx)?;
@@ -134,7 +139,17 @@ impl Containers {
                 return Err("--handler is for WebAssembly modules".into());
             }
             Some(_) if settings.parent.is_some() => 0,
-            Some(_) => settings.memory_limit(min_bytes, linux::MEMORY_BYTES_DEFAULT, free)?,
+            Some(_) if (1..min_bytes).contains(&settings.memory_bytes) => {
+                return Err(format!(
+                    "a Linux container needs at least {} MiB; raise --memory",
+                    min_bytes >> 20
+                ));
+            }
+            Some(_) => {
+                let bytes = settings.linux_reserved_bytes();
+                settings.check_free_memory(bytes, free)?;
+                bytes
+            }
         };
         self.throttle.admit(container, cx)?;
         let in_heap = if program.is_compiled() {
@@ -291,7 +306,7 @@ impl SliceScheduler {
         }
         let needs_short = |it: &Container| {
             it.lacks_volume
-                || (it.settings.cpu_percent < 100
+                || (it.settings.cpu_percent.is_some_and(|percent| percent < 100)
                     && matches!(it.instance, InstanceSlot::OnWorker(_)))
         };
         if is_throttled || cx.jobs.pending_count() > 1 || all.iter().any(needs_short) {
@@ -435,6 +450,7 @@ impl Subsystem for Containers {
         self.leases.release_unused(cx);
         self.take_slices(cx.now(), &mut cx.evidence);
         self.volumes.step(&mut self.table.all, cx);
+        cx.get_mut::<Guests>().pressure.program_bytes = self.unallocated_bytes();
         if self.is_idle(cx) {
             return;
         }
@@ -478,11 +494,14 @@ impl Subsystem for Containers {
             return Some(Instant::ZERO);
         }
         let own = self.table.all.iter().filter_map(|it| it.next_deadline());
-        own.chain(self.volumes.next_deadline()).min()
+        own.chain(self.volumes.next_deadline())
+            .chain(self.table.machines.next_deadline())
+            .min()
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
         self.table.all.is_empty()
+            && self.table.machines.is_empty()
             && self.migration.is_empty()
             && self.loader.is_idle()
             && self.volumes.is_idle()

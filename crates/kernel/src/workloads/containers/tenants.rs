@@ -40,6 +40,7 @@ impl Container {
     fn needs(&self) -> CapabilitySet {
         let mut needs = CapabilitySet::NONE;
         if self.settings.listening_ports().next().is_some()
+            || !self.settings.udp_ports.is_empty()
             || !self.settings.destinations.is_empty()
             || self.settings.network.is_some()
             || self.settings.project.is_some()
@@ -56,11 +57,17 @@ impl Container {
     pub fn check_rights(&mut self, cx: &mut KernelContext) -> Result<(), ProgramError> {
         self.checked = Some(self.rights(cx));
         let settings = &self.settings;
-        for port in settings.ports.iter().chain(&settings.mesh_port) {
+        let udp_ports = settings.udp_ports.iter().map(|(port, _)| port);
+        for port in settings
+            .ports
+            .iter()
+            .chain(&settings.mesh_port)
+            .chain(udp_ports)
+        {
             let held = self.check_capability(cx, Capability::Net, Some(*port));
             held.map_err(|why| format!("port {port}: {why}"))?;
         }
-        for (name, _) in &self.volumes {
+        for name in self.volumes.iter().map(|it| &it.volume) {
             // FAT is case-insensitive, so normalise the name to keep a change of case from bypassing a rule.
             let folder = name.to_ascii_lowercase();
             for (capability, verb) in [

@@ -5,18 +5,19 @@
 
 use super::changes::{ServiceChange, commit, prepare, revise, store};
 use super::commands::replica_state;
-use super::compose_ports::choose_ports;
+use super::compose_source::ComposeSource;
 use super::resource::SERVICES_BYTES_MAX;
 use super::subsystem::ROUND;
 use super::{Lookup, Scheduler};
 use crate::subsystem::*;
-use crate::workloads::containers::compose::{self, ComposeProject, ComposeService};
+use crate::workloads::containers::compose::{ComposeProject, ComposeService};
 use crate::workloads::containers::linux::replication::wait_for_copies;
 use crate::workloads::containers::service::{ServiceResource, ServiceSpec, settings_of};
 use crate::workloads::containers::{
     ContainerState, Containers, ProjectName, PulledImages, RestartPolicy, confirm, image_task,
-    secrets,
+    inherit_mounts, secrets,
 };
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -37,19 +38,20 @@ const SHARED_VOLUMES_MAX: usize = SERVICE_OPTIONS_BYTES_MAX / "--volume".len();
 const FILE: Argument = required("FILE", ArgumentKind::File);
 const DETACH: Argument = flag("--detach");
 const PROFILES: Argument = optional("PROFILES", ArgumentKind::Text).named("--profile");
+const NAME: Argument = optional("PROJECT", ArgumentKind::Text).named("--name");
 
 pub(super) const COMMANDS: CommandTable = &[
     extend_command(
         "containers",
         actions! {
-            "apply" [FILE, DETACH, PROFILES] "run the services of a Compose file on this node, and remove those that it no longer has",
+            "apply" [FILE, DETACH, PROFILES, NAME] "run the services of a Compose file on this node, and remove those that it no longer has",
                 ADMINISTER_FROM_FILE, mutating(|call, cx, _| apply(call, cx, Binding::Node));
         },
     ),
     extend_command(
         "schedule",
         actions! {
-            "apply" [FILE, DETACH, PROFILES] "run the services of a Compose file in the cluster, and remove those that it no longer has",
+            "apply" [FILE, DETACH, PROFILES, NAME] "run the services of a Compose file in the cluster, and remove those that it no longer has",
                 ADMINISTER_FROM_FILE, mutating(|call, cx, _| apply(call, cx, Binding::Cluster));
         },
     ),
@@ -58,18 +60,16 @@ pub(super) const COMMANDS: CommandTable = &[
 fn apply(call: &Call, cx: &KernelContext, binding: Binding) -> CommandResult {
     let path = String::from(call.text(FILE).unwrap_or_default());
     let is_detached = call.has(DETACH);
-    let profiles = call.text(PROFILES).map(String::from);
+    let source = ComposeSource {
+        path: path.clone(),
+        profiles: call.text(PROFILES).map(String::from),
+        default_name: call.text(NAME).map(String::from),
+    };
     let subject = call.subject;
     let change = ConfigChange::by_caller(call, cx);
     image_task(async move |mut cx| {
         let with_path = |why: &str| format!("{path}: {why}");
-        let project = compose::read(
-            &mut cx,
-            &path,
-            profiles.as_deref(),
-            move |config, project, errors| choose_ports(config, binding, project, errors),
-        )
-        .await?;
+        let project = Box::pin(source.read(&mut cx, binding)).await?;
         for note in &project.notes {
             cx.print_line(format_args!("note: {note}"));
         }
@@ -118,12 +118,17 @@ impl ProjectUpdate {
         }
         let mut services = Vec::new();
         for ComposeService {
-            settings, deploy, ..
+            settings,
+            deploy,
+            anonymous_mounts,
+            ..
         } in project.services
         {
             let name = settings.name.clone();
             let spec = ServiceSpec::new(binding, settings, &deploy);
-            services.push(spec.map_err(|why| format!("service {name}: {}", why.text))?);
+            let mut spec = spec.map_err(|why| format!("service {name}: {}", why.text))?;
+            spec.anonymous_mounts = anonymous_mounts;
+            services.push(spec);
         }
         Ok(Self {
             project: project.name,
@@ -358,13 +363,13 @@ fn share_volumes_in_pods(services: &mut [ComposeService]) -> Result<(), String> 
     for ComposeService { settings, .. } in services {
         if let Some(pod) = &settings.pod {
             let shared = &by_pod[pod.as_str()];
-            for (name, path) in shared {
-                copied_bytes += "--volume".len() + name.len() + path.len();
+            for mount in shared {
+                copied_bytes += "--volume".len() + mount.to_string().len();
             }
             if copied_bytes > SERVICES_BYTES_MAX {
                 return Err(format!("pod {pod} shares too many volumes; split it"));
             }
-            settings.volumes.clone_from(shared);
+            inherit_mounts(&mut settings.volumes, shared.iter());
         }
     }
     Ok(())

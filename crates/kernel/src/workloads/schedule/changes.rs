@@ -162,7 +162,7 @@ pub(super) async fn prepare(
     if spec.needs.is_machine() {
         return Ok(None);
     }
-    let needs_diststore = spec.has_distributed_volumes();
+    spec.has_quota = change.has_quota;
     let settings = &mut spec.settings;
     cx.set_progress(format!("waiting for image {}", settings.image));
     if let Err(failure) = containers::resolve_image(cx, subject, change, settings, pulled).await {
@@ -174,9 +174,11 @@ pub(super) async fn prepare(
         settings.image = known.image;
         settings.digest = known.digest;
     }
-    if needs_diststore {
+    containers::anonymous::mount_or_warn(cx, spec)?;
+    if spec.has_distributed_volumes() {
         ensure_diststore(cx).await?;
     }
+    let settings = &spec.settings;
     if is_bound {
         containers::wait_for_program(cx, settings).await;
     }
@@ -235,6 +237,9 @@ fn keep_project(config: &Configuration, spec: &mut ServiceSpec) {
         if old.settings.project.is_some() && spec.settings.names_no_network() {
             spec.settings.project_networks = old.settings.project_networks;
             spec.settings.network = old.settings.network;
+        }
+        if old.settings.project.is_some() {
+            spec.settings.is_internal |= old.settings.is_internal;
         }
         spec.settings.project = old.settings.project;
     }
@@ -304,7 +309,7 @@ pub(super) fn revise(
     // Otherwise the service would come up with a new, empty volume.
     if let Some(old) = old_spec
         && old.needs.node != spec.needs.node
-        && let Some(volume) = spec.common_volume(&old)
+        && let Some(volume) = spec.settings.common_volume(&old.settings)
     {
         return Err(format!(
             "cannot change --node of a service with the volume {volume}; keep it, or use a new volume"

@@ -8,7 +8,7 @@ use super::{Lookup, Scheduler, gauge};
 use crate::cluster::kv::Database;
 use crate::storage::bundle;
 use crate::subsystem::KernelContext;
-use crate::workloads::containers::service::{ServiceResource, ServiceSpec};
+use crate::workloads::containers::service::{ServiceResource, ServiceSpec, settings_of};
 use crate::workloads::containers::{CONTAINERS_MAX, Containers, ImageResource};
 use crate::workloads::demand::{Demand, is_uncharged};
 use crate::workloads::vm::{GUESTS_MAX, Guests};
@@ -45,6 +45,14 @@ impl Scheduler {
             let own = claims.entry(key).or_default();
             own.extend(demand.claims(cluster));
             own.extend(on_node(config.node(), demand));
+        }
+
+        for binding in [Binding::Cluster, Binding::Node] {
+            for settings in settings_of(config, binding) {
+                let key = ServiceResource::key(config, binding, &settings.name);
+                let claim = super::udp_ports::claim(settings.udp_ports.len());
+                claims.entry(key).or_default().extend(claim);
+            }
         }
 
         let bytes_max = options_bytes_max(cx);
@@ -129,7 +137,12 @@ fn bound_demands(cx: &KernelContext, config: &Configuration) -> SortedMap<Resour
         let is_linux = linux_digests.contains(&format!("{}", Hex(&settings.digest)));
         // A running container keeps its memory when its limit is lowered.
         let reserved_bytes = container.map_or(0, |it| it.reserved_bytes);
-        let bytes = settings.memory_bytes.max(reserved_bytes);
+        let needed_bytes = if is_linux || settings.memory_reservation_bytes > 0 {
+            settings.linux_reserved_bytes()
+        } else {
+            settings.memory_bytes
+        };
+        let bytes = needed_bytes.max(reserved_bytes);
         let mut demand = Demand::of_container(cx, bytes, is_linux);
         demand.ports = settings.ports.len();
         if settings.network.is_some() {

@@ -7,6 +7,7 @@ use crate::subsystem::KernelContext;
 use crate::workloads::containers::Containers;
 use crate::workloads::name::Name;
 use crate::workloads::vm::Guests;
+use crate::workloads::vm::sandbox::worker_count;
 use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
 use rayos_drivers::devices::entry::DeviceStatus;
@@ -75,7 +76,9 @@ impl ResourceGauge {
             ..Resources::NONE
         };
         self.hardware = hardware(cx);
-        let available = cx.memory().free_bytes + cx.get::<Guests>().scheduled_memory_bytes();
+        let guests = cx.get::<Guests>();
+        let unreserved = cx.memory().free_bytes + guests.borrowed_bytes() as u64;
+        let available = unreserved + guests.scheduled_memory_bytes();
         let available = available - available / METADATA_DIVISOR as u64;
         let steps = (available / MACHINE_STEP_BYTES).saturating_sub(1);
         self.machine_bytes = if cx.machine.check_virtualization().is_ok() {
@@ -119,8 +122,7 @@ pub(super) fn linux_memory(cx: &KernelContext) -> LinuxMemory {
 }
 
 pub(super) fn hardware(cx: &KernelContext) -> Resources {
-    // Programs leave the first core to the control loop, unless it is the only one.
-    let cores = cx.cpu().cores.len().max(2) - 1;
+    let cores = worker_count(cx);
     let devices = cx.devices();
     let gpus = devices
         .devices

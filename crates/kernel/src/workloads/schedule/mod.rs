@@ -13,6 +13,8 @@ mod changes;
 mod claims;
 mod commands;
 mod compose_ports;
+mod compose_source;
+pub mod directory;
 pub mod gauge;
 pub mod images;
 pub mod logs;
@@ -26,6 +28,7 @@ mod reconciler;
 mod referral;
 mod resource;
 mod subsystem;
+mod udp_ports;
 
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;

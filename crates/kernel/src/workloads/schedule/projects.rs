@@ -14,7 +14,8 @@ use crate::storage::volume_client::{change_distributed, is_distributed};
 use crate::subsystem::*;
 use crate::workloads::containers::service::{ServiceResource, settings_of};
 use crate::workloads::containers::{
-    ContainerSettings, ProjectName, change_local, command_task, confirm, storage_names,
+    ContainerSettings, ProjectName, change_local, command_task, confirm, directory_volume,
+    storage_names,
 };
 use crate::workloads::snapshots::check_no_snapshots;
 use crate::workloads::vm::Guests;
@@ -25,7 +26,7 @@ use rayos_base::report::Report;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_volumes::{DistributedAction, VolumeChange, VolumeError, VolumeName, VolumeOwner};
 use rayos_workloads::dependency::start_order;
-use rayos_workloads::state::Binding;
+use rayos_workloads::state::{Binding, ScheduleState};
 
 const NO_PROJECT: &str = "no such project; see project list";
 /// If both have a project of one name, commands mean the cluster's.
@@ -48,7 +49,10 @@ pub(super) const COMMANDS: CommandTable = &[command(
 ).with_examples(&["schedule apply shop.yml", "project stop shop", "project start shop", "project delete shop --volumes"])];
 
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let mut table = report.table("projects", columns![project scope services running state]);
+    let mut table = report.table(
+        "projects",
+        columns![project scope services running state ports],
+    );
     for binding in BINDINGS {
         let view = Scheduler::view(cx, binding);
         let mut projects = SortedMap::<&str, Vec<ServiceState>>::new();
@@ -74,11 +78,32 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
                 _ => 3,
             });
             let state = most_notable.map(|it| it.name());
-            table.row(cells! { name, scope, states.len(), running.count(), state });
+            let ports = published_ports(&view, name);
+            table.row(cells! { name, scope, states.len(), running.count(), state, ports.as_str() });
         }
     }
     warn(cx, report);
     Ok(())
+}
+
+fn published_ports(state: &ScheduleState, project: &str) -> String {
+    let mut all = Vec::new();
+    for template in state.desired.services.values().map(|it| &it.template) {
+        if template
+            .peer_scope
+            .as_ref()
+            .is_some_and(|it| it.project == project)
+        {
+            for (ports, suffix) in [(&template.ports, ""), (&template.udp_ports, "/udp")] {
+                all.extend(
+                    ports
+                        .iter()
+                        .map(|(outer, inner)| format!("{outer}:{inner}{suffix}")),
+                );
+            }
+        }
+    }
+    all.join(" ")
 }
 
 fn stop(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -96,6 +121,7 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     let deletes_volumes = call.has(VOLUMES);
     let is_forced = call.has(FORCE);
     if deletes_volumes {
+        cx.get_mut::<Scheduler>().directories.close(&project.name);
         // Refuse before anything is stopped.
         project.deletable_volumes(cx, is_forced)?;
     }
@@ -188,12 +214,13 @@ impl Project {
 
     fn volumes(&self) -> SortedSet<&str> {
         let mounts = self.services.iter().flat_map(|it| &it.volumes);
-        mounts.map(|(volume, _)| volume.as_str()).collect()
+        mounts.map(|it| it.volume.as_str()).collect()
     }
 
     fn owns(&self, volume: &str) -> bool {
-        let mut external = self.services.iter().flat_map(|it| &it.external_volumes);
-        self.name.owns(volume) && external.all(|it| it.as_str() != volume)
+        let mounts = self.services.iter().flat_map(|it| &it.volumes);
+        let mut external = mounts.filter(|it| it.is_external);
+        self.name.owns(volume) && external.all(|it| it.volume.as_str() != volume)
     }
 
     async fn stop(&self, cx: &mut TaskContext) -> Result<(), Failure> {
@@ -276,7 +303,11 @@ impl Project {
         cx: &KernelContext,
         is_forced: bool,
     ) -> Result<Vec<String>, Failure> {
+        // These can exist although nothing mounts them.
+        let anonymous = self.services.iter().filter_map(|it| it.anonymous_volume());
+        let implicit = Vec::from_iter(anonymous.chain(directory_volume(&self.name).ok()));
         let mut own = self.volumes();
+        own.extend(implicit.iter().map(|it| it.as_str()));
         own.retain(|it| self.owns(it));
         self.check_users(cx, &own)?;
         let storage = &cx.get::<Storage>().volumes;
@@ -306,14 +337,14 @@ impl Project {
                 let Ok(spec) = resource.spec(config, binding, name) else {
                     continue;
                 };
-                let mut mounted = spec.settings.volumes.iter().map(|(it, _)| it.as_str());
+                let mut mounted = spec.settings.volumes.iter().map(|it| it.volume.as_str());
                 let Some(volume) = mounted.find(|it| volumes.iter().any(|own| own == it)) else {
                     continue;
                 };
                 if binding != self.binding || self.service_names().all(|it| it != name) {
                     return Err(format!("service {name} also uses the volume {volume}").into());
                 }
-                for (volume, _) in &spec.settings.volumes {
+                for volume in spec.settings.volume_names() {
                     if volumes.iter().any(|own| *own == volume.as_str()) {
                         check_location(cx, volume, spec.has_distributed_volumes())?;
                     }

@@ -229,11 +229,10 @@ impl Reconciler<'_> {
 
 /// Whether a new container may need the ports, volumes or memory of an old one.
 fn succeeds(new: &ContainerSettings, old: &ContainerSettings) -> bool {
-    let has_volume = |name: &Name| old.volumes.iter().any(|(it, _)| it == name);
     new.shares_with(old)
         || (new.project.is_some() && new.project == old.project)
         || new.ports.iter().any(|it| old.ports.contains(it))
-        || new.volumes.iter().any(|(name, _)| has_volume(name))
+        || new.common_volume(old).is_some()
 }
 
 fn settings_for(

@@ -108,6 +108,7 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
     if binding == Binding::Node {
         check_pods_are_own(config, &specs)?;
     }
+    super::udp_ports::check(config)?;
     super::ports::check(config)
 }
 
@@ -142,20 +143,43 @@ fn service_error(
     ResourceError::new(ServiceResource::key(config, binding, name), why)
 }
 
-/// Checks that a service will be on one node with those that share its pod or its volumes.
+/// Checks what a service has in common with others: a pod, a volume or an address.
 fn check_sharing(spec: &ServiceSpec, others: &[ServiceSpec]) -> Result<(), String> {
     for other in others {
-        if spec.needs.shares_pod_with(&other.needs) {
-            if spec.needs.node != other.needs.node || spec.needs.priority != other.needs.priority {
-                return Err("the services of a pod need the same --node and --priority".into());
-            }
-        } else if (spec.has_distributed_volumes() || other.has_distributed_volumes())
-            && let Some(volume) = spec.common_volume(other)
-        {
-            return Err(format!(
-                "services can share the volume {volume} only with --node or --pod"
-            ));
+        let own = &spec.settings;
+        let theirs = &other.settings;
+        let is_same_node = spec.needs.node == other.needs.node;
+        let are_placed_alike = is_same_node && spec.needs.priority == other.needs.priority;
+        if spec.needs.shares_pod_with(&other.needs) && !are_placed_alike {
+            return Err("the services of a pod need the same --node and --priority".into());
         }
+        let is_same_project = own.project == theirs.project;
+        if is_same_project
+            && let Some(address) = own
+                .addresses
+                .iter()
+                .find(|it| theirs.addresses.contains(it))
+        {
+            return Err(format!("{} already has the address {address}", theirs.name));
+        }
+        let Some(volume) = own.common_volume(theirs) else {
+            continue;
+        };
+        let is_distributed = spec.has_distributed_volumes() || other.has_distributed_volumes();
+        // Whoever takes over the kernel of a machine has all its volumes and networks.
+        let share_kernel = is_same_node && (spec.is_linux || other.is_linux);
+        let trust_each_other = is_same_project && own.tenant == theirs.tenant;
+        let condition = if is_distributed && !are_placed_alike {
+            "--node and --priority"
+        } else if share_kernel && !trust_each_other {
+            "project and tenant"
+        } else {
+            continue;
+        };
+        return Err(format!(
+            "cannot share the volume {volume} with {}; both need the same {condition}",
+            theirs.name
+        ));
     }
     Ok(())
 }
@@ -176,7 +200,9 @@ fn check_replicas(spec: &ServiceSpec, others: &[ServiceSpec]) -> Result<(), Stri
         return Ok(());
     } else if is_bound {
         "too many replicas: a service that is bound to its node can have 1; use schedule run".into()
-    } else if (template.is_served || !template.ports.is_empty()) && replicas > SERVED_REPLICAS_MAX {
+    } else if (template.is_served || spec.settings.published_ports().next().is_some())
+        && replicas > SERVED_REPLICAS_MAX
+    {
         format!(
             "too many replicas: a service with --expose or --port can have {SERVED_REPLICAS_MAX}"
         )
@@ -318,5 +344,23 @@ impl Scheduler {
             }
         }
         desired
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_puts_no_other_project_or_tenant_into_a_machine() {
+        let linux = |option: &str| {
+            let mut spec =
+                ServiceSpec::parse(Binding::Cluster, "a", &["--volume=v:/v", option]).unwrap();
+            spec.is_linux = true;
+            spec
+        };
+        let results = ["--name=b", "--project=p", "--tenant=1"]
+            .map(|it| check_sharing(&linux(it), &[linux("--name=a")]).is_ok());
+        assert_eq!(results, [true, false, false]);
     }
 }

@@ -4,6 +4,8 @@
 
 use super::address::{self, AddressAgent};
 use super::bound::BoundServices;
+use super::directory::forward::DirectoryCalls;
+use super::directory::server::DirectoryServer;
 use super::gauge::{ResourceGauge, linux_memory};
 use super::images::{ImageReplicator, reported_images, reported_unpacked};
 use super::logs::ServiceLogs;
@@ -50,6 +52,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         super::moves::COMMANDS,
         super::overview::COMMANDS,
         super::projects::COMMANDS,
+        super::directory::commands::COMMANDS,
         address::COMMANDS,
     ],
     controllers: &[resource::CONTROLLER, address::CONTROLLER],
@@ -97,6 +100,8 @@ pub struct Scheduler {
     is_reconfigured: bool,
     pub(super) bound: BoundServices,
     pub(super) logs: ServiceLogs,
+    pub(super) directories: DirectoryServer,
+    pub(super) directory_calls: DirectoryCalls,
     pub(super) address: AddressAgent,
     /// The nodes to whose replicas this node avoids sending requests.
     suspected: SortedSet<NodeNumber>,
@@ -457,6 +462,7 @@ impl Subsystem for Scheduler {
     /// Runs before the containers do. If this machine has been paused, that order keeps containers from running under
     /// an expired lease.
     fn receive(&mut self, cx: &mut KernelContext) {
+        self.directories.needs_tick = false;
         if self.due.is_none_or(|due| due <= cx.now()) {
             self.round(cx);
         }
@@ -475,10 +481,14 @@ impl Subsystem for Scheduler {
     fn step(&mut self, cx: &mut KernelContext) {
         if cx.get::<Cluster>().node_id().is_some() {
             self.images.step(&mut self.logs, cx);
+            self.directory_calls.step(&mut self.directories, cx);
         }
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        if self.directories.needs_tick {
+            return Some(Instant::ZERO);
+        }
         let others = self.bound.due.into_iter().chain(self.address.due);
         if self.is_active || self.is_reconfigured || cx.get::<Database>().is_running() {
             others.chain(self.due).min()
@@ -488,7 +498,11 @@ impl Subsystem for Scheduler {
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
-        !self.is_active && self.bound.due.is_none() && self.images.is_idle()
+        !self.is_active
+            && self.bound.due.is_none()
+            && self.images.is_idle()
+            && self.directory_calls.is_idle()
+            && !self.directories.needs_tick
     }
 
     fn stop_workloads(&mut self, cx: &KernelContext) {

@@ -157,7 +157,7 @@ fn check_unused(cx: &KernelContext, volumes: &[String]) -> Result<(), Failure> {
         let mut used = service
             .volumes
             .iter()
-            .flat_map(|(volume, _)| storage_names(volume));
+            .flat_map(|mount| storage_names(&mount.volume));
         if let Some(volume) = used.find(|it| volumes.contains(it)) {
             let name = &service.name;
             return Err(

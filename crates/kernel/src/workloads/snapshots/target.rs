@@ -4,7 +4,9 @@ use super::Lookup;
 use crate::cluster::objects::ObjectStore;
 use crate::subsystem::{Failure, KernelContext};
 use crate::workloads::containers::service::{all_containers, all_services};
-use crate::workloads::containers::{ContainerSettings, storage_names};
+use crate::workloads::containers::{
+    ContainerSettings, ProjectName, directory_volume, storage_names,
+};
 use crate::workloads::name;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -57,7 +59,7 @@ impl TargetResolver {
             own.is_some_and(|it| it.to_string() == project)
         });
         let mut volumes = SortedSet::new();
-        for (volume, _) in members.flat_map(|it| &it.volumes) {
+        for volume in members.flat_map(|it| it.volume_names()) {
             let mut names = Vec::from(storage_names(volume));
             names.retain(|it| node.volumes().get(it).is_ok());
             if names.is_empty() {
@@ -67,6 +69,11 @@ impl TargetResolver {
                 .into());
             }
             volumes.extend(names);
+        }
+        // The directory counts even if no service mounts it.
+        if let Some(Ok(directory)) = ProjectName::parse(project).map(|it| directory_volume(&it)) {
+            let names = storage_names(&directory).into_iter();
+            volumes.extend(names.filter(|it| node.volumes().get(it).is_ok()));
         }
         if volumes.is_empty() {
             return Err("no project of that name has volumes; see containers volumes".into());

@@ -3,6 +3,7 @@
 //! Invariant: one command at a time may claim a VM. Dropping the claim, as on Ctrl-C, resumes the VM.
 
 use super::bios::BiosLoader;
+use super::pressure::{RECLAIM_TIMEOUT, RECLAIMING};
 use super::running::{ClaimMode, RunningVm, VmStatistics};
 use super::settings::VmSettings;
 use super::{Guests, Lookup};
@@ -31,7 +32,7 @@ use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_time::WallTime;
 use rayos_fat::files::{FileAction, FileError, FileOwner};
-use rayos_platform::memory::guest::{GuestMemory, PageBatch};
+use rayos_platform::memory::guest::{GuestMemory, NO_MEMORY, PageBatch};
 use rayos_vmm::devices::VmDevices;
 use rayos_vmm::{LinuxLoader, SliceOutcome, Vcpu, VmBoard, VmParts};
 use rayos_volumes::{VolumeChange, VolumeOperation, VolumeOwner};
@@ -260,6 +261,8 @@ pub(super) struct VmLaunch {
     bios: Option<BiosLoader>,
     loader: LinuxLoader,
     hasher: Hasher,
+    /// Until when the launch waits for memory that sandboxes have borrowed. Their slices cause the ticks.
+    reclaim_deadline: Option<Instant>,
 }
 
 impl VmLaunch {
@@ -273,12 +276,18 @@ impl VmLaunch {
             bios: None,
             loader: LinuxLoader::default(),
             hasher: Hasher::default(),
+            reclaim_deadline: None,
         })
     }
 
     /// Whether the launch has yet to take its first step.
     pub(super) const fn is_new(&self) -> bool {
         self.parts.is_none()
+    }
+
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.is_new()
+            .then_some(self.reclaim_deadline.unwrap_or(Instant::ZERO))
     }
 
     fn step(
@@ -371,7 +380,7 @@ impl Guests {
         cx: &mut KernelContext,
         settings: &VmSettings,
     ) -> Result<VmParts, Failure> {
-        let memory = GuestMemory::new(settings.memory_bytes)?;
+        let memory = self.new_memory(cx.now(), settings)?;
         self.check_may_start(cx, &memory)?;
         self.copies.push(memory.retired_pages().clone());
         Ok(assemble(cx, settings, memory)?)
@@ -414,14 +423,27 @@ impl Guests {
     }
 
     pub(super) fn step_launch(&mut self, cx: &mut KernelContext) {
-        let Some((index, _)) = self.next_launch() else {
+        let Some((index, launch)) = self.next_launch() else {
             return;
+        };
+        let now = cx.now();
+        let bytes = self.all[index].settings.memory_bytes;
+        let room = if launch.is_new() {
+            self.check_free_memory(now, bytes)
+        } else {
+            Ok(())
         };
         let guest = &mut self.all[index];
         let GuestPhase::Starting(launch) = &mut guest.phase else {
             return;
         };
-        let Some(loaded) = launch.step(cx, &guest.settings).transpose() else {
+        let deadline = *launch.reclaim_deadline.get_or_insert(now + RECLAIM_TIMEOUT);
+        let stepped = match room {
+            Ok(()) => launch.step(cx, &guest.settings),
+            Err(RECLAIMING) if now < deadline => return,
+            Err(_) => Err(NO_MEMORY.into()),
+        };
+        let Some(loaded) = stepped.transpose() else {
             return;
         };
         let name = guest.settings.name.clone();

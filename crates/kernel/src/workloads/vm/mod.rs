@@ -10,6 +10,7 @@ mod devices;
 mod guest;
 mod image;
 mod migration;
+mod pressure;
 pub mod records;
 mod resources;
 mod running;
@@ -121,6 +122,7 @@ pub struct Guests {
     sandboxes: sandbox::Sandboxes,
     roots: sandbox::RootDisks,
     template: sandbox::TemplateCache,
+    pub pressure: pressure::MemoryPressure,
     volume_client: VolumeClient,
     screen: VmScreen,
     /// Whether the machines that were on before this boot have been started.
@@ -276,10 +278,28 @@ impl Guests {
     /// Fails unless the heap has room for all that the running machines and a new one may still allocate.
     fn check_may_start(&self, cx: &KernelContext, memory: &GuestMemory) -> Result<(), Failure> {
         self.check_node_stays_on()?;
-        let needed = |size: usize, used| HEAP_BYTES + size.saturating_sub(used) / METADATA_DIVISOR;
+        // The heap grows into the free memory that elastic guests leave.
+        let needed = |is_elastic: bool, size: usize, used: usize| {
+            let unused = if is_elastic {
+                0
+            } else {
+                size.saturating_sub(used)
+            };
+            HEAP_BYTES + unused / METADATA_DIVISOR
+        };
         let on = self.all.iter().filter(|it| it.running().is_some());
-        let others = on.map(|it| needed(it.settings.memory_bytes, it.statistics.used_bytes));
-        let own = needed(memory.size_bytes(), memory.used_bytes());
+        let others = on.map(|it| {
+            needed(
+                it.settings.is_sandbox,
+                it.settings.memory_bytes,
+                it.statistics.used_bytes,
+            )
+        });
+        let own = needed(
+            memory.is_elastic(),
+            memory.size_bytes(),
+            memory.used_bytes(),
+        );
         if own + others.sum::<usize>() > cx.spare_heap_bytes() {
             let mib = own.div_ceil(1 << 20);
             return Err(format_args!(
@@ -358,10 +378,27 @@ impl Guests {
         }
     }
 
+    fn start_slices(&mut self, cx: &mut KernelContext, is_skipped: fn(&RunningVm) -> bool) {
+        while let Some(slice) = self.next_slice(cx, is_skipped)
+            && slice.due <= cx.now()
+            && let Ok(running) = self.all[slice.vm_index].running_mut()
+        {
+            running.start_slice(cx, slice.vcpu_index);
+        }
+    }
+
     /// Returns the longest-waiting vCPU, or `None` if no job slot is free.
-    fn next_slice(&self, cx: &KernelContext) -> Option<DueSlice> {
+    fn next_slice(
+        &self,
+        cx: &KernelContext,
+        is_skipped: fn(&RunningVm) -> bool,
+    ) -> Option<DueSlice> {
         let slices = self.all.iter().enumerate().filter_map(|(index, guest)| {
-            let (due, vcpu_index) = guest.running()?.next_due()?;
+            let running = guest.running()?;
+            if is_skipped(running) || running.is_taking_turns(cx) {
+                return None;
+            }
+            let (due, vcpu_index) = running.next_due()?;
             Some(DueSlice {
                 due,
                 vcpu_index,
@@ -438,6 +475,7 @@ impl Subsystem for Guests {
         self.step_sandboxes();
         self.roots.step(cx);
         self.step_template(cx);
+        self.step_pressure(cx.now());
         if !self.all.is_empty() {
             self.step_launch(cx);
             self.deliver_rule_changes(cx);
@@ -446,12 +484,7 @@ impl Subsystem for Guests {
             if self.incoming.is_empty() {
                 self.volume_client.start_now(cx);
             }
-            while let Some(slice) = self.next_slice(cx)
-                && slice.due <= cx.now()
-                && let Ok(running) = self.all[slice.vm_index].running_mut()
-            {
-                running.start_slice(cx, slice.vcpu_index);
-            }
+            self.start_slices(cx, RunningVm::has_own_worker);
         }
         self.step_shutdown(cx);
         self.clear_abandoned(cx);
@@ -459,6 +492,8 @@ impl Subsystem for Guests {
     }
 
     fn send(&mut self, cx: &mut KernelContext) {
+        // All others have submitted their jobs by now, so the workers that are left are really idle.
+        self.start_slices(cx, |it| !it.has_own_worker());
         if self.is_changed {
             self.is_changed = false;
             cx.is_unsaved = true;
@@ -489,11 +524,11 @@ impl Subsystem for Guests {
             || self.is_broadcast_due()
             || self.dropped_sandbox().is_some()
             || self.roots.has_unused()
-            || self.next_abandoned(cx).is_some()
-            || self.next_launch().is_some_and(|(_, it)| it.is_new());
+            || self.next_abandoned(cx).is_some();
         let own = [
             is_due.then_some(Instant::ZERO),
-            self.next_slice(cx).map(|slice| slice.due),
+            self.next_slice(cx, |_| false).map(|slice| slice.due),
+            self.next_launch().and_then(|(_, it)| it.due()),
             self.screen.due,
             self.template.check_at,
             self.shutdown.as_ref().and_then(|it| it.due),
@@ -541,6 +576,17 @@ impl Subsystem for Guests {
 
     fn is_quiesced(&self, _: &KernelContext) -> bool {
         !self.is_changed
+    }
+
+    fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        if let Some((name, _)) = &self.pressure.last_kill {
+            visit(
+                "containers",
+                format_args!(
+                    "the node ran out of memory and killed {name}, which used the most beyond its reservation"
+                ),
+            );
+        }
     }
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {

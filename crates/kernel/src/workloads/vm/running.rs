@@ -27,6 +27,7 @@ use rayos_base::oneshot::Receiver;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::virtual_processor::Doorbell;
+use rayos_platform::memory::guest::{GuestMemory, MemoryQuota};
 use rayos_vmm::devices::network_card::GuestFilterStats;
 use rayos_vmm::devices::virtio::RequestCounts;
 use rayos_vmm::devices::vsock::Vsock;
@@ -40,6 +41,8 @@ const CHARGE_MIN: Duration = Duration::from_millis(2);
 /// If a guest on a shared core receives this many bytes in one tick, its next slice runs undisturbed. Otherwise, every
 /// further frame would pre-empt the guest.
 const STREAM_BYTES: usize = 16 << 10;
+/// A guest that has got this much while it waited for memory is not starving.
+const PROGRESS_BYTES: usize = 1 << 20;
 const LOST: SliceOutcome = SliceOutcome::Failed("the virtual CPU failed; this is a bug in RayOS");
 
 /// A VM's resource usage since it started on this node.
@@ -68,6 +71,25 @@ pub(super) enum ClaimMode {
     Suspended,
 }
 
+pub(super) struct MemoryWait {
+    pub since: Instant,
+    used_bytes: usize,
+}
+
+impl MemoryWait {
+    fn renew(wait: Option<Self>, memory: &GuestMemory, now: Instant) -> Option<Self> {
+        let used_bytes = memory.used_bytes();
+        match wait {
+            _ if !memory.must_wait() => None,
+            Some(wait) if used_bytes < wait.used_bytes + PROGRESS_BYTES => Some(wait),
+            _ => Some(Self {
+                since: now,
+                used_bytes,
+            }),
+        }
+    }
+}
+
 pub(super) struct RunningVm {
     pub machine: Arc<VirtualMachine>,
     processors: Vec<(VcpuSlot, Arc<Doorbell>)>,
@@ -90,6 +112,11 @@ pub(super) struct RunningVm {
     pub stop_reason: Option<SliceOutcome>,
     /// Whether the VM has migrated to another node.
     pub has_migrated: bool,
+    /// Applies only to elastic memory.
+    pub memory_quota: MemoryQuota,
+    pub memory_wait: Option<MemoryWait>,
+    /// The number of the node's workers, if the VM may have a second one only while that is idle.
+    pub shared_workers: Option<usize>,
 }
 
 impl RunningVm {
@@ -148,6 +175,9 @@ impl RunningVm {
             claim: Weak::new(),
             stop_reason: None,
             has_migrated: false,
+            memory_quota: MemoryQuota::default(),
+            memory_wait: None,
+            shared_workers: None,
         }))
     }
 
@@ -316,6 +346,8 @@ impl RunningVm {
         let before = requests(&board.chipset.devices);
         self.machine.needs_service.store(false, SeqCst);
         account.retry_at = None;
+        board.memory.set_quota(self.memory_quota);
+        self.memory_wait = MemoryWait::renew(self.memory_wait.take(), &board.memory, cx.now());
         if let Some(link) = &mut self.link {
             link.serve(cx, account, board);
         }
@@ -405,8 +437,29 @@ impl RunningVm {
         all.min()
     }
 
-    /// Starts a job for a vCPU. A job slot must be free.
+    /// Whether it has the one job to which it is entitled.
+    pub(super) fn has_own_worker(&self) -> bool {
+        self.shared_workers.is_some() && self.job_count() > 0
+    }
+
+    /// Whether another job would give the VM more than a neighbour with one busy vCPU gets.
+    fn has_fair_share(&self, cx: &KernelContext) -> bool {
+        let are_all_busy = |workers: usize| cx.jobs.pending_count() >= workers;
+        self.shared_workers.is_some_and(are_all_busy) && self.job_count() > 0
+    }
+
+    /// Whether no vCPU can start until a job has ended.
+    pub(super) fn is_taking_turns(&self, cx: &KernelContext) -> bool {
+        self.machine.has_waiting_vcpu.load(SeqCst) && self.has_fair_share(cx)
+    }
+
+    /// Starts a job for a vCPU, or asks the VM's other vCPUs to make way. A job slot must be free.
     pub(super) fn start_slice(&mut self, cx: &mut KernelContext, index: usize) {
+        let must_wait = self.has_fair_share(cx);
+        self.machine.has_waiting_vcpu.store(must_wait, SeqCst);
+        if must_wait {
+            return;
+        }
         let (slot, _) = &mut self.processors[index];
         let VcpuSlot::Idle(mut processor, ..) = core::mem::replace(slot, VcpuSlot::Lost) else {
             return;

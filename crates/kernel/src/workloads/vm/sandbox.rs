@@ -4,12 +4,15 @@
 //! right time before it serves any request.
 
 mod hotplug;
+mod limits;
 mod template;
 
 pub use self::hotplug::RootDisk;
 pub(super) use self::hotplug::RootDisks;
+pub use self::limits::{SandboxLimits, with_overhead, worker_count};
 pub(super) use self::template::TemplateCache;
 
+use self::limits::{CacheNotifier, machine_size};
 use super::guest::{Guest, GuestPhase, change_volumes, with_guests};
 use super::running::RunningVm;
 use super::settings::VmSettings;
@@ -23,14 +26,12 @@ use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::cell::Cell;
+use core::cell::{Cell, RefCell};
 use rayos_base::digest::{Digest, Hex};
 use rayos_base::subject::Subject;
-use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_time::WallTime;
 use rayos_oci::{Event, HostRequest, INIT_FAILED, PORT, encode};
-use rayos_platform::memory::guest::PAGE_BYTES;
 use rayos_vmm::VmParts;
 use rayos_vmm::devices::vsock::{Vsock, VsockStream};
 use rayos_volumes::{VolumeChange, VolumeOwner};
@@ -43,6 +44,8 @@ pub struct Sandbox {
     name: Name,
     next_slot: Cell<usize>,
     pub vsock: Vsock,
+    /// `None` until the machine has booted.
+    caches: RefCell<Option<CacheNotifier>>,
 }
 
 /// The file with the kernel and the init.
@@ -50,19 +53,6 @@ pub struct LinuxRuntime {
     pub digest: Digest,
     /// `None` for the runtime that came with the node's kernel.
     pub image_path: Option<String>,
-}
-
-pub struct SandboxOptions {
-    pub runtime: LinuxRuntime,
-    pub memory_bytes: usize,
-}
-
-#[derive(Clone, Copy)]
-pub struct SandboxLimits {
-    /// The tenant whose quotas apply.
-    pub tenant: Tenant,
-    pub cpu_percent: u64,
-    pub is_paused: bool,
 }
 
 #[derive(Default)]
@@ -78,26 +68,28 @@ impl Sandbox {
             name: Name::format(format_args!("{owner:.25}.{}", Hex(&id))),
             next_slot: Cell::new(0),
             vsock: Vsock::default(),
+            caches: RefCell::new(None),
         });
         cx.get_mut::<Guests>().sandboxes.all.push(sandbox.clone());
         sandbox
     }
 
     /// Starts the machine, without disks. Its init takes requests once this has returned.
-    pub async fn boot(&self, cx: &mut TaskContext, options: SandboxOptions) -> Result<(), Failure> {
+    pub async fn boot(&self, cx: &mut TaskContext, runtime: LinuxRuntime) -> Result<(), Failure> {
         // A predecessor may still hold the memory.
         cx.wait_until(|it| it.get::<Guests>().sandboxes.dropped().next().is_none())
             .await;
+        let (memory_bytes, processors) = cx.with(|cx, _| machine_size(cx));
         let settings = VmSettings {
-            memory_bytes: options.memory_bytes / PAGE_BYTES * PAGE_BYTES,
-            processors: 1,
+            memory_bytes,
+            processors,
             is_scheduled: true,
             is_sandbox: true,
             ..VmSettings::default()
         };
-        let template = template::get_or_boot(cx, &settings, &options.runtime).await?;
+        let template = template::get_or_boot(cx, &settings, &runtime).await?;
         let parts = template.clone_machine(cx).await?;
-        self.power_on(cx, &settings, parts, options.runtime.digest)?;
+        self.power_on(cx, &settings, parts, runtime.digest)?;
         let request = cx.with(|cx, _| HostRequest::Resume {
             seed: cx.random_bytes(),
             time_ns: cx.clock.at(cx.now()).map(WallTime::as_nanos),
@@ -105,7 +97,11 @@ impl Sandbox {
         let stream = self.vsock.connect(PORT);
         stream.write_all(&encode(&request));
         self.expect_message(cx, stream, &encode(&Event::Started))
-            .await
+            .await?;
+        let now = cx.with(|cx, _| cx.now());
+        self.caches
+            .replace(Some(CacheNotifier::connect(&self.vsock, now)));
+        Ok(())
     }
 
     fn power_on(
@@ -122,6 +118,7 @@ impl Sandbox {
             guests.add(cx.now(), settings)?;
             let running = guests.power_on(cx, &self.name, parts, Subject::KERNEL, digest)?;
             running.vsock = Some(self.vsock.clone());
+            running.shared_workers = Some(worker_count(cx));
             Ok(())
         })
     }
@@ -175,8 +172,10 @@ impl Sandbox {
         for quota in cx.handlers.quotas(limits.tenant) {
             quotas[quota.resource as usize] = VmQuota::Set(quota.limit);
         }
-        let processor_percent = (limits.cpu_percent < 100).then_some(limits.cpu_percent);
         cx.with(|guests: &mut Guests, cx| {
+            if let Some(caches) = &mut *self.caches.borrow_mut() {
+                caches.step(&self.vsock, cx.now(), limits, guests.pressure.cache_bytes);
+            }
             let guest = guests.find(&self.name)?;
             let GuestPhase::On(running) = &mut guest.phase else {
                 return Err(end_reason(guest));
@@ -187,6 +186,9 @@ impl Sandbox {
                 }
             }
             running.is_paused = limits.is_paused;
+            limits.update_quota(&mut running.memory_quota, guest.settings.memory_bytes);
+            let percent_max = 100 * guest.settings.processors as u64;
+            let processor_percent = limits.cpu_percent.filter(|it| *it < percent_max);
             if running.policy.quotas != quotas
                 || running.policy.processor_percent != processor_percent
             {

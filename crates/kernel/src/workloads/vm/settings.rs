@@ -20,7 +20,7 @@ use rayos_volumes::BLOCK_BYTES;
 const MEMORY_DEFAULT: usize = 128 << 20;
 const MEMORY_MIN: usize = 8 << 20;
 /// Maximum number of vCPUs. The limit comes from the I/O APIC, whose destinations have one bit per vCPU.
-const PROCESSORS_MAX: usize = 8;
+pub(super) const PROCESSORS_MAX: usize = 8;
 const COMMAND_LINE_DEFAULT: &str = "console=ttyS0";
 
 pub const OPTIONS: &[OptionSpec<VmSettings>] = choices! { it, word;
@@ -170,7 +170,7 @@ impl VmSettings {
             VmDeviceKind::Network => !self.port.is_empty(),
             VmDeviceKind::Gpu | VmDeviceKind::Keyboard => self.display.is_some(),
             VmDeviceKind::Vsock => self.is_sandbox,
-            VmDeviceKind::Console | VmDeviceKind::Balloon => !self.is_sandbox,
+            VmDeviceKind::Console => !self.is_sandbox,
             _ => kind.disk_index().is_none_or(|it| it < self.disk_count()),
         };
         VmDeviceKind::ALL.into_iter().filter(has).collect()

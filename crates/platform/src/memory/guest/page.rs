@@ -68,6 +68,11 @@ pub mod source {
         with(|memory| memory.frames.try_reserve(count as u64, SPARED_BYTES)) == Some(true)
     }
 
+    /// The memory that nobody uses or has reserved. This is cheap enough to call in every tick.
+    pub fn free_bytes() -> usize {
+        with(|memory| memory.frames.free_bytes()).unwrap_or(0) as usize
+    }
+
     /// Reserves a frame into which a compressed page can be restored.
     pub fn try_reserve_for_restore() -> bool {
         try_reclaim(FAULT_WATERMARK_BYTES + FRAME_BYTES)
@@ -122,6 +127,10 @@ pub mod source {
 
     pub const fn try_reserve(_: usize) -> bool {
         true
+    }
+
+    pub const fn free_bytes() -> usize {
+        1 << 40
     }
 
     pub const fn try_reserve_for_restore() -> bool {

@@ -19,6 +19,13 @@ pub(super) enum GuestPage {
     Compressed(Arc<CompressedPage>),
 }
 
+impl GuestPage {
+    /// Whether another memory has the same frame.
+    pub(super) fn is_shared(&self) -> bool {
+        matches!(self, Self::Present(page) if Arc::strong_count(page) > 1)
+    }
+}
+
 pub(super) struct NestedTable {
     address: usize,
     pub pages: Vec<GuestPage>,

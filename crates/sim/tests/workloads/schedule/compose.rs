@@ -36,6 +36,26 @@ impl Site {
 }
 
 #[test]
+fn files_on_the_exchange_partition_do_not_become_empty_bind_mounts() {
+    let mut site = Site::new(1);
+    site.world.put_file(0, "web.conf", b"a").unwrap();
+    let file = "services: {web: {image: web, volumes: ['./web.conf:/web.conf']}}";
+    assert_contains(
+        &site.apply("schedule", file),
+        "./web.conf is on the exchange partition",
+    );
+
+    // Reading creates no directory, and so needs no Linux.
+    assert_contains(
+        &site.answer("schedule apply /projects/shop/compose.yaml"),
+        "no such file",
+    );
+    site.world.put_file(0, "a.yml", SHOP.as_bytes()).unwrap();
+    assert_eq!(site.answer("schedule apply a.yml --name shop"), STARTED);
+    assert_contains(&site.answer("project list"), "8080:80");
+}
+
+#[test]
 fn a_file_with_ports_and_dependencies_gives_the_same_result_on_one_node_and_on_three() {
     for (command, node_count) in WAYS {
         let mut site = Site::new(node_count);

@@ -150,7 +150,7 @@ fn a_volume_follows_its_service() {
     for (line, error) in [
         ("schedule scale a-one 2", "can have 1"),
         ("schedule set a-one --node 1", "cannot change --node"),
-        (&RUN.replace("one", "two"), "only with --node"),
+        (&RUN.replace("one", "two --node 1"), "the same --node"),
     ] {
         assert_contains(&world.exec(0, line).text, error);
     }

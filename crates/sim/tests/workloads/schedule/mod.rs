@@ -9,4 +9,5 @@ mod migration;
 mod needs_compose_corpus;
 mod packing;
 mod ports;
+mod sharing;
 mod thin_volumes;

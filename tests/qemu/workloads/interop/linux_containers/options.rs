@@ -6,7 +6,7 @@ use super::RegistrySite;
 
 /// The image's busybox has the file capability `NET_RAW`, and does not run without it.
 const OPTIONS: &str = "-u root --secret checks --disk 64M -v=site:/srv:ro -v=/etc/localtime:/etc/localtime:ro \
-    --read-only --no-new-privileges --tmpfs=/v:size=1m,mode=750 --tmpfs=/srv/cache:exec --shm-size=8mb \
+    --read-only --no-new-privileges --tmpfs=/v:size=1m,mode=750 --tmpfs=/srv/cache:exec,dev --shm-size=8mb \
     --ulimit=nofile=100:200 --cap-drop=ALL --cap-add=NET_RAW --cap-add=mknod --sysctl=net.core.somaxconn=77 \
     --add-host=db:10.1.2.3 --hostname=box.example --group-add=staff --stop-signal=HUP --stop-timeout=45s";
 
@@ -16,7 +16,7 @@ for file in /new /srv/new /proc/sys/kernel/core_pattern; do
 done
 grep hello /srv/index.html
 touch /v/new /v/15/new /srv/cache/new
-grep 'vdp /v/15 ext4 rw' /proc/mounts
+grep 'vdo /v/15 ext4 rw' /proc/mounts
 grep ' /v tmpfs rw,nosuid,nodev,noexec.*size=1024k.*mode=750' /proc/mounts
 grep ' /srv/cache ' /proc/mounts | grep -v noexec
 grep ' /dev/shm .*size=8192k' /proc/mounts
@@ -31,8 +31,8 @@ grep -x '10.1.2.3 db' /etc/hosts
 hostname | grep -x box.example
 grep UTC /etc/timezone
 tail -n 1 /etc/localtime | grep -x UTC0
-mknod /dev/volume b $(tr : ' ' < /sys/block/vdb/dev)
-dd if=/dev/zero of=/dev/volume bs=4096 seek=9999 count=1 conv=notrunc,fsync 2>&1 | grep 'Input/output error'
+mknod /srv/cache/volume b $(tr : ' ' < /sys/block/vda/dev)
+dd if=/dev/zero of=/srv/cache/volume bs=4096 seek=9999 count=1 conv=notrunc,fsync 2>&1 | grep 'Input/output error'
 "#;
 
 /// A script that takes longer to exit than the default stop timeout.

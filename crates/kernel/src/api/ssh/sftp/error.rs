@@ -6,6 +6,7 @@ use rayos_base::oneshot::Cancelled;
 use rayos_base::verdict::Verdict;
 use rayos_fat::FatError;
 use rayos_fat::files::FileError;
+use rayos_oci::files::PathError;
 use rayos_ssh::sftp::Status;
 use rayos_volumes::VolumeError;
 
@@ -48,6 +49,15 @@ impl From<Failure> for SftpError {
 impl From<FatError> for SftpError {
     fn from(error: FatError) -> Self {
         Self::File(error.into())
+    }
+}
+
+impl From<PathError> for SftpError {
+    fn from(error: PathError) -> Self {
+        match error {
+            PathError::NotFound => FatError::NotFound.into(),
+            PathError::Failed(text) => Self::Other(Status::Failed, text),
+        }
     }
 }
 

@@ -137,6 +137,7 @@ async fn list_once(
                         .timestamp
                         .to_wall_time()
                         .and_then(|it| it.as_secs().try_into().ok()),
+                    mode: None,
                 },
             }
         }));

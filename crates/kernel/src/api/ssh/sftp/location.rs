@@ -1,19 +1,22 @@
 //! SFTP paths: resolution, authorisation and metadata operations.
 
 use super::error::{SftpError, unsupported};
-use super::{files, volumes};
+use super::{files, projects, volumes};
 use crate::storage::commands;
 use crate::subsystem::{CommandRequest, TaskContext};
+use crate::workloads::schedule::directory::{self, client::ProjectFile};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::subject::Subject;
 use rayos_fat::FatError;
 use rayos_fat::files::FileAction;
+use rayos_oci::files::PathOperation;
 use rayos_ssh::sftp::{Attributes, DirEntry};
 use rayos_volumes::{self as pool, KeyOperation, VolumeKey};
 
 const FILES: &str = "files";
+const PROJECTS: &str = "projects";
 const VOLUMES: &str = "volumes";
 
 pub(super) enum SftpLocation {
@@ -25,6 +28,8 @@ pub(super) enum SftpLocation {
     Blocks(pool::VolumeName, u64),
     /// A key or key prefix in a volume.
     Key(pool::VolumeName, VolumeKey),
+    Projects,
+    Project(ProjectFile),
 }
 
 #[derive(Clone, Copy)]
@@ -70,6 +75,8 @@ impl SftpLocation {
         let location = match (top, rest) {
             ("", _) => Self::Root,
             (FILES, _) => Self::File(rest.into()),
+            (PROJECTS, "") => Self::Projects,
+            (PROJECTS, _) => Self::Project(ProjectFile::parse(rest)?),
             (VOLUMES, "") => Self::Volumes,
             (VOLUMES, _) => volumes::find(cx, rest).await?,
             _ => return Err(FatError::NotFound.into()),
@@ -79,6 +86,7 @@ impl SftpLocation {
             .iter()
             .copied()
             .flatten()
+            .chain(directory::commands::COMMANDS)
             .filter(|it| it.name == name);
         let mut actions = rows.flat_map(|row| row.actions.iter().map(move |it| (row, it)));
         let (command, action) = actions
@@ -115,7 +123,10 @@ impl SftpLocation {
                 ("storage", "keys put")
             }
             (Self::Key(..), SftpAccess::Remove) => ("storage", "keys delete"),
-            (Self::Root | Self::Volumes, SftpAccess::Read | SftpAccess::Write) => {
+            (Self::Projects, SftpAccess::List)
+            | (Self::Project(_), SftpAccess::List | SftpAccess::Read) => ("project", "get"),
+            (Self::Project(_), _) => ("project", "put"),
+            (Self::Root | Self::Volumes | Self::Projects, SftpAccess::Read | SftpAccess::Write) => {
                 return Err(FatError::IsADirectory.into());
             }
             _ => return Err(unsupported("not supported for volumes; see help storage")),
@@ -124,20 +135,26 @@ impl SftpLocation {
 
     pub(super) async fn stat(&self, cx: &mut TaskContext) -> Result<Attributes, SftpError> {
         let size_bytes = match self {
-            Self::Root | Self::Volumes => None,
+            Self::Root | Self::Volumes | Self::Projects => None,
+            Self::Project(file) => return projects::stat(cx, file).await,
             Self::File(path) => return files::stat(cx, path).await,
             Self::Blocks(_, size) => Some(*size),
             Self::Key(volume, key) => volumes::size(cx, volume, key).await?,
         };
         Ok(Attributes {
             size_bytes,
-            modified_unix_secs: None,
+            ..Attributes::default()
         })
     }
 
     pub(super) async fn list(&self, cx: &mut TaskContext) -> Result<Vec<DirEntry>, SftpError> {
         match self {
-            Self::Root => Ok([FILES, VOLUMES].map(directory_entry).into()),
+            Self::Root => Ok([FILES, PROJECTS, VOLUMES].map(directory_entry).into()),
+            Self::Projects => {
+                let names = cx.with(|kernel, _| ProjectFile::project_names(kernel));
+                Ok(names.iter().map(|it| directory_entry(it)).collect())
+            }
+            Self::Project(file) => projects::list(cx, file).await,
             Self::Volumes => Ok(volumes::list_volumes(cx).await),
             Self::File(path) => files::list(cx, &format!("{path}/"), usize::MAX).await,
             Self::Blocks(..) => Err(FatError::NotADirectory.into()),
@@ -153,10 +170,30 @@ impl SftpLocation {
         is_directory: bool,
     ) -> Result<(), SftpError> {
         let location = Self::resolve(cx, subject, path, SftpAccess::Remove).await?;
+        if let Self::Project(mut file) = location {
+            file.request(cx, PathOperation::Remove { is_directory })
+                .await?;
+            return Ok(());
+        }
         match (is_directory, location.stat(cx).await?.size_bytes) {
             (true, Some(_)) => Err(FatError::NotADirectory.into()),
             (false, None) => Err(FatError::IsADirectory.into()),
             _ => location.apply_action(cx, FileAction::Remove).await,
+        }
+    }
+
+    pub(super) async fn rename(self, cx: &mut TaskContext, to: Self) -> Result<(), SftpError> {
+        match (self, to) {
+            (from @ Self::File(_), Self::File(to)) => {
+                from.apply_action(cx, FileAction::Move { to: to.into() })
+                    .await
+            }
+            (Self::Project(mut from), Self::Project(to)) if from.project == to.project => {
+                from.request(cx, PathOperation::Rename { to: to.path })
+                    .await?;
+                Ok(())
+            }
+            _ => Err(unsupported("cannot move a file into or out of a project")),
         }
     }
 

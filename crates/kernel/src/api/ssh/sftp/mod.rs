@@ -1,6 +1,6 @@
 //! SFTP, which `scp` uses too.
 //!
-//! The exchange partition is `/files`, the volumes are in `/volumes`.
+//! The exchange partition is `/files`, the volumes are in `/volumes`, and the directories of projects in `/projects`.
 //!
 //! Limits: one open file and one open directory per session; `SSH_OPEN_FILES_MAX` open files in total, and further
 //! opens wait. So does one beyond a user's share.
@@ -9,11 +9,14 @@
 mod error;
 mod files;
 mod location;
+mod projects;
 mod transfer;
 mod volumes;
 
 use super::SSH_OPEN_FILES_MAX;
 use crate::subsystem::{KernelContext, SharedPipe, TaskContext};
+use crate::workloads::schedule::directory::client::{DIRECTORY_MODE, PROJECTS_PATH};
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::{String, ToString};
@@ -21,6 +24,7 @@ use alloc::vec::{IntoIter, Vec};
 use core::cell::RefCell;
 use error::{SftpError, unsupported};
 use location::{SftpAccess, SftpLocation};
+use projects::OpenProjectFile;
 use rayos_base::console::Console;
 use rayos_base::failure::Failure;
 use rayos_base::oneshot::{Receiver, channel};
@@ -30,6 +34,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_base::verdict::Verdict;
 use rayos_base::wall_time::WallTime;
 use rayos_fat::files::FileAction;
+use rayos_oci::files::PathOperation;
 use rayos_ssh::sftp::{
     Attributes, DirEntry, OpenFlags, REQUEST_BYTES_MAX, Request, Response, Status,
 };
@@ -170,6 +175,7 @@ pub(super) struct SftpSession {
     open: OpenPaths,
     /// The open file, with its SFTP handle and its lock.
     file: Option<(u32, OpenFile, FileLock)>,
+    project_file: Option<(u32, OpenProjectFile)>,
     directory: Option<(u32, IntoIter<DirEntry>)>,
     last_handle: u32,
     /// The last failure that went to the client's standard error.
@@ -186,6 +192,7 @@ impl SftpSession {
             wakeups,
             open,
             file: None,
+            project_file: None,
             directory: None,
             last_handle: 0,
             last_error: String::new(),
@@ -205,8 +212,8 @@ impl SftpSession {
                 Ok(request) => {
                     // Keep `mkdir` errors quiet, because clients create directories without checking whether they
                     // exist.
-                    let is_quiet = matches!(request, Request::MakeDirectory(_));
-                    let result = self.handle_request(cx, request).await;
+                    let is_quiet = matches!(request, Request::MakeDirectory(..));
+                    let result = Box::pin(self.handle_request(cx, request)).await;
                     result.unwrap_or_else(|failure| self.error_response(failure, is_quiet))
                 }
                 Err(error) => Response::Status(Status::BadMessage, error.to_string()),
@@ -286,6 +293,38 @@ impl SftpSession {
             Request::Open(path, mode) => return self.open_file(cx, path, mode).await,
             Request::OpenDirectory(path) => return self.open_directory(cx, path).await,
             Request::ReadDirectory(handle) => return self.read_directory(handle),
+            Request::StatOpen(handle) if let Some(open) = self.project_file(handle) => {
+                return projects::stat(cx, &open.file)
+                    .await
+                    .map(Response::Attributes);
+            }
+            Request::Read {
+                handle,
+                offset,
+                bytes,
+            } if let Some(open) = self.project_file(handle) => {
+                let data = open.read(cx, offset, bytes).await?;
+                return Ok(data.map_or_else(end, Response::Data));
+            }
+            Request::Write {
+                handle,
+                offset,
+                bytes,
+            } if let Some(open) = self.project_file(handle) => {
+                open.writable()?.write(cx, offset, bytes).await?;
+            }
+            Request::SetStatOpen(handle, change) if let Some(open) = self.project_file(handle) => {
+                projects::set_stat(cx, open.writable()?, change).await?;
+            }
+            Request::SetStat(path, change)
+                if location::absolute_path(path).starts_with(PROJECTS_PATH) =>
+            {
+                let location =
+                    SftpLocation::resolve(cx, self.subject, path, SftpAccess::Write).await?;
+                if let SftpLocation::Project(mut file) = location {
+                    projects::set_stat(cx, &mut file, change).await?;
+                }
+            }
             Request::StatOpen(handle) => {
                 return Ok(Response::Attributes(self.file(handle)?.attributes()));
             }
@@ -307,30 +346,35 @@ impl SftpSession {
                 offset,
                 bytes,
             } => self.upload(handle)?.write(cx, offset, bytes).await?,
-            Request::SetStatOpen(handle, Some(size)) => self.upload(handle)?.set_size(size)?,
-            // Ignore the attributes: files have no owners or permissions, and their timestamp is the time of writing.
-            Request::SetStat(_, None) | Request::SetStatOpen(_, None) => {}
+            Request::SetStatOpen(handle, change) if let Some(size) = change.size_bytes => {
+                self.upload(handle)?.set_size(size)?
+            }
+            // Ignore the attributes: other files have no owners or permissions, and their timestamp is the time of writing.
+            Request::SetStat(_, change) if change.size_bytes.is_none() => {}
+            Request::SetStatOpen(..) => {}
             Request::Close(handle) => self.close(cx, handle).await?,
             Request::Remove(path) => SftpLocation::remove(cx, self.subject, path, false).await?,
             Request::RemoveDirectory(path) => {
                 SftpLocation::remove(cx, self.subject, path, true).await?
             }
-            Request::MakeDirectory(path) => {
+            Request::MakeDirectory(path, mode) => {
                 let location =
                     SftpLocation::resolve(cx, self.subject, path, SftpAccess::MakeDirectory)
                         .await?;
-                location.apply_action(cx, FileAction::MakeDirectory).await?;
+                if let SftpLocation::Project(mut file) = location {
+                    let mode = mode.unwrap_or(DIRECTORY_MODE);
+                    file.request(cx, PathOperation::MakeDirectory { mode })
+                        .await?;
+                } else {
+                    location.apply_action(cx, FileAction::MakeDirectory).await?;
+                }
             }
             Request::Rename(from, to) => {
                 let from = SftpLocation::resolve(cx, self.subject, from, SftpAccess::Move).await?;
-                if let SftpLocation::File(to) =
-                    SftpLocation::resolve(cx, self.subject, to, SftpAccess::Move).await?
-                {
-                    from.apply_action(cx, FileAction::Move { to: to.into() })
-                        .await?;
-                }
+                let to = SftpLocation::resolve(cx, self.subject, to, SftpAccess::Move).await?;
+                from.rename(cx, to).await?;
             }
-            Request::SetStat(_, Some(_)) | Request::Unsupported => {
+            Request::SetStat(..) | Request::Unsupported => {
                 return Err(unsupported("not supported"));
             }
         }
@@ -348,7 +392,7 @@ impl SftpSession {
         path: &str,
         mode: OpenFlags,
     ) -> Result<Response, SftpError> {
-        if self.file.is_some() {
+        if self.file.is_some() || self.project_file.is_some() {
             return Err("a session can have only one file open".into());
         }
         let location = SftpLocation::resolve(
@@ -362,6 +406,11 @@ impl SftpSession {
             },
         )
         .await?;
+        if let SftpLocation::Project(file) = location {
+            let file = OpenProjectFile::open(cx, file, mode).await?;
+            self.project_file = Some((self.next_handle(), file));
+            return Ok(Response::Handle(self.last_handle));
+        }
         let lock =
             FileLock::acquire(cx, &self.open, &location::absolute_path(path), &self.pipe).await?;
         let file = if mode.writes {
@@ -411,6 +460,11 @@ impl SftpSession {
             .1)
     }
 
+    fn project_file(&mut self, handle: u32) -> Option<&mut OpenProjectFile> {
+        let (own, file) = self.project_file.as_mut()?;
+        (*own == handle).then_some(file)
+    }
+
     fn upload(&mut self, handle: u32) -> Result<&mut SftpUpload, SftpError> {
         match self.file(handle)? {
             OpenFile::Writing(upload) => Ok(upload),
@@ -421,6 +475,9 @@ impl SftpSession {
     async fn close(&mut self, cx: &mut TaskContext, handle: u32) -> Result<(), SftpError> {
         if self.directory.take_if(|it| it.0 == handle).is_some() {
             return Ok(());
+        }
+        if let Some((_, file)) = self.project_file.take_if(|it| it.0 == handle) {
+            return file.close(cx).await;
         }
         match self.file.take_if(|it| it.0 == handle).ok_or(BAD_HANDLE)? {
             (_, OpenFile::Writing(upload), _lock) => upload.close(cx).await,
@@ -436,6 +493,7 @@ impl OpenFile {
             Self::Writing(upload) => Attributes {
                 size_bytes: Some(upload.received),
                 modified_unix_secs: None,
+                mode: None,
             },
         }
     }

@@ -118,7 +118,7 @@ impl SftpDownload {
                         .await?;
                 Ok((found.size_bytes == self.size).then(|| found.block.into()))
             }
-            SftpLocation::Root | SftpLocation::Volumes => Ok(None),
+            _ => Ok(None),
         }
     }
 }

@@ -32,10 +32,12 @@ const pathOf = (command) => [...command.matchAll(/"([^"]*)"|'([^']*)'|(\S+)/g)]
   .map((word) => encodeURIComponent(word[1] ?? word[2] ?? word[3])).join("/");
 
 // Returns the command's JSON with the HTTP status. Without a `method`, the node runs only commands that read.
-export async function run(command, options = {}) {
+export const run = (command, options) => answerOf("/api/v1/" + pathOf(command), options);
+
+export async function answerOf(path, options = {}) {
   const signal = AbortSignal.timeout(options.method ? COMMAND_TIMEOUT_MS : READ_TIMEOUT_MS);
   try {
-    const response = await request("/api/v1/" + pathOf(command), { signal, ...options });
+    const response = await request(path, { signal, ...options });
     return { ...JSON.parse(await response.text(), exactInteger), status: response.status };
   } catch {
     return NO_ANSWER;

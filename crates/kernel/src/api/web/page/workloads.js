@@ -1,6 +1,6 @@
 // Services of the cluster, and the containers and virtual machines of this node.
 import { button, change, confirmButton, dialogButton } from "./actions.js";
-import { field, fieldsOf, linesOf, rowsOf } from "./api.js";
+import { answerOf, field, fieldsOf, linesOf, rowsOf } from "./api.js";
 import { bytes, count, duration, make, percent, rate } from "./dom.js";
 import { card, chip, code, facts, gauge, heading, link, notFound, table } from "./layout.js";
 import { mayOperate, mayReadLogs } from "./login.js";
@@ -19,15 +19,52 @@ export const containers = () => rowsOf(report("containers list"), "containers");
 // A replica is named SERVICE-NUMBER.
 export const serviceOf = (name) => (replicas().some((it) => it.name === name) ? name.replace(/-\d+$/, "") : null);
 
+const COMPOSE_NAME = /^(docker-)?compose\.ya?ml$/;
+// The path of a file within the folder that was chosen.
+const pathOf = (file) => file.webkitRelativePath.replace(/^[^/]*\//, "") || file.name;
+
+// What was last chosen in the dialog.
+let chosen;
+
 function composeInputs() {
   const text = make("textarea", { name: "text", rows: 10, required: true, spellcheck: "false", placeholder: COMPOSE_EXAMPLE });
-  const onchange = async (event) => { text.value = await event.target.files[0]?.text() ?? text.value; };
-  return [make("label", {}, "File", make("input", { type: "file", onchange })), make("label", {}, "Contents", text)];
+  const project = make("input", { name: "project", pattern: "\\w[\\w\\-]*" });
+  const progress = make("p", { role: "status" });
+  chosen = { others: [], progress };
+  async function onchange(event) {
+    const files = [...event.target.files].filter((it) => !pathOf(it).startsWith(".git/"));
+    const named = (pattern) => files.find((it) => pattern.test(pathOf(it)));
+    const main = named(COMPOSE_NAME) ?? named(/^[^/]*\.ya?ml$/);
+    chosen.others = files.filter((it) => it !== main);
+    project.required = chosen.others.length > 0;
+    text.value = await main?.text() ?? text.value;
+    const folder = files[0]?.webkitRelativePath.split("/")[0].toLowerCase().replace(/[^\w-]/g, "");
+    project.value = text.value.match(/^name: *["']?([\w-]+)/m)?.[1] ?? (folder || project.value);
+    progress.textContent = project.required ? `${files.length} files will replace those of the same name in the project's directory.` : "";
+  }
+  return [make("label", {}, "Files", make("input", { type: "file", multiple: true, onchange })),
+    make("label", {}, "Or a folder", make("input", { type: "file", webkitdirectory: true, onchange })),
+    make("label", {}, "Project", project), make("label", {}, "Contents", text), progress];
+}
+
+// Uploads and pulls may take long, so these requests have no time limit.
+async function applyCompose({ text, project }) {
+  const { others, progress } = chosen;
+  if (!others.length) {
+    return change(`schedule apply - --detach ${project && "--name " + project}`, { method: "PUT", body: text, signal: null });
+  }
+  for (const [path, body] of [...others.map((it) => [pathOf(it), it]), ["compose.yaml", text]]) {
+    progress.textContent = `Uploading ${path}`;
+    const answer = await answerOf(`/projects/${project}/${encodeURIComponent(path)}`, { method: "PUT", body, signal: null });
+    if (!answer.ok) return answer;
+  }
+  progress.textContent = "Pulling images";
+  return change(`schedule apply /projects/${project}/compose.yaml --detach`, { signal: null });
 }
 
 export const applyButton = () => mayOperate() && dialogButton("Apply file", {
   title: "Apply a Compose file", text: "Its services are created or updated. Services of its project that it no longer has are removed.", inputs: composeInputs,
-  submit: ({ text }) => change("schedule apply - --detach", { method: "PUT", body: text }),
+  submit: applyCompose,
 });
 
 export const servicesTable = () => table("services", services(), [

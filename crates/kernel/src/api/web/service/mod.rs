@@ -20,6 +20,7 @@ use crate::subsystem::{self, CommandCatalog, OCTET_STREAM};
 use crate::workloads::containers::{
     Containers, IMAGE_TIMEOUT, MANIFEST_MEDIA_TYPE, SECRET_BYTES_MAX,
 };
+use crate::workloads::schedule::directory::client::PROJECTS_PATH;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec::Vec;
@@ -299,8 +300,9 @@ impl Api {
             ApiAccess::Write
         };
         let caller = self.check_credentials(now, request, access)?;
-        let takes_query =
-            request.head.path.starts_with(route::COMMANDS_PATH) || is_archive(request);
+        let takes_query = request.head.path.starts_with(route::COMMANDS_PATH)
+            || request.head.path.starts_with(PROJECTS_PATH)
+            || is_archive(request);
         if request.head.query.is_some() && !takes_query {
             let message = "only commands below /api/v1/ take a query";
             return Err(reject(StatusCode::BAD_REQUEST, message));
@@ -340,10 +342,13 @@ impl Api {
         self.workers.iter().position(ApiWorker::is_free)
     }
 
-    /// Uploads can take arbitrarily long, so they leave a worker for commands. Those of users hold up none of an admin.
+    /// Transfers can take arbitrarily long, so they leave a worker for commands. Those of users hold up none of an admin.
     fn may_upload(&self, subject: Subject) -> bool {
         let users = &self.credentials.authenticator.users;
-        let uploads = self.workers.iter().filter(|it| it.is_receiving());
+        let uploads = self
+            .workers
+            .iter()
+            .filter(|it| it.is_receiving() || it.is_downloading());
         let rivals =
             uploads.filter(|it| users.has_quota(subject) || !users.has_quota(it.caller().subject));
         rivals.count() + 1 < self.workers.len()
@@ -442,6 +447,7 @@ impl Api {
             ApiRoute::Secret(name) => {
                 return self.start_upload(now, UploadKind::Secret, name, request);
             }
+            ApiRoute::ProjectFile(path) => return self.transfer_project_file(now, path, request),
             ApiRoute::Registry(path) => return self.serve_image(now, path, request),
             ApiRoute::Live => return self.watch(now, request),
             ApiRoute::Terminal => return self.start_terminal(now, request),
@@ -506,6 +512,31 @@ impl Api {
         let timeout = (upload == UploadKind::Image).then_some(IMAGE_TIMEOUT);
         if !self.workers[index].start_upload(length, is_buffered, timeout) {
             return Err(reject(StatusCode::UNAVAILABLE, NO_MEMORY));
+        }
+        Ok(self.start_command(now, &line, caller, JSON_CONTENT_TYPE))
+    }
+
+    /// Streams the body to `project put`, or the response from `project get`.
+    fn transfer_project_file(
+        &mut self,
+        now: Instant,
+        path: &str,
+        request: &HttpRequest<'_>,
+    ) -> ApiResult {
+        let caller = self.caller_of(now, request)?;
+        let is_put = request.head.method == Method::Put;
+        let action = if is_put { "put" } else { "get" };
+        let command = format!("project/{action}/{}", path.replace('/', "%2F"));
+        let line = line::build(&command, self.query(&command, request), &[])?;
+        let free = self.free_worker(caller.subject);
+        let Some(index) = free.filter(|_| self.may_upload(caller.subject)) else {
+            return Err(HttpAction::Wait);
+        };
+        let worker = &mut self.workers[index];
+        match request.head.framing {
+            _ if !is_put => worker.start_download(),
+            Framing::Length(length) => worker.start_piped_upload(length, IMAGE_TIMEOUT),
+            _ => worker.start_piped_upload(0, IMAGE_TIMEOUT),
         }
         Ok(self.start_command(now, &line, caller, JSON_CONTENT_TYPE))
     }

@@ -8,7 +8,8 @@ use super::download::download_layers;
 use super::health::ImageHealthcheck;
 use super::progress::ImageProgress;
 use super::replication::copy_layers;
-use super::{Init, MEMORY_BYTES_MIN, SandboxLimits, layers};
+use super::resources::{MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN};
+use super::{INIT_LIMITS, INIT_MEMORY_BYTES, Init, layers};
 use crate::storage::commands::files::is_storage_ready;
 use crate::storage::{Storage, bundle, volume_client};
 use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
@@ -21,7 +22,7 @@ use crate::workloads::containers::pull::{Blob, RegistrySecret};
 use crate::workloads::containers::{ContainerSettings, Containers};
 use crate::workloads::containers::{Lookup, images};
 use crate::workloads::support_files;
-use crate::workloads::vm::sandbox::{LinuxRuntime, change_pool};
+use crate::workloads::vm::sandbox::{LinuxRuntime, RootDisk, change_pool};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::rc::Rc;
@@ -31,7 +32,6 @@ use core::num::NonZeroU32;
 use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::sorted::SortedMap;
 use rayos_base::subject::UserId;
-use rayos_base::tenant::Tenant;
 use rayos_boot::BundledFile;
 use rayos_oci::{ContainerSpec, Event, HostRequest};
 use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
@@ -41,12 +41,12 @@ use serde::{Deserialize, Serialize};
 /// The image that holds the guest's kernel and init.
 pub const RUNTIME_IMAGE: &str = "linux-runtime:latest";
 const SIGNATURE: &[u8] = b"RAYOCI01";
-const UNPACK_MEMORY_BYTES: usize = 128 << 20;
+const VOLUMES_MAX: usize = 15;
 /// The root disk is sparse. It has this size, plus `EXPANSION` times that of the compressed layers.
 const ROOT_BYTES: u64 = 16 << 30;
 const EXPANSION: u64 = 4;
 /// A second image is unpacked at the same time only if this much memory is free.
-const SECOND_UNPACK_FREE_BYTES: u64 = 4 * UNPACK_MEMORY_BYTES as u64;
+const SECOND_UNPACK_FREE_BYTES: u64 = 4 * INIT_MEMORY_BYTES as u64;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct LinuxImage {
@@ -108,7 +108,8 @@ impl ImageProcess {
             }
         }
         let ports = Vec::from_iter(settings.listening_ports());
-        if ports.is_empty() && !self.is_likely_server(settings) {
+        let may_serve_tcp = settings.udp_ports.is_empty() && self.is_likely_server(settings);
+        if ports.is_empty() && !may_serve_tcp {
             return probes;
         }
         // A check does not replace the port probe: `pg_isready` passes on a Unix socket while a database is set up.
@@ -143,12 +144,6 @@ impl ImageProcess {
         } else {
             arguments.extend_from_slice(&settings.arguments);
         }
-        let mut read_only_disks = Vec::new();
-        for ((name, _), disk) in settings.volumes.iter().zip(1..) {
-            if settings.read_only_volumes.contains(name) {
-                read_only_disks.push(disk);
-            }
-        }
         let hostname = settings.hostname.as_deref();
         let stop_signal = settings.stop_signal.clone().or(self.stop_signal);
         ContainerSpec {
@@ -162,15 +157,9 @@ impl ImageProcess {
                 .or(self.working_dir)
                 .unwrap_or_default(),
             stop_signal: stop_signal.unwrap_or_default(),
-            volumes: settings
-                .volumes
-                .iter()
-                .map(|(_, path)| path.clone())
-                .collect(),
-            secrets: Vec::new(),
             is_in_pod: settings.pod.is_some(),
-            read_only_disks,
             options: settings.linux.clone(),
+            ..ContainerSpec::default()
         }
     }
 }
@@ -186,7 +175,7 @@ fn declared_volumes(config: &[u8]) -> Vec<String> {
     let plain = paths.filter(|path| {
         path.len() <= PATH_BYTES_MAX && path.bytes().all(|byte| byte.is_ascii_graphic())
     });
-    plain.take(super::VOLUMES_MAX).cloned().collect()
+    plain.take(VOLUMES_MAX).cloned().collect()
 }
 
 /// The name of the snapshot that holds the files of the image with this digest.
@@ -322,7 +311,7 @@ impl LinuxImage {
             None => None,
         };
         let resource = ImageResource {
-            memory_mib: NonZeroU32::new((super::MEMORY_BYTES_DEFAULT >> 20) as u32),
+            memory_mib: NonZeroU32::new((MEMORY_BYTES_DEFAULT >> 20) as u32),
             is_linux: true,
             volumes: declared_volumes(config),
             secret,
@@ -361,21 +350,19 @@ impl LinuxImage {
         }
         let progress = ImageProgress::start(cx, format!("unpacking {name}"), &self.layers);
         let _permit = cx.poll_each_tick(unpack_permit).await;
-        let limits = SandboxLimits {
-            tenant: Tenant::KERNEL,
-            cpu_percent: 100,
-            is_paused: false,
-        };
-        let init = cx.with(|cx, _| Init::new(cx, "unpack", limits));
+        let root = cx.with(|cx, _| RootDisk::new(cx));
+        let mut init = cx.with(|cx, _| Init::new(cx, "unpack", INIT_LIMITS));
+        init.is_unpacking = true;
         let layer_sizes = Vec::from_iter(self.layers.iter().map(|it| it.size));
-        let volume = init.root.name().clone();
+        let volume = root.name().clone();
         let bytes = ROOT_BYTES + EXPANSION * layer_sizes.iter().sum::<u64>();
         change_pool(
             cx,
             volume_client::creation(&volume, bytes.next_multiple_of(1 << 20), user),
         )
         .await?;
-        init.boot(cx, UNPACK_MEMORY_BYTES, Vec::new()).await?;
+        init.boot(cx).await?;
+        init.sandbox.attach_disk(cx, &volume).await?;
         let stream = init.request(&HostRequest::Unpack { layer_sizes });
         for (number, layer) in (1..).zip(&self.layers) {
             if stream.is_peer_finished() {

@@ -1,73 +1,87 @@
-//! Linux containers: each runs in a sandbox, a small virtual machine.
+//! Linux containers: they run in sandboxes, which are small virtual machines.
 //!
 //! The sandbox has no network card. Its init, `crates/init`, takes requests over vsock, and is not trusted.
 
 pub mod archive;
 mod download;
 pub(super) mod exec;
+pub(crate) mod files;
 mod health;
 pub mod image;
 pub(super) mod layers;
 pub(super) mod load;
+pub(super) mod machine;
+pub(crate) mod member;
 pub(super) mod progress;
 mod relay;
 pub(crate) mod replication;
+mod resources;
 mod space;
+mod trust;
 
 use self::health::Watchdog;
 use self::image::LinuxImage;
+use self::member::{DiskName, Member, MemberPhase};
 use self::relay::ConnectionRelay;
-use self::space::SpaceNotifier;
 use super::container::{Container, InstanceSlot, State};
 use super::program::{Instance, ProgramError};
-use super::{ContainerSettings, ContainerTable, Lookup, volumes};
+use super::{ContainerSettings, ContainerTable, Lookup};
 use crate::storage::Storage;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::loading::LOAD_TIMEOUT;
 use crate::workloads::vm::Guests;
-use crate::workloads::vm::sandbox::{
-    RootDisk, Sandbox, SandboxLimits, SandboxOptions, change_pool,
-};
+use crate::workloads::vm::sandbox::{Sandbox, SandboxLimits, change_pool, worker_count};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::rc::Rc;
-use alloc::string::String;
-use alloc::vec::Vec;
+use core::cell::Cell;
 use core::mem::take;
 use rayos_base::oneshot::{Receiver, channel};
+use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_editor::plain_text::PlainTextFilter;
-use rayos_oci::{ContainerSpec, Event, ExecSpec, HostRequest, PORT, decode, encode};
+use rayos_oci::{
+    ContainerCommand, ContainerSpec, Event, ExecSpec, HostRequest, MountSpec, PORT, decode, encode,
+};
 use rayos_vmm::devices::vsock::VsockStream;
-use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeOwner};
+use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeName, VolumeOwner};
 use serde::de::DeserializeOwned;
 
-/// The memory limit includes the guest's kernel, which needs this much to boot.
-const MEMORY_BYTES_MIN: usize = 96 << 20;
-pub(super) const MEMORY_BYTES_DEFAULT: usize = 256 << 20;
+/// For the init's own work: unpacking layers, and serving files.
+const INIT_MEMORY_BYTES: usize = 128 << 20;
+const INIT_LIMITS: SandboxLimits = SandboxLimits::of_init(Tenant::KERNEL, INIT_MEMORY_BYTES);
 /// A container may have one client for each MiB of its memory, because their buffers are on the node's heap.
 const CLIENTS_MAX: usize = 1024;
-const VOLUMES_MAX: usize = 15;
 /// How long the init may make no progress. Filling a new volume or replaying a journal can be slow.
 const INIT_TIMEOUT: Duration = Duration::from_secs(600);
-/// This long after its grace period, the machine is killed, even if it has not unmounted its volumes.
-const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(30);
+/// This long after its grace period, a container is given up, even if it has not synced its volumes.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long slow clients have for the last bytes of a process that has exited.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Root disks leave this part of the pool to its other users.
 const POOL_RESERVE_DIVISOR: u64 = 16;
-const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
 const WATCH_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+const NO_ANSWER: &str = "its virtual machine does not answer";
 const PROTOCOL_ERROR: &str = "its virtual machine sent an invalid message";
 
 /// The init of a sandbox.
 struct Init {
     sandbox: Rc<Sandbox>,
-    root: RootDisk,
-    limits: SandboxLimits,
-    /// Whether the root disk is becoming an image.
+    limits: Cell<SandboxLimits>,
+    next_container: Cell<u32>,
+    usage: Cell<MachineUsage>,
+    /// Whether any stream has changed before this step.
+    has_activity: Cell<bool>,
     is_unpacking: bool,
     pool_reserve_bytes: u64,
+}
+
+#[derive(Clone, Copy, Default)]
+struct MachineUsage {
+    /// Processor time that no container is charged with yet.
+    unclaimed_ns: u64,
+    memory_bytes: usize,
+    is_shared: bool,
 }
 
 #[derive(Default)]
@@ -80,22 +94,26 @@ pub(super) enum LinuxState {
         task: Receiver<Result<(), Failure>>,
     },
     Running(Box<LinuxProcess>),
+    /// An exec probe, which runs in its parent.
+    Probing(VsockStream),
 }
 
 pub(super) struct LinuxProcess {
-    events: VsockStream,
-    /// `None` for an exec probe, which runs in the sandbox of its parent.
-    init: Option<Init>,
+    /// Its number in the machine.
+    id: u32,
+    member: Rc<Member>,
     relay: ConnectionRelay,
-    space: SpaceNotifier,
-    /// The answers to `Watch`. An exec probe has none.
-    reports: Option<VsockStream>,
+    /// The answers to `Watch`.
+    reports: VsockStream,
     /// The earliest time for another `Watch`.
     watch_again_at: Instant,
     watchdog: Watchdog,
-    busy: Duration,
-    /// The last `Stop` or `SetTime`, whose stream must stay open until it is delivered, and when it was sent.
-    notice: Option<(VsockStream, Instant)>,
+    reported_cpu_us: u64,
+    /// What its control group was last told.
+    cpu_percent: Option<u64>,
+    is_frozen: bool,
+    /// Whether it is stopping, to start again in another machine.
+    is_moving: bool,
     kill_at: Option<Instant>,
     exit_code: Option<u8>,
 }
@@ -119,7 +137,11 @@ fn receive<T: DeserializeOwned>(stream: &VsockStream) -> Result<Option<T>, &'sta
 
 /// Takes the next event, unless it is a failure.
 fn next_event(stream: &VsockStream) -> Result<Option<Event>, Failure> {
-    match receive(stream)? {
+    check_event(receive(stream)?)
+}
+
+fn check_event(event: Option<Event>) -> Result<Option<Event>, Failure> {
+    match event {
         Some(Event::Failed(why)) => Err(PlainTextFilter::default()
             .filter(why.as_bytes())
             .replace('\n', " ")
@@ -132,54 +154,52 @@ impl Init {
     fn new(cx: &mut KernelContext, owner: &str, limits: SandboxLimits) -> Self {
         Self {
             sandbox: Sandbox::new(cx, owner),
-            root: RootDisk::new(cx),
-            limits,
-            is_unpacking: true,
+            limits: Cell::new(limits),
+            next_container: Cell::new(0),
+            usage: Cell::default(),
+            has_activity: Cell::new(false),
+            is_unpacking: false,
             pool_reserve_bytes: cx.get::<Storage>().volumes.view().size_bytes
                 / POOL_RESERVE_DIVISOR,
         }
     }
 
-    async fn boot(
-        &self,
-        cx: &mut TaskContext,
-        memory_bytes: usize,
-        volumes: Vec<String>,
-    ) -> Result<(), Failure> {
+    async fn boot(&self, cx: &mut TaskContext) -> Result<(), Failure> {
         // Each caller's stack frame would hold copies of these large futures.
         let runtime = Box::pin(image::runtime(cx)).await?;
-        let options = SandboxOptions {
-            runtime,
-            memory_bytes,
-        };
-        Box::pin(self.sandbox.boot(cx, options)).await?;
-        self.sandbox.attach_disk(cx, self.root.name()).await?;
-        for volume in &volumes {
-            self.sandbox.attach_disk(cx, volume).await?;
-        }
-        Ok(())
+        Box::pin(self.sandbox.boot(cx, runtime)).await
+    }
+
+    fn is_pool_short(&self, cx: &KernelContext) -> bool {
+        let free_bytes = cx.get::<Storage>().volumes.writable_blocks() * BLOCK_BYTES as u64;
+        free_bytes < self.pool_reserve_bytes
     }
 
     /// Whether the pool is nearly full, and deleting the root disk would help.
-    fn is_filling_pool(&self, cx: &KernelContext) -> bool {
+    fn is_filling_pool(&self, cx: &KernelContext, root: &VolumeName) -> bool {
         let volumes = &cx.get::<Storage>().volumes;
-        if volumes.writable_blocks() * BLOCK_BYTES as u64 >= self.pool_reserve_bytes {
+        if !self.is_pool_short(cx) {
             return false;
         }
         // Overwriting a file of the image takes space too, although the disk holds no more than before.
         let mut new_bytes = 0;
         volumes.visit_volumes(VolumeOwner::Containers, &mut |it| {
-            if it.name == self.root.name() {
+            if it.name == root {
                 new_bytes = it.new_bytes;
             }
         });
-        self.is_unpacking || new_bytes > self.pool_reserve_bytes / 2
+        new_bytes > self.pool_reserve_bytes / 2
     }
 
     fn request(&self, request: &HostRequest) -> VsockStream {
         let stream = self.sandbox.vsock.connect(PORT);
         stream.write_all(&encode(request));
         stream
+    }
+
+    async fn call(&self, cx: &mut TaskContext, request: HostRequest) -> Result<(), Failure> {
+        let stream = self.request(&request);
+        self.expect_event(cx, &stream, Event::Exited(0)).await
     }
 
     /// Calls `poll` in every tick until it has a result, or the machine ends.
@@ -190,11 +210,11 @@ impl Init {
     ) -> Result<T, Failure> {
         let deadline = cx.with(|cx, _| cx.now() + INIT_TIMEOUT);
         let mut attempt = |cx: &mut KernelContext| {
-            self.sandbox.supervise(cx, self.limits)?;
-            if self.is_filling_pool(cx) {
+            self.sandbox.supervise(cx, self.limits.get())?;
+            if self.is_unpacking && self.is_pool_short(cx) {
                 return Err("the pool has no room for the image; see storage status".into());
             } else if cx.now() >= deadline {
-                return Err("its virtual machine does not answer".into());
+                return Err(NO_ANSWER.into());
             }
             poll()
         };
@@ -216,75 +236,101 @@ impl Init {
 }
 
 impl LinuxProcess {
-    fn new(events: VsockStream, init: Option<Init>) -> Self {
-        Self {
-            events,
-            reports: init.as_ref().map(|it| it.request(&HostRequest::Watch)),
-            watch_again_at: Instant::ZERO,
-            watchdog: Watchdog::default(),
-            init,
-            relay: ConnectionRelay::default(),
-            space: SpaceNotifier::default(),
-            busy: Duration::ZERO,
-            notice: None,
-            kill_at: None,
-            exit_code: None,
-        }
-    }
-
-    /// An init that is short of memory can lose the stream. The container would then never be ready again.
-    fn renew_broken_watch(&mut self, now: Instant) {
-        if let (Some(init), Some(reports)) = (&self.init, &mut self.reports)
-            && now >= self.watch_again_at
-            && reports.is_peer_finished()
-        {
-            *reports = init.request(&HostRequest::Watch);
-            self.watch_again_at = now + WATCH_RETRY_INTERVAL;
-        }
-    }
-
     async fn start(
         cx: &mut TaskContext,
         image: LinuxImage,
         settings: ContainerSettings,
-        spec: ContainerSpec,
-        limits: SandboxLimits,
+        mut spec: ContainerSpec,
+        member: Rc<Member>,
     ) -> Result<Self, Failure> {
-        let user = cx.with(|cx, _| volumes::user_of(cx, &settings));
-        image.unpack(cx, &settings.image, user).await?;
-        let mut disks = Vec::new();
-        for (name, _) in &settings.volumes {
-            let disk = volumes::prepare_disk(cx, name, &settings).await;
-            disks.push(disk.map_err(|why| format!("volume {name}: {}", why.text))?);
+        let user = member.disk_options.user;
+        Box::pin(image.unpack(cx, &settings.image, user)).await?;
+        let root = member.root()?;
+        let clone = VolumeChange::Clone {
+            snapshot: image::snapshot_of(&settings.digest),
+            name: root.clone(),
+            user,
+        };
+        change_pool(cx, clone).await?;
+        member.join(cx).await?;
+        spec.root_slot = member.slot_of(&DiskName::Root(root.clone()))?;
+        for mount in &settings.volumes {
+            spec.mounts.push(MountSpec {
+                slot: member.slot_of(&DiskName::Volume(mount.volume.clone()))?,
+                subpath: mount.subpath.clone(),
+                target: mount.path.clone(),
+                is_read_only: mount.is_read_only,
+                is_nocopy: mount.is_nocopy,
+            });
         }
-        let init = cx.with(|cx, _| Init {
-            is_unpacking: false,
-            ..Init::new(cx, &settings.name, limits)
-        });
-        let snapshot = image::snapshot_of(&settings.digest);
-        let name = init.root.name().clone();
-        change_pool(
-            cx,
-            VolumeChange::Clone {
-                snapshot,
-                name,
-                user,
-            },
-        )
-        .await?;
-        init.boot(cx, settings.memory_bytes, disks.clone()).await?;
-        let read_only_disks = spec.read_only_disks.clone();
-        let events = init.request(&HostRequest::Start(Box::new(spec)));
-        // Until then, the init may have to format a read-only volume, or replay its journal.
-        init.expect_event(cx, &events, Event::Mounted).await?;
-        for slot in read_only_disks {
-            cx.with(|cx, _| init.sandbox.write_protect(cx, slot, true))?;
+        let cpu_percent = spec.resources.cpu_percent;
+        let init = member.init()?;
+        let id = init.next_container.get();
+        init.next_container.set(id.wrapping_add(1));
+        spec.id = id;
+        member
+            .events
+            .get_or_init(|| init.request(&HostRequest::Start(Box::new(spec))));
+        drop(init);
+        member.expect_event(cx, Event::Mounted).await?;
+        member.phase.set(MemberPhase::Mounted);
+        member.wait_for_phase(cx, MemberPhase::Running).await?;
+        member.send(ContainerCommand::Run);
+        member.expect_event(cx, Event::Started).await?;
+        let reports = member
+            .init()?
+            .request(&HostRequest::Watch { container: id });
+        Ok(Self {
+            id,
+            member,
+            relay: ConnectionRelay::default(),
+            reports,
+            watch_again_at: Instant::ZERO,
+            watchdog: Watchdog::default(),
+            reported_cpu_us: 0,
+            cpu_percent,
+            is_frozen: false,
+            is_moving: false,
+            kill_at: None,
+            exit_code: None,
+        })
+    }
+
+    /// An init that is short of memory can lose the stream. The container would then never be ready again.
+    fn renew_broken_watch(&mut self, now: Instant, init: &Init) {
+        if now >= self.watch_again_at && self.reports.is_peer_finished() {
+            self.reports = init.request(&HostRequest::Watch { container: self.id });
+            self.watch_again_at = now + WATCH_RETRY_INTERVAL;
         }
-        events.write_all(&encode(&Event::Mounted));
-        init.expect_event(cx, &events, Event::Started).await?;
-        let mut process = Self::new(events, Some(init));
-        process.space.volumes = disks;
-        Ok(process)
+    }
+
+    /// The node enforces the sum of its members' limits, and the init those of each.
+    fn apply_limits(&mut self, mut limits: SandboxLimits) {
+        if self.is_moving {
+            limits.is_paused = false;
+        }
+        self.member.limits.set(limits);
+        if self.is_frozen != limits.is_paused {
+            self.is_frozen = limits.is_paused;
+            self.member.send(if self.is_frozen {
+                ContainerCommand::Freeze
+            } else {
+                ContainerCommand::Thaw
+            });
+        }
+        if self.cpu_percent != limits.cpu_percent {
+            self.cpu_percent = limits.cpu_percent;
+            self.member
+                .send(ContainerCommand::LimitCpu(self.cpu_percent));
+        }
+    }
+
+    fn stop(&mut self, now: Instant, settings: &ContainerSettings) {
+        if self.kill_at.is_none() {
+            self.member.send(ContainerCommand::Stop);
+            let grace = Duration::from_secs(settings.linux.grace_seconds);
+            self.kill_at = Some(now + grace + SYNC_TIMEOUT);
+        }
     }
 }
 
@@ -294,12 +340,12 @@ impl LinuxState {
         let Self::Running(process) = self else {
             return false;
         };
-        if let Some(init) = &process.init {
-            process.notice = Some((init.request(&HostRequest::Stop), now));
-        }
-        let grace = Duration::from_secs(settings.linux.grace_seconds);
-        process.kill_at = Some(now + grace + UNMOUNT_TIMEOUT);
-        process.init.is_some()
+        process.stop(now, settings);
+        true
+    }
+
+    pub(super) const fn has_process(&self) -> bool {
+        matches!(self, Self::Running(_) | Self::Probing(_))
     }
 
     /// Returns the instance once the process has started.
@@ -332,7 +378,7 @@ impl LinuxState {
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         match self {
-            Self::None => None,
+            Self::None | Self::Probing(_) => None,
             Self::Starting { task, .. } => task.is_ready().then_some(Instant::ZERO),
             Self::Running(process) => {
                 let deadlines = [process.kill_at, process.watchdog.next_deadline()];
@@ -351,7 +397,7 @@ impl ContainerTable {
         mut instance: Box<Instance>,
         cx: &mut KernelContext,
     ) -> Result<Option<Box<Instance>>, ProgramError> {
-        let mut settings = self.all[index].settings.clone();
+        let settings = self.all[index].settings.clone();
         if let Some(parent) = &settings.parent {
             let events = self.exec_linux(
                 parent,
@@ -360,29 +406,34 @@ impl ContainerTable {
                     ..ExecSpec::default()
                 },
             )?;
-            self.all[index].linux = LinuxState::Running(Box::new(LinuxProcess::new(events, None)));
+            self.all[index].linux = LinuxState::Probing(events);
             return Ok(Some(instance));
-        }
-        if settings.volumes.len() > VOLUMES_MAX {
-            return Err(format!(
-                "too many volumes (a Linux container has at most {VOLUMES_MAX})"
-            ));
         }
         let container = &mut self.all[index];
         let wasi = instance.wasi_mut();
-        settings.memory_bytes = container.reserved_bytes;
+        let resources = settings.linux_resources(cx);
+        let memory_bytes = resources.memory_limit_bytes.unwrap_or(u64::MAX) as usize;
         wasi.connections
-            .allow_clients(CLIENTS_MAX.min(settings.memory_bytes >> 20));
+            .allow_clients(CLIENTS_MAX.min(memory_bytes >> 20));
         // The queue after those of the declared ports is for peers, which may connect to any port.
         wasi.connections.waiting.push(Default::default());
         let mut spec = image.process.clone().into_spec(&settings);
         spec.environment.append(&mut wasi.environment);
         spec.secrets = take(&mut wasi.secrets);
         let image = image.clone();
-        let limits = container.sandbox_limits(0);
+        spec.resources = resources;
+        let limits = SandboxLimits {
+            tenant: container.tenant(),
+            cpu_percent: container.cpu_share(0, cx),
+            is_paused: false,
+            memory_reservation_bytes: resources.memory_reservation_bytes as usize,
+            memory_limit_bytes: resources.memory_limit_bytes.map(|it| it as usize),
+        };
+        let member = Member::of_container(cx, &settings, limits);
+        container.member = Rc::downgrade(&member);
         let (sender, process) = channel();
         let task = cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
-            let process = LinuxProcess::start(&mut cx, image, settings, spec, limits).await?;
+            let process = LinuxProcess::start(&mut cx, image, settings, spec, member).await?;
             sender.send(process);
             Ok(())
         });
@@ -396,24 +447,24 @@ impl ContainerTable {
     }
 
     fn exec_linux(&self, name: &str, spec: ExecSpec) -> Result<VsockStream, &'static str> {
-        let request = HostRequest::Exec(spec);
         if let Some(container) = self.get(name)
             && container.state == State::Running
             && let LinuxState::Running(process) = &container.linux
-            && let Some(init) = &process.init
+            && let Ok(init) = process.member.init()
         {
-            return Ok(init.request(&request));
+            return Ok(init.request(&HostRequest::Exec {
+                container: process.id,
+                spec,
+            }));
         }
         Err("the container is not running")
     }
 
     /// Serves the Linux containers that run. The CPU shares are halved `halvings` times.
     pub(super) fn step_linux(&mut self, halvings: u32, cx: &mut KernelContext) {
-        for container in self
-            .all
-            .iter_mut()
-            .filter(|it| matches!(it.linux, LinuxState::Running(_)))
-        {
+        self.machines.step(cx);
+        for container in self.all.iter_mut().filter(|it| it.linux.has_process()) {
+            let is_moving = matches!(&container.linux, LinuxState::Running(it) if it.is_moving);
             let (state, why) = match container.step_linux(halvings, cx) {
                 Ok(None) => continue,
                 // The container keeps its state, so that its restart policy applies at the next boot.
@@ -433,6 +484,12 @@ impl ContainerTable {
                     State::Stopped,
                     format_args!("stopped: {why}"),
                 ),
+                _ if is_moving => {
+                    let why = format_args!("restarted to share a machine");
+                    container.on_program_ended(cx.now(), State::Stopped, why);
+                    container.state = State::Restarting;
+                    container.due = Some(cx.now());
+                }
                 _ => container.on_program_ended(cx.now(), state, format_args!("{why}")),
             }
         }
@@ -451,56 +508,50 @@ impl Container {
         matches!(&self.linux, LinuxState::Running(process) if process.watchdog == Watchdog::Expired)
     }
 
-    fn sandbox_limits(&self, halvings: u32) -> SandboxLimits {
+    fn cpu_share(&self, halvings: u32, cx: &KernelContext) -> Option<u64> {
+        let mut share = self.settings.cpu_percent;
         // A small share would make the boot and the shutdown time out.
-        let share = if self.state == State::Running {
-            self.settings.cpu_percent
-        } else {
-            100
-        };
-        SandboxLimits {
-            tenant: self.tenant(),
-            cpu_percent: (share >> halvings).clamp(1, self.behaviour.cpu_cap.unwrap_or(100)),
-            is_paused: self.state == State::Paused,
+        if self.state != State::Running {
+            share = share.map(|it| it.max(100));
         }
+        if halvings > 0 {
+            let whole = share.unwrap_or_else(|| 100 * worker_count(cx) as u64);
+            share = Some((whole >> halvings).max(1));
+        }
+        share.into_iter().chain(self.behaviour.cpu_cap).min()
     }
 
     /// Returns the exit code once the process has ended.
     fn step_linux(&mut self, halvings: u32, cx: &mut KernelContext) -> Result<Option<u8>, Failure> {
         self.end_if_rights_lost(cx);
         let now = cx.now();
-        let limits = self.sandbox_limits(halvings);
+        let is_due = self.linux.has_process() && self.due.is_some_and(|due| due <= now);
+        if is_due {
+            self.due = None;
+        }
+        while let LinuxState::Probing(events) = &self.linux
+            && let Some(event) = next_event(events)?
+        {
+            match event {
+                Event::Output(bytes) => self.stdout.append(&bytes),
+                Event::Exited(code) => return Ok(Some(code)),
+                _ => {}
+            }
+        }
+        self.read_reports(now)?;
+        let cpu_percent = self.cpu_share(halvings, cx);
         let (LinuxState::Running(process), InstanceSlot::Idle(instance)) =
             (&mut self.linux, &mut self.instance)
         else {
             return Ok(None);
         };
-        let is_due = self.due.is_some_and(|due| due <= now);
-        if is_due {
-            self.due = None;
+        let init = process.member.init()?;
+        if init.has_activity.get() || is_due {
+            let connections = &mut instance.wasi_mut().connections;
+            self.due = process.relay.step(cx, &init, connections);
         }
-        if let Some(init) = &process.init {
-            let has_activity = init.sandbox.vsock.take_activity();
-            if has_activity || is_due {
-                let connections = &mut instance.wasi_mut().connections;
-                self.due = process.relay.step(cx, init, connections);
-            }
-        }
-        if let Some(reports) = &process.reports {
-            // A broken stream counts as silence.
-            while let Ok(Some(event)) = next_event(reports) {
-                process.watchdog = Watchdog::Reset;
-                match event {
-                    Event::Listening(ports) => self.probes.on_listening(now, &ports),
-                    Event::OutOfMemory => self.is_oom_killed = true,
-                    _ => {}
-                }
-            }
-            process.watchdog.step(now, limits.is_paused);
-        }
-        process.renew_broken_watch(now);
         while process.exit_code.is_none()
-            && let Some(event) = next_event(&process.events)?
+            && let Some(event) = process.member.next_event()?
         {
             match event {
                 Event::Output(bytes) => self.stdout.append(&bytes),
@@ -515,39 +566,66 @@ impl Container {
         let is_overdue = process.kill_at.is_some_and(|at| now >= at);
         if process.exit_code.is_some() && (is_overdue || process.relay.is_drained()) {
             return Ok(process.exit_code);
-        }
-        let Some(init) = &process.init else {
-            return Ok(None);
-        };
-        let (busy, memory_bytes) = init.sandbox.supervise(cx, limits)?;
-        let elapsed = Duration::from_nanos(busy.as_nanos().saturating_sub(process.busy.as_nanos()));
-        process.busy = busy;
-        self.busy = self.busy.saturating_add(elapsed);
-        self.memory_bytes = memory_bytes;
-        self.behaviour.cpu_time = self.busy;
-        if is_overdue {
+        } else if is_overdue {
             return Err("killed, because its virtual machine did not answer".into());
-        } else if init.is_filling_pool(cx) {
+        } else if init.is_filling_pool(cx, process.member.root()?) {
             return Err(
                 "killed for filling the pool; keep large files in a --volume instead".into(),
             );
         }
-        if process.kill_at.is_none()
-            && let Err(why) = process.space.step(cx, init)
-        {
-            self.stdout
-                .append(format!("rayos: {}\n", why.text).as_bytes());
+        if process.member.is_evicted.get() && process.kill_at.is_none() {
+            process.is_moving = true;
+            process.stop(now, &self.settings);
         }
-        let notified_at = match process.notice {
-            Some((_, sent_at)) => sent_at,
-            None => self.started,
+        let limits = SandboxLimits {
+            cpu_percent,
+            is_paused: self.state == State::Paused,
+            ..process.member.limits.get()
         };
-        if self.state == State::Running
-            && now >= notified_at + CLOCK_INTERVAL
-            && let Some(time) = cx.clock.at(now)
-        {
-            process.notice = Some((init.request(&HostRequest::SetTime(time.as_nanos())), now));
-        }
+        process.apply_limits(limits);
         Ok(None)
+    }
+
+    fn read_reports(&mut self, now: Instant) -> Result<(), Failure> {
+        let LinuxState::Running(process) = &mut self.linux else {
+            return Ok(());
+        };
+        let init = process.member.init()?;
+        let mut reported_us: u64 = 0;
+        // A broken stream counts as silence.
+        while let Ok(Some(event)) = next_event(&process.reports) {
+            process.watchdog = Watchdog::Reset;
+            match event {
+                Event::Listening(ports) => self.probes.on_listening(now, &ports),
+                Event::OutOfMemory => self.is_oom_killed = true,
+                Event::Usage {
+                    cpu_us,
+                    memory_bytes,
+                } => {
+                    reported_us += cpu_us.saturating_sub(process.reported_cpu_us);
+                    process.reported_cpu_us = cpu_us.max(process.reported_cpu_us);
+                    self.memory_bytes = memory_bytes as usize;
+                }
+                _ => {}
+            }
+        }
+        process.watchdog.step(now, process.is_frozen);
+        process.renew_broken_watch(now, &init);
+        // The init's figures only divide up what the node has measured.
+        let usage = init.usage.get();
+        let mut elapsed_ns = usage.unclaimed_ns;
+        if usage.is_shared {
+            elapsed_ns = elapsed_ns.min(reported_us.saturating_mul(1000));
+            self.memory_bytes = self.memory_bytes.min(usage.memory_bytes);
+        } else {
+            self.memory_bytes = usage.memory_bytes;
+        }
+        init.usage.set(MachineUsage {
+            unclaimed_ns: usage.unclaimed_ns - elapsed_ns,
+            ..usage
+        });
+        self.busy = self.busy.saturating_add(Duration::from_nanos(elapsed_ns));
+        self.behaviour.cpu_time = self.busy;
+        Ok(())
     }
 }

@@ -6,7 +6,6 @@ use super::{Init, next_event};
 use crate::storage::{Storage, volume_client};
 use crate::subsystem::{Failure, KernelContext};
 use crate::workloads::containers::Lookup;
-use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::time::{Duration, Instant};
 use rayos_oci::{HostRequest, VolumeSpace};
@@ -20,20 +19,27 @@ const ROOM_CHANGE_DIVISOR: u64 = 32;
 
 #[derive(Default)]
 pub(super) struct SpaceNotifier {
-    /// The names of the volumes in the pool.
-    pub volumes: Vec<String>,
     sent: Vec<VolumeSpace>,
     request: Option<VsockStream>,
     check_at: Option<Instant>,
 }
 
 impl SpaceNotifier {
-    pub(super) fn step(&mut self, cx: &KernelContext, init: &Init) -> Result<(), Failure> {
+    /// `volumes` has the slot of each, and its name in the pool.
+    pub(super) fn step<'a>(
+        &mut self,
+        cx: &KernelContext,
+        init: &Init,
+        volumes: impl Iterator<Item = (usize, &'a str)>,
+    ) -> Result<(), Failure> {
         if self.check_at.is_some_and(|at| cx.now() < at) {
             return Ok(());
         }
         self.check_at = Some(cx.now() + CHECK_INTERVAL);
-        let result = self.notify(cx, init);
+        let spaces: Result<Vec<_>, _> = volumes
+            .map(|(slot, name)| space_of(cx, slot, name))
+            .collect();
+        let result = spaces.and_then(|it| self.notify(init, it));
         if result.is_err() {
             self.sent.clear();
             self.request = None;
@@ -42,15 +48,13 @@ impl SpaceNotifier {
         result
     }
 
-    fn notify(&mut self, cx: &KernelContext, init: &Init) -> Result<(), Failure> {
+    fn notify(&mut self, init: &Init, spaces: Vec<VolumeSpace>) -> Result<(), Failure> {
         if let Some(request) = &self.request
             && next_event(request)?.is_none()
         {
             return Ok(());
         }
         self.request = None;
-        let spaces = self.volumes.iter().map(|name| space_of(cx, name));
-        let spaces = spaces.collect::<Result<Vec<_>, _>>()?;
         let has_changed = self
             .sent
             .iter()
@@ -64,11 +68,12 @@ impl SpaceNotifier {
     }
 }
 
-fn space_of(cx: &KernelContext, name: &str) -> Result<VolumeSpace, Failure> {
+fn space_of(cx: &KernelContext, slot: usize, name: &str) -> Result<VolumeSpace, Failure> {
     let volume = volume_client::find(cx, VolumeOwner::Users, name)?;
     let size_bytes = volume.blocks * BLOCK_BYTES as u64;
     let room_bytes = cx.get::<Storage>().volumes.room_bytes_of(volume.id);
     Ok(VolumeSpace {
+        slot,
         size_bytes,
         room_bytes: room_bytes.min(size_bytes),
     })

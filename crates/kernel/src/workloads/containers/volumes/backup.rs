@@ -3,7 +3,7 @@
 use super::mount::storage_names;
 use crate::subsystem::Failure;
 use crate::workloads::containers::images::ImageResource;
-use crate::workloads::containers::project::ProjectName;
+use crate::workloads::containers::project::{ProjectName, directory_volume};
 use crate::workloads::containers::secrets::Secret;
 use crate::workloads::containers::service::{ServiceResource, all_services, settings_of};
 use alloc::format;
@@ -23,7 +23,12 @@ pub(crate) fn volume_groups(config: &Configuration) -> SortedMap<String, String>
             (None, Some(pod)) => format!("pod {pod}"),
             (None, None) => format!("service {}", service.name),
         };
-        for name in service.volumes.iter().flat_map(|it| storage_names(&it.0)) {
+        let directory = service
+            .project
+            .as_ref()
+            .and_then(|it| directory_volume(it).ok());
+        let mounted = service.volume_names().into_iter();
+        for name in mounted.chain(&directory).flat_map(|it| storage_names(it)) {
             groups.insert(name, group.clone());
         }
     }
@@ -39,6 +44,8 @@ pub(crate) struct ProjectParts {
     /// Images and secrets, which other projects may use too.
     pub shared: Vec<ResourceKey>,
     pub programs: Vec<Digest>,
+    /// Like an entry of `volumes`, but the project need not have a directory.
+    pub directory: Option<(String, String)>,
 }
 
 impl ProjectParts {
@@ -52,10 +59,15 @@ impl ProjectParts {
         let project = parse(name)?;
         let new_project = new_name.map(parse).transpose()?;
         let mut parts = Self::default();
+        let directories =
+            [&project, new_project.as_ref().unwrap_or(&project)].map(directory_volume);
+        if let [Ok(old), Ok(new)] = directories {
+            parts.directory = Some((old.as_str().into(), new.as_str().into()));
+        }
         for binding in [Binding::Cluster, Binding::Node] {
             let services = settings_of(config, binding);
             for service in services.filter(|it| it.project.as_ref() == Some(&project)) {
-                for (volume, _) in &service.volumes {
+                for volume in service.volume_names() {
                     let restored = match &new_project {
                         Some(new) => new.qualify(project.short_name(volume)),
                         None => Some(volume.clone()),

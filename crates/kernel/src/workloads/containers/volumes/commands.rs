@@ -41,11 +41,9 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
             .strip_prefix(PREFIX)
             .or(name.strip_prefix(LINUX_PREFIX))
         {
-            let users = users.iter().filter(|user| {
-                user.volumes
-                    .iter()
-                    .any(|(volume, _)| volume.as_str() == name)
-            });
+            let users = users
+                .iter()
+                .filter(|user| user.volumes.iter().any(|it| it.volume.as_str() == name));
             let users = Vec::from_iter(users.map(|it| it.name.as_str()));
             table.row(cells! { name, location, used_bytes, users.join(" ").as_str() });
         }

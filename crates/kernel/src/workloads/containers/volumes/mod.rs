@@ -27,7 +27,7 @@ use alloc::vec::Vec;
 use core::cell::RefCell;
 use growth::{GrowthRequest, VolumeGrowth};
 use mount::VolumeLocation;
-pub(crate) use mount::storage_names;
+pub(crate) use mount::{DiskOptions, storage_names};
 pub(super) use mount::{prepare_disk, user_of};
 use rayos_base::log::Level;
 use rayos_base::metric::Usage;
@@ -137,7 +137,7 @@ impl super::Containers {
             .flat_map(|it| it.settings.volumes.clone())
             .chain(services.flat_map(|it| it.volumes));
         let mounted = self.volumes.open.iter().map(|it| it.borrow().name.clone());
-        mounted.chain(wanted.map(|(name, _)| name)).collect()
+        mounted.chain(wanted.map(|it| it.volume)).collect()
     }
 }
 
@@ -219,7 +219,7 @@ impl ContainerVolumes {
         let handles = container
             .volumes
             .iter()
-            .map(|(name, _)| self.open(name, location, user, cx));
+            .map(|it| self.open(&it.volume, location, user, cx));
         container.mounts = handles.collect::<Result<_, _>>()?;
         let mut are_ready = true;
         for handle in &container.mounts {
@@ -346,7 +346,7 @@ fn growth_requests(containers: &[Container], cx: &KernelContext) -> Vec<GrowthRe
         } else {
             (mount::PREFIX, growth::local_wasm_bytes(pool_bytes))
         };
-        for (name, _) in &settings.volumes {
+        for name in settings.volume_names() {
             let name = VolumeName::format(format_args!("{prefix}{name}"));
             if let Some(bytes) = growth::wanted_bytes(volumes, &name, limit, local_bytes) {
                 let user = user_of(cx, settings);
@@ -464,7 +464,7 @@ impl OpenVolume {
 impl Container {
     pub(super) fn mount_points(&self) -> Vec<Mount> {
         let numbers = self.mounts.iter().map(|it| it.volume.borrow().number);
-        let paths = self.volumes.iter().map(|(_, path)| path.clone());
+        let paths = self.volumes.iter().map(|it| it.path.clone());
         numbers
             .zip(paths)
             .map(|(number, path)| Mount { number, path })

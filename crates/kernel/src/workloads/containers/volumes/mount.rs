@@ -128,26 +128,40 @@ async fn commit(cx: &mut TaskContext, access: &TreeAccess) -> Result<(), Failure
     access.sync(cx).await
 }
 
+/// How the volumes of a Linux container are created.
+#[derive(Clone, Copy)]
+pub(crate) struct DiskOptions {
+    pub is_distributed: bool,
+    pub bytes: Option<u64>,
+    pub user: Option<UserId>,
+}
+
+impl DiskOptions {
+    pub(crate) fn of(cx: &KernelContext, settings: &ContainerSettings) -> Self {
+        Self {
+            is_distributed: settings.has_distributed_volumes,
+            bytes: settings.disk_bytes,
+            user: user_of(cx, settings),
+        }
+    }
+}
+
 /// Finds or creates the volume of a Linux container, and returns its name in the pool.
 pub(crate) async fn prepare_disk(
     cx: &mut TaskContext,
     name: &str,
-    settings: &ContainerSettings,
+    options: DiskOptions,
 ) -> Result<String, Failure> {
-    if settings.disk_bytes.is_some_and(|it| it < LINUX_BYTES_MIN) {
+    if options.bytes.is_some_and(|it| it < LINUX_BYTES_MIN) {
         return Err("--disk must be at least 64M".into());
     }
-    let size = |pool| growth::local_linux_bytes(pool, settings.disk_bytes);
-    let user = cx.with(|kernel, _| user_of(kernel, settings));
-    find_or_create(
-        cx,
-        LINUX_PREFIX,
-        name,
-        VolumeLocation::of(settings),
-        user,
-        size,
-    )
-    .await?;
+    let size = |pool| growth::local_linux_bytes(pool, options.bytes);
+    let location = if options.is_distributed {
+        VolumeLocation::Cluster(options.bytes)
+    } else {
+        VolumeLocation::Pool
+    };
+    find_or_create(cx, LINUX_PREFIX, name, location, options.user, size).await?;
     Ok(format!("{LINUX_PREFIX}{name}"))
 }
 

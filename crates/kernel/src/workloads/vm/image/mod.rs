@@ -26,7 +26,6 @@ use rayos_base::options::{OptionSpec, parse_options};
 use rayos_base::report::ByteCount;
 use rayos_base::time::Duration;
 use rayos_http::{Fetch, FetchError, Url};
-use rayos_platform::memory::guest::GuestMemory;
 use rayos_vmm::image::IMAGE_BYTES_MAX;
 use rayos_vmm::image::seed::{self, KEYS_BYTES_MAX, SEED_BYTES, USER_DATA_BYTES_MAX};
 use rayos_volumes::VolumeOwner;
@@ -94,7 +93,9 @@ pub(super) fn create(call: &Call, kernel: &mut KernelContext) -> CommandResult {
             format_args!("volume {name} already exists; delete it or use another name").into(),
         );
     }
-    assemble(kernel, &settings, GuestMemory::new(settings.memory_bytes)?)?;
+    let now = kernel.now();
+    let memory = kernel.get_mut::<Guests>().new_memory(now, &settings)?;
+    assemble(kernel, &settings, memory)?;
     let change = ConfigChange::by_caller(call, kernel);
     let by = call.subject;
     let work = async move |cx: &mut TaskContext, rollback: &ImportRollback| {

@@ -27,8 +27,12 @@ use rayos_vmm::{LinuxLoader, SliceOutcome, VmParts};
 
 /// Whatever a machine with one small container does not need is off, to save time and memory. Each new disk,
 /// namespace and cgroup waits for RCU grace periods, so those are expedited.
+///
+/// Nothing may grow with the size of the machine: a clone copies each page of a hash table that it writes to. It also
+/// copies the descriptor of each page that it ever uses, so processes start in a small zone (`movablecore`).
 const COMMAND_LINE: &str = "console=ttyS0 quiet panic=-1 pci=off cryptomgr.notests tsc=reliable \
-    transparent_hugepage=never init_on_alloc=0 lsm=landlock audit=0 8250.nr_uarts=1 rcupdate.rcu_expedited=1";
+    transparent_hugepage=never init_on_alloc=0 lsm=landlock audit=0 8250.nr_uarts=1 rcupdate.rcu_expedited=1 \
+    movablecore=12% swiotlb=noforce dhash_entries=65536 ihash_entries=32768 thash_entries=8192";
 /// How much of the bundled runtime one tick copies.
 const COPY_BYTES: usize = 256 << 10;
 /// How long the template outlives the last sandbox, so that a restart is fast.
@@ -99,8 +103,6 @@ impl SandboxTemplate {
             try_freeze(running, &mut memory)
         };
         let saved = sandbox.wait(cx, freeze_when_idle).await?;
-        // It will never need another page.
-        memory.set_ballooned_pages(settings.memory_bytes / PAGE_BYTES);
         Ok(Self {
             digest: runtime.digest,
             settings: settings.clone(),
@@ -141,7 +143,7 @@ async fn load(
     runtime: &LinuxRuntime,
 ) -> Result<VmParts, Failure> {
     let mut parts =
-        cx.with(|cx, _| assemble(cx, settings, GuestMemory::new(settings.memory_bytes)?))?;
+        cx.with(|cx, _| assemble(cx, settings, GuestMemory::elastic(settings.memory_bytes)?))?;
     let mut loader = LinuxLoader::default();
     let mut kernel_bytes = None;
     let memory = &mut parts.board.memory;

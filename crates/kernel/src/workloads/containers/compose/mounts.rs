@@ -1,0 +1,164 @@
+//! Translates a service's `volumes`, `secrets` and `configs`.
+
+use super::{INVALID_NAME, ServiceTranslator};
+use crate::workloads::containers::mounts::VolumeMount;
+use crate::workloads::containers::project::{VOLUME_BYTES_MAX, directory_volume};
+use crate::workloads::containers::secrets::SECRET_BYTES_MAX;
+use crate::workloads::name;
+use alloc::format;
+use rayos_compose::model::{Declaration, FileMount, Located, Mount, MountSource, Service};
+use rayos_compose::project_path;
+
+impl ServiceTranslator<'_> {
+    pub(super) fn set_mounts(&mut self, service: &Service) {
+        for Located { line, value } in &service.volumes {
+            self.add_mount(*line, value);
+        }
+        for Located { line, value } in &service.secrets {
+            let declared = self.project.secrets.get(&value.source);
+            self.add_secret(*line, value, declared.map(|it| &it.value), "");
+        }
+        for Located { line, value } in &service.configs {
+            self.add_config(*line, value);
+        }
+    }
+
+    fn add_mount(&mut self, line: usize, mount: &Mount) -> Option<()> {
+        let target = &mount.target;
+        let access = if mount.is_read_only { "ro" } else { "rw" };
+        let mut own = VolumeMount {
+            path: target.clone(),
+            subpath: mount.subpath.clone(),
+            is_read_only: mount.is_read_only,
+            is_nocopy: mount.is_nocopy,
+            // So far, only `network_mode` has set a pod, and that shares no volumes.
+            is_private: self.settings.pod.is_some(),
+            ..VolumeMount::default()
+        };
+        match &mount.source {
+            MountSource::Volume(short) => {
+                // As with Docker, `name` or `external` takes a volume out of the project.
+                let declared = self.project.volumes.get(short);
+                let outer_name = declared.and_then(|it| it.value.name.as_ref());
+                let name = match outer_name {
+                    Some(outer) => name::parse(outer).ok_or_else(|| INVALID_NAME.into()),
+                    None => self.project_name.qualify_within(short, VOLUME_BYTES_MAX),
+                };
+                own.volume = self.errors.check(line, name)?;
+                own.is_external = outer_name.is_some() && self.project_name.owns(&own.volume);
+                self.set(line, "--volume", own);
+            }
+            MountSource::Tmpfs { size, mode } => {
+                let mut text = format!("{target}:{access}");
+                text.extend(size.map(|it| format!(",size={it}")));
+                text.extend(mode.map(|it| format!(",mode={it:o}")));
+                self.set(line, "--tmpfs", text);
+            }
+            MountSource::Bind(path) if mount.is_time_zone() => {
+                self.set(line, "--volume", format!("{path}:{target}:{access}"));
+            }
+            MountSource::Bind(_) if mount.is_system_data() => {}
+            MountSource::Bind(path) => self.add_bind(line, path, target, mount.is_read_only)?,
+            MountSource::Anonymous => self.anonymous_mounts.push(own),
+        }
+        Some(())
+    }
+
+    fn add_bind(
+        &mut self,
+        line: usize,
+        source: &str,
+        target: &str,
+        is_read_only: bool,
+    ) -> Option<()> {
+        let mount = VolumeMount {
+            volume: self
+                .errors
+                .check(line, directory_volume(self.project_name))?,
+            path: target.into(),
+            subpath: project_path(source),
+            is_read_only,
+            is_nocopy: true,
+            is_private: true,
+            ..VolumeMount::default()
+        };
+        self.set(line, "--volume", mount);
+        Some(())
+    }
+
+    fn add_config(&mut self, line: usize, mount: &FileMount) -> Option<()> {
+        let declared = self.project.configs.get(&mount.source).map(|it| &it.value);
+        match declared.and_then(|it| it.file.as_ref()) {
+            Some(file) => self.add_bind(line, file, &mount.target, true),
+            // A secret of the file may have the same name.
+            None => self.add_secret(line, mount, declared, "_config"),
+        }
+    }
+
+    fn add_secret(
+        &mut self,
+        line: usize,
+        mount: &FileMount,
+        declared: Option<&Declaration>,
+        suffix: &str,
+    ) -> Option<()> {
+        let target = &mount.target;
+        let Some(content) = declared.and_then(|it| it.content.as_ref()) else {
+            let name = declared.and_then(|it| it.name.as_ref());
+            let name = name.unwrap_or(&mount.source);
+            self.set(line, "--secret", format!("{name}:{target}"));
+            return Some(());
+        };
+        if content.len() > SECRET_BYTES_MAX {
+            let why =
+                format!("the value is longer than {SECRET_BYTES_MAX} bytes; mount a file instead");
+            self.errors.add(line, why);
+            return None;
+        }
+        let name = self.qualify(line, &format!("{}{suffix}", mount.source))?;
+        let earlier = self.secrets.insert(name.as_str().into(), content.clone());
+        if earlier.is_some_and(|it| it != *content) {
+            self.errors.add(
+                line,
+                format!("two values would be stored as {name}; rename one"),
+            );
+        }
+        self.set(line, "--secret", format!("{name}:{target}"));
+        Some(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::parse;
+    use alloc::string::ToString;
+    use alloc::vec::Vec;
+
+    #[test]
+    fn binds_and_configs_stay_inside_the_project() {
+        let file = "services:
+  a:
+    image: a
+    volumes: ['.:/a', './x/:/b:ro', '/x:/c', '~/x:/d', '../../x:/e', '/etc/ssl/certs:/etc/ssl/certs', 'v:/f:nocopy',
+      {type: volume, source: v, target: /g, volume: {subpath: ./x/y}}]
+    configs: [file, {source: text, target: /etc/text}]
+configs: {file: {file: a.conf}, text: {content: hello}}";
+        let project = parse("p.yml", file, |_| Some(Vec::new())).unwrap();
+        let settings = &project.services[0].settings;
+        assert_eq!(
+            Vec::from_iter(settings.volumes.iter().map(ToString::to_string)),
+            [
+                "p-_dir:/a:nocopy,private",
+                "p-_dir/x:/b:ro,nocopy,private",
+                "p-_dir/_root/x:/c:nocopy,private",
+                "p-_dir/_home/x:/d:nocopy,private",
+                "p-_dir/_parent/_parent/x:/e:nocopy,private",
+                "p-v:/f:nocopy",
+                "p-v/x/y:/g",
+                "p-_dir/a.conf:/file:ro,nocopy,private",
+            ]
+        );
+        assert_eq!(settings.secrets[0].to_string(), "p-text_config:/etc/text");
+        assert_eq!(project.secrets["p-text_config"], b"hello");
+    }
+}

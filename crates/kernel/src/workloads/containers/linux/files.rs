@@ -1,0 +1,81 @@
+//! Asks the init for the files of a leased volume.
+
+use super::member::{VolumeLease, lease_volume};
+use super::{NO_ANSWER, PROTOCOL_ERROR, check_event};
+use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::containers::volumes::DiskOptions;
+use crate::workloads::name::Name;
+use alloc::vec::Vec;
+use rayos_base::subject::UserId;
+use rayos_base::time::Duration;
+use rayos_oci::files::{PathRequest, PathResult, RESPONSE_BYTES_MAX};
+use rayos_oci::{Event, HostRequest, decode_within, encode};
+use rayos_vmm::devices::vsock::VsockStream;
+use serde::de::DeserializeOwned;
+
+/// A sync may have much to write.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
+
+pub(crate) struct VolumeFiles {
+    stream: VsockStream,
+    lease: VolumeLease,
+}
+
+impl VolumeFiles {
+    /// See `lease_volume`.
+    pub(crate) async fn open(
+        cx: &mut TaskContext,
+        volume: &Name,
+        is_distributed: bool,
+        user: Option<UserId>,
+    ) -> Result<Self, Failure> {
+        let options = DiskOptions {
+            is_distributed,
+            bytes: None,
+            user,
+        };
+        let lease = lease_volume(cx, volume, options).await?;
+        let stream = lease.request(&HostRequest::ServeFiles { slot: lease.slot });
+        let files = Self { stream, lease };
+        match check_event(Some(files.receive(cx).await?))? {
+            Some(Event::Started) => Ok(files),
+            _ => Err(PROTOCOL_ERROR.into()),
+        }
+    }
+
+    /// If so, the holder must drop it, because the init cannot unmount the volume before.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.lease.is_revoked() || self.stream.is_peer_finished()
+    }
+
+    /// After a failure, no further request must be sent.
+    pub(crate) async fn request(
+        &self,
+        cx: &mut TaskContext,
+        request: &PathRequest,
+    ) -> Result<PathResult, Failure> {
+        self.stream.write_all(&encode(request));
+        self.receive(cx).await
+    }
+
+    async fn receive<T: DeserializeOwned>(&self, cx: &mut TaskContext) -> Result<T, Failure> {
+        // The machine has a request to deliver.
+        cx.with(|cx, _| cx.wake_all());
+        let deadline = cx.with(|cx, _| cx.now() + RESPONSE_TIMEOUT);
+        // A response may be longer than the stream's buffer.
+        let mut received = Vec::new();
+        let poll = |cx: &mut KernelContext| {
+            self.stream.read(|bytes| {
+                received.extend_from_slice(bytes);
+                bytes.len()
+            });
+            match decode_within::<T>(&received, RESPONSE_BYTES_MAX) {
+                Ok(Some((message, _))) => Some(Ok(message)),
+                Ok(None) if self.is_closed() || cx.now() >= deadline => Some(Err(NO_ANSWER)),
+                Ok(None) => None,
+                Err(_) => Some(Err(PROTOCOL_ERROR)),
+            }
+        };
+        Ok(cx.poll_each_tick(poll).await?)
+    }
+}

@@ -1,0 +1,494 @@
+//! Puts containers and leases into machines, and gives those their disks.
+//!
+//! Invariants: of the machines that are not closing, at most one claims a volume or a pod. It attaches a volume only
+//! when no closing one has it. A machine changes one disk at a time, in a task that no member can cancel.
+
+use super::member::{ContainerClaim, DiskName, Member, MemberPhase};
+use super::space::SpaceNotifier;
+use super::trust::TrustDomain;
+use super::{INIT_LIMITS, Init, MachineUsage};
+use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::containers::Lookup;
+use crate::workloads::containers::volumes::{self, DiskOptions};
+use crate::workloads::loading::LOAD_TIMEOUT;
+use crate::workloads::vm::Guests;
+use crate::workloads::vm::sandbox::SandboxLimits;
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::rc::{Rc, Weak};
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::cell::RefCell;
+use rayos_base::log::Level;
+use rayos_base::oneshot::Receiver;
+use rayos_base::time::{Duration, Instant};
+use rayos_oci::HostRequest;
+use rayos_vmm::devices::vsock::VsockStream;
+
+const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub(crate) struct SharedMachines {
+    all: Vec<SharedMachine>,
+    unplaced: Vec<Rc<Member>>,
+}
+
+struct SharedMachine {
+    init: Rc<Init>,
+    members: Vec<Rc<Member>>,
+    /// Shared with `task`.
+    disks: Rc<RefCell<Vec<AttachedDisk>>>,
+    /// The boot, or a `DiskChange`. Its failure ends the machine.
+    task: Option<Receiver<Result<(), Failure>>>,
+    has_booted: bool,
+    /// Whether it takes no more members.
+    is_closing: bool,
+    /// `None` until it gets a container.
+    trust: Option<TrustDomain>,
+    space: SpaceNotifier,
+    busy: Duration,
+    set_clock_at: Instant,
+    /// The last `SetTime`, whose stream must stay open until it is delivered.
+    clock_request: Option<VsockStream>,
+}
+
+struct AttachedDisk {
+    name: DiskName,
+    pool_name: String,
+    slot: usize,
+    has_writers: bool,
+}
+
+enum DiskChange {
+    Attach {
+        name: DiskName,
+        options: DiskOptions,
+        member: Weak<Member>,
+    },
+    AllowWrites(usize),
+    RefuseWrites(usize),
+    Detach(usize),
+}
+
+impl SharedMachines {
+    pub(super) fn add(&mut self, member: Rc<Member>) {
+        self.unplaced.push(member);
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.all.is_empty() && self.unplaced.is_empty()
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        if !self.unplaced.is_empty() {
+            return Some(Instant::ZERO);
+        }
+        self.all
+            .iter()
+            .filter_map(SharedMachine::next_deadline)
+            .min()
+    }
+
+    pub(super) fn step(&mut self, cx: &mut KernelContext) {
+        while let Some(member) = self.unplaced.pop() {
+            if let Err(why) = self.place(cx, &member) {
+                member.fail(why);
+                cx.wake_all();
+            }
+        }
+        let mut taken = Vec::new();
+        for machine in self.all.iter().filter(|it| it.is_closing) {
+            taken.extend(machine.disks.borrow().iter().map(|it| it.name.clone()));
+        }
+        self.all.retain_mut(|machine| {
+            match machine.step(cx, &taken) {
+                Ok(()) if machine.is_needed() => return true,
+                Ok(()) => {}
+                Err(why) => machine.members.iter().for_each(|it| it.fail(&why.text)),
+            }
+            cx.wake_all();
+            false
+        });
+    }
+
+    fn place(&mut self, cx: &mut KernelContext, member: &Rc<Member>) -> Result<(), &'static str> {
+        let open = || self.all.iter().enumerate().filter(|(_, it)| !it.is_closing);
+        // The containers of all these machines will end up in one, so none is stopped unless they may.
+        let mut trust = member.container.as_ref().map(|it| it.trust.clone());
+        for (_, machine) in open().filter(|(_, it)| it.is_tied_to(member)) {
+            machine.check_locations(member)?;
+            if machine.containers().next().is_some() {
+                trust = machine.trust_with(trust.as_ref())?;
+            }
+        }
+        let chosen = open()
+            .filter(|(_, it)| it.is_tied_to(member) || it.has_group_of(member))
+            .filter(|(_, it)| it.trust_with(trust.as_ref()).is_ok())
+            .max_by_key(|(_, it)| (it.containers().count(), it.is_tied_to(member)));
+        let mut machine = match chosen.map(|(index, _)| index) {
+            Some(index) => self.all.swap_remove(index),
+            None => SharedMachine::boot(cx, member),
+        };
+        machine.trust = machine.trust_with(trust.as_ref())?;
+        machine.members.push(member.clone());
+        // The quotas of the first member's tenant apply, and a lease has none.
+        machine.members.sort_by_key(|it| it.container.is_none());
+        for other in self.all.iter_mut().filter(|it| it.is_tied_to(member)) {
+            self.unplaced.extend(other.close());
+        }
+        self.all.push(machine);
+        Ok(())
+    }
+}
+
+impl SharedMachine {
+    fn boot(cx: &mut KernelContext, first: &Member) -> Self {
+        let owner = first
+            .container
+            .as_ref()
+            .map_or("files", |it| it.group.as_str());
+        let init = Rc::new(Init::new(cx, owner, first.limits.get()));
+        let booting = init.clone();
+        let task = cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
+            booting.boot(&mut cx).await
+        });
+        Self {
+            init,
+            members: Vec::new(),
+            disks: Rc::default(),
+            task: Some(task),
+            has_booted: false,
+            is_closing: false,
+            trust: None,
+            space: SpaceNotifier::default(),
+            busy: Duration::ZERO,
+            set_clock_at: cx.now() + CLOCK_INTERVAL,
+            clock_request: None,
+        }
+    }
+
+    fn live_members(&self) -> impl Iterator<Item = &Rc<Member>> {
+        self.members.iter().filter(|it| !it.has_ended())
+    }
+
+    fn containers(&self) -> impl Iterator<Item = &ContainerClaim> {
+        self.live_members().filter_map(|it| it.container.as_ref())
+    }
+
+    fn slot_of(&self, name: &DiskName) -> Option<usize> {
+        let disks = self.disks.borrow();
+        disks.iter().find(|it| it.name == *name).map(|it| it.slot)
+    }
+
+    fn is_used(&self, name: &DiskName) -> bool {
+        self.members.iter().any(|it| it.uses(name))
+    }
+
+    /// Whether it has a volume or the pod of `member`.
+    fn is_tied_to(&self, member: &Member) -> bool {
+        let pod = member.container.as_ref().and_then(|it| it.pod.as_ref());
+        let has_pod = pod.is_some() && self.containers().any(|it| it.pod.as_ref() == pod);
+        let mut names = member.disks.iter().map(|it| &it.name);
+        has_pod || names.any(|it| self.is_used(it) || self.slot_of(it).is_some())
+    }
+
+    /// Whether a container that has yet to start would tie it to `member`.
+    fn has_group_of(&self, member: &Member) -> bool {
+        let group = member.container.as_ref().map(|it| &it.group);
+        self.containers().any(|it| Some(&it.group) == group)
+    }
+
+    fn trust_with(&self, other: Option<&TrustDomain>) -> Result<Option<TrustDomain>, &'static str> {
+        match (self.trust.as_ref(), other) {
+            (Some(own), Some(other)) => own.join(other).map(Some),
+            (own, other) => Ok(own.or(other).cloned()),
+        }
+    }
+
+    /// Only the first user of a volume looks it up.
+    fn check_locations(&self, member: &Member) -> Result<(), &'static str> {
+        for other in &self.members {
+            let differs = other.disk_options.is_distributed != member.disk_options.is_distributed;
+            if differs && other.disks.iter().any(|it| member.uses(&it.name)) {
+                return Err("a volume cannot be both local and distributed; choose another name");
+            }
+        }
+        Ok(())
+    }
+
+    /// Evicts its members. Returns those that can simply go elsewhere.
+    fn close(&mut self) -> Vec<Rc<Member>> {
+        self.is_closing = true;
+        let waiting = self
+            .members
+            .extract_if(.., |it| it.phase.get() == MemberPhase::Waiting);
+        let waiting = Vec::from_iter(waiting);
+        for member in &self.members {
+            member.is_evicted.set(true);
+        }
+        waiting
+    }
+
+    fn has_holders(&self) -> bool {
+        // The holder of a container that has ended may still be reading its connections.
+        self.members.iter().any(|it| !it.is_abandoned())
+    }
+
+    /// Root disks need no unmounting, and without volumes, ending the machine is the fastest way to kill.
+    fn is_needed(&self) -> bool {
+        self.has_holders() || self.disks.borrow().iter().any(AttachedDisk::is_volume)
+    }
+
+    fn next_deadline(&self) -> Option<Instant> {
+        let is_fenced = self.members.iter().any(|it| it.is_fenced.get());
+        if is_fenced || !self.is_needed() || self.task.as_ref().is_some_and(Receiver::is_ready) {
+            return Some(Instant::ZERO);
+        }
+        let abandoned = self.live_members().filter(|it| it.is_abandoned());
+        abandoned
+            .map(|it| it.kill_deadline.get().unwrap_or(Instant::ZERO))
+            .min()
+    }
+
+    /// `taken` has the disks of the closing machines.
+    fn step(&mut self, cx: &mut KernelContext, taken: &[DiskName]) -> Result<(), Failure> {
+        self.end_members(cx)?;
+        if let Some(result) = self.task.as_ref().and_then(Receiver::try_recv) {
+            self.task = None;
+            result??;
+            self.has_booted = true;
+        }
+        if !self.has_booted {
+            return Ok(());
+        }
+        if self.task.is_none() {
+            match self.next_change(taken) {
+                Some(change) => self.begin(cx, change),
+                None => self.on_settled(cx),
+            }
+        }
+        self.supervise(cx)
+    }
+
+    fn end_members(&mut self, cx: &KernelContext) -> Result<(), Failure> {
+        if self.members.iter().any(|it| it.is_fenced.get()) {
+            return Err(
+                "its virtual machine was ended, because the node has lost its lease".into(),
+            );
+        }
+        let is_shutting_down = cx.get::<Guests>().is_shutting_down();
+        if is_shutting_down || self.is_closing {
+            for lease in self.members.extract_if(.., |it| it.container.is_none()) {
+                lease.fail("the volume is being unmounted; try again");
+            }
+        }
+        for member in self.live_members().filter(|it| it.is_abandoned()) {
+            member.step_kill(cx.now())?;
+        }
+        Ok(())
+    }
+
+    fn next_change(&self, taken: &[DiskName]) -> Option<DiskChange> {
+        let is_ending = self.live_members().next().is_none();
+        for disk in self.disks.borrow_mut().iter_mut() {
+            if !self.is_used(&disk.name) {
+                if is_ending && !disk.is_volume() {
+                    continue;
+                }
+                return Some(DiskChange::Detach(disk.slot));
+            }
+            let has_writers = self.members.iter().any(|it| it.writes(&disk.name));
+            if has_writers != disk.has_writers {
+                disk.has_writers = has_writers;
+                return Some(if has_writers {
+                    DiskChange::AllowWrites(disk.slot)
+                } else {
+                    DiskChange::RefuseWrites(disk.slot)
+                });
+            }
+        }
+        for member in self.live_members() {
+            let mut names = member.disks.iter().map(|it| &it.name);
+            if let Some(name) = names.find(|it| self.slot_of(it).is_none() && !taken.contains(it)) {
+                return Some(DiskChange::Attach {
+                    name: name.clone(),
+                    options: member.disk_options,
+                    member: Rc::downgrade(member),
+                });
+            }
+        }
+        None
+    }
+
+    fn begin(&mut self, cx: &mut KernelContext, change: DiskChange) {
+        let init = self.init.clone();
+        let disks = self.disks.clone();
+        self.space = SpaceNotifier::default();
+        self.task = Some(cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
+            change.apply(&mut cx, &init, &disks).await
+        }));
+    }
+
+    /// Lets the members go on that have waited for a change of the disks.
+    fn on_settled(&mut self, cx: &mut KernelContext) {
+        let count = self.members.len();
+        self.members
+            .retain(|it| !it.has_ended() || !it.is_abandoned());
+        if self.members.len() < count {
+            cx.wake_all();
+        }
+        for member in &self.members {
+            let next = match member.phase.get() {
+                MemberPhase::Waiting if self.maybe_assign_slots(member) => MemberPhase::Attached,
+                MemberPhase::Mounted => MemberPhase::Running,
+                _ => continue,
+            };
+            member.init.get_or_init(|| Rc::downgrade(&self.init));
+            member.phase.set(next);
+            cx.wake_all();
+        }
+        let disks = self.disks.borrow();
+        let volumes = disks.iter().filter(|it| it.is_volume());
+        let volumes = volumes.map(|it| (it.slot, it.pool_name.as_str()));
+        if let Err(why) = self.space.step(cx, &self.init, volumes) {
+            cx.write_log(Level::Warn, "containers", format_args!("{}", why.text));
+        }
+    }
+
+    fn maybe_assign_slots(&self, member: &Member) -> bool {
+        for claim in &member.disks {
+            let Some(slot) = self.slot_of(&claim.name) else {
+                return false;
+            };
+            claim.slot.set(slot);
+        }
+        true
+    }
+
+    fn supervise(&mut self, cx: &mut KernelContext) -> Result<(), Failure> {
+        let limits = self.members.iter().map(|it| it.limits.get());
+        let mut limits = limits.reduce(SandboxLimits::plus).unwrap_or(INIT_LIMITS);
+        // A small share would make these time out.
+        if self.task.is_some() || self.members.iter().any(Member::is_abandoned) {
+            limits.is_paused = false;
+            limits.cpu_percent = limits.cpu_percent.map(|it| it.max(100));
+        }
+        let init = &self.init;
+        init.limits.set(limits);
+        let (busy, memory_bytes) = init.sandbox.supervise(cx, limits)?;
+        let is_shared = self.members.len() > 1;
+        let mut unclaimed_ns = busy.as_nanos().saturating_sub(self.busy.as_nanos());
+        if is_shared {
+            unclaimed_ns += init.usage.get().unclaimed_ns;
+        }
+        self.busy = busy;
+        init.usage.set(MachineUsage {
+            unclaimed_ns,
+            memory_bytes,
+            is_shared,
+        });
+        init.has_activity.set(init.sandbox.vsock.take_activity());
+        let now = cx.now();
+        if !limits.is_paused
+            && now >= self.set_clock_at
+            && let Some(time) = cx.clock.at(now)
+        {
+            self.clock_request
+                .replace(init.request(&HostRequest::SetTime(time.as_nanos())));
+            self.set_clock_at = now + CLOCK_INTERVAL;
+        }
+        Ok(())
+    }
+}
+
+impl AttachedDisk {
+    const fn is_volume(&self) -> bool {
+        matches!(self.name, DiskName::Volume(_))
+    }
+}
+
+impl DiskChange {
+    async fn apply(
+        self,
+        cx: &mut TaskContext,
+        init: &Init,
+        disks: &RefCell<Vec<AttachedDisk>>,
+    ) -> Result<(), Failure> {
+        match self {
+            Self::Attach {
+                name,
+                options,
+                member,
+            } => {
+                let Err(why) = Box::pin(attach(cx, init, disks, &name, options)).await else {
+                    return Ok(());
+                };
+                // It may have gone on in another machine.
+                if let Some(member) = member.upgrade().filter(|it| it.init.get().is_none()) {
+                    member.fail(&match &name {
+                        DiskName::Volume(volume) => format!("volume {volume}: {}", why.text),
+                        DiskName::Root(_) => why.text,
+                    });
+                }
+                let slot = disks
+                    .borrow()
+                    .iter()
+                    .find(|it| it.name == name)
+                    .map(|it| it.slot);
+                if let Some(slot) = slot {
+                    detach(cx, init, disks, slot).await?;
+                }
+            }
+            Self::AllowWrites(slot) => {
+                cx.with(|cx, _| init.sandbox.write_protect(cx, slot, false))?;
+                init.call(cx, HostRequest::Mount { slot }).await?;
+            }
+            // If Linux still has to write, only the mounts are read-only.
+            Self::RefuseWrites(slot) => {
+                let is_protected = init
+                    .call(cx, HostRequest::MakeReadOnly { slot })
+                    .await
+                    .is_ok();
+                cx.with(|cx, _| init.sandbox.write_protect(cx, slot, is_protected))?;
+            }
+            Self::Detach(slot) => detach(cx, init, disks, slot).await?,
+        }
+        Ok(())
+    }
+}
+
+async fn attach(
+    cx: &mut TaskContext,
+    init: &Init,
+    disks: &RefCell<Vec<AttachedDisk>>,
+    name: &DiskName,
+    options: DiskOptions,
+) -> Result<(), Failure> {
+    let pool_name: String = match name {
+        DiskName::Root(root) => root.as_str().into(),
+        DiskName::Volume(volume) => volumes::prepare_disk(cx, volume, options).await?,
+    };
+    let slot = init.sandbox.attach_disk(cx, &pool_name).await?;
+    disks.borrow_mut().push(AttachedDisk {
+        name: name.clone(),
+        pool_name,
+        slot,
+        has_writers: true,
+    });
+    if matches!(name, DiskName::Volume(_)) {
+        init.call(cx, HostRequest::Mount { slot }).await?;
+    }
+    Ok(())
+}
+
+async fn detach(
+    cx: &mut TaskContext,
+    init: &Init,
+    disks: &RefCell<Vec<AttachedDisk>>,
+    slot: usize,
+) -> Result<(), Failure> {
+    init.call(cx, HostRequest::Unplug { slot }).await?;
+    cx.with(|cx, _| init.sandbox.detach_disk(cx, slot));
+    disks.borrow_mut().retain(|it| it.slot != slot);
+    Ok(())
+}

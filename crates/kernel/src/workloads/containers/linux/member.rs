@@ -1,0 +1,285 @@
+//! The members of a machine: containers, and leases of volumes.
+//!
+//! A member is shared by its holder and its machine. Once the holder drops it, the machine kills its processes,
+//! releases its disks, and drops it too.
+
+use super::trust::TrustDomain;
+use super::{INIT_LIMITS, INIT_TIMEOUT, Init, NO_ANSWER, PROTOCOL_ERROR, check_event, receive};
+use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::containers::volumes::DiskOptions;
+use crate::workloads::containers::{ContainerSettings, Containers, Lookup, sharing};
+use crate::workloads::name::Name;
+use crate::workloads::vm::sandbox::{RootDisk, SandboxLimits};
+use alloc::rc::{Rc, Weak};
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::cell::{Cell, OnceCell};
+use rayos_base::time::{Duration, Instant};
+use rayos_oci::{ContainerCommand, Event, HostRequest, PORT, encode};
+use rayos_vmm::devices::vsock::{Vsock, VsockStream};
+use rayos_volumes::VolumeName;
+
+/// How long the init has to confirm that a container has ended.
+const KILL_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Clone, PartialEq)]
+pub(super) enum DiskName {
+    Root(VolumeName),
+    Volume(Name),
+}
+
+pub(super) struct DiskClaim {
+    pub name: DiskName,
+    is_written: bool,
+    /// Valid from `Attached` on.
+    pub slot: Cell<usize>,
+}
+
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+pub(super) enum MemberPhase {
+    Waiting,
+    /// Its disks are ready, and all writable, because even a reader may need mount points and the image's files.
+    Attached,
+    /// The container waits until the node protects the volumes that nobody writes.
+    Mounted,
+    Running,
+    /// It has no processes, and claims no disks.
+    Ended,
+}
+
+pub(super) struct ContainerClaim {
+    pub root: RootDisk,
+    pub pod: Option<Name>,
+    pub group: Name,
+    pub trust: TrustDomain,
+}
+
+pub(crate) struct Member {
+    /// `None` for a lease.
+    pub(super) container: Option<ContainerClaim>,
+    pub(super) disks: Vec<DiskClaim>,
+    pub(super) disk_options: DiskOptions,
+    pub(super) limits: Cell<SandboxLimits>,
+    pub(super) phase: Cell<MemberPhase>,
+    /// Set from `Attached` on.
+    pub(super) init: OnceCell<Weak<Init>>,
+    /// The stream of `Start`.
+    pub(super) events: OnceCell<VsockStream>,
+    /// Whether it must leave, because another machine needs its volumes.
+    pub(super) is_evicted: Cell<bool>,
+    pub(super) is_fenced: Cell<bool>,
+    pub(super) kill_deadline: Cell<Option<Instant>>,
+    pub(super) failure: OnceCell<String>,
+}
+
+/// Keeps a volume mounted and writable.
+pub(crate) struct VolumeLease {
+    pub slot: usize,
+    vsock: Vsock,
+    member: Rc<Member>,
+}
+
+/// Mounts a volume in the machine that has it, or else in a new one. Creates it if it does not exist.
+///
+/// This node takes a distributed volume over, so the caller must know that no other node uses it.
+pub(crate) async fn lease_volume(
+    cx: &mut TaskContext,
+    volume: &Name,
+    options: DiskOptions,
+) -> Result<VolumeLease, Failure> {
+    cx.with(|cx, _| cx.machine.check_virtualization())?;
+    let name = DiskName::Volume(volume.clone());
+    let mut member = Member::new(options, INIT_LIMITS);
+    member.claim(name.clone(), true);
+    let member = Rc::new(member);
+    member.join(cx).await?;
+    Ok(VolumeLease {
+        slot: member.slot_of(&name)?,
+        vsock: member.init()?.sandbox.vsock.clone(),
+        member,
+    })
+}
+
+impl VolumeLease {
+    pub(crate) fn is_revoked(&self) -> bool {
+        self.member.is_evicted.get() || self.member.has_ended()
+    }
+
+    /// Requests fail once the machine has ended, or has given the volume to another.
+    pub(crate) fn request(&self, request: &HostRequest) -> VsockStream {
+        let stream = self.vsock.connect(PORT);
+        stream.write_all(&encode(request));
+        stream
+    }
+}
+
+impl Member {
+    const fn new(disk_options: DiskOptions, limits: SandboxLimits) -> Self {
+        Self {
+            container: None,
+            disks: Vec::new(),
+            disk_options,
+            limits: Cell::new(limits),
+            phase: Cell::new(MemberPhase::Waiting),
+            init: OnceCell::new(),
+            events: OnceCell::new(),
+            is_evicted: Cell::new(false),
+            is_fenced: Cell::new(false),
+            kill_deadline: Cell::new(None),
+            failure: OnceCell::new(),
+        }
+    }
+
+    pub(super) fn of_container(
+        cx: &mut KernelContext,
+        settings: &ContainerSettings,
+        limits: SandboxLimits,
+    ) -> Rc<Self> {
+        let mut member = Self::new(DiskOptions::of(cx, settings), limits);
+        let root = RootDisk::new(cx);
+        member.claim(DiskName::Root(root.name().clone()), true);
+        for mount in &settings.volumes {
+            member.claim(DiskName::Volume(mount.volume.clone()), !mount.is_read_only);
+        }
+        member.container = Some(ContainerClaim {
+            root,
+            pod: settings.pod.clone(),
+            group: sharing::machine_group(cx.config.current(), settings),
+            trust: TrustDomain::of(settings),
+        });
+        Rc::new(member)
+    }
+
+    fn claim(&mut self, name: DiskName, is_written: bool) {
+        match self.disks.iter_mut().find(|it| it.name == name) {
+            Some(claim) => claim.is_written |= is_written,
+            None => self.disks.push(DiskClaim {
+                name,
+                is_written,
+                slot: Cell::new(0),
+            }),
+        }
+    }
+
+    pub(super) fn root(&self) -> Result<&VolumeName, &'static str> {
+        let container = self.container.as_ref().ok_or("a lease has no root disk")?;
+        Ok(container.root.name())
+    }
+
+    pub(super) fn slot_of(&self, name: &DiskName) -> Result<usize, &'static str> {
+        let claim = self.disks.iter().find(|it| it.name == *name);
+        Ok(claim.ok_or("a disk is missing")?.slot.get())
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.phase.get() == MemberPhase::Ended
+    }
+
+    pub(super) fn uses(&self, name: &DiskName) -> bool {
+        !self.has_ended() && self.disks.iter().any(|it| it.name == *name)
+    }
+
+    pub(super) fn writes(&self, name: &DiskName) -> bool {
+        let is_written = self
+            .disks
+            .iter()
+            .any(|it| it.name == *name && it.is_written);
+        self.uses(name) && (is_written || self.phase.get() < MemberPhase::Mounted)
+    }
+
+    /// Waits until a machine has its disks ready.
+    pub(super) async fn join(self: &Rc<Self>, cx: &mut TaskContext) -> Result<(), Failure> {
+        cx.with(|cx, _| cx.get_mut::<Containers>().table.machines.add(self.clone()));
+        self.wait_for_phase(cx, MemberPhase::Attached).await
+    }
+
+    /// Each of the machine's steps has a timeout of its own.
+    pub(super) async fn wait_for_phase(
+        &self,
+        cx: &mut TaskContext,
+        phase: MemberPhase,
+    ) -> Result<(), Failure> {
+        cx.with(|cx, _| cx.wake_all());
+        cx.poll_each_tick(|_| (self.phase.get() >= phase).then_some(()))
+            .await;
+        self.check()
+    }
+
+    pub(super) async fn expect_event(
+        &self,
+        cx: &mut TaskContext,
+        expected: Event,
+    ) -> Result<(), Failure> {
+        let deadline = cx.with(|cx, _| cx.now() + INIT_TIMEOUT);
+        let poll = |cx: &mut KernelContext| match self.next_event() {
+            Ok(None) if cx.now() >= deadline => Some(Err(Failure::from(NO_ANSWER))),
+            result => result.transpose(),
+        };
+        if cx.poll_each_tick(poll).await? != expected {
+            return Err(PROTOCOL_ERROR.into());
+        }
+        Ok(())
+    }
+
+    fn check(&self) -> Result<(), Failure> {
+        self.failure.get().map_or(Ok(()), |why| Err(why.into()))
+    }
+
+    /// The caller must not keep this, because it keeps the machine alive.
+    pub(super) fn init(&self) -> Result<Rc<Init>, Failure> {
+        self.check()?;
+        let init = self.init.get().and_then(Weak::upgrade);
+        Ok(init.ok_or("its virtual machine has ended")?)
+    }
+
+    pub(super) fn send(&self, command: ContainerCommand) {
+        if let Some(events) = self.events.get() {
+            events.write_all(&encode(&command));
+        }
+    }
+
+    pub(super) fn next_event(&self) -> Result<Option<Event>, Failure> {
+        self.check()?;
+        let event = receive(self.events.get().ok_or("it has not started")?)?;
+        if matches!(event, Some(Event::Exited(_) | Event::Failed(_))) {
+            self.phase.set(MemberPhase::Ended);
+        }
+        check_event(event)
+    }
+
+    /// Only for a member that has no processes, or whose machine ends.
+    pub(super) fn fail(&self, why: &str) {
+        self.failure.get_or_init(|| why.into());
+        self.phase.set(MemberPhase::Ended);
+    }
+
+    /// Ends its whole machine, because the init cannot be trusted to end it in time.
+    pub(crate) fn fence(&self) {
+        self.is_fenced.set(true);
+    }
+
+    /// Whether only its machine still has it.
+    pub(super) fn is_abandoned(self: &Rc<Self>) -> bool {
+        Rc::strong_count(self) == 1
+    }
+
+    /// Ends an abandoned member. Fails if the init does not confirm that.
+    pub(super) fn step_kill(&self, now: Instant) -> Result<(), &'static str> {
+        if self.events.get().is_none() {
+            self.phase.set(MemberPhase::Ended);
+            return Ok(());
+        }
+        if self.kill_deadline.get().is_none() {
+            self.send(ContainerCommand::Kill);
+            // While the init fills a volume, it reads no commands, but nothing of the image runs yet.
+            let has_run = self.phase.get() == MemberPhase::Running;
+            let timeout = if has_run { KILL_TIMEOUT } else { INIT_TIMEOUT };
+            self.kill_deadline.set(Some(now + timeout));
+        }
+        while let Ok(Some(_)) = self.next_event() {}
+        if !self.has_ended() && self.kill_deadline.get().is_some_and(|at| now >= at) {
+            return Err("its virtual machine was ended, because it did not kill a container");
+        }
+        Ok(())
+    }
+}

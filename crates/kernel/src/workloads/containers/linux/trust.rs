@@ -1,0 +1,91 @@
+//! Which containers may share a kernel.
+//!
+//! A privileged container can take over its machine, and with it the secrets, files and addresses of its neighbours.
+//! A user who is limited to some services can name neither a project nor a pod, and any other can read all of that
+//! anyway. The owner of a service does not count, because that is only whoever last made it larger.
+
+use crate::workloads::containers::ContainerSettings;
+use alloc::format;
+use alloc::string::String;
+use rayos_base::tenant::Tenant;
+
+/// Describes a container, or all that a machine has ever run.
+#[derive(Clone)]
+pub(super) struct TrustDomain {
+    tenant: Tenant,
+    /// The project, or else the pod or the service. `None` if there are several.
+    application: Option<String>,
+    is_privileged: bool,
+}
+
+impl TrustDomain {
+    pub(super) fn of(settings: &ContainerSettings) -> Self {
+        let application = match (&settings.project, &settings.pod) {
+            (Some(project), _) => format!("project {project}"),
+            (None, Some(pod)) => format!("pod {pod}"),
+            (None, None) => format!("service {}", settings.service()),
+        };
+        Self {
+            tenant: settings.tenant,
+            application: Some(application),
+            is_privileged: settings.linux.is_privileged(),
+        }
+    }
+
+    pub(super) fn join(&self, other: &Self) -> Result<Self, &'static str> {
+        if self.tenant != other.tenant {
+            return Err(
+                "it would share a machine with another tenant; use the same --tenant, or other volumes",
+            );
+        }
+        let application = self
+            .application
+            .clone()
+            .filter(|_| self.application == other.application);
+        let is_privileged = self.is_privileged || other.is_privileged;
+        if is_privileged && application.is_none() {
+            return Err(
+                "a container with privileges (--cap-add, --sysctl) shares volumes only within its project or --pod",
+            );
+        }
+        Ok(Self {
+            tenant: self.tenant,
+            application,
+            is_privileged,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::vec::Vec;
+
+    fn domain(name: &str, options: &str) -> TrustDomain {
+        let mut words = Vec::from(["--name", name]);
+        words.extend(options.split_whitespace());
+        TrustDomain::of(&ContainerSettings::parse("image", &words).unwrap())
+    }
+
+    #[test]
+    fn tenants_and_privileged_strangers_share_no_machine() {
+        let plain = domain("a", "--pod p");
+        for (options, is_allowed) in [
+            (
+                "--cap-add IPC_LOCK --sysctl net.core.somaxconn=9 --tmpfs /t",
+                true,
+            ),
+            ("--pod p --cap-add ALL", true),
+            ("--pod p --tenant 1", false),
+            ("--cap-add SYS_ADMIN", false),
+            ("--sysctl kernel.core_pattern=x", false),
+            ("--tmpfs /t:dev", false),
+        ] {
+            let other = domain("b", options);
+            assert_eq!(plain.join(&other).is_ok(), is_allowed, "{options}");
+            assert_eq!(other.join(&plain).is_ok(), is_allowed, "{options}");
+        }
+        let mixed = plain.join(&domain("b", "")).unwrap();
+        assert!(mixed.join(&domain("c", "--pod p --cap-add ALL")).is_err());
+    }
+}

@@ -1,0 +1,127 @@
+//! The value of `--volume`: which part of a volume appears where.
+
+use super::settings::ContainerSettings;
+use crate::workloads::name::{self, Name};
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+use rayos_fat::files::FileOwner;
+
+const SUBPATH_BYTES_MAX: usize = 512;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct VolumeMount {
+    pub volume: Name,
+    pub path: String,
+    /// A file or directory of the volume, or empty for all of it. It is relative, and has no `.` or `..`.
+    pub subpath: String,
+    pub is_read_only: bool,
+    /// Whether it starts empty, even if the image has files at `path`.
+    pub is_nocopy: bool,
+    /// Whether it starts empty, even if the exchange partition has a directory of the volume's name.
+    pub is_noimport: bool,
+    /// Whether the volume does not belong to the project, although its name says so.
+    pub is_external: bool,
+    /// Whether the other containers of its pod go without it.
+    pub is_private: bool,
+}
+
+impl VolumeMount {
+    /// Parses `NAME[/SUBPATH]:PATH[:OPTIONS]`.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let (source, rest) = text.split_once(':')?;
+        let (path, options) = rest.split_once(':').unwrap_or((rest, "rw"));
+        let (volume, subpath) = source.split_once('/').unwrap_or((source, ""));
+        let is_inside = subpath.is_empty() || is_subpath(subpath);
+        if !path.starts_with('/') || !is_inside {
+            return None;
+        }
+        let mut mount = Self {
+            volume: name::parse(volume)?,
+            path: path.into(),
+            subpath: subpath.into(),
+            ..Self::default()
+        };
+        for option in options.split(',') {
+            match option {
+                "rw" => {}
+                "ro" => mount.is_read_only = true,
+                "nocopy" => mount.is_nocopy = true,
+                "noimport" => mount.is_noimport = true,
+                "external" => mount.is_external = true,
+                "private" => mount.is_private = true,
+                _ => return None,
+            }
+        }
+        Some(mount)
+    }
+
+    pub(super) fn has_source_of(&self, other: &Self) -> bool {
+        self.volume == other.volume && self.subpath == other.subpath
+    }
+}
+
+/// Whether the text names something below a directory, in the shortest way.
+pub(super) fn is_subpath(text: &str) -> bool {
+    let is_name = |part: &str| !matches!(part, "" | "." | "..") && !part.contains('\0');
+    text.len() <= SUBPATH_BYTES_MAX && text.split('/').all(is_name)
+}
+
+impl fmt::Display for VolumeMount {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.volume)?;
+        if !self.subpath.is_empty() {
+            write!(f, "/{}", self.subpath)?;
+        }
+        write!(f, ":{}", self.path)?;
+        let mut separator = ':';
+        for (option, is_set) in [
+            ("ro", self.is_read_only),
+            ("nocopy", self.is_nocopy),
+            ("noimport", self.is_noimport),
+            ("external", self.is_external),
+            ("private", self.is_private),
+        ] {
+            if is_set {
+                write!(f, "{separator}{option}")?;
+                separator = ',';
+            }
+        }
+        Ok(())
+    }
+}
+
+impl ContainerSettings {
+    /// Keeps the volumes from importing directories that the author of these settings may not read, unless `previous`
+    /// settings did so.
+    pub(crate) fn restrict_imports(&mut self, author: FileOwner, previous: Option<&Self>) {
+        let imported = Vec::from_iter(previous.into_iter().flat_map(Self::imported_volumes));
+        let may_import = |name: &Name| author.may_read(name) || imported.contains(&name);
+        for mount in &mut self.volumes {
+            mount.is_noimport |= !may_import(&mount.volume);
+        }
+    }
+
+    /// Returns the names of the volumes that start with a copy of a directory.
+    pub(super) fn imported_volumes(&self) -> impl Iterator<Item = &Name> {
+        let imported = self.volumes.iter().filter(|it| !it.is_noimport);
+        imported.map(|it| &it.volume)
+    }
+
+    /// Returns each of its volumes once.
+    pub(crate) fn volume_names(&self) -> Vec<&Name> {
+        let mut names = Vec::new();
+        for VolumeMount { volume, .. } in &self.volumes {
+            if !names.contains(&volume) {
+                names.push(volume);
+            }
+        }
+        names
+    }
+
+    /// Returns a volume that both name.
+    pub(crate) fn common_volume(&self, other: &Self) -> Option<&Name> {
+        let mut names = self.volumes.iter().map(|it| &it.volume);
+        names.find(|name| other.volumes.iter().any(|it| it.volume == **name))
+    }
+}

@@ -1,0 +1,30 @@
+//! Which Linux containers must run in one machine.
+
+use super::service::settings_of;
+use super::settings::ContainerSettings;
+use crate::workloads::name::Name;
+use alloc::vec::Vec;
+use rayos_config::Configuration;
+use rayos_workloads::state::Binding;
+
+/// Returns the first by name of the services that this one is tied to by pods and volumes, also through others.
+///
+/// The name can change when a service joins or leaves. A container without a pod or a volume gets its own name.
+pub(super) fn machine_group(config: &Configuration, settings: &ContainerSettings) -> Name {
+    if settings.pod.is_none() && settings.volumes.is_empty() {
+        return settings.name.clone();
+    }
+    let mut others = Vec::from_iter(settings_of(config, Binding::Cluster));
+    others.extend(settings_of(config, Binding::Node));
+    let mut first = settings.service().clone();
+    let mut pending = Vec::from([settings.clone()]);
+    while let Some(member) = pending.pop() {
+        if member.service().as_str() < first.as_str() {
+            first = member.service().clone();
+        }
+        pending.extend(others.extract_if(.., |other| {
+            member.shares_with(other) || member.common_volume(other).is_some()
+        }));
+    }
+    first
+}

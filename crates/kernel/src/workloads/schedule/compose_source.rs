@@ -1,0 +1,183 @@
+//! Reads a Compose file and those beside it, with the rights of the caller.
+//!
+//! They are in the directory of a project or on the exchange partition. The standard input has nothing beside it.
+
+use super::compose_ports::choose_ports;
+use super::directory::client::{PROJECTS_PATH, ProjectFile};
+use super::directory::server::volume_of;
+use crate::storage::commands::files;
+use crate::storage::volume_client::is_distributed;
+use crate::subsystem::{Failure, TaskContext};
+use crate::workloads::containers::compose::{ComposeProject, input_of, translate};
+use crate::workloads::containers::directory_volume;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use rayos_base::sorted::SortedSet;
+use rayos_compose::{NeededFiles, load};
+use rayos_fat::files::FileAction;
+use rayos_oci::files::PathError;
+use rayos_workloads::state::Binding;
+
+/// The maximum size of a Compose file together with the files that it names.
+const FILES_BYTES_MAX: usize = 256 << 10;
+/// The API must have a whole error response before it chooses the status.
+const ERRORS_BYTES_MAX: usize = 6 << 10;
+
+pub(super) struct ComposeSource {
+    pub path: String,
+    pub profiles: Option<String>,
+    /// For a file without `name`.
+    pub default_name: Option<String>,
+}
+
+impl ComposeSource {
+    pub(super) async fn read(
+        &self,
+        cx: &mut TaskContext,
+        binding: Binding,
+    ) -> Result<ComposeProject, Failure> {
+        let path = self.path.as_str();
+        let mut in_project = project_file(path)?;
+        let bytes = match &mut in_project {
+            Some(file) => {
+                let result = file.read_to_end(cx, FILES_BYTES_MAX).await;
+                result.map_err(|error| file.failure(&error))?
+            }
+            None => files::read_file(cx, path, FILES_BYTES_MAX).await?,
+        };
+        let text = String::from_utf8(bytes).map_err(|_| format!("{path}: not a text file"))?;
+        let mut input = input_of(path, &text);
+        input.profiles = self.profiles.as_deref();
+        if let Some(file) = &in_project {
+            input.default_name = Some(file.project.to_string());
+            input.shares_directory = false;
+        }
+        if self.default_name.is_some() {
+            input.default_name.clone_from(&self.default_name);
+        }
+        let mut bytes_left = FILES_BYTES_MAX - text.len();
+        let (project, errors) = loop {
+            let names = match load(&input) {
+                Ok(loaded) => break loaded,
+                Err(NeededFiles(names)) => names,
+            };
+            for name in names {
+                let file = self.read_beside(cx, &name, bytes_left).await?;
+                bytes_left -= file.as_ref().map_or(0, Vec::len);
+                input.files.insert(name, file);
+            }
+        };
+        if !project.unset_variables.is_empty() {
+            let names = Vec::from_iter(project.unset_variables.iter().cloned()).join(", ");
+            cx.print_line(format_args!(
+                "warning: these variables are empty, because .env does not set them: {names}"
+            ));
+        }
+
+        let result = cx.with(|kernel, _| {
+            translate(project, errors, |project, errors| {
+                choose_ports(kernel.config.current(), binding, project, errors)
+            })
+        });
+        let project = result.map_err(|errors| report(cx, path, &errors.messages()))?;
+        let checked = self.check_binds(cx, &project, binding).await;
+        checked.map_err(|why| format!("{path}: {}", why.text))?;
+        Ok(project)
+    }
+
+    fn path_beside(&self, name: &str) -> String {
+        let directory = self.path.rsplit_once('/').map_or("", |it| it.0);
+        format!("{directory}/{name}")
+    }
+
+    async fn read_beside(
+        &self,
+        cx: &mut TaskContext,
+        name: &str,
+        bytes_max: usize,
+    ) -> Result<Option<Vec<u8>>, Failure> {
+        let path = self.path_beside(name);
+        if self.path.starts_with(PROJECTS_PATH)
+            && let Some(mut file) = project_file(&path)?
+        {
+            return match file.read_to_end(cx, bytes_max).await {
+                Ok(bytes) => Ok(Some(bytes)),
+                Err(PathError::NotFound) => Ok(None),
+                Err(error) => Err(file.failure(&error)),
+            };
+        }
+        if self.path == files::STDIN || !exists(cx, &path).await? {
+            return Ok(None);
+        }
+        files::read_file(cx, &path, bytes_max).await.map(Some)
+    }
+
+    /// Bind mounts always come from the project's own directory, which need not be the one that has the file.
+    async fn check_binds(
+        &self,
+        cx: &mut TaskContext,
+        project: &ComposeProject,
+        binding: Binding,
+    ) -> Result<(), Failure> {
+        let name = &project.name;
+        let volume = directory_volume(name)?;
+        let mounts = project.services.iter().flat_map(|it| &it.settings.volumes);
+        let binds = mounts.filter(|it| it.volume == volume);
+        let sources = SortedSet::from_iter(binds.map(|it| it.subpath.as_str()));
+        if sources.is_empty() {
+            return Ok(());
+        }
+        let is_bound = project.binding(binding) == Binding::Node;
+        if is_bound && cx.with(|kernel, _| is_distributed(kernel, &volume_of(name))) {
+            return Err("the project's directory is in the cluster; use schedule apply".into());
+        }
+        let origin = format!("bind mounts come from {PROJECTS_PATH}{name}");
+        if let Some(file) = project_file(&self.path)? {
+            if file.project != *name || file.path.contains('/') {
+                return Err(format!(
+                    "the project's name is {name}, so {origin}; put the file and its folders there"
+                )
+                .into());
+            }
+        } else if self.path == files::STDIN {
+            cx.print_line(format_args!("note: {origin}, where a missing one starts empty; scp or cargo xtask deploy copies files there"));
+        } else {
+            for source in sources {
+                // A path that is invalid on the exchange partition does not exist there.
+                if exists(cx, &self.path_beside(source)).await == Ok(true) {
+                    return Err(format!("./{source} is on the exchange partition, but {origin}; copy the folder there with scp -r and apply that, or use cargo xtask deploy").into());
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn project_file(path: &str) -> Result<Option<ProjectFile>, Failure> {
+    path.strip_prefix(PROJECTS_PATH)
+        .map(ProjectFile::parse)
+        .transpose()
+}
+
+async fn exists(cx: &mut TaskContext, path: &str) -> Result<bool, Failure> {
+    let listing = files::access_file(cx, path, FileAction::List, Vec::new()).await?;
+    Ok(listing.is_some())
+}
+
+fn report(cx: &mut TaskContext, path: &str, messages: &[String]) -> Failure {
+    if let [only] = messages {
+        return format!("{path}: {only}").into();
+    }
+    let mut bytes = 0;
+    let fitting = messages.iter().take_while(|it| {
+        bytes += it.len();
+        bytes <= ERRORS_BYTES_MAX
+    });
+    let shown = fitting.count();
+    let mut text = format!("{path}: {} errors", messages.len());
+    if shown < messages.len() {
+        text += &format!("; the first {shown} follow");
+    }
+    cx.fail_with_details(text, &messages[..shown])
+}

@@ -1,0 +1,147 @@
+//! Carries requests for a project's files to the node that has its directory.
+//!
+//! A client repeats its request until it has the reply. The server remembers `CALLS_MAX` calls, to run each only once.
+
+use super::server::{DirectoryReply, DirectoryRequest, DirectoryServer};
+use crate::cluster::Cluster;
+use crate::subsystem::{KernelContext, TaskContext};
+use crate::workloads::schedule::{Lookup, Scheduler};
+use alloc::vec::Vec;
+use rayos_base::oneshot::{Receiver, Sender, channel};
+use rayos_base::time::{Duration, Instant};
+use rayos_peer::ClusterChannel;
+use rayos_workloads::state::{NodeNumber, decode, encode};
+use serde::{Deserialize, Serialize};
+
+const CALLS_MAX: usize = 64;
+const RESEND_INTERVAL: Duration = Duration::from_millis(250);
+/// A call is forgotten when its client has not repeated it for this long.
+const CALL_EXPIRY: Duration = Duration::from_secs(10);
+
+#[derive(Serialize, Deserialize)]
+pub enum DirectoryMessage {
+    Request(u64, DirectoryRequest),
+    Reply(u64, DirectoryReply),
+}
+
+#[derive(Default)]
+pub(crate) struct DirectoryCalls {
+    outgoing: Vec<(u64, Sender<DirectoryReply>)>,
+    incoming: Vec<IncomingCall>,
+}
+
+struct IncomingCall {
+    id: u64,
+    from: NodeNumber,
+    heard_at: Instant,
+    result: Receiver<DirectoryReply>,
+    /// The message, once it has been sent.
+    reply: Option<Vec<u8>>,
+}
+
+pub(super) async fn call(
+    cx: &mut TaskContext,
+    node: NodeNumber,
+    request: DirectoryRequest,
+    deadline: Instant,
+) -> DirectoryReply {
+    let id = cx.with(|kernel, _| u64::from_le_bytes(kernel.random_bytes()));
+    let message = encode(&DirectoryMessage::Request(id, request));
+    let (sender, receiver) = channel();
+    cx.with(|kernel, _| {
+        let calls = &mut kernel.get_mut::<Scheduler>().directory_calls;
+        calls.outgoing.push((id, sender));
+    });
+    let mut resend_at = Instant::ZERO;
+    let reply = cx.poll_each_tick(|kernel| {
+        let now = kernel.now();
+        if let Some(Ok(reply)) = receiver.try_recv() {
+            return Some(reply);
+        } else if now < resend_at {
+            return None;
+        } else if now >= deadline || !kernel.get::<Cluster>().joined_nodes().contains(&node) {
+            return Some(DirectoryReply::Retry);
+        }
+        resend_at = now + RESEND_INTERVAL;
+        send(kernel, node, &message);
+        None
+    });
+    reply.await
+}
+
+fn send(cx: &mut KernelContext, node: NodeNumber, message: &[u8]) {
+    // If this fails, the client repeats its request.
+    let _ = cx
+        .get_mut::<Cluster>()
+        .send(node, ClusterChannel::Files, message);
+}
+
+impl DirectoryCalls {
+    pub(crate) const fn is_idle(&self) -> bool {
+        self.outgoing.is_empty() && self.incoming.is_empty()
+    }
+
+    pub(crate) fn step(&mut self, server: &mut DirectoryServer, cx: &mut KernelContext) {
+        let mut messages = Vec::new();
+        cx.with(|cluster: &mut Cluster, _| {
+            while let Some((from, bytes)) = cluster.next_message(ClusterChannel::Files) {
+                messages
+                    .extend(decode::<DirectoryMessage>(bytes).map(|(message, _)| (from, message)));
+            }
+        });
+        for (from, message) in messages {
+            match message {
+                DirectoryMessage::Request(id, request) => {
+                    self.on_request(server, from, id, request, cx)
+                }
+                DirectoryMessage::Reply(id, reply) => {
+                    if let Some((_, sender)) = self.outgoing.iter().find(|(own, _)| *own == id) {
+                        sender.send_replace(reply);
+                        server.needs_tick = true;
+                    }
+                }
+            }
+        }
+        for call in self.incoming.iter_mut().filter(|it| it.reply.is_none()) {
+            if let Some(result) = call.result.try_recv() {
+                let reply = result.unwrap_or(DirectoryReply::Retry);
+                let message = encode(&DirectoryMessage::Reply(call.id, reply));
+                send(cx, call.from, &message);
+                call.reply = Some(message);
+            }
+        }
+        self.incoming
+            .retain(|it| cx.now() < it.heard_at + CALL_EXPIRY);
+        self.outgoing.retain(|(_, sender)| !sender.is_closed());
+    }
+
+    fn on_request(
+        &mut self,
+        server: &mut DirectoryServer,
+        from: NodeNumber,
+        id: u64,
+        request: DirectoryRequest,
+        cx: &mut KernelContext,
+    ) {
+        if let Some(call) = self.incoming.iter_mut().find(|it| it.id == id) {
+            call.heard_at = cx.now();
+            if let Some(reply) = &call.reply {
+                send(cx, call.from, reply);
+            }
+            return;
+        }
+        if self.incoming.len() == CALLS_MAX {
+            let Some(oldest) = self.incoming.iter().position(|it| it.reply.is_some()) else {
+                return;
+            };
+            self.incoming.remove(oldest);
+        }
+        self.incoming.push(IncomingCall {
+            id,
+            from,
+            heard_at: cx.now(),
+            result: server.submit(cx, request),
+            reply: None,
+        });
+    }
+}

@@ -1,0 +1,301 @@
+//! Serves the directories whose home is this node, each in a task.
+//!
+//! Limits: `OPEN_DIRECTORIES_MAX`; further requests wait. Each client has one request in a queue.
+//! Invariant: a volume is leased only while the plan gives it to no other node.
+
+use crate::cluster::Cluster;
+use crate::cluster::kv::TableUpdate;
+use crate::cluster::objects::has_placement_map;
+use crate::storage::commands::files::is_storage_ready;
+use crate::storage::{Storage, volume_client};
+use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::containers::linux::files::VolumeFiles;
+use crate::workloads::containers::service::{all_containers, all_services};
+use crate::workloads::containers::{
+    ContainerSettings, ProjectName, directory_volume, storage_names,
+};
+use crate::workloads::schedule::changes::{ensure_diststore, store};
+use crate::workloads::schedule::subsystem::node;
+use crate::workloads::schedule::{Lookup, Scheduler};
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::rc::{Rc, Weak};
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::cell::RefCell;
+use rayos_base::oneshot::{Receiver, Sender, channel};
+use rayos_base::sorted::SortedSet;
+use rayos_base::subject::UserId;
+use rayos_base::time::Duration;
+use rayos_oci::files::{PathError, PathOperation, PathRequest, PathResponse};
+use rayos_volumes::{VolumeError, VolumeId, VolumeOwner};
+use rayos_workloads::state::{DESIRED_STATE, NodeNumber};
+use serde::{Deserialize, Serialize};
+
+/// It covers the first boot of Linux, and formatting.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
+/// Each may need a machine of its own.
+const OPEN_DIRECTORIES_MAX: usize = 8;
+const LINGER_TIME: Duration = Duration::from_secs(10);
+/// The same after a write, because a remount would fail the upload.
+const UPLOAD_LINGER_TIME: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct DirectoryRequest {
+    pub project: String,
+    /// Who is charged if this creates the directory.
+    pub user: Option<String>,
+    pub file: PathRequest,
+}
+
+#[derive(Serialize, Deserialize)]
+pub enum DirectoryReply {
+    /// This node is busy, or not the home.
+    Retry,
+    Error(PathError),
+    /// `mount` is random for each lease.
+    Response {
+        mount: u64,
+        response: PathResponse,
+    },
+}
+
+impl From<Failure> for DirectoryReply {
+    fn from(failure: Failure) -> Self {
+        Self::Error(PathError::Failed(failure.text))
+    }
+}
+
+type RequestQueue = RefCell<VecDeque<(DirectoryRequest, Sender<DirectoryReply>)>>;
+
+#[derive(Default)]
+pub(crate) struct DirectoryServer {
+    open: Vec<OpenDirectory>,
+    /// Whether a request or a reply waits for somebody who polls.
+    pub needs_tick: bool,
+}
+
+struct OpenDirectory {
+    project: ProjectName,
+    /// It ends with the task, which cancels the requests in it.
+    queue: Weak<RequestQueue>,
+    _task: Receiver<Result<(), Failure>>,
+}
+
+impl DirectoryServer {
+    /// A cancelled reply means `Retry`.
+    pub(super) fn submit(
+        &mut self,
+        cx: &mut KernelContext,
+        request: DirectoryRequest,
+    ) -> Receiver<DirectoryReply> {
+        let (sender, receiver) = channel();
+        if let Some(project) = ProjectName::parse(&request.project)
+            && let Some(queue) = self.queue_of(cx, project)
+        {
+            let mut queue = queue.borrow_mut();
+            queue.retain(|(_, sender)| !sender.is_closed());
+            queue.push_back((request, sender));
+            self.needs_tick = true;
+        }
+        receiver
+    }
+
+    fn queue_of(
+        &mut self,
+        cx: &mut KernelContext,
+        project: ProjectName,
+    ) -> Option<Rc<RequestQueue>> {
+        self.open.retain(|it| it.queue.strong_count() > 0);
+        if let Some(open) = self.open.iter().find(|it| it.project == project) {
+            return open.queue.upgrade();
+        } else if self.open.len() == OPEN_DIRECTORIES_MAX {
+            return None;
+        }
+        let queue = Rc::<RequestQueue>::default();
+        let task_queue = queue.clone();
+        self.open.push(OpenDirectory {
+            project: project.clone(),
+            queue: Rc::downgrade(&queue),
+            _task: cx.start_task(REQUEST_TIMEOUT, async move |mut cx| {
+                serve(&mut cx, &project, &task_queue).await;
+                request_tick(&mut cx);
+                Ok(())
+            }),
+        });
+        Some(queue)
+    }
+
+    pub(crate) fn close(&mut self, project: &ProjectName) {
+        self.open.retain(|it| it.project != *project);
+    }
+}
+
+pub(super) fn submit(
+    cx: &mut KernelContext,
+    request: DirectoryRequest,
+) -> Receiver<DirectoryReply> {
+    cx.with(|scheduler: &mut Scheduler, cx| scheduler.directories.submit(cx, request))
+}
+
+/// The name that `storage` has for a project's directory.
+pub(crate) fn volume_of(project: &ProjectName) -> String {
+    let [_, linux] = storage_names(&directory_volume(project).unwrap_or_default());
+    linux
+}
+
+fn find_volume(cx: &KernelContext, project: &ProjectName) -> Result<VolumeId, VolumeError> {
+    let volumes = &cx.get::<Storage>().volumes;
+    volumes.volume_named(VolumeOwner::Users, &volume_of(project))
+}
+
+fn is_local(cx: &KernelContext, project: &ProjectName) -> bool {
+    find_volume(cx, project).is_ok_and(|it| !it.is_distributed())
+}
+
+fn all_settings(cx: &KernelContext) -> impl Iterator<Item = ContainerSettings> {
+    let config = cx.config.current();
+    all_services(config).chain(all_containers(config))
+}
+
+/// The projects that have a directory. The name of a volume tells only a short one, so services are asked too.
+pub(super) fn project_names(cx: &KernelContext) -> Vec<String> {
+    let volumes = cx
+        .get::<Storage>()
+        .volumes
+        .distributed
+        .volumes
+        .iter()
+        .flatten();
+    let candidates = volumes.filter_map(|volume| {
+        let (_format, name) = volume.name.split_once('.')?;
+        let (prefix, _short) = name.rsplit_once('-')?;
+        ProjectName::parse(&prefix.replace("--", "-"))
+    });
+    let applied = all_settings(cx).filter_map(|it| it.project);
+    let found = candidates
+        .chain(applied)
+        .filter(|it| find_volume(cx, it).is_ok());
+    SortedSet::from_iter(found.map(|it| it.to_string()))
+        .into_iter()
+        .collect()
+}
+
+/// Without services, a directory stays where it is attached, so that clients of two nodes do not take it in turns.
+pub(super) fn home_of(cx: &KernelContext, project: &ProjectName) -> NodeNumber {
+    if is_local(cx, project) {
+        return node(cx);
+    }
+    let state = &cx.get::<Scheduler>().state;
+    let name = directory_volume(project).unwrap_or_default().to_string();
+    let mut replicas = state.plan.replicas.iter();
+    if let Some(replica) =
+        replicas.find(|it| it.needs.volumes.contains(&name) && !state.gone.contains(&it.node))
+    {
+        return replica.node;
+    }
+    match cx
+        .get::<Storage>()
+        .volumes
+        .find_distributed(&volume_of(project))
+    {
+        Some(volume) if cx.get::<Cluster>().joined_nodes().contains(&volume.writer) => {
+            volume.writer
+        }
+        _ => node(cx),
+    }
+}
+
+fn is_still_here(cx: &KernelContext, project: &ProjectName) -> bool {
+    let attached = volume_client::find(cx, VolumeOwner::Users, &volume_of(project));
+    attached.is_ok() && home_of(cx, project) == node(cx)
+}
+
+fn request_tick(cx: &mut TaskContext) {
+    cx.with(|kernel, _| kernel.get_mut::<Scheduler>().directories.needs_tick = true);
+}
+
+async fn serve(cx: &mut TaskContext, project: &ProjectName, queue: &RequestQueue) {
+    let Some((mut request, mut sender)) = queue.borrow_mut().pop_front() else {
+        return;
+    };
+    let files = match Box::pin(lease(cx, project, &request)).await {
+        Ok(files) => files,
+        Err(reply) => return sender.send(reply),
+    };
+    let mount = cx.with(|kernel, _| u64::from_le_bytes(kernel.random_bytes()));
+    loop {
+        let result = files.request(cx, &request.file).await;
+        if !cx.with(|kernel, _| is_still_here(kernel, project)) {
+            return;
+        }
+        match result {
+            Ok(Ok(response)) => sender.send(DirectoryReply::Response { mount, response }),
+            Ok(Err(error)) => sender.send(DirectoryReply::Error(error)),
+            Err(failure) => return sender.send(failure.into()),
+        }
+        let linger_time = match request.file.operation {
+            PathOperation::Write { .. } => UPLOAD_LINGER_TIME,
+            _ => LINGER_TIME,
+        };
+        // The reply may have to go to another node.
+        request_tick(cx);
+        let deadline = cx.with(|kernel, _| kernel.now() + linger_time);
+        let next = cx.poll_each_tick(|kernel| {
+            if kernel.now() >= deadline || files.is_closed() || !is_still_here(kernel, project) {
+                return Some(None);
+            }
+            queue.borrow_mut().pop_front().map(Some)
+        });
+        let Some(next) = next.await else { return };
+        (request, sender) = next;
+    }
+}
+
+async fn lease(
+    cx: &mut TaskContext,
+    project: &ProjectName,
+    request: &DirectoryRequest,
+) -> Result<VolumeFiles, DirectoryReply> {
+    let name = directory_volume(project).map_err(Failure::from)?;
+    cx.wait_until(is_storage_ready).await;
+    let is_distributed = !cx.with(|kernel, _| is_local(kernel, project));
+    if is_distributed {
+        // With an outdated plan, this node would take the volume from a running service.
+        store(cx, TableUpdate::new(DESIRED_STATE)).await?;
+        if cx.with(|kernel, _| has_placement_map(kernel)) {
+            ensure_diststore(cx).await?;
+        }
+    }
+    match cx.with(|kernel, _| find_volume(kernel, project)) {
+        Ok(_) => {}
+        Err(VolumeError::NoVolume) => {
+            cx.with(|kernel, _| check_not_bound(kernel, &name))?;
+            let creates = matches!(
+                request.file.operation,
+                PathOperation::Create { .. } | PathOperation::MakeDirectory { .. }
+            );
+            if !creates {
+                return Err(DirectoryReply::Error(PathError::NotFound));
+            }
+            ensure_diststore(cx).await?;
+        }
+        Err(error) => return Err(Failure::from(error).into()),
+    }
+    if cx.with(|kernel, _| home_of(kernel, project) != node(kernel)) {
+        return Err(DirectoryReply::Retry);
+    }
+    let user = request.user.as_deref().and_then(UserId::named);
+    Ok(VolumeFiles::open(cx, &name, is_distributed, user).await?)
+}
+
+/// Services that are bound to a node would never see a distributed volume of that name.
+fn check_not_bound(cx: &KernelContext, volume: &str) -> Result<(), Failure> {
+    let mut mounts = all_settings(cx).flat_map(|it| it.volumes);
+    let scheduled = cx.get::<Scheduler>().state.desired.services.values();
+    let mut distributed = scheduled.flat_map(|it| &it.template.needs.volumes);
+    if mounts.any(|it| it.volume.as_str() == volume) && distributed.all(|it| it != volume) {
+        return Err("the directory is local to the node on which the project has started; connect to that node".into());
+    }
+    Ok(())
+}

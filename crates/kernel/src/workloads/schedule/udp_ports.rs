@@ -1,0 +1,63 @@
+//! Which UDP ports services may publish.
+
+use crate::config::values::TestService;
+use crate::workloads::containers::service::ServiceResource;
+use alloc::format;
+use alloc::string::String;
+use rayos_base::sorted::SortedMap;
+use rayos_config::{Claim, Configuration, ResourceError};
+use rayos_http::virtual_hosts::HTTPS_PORT;
+use rayos_peer::CLUSTER_PORT;
+use rayos_proxy::gateway::MESH_TLS_PORT;
+use rayos_proxy::resources::BalancerResource;
+use rayos_workloads::PUBLISHED_PORTS_MAX;
+use rayos_workloads::state::Binding;
+
+/// Returns what a node needs this port for. A service may take port 53 from the mesh.
+fn reserved_for(port: u16) -> Option<&'static str> {
+    match port {
+        68 => Some("DHCP"),
+        HTTPS_PORT | MESH_TLS_PORT => Some("HTTP/3"),
+        4789 | 7078 => Some("virtual networks"),
+        5353 => Some("mDNS"),
+        CLUSTER_PORT => Some("the cluster"),
+        _ if TestService::ALL.iter().any(|it| it.port() == port) => Some("net services"),
+        _ => None,
+    }
+}
+
+/// Checks that each port has one user in a node's view of the configuration.
+pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
+    let mut users = SortedMap::<u16, String>::new();
+    for (name, balancer) in config.all::<BalancerResource>().filter(|(_, it)| it.udp) {
+        users.insert(balancer.port.get(), format!("load balancer {name}"));
+    }
+    let mut count = 0;
+    for binding in [Binding::Cluster, Binding::Node] {
+        for (name, resource) in ServiceResource::all(config, binding) {
+            let Ok(spec) = resource.spec(config, binding, name) else {
+                continue;
+            };
+            for (port, _) in spec.settings.udp_ports {
+                count += 1;
+                let why = if let Some(purpose) = reserved_for(port) {
+                    format!("port {port}/udp is reserved for {purpose}; publish another")
+                } else if let Some(user) = users.insert(port, format!("service {name}")) {
+                    format!("{user} and service {name} cannot both have port {port}/udp")
+                } else if count > PUBLISHED_PORTS_MAX {
+                    format!("too many published UDP ports (at most {PUBLISHED_PORTS_MAX} in all)")
+                } else {
+                    continue;
+                };
+                let key = ServiceResource::key(config, binding, name);
+                return Err(ResourceError::new(key, why).at("port"));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the claim of a service, if it publishes ports.
+pub(super) fn claim(count: usize) -> Option<Claim> {
+    (count > 0).then(|| Claim::new("published UDP ports", PUBLISHED_PORTS_MAX, count))
+}

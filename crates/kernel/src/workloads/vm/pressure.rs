@@ -1,0 +1,132 @@
+//! Lends the node's free memory to sandboxes, and takes it back.
+//!
+//! Each sandbox may cache half as much as is still free (the dynamic threshold of Choudhury and Hahne), so caches get
+//! equal shares, never fill the node, and shrink when anything else grows. If memory runs out nevertheless, those that
+//! need more wait. If that does not help, the one that has borrowed the most is killed.
+
+use super::Guests;
+use super::guest::Guest;
+use super::settings::VmSettings;
+use crate::workloads::name::Name;
+use rayos_base::time::{Duration, Instant};
+use rayos_platform::memory::guest::{ELASTIC_WATERMARK_BYTES, GuestMemory, NO_MEMORY, free_bytes};
+use rayos_vmm::SliceOutcome;
+
+/// Caches leave this much free. Linux reports free pages late, and others must be able to grow meanwhile.
+const HEADROOM_BYTES: usize = 3 * ELASTIC_WATERMARK_BYTES;
+const STARVATION_TIMEOUT: Duration = Duration::from_secs(10);
+/// Linux takes up to 30 s to report all of its free pages.
+pub(super) const RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
+const WARNING_DURATION: Duration = Duration::from_secs(3600);
+pub(super) const RECLAIMING: &str = "not enough free memory on the node; containers are releasing their caches, so try again, or see mem";
+const KILLED: &str = "the node ran out of memory; reserve some with --memory";
+
+#[derive(Default)]
+pub struct MemoryPressure {
+    /// What compiled WebAssembly programs have reserved, but not yet allocated.
+    pub program_bytes: usize,
+    /// That, and the guarantees of sandboxes that are not yet reserved.
+    promised_bytes: usize,
+    /// The size of a virtual machine that could not start, and until when caches leave room for it.
+    wanted: Option<(usize, Instant)>,
+    /// How much each sandbox may cache beyond its reservation.
+    pub(super) cache_bytes: usize,
+    pub(super) last_kill: Option<(Name, Instant)>,
+}
+
+impl Guest {
+    /// What a sandbox uses beyond its guarantee.
+    fn borrowed_bytes(&self) -> usize {
+        match self.running() {
+            Some(running) if self.settings.is_sandbox => {
+                let guaranteed_bytes = running.memory_quota.guaranteed_bytes;
+                self.statistics.used_bytes.saturating_sub(guaranteed_bytes)
+            }
+            _ => 0,
+        }
+    }
+
+    fn is_starved(&self, now: Instant) -> bool {
+        let running = self.running().filter(|it| !it.is_suspended());
+        let wait = running.and_then(|it| it.memory_wait.as_ref());
+        wait.is_some_and(|it| now >= it.since + STARVATION_TIMEOUT)
+    }
+}
+
+impl Guests {
+    pub fn borrowed_bytes(&self) -> usize {
+        self.all.iter().map(Guest::borrowed_bytes).sum()
+    }
+
+    /// Fails with `RECLAIMING` if sandboxes have borrowed the memory, and makes their caches shrink.
+    pub(super) fn check_free_memory(
+        &mut self,
+        now: Instant,
+        bytes: usize,
+    ) -> Result<(), &'static str> {
+        let needed = bytes + self.pressure.promised_bytes + ELASTIC_WATERMARK_BYTES;
+        let free = free_bytes();
+        if self.sandboxes.is_empty() || needed <= free {
+            self.pressure.wanted.take_if(|(wanted, _)| *wanted == bytes);
+            return Ok(());
+        }
+        if needed > free + self.borrowed_bytes() {
+            return Err(NO_MEMORY);
+        }
+        self.pressure.wanted = Some((bytes, now + RECLAIM_TIMEOUT));
+        Err(RECLAIMING)
+    }
+
+    pub(super) fn new_memory(
+        &mut self,
+        now: Instant,
+        settings: &VmSettings,
+    ) -> Result<GuestMemory, &'static str> {
+        if settings.is_sandbox {
+            return GuestMemory::elastic(settings.memory_bytes);
+        }
+        self.check_free_memory(now, settings.memory_bytes)?;
+        GuestMemory::new(settings.memory_bytes)
+    }
+
+    pub(super) fn step_pressure(&mut self, now: Instant) {
+        let pressure = &mut self.pressure;
+        pressure.wanted.take_if(|(_, until)| now >= *until);
+        pressure
+            .last_kill
+            .take_if(|(_, at)| now >= *at + WARNING_DURATION);
+        if self.sandboxes.is_empty() {
+            return;
+        }
+        let mut promised_bytes = pressure.program_bytes;
+        for guest in &mut self.all {
+            let reserved_bytes = guest.statistics.reserved_bytes;
+            if let Ok(running) = guest.running_mut() {
+                let quota = &mut running.memory_quota;
+                promised_bytes += quota.guaranteed_bytes.saturating_sub(reserved_bytes);
+                quota.promised_bytes = pressure.promised_bytes;
+            }
+        }
+        pressure.promised_bytes = promised_bytes;
+        let wanted_bytes = pressure.wanted.map_or(0, |(bytes, _)| bytes);
+        let kept_bytes = HEADROOM_BYTES + promised_bytes + wanted_bytes;
+        pressure.cache_bytes = free_bytes().saturating_sub(kept_bytes) / 2;
+        if self.all.iter().any(|it| it.is_starved(now)) {
+            self.kill_largest_borrower(now);
+        }
+    }
+
+    fn kill_largest_borrower(&mut self, now: Instant) {
+        // The victim's memory takes a while to come back, so all wait anew.
+        for running in self.all.iter_mut().flat_map(Guest::running_mut) {
+            running.memory_wait = None;
+        }
+        let borrowers = self.all.iter_mut().filter(|it| it.borrowed_bytes() > 0);
+        if let Some(victim) = borrowers.max_by_key(|it| it.borrowed_bytes())
+            && let Ok(running) = victim.running_mut()
+        {
+            running.stop_reason = Some(SliceOutcome::Failed(KILLED));
+            self.pressure.last_kill = Some((victim.settings.name.clone(), now));
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! The size of a sandbox, and how much of it its containers may use.
+
+use crate::subsystem::KernelContext;
+use crate::workloads::vm::settings::PROCESSORS_MAX;
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
+use rayos_oci::{CacheAllowance, HostRequest, INIT_CACHE_BYTES_MAX, PORT, encode};
+use rayos_platform::memory::guest::MemoryQuota;
+use rayos_vmm::devices::vsock::{Vsock, VsockStream};
+
+/// Linux manages memory in sections of this size.
+const SECTION_BYTES: usize = 128 << 20;
+/// What Linux and the init need beside the containers: this much, and a part of the memory that they manage.
+const OVERHEAD_BYTES: usize = 16 << 20;
+const OVERHEAD_DIVISOR: usize = 32;
+/// For the caches of the init and of journals.
+const SLACK_BYTES: usize = 3 * INIT_CACHE_BYTES_MAX as usize;
+/// Each new allowance wakes the machine, so it is rounded, and sent only if it differs by a quarter.
+const CACHE_STEP_BYTES: usize = 8 << 20;
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy)]
+pub struct SandboxLimits {
+    /// The tenant whose quotas apply.
+    pub tenant: Tenant,
+    /// 100 is one core.
+    pub cpu_percent: Option<u64>,
+    pub is_paused: bool,
+    /// Like the limit, this is without Linux's overhead.
+    pub memory_reservation_bytes: usize,
+    pub memory_limit_bytes: Option<usize>,
+}
+
+/// Tells the init how much it may cache.
+pub(super) struct CacheNotifier {
+    stream: VsockStream,
+    connected_at: Instant,
+    sent: Option<CacheAllowance>,
+}
+
+/// The memory and the processors of every sandbox: all but the heap's share and the control loop's core.
+pub(super) fn machine_size(cx: &KernelContext) -> (usize, usize) {
+    let memory = cx.memory();
+    let bytes = memory.total_bytes.saturating_sub(memory.heap_bytes) as usize;
+    let processors = worker_count(cx).min(PROCESSORS_MAX);
+    (bytes.next_multiple_of(SECTION_BYTES), processors)
+}
+
+/// Jobs leave the first core to the control loop, unless it is the only one.
+pub fn worker_count(cx: &KernelContext) -> usize {
+    cx.cpu().cores.len().max(2) - 1
+}
+
+/// The node's memory that it takes to give a container `bytes`.
+pub const fn with_overhead(bytes: usize) -> usize {
+    bytes.saturating_add(OVERHEAD_BYTES + bytes / OVERHEAD_DIVISOR)
+}
+
+impl SandboxLimits {
+    /// For a machine in which only the init works, with up to `memory_bytes`.
+    pub const fn of_init(tenant: Tenant, memory_bytes: usize) -> Self {
+        Self {
+            tenant,
+            cpu_percent: Some(100),
+            is_paused: false,
+            memory_reservation_bytes: 0,
+            memory_limit_bytes: Some(memory_bytes),
+        }
+    }
+
+    /// The limits of a machine that two containers share.
+    pub fn plus(self, other: Self) -> Self {
+        let percents = self.cpu_percent.zip(other.cpu_percent);
+        let limits = self.memory_limit_bytes.zip(other.memory_limit_bytes);
+        Self {
+            tenant: self.tenant,
+            cpu_percent: percents.map(|(first, second)| first + second),
+            is_paused: self.is_paused && other.is_paused,
+            memory_reservation_bytes: self.memory_reservation_bytes
+                + other.memory_reservation_bytes,
+            memory_limit_bytes: limits.map(|(first, second)| first + second),
+        }
+    }
+
+    /// The node's limit is only for a hostile kernel, and an honest one must never reach it. That may hold as many freed
+    /// pages as used ones until its next report, and in time writes to the descriptors of all pages of the machine.
+    pub(super) fn update_quota(&self, quota: &mut MemoryQuota, machine_bytes: usize) {
+        quota.guaranteed_bytes = with_overhead(self.memory_reservation_bytes);
+        let limit_bytes = match self.memory_limit_bytes {
+            Some(bytes) => {
+                2 * with_overhead(bytes) + SLACK_BYTES + machine_bytes / OVERHEAD_DIVISOR
+            }
+            None => usize::MAX,
+        };
+        // It never falls, because the pages of a container that has left come back late.
+        quota.limit_bytes = quota.limit_bytes.max(Some(limit_bytes));
+    }
+}
+
+impl CacheNotifier {
+    pub(super) fn connect(vsock: &Vsock, now: Instant) -> Self {
+        let stream = vsock.connect(PORT);
+        stream.write_all(&encode(&HostRequest::LimitCaches));
+        Self {
+            stream,
+            connected_at: now,
+            sent: None,
+        }
+    }
+
+    pub(super) fn step(
+        &mut self,
+        vsock: &Vsock,
+        now: Instant,
+        limits: SandboxLimits,
+        offered_bytes: usize,
+    ) {
+        if self.stream.is_peer_finished() && now >= self.connected_at + RECONNECT_INTERVAL {
+            *self = Self::connect(vsock, now);
+        }
+        let mut cache_bytes = (offered_bytes - offered_bytes % CACHE_STEP_BYTES) as u64;
+        if limits.memory_limit_bytes.is_some() {
+            cache_bytes = cache_bytes.min(INIT_CACHE_BYTES_MAX);
+        }
+        let allowance = CacheAllowance {
+            reserved_bytes: limits.memory_reservation_bytes as u64,
+            cache_bytes,
+        };
+        let is_current = self.sent.is_some_and(|sent| {
+            let is_close = sent.cache_bytes.abs_diff(cache_bytes) <= sent.cache_bytes / 4;
+            is_close && sent.reserved_bytes == allowance.reserved_bytes
+        });
+        if !is_current && self.stream.has_room() {
+            self.stream.write_all(&encode(&allowance));
+            self.sent = Some(allowance);
+        }
+    }
+}

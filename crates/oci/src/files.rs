@@ -1,0 +1,107 @@
+//! Access to the files of a volume.
+//!
+//! There are no handles: each request names its path, so any node can pass it on.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+use serde::{Deserialize, Serialize};
+
+/// The most data in one read or write.
+pub const CHUNK_BYTES: usize = 32 << 10;
+pub const RESPONSE_BYTES_MAX: usize = CHUNK_BYTES + 64;
+/// This many entries with the longest names fit into a response.
+pub const ENTRIES_PER_RESPONSE: usize = 100;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct PathRequest {
+    /// Relative to the volume. Symbolic links resolve as if that were the root.
+    pub path: String,
+    pub operation: PathOperation,
+}
+
+/// A change is durable when it is answered, except that `Create` and `Write` need a `Sync`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum PathOperation {
+    Stat,
+    /// Lists regular files and directories, starting at the `next` of an earlier response.
+    List {
+        position: usize,
+    },
+    Read {
+        offset: u64,
+    },
+    /// Also creates missing parents. An existing file stays as it is.
+    Create {
+        mode: u32,
+        is_exclusive: bool,
+    },
+    Write {
+        offset: u64,
+        bytes: Vec<u8>,
+    },
+    Sync,
+    SetStat(StatChange),
+    /// Like `mkdir -p`.
+    MakeDirectory {
+        mode: u32,
+    },
+    Remove {
+        is_directory: bool,
+    },
+    Rename {
+        to: String,
+    },
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct StatChange {
+    pub size_bytes: Option<u64>,
+    /// The user and the group.
+    pub owner: Option<(u32, u32)>,
+    pub mode: Option<u32>,
+    pub modified_unix_secs: Option<u32>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct PathStat {
+    /// `None` for a directory.
+    pub size_bytes: Option<u64>,
+    pub mode: u32,
+    pub modified_unix_secs: u32,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum PathResponse {
+    Done,
+    Stat(PathStat),
+    Entries {
+        entries: Vec<(String, PathStat)>,
+        next: Option<usize>,
+    },
+    /// Shorter than `CHUNK_BYTES` only at the end of the file.
+    Data(Vec<u8>),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum PathError {
+    NotFound,
+    Failed(String),
+}
+
+pub type PathResult<T = PathResponse> = Result<T, PathError>;
+
+impl From<&str> for PathError {
+    fn from(text: &str) -> Self {
+        Self::Failed(text.into())
+    }
+}
+
+impl fmt::Display for PathError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NotFound => "no such file or directory",
+            Self::Failed(text) => text,
+        })
+    }
+}

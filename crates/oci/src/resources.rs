@@ -1,0 +1,24 @@
+//! The limits that the init sets in control groups.
+
+use serde::{Deserialize, Serialize};
+
+/// The most cache that the init uses itself, to unpack layers and to serve files.
+pub const INIT_CACHE_BYTES_MAX: u64 = 48 << 20;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ContainerResources {
+    pub memory_limit_bytes: Option<u64>,
+    /// Never less than the limit.
+    pub memory_reservation_bytes: u64,
+    /// 100 is one core.
+    pub cpu_percent: Option<u64>,
+    pub pids_limit: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CacheAllowance {
+    /// The sum of the containers' reservations, which they may fill as they like.
+    pub reserved_bytes: u64,
+    /// How much cache they may have beyond that. Zero means that the node is short of memory.
+    pub cache_bytes: u64,
+}

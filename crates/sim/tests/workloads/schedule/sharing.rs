@@ -1,0 +1,72 @@
+//! Services that share volumes, and the ports and addresses that they cannot share.
+
+use super::ports::Site;
+use crate::assert_contains;
+use rayos_sim::programs;
+
+/// `count` prints how often it has run with its volume.
+const SHOP: &str = "x-small: &small {image: sleep.wasm, mem_limit: 128K}
+services:
+  db: {<<: *small, volumes: ['db:/data']}
+  job: {<<: *small, image: count.wasm, volumes: ['media:/data'], depends_on: [db]}
+  web: {<<: *small, volumes: ['db:/db', 'media:/media'], depends_on: {job: {condition: service_completed_successfully}}}";
+
+#[test]
+fn services_that_share_volumes_are_updated_alone_and_fail_over_together() {
+    let mut site = Site::new(3);
+    let count = programs::compile("count").unwrap();
+    site.world.put_file(0, "count.wasm", &count).unwrap();
+    // The first node takes the commands, so it must not be the one that dies.
+    site.world.exec_ok(0, "cluster drain 1");
+    assert_contains(&site.apply("schedule", SHOP), "started shop-web");
+    site.world.exec_ok(
+        0,
+        "storage create ext4.shop-_dir --type distributed --size 16M",
+    );
+
+    let db = site.answer("schedule containers | match shop-db");
+    let update = SHOP.replace("depends_on", "environment: [A=1], depends_on");
+    assert_contains(
+        &site.apply("schedule", &update),
+        "unchanged shop-db updated shop-job updated shop-web",
+    );
+    assert_eq!(site.answer("schedule containers | match shop-db"), db);
+
+    let has_both = |site: &mut Site, node: usize| {
+        let list = site.world.exec_ok(node, "containers list");
+        list.contains("shop-db") && list.contains("shop-web")
+    };
+    let host = [1, 2]
+        .into_iter()
+        .find(|it| has_both(&mut site, *it))
+        .unwrap();
+    site.world.crash(host);
+    site.wait(15_000);
+    assert!(has_both(&mut site, 3 - host));
+    assert_contains(&site.answer("project list"), "shop cluster 3 2 running");
+    assert_contains(
+        &site.answer("project delete shop --volumes"),
+        "deleted volume ext4.shop-_dir",
+    );
+}
+
+#[test]
+fn a_udp_port_or_a_fixed_address_has_one_user() {
+    let mut site = Site::new(1);
+    let first = "schedule run sleep.wasm --name dns --replicas 0 -p 53 -p 53/udp -p 67/udp -p 123/udp --project p --ip 172.20.0.2";
+    for (line, part) in [
+        (first, "created"),
+        ("schedule run sleep -p 53/udp", "both have port 53/udp"),
+        ("containers create sleep -p 67/udp", "both have port 67/udp"),
+        ("lb create time 123/udp", "both have port 123/udp"),
+        ("schedule run sleep -p 7077/udp", "reserved for the cluster"),
+        (
+            "schedule run sleep --project p --ip 172.20.0.2",
+            "already has the address",
+        ),
+    ] {
+        assert_contains(&site.answer(line), part);
+    }
+    let many = "services: {a: {image: sleep, ports: ['1000-1063:1000-1063/udp']}}";
+    assert_contains(&site.apply("schedule", many), "published UDP ports");
+}

@@ -1,0 +1,72 @@
+//! Services that share volumes.
+
+use super::model::CAPACITY;
+use crate::planner::next_plan;
+use crate::state::*;
+
+fn cluster() -> ScheduleState {
+    let mut state = ScheduleState::default();
+    for node in 1..=3 {
+        state.reports.entry(node).or_default().capacity = CAPACITY;
+    }
+    state
+}
+
+/// Each letter of the name is a volume.
+fn deploy(state: &mut ScheduleState, name: &str, memory_percent: u64) {
+    let service = state.desired.services.entry(name.into()).or_default();
+    service.replicas = 1;
+    service.template.revision += 1;
+    let needs = &mut service.template.needs;
+    needs.resources.containers = 1;
+    needs.resources.memory_bytes = CAPACITY.memory_bytes * memory_percent / 100;
+    needs.is_exclusive = true;
+    needs.volumes = name.chars().map(String::from).collect();
+}
+
+/// Lets the nodes follow each plan, in which no volume may be on two of them. Returns the nodes of the replicas.
+fn settle(state: &mut ScheduleState) -> Vec<NodeNumber> {
+    while let Some(plan) = next_plan(state) {
+        assert!(plan.number < 100);
+        for (node, report) in &mut state.reports {
+            let running = plan.replicas_on(*node).filter(|it| !it.is_leaving());
+            report.replicas = running.map(|it| (it.id, ReplicaStatus::Ready)).collect();
+            report.plan = plan.number;
+        }
+        for one in &plan.replicas {
+            for other in plan.replicas.iter().filter(|it| it.node != one.node) {
+                assert!(!one.service.chars().any(|it| other.service.contains(it)));
+            }
+        }
+        state.plan = plan;
+    }
+    state.plan.replicas.iter().map(|it| it.node).collect()
+}
+
+#[test]
+fn a_chain_of_volumes_is_placed_drained_and_failed_over_as_a_whole() {
+    let state = &mut cluster();
+    for name in ["a", "b", "c", "ca", "cb"] {
+        deploy(state, name, 10);
+    }
+    assert_eq!(settle(state), [1; 5]);
+    deploy(state, "ca", 10);
+    assert_eq!(settle(state), [1; 5]);
+    assert_eq!(state.plan.last_id, 6);
+    state.desired.drained.insert(1);
+    assert_eq!(settle(state), [2; 5]);
+    state.gone.insert(2);
+    assert_eq!(settle(state), [3; 5]);
+}
+
+#[test]
+fn a_service_brings_two_groups_together_only_if_they_fit() {
+    let state = &mut cluster();
+    deploy(state, "a", 40);
+    deploy(state, "b", 40);
+    assert_eq!(settle(state), [1, 2]);
+    deploy(state, "ab", 40);
+    assert_eq!(settle(state), [1, 2]);
+    deploy(state, "ab", 10);
+    assert_eq!(settle(state), [1; 3]);
+}

@@ -1,0 +1,73 @@
+//! A project's directory through scp, sftp, HTTP and `deploy`.
+
+use anyhow::Result;
+use rayos_tests::xtask_binary;
+use xtask::cluster::ClusterConfig;
+
+use super::{RegistrySite, shell};
+
+const TOKEN: &str = "sesame-sesame-sesame";
+
+const COMPOSE: &str = "services:
+  web:
+    image: busybox:1
+    user: root
+    ports: ['8081:80']
+    volumes: ['./site:/srv', './motd:/srv/motd']
+    command: sh -c 'echo $WORD > /srv/state; mkfifo /srv/fifo; ln -s /proc /srv/out; exec httpd -f -h /srv'
+";
+
+/// Whichever node has the directory, at least one of these two forwards.
+const CHECKS: &str = r#"o='-F none -i key -oStrictHostKeyChecking=no -oUserKnownHostsFile=hosts'
+http() { curl -sS --noproxy '*' --oauth2-bearer $RAYOS_TOKEN "$@"; }
+expect() { want=$1; shift; got=$("$@" 2>&1 || true); echo "$got" | grep -e "$want"; }
+
+mkdir -p shop/site/empty shop/many
+mv compose.yaml shop
+head -c 300000 /dev/urandom > shop/big
+chmod 750 shop/big
+(cd shop/many; touch $(seq 101))
+echo stale > shop/site/state
+echo a long first line > shop/motd
+echo WORD=fresh > shop/.env
+scp $o -P $ssh1 -r shop 127.0.0.1:/projects/
+scp $o -P $ssh2 -rp 127.0.0.1:/projects/shop back
+diff -r shop back
+expect 750 stat -c %a back/big
+http -fT shop/big $api2/projects/shop/new/copy
+printf 'cd /projects/shop\nrename new/copy moved\nrmdir new\nrm big\n' | sftp $o -P $ssh2 -b - 127.0.0.1
+http $api2/projects/shop/moved | cmp - shop/big
+expect 404 http -i $api1/projects/shop/big
+expect 'come from /projects/blog' ssh $o -p $ssh1 127.0.0.1 schedule apply /projects/shop/compose.yaml --name blog
+
+ssh $o -p $ssh2 127.0.0.1 schedule apply /projects/shop/compose.yaml
+expect 'every node: 8081:80' "$xtask" deploy --to $api1 shop/compose.yaml
+echo second > shop/motd
+expect 'unchanged shop-web' "$xtask" deploy --to $api2 shop/compose.yaml
+http $web/motd | cmp - shop/motd
+for api in $api1 $api2; do
+    expect fresh http $api/projects/shop/site/state
+    expect 'not a regular file' http $api/projects/shop/site/fifo
+    expect 'no such file' http $api/projects/shop/site/out/version
+done
+ssh $o -p $ssh1 127.0.0.1 project delete shop --volumes
+expect 404 http -i $api1/projects/shop/motd
+"#;
+
+#[test]
+#[ignore = "it boots Linux in a cluster"]
+fn every_node_serves_a_projects_directory_and_deploy_keeps_its_data() -> Result<()> {
+    let mut plan = ClusterConfig::new(3);
+    plan.machine = plan.machine.setting(&format!("token={TOKEN}"));
+    let mut site = RegistrySite::boot_with(plan, 768)?;
+    std::fs::write(site.scratch.path().join("compose.yaml"), COMPOSE)?;
+    let cluster = &mut site.nodes.cluster;
+    let mut script = format!("export RAYOS_TOKEN={TOKEN}\n");
+    script += &format!("xtask='{}'\n", xtask_binary::path()?.display());
+    script += &format!("web=127.0.0.1:{}\n", cluster.forward_port(1, 8081)?);
+    for node in [1, 2] {
+        script += &format!("ssh{node}={}\n", cluster.forward_port(node, 22)?);
+        script += &format!("api{node}=127.0.0.1:{}\n", cluster.forward_port(node, 80)?);
+    }
+    shell(&site.scratch, &(script + CHECKS)).map(drop)
+}
