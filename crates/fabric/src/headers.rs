@@ -7,6 +7,7 @@ use core::fmt;
 use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use rayos_base::network_port::Frame;
 use rayos_firewall::SeededHash;
+pub(super) use rayos_ip::forwarding::{ECHO_REPLY, ECHO_REQUEST};
 use rayos_socket::ip::IpHeader;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 
@@ -21,8 +22,7 @@ pub(super) const UDP_BYTES: usize = 8;
 pub(super) const FIN: u8 = 1;
 pub(super) const SYN: u8 = 2;
 pub(super) const RST: u8 = 4;
-pub(super) const ECHO_REPLY: u8 = 0;
-pub(super) const ECHO_REQUEST: u8 = 8;
+pub(super) const ACK: u8 = 16;
 
 /// A hardware address, in the lower 48 bits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]

@@ -11,6 +11,7 @@ extern crate alloc;
 #[macro_use]
 extern crate rayos_base;
 
+pub mod containers;
 pub mod flows;
 pub mod headers;
 pub mod leases;

@@ -17,6 +17,8 @@ use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_firewall::PacketTuple;
+pub use rayos_ip::forwarding::NatTuple;
+use rayos_ip::forwarding::RoutedPacket;
 use rayos_ip::interface::EXTERNAL_NIC;
 use rayos_ip::transport::parse_quoted;
 use rayos_ip::tx::{Hop, TxPath};
@@ -24,6 +26,7 @@ use rayos_socket::address::is_valid_source;
 use rayos_socket::checksum::checksum;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 use rayos_socket::packet::{Direction, EPHEMERAL_PORT_FIRST};
+use smoltcp::wire::{TcpPacket, TcpSeqNumber};
 
 /// The ICMP type Destination Unreachable.
 pub const UNREACHABLE: u8 = 3;
@@ -33,6 +36,8 @@ const PARAMETER_PROBLEM: u8 = 12;
 /// The lowest port used for NAT. The range ends where the node's own ephemeral ports begin.
 const NAT_PORT_FIRST: u16 = 16_384;
 const NAT_PORT_TRIES: usize = 32;
+const ESTABLISHED_TIMEOUT_S: u64 = 7440;
+const CROWDED_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A rule that forwards a port of the node's external address to a host in a virtual network.
 #[derive(Clone, Copy, PartialEq)]
@@ -111,7 +116,8 @@ impl ControlPlane<'_> {
         let known = match (headers.key.protocol, headers.flags) {
             _ if headers.key.is_fragment => None,
             (ICMP, UNREACHABLE | TIME_EXCEEDED | PARAMETER_PROBLEM) => {
-                self.translate_error(ingress, headers, packet)
+                let message = &mut packet.frame.bytes_mut()[headers.transport..headers.end];
+                self.fabric.connections.translate_error(ingress, message)
             }
             _ => self
                 .fabric
@@ -268,91 +274,43 @@ impl ControlPlane<'_> {
             _ => Err(FabricDrop::Blocked),
         }
     }
-
-    /// Routes an ICMP error to the source of the quoted packet, and undoes NAT in the quote (RFC 5508).
-    fn translate_error(
-        &self,
-        ingress: InterfaceTuple,
-        headers: &FrameHeaders,
-        packet: &mut FabricPacket,
-    ) -> Option<InterfaceTuple> {
-        let quoted = parse_quoted(headers.datagram(&packet.frame))?;
-        let port = if quoted.protocol == ICMP {
-            0
-        } else {
-            quoted.destination_port
-        };
-        let reply = NatTuple {
-            protocol: quoted.protocol,
-            from: SocketAddrV4::new(ipv4(quoted.destination)?, port),
-            to: SocketAddrV4::new(ipv4(quoted.source)?, quoted.source_port),
-        };
-        let egress = self
-            .fabric
-            .connections
-            .peek(InterfaceTuple::new(ingress.interface, reply))?;
-        let translated = egress.tuple;
-        let mut outer = ingress.tuple;
-        let message = &mut packet.frame.bytes_mut()[headers.transport..headers.end];
-        if reply.to.ip() != outer.to.ip() || checksum(message) != 0 {
-            return None;
-        }
-        rewrite::translate(&mut message[UDP_BYTES..], &translated.reversed(), false);
-        rewrite::put_be16(message, 2, 0);
-        rewrite::put_be16(message, 2, checksum(message));
-        outer.to.set_ip(*translated.to.ip());
-        if translated.from.ip() != reply.from.ip() {
-            outer.from.set_ip(*translated.from.ip());
-        }
-        Some(InterfaceTuple::new(egress.interface, outer))
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct NatTuple {
-    pub protocol: u8,
-    pub from: SocketAddrV4,
-    pub to: SocketAddrV4,
-}
-
-impl NatTuple {
-    pub(super) const fn reversed(self) -> Self {
-        Self {
-            from: self.to,
-            to: self.from,
-            ..self
-        }
-    }
 }
 
 /// An interface index, and the addresses and ports that a connection's packets have on that interface.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct InterfaceTuple {
-    pub interface: u8,
+pub struct InterfaceTuple<I = u8> {
+    pub interface: I,
     pub tuple: NatTuple,
 }
 
-impl InterfaceTuple {
-    pub(super) const fn new(interface: u8, tuple: NatTuple) -> Self {
+impl<I: Copy + Ord> InterfaceTuple<I> {
+    pub(super) const fn new(interface: I, tuple: NatTuple) -> Self {
         Self { interface, tuple }
     }
 
-    const fn reversed(self) -> Self {
+    pub(super) const fn reversed(self) -> Self {
         Self::new(self.interface, self.tuple.reversed())
     }
 }
 
-pub struct RoutedConnection {
-    pub egress: InterfaceTuple,
+pub struct RoutedConnection<I = u8> {
+    pub egress: InterfaceTuple<I>,
     /// The switch port that opened the connection.
     owner: u8,
     has_seen_reply: bool,
     /// Whether a FIN was seen from the initiator and from the responder.
     is_closed: [bool; 2],
     pub expires: Instant,
+    last_seen: Instant,
+    /// The sequence numbers that the initiator and the responder expect, as far as `follow` has seen.
+    pub(super) acknowledged: [TcpSeqNumber; 2],
 }
 
-impl RoutedConnection {
+impl<I: Copy + Ord> RoutedConnection<I> {
+    pub(super) fn is_established(&self) -> bool {
+        self.expires == self.last_seen + Duration::from_secs(ESTABLISHED_TIMEOUT_S)
+    }
+
     fn on_packet(&mut self, now: Instant, is_reply: bool, flags: u8) {
         let is_tcp = self.egress.tuple.protocol == TCP;
         if is_tcp && flags & SYN != 0 && !is_reply {
@@ -374,22 +332,23 @@ impl RoutedConnection {
             // The handshake is incomplete. Keep the timeout short, because even a spoofed SYN gets a SYN-ACK.
             _ if !self.has_seen_reply || is_tcp && flags & SYN != 0 => 30,
             // Minimum timeouts from RFC 5382 and RFC 4787.
-            [false, false] if is_tcp => 7440,
+            [false, false] if is_tcp => ESTABLISHED_TIMEOUT_S,
             _ => 120,
         };
+        self.last_seen = now;
         self.expires = now + Duration::from_secs(timeout_s);
     }
 }
 
-pub struct Conntrack {
+pub struct Conntrack<I = u8> {
     /// The connections, keyed by the ingress tuple of their first packet.
-    pub entries: BTreeMap<InterfaceTuple, RoutedConnection>,
-    replies: BTreeMap<InterfaceTuple, InterfaceTuple>,
+    pub entries: BTreeMap<InterfaceTuple<I>, RoutedConnection<I>>,
+    replies: BTreeMap<InterfaceTuple<I>, InterfaceTuple<I>>,
     owned: [u16; 1 << u8::BITS],
     pub capacity: usize,
 }
 
-impl Conntrack {
+impl<I: Copy + Ord> Conntrack<I> {
     pub(super) const fn new(capacity: usize) -> Self {
         Self {
             entries: BTreeMap::new(),
@@ -400,7 +359,7 @@ impl Conntrack {
     }
 
     /// The egress tuple for a packet in either direction, without refreshing the entry.
-    pub(super) fn peek(&self, ingress: InterfaceTuple) -> Option<InterfaceTuple> {
+    pub(super) fn peek(&self, ingress: InterfaceTuple<I>) -> Option<InterfaceTuple<I>> {
         let reply = self.replies.get(&ingress).map(|it| it.reversed());
         reply.or_else(|| Some(self.entries.get(&ingress)?.egress))
     }
@@ -409,9 +368,9 @@ impl Conntrack {
     pub(super) fn on_reply(
         &mut self,
         now: Instant,
-        ingress: InterfaceTuple,
+        ingress: InterfaceTuple<I>,
         flags: u8,
-    ) -> Option<InterfaceTuple> {
+    ) -> Option<InterfaceTuple<I>> {
         let first = self.replies.get(&ingress)?;
         self.entries.get_mut(first)?.on_packet(now, true, flags);
         Some(first.reversed())
@@ -424,11 +383,11 @@ impl Conntrack {
         now: Instant,
         owner: u8,
         flags: u8,
-        ingress: InterfaceTuple,
-        mut egress: InterfaceTuple,
+        ingress: InterfaceTuple<I>,
+        mut egress: InterfaceTuple<I>,
         random: Option<&mut Prng>,
     ) -> Result<NatTuple, FabricDrop> {
-        let route = |it: InterfaceTuple| (it.interface, *it.tuple.from.ip(), it.tuple.to);
+        let route = |it: InterfaceTuple<I>| (it.interface, *it.tuple.from.ip(), it.tuple.to);
         if let Some(known) = self
             .entries
             .get_mut(&ingress)
@@ -438,10 +397,10 @@ impl Conntrack {
             return Ok(known.egress.tuple);
         }
         self.close(ingress);
-        if usize::from(self.owned[usize::from(owner)]) >= self.capacity - self.entries.len() {
+        if !self.has_room(owner, 0) {
             return Err(FabricDrop::ConnectionsFull);
         }
-        let is_free = |egress: InterfaceTuple| !self.replies.contains_key(&egress.reversed());
+        let is_free = |egress: InterfaceTuple<I>| !self.replies.contains_key(&egress.reversed());
         let mut has_port = false;
         if let Some(prng) = random {
             for _ in 0..NAT_PORT_TRIES {
@@ -464,6 +423,8 @@ impl Conntrack {
             has_seen_reply: false,
             is_closed: [false; 2],
             expires: now,
+            last_seen: now,
+            acknowledged: Default::default(),
         };
         new.on_packet(now, false, flags);
         self.entries.insert(ingress, new);
@@ -472,14 +433,101 @@ impl Conntrack {
         Ok(egress.tuple)
     }
 
-    pub(super) fn close(&mut self, ingress: InterfaceTuple) {
+    /// Routes an ICMP error to the source of the quoted packet, and undoes NAT in the quote (RFC 5508).
+    pub(super) fn translate_error(
+        &self,
+        ingress: InterfaceTuple<I>,
+        message: &mut [u8],
+    ) -> Option<InterfaceTuple<I>> {
+        let quoted = parse_quoted(message.get(UDP_BYTES..)?)?;
+        let port = if quoted.protocol == ICMP {
+            0
+        } else {
+            quoted.destination_port
+        };
+        let reply = NatTuple {
+            protocol: quoted.protocol,
+            from: SocketAddrV4::new(ipv4(quoted.destination)?, port),
+            to: SocketAddrV4::new(ipv4(quoted.source)?, quoted.source_port),
+        };
+        let egress = self.peek(InterfaceTuple::new(ingress.interface, reply))?;
+        let translated = egress.tuple;
+        let mut outer = ingress.tuple;
+        if reply.to.ip() != outer.to.ip() || checksum(message) != 0 {
+            return None;
+        }
+        rewrite::translate(&mut message[UDP_BYTES..], &translated.reversed(), false);
+        rewrite::put_be16(message, 2, 0);
+        rewrite::put_be16(message, 2, checksum(message));
+        outer.to.set_ip(*translated.to.ip());
+        if translated.from.ip() != reply.from.ip() {
+            outer.from.set_ip(*translated.from.ip());
+        }
+        Some(InterfaceTuple::new(egress.interface, outer))
+    }
+
+    /// Tracks a packet of a known connection, in either direction, and returns its egress tuple.
+    pub(super) fn follow(
+        &mut self,
+        now: Instant,
+        ingress: InterfaceTuple<I>,
+        packet: RoutedPacket<'_>,
+    ) -> Option<InterfaceTuple<I>> {
+        let is_reply = !self.entries.contains_key(&ingress);
+        let first = if is_reply {
+            *self.replies.get(&ingress)?
+        } else {
+            ingress
+        };
+        let connection = self.entries.get_mut(&first)?;
+        if ingress.tuple.protocol == TCP {
+            let segment = TcpPacket::new_unchecked(packet.header);
+            if segment.ack() {
+                connection.acknowledged[usize::from(is_reply)] = segment.ack_number();
+            } else if segment.syn() && connection.is_closed == [true; 2] {
+                // The ports are used again, for a connection that needs its own decision.
+                self.close(first);
+                return None;
+            }
+        }
+        connection.on_packet(now, is_reply, packet.flags());
+        Some(if is_reply {
+            first.reversed()
+        } else {
+            connection.egress
+        })
+    }
+
+    /// Whether the owner may open another connection, if `reserve` entries are not for it.
+    pub(super) fn has_room(&self, owner: u8, reserve: usize) -> bool {
+        usize::from(self.owned[usize::from(owner)]) + reserve < self.capacity - self.entries.len()
+    }
+
+    /// Removes expired entries, but established connections only if their owner is short of room. Such an owner also
+    /// loses its other entries early.
+    pub(super) fn sweep(&mut self, now: Instant, reserve: usize) {
+        let has_room: [bool; 1 << u8::BITS] =
+            core::array::from_fn(|owner| self.has_room(owner as u8, reserve));
+        self.close_if(
+            |_, it| match (has_room[usize::from(it.owner)], it.is_established()) {
+                (true, true) => false,
+                (false, false) => it.last_seen + CROWDED_TIMEOUT <= now,
+                _ => it.expires <= now,
+            },
+        );
+    }
+
+    pub(super) fn close(&mut self, ingress: InterfaceTuple<I>) {
         if let Some(old) = self.entries.remove(&ingress) {
             self.replies.remove(&old.egress.reversed());
             self.owned[usize::from(old.owner)] -= 1;
         }
     }
 
-    pub fn close_if(&mut self, should_close: impl Fn(&InterfaceTuple, &RoutedConnection) -> bool) {
+    pub fn close_if(
+        &mut self,
+        should_close: impl Fn(&InterfaceTuple<I>, &RoutedConnection<I>) -> bool,
+    ) {
         for (_, old) in self.entries.extract_if(.., |key, it| should_close(key, it)) {
             self.replies.remove(&old.egress.reversed());
             self.owned[usize::from(old.owner)] -= 1;

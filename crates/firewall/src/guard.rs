@@ -68,7 +68,12 @@ impl ThreatGuard {
         {
             return false;
         }
-        let source = network_of(facts.source);
+        self.bars_source(now, facts.source)
+    }
+
+    /// Whether the host is blocked, or opens connections faster than it may.
+    pub fn bars_source(&mut self, now: Instant, source: IpAddr) -> bool {
+        let source = network_of(source);
         if self.is_blocked(source) {
             return true;
         }

@@ -78,7 +78,7 @@ pub fn find(id: u32) -> Result<Arc<StartedContainer>> {
 pub fn run(stream: &NodeStream, spec: ContainerSpec) -> Result<u8> {
     let stop_signal = signal_number(&spec.stop_signal)
         .with_context(|| format!("unknown stop signal {:?}", spec.stop_signal))?;
-    network::start(spec.is_in_pod)?;
+    let namespace = network::join(&spec.network)?;
     let cgroup =
         Cgroup::create(spec.id, &spec.resources).context("cannot create the control group")?;
     let setup = Arc::new(ContainerSetup { spec, cgroup });
@@ -94,7 +94,7 @@ pub fn run(stream: &NodeStream, spec: ContainerSpec) -> Result<u8> {
     // Linux ends all other processes of the namespace with the first one.
     let code = process.wait(stream, &container);
     lock(&CONTAINERS).remove(&setup.spec.id);
-    network::drain();
+    drop(namespace);
     // There is no further report.
     if setup.cgroup.has_oom_kill() {
         stream.send(&Event::OutOfMemory)?;
@@ -109,6 +109,7 @@ pub fn run(stream: &NodeStream, spec: ContainerSpec) -> Result<u8> {
 }
 
 fn create_namespaces(spec: &ContainerSpec, stream: &NodeStream) -> Result<Invocation> {
+    network::enter(&spec.network)?;
     sys::unshare(UnshareFlags::NEWUTS | UnshareFlags::NEWIPC)
         .context("cannot create the UTS and IPC namespaces")?;
     for (name, value) in &spec.options.sysctls {

@@ -8,12 +8,10 @@ mod container;
 mod disk;
 mod files;
 mod hotplug;
-mod intercept;
 mod layer;
 mod memory;
 mod network;
 mod reaper;
-mod resolver;
 mod rootfs;
 mod seccomp;
 mod stdio;
@@ -130,7 +128,6 @@ fn answer(stream: &NodeStream) -> Result<()> {
         HostRequest::Exec { container, spec } => {
             stream.send(&Event::Exited(container::exec(stream, container, spec)?))
         }
-        HostRequest::Connect { port, client } => network::forward_incoming(stream, port, client),
         HostRequest::FitVolumes(spaces) => {
             disk::fit_volumes(&spaces)?;
             stream.send(&Event::Exited(0))

@@ -5,6 +5,7 @@
 use std::ffi::CString;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
+use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{MetadataExt, fchown, lchown, symlink};
 use std::path::{Path, PathBuf};
@@ -25,7 +26,6 @@ use rustix::mount::{
 use rustix::thread::UnshareFlags;
 
 use crate::disk::{self, Disk, MountedVolume};
-use crate::intercept::{INIT_ADDRESS, OWN_V4};
 use crate::{lock, reaper, sys};
 
 const DEVICES: [(&str, u32, u32); 6] = [
@@ -332,14 +332,16 @@ fn write_names(spec: &ContainerSpec) -> io::Result<()> {
     let hostname = &spec.hostname;
     rustix::system::sethostname(hostname.as_bytes())?;
     make_directory(Path::new("/etc"))?;
-    let mut hosts = format!("127.0.0.1 localhost\n::1 localhost\n{OWN_V4} {hostname}\n");
+    let own = Ipv4Addr::from(spec.network.address);
+    let gateway = Ipv4Addr::from(spec.network.gateway);
+    let mut hosts = format!("127.0.0.1 localhost\n::1 localhost\n{own} {hostname}\n");
     for (name, address) in &spec.options.hosts {
         hosts += &format!("{address} {name}\n");
     }
     for (path, text) in [
         ("/etc/hostname", format!("{hostname}\n")),
         ("/etc/hosts", hosts),
-        ("/etc/resolv.conf", format!("nameserver {INIT_ADDRESS}\n")),
+        ("/etc/resolv.conf", format!("nameserver {gateway}\n")),
     ] {
         replace_file(path, text)?;
     }

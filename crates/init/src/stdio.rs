@@ -1,7 +1,7 @@
 //! The standard streams of a process.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
 
 use anyhow::Result;
@@ -14,6 +14,7 @@ use rustix::termios::{Winsize, tcsetwinsize};
 use crate::spawn;
 use crate::stream::{NodeStream, PAYLOAD_BYTES_MAX};
 
+const INPUT_BUFFER_BYTES: usize = 32 << 10;
 const TERMINAL_SIZE: Winsize = Winsize {
     ws_row: 24,
     ws_col: 80,
@@ -95,7 +96,13 @@ fn pipe() -> Result<(OwnedFd, OwnedFd)> {
 fn forward_input(stream: &NodeStream, input: File) -> Result<()> {
     let stream = NodeStream(stream.0.try_clone()?);
     spawn(move || {
-        crate::network::copy(&stream.0, &input);
+        // `io::copy` would splice, which keeps the pipe locked while it waits.
+        let mut buffer = [0_u8; INPUT_BUFFER_BYTES];
+        while let Ok(count @ 1..) = retry_on_intr(|| rustix::io::read(&stream.0, &mut buffer[..])) {
+            if (&input).write_all(&buffer[..count]).is_err() {
+                break;
+            }
+        }
         if stream.is_closed() {
             // The input was cut, so the process must not see an end of it before it is killed.
             retry_on_intr(|| poll(&mut [PollFd::new(&input, PollFlags::empty())], None))?;

@@ -3,7 +3,7 @@
 use std::ffi::{CStr, c_int};
 use std::io;
 use std::mem::MaybeUninit;
-use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
@@ -270,47 +270,4 @@ pub fn confine(
     };
     // SAFETY: the closure only makes system calls; it neither allocates nor locks.
     unsafe { command.pre_exec(prepare) };
-}
-
-/// Attaches an `sk_lookup` program to a network namespace for good. `assemble` gets the descriptor of a socket map
-/// that has `listener` at key 0.
-pub fn attach_socket_lookup(
-    namespace: BorrowedFd,
-    listener: BorrowedFd,
-    assemble: impl FnOnce(u32) -> Vec<u64>,
-) -> io::Result<()> {
-    // From linux/bpf.h.
-    const MAP_CREATE: c_int = 0;
-    const MAP_UPDATE_ELEM: c_int = 2;
-    const PROG_LOAD: c_int = 5;
-    const LINK_CREATE: c_int = 28;
-    const MAP_TYPE_SOCKMAP: u64 = 15;
-    const PROG_TYPE_SK_LOOKUP: u64 = 30;
-    const SK_LOOKUP: u64 = 36;
-    let pair = |first: u64, second: u64| first | second << 32;
-    let bpf = |command: c_int, fields: &[u64]| {
-        // SAFETY: these commands only read the fields of `bpf_attr`, and the local variables that they point to.
-        let result =
-            unsafe { libc::syscall(libc::SYS_bpf, command, fields.as_ptr(), size_of_val(fields)) };
-        check(result as c_int).map(|it| it as u64)
-    };
-    let key = 0_u32;
-    let value = listener.as_raw_fd() as u64;
-    let map = bpf(MAP_CREATE, &[pair(MAP_TYPE_SOCKMAP, 4), pair(8, 1)])?;
-    bpf(
-        MAP_UPDATE_ELEM,
-        &[map, &raw const key as u64, &raw const value as u64],
-    )?;
-    let code = assemble(map as u32);
-    let mut fields = [0; 9];
-    fields[0] = pair(PROG_TYPE_SK_LOOKUP, code.len() as u64);
-    fields[1] = code.as_ptr() as u64;
-    fields[2] = c"MIT".as_ptr() as u64;
-    fields[8] = pair(0, SK_LOOKUP);
-    let program = bpf(PROG_LOAD, &fields)?;
-    bpf(
-        LINK_CREATE,
-        &[pair(program, namespace.as_raw_fd() as u64), SK_LOOKUP],
-    )?;
-    Ok(())
 }

@@ -196,7 +196,7 @@ impl Rx<'_> {
         let Some(mac) = self.tx.stack.cluster.predecessor else {
             return false;
         };
-        if self.tcp.has_flow(flow) {
+        if self.tcp.has_flow(flow) || self.is_hooked_flow(ingress, header, packet) {
             return false;
         }
         let path = TxPath {

@@ -24,6 +24,7 @@ pub mod counters;
 mod dhcp;
 mod discovery;
 pub mod floating;
+pub mod forwarding;
 pub mod frame_port;
 pub mod handoff;
 mod host;

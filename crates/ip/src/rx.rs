@@ -314,7 +314,7 @@ impl Rx<'_> {
         }
     }
 
-    fn on_fragment(
+    pub(super) fn on_fragment(
         &mut self,
         ingress: &Ingress,
         header: &IpHeader,
@@ -390,6 +390,9 @@ impl Rx<'_> {
         if !ingress.is_checksum_valid && !transport::verify_checksum(header, payload) {
             self.count_transport(header.protocol, true);
             self.drop_at(ingress.interface, DropReason::Checksum);
+            return Disposition::Recycle;
+        }
+        if self.maybe_hook(ingress, header, packet) {
             return Disposition::Recycle;
         }
         self.count_transport(header.protocol, false);

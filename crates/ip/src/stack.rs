@@ -4,6 +4,7 @@ use super::arp::AddressDefence;
 use super::cluster_address::ClusterAddresses;
 use super::counters::{DropReason, ProtocolStats};
 use super::floating::FloatingAddresses;
+use super::forwarding::PacketHook;
 use super::handoff::{FabricHandoff, FramePool};
 use super::icmp::{IcmpError, quoted_sequence};
 use super::interface::{Interface, Interfaces, LOOPBACK};
@@ -25,8 +26,10 @@ use super::udp::Udp;
 use super::vm_nics::VmNics;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
+use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::cell::RefCell;
 use core::net::{IpAddr, Ipv6Addr};
 use rayos_base::fixed::Full;
 use rayos_base::measurement::{MeasurementVisitor, Value, emit};
@@ -70,6 +73,8 @@ pub struct Stack {
     pub rules: Vec<PortableRule>,
     pub vm_nics: VmNics,
     pub handoff: FabricHandoff,
+    /// The router of the container network, while that is in use.
+    pub hook: Option<Rc<RefCell<dyn PacketHook>>>,
     pub scatter_gather: ScatterGather,
     pub pools: PacketPools,
     pub loopback: VecDeque<(Tenant, PacketBuffer)>,
@@ -105,6 +110,7 @@ impl Stack {
             rules: Vec::new(),
             vm_nics: VmNics::default(),
             handoff: FabricHandoff::new(pool),
+            hook: None,
             scatter_gather: ScatterGather::default(),
             pools: PacketPools {
                 short: PacketPool::new(LOOPBACK_FRAMES_MAX, LOOPBACK_FRAME_BYTES),

@@ -1,6 +1,7 @@
 //! The transmit path: builds packets in place, checks them and submits them.
 
 use super::counters::DropReason;
+use super::forwarding::{GATEWAY, is_on_container_network};
 use super::handoff::POOL_OWNER;
 use super::interface::{LOOPBACK, Medium};
 use super::limits::LOOPBACK_FRAMES_MAX;
@@ -90,6 +91,16 @@ impl Stack {
         on: Option<usize>,
     ) -> Option<TxPath> {
         let interfaces = &self.interfaces;
+        if self.hook.is_some() && tenant == Tenant::KERNEL && is_on_container_network(destination) {
+            return Some(TxPath {
+                interface: LOOPBACK,
+                tenant,
+                source: source.unwrap_or(GATEWAY.into()),
+                destination,
+                hop: Hop::Loopback,
+                mtu: interfaces.get(LOOPBACK)?.port_mtu,
+            });
+        }
         // A floating address may migrate, so local clients treat it as if it were on another node.
         let node = self.floating.routes.get(&destination).copied();
         if let Some(owner) = interfaces.find_by_address(tenant, destination) {
@@ -263,7 +274,7 @@ impl Tx<'_> {
         result
     }
 
-    fn emit_fragments(
+    pub(super) fn emit_fragments(
         &mut self,
         path: &TxPath,
         content: &IpParameters,

@@ -31,12 +31,12 @@ struct VmNic {
 }
 
 impl VmNic {
-    fn enqueue(&mut self, bytes: &[u8], offload: Offload) -> Option<()> {
+    fn enqueue(&mut self, bytes: impl Into<Vec<u8>>, offload: Offload) -> Option<()> {
         if self.inbox.len() >= VM_RECEIVE_FRAMES_MAX || self.inbox_bytes > VM_QUEUE_BYTES_MAX {
             return None;
         }
+        let bytes: Vec<u8> = bytes.into();
         self.inbox_bytes += bytes.len();
-        let bytes = bytes.to_vec();
         self.inbox.push_back(VmFrame { bytes, offload });
         Some(())
     }
@@ -87,8 +87,15 @@ impl VmNics {
 
     /// Queues a frame for one VM; `None` if the VM is unknown or its queue is full.
     pub fn deliver_to(&mut self, mac: [u8; 6], frame: &Frame) -> Option<()> {
+        let bytes = frame.bytes().to_vec();
+        let offload = frame.pending;
+        self.push_frame(mac, VmFrame { bytes, offload })
+    }
+
+    /// Like `deliver_to`, without a copy.
+    pub fn push_frame(&mut self, mac: [u8; 6], frame: VmFrame) -> Option<()> {
         let vm_nic = self.entries.iter_mut().find(|it| it.mac.0 == mac)?;
-        let queued = vm_nic.enqueue(frame.bytes(), frame.pending);
+        let queued = vm_nic.enqueue(frame.bytes, frame.offload);
         if queued.is_none() {
             self.dropped += 1;
         }

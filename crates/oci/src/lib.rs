@@ -20,7 +20,6 @@ extern crate alloc;
 
 pub mod files;
 mod options;
-mod resolver;
 mod resources;
 mod sockets;
 mod user;
@@ -29,7 +28,6 @@ pub use options::{
     LinuxOptions, OPEN_FILES_MAX, TmpfsMount, Ulimit, binary_size, capability_mask, is_dotted_name,
     signal_number,
 };
-pub use resolver::answer_query;
 pub use resources::{CacheAllowance, ContainerResources, INIT_CACHE_BYTES_MAX};
 pub use sockets::listening_address;
 pub use user::UnixUser;
@@ -37,12 +35,11 @@ pub use user::UnixUser;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::net::{IpAddr, SocketAddr};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Change this whenever a message changes. Prefer adding one, because all nodes share a runtime during an update.
-pub const VERSION: u32 = 4;
+pub const VERSION: u32 = 5;
 pub const PORT: u32 = 1;
 /// The longest message that a guest may send, with its length.
 pub const MESSAGE_BYTES_MAX: usize = 8 << 10;
@@ -57,10 +54,6 @@ pub const RUNTIME_SIGNATURE: &[u8; 8] = b"RAYLINUX";
 pub enum GuestRequest {
     /// The init is listening, and its machine can be cloned. This is not answered.
     Ready { version: u32 },
-    /// After `Started`, the stream carries a TCP connection.
-    Connect(SocketAddr),
-    /// Answered by `Resolved`.
-    Resolve(String),
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,8 +65,6 @@ pub enum HostRequest {
     /// Runs another process with the first one's directory and environment. Its input follows. Closing the stream kills
     /// it.
     Exec { container: u32, spec: ExecSpec },
-    /// `Started` is sent once a process listens at the port. The stream then carries the connection.
-    Connect { port: u16, client: Option<IpAddr> },
     /// Sets the wall clock, in nanoseconds since 1970. This is not answered.
     SetTime(u64),
     /// Fits the file systems to the volumes. Answered by `Exited(0)`.
@@ -126,7 +117,6 @@ pub enum Event {
     Output(Vec<u8>),
     /// The exit code, or 128 plus the signal.
     Exited(u8),
-    Resolved(Option<IpAddr>),
     /// Ends any stream, with a message for the user.
     Failed(String),
     ErrorOutput(Vec<u8>),
@@ -190,10 +180,22 @@ pub struct ContainerSpec {
     pub mounts: Vec<MountSpec>,
     /// The files of `/run/secrets`.
     pub secrets: Vec<(String, Vec<u8>)>,
-    /// Whether a connection to a loopback port at which nothing listens goes to the node.
-    pub is_in_pod: bool,
+    pub network: NetworkSpec,
     pub options: LinuxOptions,
     pub resources: ContainerResources,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NetworkSpec {
+    /// Containers with the same address share a network namespace.
+    pub address: [u8; 4],
+    pub prefix_length: u8,
+    /// Also the name server.
+    pub gateway: [u8; 4],
+    pub gateway_mac: [u8; 6],
+    /// The address of the machine's card.
+    pub mac: [u8; 6],
+    pub mtu: u16,
 }
 
 #[derive(Debug, PartialEq, Eq)]

@@ -63,7 +63,6 @@ pub struct WasiConnections {
     /// Recent lookups, oldest first: host, address and expiry.
     pub(crate) answers: VecDeque<(String, Option<IpAddr>, Instant)>,
     pub(crate) slots: Vec<Option<Box<WasiConnection>>>,
-    clients_max: usize,
     /// When a stalled client was last dropped.
     shed_at: Option<Instant>,
 }
@@ -131,15 +130,8 @@ impl WasiConnections {
             lookup_deadline: Instant::ZERO,
             answers: VecDeque::new(),
             slots: [const { None }; SLOTS].into(),
-            clients_max: CONNECTIONS_MAX,
             shed_at: None,
         }
-    }
-
-    /// Makes room for `count` clients, and a connection to a backend for each.
-    pub fn allow_clients(&mut self, count: usize) {
-        self.clients_max = count;
-        self.slots.resize_with(2 * count, || None);
     }
 
     /// Asks the kernel for a connection, and returns its slot.
@@ -193,7 +185,7 @@ impl WasiConnections {
 
     /// Whether a slot is free for another client.
     pub fn has_free_slot(&self) -> bool {
-        self.slots[..self.clients_max].iter().any(Option::is_none)
+        self.slots[..CONNECTIONS_MAX].iter().any(Option::is_none)
     }
 
     /// The slot of the client that has read nothing for longest, and when it may be dropped.

@@ -26,7 +26,7 @@ pub const DESIRED_STATE: &str = "schedule:requests";
 const PLANS: &str = "schedule:plans";
 const REPORTS: &str = "schedule:reports";
 /// The format version, stored as the first byte of every value. Change it when the types in `state.rs` change.
-const FORMAT: u8 = 5;
+const FORMAT: u8 = 6;
 
 pub type NodeNumber = u8;
 pub type ReplicaId = u32;
@@ -389,7 +389,7 @@ pub fn replica_name(service: &str, id: ReplicaId) -> String {
     [&service[..end], &suffix].concat()
 }
 
-const fn slot_of(id: ReplicaId) -> u16 {
+pub const fn slot_of(id: ReplicaId) -> u16 {
     (id % REPLICA_SLOTS as u32) as u16
 }
 
@@ -544,6 +544,8 @@ pub struct NodeReport {
     pub linux_memory: LinuxMemory,
     /// Digest prefixes of the Linux images that the node has unpacked.
     pub unpacked: SortedSet<u64>,
+    /// The IPv4 addresses of all its cards, which containers must not reach.
+    pub card_addresses: Vec<IpAddr>,
 }
 
 /// The digest prefix that identifies an image in reports.

@@ -4,13 +4,15 @@ use crate::{Harness, accepted, messages, text};
 use rayos_base::crc32c::crc32c;
 use rayos_base::digest::sha256;
 use rayos_base::virtual_processor::{VcpuMode, VcpuState};
+use rayos_ip::forwarding::RoutedPacket;
 use rayos_kernel::workloads::containers::linux::archive::{ArchiveIndex, TarHeader};
 use rayos_kernel::workloads::containers::linux::image::ImageProcess;
 use rayos_kernel::workloads::containers::program::Program;
 use rayos_kernel::workloads::containers::pull;
 use rayos_kernel::workloads::containers::sizing::ProgramShape;
-use rayos_oci::{Event, UnixUser, answer_query, listening_address};
+use rayos_oci::{Event, UnixUser, listening_address};
 use rayos_platform::memory::guest::GuestMemory;
+use rayos_socket::checksum::checksum;
 use rayos_vmm::devices::vsock::Vsock;
 use rayos_vmm::{LinuxLoader, mmio};
 
@@ -30,7 +32,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("oci-config", |it| accepted(ImageProcess::parse(it))),
     ("vsock", vsock),
     ("init-user", init_user),
-    ("init-dns", init_dns),
+    ("container-packet", container_packet),
     ("init-sockets", |it| {
         listening_address(&String::from_utf8_lossy(it)).map(drop)
     }),
@@ -64,13 +66,22 @@ fn init_user(input: &[u8]) -> Option<()> {
     Some(())
 }
 
-fn init_dns(query: &[u8]) -> Option<()> {
-    let address = Event::Resolved(Some([10, 0, 0, 1].into()));
-    let response = answer_query(query, |_| Some(address))?;
-    // The response repeats the query's ID, and adds at most one address record.
-    assert_eq!(response[..2], query[..2]);
-    assert!(response.len() <= query.len() + 16);
-    Some(())
+/// The input is a protocol number, and what follows the IP header.
+fn container_packet(input: &[u8]) -> Option<()> {
+    let (&protocol, bytes) = input.split_first()?;
+    let [high, low] = u16::try_from(20 + bytes.len()).ok()?.to_be_bytes();
+    let mut packet = vec![0x45, 0, high, low, 0, 0, 0, 0, 64, protocol];
+    let sum = checksum(&packet);
+    packet.extend(sum.to_be_bytes());
+    packet.extend([0; 8]);
+    packet.extend(bytes);
+    let sent = RoutedPacket::parse(&packet)?.send_segments(100, &mut |segment| {
+        let (frame, _) = segment.to_frame(false);
+        let parsed = RoutedPacket::parse(&frame[14..]).map(|it| (it.tuple, it.payload));
+        assert_eq!(parsed, Some((segment.tuple, segment.payload)));
+        Ok(())
+    });
+    sent.ok()
 }
 
 fn bzimage(input: &[u8]) -> Option<()> {

@@ -16,6 +16,7 @@ use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::digest::sha256;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
+use rayos_fabric::containers::TunnelPeer;
 use rayos_fabric::queues::PORT_QUEUES;
 use rayos_fabric::tunnel::{CIPHER_TRAILER_BYTES, OverlayHost, TunnelCipher};
 use rayos_peer::ClusterChannel;
@@ -29,6 +30,8 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::with_constructor(|_| Box::<Overlays>::default())
 };
 
+/// Stands for the container network. The numbers of overlays have 24 bits.
+const CONTAINER_VNI: u32 = 1 << 24;
 const ANNOUNCE_PERIOD: Duration = Duration::from_secs(1);
 const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The bit position of the lane number within a frame's sequence number. Each lane has its own counter, because frames
@@ -42,6 +45,15 @@ pub struct OverlayAnnouncement {
     /// The sender's key share, or `None` until the sender has received an announcement from the receiver.
     share: Option<Key>,
     hosts: Vec<OverlayHost>,
+}
+
+impl OverlayAnnouncement {
+    fn send(&self, cluster: &mut Cluster, node: u8) {
+        if let Ok(message) = postcard::to_allocvec(self) {
+            // If the queue is full, the next announcement follows in a second.
+            let _ = cluster.send(node, ClusterChannel::Overlays, &message);
+        }
+    }
 }
 
 /// This node's pairing with one other node in one overlay.
@@ -113,9 +125,14 @@ impl Overlays {
         else {
             return None;
         };
-        let (network, _) = cx.get::<Network>().fabric()?.tunnels().find(|(_, it)| {
-            (it.vni, it.is_encrypted) == (announcement.vni, announcement.is_sealed)
-        })?;
+        let network = if announcement.vni == CONTAINER_VNI {
+            None
+        } else {
+            let (network, _) = cx.get::<Network>().fabric()?.tunnels().find(|(_, it)| {
+                (it.vni, it.is_encrypted) == (announcement.vni, announcement.is_sealed)
+            })?;
+            Some(network)
+        };
         let now = cx.now();
         let pairing = self
             .pairings
@@ -142,6 +159,13 @@ impl Overlays {
             keys.receiving = key(&share, &pairing.own_share);
             keys.received = Default::default();
         }
+        let keys = pairing.keys.clone();
+        let cipher = Box::new(PairCipher { keys });
+        let Some(network) = network else {
+            let mut router = cx.get::<Network>().container_router.borrow_mut();
+            router.peers.insert(node, TunnelPeer { address, cipher });
+            return Some(());
+        };
         let peer = cx.get_mut::<Network>().fabric_mut()?.on_hosts_announced(
             now,
             network,
@@ -149,17 +173,36 @@ impl Overlays {
             announcement.hosts,
         )?;
         if announcement.is_sealed {
-            let keys = pairing.keys.clone();
-            peer.cipher = Some(Box::new(PairCipher { keys }));
+            peer.cipher = Some(cipher);
         }
         Some(())
     }
 
     fn announce(&mut self, cluster: &mut Cluster, cx: &mut KernelContext) -> Option<()> {
         let now = cx.now();
-        let fabric = cx.get_mut::<Network>().fabric_mut()?;
         self.pairings
             .retain(|_, it| now < it.last_seen + PEER_TIMEOUT);
+        let nodes = cluster.joined_nodes();
+        let mut router = cx.get::<Network>().container_router.borrow_mut();
+        router
+            .peers
+            .retain(|node, _| self.pairings.contains_key(&(CONTAINER_VNI, *node)));
+        if router.needs_tunnel() {
+            for &node in &nodes {
+                let announcement = OverlayAnnouncement {
+                    vni: CONTAINER_VNI,
+                    is_sealed: true,
+                    share: self
+                        .pairings
+                        .get(&(CONTAINER_VNI, node))
+                        .map(|it| it.own_share),
+                    hosts: Vec::new(),
+                };
+                announcement.send(cluster, node);
+            }
+        }
+        drop(router);
+        let fabric = cx.get_mut::<Network>().fabric_mut()?;
         fabric.remove_peers(|vni, peer| {
             peer.node.is_some_and(|node| {
                 self.pairings
@@ -167,7 +210,6 @@ impl Overlays {
                     .is_none_or(|it| it.address != peer.address)
             })
         });
-        let nodes = cluster.joined_nodes();
         for (network, tunnel) in fabric.tunnels() {
             for &node in &nodes {
                 let share = self
@@ -185,12 +227,7 @@ impl Overlays {
                     share,
                     hosts,
                 };
-                // If the queue is full, the next announcement follows in a second.
-                let _ = cluster.send(
-                    node,
-                    ClusterChannel::Overlays,
-                    &postcard::to_allocvec(&announcement).ok()?,
-                );
+                announcement.send(cluster, node);
             }
         }
         Some(())
@@ -207,11 +244,12 @@ impl Subsystem for Overlays {
                 self.on_announcement(cx, node, announcement);
             }
         }
-        if cx
-            .get::<Network>()
+        let network = cx.get::<Network>();
+        let has_overlay = network
             .fabric()
-            .is_none_or(|it| it.tunnels().next().is_none())
-        {
+            .is_some_and(|it| it.tunnels().next().is_some());
+        let has_replicas = network.container_router.borrow().needs_tunnel();
+        if !has_overlay && !has_replicas {
             self.announce_at = None;
         } else if self.announce_at.is_none_or(|at| at <= cx.now()) {
             self.announce_at = Some(cx.now() + ANNOUNCE_PERIOD);

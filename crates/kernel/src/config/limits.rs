@@ -5,6 +5,8 @@ limits! {
     TLS_BYTES_MAX = 4 << 30;
     /// Connections tracked for routing and NAT. It follows memory, and `limit=` sets it.
     ROUTED_CONNECTIONS_MAX = 64 * 1024;
+    /// Flows of Linux containers. A node has as many as `ROUTED_CONNECTIONS_MAX`.
+    CONTAINER_FLOWS_MAX = ROUTED_CONNECTIONS_MAX;
     /// Precompiled programs that the settings can allow. The node compiles all other programs itself.
     NATIVE_PROGRAMS_MAX = 24;
     /// Reverse proxy host names in the settings. Requests for these hosts are not treated as cross-site.

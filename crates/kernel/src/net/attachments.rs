@@ -9,7 +9,9 @@ use rayos_base::fixed::Full;
 use rayos_base::network_port::Offload;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
+use rayos_fabric::containers::{CARD_PORT, ContainerRouter, Decision};
 use rayos_ip::floating::FloatingRoutes;
+use rayos_ip::forwarding::RoutedPacket;
 use rayos_ip::nics::Nics;
 use rayos_socket::packet_buffer::VmFrame;
 
@@ -37,6 +39,39 @@ impl Network {
     ) {
         let mut rx = self.stack.rx(&mut self.tcp, now, nics, handlers);
         rx.remove_tenant_interface(index);
+    }
+
+    /// Connects the card of a sandbox to the container network.
+    pub(crate) fn attach_sandbox(&mut self, mac: [u8; 6]) -> Result<(), &'static str> {
+        self.stack.vm_nics.add(CARD_PORT, mac)
+    }
+
+    /// Ends obsolete flows. The stack offers its packets to the router only while there are Linux containers.
+    pub(crate) fn step_container_router(&mut self, cx: &mut KernelContext) {
+        let mut router = self.container_router.borrow_mut();
+        let mut rx = self
+            .stack
+            .rx(&mut self.tcp, cx.now(), &mut cx.machine, &mut *cx.handlers);
+        router.step(&mut rx);
+        if !router.is_in_use() {
+            self.stack.hook = None;
+        } else if self.stack.hook.is_none() {
+            self.stack.hook = Some(self.container_router.clone());
+        }
+    }
+
+    pub(crate) fn decide_flow(
+        &mut self,
+        cx: &mut KernelContext,
+        packet: RoutedPacket<'_>,
+        decision: Decision,
+    ) {
+        let mut rx = self
+            .stack
+            .rx(&mut self.tcp, cx.now(), &mut cx.machine, &mut *cx.handlers);
+        self.container_router
+            .borrow_mut()
+            .decide(&mut rx, packet, decision);
     }
 
     pub fn detach_vm_nic(&mut self, mac: [u8; 6]) {
@@ -69,9 +104,11 @@ impl Network {
         bytes: &[u8],
         offload: Offload,
     ) -> bool {
+        let router = &self.container_router;
         let netio = self.netio.as_deref_mut();
         let rx = self.stack.rx(&mut self.tcp, now, nics, handlers);
-        rx.send_from_vm(bytes, offload, move |rx, gateway| match netio {
+        rx.send_from_vm(bytes, offload, move |mut rx, gateway| match netio {
+            _ if gateway == CARD_PORT => ContainerRouter::on_frame(router, &mut rx, bytes, offload),
             Some(netio) => netio.switch_from_workload(rx, gateway, bytes, offload),
             None => false,
         })

@@ -2,7 +2,7 @@
 
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::net::IpAddr;
+use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Duration;
 use rayos_socket::packet::{EPHEMERAL_PORT_FIRST, Endpoint};
@@ -25,14 +25,18 @@ pub(crate) struct DirectoryEntries {
     pub cluster_addresses: SortedSet<IpAddr>,
     /// The addresses of the nodes that have stopped reporting.
     pub lost_addresses: SortedSet<IpAddr>,
+    /// All IPv4 addresses that nodes have reported.
+    pub node_addresses: SortedSet<IpAddr>,
+    /// The ready replicas of each Linux service, or all if none is ready.
+    pub linux_replicas: SortedMap<String, Vec<Ipv4Addr>>,
 }
 
 #[derive(Clone, PartialEq)]
 pub(crate) struct PublishedPort {
     pub service: String,
-    /// Only a Linux server may speak before its client.
+    /// If so, the container router takes the IPv4 clients, and replicas get no PROXY header.
     pub is_linux: bool,
-    /// The proxy ports of the ready replicas.
+    /// The proxy ports of the ready replicas, or for Linux their own ports.
     pub replicas: Vec<Endpoint>,
 }
 

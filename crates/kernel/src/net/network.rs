@@ -14,12 +14,15 @@ use super::tls::Tls;
 use crate::config::values::{TestService, TestServiceSet};
 use crate::handlers::DeviceHandlers;
 use alloc::boxed::Box;
+use alloc::rc::Rc;
+use core::cell::RefCell;
 use core::net::Ipv4Addr;
 use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use rayos_drivers::limits::NETWORK_PORTS_MAX;
 use rayos_fabric::Fabric;
+use rayos_fabric::containers::ContainerRouter;
 use rayos_ip::interface::{AddressConfig, AddressSource, NicLinks};
 use rayos_ip::nics::Nics;
 use rayos_ip::stack::Stack;
@@ -53,6 +56,7 @@ pub struct Network {
     pub(super) stack: Stack,
     /// Virtual networks and queues; created on first use.
     pub(super) netio: Option<Box<Netio>>,
+    pub container_router: Rc<RefCell<ContainerRouter>>,
     pub(super) tcp: Box<Tcp>,
     pub tls: Box<Tls>,
     pub quic: Box<QuicSockets>,
@@ -76,6 +80,7 @@ impl Network {
                 Box::new(FabricPool::default()),
             ),
             netio: None,
+            container_router: Rc::new(RefCell::new(ContainerRouter::new(config.flows.total))),
             tcp: Box::new(Tcp::new(secret, config.tcp_buffer_bytes)),
             tls: Box::new(Tls::new(config.tls_bytes)),
             quic: Box::new(QuicSockets::new(config.secret, config.memory_bytes)),
@@ -141,7 +146,10 @@ impl Network {
     /// Returns the time of the next tick, assuming that no frame arrives. A time in the past means that a tick is
     /// needed immediately.
     pub fn next_deadline(&self) -> Option<Instant> {
-        if self.has_more || self.test_host.has_pending_work() {
+        if self.has_more
+            || self.test_host.has_pending_work()
+            || self.container_router.borrow().is_due()
+        {
             return Some(Instant::ZERO);
         }
         let stack = &self.stack;

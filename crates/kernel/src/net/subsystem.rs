@@ -40,6 +40,8 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         if let Some(name) = &cx.boot_view().config.name {
             network.links.host_name = name.clone();
         }
+        network.container_router.borrow_mut().connections.capacity =
+            cx.capacity(Capacity::RoutedConnections);
         network.tls.offload = cx.jobs.offload.clone();
         network.stack.firewall.set_loading(true);
         network
@@ -82,6 +84,7 @@ impl Subsystem for Network {
         let now = cx.now();
         self.tls.spare_bytes = cx.spare_heap_bytes();
         Network::step(self, now, &mut cx.machine, &mut cx.handlers);
+        self.step_container_router(cx);
         self.quic.step(&mut self.stack, &self.tls, cx);
         self.mdns.step(&mut self.stack, cx);
         if let Some(netio) = &mut self.netio {
@@ -133,6 +136,12 @@ impl Subsystem for Network {
         self.quic.http3.quic.visit_usages(visit);
         if let Some(netio) = &self.netio {
             netio.visit_usages(&self.stack, visit);
+        }
+        let router = self.container_router.borrow();
+        if router.is_in_use() {
+            let flows = Usage::of("CONTAINER_FLOWS_MAX", router.connections.capacity);
+            let used = router.connections.entries.len() as u64;
+            visit(&flows.used(used).refused(router.refused_count));
         }
     }
 

@@ -8,7 +8,6 @@ use alloc::collections::VecDeque;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::RefCell;
-use core::mem::take;
 use rayos_base::sorted::SortedMap;
 use rayos_platform::memory::guest::GuestMemory;
 
@@ -50,7 +49,6 @@ struct SocketTable {
     /// The sockets that have a packet to send, in round-robin order. One that does not exist sends a reset.
     ready: VecDeque<Ports>,
     next_port: u32,
-    has_activity: bool,
     /// Whether the guest has no receive buffer. It notifies the device when it adds one.
     is_starved: bool,
     is_closed: bool,
@@ -176,12 +174,6 @@ impl Vsock {
         })
     }
 
-    /// Returns whether any stream may have become readable or writable since the last call.
-    #[inline]
-    pub fn take_activity(&self) -> bool {
-        take(&mut self.0.borrow_mut().has_activity)
-    }
-
     /// Ends all streams, because the guest is gone.
     pub fn close(&self) {
         self.0.borrow_mut().is_closed = true;
@@ -229,7 +221,6 @@ impl Vsock {
         if is_new {
             table.backlog.push_back(ports);
         }
-        table.has_activity = true;
         table.update(ports, |socket| {
             socket.peer_buffer_bytes = buffer_bytes;
             socket.peer_forward_count = forward_count;
@@ -268,7 +259,6 @@ impl Vsock {
         if !table.sockets.contains_key(&ports) {
             return Some(header(OP_RST, 0, 0));
         }
-        table.has_activity = true;
         Some(table.update(ports, |socket| {
             let operation = socket.next_operation().unwrap_or(OP_CREDIT_UPDATE);
             let (data, _) = socket.unsent.as_slices();
@@ -325,16 +315,6 @@ impl Vsock {
 impl VsockStream {
     fn update<R>(&self, change: impl FnOnce(&mut VsockSocket) -> R) -> R {
         self.vsock.0.borrow_mut().update(self.ports, change)
-    }
-
-    /// Allocates the buffers now, so that the heap cannot run out when they fill.
-    pub fn with_buffers(self) -> Self {
-        self.update(|socket| {
-            for queue in [&mut socket.received, &mut socket.unsent] {
-                queue.reserve_exact(BUFFER_BYTES.saturating_sub(queue.len()));
-            }
-        });
-        self
     }
 
     /// Writes as many bytes as fit. They are discarded if the guest has closed the stream.

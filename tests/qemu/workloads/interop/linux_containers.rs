@@ -2,6 +2,7 @@
 
 mod clones;
 mod compose_mounts;
+mod network;
 mod options;
 mod postgres;
 mod project_files;
@@ -283,9 +284,11 @@ fn a_linux_image_runs_as_its_configuration_says() -> Result<()> {
     let mut site = RegistrySite::boot(1, 512)?;
     let (port, _) = serve_once(b"from outside".into())?;
     site.put_secret("word", "sesame")?;
-    site.expect(&format!(
-        "containers run busybox:1 -p 8081:80 -e FROM=option -v site:/srv --secret word --connect 10.0.2.2:{port}"
-    ), true, "loses the files in /srv2 when")?;
+    site.expect(
+        "containers run busybox:1 -p 8081:80 -e FROM=option -v site:/srv --secret word",
+        true,
+        "loses the files in /srv2 when",
+    )?;
     site.wait_for_page("busybox", 8081, "hello from busybox")?;
     for (command, is_ok, text) in [
         ("check-layers", true, "the layers are applied"),
@@ -293,11 +296,7 @@ fn a_linux_image_runs_as_its_configuration_says() -> Result<()> {
         ("grep /dev/shm /proc/mounts", true, "size=65536k"),
         ("sh -c 'touch new; echo [ * ]'", true, "[ index.html new ]"),
         (&format!("wget -qO- 10.0.2.2:{port}"), true, "from outside"),
-        (
-            &format!("wget -qO- 10.0.2.2:{}", site.registry.port),
-            false,
-            "exit code 1",
-        ),
+        ("wget -qO- 10.0.2.15", false, "exit code 1"),
         ("absent", false, "not found in PATH"),
     ] {
         site.expect(

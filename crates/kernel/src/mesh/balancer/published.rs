@@ -36,7 +36,8 @@ pub(super) struct PublishedPorts {
     pub retry_at: Option<Instant>,
 }
 
-fn plan(port: u16, service: &str) -> BalancerPlan {
+fn plan(port: u16, published: &PublishedPort) -> BalancerPlan {
+    let service = &published.service;
     BalancerPlan {
         // No configured balancer has a colon in its name.
         name: Name::truncated(&format!("{port}:{service}")),
@@ -48,7 +49,7 @@ fn plan(port: u16, service: &str) -> BalancerPlan {
                 ..BalancePolicy::default()
             },
             timeout: IDLE_TIMEOUT,
-            sends_proxy_header: true,
+            sends_proxy_header: !published.is_linux,
             ..ProxySettings::default()
         },
         servers: Vec::new(),
@@ -98,7 +99,7 @@ impl Balancers {
         for balancer in self.all.iter_mut().filter(|it| it.is_published) {
             let port = balancer.port;
             let is_wanted = wanted.get(&port).is_some_and(|it| {
-                balancer.listens_as(&plan(port, &it.service))
+                balancer.listens_as(&plan(port, it))
                     && balancer.first_byte_timeout == first_byte_timeout(it)
             });
             if !is_wanted {
@@ -107,7 +108,7 @@ impl Balancers {
             }
         }
         for (port, published) in wanted {
-            let new = plan(port, &published.service);
+            let new = plan(port, &published);
             let index = self.all.iter().position(|it| it.listens_as(&new));
             match index.map_or_else(|| self.create(&new, first_byte_timeout(&published), cx), Ok) {
                 Ok(index) => {

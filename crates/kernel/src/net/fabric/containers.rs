@@ -1,6 +1,6 @@
 //! Attaches containers to virtual networks.
 //!
-//! Containers use the node's sockets and send no frames, so their addresses are secondary addresses of the gateway's
+//! Containers send no frames to a switch, so their addresses are secondary addresses of the gateway's
 //! interface.
 
 use crate::net::network::Network;
@@ -9,6 +9,7 @@ use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_fabric::names::DOMAIN;
+use rayos_fabric::router::ipv4;
 use rayos_fabric::setup::NO_NETWORK;
 use rayos_fabric::switch::{Gateway, NetworkState, Switch};
 use rayos_socket::packet::Endpoint;
@@ -130,7 +131,9 @@ impl Network {
         if !is_inside {
             return false;
         }
-        if !self.stack.is_local_address(to.address) {
+        let router = self.container_router.borrow();
+        let is_linux = ipv4(to.address).is_some_and(|it| router.local_address(it).is_some());
+        if is_linux || !self.stack.is_local_address(to.address) {
             return true;
         }
         let mut listeners = self.tcp.listeners();

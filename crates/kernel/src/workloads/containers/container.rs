@@ -22,6 +22,7 @@ use alloc::vec::Vec;
 use rayos_base::fixed::Text;
 use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
+use rayos_fabric::containers::EndpointHandle;
 
 /// The initial delay before a restart. It doubles each time that the program ends soon after starting.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
@@ -163,6 +164,8 @@ pub struct Container {
     pub is_provisional: bool,
     /// Whether the recovery subsystem has paused the container to shed load.
     pub is_shed: bool,
+    /// Its place in the network, while it is a Linux container that starts or runs.
+    pub(super) endpoint: Option<EndpointHandle>,
 }
 
 impl Container {
@@ -248,6 +251,7 @@ impl Container {
         self.exit_reason = Text::format(why);
         self.ended_as = Some(state);
         self.credential = None;
+        self.endpoint = None;
         self.linux = LinuxState::None;
         self.has_unreported_exit = true;
         self.memory_bytes = 0;
@@ -443,6 +447,7 @@ impl Container {
     pub fn next_deadline(&self) -> Option<Instant> {
         // Pipes, and clean-up after an exit, are handled in the next tick.
         if self.links.has_pipe_activity
+            || self.has_due_request()
             || self.has_mounts_to_close()
             || (matches!(self.instance, InstanceSlot::Idle(_)) && !self.is_serving())
         {

@@ -22,7 +22,7 @@ use rayos_socket::packet::Endpoint;
 use rayos_wasi::StoreAccess;
 
 /// The address of `store` and `s3`. It is the same on every node, so a program may cache it across a migration.
-const NODE_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
+pub(super) const NODE_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
 
 impl ContainerSettings {
     /// The host names and ports of the node's services that the container may use.

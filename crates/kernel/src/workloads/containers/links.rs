@@ -36,19 +36,26 @@ pub struct ConnectionLinks {
     pub(super) streams: Vec<Link>,
     pub(super) pipes: Vec<(usize, Pipe)>,
     /// Pipes waiting for a slot.
-    backlog: VecDeque<WaitingPipe>,
+    pub(super) backlog: VecDeque<WaitingPipe>,
+    pub(super) splices: Vec<Splice>,
     /// Whether a pipe's state changed in this tick. If so, another tick is needed, because the other end may already
     /// have had its turn.
     pub has_pipe_activity: bool,
     pub meter: TrafficMeter,
 }
 
-struct WaitingPipe {
+pub(super) struct WaitingPipe {
     /// The index of its listener.
-    listener: usize,
+    pub listener: usize,
     /// Its port, if it is from a peer.
-    peer_port: Option<u16>,
-    pipe: Pipe,
+    pub peer_port: Option<u16>,
+    pub pipe: Pipe,
+}
+
+/// A stream of the node that is joined to a pipe.
+pub(super) struct Splice {
+    pub stream: StreamId,
+    pub pipe: Pipe,
 }
 
 #[derive(Clone, Copy)]
@@ -215,15 +222,15 @@ impl ConnectionLinks {
     }
 
     /// Closes all connections after the program has ended. Pending data is sent if it fits; otherwise the connection is
-    /// reset. A connection that `is_relayed` may have more data in its machine, until it is finished.
-    pub fn close_all(
-        &mut self,
-        instance: Option<&mut Instance>,
-        is_relayed: bool,
-        streams: &mut dyn Streams,
-    ) {
+    /// reset.
+    pub fn close_all(&mut self, instance: Option<&mut Instance>, streams: &mut dyn Streams) {
         let mut connections = instance.map(|it| &mut it.wasi_mut().connections);
-        self.has_pipe_activity = !self.pipes.is_empty() || !self.backlog.is_empty();
+        self.has_pipe_activity =
+            !self.pipes.is_empty() || !self.backlog.is_empty() || !self.splices.is_empty();
+        for Splice { stream, .. } in self.splices.drain(..) {
+            streams.abort(stream);
+            streams.release(stream);
+        }
         self.backlog.clear();
         for (slot, pipe) in self.pipes.drain(..) {
             if let Some(connections) = &mut connections
@@ -244,7 +251,7 @@ impl ConnectionLinks {
                     connection.sent.skip(count);
                 }
                 streams.consume(stream, streams.readable(stream).len());
-                is_flushed = connection.sent.is_empty() && (connection.is_finished || !is_relayed);
+                is_flushed = connection.sent.is_empty();
             }
             if is_flushed {
                 streams.finish(stream);
@@ -253,6 +260,43 @@ impl ConnectionLinks {
             }
             streams.release(stream);
         }
+    }
+}
+
+impl Splice {
+    /// Returns whether anything changed, or `None` once it has released the stream.
+    pub(super) fn transfer(&self, streams: &mut dyn Streams) -> Option<bool> {
+        let id = self.stream;
+        let pipe = &self.pipe;
+        let state = streams.state(id);
+        let mut has_changed = false;
+        if matches!(state, StreamState::Open | StreamState::Ended) {
+            has_changed |= pipe.accept();
+            has_changed |= pipe.read(|bytes| streams.write(id, bytes)) > 0;
+            if pipe.is_at_eof() {
+                streams.finish(id);
+            }
+        }
+        let count = pipe.write(streams.readable(id));
+        if count > 0 {
+            streams.consume(id, count);
+            has_changed = true;
+        }
+        let is_drained = streams.readable(id).is_empty();
+        if is_drained && state == StreamState::Ended {
+            has_changed |= pipe.close_write();
+        }
+        let is_over = match state {
+            StreamState::Connecting => pipe.is_peer_dropped(),
+            StreamState::Open => pipe.is_peer_dropped() && pipe.is_at_eof(),
+            StreamState::Ended => is_drained && pipe.is_at_eof(),
+            StreamState::Closed => is_drained,
+        };
+        if is_over {
+            streams.release(id);
+            return None;
+        }
+        Some(has_changed)
     }
 }
 

@@ -43,6 +43,7 @@ mod programs;
 mod project;
 pub mod pull;
 mod resource;
+mod routing;
 mod runs;
 pub(super) mod secrets;
 mod sections;
@@ -52,6 +53,7 @@ mod sharing;
 pub mod sizing;
 #[cfg(target_os = "none")]
 mod slices;
+mod splices;
 mod subsystem;
 mod tenants;
 mod throttle;

@@ -1,7 +1,7 @@
 //! A container's network access: its ports and outgoing connections.
 //!
-//! A replica takes the connections of load balancers and peers on its proxy port. Each begins with a PROXY header. A load
-//! balancer's names the client and a published port; a peer's names no client, and a port of the container.
+//! A WebAssembly replica takes the connections of load balancers and peers on its proxy port. Each begins with a PROXY
+//! header. A load balancer's names the client and a published port; a peer's names no client, and a port of the container.
 
 use super::container::{Container, InstanceSlot, State};
 use super::links::{Link, Pipe};
@@ -24,12 +24,14 @@ use rayos_base::log::Level;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
+use rayos_fabric::containers::service_address;
 use rayos_http::virtual_hosts::is_web_port;
 use rayos_proxy::proxy_protocol::{ProxiedEndpoints, encode_header, parse_header};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{Alpn, ConnectError, StreamId, Streams, TlsMode};
 use rayos_tcp::{ServicePorts, TcpOptions, TcpStreams};
 use rayos_wasi::{DialState, Errno, HostLookup, WasiConnections};
+use rayos_workloads::state::PeerScope;
 
 /// Delay after a denial, so that a program cannot flood the log and the audit trail.
 const PENALTY: Duration = Duration::from_secs(1);
@@ -42,16 +44,14 @@ const PEER_ADDRESSES: Ipv4Addr = Ipv4Addr::new(198, 19, 128, 1);
 /// The client in a peer's PROXY header. No TCP connection comes from this address.
 const PEER_CLIENT: Endpoint = Endpoint::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 const PEERS_MAX: usize = 1024;
-/// The maximum number of denied lookups that are logged in one run of a Linux container.
-const HINTS_MAX: u8 = 4;
 const LINUX_BACKLOG: usize = 128;
 const REPLACED_ANSWERS_MAX: usize = 32;
 
 /// A host and port that the container may connect to, as given with `--connect`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AllowedDestination {
-    host: String,
-    port: u16,
+    pub(super) host: String,
+    pub(super) port: u16,
 }
 
 impl AllowedDestination {
@@ -66,7 +66,7 @@ impl AllowedDestination {
         is_valid.then_some(destination)
     }
 
-    fn address(&self) -> Option<IpAddr> {
+    pub(super) fn address(&self) -> Option<IpAddr> {
         self.host.trim_matches(['[', ']']).parse().ok()
     }
 }
@@ -88,8 +88,8 @@ pub struct OutgoingState {
     replaced: VecDeque<(String, IpAddr)>,
     /// The services whose names the program has looked up.
     pub(super) peers: Vec<String>,
-    hint_count: u8,
-    held_until: Option<Instant>,
+    pub(super) hint_count: u8,
+    pub(super) held_until: Option<Instant>,
 }
 
 impl OutgoingState {
@@ -134,14 +134,18 @@ impl OutgoingState {
 #[derive(Default)]
 pub(super) struct ContainerNetwork {
     pub ports: ServicePorts,
+    /// Opened when a Linux container first connects to a WebAssembly peer.
+    pub peer_listener: Option<ServicePorts>,
 }
 
 /// The way to a service of the same project.
-enum PeerRoute<'a> {
+pub(super) enum PeerRoute<'a> {
     /// A pipe to the container at this index.
     Local(usize),
     /// A stream to one of these proxy ports. Unlike a pipe, it survives the migration of either end.
     Scheduled(&'a [Endpoint]),
+    /// Packets to one of these Linux replicas.
+    Routed(&'a [Ipv4Addr]),
 }
 
 impl ContainerSettings {
@@ -165,8 +169,65 @@ impl ContainerSettings {
         direct.chain(self.proxy_port)
     }
 
+    /// The services that this container, or its parent, reaches by name.
+    pub(super) fn peers(
+        &self,
+        all: &[Container],
+        directory: &DirectoryEntries,
+    ) -> Vec<(String, PeerScope)> {
+        let mut peers = Vec::new();
+        let containers = all.iter().map(|it| &it.settings);
+        let Some(owner) = containers.clone().find(|it| it.name == *self.owner()) else {
+            return peers;
+        };
+        let Some(own) = owner.peer_scope() else {
+            return peers;
+        };
+        for other in containers.filter(|it| !it.is_scheduled() && it.project == owner.project) {
+            if let Some(scope) = other.peer_scope().filter(|it| own.is_peer_of(it)) {
+                peers.push((other.service().to_ascii_lowercase(), scope));
+            }
+        }
+        for (name, peer) in &directory.peers {
+            if own.is_peer_of(&peer.scope) {
+                peers.push((name.to_ascii_lowercase(), peer.scope.clone()));
+            }
+        }
+        peers
+    }
+
+    /// Returns the full name of the peer that has `host` as its short name, its full name or an alias.
+    pub(super) fn peer_named(
+        &self,
+        host: &str,
+        all: &[Container],
+        directory: &DirectoryEntries,
+    ) -> Option<String> {
+        let peers = self.peers(all, directory);
+        let host = host.to_ascii_lowercase();
+        let named = |wanted: &str| peers.iter().find(|(name, _)| name.as_str() == wanted);
+        let in_project = self.name_in_project(&host).and_then(|it| named(&it));
+        let by_alias = peers.iter().find(|(_, it)| it.aliases.contains(&host));
+        let (name, _) = in_project.or(named(&host)).or(by_alias)?;
+        Some(name.clone())
+    }
+
+    /// Returns the full name of the peer that has this virtual address for Linux containers.
+    pub(super) fn peer_with_address(
+        &self,
+        address: Ipv4Addr,
+        all: &[Container],
+        directory: &DirectoryEntries,
+    ) -> Option<String> {
+        let mut peers = self.peers(all, directory).into_iter();
+        let (name, _) = peers.find(|(name, scope)| {
+            service_address(name) == address || scope.addresses.contains(&address.into())
+        })?;
+        Some(name)
+    }
+
     /// Finds the service with this full name, if it is a peer of this container, or of its parent.
-    fn find_peer<'a>(
+    pub(super) fn find_peer<'a>(
         &self,
         name: &str,
         all: &[Container],
@@ -187,6 +248,9 @@ impl ContainerSettings {
         let (service, peer) = directory.peers.iter().find(|(service, peer)| {
             service.eq_ignore_ascii_case(name) && own.is_peer_of(&peer.scope)
         })?;
+        if let Some(replicas) = directory.linux_replicas.get(service) {
+            return Some(PeerRoute::Routed(replicas));
+        }
         // A health check may use the service's own name before any replica is ready.
         if peer.replicas.is_empty() && self.service().as_str() == service.as_str() {
             return Some(PeerRoute::Local(owner));
@@ -195,7 +259,7 @@ impl ContainerSettings {
     }
 
     /// Returns the name under which `--connect` allows `host`, which may be short for a service of the project.
-    fn allowed_host(&self, host: &str) -> Option<&str> {
+    pub(super) fn allowed_host(&self, host: &str) -> Option<&str> {
         let hosts = || self.destinations.iter().map(|it| it.host.as_str());
         let full_name = self.name_in_project(host);
         let in_project = hosts().find(|it| Some(*it) == full_name.as_deref());
@@ -278,17 +342,12 @@ impl Container {
             let _ = cx
                 .get_mut::<NetClients>()
                 .resolve(now, Box::new(name), sender);
-        } else if self.is_linux() && self.outgoing.hint_count < HINTS_MAX {
-            self.outgoing.hint_count += 1;
-            let hint =
-                format!("rayos: cannot look up {host}; allow it with --connect {host}:PORT\n");
-            self.stdout.append(hint.as_bytes());
         }
         receiver
     }
 
     /// Looks for `host` in the container's virtual network, first among the services of its project.
-    fn find_neighbour(&self, host: &str, network: &Network) -> Option<IpAddr> {
+    pub(super) fn find_neighbour(&self, host: &str, network: &Network) -> Option<IpAddr> {
         let attachment = self.attachment.as_ref()?;
         let full_name = self.settings.name_in_project(host);
         let in_project = full_name.and_then(|name| network.find_neighbour(attachment, &name));
@@ -305,7 +364,7 @@ impl Container {
         }
     }
 
-    fn accept_peer(&mut self, port: u16) -> Option<Pipe> {
+    pub(super) fn accept_peer(&mut self, port: u16) -> Option<Pipe> {
         let listener = self.peer_listener(port)?;
         if !self.is_serving() {
             return None;
@@ -324,7 +383,12 @@ impl Container {
         if let Some(name) = &settings.network
             && self.attachment.is_none()
         {
-            let own: Vec<_> = settings.listening_ports().collect();
+            // The container router passes every port to a Linux container.
+            let own = if self.is_linux() {
+                Vec::new()
+            } else {
+                Vec::from_iter(settings.listening_ports())
+            };
             let attachment = network.attach_container(
                 now,
                 name,
@@ -416,7 +480,7 @@ impl Container {
     /// Gives a stream to the listener that its header names.
     fn link_proxied(&mut self, stream: StreamId, network: &mut Network) -> Option<()> {
         let (own, sender) = network.tcp().endpoints(stream)?;
-        if !network.directory.entries().is_trusted(own, sender) {
+        if self.is_linux() || !network.directory.entries().is_trusted(own, sender) {
             return None;
         }
         // The port hands a stream over with its first segment, which has the whole header.
@@ -529,7 +593,20 @@ impl ContainerNetwork {
             let route = all[index].settings.find_peer(&name, all, directory);
             match route.ok_or(Errno::ConnectionRefused)? {
                 PeerRoute::Local(other) => all[other].accept_peer(port),
-                PeerRoute::Scheduled([]) => None,
+                PeerRoute::Scheduled([]) | PeerRoute::Routed([]) => None,
+                PeerRoute::Routed(replicas) => {
+                    let to = Endpoint::new(replicas[random % replicas.len()].into(), port);
+                    let from = &mut all[index];
+                    if let Err(why) = from.check_destination(cx, to) {
+                        return Err(Self::deny(from, counters, to, &why, cx));
+                    }
+                    let stream = self.connect(None, to, &tls_mode, cx)?;
+                    cx.get_mut::<Network>()
+                        .tcp_mut()
+                        .set_options(stream, TcpOptions::NO_DELAY);
+                    from.links.streams.push(Link { slot, stream, port });
+                    return Ok(DialState::Connecting);
+                }
                 PeerRoute::Scheduled(replicas) => {
                     let replica = replicas[random % replicas.len()];
                     let from = &mut all[index];
@@ -558,13 +635,7 @@ impl ContainerNetwork {
             return None;
         }
         let directory = cx.get::<Network>().directory.entries();
-        let full_name = own.settings.name_in_project(&host);
-        let names = [full_name.as_deref(), Some(&host)];
-        let name = names
-            .into_iter()
-            .flatten()
-            .find(|it| own.settings.find_peer(it, all, directory).is_some())?;
-        let name = name.to_ascii_lowercase();
+        let name = own.settings.peer_named(&host, all, directory)?;
         // So does another scheduled service that `--connect` names.
         if let Some(allowed) = own.settings.allowed_host(&host)
             && allowed != name.as_str()
@@ -598,7 +669,7 @@ impl ContainerNetwork {
     }
 
     /// Connects to `port` of the peer that has the proxy port `replica`.
-    fn open_peer_stream(
+    pub(super) fn open_peer_stream(
         &self,
         from: &mut Container,
         counters: &mut Counters,
@@ -675,7 +746,7 @@ impl ContainerNetwork {
     }
 
     /// Records a denied connection, and returns the error for the program.
-    fn deny(
+    pub(super) fn deny(
         from: &mut Container,
         counters: &mut Counters,
         to: Endpoint,

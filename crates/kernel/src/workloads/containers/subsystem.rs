@@ -26,6 +26,7 @@ use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
 use rayos_boot::BundledFile;
+use rayos_ip::forwarding::GATEWAY;
 use rayos_wasi::{ARGUMENT_BYTES_MAX, WasiConfig, WasiContext};
 
 /// The maximum size of a program's private files. They do not count towards the program's memory limit.
@@ -207,10 +208,13 @@ impl ContainerNetwork {
                 container.accept_proxied(now, network, &self.ports);
             }
             let handlers = &mut *cx.handlers;
-            network.with_open_streams(now, &self.ports, |streams| {
+            network.with_streams_from(now, Some(GATEWAY.into()), &self.ports, |streams| {
                 for container in all {
+                    if let Some(address) = container.routed_address() {
+                        container.serve_splices(address, streams);
+                        continue;
+                    }
                     let is_serving = container.is_serving();
-                    let is_linux = container.is_linux();
                     let is_accepting = container.is_accepting();
                     let links = &mut container.links;
                     match &mut container.instance {
@@ -227,11 +231,11 @@ impl ContainerNetwork {
                             }
                         }
                         InstanceSlot::Idle(instance) => {
-                            links.close_all(Some(instance), is_linux, streams);
+                            links.close_all(Some(instance), streams);
                             volumes::release(&container.mounts, instance.wasi_mut());
                             container.instance = InstanceSlot::Empty;
                         }
-                        InstanceSlot::Empty => links.close_all(None, is_linux, streams),
+                        InstanceSlot::Empty => links.close_all(None, streams),
                     }
                 }
             });
@@ -427,13 +431,6 @@ impl Subsystem for Containers {
         if let Some(warning) = &self.replicator.warning {
             visit("containers", format_args!("{warning}"));
         }
-        for container in self.table.all.iter().filter(|it| it.linux.is_crowded()) {
-            let name = &container.settings.name;
-            visit(
-                "containers",
-                format_args!("{name} has as many clients as its --memory allows; new ones wait"),
-            );
-        }
     }
 
     fn step(&mut self, cx: &mut KernelContext) {
@@ -459,10 +456,11 @@ impl Subsystem for Containers {
         self.counters.probes_failed +=
             table.step_probes(cx.now(), cx.get::<Guests>().is_shutting_down());
         table.step_linux(self.throttle.halvings, cx);
+        self.network.route(&mut table.all, &mut self.counters, cx);
+        self.network
+            .accept_for_peers(&mut table.all, &mut self.counters, cx);
         self.network.exchange(&mut table.all, cx);
         self.network.dial(&mut table.all, &mut self.counters, cx);
-        // A second pass saves each request a tick.
-        table.step_linux(self.throttle.halvings, cx);
         self.loader.step(table, &self.disk_key, cx);
         self.start_programs(cx);
         self.migration.step(&mut self.table, cx);

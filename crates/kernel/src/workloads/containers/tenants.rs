@@ -45,6 +45,7 @@ impl Container {
             || self.settings.network.is_some()
             || self.settings.project.is_some()
             || self.settings.needs_credential()
+            || self.is_linux()
         {
             needs = needs.with(Capability::Net);
         }

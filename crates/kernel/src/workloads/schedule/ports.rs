@@ -17,20 +17,22 @@ use crate::workloads::demand::Demand;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::net::IpAddr;
+use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use rayos_base::report::Report;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_config::{Claim, Configuration, ResourceError};
+use rayos_fabric::containers::{ClusterRoutes, TUNNEL_PORT, replica_address};
 use rayos_http::virtual_hosts::is_web_port;
 use rayos_objects::s3;
 use rayos_peer::CLUSTER_PORT;
 use rayos_proxy::gateway::{MESH_PORT, MESH_TLS_PORT};
 use rayos_proxy::resources::BalancerResource;
 use rayos_socket::packet::Endpoint;
+use rayos_socket::packet::protocol::{TCP, UDP};
 use rayos_workloads::PUBLISHED_PORTS_MAX;
 use rayos_workloads::state::{
     MESH_PORTS, NodeNumber, PROXY_PORTS, Replica, ReplicaId, ScheduleState, ServiceTemplate,
-    address_of, port_of, proxy_port_of,
+    address_of, port_of, proxy_port_of, slot_of,
 };
 
 /// Returns what a node needs this TCP port for.
@@ -41,7 +43,7 @@ pub(super) fn reserved_for(port: u16) -> Option<&'static str> {
         REDIS_PORT | REDIS_TLS_PORT => Some("the store"),
         s3::PORT | s3::TLS_PORT => Some("S3"),
         MESH_PORT | MESH_TLS_PORT => Some("the mesh"),
-        CLUSTER_PORT | NODE_TLS_PORT => Some("the cluster"),
+        CLUSTER_PORT | NODE_TLS_PORT | TUNNEL_PORT => Some("the cluster"),
         _ if MESH_PORTS.contains(&port) || PROXY_PORTS.contains(&port) => Some("replicas"),
         _ if TestService::ALL.iter().any(|it| it.port() == port) => Some("net services"),
         _ => None,
@@ -146,9 +148,13 @@ pub(super) fn update_network(
         listings: listings(state, suspected, network),
         published: published_ports(state, suspected, network),
         peers: peers(state, suspected, network),
+        linux_replicas: linux_replicas(state, suspected),
         ..DirectoryEntries::default()
     };
     for (node, report) in &state.reports {
+        entries
+            .node_addresses
+            .extend(report.card_addresses.iter().copied());
         if state.gone.contains(node) {
             entries.lost_addresses.extend(report.address);
         } else {
@@ -161,7 +167,99 @@ pub(super) fn update_network(
     let addresses = state.plan.replicas.iter().map(|it| address_of(it.id));
     let floating = addresses.filter(|it| network.is_floating(*it));
     entries.cluster_addresses.extend(floating);
+    let routes = container_routes(state, suspected, &entries);
+    network.container_router.borrow_mut().set_routes(routes);
     network.directory.replace(entries);
+}
+
+const fn routed_address(replica: &Replica) -> Ipv4Addr {
+    replica_address(slot_of(replica.id))
+}
+
+/// Whether this is a Linux replica that may be running.
+fn is_routed(state: &ScheduleState, replica: &Replica) -> bool {
+    state.is_linux(replica.revision)
+        && !state.gone.contains(&replica.node)
+        && !state.is_completed(replica)
+}
+
+fn container_routes(
+    state: &ScheduleState,
+    suspected: &SortedSet<NodeNumber>,
+    entries: &DirectoryEntries,
+) -> ClusterRoutes {
+    let replicas = state.plan.replicas.iter().filter(|it| is_routed(state, it));
+    let mut published = SortedMap::new();
+    for (&port, entry) in entries.published.iter().filter(|(_, it)| it.is_linux) {
+        let servers = linux_servers(state, suspected, &entry.service, |it| {
+            it.ports.get(&port).copied()
+        });
+        published.insert((TCP, port), servers);
+    }
+    for (name, rollout) in &state.plan.rollouts {
+        for &port in rollout.target.udp_ports.keys() {
+            let servers = linux_servers(state, suspected, name, |it| {
+                it.udp_ports.get(&port).copied()
+            });
+            published.insert((UDP, port), servers);
+        }
+    }
+    ClusterRoutes {
+        replicas: replicas.map(|it| (routed_address(it), it.node)).collect(),
+        published,
+        lost_nodes: state.gone.clone(),
+    }
+}
+
+/// The ready Linux replicas of a service, each with the inner port that its version has.
+fn linux_servers(
+    state: &ScheduleState,
+    suspected: &SortedSet<NodeNumber>,
+    service: &str,
+    inner_port: impl Fn(&ServiceTemplate) -> Option<u16>,
+) -> Vec<SocketAddrV4> {
+    let target = state.plan.rollouts.get(service).map(|it| &it.target);
+    let replicas = serving_replicas(state, suspected, service).filter(|it| is_routed(state, it));
+    let servers = replicas.filter_map(|replica| {
+        let port = inner_port(state.plan.template(replica).or(target)?)?;
+        Some(SocketAddrV4::new(routed_address(replica), port))
+    });
+    servers.collect()
+}
+
+fn linux_replicas(
+    state: &ScheduleState,
+    suspected: &SortedSet<NodeNumber>,
+) -> SortedMap<String, Vec<Ipv4Addr>> {
+    let mut services = SortedMap::new();
+    for (name, rollout) in &state.plan.rollouts {
+        if !state.is_linux(rollout.target.revision) {
+            continue;
+        }
+        // An older version may belong to another project.
+        let is_suitable = |replica: &&Replica| {
+            let template = state.plan.template(replica).unwrap_or(&rollout.target);
+            let own = template.peer_scope.as_ref();
+            let has_scope = match &rollout.target.peer_scope {
+                Some(scope) => own.is_some_and(|it| it.is_peer_of(scope)),
+                None => true,
+            };
+            has_scope && is_routed(state, replica)
+        };
+        let ready = serving_replicas(state, suspected, name).filter(is_suitable);
+        let mut addresses = Vec::from_iter(ready.map(routed_address));
+        if addresses.is_empty() {
+            addresses.extend(
+                state
+                    .plan
+                    .replicas_of(name)
+                    .filter(is_suitable)
+                    .map(routed_address),
+            );
+        }
+        services.insert(name.clone(), addresses);
+    }
+    services
 }
 
 /// Updates the routes to replicas. During a migration, a route set by the source and destination nodes overrides the
@@ -244,6 +342,7 @@ fn proxy_ports(
     for replica in serving_replicas(state, suspected, service) {
         // The plan forgets a version whose update was overtaken by another.
         if state.plan.template(replica).is_none_or(&is_suitable)
+            && !state.is_linux(replica.revision)
             && let Some(address) = reachable_address(state, network, replica)
         {
             endpoints.push(Endpoint::new(address, proxy_port_of(replica.id)));
@@ -271,9 +370,19 @@ fn published_ports(
             let is_free = reserved_for(port).is_none() && !published.contains_key(&port);
             if is_free && published.len() < PUBLISHED_PORTS_MAX {
                 let service = name.clone();
-                let replicas = proxy_ports(state, suspected, network, name, |it| {
-                    it.ports.contains_key(&port)
-                });
+                let replicas = if is_linux {
+                    let servers =
+                        linux_servers(state, suspected, name, |it| it.ports.get(&port).copied());
+                    Vec::from_iter(
+                        servers
+                            .iter()
+                            .map(|it| Endpoint::new((*it.ip()).into(), it.port())),
+                    )
+                } else {
+                    proxy_ports(state, suspected, network, name, |it| {
+                        it.ports.contains_key(&port)
+                    })
+                };
                 let entry = PublishedPort {
                     service,
                     is_linux,

@@ -341,6 +341,12 @@ impl Scheduler {
             machine_bytes: self.gauge.machine_bytes,
             linux_memory: linux_memory(cx),
             unpacked: reported_unpacked(cx),
+            card_addresses: cx
+                .get::<Network>()
+                .stack()
+                .addresses()
+                .filter(|it| it.is_ipv4())
+                .collect(),
         }
     }
 

@@ -6,6 +6,7 @@ use alloc::format;
 use alloc::string::String;
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Claim, Configuration, ResourceError};
+use rayos_fabric::containers::TUNNEL_PORT;
 use rayos_http::virtual_hosts::HTTPS_PORT;
 use rayos_peer::CLUSTER_PORT;
 use rayos_proxy::gateway::MESH_TLS_PORT;
@@ -20,7 +21,7 @@ fn reserved_for(port: u16) -> Option<&'static str> {
         HTTPS_PORT | MESH_TLS_PORT => Some("HTTP/3"),
         4789 | 7078 => Some("virtual networks"),
         5353 => Some("mDNS"),
-        CLUSTER_PORT => Some("the cluster"),
+        CLUSTER_PORT | TUNNEL_PORT => Some("the cluster"),
         _ if TestService::ALL.iter().any(|it| it.port() == port) => Some("net services"),
         _ => None,
     }

@@ -132,7 +132,7 @@ impl RunningVm {
         } = parts;
         let now = cx.now();
         let tenant = Security::lease_tenant(cx, CapabilitySet::NONE)?;
-        let link = if settings.port.is_empty() {
+        let link = if settings.port.is_empty() && !settings.is_sandbox {
             None
         } else {
             match GuestLink::attach(cx, settings, &mut board) {

@@ -104,6 +104,12 @@ impl Sandbox {
         Ok(())
     }
 
+    /// The hardware address of its network card.
+    pub fn mac(&self, cx: &KernelContext) -> Result<[u8; 6], Failure> {
+        let guest = cx.get::<Guests>().get(&self.name)?;
+        Ok(guest.settings.mac.unwrap_or_default())
+    }
+
     fn power_on(
         &self,
         cx: &mut TaskContext,

@@ -167,7 +167,7 @@ impl VmSettings {
 
     pub fn devices(&self) -> Vec<VmDeviceKind> {
         let has = |kind: &VmDeviceKind| match kind {
-            VmDeviceKind::Network => !self.port.is_empty(),
+            VmDeviceKind::Network => self.is_sandbox || !self.port.is_empty(),
             VmDeviceKind::Gpu | VmDeviceKind::Keyboard => self.display.is_some(),
             VmDeviceKind::Vsock => self.is_sandbox,
             VmDeviceKind::Console => !self.is_sandbox,

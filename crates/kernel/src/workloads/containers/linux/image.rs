@@ -157,7 +157,6 @@ impl ImageProcess {
                 .or(self.working_dir)
                 .unwrap_or_default(),
             stop_signal: stop_signal.unwrap_or_default(),
-            is_in_pod: settings.pod.is_some(),
             options: settings.linux.clone(),
             ..ContainerSpec::default()
         }

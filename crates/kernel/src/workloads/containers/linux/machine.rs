@@ -387,7 +387,6 @@ impl SharedMachine {
             memory_bytes,
             is_shared,
         });
-        init.has_activity.set(init.sandbox.vsock.take_activity());
         let now = cx.now();
         if !limits.is_paused
             && now >= self.set_clock_at

@@ -1,6 +1,6 @@
 //! Linux containers: they run in sandboxes, which are small virtual machines.
 //!
-//! The sandbox has no network card. Its init, `crates/init`, takes requests over vsock, and is not trusted.
+//! A sandbox's init, `crates/init`, takes requests over vsock, and is not trusted.
 
 pub mod archive;
 mod download;
@@ -13,7 +13,6 @@ pub(super) mod load;
 pub(super) mod machine;
 pub(crate) mod member;
 pub(super) mod progress;
-mod relay;
 pub(crate) mod replication;
 mod resources;
 mod space;
@@ -22,8 +21,7 @@ mod trust;
 use self::health::Watchdog;
 use self::image::LinuxImage;
 use self::member::{DiskName, Member, MemberPhase};
-use self::relay::ConnectionRelay;
-use super::container::{Container, InstanceSlot, State};
+use super::container::{Container, State};
 use super::program::{Instance, ProgramError};
 use super::{ContainerSettings, ContainerTable, Lookup};
 use crate::storage::Storage;
@@ -40,8 +38,11 @@ use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_editor::plain_text::PlainTextFilter;
+use rayos_fabric::containers::{EndpointHandle, GATEWAY_MAC, MTU};
+use rayos_ip::forwarding::{GATEWAY, PREFIX_LENGTH};
 use rayos_oci::{
-    ContainerCommand, ContainerSpec, Event, ExecSpec, HostRequest, MountSpec, PORT, decode, encode,
+    ContainerCommand, ContainerSpec, Event, ExecSpec, HostRequest, MountSpec, NetworkSpec, PORT,
+    decode, encode,
 };
 use rayos_vmm::devices::vsock::VsockStream;
 use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeName, VolumeOwner};
@@ -50,14 +51,10 @@ use serde::de::DeserializeOwned;
 /// For the init's own work: unpacking layers, and serving files.
 const INIT_MEMORY_BYTES: usize = 128 << 20;
 const INIT_LIMITS: SandboxLimits = SandboxLimits::of_init(Tenant::KERNEL, INIT_MEMORY_BYTES);
-/// A container may have one client for each MiB of its memory, because their buffers are on the node's heap.
-const CLIENTS_MAX: usize = 1024;
 /// How long the init may make no progress. Filling a new volume or replaying a journal can be slow.
 const INIT_TIMEOUT: Duration = Duration::from_secs(600);
 /// This long after its grace period, a container is given up, even if it has not synced its volumes.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long slow clients have for the last bytes of a process that has exited.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Root disks leave this part of the pool to its other users.
 const POOL_RESERVE_DIVISOR: u64 = 16;
 const WATCH_RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -70,8 +67,6 @@ struct Init {
     limits: Cell<SandboxLimits>,
     next_container: Cell<u32>,
     usage: Cell<MachineUsage>,
-    /// Whether any stream has changed before this step.
-    has_activity: Cell<bool>,
     is_unpacking: bool,
     pool_reserve_bytes: u64,
 }
@@ -102,7 +97,6 @@ pub(super) struct LinuxProcess {
     /// Its number in the machine.
     id: u32,
     member: Rc<Member>,
-    relay: ConnectionRelay,
     /// The answers to `Watch`.
     reports: VsockStream,
     /// The earliest time for another `Watch`.
@@ -115,7 +109,6 @@ pub(super) struct LinuxProcess {
     /// Whether it is stopping, to start again in another machine.
     is_moving: bool,
     kill_at: Option<Instant>,
-    exit_code: Option<u8>,
 }
 
 /// Takes the next message from a stream.
@@ -157,7 +150,6 @@ impl Init {
             limits: Cell::new(limits),
             next_container: Cell::new(0),
             usage: Cell::default(),
-            has_activity: Cell::new(false),
             is_unpacking: false,
             pool_reserve_bytes: cx.get::<Storage>().volumes.view().size_bytes
                 / POOL_RESERVE_DIVISOR,
@@ -242,6 +234,7 @@ impl LinuxProcess {
         settings: ContainerSettings,
         mut spec: ContainerSpec,
         member: Rc<Member>,
+        endpoint: EndpointHandle,
     ) -> Result<Self, Failure> {
         let user = member.disk_options.user;
         Box::pin(image.unpack(cx, &settings.image, user)).await?;
@@ -268,6 +261,16 @@ impl LinuxProcess {
         let id = init.next_container.get();
         init.next_container.set(id.wrapping_add(1));
         spec.id = id;
+        let mac = cx.with(|cx, _| init.sandbox.mac(cx))?;
+        endpoint.borrow_mut().card = Some(mac);
+        spec.network = NetworkSpec {
+            address: endpoint.borrow().address.octets(),
+            prefix_length: PREFIX_LENGTH,
+            gateway: GATEWAY.octets(),
+            gateway_mac: GATEWAY_MAC,
+            mac,
+            mtu: MTU,
+        };
         member
             .events
             .get_or_init(|| init.request(&HostRequest::Start(Box::new(spec))));
@@ -283,7 +286,6 @@ impl LinuxProcess {
         Ok(Self {
             id,
             member,
-            relay: ConnectionRelay::default(),
             reports,
             watch_again_at: Instant::ZERO,
             watchdog: Watchdog::default(),
@@ -292,7 +294,6 @@ impl LinuxProcess {
             is_frozen: false,
             is_moving: false,
             kill_at: None,
-            exit_code: None,
         })
     }
 
@@ -372,10 +373,6 @@ impl LinuxState {
         }
     }
 
-    pub(super) fn is_crowded(&self) -> bool {
-        matches!(self, Self::Running(process) if process.relay.is_crowded)
-    }
-
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         match self {
             Self::None | Self::Probing(_) => None,
@@ -409,14 +406,10 @@ impl ContainerTable {
             self.all[index].linux = LinuxState::Probing(events);
             return Ok(Some(instance));
         }
+        let endpoint = self.add_endpoint(index, cx)?;
         let container = &mut self.all[index];
         let wasi = instance.wasi_mut();
         let resources = settings.linux_resources(cx);
-        let memory_bytes = resources.memory_limit_bytes.unwrap_or(u64::MAX) as usize;
-        wasi.connections
-            .allow_clients(CLIENTS_MAX.min(memory_bytes >> 20));
-        // The queue after those of the declared ports is for peers, which may connect to any port.
-        wasi.connections.waiting.push(Default::default());
         let mut spec = image.process.clone().into_spec(&settings);
         spec.environment.append(&mut wasi.environment);
         spec.secrets = take(&mut wasi.secrets);
@@ -433,7 +426,8 @@ impl ContainerTable {
         container.member = Rc::downgrade(&member);
         let (sender, process) = channel();
         let task = cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
-            let process = LinuxProcess::start(&mut cx, image, settings, spec, member).await?;
+            let process =
+                LinuxProcess::start(&mut cx, image, settings, spec, member, endpoint).await?;
             sender.send(process);
             Ok(())
         });
@@ -540,33 +534,20 @@ impl Container {
         }
         self.read_reports(now)?;
         let cpu_percent = self.cpu_share(halvings, cx);
-        let (LinuxState::Running(process), InstanceSlot::Idle(instance)) =
-            (&mut self.linux, &mut self.instance)
-        else {
+        let LinuxState::Running(process) = &mut self.linux else {
             return Ok(None);
         };
         let init = process.member.init()?;
-        if init.has_activity.get() || is_due {
-            let connections = &mut instance.wasi_mut().connections;
-            self.due = process.relay.step(cx, &init, connections);
-        }
-        while process.exit_code.is_none()
-            && let Some(event) = process.member.next_event()?
-        {
+        while let Some(event) = process.member.next_event()? {
             match event {
                 Event::Output(bytes) => self.stdout.append(&bytes),
                 Event::OutOfMemory => self.is_oom_killed = true,
-                Event::Exited(code) => {
-                    process.exit_code = Some(code);
-                    process.kill_at = Some(now + DRAIN_TIMEOUT);
-                }
+                Event::Exited(code) => return Ok(Some(code)),
                 _ => {}
             }
         }
         let is_overdue = process.kill_at.is_some_and(|at| now >= at);
-        if process.exit_code.is_some() && (is_overdue || process.relay.is_drained()) {
-            return Ok(process.exit_code);
-        } else if is_overdue {
+        if is_overdue {
             return Err("killed, because its virtual machine did not answer".into());
         } else if init.is_filling_pool(cx, process.member.root()?) {
             return Err(

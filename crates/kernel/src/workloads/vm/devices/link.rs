@@ -39,7 +39,11 @@ impl GuestLink {
     ) -> Result<Self, &'static str> {
         let network = cx.get_mut::<Network>();
         let mac = settings.mac.unwrap_or_default();
-        network.attach_workload(&settings.name, &settings.port, mac)?;
+        if settings.is_sandbox {
+            network.attach_sandbox(mac)?;
+        } else {
+            network.attach_workload(&settings.name, &settings.port, mac)?;
+        }
         let devices = &mut board.chipset.devices;
         devices.card.segments_bytes_max = network.vm_tso_bytes_max(mac);
         if devices.card.mac != mac {

@@ -1,0 +1,639 @@
+//! The container network: routing and NAT for Linux containers.
+//!
+//! Every packet belongs to a tracked flow, and replies return the way that it came. The first packet of a container's
+//! flow waits in its endpoint until the caller has a [`Decision`]. Nodes trust each other's decisions.
+//!
+//! Limits: a container owns at most as many flows as remain free, and so do the clients of a port, who also leave a
+//! quarter of the table alone. Flows expire when others open, so there is no timer.
+//! Invariant: a packet leaves a card only with the address of an endpoint on that card.
+
+mod output;
+#[cfg(test)]
+mod tests;
+
+use crate::headers::{ACK, ETHERNET_BYTES, IPV4, RST, SYN, array_at, be16_at};
+use crate::router::{Conntrack, InterfaceTuple, ipv4};
+use crate::tunnel::{CIPHER_TRAILER_BYTES, TunnelCipher};
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use core::cell::RefCell;
+use core::net::{Ipv4Addr, SocketAddrV4};
+use rayos_base::crc32::crc32;
+use rayos_base::network_port::Offload;
+use rayos_base::sorted::{SortedMap, SortedSet};
+use rayos_base::tenant::Tenant;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::token_bucket::TokenBucket;
+use rayos_firewall::PacketTuple;
+use rayos_ip::forwarding::{
+    ECHO_REPLY, ECHO_REQUEST, GATEWAY, NatTuple, PacketHook, RoutedPacket, is_on_container_network,
+};
+use rayos_ip::interface::{EXTERNAL_NIC, LOOPBACK};
+use rayos_ip::rx::Rx;
+use rayos_ip::tx::{Hop, Tx};
+use rayos_socket::address::is_valid_source;
+use rayos_socket::ip::IpHeader;
+use rayos_socket::packet::Direction;
+use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
+use rayos_tcp::segment::SendError;
+
+/// The stack's port index for the cards of containers.
+pub const CARD_PORT: usize = usize::MAX;
+pub const GATEWAY_MAC: [u8; 6] = [2, 0, 10, 78, 0, 1];
+/// With the tunnel's headers, a packet fits an Ethernet frame.
+pub const MTU: u16 = 1440;
+pub const TUNNEL_PORT: u16 = 7079;
+/// Some images expect Docker's name server at this address.
+pub const DOCKER_NAME_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
+/// The packets of a container that wait for a decision.
+const REQUESTS_MAX: usize = 128;
+const REQUEST_BYTES_MAX: usize = 64 << 10;
+/// In the flow table, lower owners are endpoints, and the others are the clients of ports.
+const CLIENT_OWNER_FIRST: u8 = 128;
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// A bucket must hold a few rows of segments.
+const BURST_BYTES_MIN: u64 = 128 << 10;
+
+/// The address of the scheduled replica in this slot, on whichever node.
+pub const fn replica_address(slot: u16) -> Ipv4Addr {
+    let [high, low] = slot.to_be_bytes();
+    Ipv4Addr::new(10, 79, high, low)
+}
+
+/// The virtual address of a service, in 10.128.0.0/9. It has a meaning only for those who may reach the service.
+pub fn service_address(name: &str) -> Ipv4Addr {
+    let [_, a, b, c] = crc32(name.to_ascii_lowercase().as_bytes()).to_be_bytes();
+    Ipv4Addr::new(10, a | 128, b, c)
+}
+
+pub fn is_name_server(to: SocketAddrV4) -> bool {
+    to.port() == crate::names::PORT && [GATEWAY, DOCKER_NAME_SERVER].contains(to.ip())
+}
+
+/// Where packets enter and leave the router.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Side {
+    Container,
+    /// The node's own sockets.
+    Stack,
+    Interface(u8),
+    /// The tunnel to this node.
+    Node(u8),
+}
+
+type SideTuple = InterfaceTuple<Side>;
+
+/// A container's place in the network. The members of a pod have the same address.
+pub struct ContainerEndpoint {
+    pub address: Ipv4Addr,
+    /// Further addresses that lead here: that of its replica, and that in a virtual network.
+    pub aliases: Vec<Ipv4Addr>,
+    pub card: Option<[u8; 6]>,
+    /// The inner port for each protocol and port that only this node publishes.
+    pub ports: SortedMap<(u8, u16), u16>,
+    /// Whether these ports take new clients.
+    pub is_ready: bool,
+    /// Whether its tenant may use the network.
+    pub is_allowed: bool,
+    /// What it has sent and received.
+    pub bytes: u64,
+    /// The IP packets that wait for a decision.
+    pub requests: VecDeque<Vec<u8>>,
+    bucket: Option<TokenBucket>,
+}
+
+/// Dropping the last handle removes the endpoint, and resets its connections.
+pub type EndpointHandle = Rc<RefCell<ContainerEndpoint>>;
+
+impl ContainerEndpoint {
+    pub fn set_bandwidth(&mut self, bytes_per_s: Option<u64>) {
+        if self.bucket.as_ref().map(TokenBucket::rate_per_s) != bytes_per_s {
+            let bucket = |rate| TokenBucket::new(rate, BURST_BYTES_MIN.max(rate / 4));
+            self.bucket = bytes_per_s.map(bucket);
+        }
+    }
+
+    fn maybe_charge(&mut self, now: Instant, bytes: usize) -> bool {
+        let bytes = bytes as u64;
+        let bucket = self.bucket.as_mut();
+        if !self.is_allowed || bucket.is_some_and(|it| it.take(now, bytes).is_err()) {
+            return false;
+        }
+        self.bytes += bytes;
+        true
+    }
+
+    fn refund(&mut self, bytes: usize) {
+        self.bytes -= bytes as u64;
+        if let Some(bucket) = &mut self.bucket {
+            bucket.refund(bytes as u64);
+        }
+    }
+
+    fn queue_request(&mut self, packet: RoutedPacket<'_>) {
+        let queued_bytes: usize = self.requests.iter().map(Vec::len).sum();
+        if self.requests.len() < REQUESTS_MAX && queued_bytes < REQUEST_BYTES_MAX {
+            let (mut frame, _) = packet.to_frame(true);
+            self.requests.push_back(frame.split_off(ETHERNET_BYTES));
+        }
+    }
+}
+
+/// What the scheduler knows about the Linux services of the cluster.
+#[derive(Default, PartialEq)]
+pub struct ClusterRoutes {
+    /// The node of each replica.
+    pub replicas: SortedMap<Ipv4Addr, u8>,
+    /// The servers for each protocol and published port.
+    pub published: SortedMap<(u8, u16), Vec<SocketAddrV4>>,
+    pub lost_nodes: SortedSet<u8>,
+}
+
+pub struct TunnelPeer {
+    pub address: Ipv4Addr,
+    pub cipher: Box<dyn TunnelCipher>,
+}
+
+/// What becomes of a packet with which a container opens a flow.
+pub enum Decision {
+    Refuse,
+    /// Replies with this datagram.
+    Answer(Vec<u8>),
+    /// Leads the flow here, which may be any address.
+    Forward(SocketAddrV4),
+    /// The same, from another source address.
+    ForwardFrom(Ipv4Addr, SocketAddrV4),
+    /// Lets the flow pass if it leaves the node by the external card.
+    Masquerade,
+}
+
+pub struct ContainerRouter {
+    /// The key owns the endpoint's flows.
+    endpoints: SortedMap<u8, EndpointHandle>,
+    routes: ClusterRoutes,
+    pub peers: SortedMap<u8, TunnelPeer>,
+    pub connections: Conntrack<Side>,
+    /// The flows for which the table had no room.
+    pub refused_count: u64,
+    are_routes_changed: bool,
+    rules_version: u64,
+    last_host: u8,
+    sweep_at: Instant,
+}
+
+impl ContainerRouter {
+    pub fn new(connections_max: usize) -> Self {
+        Self {
+            endpoints: SortedMap::default(),
+            routes: ClusterRoutes::default(),
+            peers: SortedMap::default(),
+            connections: Conntrack::new(connections_max),
+            refused_count: 0,
+            are_routes_changed: false,
+            rules_version: 0,
+            last_host: 1,
+            sweep_at: Instant::ZERO,
+        }
+    }
+
+    pub fn is_in_use(&self) -> bool {
+        !self.endpoints.is_empty() || self.needs_tunnel()
+    }
+
+    pub fn needs_tunnel(&self) -> bool {
+        !self.routes.replicas.is_empty()
+    }
+
+    pub fn set_routes(&mut self, routes: ClusterRoutes) {
+        self.are_routes_changed |= routes != self.routes;
+        self.routes = routes;
+    }
+
+    /// Returns a free address in the range of this node. They take turns, so that none is reused soon.
+    pub fn next_address(&mut self, node: u8) -> Ipv4Addr {
+        loop {
+            self.last_host = self.last_host.wrapping_add(1).max(2);
+            let address = Ipv4Addr::new(10, 78, node, self.last_host);
+            if self.local_address(address).is_none() {
+                return address;
+            }
+        }
+    }
+
+    pub fn add_endpoint(&mut self, address: Ipv4Addr) -> Option<EndpointHandle> {
+        let owner = (0..CLIENT_OWNER_FIRST).find(|it| !self.endpoints.contains_key(it))?;
+        let endpoint = Rc::new(RefCell::new(ContainerEndpoint {
+            address,
+            aliases: Vec::new(),
+            card: None,
+            ports: SortedMap::default(),
+            is_ready: false,
+            is_allowed: true,
+            bytes: 0,
+            requests: VecDeque::new(),
+            bucket: None,
+        }));
+        self.endpoints.insert(owner, endpoint.clone());
+        Some(endpoint)
+    }
+
+    /// The endpoint that sends and receives at this address, with its key.
+    fn endpoint(&self, address: Ipv4Addr) -> Option<(u8, &EndpointHandle)> {
+        let (owner, endpoint) = self.endpoints.iter().find(|(_, endpoint)| {
+            let endpoint = endpoint.borrow();
+            endpoint.address == address && endpoint.card.is_some()
+        })?;
+        Some((*owner, endpoint))
+    }
+
+    /// The own address of the container on this node to which `address` leads.
+    pub fn local_address(&self, address: Ipv4Addr) -> Option<Ipv4Addr> {
+        let mut endpoints = self.endpoints.values().map(|it| it.borrow());
+        let found = endpoints.find(|it| it.address == address || it.aliases.contains(&address))?;
+        Some(found.address)
+    }
+
+    /// The servers that are ready for clients of this port of the node, if it is published.
+    pub fn published(&self, protocol: u8, port: u16) -> Option<Vec<SocketAddrV4>> {
+        for endpoint in self.endpoints.values().map(|it| it.borrow()) {
+            if let Some(inner) = endpoint.ports.get(&(protocol, port)) {
+                let server = SocketAddrV4::new(endpoint.address, *inner);
+                return Some(Vec::from_iter(endpoint.is_ready.then_some(server)));
+            }
+        }
+        self.routes.published.get(&(protocol, port)).cloned()
+    }
+
+    /// The addresses that a container gave a flow which reached the node's sockets as `tuple`.
+    pub fn original_tuple(&self, tuple: NatTuple) -> Option<NatTuple> {
+        let reply = SideTuple::new(Side::Stack, tuple.reversed());
+        Some(self.connections.peek(reply)?.tuple.reversed())
+    }
+
+    /// Whether `step` has flows to end.
+    pub fn is_due(&self) -> bool {
+        self.are_routes_changed || self.endpoints.values().any(|it| Rc::strong_count(it) == 1)
+    }
+
+    /// Ends the flows that have lost an end, or that the firewall no longer allows.
+    pub fn step(&mut self, rx: &mut Rx<'_>) {
+        let rules_version = rx.tx.stack.firewall.rules_version();
+        let are_rules_changed = rules_version != self.rules_version;
+        if !self.is_due() && !are_rules_changed {
+            return;
+        }
+        self.rules_version = rules_version;
+        self.are_routes_changed = false;
+        self.endpoints.retain(|_, it| Rc::strong_count(it) > 1);
+        let mut ended = Vec::new();
+        for (&ingress, flow) in &self.connections.entries {
+            let is_denied = are_rules_changed && !passes_firewall(&mut rx.tx, ingress, flow.egress);
+            if is_denied || !self.has_both_ends(ingress, flow.egress) {
+                ended.push(ingress);
+            }
+        }
+        for ingress in ended {
+            self.abort(rx, ingress);
+        }
+    }
+
+    fn has_both_ends(&self, ingress: SideTuple, egress: SideTuple) -> bool {
+        let has_client = match ingress.interface {
+            Side::Container => self.endpoint(*ingress.tuple.from.ip()).is_some(),
+            Side::Node(node) => !self.routes.lost_nodes.contains(&node),
+            _ => true,
+        };
+        let server = egress.tuple.to.ip();
+        let has_server = match egress.interface {
+            Side::Container => self.endpoint(*server).is_some(),
+            Side::Node(node) => self.routes.replicas.get(server) == Some(&node),
+            _ => true,
+        };
+        has_client && has_server
+    }
+
+    /// Takes a frame whose source is the card that sent it. Returns false if it should be offered again.
+    pub fn on_frame(
+        router: &RefCell<Self>,
+        rx: &mut Rx<'_>,
+        frame: &[u8],
+        offload: Offload,
+    ) -> bool {
+        let Some((ip, endpoint)) = router.borrow().check_source(frame) else {
+            return true;
+        };
+        if !endpoint.borrow_mut().maybe_charge(rx.tx.now, frame.len()) {
+            return true;
+        }
+        let bytes = &frame[ETHERNET_BYTES..];
+        let Some(mut packet) = RoutedPacket::from_header(&ip, bytes) else {
+            rx.reassemble_for_hook(&ip, bytes);
+            return true;
+        };
+        if let Offload::Segments { segment_bytes, .. } = offload {
+            packet.segment_bytes = segment_bytes.into();
+        }
+        let is_busy = router.borrow_mut().on_container_packet(rx, packet) == Err(SendError::Busy);
+        if is_busy {
+            endpoint.borrow_mut().refund(frame.len());
+        }
+        !is_busy
+    }
+
+    fn check_source(&self, frame: &[u8]) -> Option<(IpHeader, EndpointHandle)> {
+        let ip = IpHeader::parse(frame.get(ETHERNET_BYTES..)?).ok()?;
+        let (_, endpoint) = self.endpoint(ipv4(ip.source)?)?;
+        let is_own = endpoint.borrow().card == array_at(frame, 6);
+        let is_routed = frame.starts_with(&GATEWAY_MAC) && be16_at(frame, 12) == Some(IPV4);
+        (is_own && is_routed).then(|| (ip, endpoint.clone()))
+    }
+
+    fn on_container_packet(
+        &mut self,
+        rx: &mut Rx<'_>,
+        packet: RoutedPacket<'_>,
+    ) -> Result<(), SendError> {
+        // One socket may ask for names of the project and for others.
+        let is_query = packet.tuple.protocol == UDP && is_name_server(packet.tuple.to);
+        if !is_query && let Some(result) = self.follow_flow(rx, Side::Container, packet) {
+            return result;
+        }
+        match self.endpoint(*packet.tuple.from.ip()) {
+            Some((_, endpoint)) if opens_flow(packet) => {
+                endpoint.borrow_mut().queue_request(packet)
+            }
+            _ => self.refuse(rx, Side::Container, packet),
+        }
+        Ok(())
+    }
+
+    /// Forwards a packet, if it belongs to a flow.
+    fn follow_flow(
+        &mut self,
+        rx: &mut Rx<'_>,
+        side: Side,
+        packet: RoutedPacket<'_>,
+    ) -> Option<Result<(), SendError>> {
+        let ingress = SideTuple::new(side, packet.tuple);
+        if packet.tuple.protocol == ICMP && !matches!(packet.flags(), ECHO_REQUEST | ECHO_REPLY) {
+            const QUOTED_DESTINATION: usize = 16;
+            let subject: [u8; 4] = array_at(packet.payload, QUOTED_DESTINATION)?;
+            if side == Side::Container && subject != packet.tuple.from.ip().octets() {
+                return None;
+            }
+            let mut message = [packet.header, packet.payload].concat();
+            let egress = self.connections.translate_error(ingress, &mut message)?;
+            let (header, quoted) = message.split_at(packet.header.len());
+            return Some(self.send(rx, egress, RoutedPacket::new(egress.tuple, header, quoted)));
+        }
+        let egress = self.connections.follow(rx.tx.now, ingress, packet)?;
+        Some(self.send(rx, egress, packet))
+    }
+
+    /// Acts on one of an endpoint's requests.
+    pub fn decide(&mut self, rx: &mut Rx<'_>, packet: RoutedPacket<'_>, decision: Decision) {
+        let tuple = packet.tuple;
+        // An earlier request may have opened the flow, and chosen another replica.
+        if !is_name_server(tuple.to) && self.follow_flow(rx, Side::Container, packet).is_some() {
+            return;
+        }
+        let egress = match decision {
+            Decision::Refuse => None,
+            Decision::Answer(payload) => {
+                let answer = RoutedPacket::new(tuple.reversed(), packet.header, &payload);
+                return self.send_own(rx, Side::Container, answer);
+            }
+            Decision::Forward(to) => self.route(&rx.tx, NatTuple { to, ..tuple }),
+            Decision::ForwardFrom(source, to) => {
+                self.route(&rx.tx, NatTuple { to, ..tuple })
+                    .map(|mut egress| {
+                        egress.tuple.from.set_ip(source);
+                        egress
+                    })
+            }
+            Decision::Masquerade => self
+                .route(&rx.tx, tuple)
+                .filter(|it| is_outside(&rx.tx, *it)),
+        };
+        self.open(rx, Side::Container, packet, egress);
+    }
+
+    fn route(&self, tx: &Tx<'_>, mut tuple: NatTuple) -> Option<SideTuple> {
+        let to = *tuple.to.ip();
+        let side = if let Some(address) = self.local_address(to) {
+            self.endpoint(address)?;
+            tuple.to.set_ip(address);
+            Side::Container
+        } else if let Some(node) = self.routes.replicas.get(&to) {
+            self.peers.get(node)?;
+            Side::Node(*node)
+        } else if to == GATEWAY || tx.stack.is_local_address(to.into()) {
+            Side::Stack
+        } else {
+            let path = tx.path(Tenant::KERNEL, None, to.into(), None)?;
+            if !matches!(path.hop, Hop::Neighbour(_)) || !is_valid_source(to.into()) {
+                return None;
+            }
+            tuple.from.set_ip(ipv4(path.source)?);
+            Side::Interface(path.interface as u8)
+        };
+        Some(SideTuple::new(side, tuple))
+    }
+
+    /// Starts a flow with this packet, or refuses it if there is no way.
+    fn open(
+        &mut self,
+        rx: &mut Rx<'_>,
+        side: Side,
+        packet: RoutedPacket<'_>,
+        egress: Option<SideTuple>,
+    ) {
+        let ingress = SideTuple::new(side, packet.tuple);
+        if !passes_firewall(&mut rx.tx, ingress, egress.unwrap_or(ingress)) {
+            return;
+        }
+        let Some(mut egress) = egress.filter(|_| opens_flow(packet)) else {
+            return self.refuse(rx, side, packet);
+        };
+        // Linux would not send its replies to a loopback address, or to its own, through the card.
+        if side == Side::Stack || egress.tuple.from.ip() == egress.tuple.to.ip() {
+            egress.tuple.from.set_ip(GATEWAY);
+        }
+        match self.track(&mut rx.tx, ingress, egress, packet.flags()) {
+            Some(tuple) => self.send_own(rx, egress.interface, RoutedPacket { tuple, ..packet }),
+            None => self.refused_count += 1,
+        }
+    }
+
+    fn track(
+        &mut self,
+        tx: &mut Tx<'_>,
+        ingress: SideTuple,
+        egress: SideTuple,
+        flags: u8,
+    ) -> Option<NatTuple> {
+        let now = tx.now;
+        let from = *ingress.tuple.from.ip();
+        let client_reserve = self.connections.capacity / 4;
+        let (owner, reserve) = match ingress.interface {
+            Side::Container => (self.endpoint(from)?.0, 0),
+            // A container of another node must not get a share for each port that it tries.
+            Side::Node(_) if from != GATEWAY && is_on_container_network(from.into()) => {
+                (CLIENT_OWNER_FIRST | from.octets()[3], client_reserve / 2)
+            }
+            Side::Stack => (CLIENT_OWNER_FIRST, 0),
+            _ => (
+                CLIENT_OWNER_FIRST | ingress.tuple.to.port() as u8,
+                client_reserve,
+            ),
+        };
+        let table = &mut self.connections;
+        if now >= self.sweep_at {
+            self.sweep_at = now + SWEEP_INTERVAL;
+            table.sweep(now, client_reserve);
+        }
+        if !table.has_room(owner, reserve) {
+            return None;
+        }
+        // Replicas tell a node from the hosts behind its NAT by the port.
+        let is_masqueraded = matches!(egress.interface, Side::Interface(_));
+        let needs_port = is_masqueraded || table.peek(egress.reversed()).is_some();
+        let random = needs_port.then_some(&mut tx.stack.prng);
+        table
+            .on_request(now, owner, flags, ingress, egress, random)
+            .ok()
+    }
+
+    fn on_tunnel_packet(&mut self, rx: &mut Rx<'_>, outer: RoutedPacket<'_>) -> Option<()> {
+        let sender = *outer.tuple.from.ip();
+        let (node, peer) = self.peers.iter_mut().find(|(_, it)| it.address == sender)?;
+        let side = Side::Node(*node);
+        let mut bytes = outer.payload.to_vec();
+        let length = bytes.len().checked_sub(CIPHER_TRAILER_BYTES)?;
+        peer.cipher.open(&mut bytes)?;
+        let packet = RoutedPacket::parse(&bytes[..length])?;
+        if self.follow_flow(rx, side, packet).is_none() && !is_barred(&mut rx.tx, packet) {
+            let egress = self.route(&rx.tx, packet.tuple);
+            self.open(
+                rx,
+                side,
+                packet,
+                egress.filter(|it| it.interface == Side::Container),
+            );
+        }
+        Some(())
+    }
+
+    /// The containers that may take a new flow which has reached the stack; `None` if it is for the node itself.
+    fn servers(
+        &self,
+        tx: &Tx<'_>,
+        side: Side,
+        packet: RoutedPacket<'_>,
+    ) -> Option<Vec<SocketAddrV4>> {
+        let NatTuple { protocol, to, .. } = packet.tuple;
+        let address = (*to.ip()).into();
+        let is_on_interface = match side {
+            Side::Interface(index) => tx.stack.interfaces[usize::from(index)].has_address(address),
+            _ => true,
+        };
+        if !is_on_interface {
+            return None;
+        }
+        if is_on_container_network(address) {
+            return Some(Vec::from_iter((*to.ip() != GATEWAY).then_some(to)));
+        }
+        if !opens_flow(packet) {
+            return None;
+        }
+        if self.local_address(*to.ip()).is_some() {
+            return Some(Vec::from([to]));
+        }
+        self.published(protocol, to.port())
+    }
+}
+
+impl PacketHook for ContainerRouter {
+    fn on_packet(&mut self, rx: &mut Rx<'_>, interface: usize, packet: RoutedPacket<'_>) -> bool {
+        let tuple = packet.tuple;
+        let from = *tuple.from.ip();
+        let side = match (interface, is_on_container_network(from.into())) {
+            // The stack has reassembled a container's datagram, which cannot be offered again.
+            (LOOPBACK, true) if from != GATEWAY => {
+                let _ = self.on_container_packet(rx, packet);
+                return true;
+            }
+            (LOOPBACK, _) => Side::Stack,
+            // The source is forged.
+            (_, true) => return true,
+            (_, false) => Side::Interface(interface as u8),
+        };
+        if (tuple.protocol, tuple.to.port()) == (UDP, TUNNEL_PORT) {
+            self.on_tunnel_packet(rx, packet);
+            return true;
+        }
+        if self.follow_flow(rx, side, packet).is_some() {
+            return true;
+        }
+        let Some(servers) = self.servers(&rx.tx, side, packet) else {
+            return false;
+        };
+        if side == Side::Stack || !is_barred(&mut rx.tx, packet) {
+            let index = rx.tx.stack.prng.below(servers.len().max(1) as u64);
+            let server = servers.get(index as usize);
+            let egress = server.and_then(|&to| self.route(&rx.tx, NatTuple { to, ..tuple }));
+            self.open(rx, side, packet, egress);
+        }
+        true
+    }
+
+    fn has_flow(&self, interface: usize, tuple: NatTuple) -> bool {
+        let ingress = SideTuple::new(Side::Interface(interface as u8), tuple);
+        self.connections.peek(ingress).is_some()
+    }
+}
+
+const fn opens_flow(packet: RoutedPacket<'_>) -> bool {
+    match packet.tuple.protocol {
+        TCP => packet.flags() & (SYN | ACK | RST) == SYN,
+        ICMP => packet.flags() == ECHO_REQUEST,
+        _ => true,
+    }
+}
+
+/// Whether a response to a threat keeps this client out.
+fn is_barred(tx: &mut Tx<'_>, packet: RoutedPacket<'_>) -> bool {
+    let source = (*packet.tuple.from.ip()).into();
+    !is_on_container_network(source) && tx.stack.firewall.guard.bars_source(tx.now, source)
+}
+
+fn is_outside(tx: &Tx<'_>, egress: SideTuple) -> bool {
+    let Side::Interface(index) = egress.interface else {
+        return false;
+    };
+    // A cloud serves the node's credentials at a link-local address.
+    tx.stack.interfaces[usize::from(index)].port() == Some(EXTERNAL_NIC)
+        && !egress.tuple.to.ip().is_link_local()
+}
+
+/// Rules see a flow as it is on the node's interface. Flows that use none pass.
+fn passes_firewall(tx: &mut Tx<'_>, ingress: SideTuple, egress: SideTuple) -> bool {
+    let (direction, interface, tuple) = match (ingress.interface, egress.interface) {
+        (Side::Interface(index), _) => (Direction::In, index, ingress.tuple),
+        (_, Side::Interface(index)) => (Direction::Out, index, egress.tuple),
+        _ => return true,
+    };
+    let tuple = PacketTuple {
+        direction,
+        interface: interface.into(),
+        tenant: Tenant::KERNEL,
+        source: (*tuple.from.ip()).into(),
+        destination: (*tuple.to.ip()).into(),
+        protocol: tuple.protocol,
+        source_port: tuple.from.port(),
+        destination_port: tuple.to.port(),
+    };
+    tx.stack.firewall.may_forward(tx.now, &tuple, 0)
+}

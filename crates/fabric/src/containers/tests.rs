@@ -1,0 +1,406 @@
+//! Crafted frames through the router and a real stack.
+
+use super::*;
+use rayos_base::buffer::Buffer;
+use rayos_base::network_port::{Frame, NetworkPort, NicCounters, NicInfo};
+use rayos_firewall::FlowLimits;
+use rayos_firewall::parser::parse_rule;
+use rayos_ip::handoff::FramePool;
+use rayos_ip::interface::{AddressConfig, AddressSource, NicLinks};
+use rayos_ip::nics::{FrameAdmission, Nics};
+use rayos_ip::stack::Stack;
+use rayos_socket::packet_buffer::PacketBuffer;
+use rayos_tcp::Tcp;
+
+const NODE_MAC: [u8; 6] = [2, 0, 0, 0, 0, 1];
+const HOST_MAC: [u8; 6] = [2, 0, 0, 0, 0, 2];
+const CARD: [u8; 6] = [2, 0, 0, 0, 0, 3];
+const ACKNOWLEDGED: [u8; 4] = [1, 2, 3, 4];
+
+#[derive(Default)]
+struct Wire(Vec<(Vec<u8>, Offload)>);
+
+fn new_frame(bytes: Vec<u8>) -> Frame {
+    let window = 0..bytes.len();
+    Frame::new(Buffer::new(bytes.leak(), 0), window)
+}
+
+impl NetworkPort for Wire {
+    fn info(&self) -> NicInfo {
+        NicInfo {
+            name: "eth0",
+            hardware_address: NODE_MAC,
+            is_link_up: true,
+            mtu: 1500,
+            has_checksum_offload: true,
+            tso_bytes_max: 65_535,
+        }
+    }
+    fn receive(&mut self) -> Option<Frame> {
+        None
+    }
+    fn recycle(&mut self, _: Frame) {}
+    fn take_frame(&mut self, bytes: usize) -> Option<Frame> {
+        Some(new_frame(vec![0xa5; bytes]))
+    }
+    fn transmit(&mut self, frame: Frame, offload: Offload) {
+        self.0.push((frame.bytes().to_vec(), offload));
+    }
+    fn flush(&mut self) {}
+    fn counters(&self) -> NicCounters {
+        NicCounters::default()
+    }
+}
+
+impl Nics for Wire {
+    fn port(&mut self, index: usize) -> Option<&mut dyn NetworkPort> {
+        (index == 0).then_some(self as &mut dyn NetworkPort)
+    }
+}
+
+struct Stub;
+
+impl FrameAdmission for Stub {
+    fn admit_received(&mut self, _: Instant, _: Tenant, _: &[u8]) -> bool {
+        true
+    }
+    fn admit_sent(&mut self, _: Instant, _: Tenant, _: &[u8]) -> bool {
+        true
+    }
+    fn admit_gathered(&mut self, _: Instant, _: Tenant, _: usize, _: u16) -> bool {
+        true
+    }
+}
+
+impl FramePool for Stub {
+    fn take(&mut self, _: usize) -> Option<Frame> {
+        None
+    }
+    fn put(&mut self, _: Frame) {}
+    fn used_count(&self) -> usize {
+        0
+    }
+    fn shrink(&mut self) {}
+}
+
+impl TunnelCipher for Stub {
+    fn seal(&mut self, _: u8, bytes: &mut [u8]) {
+        bytes.reverse();
+    }
+    fn open(&mut self, bytes: &mut [u8]) -> Option<()> {
+        bytes.reverse();
+        Some(())
+    }
+}
+
+fn tuple(protocol: u8, from: &str, to: &str) -> NatTuple {
+    NatTuple {
+        protocol,
+        from: from.parse().unwrap(),
+        to: to.parse().unwrap(),
+    }
+}
+
+fn frame(tuple: NatTuple, flags: u8, payload_bytes: usize) -> Vec<u8> {
+    let header = match tuple.protocol {
+        TCP => [[0; 4], [0; 4], ACKNOWLEDGED, [0x50, flags, 1, 0], [0; 4]].concat(),
+        _ => vec![flags, 0, 0, 0, 0, 0, 0, 0],
+    };
+    let (mut frame, _) = RoutedPacket::new(tuple, &header, &vec![7; payload_bytes]).to_frame(false);
+    frame[..14].copy_from_slice(&[&GATEWAY_MAC[..], &CARD, &[8, 0]].concat());
+    frame
+}
+
+fn parse(frame: &[u8]) -> RoutedPacket<'_> {
+    RoutedPacket::parse(&frame[ETHERNET_BYTES..]).unwrap()
+}
+
+/// Node N has the address 10.0.0.N, and a container at 10.79.0.N.
+struct Node {
+    stack: Box<Stack>,
+    tcp: Box<Tcp>,
+    wire: Wire,
+    admission: Stub,
+    now: Instant,
+    router: Rc<RefCell<ContainerRouter>>,
+    endpoint: EndpointHandle,
+}
+
+impl Node {
+    fn new(number: u8) -> Self {
+        let mut router = ContainerRouter::new(64);
+        let endpoint = router.add_endpoint(replica_address(number.into())).unwrap();
+        endpoint.borrow_mut().card = Some(CARD);
+        let other = 3 - number;
+        let peer = TunnelPeer {
+            address: Ipv4Addr::new(10, 0, 0, other),
+            cipher: Box::new(Stub),
+        };
+        router.peers.insert(other, peer);
+        let mut node = Self {
+            stack: Box::new(Stack::new(1, FlowLimits::MIN, Box::new(Stub))),
+            tcp: Box::new(Tcp::new([7; 16], 1 << 20)),
+            wire: Wire::default(),
+            admission: Stub,
+            now: Instant::from_nanos(1_000_000_000),
+            router: Rc::new(RefCell::new(router)),
+            endpoint,
+        };
+        let address = Ipv4Addr::new(10, 0, 0, number);
+        let config = AddressConfig {
+            address: AddressSource::Fixed {
+                address,
+                prefix: 24,
+            },
+            gateway: Some(Ipv4Addr::new(10, 0, 0, 9)),
+            lan: None,
+        };
+        NicLinks::new(config).poll(&mut node.rx());
+        for host in [other, 9] {
+            let request = [8, 6, 0, 1, 8, 0, 6, 4, 0, 1];
+            node.receive(
+                [
+                    &[0; 12][..],
+                    &request,
+                    &HOST_MAC,
+                    &[10, 0, 0, host],
+                    &[0; 6],
+                    &address.octets(),
+                ]
+                .concat(),
+            );
+        }
+        node.wire.0.clear();
+        node.stack.hook = Some(node.router.clone());
+        node.stack.vm_nics.add(CARD_PORT, CARD).unwrap();
+        node
+    }
+
+    fn rx(&mut self) -> Rx<'_> {
+        self.stack
+            .rx(&mut self.tcp, self.now, &mut self.wire, &mut self.admission)
+    }
+
+    fn receive(&mut self, mut bytes: Vec<u8>) {
+        bytes[..12].copy_from_slice(&[NODE_MAC, HOST_MAC].concat());
+        self.rx()
+            .on_buffer(0, PacketBuffer::from_nic(0, new_frame(bytes)));
+    }
+
+    fn pass_frames_to(&mut self, other: &mut Self) {
+        for (bytes, offload) in self.wire.0.drain(..) {
+            assert!(bytes.len() <= 1514);
+            let mut frame = new_frame(bytes);
+            frame.pending = offload;
+            crate::rewrite::complete_checksum(&mut frame);
+            other.receive(frame.bytes().to_vec());
+        }
+    }
+
+    fn send(&mut self, frame: &[u8]) {
+        let router = self.router.clone();
+        assert!(ContainerRouter::on_frame(
+            &router,
+            &mut self.rx(),
+            frame,
+            Offload::None
+        ));
+    }
+
+    fn connect(&mut self, frame: &[u8], decision: Decision) {
+        self.send(frame);
+        let request = self.endpoint.borrow_mut().requests.pop_front().unwrap();
+        let packet = RoutedPacket::parse(&request).unwrap();
+        let router = self.router.clone();
+        router.borrow_mut().decide(&mut self.rx(), packet, decision);
+    }
+
+    /// Publishes port 80 of the container on `node` as 8080.
+    fn publish(&mut self, node: u8) {
+        let address = replica_address(node.into());
+        let servers = vec![SocketAddrV4::new(address, 80)];
+        let router = self.router.clone();
+        router.borrow_mut().set_routes(ClusterRoutes {
+            replicas: [(address, node)].into(),
+            published: [TCP, UDP].map(|it| ((it, 8080), servers.clone())).into(),
+            lost_nodes: SortedSet::new(),
+        });
+        router.borrow_mut().step(&mut self.rx());
+    }
+
+    fn delivered(&mut self) -> Vec<u8> {
+        self.stack.vm_nics.take_frame(CARD).unwrap().bytes
+    }
+
+    fn sent(&mut self) -> Vec<u8> {
+        self.wire.0.remove(0).0
+    }
+}
+
+#[test]
+fn tcp_udp_and_pings_leave_with_the_nodes_address_and_are_answered() {
+    for (protocol, to, request, reply) in [
+        (TCP, "8.8.8.8:80", SYN, SYN | ACK),
+        (UDP, "8.8.8.8:53", 0, 0),
+        (ICMP, "8.8.8.8:0", ECHO_REQUEST, ECHO_REPLY),
+    ] {
+        let mut node = Node::new(1);
+        let inner = tuple(protocol, "10.79.0.1:60000", to);
+        node.connect(&frame(inner, request, 0), Decision::Masquerade);
+        let outer = parse(&node.sent()).tuple;
+        assert_eq!(outer.from.ip().octets(), [10, 0, 0, 1]);
+        assert!(outer.from.port() < rayos_socket::packet::EPHEMERAL_PORT_FIRST);
+        node.receive(frame(outer.reversed(), reply, 0));
+        assert_eq!(parse(&node.delivered()).tuple, inner.reversed());
+    }
+}
+
+#[test]
+fn masquerading_reaches_neither_the_node_nor_a_container() {
+    let mut node = Node::new(1);
+    node.publish(2);
+    for to in [
+        "10.0.0.1:22",
+        "127.0.0.1:22",
+        "10.78.0.1:22",
+        "10.79.0.2:80",
+        "10.0.0.255:80",
+        "169.254.169.254:80",
+    ] {
+        node.connect(
+            &frame(tuple(TCP, "10.79.0.1:1000", to), SYN, 0),
+            Decision::Masquerade,
+        );
+        assert_eq!(parse(&node.delivered()).flags(), RST | ACK, "{to}");
+    }
+    assert!(node.wire.0.is_empty());
+}
+
+#[test]
+fn neither_another_card_nor_a_host_can_use_a_containers_address() {
+    let mut node = Node::new(1);
+    node.publish(1);
+    let mut forged = frame(tuple(UDP, "10.79.0.1:1000", "10.0.0.1:8080"), 0, 0);
+    forged[11] += 1;
+    node.send(&forged);
+    node.receive(forged);
+    node.receive(frame(tuple(UDP, "10.0.0.9:1000", "10.79.0.1:80"), 0, 0));
+    assert!(node.endpoint.borrow().requests.is_empty());
+    assert!(!node.stack.vm_nics.has_frame(CARD));
+}
+
+#[test]
+fn a_replica_on_another_node_sees_the_client_who_is_reset_when_it_goes() {
+    let [mut near, mut far] = [1, 2].map(Node::new);
+    near.publish(2);
+    let outer = tuple(TCP, "8.8.8.8:1000", "10.0.0.1:8080");
+    near.receive(frame(outer, SYN, 0));
+    near.pass_frames_to(&mut far);
+    let inner = parse(&far.delivered()).tuple;
+    assert_eq!(inner, tuple(TCP, "8.8.8.8:1000", "10.79.0.2:80"));
+    far.send(&frame(inner.reversed(), ACK, 5000));
+    far.pass_frames_to(&mut near);
+    let mut payload_bytes = 0;
+    for (bytes, _) in near.wire.0.drain(..) {
+        assert_eq!(parse(&bytes).tuple, outer.reversed());
+        payload_bytes += parse(&bytes).payload.len();
+    }
+    assert_eq!(payload_bytes, 5000);
+    near.receive(frame(outer, ACK, 0));
+    near.wire.0.clear();
+    near.publish(1);
+    let reset = near.sent();
+    assert_eq!(parse(&reset).flags(), RST);
+    assert_eq!(parse(&reset).header[4..8], ACKNOWLEDGED);
+}
+
+#[test]
+fn a_large_datagram_crosses_the_tunnel_and_its_flow_follows_the_service() {
+    let [mut near, mut far] = [1, 2].map(Node::new);
+    near.publish(2);
+    let query = frame(tuple(UDP, "8.8.8.8:1000", "10.0.0.1:8080"), 0, 1472);
+    near.receive(query.clone());
+    near.pass_frames_to(&mut far);
+    assert_eq!(parse(&far.delivered()).payload.len(), 1472);
+    near.publish(1);
+    near.receive(query);
+    assert_eq!(parse(&near.delivered()).payload.len(), 1472);
+}
+
+#[test]
+fn a_download_keeps_its_offload_and_is_bound_by_the_bandwidth() {
+    let mut node = Node::new(1);
+    node.publish(1);
+    node.endpoint.borrow_mut().set_bandwidth(Some(1000));
+    node.receive(frame(tuple(TCP, "8.8.8.8:1000", "10.0.0.1:8080"), SYN, 0));
+    let reply = parse(&node.delivered()).tuple.reversed();
+    for _ in 0..5 {
+        node.send(&frame(reply, ACK, 60_000));
+    }
+    assert!(matches!(
+        node.wire.0[..],
+        [(_, Offload::Segments { .. }), _]
+    ));
+}
+
+#[test]
+fn a_container_reaches_itself_through_its_service() {
+    let mut node = Node::new(1);
+    let request = tuple(TCP, "10.79.0.1:1000", "10.200.0.1:80");
+    let seen = tuple(TCP, "10.78.0.1:1000", "10.79.0.1:80");
+    node.connect(&frame(request, SYN, 0), Decision::Forward(seen.to));
+    assert_eq!(parse(&node.delivered()).tuple, seen);
+    node.send(&frame(seen.reversed(), SYN | ACK, 0));
+    assert_eq!(parse(&node.delivered()).tuple, request.reversed());
+}
+
+#[test]
+fn a_new_firewall_rule_ends_a_flow() {
+    let mut node = Node::new(1);
+    node.publish(1);
+    let query = frame(tuple(UDP, "8.8.8.8:1000", "10.0.0.1:8080"), 0, 0);
+    node.receive(query.clone());
+    node.delivered();
+    let new = parse_rule(&["deny", "in", "udp", "port", "8080"]).unwrap();
+    node.stack.firewall.add_rule(new.rule, None).unwrap();
+    node.publish(1);
+    node.receive(query);
+    assert!(!node.stack.vm_nics.has_frame(CARD));
+}
+
+#[test]
+fn a_flood_of_clients_leaves_room_and_is_soon_forgotten() {
+    let mut node = Node::new(1);
+    node.publish(1);
+    let syn = |port| {
+        frame(
+            tuple(TCP, &format!("8.8.8.8:{port}"), "10.0.0.1:8080"),
+            SYN,
+            0,
+        )
+    };
+    for port in 1..100 {
+        node.receive(syn(port));
+    }
+    assert_eq!(node.router.borrow().connections.entries.len(), 24);
+    node.now = node.now + Duration::from_secs(2);
+    node.receive(syn(100));
+    assert_eq!(node.router.borrow().connections.entries.len(), 1);
+}
+
+#[test]
+fn no_damaged_byte_or_truncation_causes_a_panic() {
+    let mut node = Node::new(1);
+    for protocol in [TCP, UDP, ICMP] {
+        let good = frame(tuple(protocol, "10.79.0.1:1", "8.8.8.8:1"), 3, 28);
+        for index in 0..good.len() {
+            node.send(&good[..index]);
+            for value in [0, 0x45, 0xff] {
+                let mut damaged = good.clone();
+                damaged[index] = value;
+                node.send(&damaged);
+            }
+        }
+    }
+    assert!(node.wire.0.is_empty());
+}

@@ -1,0 +1,408 @@
+//! A Linux container's endpoint, and where its new flows and queries may go.
+//!
+//! Invariant: without a grant, a flow reaches only a peer, a published port, or a host that is not a node.
+
+use super::container::Container;
+use super::network::{ContainerNetwork, PeerRoute};
+use super::program::ProgramError;
+use super::service::exposed_port;
+use super::{ContainerTable, Counters, Lookup};
+use crate::cluster::Cluster;
+use crate::net::network::Network;
+use crate::subsystem::KernelContext;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use rayos_base::capability::Capability;
+use rayos_base::membership::is_on_cluster_network;
+use rayos_base::time::Instant;
+use rayos_fabric::containers::{
+    Decision, EndpointHandle, TUNNEL_PORT, is_name_server, replica_address, service_address,
+};
+use rayos_fabric::names::NameQuery;
+use rayos_fabric::router::ipv4;
+use rayos_ip::forwarding::{GATEWAY, NatTuple, RoutedPacket, is_on_container_network};
+use rayos_socket::packet::Endpoint;
+use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
+use rayos_workloads::state::{MESH_PORTS, slot_of};
+
+/// Where the node takes the connections of Linux containers to their WebAssembly peers.
+pub(super) const PEER_LISTENER: SocketAddrV4 = SocketAddrV4::new(GATEWAY, TUNNEL_PORT);
+const DECISIONS_PER_TICK_MAX: usize = 8;
+/// The denied flows that a container's log explains.
+const HINTS_MAX: u8 = 4;
+
+fn endpoint_of(address: SocketAddrV4) -> Endpoint {
+    Endpoint::new((*address.ip()).into(), address.port())
+}
+
+pub(super) fn socket_address(endpoint: Endpoint) -> Option<SocketAddrV4> {
+    Some(SocketAddrV4::new(ipv4(endpoint.address)?, endpoint.port))
+}
+
+impl ContainerTable {
+    /// Gives a Linux container its place in the network, until its program ends.
+    pub(super) fn add_endpoint(
+        &mut self,
+        index: usize,
+        cx: &mut KernelContext,
+    ) -> Result<EndpointHandle, ProgramError> {
+        // The last run may have had the same address.
+        cx.with(|network: &mut Network, cx| network.step_container_router(cx));
+        let container = &self.all[index];
+        let settings = &container.settings;
+        let mut router = cx.get::<Network>().container_router.borrow_mut();
+        let replica = settings
+            .replica
+            .as_ref()
+            .map(|it| replica_address(slot_of(it.id)));
+        let known = if settings.pod.is_some() {
+            let mut members = self.all.iter().filter(|it| it.settings.pod == settings.pod);
+            members.find_map(Container::routed_address)
+        } else {
+            replica
+        };
+        let node = cx.config.current().node();
+        let address = known.unwrap_or_else(|| router.next_address(node));
+        let handle = router
+            .add_endpoint(address)
+            .ok_or("too many Linux containers")?;
+        let mut endpoint = handle.borrow_mut();
+        endpoint.aliases.extend(replica);
+        endpoint
+            .aliases
+            .extend(container.attachment.as_ref().map(|it| it.address));
+        for (listener, outer) in settings.direct_ports() {
+            let inner = settings.listening_ports().nth(listener);
+            endpoint.ports.extend(inner.map(|it| ((TCP, outer), it)));
+        }
+        if !settings.is_scheduled() {
+            for &(outer, inner) in &settings.udp_ports {
+                endpoint.ports.insert((UDP, outer), inner);
+            }
+        }
+        drop(endpoint);
+        self.all[index].endpoint = Some(handle.clone());
+        Ok(handle)
+    }
+}
+
+impl Container {
+    pub(super) fn routed_address(&self) -> Option<Ipv4Addr> {
+        Some(self.endpoint.as_ref()?.borrow().address)
+    }
+
+    pub(super) fn has_due_request(&self) -> bool {
+        let endpoint = self.endpoint.as_ref();
+        self.outgoing.held_until.is_none()
+            && endpoint.is_some_and(|it| !it.borrow().requests.is_empty())
+    }
+
+    fn update_endpoint(&mut self) {
+        if let Some(endpoint) = &self.endpoint {
+            let mut endpoint = endpoint.borrow_mut();
+            endpoint.is_ready = self.is_accepting();
+            endpoint.is_allowed = self
+                .checked
+                .is_some_and(|(_, held)| held.contains(Capability::Net));
+            endpoint.set_bandwidth(self.settings.network_bytes_per_s);
+            self.links.meter.bytes += core::mem::take(&mut endpoint.bytes);
+        }
+    }
+
+    fn take_request(&mut self, now: Instant) -> Option<Vec<u8>> {
+        let endpoint = self.endpoint.as_ref()?;
+        if self.outgoing.held_until.is_some_and(|until| now < until) {
+            return None;
+        }
+        self.outgoing.held_until = None;
+        endpoint.borrow_mut().requests.pop_front()
+    }
+}
+
+/// What one container may reach.
+struct Reach<'a> {
+    own: &'a Container,
+    all: &'a [Container],
+    cx: &'a KernelContext,
+    network: &'a Network,
+    random: usize,
+}
+
+impl Reach<'_> {
+    fn answer(&self, query: &NameQuery<'_>) -> Option<Decision> {
+        let host = query.labels.join(".").to_ascii_lowercase();
+        let settings = &self.own.settings;
+        let directory = self.network.directory.entries();
+        let granted = settings.allowed_host(&host);
+        let service = granted.filter(|it| {
+            directory.linux_replicas.contains_key(*it) || directory.listings.contains_key(*it)
+        });
+        let address = if settings.resolve_node_service(&host).is_some() {
+            GATEWAY
+        } else if let Some(name) = service {
+            service_address(name)
+        } else if let Some(name) = settings.peer_named(&host, self.all, directory) {
+            service_address(&name)
+        } else if granted.is_some() {
+            return None;
+        } else {
+            ipv4(self.own.find_neighbour(&host, self.network)?)?
+        };
+        Some(Decision::Answer(query.build_answer(Some(address))))
+    }
+
+    fn to_name_server(&self, tuple: NatTuple) -> Option<Decision> {
+        if self.own.settings.is_internal {
+            return None;
+        }
+        let servers = self
+            .network
+            .stack()
+            .name_servers(&self.cx.boot_view().config.dns);
+        let to = SocketAddrV4::new(servers.iter().copied().find_map(ipv4)?, tuple.to.port());
+        // The name server may be a container.
+        let published = self.to_published_port(NatTuple { to, ..tuple });
+        Some(published.unwrap_or(Decision::Forward(to)))
+    }
+
+    /// Returns `None` unless the container has a right to this particular destination.
+    fn to_known_host(&self, tuple: NatTuple) -> Option<Decision> {
+        self.to_gateway(tuple)
+            .or_else(|| self.to_peer(tuple))
+            .or_else(|| self.to_neighbour(tuple.to))
+            .or_else(|| self.to_granted(tuple))
+    }
+
+    fn to_gateway(&self, tuple: NatTuple) -> Option<Decision> {
+        match (*tuple.to.ip(), tuple.protocol) {
+            (GATEWAY, ICMP) => Some(Decision::Forward(tuple.to)),
+            (GATEWAY, TCP) => {
+                let service = Endpoint::new(super::credential::NODE_ADDRESS, tuple.to.port());
+                let source = ipv4(self.own.node_service_source(service)?)?;
+                Some(Decision::ForwardFrom(source, socket_address(service)?))
+            }
+            _ => None,
+        }
+    }
+
+    fn to_peer(&self, tuple: NatTuple) -> Option<Decision> {
+        let to = tuple.to;
+        let settings = &self.own.settings;
+        let directory = self.network.directory.entries();
+        if is_on_container_network((*to.ip()).into()) {
+            let has_address = |name: &String| match settings.find_peer(name, self.all, directory) {
+                Some(PeerRoute::Local(index)) => self.all[index].routed_address() == Some(*to.ip()),
+                Some(PeerRoute::Routed(replicas)) => replicas.contains(to.ip()),
+                _ => false,
+            };
+            let peers = settings.peers(self.all, directory);
+            return peers
+                .iter()
+                .any(|(name, _)| has_address(name))
+                .then_some(Decision::Forward(to));
+        }
+        let name = settings.peer_with_address(*to.ip(), self.all, directory)?;
+        let is_webassembly_up = match settings.find_peer(&name, self.all, directory)? {
+            PeerRoute::Routed(replicas) => return Some(self.to_replica(replicas, to.port())),
+            PeerRoute::Scheduled(replicas) => !replicas.is_empty(),
+            PeerRoute::Local(index) => match self.all[index].routed_address() {
+                Some(address) => return Some(self.to_replica(&[address], to.port())),
+                None => self.all[index].is_serving(),
+            },
+        };
+        if is_webassembly_up && tuple.protocol == TCP {
+            return Some(Decision::Forward(PEER_LISTENER));
+        }
+        Some(Decision::Refuse)
+    }
+
+    fn to_neighbour(&self, to: SocketAddrV4) -> Option<Decision> {
+        let attachment = self.own.attachment.as_ref()?;
+        let is_neighbour = self.network.is_neighbour(attachment, endpoint_of(to));
+        is_neighbour.then_some(Decision::ForwardFrom(attachment.address, to))
+    }
+
+    fn to_granted(&self, tuple: NatTuple) -> Option<Decision> {
+        let to = tuple.to;
+        let directory = self.network.directory.entries();
+        let destinations = self.own.settings.destinations.iter();
+        for granted in destinations.filter(|it| it.port == to.port()) {
+            let is_literal = granted.address() == Some((*to.ip()).into());
+            if is_literal && !directory.is_proxy_port(endpoint_of(to)) {
+                return Some(
+                    self.to_published_port(tuple)
+                        .unwrap_or(Decision::Forward(to)),
+                );
+            }
+            if service_address(&granted.host) != *to.ip() {
+                continue;
+            }
+            if let Some(replicas) = directory.linux_replicas.get(&granted.host) {
+                return Some(self.to_replica(replicas, to.port()));
+            }
+            if let Some(servers) = directory.listings.get(&granted.host)
+                && exposed_port(self.cx.config.current(), &granted.host) == Some(to.port())
+            {
+                let server = self.choose(servers).and_then(|(it, _)| socket_address(*it));
+                return Some(server.map_or(Decision::Refuse, Decision::Forward));
+            }
+        }
+        None
+    }
+
+    fn to_public_host(&self, tuple: NatTuple) -> Option<Decision> {
+        let address = IpAddr::V4(*tuple.to.ip());
+        if self.own.settings.is_internal || is_on_container_network(address) {
+            None
+        } else if self.is_node(address) {
+            self.to_published_port(tuple)
+        } else {
+            Some(Decision::Masquerade)
+        }
+    }
+
+    fn to_published_port(&self, tuple: NatTuple) -> Option<Decision> {
+        let port = tuple.to.port();
+        if !self.is_node((*tuple.to.ip()).into()) || MESH_PORTS.contains(&port) {
+            return None;
+        }
+        let router = self.network.container_router.borrow();
+        if let Some(servers) = router.published(tuple.protocol, port) {
+            let server = self.choose(&servers).copied();
+            return Some(server.map_or(Decision::Refuse, Decision::Forward));
+        }
+        let mut listening = self.all.iter().filter(|it| it.has_ports);
+        let has_listener = self
+            .network
+            .directory
+            .entries()
+            .published
+            .contains_key(&port)
+            || listening.any(|it| it.settings.direct_ports().any(|(_, own)| own == port));
+        let listener = SocketAddrV4::new(GATEWAY, port);
+        (has_listener && tuple.protocol == TCP).then_some(Decision::Forward(listener))
+    }
+
+    fn is_node(&self, address: IpAddr) -> bool {
+        let stack = self.network.stack();
+        stack.is_local_address(address)
+            || stack.cluster.configured().contains(&address)
+            || is_on_cluster_network(address)
+            || self.network.is_floating(address)
+            || self
+                .network
+                .directory
+                .entries()
+                .node_addresses
+                .contains(&address)
+            || self
+                .cx
+                .get::<Cluster>()
+                .peers()
+                .any(|it| it.address.address == address)
+    }
+
+    fn to_replica(&self, replicas: &[Ipv4Addr], port: u16) -> Decision {
+        let server = self.choose(replicas).map(|it| SocketAddrV4::new(*it, port));
+        server.map_or(Decision::Refuse, Decision::Forward)
+    }
+
+    fn choose<'a, T>(&self, servers: &'a [T]) -> Option<&'a T> {
+        servers.get(self.random.checked_rem(servers.len())?)
+    }
+}
+
+/// Returns `None` if the flow is denied. The members of a pod have one address, and so the rights of all.
+fn decide(
+    all: &[Container],
+    packet: RoutedPacket<'_>,
+    random: usize,
+    cx: &KernelContext,
+) -> Option<Decision> {
+    let tuple = packet.tuple;
+    let network = cx.get::<Network>();
+    let members = all
+        .iter()
+        .filter(|it| it.routed_address() == Some(*tuple.from.ip()));
+    let members = Vec::from_iter(members.map(|own| Reach {
+        own,
+        all,
+        cx,
+        network,
+        random,
+    }));
+    if !is_name_server(tuple.to) {
+        let known = members.iter().find_map(|it| it.to_known_host(tuple));
+        return known.or_else(|| members.iter().find_map(|it| it.to_public_host(tuple)));
+    }
+    let upstream = || members.iter().find_map(|it| it.to_name_server(tuple));
+    let Some(query) = NameQuery::parse(packet.payload).filter(|_| tuple.protocol == UDP) else {
+        return upstream();
+    };
+    let mut decision = members.iter().find_map(|it| it.answer(&query));
+    // Databases ask for the names of their clients, and wait for the answer.
+    let is_reverse = matches!(query.labels[..], [.., "78" | "79", "10", "in-addr", "arpa"]);
+    if decision.is_none() && query.labels.len() > 1 && !is_reverse {
+        decision = upstream();
+    }
+    Some(decision.unwrap_or_else(|| Decision::Answer(query.build_answer(None))))
+}
+
+impl ContainerNetwork {
+    /// Decides on the packets with which Linux containers open flows.
+    pub(super) fn route(
+        &mut self,
+        all: &mut [Container],
+        counters: &mut Counters,
+        cx: &mut KernelContext,
+    ) {
+        for index in 0..all.len() {
+            all[index].update_endpoint();
+            for _ in 0..DECISIONS_PER_TICK_MAX {
+                let request = all[index].take_request(cx.now());
+                let Some(packet) = request.as_deref().and_then(RoutedPacket::parse) else {
+                    break;
+                };
+                let random = usize::from_le_bytes(cx.random_bytes());
+                let decision = decide(all, packet, random, cx);
+                let to = endpoint_of(packet.tuple.to);
+                let decision = self.enforce(&mut all[index], counters, to, decision, cx);
+                cx.with(|network: &mut Network, cx| network.decide_flow(cx, packet, decision));
+            }
+        }
+    }
+
+    /// Applies the tenant's capabilities and policy, and records a denial.
+    fn enforce(
+        &mut self,
+        from: &mut Container,
+        counters: &mut Counters,
+        to: Endpoint,
+        decision: Option<Decision>,
+        cx: &mut KernelContext,
+    ) -> Decision {
+        let Some(decision) = decision else {
+            counters.connections_denied += 1;
+            if from.outgoing.hint_count < HINTS_MAX {
+                from.outgoing.hint_count += 1;
+                let hint = format!("rayos: connection denied; allow it with --connect {to}\n");
+                from.stdout.append(hint.as_bytes());
+            }
+            return Decision::Refuse;
+        };
+        if matches!(decision, Decision::Refuse | Decision::Answer(_)) {
+            return decision;
+        }
+        if let Err(why) = from.check_destination(cx, to) {
+            Self::deny(from, counters, to, &why, cx);
+            return Decision::Refuse;
+        }
+        let is_spliced = matches!(decision, Decision::Forward(to) if to == PEER_LISTENER);
+        if is_spliced && !self.maybe_listen_for_peers(cx.get_mut()) {
+            return Decision::Refuse;
+        }
+        decision
+    }
+}

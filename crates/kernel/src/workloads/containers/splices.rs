@@ -1,0 +1,147 @@
+//! Joins Linux containers to what has streams and no packets.
+//!
+//! These are probes, WebAssembly programs, and clients that come by IPv6 or by the cluster's TLS.
+//!
+//! Limits: `SPLICES_MAX` connections of the node for each container.
+
+use super::container::Container;
+use super::links::{Pipe, Splice};
+use super::network::{ContainerNetwork, PeerRoute};
+use super::routing::{PEER_LISTENER, socket_address};
+use super::{Counters, Lookup};
+use crate::net::network::Network;
+use crate::subsystem::KernelContext;
+use core::net::Ipv4Addr;
+use rayos_ip::forwarding::{GATEWAY, NatTuple};
+use rayos_socket::packet::Endpoint;
+use rayos_socket::packet::protocol::TCP;
+use rayos_socket::stream::{StreamId, Streams};
+use rayos_tcp::ServicePorts;
+
+const SPLICES_MAX: usize = 128;
+/// Clients leave the rest to probes.
+const CLIENT_SPLICES_MAX: usize = SPLICES_MAX - 32;
+
+impl Container {
+    /// Opens a connection to the container's `address` for each client and pipe that waits, and moves their bytes.
+    pub(super) fn serve_splices(&mut self, address: Ipv4Addr, streams: &mut dyn Streams) {
+        let is_accepting = self.is_accepting();
+        let links = &mut self.links;
+        for (listener, port) in self.settings.direct_ports() {
+            while is_accepting
+                && links.splices.len() + links.backlog.len() < CLIENT_SPLICES_MAX
+                && let Some(stream) = streams.accept(port)
+            {
+                match links.connect(listener, None) {
+                    Some(pipe) => links.splices.push(Splice { stream, pipe }),
+                    None => streams.release(stream),
+                }
+            }
+        }
+        let mut has_changed = false;
+        while links.splices.len() < SPLICES_MAX
+            && let Some(waiting) = links.backlog.pop_front()
+        {
+            has_changed = true;
+            let declared = self.settings.listening_ports().nth(waiting.listener);
+            if let Some(port) = waiting.peer_port.or(declared)
+                && let Ok(stream) = streams.connect(Endpoint::new(address.into(), port))
+            {
+                streams.set_no_delay(stream);
+                let pipe = waiting.pipe;
+                links.splices.push(Splice { stream, pipe });
+            }
+        }
+        links.splices.retain(|splice| {
+            let moved = splice.transfer(streams);
+            has_changed |= moved != Some(false);
+            moved.is_some()
+        });
+        links.has_pipe_activity = has_changed;
+    }
+}
+
+impl ContainerNetwork {
+    pub(super) fn maybe_listen_for_peers(&mut self, network: &mut Network) -> bool {
+        if self.peer_listener.is_none() {
+            let mut ports = ServicePorts::bound_to(GATEWAY.into());
+            let opened = ports.listen(network.tcp_mut(), PEER_LISTENER.port(), SPLICES_MAX);
+            self.peer_listener = opened.is_ok().then_some(ports);
+        }
+        self.peer_listener.is_some()
+    }
+
+    /// Accepts the connections of Linux containers to their WebAssembly peers.
+    pub(super) fn accept_for_peers(
+        &self,
+        all: &mut [Container],
+        counters: &mut Counters,
+        cx: &mut KernelContext,
+    ) {
+        let now = cx.now();
+        let Some(ports) = &self.peer_listener else {
+            return;
+        };
+        loop {
+            let mut accepted = None;
+            cx.get_mut::<Network>()
+                .with_open_streams(now, ports, |streams| {
+                    accepted = streams.accept(PEER_LISTENER.port());
+                    if let Some(stream) = accepted {
+                        streams.set_no_delay(stream);
+                    }
+                });
+            let Some(stream) = accepted else {
+                return;
+            };
+            if self.splice_to_peer(all, stream, counters, cx).is_none() {
+                let tcp = cx.get_mut::<Network>().tcp_mut();
+                tcp.abort(stream);
+                tcp.release(stream);
+            }
+        }
+    }
+
+    fn splice_to_peer(
+        &self,
+        all: &mut [Container],
+        stream: StreamId,
+        counters: &mut Counters,
+        cx: &mut KernelContext,
+    ) -> Option<()> {
+        let random = usize::from_le_bytes(cx.random_bytes());
+        let network = cx.get::<Network>();
+        let (_, client) = network.tcp().endpoints(stream)?;
+        let seen = NatTuple {
+            protocol: TCP,
+            from: socket_address(client)?,
+            to: PEER_LISTENER,
+        };
+        let NatTuple { from, to, .. } = network.container_router.borrow().original_tuple(seen)?;
+        let index = all
+            .iter()
+            .position(|it| it.routed_address() == Some(*from.ip()))?;
+        if all[index].links.splices.len() >= CLIENT_SPLICES_MAX {
+            return None;
+        }
+        let directory = network.directory.entries();
+        let settings = &all[index].settings;
+        let name = settings.peer_with_address(*to.ip(), all, directory)?;
+        let pipe = match settings.find_peer(&name, all, directory)? {
+            PeerRoute::Local(other) => all[other].accept_peer(to.port())?,
+            PeerRoute::Routed(_) | PeerRoute::Scheduled([]) => return None,
+            PeerRoute::Scheduled(replicas) => {
+                let replica = replicas[random % replicas.len()];
+                let own = &mut all[index];
+                let stream = self
+                    .open_peer_stream(own, counters, replica, to.port(), cx)
+                    .ok()?;
+                let (near, pipe) = Pipe::pair();
+                own.links.splices.push(Splice { stream, pipe });
+                near
+            }
+        };
+        all[index].links.splices.push(Splice { stream, pipe });
+        Some(())
+    }
+}

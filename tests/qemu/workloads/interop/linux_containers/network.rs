@@ -1,0 +1,68 @@
+//! What a container reaches, and who reaches it.
+
+use anyhow::Result;
+use xtask::serve_once::serve_once;
+
+use super::RegistrySite;
+
+const PROJECT: &str = "services:
+  web:
+    image: busybox:1
+    ports: ['8081:80']
+    networks: {default: {}, back: {aliases: [www]}}
+    readinessProbe: {httpGet: {path: /, port: 80}, periodSeconds: 2}
+  inner:
+    image: busybox:1
+    networks: [back]
+networks:
+  back: {internal: true}
+";
+
+#[test]
+#[ignore = "it starts three Linux containers"]
+fn a_container_reaches_its_peers_and_the_outside_but_nothing_else() -> Result<()> {
+    const PAGE: &str = "hello from busybox";
+    const REFUSED: &str = "Connection refused";
+    let mut site = RegistrySite::boot(1, 768)?;
+    site.put_file("net.yml", PROJECT)?;
+    site.run("containers apply net.yml")?;
+    site.run("containers run busybox:1 --name other --key-prefix a:")?;
+    site.wait_for_page("web", 8081, PAGE)?;
+    site.wait_for("containers logs net-web", "10.0.2.2]")?;
+    let (port, _) = serve_once(b"from outside".into())?;
+    let outside = format!("wget -qO- 10.0.2.2:{port}");
+    let address = site.nodes.run("containers exec net-web hostname -i")?;
+    let direct = format!("wget -qO- {}", address.trim());
+    for (name, command, is_ok, text) in [
+        ("net-inner", "ping -c1 10.78.0.1", true, " 0% packet loss"),
+        ("net-inner", "ping -c1 -s4000 web", true, " 0% packet loss"),
+        ("net-inner", "wget -qO- www", true, PAGE),
+        ("net-inner", &direct, true, PAGE),
+        (
+            "net-inner",
+            "nslookup -type=a web 127.0.0.11",
+            true,
+            "Address: 10.",
+        ),
+        ("net-inner", &outside, false, REFUSED),
+        ("net-web", &outside, true, "from outside"),
+        ("net-web", "wget -qO- web", true, PAGE),
+        ("net-web", "wget -qO- http://[::1]", true, PAGE),
+        ("net-web", "wget -qO- 10.78.0.1:6379", false, REFUSED),
+        ("other", "wget -qO- 10.0.2.15:8081", true, PAGE),
+        ("other", "wget -qO- 10.0.2.15", false, REFUSED),
+        ("other", "wget -qO- net-web", false, "bad address"),
+        ("other", &direct, false, REFUSED),
+        (
+            "other",
+            "sh -c '(echo auth $REDIS_USERNAME $REDIS_PASSWORD; sleep 2) | nc store 6379'",
+            true,
+            "+OK",
+        ),
+    ] {
+        let line = format!("containers exec -u root {name} -- {command}");
+        site.expect(&line, is_ok, text)?;
+    }
+    site.run("containers stop net-web")?;
+    site.expect("containers exec net-inner -- wget -qO- web", false, REFUSED)
+}
