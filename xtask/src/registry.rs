@@ -1,13 +1,14 @@
 //! Serves the Linux images of `tests/images` to tests and benchmarks.
 
 use std::fs;
-use std::net::{TcpListener, TcpStream};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
+use crate::namespace::Namespace;
 use crate::process::{self, KillOnDrop, checked_output};
 use crate::workspace::{self, TempDir};
 
@@ -15,26 +16,37 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 
 pub struct StockRegistry {
     pub port: u16,
+    namespace: Option<PathBuf>,
     _guards: (KillOnDrop, TempDir),
 }
 
 impl StockRegistry {
     /// Starts `docker-registry` on loopback, with `busybox:1` and its broken variants.
     pub fn start() -> Result<Self> {
+        Self::start_at(Ipv4Addr::LOCALHOST, None)
+    }
+
+    /// Like `start`, at all addresses of a network namespace.
+    pub fn start_in(namespace: &Namespace) -> Result<Self> {
+        let path = namespace.proc_path();
+        namespace.run_inside(|| Self::start_at(Ipv4Addr::UNSPECIFIED, Some(path)))?
+    }
+
+    fn start_at(host: Ipv4Addr, namespace: Option<&Path>) -> Result<Self> {
         let storage = TempDir::new()?;
         let script = workspace::root().join("tests/images/busybox.py");
         checked_output(
             Command::new("python3").arg(script).arg(storage.path()),
             TIMEOUT,
         )?;
-        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let address = TcpListener::bind((host, 0))?.local_addr()?;
         let config = storage.path().join("registry.yml");
         let root = storage.path().display();
         let text = format!(
             "version: 0.1\nstorage: {{filesystem: {{rootdirectory: '{root}'}}}}\nhttp: {{addr: '{address}'}}\n"
         );
         fs::write(&config, text)?;
-        let mut command = process::bound_command("docker-registry".as_ref());
+        let mut command = command_in("docker-registry", namespace);
         command
             .arg("serve")
             .arg(config)
@@ -48,6 +60,7 @@ impl StockRegistry {
         }
         Ok(Self {
             port: address.port(),
+            namespace: namespace.map(Path::to_path_buf),
             _guards: (registry, storage),
         })
     }
@@ -64,19 +77,46 @@ impl StockRegistry {
         self.push(&pgbench_image()?, "pgbench")
     }
 
+    /// Adds the images that the projects in `tests/applications` name.
+    pub fn push_application_images(&self) -> Result<()> {
+        let images = application_images()?;
+        let names = ["pgagent", "tinyproxy", "knot"];
+        names.iter().try_for_each(|name| self.push(&images, name))
+    }
+
     fn push(&self, images: &Path, name: &str) -> Result<()> {
         let port = self.port;
         let line = format!(
             "copy --dest-tls-verify=false oci:oci:{name} docker://127.0.0.1:{port}/{name}:1"
         );
-        let mut skopeo = Command::new("skopeo");
+        let mut skopeo = command_in("skopeo", self.namespace.as_deref());
         checked_output(skopeo.current_dir(images).args(line.split(' ')), TIMEOUT).map(drop)
     }
 }
 
+fn command_in(program: &str, namespace: Option<&Path>) -> Command {
+    match namespace {
+        Some(namespace) => process::bound_command_in(Path::new(program), namespace),
+        None => process::bound_command(Path::new(program)),
+    }
+}
+
 fn debian_images() -> Result<PathBuf> {
-    workspace::cached_dir("debian-images", |directory| {
-        let mut script = Command::new(workspace::root().join("tests/images/debian.sh"));
+    build_once("debian-images", "tests/images/debian.sh")
+}
+
+fn application_images() -> Result<PathBuf> {
+    build_once("application-images", "tests/images/applications.sh")
+}
+
+/// Returns the extracted packages of the applications, which include their clients.
+pub fn application_packages() -> Result<PathBuf> {
+    Ok(application_images()?.join("debian"))
+}
+
+fn build_once(name: &str, script: &str) -> Result<PathBuf> {
+    workspace::cached_dir(name, |directory| {
+        let mut script = Command::new(workspace::root().join(script));
         checked_output(script.current_dir(directory), TIMEOUT).map(drop)
     })
 }

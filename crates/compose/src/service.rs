@@ -313,7 +313,6 @@ impl Reader<'_> {
         }
     }
 
-    /// A link is a dependency, and may give it an alias.
     fn read_attachment_key(&mut self, entry: &YamlEntry, attachment: &mut NetworkAttachment) {
         match &*entry.key {
             "aliases" => attachment.aliases.extend(self.texts(&entry.node)),

@@ -498,16 +498,20 @@ impl<I: Copy + Ord> Conntrack<I> {
         })
     }
 
+    pub(super) fn owned_count(&self, owner: u8) -> usize {
+        self.owned[usize::from(owner)].into()
+    }
+
     /// Whether the owner may open another connection, if `reserve` entries are not for it.
     pub(super) fn has_room(&self, owner: u8, reserve: usize) -> bool {
-        usize::from(self.owned[usize::from(owner)]) + reserve < self.capacity - self.entries.len()
+        self.owned_count(owner) + reserve < self.capacity - self.entries.len()
     }
 
     /// Removes expired entries, but established connections only if their owner is short of room. Such an owner also
     /// loses its other entries early.
-    pub(super) fn sweep(&mut self, now: Instant, reserve: usize) {
+    pub(super) fn sweep(&mut self, now: Instant, reserve: fn(&Self, u8) -> usize) {
         let has_room: [bool; 1 << u8::BITS] =
-            core::array::from_fn(|owner| self.has_room(owner as u8, reserve));
+            core::array::from_fn(|owner| self.has_room(owner as u8, reserve(self, owner as u8)));
         self.close_if(
             |_, it| match (has_room[usize::from(it.owner)], it.is_established()) {
                 (true, true) => false,

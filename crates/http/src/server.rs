@@ -12,7 +12,7 @@ use crate::limits::{HTTP_CONNECTIONS_MAX, HTTP_PATH_SHOWN, HTTP_REQUESTS_SHOWN};
 use crate::response::{
     DateHeader, HeaderBytes, HttpResponse, OutgoingFraming, ResponseHeader, StatusCode,
 };
-use crate::virtual_hosts::VirtualHosts;
+use crate::virtual_hosts::{HOSTS_ONLY_ADDRESS, VirtualHosts};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::net::IpAddr;
@@ -205,9 +205,17 @@ impl Slots {
                 cx.streams.release(stream);
                 continue;
             };
+            let local = cx.streams.local(stream);
+            let is_hosts_only = local.is_some_and(|it| it.address == HOSTS_ONLY_ADDRESS);
+            if is_hosts_only && cx.virtual_hosts.names.is_empty() {
+                cx.streams.release(stream);
+                continue;
+            }
             // These requests take no slot, so a flood of them evicts nobody.
             let arrived = cx.streams.readable(stream);
-            if cx.virtual_hosts.takes_request(stream, cx.streams, arrived) == Some(true) {
+            if is_hosts_only
+                || cx.virtual_hosts.takes_request(stream, cx.streams, arrived) == Some(true)
+            {
                 cx.virtual_hosts.hand_over(stream, &[]);
                 continue;
             }

@@ -6,6 +6,7 @@
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::net::Ipv4Addr;
 use rayos_base::sorted::SortedSet;
 use rayos_socket::stream::{StreamId, Streams};
 use rayos_tls::acme::CHALLENGE_PATH;
@@ -14,6 +15,8 @@ pub const HTTP_PORT: u16 = 80;
 pub const HTTPS_PORT: u16 = 443;
 /// The port at which to accept TLS connections whose server name is a virtual host. Nobody can listen on it.
 pub const VIRTUAL_HOSTS_BACKLOG: u16 = 0;
+/// At this address the HTTP server answers nothing itself. It is for clients that may reach only virtual hosts.
+pub const HOSTS_ONLY_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 3);
 
 pub const fn is_web_port(port: u16) -> bool {
     matches!(port, HTTP_PORT | HTTPS_PORT)

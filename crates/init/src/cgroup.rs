@@ -62,6 +62,10 @@ pub fn read(group: &str, file: &str) -> Result<String> {
         .with_context(|| format!("cannot read {group}/{file}"))
 }
 
+pub fn read_number(group: &str, file: &str) -> Result<u64> {
+    Ok(read(group, file)?.trim().parse()?)
+}
+
 pub fn write(group: &str, file: &str, value: impl ToString) -> Result<()> {
     let value = value.to_string();
     open(group, file, OFlags::WRONLY)?
@@ -112,8 +116,23 @@ impl Cgroup {
         let cpu = read(&self.name, "cpu.stat")?;
         Ok(Event::Usage {
             cpu_us: cpu.split_whitespace().nth(1).unwrap_or_default().parse()?,
-            memory_bytes: read(&self.name, "memory.current")?.trim().parse()?,
+            memory_bytes: read_number(&self.name, "memory.current")?,
         })
+    }
+
+    /// What the group uses beyond its reservation.
+    pub fn borrowed_bytes(&self) -> Result<u64> {
+        let used = read_number(&self.name, "memory.current")?;
+        Ok(used.saturating_sub(read_number(&self.name, "memory.low")?))
+    }
+
+    /// Makes Linux drop caches, and then kill the largest processes, until half of what is borrowed is free.
+    pub fn shrink(&self) -> Result<()> {
+        let limit = read(&self.name, "memory.max")?;
+        let target = read_number(&self.name, "memory.low")? + self.borrowed_bytes()? / 2;
+        // This returns when the group fits.
+        write(&self.name, "memory.max", target)?;
+        write(&self.name, "memory.max", limit)
     }
 
     pub fn has_oom_kill(&self) -> bool {

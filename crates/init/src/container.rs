@@ -9,6 +9,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::Duration;
@@ -52,6 +53,8 @@ pub struct StartedContainer {
     /// Its first process.
     pub pid: Pid,
     pidfd: Arc<OwnedFd>,
+    /// Whether the node has sent `Kill`, which must be confirmed soon.
+    is_killed: AtomicBool,
 }
 
 /// What a parent thread has prepared for its process.
@@ -74,6 +77,12 @@ pub fn find(id: u32) -> Result<Arc<StartedContainer>> {
     container.context("the container has ended")
 }
 
+pub fn largest_borrower() -> Option<Arc<StartedContainer>> {
+    let containers = lock(&CONTAINERS);
+    let all = containers.values().cloned();
+    all.max_by_key(|it| it.setup.cgroup.borrowed_bytes().ok())
+}
+
 /// Runs the first process, and returns its exit code.
 pub fn run(stream: &NodeStream, spec: ContainerSpec) -> Result<u8> {
     let stop_signal = signal_number(&spec.stop_signal)
@@ -89,6 +98,7 @@ pub fn run(stream: &NodeStream, spec: ContainerSpec) -> Result<u8> {
         stop_signal,
         pid: process.pid,
         pidfd: process.pidfd.clone(),
+        is_killed: AtomicBool::new(false),
     });
     lock(&CONTAINERS).insert(setup.spec.id, container.clone());
     // Linux ends all other processes of the namespace with the first one.
@@ -99,8 +109,8 @@ pub fn run(stream: &NodeStream, spec: ContainerSpec) -> Result<u8> {
     if setup.cgroup.has_oom_kill() {
         stream.send(&Event::OutOfMemory)?;
     }
-    // A job has not succeeded until its files are durable.
-    if matches!(code, Ok(0)) {
+    // Other members may keep its volumes mounted until the machine is killed, or another node takes them.
+    if !container.is_killed.load(Ordering::Relaxed) {
         for mount in setup.spec.mounts.iter().filter(|it| !it.is_read_only) {
             MountedVolume::open(mount.slot)?.disk.sync()?;
         }
@@ -180,7 +190,10 @@ impl StartedContainer {
             ContainerCommand::LimitCpu(percent) => self.setup.cgroup.limit_cpu(percent)?,
             ContainerCommand::Stop => self.stop(Duration::MAX),
             // This signal also ends a frozen process.
-            ContainerCommand::Kill => sys::send_signal(&self.pidfd, libc::SIGKILL),
+            ContainerCommand::Kill => {
+                self.is_killed.store(true, Ordering::Relaxed);
+                sys::send_signal(&self.pidfd, libc::SIGKILL);
+            }
         }
         Ok(())
     }

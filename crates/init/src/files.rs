@@ -23,6 +23,8 @@ use crate::stream::NodeStream;
 
 const MODE_MASK: u32 = 0o7777;
 const PARENT_MODE: u32 = 0o755;
+/// The first user and group of most Linux systems. Images expect them to own what the user has made.
+const DEFAULT_OWNER: (u32, u32) = (1000, 1000);
 const SPECIAL_FILE: &str = "not a regular file or directory";
 
 /// Answers requests until the node closes the stream.
@@ -136,11 +138,20 @@ impl VolumeRoot {
             Err(error) if error.kind() == ErrorKind::AlreadyExists && !is_exclusive => {
                 self.open(path, true).map(drop)
             }
-            created => set_mode(&created.context("cannot create")?, mode),
+            created => {
+                let file = created.context("cannot create")?;
+                inherit_owner(&file, &entry.parent)?;
+                set_mode(&file, mode)
+            }
         }
     }
 
     fn make_directories(&self, path: &Path, mode: u32) -> Result<()> {
+        // The first upload also stands for creating the top directory.
+        let mut entries = fs::read_dir(path_of(&self.0)).context("cannot list")?;
+        if entries.next().is_none() {
+            inherit_owner(&self.0, &self.0)?;
+        }
         let mut prefix = PathBuf::new();
         for name in path {
             prefix.push(name);
@@ -150,6 +161,7 @@ impl VolumeRoot {
             let entry = self.entry(&prefix)?;
             fs::create_dir(&entry.path).context("cannot create the directory")?;
             let directory = self.open(&prefix, false)?;
+            inherit_owner(&directory, &entry.parent)?;
             set_mode(&directory, if prefix == path { mode } else { PARENT_MODE })?;
             sync(&directory)?;
         }
@@ -204,6 +216,15 @@ fn set_stat(file: &File, change: StatChange) -> Result<()> {
         file.set_modified(time).context("cannot set the time")?;
     }
     sync(file)
+}
+
+fn inherit_owner(file: &File, parent: &File) -> Result<()> {
+    let parent = parent.metadata().context("cannot stat")?;
+    let (user, group) = match parent.uid() {
+        0 => DEFAULT_OWNER,
+        user => (user, parent.gid()),
+    };
+    fchown(file, Some(user), Some(group)).context("cannot set the owner")
 }
 
 fn set_mode(file: &File, mode: u32) -> Result<()> {

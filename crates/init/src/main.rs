@@ -111,6 +111,8 @@ fn boot() -> Result<()> {
     set_limit(Resource::Nproc, libc::RLIM_INFINITY)?;
     // In a user namespace, root could mount a writable /proc/sys. As in Docker, creating one takes SYS_ADMIN.
     sysctl("kernel/unprivileged_userns_clone", 0)?;
+    // Elasticsearch demands more than the default, and Compose files leave that to the host.
+    sysctl("vm/max_map_count", 1 << 20)?;
     sysctl("fs/file-max", 1 << 20)?;
     sysctl("kernel/threads-max", 1 << 15)?;
     cgroup::set_up()?;

@@ -9,14 +9,14 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use rayos_oci::{CacheAllowance, INIT_CACHE_BYTES_MAX};
+use rayos_oci::{CacheAllowance, Event, INIT_CACHE_BYTES_MAX};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{Advice, OFlags, fadvise};
 use rustix::io::retry_on_intr;
 
 use crate::cgroup::{self, CONTAINERS, INIT};
 use crate::stream::NodeStream;
-use crate::sysctl;
+use crate::{container, sysctl};
 
 /// Free blocks of 64 KiB are reported. The node allocates in the same unit, so none stays behind unreported.
 const REPORTING_ORDER: &str = "4";
@@ -65,7 +65,8 @@ pub fn limit_caches(stream: &NodeStream) -> Result<()> {
             file.read_at(&mut [0; 128], 0)
                 .context("cannot read memory.events.local")?;
         }
-        apply(allowance)?;
+        let reclaimable_bytes = apply(allowance)?;
+        stream.send(&Event::Reclaimable(reclaimable_bytes))?;
         thread::sleep(if allowance.cache_bytes == 0 {
             PAUSE_UNDER_PRESSURE
         } else {
@@ -79,31 +80,37 @@ pub fn limit_caches(stream: &NodeStream) -> Result<()> {
         retry_on_intr(|| poll(&mut fds, Some(&IDLE_INTERVAL)))
             .context("cannot poll the cgroups")?;
         while poll(&mut fds[..1], Some(&Timespec::default())) == Ok(1) {
+            let was_oom_victim = allowance.is_oom_victim;
             allowance = stream.receive()?;
+            if allowance.is_oom_victim
+                && !was_oom_victim
+                && let Some(container) = container::largest_borrower()
+            {
+                container.setup.cgroup.shrink()?;
+            }
         }
     }
 }
 
-fn apply(allowance: CacheAllowance) -> Result<()> {
+/// Returns how much the smallest allowance would free.
+fn apply(allowance: CacheAllowance) -> Result<u64> {
     let cache_bytes = allowance.cache_bytes.max(CACHE_BYTES_MIN);
     let grouped_bytes = sum_of(INIT, PAGE_CACHE)? + sum_of(CONTAINERS, PAGE_CACHE)?;
     if sum_of(".", PAGE_CACHE)? > grouped_bytes + JOURNAL_CACHE_BYTES_MAX {
         drop_journal_caches()?;
     }
+    let mut excess_bytes = 0;
     for (group, reserved_bytes, cache_bytes) in [
         (INIT, 0, cache_bytes.min(INIT_CACHE_BYTES_MAX)),
         (CONTAINERS, allowance.reserved_bytes, cache_bytes),
     ] {
         let reclaimable = sum_of(group, RECLAIMABLE)?;
-        let used: u64 = cgroup::read(group, "memory.current")?.trim().parse()?;
-        let needed = used.saturating_sub(reclaimable);
-        cgroup::write(
-            group,
-            "memory.high",
-            needed.max(reserved_bytes) + cache_bytes,
-        )?;
+        let used = cgroup::read_number(group, "memory.current")?;
+        let needed = used.saturating_sub(reclaimable).max(reserved_bytes);
+        cgroup::write(group, "memory.high", needed + cache_bytes)?;
+        excess_bytes += used.saturating_sub(needed + CACHE_BYTES_MIN);
     }
-    Ok(())
+    Ok(excess_bytes)
 }
 
 fn sum_of(group: &str, keys: &[&str]) -> Result<u64> {

@@ -114,6 +114,8 @@ impl Namespace {
         sysctl("net/ipv6/conf/default/disable_ipv6", 1)?;
         sysctl("net/ipv4/ip_unprivileged_port_start", 0)?;
         sysctl("net/ipv4/ping_group_range", "0 2147483647")?;
+        // ipvlan copies a container's broadcast frames to the other links, unseen by the node.
+        sysctl("net/ipv4/conf/all/drop_unicast_in_l2_multicast", 1)?;
         // For the answers from Docker's name server.
         sysctl("net/ipv4/conf/all/route_localnet", 1)?;
         let open = |name: &str| {

@@ -2,11 +2,11 @@
 //!
 //! Its neighbours can change a volume at any moment, so what is in one is reached through descriptors, not paths.
 
-use std::ffi::CString;
+use std::ffi::{CString, OsStr};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::net::Ipv4Addr;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, fchown, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -46,8 +46,6 @@ const DEVICE_LINKS: [(&str, &str); 5] = [
 const CLONE_FLAGS: OpenTreeFlags = OpenTreeFlags::OPEN_TREE_CLONE
     .union(OpenTreeFlags::OPEN_TREE_CLOEXEC)
     .union(OpenTreeFlags::AT_EMPTY_PATH);
-/// A lookup through `..` must be repeated if anything was renamed meanwhile.
-const LOOKUP_RETRIES: usize = 32;
 
 /// Held during a copy from an image, so that no neighbour starts with half of it.
 static COPYING: Mutex<()> = Mutex::new(());
@@ -81,13 +79,9 @@ pub fn enter(spec: &ContainerSpec) -> Result<()> {
                 .with_context(|| format!("cannot mount the secret at {name:?}"))?;
         }
     }
-    write_names(spec).context("cannot write to /etc")?;
-    if spec.options.has_node_time_zone {
-        write_time_zone().context("cannot set the time zone")?;
-    }
     make_directory(&Path::new("/").join(&spec.working_directory))
         .context("cannot create the working directory")?;
-    // This comes last, because read-only mounts need their mount points, too.
+    // This comes late, because read-only mounts need their mount points, too.
     for (target, source) in &mounts {
         if let MountSource::Detached {
             tree,
@@ -96,6 +90,11 @@ pub fn enter(spec: &ContainerSpec) -> Result<()> {
         {
             sys::make_mount_read_only(tree).with_context(|| format!("mount_setattr {target:?}"))?;
         }
+    }
+    // The image's /etc may be a link into a read-only mount.
+    write_names(spec).context("cannot write to /etc")?;
+    if spec.options.has_node_time_zone {
+        write_time_zone().context("cannot set the time zone")?;
     }
     if spec.options.has_read_only_root {
         root.close()?;
@@ -140,12 +139,17 @@ fn open_source(spec: &MountSpec) -> Result<OwnedFd> {
     let volume = MountedVolume::open(spec.slot)?;
     let top = File::open(volume.path()).context("cannot open it")?;
     let source = match open_or_create(&top, Path::new(&spec.subpath)) {
-        Err(Errno::XDEV) => bail!("{:?} leads out of the volume", spec.subpath),
+        Err(Errno::LOOP) => bail!(
+            "{:?} has a symbolic link; mount its target instead",
+            spec.subpath
+        ),
         result => result.with_context(|| format!("openat2 {:?}", spec.subpath))?,
     };
     let target = Path::new("/").join(&spec.target);
-    if !spec.is_nocopy && target.is_dir() && is_directory(&source)? {
-        copy_up(&resolve_target(&target)?, &volume.disk, &source)
+    if is_directory(&source)? {
+        let has_original = !spec.is_nocopy && target.is_dir();
+        let original = has_original.then(|| resolve_target(&target)).transpose()?;
+        copy_up(original.as_deref(), &volume.disk, &source)
             .context("cannot copy the image's files")?;
     }
     open_tree(source, "", CLONE_FLAGS).context("open_tree")
@@ -153,13 +157,11 @@ fn open_source(spec: &MountSpec) -> Result<OwnedFd> {
 
 /// Creates whatever is missing of `subpath` as directories.
 fn open_or_create(top: &File, subpath: &Path) -> rustix::io::Result<OwnedFd> {
-    let mut path = PathBuf::from(".");
-    let mut found = open_beneath(top, &path)?;
+    let mut found = open_entry(top, OsStr::new("."))?;
     for name in subpath {
-        path.push(name);
-        found = match open_beneath(top, &path) {
+        found = match open_entry(&found, name) {
             Err(Errno::NOENT) => match mkdirat(&found, name, 0o755.into()) {
-                Ok(()) | Err(Errno::EXIST) => open_beneath(top, &path)?,
+                Ok(()) | Err(Errno::EXIST) => open_entry(&found, name)?,
                 Err(error) => return Err(error),
             },
             result => result?,
@@ -168,15 +170,11 @@ fn open_or_create(top: &File, subpath: &Path) -> rustix::io::Result<OwnedFd> {
     Ok(found)
 }
 
-fn open_beneath(top: &File, path: &Path) -> rustix::io::Result<OwnedFd> {
+/// With a link, a container that has one directory of a volume could get any other at its next start.
+fn open_entry(directory: impl AsFd, name: &OsStr) -> rustix::io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
-    for _ in 0..LOOKUP_RETRIES {
-        match openat2(top, path, flags, Mode::empty(), ResolveFlags::BENEATH) {
-            Err(Errno::AGAIN) => {}
-            result => return result,
-        }
-    }
-    Err(Errno::AGAIN)
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+    openat2(directory, name, flags, Mode::empty(), resolve)
 }
 
 fn is_directory(file: &OwnedFd) -> Result<bool> {
@@ -191,27 +189,38 @@ fn resolve_target(target: &Path) -> Result<PathBuf> {
 }
 
 /// Fills `source` if it is empty. The copy is made out of any container's sight, and is durable before it is moved.
-fn copy_up(original: &Path, disk: &Disk, source: &OwnedFd) -> Result<()> {
+/// If a crash interrupts the move, the next user of `source` finishes it.
+fn copy_up(original: Option<&Path>, disk: &Disk, source: &OwnedFd) -> Result<()> {
     let _lock = lock(&COPYING);
     let source = openat(source, ".", OFlags::CLOEXEC, Mode::empty()).context("openat")?;
     let source = File::from(source);
-    // Two entries are `.` and `..`.
-    if Dir::read_from(&source)?.nth(2).is_some() {
-        return Ok(());
+    let inode = source.metadata()?.ino();
+    let complete = disk.mount_point.join(format!(".rayos-copy-{inode}"));
+    if !complete.try_exists()? {
+        // Two entries are `.` and `..`.
+        let is_empty = Dir::read_from(&source)?.nth(2).is_none();
+        let Some(original) = original.filter(|_| is_empty) else {
+            return Ok(());
+        };
+        let partial = disk.mount_point.join(".rayos-partial");
+        remove(&partial)?;
+        if let Err(error) = copy_tree(original, &partial) {
+            // It may have filled the volume, and no user could delete it.
+            remove(&partial)?;
+            return Err(error.into());
+        }
+        disk.sync()?;
+        fs::rename(&partial, &complete).context("rename")?;
     }
-    let partial = disk.mount_point.join(".rayos-partial");
-    remove(&partial)?;
-    copy_tree(original, &partial)?;
-    disk.sync()?;
-    let metadata = original.metadata()?;
+    let metadata = complete.metadata()?;
     fchown(&source, Some(metadata.uid()), Some(metadata.gid())).context("fchown")?;
     source.set_permissions(metadata.permissions())?;
     // The directory itself must stay, because a neighbour may have it mounted.
-    for entry in fs::read_dir(original)? {
+    for entry in fs::read_dir(&complete)? {
         let name = entry?.file_name();
         match renameat_with(
             CWD,
-            partial.join(&name),
+            complete.join(&name),
             &source,
             &name,
             RenameFlags::NOREPLACE,
@@ -220,7 +229,7 @@ fn copy_up(original: &Path, disk: &Disk, source: &OwnedFd) -> Result<()> {
             result => result.context("renameat2")?,
         }
     }
-    remove(&partial)?;
+    remove(&complete)?;
     source.sync_all().context("fsync")
 }
 
@@ -364,11 +373,12 @@ fn write_time_zone() -> io::Result<()> {
     replace_file("/etc/timezone", "Etc/UTC\n")
 }
 
-/// Does not follow a symbolic link at `path`, and leaves a file alone that is mounted there.
+/// Does not follow a symbolic link at `path`, and leaves a file alone that is mounted there or read-only.
 fn replace_file(path: &str, contents: impl AsRef<[u8]>) -> io::Result<()> {
     match remove(Path::new(path)) {
         Ok(()) => File::create_new(path)?.write_all(contents.as_ref()),
         Err(error) if error.kind() == ErrorKind::ResourceBusy => Ok(()),
+        Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => Ok(()),
         Err(error) => Err(error),
     }
 }

@@ -1,6 +1,8 @@
 //! Denies containers the system calls that no namespace confines.
 //!
 //! These are vsock, the keyrings, and io_uring, which can open sockets too. Docker's profile denies the same.
+//! The arguments of i386's `socketcall` cannot be filtered, and 32-bit glibc needs it. A vsock stream that it opens
+//! stays in the node's bounded backlog, and without `vsock_loopback` it cannot reach the init.
 
 use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET, sock_filter};
 

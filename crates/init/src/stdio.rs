@@ -7,7 +7,7 @@ use std::os::fd::OwnedFd;
 use anyhow::Result;
 use rayos_oci::{Event, ExecIo};
 use rustix::event::{PollFd, PollFlags, poll};
-use rustix::io::{ioctl_fionread, retry_on_intr};
+use rustix::io::{ioctl_fionbio, ioctl_fionread, retry_on_intr};
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 
@@ -37,6 +37,8 @@ impl StandardStreams {
         let (inner, outputs) = match kind {
             ExecIo::Log => {
                 let (output, stdout) = pipe()?;
+                // The container can empty the pipe through /proc. A read that blocked would hold up `Kill`.
+                ioctl_fionbio(&output, true)?;
                 (
                     [File::open("/dev/null")?.into(), stdout.try_clone()?, stdout],
                     vec![output],
@@ -77,7 +79,10 @@ impl StandardStreams {
     pub fn forward_output(&self, stream: &NodeStream) -> Result<()> {
         for (mut output, event) in self.outputs.iter().zip([Event::Output, Event::ErrorOutput]) {
             let mut bytes = vec![0; ioctl_fionread(output)? as usize];
-            let count = output.read(&mut bytes)?;
+            let count = match output.read(&mut bytes) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
+                result => result?,
+            };
             for chunk in bytes[..count].chunks(PAYLOAD_BYTES_MAX) {
                 stream.send(&event(chunk.into()))?;
             }

@@ -35,6 +35,7 @@ use rayos_base::fixed::Full;
 use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::prng::Prng;
+use rayos_base::sorted::SortedSet;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_base::token_bucket::TokenBucket;
@@ -75,6 +76,8 @@ pub struct Stack {
     pub handoff: FabricHandoff,
     /// The router of the container network, while that is in use.
     pub hook: Option<Rc<RefCell<dyn PacketHook>>>,
+    /// The addresses that containers have. The rest of their range may belong to other hosts.
+    pub container_addresses: SortedSet<IpAddr>,
     pub scatter_gather: ScatterGather,
     pub pools: PacketPools,
     pub loopback: VecDeque<(Tenant, PacketBuffer)>,
@@ -111,6 +114,7 @@ impl Stack {
             vm_nics: VmNics::default(),
             handoff: FabricHandoff::new(pool),
             hook: None,
+            container_addresses: SortedSet::new(),
             scatter_gather: ScatterGather::default(),
             pools: PacketPools {
                 short: PacketPool::new(LOOPBACK_FRAMES_MAX, LOOPBACK_FRAME_BYTES),

@@ -1,7 +1,7 @@
 //! The transmit path: builds packets in place, checks them and submits them.
 
 use super::counters::DropReason;
-use super::forwarding::{GATEWAY, is_on_container_network};
+use super::forwarding::GATEWAY;
 use super::handoff::POOL_OWNER;
 use super::interface::{LOOPBACK, Medium};
 use super::limits::LOOPBACK_FRAMES_MAX;
@@ -91,7 +91,7 @@ impl Stack {
         on: Option<usize>,
     ) -> Option<TxPath> {
         let interfaces = &self.interfaces;
-        if self.hook.is_some() && tenant == Tenant::KERNEL && is_on_container_network(destination) {
+        if tenant == Tenant::KERNEL && self.container_addresses.contains(&destination) {
             return Some(TxPath {
                 interface: LOOPBACK,
                 tenant,

@@ -71,7 +71,7 @@ pub enum HostRequest {
     FitVolumes(Vec<VolumeSpace>),
     /// Answered by `Listening` and `Usage` again and again, and by `OutOfMemory`.
     Watch { container: u32 },
-    /// Followed by a [`CacheAllowance`] whenever that changes. This is not answered.
+    /// Followed by a [`CacheAllowance`] whenever that changes. The init keeps answering with [`Event::Reclaimable`].
     LimitCaches,
     /// The first request to a clone, and only the first: its own entropy, and the time as in `SetTime`. Answered by
     /// `Started`.
@@ -131,6 +131,8 @@ pub enum Event {
         cpu_us: u64,
         memory_bytes: u64,
     },
+    /// How many bytes of cache the machine has beyond its reservation.
+    Reclaimable(u64),
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -21,4 +21,6 @@ pub struct CacheAllowance {
     pub reserved_bytes: u64,
     /// How much cache they may have beyond that. Zero means that the node is short of memory.
     pub cache_bytes: u64,
+    /// When this becomes true, the machine must give back memory at once, or the node ends it.
+    pub is_oom_victim: bool,
 }

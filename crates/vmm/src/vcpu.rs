@@ -12,7 +12,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_base::virtual_processor::{
     InjectedEvent, PortAccess, RAX, RBX, RCX, RDI, RDX, TscReading, VirtualProcessor, VmExit,
 };
-use rayos_platform::memory::guest::NO_MEMORY;
+use rayos_platform::memory::guest::{GuestMemory, NO_MEMORY, PAGE_BYTES};
 
 /// How long a vCPU runs before other work may take its core.
 pub const SLICE: Duration = Duration::from_millis(5);
@@ -182,7 +182,7 @@ impl Vcpu {
             return Err(SliceOutcome::Failed(reason));
         }
         if board.memory.must_wait() {
-            return Err(SliceOutcome::Idle(Some(time.now + MEMORY_RETRY_INTERVAL)));
+            return Err(self.wait_for_memory());
         }
         let apic = &mut board.chipset.apics[self.index];
         let has_ticked = apic.update_timer(time.count);
@@ -218,6 +218,26 @@ impl Vcpu {
             )));
         }
         Ok(until(end))
+    }
+
+    fn wait_for_memory(&mut self) -> SliceOutcome {
+        SliceOutcome::Idle(Some(self.time().now + MEMORY_RETRY_INTERVAL))
+    }
+
+    fn handle_fault(&mut self, memory: &mut GuestMemory, address: u64) -> Result<(), SliceOutcome> {
+        if memory.maybe_defer_fault() {
+            return Err(self.wait_for_memory());
+        }
+        let used_bytes = memory.used_bytes();
+        if memory.on_fault(address).is_none() {
+            return Err(SliceOutcome::Failed(memory.failure().unwrap_or(NO_MEMORY)));
+        }
+        // This slows the process that grows, but not the init that is to kill it, which mostly copies single pages.
+        let has_new_block = memory.used_bytes() > used_bytes + PAGE_BYTES;
+        if has_new_block && memory.is_overdrawn() {
+            return Err(self.wait_for_memory());
+        }
+        Ok(())
     }
 
     fn count(&mut self, board: &VmBoard, exit: VmExit) {
@@ -296,10 +316,7 @@ impl Vcpu {
             }
             VmExit::Port(access) => return self.handle_port_io(board, access),
             VmExit::Memory { address } if board.memory.contains(address, 1) => {
-                if board.memory.on_fault(address).is_none() {
-                    let reason = board.memory.failure().unwrap_or(NO_MEMORY);
-                    return Err(SliceOutcome::Failed(reason));
-                }
+                return self.handle_fault(&mut board.memory, address);
             }
             VmExit::Memory { address } => return self.handle_mmio(board, address),
             // No hypercalls are supported: return `-KVM_ENOSYS`.

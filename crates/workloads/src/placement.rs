@@ -2,8 +2,8 @@
 
 use super::colocation::ColocationGroup;
 use super::state::{
-    LinuxMemory, NodeNumber, Placement, PlacementStrategy, Replica, Requirements, Resources,
-    Rollout, ScheduleState, ServiceTemplate, short_id,
+    LinuxMemory, NodeNumber, Placement, PlacementStrategy, Replica, ReplicaStatus, Requirements,
+    Resources, Rollout, ScheduleState, ServiceTemplate, short_id,
 };
 use alloc::vec::Vec;
 
@@ -126,7 +126,9 @@ impl<'a> PlacementRequest<'a> {
         let colocated = placed
             .clone()
             .filter(|it| group.contains(&it.needs) && it.service != self.service);
-        let group_nodes = Vec::from_iter(colocated.flat_map(Replica::nodes));
+        let group_nodes = Vec::from_iter(colocated.clone().flat_map(Replica::nodes));
+        let staying = colocated.filter(|it| !it.is_leaving());
+        let is_first = staying.flat_map(Replica::nodes).next().is_none();
         let nodes = state.reports.iter().map(|(node, report)| {
             let mut capacity = report.capacity;
             capacity.cpu_percent = capacity
@@ -166,6 +168,7 @@ impl<'a> PlacementRequest<'a> {
             }
             node.used = node.used.saturating_add(taken);
         };
+        let expected_bytes = mean_memory_bytes(state);
         for replica in placed {
             for number in replica.nodes() {
                 let Ok(index) = nodes.binary_search_by_key(&number, |it| it.node) else {
@@ -173,6 +176,11 @@ impl<'a> PlacementRequest<'a> {
                 };
                 let node = &mut nodes[index];
                 reserve(node, &replica.needs, replica.revision);
+                // Otherwise all replicas of a failed node would go to the one that was the emptiest before.
+                if is_linux && state.is_linux(replica.revision) && !is_measured(state, replica) {
+                    let bytes = expected_bytes.max(replica.needs.resources.memory_bytes);
+                    node.load.memory_bytes = node.load.memory_bytes.saturating_add(bytes);
+                }
                 if replica.needs.group == self.needs.group {
                     if number == replica.target_node() && state.is_current(replica) {
                         node.members += 1;
@@ -182,7 +190,7 @@ impl<'a> PlacementRequest<'a> {
             }
         }
         // The first replica of a group chooses the node for all of it.
-        if group_nodes.is_empty() {
+        if is_first {
             for (name, Rollout { target, .. }) in &state.plan.rollouts {
                 let is_colocated = group.contains(&target.needs) && name != self.service;
                 if is_colocated && state.wanted_running(name) > 0 {
@@ -297,9 +305,9 @@ impl<'a> PlacementRequest<'a> {
             PlacementStrategy::BinPack if node.used == Resources::NONE => i64::MAX,
             PlacementStrategy::BinPack => 2 * (cpu - memory).abs() - all,
         };
-        // This is only a bonus, or the node that pulls the images would get all services.
+        // Most containers reserve little, so with a larger bonus the node that pulls the images would get them all.
         let image_bonus = if node.has_unpacked_image {
-            WHOLE / 4
+            WHOLE / 64
         } else {
             0
         };
@@ -311,9 +319,55 @@ impl<'a> PlacementRequest<'a> {
     }
 }
 
+/// Whether the load of its node includes the replica.
+fn is_measured(state: &ScheduleState, replica: &Replica) -> bool {
+    let report = state.reports.get(&replica.node);
+    let status = report.and_then(|it| it.replicas.get(&replica.id));
+    !matches!(
+        status,
+        None | Some(ReplicaStatus::Pulling | ReplicaStatus::Starting)
+    )
+}
+
+/// What a replica of the cluster uses on average.
+fn mean_memory_bytes(state: &ScheduleState) -> u64 {
+    let loads = state.reports.values().map(|it| it.load.memory_bytes);
+    let bytes = loads.fold(0, u64::saturating_add);
+    let count: usize = state.reports.values().map(|it| it.replicas.len()).sum();
+    bytes.checked_div(count as u64).unwrap_or(0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn linux_containers_that_are_placed_at_once_spread_over_the_nodes() {
+        let template = ServiceTemplate::default();
+        let mut state = ScheduleState::default();
+        state.desired.linux_revisions.insert(template.revision);
+        for (node, used_bytes) in [(1, 12), (2, 10)] {
+            let report = state.reports.entry(node).or_default();
+            report.linux_memory = LinuxMemory::Shared;
+            report.capacity.containers = 9;
+            report.capacity.memory_bytes = 100;
+            report.load.memory_bytes = used_bytes;
+            report.replicas.insert(9, ReplicaStatus::Ready);
+        }
+        let request = PlacementRequest::for_template("db", &template);
+        for node in [2, 1, 2, 1] {
+            assert_eq!(request.choose_node(&state, &|_| true), Some(node));
+            let needs = Requirements {
+                group: "other".into(),
+                ..Requirements::default()
+            };
+            state.plan.replicas.push(Replica {
+                node,
+                needs,
+                ..Replica::default()
+            });
+        }
+    }
 
     #[test]
     fn a_linux_container_avoids_a_node_whose_unreserved_memory_is_in_use() {
@@ -332,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_with_the_unpacked_image_is_preferred_unless_it_is_much_busier() {
+    fn a_node_with_the_unpacked_image_is_preferred_unless_it_is_busier() {
         let template = ServiceTemplate::default();
         let mut state = ScheduleState::default();
         state.plan.rollouts.entry("db".into()).or_default().target = template.clone();
@@ -341,7 +395,7 @@ mod tests {
             capacity.containers = 1;
             capacity.network_bytes_per_s = 100;
         }
-        for (load, chosen) in [(10, 2), (50, 1)] {
+        for (load, chosen) in [(1, 2), (5, 1)] {
             let report = state.reports.entry(2).or_default();
             report.unpacked.insert(short_id(&template.digest));
             report.load.network_bytes_per_s = load;

@@ -188,8 +188,8 @@ fn advance_rollout(
     }
 }
 
-/// A new service can join groups that run on different nodes. Returns the replicas that must then leave theirs, if
-/// one of these nodes has room for all.
+/// Returns the replicas that must leave their node, because their group has outgrown it, or because a new service
+/// joins groups that run on different nodes.
 fn stray_replicas(state: &ScheduleState) -> Vec<ReplicaId> {
     let mut rest = Vec::from_iter(&state.plan.replicas);
     rest.retain(|it| it.phase == ReplicaPhase::Active && it.needs.is_exclusive);
@@ -197,19 +197,54 @@ fn stray_replicas(state: &ScheduleState) -> Vec<ReplicaId> {
     while let Some(last) = rest.pop() {
         let group = ColocationGroup::of(&state.plan, &last.needs);
         let mut members = Vec::from_iter(rest.extract_if(.., |it| group.contains(&it.needs)));
-        if members.iter().all(|it| it.node == last.node) {
+        members.push(last);
+        let mut requests = Vec::new();
+        for (name, Rollout { target, .. }) in &state.plan.rollouts {
+            if group.contains(&target.needs) && state.wanted_running(name) > 0 {
+                requests.push(PlacementRequest::for_template(name, target));
+            }
+        }
+        let is_placed = |request: &PlacementRequest<'_>| {
+            let mut own = state.plan.staying_replicas(request.service);
+            own.any(|it| it.revision == request.revision)
+        };
+        let is_growing = requests.len() > 1 && !requests.iter().all(is_placed);
+        let is_split = members.iter().any(|it| it.node != last.node);
+        if !is_growing && !is_split {
             continue;
         }
-        members.push(last);
-        let request = PlacementRequest::for_replica(last);
-        let mut fitting = request.candidates(state, &|it| group.contains(&it.needs));
-        fitting.retain(|it| it.rejection.is_none());
+        let fitting = nodes_for_group(state, &group, PlacementRequest::for_replica(last));
         let mut nodes = members.iter().map(|it| it.node);
-        if let Some(home) = nodes.find(|node| fitting.iter().any(|it| it.node == *node)) {
+        if is_split && let Some(home) = nodes.find(|it| fitting.contains(it)) {
             strays.extend(members.iter().filter(|it| it.node != home).map(|it| it.id));
+        } else if fits_only_elsewhere(state, &group, &requests, last.node) {
+            strays.extend(members.iter().map(|it| it.id));
         }
     }
     strays
+}
+
+/// Whichever service comes first chooses the new node, so all must agree, or the group could move for ever.
+fn fits_only_elsewhere(
+    state: &ScheduleState,
+    group: &ColocationGroup<'_>,
+    requests: &[PlacementRequest<'_>],
+    home: NodeNumber,
+) -> bool {
+    let mut choices = requests.iter().map(|it| nodes_for_group(state, group, *it));
+    let first = choices.next().unwrap_or_default();
+    !first.is_empty() && !first.contains(&home) && choices.all(|it| it == first)
+}
+
+/// The nodes on which a service could start with all of its group.
+fn nodes_for_group(
+    state: &ScheduleState,
+    group: &ColocationGroup<'_>,
+    request: PlacementRequest<'_>,
+) -> Vec<NodeNumber> {
+    let nodes = request.candidates(state, &|it| it.is_leaving() || group.contains(&it.needs));
+    let fitting = nodes.iter().filter(|it| it.rejection.is_none());
+    fitting.map(|it| it.node).collect()
 }
 
 struct Planner {

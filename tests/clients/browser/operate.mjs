@@ -56,6 +56,30 @@ function keyboardUser(page) {
   return user;
 }
 
+// These nodes have no Linux runtime, so the test answers in their place.
+async function applyWithFiles(user) {
+  const requests = [];
+  await user.page.route(/projects(\/|%2F)shop/, (route) => {
+    const { pathname, search } = new URL(route.request().url());
+    requests.push(`${route.request().method()} ${pathname}${search}`);
+    return route.fulfill({ json: { ok: true, report: [] } });
+  });
+  const file = (name, text) => ({ name, mimeType: "text/plain", buffer: Buffer.from(text) });
+  await user.press("button", "Apply file");
+  await user.page.locator("dialog input[multiple]")
+    .setInputFiles([file("docker-compose.yml", COMPOSE), file(".env", "A=1"), file("run #1.sh", "#!/bin/sh")]);
+  await user.see("dialog [role=status]", "3 files");
+  await user.press("button", "Apply file", "dialog");
+  await user.dialogClosed();
+  assert.deepEqual(requests, [
+    "PUT /projects/shop/.env",
+    "PUT /projects/shop/run%20%231.sh?mode=755",
+    "PUT /projects/shop/compose.yaml",
+    "POST /api/v1/schedule/apply/%2Fprojects%2Fshop%2Fcompose.yaml/--detach",
+  ]);
+  await user.page.unrouteAll();
+}
+
 async function deployAndDrain(user, audit) {
   await user.press("button", "Apply file");
   await user.submit("Contents", "nonsense");
@@ -141,6 +165,7 @@ export async function operate({ page, setForm, audit, adminToken }) {
   await user.see("#login-error", "token");
   await audit("login");
   await user.logIn(operator);
+  await applyWithFiles(user);
   await deployAndDrain(user, audit);
 
   await setForm("phone-dark");

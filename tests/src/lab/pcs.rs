@@ -27,10 +27,9 @@ pub const FLOATING_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 
 /// Only detects hangs.
 pub const WITHIN: Duration = Duration::from_secs(300);
 
-const DISK_BYTES: u64 = 768 << 20;
 const LEASE_SECONDS: u32 = 3600;
 /// The client accepts the first host key that it sees, and no other.
-const SSH_OPTIONS: &str = "-F none -i key -o BatchMode=yes -o LogLevel=error \
+pub const SSH_OPTIONS: &str = "-F none -i key -o BatchMode=yes -o LogLevel=error \
     -o UserKnownHostsFile=known_hosts -o StrictHostKeyChecking=accept-new";
 
 /// The files of the default stick, with further `settings`.
@@ -44,6 +43,9 @@ pub struct Site {
     _dhcp: DhcpServer,
     pub lab: Lab,
     stick: BootSource,
+    /// The memory of each PC.
+    pub memory_mib: u32,
+    pub disk_bytes: u64,
 }
 
 /// A running PC. Dropping it cuts the power, and its disk stays.
@@ -66,6 +68,8 @@ impl Site {
             _dhcp: DhcpServer::dnsmasq(&lab, LEASE_SECONDS, &[])?,
             lab,
             stick: BootSource::Image(image),
+            memory_mib: 256,
+            disk_bytes: 768 << 20,
         })
     }
 
@@ -92,7 +96,7 @@ impl Site {
     /// Installs new PCs, and boots them without the stick.
     pub fn install(&self, numbers: RangeInclusive<u8>) -> Result<Vec<Pc>> {
         let install = |number| {
-            File::create(self.disk(number))?.set_len(DISK_BYTES)?;
+            File::create(self.disk(number))?.set_len(self.disk_bytes)?;
             self.lab.namespace().add_tap(&tap(number))?;
             self.connect(number)?;
             self.start(number, &self.stick)?.confirm("install disk0")?;
@@ -115,6 +119,7 @@ impl Site {
         let card = Device::network("net0", NetBackend::Tap(tap(number)), &mac);
         let disk = Device::disk(self.disk(number)).with_model(HardwareModel::NVME);
         let config = QemuConfig::new(Boot::Uefi)
+            .memory_mib(self.memory_mib)
             .medium(BootMedium::UsbStorage)
             .in_namespace(self.lab.namespace().proc_path())
             .with_device(card.with_model(HardwareModel::E1000E))

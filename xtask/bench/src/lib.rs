@@ -10,6 +10,7 @@ mod guest;
 mod host;
 mod instructions;
 mod keys;
+mod linux_containers;
 mod linux_server;
 mod llvm_lines;
 mod machines;

@@ -21,6 +21,7 @@ use xtask::{container_runtime, linux, process, qemu};
 
 use super::comparison::{Bench, Comparison, Contender, Sample};
 use super::guest::{Guest, table};
+use super::linux_containers;
 use super::net::guest::{HOST, create_network, machine_config};
 use super::quantity::{RatioTarget, Unit};
 
@@ -91,7 +92,7 @@ pub fn bench() -> anyhow::Result<Bench> {
             (Unit::Time, RatioTarget::Nothing),
         ),
     ];
-    let comparisons = loads.map(|(conditions, load, (unit, promise))| {
+    let [machines @ .., compute] = loads.map(|(conditions, load, (unit, promise))| {
         let contender = |name: &str, host: Rc<RefCell<Host>>| {
             Contender::new(name, move || host.borrow_mut().measure(load))
         };
@@ -103,13 +104,25 @@ pub fn bench() -> anyhow::Result<Bench> {
             promise,
         }
     });
+    let machine = |load| {
+        let host = ours.clone();
+        Contender::new("virtual machine", move || host.borrow_mut().measure(load))
+    };
+    let transfers = linux_containers::transfers(MIB, machine(Load::Send), machine(Load::Receive))?;
+    let mut comparisons = Vec::from(machines);
+    comparisons.extend(transfers);
+    // The virtual machine ends after this load.
+    comparisons.push(compute);
+    comparisons.push(second_container()?);
+    comparisons.push(linux_containers::idle_memory());
+    comparisons.push(linux_containers::busy_threads()?);
     Ok(Bench {
         name: "guest",
         notes: vec![
             format!("Both hosts have one core; the one that is not measured stands still. The guest moves {MIB} MiB with dd, in direct requests of 1 MiB; times are taken outside."),
             "RayOS reads the guest's files from its disk and hashes them; the guest's disk is a checksummed volume, and its network has no quota. QEMU has the files in memory, a raw disk with direct I/O, and vhost-net.".into(),
         ],
-        comparisons: comparisons.into_iter().chain([second_container()?]).collect(),
+        comparisons,
     })
 }
 

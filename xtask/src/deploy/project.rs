@@ -42,6 +42,7 @@ impl LocalProject {
                 Err(NeededFiles(names)) => names,
             };
             for name in names {
+                check_inside(directory, &name)?;
                 let (role, bytes) = match fs::read(directory.join(&name)) {
                     Ok(bytes) => (FileRole::Input, Some(bytes)),
                     Err(error) if error.kind() == ErrorKind::NotFound => (FileRole::Absent, None),
@@ -62,6 +63,7 @@ impl LocalProject {
             };
             let target = project_path(source);
             if target == *source {
+                check_inside(directory, source)?;
                 add_tree(directory, source, &mut files)
                     .with_context(|| format!("cannot read {source}"))?;
             } else if directory.join(source).exists() && !mount.value.is_time_zone() {
@@ -87,6 +89,18 @@ impl LocalProject {
             .count()
             > 1
     }
+}
+
+/// A folder that somebody else has made may link to this host's keys.
+fn check_inside(root: &Path, name: &str) -> Result<()> {
+    if let Ok(target) = root.join(name).canonicalize() {
+        ensure!(
+            target.starts_with(root.canonicalize()?),
+            "{name} leads out of the folder, to {}; replace the link with a copy",
+            target.display()
+        );
+    }
+    Ok(())
 }
 
 fn last_name(path: &Path) -> String {
@@ -154,6 +168,14 @@ mod tests {
         assert_eq!(project.name, "myshop");
         let names = Vec::from_iter(project.files.into_keys());
         assert_eq!(names, [".env", "compose.yaml", "site/", "site/index"]);
+
+        fs::remove_dir_all(directory.join("site"))?;
+        fs::write(scratch.path().join("key"), "")?;
+        for name in ["site", ".env"] {
+            std::os::unix::fs::symlink("../key", directory.join(name))?;
+            assert!(LocalProject::read(&path, None).is_err(), "{name}");
+            fs::remove_file(directory.join(name))?;
+        }
         Ok(())
     }
 }

@@ -365,6 +365,7 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
     program! { "tclsh" from "tcl", LongTests: "runs the test suite of Redis" },
     program! { "named" from "bind9", LongTests: "accepts dynamic DNS updates" },
     program! { "dig" from "bind9-dnsutils", LongTests: "reads the records that a node has published" },
+    program! { "nsupdate" from "bind9-dnsutils", LongTests: "adds records to a DNS server in a container" },
     program! { "testssl" from "testssl.sh", LongTests: "scans a node for weak TLS" },
     program! { "mkfs.ext4" from "e2fsprogs", LinuxContainers | Interop | Benchmarks: "formats the disks of Linux guests" },
     program! {

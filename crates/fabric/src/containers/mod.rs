@@ -3,15 +3,19 @@
 //! Every packet belongs to a tracked flow, and replies return the way that it came. The first packet of a container's
 //! flow waits in its endpoint until the caller has a [`Decision`]. Nodes trust each other's decisions.
 //!
-//! Limits: a container owns at most as many flows as remain free, and so do the clients of a port, who also leave a
+//! Limits: a container takes at most an eighth of the free flows. The clients of a port take half, and leave a
 //! quarter of the table alone. Flows expire when others open, so there is no timer.
-//! Invariant: a packet leaves a card only with the address of an endpoint on that card.
+//! Invariant: a packet leaves a card only with the address of an endpoint on that card, and its `gateway_mac`.
 
 mod output;
 #[cfg(test)]
 mod tests;
+mod uploads;
+
+pub use uploads::UploadStats;
 
 use crate::headers::{ACK, ETHERNET_BYTES, IPV4, RST, SYN, array_at, be16_at};
+use crate::names::NameQuery;
 use crate::router::{Conntrack, InterfaceTuple, ipv4};
 use crate::tunnel::{CIPHER_TRAILER_BYTES, TunnelCipher};
 use alloc::boxed::Box;
@@ -19,8 +23,9 @@ use alloc::collections::VecDeque;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::RefCell;
-use core::net::{Ipv4Addr, SocketAddrV4};
+use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use rayos_base::crc32::crc32;
+use rayos_base::digest::sha256;
 use rayos_base::network_port::Offload;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::tenant::Tenant;
@@ -35,13 +40,14 @@ use rayos_ip::rx::Rx;
 use rayos_ip::tx::{Hop, Tx};
 use rayos_socket::address::is_valid_source;
 use rayos_socket::ip::IpHeader;
-use rayos_socket::packet::Direction;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
+use rayos_socket::packet::{Direction, Endpoint};
 use rayos_tcp::segment::SendError;
 
 /// The stack's port index for the cards of containers.
 pub const CARD_PORT: usize = usize::MAX;
-pub const GATEWAY_MAC: [u8; 6] = [2, 0, 10, 78, 0, 1];
+/// The source of all frames to containers.
+const GATEWAY_MAC: [u8; 6] = [2, 0, 10, 78, 0, 1];
 /// With the tunnel's headers, a packet fits an Ethernet frame.
 pub const MTU: u16 = 1440;
 pub const TUNNEL_PORT: u16 = 7079;
@@ -91,6 +97,8 @@ pub struct ContainerEndpoint {
     /// Further addresses that lead here: that of its replica, and that in a virtual network.
     pub aliases: Vec<Ipv4Addr>,
     pub card: Option<[u8; 6]>,
+    /// The destination of its frames. Only its namespace knows it, so others on the card cannot forge its address.
+    pub gateway_mac: [u8; 6],
     /// The inner port for each protocol and port that only this node publishes.
     pub ports: SortedMap<(u8, u16), u16>,
     /// Whether these ports take new clients.
@@ -99,6 +107,8 @@ pub struct ContainerEndpoint {
     pub is_allowed: bool,
     /// What it has sent and received.
     pub bytes: u64,
+    /// What it has sent to other hosts, in flows that it has opened.
+    pub uploads: UploadStats,
     /// The IP packets that wait for a decision.
     pub requests: VecDeque<Vec<u8>>,
     bucket: Option<TokenBucket>,
@@ -181,10 +191,11 @@ pub struct ContainerRouter {
     rules_version: u64,
     last_host: u8,
     sweep_at: Instant,
+    secret: [u8; 16],
 }
 
 impl ContainerRouter {
-    pub fn new(connections_max: usize) -> Self {
+    pub fn new(connections_max: usize, secret: [u8; 16]) -> Self {
         Self {
             endpoints: SortedMap::default(),
             routes: ClusterRoutes::default(),
@@ -195,6 +206,7 @@ impl ContainerRouter {
             rules_version: 0,
             last_host: 1,
             sweep_at: Instant::ZERO,
+            secret,
         }
     }
 
@@ -222,20 +234,26 @@ impl ContainerRouter {
         }
     }
 
-    pub fn add_endpoint(&mut self, address: Ipv4Addr) -> Option<EndpointHandle> {
+    /// `namespace` is the name of the container, or of its pod.
+    pub fn add_endpoint(&mut self, address: Ipv4Addr, namespace: &str) -> Option<EndpointHandle> {
+        let digest = sha256(&[&self.secret, &address.octets(), namespace.as_bytes()]);
+        let [a, b, c, d, e, ..] = digest;
         let owner = (0..CLIENT_OWNER_FIRST).find(|it| !self.endpoints.contains_key(it))?;
         let endpoint = Rc::new(RefCell::new(ContainerEndpoint {
             address,
             aliases: Vec::new(),
             card: None,
+            gateway_mac: [2, a, b, c, d, e],
             ports: SortedMap::default(),
             is_ready: false,
             is_allowed: true,
             bytes: 0,
+            uploads: UploadStats::default(),
             requests: VecDeque::new(),
             bucket: None,
         }));
         self.endpoints.insert(owner, endpoint.clone());
+        self.are_routes_changed = true;
         Some(endpoint)
     }
 
@@ -272,12 +290,18 @@ impl ContainerRouter {
         Some(self.connections.peek(reply)?.tuple.reversed())
     }
 
-    /// Whether `step` has flows to end.
+    /// Whether a client has an open TCP connection to the container at this address.
+    pub fn has_clients(&self, address: Ipv4Addr) -> bool {
+        let mut flows = self.connections.entries.values();
+        flows.any(|it| *it.egress.tuple.to.ip() == address && it.is_established())
+    }
+
+    /// Whether `step` has work.
     pub fn is_due(&self) -> bool {
         self.are_routes_changed || self.endpoints.values().any(|it| Rc::strong_count(it) == 1)
     }
 
-    /// Ends the flows that have lost an end, or that the firewall no longer allows.
+    /// Tells the stack the containers' addresses. Ends the flows that have lost an end, or that the firewall no longer allows.
     pub fn step(&mut self, rx: &mut Rx<'_>) {
         let rules_version = rx.tx.stack.firewall.rules_version();
         let are_rules_changed = rules_version != self.rules_version;
@@ -287,6 +311,9 @@ impl ContainerRouter {
         self.rules_version = rules_version;
         self.are_routes_changed = false;
         self.endpoints.retain(|_, it| Rc::strong_count(it) > 1);
+        let local = self.endpoints.values().map(|it| it.borrow().address);
+        let addresses = local.chain(self.routes.replicas.keys().copied());
+        rx.tx.stack.container_addresses = addresses.map(IpAddr::V4).collect();
         let mut ended = Vec::new();
         for (&ingress, flow) in &self.connections.entries {
             let is_denied = are_rules_changed && !passes_firewall(&mut rx.tx, ingress, flow.egress);
@@ -346,7 +373,8 @@ impl ContainerRouter {
         let ip = IpHeader::parse(frame.get(ETHERNET_BYTES..)?).ok()?;
         let (_, endpoint) = self.endpoint(ipv4(ip.source)?)?;
         let is_own = endpoint.borrow().card == array_at(frame, 6);
-        let is_routed = frame.starts_with(&GATEWAY_MAC) && be16_at(frame, 12) == Some(IPV4);
+        let is_routed =
+            frame.starts_with(&endpoint.borrow().gateway_mac) && be16_at(frame, 12) == Some(IPV4);
         (is_own && is_routed).then(|| (ip, endpoint.clone()))
     }
 
@@ -389,7 +417,20 @@ impl ContainerRouter {
             return Some(self.send(rx, egress, RoutedPacket::new(egress.tuple, header, quoted)));
         }
         let egress = self.connections.follow(rx.tx.now, ingress, packet)?;
-        Some(self.send(rx, egress, packet))
+        let result = self.send(rx, egress, packet);
+        if result.is_ok() {
+            self.inspect(ingress, egress, packet.payload);
+        }
+        Some(result)
+    }
+
+    fn inspect(&self, ingress: SideTuple, egress: SideTuple, payload: &[u8]) {
+        if let (Side::Container, Side::Interface(_)) = (ingress.interface, egress.interface)
+            && self.connections.entries.contains_key(&ingress)
+            && let Some((_, endpoint)) = self.endpoint(*ingress.tuple.from.ip())
+        {
+            endpoint.borrow_mut().uploads.on_sent(payload);
+        }
     }
 
     /// Acts on one of an endpoint's requests.
@@ -465,6 +506,7 @@ impl ContainerRouter {
             Some(tuple) => self.send_own(rx, egress.interface, RoutedPacket { tuple, ..packet }),
             None => self.refused_count += 1,
         }
+        self.inspect(ingress, egress, packet.payload);
     }
 
     fn track(
@@ -476,9 +518,12 @@ impl ContainerRouter {
     ) -> Option<NatTuple> {
         let now = tx.now;
         let from = *ingress.tuple.from.ip();
-        let client_reserve = self.connections.capacity / 4;
+        let client_reserve = flow_reserve(&self.connections, CLIENT_OWNER_FIRST);
         let (owner, reserve) = match ingress.interface {
-            Side::Container => (self.endpoint(from)?.0, 0),
+            Side::Container => {
+                let (owner, _) = self.endpoint(from)?;
+                (owner, flow_reserve(&self.connections, owner))
+            }
             // A container of another node must not get a share for each port that it tries.
             Side::Node(_) if from != GATEWAY && is_on_container_network(from.into()) => {
                 (CLIENT_OWNER_FIRST | from.octets()[3], client_reserve / 2)
@@ -492,7 +537,7 @@ impl ContainerRouter {
         let table = &mut self.connections;
         if now >= self.sweep_at {
             self.sweep_at = now + SWEEP_INTERVAL;
-            table.sweep(now, client_reserve);
+            table.sweep(now, flow_reserve);
         }
         if !table.has_room(owner, reserve) {
             return None;
@@ -514,7 +559,7 @@ impl ContainerRouter {
         let length = bytes.len().checked_sub(CIPHER_TRAILER_BYTES)?;
         peer.cipher.open(&mut bytes)?;
         let packet = RoutedPacket::parse(&bytes[..length])?;
-        if self.follow_flow(rx, side, packet).is_none() && !is_barred(&mut rx.tx, packet) {
+        if self.follow_flow(rx, side, packet).is_none() && !is_barred(&mut rx.tx, side, packet) {
             let egress = self.route(&rx.tx, packet.tuple);
             self.open(
                 rx,
@@ -542,8 +587,8 @@ impl ContainerRouter {
         if !is_on_interface {
             return None;
         }
-        if is_on_container_network(address) {
-            return Some(Vec::from_iter((*to.ip() != GATEWAY).then_some(to)));
+        if side == Side::Stack && tx.stack.container_addresses.contains(&address) {
+            return Some(Vec::from([to]));
         }
         if !opens_flow(packet) {
             return None;
@@ -559,9 +604,11 @@ impl PacketHook for ContainerRouter {
     fn on_packet(&mut self, rx: &mut Rx<'_>, interface: usize, packet: RoutedPacket<'_>) -> bool {
         let tuple = packet.tuple;
         let from = *tuple.from.ip();
-        let side = match (interface, is_on_container_network(from.into())) {
+        let is_container = is_on_container_network(from.into())
+            && (self.endpoint(from).is_some() || self.routes.replicas.contains_key(&from));
+        let side = match (interface, is_container) {
             // The stack has reassembled a container's datagram, which cannot be offered again.
-            (LOOPBACK, true) if from != GATEWAY => {
+            (LOOPBACK, true) => {
                 let _ = self.on_container_packet(rx, packet);
                 return true;
             }
@@ -574,13 +621,16 @@ impl PacketHook for ContainerRouter {
             self.on_tunnel_packet(rx, packet);
             return true;
         }
+        if is_mesh_query(&rx.tx, packet) {
+            return false;
+        }
         if self.follow_flow(rx, side, packet).is_some() {
             return true;
         }
         let Some(servers) = self.servers(&rx.tx, side, packet) else {
             return false;
         };
-        if side == Side::Stack || !is_barred(&mut rx.tx, packet) {
+        if !is_barred(&mut rx.tx, side, packet) {
             let index = rx.tx.stack.prng.below(servers.len().max(1) as u64);
             let server = servers.get(index as usize);
             let egress = server.and_then(|&to| self.route(&rx.tx, NatTuple { to, ..tuple }));
@@ -595,6 +645,15 @@ impl PacketHook for ContainerRouter {
     }
 }
 
+/// The free entries that an owner leaves to others. If containers took half each, two would shut out all clients.
+fn flow_reserve(table: &Conntrack<Side>, owner: u8) -> usize {
+    if owner < CLIENT_OWNER_FIRST {
+        6 * table.owned_count(owner)
+    } else {
+        table.capacity / 4
+    }
+}
+
 const fn opens_flow(packet: RoutedPacket<'_>) -> bool {
     match packet.tuple.protocol {
         TCP => packet.flags() & (SYN | ACK | RST) == SYN,
@@ -603,10 +662,27 @@ const fn opens_flow(packet: RoutedPacket<'_>) -> bool {
     }
 }
 
-/// Whether a response to a threat keeps this client out.
-fn is_barred(tx: &mut Tx<'_>, packet: RoutedPacket<'_>) -> bool {
-    let source = (*packet.tuple.from.ip()).into();
-    !is_on_container_network(source) && tx.stack.firewall.guard.bars_source(tx.now, source)
+/// Whether this client would pass for the node, or a response to a threat keeps it out.
+fn is_barred(tx: &mut Tx<'_>, side: Side, packet: RoutedPacket<'_>) -> bool {
+    let source = *packet.tuple.from.ip();
+    match side {
+        Side::Stack => false,
+        Side::Node(_) if is_on_container_network(source.into()) => false,
+        _ => source == GATEWAY || tx.stack.firewall.guard.bars_source(tx.now, source.into()),
+    }
+}
+
+/// Whether the mesh answers this query, even if a container has published the port.
+fn is_mesh_query(tx: &Tx<'_>, packet: RoutedPacket<'_>) -> bool {
+    let NatTuple { protocol, to, .. } = packet.tuple;
+    let local = Endpoint::new((*to.ip()).into(), to.port());
+    let is_served = (protocol, local.port) == (UDP, crate::names::PORT)
+        && tx.stack.udp.find_bound(Tenant::KERNEL, local).is_some();
+    if !is_served {
+        return false;
+    }
+    let domain = NameQuery::parse(packet.payload).and_then(|it| it.labels.last().copied());
+    domain.is_some_and(|it| it.eq_ignore_ascii_case("mesh"))
 }
 
 fn is_outside(tx: &Tx<'_>, egress: SideTuple) -> bool {

@@ -128,8 +128,11 @@ struct Node {
 
 impl Node {
     fn new(number: u8) -> Self {
-        let mut router = ContainerRouter::new(64);
-        let endpoint = router.add_endpoint(replica_address(number.into())).unwrap();
+        let mut router = ContainerRouter::new(64, [7; 16]);
+        let endpoint = router
+            .add_endpoint(replica_address(number.into()), "web")
+            .unwrap();
+        endpoint.borrow_mut().gateway_mac = GATEWAY_MAC;
         endpoint.borrow_mut().card = Some(CARD);
         let other = 3 - number;
         let peer = TunnelPeer {
@@ -298,7 +301,9 @@ fn a_replica_on_another_node_sees_the_client_who_is_reset_when_it_goes() {
     near.pass_frames_to(&mut far);
     let inner = parse(&far.delivered()).tuple;
     assert_eq!(inner, tuple(TCP, "8.8.8.8:1000", "10.79.0.2:80"));
+    assert!(!far.router.borrow().has_clients(*inner.to.ip()));
     far.send(&frame(inner.reversed(), ACK, 5000));
+    assert!(far.router.borrow().has_clients(*inner.to.ip()));
     far.pass_frames_to(&mut near);
     let mut payload_bytes = 0;
     for (bytes, _) in near.wire.0.drain(..) {
@@ -403,4 +408,75 @@ fn no_damaged_byte_or_truncation_causes_a_panic() {
         }
     }
     assert!(node.wire.0.is_empty());
+}
+
+#[test]
+fn only_its_pod_can_use_a_containers_address_on_a_shared_card() {
+    let mut node = Node::new(1);
+    let endpoints = [(5, "pod"), (6, "other"), (5, "earlier"), (5, "pod")].map(|(slot, name)| {
+        let mut router = node.router.borrow_mut();
+        router.add_endpoint(replica_address(slot), name).unwrap()
+    });
+    let [victim, neighbour, predecessor, member] = &endpoints;
+    victim.borrow_mut().card = Some(CARD);
+    let mut query = frame(tuple(UDP, "10.79.0.5:1000", "8.8.8.8:53"), 0, 0);
+    node.send(&query);
+    for (sender, count) in [(neighbour, 0), (predecessor, 0), (member, 1)] {
+        query[..6].copy_from_slice(&sender.borrow().gateway_mac);
+        node.send(&query);
+        assert_eq!(victim.borrow().requests.len(), count);
+    }
+}
+
+#[test]
+fn a_container_takes_an_eighth_of_the_flows_and_gets_idle_ones_back() {
+    let mut node = Node::new(1);
+    let query = |port| frame(tuple(UDP, &format!("10.79.0.1:{port}"), "8.8.8.8:53"), 0, 0);
+    for port in 1..64 {
+        node.connect(&query(port), Decision::Masquerade);
+    }
+    assert_eq!(node.wire.0.len(), 8);
+    node.now = node.now + Duration::from_secs(2);
+    node.connect(&query(64), Decision::Masquerade);
+    assert_eq!(node.wire.0.len(), 9);
+}
+
+#[test]
+fn a_host_in_the_containers_range_reaches_the_node_and_its_ports() {
+    let mut node = Node::new(1);
+    node.publish(1);
+    let ping = tuple(ICMP, "10.79.0.7:1", "10.0.0.1:0");
+    node.receive(frame(ping, ECHO_REQUEST, 0));
+    assert_eq!(parse(&node.sent()).tuple, ping.reversed());
+    node.receive(frame(tuple(UDP, "10.78.0.1:1000", "10.0.0.1:8080"), 0, 0));
+    assert!(!node.stack.vm_nics.has_frame(CARD));
+    let query = tuple(UDP, "10.79.0.7:1000", "10.0.0.1:8080");
+    node.receive(frame(query, 0, 0));
+    let reply = parse(&node.delivered()).tuple.reversed();
+    node.send(&frame(reply, 0, 0));
+    assert_eq!(parse(&node.sent()).tuple, query.reversed());
+}
+
+#[test]
+fn uploads_are_inspected_but_answers_to_clients_are_not() {
+    let mut node = Node::new(1);
+    node.publish(1);
+    node.receive(frame(tuple(TCP, "8.8.8.8:1000", "10.0.0.1:8080"), SYN, 0));
+    let reply = parse(&node.delivered()).tuple.reversed();
+    node.send(&frame(reply, ACK, 100));
+    let upload = tuple(UDP, "10.79.0.1:1000", "8.8.8.8:9");
+    node.connect(&frame(upload, 0, 10), Decision::Masquerade);
+    node.send(&frame(upload, 0, 20));
+    assert_eq!(node.endpoint.borrow().uploads.bytes, 30);
+}
+
+#[test]
+fn the_tunnel_needs_no_firewall_rule() {
+    let [mut near, mut far] = [1, 2].map(Node::new);
+    let new = parse_rule(&["deny", "in", "any"]).unwrap();
+    far.stack.firewall.add_rule(new.rule, None).unwrap();
+    near.publish(2);
+    near.receive(frame(tuple(UDP, "8.8.8.8:1000", "10.0.0.1:8080"), 0, 0));
+    near.pass_frames_to(&mut far);
+    assert!(far.stack.vm_nics.has_frame(CARD));
 }

@@ -80,7 +80,10 @@ impl Network {
                 Box::new(FabricPool::default()),
             ),
             netio: None,
-            container_router: Rc::new(RefCell::new(ContainerRouter::new(config.flows.total))),
+            container_router: Rc::new(RefCell::new(ContainerRouter::new(
+                config.flows.total,
+                secret,
+            ))),
             tcp: Box::new(Tcp::new(secret, config.tcp_buffer_bytes)),
             tls: Box::new(Tls::new(config.tls_bytes)),
             quic: Box::new(QuicSockets::new(config.secret, config.memory_bytes)),

@@ -240,3 +240,23 @@ fn one_command_routes_a_host_and_orders_a_certificate_if_it_has_none() {
         "hello",
     );
 }
+
+#[test]
+fn the_address_for_containers_serves_hosts_but_never_the_dashboard() {
+    let mut site = Site::new();
+    for line in [
+        "lb create plain 8082 --check none",
+        "lb add plain 127.0.0.3:80",
+        "lb create tunnel 8083 --tls node1 --check none",
+        "lb add tunnel 127.0.0.3:443",
+    ] {
+        site.world.exec_ok(0, line);
+    }
+    site.world.run_for(SECOND);
+    for port in [8082, 8083] {
+        let socket = site.peer.dial(([10, 77, 0, 1], port), 8192);
+        site.wait();
+        assert_contains(&site.exchange(socket, &request("web.test", "/")), SERVICE);
+        assert_contains(&site.exchange(socket, &request("node1", "/")), " 421 ");
+    }
+}

@@ -82,6 +82,7 @@ const LINES: &[(&str, &str)] = &[
         "operator",
     ),
     ("schedule run web --name web --secret db:/web", "operator"),
+    ("schedule run web --name web --port 053:54/udp", "operator"),
     ("schedule run web --name web --network-alias db", "operator"),
     ("schedule run web --name web --secret db", "operator"),
     ("schedule run web --name web --secret=db -d", "operator"),

@@ -384,11 +384,19 @@ fn a_project_is_saved_at_one_instant_and_restored_alone() {
         );
         run(world, node, &format!("storage write fs.{name} 0 old"));
     }
-    let counts =
-        |world: &mut World| ["fs.shop-db", "fs.shop-log"].map(|it| snapshot_count(world, it));
+    // No service mounts the directory.
+    run(
+        world,
+        1,
+        "storage create ext4.shop-_dir --type distributed --size 1M",
+    );
+    run(world, 1, "storage write ext4.shop-_dir 0 old");
+    let counts = |world: &mut World| {
+        ["fs.shop-db", "fs.shop-log", "ext4.shop-_dir"].map(|it| snapshot_count(world, it))
+    };
     world.feed(0, b"backup create local\n");
-    assert!(world.run_until(Duration::from_secs(5), |it| counts(it) != [0, 0]));
-    assert_eq!(counts(world), [1, 1]);
+    assert!(world.run_until(Duration::from_secs(5), |it| counts(it) != [0; 3]));
+    assert_eq!(counts(world), [1; 3]);
     run(
         world,
         1,
@@ -400,9 +408,13 @@ fn a_project_is_saved_at_one_instant_and_restored_alone() {
         run(world, 0, &format!("storage read fs.{name} 0 --count 3"))
     };
     let restore = "backup restore local --project shop";
-    assert_fails(world, restore, "would replace volume fs.shop-db");
+    assert_fails(world, restore, "volume fs.shop-db");
     let answer = run(world, 0, &format!("{restore} --as test"));
-    assert_contains(&answer, "contents: 2 distributed volumes\n");
+    assert_contains(&answer, "contents: 3 distributed volumes\n");
+    assert_contains(
+        &run(world, 0, "storage read ext4.test-_dir 0 --count 3"),
+        "old",
+    );
     assert_contains(&read(world, "test-db"), "old");
     assert_contains(&read(world, "shop-db"), "new");
     run(world, 0, "schedule delete shop-db; schedule delete blog-db");

@@ -299,7 +299,11 @@ impl GuestVirtqueue {
 
 impl DescriptorChain {
     /// The readable or the writable buffers, without the first `skip` bytes.
-    pub(super) fn buffers(&self, is_writable: bool, mut skip: usize) -> impl Iterator<Item = (u64, usize)> {
+    pub(super) fn buffers(
+        &self,
+        is_writable: bool,
+        mut skip: usize,
+    ) -> impl Iterator<Item = (u64, usize)> {
         self.descriptors
             .iter()
             .filter(move |buffer| buffer.is_writable == is_writable)

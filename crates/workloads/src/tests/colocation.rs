@@ -18,6 +18,7 @@ fn deploy(state: &mut ScheduleState, name: &str, memory_percent: u64) {
     service.replicas = 1;
     service.template.revision += 1;
     let needs = &mut service.template.needs;
+    needs.group = name.into();
     needs.resources.containers = 1;
     needs.resources.memory_bytes = CAPACITY.memory_bytes * memory_percent / 100;
     needs.is_exclusive = true;
@@ -31,6 +32,11 @@ fn settle(state: &mut ScheduleState) -> Vec<NodeNumber> {
         for (node, report) in &mut state.reports {
             let running = plan.replicas_on(*node).filter(|it| !it.is_leaving());
             report.replicas = running.map(|it| (it.id, ReplicaStatus::Ready)).collect();
+            // Replicas stop one after the other.
+            let slow = plan.replicas_on(*node).filter(|it| it.is_leaving()).skip(1);
+            report
+                .replicas
+                .extend(slow.map(|it| (it.id, ReplicaStatus::Starting)));
             report.plan = plan.number;
         }
         for one in &plan.replicas {
@@ -69,4 +75,21 @@ fn a_service_brings_two_groups_together_only_if_they_fit() {
     assert_eq!(settle(state), [1, 2]);
     deploy(state, "ab", 10);
     assert_eq!(settle(state), [1; 3]);
+}
+
+#[test]
+fn a_group_moves_once_when_it_outgrows_its_node() {
+    for (name, memory_percent) in [("ac", 40), ("ab", 50)] {
+        let state = &mut cluster();
+        state.desired.policy.strategy = PlacementStrategy::FirstFit;
+        deploy(state, "x", 50);
+        deploy(state, "a", 10);
+        deploy(state, "ab", 10);
+        assert_eq!(settle(state), [1; 3]);
+        deploy(state, name, memory_percent);
+        let nodes = settle(state);
+        let members = state.desired.services.len() - 1;
+        assert_eq!(nodes[1..], [2].repeat(members));
+        assert_eq!(state.plan.last_id as usize, 3 + members);
+    }
 }

@@ -1,7 +1,9 @@
 //! Linux images from the stock registry; `tests/images` builds them.
 
+mod applications;
 mod clones;
 mod compose_mounts;
+mod hostile;
 mod network;
 mod options;
 mod postgres;

@@ -410,6 +410,10 @@ impl ApiWorker {
     pub(super) fn on_time(&mut self, now: Instant, end: WorkerOutcome, error: &[u8]) -> bool {
         let has_lingered = |released| now >= released + LINGER_TIME;
         self.released = self.released.filter(|released| !has_lingered(*released));
+        // It is the command that holds up this upload, not the client.
+        if self.is_receiving() && !self.can_receive() {
+            self.busy_until = Some(now + COMMAND_TIMEOUT);
+        }
         let is_late = self.busy_until.is_some_and(|deadline| deadline <= now);
         if self.end.is_some() || !is_late {
             return false;
@@ -583,6 +587,17 @@ mod tests {
             assert_eq!(worker.response(), file.as_bytes());
             assert_eq!(worker.outcome(), Some(WorkerOutcome::Verdict(verdict)));
         }
+    }
+
+    #[test]
+    fn an_upload_times_out_only_while_it_waits_for_the_client() {
+        let mut worker = ApiWorker::new();
+        worker.start_piped_upload(PIPE_BYTES + 1, IMAGE_TIMEOUT);
+        worker.receive_upload(Instant::ZERO, &alloc::vec![0; PIPE_BYTES]);
+        let later = Instant::ZERO + COMMAND_TIMEOUT;
+        assert!(!worker.on_time(later, WorkerOutcome::UploadStalled, b""));
+        worker.upload.as_ref().unwrap().borrow_mut().input.clear();
+        assert!(worker.on_time(later + COMMAND_TIMEOUT, WorkerOutcome::UploadStalled, b""));
     }
 
     #[test]

@@ -181,6 +181,10 @@ impl User {
             ["--bucket", bucket] => self.allows_bucket(bucket),
             ["--volume", mount] => self.owns(before(mount, &[':', '/'])),
             ["--secret", mount] => self.owns(before(mount, &[':'])),
+            // It would answer in place of the mesh's name server.
+            ["--port", port] if port.ends_with("/udp") => {
+                before(port, &[':', '/']).parse::<u16>() != Ok(53)
+            }
             ["--network" | "--group", name] => self.owns(name),
             ["--replicas" | "--placement" | "--node" | "--restart", _]
             | ["--entrypoint" | "--user" | "--workdir", _]

@@ -102,7 +102,7 @@ mod tests {
         }
         let mut spec = parse("--project p");
         mount(&config, &mut spec).unwrap();
-        let expected = parse("--project p -v p-db_anon/var%2Fdb:/var/db:private");
+        let expected = parse("--project p -v p-__db/var%2Fdb:/var/db:private");
         assert_eq!(spec.template(0), expected.template(0));
     }
 }

@@ -8,10 +8,6 @@ use rayos_base::digest::Digest;
 use rayos_base::evidence::{EvidenceQueue, Suspect, SuspectAction};
 use rayos_base::time::{Duration, Instant};
 
-/// Prefix of the method names of the Stratum mining protocol.
-const MINING_METHOD: &[u8] = b"\"mining.";
-const INSPECTED_BYTES: usize = 96;
-
 /// A container's behaviour counters, summed over all its runs.
 #[derive(Default)]
 pub struct BehaviourCounters {
@@ -20,23 +16,6 @@ pub struct BehaviourCounters {
     slice_ended: Instant,
     /// A CPU limit imposed by the threat monitor, in percent of a core. The container's own limit also applies.
     pub(super) cpu_cap: Option<u64>,
-}
-
-/// Traffic that a container has sent on outgoing connections.
-#[derive(Default)]
-pub struct UploadStats {
-    bytes: u64,
-    is_mining: bool,
-}
-
-impl UploadStats {
-    pub(super) fn on_sent(&mut self, bytes: &[u8]) {
-        self.bytes += bytes.len() as u64;
-        if bytes.first() == Some(&b'{') {
-            let mut parts = bytes[..bytes.len().min(INSPECTED_BYTES)].windows(MINING_METHOD.len());
-            self.is_mining |= parts.any(|part| part == MINING_METHOD);
-        }
-    }
 }
 
 pub struct ContainerBehaviour<'a> {

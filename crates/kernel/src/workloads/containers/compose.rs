@@ -18,6 +18,7 @@ use core::fmt::Display;
 use rayos_base::sorted::SortedMap;
 use rayos_compose::model::{HealthTest, Healthcheck, Located, Project, Service, StartCondition};
 use rayos_compose::{ComposeErrors, ComposeInput, NeededFiles, check_support, load};
+use rayos_http::virtual_hosts::HTTPS_PORT;
 use rayos_workloads::dependency::start_order;
 use rayos_workloads::state::Binding;
 
@@ -107,7 +108,8 @@ pub(crate) fn translate(
     mut errors: ComposeErrors,
     adapt: impl FnOnce(&mut ComposeProject, &mut ComposeErrors),
 ) -> Result<ComposeProject, ComposeErrors> {
-    let notes = unpublish_loopback_ports(&mut project);
+    let mut notes = unpublish_loopback_ports(&mut project);
+    notes.extend(project.services.iter_mut().filter_map(unpublish_http3));
     check_support(&mut project, &mut errors);
     let parse_name = |it: &Located<String>| {
         errors.check(it.line, ProjectName::parse(&it.value).ok_or(INVALID_NAME))
@@ -170,6 +172,25 @@ fn unpublish_loopback_ports(project: &mut Project) -> Vec<String> {
         }
     }
     notes
+}
+
+/// Returns a note if the service had that port.
+fn unpublish_http3(service: &mut Service) -> Option<String> {
+    let removed = service.ports.extract_if(.., |port| {
+        let port = &port.value;
+        let published = port
+            .published
+            .as_ref()
+            .map_or(port.target, |it| *it.start());
+        port.is_udp && published == HTTPS_PORT
+    });
+    if removed.count() == 0 {
+        return None;
+    }
+    Some(format!(
+        "{} is not published at port {HTTPS_PORT}/udp, because the nodes speak HTTP/3 themselves",
+        service.name
+    ))
 }
 
 /// A method that returns `None` has recorded an error.

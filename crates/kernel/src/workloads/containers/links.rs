@@ -2,7 +2,6 @@
 //!
 //! Limits: a connection within a pod buffers `PIPE_BYTES` in each direction.
 
-use super::behaviour::UploadStats;
 use super::program::Instance;
 use crate::handlers::{DeviceHandlers, Operation};
 use alloc::collections::VecDeque;
@@ -13,6 +12,7 @@ use core::net::Ipv4Addr;
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::token_bucket::TokenBucket;
+use rayos_fabric::containers::UploadStats;
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 use rayos_wasi::{DialState, Errno, WasiConnection, WasiConnections};

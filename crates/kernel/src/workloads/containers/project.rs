@@ -17,6 +17,8 @@ use rayos_workloads::state::PeerScope;
 pub(super) const VOLUME_BYTES_MAX: usize = rayos_volumes::limits::VOLUME_NAME_MAX - "ext4.".len();
 /// A longer prefix would leave too little of a volume's name.
 const PLAIN_PREFIX_BYTES_MAX: usize = 16;
+/// Starts the short name of an anonymous volume. Even the shortest abbreviation keeps it.
+const ANONYMOUS_PREFIX: &str = "__";
 
 /// A project's name. It is in lower case, because host names ignore case.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -82,6 +84,15 @@ impl ProjectName {
         qualified.is_some_and(|it| it.as_str() == name)
     }
 
+    pub(super) fn anonymous_volume(&self, service: &str) -> Option<Name> {
+        let short = format!("{ANONYMOUS_PREFIX}{service}");
+        self.qualify_within(&short, VOLUME_BYTES_MAX).ok()
+    }
+
+    pub(crate) fn is_anonymous_volume(&self, name: &str) -> bool {
+        self.owns(name) && self.short_name(name).starts_with(ANONYMOUS_PREFIX)
+    }
+
     /// Undoes `qualify`. A name from outside the project stays as it is.
     pub(super) fn short_name<'a>(&self, name: &'a str) -> &'a str {
         let prefix = format!("{}-", self.prefix());
@@ -125,8 +136,7 @@ impl ContainerSettings {
     /// The volume whose directories are the anonymous volumes of a project's service.
     pub(crate) fn anonymous_volume(&self) -> Option<Name> {
         let project = self.project.as_ref()?;
-        let short = format!("{}_anon", project.short_name(&self.name));
-        project.qualify_within(&short, VOLUME_BYTES_MAX).ok()
+        project.anonymous_volume(project.short_name(&self.name))
     }
 
     /// A probe or an `exec` has no scope: it is nobody's peer, and connects as its parent.
@@ -190,6 +200,8 @@ mod tests {
                 .qualify_within("elasticsearch-data", VOLUME_BYTES_MAX)
                 .unwrap();
             assert!(project.owns(&volume));
+            let anonymous = project.anonymous_volume("elasticsearch").unwrap();
+            assert!(project.is_anonymous_volume(&anonymous));
             volume
         });
         assert_ne!(first, second);

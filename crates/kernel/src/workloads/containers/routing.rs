@@ -1,6 +1,6 @@
 //! A Linux container's endpoint, and where its new flows and queries may go.
 //!
-//! Invariant: without a grant, a flow reaches only a peer, a published port, or a host that is not a node.
+//! Invariant: without a grant, a flow reaches only a peer, a published port, a virtual host, or a host that is not a node.
 
 use super::container::Container;
 use super::network::{ContainerNetwork, PeerRoute};
@@ -15,14 +15,14 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use rayos_base::capability::Capability;
-use rayos_base::membership::is_on_cluster_network;
 use rayos_base::time::Instant;
 use rayos_fabric::containers::{
     Decision, EndpointHandle, TUNNEL_PORT, is_name_server, replica_address, service_address,
 };
 use rayos_fabric::names::NameQuery;
 use rayos_fabric::router::ipv4;
-use rayos_ip::forwarding::{GATEWAY, NatTuple, RoutedPacket, is_on_container_network};
+use rayos_http::virtual_hosts::{HOSTS_ONLY_ADDRESS, is_web_port};
+use rayos_ip::forwarding::{GATEWAY, NatTuple, RoutedPacket};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 use rayos_workloads::state::{MESH_PORTS, slot_of};
@@ -65,8 +65,9 @@ impl ContainerTable {
         };
         let node = cx.config.current().node();
         let address = known.unwrap_or_else(|| router.next_address(node));
+        let namespace = settings.pod.as_ref().unwrap_or(&settings.name);
         let handle = router
-            .add_endpoint(address)
+            .add_endpoint(address, namespace.as_str())
             .ok_or("too many Linux containers")?;
         let mut endpoint = handle.borrow_mut();
         endpoint.aliases.extend(replica);
@@ -89,7 +90,7 @@ impl ContainerTable {
 }
 
 impl Container {
-    pub(super) fn routed_address(&self) -> Option<Ipv4Addr> {
+    pub(crate) fn routed_address(&self) -> Option<Ipv4Addr> {
         Some(self.endpoint.as_ref()?.borrow().address)
     }
 
@@ -108,6 +109,9 @@ impl Container {
                 .is_some_and(|(_, held)| held.contains(Capability::Net));
             endpoint.set_bandwidth(self.settings.network_bytes_per_s);
             self.links.meter.bytes += core::mem::take(&mut endpoint.bytes);
+            let uploads = core::mem::take(&mut endpoint.uploads);
+            self.links.meter.uploads.bytes += uploads.bytes;
+            self.links.meter.uploads.is_mining |= uploads.is_mining;
         }
     }
 
@@ -161,10 +165,15 @@ impl Reach<'_> {
             .network
             .stack()
             .name_servers(&self.cx.boot_view().config.dns);
-        let to = SocketAddrV4::new(servers.iter().copied().find_map(ipv4)?, tuple.to.port());
-        // The name server may be a container.
-        let published = self.to_published_port(NatTuple { to, ..tuple });
-        Some(published.unwrap_or(Decision::Forward(to)))
+        for server in servers.iter().copied().filter_map(ipv4) {
+            let to = SocketAddrV4::new(server, tuple.to.port());
+            // The name server may be a container, which may need names to become ready.
+            match self.to_published_port(NatTuple { to, ..tuple }) {
+                Some(Decision::Refuse) => {}
+                published => return published.or(Some(Decision::Forward(to))),
+            }
+        }
+        None
     }
 
     /// Returns `None` unless the container has a right to this particular destination.
@@ -191,7 +200,8 @@ impl Reach<'_> {
         let to = tuple.to;
         let settings = &self.own.settings;
         let directory = self.network.directory.entries();
-        if is_on_container_network((*to.ip()).into()) {
+        let containers = &self.network.stack().container_addresses;
+        if containers.contains(&IpAddr::V4(*to.ip())) {
             let has_address = |name: &String| match settings.find_peer(name, self.all, directory) {
                 Some(PeerRoute::Local(index)) => self.all[index].routed_address() == Some(*to.ip()),
                 Some(PeerRoute::Routed(replicas)) => replicas.contains(to.ip()),
@@ -254,13 +264,22 @@ impl Reach<'_> {
 
     fn to_public_host(&self, tuple: NatTuple) -> Option<Decision> {
         let address = IpAddr::V4(*tuple.to.ip());
-        if self.own.settings.is_internal || is_on_container_network(address) {
+        let is_container = self.network.stack().container_addresses.contains(&address);
+        if self.own.settings.is_internal || is_container || address == GATEWAY {
             None
         } else if self.is_node(address) {
             self.to_published_port(tuple)
+                .or_else(|| self.to_virtual_host(tuple))
         } else {
             Some(Decision::Masquerade)
         }
+    }
+
+    fn to_virtual_host(&self, tuple: NatTuple) -> Option<Decision> {
+        let to = SocketAddrV4::new(HOSTS_ONLY_ADDRESS, tuple.to.port());
+        let is_web = tuple.protocol == TCP && is_web_port(to.port());
+        let has_hosts = !self.network.tls.virtual_hosts.is_empty();
+        (is_web && has_hosts).then_some(Decision::Forward(to))
     }
 
     fn to_published_port(&self, tuple: NatTuple) -> Option<Decision> {
@@ -289,7 +308,6 @@ impl Reach<'_> {
         let stack = self.network.stack();
         stack.is_local_address(address)
             || stack.cluster.configured().contains(&address)
-            || is_on_cluster_network(address)
             || self.network.is_floating(address)
             || self
                 .network

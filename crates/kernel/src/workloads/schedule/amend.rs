@@ -5,6 +5,7 @@ use super::changes::{commit, deploy, ensure_diststore, revise_and_describe, run_
 use super::commands::{NO_SERVICE, SERVICE, binding_of};
 use crate::storage::commands::files::owner_for;
 use crate::subsystem::*;
+use crate::workloads::containers::anonymous::mount_or_warn;
 use crate::workloads::containers::service::{ServiceResource, ServiceSpec, group_options};
 use crate::workloads::containers::{as_strs, command_task};
 use alloc::format;
@@ -103,6 +104,10 @@ fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
     command_task(async move |mut cx| {
         if let Some(warning) = warning {
             cx.print_line(format_args!("{warning}"));
+        }
+        // `--volume` replaces all mounts, also those that the user has never named.
+        if spec.settings.project.is_some() {
+            mount_or_warn(&mut cx, &mut spec)?;
         }
         if spec.has_distributed_volumes() {
             ensure_diststore(&mut cx).await?;

@@ -6,16 +6,17 @@
 use super::changes::{ServiceChange, commit, prepare, revise, store};
 use super::commands::replica_state;
 use super::compose_source::ComposeSource;
+use super::directory::server::find_volume;
 use super::resource::SERVICES_BYTES_MAX;
-use super::subsystem::ROUND;
+use super::subsystem::{ROUND, node};
 use super::{Lookup, Scheduler};
 use crate::subsystem::*;
 use crate::workloads::containers::compose::{ComposeProject, ComposeService};
 use crate::workloads::containers::linux::replication::wait_for_copies;
 use crate::workloads::containers::service::{ServiceResource, ServiceSpec, settings_of};
 use crate::workloads::containers::{
-    ContainerState, Containers, ProjectName, PulledImages, RestartPolicy, confirm, image_task,
-    inherit_mounts, secrets,
+    ContainerState, Containers, ProjectName, PulledImages, RestartPolicy, confirm,
+    directory_volume, image_task, inherit_mounts, secrets,
 };
 use alloc::boxed::Box;
 use alloc::format;
@@ -94,6 +95,8 @@ struct ProjectUpdate {
     /// Dependencies come first.
     services: Vec<ServiceSpec>,
     secrets: SortedMap<String, Vec<u8>>,
+    /// The values that a rollback restores.
+    old_secrets: SortedMap<String, Vec<u8>>,
 }
 
 /// What the file has done to one service.
@@ -136,6 +139,7 @@ impl ProjectUpdate {
             change,
             services,
             secrets: project.secrets,
+            old_secrets: SortedMap::new(),
         })
     }
 
@@ -147,6 +151,7 @@ impl ProjectUpdate {
         is_detached: bool,
     ) -> Result<Vec<String>, Failure> {
         cx.with(|kernel, _| self.check(kernel.config.current()))?;
+        cx.with(|kernel, _| self.check_directory(kernel))?;
         let images = Vec::from_iter(self.services.iter().map(|it| it.settings.image.as_str()));
         cx.set_progress("waiting for images".into());
         let pulled = PulledImages::pull(cx, subject, &self.change, &images).await;
@@ -224,6 +229,37 @@ impl ProjectUpdate {
         secrets::check_replaces(config, &replaced, &self.members(config, self.binding))
     }
 
+    /// A service that looks for the directory elsewhere would fail, or start with an empty one.
+    fn check_directory(&self, cx: &KernelContext) -> Result<(), Failure> {
+        let Ok(found) = find_volume(cx, &self.project) else {
+            return Ok(());
+        };
+        let volume = directory_volume(&self.project)?;
+        for ServiceSpec {
+            settings, needs, ..
+        } in &self.services
+        {
+            let has_binds = settings.volumes.iter().any(|it| it.volume == volume);
+            let is_here = self.binding == Binding::Node || needs.node == Some(node(cx));
+            let why = match found.is_distributed() {
+                _ if !has_binds => continue,
+                true if !needs.can_change_node() => {
+                    "is a distributed volume; use schedule apply, also on a single node, and pin the service to no node"
+                }
+                false if !is_here => {
+                    "is local to this node; use containers apply, or pin the service to this node"
+                }
+                _ => continue,
+            };
+            return Err(format!(
+                "service {} mounts the project's directory, which {why}",
+                settings.name
+            )
+            .into());
+        }
+        Ok(())
+    }
+
     fn members(&self, config: &Configuration, binding: Binding) -> Vec<String> {
         let own =
             settings_of(config, binding).filter(|it| it.project.as_ref() == Some(&self.project));
@@ -239,6 +275,11 @@ impl ProjectUpdate {
         let binding = self.binding;
         let before = config.clone();
         for (name, value) in self.secrets.iter() {
+            if let Ok(old) = secrets::value(config, name)
+                && old != *value
+            {
+                self.old_secrets.insert(name.clone(), old);
+            }
             secrets::put(config, name, value);
         }
         let mut changes = Vec::new();
@@ -309,6 +350,11 @@ impl ProjectUpdate {
         let binding = self.binding;
         let changed = edits.iter().filter(|it| it.old != it.new);
         commit(cx, &self.change, binding, &mut |config, _| {
+            for (name, old) in self.old_secrets.iter() {
+                if secrets::value(config, name).is_ok_and(|it| it == self.secrets[name.as_str()]) {
+                    secrets::put(config, name, old);
+                }
+            }
             for ServiceEdit {
                 name,
                 old,

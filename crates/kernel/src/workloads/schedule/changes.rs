@@ -131,6 +131,8 @@ pub(super) fn deploy(call: &Call, cx: &KernelContext, mut spec: ServiceSpec) -> 
     let change = ConfigChange::by_caller(call, cx);
     image_task(async move |mut cx| {
         let pulled = PulledImages::default();
+        // Only a project's service gets its anonymous volumes.
+        cx.with(|kernel, _| keep_project(kernel.config.current(), &mut spec));
         let _program = prepare(&mut cx, subject, &change, &mut spec, &pulled).await?;
         commit(
             &mut cx,
@@ -240,6 +242,13 @@ fn keep_project(config: &Configuration, spec: &mut ServiceSpec) {
         }
         if old.settings.project.is_some() {
             spec.settings.is_internal |= old.settings.is_internal;
+            if spec.settings.aliases.is_empty() {
+                spec.settings.aliases = old.settings.aliases;
+            }
+            if spec.settings.addresses.is_empty() {
+                spec.settings.addresses = old.settings.addresses;
+            }
+            spec.settings.follow_routes(config);
         }
         spec.settings.project = old.settings.project;
     }

@@ -4,9 +4,7 @@
 
 use super::compose_ports::choose_ports;
 use super::directory::client::{PROJECTS_PATH, ProjectFile};
-use super::directory::server::volume_of;
 use crate::storage::commands::files;
-use crate::storage::volume_client::is_distributed;
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::compose::{ComposeProject, input_of, translate};
 use crate::workloads::containers::directory_volume;
@@ -81,7 +79,7 @@ impl ComposeSource {
             })
         });
         let project = result.map_err(|errors| report(cx, path, &errors.messages()))?;
-        let checked = self.check_binds(cx, &project, binding).await;
+        let checked = self.check_binds(cx, &project).await;
         checked.map_err(|why| format!("{path}: {}", why.text))?;
         Ok(project)
     }
@@ -118,7 +116,6 @@ impl ComposeSource {
         &self,
         cx: &mut TaskContext,
         project: &ComposeProject,
-        binding: Binding,
     ) -> Result<(), Failure> {
         let name = &project.name;
         let volume = directory_volume(name)?;
@@ -127,10 +124,6 @@ impl ComposeSource {
         let sources = SortedSet::from_iter(binds.map(|it| it.subpath.as_str()));
         if sources.is_empty() {
             return Ok(());
-        }
-        let is_bound = project.binding(binding) == Binding::Node;
-        if is_bound && cx.with(|kernel, _| is_distributed(kernel, &volume_of(name))) {
-            return Err("the project's directory is in the cluster; use schedule apply".into());
         }
         let origin = format!("bind mounts come from {PROJECTS_PATH}{name}");
         if let Some(file) = project_file(&self.path)? {

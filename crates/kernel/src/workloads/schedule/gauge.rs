@@ -77,7 +77,7 @@ impl ResourceGauge {
         };
         self.hardware = hardware(cx);
         let guests = cx.get::<Guests>();
-        let unreserved = cx.memory().free_bytes + guests.borrowed_bytes() as u64;
+        let unreserved = cx.memory().free_bytes + guests.reclaimable_bytes() as u64;
         let available = unreserved + guests.scheduled_memory_bytes();
         let available = available - available / METADATA_DIVISOR as u64;
         let steps = (available / MACHINE_STEP_BYTES).saturating_sub(1);

@@ -5,7 +5,9 @@
 use super::apply::wait_for;
 use super::changes::commit;
 use super::commands::{service_state, warn};
+use super::directory::server::find_volume;
 use super::overview::ServiceState;
+use super::subsystem::ROUND;
 use super::{Lookup, Scheduler};
 use crate::cluster::objects::has_placement_map;
 use crate::storage::Storage;
@@ -24,10 +26,12 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::report::Report;
 use rayos_base::sorted::{SortedMap, SortedSet};
+use rayos_base::time::Duration;
 use rayos_volumes::{DistributedAction, VolumeChange, VolumeError, VolumeName, VolumeOwner};
 use rayos_workloads::dependency::start_order;
 use rayos_workloads::state::{Binding, ScheduleState};
 
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 const NO_PROJECT: &str = "no such project; see project list";
 /// If both have a project of one name, commands mean the cluster's.
 const BINDINGS: [Binding; 2] = [Binding::Cluster, Binding::Node];
@@ -117,11 +121,15 @@ fn start(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let project = Project::find(call, cx)?;
     let deletes_volumes = call.has(VOLUMES);
+    let project = match Project::find(call, cx) {
+        Err(why) if deletes_volumes && why.text == NO_PROJECT => {
+            Project::without_services(call, cx)?
+        }
+        found => found?,
+    };
     let is_forced = call.has(FORCE);
     if deletes_volumes {
-        cx.get_mut::<Scheduler>().directories.close(&project.name);
         // Refuse before anything is stopped.
         project.deletable_volumes(cx, is_forced)?;
     }
@@ -129,6 +137,7 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
         project.stop(&mut cx).await?;
         if deletes_volumes {
             let volumes = cx.with(|kernel, _| project.deletable_volumes(kernel, is_forced))?;
+            project.release_volumes(&mut cx, &volumes).await?;
             for volume in volumes {
                 delete_volume(&mut cx, &volume).await?;
             }
@@ -183,10 +192,30 @@ struct Project {
 }
 
 impl Project {
-    fn find(call: &Call, cx: &KernelContext) -> Result<Self, Failure> {
+    fn name_of(call: &Call) -> Result<ProjectName, &'static str> {
         let word = call.text(PROJECT).unwrap_or_default();
         let word = word.strip_prefix("project:").unwrap_or(word);
-        let name = ProjectName::parse(word).ok_or(NO_PROJECT)?;
+        ProjectName::parse(word).ok_or(NO_PROJECT)
+    }
+
+    /// A project that has only a directory.
+    fn without_services(call: &Call, cx: &KernelContext) -> Result<Self, Failure> {
+        let name = Self::name_of(call)?;
+        let directory = find_volume(cx, &name).map_err(|_| NO_PROJECT)?;
+        Ok(Self {
+            name,
+            binding: if directory.is_distributed() {
+                Binding::Cluster
+            } else {
+                Binding::Node
+            },
+            change: ConfigChange::by_caller(call, cx),
+            services: Vec::new(),
+        })
+    }
+
+    fn find(call: &Call, cx: &KernelContext) -> Result<Self, Failure> {
+        let name = Self::name_of(call)?;
         for binding in BINDINGS {
             let mut members = Vec::from_iter(settings_of(cx.config.current(), binding));
             members.retain(|it| it.project.as_ref() == Some(&name));
@@ -297,6 +326,23 @@ impl Project {
         Ok(())
     }
 
+    /// A Linux machine still has to unmount the volumes after its containers have stopped.
+    async fn release_volumes(
+        &self,
+        cx: &mut TaskContext,
+        volumes: &[String],
+    ) -> Result<(), Failure> {
+        let deadline = cx.with(|kernel, _| kernel.now() + UNMOUNT_TIMEOUT);
+        let released = cx.retry(ROUND, deadline, |kernel| {
+            kernel.get_mut::<Scheduler>().directories.close(&self.name);
+            let guests = kernel.get::<Guests>();
+            volumes
+                .iter()
+                .try_for_each(|it| guests.check_volume_unused(it))
+        });
+        released.await
+    }
+
     /// Returns the storage names of the project's own volumes. Fails rather than leave one out.
     fn deletable_volumes(
         &self,
@@ -306,7 +352,9 @@ impl Project {
         // These can exist although nothing mounts them.
         let anonymous = self.services.iter().filter_map(|it| it.anonymous_volume());
         let implicit = Vec::from_iter(anonymous.chain(directory_volume(&self.name).ok()));
+        let stored = self.stored_anonymous_volumes(cx);
         let mut own = self.volumes();
+        own.extend(stored.iter().map(String::as_str));
         own.extend(implicit.iter().map(|it| it.as_str()));
         own.retain(|it| self.owns(it));
         self.check_users(cx, &own)?;
@@ -317,7 +365,7 @@ impl Project {
         let mut found = Vec::new();
         for name in own.into_iter().flat_map(storage_names) {
             match storage.volume_named(VolumeOwner::Users, &name) {
-                Ok(_) => cx.get::<Guests>().check_volume_unused(&name)?,
+                Ok(_) => {}
                 Err(VolumeError::NoVolume) => continue,
                 Err(error) => return Err(error.into()),
             }
@@ -327,6 +375,28 @@ impl Project {
             found.push(name);
         }
         Ok(found)
+    }
+
+    /// Includes those of services that the project no longer has.
+    fn stored_anonymous_volumes(&self, cx: &KernelContext) -> Vec<String> {
+        let [_, linux_prefix] = storage_names("");
+        let mut found = Vec::new();
+        let mut add = |stored: &str| {
+            if let Some(name) = stored.strip_prefix(&linux_prefix)
+                && self.name.is_anonymous_volume(name)
+            {
+                found.push(String::from(name));
+            }
+        };
+        let storage = &cx.get::<Storage>().volumes;
+        if self.binding == Binding::Node {
+            storage.visit_volumes(VolumeOwner::Users, &mut |it| add(it.name));
+        } else {
+            for volume in storage.distributed.volumes.iter().flatten() {
+                add(&volume.name);
+            }
+        }
+        found
     }
 
     /// Fails if one of the volumes is mounted from outside the project, or is in the pool of another node.

@@ -3,6 +3,7 @@
 //! It follows the cluster's plan and that of the bound services alike, and keeps its state in the containers.
 
 use super::logs::{ServiceLogs, log_of};
+use crate::net::network::Network;
 use crate::workloads::containers::migration::MigrationTicket;
 use crate::workloads::containers::{
     Container, ContainerSettings, ContainerState, ContainerTable, Containers, ScheduledReplica,
@@ -18,7 +19,6 @@ use rayos_base::failure::Failure;
 use rayos_base::fixed::Text;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
-use rayos_tcp::Tcp;
 use rayos_workloads::dependency::awaited_service;
 use rayos_workloads::lease::{NodeLeases, ReplicaAction};
 use rayos_workloads::migrator::WorkloadMigration;
@@ -45,7 +45,7 @@ pub(super) struct Reconciler<'a> {
     pub binding: Binding,
     pub state: &'a ScheduleState,
     pub leases: &'a NodeLeases,
-    pub tcp: &'a Tcp,
+    pub network: &'a Network,
     pub logs: &'a mut ServiceLogs,
     pub containers: &'a mut Containers,
 }
@@ -132,7 +132,7 @@ impl Reconciler<'_> {
             ReplicaAction::Keep => {}
             ReplicaAction::Drain => {
                 let since = *container.draining_since.get_or_insert(now);
-                return now.since(since) < drain_timeout(container, self.tcp);
+                return now.since(since) < drain_timeout(container, self.network);
             }
             // A job that has ended needs no lease, and would run again if it were removed.
             ReplicaAction::Stop => return !replica.is_leaving() && !container.state.is_alive(),
@@ -291,14 +291,19 @@ fn set_enabled(now: Instant, container: &mut Container, is_enabled: bool) {
     }
 }
 
-fn drain_timeout(container: &Container, tcp: &Tcp) -> Duration {
+fn drain_timeout(container: &Container, network: &Network) -> Duration {
+    let router = network.container_router.borrow();
+    let has_flows = container
+        .routed_address()
+        .is_some_and(|it| router.has_clients(it));
     // Wait for queued data: removing the container drops its address and would cut off slow clients.
-    let is_sending = tcp
+    let is_sending = network
+        .tcp()
         .connections()
         .any(|(_, it)| Some(it.local.address) == container.address && it.send_queue_bytes > 0);
     if !container.state.is_alive() {
         Duration::ZERO
-    } else if container.has_connections() || is_sending {
+    } else if container.has_connections() || has_flows || is_sending {
         DRAIN_MAX
     } else {
         DRAIN_MIN

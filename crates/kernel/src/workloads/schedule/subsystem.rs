@@ -286,7 +286,7 @@ impl Scheduler {
                 binding,
                 state,
                 leases: &self.leases,
-                tcp: cx.get::<Network>().tcp(),
+                network: cx.get(),
                 logs: &mut self.logs,
                 containers,
             };

@@ -583,7 +583,7 @@ impl Subsystem for Guests {
             visit(
                 "containers",
                 format_args!(
-                    "the node ran out of memory and killed {name}, which used the most beyond its reservation"
+                    "the node ran out of memory and killed processes of {name}, which used the most beyond its reservation"
                 ),
             );
         }

@@ -2,7 +2,7 @@
 //!
 //! Each sandbox may cache half as much as is still free (the dynamic threshold of Choudhury and Hahne), so caches get
 //! equal shares, never fill the node, and shrink when anything else grows. If memory runs out nevertheless, those that
-//! need more wait. If that does not help, the one that has borrowed the most is killed.
+//! need more wait. If that does not help, the one that has borrowed the most must kill processes, or is ended.
 
 use super::Guests;
 use super::guest::Guest;
@@ -17,6 +17,9 @@ const HEADROOM_BYTES: usize = 3 * ELASTIC_WATERMARK_BYTES;
 const STARVATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Linux takes up to 30 s to report all of its free pages.
 pub(super) const RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
+/// A victim has this long to return this part of what it has borrowed.
+const VICTIM_TIMEOUT: Duration = Duration::from_secs(10);
+const VICTIM_DIVISOR: usize = 16;
 const WARNING_DURATION: Duration = Duration::from_secs(3600);
 pub(super) const RECLAIMING: &str = "not enough free memory on the node; containers are releasing their caches, so try again, or see mem";
 const KILLED: &str = "the node ran out of memory; reserve some with --memory";
@@ -32,6 +35,14 @@ pub struct MemoryPressure {
     /// How much each sandbox may cache beyond its reservation.
     pub(super) cache_bytes: usize,
     pub(super) last_kill: Option<(Name, Instant)>,
+    victim: Option<OomVictim>,
+}
+
+struct OomVictim {
+    name: Name,
+    deadline: Instant,
+    /// The machine is ended if it has still borrowed more than this at the deadline.
+    target_bytes: usize,
 }
 
 impl Guest {
@@ -54,7 +65,13 @@ impl Guest {
 }
 
 impl Guests {
-    pub fn borrowed_bytes(&self) -> usize {
+    /// What sandboxes can give back without killing a process.
+    pub fn reclaimable_bytes(&self) -> usize {
+        let of_guest = |it: &Guest| it.statistics.reclaimable_bytes.min(it.borrowed_bytes());
+        self.all.iter().map(of_guest).sum()
+    }
+
+    fn borrowed_bytes(&self) -> usize {
         self.all.iter().map(Guest::borrowed_bytes).sum()
     }
 
@@ -101,32 +118,52 @@ impl Guests {
         let mut promised_bytes = pressure.program_bytes;
         for guest in &mut self.all {
             let reserved_bytes = guest.statistics.reserved_bytes;
+            let victim = pressure.victim.as_ref();
+            let is_oom_victim = victim.is_some_and(|it| it.name == guest.settings.name);
             if let Ok(running) = guest.running_mut() {
                 let quota = &mut running.memory_quota;
                 promised_bytes += quota.guaranteed_bytes.saturating_sub(reserved_bytes);
                 quota.promised_bytes = pressure.promised_bytes;
+                quota.is_oom_victim = is_oom_victim;
             }
         }
         pressure.promised_bytes = promised_bytes;
         let wanted_bytes = pressure.wanted.map_or(0, |(bytes, _)| bytes);
         let kept_bytes = HEADROOM_BYTES + promised_bytes + wanted_bytes;
         pressure.cache_bytes = free_bytes().saturating_sub(kept_bytes) / 2;
-        if self.all.iter().any(|it| it.is_starved(now)) {
-            self.kill_largest_borrower(now);
+        if let Some(victim) = pressure.victim.take_if(|it| now >= it.deadline) {
+            self.on_victim_deadline(&victim);
+        } else if free_bytes() >= HEADROOM_BYTES + promised_bytes {
+            pressure.victim = None;
+        } else if pressure.victim.is_none() && self.all.iter().any(|it| it.is_starved(now)) {
+            self.choose_victim(now);
         }
     }
 
-    fn kill_largest_borrower(&mut self, now: Instant) {
+    fn choose_victim(&mut self, now: Instant) {
+        let borrowers = self.all.iter().filter(|it| it.borrowed_bytes() > 0);
+        let Some(guest) = borrowers.max_by_key(|it| it.borrowed_bytes()) else {
+            return;
+        };
+        let bytes = guest.borrowed_bytes();
+        self.pressure.victim = Some(OomVictim {
+            name: guest.settings.name.clone(),
+            deadline: now + VICTIM_TIMEOUT,
+            target_bytes: bytes - bytes / VICTIM_DIVISOR,
+        });
+        self.pressure.last_kill = Some((guest.settings.name.clone(), now));
+    }
+
+    fn on_victim_deadline(&mut self, victim: &OomVictim) {
         // The victim's memory takes a while to come back, so all wait anew.
         for running in self.all.iter_mut().flat_map(Guest::running_mut) {
             running.memory_wait = None;
         }
-        let borrowers = self.all.iter_mut().filter(|it| it.borrowed_bytes() > 0);
-        if let Some(victim) = borrowers.max_by_key(|it| it.borrowed_bytes())
-            && let Ok(running) = victim.running_mut()
+        if let Ok(guest) = self.find(&victim.name)
+            && guest.borrowed_bytes() > victim.target_bytes
+            && let Ok(running) = guest.running_mut()
         {
             running.stop_reason = Some(SliceOutcome::Failed(KILLED));
-            self.pressure.last_kill = Some((victim.settings.name.clone(), now));
         }
     }
 }

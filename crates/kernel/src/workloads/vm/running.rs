@@ -52,6 +52,8 @@ pub(super) struct VmStatistics {
     pub exits: ExitCounts,
     pub used_bytes: usize,
     pub reserved_bytes: usize,
+    /// The caches that a sandbox claims it could drop.
+    pub reclaimable_bytes: usize,
     pub devices: [RequestCounts; DEVICE_COUNT],
     pub filter: GuestFilterStats,
 }
@@ -306,7 +308,14 @@ impl RunningVm {
                     if let Some(percent) = self.policy.processor_percent {
                         let started_at =
                             Instant::from_nanos(now.as_nanos().saturating_sub(elapsed.as_nanos()));
-                        let charge_ns = elapsed.max(CHARGE_MIN).as_nanos() * 100 / percent;
+                        // The minimum would allow only 500 wake-ups a second for each core.
+                        let has_whole_cores = self.shared_workers.is_some() && percent >= 100;
+                        let charged = if has_whole_cores {
+                            elapsed
+                        } else {
+                            elapsed.max(CHARGE_MIN)
+                        };
+                        let charge_ns = charged.as_nanos() * 100 / percent;
                         self.throttled_until =
                             self.throttled_until.max(started_at) + Duration::from_nanos(charge_ns);
                     }

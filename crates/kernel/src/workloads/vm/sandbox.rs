@@ -29,6 +29,7 @@ use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
 use rayos_base::digest::{Digest, Hex};
 use rayos_base::subject::Subject;
+use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::wall_time::WallTime;
 use rayos_oci::{Event, HostRequest, INIT_FAILED, PORT, encode};
@@ -46,6 +47,7 @@ pub struct Sandbox {
     pub vsock: Vsock,
     /// `None` until the machine has booted.
     caches: RefCell<Option<CacheNotifier>>,
+    tenants: RefCell<Vec<Tenant>>,
 }
 
 /// The file with the kernel and the init.
@@ -69,6 +71,7 @@ impl Sandbox {
             next_slot: Cell::new(0),
             vsock: Vsock::default(),
             caches: RefCell::new(None),
+            tenants: RefCell::default(),
         });
         cx.get_mut::<Guests>().sandboxes.all.push(sandbox.clone());
         sandbox
@@ -168,24 +171,46 @@ impl Sandbox {
         Ok(())
     }
 
+    pub fn set_tenants(&self, tenants: impl Iterator<Item = Tenant>) {
+        let mut own = self.tenants.borrow_mut();
+        own.clear();
+        own.extend(tenants);
+    }
+
+    /// The strictest quotas of its tenants, because the node cannot tell whose a request is.
+    fn quotas(&self, cx: &KernelContext) -> [VmQuota; Resource::ALL.len()] {
+        let tenants = self.tenants.borrow();
+        let fallback = tenants.is_empty().then_some(Tenant::KERNEL);
+        let mut limits = [None::<u64>; Resource::ALL.len()];
+        for tenant in tenants.iter().copied().chain(fallback) {
+            for quota in cx.handlers.quotas(tenant) {
+                let limit = &mut limits[quota.resource as usize];
+                *limit = [*limit, quota.limit].into_iter().flatten().min();
+            }
+        }
+        limits.map(VmQuota::Set)
+    }
+
     /// Applies the limits. Returns the processor time and the memory that the machine has used, or why it has ended.
     pub fn supervise(
         &self,
         cx: &mut KernelContext,
         limits: SandboxLimits,
     ) -> Result<(Duration, usize), Failure> {
-        let mut quotas = [VmQuota::Default; Resource::ALL.len()];
-        for quota in cx.handlers.quotas(limits.tenant) {
-            quotas[quota.resource as usize] = VmQuota::Set(quota.limit);
-        }
+        let quotas = self.quotas(cx);
         cx.with(|guests: &mut Guests, cx| {
-            if let Some(caches) = &mut *self.caches.borrow_mut() {
-                caches.step(&self.vsock, cx.now(), limits, guests.pressure.cache_bytes);
-            }
+            let cache_bytes = guests.pressure.cache_bytes;
             let guest = guests.find(&self.name)?;
             let GuestPhase::On(running) = &mut guest.phase else {
                 return Err(end_reason(guest));
             };
+            if let Some(caches) = &mut *self.caches.borrow_mut() {
+                let is_oom_victim = running.memory_quota.is_oom_victim;
+                caches.step(&self.vsock, cx.now(), limits, cache_bytes, is_oom_victim);
+                if let Some(bytes) = caches.take_reclaimable_bytes() {
+                    guest.statistics.reclaimable_bytes = bytes;
+                }
+            }
             for disk in &running.disks {
                 if disk.volume.id.is_distributed() && !disk.is_detached {
                     volume_client::find(cx, VolumeOwner::Users, &disk.name)?;

@@ -29,7 +29,7 @@ impl Guests {
         self.shutdown.is_some()
     }
 
-    pub(super) const fn check_node_stays_on(&self) -> Result<(), &'static str> {
+    pub(crate) const fn check_node_stays_on(&self) -> Result<(), &'static str> {
         if self.is_shutting_down() {
             Err("the node is shutting down")
         } else {

@@ -14,6 +14,8 @@ use spin::Mutex;
 
 /// Guests that need more memory wait while less than this is free.
 pub const ELASTIC_WATERMARK_BYTES: usize = 32 << 20;
+/// The last of the free memory is left to the writes of devices.
+const DEVICE_RESERVE_BYTES: usize = ELASTIC_WATERMARK_BYTES / 2;
 pub const OVER_LIMIT: &str = "its kernel took far more memory than --memory allows";
 /// The smallest block that a guest reports as free. Allocating more would leave frames that it never reports.
 pub(super) const PAGES_PER_FAULT: usize = 16;
@@ -29,6 +31,8 @@ pub struct MemoryQuota {
     pub limit_bytes: Option<usize>,
     /// Free memory that is promised to others, and cannot be borrowed.
     pub promised_bytes: usize,
+    /// Whether the guest was told to kill processes. It must run to do that, so it is slowed instead of stopped.
+    pub is_oom_victim: bool,
 }
 
 #[derive(Default)]
@@ -72,9 +76,30 @@ impl GuestMemory {
 
     /// Whether the guest must not run until the node has more free memory.
     pub fn must_wait(&self) -> bool {
+        let is_oom_victim = self
+            .elastic
+            .as_ref()
+            .is_some_and(|it| it.quota.is_oom_victim);
+        !is_oom_victim && self.is_overdrawn()
+    }
+
+    pub fn is_overdrawn(&self) -> bool {
         self.elastic.as_ref().is_some_and(|it| {
             it.overdraft >= OVERDRAFT_PAGES_MAX && it.quota.is_below_watermark(self.own_pages())
         })
+    }
+
+    /// Makes the guest wait if the node cannot even grant an overdraft. Its vCPU then repeats the access.
+    pub fn maybe_defer_fault(&mut self) -> bool {
+        let is_reserved = self.own_pages() + PAGES_PER_FAULT <= self.reserved;
+        let Some(elastic) = &mut self.elastic else {
+            return false;
+        };
+        if is_reserved || free_bytes() >= DEVICE_RESERVE_BYTES {
+            return false;
+        }
+        elastic.overdraft = elastic.overdraft.max(OVERDRAFT_PAGES_MAX);
+        true
     }
 
     /// Returns the whole pages of a range to the node, with the tables that become empty. Returns how many were in use.
@@ -89,7 +114,8 @@ impl GuestMemory {
         for number in first / ENTRIES..end.div_ceil(ENTRIES).min(self.tables.len()) {
             let is_unused = |page: &GuestPage| matches!(page, GuestPage::Unused);
             if let Some(table) = self.tables[number].take_if(|it| it.pages.iter().all(is_unused)) {
-                self.upper_levels.write_u64(self.directories_offset + 8 * number, 0);
+                self.upper_levels
+                    .write_u64(self.directories_offset + 8 * number, 0);
                 self.flush();
                 drop(table);
                 self.table_count -= 1;
@@ -121,7 +147,9 @@ impl GuestMemory {
             wanted
         };
         // Pages that it has returned or been given pay off the overdraft.
-        elastic.overdraft = elastic.overdraft.saturating_sub(count.abs_diff(self.reserved));
+        elastic.overdraft = elastic
+            .overdraft
+            .saturating_sub(count.abs_diff(self.reserved));
         self.reserve(count);
     }
 
@@ -139,7 +167,10 @@ impl GuestMemory {
         let quota = elastic.quota;
         let own_pages = self.own_pages();
         let charged = own_pages + self.compressed + PAGES_PER_TABLE * self.table_count;
-        if quota.limit_bytes.is_some_and(|it| charged * PAGE_BYTES >= it) {
+        if quota
+            .limit_bytes
+            .is_some_and(|it| charged * PAGE_BYTES >= it)
+        {
             return self.fail(OVER_LIMIT);
         }
         if self.ensure_table(index / ENTRIES).is_none() {
@@ -209,14 +240,20 @@ mod tests {
     fn only_a_borrower_waits_for_memory_that_is_promised_to_others() {
         let mut memory = with_quota(MemoryQuota {
             guaranteed_bytes: 2 * MIB,
-            limit_bytes: None,
             promised_bytes: free_bytes(),
+            ..MemoryQuota::default()
         });
         assert_eq!(memory.reserved_bytes(), 2 * MIB);
         memory.write(0, &vec![7; 2 * MIB]).unwrap();
         assert!(!memory.must_wait());
         memory.write(0, &vec![7; 3 * MIB]).unwrap();
         assert!(memory.must_wait());
+        memory.set_quota(MemoryQuota {
+            promised_bytes: free_bytes(),
+            is_oom_victim: true,
+            ..MemoryQuota::default()
+        });
+        assert!(memory.is_overdrawn() && !memory.must_wait());
         memory.set_quota(MemoryQuota::default());
         assert!(!memory.must_wait());
     }

@@ -478,3 +478,27 @@ fn a_volume_that_is_added_later_starts_distributed_storage() {
     let answer = site.answer("schedule set shop-db --volume data:/a");
     assert_contains(&answer, "started distributed storage");
 }
+
+#[test]
+fn a_new_inline_config_is_an_update_that_can_be_rolled_back() {
+    let mut site = Site::new(1);
+    let program = programs::compile("secret").unwrap();
+    site.world.put_file(0, "secret.wasm", &program).unwrap();
+    for (image, content, outcome) in [
+        ("sleep", "first", "started shop-a"),
+        ("sleep", "second", "updated shop-a"),
+        ("trap", "third", "rolled back"),
+    ] {
+        let file = format!(
+            "services: {{a: {{image: {image}.wasm, mem_limit: 128K, configs: [{{source: c, target: /run/secrets/c}}]}}}}
+configs: {{c: {{content: {content}}}}}"
+        );
+        assert_contains(&site.apply("containers", &file), outcome);
+    }
+    site.world.exec_ok(
+        0,
+        "containers run secret.wasm -m 128K --secret shop-c_config:key",
+    );
+    site.wait(100);
+    assert_contains(&site.answer("containers logs secret"), "second");
+}

@@ -6,7 +6,7 @@ use crate::assert_contains;
 #[test]
 fn a_service_is_in_the_mesh_only_while_a_route_leads_to_it() {
     const FILE: &str = "services:
-  web: {image: web.wasm, mem_limit: 128K, ports: ['3001:3000', '222:22']}
+  web: {image: web.wasm, mem_limit: 128K, ports: ['3001:3000', '222:22'], container_name: git}
   db: {image: web.wasm, mem_limit: 128K, expose: [5432]}";
     const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: git.mesh\r\n\r\n";
     let mut site = Site::new(1);
@@ -28,6 +28,12 @@ fn a_service_is_in_the_mesh_only_while_a_route_leads_to_it() {
     site.world.exec_ok(0, "mesh routes remove db-mesh");
     assert_contains(&site.apply("schedule", FILE), "updated shop-db");
     assert!(!site.answer("mesh status").contains("shop-db"));
+
+    site.world
+        .exec_ok(0, "schedule run web --name shop-web -m 128K -p 3001:3000");
+    let options = site.answer("schedule options shop-web");
+    assert_contains(&options, "--http-port 3000");
+    assert_contains(&options, "--network-alias git");
 }
 
 #[test]

@@ -19,10 +19,10 @@ fn services_that_share_volumes_are_updated_alone_and_fail_over_together() {
     // The first node takes the commands, so it must not be the one that dies.
     site.world.exec_ok(0, "cluster drain 1");
     assert_contains(&site.apply("schedule", SHOP), "started shop-web");
-    site.world.exec_ok(
-        0,
-        "storage create ext4.shop-_dir --type distributed --size 16M",
-    );
+    for name in ["__removed", "_dir"] {
+        let line = format!("storage create ext4.shop-{name} --type distributed --size 16M");
+        site.world.exec_ok(0, &line);
+    }
 
     let db = site.answer("schedule containers | match shop-db");
     let update = SHOP.replace("depends_on", "environment: [A=1], depends_on");
@@ -46,8 +46,27 @@ fn services_that_share_volumes_are_updated_alone_and_fail_over_together() {
     assert_contains(&site.answer("project list"), "shop cluster 3 2 running");
     assert_contains(
         &site.answer("project delete shop --volumes"),
-        "deleted volume ext4.shop-_dir",
+        "deleted volume ext4.shop-__removed deleted volume ext4.shop-_dir",
     );
+}
+
+#[test]
+fn a_local_directory_is_not_left_behind_by_apply_or_delete() {
+    let mut site = Site::new(1);
+    site.world
+        .exec_ok(0, "storage create ext4.shop-_dir --type block --size 16M");
+    let file = "services: {web: {image: web, volumes: ['./data:/data']}}";
+    assert_contains(&site.apply("schedule", file), "is local to this node");
+    for (line, part) in [
+        ("project delete shop", "no such project"),
+        (
+            "project delete shop --volumes",
+            "deleted volume ext4.shop-_dir",
+        ),
+        ("project delete shop --volumes", "no such project"),
+    ] {
+        assert_contains(&site.answer(line), part);
+    }
 }
 
 #[test]

@@ -13,7 +13,7 @@ services:
     volumes: ['/opt/shop:/shop', /cache]
     configs: [{source: motd, target: /shop/conf/motd}]
     networks: {default: {ipv4_address: 172.20.0.2}}
-  worker: {<<: *common, command: sleep 9999, volumes: ['.:/project']}
+  worker: {<<: *common, command: sleep 9999, volumes: ['/opt:/opt']}
 configs: {motd: {content: welcome}}
 ";
 
@@ -29,8 +29,8 @@ fn binds_and_anonymous_volumes_outlast_an_update_but_not_their_project() -> Resu
     for (command, text) in [
         ("web ls /shop/a /cache/a /srv2/a", ""),
         ("web cat /shop/conf/motd", "welcome"),
-        ("worker ls /project/_root/opt/shop/a", ""),
-        ("worker test ! -s /project/_root/opt/shop/conf/motd", ""),
+        ("worker ls /opt/shop/a", ""),
+        ("worker test ! -s /opt/shop/conf/motd", ""),
         ("worker test ! -e /srv2/a", ""),
         ("worker wget -qO- front", "hello from busybox"),
         ("worker wget -qO- 172.20.0.2", "hello from busybox"),
@@ -40,6 +40,6 @@ fn binds_and_anonymous_volumes_outlast_an_update_but_not_their_project() -> Resu
     site.expect(
         "project delete shop --volumes",
         true,
-        "deleted volume ext4.shop-web_anon",
+        "deleted volume ext4.shop-__web",
     )
 }

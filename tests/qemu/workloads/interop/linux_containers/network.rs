@@ -1,6 +1,7 @@
 //! What a container reaches, and who reaches it.
 
 use anyhow::Result;
+use xtask::cluster::ClusterConfig;
 use xtask::serve_once::serve_once;
 
 use super::RegistrySite;
@@ -18,12 +19,48 @@ networks:
   back: {internal: true}
 ";
 
+const WEBASSEMBLY: &str = "services:
+  server: {image: web.wasm, mem_limit: 512K, expose: [80]}
+  client: {image: dial.wasm, mem_limit: 512K, restart: no, command: web 80}
+";
+const PAGE: &str = "hello from busybox";
+
+fn call_own_host_name(site: &mut RegistrySite) -> Result<()> {
+    site.run("mesh set shop --check none")?;
+    site.run("mesh register shop 10.0.2.15:8081")?;
+    site.run("mesh routes add shop --host shop.mesh --to shop")?;
+    site.wait_for("net fetch http://shop.mesh/", PAGE)?;
+    for (name, host, is_ok, text) in [
+        ("net-web", "shop.mesh", true, PAGE),
+        ("net-web", "10.0.2.15", false, "421"),
+        ("net-inner", "shop.mesh", false, "bad address"),
+    ] {
+        let line = format!("containers exec {name} -- wget -qO- {host}");
+        site.expect(&line, is_ok, text)?;
+    }
+    Ok(())
+}
+
+fn talk_to_webassembly(site: &mut RegistrySite) -> Result<()> {
+    for name in ["web", "dial"] {
+        let program = rayos_sim::programs::compile(name).map_err(anyhow::Error::msg)?;
+        let (port, _) = serve_once(program)?;
+        site.run(&format!("net fetch http://10.0.2.2:{port}/ -o {name}.wasm"))?;
+    }
+    site.put_file("net.yml", &PROJECT.replace("services:\n", WEBASSEMBLY))?;
+    site.run("containers apply net.yml")?;
+    site.wait_for("containers logs net-client", "200 OK")?;
+    site.expect("containers exec net-web -- wget -qO- server", true, "hello")
+}
+
 #[test]
 #[ignore = "it starts three Linux containers"]
 fn a_container_reaches_its_peers_and_the_outside_but_nothing_else() -> Result<()> {
-    const PAGE: &str = "hello from busybox";
     const REFUSED: &str = "Connection refused";
-    let mut site = RegistrySite::boot(1, 768)?;
+    let mut plan = ClusterConfig::new(1);
+    // The mesh stands in for a name server.
+    plan.machine = plan.machine.setting("dns=10.0.2.15");
+    let mut site = RegistrySite::boot_with(plan, 768)?;
     site.put_file("net.yml", PROJECT)?;
     site.run("containers apply net.yml")?;
     site.run("containers run busybox:1 --name other --key-prefix a:")?;
@@ -63,6 +100,8 @@ fn a_container_reaches_its_peers_and_the_outside_but_nothing_else() -> Result<()
         let line = format!("containers exec -u root {name} -- {command}");
         site.expect(&line, is_ok, text)?;
     }
+    call_own_host_name(&mut site)?;
+    talk_to_webassembly(&mut site)?;
     site.run("containers stop net-web")?;
     site.expect("containers exec net-inner -- wget -qO- web", false, REFUSED)
 }

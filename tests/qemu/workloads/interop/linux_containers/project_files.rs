@@ -11,7 +11,7 @@ const TOKEN: &str = "sesame-sesame-sesame";
 const COMPOSE: &str = "services:
   web:
     image: busybox:1
-    user: root
+    user: '1000'
     ports: ['8081:80']
     volumes: ['./site:/srv', './motd:/srv/motd']
     command: sh -c 'echo $WORD > /srv/state; mkfifo /srv/fifo; ln -s /proc /srv/out; exec httpd -f -h /srv'
@@ -29,6 +29,7 @@ chmod 750 shop/big
 (cd shop/many; touch $(seq 101))
 echo stale > shop/site/state
 echo a long first line > shop/motd
+chmod 600 shop/motd
 echo WORD=fresh > shop/.env
 scp $o -P $ssh1 -r shop 127.0.0.1:/projects/
 scp $o -P $ssh2 -rp 127.0.0.1:/projects/shop back
@@ -39,19 +40,33 @@ printf 'cd /projects/shop\nrename new/copy moved\nrmdir new\nrm big\n' | sftp $o
 http $api2/projects/shop/moved | cmp - shop/big
 expect 404 http -i $api1/projects/shop/big
 expect 'come from /projects/blog' ssh $o -p $ssh1 127.0.0.1 schedule apply /projects/shop/compose.yaml --name blog
+expect 'use schedule apply' ssh $o -p $ssh1 127.0.0.1 containers apply /projects/shop/compose.yaml
 
 ssh $o -p $ssh2 127.0.0.1 schedule apply /projects/shop/compose.yaml
+http --retry 5 --retry-all-errors $web/motd | cmp - shop/motd
+# deploy gives a file the owner that it has on this host.
+chmod 644 shop/motd
 expect 'every node: 8081:80' "$xtask" deploy --to $api1 shop/compose.yaml
 echo second > shop/motd
 expect 'unchanged shop-web' "$xtask" deploy --to $api2 shop/compose.yaml
 http $web/motd | cmp - shop/motd
 for api in $api1 $api2; do
     expect fresh http $api/projects/shop/site/state
+    for header in application/octet-stream nosniff; do
+        expect $header http -i $api/projects/shop/site/state
+    done
     expect 'not a regular file' http $api/projects/shop/site/fifo
     expect 'no such file' http $api/projects/shop/site/out/version
 done
 ssh $o -p $ssh1 127.0.0.1 project delete shop --volumes
 expect 404 http -i $api1/projects/shop/motd
+http -fT shop/motd $api1/projects/typo/motd
+ssh $o -p $ssh1 127.0.0.1 project delete typo --volumes
+
+mkdir bare
+echo 'services: {idle: {image: "busybox:1", deploy: {replicas: 0}}}' > bare/compose.yaml
+expect bare-idle "$xtask" deploy --to $api1 bare/compose.yaml
+expect 404 http -i $api1/projects/bare/compose.yaml
 "#;
 
 #[test]

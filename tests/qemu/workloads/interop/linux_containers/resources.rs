@@ -90,10 +90,17 @@ fn containers_borrow_memory_and_cores_and_the_largest_borrower_pays() -> Result<
         false,
         "",
     )?;
-    site.wait_for("status", "ran out of memory and killed large")?;
+    site.wait_for(
+        "status problems",
+        "ran out of memory and killed processes of large",
+    )?;
+    wait_for_use_of_at_most(&mut site, 250)?;
+    exec(&mut site, "large", "cat /sys/fs/cgroup/memory.max", "max")?;
+    site.run("containers stop large")?;
     exec(&mut site, "small", "echo alive", "alive")?;
     site.run("containers stop small")?;
 
+    site.registry.push_debian_images()?;
     for number in 0..10 {
         site.run(&format!(
             "containers run nginx:1 --name web{number} --expose 80"

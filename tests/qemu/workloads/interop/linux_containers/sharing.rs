@@ -28,7 +28,7 @@ for directory in /dev /dev/shm /run/secrets /tmp /data; do
 done
 unshare -U true 2>&1 | grep 'not permitted'
 [ "$(open-vsock || echo $?)" = 1 ]
-ln -s .. /left/out
+ln -s ../.. /data/out
 "#;
 
 /// Prints whether the counter is running.
@@ -46,7 +46,7 @@ fn boot_id_line(name: &str) -> String {
 }
 
 #[test]
-#[ignore = "it starts seven containers"]
+#[ignore = "it starts eight containers"]
 fn containers_share_a_machine_and_its_volumes_but_not_their_fates() -> Result<()> {
     let mut site = RegistrySite::boot(1, 1024)?;
     site.put_secret("checks", CHECKS)?;
@@ -70,11 +70,14 @@ fn containers_share_a_machine_and_its_volumes_but_not_their_fates() -> Result<()
     site.expect("containers exec left cat new/deep/note", true, "shared")?;
     site.expect("containers exec left ls /run/secrets", false, "No such")?;
     for (name, options, error) in [
-        ("link", "-v left/out:/a", "leads out of the volume"),
+        ("link", "-v left/new/deep/out:/a", "has a symbolic link"),
         ("admin", "-v left:/a --cap-add SYS_ADMIN", "with privileges"),
     ] {
         site.expect(&run_line(name, options, "true"), false, error)?;
     }
+    site.run("containers exec left sh -c 'cp /etc/passwd new; echo mine > new/hosts'")?;
+    site.run(&run_line("reader", "-v left/new:/etc:ro", "true"))?;
+    site.expect("containers exec left cat new/hosts", true, "mine")?;
 
     site.run("containers pause right")?;
     site.wait_for(TICKS, "frozen")?;
@@ -96,11 +99,12 @@ fn containers_share_a_machine_and_its_volumes_but_not_their_fates() -> Result<()
     site.run("containers stop both")?;
     site.expect("containers show both", true, "exit code 138")?;
     site.run("containers stop right")?;
-    site.wait_until("storage volumes", |it| it.matches("sandbox.").count() == 1)?;
+    // One root disk is left, in two tables.
+    site.wait_until("storage volumes", |it| it.matches("sandbox.").count() == 2)?;
     site.run("storage delete ext4.right")?;
     site.run("containers exec left ls /tmp/same")?;
 
-    // Nothing syncs this file but the unmount.
+    // Nothing syncs this file but the stop.
     site.run("containers exec left sh -c 'echo last words > will'")?;
     site.run("containers stop left")?;
     site.wait_until("vm list", |it| {

@@ -53,10 +53,14 @@ async function applyCompose({ text, project }) {
   if (!others.length) {
     return change(`schedule apply - --detach ${project && "--name " + project}`, { method: "PUT", body: text, signal: null });
   }
-  for (const [path, body] of [...others.map((it) => [pathOf(it), it]), ["compose.yaml", text]]) {
+  for (const [path, body] of [...others.map((it) => [pathOf(it), it]), ["compose.yaml", new Blob([text])]]) {
     progress.textContent = `Uploading ${path}`;
-    const answer = await answerOf(`/projects/${project}/${encodeURIComponent(path)}`, { method: "PUT", body, signal: null });
+    // A browser does not tell the mode of a file.
+    const start = await body.slice(0, 2).text().catch(() => "");
+    const query = start === "#!" ? "?mode=755" : "";
+    const answer = await answerOf(`/projects/${project}/${encodeURIComponent(path)}${query}`, { method: "PUT", body, signal: null });
     if (!answer.ok) return answer;
+    if (!progress.isConnected) return { ok: false, error: `cancelled after uploading ${path}` };
   }
   progress.textContent = "Pulling images";
   return change(`schedule apply /projects/${project}/compose.yaml --detach`, { signal: null });

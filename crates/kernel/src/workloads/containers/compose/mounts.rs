@@ -6,6 +6,8 @@ use crate::workloads::containers::project::{VOLUME_BYTES_MAX, directory_volume};
 use crate::workloads::containers::secrets::SECRET_BYTES_MAX;
 use crate::workloads::name;
 use alloc::format;
+use alloc::vec::Vec;
+use rayos_base::crc32::crc32;
 use rayos_compose::model::{Declaration, FileMount, Located, Mount, MountSource, Service};
 use rayos_compose::project_path;
 
@@ -20,6 +22,25 @@ impl ServiceTranslator<'_> {
         }
         for Located { line, value } in &service.configs {
             self.add_config(*line, value);
+        }
+        self.mark_inline_configs(service);
+    }
+
+    /// Their values are not among the options, so a checksum turns a new value into an update.
+    fn mark_inline_configs(&mut self, service: &Service) {
+        let mut checksums = Vec::new();
+        for mount in &service.configs {
+            if let Some(declared) = self.project.configs.get(&mount.value.source)
+                && declared.value.file.is_none()
+                && let Some(content) = &declared.value.content
+                && content.len() <= SECRET_BYTES_MAX
+            {
+                checksums.extend(crc32(content).to_le_bytes());
+            }
+        }
+        if !checksums.is_empty() {
+            let variable = format!("RAYOS_CONFIGS={:08x}", crc32(&checksums));
+            self.set(service.line, "--env", variable);
         }
     }
 

@@ -6,7 +6,6 @@ use crate::workloads::name::NAME_BYTES_MAX;
 use alloc::format;
 use alloc::string::String;
 use rayos_compose::model::{DEFAULT_NETWORK, Located, Service};
-use rayos_http::virtual_hosts::HTTPS_PORT;
 
 impl ServiceTranslator<'_> {
     pub(super) fn set_networks(&mut self, service: &Service) {
@@ -87,8 +86,7 @@ impl ServiceTranslator<'_> {
                 .as_ref()
                 .map_or(port.target, |it| *it.start());
             let is_repeated = self.settings.udp_ports.contains(&(published, port.target));
-            // The nodes speak HTTP/3 themselves.
-            if !is_repeated && published != HTTPS_PORT {
+            if !is_repeated {
                 self.set(*line, "--port", format!("{published}:{}/udp", port.target));
             }
         }
@@ -113,7 +111,9 @@ mod tests {
   side: {image: a, network_mode: 'service:db'}
   off: {image: a, network_mode: none}
 networks: {back: {internal: true}, default: {ipam: {config: [{subnet: 172.20.0.0/24}]}}}";
-        let services = parse("p.yml", file, |_| None).unwrap().services;
+        let project = parse("p.yml", file, |_| None).unwrap();
+        assert!(project.notes[0].contains("443/udp"));
+        let services = project.services;
         let [dns, db, side, off] = [0, 1, 2, 3].map(|it| &services[it].settings);
         assert_eq!(dns.udp_ports, [(53, 53), (54, 54)]);
         assert_eq!(dns.listening_ports().count(), 0);

@@ -478,7 +478,7 @@ mod tests {
         for options in ["", "-- -c a", "-- postgres -c a", "--expose 1 -- psql"] {
             assert_eq!(probes(config, options)[0].kind, ProbeKind::Port);
         }
-        for options in ["-- psql", "--entrypoint cron"] {
+        for options in ["-- psql", "--entrypoint cron", "--port 53/udp"] {
             assert!(probes(config, options).is_empty());
         }
         assert!(probes(&config.replace("tcp", "udp"), "").is_empty());

@@ -131,8 +131,6 @@ impl SharedMachines {
         };
         machine.trust = machine.trust_with(trust.as_ref())?;
         machine.members.push(member.clone());
-        // The quotas of the first member's tenant apply, and a lease has none.
-        machine.members.sort_by_key(|it| it.container.is_none());
         for other in self.all.iter_mut().filter(|it| it.is_tied_to(member)) {
             self.unplaced.extend(other.close());
         }
@@ -241,7 +239,11 @@ impl SharedMachine {
 
     fn next_deadline(&self) -> Option<Instant> {
         let is_fenced = self.members.iter().any(|it| it.is_fenced.get());
-        if is_fenced || !self.is_needed() || self.task.as_ref().is_some_and(Receiver::is_ready) {
+        let has_work = match &self.task {
+            Some(task) => task.is_ready(),
+            None => self.members.iter().any(Member::waits_for_disk_change),
+        };
+        if is_fenced || has_work || !self.is_needed() {
             return Some(Instant::ZERO);
         }
         let abandoned = self.live_members().filter(|it| it.is_abandoned());
@@ -375,6 +377,8 @@ impl SharedMachine {
         }
         let init = &self.init;
         init.limits.set(limits);
+        init.sandbox
+            .set_tenants(self.containers().map(|it| it.tenant));
         let (busy, memory_bytes) = init.sandbox.supervise(cx, limits)?;
         let is_shared = self.members.len() > 1;
         let mut unclaimed_ns = busy.as_nanos().saturating_sub(self.busy.as_nanos());

@@ -9,11 +9,13 @@ use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::volumes::DiskOptions;
 use crate::workloads::containers::{ContainerSettings, Containers, Lookup, sharing};
 use crate::workloads::name::Name;
+use crate::workloads::vm::Guests;
 use crate::workloads::vm::sandbox::{RootDisk, SandboxLimits};
 use alloc::rc::{Rc, Weak};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::{Cell, OnceCell};
+use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_oci::{ContainerCommand, Event, HostRequest, PORT, encode};
 use rayos_vmm::devices::vsock::{Vsock, VsockStream};
@@ -52,6 +54,7 @@ pub(super) struct ContainerClaim {
     pub pod: Option<Name>,
     pub group: Name,
     pub trust: TrustDomain,
+    pub tenant: Tenant,
 }
 
 pub(crate) struct Member {
@@ -133,6 +136,7 @@ impl Member {
     pub(super) fn of_container(
         cx: &mut KernelContext,
         settings: &ContainerSettings,
+        tenant: Tenant,
         limits: SandboxLimits,
     ) -> Rc<Self> {
         let mut member = Self::new(DiskOptions::of(cx, settings), limits);
@@ -146,6 +150,7 @@ impl Member {
             pod: settings.pod.clone(),
             group: sharing::machine_group(cx.config.current(), settings),
             trust: TrustDomain::of(settings),
+            tenant,
         });
         Rc::new(member)
     }
@@ -202,6 +207,8 @@ impl Member {
         cx.with(|cx, _| cx.wake_all());
         cx.poll_each_tick(|_| (self.phase.get() >= phase).then_some(()))
             .await;
+        // The power button stops only the containers that run by then.
+        cx.with(|cx, _| cx.get::<Guests>().check_node_stays_on())?;
         self.check()
     }
 
@@ -261,6 +268,11 @@ impl Member {
     /// Whether only its machine still has it.
     pub(super) fn is_abandoned(self: &Rc<Self>) -> bool {
         Rc::strong_count(self) == 1
+    }
+
+    /// Whether its machine has yet to protect or release its disks.
+    pub(super) fn waits_for_disk_change(self: &Rc<Self>) -> bool {
+        self.phase.get() == MemberPhase::Mounted || (self.has_ended() && self.is_abandoned())
     }
 
     /// Ends an abandoned member. Fails if the init does not confirm that.

@@ -35,10 +35,9 @@ use alloc::rc::Rc;
 use core::cell::Cell;
 use core::mem::take;
 use rayos_base::oneshot::{Receiver, channel};
-use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_editor::plain_text::PlainTextFilter;
-use rayos_fabric::containers::{EndpointHandle, GATEWAY_MAC, MTU};
+use rayos_fabric::containers::{EndpointHandle, MTU};
 use rayos_ip::forwarding::{GATEWAY, PREFIX_LENGTH};
 use rayos_oci::{
     ContainerCommand, ContainerSpec, Event, ExecSpec, HostRequest, MountSpec, NetworkSpec, PORT,
@@ -50,7 +49,7 @@ use serde::de::DeserializeOwned;
 
 /// For the init's own work: unpacking layers, and serving files.
 const INIT_MEMORY_BYTES: usize = 128 << 20;
-const INIT_LIMITS: SandboxLimits = SandboxLimits::of_init(Tenant::KERNEL, INIT_MEMORY_BYTES);
+const INIT_LIMITS: SandboxLimits = SandboxLimits::of_init(INIT_MEMORY_BYTES);
 /// How long the init may make no progress. Filling a new volume or replaying a journal can be slow.
 const INIT_TIMEOUT: Duration = Duration::from_secs(600);
 /// This long after its grace period, a container is given up, even if it has not synced its volumes.
@@ -267,7 +266,7 @@ impl LinuxProcess {
             address: endpoint.borrow().address.octets(),
             prefix_length: PREFIX_LENGTH,
             gateway: GATEWAY.octets(),
-            gateway_mac: GATEWAY_MAC,
+            gateway_mac: endpoint.borrow().gateway_mac,
             mac,
             mtu: MTU,
         };
@@ -416,13 +415,12 @@ impl ContainerTable {
         let image = image.clone();
         spec.resources = resources;
         let limits = SandboxLimits {
-            tenant: container.tenant(),
             cpu_percent: container.cpu_share(0, cx),
             is_paused: false,
             memory_reservation_bytes: resources.memory_reservation_bytes as usize,
             memory_limit_bytes: resources.memory_limit_bytes.map(|it| it as usize),
         };
-        let member = Member::of_container(cx, &settings, limits);
+        let member = Member::of_container(cx, &settings, container.tenant(), limits);
         container.member = Rc::downgrade(&member);
         let (sender, process) = channel();
         let task = cx.start_task(LOAD_TIMEOUT, async move |mut cx| {

@@ -68,7 +68,12 @@ impl ProjectParts {
             let services = settings_of(config, binding);
             for service in services.filter(|it| it.project.as_ref() == Some(&project)) {
                 for volume in service.volume_names() {
+                    let is_anonymous = service.anonymous_volume().as_ref() == Some(volume);
                     let restored = match &new_project {
+                        // Its abbreviation depends on the project, and a Compose file cannot name it.
+                        Some(new) if is_anonymous => {
+                            new.anonymous_volume(project.short_name(&service.name))
+                        }
                         Some(new) => new.qualify(project.short_name(volume)),
                         None => Some(volume.clone()),
                     };

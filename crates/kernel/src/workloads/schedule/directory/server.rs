@@ -1,6 +1,6 @@
 //! Serves the directories whose home is this node, each in a task.
 //!
-//! Limits: `OPEN_DIRECTORIES_MAX`; further requests wait. Each client has one request in a queue.
+//! Limits: `OPEN_DIRECTORIES_MAX`, of which a user has a share; further requests wait. Each client has one request in a queue.
 //! Invariant: a volume is leased only while the plan gives it to no other node.
 
 use crate::cluster::Cluster;
@@ -23,7 +23,11 @@ use alloc::rc::{Rc, Weak};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::cell::RefCell;
+use core::future::poll_fn;
+use core::pin::pin;
+use core::task::Poll;
 use rayos_base::oneshot::{Receiver, Sender, channel};
+use rayos_base::share::has_share_left;
 use rayos_base::sorted::SortedSet;
 use rayos_base::subject::UserId;
 use rayos_base::time::Duration;
@@ -77,6 +81,8 @@ pub(crate) struct DirectoryServer {
 
 struct OpenDirectory {
     project: ProjectName,
+    /// Who has opened it, unless that was an admin.
+    user: Option<String>,
     /// It ends with the task, which cancels the requests in it.
     queue: Weak<RequestQueue>,
     _task: Receiver<Result<(), Failure>>,
@@ -91,7 +97,7 @@ impl DirectoryServer {
     ) -> Receiver<DirectoryReply> {
         let (sender, receiver) = channel();
         if let Some(project) = ProjectName::parse(&request.project)
-            && let Some(queue) = self.queue_of(cx, project)
+            && let Some(queue) = self.queue_of(cx, project, request.user.as_deref())
         {
             let mut queue = queue.borrow_mut();
             queue.retain(|(_, sender)| !sender.is_closed());
@@ -105,6 +111,7 @@ impl DirectoryServer {
         &mut self,
         cx: &mut KernelContext,
         project: ProjectName,
+        user: Option<&str>,
     ) -> Option<Rc<RequestQueue>> {
         self.open.retain(|it| it.queue.strong_count() > 0);
         if let Some(open) = self.open.iter().find(|it| it.project == project) {
@@ -112,10 +119,15 @@ impl DirectoryServer {
         } else if self.open.len() == OPEN_DIRECTORIES_MAX {
             return None;
         }
+        let holders = self.open.iter().map(|it| it.user.as_deref());
+        if user.is_some() && !has_share_left(OPEN_DIRECTORIES_MAX, holders, &user) {
+            return None;
+        }
         let queue = Rc::<RequestQueue>::default();
         let task_queue = queue.clone();
         self.open.push(OpenDirectory {
             project: project.clone(),
+            user: user.map(String::from),
             queue: Rc::downgrade(&queue),
             _task: cx.start_task(REQUEST_TIMEOUT, async move |mut cx| {
                 serve(&mut cx, &project, &task_queue).await;
@@ -139,12 +151,15 @@ pub(super) fn submit(
 }
 
 /// The name that `storage` has for a project's directory.
-pub(crate) fn volume_of(project: &ProjectName) -> String {
+fn volume_of(project: &ProjectName) -> String {
     let [_, linux] = storage_names(&directory_volume(project).unwrap_or_default());
     linux
 }
 
-fn find_volume(cx: &KernelContext, project: &ProjectName) -> Result<VolumeId, VolumeError> {
+pub(crate) fn find_volume(
+    cx: &KernelContext,
+    project: &ProjectName,
+) -> Result<VolumeId, VolumeError> {
     let volumes = &cx.get::<Storage>().volumes;
     volumes.volume_named(VolumeOwner::Users, &volume_of(project))
 }
@@ -282,11 +297,17 @@ async fn lease(
         }
         Err(error) => return Err(Failure::from(error).into()),
     }
-    if cx.with(|kernel, _| home_of(kernel, project) != node(kernel)) {
-        return Err(DirectoryReply::Retry);
-    }
     let user = request.user.as_deref().and_then(UserId::named);
-    Ok(VolumeFiles::open(cx, &name, is_distributed, user).await?)
+    let mut observer = cx.clone();
+    let mut opening = pin!(VolumeFiles::open(cx, &name, is_distributed, user));
+    // The volume is taken over only after Linux has booted. By then, a service may have got it.
+    let opened = poll_fn(|context| {
+        if observer.with(|kernel, _| home_of(kernel, project) != node(kernel)) {
+            return Poll::Ready(Err(DirectoryReply::Retry));
+        }
+        opening.as_mut().poll(context).map_err(DirectoryReply::from)
+    });
+    opened.await
 }
 
 /// Services that are bound to a node would never see a distributed volume of that name.

@@ -92,6 +92,10 @@ pub(crate) fn serve(
         }
     }
     disks.retain(|it| !it.can_leave());
+    // Queued reads would take the node's last frames. The retries of the waiting vCPUs lead here again.
+    if board.memory.must_wait() {
+        return;
+    }
     let busy_count = disks.iter().filter(|it| !it.is_idle()).count();
     if busy_count > BLOCK_TENANT_REQUESTS_MAX {
         // Not all can have a transfer in flight, so they take turns.

@@ -2,9 +2,8 @@
 
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::settings::PROCESSORS_MAX;
-use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
-use rayos_oci::{CacheAllowance, HostRequest, INIT_CACHE_BYTES_MAX, PORT, encode};
+use rayos_oci::{CacheAllowance, Event, HostRequest, INIT_CACHE_BYTES_MAX, PORT, decode, encode};
 use rayos_platform::memory::guest::MemoryQuota;
 use rayos_vmm::devices::vsock::{Vsock, VsockStream};
 
@@ -21,8 +20,6 @@ const RECONNECT_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy)]
 pub struct SandboxLimits {
-    /// The tenant whose quotas apply.
-    pub tenant: Tenant,
     /// 100 is one core.
     pub cpu_percent: Option<u64>,
     pub is_paused: bool,
@@ -58,9 +55,8 @@ pub const fn with_overhead(bytes: usize) -> usize {
 
 impl SandboxLimits {
     /// For a machine in which only the init works, with up to `memory_bytes`.
-    pub const fn of_init(tenant: Tenant, memory_bytes: usize) -> Self {
+    pub const fn of_init(memory_bytes: usize) -> Self {
         Self {
-            tenant,
             cpu_percent: Some(100),
             is_paused: false,
             memory_reservation_bytes: 0,
@@ -73,7 +69,6 @@ impl SandboxLimits {
         let percents = self.cpu_percent.zip(other.cpu_percent);
         let limits = self.memory_limit_bytes.zip(other.memory_limit_bytes);
         Self {
-            tenant: self.tenant,
             cpu_percent: percents.map(|(first, second)| first + second),
             is_paused: self.is_paused && other.is_paused,
             memory_reservation_bytes: self.memory_reservation_bytes
@@ -108,12 +103,27 @@ impl CacheNotifier {
         }
     }
 
+    /// The init's latest report of its caches, if there is a new one.
+    pub(super) fn take_reclaimable_bytes(&self) -> Option<usize> {
+        let mut latest = None;
+        self.stream.read(|received| {
+            let mut taken = 0;
+            while let Ok(Some((Event::Reclaimable(bytes), length))) = decode(&received[taken..]) {
+                latest = Some(bytes as usize);
+                taken += length;
+            }
+            taken
+        });
+        latest
+    }
+
     pub(super) fn step(
         &mut self,
         vsock: &Vsock,
         now: Instant,
         limits: SandboxLimits,
         offered_bytes: usize,
+        is_oom_victim: bool,
     ) {
         if self.stream.is_peer_finished() && now >= self.connected_at + RECONNECT_INTERVAL {
             *self = Self::connect(vsock, now);
@@ -125,10 +135,13 @@ impl CacheNotifier {
         let allowance = CacheAllowance {
             reserved_bytes: limits.memory_reservation_bytes as u64,
             cache_bytes,
+            is_oom_victim,
         };
         let is_current = self.sent.is_some_and(|sent| {
             let is_close = sent.cache_bytes.abs_diff(cache_bytes) <= sent.cache_bytes / 4;
-            is_close && sent.reserved_bytes == allowance.reserved_bytes
+            is_close
+                && sent.reserved_bytes == allowance.reserved_bytes
+                && sent.is_oom_victim == is_oom_victim
         });
         if !is_current && self.stream.has_room() {
             self.stream.write_all(&encode(&allowance));

@@ -1,0 +1,37 @@
+#!/bin/sh
+# Uses an application through its own client: client.sh DEBIAN ADDRESS ACTION [NUMBER]
+# DEBIAN has the packages that tests/images/applications.sh has extracted.
+set -eu
+debian=$1 address=$2 action=$3 number=${4:-}
+
+sql() {
+    PGPASSWORD=sesame PGCONNECT_TIMEOUT=20 chroot "$debian" /usr/pgbin/psql -qAt -v ON_ERROR_STOP=1 \
+        "host=$address user=postgres keepalives_idle=2 keepalives_interval=2 tcp_user_timeout=10000" "$@"
+}
+
+case $action in
+create-table) sql -c 'create table if not exists orders (n int)' ;;
+add-row) sql -c "insert into orders values ($number)" ;;
+rows) sql -c 'select n from orders' ;;
+# The database writes a file, the worker makes the report of it, and the database reads that.
+queue-report) sql <<END
+copy (select $number) to '/reports/$number.csv';
+with job as (insert into pgagent.pga_job (jobjclid, jobname, jobnextrun) values (1, 'report', now()) returning jobid)
+insert into pgagent.pga_jobstep (jstjobid, jstname, jstkind, jstcode)
+select jobid, 'copy', 'b', 'cd /reports && cp $number.csv $number.txt && sync $number.txt . && echo $number' from job;
+END
+    ;;
+finished-jobs) sql -c "select jsloutput from pgagent.pga_jobsteplog where jslstatus = 's'" ;;
+reports) sql -c "select pg_read_file('/reports/' || name) from pg_ls_dir('/reports') name where name like '%.txt'" ;;
+add-record) nsupdate -t 10 <<END
+server $address
+zone home.test
+add $number.home.test 60 TXT $number
+send
+END
+    ;;
+record) dig "@$address" +notcp +ignore +short "$number.home.test" TXT | tr -d '"' ;;
+records) dig "@$address" home.test AXFR | sed -n 's/.*TXT.*"\(.*\)"/\1/p' ;;
+fetch) curl -fsS -m 20 --noproxy '' -x "$address:3128" "http://www.example.test:$number/" ;;
+*) exit 2 ;;
+esac

@@ -1,0 +1,289 @@
+//! The projects of `tests/applications` on three PCs, through power cuts.
+//!
+//! The clients know only the cluster's address.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::time::Instant;
+use std::{fs, thread};
+
+use anyhow::{Result, ensure};
+use rayos_tests::lab::pcs::{self, FLOATING, Pc, SSH_OPTIONS, Site, WITHIN};
+use rayos_tests::lab::{self, HOST};
+use rayos_tests::poll;
+use rayos_tests::report::Report;
+use xtask::image::Bundle;
+use xtask::registry::{self, StockRegistry};
+use xtask::serve_once::serve_once_at;
+use xtask::{container_runtime, workspace};
+
+const NODES: [u8; 3] = [1, 2, 3];
+const PROJECTS: [&str; 3] = ["proxy", "dns", "reports"];
+const SERVICES: [&str; 4] = [
+    "proxy-tinyproxy",
+    "dns-knot",
+    "reports-db",
+    "reports-worker",
+];
+/// The address of `www.example.test`, which the PCs reach through their gateway.
+const OUTSIDE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 7);
+/// A writer is under way when this many of its writes are acknowledged.
+const WRITES_MIN: usize = 3;
+
+/// The numbers that an application has acknowledged.
+#[derive(Default)]
+struct Acknowledged(Mutex<BTreeSet<u32>>);
+
+impl Acknowledged {
+    fn add(&self, number: u32) {
+        self.0.lock().unwrap().insert(number);
+    }
+
+    fn all(&self) -> BTreeSet<u32> {
+        self.0.lock().unwrap().clone()
+    }
+}
+
+struct ApplicationSite {
+    site: Site,
+    packages: PathBuf,
+    started_at: Instant,
+    /// No two writes have the same number, so a later one cannot hide a loss.
+    next_number: AtomicU32,
+    rows: Acknowledged,
+    reports: Acknowledged,
+    records: Acknowledged,
+}
+
+impl ApplicationSite {
+    fn new() -> Result<Self> {
+        let mut files = pcs::boot_files("")?;
+        files.add_bundle(Bundle {
+            compiler: None,
+            linux_runtime: Some(fs::read(container_runtime::build()?)?),
+        });
+        let mut site = Site::new(files)?;
+        site.memory_mib = 2048;
+        site.disk_bytes = 8 << 30;
+        site.lab.add_address(OUTSIDE)?;
+        Ok(Self {
+            site,
+            packages: registry::application_packages()?,
+            started_at: Instant::now(),
+            next_number: AtomicU32::new(1),
+            rows: Acknowledged::default(),
+            reports: Acknowledged::default(),
+            records: Acknowledged::default(),
+        })
+    }
+
+    fn log(&self, text: &str) {
+        println!(
+            "[{:4} s] {}",
+            self.started_at.elapsed().as_secs(),
+            text.trim()
+        );
+    }
+
+    /// Repeats `attempt` until it succeeds, and logs each new error.
+    fn retry<T>(&self, what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+        let mut seen = BTreeSet::new();
+        let value = pcs::retry(what, || {
+            attempt().inspect_err(|error| {
+                let text = format!("{what}: {error:#}");
+                if seen.insert(text.replace(char::is_numeric, "")) {
+                    self.log(&text);
+                }
+            })
+        })?;
+        self.log(&format!("{what}: ok"));
+        Ok(value)
+    }
+
+    fn client(&self, action: &str) -> Result<String> {
+        let script = workspace::root().join("tests/applications/client.sh");
+        let line = format!(
+            "'{}' '{}' {FLOATING} {action}",
+            script.display(),
+            self.packages.display()
+        );
+        lab::shell(&self.site.lab, &line)
+    }
+
+    /// Gives an application a new number, and returns it once that is acknowledged.
+    fn write(&self, action: &str) -> Result<u32> {
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        self.client(&format!("{action} {number}"))?;
+        Ok(number)
+    }
+
+    /// Waits until the numbers that `action` prints include `newest`, and returns them.
+    fn read(&self, action: &str, newest: u32) -> Result<BTreeSet<u32>> {
+        self.retry(action, || {
+            let output = self.client(action)?;
+            let numbers = BTreeSet::from_iter(output.lines().flat_map(str::parse::<u32>));
+            ensure!(numbers.contains(&newest), "no {newest} in {output:?}");
+            Ok(numbers)
+        })
+    }
+
+    /// Deploys all projects from a registry that ends afterwards.
+    fn deploy(&self) -> Result<()> {
+        let registry = StockRegistry::start_in(self.site.lab.namespace())?;
+        registry.push_application_images()?;
+        self.site
+            .ssh(&format!("containers registry set {HOST}:{}", registry.port))?;
+        for project in PROJECTS {
+            let directory = workspace::root().join("tests/applications").join(project);
+            let copy = format!(
+                "scp {SSH_OPTIONS} -r '{}' {FLOATING}:/projects/",
+                directory.display()
+            );
+            let apply = format!(
+                "ssh {SSH_OPTIONS} {FLOATING} schedule apply /projects/{project}/compose.yaml"
+            );
+            self.retry(&format!("copy {project}"), || {
+                lab::shell(&self.site.lab, &copy)
+            })?;
+            self.retry(&format!("apply {project}"), || {
+                lab::shell(&self.site.lab, &apply)
+            })?;
+        }
+        self.retry("create-table", || self.client("create-table"))
+            .map(drop)
+    }
+
+    /// Checks that each application does new work, and has all that it has acknowledged.
+    fn verify(&self) -> Result<()> {
+        self.retry("fetch", || {
+            let serve = || serve_once_at(OUTSIDE, b"from outside".into());
+            let (port, _) = self.site.lab.in_namespace(serve)?;
+            let page = self.client(&format!("fetch {port}"))?;
+            ensure!(page == "from outside", "{page}");
+            Ok(())
+        })?;
+        let write = |action: &str| self.retry(action, || self.write(action));
+        let record = write("add-record")?;
+        self.read(&format!("record {record}"), record)?;
+        let row = write("add-row")?;
+        let report = write("queue-report")?;
+        self.read("finished-jobs", report)?;
+        for (action, acknowledged, newest) in [
+            ("records", &self.records, record),
+            ("rows", &self.rows, row),
+            ("reports", &self.reports, report),
+        ] {
+            acknowledged.add(newest);
+            let found = self.read(action, newest)?;
+            let lost = &acknowledged.all() - &found;
+            ensure!(lost.is_empty(), "lost the {action} {lost:?}");
+        }
+        Ok(())
+    }
+
+    /// Calls `cut_power` while clients add rows and records.
+    fn write_during(&self, cut_power: impl FnOnce()) -> Result<()> {
+        let is_over = &AtomicBool::new(false);
+        let writers = [("add-row", &self.rows), ("add-record", &self.records)];
+        thread::scope(|scope| {
+            for (action, acknowledged) in writers {
+                scope.spawn(move || {
+                    while !is_over.load(Ordering::Relaxed) {
+                        if let Ok(number) = self.write(action) {
+                            acknowledged.add(number);
+                        }
+                    }
+                });
+            }
+            let under_way = writers.iter().try_for_each(|(action, acknowledged)| {
+                let goal = acknowledged.all().len() + WRITES_MIN;
+                poll::until(action, WITHIN, || {
+                    Ok((acknowledged.all().len() >= goal).then_some(()))
+                })
+            });
+            if under_way.is_ok() {
+                cut_power();
+                self.log("the power is cut");
+            }
+            is_over.store(true, Ordering::Relaxed);
+            under_way
+        })
+    }
+
+    /// Waits until every PC has all volumes and images.
+    fn wait_for_redundancy(&self, pcs: &mut [Pc]) -> Result<()> {
+        self.retry("redundancy", || {
+            for pc in pcs.iter_mut() {
+                // A node that has just booted shows an old state until it has caught up with the log.
+                pc.run("kv set ready yes")?;
+                let volumes = pc.run("diststore volumes | json")?;
+                let in_sync = Report::parse(volumes.trim())?.text_column("volumes", "in_sync")?;
+                let is_whole = in_sync
+                    .iter()
+                    .all(|it| it.split(',').count() == NODES.len());
+                ensure!(is_whole && !in_sync.is_empty(), "{volumes}");
+                let images = pc.run("containers images")?;
+                ensure!(!images.contains("unknown"), "{images}");
+            }
+            Ok(())
+        })?;
+        self.log(&pcs[0].retry("schedule containers")?);
+        Ok(())
+    }
+
+    fn outlive_power_cuts(&self, pcs: &mut Vec<Pc>) -> Result<()> {
+        self.deploy()?;
+        self.verify()?;
+        for victim in NODES {
+            self.wait_for_redundancy(pcs)?;
+            self.log(&format!("killing node {victim}"));
+            self.write_during(|| pcs.retain(|it| it.number != victim))?;
+            self.verify()?;
+            pcs.push(self.site.boot(victim)?);
+        }
+        self.wait_for_redundancy(pcs)?;
+        self.log("killing all nodes");
+        self.write_during(|| pcs.clear())?;
+        for number in NODES {
+            pcs.push(self.site.boot(number)?);
+        }
+        self.verify()
+    }
+}
+
+fn print_state(pc: &mut Pc) -> Result<()> {
+    let listings = [
+        "status",
+        "schedule",
+        "schedule containers",
+        "containers",
+        "vm list",
+        "diststore volumes",
+        "log warn",
+    ];
+    let mut lines = Vec::from(listings.map(String::from));
+    lines.extend(SERVICES.map(|it| format!("schedule logs {it}")));
+    lines.extend(SERVICES.map(|it| format!("schedule crashes {it}")));
+    for line in lines {
+        let answer = pc.try_run(&line)?;
+        println!("node {}> {line}\n{}", pc.number, answer.text);
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "it recovers three applications four times"]
+fn three_applications_outlive_each_node_and_a_power_cut_of_all() -> Result<()> {
+    let applications = ApplicationSite::new()?;
+    let mut pcs = applications.site.cluster()?;
+    applications.log("the cluster is installed");
+    let result = applications.outlive_power_cuts(&mut pcs);
+    if let Err(error) = &result {
+        applications.log(&format!("{error:#}"));
+        pcs.iter_mut().try_for_each(print_state)?;
+    }
+    result
+}
