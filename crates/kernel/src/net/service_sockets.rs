@@ -111,8 +111,11 @@ impl Network {
         let mut tx = self.tx(now, nics, handlers);
         while let Some(datagram) = tx.take_udp(socket) {
             if let Some(reply) = reply(&datagram) {
+                // Clients ignore a reply from another address than they asked (RFC 2181 4.1).
+                let asked = datagram.local.address;
+                let source = tx.stack.is_local_address(asked).then_some(asked);
                 // The client asks again if its reply is lost.
-                let _ = tx.send_udp(socket, datagram.remote, &reply);
+                let _ = tx.send_udp_from(socket, source, datagram.remote, &reply);
             }
             tx.release_udp(datagram);
         }
