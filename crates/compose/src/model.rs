@@ -97,6 +97,7 @@ pub struct Service {
     pub security_opt: Vec<Located<String>>,
     pub init: Option<Located<bool>>,
     pub read_only: Option<Located<bool>>,
+    pub pull_policy: Option<Located<String>>,
     pub other: OtherKeys,
     /// `SERVICE[:ALIAS]`
     pub links: Vec<Located<String>>,

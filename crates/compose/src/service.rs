@@ -137,6 +137,7 @@ impl Reader<'_> {
         match &*entry.key {
             "extends" => {}
             "image" => service.image = self.string(node),
+            "pull_policy" => service.pull_policy = self.string(node),
             "build" => service.build = Some(self.at(entry.line, ()).line),
             "links" => self.read_set(node, &mut service.links),
             "profiles" => self.read_set(node, &mut service.profiles),

@@ -60,10 +60,18 @@ impl<'a> NameQuery<'a> {
                 .is_some_and(|it| it.eq_ignore_ascii_case(DOMAIN))
     }
 
+    /// Whether this is a reverse lookup in the container network.
+    pub fn is_for_container_address(&self) -> bool {
+        let [.., "78" | "79", "10", zone, top] = self.labels[..] else {
+            return false;
+        };
+        zone.eq_ignore_ascii_case("in-addr") && top.eq_ignore_ascii_case("arpa")
+    }
+
     pub fn build_answer(&self, found: Option<Ipv4Addr>) -> Vec<u8> {
         let code = match found {
             Some(_) => 0,
-            None if self.is_local() => NO_SUCH_NAME,
+            None if self.is_local() || self.is_for_container_address() => NO_SUCH_NAME,
             None => REFUSED,
         };
         let mut answer = self.bytes.to_vec();

@@ -11,7 +11,7 @@ use super::packet::FabricPacket;
 use super::rewrite::{self, TTL_OFFSET};
 use super::spanning_tree::PortState;
 use super::{ControlPlane, FabricDrop};
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use rayos_base::prng::Prng;
 use rayos_base::tenant::Tenant;
@@ -300,6 +300,9 @@ pub struct RoutedConnection<I = u8> {
     has_seen_reply: bool,
     /// Whether a FIN was seen from the initiator and from the responder.
     is_closed: [bool; 2],
+    unanswered_queries: u8,
+    /// Whether no more packets are expected: TCP has closed, or each DNS query has its answer.
+    pub(super) is_finished: bool,
     pub expires: Instant,
     last_seen: Instant,
     /// The sequence numbers that the initiator and the responder expect, as far as `follow` has seen.
@@ -326,6 +329,14 @@ impl<I: Copy + Ord> RoutedConnection<I> {
                 *by_initiator = true;
             }
         }
+        if is_tcp {
+            let is_last_ack = self.is_closed == [true; 2] && flags & FIN == 0;
+            self.is_finished = is_last_ack || flags & RST != 0;
+        } else if self.egress.tuple.to.port() == super::names::PORT {
+            let change = if is_reply { -1 } else { 1 };
+            self.unanswered_queries = self.unanswered_queries.saturating_add_signed(change);
+            self.is_finished = self.unanswered_queries == 0;
+        }
         let timeout_s = match self.is_closed {
             [true, true] => 5,
             _ if is_tcp && flags & RST != 0 => 5,
@@ -345,6 +356,8 @@ pub struct Conntrack<I = u8> {
     pub entries: BTreeMap<InterfaceTuple<I>, RoutedConnection<I>>,
     replies: BTreeMap<InterfaceTuple<I>, InterfaceTuple<I>>,
     owned: [u16; 1 << u8::BITS],
+    /// The number of connections for each owner and source address that has any.
+    sources: BTreeMap<(u8, Ipv4Addr), u16>,
     pub capacity: usize,
 }
 
@@ -354,6 +367,7 @@ impl<I: Copy + Ord> Conntrack<I> {
             entries: BTreeMap::new(),
             replies: BTreeMap::new(),
             owned: [0; 1 << u8::BITS],
+            sources: BTreeMap::new(),
             capacity,
         }
     }
@@ -422,6 +436,8 @@ impl<I: Copy + Ord> Conntrack<I> {
             owner,
             has_seen_reply: false,
             is_closed: [false; 2],
+            unanswered_queries: 0,
+            is_finished: false,
             expires: now,
             last_seen: now,
             acknowledged: Default::default(),
@@ -430,6 +446,8 @@ impl<I: Copy + Ord> Conntrack<I> {
         self.entries.insert(ingress, new);
         self.replies.insert(egress.reversed(), ingress);
         self.owned[usize::from(owner)] += 1;
+        let source = (owner, *ingress.tuple.from.ip());
+        *self.sources.entry(source).or_default() += 1;
         Ok(egress.tuple)
     }
 
@@ -498,33 +516,46 @@ impl<I: Copy + Ord> Conntrack<I> {
         })
     }
 
-    pub(super) fn owned_count(&self, owner: u8) -> usize {
-        self.owned[usize::from(owner)].into()
+    pub(super) fn source_count(&self, owner: u8, source: Ipv4Addr) -> usize {
+        self.sources
+            .get(&(owner, source))
+            .map_or(0, |it| usize::from(*it))
     }
 
     /// Whether the owner may open another connection, if `reserve` entries are not for it.
     pub(super) fn has_room(&self, owner: u8, reserve: usize) -> bool {
-        self.owned_count(owner) + reserve < self.capacity - self.entries.len()
+        usize::from(self.owned[usize::from(owner)]) + reserve < self.capacity - self.entries.len()
     }
 
-    /// Removes expired entries, but established connections only if their owner is short of room. Such an owner also
+    /// Removes expired entries, but established connections only if their source is short of room. Such a source also
     /// loses its other entries early.
-    pub(super) fn sweep(&mut self, now: Instant, reserve: fn(&Self, u8) -> usize) {
-        let has_room: [bool; 1 << u8::BITS] =
-            core::array::from_fn(|owner| self.has_room(owner as u8, reserve(self, owner as u8)));
-        self.close_if(
-            |_, it| match (has_room[usize::from(it.owner)], it.is_established()) {
-                (true, true) => false,
-                (false, false) => it.last_seen + CROWDED_TIMEOUT <= now,
+    pub(super) fn sweep(&mut self, now: Instant, has_room: fn(&Self, u8, Ipv4Addr) -> bool) {
+        let sources = self.sources.keys().copied();
+        let crowded: BTreeSet<_> = sources
+            .filter(|&(owner, source)| !has_room(self, owner, source))
+            .collect();
+        self.close_if(|ingress, it| {
+            let is_crowded = crowded.contains(&(it.owner, *ingress.tuple.from.ip()));
+            match (is_crowded, it.is_established()) {
+                (false, true) => false,
+                (true, false) => it.last_seen + CROWDED_TIMEOUT <= now,
                 _ => it.expires <= now,
-            },
-        );
+            }
+        });
     }
 
     pub(super) fn close(&mut self, ingress: InterfaceTuple<I>) {
         if let Some(old) = self.entries.remove(&ingress) {
-            self.replies.remove(&old.egress.reversed());
-            self.owned[usize::from(old.owner)] -= 1;
+            self.release(ingress, &old);
+        }
+    }
+
+    fn release(&mut self, ingress: InterfaceTuple<I>, old: &RoutedConnection<I>) {
+        self.replies.remove(&old.egress.reversed());
+        self.owned[usize::from(old.owner)] -= 1;
+        let source = (old.owner, *ingress.tuple.from.ip());
+        if let Some(count @ 2..) = self.sources.remove(&source) {
+            self.sources.insert(source, count - 1);
         }
     }
 
@@ -532,9 +563,10 @@ impl<I: Copy + Ord> Conntrack<I> {
         &mut self,
         should_close: impl Fn(&InterfaceTuple<I>, &RoutedConnection<I>) -> bool,
     ) {
-        for (_, old) in self.entries.extract_if(.., |key, it| should_close(key, it)) {
-            self.replies.remove(&old.egress.reversed());
-            self.owned[usize::from(old.owner)] -= 1;
+        let mut entries = core::mem::take(&mut self.entries);
+        for (ingress, old) in entries.extract_if(.., |key, it| should_close(key, it)) {
+            self.release(ingress, &old);
         }
+        self.entries = entries;
     }
 }

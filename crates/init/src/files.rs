@@ -3,6 +3,7 @@
 //! Containers change the volume meanwhile. So a path is resolved once, within the volume and without opening the file.
 //! All further calls reach that inode through `/proc/self/fd`.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 use std::os::fd::AsRawFd;
@@ -13,8 +14,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 use rayos_oci::Event;
 use rayos_oci::files::{
-    CHUNK_BYTES, ENTRIES_PER_RESPONSE, PathError, PathOperation, PathRequest, PathResponse,
-    PathStat, StatChange,
+    CHUNK_BYTES, ENTRIES_PER_RESPONSE, PARTIAL_SUFFIX, PathError, PathOperation, PathRequest,
+    PathResponse, PathStat, StatChange,
 };
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 
@@ -32,9 +33,31 @@ pub fn serve(stream: &NodeStream, slot: usize) -> Result<()> {
     let volume = MountedVolume::open(slot)?;
     let root = VolumeRoot(File::open(volume.path()).context("cannot open the volume")?);
     stream.send(&Event::Started)?;
+    let mut partial_files = BTreeSet::new();
     while let Ok(PathRequest { path, operation }) = stream.receive() {
+        let is_creation = matches!(operation, PathOperation::Create { .. });
+        let is_rename = matches!(operation, PathOperation::Rename { .. });
         let result = root.execute(Path::new(&path), operation);
-        stream.send(&result.map_err(|error| path_error(&error)))?;
+        if result.is_ok() && is_creation && path.ends_with(PARTIAL_SUFFIX) {
+            partial_files.insert(path);
+        } else if result.is_ok() && is_rename {
+            partial_files.remove(&path);
+        }
+        if stream
+            .send(&result.map_err(|error| path_error(&error)))
+            .is_err()
+        {
+            break;
+        }
+    }
+    for path in partial_files {
+        // A container may have deleted it.
+        let _ = root.execute(
+            Path::new(&path),
+            PathOperation::Remove {
+                is_directory: false,
+            },
+        );
     }
     Ok(())
 }

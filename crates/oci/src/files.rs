@@ -12,6 +12,8 @@ pub const CHUNK_BYTES: usize = 32 << 10;
 pub const RESPONSE_BYTES_MAX: usize = CHUNK_BYTES + 64;
 /// This many entries with the longest names fit into a response.
 pub const ENTRIES_PER_RESPONSE: usize = 100;
+/// A file that is created with this suffix is deleted when the stream ends, unless it has been renamed.
+pub const PARTIAL_SUFFIX: &str = ".rayos-part";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct PathRequest {

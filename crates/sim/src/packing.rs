@@ -144,6 +144,7 @@ fn fits(
             service,
             revision: 0,
             needs,
+            omits_new_members: false,
         };
         let Some(node) = request.choose_node(&state, &|_| true) else {
             return false;

@@ -2,7 +2,7 @@
 //!
 //! A template names only its own pod and volumes, so it keeps its revision when others join or leave.
 
-use super::state::{Plan, Requirements};
+use super::state::{Plan, Requirements, Rollout};
 use alloc::vec::Vec;
 use rayos_base::sorted::{SortedMap, SortedSet};
 
@@ -22,12 +22,22 @@ pub(crate) struct ColocationGroup<'a>(SortedSet<SharedResource<'a>>);
 impl<'a> ColocationGroup<'a> {
     /// The group is transitive. Stopped services and completed jobs count, so that nothing moves when they run again.
     pub(crate) fn of(plan: &'a Plan, needs: &'a Requirements) -> Self {
+        Self::among(plan, needs, |_| true)
+    }
+
+    /// Like `of`, but other services count only with the replicas that they have.
+    pub(crate) fn among(
+        plan: &'a Plan,
+        needs: &'a Requirements,
+        counts: impl Fn(&Rollout) -> bool,
+    ) -> Self {
         let mut found = SortedSet::new();
         let mut pending = Vec::from_iter(shared_resources(needs));
         if pending.is_empty() {
             return Self(found);
         }
-        let targets = plan.rollouts.values().map(|it| &it.target.needs);
+        let rollouts = plan.rollouts.values().filter(|it| counts(it));
+        let targets = rollouts.map(|it| &it.target.needs);
         let mut edges = SortedMap::<_, Vec<_>>::new();
         for other in targets.chain(plan.replicas.iter().map(|it| &it.needs)) {
             for (one, next) in shared_resources(other).zip(shared_resources(other).skip(1)) {

@@ -50,6 +50,8 @@ pub struct PlacementRequest<'a> {
     pub service: &'a str,
     pub revision: u32,
     pub needs: &'a Requirements,
+    /// Whether to leave no room for the members of its colocation group that have never been ready.
+    pub omits_new_members: bool,
 }
 
 /// A node evaluated for a placement request.
@@ -84,6 +86,7 @@ impl<'a> PlacementRequest<'a> {
             service: &replica.service,
             revision: replica.revision,
             needs: &replica.needs,
+            omits_new_members: false,
         }
     }
 
@@ -92,6 +95,7 @@ impl<'a> PlacementRequest<'a> {
             service,
             revision: template.revision,
             needs: &template.needs,
+            omits_new_members: false,
         }
     }
 
@@ -121,7 +125,8 @@ impl<'a> PlacementRequest<'a> {
         let is_linux = self.is_linux(state);
         let image = self.image(state);
         let placed = state.plan.replicas.iter().filter(|it| !ignored(it));
-        let group = ColocationGroup::of(&state.plan, self.needs);
+        let counts = |it: &Rollout| it.is_stable() || !self.omits_new_members;
+        let group = ColocationGroup::among(&state.plan, self.needs, counts);
         // Its own replica stops first, because such a service is exclusive.
         let colocated = placed
             .clone()
@@ -189,14 +194,23 @@ impl<'a> PlacementRequest<'a> {
                 }
             }
         }
-        // The first replica of a group chooses the node for all of it.
-        if is_first {
-            for (name, Rollout { target, .. }) in &state.plan.rollouts {
-                let is_colocated = group.contains(&target.needs) && name != self.service;
-                if is_colocated && state.wanted_running(name) > 0 {
-                    for node in &mut nodes {
-                        reserve(node, &target.needs, target.revision);
-                    }
+        let rollouts = &state.plan.rollouts;
+        let is_new = !rollouts.get(self.service).is_some_and(Rollout::is_stable);
+        for (name, rollout) in rollouts {
+            let target = &rollout.target;
+            if !group.contains(&target.needs) || name == self.service {
+                continue;
+            }
+            // The first replica of a group chooses the node for all of it. A new member takes only what the others leave.
+            let needs_room = if is_first {
+                counts(rollout)
+            } else {
+                let is_unplaced = state.plan.staying_replicas(name).next().is_none();
+                is_new && rollout.is_stable() && is_unplaced
+            };
+            if needs_room && state.wanted_running(name) > 0 {
+                for node in &mut nodes {
+                    reserve(node, &target.needs, target.revision);
                 }
             }
         }
@@ -343,7 +357,8 @@ mod tests {
 
     #[test]
     fn linux_containers_that_are_placed_at_once_spread_over_the_nodes() {
-        let template = ServiceTemplate::default();
+        let mut template = ServiceTemplate::default();
+        template.needs.resources.containers = 1;
         let mut state = ScheduleState::default();
         state.desired.linux_revisions.insert(template.revision);
         for (node, used_bytes) in [(1, 12), (2, 10)] {
@@ -359,7 +374,7 @@ mod tests {
             assert_eq!(request.choose_node(&state, &|_| true), Some(node));
             let needs = Requirements {
                 group: "other".into(),
-                ..Requirements::default()
+                ..template.needs.clone()
             };
             state.plan.replicas.push(Replica {
                 node,
@@ -371,7 +386,8 @@ mod tests {
 
     #[test]
     fn a_linux_container_avoids_a_node_whose_unreserved_memory_is_in_use() {
-        let template = ServiceTemplate::default();
+        let mut template = ServiceTemplate::default();
+        template.needs.resources.containers = 1;
         let mut state = ScheduleState::default();
         state.desired.linux_revisions.insert(template.revision);
         for (node, used_bytes) in [(1, 80), (2, 10)] {
@@ -442,6 +458,7 @@ mod tests {
                     service,
                     revision: revision_of(service),
                     needs: &needs(200),
+                    omits_new_members: false,
                 }
                 .rejection_on(&state, node)
                 .unwrap()

@@ -373,7 +373,10 @@ impl Planner {
 
     /// Adds missing replicas. Replacements for old replicas are added one at a time.
     fn grow(&mut self, service: &str, wanted: usize, template: &ServiceTemplate) {
-        let request = PlacementRequest::for_template(service, template);
+        let mut request = PlacementRequest::for_template(service, template);
+        if self.count(service, ScheduleState::is_current) < wanted {
+            request.omits_new_members = self.must_omit_new_members(request);
+        }
         while self.count(service, ScheduleState::is_current) < wanted
             && self.count(service, |_, it| !it.is_leaving()) <= wanted
         {
@@ -392,6 +395,16 @@ impl Planner {
             }
             return;
         }
+    }
+
+    /// A new member that makes a group too large for every node must not keep the others from failing over.
+    fn must_omit_new_members(&self, request: PlacementRequest<'_>) -> bool {
+        let state = &self.state;
+        let rollout = state.plan.rollouts.get(request.service);
+        let group = ColocationGroup::of(&state.plan, request.needs);
+        rollout.is_some_and(Rollout::is_stable)
+            && group.contains(request.needs)
+            && nodes_for_group(state, &group, request).is_empty()
     }
 
     fn is_open(&self, node: NodeNumber, request: PlacementRequest<'_>) -> bool {

@@ -426,6 +426,13 @@ pub struct RejectedRevision {
 }
 
 impl Rollout {
+    /// Whether the target has been ready before.
+    pub(crate) fn is_stable(&self) -> bool {
+        self.stable
+            .as_ref()
+            .is_some_and(|it| it.revision == self.target.revision)
+    }
+
     pub fn templates(&self) -> impl Iterator<Item = &ServiceTemplate> {
         [&self.target]
             .into_iter()

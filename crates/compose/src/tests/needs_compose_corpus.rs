@@ -248,6 +248,7 @@ fn service_json(service: &Service, directory: &Path) -> Value {
         "cap_drop": list(&service.cap_drop, String::clone),
         "group_add": list(&service.group_add, String::clone),
         "security_opt": list(&service.security_opt, String::clone),
+        "pull_policy": one(&service.pull_policy),
         "init": one(&service.init),
         "read_only": one(&service.read_only),
     });

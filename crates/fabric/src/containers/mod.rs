@@ -3,10 +3,11 @@
 //! Every packet belongs to a tracked flow, and replies return the way that it came. The first packet of a container's
 //! flow waits in its endpoint until the caller has a [`Decision`]. Nodes trust each other's decisions.
 //!
-//! Limits: a container takes at most an eighth of the free flows. The clients of a port take half, and leave a
-//! quarter of the table alone. Flows expire when others open, so there is no timer.
+//! Limits: containers take at most half of the flows, and one of them an eighth. The clients of ports leave a quarter
+//! alone, and one of them takes half of its port's share. Flows expire when others open, so there is no timer.
 //! Invariant: a packet leaves a card only with the address of an endpoint on that card, and its `gateway_mac`.
 
+mod failover;
 mod output;
 #[cfg(test)]
 mod tests;
@@ -24,6 +25,7 @@ use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::RefCell;
 use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use failover::NameServerFailover;
 use rayos_base::crc32::crc32;
 use rayos_base::digest::sha256;
 use rayos_base::network_port::Offload;
@@ -37,6 +39,7 @@ use rayos_ip::forwarding::{
 };
 use rayos_ip::interface::{EXTERNAL_NIC, LOOPBACK};
 use rayos_ip::rx::Rx;
+use rayos_ip::stack::Stack;
 use rayos_ip::tx::{Hop, Tx};
 use rayos_socket::address::is_valid_source;
 use rayos_socket::ip::IpHeader;
@@ -56,9 +59,14 @@ pub const DOCKER_NAME_SERVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 /// The packets of a container that wait for a decision.
 const REQUESTS_MAX: usize = 128;
 const REQUEST_BYTES_MAX: usize = 64 << 10;
-/// In the flow table, lower owners are endpoints, and the others are the clients of ports.
+const ENDPOINTS_MAX: usize = 128;
+/// The owners in the flow table: the containers of all nodes, the node's sockets, and the clients of each port.
+const CONTAINER_OWNER: u8 = 0;
+const STACK_OWNER: u8 = 1;
 const CLIENT_OWNER_FIRST: u8 = 128;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// Each new flow pays for this many entries of a search for finished flows.
+const SCAN_CREDIT_PER_FLOW: usize = 64;
 /// A bucket must hold a few rows of segments.
 const BURST_BYTES_MIN: u64 = 128 << 10;
 
@@ -112,6 +120,7 @@ pub struct ContainerEndpoint {
     /// The IP packets that wait for a decision.
     pub requests: VecDeque<Vec<u8>>,
     bucket: Option<TokenBucket>,
+    failover: NameServerFailover,
 }
 
 /// Dropping the last handle removes the endpoint, and resets its connections.
@@ -180,8 +189,7 @@ pub enum Decision {
 }
 
 pub struct ContainerRouter {
-    /// The key owns the endpoint's flows.
-    endpoints: SortedMap<u8, EndpointHandle>,
+    endpoints: Vec<EndpointHandle>,
     routes: ClusterRoutes,
     pub peers: SortedMap<u8, TunnelPeer>,
     pub connections: Conntrack<Side>,
@@ -191,13 +199,14 @@ pub struct ContainerRouter {
     rules_version: u64,
     last_host: u8,
     sweep_at: Instant,
+    scan_credit: usize,
     secret: [u8; 16],
 }
 
 impl ContainerRouter {
     pub fn new(connections_max: usize, secret: [u8; 16]) -> Self {
         Self {
-            endpoints: SortedMap::default(),
+            endpoints: Vec::new(),
             routes: ClusterRoutes::default(),
             peers: SortedMap::default(),
             connections: Conntrack::new(connections_max),
@@ -206,6 +215,7 @@ impl ContainerRouter {
             rules_version: 0,
             last_host: 1,
             sweep_at: Instant::ZERO,
+            scan_credit: 0,
             secret,
         }
     }
@@ -216,6 +226,21 @@ impl ContainerRouter {
 
     pub fn needs_tunnel(&self) -> bool {
         !self.routes.replicas.is_empty()
+    }
+
+    /// Returns an address that the node needs and that a container may hide, with its role. `dns` is the boot setting.
+    pub fn find_overlap(&self, stack: &Stack, dns: &[IpAddr]) -> Option<(&'static str, IpAddr)> {
+        if !self.is_in_use() {
+            return None;
+        }
+        let mut needed = Vec::from_iter(stack.addresses().map(|it| ("address", it)));
+        let gateways = stack.routes().filter_map(|it| it.gateway);
+        needed.extend(gateways.map(|it| ("gateway", it)));
+        let servers = stack.name_servers(dns);
+        needed.extend(servers.iter().map(|it| ("name server", *it)));
+        needed
+            .into_iter()
+            .find(|(_, it)| is_on_container_network(*it))
     }
 
     pub fn set_routes(&mut self, routes: ClusterRoutes) {
@@ -238,7 +263,9 @@ impl ContainerRouter {
     pub fn add_endpoint(&mut self, address: Ipv4Addr, namespace: &str) -> Option<EndpointHandle> {
         let digest = sha256(&[&self.secret, &address.octets(), namespace.as_bytes()]);
         let [a, b, c, d, e, ..] = digest;
-        let owner = (0..CLIENT_OWNER_FIRST).find(|it| !self.endpoints.contains_key(it))?;
+        if self.endpoints.len() >= ENDPOINTS_MAX {
+            return None;
+        }
         let endpoint = Rc::new(RefCell::new(ContainerEndpoint {
             address,
             aliases: Vec::new(),
@@ -251,37 +278,47 @@ impl ContainerRouter {
             uploads: UploadStats::default(),
             requests: VecDeque::new(),
             bucket: None,
+            failover: NameServerFailover::default(),
         }));
-        self.endpoints.insert(owner, endpoint.clone());
+        self.endpoints.push(endpoint.clone());
         self.are_routes_changed = true;
         Some(endpoint)
     }
 
-    /// The endpoint that sends and receives at this address, with its key.
-    fn endpoint(&self, address: Ipv4Addr) -> Option<(u8, &EndpointHandle)> {
-        let (owner, endpoint) = self.endpoints.iter().find(|(_, endpoint)| {
+    /// The endpoint that sends and receives at this address.
+    fn endpoint(&self, address: Ipv4Addr) -> Option<&EndpointHandle> {
+        self.endpoints.iter().find(|endpoint| {
             let endpoint = endpoint.borrow();
             endpoint.address == address && endpoint.card.is_some()
-        })?;
-        Some((*owner, endpoint))
+        })
     }
 
     /// The own address of the container on this node to which `address` leads.
     pub fn local_address(&self, address: Ipv4Addr) -> Option<Ipv4Addr> {
-        let mut endpoints = self.endpoints.values().map(|it| it.borrow());
+        let mut endpoints = self.endpoints.iter().map(|it| it.borrow());
         let found = endpoints.find(|it| it.address == address || it.aliases.contains(&address))?;
         Some(found.address)
     }
 
     /// The servers that are ready for clients of this port of the node, if it is published.
     pub fn published(&self, protocol: u8, port: u16) -> Option<Vec<SocketAddrV4>> {
-        for endpoint in self.endpoints.values().map(|it| it.borrow()) {
+        for endpoint in self.endpoints.iter().map(|it| it.borrow()) {
             if let Some(inner) = endpoint.ports.get(&(protocol, port)) {
                 let server = SocketAddrV4::new(endpoint.address, *inner);
                 return Some(Vec::from_iter(endpoint.is_ready.then_some(server)));
             }
         }
         self.routes.published.get(&(protocol, port)).cloned()
+    }
+
+    /// Notes that a query of `client` is forwarded, and moves the name servers that have failed it to the end.
+    pub fn order_name_servers(&self, now: Instant, client: Ipv4Addr, servers: &mut [Ipv4Addr]) {
+        if let Some(endpoint) = self.endpoint(client)
+            && !servers.is_empty()
+        {
+            let skip_count = endpoint.borrow_mut().failover.on_query(now);
+            servers.rotate_left(skip_count % servers.len());
+        }
     }
 
     /// The addresses that a container gave a flow which reached the node's sockets as `tuple`.
@@ -298,7 +335,7 @@ impl ContainerRouter {
 
     /// Whether `step` has work.
     pub fn is_due(&self) -> bool {
-        self.are_routes_changed || self.endpoints.values().any(|it| Rc::strong_count(it) == 1)
+        self.are_routes_changed || self.endpoints.iter().any(|it| Rc::strong_count(it) == 1)
     }
 
     /// Tells the stack the containers' addresses. Ends the flows that have lost an end, or that the firewall no longer allows.
@@ -310,8 +347,8 @@ impl ContainerRouter {
         }
         self.rules_version = rules_version;
         self.are_routes_changed = false;
-        self.endpoints.retain(|_, it| Rc::strong_count(it) > 1);
-        let local = self.endpoints.values().map(|it| it.borrow().address);
+        self.endpoints.retain(|it| Rc::strong_count(it) > 1);
+        let local = self.endpoints.iter().map(|it| it.borrow().address);
         let addresses = local.chain(self.routes.replicas.keys().copied());
         rx.tx.stack.container_addresses = addresses.map(IpAddr::V4).collect();
         let mut ended = Vec::new();
@@ -371,7 +408,7 @@ impl ContainerRouter {
 
     fn check_source(&self, frame: &[u8]) -> Option<(IpHeader, EndpointHandle)> {
         let ip = IpHeader::parse(frame.get(ETHERNET_BYTES..)?).ok()?;
-        let (_, endpoint) = self.endpoint(ipv4(ip.source)?)?;
+        let endpoint = self.endpoint(ipv4(ip.source)?)?;
         let is_own = endpoint.borrow().card == array_at(frame, 6);
         let is_routed =
             frame.starts_with(&endpoint.borrow().gateway_mac) && be16_at(frame, 12) == Some(IPV4);
@@ -389,9 +426,7 @@ impl ContainerRouter {
             return result;
         }
         match self.endpoint(*packet.tuple.from.ip()) {
-            Some((_, endpoint)) if opens_flow(packet) => {
-                endpoint.borrow_mut().queue_request(packet)
-            }
+            Some(endpoint) if opens_flow(packet) => endpoint.borrow_mut().queue_request(packet),
             _ => self.refuse(rx, Side::Container, packet),
         }
         Ok(())
@@ -427,9 +462,13 @@ impl ContainerRouter {
     fn inspect(&self, ingress: SideTuple, egress: SideTuple, payload: &[u8]) {
         if let (Side::Container, Side::Interface(_)) = (ingress.interface, egress.interface)
             && self.connections.entries.contains_key(&ingress)
-            && let Some((_, endpoint)) = self.endpoint(*ingress.tuple.from.ip())
+            && let Some(endpoint) = self.endpoint(*ingress.tuple.from.ip())
         {
             endpoint.borrow_mut().uploads.on_sent(payload);
+        }
+        let is_answer = is_name_server(egress.tuple.from) && !payload.is_empty();
+        if is_answer && let Some(endpoint) = self.endpoint(*egress.tuple.to.ip()) {
+            endpoint.borrow_mut().failover.on_answer();
         }
     }
 
@@ -518,28 +557,25 @@ impl ContainerRouter {
     ) -> Option<NatTuple> {
         let now = tx.now;
         let from = *ingress.tuple.from.ip();
-        let client_reserve = flow_reserve(&self.connections, CLIENT_OWNER_FIRST);
-        let (owner, reserve) = match ingress.interface {
-            Side::Container => {
-                let (owner, _) = self.endpoint(from)?;
-                (owner, flow_reserve(&self.connections, owner))
-            }
-            // A container of another node must not get a share for each port that it tries.
+        let owner = match ingress.interface {
+            Side::Container => self.endpoint(from).map(|_| CONTAINER_OWNER)?,
             Side::Node(_) if from != GATEWAY && is_on_container_network(from.into()) => {
-                (CLIENT_OWNER_FIRST | from.octets()[3], client_reserve / 2)
+                CONTAINER_OWNER
             }
-            Side::Stack => (CLIENT_OWNER_FIRST, 0),
-            _ => (
-                CLIENT_OWNER_FIRST | ingress.tuple.to.port() as u8,
-                client_reserve,
-            ),
+            Side::Stack => STACK_OWNER,
+            _ => CLIENT_OWNER_FIRST | ingress.tuple.to.port() as u8,
         };
         let table = &mut self.connections;
         if now >= self.sweep_at {
             self.sweep_at = now + SWEEP_INTERVAL;
-            table.sweep(now, flow_reserve);
+            table.sweep(now, has_room);
         }
-        if !table.has_room(owner, reserve) {
+        self.scan_credit += SCAN_CREDIT_PER_FLOW;
+        if self.scan_credit >= table.entries.len() && !has_room(table, owner, from) {
+            self.scan_credit = 0;
+            table.close_if(|_, it| it.is_finished);
+        }
+        if !has_room(table, owner, from) {
             return None;
         }
         // Replicas tell a node from the hosts behind its NAT by the port.
@@ -645,13 +681,15 @@ impl PacketHook for ContainerRouter {
     }
 }
 
-/// The free entries that an owner leaves to others. If containers took half each, two would shut out all clients.
-fn flow_reserve(table: &Conntrack<Side>, owner: u8) -> usize {
-    if owner < CLIENT_OWNER_FIRST {
-        6 * table.owned_count(owner)
-    } else {
-        table.capacity / 4
-    }
+/// The more flows a source has, the more it leaves to the other sources of its owner.
+fn has_room(table: &Conntrack<Side>, owner: u8, source: Ipv4Addr) -> bool {
+    let count = table.source_count(owner, source);
+    let reserve = match owner {
+        CONTAINER_OWNER => 6 * count,
+        STACK_OWNER => 0,
+        _ => table.capacity / 4 + 2 * count,
+    };
+    table.has_room(owner, reserve)
 }
 
 const fn opens_flow(packet: RoutedPacket<'_>) -> bool {

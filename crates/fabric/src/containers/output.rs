@@ -56,7 +56,7 @@ impl ContainerRouter {
     }
 
     fn send_to_card(&self, tx: &mut Tx<'_>, packet: RoutedPacket<'_>) -> Option<()> {
-        let (_, endpoint) = self.endpoint(*packet.tuple.to.ip())?;
+        let endpoint = self.endpoint(*packet.tuple.to.ip())?;
         let card = endpoint.borrow().card?;
         if !endpoint
             .borrow_mut()

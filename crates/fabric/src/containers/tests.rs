@@ -1,6 +1,7 @@
 //! Crafted frames through the router and a real stack.
 
 use super::*;
+use crate::headers::FIN;
 use rayos_base::buffer::Buffer;
 use rayos_base::network_port::{Frame, NetworkPort, NicCounters, NicInfo};
 use rayos_firewall::FlowLimits;
@@ -8,7 +9,6 @@ use rayos_firewall::parser::parse_rule;
 use rayos_ip::handoff::FramePool;
 use rayos_ip::interface::{AddressConfig, AddressSource, NicLinks};
 use rayos_ip::nics::{FrameAdmission, Nics};
-use rayos_ip::stack::Stack;
 use rayos_socket::packet_buffer::PacketBuffer;
 use rayos_tcp::Tcp;
 
@@ -377,15 +377,15 @@ fn a_new_firewall_rule_ends_a_flow() {
 fn a_flood_of_clients_leaves_room_and_is_soon_forgotten() {
     let mut node = Node::new(1);
     node.publish(1);
-    let syn = |port| {
+    let syn = |host| {
         frame(
-            tuple(TCP, &format!("8.8.8.8:{port}"), "10.0.0.1:8080"),
+            tuple(TCP, &format!("8.8.8.{host}:1000"), "10.0.0.1:8080"),
             SYN,
             0,
         )
     };
-    for port in 1..100 {
-        node.receive(syn(port));
+    for host in 1..100 {
+        node.receive(syn(host));
     }
     assert_eq!(node.router.borrow().connections.entries.len(), 24);
     node.now = node.now + Duration::from_secs(2);
@@ -479,4 +479,103 @@ fn the_tunnel_needs_no_firewall_rule() {
     near.receive(frame(tuple(UDP, "8.8.8.8:1000", "10.0.0.1:8080"), 0, 0));
     near.pass_frames_to(&mut far);
     assert!(far.stack.vm_nics.has_frame(CARD));
+}
+
+#[test]
+fn hoarding_containers_and_a_hoarding_client_leave_room_for_another_client() {
+    let mut node = Node::new(1);
+    node.publish(1);
+    for slot in 2..30 {
+        let address = replica_address(slot);
+        node.endpoint.borrow_mut().address = address;
+        for port in 1..10 {
+            let flow = tuple(TCP, &format!("{address}:{port}"), "8.8.8.8:80");
+            node.connect(&frame(flow, SYN, 0), Decision::Masquerade);
+        }
+    }
+    assert_eq!(node.wire.0.len(), 32);
+    node.endpoint.borrow_mut().address = replica_address(1);
+    for port in 1..64 {
+        let flow = tuple(TCP, &format!("8.8.8.8:{port}"), "10.0.0.1:8080");
+        node.receive(frame(flow, SYN, 0));
+    }
+    while node.stack.vm_nics.take_frame(CARD).is_some() {}
+    node.receive(frame(tuple(TCP, "9.9.9.9:1", "10.0.0.1:8080"), SYN, 0));
+    assert!(node.stack.vm_nics.has_frame(CARD));
+    assert_ne!(node.router.borrow().refused_count, 0);
+}
+
+#[test]
+fn finished_flows_make_room_at_once_and_unfinished_ones_stay() {
+    let connection = [SYN, SYN | ACK, FIN | ACK, FIN | ACK, ACK];
+    for (protocol, packets) in [(TCP, &connection[..]), (UDP, &[0, 0][..])] {
+        let mut node = Node::new(1);
+        node.endpoint.borrow_mut().ports.insert((protocol, 53), 53);
+        node.endpoint.borrow_mut().is_ready = true;
+        let slow = tuple(protocol, "8.8.8.8:1000", "10.0.0.1:53");
+        node.receive(frame(slow, packets[0], 0));
+        let late = parse(&node.delivered()).tuple.reversed();
+        for port in 1..200 {
+            let request = tuple(protocol, &format!("8.8.8.8:{port}"), "10.0.0.1:53");
+            for exchange in packets.chunks(2) {
+                node.receive(frame(request, exchange[0], 0));
+                let reply = parse(&node.delivered()).tuple.reversed();
+                if let Some(&flags) = exchange.get(1) {
+                    node.send(&frame(reply, flags, 0));
+                    node.sent();
+                }
+            }
+        }
+        node.send(&frame(late, packets[1], 0));
+        assert_eq!(parse(&node.sent()).tuple, slow.reversed());
+    }
+}
+
+#[test]
+fn the_reverse_lookup_of_a_container_is_nxdomain() {
+    for (network, code) in [(78, 3), (79, 3), (80, 5)] {
+        let name = format!("\x012\x010\x02{network}\x0210\x07IN-ADDR\x04arpa\0");
+        let header = [0, 0, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+        let query = [&header[..], name.as_bytes(), &[0, 12, 0, 1]].concat();
+        let answer = NameQuery::parse(&query).unwrap().build_answer(None);
+        assert_eq!(answer[3] & 0xf, code);
+    }
+}
+
+#[test]
+fn queries_leave_a_silent_name_server_and_try_it_again_later() {
+    let mut node = Node::new(1);
+    let [dead, alive] = [8, 9].map(|it| Ipv4Addr::from([it; 4]));
+    let query = tuple(UDP, "10.79.0.1:1000", "10.78.0.1:53");
+    for (delay_s, expected) in [(0, dead), (1, dead), (2, alive), (5, alive), (60, dead)] {
+        node.now = node.now + Duration::from_secs(delay_s);
+        let mut servers = [dead, alive];
+        node.router
+            .borrow()
+            .order_name_servers(node.now, *query.from.ip(), &mut servers);
+        assert_eq!(servers[0], expected);
+        node.wire.0.clear();
+        let to = SocketAddrV4::new(expected, 53);
+        node.connect(&frame(query, 0, 20), Decision::Forward(to));
+        if expected == alive {
+            let outer = parse(&node.sent()).tuple;
+            assert_eq!(outer.to, to);
+            node.receive(frame(outer.reversed(), 0, 20));
+        }
+    }
+}
+
+#[test]
+fn an_address_that_the_node_needs_is_noticed_in_the_containers_range() {
+    let mut node = Node::new(1);
+    let router = node.router.borrow();
+    let inside = IpAddr::from([10, 79, 3, 1]);
+    assert_eq!(router.find_overlap(&node.stack, &[]), None);
+    let found = router.find_overlap(&node.stack, &[inside]);
+    assert_eq!(found, Some(("name server", inside)));
+    node.stack.interfaces[1].ipv4[0].address = inside;
+    let found = router.find_overlap(&node.stack, &[]);
+    assert_eq!(found, Some(("address", inside)));
+    let unused = ContainerRouter::new(64, [7; 16]);
+    assert_eq!(unused.find_overlap(&node.stack, &[]), None);
 }

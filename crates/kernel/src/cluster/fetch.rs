@@ -35,10 +35,11 @@ pub enum FetchRequest {
     },
     /// The update whose header has this digest. The client must verify it by its signature.
     Update(Digest),
-    /// A layer of a Linux image. The client verifies it while it stores it.
+    /// A layer of a Linux image, from `offset` on. The client verifies it while it stores it.
     Layer {
         digest: Digest,
         size: u64,
+        offset: u64,
     },
     /// Like `Image`, but only from a node that also has its layers.
     CompleteImage(Digest),

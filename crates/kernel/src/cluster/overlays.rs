@@ -34,6 +34,8 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 const CONTAINER_VNI: u32 = 1 << 24;
 const ANNOUNCE_PERIOD: Duration = Duration::from_secs(1);
 const PEER_TIMEOUT: Duration = Duration::from_secs(10);
+/// An exchange of shares takes two announcements.
+const KEYLESS_ANNOUNCEMENTS_MAX: u8 = 10;
 /// The bit position of the lane number within a frame's sequence number. Each lane has its own counter, because frames
 /// of different lanes can be reordered.
 const LANE_SHIFT: u32 = 56;
@@ -107,9 +109,19 @@ pub struct Overlays {
     pairings: SortedMap<(u32, u8), Pairing>,
     /// When to send the next announcement, or `None` while this node has no overlay.
     announce_at: Option<Instant>,
+    /// The joined nodes to which the container network has no tunnel, and for how many announcements.
+    keyless: SortedMap<u8, u8>,
 }
 
 impl Overlays {
+    fn track_keyless(&mut self, nodes: &[u8]) {
+        self.keyless.retain(|node, _| nodes.contains(node));
+        for &node in nodes {
+            let count = self.keyless.entry(node).or_default();
+            *count = count.saturating_add(1);
+        }
+    }
+
     fn on_announcement(
         &mut self,
         cx: &mut KernelContext,
@@ -188,6 +200,9 @@ impl Overlays {
             .peers
             .retain(|node, _| self.pairings.contains_key(&(CONTAINER_VNI, *node)));
         if router.needs_tunnel() {
+            let mut keyless = nodes.clone();
+            keyless.retain(|node| !router.peers.contains_key(node));
+            self.track_keyless(&keyless);
             for &node in &nodes {
                 let announcement = OverlayAnnouncement {
                     vni: CONTAINER_VNI,
@@ -249,11 +264,25 @@ impl Subsystem for Overlays {
             .fabric()
             .is_some_and(|it| it.tunnels().next().is_some());
         let has_replicas = network.container_router.borrow().needs_tunnel();
+        if !has_replicas {
+            self.keyless.clear();
+        }
         if !has_overlay && !has_replicas {
             self.announce_at = None;
         } else if self.announce_at.is_none_or(|at| at <= cx.now()) {
             self.announce_at = Some(cx.now() + ANNOUNCE_PERIOD);
             cx.with(|cluster, cx| self.announce(cluster, cx));
+        }
+    }
+
+    fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        for (node, count) in &self.keyless {
+            if *count > KEYLESS_ANNOUNCEMENTS_MAX {
+                visit(
+                    "cluster peers",
+                    format_args!("the tunnel for Linux containers to node {node} has no keys"),
+                );
+            }
         }
     }
 
@@ -263,5 +292,26 @@ impl Subsystem for Overlays {
 
     fn is_idle(&self, _: &KernelContext) -> bool {
         self.announce_at.is_none()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::format;
+
+    #[test]
+    fn only_a_tunnel_that_stays_without_keys_is_a_warning() {
+        let mut overlays = Overlays::default();
+        for _ in 0..=KEYLESS_ANNOUNCEMENTS_MAX {
+            overlays.track_keyless(&[2, 3]);
+        }
+        overlays.track_keyless(&[3, 4]);
+        let mut warnings = Vec::new();
+        overlays.visit_warnings(&mut |_, text| warnings.push(format!("{text}")));
+        assert_eq!(
+            warnings,
+            ["the tunnel for Linux containers to node 3 has no keys"]
+        );
     }
 }

@@ -189,7 +189,7 @@ fn cut_with_containers(is_encrypted: bool) {
     let page = later.ask("net fetch http://127.0.0.1:8081/").to_string();
     assert!(page.contains("hello"), "{page}");
     let options = column(&later.ask("containers show done"), "value");
-    assert_eq!(options, ["done", "A=1", "100%", "on-failure"]);
+    assert_eq!(options, ["done", "A=1", "on-failure"]);
     let counted = later.ask("containers exec count");
     assert_eq!(lines(&counted).collect::<Vec<_>>(), ["2"]);
     later.ask("containers start once");

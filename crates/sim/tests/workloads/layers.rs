@@ -223,6 +223,29 @@ fn layers_outlive_the_registry_the_node_that_pulled_them_and_a_power_cut() {
 }
 
 #[test]
+fn a_broken_copy_resumes_from_another_node() {
+    let (world, hub) = &mut boot(3);
+    hub.push("1", &[&large_layer()]);
+    world.crash(2);
+    world.run_for(Duration::from_secs(3));
+    assert_contains(&hub.pull(world, "1"), "stored app:1");
+    world.restart(2);
+    let find = |world: &mut World| {
+        let name = volumes(world, 2).pop()?;
+        let pool = &world.kernel(2).cx().get::<Storage>().volumes;
+        pool.volume_named(VolumeOwner::Layers, &name).ok()
+    };
+    assert!(world.run_until(WITHIN, |world| find(world).is_some()));
+    let partial = find(world).unwrap();
+    // The layer is longer than the stream's window.
+    world.crash(0);
+    world.run_for(Duration::from_secs(1));
+    assert_contains(&volumes(world, 2)[0], "partial.");
+    wait_for_layers(world, 2, 1);
+    assert!(find(world).is_some_and(|it| it == partial));
+}
+
+#[test]
 fn images_share_a_layer_until_the_last_is_gone() {
     let (world, hub) = &mut boot(1);
     for tag in ["1", "2"] {
@@ -278,6 +301,28 @@ fn apply_pulls_its_images_side_by_side_and_each_once() {
     assert_eq!(hub.request_count(CONFIG), 2, "{answer}");
     assert_eq!(hub.cdn_requests.last(), Some(&digest(&layer)));
     assert_contains(&answer, "shop-c");
+}
+
+#[test]
+fn apply_pulls_again_only_on_request_or_from_another_host() {
+    let (world, hub) = &mut boot(1);
+    hub.push("1", &[b"small"]);
+    hub.is_private = false;
+    for (policy, pulls) in [("missing", 1), ("missing", 1), ("always", 2)] {
+        let file = format!("services: {{a: {{image: '{REGISTRY}/app:1', pull_policy: {policy}}}}}");
+        world.put_file(0, "shop.yml", file.as_bytes()).unwrap();
+        assert_contains(
+            &hub.exec(world, "schedule apply shop.yml --detach"),
+            "shop-a",
+        );
+        assert_eq!(hub.request_count(CONFIG), pulls);
+    }
+    let file = b"services: {a: {image: '10.77.0.100:5001/app:1'}}";
+    world.put_file(0, "shop.yml", file).unwrap();
+    assert_contains(
+        &hub.exec(world, "schedule apply shop.yml --detach"),
+        "cannot pull",
+    );
 }
 
 #[test]

@@ -93,3 +93,27 @@ fn a_group_moves_once_when_it_outgrows_its_node() {
         assert_eq!(state.plan.last_id as usize, 3 + members);
     }
 }
+
+#[test]
+fn a_group_fails_over_without_a_new_member_that_fits_nowhere() {
+    let state = &mut cluster();
+    deploy(state, "a", 50);
+    deploy(state, "ab", 20);
+    assert_eq!(settle(state), [1; 2]);
+    deploy(state, "ac", 40);
+    assert_eq!(settle(state), [1; 2]);
+    state.gone.insert(1);
+    assert_eq!(settle(state), [2; 2]);
+    assert_eq!(state.plan.replicas_of("ac").count(), 0);
+}
+
+#[test]
+fn groups_that_a_new_service_cannot_join_fail_over_separately() {
+    let state = &mut cluster();
+    deploy(state, "a", 60);
+    deploy(state, "b", 60);
+    assert_eq!(settle(state), [1, 2]);
+    deploy(state, "ab", 10);
+    state.gone.insert(1);
+    assert_eq!(settle(state), [2, 3]);
+}

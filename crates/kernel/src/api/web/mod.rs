@@ -12,6 +12,7 @@ mod openapi;
 mod origin;
 mod page;
 mod route;
+mod serve;
 mod service;
 #[cfg(test)]
 mod tests;
@@ -52,7 +53,7 @@ use rayos_tcp::ServicePorts;
 uses!(Web: Security, Network, Containers, MetricHistory, Mesh);
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
-    commands: &[commands::COMMANDS],
+    commands: &[commands::COMMANDS, serve::COMMANDS],
     limits: &[
         limits::LIMITS,
         rayos_http::limits::LIMITS,

@@ -1,10 +1,8 @@
 //! `mesh`: services, their instances, and the routes to them.
 
 use super::{Lookup, Mesh, may_be_virtual_host};
-use crate::certificates::ensure_certificate;
 use crate::mesh::overview;
 use crate::subsystem::*;
-use crate::workloads::containers::add_to_mesh;
 use alloc::format;
 use alloc::string::{String, ToString};
 use rayos_base::options::OptionSpec;
@@ -26,17 +24,6 @@ const NOT_FOUND: &str = "not found; see mesh services, mesh instances and mesh r
 const SERVICE: Argument = required("SERVICE", ArgumentKind::Text);
 const INSTANCE: Argument = required("ADDRESS:PORT", ArgumentKind::Text);
 const ROUTE: Argument = required("ROUTE", ArgumentKind::Text);
-const HOST: Argument = required("HOST", ArgumentKind::Text);
-const DIRECTORY: Argument = optional("URL", ArgumentKind::Text).named("--directory");
-const DNS: Argument = optional("PROVIDER", ArgumentKind::Text).named("--dns");
-const PORT: Argument = optional(
-    "PORT",
-    ArgumentKind::Number {
-        min: 1,
-        max: u16::MAX as u64,
-    },
-)
-.named("--port");
 const TARGET: Argument = required("TARGET", ArgumentKind::Text);
 const PERCENT: Argument = required("PERCENT", ArgumentKind::Number { min: 0, max: 100 });
 
@@ -71,9 +58,6 @@ pub(super) const COMMANDS: CommandTable = &[command(
             ROUTE,
             options_of!(ROUTE_OPTIONS),
         ] "add a route, or replace it", ADMINISTER, mutating(route);
-        "serve" [HOST, SERVICE, DIRECTORY, DNS, PORT]
-            "route a host to a service with HTTPS; a missing certificate comes from Let's Encrypt, whose terms you accept",
-            ADMINISTER, mutating(serve);
         "routes remove" [ROUTE] "remove a route", ADMINISTER, mutating(unroute);
         "canary" [SERVICE, TARGET, PERCENT] "send a part of a service's requests to another one", ADMINISTER,
             mutating(|call, cx, _| divert(call, cx, "canary", "go to"));
@@ -226,51 +210,6 @@ fn route(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
             ));
         }
         Ok(format!("added {name}"))
-    })
-}
-
-/// Only admins may run this, because it orders certificates.
-fn serve(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let host = call.text(HOST).unwrap_or_default().to_ascii_lowercase();
-    let service = String::from(call.text(SERVICE).unwrap_or_default());
-    let port = call.number(PORT).map(|it| it as u16);
-    let directory = call.text(DIRECTORY).map(String::from);
-    let dns = call.text(DNS).map(String::from);
-    if !may_be_virtual_host(&host, cx) {
-        return Err("the host must be a domain name that is not the dashboard's".into());
-    }
-    let registry = &cx.get::<Mesh>().gateway.registry;
-    let is_registered = registry.service_named(&service).is_some();
-    let is_certified = host.ends_with(".mesh") || registry.https_hosts.covers(&host);
-    let words = ["--host", host.as_str(), "--to", service.as_str()];
-    let options = OptionMap::from_words(&words, &[ROUTE_OPTIONS], &mut MeshRoute::default())?;
-    let name = settings::Name::truncated(&host.replace('.', "-"));
-    configure(call, cx, move |config, _| {
-        if let Some(MeshRouteResource(old)) = config.get::<MeshRouteResource>(&name) {
-            let mut route = MeshRoute::default();
-            old.parse_into(&[ROUTE_OPTIONS], &mut route)?;
-            if !route.host.eq_ignore_ascii_case(&host) {
-                return Err(format!("route {name} is for another host; see mesh routes").into());
-            }
-        }
-        config.put(&name, &MeshRouteResource(options.clone()));
-        let mut answer = format!("added route {name} for https://{host}/");
-        match add_to_mesh(config, &service, port)? {
-            Some(port) => answer += &format!(" to port {port} of {service}"),
-            None if is_registered && port.is_none() => {}
-            None => return Err("no such service in the cluster; see schedule status".into()),
-        }
-        let order = ensure_certificate(
-            config,
-            &host,
-            is_certified,
-            directory.as_deref(),
-            dns.as_deref(),
-        )?;
-        if let Some(server) = order {
-            answer += &format!("\nordering its certificate from {server}; see tls status");
-        }
-        Ok(answer)
     })
 }
 

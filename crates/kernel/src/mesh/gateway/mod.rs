@@ -165,7 +165,7 @@ impl Mesh {
 
 /// Whether a route may take `host` on ports 80 and 443. A service would get the tokens of admins under any name that the
 /// API of any node accepts, now or after mDNS has chosen another.
-fn may_be_virtual_host(host: &str, cx: &KernelContext) -> bool {
+pub(crate) fn may_be_virtual_host(host: &str, cx: &KernelContext) -> bool {
     let Some((_, top_level)) = host.rsplit_once('.') else {
         return false;
     };

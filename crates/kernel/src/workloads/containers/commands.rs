@@ -233,12 +233,12 @@ async fn image_of(
     if images::is_runtime(argument) || images::is_runtime(container) {
         return Err(images::RUNTIME_RESERVED.into());
     }
+    if let Some(result) = pulled.get(argument) {
+        return result;
+    }
     let known = cx.with(|kernel, _| images::find(kernel.config.current(), argument));
     if let Some(image) = known {
         return Ok(image);
-    }
-    if let Some(result) = pulled.get(argument) {
-        return result;
     }
     if !is_program_file(argument) {
         return pull_by_name(cx, subject, change, argument).await;

@@ -66,6 +66,7 @@ pub struct ComposeService {
     pub anonymous_mounts: Vec<VolumeMount>,
     /// One for each of the settings' `ports`.
     pub port_origins: Vec<PortOrigin>,
+    pub always_pulls: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -237,6 +238,10 @@ impl ServiceTranslator<'_> {
             deploy: self.deploy,
             anonymous_mounts: self.anonymous_mounts,
             port_origins: self.port_origins,
+            always_pulls: service
+                .pull_policy
+                .as_ref()
+                .is_some_and(|it| it.value == "always"),
         }
     }
 

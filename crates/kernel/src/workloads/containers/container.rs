@@ -33,6 +33,8 @@ const BURST: Duration = Duration::from_millis(2);
 const STARTUP_CPU_TIME: Duration = Duration::from_millis(100);
 /// Uptime after which the restart backoff is reset.
 const BACKOFF_RESET: Duration = Duration::from_secs(60);
+/// With the backoff, this many restarts take a minute.
+const STARTUP_RESTARTS_MAX: u32 = 6;
 
 named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -285,6 +287,14 @@ impl Container {
         }
     }
 
+    /// Whether its failure does not count yet. Many Compose files rely on restarts until their database listens.
+    pub fn is_retrying_startup(&self) -> bool {
+        let has_crashed = self.has_run && self.ended_as == Some(State::Failed);
+        let retries = self.restarts.saturating_sub(self.restarts_at_start);
+        let has_retry = self.state == State::Restarting && retries < STARTUP_RESTARTS_MAX;
+        self.is_linux() && self.settings.project.is_some() && has_crashed && has_retry
+    }
+
     /// Returns the limit for linear memory: the container's limit minus what the interpreter itself needs.
     pub fn memory_bytes_max(&self) -> usize {
         let footprint = self
@@ -475,6 +485,35 @@ impl Container {
             }
             (State::Restarting, _) => self.due,
             _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::linux::image::{ImageProcess, LinuxImage};
+    use super::*;
+
+    #[test]
+    fn a_linux_service_of_a_project_may_crash_for_a_minute() {
+        let settings =
+            ContainerSettings::parse("a", &["--project=p", "--name=p-a", "--restart=always"])
+                .unwrap();
+        let mut now = Instant::ZERO;
+        let mut container = Container::new(settings, now);
+        container.program = Some(Program::from_linux_image(LinuxImage {
+            repository: "registry".into(),
+            secret: None,
+            layers: Vec::new(),
+            process: ImageProcess::default(),
+        }));
+        container.has_run = true;
+        for _ in 0..8 {
+            container.on_program_ended(now, State::Failed, format_args!("exit code 1"));
+            let is_early = now.since(Instant::ZERO) < Duration::from_secs(60);
+            assert_eq!(container.is_retrying_startup(), is_early);
+            now = container.due.unwrap();
+            container.prepare_start(now);
         }
     }
 }

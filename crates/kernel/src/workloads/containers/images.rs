@@ -89,6 +89,15 @@ pub(crate) struct ImageResource {
     /// The paths at which a Linux image expects volumes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<String>,
+    /// The URL of the manifest, if it was pulled from a registry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source: Option<String>,
+}
+
+/// Where in a registry a program was found, and the digest that it must have.
+pub(super) struct ProgramOrigin {
+    pub source: String,
+    pub digest: Digest,
 }
 
 impl Resource for ImageResource {
@@ -369,8 +378,9 @@ pub(super) async fn store_image(
     change: &ConfigChange,
     name: ImageName,
     bytes: Vec<u8>,
-    expected: Option<Digest>,
+    origin: Option<ProgramOrigin>,
 ) -> Result<Image, Failure> {
+    let expected = origin.as_ref().map(|it| it.digest);
     let checked = cx.with(|kernel, _| {
         let budget_bytes = kernel.get::<Containers>().table.load_budget_bytes(kernel);
         let has_compiler = bundle::has_compiler(kernel);
@@ -403,6 +413,7 @@ pub(super) async fn store_image(
         .and_then(NonZeroU32::new);
     let resource = ImageResource {
         memory_mib,
+        source: origin.map(|it| it.source),
         ..ImageResource::default()
     };
     commit_image(cx, change, Image { name, digest }, &bytes, resource).await

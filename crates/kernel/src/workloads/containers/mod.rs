@@ -18,6 +18,7 @@ pub mod compose;
 pub(crate) mod container;
 mod credential;
 mod disk_key;
+mod dns_session;
 mod docker;
 mod exec;
 mod footprint;

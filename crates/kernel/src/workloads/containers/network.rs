@@ -4,6 +4,7 @@
 //! header. A load balancer's names the client and a published port; a peer's names no client, and a port of the container.
 
 use super::container::{Container, InstanceSlot, State};
+use super::dns_session::DnsSession;
 use super::links::{Link, Pipe};
 use super::program::ProgramError;
 use super::service::exposed_port;
@@ -89,6 +90,7 @@ pub struct OutgoingState {
     /// The services whose names the program has looked up.
     pub(super) peers: Vec<String>,
     pub(super) hint_count: u8,
+    pub(super) dns_sessions: Vec<DnsSession>,
     pub(super) held_until: Option<Instant>,
 }
 
@@ -134,7 +136,7 @@ impl OutgoingState {
 #[derive(Default)]
 pub(super) struct ContainerNetwork {
     pub ports: ServicePorts,
-    /// Opened when a Linux container first connects to a WebAssembly peer.
+    /// Opened when a Linux container first connects to a WebAssembly peer or to its name server.
     pub peer_listener: Option<ServicePorts>,
 }
 
@@ -767,7 +769,7 @@ impl ContainerNetwork {
         Errno::Access
     }
 
-    fn connect(
+    pub(super) fn connect(
         &self,
         source: Option<IpAddr>,
         to: Endpoint,

@@ -4,7 +4,7 @@
 
 use super::images::{self, IMAGE_TIMEOUT, Image};
 use super::linux::layers::POLL_INTERVAL;
-use super::pull::pull_by_name;
+use super::pull::{find_pulled, pull_by_name};
 use crate::subsystem::{ConfigChange, Failure, TaskContext};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -25,33 +25,45 @@ struct RunningPull {
 }
 
 impl PulledImages {
-    /// Pulls those that the cluster lacks. After a failure, no further pull starts.
+    /// Pulls those that the cluster lacks, and those of `always`, which must succeed. After a failure, no further pull
+    /// starts.
     pub(crate) async fn pull(
         cx: &mut TaskContext,
         subject: Subject,
         change: &ConfigChange,
         names: &[&str],
-    ) -> Self {
+        always: &[String],
+    ) -> Result<Self, Failure> {
         let mut pulled = Self::default();
         let mut running = Vec::new();
         for (index, name) in names.iter().enumerate() {
-            let known = cx.with(|kernel, _| images::find(kernel.config.current(), name));
-            let needs_pull = known.is_none() && !is_program_file(name) && !images::is_runtime(name);
-            if !needs_pull || names[..index].contains(name) {
+            if is_program_file(name) || images::is_runtime(name) || names[..index].contains(name) {
+                continue;
+            }
+            let known = cx.with(|kernel, _| {
+                images::find(kernel.config.current(), name).or_else(|| find_pulled(kernel, name))
+            });
+            if let Some(image) = known
+                && always.iter().all(|it| it.as_str() != *name)
+            {
+                pulled.0.push((String::from(*name), Ok(image)));
                 continue;
             }
             if running.len() == PULLS_MAX {
                 pulled.join_next(cx, &mut running).await;
             }
             if pulled.0.iter().any(|(_, result)| result.is_err()) {
-                break;
+                continue;
             }
             running.push(RunningPull::start(cx, subject, change.clone(), name));
         }
         while !running.is_empty() {
             pulled.join_next(cx, &mut running).await;
         }
-        pulled
+        for name in always {
+            pulled.get(name).transpose()?;
+        }
+        Ok(pulled)
     }
 
     async fn join_next(&mut self, cx: &mut TaskContext, running: &mut Vec<RunningPull>) {

@@ -1,8 +1,8 @@
 //! `containers pull` and `serve`: downloads and serves images.
 
 use super::images::{
-    self, Image, ImageName, command_task, image_task, parse_name, path_of, read_program,
-    report_stored, stem, store_image,
+    self, Image, ImageName, ImageResource, ProgramOrigin, command_task, image_task, parse_name,
+    path_of, read_program, report_stored, stem, store_image,
 };
 use super::linux::image::{ImageProcess, LinuxImage};
 use super::{Containers, Lookup};
@@ -174,6 +174,15 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     })
 }
 
+/// Finds what an earlier pull of a reference has stored. The name alone tells neither the host nor the digest.
+pub(super) fn find_pulled(cx: &KernelContext, text: &str) -> Option<Image> {
+    let reference = ImageReference::resolve(cx, text)?;
+    let config = cx.config.current();
+    let image = images::find(config, &reference.name)?;
+    let source = config.get::<ImageResource>(&image.name)?.source?;
+    (source == reference.manifest_url(reference.digest)).then_some(image)
+}
+
 /// Pulls the image that a container names.
 pub(super) async fn pull_by_name(
     cx: &mut TaskContext,
@@ -231,13 +240,18 @@ impl RegistryClient {
         if let ManifestTarget::Manifest(digest) = target {
             target = self.manifest(cx, reference, Some(digest)).await?;
         }
+        let source = reference.manifest_url(reference.digest);
         match target {
             ManifestTarget::Manifest(_) => Err("nested OCI image indexes are not supported".into()),
             ManifestTarget::Module(blob) => {
                 let bytes = self
                     .fetch_program(cx, &blob.url(&reference.base), blob.size as usize)
                     .await?;
-                store_image(cx, change, name, bytes, Some(blob.digest)).await
+                let origin = ProgramOrigin {
+                    source,
+                    digest: blob.digest,
+                };
+                store_image(cx, change, name, bytes, Some(origin)).await
             }
             ManifestTarget::Linux { config, layers } => {
                 let bytes = self
@@ -253,7 +267,9 @@ impl RegistryClient {
                     process: ImageProcess::parse(&bytes)?,
                 };
                 let user = cx.with(|kernel, _| kernel.charged_user(self.subject));
-                linux.store(cx, change, name, &bytes, user).await
+                linux
+                    .store(cx, change, name, &bytes, user, Some(source))
+                    .await
             }
         }
     }
@@ -264,8 +280,7 @@ impl RegistryClient {
         reference: &ImageReference,
         digest: Option<Digest>,
     ) -> Result<ManifestTarget, Failure> {
-        let version = digest.map_or(reference.tag.clone(), |it| format!("sha256:{}", Hex(&it)));
-        let url = format!("{}/manifests/{version}", reference.base);
+        let url = reference.manifest_url(digest);
         let accept =
             format!("Accept: {MANIFEST_MEDIA_TYPE}, {INDEX_MEDIA_TYPE}, {DOCKER_MEDIA_TYPES}\r\n");
         let bytes = self.fetch_document(cx, &url, &accept).await;
@@ -432,6 +447,11 @@ impl Blob {
 }
 
 impl ImageReference {
+    fn manifest_url(&self, digest: Option<Digest>) -> String {
+        let version = digest.map_or(self.tag.clone(), |it| format!("sha256:{}", Hex(&it)));
+        format!("{}/manifests/{version}", self.base)
+    }
+
     /// Like `parse`, with the default registry for a name without a host.
     pub(super) fn resolve(cx: &KernelContext, text: &str) -> Option<Self> {
         if let Some(reference) = Self::parse(text) {

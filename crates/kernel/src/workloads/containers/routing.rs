@@ -27,13 +27,13 @@ use rayos_socket::packet::Endpoint;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 use rayos_workloads::state::{MESH_PORTS, slot_of};
 
-/// Where the node takes the connections of Linux containers to their WebAssembly peers.
+/// Where the node takes the connections of Linux containers to their WebAssembly peers and their name server.
 pub(super) const PEER_LISTENER: SocketAddrV4 = SocketAddrV4::new(GATEWAY, TUNNEL_PORT);
 const DECISIONS_PER_TICK_MAX: usize = 8;
 /// The denied flows that a container's log explains.
 const HINTS_MAX: u8 = 4;
 
-fn endpoint_of(address: SocketAddrV4) -> Endpoint {
+pub(super) fn endpoint_of(address: SocketAddrV4) -> Endpoint {
     Endpoint::new((*address.ip()).into(), address.port())
 }
 
@@ -165,7 +165,10 @@ impl Reach<'_> {
             .network
             .stack()
             .name_servers(&self.cx.boot_view().config.dns);
-        for server in servers.iter().copied().filter_map(ipv4) {
+        let mut servers = Vec::from_iter(servers.iter().copied().filter_map(ipv4));
+        let router = self.network.container_router.borrow();
+        router.order_name_servers(self.cx.now(), *tuple.from.ip(), &mut servers);
+        for server in servers {
             let to = SocketAddrV4::new(server, tuple.to.port());
             // The name server may be a container, which may need names to become ready.
             match self.to_published_port(NatTuple { to, ..tuple }) {
@@ -333,13 +336,13 @@ impl Reach<'_> {
 }
 
 /// Returns `None` if the flow is denied. The members of a pod have one address, and so the rights of all.
-fn decide(
+pub(super) fn decide(
     all: &[Container],
-    packet: RoutedPacket<'_>,
+    tuple: NatTuple,
+    payload: &[u8],
     random: usize,
     cx: &KernelContext,
 ) -> Option<Decision> {
-    let tuple = packet.tuple;
     let network = cx.get::<Network>();
     let members = all
         .iter()
@@ -356,13 +359,12 @@ fn decide(
         return known.or_else(|| members.iter().find_map(|it| it.to_public_host(tuple)));
     }
     let upstream = || members.iter().find_map(|it| it.to_name_server(tuple));
-    let Some(query) = NameQuery::parse(packet.payload).filter(|_| tuple.protocol == UDP) else {
+    let Some(query) = NameQuery::parse(payload) else {
         return upstream();
     };
     let mut decision = members.iter().find_map(|it| it.answer(&query));
     // Databases ask for the names of their clients, and wait for the answer.
-    let is_reverse = matches!(query.labels[..], [.., "78" | "79", "10", "in-addr", "arpa"]);
-    if decision.is_none() && query.labels.len() > 1 && !is_reverse {
+    if decision.is_none() && query.labels.len() > 1 && !query.is_for_container_address() {
         decision = upstream();
     }
     Some(decision.unwrap_or_else(|| Decision::Answer(query.build_answer(None))))
@@ -384,7 +386,11 @@ impl ContainerNetwork {
                     break;
                 };
                 let random = usize::from_le_bytes(cx.random_bytes());
-                let decision = decide(all, packet, random, cx);
+                let decision = if packet.tuple.protocol == TCP && is_name_server(packet.tuple.to) {
+                    Some(Decision::Forward(PEER_LISTENER))
+                } else {
+                    decide(all, packet.tuple, packet.payload, random, cx)
+                };
                 let to = endpoint_of(packet.tuple.to);
                 let decision = self.enforce(&mut all[index], counters, to, decision, cx);
                 cx.with(|network: &mut Network, cx| network.decide_flow(cx, packet, decision));

@@ -1,26 +1,30 @@
 //! Joins Linux containers to what has streams and no packets.
 //!
-//! These are probes, WebAssembly programs, and clients that come by IPv6 or by the cluster's TLS.
+//! These are probes, WebAssembly programs, DNS over TCP, and clients that come by IPv6 or by the cluster's TLS.
 //!
 //! Limits: `SPLICES_MAX` connections of the node for each container.
 
 use super::container::Container;
+use super::dns_session::DnsSession;
 use super::links::{Pipe, Splice};
 use super::network::{ContainerNetwork, PeerRoute};
-use super::routing::{PEER_LISTENER, socket_address};
+use super::routing::{PEER_LISTENER, decide, endpoint_of, socket_address};
 use super::{Counters, Lookup};
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
-use core::net::Ipv4Addr;
+use core::net::{Ipv4Addr, SocketAddrV4};
+use rayos_fabric::containers::{Decision, is_name_server};
+use rayos_fabric::names;
 use rayos_ip::forwarding::{GATEWAY, NatTuple};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::packet::protocol::TCP;
-use rayos_socket::stream::{StreamId, Streams};
+use rayos_socket::stream::{StreamId, Streams, TlsMode};
 use rayos_tcp::ServicePorts;
 
 const SPLICES_MAX: usize = 128;
 /// Clients leave the rest to probes.
 const CLIENT_SPLICES_MAX: usize = SPLICES_MAX - 32;
+const DNS_SESSIONS_MAX: usize = 16;
 
 impl Container {
     /// Opens a connection to the container's `address` for each client and pipe that waits, and moves their bytes.
@@ -102,6 +106,67 @@ impl ContainerNetwork {
         }
     }
 
+    /// Must follow `serve_splices`, which resets `has_pipe_activity`.
+    pub(super) fn serve_dns_sessions(&self, all: &mut [Container], cx: &mut KernelContext) {
+        for index in 0..all.len() {
+            let mut sessions = core::mem::take(&mut all[index].outgoing.dns_sessions);
+            sessions.retain_mut(|session| {
+                let moved = self.serve_dns_session(all, index, session, cx);
+                all[index].links.has_pipe_activity |= moved != Some(false);
+                moved.is_some()
+            });
+            all[index].outgoing.dns_sessions = sessions;
+        }
+    }
+
+    /// Returns whether anything changed, or `None` once the session is over.
+    fn serve_dns_session(
+        &self,
+        all: &mut [Container],
+        index: usize,
+        session: &mut DnsSession,
+        cx: &mut KernelContext,
+    ) -> Option<bool> {
+        let Some(query) = session.take_query() else {
+            return session.transfer();
+        };
+        let tuple = NatTuple {
+            protocol: TCP,
+            from: SocketAddrV4::new(all[index].routed_address()?, 0),
+            to: SocketAddrV4::new(GATEWAY, names::PORT),
+        };
+        let random = usize::from_le_bytes(cx.random_bytes());
+        match decide(all, tuple, &query, random, cx)? {
+            Decision::Answer(message) => session.answer(&message),
+            Decision::Forward(server) => {
+                session.forward(&query, || {
+                    self.splice_to_name_server(&mut all[index], server, cx)
+                })?;
+            }
+            _ => return None,
+        }
+        session.transfer()?;
+        Some(true)
+    }
+
+    fn splice_to_name_server(
+        &self,
+        own: &mut Container,
+        mut server: SocketAddrV4,
+        cx: &mut KernelContext,
+    ) -> Option<Pipe> {
+        // Only containers reach the node at the gateway's address.
+        if *server.ip() == GATEWAY {
+            server.set_ip(Ipv4Addr::LOCALHOST);
+        }
+        let stream = self
+            .connect(None, endpoint_of(server), &TlsMode::None, cx)
+            .ok()?;
+        let (near, pipe) = Pipe::pair();
+        own.links.splices.push(Splice { stream, pipe });
+        Some(near)
+    }
+
     fn splice_to_peer(
         &self,
         all: &mut [Container],
@@ -123,6 +188,16 @@ impl ContainerNetwork {
             .position(|it| it.routed_address() == Some(*from.ip()))?;
         if all[index].links.splices.len() >= CLIENT_SPLICES_MAX {
             return None;
+        }
+        if is_name_server(to) {
+            let own = &mut all[index];
+            if own.outgoing.dns_sessions.len() >= DNS_SESSIONS_MAX {
+                return None;
+            }
+            let (client, pipe) = Pipe::pair();
+            own.outgoing.dns_sessions.push(DnsSession::new(client));
+            own.links.splices.push(Splice { stream, pipe });
+            return Some(());
         }
         let directory = network.directory.entries();
         let settings = &all[index].settings;

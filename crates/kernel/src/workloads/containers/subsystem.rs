@@ -446,7 +446,8 @@ impl Subsystem for Containers {
         self.disk_key.step(cx);
         self.leases.release_unused(cx);
         self.take_slices(cx.now(), &mut cx.evidence);
-        self.volumes.step(&mut self.table.all, cx);
+        let leased = self.table.machines.leased_volumes();
+        self.volumes.step(&mut self.table.all, &leased, cx);
         cx.get_mut::<Guests>().pressure.program_bytes = self.unallocated_bytes();
         if self.is_idle(cx) {
             return;
@@ -460,6 +461,7 @@ impl Subsystem for Containers {
         self.network
             .accept_for_peers(&mut table.all, &mut self.counters, cx);
         self.network.exchange(&mut table.all, cx);
+        self.network.serve_dns_sessions(&mut table.all, cx);
         self.network.dial(&mut table.all, &mut self.counters, cx);
         self.loader.step(table, &self.disk_key, cx);
         self.start_programs(cx);

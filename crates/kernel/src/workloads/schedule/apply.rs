@@ -94,6 +94,8 @@ struct ProjectUpdate {
     change: ConfigChange,
     /// Dependencies come first.
     services: Vec<ServiceSpec>,
+    /// The images with `pull_policy: always`.
+    always_pulled: Vec<String>,
     secrets: SortedMap<String, Vec<u8>>,
     /// The values that a rollback restores.
     old_secrets: SortedMap<String, Vec<u8>>,
@@ -119,6 +121,8 @@ impl ProjectUpdate {
         if binding == Binding::Cluster {
             share_volumes_in_pods(&mut project.services)?;
         }
+        let pulling = project.services.iter().filter(|it| it.always_pulls);
+        let always_pulled = Vec::from_iter(pulling.map(|it| it.settings.image.clone()));
         let mut services = Vec::new();
         for ComposeService {
             settings,
@@ -138,6 +142,7 @@ impl ProjectUpdate {
             binding,
             change,
             services,
+            always_pulled,
             secrets: project.secrets,
             old_secrets: SortedMap::new(),
         })
@@ -154,7 +159,8 @@ impl ProjectUpdate {
         cx.with(|kernel, _| self.check_directory(kernel))?;
         let images = Vec::from_iter(self.services.iter().map(|it| it.settings.image.as_str()));
         cx.set_progress("waiting for images".into());
-        let pulled = PulledImages::pull(cx, subject, &self.change, &images).await;
+        let pulled =
+            PulledImages::pull(cx, subject, &self.change, &images, &self.always_pulled).await?;
         let mut programs = Vec::new();
         for spec in &mut self.services {
             programs.push(prepare(cx, subject, &self.change, spec, &pulled).await?);

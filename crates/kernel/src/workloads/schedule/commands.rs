@@ -303,6 +303,7 @@ fn place(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fai
         service: &settings.name,
         revision: service.map_or(0, |it| it.template.revision),
         needs,
+        omits_new_members: false,
     };
     let chosen = request.choose_node(state, &|_| true);
     explain_no_reports(state, report);

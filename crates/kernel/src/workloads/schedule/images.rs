@@ -153,9 +153,11 @@ async fn serve(cx: &mut TaskContext, upload: Upload) -> Result<(), Failure> {
         FetchRequest::Code { compiler, module } => {
             Containers::upload_code(cx, upload, compiler, module).await
         }
-        FetchRequest::Layer { digest, size } => {
-            replication::upload_layer(cx, upload, digest, size).await
-        }
+        FetchRequest::Layer {
+            digest,
+            size,
+            offset,
+        } => replication::upload_layer(cx, upload, digest, size, offset).await,
         FetchRequest::CompleteImage(digest)
             if cx.with(|kernel, _| replication::has_layers(kernel, &digest)) =>
         {

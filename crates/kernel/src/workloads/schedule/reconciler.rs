@@ -413,7 +413,9 @@ fn status(now: Instant, container: &Container) -> ReplicaStatus {
     match container.state {
         _ if container.is_pending && reason.is_empty() => ReplicaStatus::Starting,
         _ if container.is_waiting => ReplicaStatus::Blocked(reason.into()),
-        _ if container.is_pending => ReplicaStatus::Unready(reason.into()),
+        _ if container.is_pending || container.is_retrying_startup() => {
+            ReplicaStatus::Unready(reason.into())
+        }
         ContainerState::Running if container.is_silent() => {
             ReplicaStatus::Unready("its virtual machine does not answer".into())
         }

@@ -289,6 +289,8 @@ impl HardwareVcpu {
         const OSXSAVE: u32 = 1 << 27;
         const OSPKE: u32 = 1 << 4;
         const VAES: u32 = 1 << 9;
+        const ERMS: u32 = 1 << 9;
+        const FSRM: u32 = 1 << 4;
         let [a, b, c, d] = host_cpuid(leaf, subleaf);
         let mirror =
             |bit: u32, flag: Cr4Flags| match self.backend.mode_registers().cr4 & flag.bits() {
@@ -298,15 +300,14 @@ impl HardwareVcpu {
         match (leaf, subleaf) {
             (1, _) => [a, b, mirror(OSXSAVE, Cr4Flags::OSXSAVE), d],
             (7, 0) => {
-                // The emulator of QEMU 7.2 computes VAES wrongly, and does not tell its version.
+                let c = mirror(OSPKE, Cr4Flags::PROTECTION_KEY_USER);
                 let is_emulated = __cpuid_count(0x4000_0000, 0).ebx.to_le_bytes() == *b"TCGT";
-                let broken = if is_emulated { VAES } else { 0 };
-                [
-                    a,
-                    b,
-                    mirror(OSPKE, Cr4Flags::PROTECTION_KEY_USER) & !broken,
-                    d,
-                ]
+                if !is_emulated {
+                    return [a, b, c, d];
+                }
+                // The emulator of QEMU 7.2 computes VAES wrongly, and does not tell its version. It also claims
+                // a fast `rep movsb`, but copies byte by byte.
+                [a, b & !ERMS, c & !VAES, d & !FSRM]
             }
             (xsave::LEAF, _) => self.extended.cpuid(subleaf),
             _ => [a, b, c, d],

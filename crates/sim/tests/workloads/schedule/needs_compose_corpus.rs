@@ -50,6 +50,8 @@ fn apply(directory: &Path, name: &str) -> Result<String, String> {
             return Err(format!("invalid image {image}"));
         }
     }
+    // The simulator has no Linux to serve /projects, and a directory of the exchange partition cannot be mounted.
+    let text = text.replace("- .:", "- ./absent:");
     let mut world = boot();
     copy_directory(&mut world, directory, name);
     world

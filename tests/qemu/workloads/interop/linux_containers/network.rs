@@ -23,6 +23,8 @@ const WEBASSEMBLY: &str = "services:
   server: {image: web.wasm, mem_limit: 512K, expose: [80]}
   client: {image: dial.wasm, mem_limit: 512K, restart: no, command: web 80}
 ";
+/// Asks for `web` over TCP, and counts the bytes of the answer.
+const TCP_QUERY: &str = "sh -c '(echo ABUAAQEAAAEAAAAAAAADd2ViAAABAAE= | base64 -d; sleep 2) | nc 10.78.0.1 53 | wc -c'";
 const PAGE: &str = "hello from busybox";
 
 fn call_own_host_name(site: &mut RegistrySite) -> Result<()> {
@@ -81,6 +83,7 @@ fn a_container_reaches_its_peers_and_the_outside_but_nothing_else() -> Result<()
             true,
             "Address: 10.",
         ),
+        ("net-inner", TCP_QUERY, true, "39"),
         ("net-inner", &outside, false, REFUSED),
         ("net-web", &outside, true, "from outside"),
         ("net-web", "wget -qO- web", true, PAGE),

@@ -35,7 +35,9 @@ scp $o -P $ssh1 -r shop 127.0.0.1:/projects/
 scp $o -P $ssh2 -rp 127.0.0.1:/projects/shop back
 diff -r shop back
 expect 750 stat -c %a back/big
+http -fT shop/big $api1/projects/shop/new/copy &
 http -fT shop/big $api2/projects/shop/new/copy
+wait $!
 printf 'cd /projects/shop\nrename new/copy moved\nrmdir new\nrm big\n' | sftp $o -P $ssh2 -b - 127.0.0.1
 http $api2/projects/shop/moved | cmp - shop/big
 expect 404 http -i $api1/projects/shop/big

@@ -4,6 +4,7 @@ use super::all::{visit_device_faults, visit_storage_faults, visit_store_faults, 
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::cluster::objects::ObjectStore;
+use crate::net::network::Network;
 use crate::observe::monitor::firing_alerts;
 use crate::observe::rejections::LimitName;
 use crate::observe::{Lookup, Observer};
@@ -41,6 +42,7 @@ pub(super) fn find(cx: &KernelContext, cluster: &ClusterOverview) -> Vec<Problem
     found.check_peer_versions(cx);
     found.check_nodes(cx, cluster);
     found.check_replicated_data(cx, cluster);
+    found.check_container_network(cx);
     found.check_workloads(cluster);
     found.check_machine(cx);
     visit_warnings(cx, &mut |see, text| {
@@ -131,6 +133,18 @@ impl Problems {
             .is_some_and(|(used, total)| used > total / 10 * 9)
         {
             self.add(Warning, "the pool is almost full", "storage volumes");
+        }
+    }
+
+    fn check_container_network(&mut self, cx: &KernelContext) {
+        let network = cx.get::<Network>();
+        let router = network.container_router.borrow();
+        let dns = &cx.boot_view().config.dns;
+        if let Some((role, address)) = router.find_overlap(network.stack(), dns) {
+            let text = format!(
+                "this node's {role} {address} is in 10.78.0.0/15, where a container may hide it"
+            );
+            self.add(Warning, text, "net interfaces");
         }
     }
 

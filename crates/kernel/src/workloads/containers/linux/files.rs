@@ -27,12 +27,14 @@ impl VolumeFiles {
         cx: &mut TaskContext,
         volume: &Name,
         is_distributed: bool,
+        must_be_attached: bool,
         user: Option<UserId>,
     ) -> Result<Self, Failure> {
         let options = DiskOptions {
             is_distributed,
             bytes: None,
             user,
+            must_be_attached,
         };
         let lease = lease_volume(cx, volume, options).await?;
         let stream = lease.request(&HostRequest::ServeFiles { slot: lease.slot });

@@ -144,10 +144,15 @@ impl ImageProcess {
         } else {
             arguments.extend_from_slice(&settings.arguments);
         }
+        // A failover changes a replica's name, and programs such as RabbitMQ find their data by the host name.
+        let name = match &settings.replica {
+            Some(replica) if !settings.volumes.is_empty() => replica.service.as_str(),
+            _ => settings.name.as_str(),
+        };
         let hostname = settings.hostname.as_deref();
         let stop_signal = settings.stop_signal.clone().or(self.stop_signal);
         ContainerSpec {
-            hostname: hostname.unwrap_or(settings.name.as_str()).into(),
+            hostname: hostname.unwrap_or(name).into(),
             arguments,
             environment: self.env.unwrap_or_default(),
             user: settings.user.clone().or(self.user).unwrap_or_default(),
@@ -293,6 +298,7 @@ impl LinuxImage {
         name: ImageName,
         config: &[u8],
         user: Option<UserId>,
+        source: Option<String>,
     ) -> Result<Image, Failure> {
         let file = self.encode();
         if file.len() as u64 > Self::FILE_BYTES_MAX {
@@ -314,6 +320,7 @@ impl LinuxImage {
             is_linux: true,
             volumes: declared_volumes(config),
             secret,
+            source,
             ..ImageResource::default()
         };
         let digest = self.digest();
@@ -378,7 +385,7 @@ impl LinuxImage {
                 })
                 .await
             };
-            let result = layers::read(cx, layer, send).await;
+            let result = layers::read(cx, layer, 0, send).await;
             result.map_err(|why| format!("layer {number}: {}", why.text))?;
         }
         init.expect_event(cx, &stream, Event::Exited(0)).await?;
@@ -440,6 +447,8 @@ impl EngineInstance for LinuxInstance {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::workloads::containers::ScheduledReplica;
+    use crate::workloads::name::Name;
 
     fn probes(config: &str, options: &str) -> Vec<ProbeSettings> {
         let process: ImageProcess = serde_json::from_str(config).unwrap();
@@ -482,6 +491,17 @@ mod tests {
             assert!(probes(config, options).is_empty());
         }
         assert!(probes(&config.replace("tcp", "udp"), "").is_empty());
+    }
+
+    #[test]
+    fn a_replica_with_a_volume_has_its_service_as_host_name() {
+        for (option, hostname) in [("--volume=a:/a", "queue"), ("--env=A=1", "queue-7")] {
+            let mut settings = ContainerSettings::parse("a", &["--name=queue-7", option]).unwrap();
+            let service = Name::truncated("queue");
+            settings.replica = Some(ScheduledReplica { service, id: 7 });
+            let spec = ImageProcess::default().into_spec(&settings);
+            assert_eq!(spec.hostname, hostname);
+        }
     }
 
     #[test]

@@ -191,19 +191,23 @@ impl LayerWriter {
     }
 }
 
-/// Passes a stored layer to `consume`.
+/// Passes a stored layer from `start` on to `consume`.
 pub(super) async fn read(
     cx: &mut TaskContext,
     layer: &Blob,
+    mut start: u64,
     mut consume: impl AsyncFnMut(&mut TaskContext, &[u8]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let name = volume_of(layer);
-    for start in (0..layer.size).step_by(CHUNK_BYTES) {
+    while start < layer.size {
         let volume = cx.with(|cx, _| volume_client::find(cx, OWNER, &name))?;
-        let end = layer.size.min(start + CHUNK_BYTES as u64);
+        let end = layer
+            .size
+            .min((start + 1).next_multiple_of(CHUNK_BYTES as u64));
         let chunk = ChunkCursor::new(volume).read(cx, start..end).await;
         let chunk = chunk.map_err(|why| format!("{name}: {}", why.text))?;
         consume(cx, &chunk).await?;
+        start = end;
     }
     Ok(())
 }

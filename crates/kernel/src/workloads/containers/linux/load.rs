@@ -63,7 +63,7 @@ pub(crate) async fn load_archive(
         layers,
         process: ImageProcess::parse(config)?,
     };
-    image.store(cx, change, name, config, user).await
+    image.store(cx, change, name, config, user, None).await
 }
 
 impl ArchiveLoader {

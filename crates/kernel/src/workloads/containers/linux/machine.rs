@@ -11,6 +11,7 @@ use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::Lookup;
 use crate::workloads::containers::volumes::{self, DiskOptions};
 use crate::workloads::loading::LOAD_TIMEOUT;
+use crate::workloads::name::Name;
 use crate::workloads::vm::Guests;
 use crate::workloads::vm::sandbox::SandboxLimits;
 use alloc::boxed::Box;
@@ -77,6 +78,28 @@ impl SharedMachines {
 
     pub(crate) const fn is_empty(&self) -> bool {
         self.all.is_empty() && self.unplaced.is_empty()
+    }
+
+    /// The volumes that only a lease has mounted.
+    pub(crate) fn leased_volumes(&self) -> Vec<(Name, DiskOptions)> {
+        let mut leased = Vec::new();
+        for machine in &self.all {
+            for lease in machine.live_members().filter(|it| it.container.is_none()) {
+                if let Some(disk) = lease.disks.first()
+                    && let DiskName::Volume(name) = &disk.name
+                    && lease.phase.get() == MemberPhase::Attached
+                    && machine
+                        .members
+                        .iter()
+                        .filter(|it| it.uses(&disk.name))
+                        .count()
+                        == 1
+                {
+                    leased.push((name.clone(), lease.disk_options));
+                }
+            }
+        }
+        leased
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {

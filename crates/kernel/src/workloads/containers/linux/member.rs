@@ -84,7 +84,7 @@ pub(crate) struct VolumeLease {
 
 /// Mounts a volume in the machine that has it, or else in a new one. Creates it if it does not exist.
 ///
-/// This node takes a distributed volume over, so the caller must know that no other node uses it.
+/// This node may take a distributed volume over, so the caller must know that no other node uses it.
 pub(crate) async fn lease_volume(
     cx: &mut TaskContext,
     volume: &Name,

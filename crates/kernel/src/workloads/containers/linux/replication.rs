@@ -26,6 +26,8 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 /// How long to wait for nodes that are busy with other uploads.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a broken copy waits for a node that sends the rest.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a layer without an image is kept, so that a pull that is repeated finds it.
 const RETENTION: Duration = Duration::from_secs(600);
 /// How long to wait for a second copy of images. The other nodes may have no room for one.
@@ -184,18 +186,44 @@ async fn copy_layer(
     user: Option<UserId>,
     progress: &ImageProgress,
 ) -> Result<(), Failure> {
-    let nodes = cx.with(|cx, _| cx.get::<Cluster>().joined_nodes());
-    let request = FetchRequest::Layer {
-        digest: layer.digest,
-        size: layer.size,
-    };
-    let mut fetch = Fetch::new(request, nodes, BUSY_TIMEOUT);
-    let mut result = Err("no other node has sent it; see cluster peers, or pull it again".into());
-    while let Some(mut download) = fetch.next_download(cx).await {
-        let writer = LayerWriter::create(cx, layer.size, user).await?;
-        result = receive(cx, &mut download, writer, layer, progress).await;
-        if result.is_ok() {
-            break;
+    let mut result = Err(Failure::from(
+        "no other node has sent it; see cluster peers, or pull it again",
+    ));
+    let mut partial: Option<LayerWriter> = None;
+    let mut failed_nodes = Vec::new();
+    let mut deadline = Instant::ZERO;
+    while result.is_err() {
+        let mut nodes = cx.with(|cx, _| cx.get::<Cluster>().joined_nodes());
+        nodes.retain(|it| !failed_nodes.contains(it));
+        let offset = partial.as_ref().map_or(0, |it| it.written);
+        let request = FetchRequest::Layer {
+            digest: layer.digest,
+            size: layer.size,
+            offset,
+        };
+        let mut fetch = Fetch::new(request, nodes, BUSY_TIMEOUT);
+        let Some(mut download) = fetch.next_download(cx).await else {
+            if offset == 0 || cx.with(|cx, _| cx.now()) >= deadline {
+                break;
+            }
+            cx.sleep(ROUND_INTERVAL).await;
+            continue;
+        };
+        let mut writer = match partial.take() {
+            Some(writer) => writer,
+            None => LayerWriter::create(cx, layer.size, user).await?,
+        };
+        result = receive(cx, &mut download, &mut writer, progress).await;
+        // Only a node whose stream broke after some progress is asked again, so that this ends.
+        if download.has_failed && writer.written > offset {
+            deadline = cx.with(|cx, _| cx.now() + RESUME_TIMEOUT);
+        } else {
+            failed_nodes.push(download.node);
+        }
+        if download.has_failed {
+            partial = Some(writer);
+        } else if result.is_ok() {
+            result = writer.commit(cx, layer).await;
         }
     }
     result
@@ -204,14 +232,13 @@ async fn copy_layer(
 async fn receive(
     cx: &mut TaskContext,
     download: &mut Download,
-    mut writer: LayerWriter,
-    layer: &Blob,
+    writer: &mut LayerWriter,
     progress: &ImageProgress,
 ) -> Result<(), Failure> {
     loop {
         let chunk = download.read(cx).await?;
         if chunk.is_empty() {
-            return writer.commit(cx, layer).await;
+            return Ok(());
         }
         writer.write(cx, &chunk).await?;
         progress.advance(cx, chunk.len() as u64);
@@ -223,6 +250,7 @@ pub(crate) async fn upload_layer(
     mut upload: Upload,
     digest: Digest,
     size: u64,
+    offset: u64,
 ) -> Result<(), Failure> {
     let layer = Blob { digest, size };
     if !cx.with(|cx, _| layers::is_stored(cx, &layer)) {
@@ -230,9 +258,9 @@ pub(crate) async fn upload_layer(
     }
     let header = FileHeader {
         digest,
-        size: size as usize,
+        size: size.saturating_sub(offset) as usize,
     };
     let send = async |cx: &mut TaskContext, chunk: &[u8]| upload.write(cx, header, chunk).await;
-    let sent = layers::read(cx, &layer, send).await;
+    let sent = layers::read(cx, &layer, offset, send).await;
     upload.finish(cx, sent).await
 }

@@ -237,10 +237,15 @@ impl ContainerVolumes {
     }
 
     /// Does the volumes' I/O, wakes their programs, and unmounts those that are no longer used.
-    pub(super) fn step(&mut self, containers: &mut [Container], cx: &mut KernelContext) {
+    pub(super) fn step(
+        &mut self,
+        containers: &mut [Container],
+        leased: &[(Name, DiskOptions)],
+        cx: &mut KernelContext,
+    ) {
         self.client.step(cx);
         if self.growth.is_due(cx.now()) {
-            let wanted = growth_requests(containers, cx);
+            let wanted = growth_requests(containers, leased, cx);
             self.growth.step(cx, wanted);
         }
         if !self.open.is_empty() {
@@ -328,7 +333,11 @@ impl ContainerVolumes {
     }
 }
 
-fn growth_requests(containers: &[Container], cx: &KernelContext) -> Vec<GrowthRequest> {
+fn growth_requests(
+    containers: &[Container],
+    leased: &[(Name, DiskOptions)],
+    cx: &KernelContext,
+) -> Vec<GrowthRequest> {
     let volumes = &cx.get::<Storage>().volumes;
     let pool_bytes = volumes.view().size_bytes;
     let mut requests = Vec::new();
@@ -352,6 +361,14 @@ fn growth_requests(containers: &[Container], cx: &KernelContext) -> Vec<GrowthRe
                 let user = user_of(cx, settings);
                 requests.push(GrowthRequest { name, bytes, user });
             }
+        }
+    }
+    for (name, options) in leased {
+        let name = VolumeName::format(format_args!("{}{name}", mount::LINUX_PREFIX));
+        let local_bytes = growth::local_linux_bytes(pool_bytes, options.bytes);
+        if let Some(bytes) = growth::wanted_bytes(volumes, &name, options.bytes, local_bytes) {
+            let user = options.user;
+            requests.push(GrowthRequest { name, bytes, user });
         }
     }
     requests

@@ -134,6 +134,8 @@ pub(crate) struct DiskOptions {
     pub is_distributed: bool,
     pub bytes: Option<u64>,
     pub user: Option<UserId>,
+    /// Whether to fail unless this node has the volume already.
+    pub must_be_attached: bool,
 }
 
 impl DiskOptions {
@@ -142,6 +144,7 @@ impl DiskOptions {
             is_distributed: settings.has_distributed_volumes,
             bytes: settings.disk_bytes,
             user: user_of(cx, settings),
+            must_be_attached: false,
         }
     }
 }
@@ -156,7 +159,9 @@ pub(crate) async fn prepare_disk(
         return Err("--disk must be at least 64M".into());
     }
     let size = |pool| growth::local_linux_bytes(pool, options.bytes);
-    let location = if options.is_distributed {
+    let location = if options.must_be_attached {
+        VolumeLocation::Any
+    } else if options.is_distributed {
         VolumeLocation::Cluster(options.bytes)
     } else {
         VolumeLocation::Pool

@@ -5,9 +5,12 @@ use crate::subsystem::*;
 use crate::workloads::containers::image_task;
 use alloc::format;
 use alloc::string::String;
+use rayos_base::digest::Hex;
 use rayos_base::oneshot::channel;
 use rayos_base::report::Report;
-use rayos_oci::files::{CHUNK_BYTES, PathError, PathOperation, PathResult, StatChange};
+use rayos_oci::files::{
+    CHUNK_BYTES, PARTIAL_SUFFIX, PathError, PathOperation, PathResult, StatChange,
+};
 
 const PATH: Argument = required("PATH", ArgumentKind::Text);
 const MODE: Argument = optional("MODE", ArgumentKind::Text).named("--mode");
@@ -119,7 +122,9 @@ impl FileUpload {
         } else {
             // `--keep` must never find half a file.
             let to = self.file.path.clone();
-            self.file.path = format!("{to}.rayos-part");
+            let directory = to.trim_end_matches(|it: char| it != '/');
+            let id: [u8; 8] = cx.with(|kernel, _| kernel.random_bytes());
+            self.file.path = format!("{directory}.{}{PARTIAL_SUFFIX}", Hex(&id));
             let operation = PathOperation::Create {
                 mode: self.change.mode.unwrap_or(FILE_MODE),
                 is_exclusive: false,

@@ -250,7 +250,7 @@ async fn serve(cx: &mut TaskContext, project: &ProjectName, queue: &RequestQueue
             Err(failure) => return sender.send(failure.into()),
         }
         let linger_time = match request.file.operation {
-            PathOperation::Write { .. } => UPLOAD_LINGER_TIME,
+            PathOperation::Create { .. } | PathOperation::Write { .. } => UPLOAD_LINGER_TIME,
             _ => LINGER_TIME,
         };
         // The reply may have to go to another node.
@@ -298,8 +298,16 @@ async fn lease(
         Err(error) => return Err(Failure::from(error).into()),
     }
     let user = request.user.as_deref().and_then(UserId::named);
+    // If the volume leaves this node from now on, a service has taken it, and the lease must not take it back.
+    let must_be_attached = is_distributed && cx.with(|kernel, _| is_still_here(kernel, project));
     let mut observer = cx.clone();
-    let mut opening = pin!(VolumeFiles::open(cx, &name, is_distributed, user));
+    let mut opening = pin!(VolumeFiles::open(
+        cx,
+        &name,
+        is_distributed,
+        must_be_attached,
+        user
+    ));
     // The volume is taken over only after Linux has booted. By then, a service may have got it.
     let opened = poll_fn(|context| {
         if observer.with(|kernel, _| home_of(kernel, project) != node(kernel)) {
