@@ -45,6 +45,10 @@ pub struct Options {
     #[arg(long)]
     tpm: bool,
 
+    /// Forward this TCP port of the host to node 1, the next one to the same port of node 2, and so on (repeatable)
+    #[arg(long, value_name = "PORT")]
+    forward: Vec<u16>,
+
     /// Kernel settings of every node, as in 'log=debug'
     #[arg(long, value_name = "SETTINGS", default_value = "")]
     cmdline: String,
@@ -126,6 +130,7 @@ impl Options {
         plan.seed = self.seed;
         plan.has_tpm = self.tpm;
         plan.has_usual_ports = true;
+        plan.extra_ports.clone_from(&self.forward);
         plan.disks = (!self.fresh).then(|| workspace::cache_root().join("cluster"));
         plan
     }

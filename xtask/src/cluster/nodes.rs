@@ -52,6 +52,8 @@ pub struct ClusterConfig {
     /// Whether to forward the fixed host ports in `PORTS`. Otherwise free ports are chosen, so that clusters can run
     /// concurrently.
     pub has_usual_ports: bool,
+    /// Ports of the nodes to forward besides `PORTS`.
+    pub extra_ports: Vec<u16>,
 }
 
 impl ClusterConfig {
@@ -68,6 +70,7 @@ impl ClusterConfig {
             formats_disks: true,
             disks: None,
             has_usual_ports: false,
+            extra_ports: Vec::new(),
         }
     }
 
@@ -119,6 +122,7 @@ impl ClusterConfig {
             disk_bytes: self.disk_bytes,
             formats_disk: self.formats_disks,
             session: None,
+            extra_ports: self.extra_ports.clone(),
             forwards: Vec::new(),
         })
     }
@@ -132,6 +136,7 @@ pub struct Node {
     disk_bytes: u64,
     formats_disk: bool,
     session: Option<Session>,
+    extra_ports: Vec<u16>,
     forwards: Vec<PortForward>,
 }
 
@@ -313,13 +318,18 @@ impl Node {
     fn forward(&mut self, number: u8, has_usual_ports: bool) -> anyhow::Result<()> {
         let machine = self.session.as_mut().and_then(Session::machine);
         let machine = machine.context("the machine is off")?;
-        let forwards = PORTS.iter().map(|(first, guest_port)| {
-            if !has_usual_ports {
-                return forward::open_free(machine, &self.config, *guest_port);
-            }
-            let usual = first + u16::from(number) - 1;
-            forward::open_preferred(machine, &self.config, usual, *guest_port)
-        });
+        let extra = self.extra_ports.iter().map(|port| (*port, *port));
+        let forwards = PORTS
+            .iter()
+            .copied()
+            .chain(extra)
+            .map(|(first, guest_port)| {
+                if !has_usual_ports {
+                    return forward::open_free(machine, &self.config, guest_port);
+                }
+                let usual = first.saturating_add(u16::from(number) - 1);
+                forward::open_preferred(machine, &self.config, usual, guest_port)
+            });
         self.forwards = forwards.collect::<anyhow::Result<_>>()?;
         Ok(())
     }
