@@ -38,7 +38,7 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("runtime", "runc"),
 ];
 
-const OWN_KERNEL: &str = "remove it, because each container has its own kernel";
+const IN_MACHINE: &str = "remove it, because containers run in virtual machines";
 
 /// What is at or below these paths describes or controls a host, so an empty directory cannot stand in for it.
 const HOST_PATHS: &[&str] = &[
@@ -81,7 +81,7 @@ const UNSUPPORTED_KEYS: &[(&[&str], &str)] = &[
             "userns_mode",
             "uts",
         ],
-        OWN_KERNEL,
+        IN_MACHINE,
     ),
     (&["platform"], "use an image for linux/amd64"),
     (
@@ -234,7 +234,7 @@ fn check_process(service: &Service, errors: &mut ComposeErrors) {
             ("no-new-privileges", "true" | "false")
             | ("apparmor" | "seccomp", "unconfined")
             | ("label", "disable") => {}
-            _ => refuse(errors, *line, value, OWN_KERNEL),
+            _ => refuse(errors, *line, value, IN_MACHINE),
         }
     }
     for Located { line, value } in service.extra_hosts.values() {

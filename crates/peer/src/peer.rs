@@ -237,6 +237,8 @@ pub struct ClusterPeerStatus {
     pub resent: u64,
     /// Messages that expired unacknowledged.
     pub expired: u64,
+    /// Identifies the peer's boot, once there is a session.
+    pub boot_id: Option<u64>,
 }
 
 impl ClusterTransport {
@@ -281,6 +283,7 @@ impl ClusterTransport {
                 counters: peer.counters,
                 resent: peer.send_queue.resent,
                 expired: peer.send_queue.expired,
+                boot_id: peer.session.as_ref().map(|it| it.boot_id),
             })
     }
 

@@ -192,6 +192,10 @@ pub struct ContainerRouter {
     endpoints: Vec<EndpointHandle>,
     routes: ClusterRoutes,
     pub peers: SortedMap<u8, TunnelPeer>,
+    /// Outlasts a peer's keys, which may expire while it restarts.
+    boot_ids: SortedMap<u8, u64>,
+    /// The tunnels whose flows the next `step` ends.
+    restarted: SortedSet<Side>,
     pub connections: Conntrack<Side>,
     /// The flows for which the table had no room.
     pub refused_count: u64,
@@ -209,6 +213,8 @@ impl ContainerRouter {
             endpoints: Vec::new(),
             routes: ClusterRoutes::default(),
             peers: SortedMap::default(),
+            boot_ids: SortedMap::default(),
+            restarted: SortedSet::new(),
             connections: Conntrack::new(connections_max),
             refused_count: 0,
             are_routes_changed: false,
@@ -246,6 +252,15 @@ impl ContainerRouter {
     pub fn set_routes(&mut self, routes: ClusterRoutes) {
         self.are_routes_changed |= routes != self.routes;
         self.routes = routes;
+    }
+
+    /// A node with a new boot ID has lost its flows, even if it never counted as gone.
+    pub fn set_boot_id(&mut self, node: u8, boot_id: u64) {
+        let previous = self.boot_ids.insert(node, boot_id);
+        if previous.is_some_and(|it| it != boot_id) {
+            self.restarted.insert(Side::Node(node));
+            self.are_routes_changed = true;
+        }
     }
 
     /// Returns a free address in the range of this node. They take turns, so that none is reused soon.
@@ -308,7 +323,15 @@ impl ContainerRouter {
                 return Some(Vec::from_iter(endpoint.is_ready.then_some(server)));
             }
         }
-        self.routes.published.get(&(protocol, port)).cloned()
+        let mut servers = self.routes.published.get(&(protocol, port))?.clone();
+        servers.retain(|it| self.can_reach(*it.ip()));
+        Some(servers)
+    }
+
+    /// Whether this container is on this node, or behind a tunnel that has keys.
+    pub fn can_reach(&self, address: Ipv4Addr) -> bool {
+        let node = self.routes.replicas.get(&address);
+        node.is_some_and(|it| self.peers.contains_key(it)) || self.local_address(address).is_some()
     }
 
     /// Notes that a query of `client` is forwarded, and moves the name servers that have failed it to the end.
@@ -358,6 +381,7 @@ impl ContainerRouter {
                 ended.push(ingress);
             }
         }
+        self.restarted.clear();
         for ingress in ended {
             self.abort(rx, ingress);
         }
@@ -375,7 +399,9 @@ impl ContainerRouter {
             Side::Node(node) => self.routes.replicas.get(server) == Some(&node),
             _ => true,
         };
-        has_client && has_server
+        let is_forgotten = self.restarted.contains(&ingress.interface)
+            || self.restarted.contains(&egress.interface);
+        has_client && has_server && !is_forgotten
     }
 
     /// Takes a frame whose source is the card that sent it. Returns false if it should be offered again.

@@ -320,6 +320,37 @@ fn a_replica_on_another_node_sees_the_client_who_is_reset_when_it_goes() {
 }
 
 #[test]
+fn an_idle_connection_is_reset_when_the_clients_node_restarts() {
+    let [mut near, mut far] = [1, 2].map(Node::new);
+    near.publish(2);
+    near.receive(frame(tuple(TCP, "8.8.8.8:1000", "10.0.0.1:8080"), SYN, 0));
+    near.pass_frames_to(&mut far);
+    let reply = parse(&far.delivered()).tuple.reversed();
+    far.send(&frame(reply, ACK, 0));
+    for boot_id in [7, 7, 8] {
+        assert!(!far.stack.vm_nics.has_frame(CARD));
+        far.router.borrow_mut().set_boot_id(1, boot_id);
+        far.publish(2);
+    }
+    assert_eq!(parse(&far.delivered()).flags(), RST);
+}
+
+#[test]
+fn a_replica_behind_a_tunnel_without_keys_gets_no_clients() {
+    let node = Node::new(1);
+    let servers = [1, 2, 3].map(|it| SocketAddrV4::new(replica_address(it), 80));
+    let mut router = node.router.borrow_mut();
+    router.set_routes(ClusterRoutes {
+        replicas: [1u8, 2, 3]
+            .map(|it| (replica_address(it.into()), it))
+            .into(),
+        published: [((TCP, 8080), servers.to_vec())].into(),
+        lost_nodes: SortedSet::new(),
+    });
+    assert_eq!(router.published(TCP, 8080), Some(servers[..2].to_vec()));
+}
+
+#[test]
 fn a_large_datagram_crosses_the_tunnel_and_its_flow_follows_the_service() {
     let [mut near, mut far] = [1, 2].map(Node::new);
     near.publish(2);

@@ -128,13 +128,8 @@ impl Overlays {
         node: u8,
         announcement: OverlayAnnouncement,
     ) -> Option<()> {
-        let IpAddr::V4(address) = cx
-            .get::<Cluster>()
-            .peers()
-            .find(|it| it.node == node)?
-            .address
-            .address
-        else {
+        let sender = cx.get::<Cluster>().peers().find(|it| it.node == node)?;
+        let IpAddr::V4(address) = sender.address.address else {
             return None;
         };
         let network = if announcement.vni == CONTAINER_VNI {
@@ -176,6 +171,8 @@ impl Overlays {
         let Some(network) = network else {
             let mut router = cx.get::<Network>().container_router.borrow_mut();
             router.peers.insert(node, TunnelPeer { address, cipher });
+            // A new share proves no restart: it also follows a partition, which connections outlast.
+            router.set_boot_id(node, sender.boot_id?);
             return Some(());
         };
         let peer = cx.get_mut::<Network>().fabric_mut()?.on_hosts_announced(

@@ -354,6 +354,7 @@ fn a_hostile_image_gets_a_clear_error_and_leaves_nothing_behind() -> Result<()> 
         site.wait_until(inventory, |it| it.lines().count() == before.lines().count())
             .context(tag)?;
     }
+    // This takes until the template has expired.
     site.wait_for("mem | json", "\"programs_bytes\":0,")
 }
 
@@ -458,6 +459,7 @@ fn a_busy_container_survives_pauses_of_the_emulator() -> Result<()> {
         qmp.resume()?;
         site.run("version")?;
     }
+    site.expect("containers list", true, "running")?;
     site.expect("containers exec busybox echo alive", true, "alive")
 }
 

@@ -326,7 +326,12 @@ impl Reach<'_> {
     }
 
     fn to_replica(&self, replicas: &[Ipv4Addr], port: u16) -> Decision {
-        let server = self.choose(replicas).map(|it| SocketAddrV4::new(*it, port));
+        let router = self.network.container_router.borrow();
+        let mut reachable = replicas.to_vec();
+        reachable.retain(|it| router.can_reach(*it));
+        let server = self
+            .choose(&reachable)
+            .map(|it| SocketAddrV4::new(*it, port));
         server.map_or(Decision::Refuse, Decision::Forward)
     }
 

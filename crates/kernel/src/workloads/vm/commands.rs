@@ -87,9 +87,15 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     let mut table = report.table("virtual machines", columns);
     for guest in &cx.get::<Guests>().all {
         let settings = &guest.settings;
+        // Every sandbox is nominally as large as the node.
+        let memory_bytes = if settings.is_sandbox {
+            guest.statistics.used_bytes
+        } else {
+            settings.memory_bytes
+        };
         table.row(cells! {
             settings.name.as_str(), guest.state(), now.since(guest.since), guest.statistics.busy,
-            settings.memory_bytes, guest.statistics.exits.iter().sum::<u64>(), guest.stop_reason.as_str()
+            memory_bytes, guest.statistics.exits.iter().sum::<u64>(), guest.stop_reason.as_str()
         });
     }
     Ok(())

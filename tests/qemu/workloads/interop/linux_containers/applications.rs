@@ -145,12 +145,9 @@ impl ApplicationSite {
             let apply = format!(
                 "ssh {SSH_OPTIONS} {FLOATING} schedule apply /projects/{project}/compose.yaml"
             );
-            self.retry(&format!("copy {project}"), || {
-                lab::shell(&self.site.lab, &copy)
-            })?;
-            self.retry(&format!("apply {project}"), || {
-                lab::shell(&self.site.lab, &apply)
-            })?;
+            lab::shell(&self.site.lab, &copy)?;
+            lab::shell(&self.site.lab, &apply)?;
+            self.log(&format!("deployed {project}"));
         }
         self.retry("create-table", || self.client("create-table"))
             .map(drop)
