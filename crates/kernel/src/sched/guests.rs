@@ -18,7 +18,7 @@ use rayos_platform::arch::{apic, clock, core_local, vcpu};
 use rayos_platform::memory::guest::GuestMemory;
 use x86_64::instructions::interrupts::without_interrupts;
 
-/// The maximum time that an interrupt waits while the guest is in an interrupt shadow. A timeout is needed because no
+/// The maximum time that an interrupt waits behind an interrupt shadow or another one. A timeout is needed because no
 /// interrupt-window exit is requested in that state with AMD-V.
 const SHADOW_TIMEOUT: Duration = Duration::from_micros(200);
 

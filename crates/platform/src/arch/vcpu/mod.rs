@@ -81,7 +81,7 @@ trait VcpuBackend: Send {
     fn restore(&mut self, saved: &[u64]) -> Option<()>;
 
     /// Whether the next run will ignore `VcpuState::wants_interrupt_window`.
-    fn ignores_interrupt_window(&self) -> bool {
+    fn ignores_interrupt_window(&self, _: &GuestContext) -> bool {
         false
     }
 
@@ -356,7 +356,8 @@ impl HardwareVcpu {
 
     /// Whether an interrupt is waiting, but the next run will not end when the guest can accept it.
     pub fn misses_interrupt_window(&self) -> bool {
-        self.guest.state.wants_interrupt_window && self.backend.ignores_interrupt_window()
+        self.guest.state.wants_interrupt_window
+            && self.backend.ignores_interrupt_window(&self.guest)
     }
 
     /// Runs until the guest, the doorbell or an interrupt on this core causes an exit.

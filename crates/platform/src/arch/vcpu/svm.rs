@@ -134,12 +134,17 @@ impl VcpuBackend for SvmVcpu {
     }
 
     /// In the shadow of STI, QEMU 7 would report the window one instruction early. The guest would then handle its
-    /// interrupt before HLT, and sleep instead of being woken.
-    fn ignores_interrupt_window(&self) -> bool {
-        self.is_shadowed()
+    /// interrupt before HLT, and sleep instead of being woken. The window also needs the virtual interrupt, of which
+    /// there is only one.
+    fn ignores_interrupt_window(&self, guest: &GuestContext) -> bool {
+        let has_interrupt = guest.undelivered & !0xff == VALID
+            || matches!(guest.state.event, Some(InjectedEvent::Interrupt(_)));
+        self.is_shadowed() || has_interrupt
     }
 
     fn run(&mut self, guest: &mut GuestContext, needs_flush: bool) -> VmExit {
+        let wants_window =
+            guest.state.wants_interrupt_window && !self.ignores_interrupt_window(guest);
         let event = guest.take_event();
         let state = &mut guest.state;
         let is_shadowed = self.is_shadowed();
@@ -151,7 +156,7 @@ impl VcpuBackend for SvmVcpu {
         self.set(CR4, self.get(CR4) | CR4_MCE);
         self.set(EFER, state.efer | EFER_SVME);
         self.set(GUEST_PAT, state.pat);
-        let is_virtual = self.set_event(event, state.wants_interrupt_window && !is_shadowed);
+        let is_virtual = self.set_event(event, wants_window);
         self.set(ASID, 1 | u64::from(needs_flush) << 32);
         let vmcb = self.page_address(VMCB);
         let host = self.page_address(HOST);
@@ -220,9 +225,9 @@ impl SvmVcpu {
     /// Sets up the event and the interrupt window. Returns whether the event became a virtual interrupt (15.21.4).
     ///
     /// QEMU delivers an injected interrupt a second time if its thread is kicked before the next exit, even while the
-    /// guest has interrupts disabled. So one is injected only if the window needs the virtual interrupt.
+    /// guest has interrupts disabled. So none is ever injected.
     fn set_event(&self, event: u64, wants_window: bool) -> bool {
-        let is_virtual = event & !0xff == VALID && !wants_window;
+        let is_virtual = event & !0xff == VALID;
         let (injected, vector) = if is_virtual {
             (0, event & 0xff)
         } else {
