@@ -30,7 +30,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::with_constructor(|_| Box::<Overlays>::default())
 };
 
-/// Stands for the container network. The numbers of overlays have 24 bits.
+/// Identifies the container network in announcements. A VXLAN VNI has 24 bits, so no overlay can have this one.
 const CONTAINER_VNI: u32 = 1 << 24;
 const ANNOUNCE_PERIOD: Duration = Duration::from_secs(1);
 const PEER_TIMEOUT: Duration = Duration::from_secs(10);

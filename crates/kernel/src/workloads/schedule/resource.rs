@@ -166,7 +166,7 @@ fn check_sharing(spec: &ServiceSpec, others: &[ServiceSpec]) -> Result<(), Strin
             continue;
         };
         let is_distributed = spec.has_distributed_volumes() || other.has_distributed_volumes();
-        // Whoever takes over the kernel of a machine has all its volumes and networks.
+        // A container that compromises its machine's kernel gets all its volumes and networks.
         let share_kernel = is_same_node && (spec.is_linux || other.is_linux);
         let trust_each_other = is_same_project && own.tenant == theirs.tenant;
         let condition = if is_distributed && !are_placed_alike {

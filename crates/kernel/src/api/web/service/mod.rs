@@ -342,7 +342,7 @@ impl Api {
         self.workers.iter().position(ApiWorker::is_free)
     }
 
-    /// Transfers can take arbitrarily long, so they leave a worker for commands. Those of users hold up none of an admin.
+    /// Transfers can take arbitrarily long, so they leave a worker for commands. An admin never waits for a user's.
     fn may_upload(&self, subject: Subject) -> bool {
         let users = &self.credentials.authenticator.users;
         let uploads = self

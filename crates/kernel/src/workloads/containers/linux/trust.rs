@@ -2,7 +2,7 @@
 //!
 //! A privileged container can take over its machine, and with it the secrets, files and addresses of its neighbours.
 //! A user who is limited to some services can name neither a project nor a pod, and any other can read all of that
-//! anyway. The owner of a service does not count, because that is only whoever last made it larger.
+//! anyway. The owner of a service does not count, because that is only the last user who enlarged it.
 
 use crate::workloads::containers::ContainerSettings;
 use alloc::format;
