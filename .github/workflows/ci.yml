@@ -40,6 +40,7 @@ jobs:
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-nextest
+      - uses: mamba-org/setup-micromamba@v2
       # Cargo reuses the dependencies in these directories, and builds our own crates again because their sources are newer.
       - uses: actions/cache@v4
         with:

@@ -36,6 +36,7 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: 22
+      - uses: mamba-org/setup-micromamba@v2
       - run: cargo xtask doctor --install --yes --for tests --for interop --for long-tests
       - name: cargo xtask test --long
         shell: bash

@@ -7,6 +7,7 @@ pub mod browser;
 pub mod collector;
 pub mod cores;
 pub mod cut_state;
+pub mod docker;
 pub mod exchange;
 pub mod form;
 pub mod lab;

@@ -33,6 +33,12 @@ pub const S3: PublicSuite = PublicSuite {
     pin: Pin::Commit("8f0ae7b404a3a2fcf7038bf1e6bf29544fe9b6a3"),
 };
 
+pub const DOCKER_PY: PublicSuite = PublicSuite {
+    name: "docker-py",
+    url: "https://github.com/docker/docker-py",
+    pin: Pin::Commit("afc6d1ee308e78b908b96a94298c37fa8c465588"),
+};
+
 pub const H2SPEC: PublicSuite = PublicSuite {
     name: "h2spec",
     url: "https://github.com/summerwind/h2spec/releases/download/v2.6.0/h2spec_linux_amd64.tar.gz",

@@ -84,10 +84,23 @@ impl StockRegistry {
         names.iter().try_for_each(|name| self.push(&images, name))
     }
 
+    /// Adds stand-ins for the images of Docker Hub that `tests/clients/docker` names.
+    pub fn push_hub_images(&self) -> Result<()> {
+        let images = hub_images()?;
+        for name in ["alpine", "busybox", "hello-world", "postgres"] {
+            self.push_tag(&images, name, "latest")?;
+        }
+        self.push_tag(&images, "alpine", "3.10")
+    }
+
     fn push(&self, images: &Path, name: &str) -> Result<()> {
+        self.push_tag(images, name, "1")
+    }
+
+    fn push_tag(&self, images: &Path, name: &str, tag: &str) -> Result<()> {
         let port = self.port;
         let line = format!(
-            "copy --dest-tls-verify=false oci:oci:{name} docker://127.0.0.1:{port}/{name}:1"
+            "copy --dest-tls-verify=false oci:oci:{name} docker://127.0.0.1:{port}/{name}:{tag}"
         );
         let mut skopeo = command_in("skopeo", self.namespace.as_deref());
         checked_output(skopeo.current_dir(images).args(line.split(' ')), TIMEOUT).map(drop)
@@ -117,6 +130,14 @@ pub fn application_packages() -> Result<PathBuf> {
 fn build_once(name: &str, script: &str) -> Result<PathBuf> {
     workspace::cached_dir(name, |directory| {
         let mut script = Command::new(workspace::root().join(script));
+        checked_output(script.current_dir(directory), TIMEOUT).map(drop)
+    })
+}
+
+fn hub_images() -> Result<PathBuf> {
+    workspace::cached_dir("hub-images", |directory| {
+        let mut script = Command::new(workspace::root().join("tests/images/hub.sh"));
+        script.arg(application_images()?);
         checked_output(script.current_dir(directory), TIMEOUT).map(drop)
     })
 }

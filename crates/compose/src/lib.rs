@@ -41,5 +41,8 @@ pub use errors::ComposeErrors;
 pub use mounts::project_path;
 pub use project::load;
 pub use reader::{ComposeInput, NeededFiles};
-pub use scalars::{duration as parse_duration, words as split_words};
-pub use support::check_support;
+pub use scalars::{
+    duration as parse_duration, join_path, join_words, quote_word, size as parse_size,
+    words as split_words,
+};
+pub use support::{check_support, is_default, is_supported_security_option, remedy};

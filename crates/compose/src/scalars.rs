@@ -36,7 +36,7 @@ fn split_decimal(text: &str) -> Option<(f64, &str)> {
     Some((text.strip_suffix(rest)?.parse().ok()?, rest))
 }
 
-pub(crate) fn size(text: &str) -> Parsed<u64> {
+pub fn size(text: &str) -> Parsed<u64> {
     rayos_oci::binary_size(text).ok_or("expected a size, such as 512m")
 }
 
@@ -102,8 +102,22 @@ pub fn words(text: &str) -> Parsed<Vec<String>> {
     Ok(words)
 }
 
+/// Quotes a word for `words` and for a probe, if necessary.
+pub fn quote_word(word: &str) -> String {
+    if word.is_empty() || word.contains(|it: char| it.is_whitespace() || "\"',\\;&|<>".contains(it))
+    {
+        format!("'{}'", word.replace('\'', r#"'"'"'"#))
+    } else {
+        word.into()
+    }
+}
+
+pub fn join_words(words: &[String]) -> String {
+    Vec::from_iter(words.iter().map(|it| quote_word(it))).join(" ")
+}
+
 /// Resolves `path` against `directory`. In the result, `..` can only be at the start.
-pub(crate) fn join_path(directory: &str, path: &str) -> String {
+pub fn join_path(directory: &str, path: &str) -> String {
     let is_relative = !path.starts_with(['/', '~']) && !directory.is_empty();
     let whole = if is_relative {
         format!("{directory}/{path}")

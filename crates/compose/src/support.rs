@@ -1,7 +1,7 @@
 //! What RayOS cannot honour, and what to do instead.
 
 use crate::errors::ComposeErrors;
-use crate::model::{Located, MountSource, OtherKeys, Project, Service};
+use crate::model::{Located, Mount, MountSource, OtherKeys, Project, Service};
 use alloc::string::String;
 
 /// Keys that describe a service, or concern only Docker's own tools.
@@ -28,12 +28,21 @@ const DESCRIPTIVE_KEYS: &[&str] = &[
 
 /// Keys with a value that asks for what RayOS does anyway.
 const DEFAULTS: &[(&str, &str)] = &[
+    ("cgroup", "private"),
     ("deploy.mode", "replicated"),
+    ("ipc", "private"),
+    ("isolation", "default"),
+    ("platform", "linux"),
     ("platform", "linux/amd64"),
     ("platform", "linux/x86_64"),
     ("platform", "wasi/wasm"),
+    ("platform", "wasi/wasm32"),
+    ("platform", "wasip1/wasm"),
+    ("platform", "wasip2/wasm"),
     ("privileged", "false"),
+    ("runtime", "io.containerd.runc.v2"),
     ("runtime", "io.containerd.wasmedge.v1"),
+    ("runtime", "io.containerd.wasmer.v1"),
     ("runtime", "io.containerd.wasmtime.v1"),
     ("runtime", "runc"),
 ];
@@ -205,19 +214,27 @@ fn check_network(service: &Service, errors: &mut ComposeErrors) {
 
 fn check_mounts(service: &Service, errors: &mut ComposeErrors) {
     for Located { line, value: mount } in &service.volumes {
-        let (what, remedy) = match &mount.source {
-            MountSource::Bind(path) if path.ends_with("docker.sock") => (
+        if let Some((what, remedy)) = mount.refusal() {
+            refuse(errors, *line, what, remedy);
+        }
+    }
+}
+
+impl Mount {
+    /// What is not supported about it, and the remedy.
+    pub fn refusal(&self) -> Option<(&'static str, &'static str)> {
+        match &self.source {
+            MountSource::Bind(path) if path.ends_with("docker.sock") => Some((
                 "the Docker socket",
-                "remove the mount, or the service if it manages containers",
-            ),
-            MountSource::Bind(_) if mount.is_time_zone() || mount.is_system_data() => continue,
-            MountSource::Bind(path) if is_host_path(path) => (
+                "remove the mount, or the service if it manages containers (Testcontainers: set TESTCONTAINERS_RYUK_DISABLED=true)",
+            )),
+            MountSource::Bind(_) if self.is_time_zone() || self.is_system_data() => None,
+            MountSource::Bind(path) if is_host_path(path) => Some((
                 "a mount of the host's system",
                 "remove it, or mount a file of the project, such as ./file",
-            ),
-            _ => continue,
-        };
-        refuse(errors, *line, what, remedy);
+            )),
+            _ => None,
+        }
     }
 }
 
@@ -230,11 +247,8 @@ fn is_host_path(path: &str) -> bool {
 
 fn check_process(service: &Service, errors: &mut ComposeErrors) {
     for Located { line, value } in &service.security_opt {
-        match value.split_once([':', '=']).unwrap_or((value, "true")) {
-            ("no-new-privileges", "true" | "false")
-            | ("apparmor" | "seccomp", "unconfined")
-            | ("label", "disable") => {}
-            _ => refuse(errors, *line, value, IN_MACHINE),
+        if !is_supported_security_option(value) {
+            refuse(errors, *line, value, IN_MACHINE);
         }
     }
     for Located { line, value } in service.extra_hosts.values() {
@@ -244,22 +258,43 @@ fn check_process(service: &Service, errors: &mut ComposeErrors) {
     }
 }
 
+pub fn is_supported_security_option(option: &str) -> bool {
+    matches!(
+        option.split_once([':', '=']).unwrap_or((option, "true")),
+        ("no-new-privileges", "true" | "false")
+            | ("apparmor" | "seccomp", "unconfined")
+            | ("label", "disable")
+    )
+}
+
 fn check_other_keys(other: &mut OtherKeys, errors: &mut ComposeErrors) {
     other.retain(|path, Located { line, value }| {
-        let is_within = |key: &&str| {
-            path.strip_prefix(key)
-                .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
-        };
-        let is_default = matches!(&value[..], [only] if DEFAULTS.contains(&(path, only)));
-        if is_default || DESCRIPTIVE_KEYS.iter().any(is_within) {
+        let has_default = matches!(&value[..], [only] if is_default(path, only));
+        if has_default || is_within(path, DESCRIPTIVE_KEYS) {
             return false;
         }
-        let unsupported = UNSUPPORTED_KEYS
-            .iter()
-            .find(|(keys, _)| keys.iter().any(is_within));
-        if let Some((_, remedy)) = unsupported {
-            refuse(errors, *line, path, remedy);
-        }
-        unsupported.is_none()
+        let Some(remedy) = remedy(path) else {
+            return true;
+        };
+        refuse(errors, *line, path, remedy);
+        false
     });
+}
+
+/// Whether this value of a service's key asks for what RayOS does anyway.
+pub fn is_default(path: &str, value: &str) -> bool {
+    DEFAULTS.contains(&(path, value))
+}
+
+/// Says what to do instead, if a service's key is not supported.
+pub fn remedy(path: &str) -> Option<&'static str> {
+    let (_, remedy) = UNSUPPORTED_KEYS
+        .iter()
+        .find(|(keys, _)| is_within(path, keys))?;
+    Some(remedy)
+}
+
+fn is_within(path: &str, keys: &[&str]) -> bool {
+    let mut rests = keys.iter().filter_map(|key| path.strip_prefix(key));
+    rests.any(|rest| rest.is_empty() || rest.starts_with('.'))
 }

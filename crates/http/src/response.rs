@@ -187,6 +187,7 @@ macro_rules! status_codes {
 status_codes! {
     SWITCHING_PROTOCOLS 101 "Switching Protocols",
     OK 200 "OK",
+    CREATED 201 "Created",
     NO_CONTENT 204 "No Content",
     NOT_MODIFIED 304 "Not Modified",
     BAD_REQUEST 400 "Bad Request",
@@ -203,6 +204,7 @@ status_codes! {
     MISDIRECTED 421 "Misdirected Request",
     TOO_MANY_REQUESTS 429 "Too Many Requests",
     HEADERS_TOO_LARGE 431 "Request Header Fields Too Large",
+    INTERNAL_SERVER_ERROR 500 "Internal Server Error",
     NOT_IMPLEMENTED 501 "Not Implemented",
     BAD_GATEWAY 502 "Bad Gateway",
     UNAVAILABLE 503 "Service Unavailable",

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::sync::OnceLock;
 
 use anyhow::{Context, Result};
-use rayos_oci::{ContainerResources, Event};
+use rayos_oci::{ContainerResources, ContainerUsage};
 use rustix::fs::{AtFlags, Mode, OFlags, mkdirat, openat, unlinkat};
 use rustix::mount::{MountFlags, mount};
 
@@ -37,7 +37,7 @@ pub fn set_up() -> Result<()> {
     make_group(CONTAINERS)?;
     // With the CPU controller, all containers together weigh as much as the init.
     for group in [".", CONTAINERS] {
-        write(group, "cgroup.subtree_control", "+cpu +memory +pids")?;
+        write(group, "cgroup.subtree_control", "+cpu +io +memory +pids")?;
     }
     // A group protects no more of its children's memory than of its own.
     write(CONTAINERS, "memory.low", "max")?;
@@ -78,24 +78,21 @@ impl Cgroup {
         let name = format!("{CONTAINERS}/{id}");
         make_group(&name)?;
         let group = Self { name };
-        let machine_bytes = rustix::system::sysinfo().totalram;
-        let tasks_default = resources.memory_limit_bytes.unwrap_or(machine_bytes) / BYTES_PER_TASK;
-        let tasks_max = resources.pids_limit.unwrap_or(tasks_default);
-        write(&group.name, "pids.max", tasks_max.min(TASKS_MAX))?;
-        write(
-            &group.name,
-            "memory.low",
-            resources.memory_reservation_bytes,
-        )?;
-        if let Some(bytes) = resources.memory_limit_bytes {
-            write(&group.name, "memory.max", bytes)?;
-        }
-        group.limit_cpu(resources.cpu_percent)?;
+        group.limit(resources)?;
         Ok(group)
     }
 
-    pub fn limit_cpu(&self, percent: Option<u64>) -> Result<()> {
-        let quota = match percent {
+    pub fn limit(&self, resources: &ContainerResources) -> Result<()> {
+        let machine_bytes = rustix::system::sysinfo().totalram;
+        let tasks_default = resources.memory_limit_bytes.unwrap_or(machine_bytes) / BYTES_PER_TASK;
+        let tasks_max = resources.pids_limit.unwrap_or(tasks_default);
+        write(&self.name, "pids.max", tasks_max.min(TASKS_MAX))?;
+        write(&self.name, "memory.low", resources.memory_reservation_bytes)?;
+        match resources.memory_limit_bytes {
+            Some(bytes) => write(&self.name, "memory.max", bytes)?,
+            None => write(&self.name, "memory.max", "max")?,
+        }
+        let quota = match resources.cpu_percent {
             Some(percent) => (CPU_PERIOD_US * percent / 100).to_string(),
             None => "max".into(),
         };
@@ -111,12 +108,17 @@ impl Cgroup {
         write(&self.name, "cgroup.freeze", u8::from(is_frozen))
     }
 
-    pub fn usage(&self) -> Result<Event> {
+    pub fn read(&self, file: &str) -> Result<String> {
+        read(&self.name, file)
+    }
+
+    pub fn usage(&self) -> Result<ContainerUsage> {
         // The first line is `usage_usec`.
         let cpu = read(&self.name, "cpu.stat")?;
-        Ok(Event::Usage {
+        Ok(ContainerUsage {
             cpu_us: cpu.split_whitespace().nth(1).unwrap_or_default().parse()?,
             memory_bytes: read_number(&self.name, "memory.current")?,
+            ..ContainerUsage::default()
         })
     }
 

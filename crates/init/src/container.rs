@@ -14,9 +14,10 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use rayos_oci::{
-    ContainerCommand, ContainerSpec, Event, ExecIo, ExecSpec, UnixUser, signal_number,
+    ContainerCommand, ContainerSpec, Event, ExecSpec, NO_SUCH_FILE, NOT_IN_PATH, PERMISSION_DENIED,
+    UnixUser, signal_number,
 };
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
@@ -31,10 +32,6 @@ use crate::stream::NodeStream;
 use crate::{lock, network, reaper, rootfs, seccomp, spawn, sys, sysctl, user};
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-const CLOSE_CHECK_INTERVAL: Timespec = Timespec {
-    tv_sec: 1,
-    tv_nsec: 0,
-};
 /// Enough reads to empty a terminal. Reading to the end would wait for children that outlive the process.
 const READS_AFTER_EXIT_MAX: usize = 32;
 
@@ -63,6 +60,9 @@ struct Invocation {
     user: UnixUser,
     streams: StandardStreams,
     is_first: bool,
+    /// On top of the container's variables.
+    environment: Vec<String>,
+    working_directory: Option<String>,
 }
 
 struct ContainerProcess {
@@ -136,8 +136,10 @@ fn create_namespaces(spec: &ContainerSpec, stream: &NodeStream) -> Result<Invoca
     let invocation = Invocation {
         arguments,
         user: user::look_up(&spec.user, &spec.options.groups)?,
-        streams: StandardStreams::open(ExecIo::Log)?,
+        streams: StandardStreams::open(spec.io)?,
         is_first: true,
+        environment: Vec::new(),
+        working_directory: None,
     };
     sys::unshare(UnshareFlags::NEWPID).context("cannot create a PID namespace")?;
     Ok(invocation)
@@ -155,7 +157,8 @@ pub fn exec(stream: &NodeStream, id: u32, exec: ExecSpec) -> Result<u8> {
 pub fn maybe_stop_all(grace_max: Duration) -> bool {
     let containers = lock(&CONTAINERS);
     for container in containers.values() {
-        container.stop(grace_max);
+        let grace = Duration::from_secs(container.setup.spec.options.grace_seconds);
+        container.stop(None, grace.min(grace_max));
     }
     !containers.is_empty()
 }
@@ -179,16 +182,27 @@ impl StartedContainer {
             user,
             streams: StandardStreams::open(exec.io)?,
             is_first: false,
+            environment: exec.environment,
+            working_directory: exec.working_directory,
         })
     }
 
-    fn on_command(&self, command: ContainerCommand) -> Result<()> {
+    fn on_command(&self, command: ContainerCommand, streams: &mut StandardStreams) -> Result<()> {
         match command {
             ContainerCommand::Run => bail!("invalid message"),
             ContainerCommand::Freeze => self.setup.cgroup.set_frozen(true)?,
             ContainerCommand::Thaw => self.setup.cgroup.set_frozen(false)?,
-            ContainerCommand::LimitCpu(percent) => self.setup.cgroup.limit_cpu(percent)?,
-            ContainerCommand::Stop => self.stop(Duration::MAX),
+            ContainerCommand::Limit(resources) => self.setup.cgroup.limit(&resources)?,
+            ContainerCommand::Stop {
+                signal,
+                grace_seconds,
+            } => self.stop(signal, Duration::from_secs(grace_seconds)),
+            ContainerCommand::Signal(signal) => sys::send_signal(&self.pidfd, signal),
+            ContainerCommand::Input(bytes) => streams.unwritten.extend(bytes),
+            // A terminal has no end, and the next client may type into it.
+            ContainerCommand::CloseInput => streams.has_input_ended = !streams.is_terminal,
+            ContainerCommand::Resize(size) => streams.resize(size)?,
+            ContainerCommand::HoldOutput(is_held) => streams.is_output_held = is_held,
             // This signal also ends a frozen process.
             ContainerCommand::Kill => {
                 self.is_killed.store(true, Ordering::Relaxed);
@@ -198,12 +212,11 @@ impl StartedContainer {
         Ok(())
     }
 
-    fn stop(&self, grace_max: Duration) {
-        let grace = Duration::from_secs(self.setup.spec.options.grace_seconds);
+    fn stop(&self, signal: Option<i32>, grace: Duration) {
         let pidfd = self.pidfd.clone();
-        sys::send_signal(&pidfd, self.stop_signal);
+        sys::send_signal(&pidfd, signal.unwrap_or(self.stop_signal));
         spawn(move || {
-            thread::sleep(grace.min(grace_max));
+            thread::sleep(grace);
             sys::send_signal(&pidfd, libc::SIGKILL);
             Ok(())
         });
@@ -217,8 +230,13 @@ impl Invocation {
             user,
             streams,
             is_first,
+            environment,
+            working_directory,
         } = self;
-        change_directory(&Path::new("/").join(&spec.working_directory))
+        let directory = working_directory
+            .as_ref()
+            .unwrap_or(&spec.working_directory);
+        change_directory(&Path::new("/").join(directory))
             .context("cannot enter the working directory")?;
         sys::set_seccomp_filter(&seccomp::filter()).context("seccomp")?;
         let (program, arguments) = arguments
@@ -234,24 +252,29 @@ impl Invocation {
                 ("HOME", &user.home),
                 ("HOSTNAME", &spec.hostname),
             ])
-            .envs((streams.kind == ExecIo::Terminal).then_some(("TERM", "xterm")))
+            .envs(streams.is_terminal.then_some(("TERM", "xterm")))
             .envs(spec.environment.iter().filter_map(|it| it.split_once('=')))
+            .envs(environment.iter().filter_map(|it| it.split_once('=')))
             .stdin(stdin?)
             .stdout(stdout?)
             .stderr(stderr?);
         sys::confine(&mut command, user, &spec.options, cgroup, *is_first);
-        match command.spawn() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let place = if program.contains('/') {
-                    "the image"
-                } else {
-                    "PATH"
-                };
-                bail!("cannot run {program:?}: not found in {place}, or its interpreter is missing")
-            }
-            result => result.with_context(|| format!("cannot run {program:?}")),
-        }
+        command
+            .spawn()
+            .map_err(|error| anyhow!(spawn_error(program, &error)))
     }
+}
+
+pub fn spawn_error(program: &str, error: &io::Error) -> String {
+    let why = match error.raw_os_error() {
+        Some(libc::ENOENT) if program.contains('/') => {
+            format!("{NO_SUCH_FILE}, or its interpreter is missing")
+        }
+        Some(libc::ENOENT) => format!("{NOT_IN_PATH}, or its interpreter is missing"),
+        Some(libc::EACCES) => PERMISSION_DENIED.into(),
+        _ => error.to_string(),
+    };
+    format!("exec: {program:?}: {why}")
 }
 
 /// A link to `/proc/PID/fd` could lead to a directory that the init has open (CVE-2024-21626).
@@ -320,43 +343,50 @@ impl ContainerProcess {
         let code = status.code().unwrap_or(128 + status.signal().unwrap_or(0));
         if code == 128 + libc::SIGKILL && container.setup.cgroup.has_oom_kill() {
             let text = "rayos: a process was killed for lack of memory; raise --memory\n";
-            stream.send(&match self.invocation.streams.kind {
-                ExecIo::Pipes => Event::ErrorOutput(text.into()),
-                _ => Event::Output(text.into()),
+            stream.send(&if self.invocation.streams.is_terminal {
+                Event::Output(text.into())
+            } else {
+                Event::ErrorOutput(text.into())
             })?;
         }
         Ok(code as u8)
     }
 
-    /// Forwards the standard streams until the process ends. The first one has commands in place of input.
+    /// Takes commands and forwards the standard streams until the process ends.
     fn serve(&mut self, stream: &NodeStream, container: &StartedContainer) -> Result<()> {
         let streams = &mut self.invocation.streams;
-        streams.forward_input(stream)?;
-        stream.send(&Event::Started)?;
-        // A stream that carries input is also readable while it is open.
-        let (watched, timeout) = match streams.kind {
-            ExecIo::Log => (Some(stream.0.as_fd()), None),
-            _ => (None, Some(&CLOSE_CHECK_INTERVAL)),
-        };
-        let outputs = streams.outputs.iter().map(AsFd::as_fd);
-        let fds = [self.pidfd.as_fd()]
-            .into_iter()
-            .chain(watched)
-            .chain(outputs);
-        let mut fds = Vec::from_iter(fds.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)));
-        let mut reads_after_exit = 0;
-        while reads_after_exit < READS_AFTER_EXIT_MAX {
-            let ready_count = retry_on_intr(|| poll(&mut fds, timeout))?;
-            ensure!(!stream.is_closed(), "the node closed the stream");
+        stream.send(&Event::Spawned(self.pid.as_raw_nonzero().get() as u32))?;
+        loop {
+            let mut fds = vec![
+                PollFd::new(&self.pidfd, PollFlags::IN),
+                PollFd::new(&stream.0, PollFlags::IN),
+            ];
+            fds.extend(streams.input_poll_fd());
+            if !streams.is_output_held {
+                fds.extend(streams.output_poll_fds());
+            }
+            retry_on_intr(|| poll(&mut fds, None)).context("poll")?;
             let has_exited = !fds[0].revents().is_empty();
-            if has_exited && ready_count == 1 {
+            let has_command = !fds[1].revents().is_empty();
+            // Commands come first, so that `HoldOutput` does not wait for a round of output behind each `Input`.
+            if has_command {
+                let command = stream.receive().context("the node closed the stream")?;
+                container.on_command(command, streams)?;
+            } else if has_exited {
+                break;
+            } else if !streams.is_output_held {
+                streams.forward_output(stream)?;
+            }
+            streams.forward_input(stream)?;
+        }
+        for _ in 0..READS_AFTER_EXIT_MAX {
+            let mut fds = Vec::from_iter(streams.output_poll_fds());
+            let ready_count =
+                retry_on_intr(|| poll(&mut fds, Some(&Timespec::default()))).context("poll")?;
+            if ready_count == 0 {
                 break;
             }
-            if self.invocation.is_first && !fds[1].revents().is_empty() {
-                container.on_command(stream.receive()?)?;
-            }
             streams.forward_output(stream)?;
-            reads_after_exit += usize::from(has_exited);
         }
         Ok(())
     }

@@ -1,9 +1,10 @@
 //! Formats, mounts and unmounts the machine's disks.
 //!
-//! A volume is mounted once, in the init's namespace. A root disk is mounted only in that of its container.
+//! A volume is mounted once, in the init's namespace. A root disk is mounted only in those of its users.
 //! Paths are relative to the working directory, which stays in the initramfs when a thread changes its root.
 
 use std::collections::BTreeMap;
+use std::ffi::CString;
 use std::fs::{self, File};
 use std::io::{Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -15,7 +16,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use rayos_oci::VolumeSpace;
+use rayos_oci::archive::ROOT_DAMAGED;
 use rustix::fs::{ext4_ioc_resize_fs, fstatvfs};
+use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_remount, unmount};
 
 use crate::{RETRY_INTERVAL, hotplug, lock};
@@ -24,6 +27,9 @@ pub const MOUNT_POINTS: &str = "disks";
 /// The directory of a volume that its users get, which keeps `lost+found` out of sight.
 const DATA: &str = "data";
 const MOUNT_FLAGS: MountFlags = MountFlags::NOATIME.union(MountFlags::NODEV);
+/// A container that went on with a read-only disk would seem healthy, and never be restarted.
+const MOUNT_OPTIONS: &str = "discard,noinit_itable,no_prefetch_block_bitmaps,errors=panic";
+const NO_FILE_SYSTEM: &str = "the disk has no usable ext4 file system";
 const BLOCK_BYTES: u64 = 4096;
 /// Every common file system and partition table has a signature within this many bytes.
 const SIGNATURE_AREA_BYTES: usize = 1 << 20;
@@ -80,7 +86,12 @@ impl MountedVolume {
 }
 
 impl Disk {
+    /// A root disk may be plugged already, for a copy or by an earlier run.
     pub fn plug(slot: usize) -> Result<Arc<Self>> {
+        let mut disks = lock(&DISKS);
+        if let Some(disk) = disks.get(&slot) {
+            return Ok(disk.clone());
+        }
         let mount_point = Path::new(MOUNT_POINTS).join(slot.to_string());
         fs::create_dir_all(&mount_point).context("cannot create a mount point")?;
         let disk = Arc::new(Self {
@@ -88,7 +99,7 @@ impl Disk {
             mount_point,
             access: Mutex::new(None),
         });
-        lock(&DISKS).insert(slot, disk.clone());
+        disks.insert(slot, disk.clone());
         Ok(disk)
     }
 
@@ -101,9 +112,8 @@ impl Disk {
         Ok((device.seek(SeekFrom::End(0))? / BLOCK_BYTES).saturating_sub(1))
     }
 
-    /// A root disk is never used again after a crash.
     pub fn format_as_root(&self) -> Result<()> {
-        self.format(["-O^has_journal", "-Osparse_super2"])
+        self.format(["-Jsize=16", "-Osparse_super2"])
     }
 
     fn format(&self, features: [&str; 2]) -> Result<()> {
@@ -152,17 +162,40 @@ impl Disk {
         Ok(())
     }
 
-    pub fn mount(&self) -> Result<()> {
-        // A container that went on with a read-only disk would seem healthy, and never be restarted.
-        let options = c"discard,noinit_itable,no_prefetch_block_bitmaps,errors=panic";
+    /// Only a disk that is used again needs its journal. Further mounts share the file system of the first.
+    pub fn mount_root(&self, is_retained: bool) -> Result<()> {
+        if !is_retained {
+            return self.mount(",noload").context(NO_FILE_SYSTEM);
+        }
+        match self.mount("") {
+            Err(error @ (Errno::INVAL | Errno::IO | Errno::UCLEAN | Errno::BADMSG)) => {
+                Err(error).context(ROOT_DAMAGED)
+            }
+            result => {
+                result.context(NO_FILE_SYSTEM)?;
+                // Linux would only warn, and panic again when it meets the same error.
+                ensure!(!self.has_recorded_errors()?, ROOT_DAMAGED);
+                Ok(())
+            }
+        }
+    }
+
+    fn has_recorded_errors(&self) -> Result<bool> {
+        let name = self.device.strip_prefix("/dev")?;
+        let path = format!("sys/fs/ext4/{}/errors_count", name.display());
+        let count = fs::read_to_string(path).context("cannot read errors_count")?;
+        Ok(count.trim() != "0")
+    }
+
+    fn mount(&self, more_options: &str) -> rustix::io::Result<()> {
+        let options = CString::new([MOUNT_OPTIONS, more_options].concat()).unwrap_or_default();
         mount(
             &self.device,
             &self.mount_point,
             "ext4",
             MOUNT_FLAGS,
-            options,
+            options.as_c_str(),
         )
-        .context("the disk has no usable ext4 file system")
     }
 
     fn fit(&self, space: &VolumeSpace) -> Result<()> {
@@ -236,7 +269,7 @@ pub fn mount_volume(slot: usize) -> Result<()> {
     } else {
         let disk = Disk::plug(slot)?;
         disk.format_if_blank()?;
-        disk.mount()?;
+        disk.mount("").context(NO_FILE_SYSTEM)?;
         disk
     };
     *lock(&disk.access) = Some(VolumeAccess::ReadWrite);

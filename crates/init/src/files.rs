@@ -157,6 +157,10 @@ impl VolumeRoot {
     fn create(&self, path: &Path, mode: u32, is_exclusive: bool) -> Result<()> {
         self.make_directories(path.parent().unwrap_or(path), PARENT_MODE)?;
         let entry = self.entry(path)?;
+        if !is_exclusive {
+            // A container that started before its file was copied has left an empty directory.
+            let _ = fs::remove_dir(&entry.path);
+        }
         match File::create_new(&entry.path) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists && !is_exclusive => {
                 self.open(path, true).map(drop)

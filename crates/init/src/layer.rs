@@ -46,7 +46,7 @@ struct EndDetector<R> {
 pub fn unpack(stream: &File, layer_sizes: &[u64]) -> Result<()> {
     let root = disk::Disk::plug(0)?;
     root.format_as_root()?;
-    rootfs::change_root(&root)?;
+    rootfs::change_root(&root, false)?;
     fs::remove_dir("/lost+found")?;
     for (&size, number) in layer_sizes.iter().zip(1..) {
         let mut layer = EndDetector {
@@ -61,7 +61,7 @@ pub fn unpack(stream: &File, layer_sizes: &[u64]) -> Result<()> {
     root.close()
 }
 
-fn decompress<'a>(mut layer: impl Read + 'a) -> Result<Box<dyn Read + 'a>> {
+pub fn decompress<'a>(mut layer: impl Read + 'a) -> Result<Box<dyn Read + 'a>> {
     let mut magic = Vec::new();
     layer.by_ref().take(4).read_to_end(&mut magic)?;
     let source =
@@ -82,7 +82,7 @@ fn apply(tar: impl Read) -> Result<()> {
     for entry in archive.entries()? {
         let mut entry = entry.context("invalid archive")?;
         if entry.header().entry_type() != EntryType::XGlobalHeader {
-            let path = absolute(&entry.path()?)?;
+            let path = below(Path::new("/"), &entry.path()?)?;
             changes
                 .add(&path, &mut entry)
                 .with_context(|| format!("{path:?}"))?;
@@ -97,16 +97,19 @@ fn apply(tar: impl Read) -> Result<()> {
     Ok(())
 }
 
-fn absolute(name: &Path) -> Result<PathBuf> {
+pub fn below(top: &Path, name: &Path) -> Result<PathBuf> {
     ensure!(
         name.as_os_str().len() < libc::PATH_MAX as usize,
         "a path is too long"
     );
-    let mut path = PathBuf::from("/");
+    let mut path = PathBuf::from(top);
     for component in name.components() {
         match component {
             Component::Normal(name) => path.push(name),
-            Component::ParentDir => ensure!(path.pop(), "the path {name:?} escapes the root"),
+            Component::ParentDir => ensure!(
+                path != top && path.pop(),
+                "the path {name:?} escapes the root"
+            ),
             _ => {}
         }
     }
@@ -135,15 +138,11 @@ impl Changeset {
                 break;
             }
         }
-        let kind = match entry.header().entry_type() {
-            // Old archives mark a directory only by its name.
-            EntryType::Regular if entry.path_bytes().ends_with(b"/") => EntryType::Directory,
-            kind => kind,
-        };
+        let kind = kind_of(entry);
         if !(kind.is_dir() && is_directory(path)) {
             ensure!(path != parent, "the root must be a directory");
             remove(path)?;
-            create(path, kind, entry)?;
+            create(Path::new("/"), path, kind, entry)?;
         }
         let time = entry.header().mtime().unwrap_or(0) as i64;
         match kind {
@@ -169,7 +168,21 @@ impl Changeset {
     }
 }
 
-fn create(path: &Path, kind: EntryType, entry: &mut Entry<impl Read>) -> Result<()> {
+pub fn kind_of(entry: &Entry<impl Read>) -> EntryType {
+    match entry.header().entry_type() {
+        // Old archives mark a directory only by its name.
+        EntryType::Regular if entry.path_bytes().ends_with(b"/") => EntryType::Directory,
+        kind => kind,
+    }
+}
+
+/// The targets of hard links are relative to `top`.
+pub fn create(
+    top: &Path,
+    path: &Path,
+    kind: EntryType,
+    entry: &mut Entry<impl Read>,
+) -> Result<()> {
     let target = || entry.link_name()?.context("the link has no target");
     let make_device = |kind| {
         let major = entry.header().device_major()?;
@@ -181,7 +194,7 @@ fn create(path: &Path, kind: EntryType, entry: &mut Entry<impl Read>) -> Result<
         EntryType::Directory => fs::create_dir(path)?,
         EntryType::Symlink => symlink(target()?, path)?,
         EntryType::Link => {
-            fs::hard_link(absolute(&target()?)?, path).context("invalid hard link")?
+            fs::hard_link(below(top, &target()?)?, path).context("invalid hard link")?
         }
         EntryType::Char => make_device(FileType::CharacterDevice)?,
         EntryType::Block => make_device(FileType::BlockDevice)?,
@@ -198,7 +211,7 @@ fn create(path: &Path, kind: EntryType, entry: &mut Entry<impl Read>) -> Result<
     Ok(())
 }
 
-fn set_attributes(path: &Path, entry: &mut Entry<impl Read>) -> Result<()> {
+pub fn set_attributes(path: &Path, entry: &mut Entry<impl Read>) -> Result<()> {
     let header = entry.header();
     // Some writers leave these fields empty for root.
     let [uid, gid] = [header.uid(), header.gid()].map(|id| u32::try_from(id.unwrap_or(0)));

@@ -3,11 +3,14 @@
 //! Each request has a thread, which may change its own root directory and namespaces. Linux never picks process 1 when
 //! memory runs out, so the init outlives the container.
 
+mod archive;
 mod cgroup;
 mod container;
 mod disk;
+mod extract;
 mod files;
 mod hotplug;
+mod inspect;
 mod layer;
 mod memory;
 mod network;
@@ -130,6 +133,10 @@ fn answer(stream: &NodeStream) -> Result<()> {
         HostRequest::Exec { container, spec } => {
             stream.send(&Event::Exited(container::exec(stream, container, spec)?))
         }
+        HostRequest::ListProcesses { container } => inspect::list_processes(stream, container),
+        HostRequest::MeasureUsage { container } => {
+            stream.send(&Event::Usage(inspect::measure_usage(container)?))
+        }
         HostRequest::FitVolumes(spaces) => {
             disk::fit_volumes(&spaces)?;
             stream.send(&Event::Exited(0))
@@ -148,6 +155,7 @@ fn answer(stream: &NodeStream) -> Result<()> {
             stream.send(&Event::Exited(0))
         }
         HostRequest::ServeFiles { slot } => files::serve(stream, slot),
+        HostRequest::Archive(spec) => archive::serve(stream, &spec),
         HostRequest::LimitCaches => memory::limit_caches(stream),
         HostRequest::SetTime(time_ns) => set_time(time_ns),
         HostRequest::Resume { .. } => bail!("the machine has resumed already"),

@@ -4,8 +4,10 @@ use std::env;
 use std::process::{self, Command};
 
 use anyhow::{Context, Result};
+use rayos_oci::start_failure_code;
 use rustix::process::{Pid, PidfdFlags, WaitOptions, pidfd_open, wait};
 
+use crate::container::spawn_error;
 use crate::sys;
 
 /// Where such a container has this program.
@@ -22,9 +24,11 @@ pub fn run() -> Result<()> {
     let mut command = Command::new(&program);
     command.args(arguments);
     sys::block_signals_except_in(&mut command).context("cannot block signals")?;
-    let child = command
-        .spawn()
-        .with_context(|| format!("cannot run {program:?}"))?;
+    let child = command.spawn().unwrap_or_else(|error| {
+        let text = spawn_error(&program.to_string_lossy(), &error);
+        eprintln!("{text}");
+        process::exit(start_failure_code(&text).into())
+    });
     let child = Pid::from_child(&child);
     let pidfd = pidfd_open(child, PidfdFlags::empty()).context("pidfd_open")?;
     loop {

@@ -4,7 +4,7 @@
 
 use std::ffi::{CString, OsStr};
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::{MetadataExt, fchown, lchown, symlink};
@@ -12,10 +12,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use anyhow::{Context, Result, bail, ensure};
+use rayos_oci::archive::{ArchiveSpec, RootSpec};
 use rayos_oci::{ContainerSpec, MountSpec, TmpfsMount};
 use rustix::fs::{
     AtFlags, CWD, Dir, FileType, Mode, OFlags, RenameFlags, ResolveFlags, Timespec, Timestamps,
-    chmod, fstat, makedev, mkdirat, mknodat, openat, openat2, renameat_with, utimensat,
+    XattrFlags, chmod, fstat, getxattr, makedev, mkdirat, mknodat, openat, openat2, renameat_with,
+    setxattr, utimensat,
 };
 use rustix::io::Errno;
 use rustix::mount::{
@@ -26,6 +28,7 @@ use rustix::mount::{
 use rustix::thread::UnshareFlags;
 
 use crate::disk::{self, Disk, MountedVolume};
+use crate::extract::extract;
 use crate::{lock, reaper, sys};
 
 const DEVICES: [(&str, u32, u32); 6] = [
@@ -46,6 +49,8 @@ const DEVICE_LINKS: [(&str, &str); 5] = [
 const CLONE_FLAGS: OpenTreeFlags = OpenTreeFlags::OPEN_TREE_CLONE
     .union(OpenTreeFlags::OPEN_TREE_CLOEXEC)
     .union(OpenTreeFlags::AT_EMPTY_PATH);
+/// Marks a root disk that has its initial archives. Containers do not see this namespace.
+const INITIALIZED: &str = "trusted.rayos.initialized";
 
 /// Held during a copy from an image, so that no neighbour starts with half of it.
 static COPYING: Mutex<()> = Mutex::new(());
@@ -55,10 +60,19 @@ enum MountSource<'a> {
     Tmpfs(&'a TmpfsMount),
 }
 
+type Mount<'a> = (&'a Path, MountSource<'a>);
+
+/// A mount whose source does not exist, and whose target shows that it should not become a directory.
+pub struct MissingFile {
+    pub target: PathBuf,
+    top: File,
+    subpath: PathBuf,
+}
+
 /// Makes the disk the root of the calling thread, so that no symbolic link leads out of it.
-pub fn change_root(root: &Disk) -> Result<()> {
+pub fn change_root(root: &Disk, is_retained: bool) -> Result<()> {
     sys::unshare(UnshareFlags::NEWNS).context("cannot create a mount namespace")?;
-    root.mount()?;
+    root.mount_root(is_retained)?;
     // An initramfs cannot be pivoted, only covered. Unlike "/", "/.." leads to the covering mount.
     mount_bind(&root.mount_point, "/").context("cannot bind the root disk")?;
     rustix::process::chroot("/..").context("chroot")
@@ -66,9 +80,10 @@ pub fn change_root(root: &Disk) -> Result<()> {
 
 /// Moves the calling thread into a new mount namespace for the container.
 pub fn enter(spec: &ContainerSpec) -> Result<()> {
-    let root = Disk::plug(spec.root_slot)?;
-    change_root(&root)?;
+    let root = Disk::plug(spec.root.slot)?;
+    change_root(&root, spec.root.is_retained)?;
     let mounts = open_sources(spec)?;
+    unpack_initial_archives(&root, &spec.root)?;
     mount_system(spec.options.shm_bytes).context("cannot mount /dev, /proc and /sys")?;
     for (target, source) in &mounts {
         mount_at(target, source).with_context(|| format!("cannot mount {target:?}"))?;
@@ -81,8 +96,60 @@ pub fn enter(spec: &ContainerSpec) -> Result<()> {
     }
     make_directory(&Path::new("/").join(&spec.working_directory))
         .context("cannot create the working directory")?;
-    // This comes late, because read-only mounts need their mount points, too.
+    protect_mounts(&mounts)?;
+    // The image's /etc may be a link into a read-only mount.
+    write_names(spec).context("cannot write to /etc")?;
+    if spec.options.has_node_time_zone {
+        write_time_zone().context("cannot set the time zone")?;
+    }
+    if spec.options.has_read_only_root {
+        protect_root()?;
+    }
+    detach_inherited_mounts().context("cannot detach the init's mounts")
+}
+
+/// Like `enter`, with only the root disk and the volumes. The working directory stays outside.
+pub fn enter_files(spec: &ArchiveSpec) -> Result<Vec<MissingFile>> {
+    let root = Disk::plug(spec.root.slot)?;
+    change_root(&root, spec.root.is_retained)?;
+    let (mut mounts, missing_files) = open_volumes(&spec.mounts)?;
+    unpack_initial_archives(&root, &spec.root)?;
+    mounts.sort_by_key(|(target, _)| *target);
     for (target, source) in &mounts {
+        mount_at(target, source).with_context(|| format!("cannot mount {target:?}"))?;
+    }
+    for parent in missing_files.iter().filter_map(|it| it.target.parent()) {
+        make_directory(parent).with_context(|| format!("cannot create {parent:?}"))?;
+    }
+    protect_mounts(&mounts)?;
+    if spec.has_read_only_root {
+        protect_root()?;
+    }
+    Ok(missing_files)
+}
+
+/// This precedes the mounts, because the volumes have their part already, and may have changed since.
+fn unpack_initial_archives(root: &Disk, spec: &RootSpec) -> Result<()> {
+    if !spec.is_retained {
+        return Ok(());
+    }
+    let _lock = lock(&COPYING);
+    if getxattr("/", INITIALIZED, &mut [0_u8; 1]).is_ok() {
+        return Ok(());
+    }
+    for (destination, bytes) in &spec.initial_archives {
+        make_directory(&Path::new("/").join(&destination.directory))
+            .with_context(|| format!("cannot create {:?}", destination.directory))?;
+        extract(bytes.as_slice().chain(io::repeat(0)), destination, &[])
+            .context("cannot unpack what was copied before the first start")?;
+        root.sync()?;
+    }
+    setxattr("/", INITIALIZED, b"1", XattrFlags::empty()).context("setxattr of the root")
+}
+
+/// This comes late, because read-only mounts need their mount points, too.
+fn protect_mounts(mounts: &[Mount]) -> Result<()> {
+    for (target, source) in mounts {
         if let MountSource::Detached {
             tree,
             is_read_only: true,
@@ -91,29 +158,83 @@ pub fn enter(spec: &ContainerSpec) -> Result<()> {
             sys::make_mount_read_only(tree).with_context(|| format!("mount_setattr {target:?}"))?;
         }
     }
-    // The image's /etc may be a link into a read-only mount.
-    write_names(spec).context("cannot write to /etc")?;
-    if spec.options.has_node_time_zone {
-        write_time_zone().context("cannot set the time zone")?;
-    }
-    if spec.options.has_read_only_root {
-        root.close()?;
-    }
-    detach_inherited_mounts().context("cannot detach the init's mounts")
+    Ok(())
 }
 
-/// Returns the targets with their sources, outer ones first.
-fn open_sources(spec: &ContainerSpec) -> Result<Vec<(&Path, MountSource<'_>)>> {
-    let detached = |tree, is_read_only| MountSource::Detached { tree, is_read_only };
+/// The file system stays writable, or it could not be mounted for a copy.
+fn protect_root() -> Result<()> {
+    let top = File::open("/").context("cannot open the root")?;
+    sys::make_mount_read_only(&top.into()).context("mount_setattr of the root")
+}
+
+fn open_volumes(specs: &[MountSpec]) -> Result<(Vec<Mount<'_>>, Vec<MissingFile>)> {
     let mut mounts = Vec::new();
-    let mut volumes = Vec::from_iter(&spec.mounts);
+    let mut missing_files = Vec::new();
+    let mut volumes = Vec::from_iter(specs);
     // A directory is no longer empty once a subpath has been created in it.
     volumes.sort_by_key(|it| it.subpath.len());
     for volume in volumes {
         let target = Path::new(&volume.target);
+        ensure!(target.is_absolute(), "a mount point is relative");
+        if let Some(file) = MissingFile::of(volume)? {
+            missing_files.push(file);
+            continue;
+        }
         let tree = open_source(volume)
             .with_context(|| format!("cannot mount the volume at {target:?}"))?;
-        mounts.push((target, detached(tree, volume.is_read_only)));
+        let is_read_only = volume.is_read_only;
+        mounts.push((target, MountSource::Detached { tree, is_read_only }));
+    }
+    Ok((mounts, missing_files))
+}
+
+impl MissingFile {
+    fn of(spec: &MountSpec) -> Result<Option<Self>> {
+        let target = PathBuf::from(&spec.target);
+        let is_secret = target.parent() == Some(Path::new("/run/secrets"));
+        if spec.subpath.is_empty() || !(is_secret || target.is_file()) {
+            return Ok(None);
+        }
+        let top =
+            File::open(MountedVolume::open(spec.slot)?.path()).context("cannot open a volume")?;
+        let subpath = PathBuf::from(&spec.subpath);
+        let is_missing = matches!(open_entry(&top, subpath.as_os_str()), Err(Errno::NOENT));
+        Ok(is_missing.then_some(Self {
+            target,
+            top,
+            subpath,
+        }))
+    }
+
+    /// Creates the source, and mounts it.
+    pub fn create(&self, is_directory: bool) -> Result<()> {
+        if !is_directory
+            && let Some((parent, name)) = self.subpath.parent().zip(self.subpath.file_name())
+        {
+            let parent = open_or_create(&self.top, parent).context("mkdirat")?;
+            match mknodat(parent, name, FileType::RegularFile, 0o600.into(), 0) {
+                Err(Errno::EXIST) => {}
+                result => result.context("mknodat")?,
+            }
+        }
+        let source = open_or_create(&self.top, &self.subpath).context("openat2")?;
+        let tree = open_tree(source, "", CLONE_FLAGS).context("open_tree")?;
+        let is_read_only = false;
+        mount_at(&self.target, &MountSource::Detached { tree, is_read_only })
+    }
+}
+
+/// Returns the targets with their sources, outer ones first.
+fn open_sources(spec: &ContainerSpec) -> Result<Vec<Mount<'_>>> {
+    let detached = |tree, is_read_only| MountSource::Detached { tree, is_read_only };
+    let (mut mounts, missing_files) = open_volumes(&spec.mounts)?;
+    if let Some(MissingFile {
+        target, subpath, ..
+    }) = missing_files.first()
+    {
+        bail!(
+            "cannot mount {target:?}: the file {subpath:?} is missing; copy it to the project's directory"
+        );
     }
     for tmpfs in &spec.options.tmpfs_mounts {
         mounts.push((Path::new(&tmpfs.path), MountSource::Tmpfs(tmpfs)));
@@ -239,6 +360,8 @@ fn mount_at(target: &Path, source: &MountSource) -> Result<()> {
             if is_directory(tree)? {
                 make_directory(target).context("the source is a directory, or was missing")?;
             } else {
+                // An earlier run may have mounted a directory here, because the source was missing.
+                let _ = fs::remove_dir(target);
                 make_file(target).context("the source is a file")?;
             }
             let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;

@@ -1,87 +1,121 @@
 //! The standard streams of a process.
+//!
+//! Invariant: none of our ends blocks, because that would hold up `Kill`.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
 
-use anyhow::Result;
-use rayos_oci::{Event, ExecIo};
-use rustix::event::{PollFd, PollFlags, poll};
-use rustix::io::{ioctl_fionbio, ioctl_fionread, retry_on_intr};
+use anyhow::{Context, Result};
+use rayos_oci::{Event, ProcessIo, WindowSize};
+use rustix::event::{PollFd, PollFlags};
+use rustix::io::{ioctl_fionbio, ioctl_fionread};
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 
-use crate::spawn;
 use crate::stream::{NodeStream, PAYLOAD_BYTES_MAX};
 
-const INPUT_BUFFER_BYTES: usize = 32 << 10;
-const TERMINAL_SIZE: Winsize = Winsize {
-    ws_row: 24,
-    ws_col: 80,
-    ws_xpixel: 0,
-    ws_ypixel: 0,
-};
+/// The default size of a pipe.
+const READ_BYTES_MAX: u64 = 64 << 10;
 
 pub struct StandardStreams {
-    pub kind: ExecIo,
+    pub is_terminal: bool,
     /// The process's ends. Keeping them open keeps ours from hanging up.
     pub inner: [OwnedFd; 3],
     /// Our ends of the standard output and, if it is separate, of the standard error.
-    pub outputs: Vec<File>,
-    input: Option<OwnedFd>,
+    outputs: Vec<File>,
+    input: Option<File>,
+    pub unwritten: Vec<u8>,
+    pub has_input_ended: bool,
+    pub is_output_held: bool,
 }
 
 impl StandardStreams {
-    pub fn open(kind: ExecIo) -> Result<Self> {
+    pub fn open(io: ProcessIo) -> Result<Self> {
         let mut input = None;
-        let (inner, outputs) = match kind {
-            ExecIo::Log => {
-                let (output, stdout) = pipe()?;
-                // The container can empty the pipe through /proc. A read that blocked would hold up `Kill`.
-                ioctl_fionbio(&output, true)?;
-                (
-                    [File::open("/dev/null")?.into(), stdout.try_clone()?, stdout],
-                    vec![output],
-                )
-            }
-            ExecIo::Pipes => {
+        let (inner, outputs) = if io.terminal.is_some() {
+            let (master, peer) = terminal().context("cannot open a terminal")?;
+            input = Some(master.try_clone()?);
+            ([peer.try_clone()?, peer.try_clone()?, peer], vec![master])
+        } else {
+            let stdin = if io.has_input {
                 let (stdin, writer) = pipe()?;
-                let (output, stdout) = pipe()?;
-                let (errors, stderr) = pipe()?;
                 input = Some(writer);
-                ([stdin, stdout, stderr], vec![output, errors])
-            }
-            ExecIo::Terminal => {
-                let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
-                let master = openpt(flags)?;
-                unlockpt(&master)?;
-                tcsetwinsize(&master, TERMINAL_SIZE)?;
-                let peer = ioctl_tiocgptpeer(&master, flags)?;
-                input = Some(master.try_clone()?);
-                ([peer.try_clone()?, peer.try_clone()?, peer], vec![master])
-            }
+                stdin
+            } else {
+                File::open("/dev/null")
+                    .context("cannot open /dev/null")?
+                    .into()
+            };
+            let (output, stdout) = pipe()?;
+            let (errors, stderr) = pipe()?;
+            ([stdin, stdout, stderr], vec![output, errors])
         };
-        Ok(Self {
-            kind,
+        for own in outputs.iter().chain(&input) {
+            ioctl_fionbio(own, true).context("FIONBIO")?;
+        }
+        let streams = Self {
+            is_terminal: io.terminal.is_some(),
             inner,
             outputs: outputs.into_iter().map(File::from).collect(),
-            input,
-        })
+            input: input.map(File::from),
+            unwritten: Vec::new(),
+            has_input_ended: false,
+            is_output_held: false,
+        };
+        streams.resize(io.terminal.unwrap_or_default())?;
+        Ok(streams)
     }
 
-    /// Starts a thread, which would keep the caller's namespaces alive.
+    pub fn resize(&self, size: WindowSize) -> Result<()> {
+        if !self.is_terminal {
+            return Ok(());
+        }
+        let size = Winsize {
+            ws_row: size.rows,
+            ws_col: size.columns,
+            ws_xpixel: 0,
+            ws_ypixel: 0,
+        };
+        tcsetwinsize(&self.outputs[0], size).context("cannot resize the terminal")
+    }
+
+    pub fn output_poll_fds(&self) -> impl Iterator<Item = PollFd<'_>> {
+        self.outputs.iter().map(|it| PollFd::new(it, PollFlags::IN))
+    }
+
+    pub fn input_poll_fd(&self) -> Option<PollFd<'_>> {
+        let input = self.input.as_ref().filter(|_| !self.unwritten.is_empty())?;
+        Some(PollFd::new(input, PollFlags::OUT))
+    }
+
+    /// Writes the input that fits now.
     pub fn forward_input(&mut self, stream: &NodeStream) -> Result<()> {
-        let input = self.input.take();
-        input.map_or(Ok(()), |it| forward_input(stream, it.into()))
+        if !self.unwritten.is_empty() {
+            let count = match self.input.as_mut().map(|it| it.write(&self.unwritten)) {
+                Some(Ok(count)) => count,
+                Some(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
+                // The process goes on without it.
+                _ => self.unwritten.len(),
+            };
+            self.unwritten.drain(..count);
+            stream.send(&Event::InputTaken(count))?;
+        }
+        if self.has_input_ended && self.unwritten.is_empty() {
+            self.input = None;
+        }
+        Ok(())
     }
 
     /// Sends the output that is available now.
     pub fn forward_output(&self, stream: &NodeStream) -> Result<()> {
         for (mut output, event) in self.outputs.iter().zip([Event::Output, Event::ErrorOutput]) {
-            let mut bytes = vec![0; ioctl_fionread(output)? as usize];
+            let available = ioctl_fionread(output).context("FIONREAD")?;
+            let mut bytes = vec![0; available.min(READ_BYTES_MAX) as usize];
             let count = match output.read(&mut bytes) {
+                // The container can empty the pipe through /proc.
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
-                result => result?,
+                result => result.context("cannot read the output")?,
             };
             for chunk in bytes[..count].chunks(PAYLOAD_BYTES_MAX) {
                 stream.send(&event(chunk.into()))?;
@@ -92,27 +126,16 @@ impl StandardStreams {
 }
 
 fn pipe() -> Result<(OwnedFd, OwnedFd)> {
-    let (reader, writer) = io::pipe()?;
+    let (reader, writer) = io::pipe().context("cannot create a pipe")?;
     // Opening /dev/stdout checks the mode of the pipe, and entry points change their user.
     rustix::fs::fchmod(&writer, 0o666.into())?;
     Ok((reader.into(), writer.into()))
 }
 
-fn forward_input(stream: &NodeStream, input: File) -> Result<()> {
-    let stream = NodeStream(stream.0.try_clone()?);
-    spawn(move || {
-        // `io::copy` would splice, which keeps the pipe locked while it waits.
-        let mut buffer = [0_u8; INPUT_BUFFER_BYTES];
-        while let Ok(count @ 1..) = retry_on_intr(|| rustix::io::read(&stream.0, &mut buffer[..])) {
-            if (&input).write_all(&buffer[..count]).is_err() {
-                break;
-            }
-        }
-        if stream.is_closed() {
-            // The input was cut, so the process must not see an end of it before it is killed.
-            retry_on_intr(|| poll(&mut [PollFd::new(&input, PollFlags::empty())], None))?;
-        }
-        Ok(())
-    });
-    Ok(())
+fn terminal() -> Result<(OwnedFd, OwnedFd)> {
+    let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
+    let master = openpt(flags)?;
+    unlockpt(&master)?;
+    let peer = ioctl_tiocgptpeer(&master, flags)?;
+    Ok((master, peer))
 }

@@ -40,14 +40,16 @@ impl NodeStream {
         postcard::from_bytes(&body).ok().context("invalid message")
     }
 
-    /// Sends the error, and discards what the node sends until it has noticed.
     pub fn fail(&self, error: &anyhow::Error) -> Result<()> {
+        self.finish_with(&Event::Failed(error_text(error)))
+    }
+
+    /// Sends the last message, and discards what the node sends until it has noticed.
+    pub fn finish_with(&self, message: &impl Serialize) -> Result<()> {
         if self.is_closed() {
             return Ok(());
         }
-        let mut text = format!("{error:#}").replace(char::is_control, "");
-        text.truncate(text.floor_char_boundary(PAYLOAD_BYTES_MAX));
-        self.send(&Event::Failed(text))?;
+        self.send(message)?;
         let _ = shutdown(&self.0, Shutdown::Write);
         io::copy(&mut &self.0, &mut io::sink())?;
         Ok(())
@@ -57,4 +59,10 @@ impl NodeStream {
     pub fn is_closed(&self) -> bool {
         send(&self.0, &[], SendFlags::empty()).is_err()
     }
+}
+
+pub fn error_text(error: &anyhow::Error) -> String {
+    let mut text = format!("{error:#}").replace(char::is_control, "");
+    text.truncate(text.floor_char_boundary(PAYLOAD_BYTES_MAX));
+    text
 }

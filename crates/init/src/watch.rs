@@ -29,7 +29,7 @@ pub fn report(stream: &NodeStream, id: u32) -> Result<()> {
             stream.send(&Event::Listening(ports))?;
         }
         if let Ok(usage) = container.setup.cgroup.usage() {
-            stream.send(&usage)?;
+            stream.send(&Event::Usage(usage))?;
         }
         if container.setup.cgroup.has_oom_kill() {
             stream.send(&Event::OutOfMemory)?;

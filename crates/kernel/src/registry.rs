@@ -48,6 +48,7 @@ registry! {
     subsystem::sampler => Sampler,
     observe::history => MetricHistory,
     observe::profile => Profiles,
+    api::docker => Docker,
     api::web => Web,
     api::ssh => Ssh,
     threats => ThreatMonitor,

@@ -33,7 +33,7 @@ pub enum PathOperation {
     Read {
         offset: u64,
     },
-    /// Also creates missing parents. An existing file stays as it is.
+    /// Also creates missing parents. An existing file stays as it is, and an empty directory is replaced.
     Create {
         mode: u32,
         is_exclusive: bool,

@@ -18,8 +18,10 @@
 
 extern crate alloc;
 
+pub mod archive;
 pub mod files;
 mod options;
+mod process;
 mod resources;
 mod sockets;
 mod user;
@@ -27,6 +29,11 @@ mod user;
 pub use options::{
     LinuxOptions, OPEN_FILES_MAX, TmpfsMount, Ulimit, binary_size, capability_mask, is_dotted_name,
     signal_number,
+};
+pub use process::{
+    ContainerUsage, ExecSpec, NO_SUCH_FILE, NOT_IN_PATH, PERMISSION_DENIED, ProcessEntry,
+    ProcessIo, SIGKILL, SIGTERM, TransferredBytes, UsageSample, WindowSize, signal_exit_code,
+    start_failure_code,
 };
 pub use resources::{CacheAllowance, ContainerResources, INIT_CACHE_BYTES_MAX};
 pub use sockets::listening_address;
@@ -62,9 +69,13 @@ pub enum HostRequest {
     Unpack { layer_sizes: Vec<u64> },
     /// Starts a container. [`ContainerCommand`]s follow. After `Exited` or `Failed`, none of its processes is left.
     Start(Box<ContainerSpec>),
-    /// Runs another process with the first one's directory and environment. Its input follows. Closing the stream kills
-    /// it.
+    /// Runs another process with the first one's directory and environment. [`ContainerCommand`]s follow.
+    /// Closing the stream kills it.
     Exec { container: u32, spec: ExecSpec },
+    /// Answered by one `Process` for each, and `Exited(0)`.
+    ListProcesses { container: u32 },
+    /// Answered by `Usage`.
+    MeasureUsage { container: u32 },
     /// Sets the wall clock, in nanoseconds since 1970. This is not answered.
     SetTime(u64),
     /// Fits the file systems to the volumes. Answered by `Exited(0)`.
@@ -87,19 +98,30 @@ pub enum HostRequest {
     Unplug { slot: usize },
     /// After `Started`, each [`files::PathRequest`] is answered by a [`files::PathResult`].
     ServeFiles { slot: usize },
+    /// Answered by [`archive::ArchiveEvent`]s.
+    Archive(Box<archive::ArchiveSpec>),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ContainerCommand {
     /// The answer to `Mounted`.
     Run,
     Freeze,
     Thaw,
-    /// 100 is one core.
-    LimitCpu(Option<u64>),
-    /// Sends the stop signal, and SIGKILL after the grace period.
-    Stop,
+    Limit(ContainerResources),
+    /// Sends the signal, by default the container's stop signal, and SIGKILL after the grace period.
+    Stop {
+        signal: Option<i32>,
+        grace_seconds: u64,
+    },
     Kill,
+    Signal(i32),
+    /// The node limits how much of it `InputTaken` has yet to confirm, so the init can always read commands.
+    Input(Vec<u8>),
+    CloseInput,
+    Resize(WindowSize),
+    /// While this is true, the init leaves the output in its pipes, unless the process has ended.
+    HoldOutput(bool),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,7 +135,7 @@ pub struct VolumeSpace {
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Event {
     Started,
-    /// Standard output, and standard error unless that has a pipe of its own.
+    /// Standard output, and standard error if the process has a terminal.
     Output(Vec<u8>),
     /// The exit code, or 128 plus the signal.
     Exited(u8),
@@ -127,20 +149,14 @@ pub enum Event {
     Listening(Vec<u16>),
     /// Linux has killed a process of the container for lack of memory.
     OutOfMemory,
-    Usage {
-        cpu_us: u64,
-        memory_bytes: u64,
-    },
+    /// In an answer to `Watch`, only `cpu_us` and `memory_bytes` are set.
+    Usage(ContainerUsage),
     /// How many bytes of cache the machine has beyond its reservation.
     Reclaimable(u64),
-}
-
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ExecSpec {
-    pub arguments: Vec<String>,
-    /// `None` means the container's user.
-    pub user: Option<String>,
-    pub io: ExecIo,
+    /// The process of `Start` or `Exec` runs. This is its number in the machine.
+    Spawned(u32),
+    InputTaken(usize),
+    Process(ProcessEntry),
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -154,21 +170,11 @@ pub struct MountSpec {
     pub is_nocopy: bool,
 }
 
-/// What the standard streams of a process are.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum ExecIo {
-    /// No input, and one pipe for all output.
-    #[default]
-    Log,
-    Pipes,
-    Terminal,
-}
-
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerSpec {
     /// No two starts in a machine have the same.
     pub id: u32,
-    pub root_slot: usize,
+    pub root: archive::RootSpec,
     pub hostname: String,
     pub arguments: Vec<String>,
     /// `NAME=VALUE`; later entries override earlier ones.
@@ -185,6 +191,7 @@ pub struct ContainerSpec {
     pub network: NetworkSpec,
     pub options: LinuxOptions,
     pub resources: ContainerResources,
+    pub io: ProcessIo,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,5 +1,6 @@
 //! The options that the init applies, with Docker's syntax and defaults.
 
+use crate::process::SIGTERM;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -25,7 +26,6 @@ const RESOURCES: &str = "cpu fsize data stack core rss nproc nofile memlock as l
 /// In the order of their numbers, from 1.
 const SIGNALS: &str = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP \
     TSTP TTIN TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS";
-const SIGTERM: i32 = 15;
 const SIGRTMIN: i32 = 34;
 const SIGRTMAX: i32 = 64;
 // From linux/mount.h.

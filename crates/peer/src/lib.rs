@@ -42,6 +42,7 @@ mod handshake;
 mod join;
 mod keyring;
 pub mod link;
+pub mod mux;
 mod node_keys;
 mod noise;
 mod peer;
@@ -132,7 +133,6 @@ named_enum! {
         Store => "store",
         Traces => "traces",
         Notary => "notary",
-        Logs => "logs",
         Bulk => "bulk",
         Overlays => "overlays",
         Diststore => "diststore",

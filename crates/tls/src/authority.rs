@@ -160,21 +160,45 @@ impl Authority {
     }
 }
 
+/// A credential for `Role::UserServer`. Whoever stores its fingerprint decides when it expires.
+///
+/// It is self-signed, because nodes take any client with a certificate of their authority for a node.
+pub struct UserCertificate {
+    pub pem: String,
+    pub key_pem: String,
+    /// The SHA-256 of the certificate.
+    pub fingerprint: [u8; 32],
+}
+
+impl UserCertificate {
+    pub fn generate(user: &str, provider: &Provider) -> Result<Self, TlsError> {
+        let (key, key_pem) = exportable_key(provider);
+        let issuer = Authority {
+            key,
+            key_id: Vec::new(),
+            name: user.into(),
+            root: Vec::new().into(),
+        };
+        let extensions = [
+            Extension::KeyUsage.with(SIGNS_HANDSHAKES),
+            Extension::ExtendedKeyUsage.with(&value(SEQUENCE, &[CLIENT_AUTH])),
+        ];
+        let serial = provider.random.bytes::<16>();
+        let signed = issuer.sign(&serial, user, &issuer.key, ROOT_VALIDITY, &extensions)?;
+        Ok(Self {
+            pem: encode_pem("CERTIFICATE", &signed),
+            key_pem,
+            fingerprint: Sha256::digest(&signed).into(),
+        })
+    }
+}
+
 /// Creates a key and a certificate request (RFC 2986). Returns the request in DER and the key in PEM.
 pub(crate) fn signing_request(
     names: &[String],
     provider: &Provider,
 ) -> Result<(Vec<u8>, String), TlsError> {
-    let key = generate_p256(|| provider.random.bytes());
-    let sec1 = value(
-        SEQUENCE,
-        &[
-            &[INTEGER, 1, 1],
-            &value(OCTET_STRING, &[&key.to_bytes()]),
-            P256_PARAMETERS,
-        ],
-    );
-    let key = PrivateKey::P256(key.into());
+    let (key, key_pem) = exportable_key(provider);
     let extensions = value(SET, &[&value(SEQUENCE, &[&alternative_names(names)])]);
     let fields: [&[u8]; 4] = [
         &[INTEGER, 1, 0],
@@ -186,10 +210,24 @@ pub(crate) fn signing_request(
             &[&value(SEQUENCE, &[EXTENSION_REQUEST, &extensions])],
         ),
     ];
-    Ok((
-        signed_sequence(&key, &fields)?,
+    Ok((signed_sequence(&key, &fields)?, key_pem))
+}
+
+/// Creates a key, and returns it with its PEM.
+fn exportable_key(provider: &Provider) -> (PrivateKey, String) {
+    let key = generate_p256(|| provider.random.bytes());
+    let sec1 = value(
+        SEQUENCE,
+        &[
+            &[INTEGER, 1, 1],
+            &value(OCTET_STRING, &[&key.to_bytes()]),
+            P256_PARAMETERS,
+        ],
+    );
+    (
+        PrivateKey::P256(key.into()),
         encode_pem("EC PRIVATE KEY", &sec1),
-    ))
+    )
 }
 
 fn signed_sequence(key: &PrivateKey, fields: &[&[u8]]) -> Result<Vec<u8>, TlsError> {

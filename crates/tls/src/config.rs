@@ -5,6 +5,7 @@
 pub use rayos_socket::stream::Alpn;
 
 use crate::cache::Cache;
+use crate::possession::ProofOfPossession;
 use crate::resumption::{PeerTickets, TicketKey, Tickets};
 use crate::{Authority, Certificate, Connection, Provider, TlsError, TrustedRoots};
 use alloc::boxed::Box;
@@ -31,6 +32,9 @@ pub enum Role {
     /// The server of a node-to-node connection. Both sides need a certificate from the node's own authority.
     NodeServer,
     NodeClient,
+    /// An HTTP/1 server whose clients need a certificate of any issuer. The caller must check
+    /// `Connection::client_fingerprint`.
+    UserServer,
 }
 
 pub struct Config {
@@ -42,6 +46,7 @@ pub struct Config {
     pub(crate) server_verifier: Arc<WebPkiServerVerifier>,
     server: ServerConfig,
     node_server: ServerConfig,
+    user_server: ServerConfig,
     client: (ClientConfig, Arc<Tickets>),
     node_client: (ClientConfig, Arc<Tickets>),
 }
@@ -97,6 +102,10 @@ impl Config {
         let client = client
             .with_webpki_verifier(server_verifier.clone())
             .with_no_client_auth();
+        let users = ProofOfPossession(provider.crypto.signature_verification_algorithms);
+        // Its clients trust only the authority, so it presents no imported certificate.
+        let mut user_server = server(provider, Arc::new(users), own.clone())?;
+        user_server.send_tls13_tickets = 0;
         Ok(Self {
             identity,
             server: server(
@@ -108,6 +117,7 @@ impl Config {
             resolver,
             server_verifier,
             node_server: server(provider, nodes, own)?,
+            user_server,
             client: (client, Arc::new(Cache::new())),
             node_client: (node_client, Arc::new(Cache::new())),
         })
@@ -131,9 +141,22 @@ impl Config {
         match role {
             Role::Server(alpn) => accept(&self.server, *alpn),
             Role::NodeServer => accept(&self.node_server, Alpn::None),
+            Role::UserServer => accept(&self.user_server, Alpn::Http1),
             Role::Client(name, alpn) => connect(&self.client, name, *alpn),
             Role::NodeClient => connect(&self.node_client, &peer.ip().to_string(), Alpn::None),
         }
+    }
+
+    /// For tests only: creates a client for `localhost` that presents `certificate`.
+    #[cfg(not(target_os = "none"))]
+    pub fn client_with(&self, certificate: &Certificate) -> Result<Connection, TlsError> {
+        let name = ServerName::try_from("localhost").map_err(|_| TlsError::WrongName)?;
+        let mut config = self.node_client.0.clone();
+        config.enable_secret_extraction = true;
+        config.resumption = Resumption::disabled();
+        config.client_auth_cert_resolver =
+            Arc::new(SingleCertAndKey::from(certificate.chain.clone()));
+        Ok(UnbufferedClientConnection::new(Arc::new(config), name)?.into())
     }
 }
 

@@ -11,6 +11,7 @@ use rustls::unbuffered::{
     ConnectionState, EncodeError, EncodeTlsData, EncryptError, UnbufferedStatus, WriteTraffic,
 };
 use rustls::{AlertDescription, CommonState, HandshakeKind, Tls13CipherSuite};
+use sha2::{Digest, Sha256};
 
 /// Space for a record's header and tag, and for a preceding key update.
 const OVERHEAD_BYTES: usize = 64;
@@ -18,6 +19,7 @@ const OVERHEAD_BYTES: usize = 64;
 pub struct Connection {
     stage: ConnectionStage,
     is_resumed: bool,
+    client_fingerprint: Option<[u8; 32]>,
 }
 
 enum ConnectionStage {
@@ -62,6 +64,7 @@ impl Connection {
         Self {
             stage: ConnectionStage::Rustls(Box::new(RustlsConnection { side, offered: 0 })),
             is_resumed: false,
+            client_fingerprint: None,
         }
     }
 
@@ -72,6 +75,11 @@ impl Connection {
 
     pub fn is_resumed(&self) -> bool {
         self.is_resumed
+    }
+
+    /// The SHA-256 of the client's certificate, once the client has proved that it has the key.
+    pub const fn client_fingerprint(&self) -> Option<[u8; 32]> {
+        self.client_fingerprint
     }
 
     /// Whether `RecordBatches` can seal and open this connection's records.
@@ -146,6 +154,8 @@ impl Connection {
                 RecordLayer::new(TrafficSecrets::Client(secrets), keys, limit)?
             }
             Side::Server(server) => {
+                let certificate = server.peer_certificates().and_then(|chain| chain.first());
+                self.client_fingerprint = certificate.map(|it| Sha256::digest(it).into());
                 let (keys, secrets) = server.dangerous_into_kernel_connection()?;
                 RecordLayer::new(TrafficSecrets::Server(secrets), keys, limit)?
             }

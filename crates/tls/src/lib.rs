@@ -16,6 +16,7 @@ mod cmac;
 mod config;
 mod connection;
 mod error;
+mod possession;
 mod provider;
 pub mod quic;
 mod record;
@@ -24,7 +25,7 @@ mod resumption;
 #[cfg(test)]
 mod tests;
 
-pub use authority::Authority;
+pub use authority::{Authority, UserCertificate};
 pub use batches::RecordBatches;
 pub use certificate::{Certificate, TrustedRoots, certificate_names, certificates_pem};
 pub use cmac::cmac;

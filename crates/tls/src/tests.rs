@@ -135,6 +135,36 @@ fn only_nodes_of_one_authority_accept_each_other() {
 }
 
 #[test]
+fn a_user_needs_the_key_of_the_certificate_and_is_no_node() {
+    let provider = Provider::new([1; 32]);
+    provider.set_time(NOW);
+    let names = ["localhost".into()];
+    let authorities = core::slice::from_ref(&*OURS);
+    let roots = TrustedRoots::mozilla();
+    let node = Config::new(&provider, authorities, &names, Vec::new(), None, roots).unwrap();
+    let connect_as = |certificate: &Certificate, role: Role| {
+        let server = node.new_connection(&role, "10.0.0.1:443".parse().unwrap())?;
+        exchange_between([node.client_with(certificate)?, server], |_| {})
+    };
+    let issued = UserCertificate::generate("alice", &provider).unwrap();
+    let pem = issued.pem + &issued.key_pem;
+    let mut alice = Certificate::from_pem(pem.as_bytes(), &provider).unwrap();
+    assert_eq!(connect_as(&alice, Role::UserServer), Ok(false));
+    assert_eq!(
+        connect_as(&alice, Role::NodeServer),
+        Err(TlsError::UnknownAuthority)
+    );
+
+    Arc::make_mut(&mut alice.chain).key = node.identity.chain.key.clone();
+    assert!(connect_as(&alice, Role::UserServer).is_err());
+    let anonymous = [(&node, client("localhost")), (&node, Role::UserServer)];
+    assert_eq!(
+        exchange(anonymous, |_| {}),
+        Err(TlsError::NoPeerCertificate)
+    );
+}
+
+#[test]
 fn the_same_seed_gives_the_same_bytes() {
     let bytes = |seed| {
         let own = node_config(&OURS, seed, NOW);

@@ -9,7 +9,7 @@
 //! Limits: an HTTP handler writes at most `OUTPUT_BYTES_MAX`.
 
 use crate::connections::{DialState, WasiConnection, WasiConnections};
-use crate::descriptor::DescriptorTarget::{Input, Output};
+use crate::descriptor::DescriptorTarget::{ErrorOutput, Input, Output};
 use crate::descriptor::{DescriptorTable, DescriptorTarget, FdFlags, FileDescriptor};
 use crate::errno::Errno;
 use crate::guest::copy_prefix;
@@ -22,6 +22,7 @@ use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::net::IpAddr;
+use core::ops::Range;
 use rayos_base::entropy::Csprng;
 use rayos_base::fixed::Queue;
 use rayos_base::heap::TryGrow;
@@ -47,6 +48,10 @@ pub struct WasiContext {
     pub clock: Clock,
     pub wall: WallClock,
     pub output: Box<Queue<u8, OUTPUT_BYTES>>,
+    /// The parts of `output` that are standard error. One queue keeps the order between the streams.
+    error_ranges: Vec<Range<usize>>,
+    /// Whether the kernel may still add to `exchange.input`.
+    pub is_input_open: bool,
     pub files: MountTable,
     pub descriptors: DescriptorTable,
     pub connections: WasiConnections,
@@ -153,6 +158,8 @@ impl WasiContext {
             clock: config.clock,
             wall: config.wall,
             output: Box::default(),
+            error_ranges: Vec::new(),
+            is_input_open: false,
             files: MountTable::new(config.file_bytes, config.mounts),
             descriptors: DescriptorTable::default(),
             connections: WasiConnections::new(config.ports),
@@ -179,12 +186,47 @@ impl WasiContext {
             is_preopened: true,
         });
         // The table is empty, so these get descriptors 0, 1 and 2, and the ports start at 3.
-        let standard = [Input, Output, Output].into_iter();
+        let standard = [Input, Output, ErrorOutput].into_iter();
         for target in standard.chain(ports).chain(directories) {
             let descriptor = FileDescriptor::new(target, FdFlags::empty());
             let _ = wasi.descriptors.add(descriptor);
         }
         wasi
+    }
+
+    /// Returns how many bytes fit.
+    pub(crate) fn write_output(&mut self, is_error: bool, bytes: &[u8]) -> usize {
+        let start = self.output.len();
+        let count = self.output.push_partial(bytes);
+        if is_error && count > 0 {
+            match self.error_ranges.last_mut() {
+                Some(last) if last.end == start => last.end += count,
+                _ => self.error_ranges.push(start..start + count),
+            }
+        }
+        count
+    }
+
+    /// Empties `output`. `take` gets each part, and whether it is standard error.
+    pub fn drain_output(&mut self, take: &mut dyn FnMut(bool, &[u8])) {
+        let total = self.output.len();
+        let mut take_until = |is_error: bool, end: usize| {
+            while self.output.len() + end > total && !self.output.is_empty() {
+                let front = self.output.front_slice();
+                let count = front.len().min(self.output.len() + end - total);
+                take(is_error, &front[..count]);
+                self.output.skip(count);
+            }
+        };
+        for range in self.error_ranges.drain(..) {
+            take_until(false, range.start);
+            take_until(true, range.end);
+        }
+        take_until(false, total);
+    }
+
+    pub(crate) fn lacks_input(&self) -> bool {
+        self.is_input_open && self.exchange.input.is_empty()
     }
 
     pub const fn count_failure(&mut self, errno: Errno) {
@@ -303,7 +345,7 @@ impl SavedSlot {
 }
 
 pub struct CgiExchange {
-    /// The unread part of the request body; empty if the program is not a handler.
+    /// The unread part of the standard input, which for a handler is the request's body.
     pub input: VecDeque<u8>,
     /// The response so far. It becomes `None` if a write fails, so that a partial response is never sent as complete.
     pub output: Option<Vec<u8>>,
@@ -356,6 +398,30 @@ mod tests {
             clock: Box::new(move || Instant::from_nanos(nanos)),
             wall: Default::default(),
         })
+    }
+
+    #[test]
+    fn the_standard_streams_stay_apart_and_an_open_input_blocks() {
+        let call = |wasi: &mut WasiContext, name: &str, fd: u64| {
+            // One iovec: 2 bytes at address 8.
+            let mut memory = *b"\x08\0\0\0\x02\0\0\0hi";
+            let import = crate::IMPORTS.iter().find(|it| it.name == name).unwrap();
+            let arguments = WasiArguments::new([fd, 0, 1, 0].into_iter());
+            (import.function)(wasi, &mut memory, &arguments).map(|()| memory[0])
+        };
+        let mut wasi = context_at(0);
+        for fd in [1, 2, 2, 1] {
+            call(&mut wasi, "fd_write", fd).unwrap();
+        }
+        let mut parts = Vec::new();
+        wasi.drain_output(&mut |is_error, bytes| parts.push((is_error, bytes.len())));
+        assert_eq!(parts, [(false, 2), (true, 4), (false, 2)]);
+        wasi.is_input_open = true;
+        wasi.exchange.input.push_back(b'x');
+        assert_eq!(call(&mut wasi, "fd_read", 0), Ok(1));
+        assert_eq!(call(&mut wasi, "fd_read", 0), Err(WasiStop::Blocked(None)));
+        wasi.is_input_open = false;
+        assert_eq!(call(&mut wasi, "fd_read", 0), Ok(0));
     }
 
     #[test]

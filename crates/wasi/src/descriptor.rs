@@ -24,7 +24,10 @@ impl FileDescriptor {
         Self {
             target,
             flags,
-            can_read: target != DescriptorTarget::Output,
+            can_read: !matches!(
+                target,
+                DescriptorTarget::Output | DescriptorTarget::ErrorOutput
+            ),
             can_write: target != DescriptorTarget::Input,
         }
     }
@@ -73,6 +76,7 @@ pub enum DescriptorTarget {
     /// A listening socket, by port index.
     Listener(usize),
     Connection(usize),
+    ErrorOutput,
 }
 
 impl DescriptorTarget {

@@ -57,9 +57,10 @@ pub(crate) fn fd_fdstat_get(
 ) -> WasiResult {
     let descriptor = wasi.descriptors.get(fd)?;
     let (kind, mut rights) = match descriptor.target {
-        DescriptorTarget::Input | DescriptorTarget::Output | DescriptorTarget::Response => {
-            (CHARACTER_DEVICE, 0)
-        }
+        DescriptorTarget::Input
+        | DescriptorTarget::Output
+        | DescriptorTarget::ErrorOutput
+        | DescriptorTarget::Response => (CHARACTER_DEVICE, 0),
         DescriptorTarget::File { .. } => (REGULAR_FILE, FILE_RIGHTS),
         DescriptorTarget::Directory { .. } => (DIRECTORY, DIRECTORY_RIGHTS),
         DescriptorTarget::Listener(_) | DescriptorTarget::Connection(_) => (SOCKET, SOCKET_RIGHTS),

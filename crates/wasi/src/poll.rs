@@ -126,10 +126,13 @@ fn descriptor(wasi: &mut WasiContext, number: u32, is_read: bool) -> Result<Stat
             waiting if waiting.is_empty() => return Ok(State::Pending(None)),
             waiting => waiting.len() as u64,
         },
-        DescriptorTarget::Output if !is_read && wasi.output.free_space() == 0 => {
+        DescriptorTarget::Output | DescriptorTarget::ErrorOutput
+            if !is_read && wasi.output.free_space() == 0 =>
+        {
             return Ok(State::Pending(None));
         }
-        DescriptorTarget::Output => wasi.output.free_space() as u64,
+        DescriptorTarget::Output | DescriptorTarget::ErrorOutput => wasi.output.free_space() as u64,
+        DescriptorTarget::Input if wasi.lacks_input() => return Ok(State::Pending(None)),
         DescriptorTarget::Input => wasi.exchange.input.len() as u64,
         // These descriptors are always ready.
         DescriptorTarget::Response

@@ -30,10 +30,12 @@ fn read(
     match descriptor.target {
         DescriptorTarget::Directory { .. } => Err(Errno::IsDirectory.into()),
         _ if !descriptor.can_read => Err(Errno::BadDescriptor.into()),
+        DescriptorTarget::Input if wasi.lacks_input() => Err(wait(descriptor)),
         DescriptorTarget::Input => memory.for_each_iovec(iovs, |into| Ok(wasi.exchange.read(into))),
-        DescriptorTarget::Output | DescriptorTarget::Response | DescriptorTarget::Listener(_) => {
-            Err(Errno::BadDescriptor.into())
-        }
+        DescriptorTarget::Output
+        | DescriptorTarget::ErrorOutput
+        | DescriptorTarget::Response
+        | DescriptorTarget::Listener(_) => Err(Errno::BadDescriptor.into()),
         DescriptorTarget::Connection(index) => {
             let connection = wasi.connections.get(index)?;
             if !connection.is_readable() {
@@ -75,8 +77,10 @@ fn write(
         DescriptorTarget::Response => {
             memory.for_each_iovec(iovs, |bytes| Ok(wasi.exchange.write(bytes)?))
         }
-        DescriptorTarget::Output => {
-            let count = memory.for_each_iovec(iovs, |bytes| Ok(wasi.output.push_partial(bytes)))?;
+        DescriptorTarget::Output | DescriptorTarget::ErrorOutput => {
+            let is_error = descriptor.target == DescriptorTarget::ErrorOutput;
+            let count =
+                memory.for_each_iovec(iovs, |bytes| Ok(wasi.write_output(is_error, bytes)))?;
             match count {
                 0 if wasi.output.free_space() == 0 => Err(wait(descriptor)),
                 _ => Ok(count),

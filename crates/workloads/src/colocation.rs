@@ -31,13 +31,28 @@ impl<'a> ColocationGroup<'a> {
         needs: &'a Requirements,
         counts: impl Fn(&Rollout) -> bool,
     ) -> Self {
+        Self::search(plan, needs, &|name, it| {
+            counts(it) && !plan.is_dormant(name)
+        })
+    }
+
+    /// Otherwise a retained service counts only while it is to run, because many are never started again.
+    pub(crate) fn with_dormant(plan: &'a Plan, needs: &'a Requirements) -> Self {
+        Self::search(plan, needs, &|_, _| true)
+    }
+
+    fn search(
+        plan: &'a Plan,
+        needs: &'a Requirements,
+        counts: &dyn Fn(&str, &Rollout) -> bool,
+    ) -> Self {
         let mut found = SortedSet::new();
         let mut pending = Vec::from_iter(shared_resources(needs));
         if pending.is_empty() {
             return Self(found);
         }
-        let rollouts = plan.rollouts.values().filter(|it| counts(it));
-        let targets = rollouts.map(|it| &it.target.needs);
+        let rollouts = plan.rollouts.iter().filter(|(name, it)| counts(name, it));
+        let targets = rollouts.map(|(_, it)| &it.target.needs);
         let mut edges = SortedMap::<_, Vec<_>>::new();
         for other in targets.chain(plan.replicas.iter().map(|it| &it.needs)) {
             for (one, next) in shared_resources(other).zip(shared_resources(other).skip(1)) {

@@ -34,9 +34,12 @@ pub mod dependency;
 pub mod lease;
 pub mod message;
 pub mod migrator;
+pub mod peers;
 pub mod placement;
 pub mod planner;
 pub mod progress;
+pub mod retained;
+pub mod run;
 pub mod state;
 #[cfg(test)]
 mod tests;

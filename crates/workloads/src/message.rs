@@ -1,22 +1,8 @@
-//! The messages with which nodes exchange the logs of replicas.
+//! The log of a replica, as nodes exchange it.
 
 use super::state::ReplicaId;
 use alloc::string::String;
-use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
-
-#[derive(Serialize, Deserialize)]
-pub enum LogMessage {
-    Request {
-        id: u64,
-        service: String,
-        lines: usize,
-    },
-    Reply {
-        id: u64,
-        logs: Vec<ReplicaLog>,
-    },
-}
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct ReplicaLog {

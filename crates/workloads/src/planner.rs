@@ -9,6 +9,7 @@ use super::REPLICAS_MAX;
 use super::colocation::ColocationGroup;
 use super::dependency::awaited_job;
 use super::placement::PlacementRequest;
+use super::retained;
 use super::state::{
     DesiredState, MigrationOutcome, MigrationResult, NodeNumber, PastMigration, Plan,
     PlannedMigration, RejectedRevision, Replica, ReplicaId, ReplicaPhase, Rollout, ScheduleState,
@@ -31,25 +32,28 @@ pub fn next_plan(state: &ScheduleState) -> Option<Plan> {
         state: state.clone(),
         nominated: SortedMap::new(),
     };
+    retained::follow_reports(&mut planner.state);
     planner.record_completions();
     planner.forget_stopped();
     planner.end_migrations();
     planner.choose_versions();
+    retained::follow_requests(&mut planner.state);
     planner.record_linux_revisions();
     for id in stray_replicas(&planner.state) {
         planner.stop(id);
     }
-    let mut services: Vec<_> = state.desired.services.iter().collect();
+    let mut services: Vec<_> = state.desired.services.keys().collect();
     // Within a priority, place large services first, so that small ones can fill the gaps.
-    services.sort_indirect_by_key(|(name, _)| {
+    services.sort_indirect_by_key(|name| {
         let needs = &planner.state.plan.rollouts[*name].target.needs;
         Reverse((needs.priority, needs.resources.memory_bytes))
     });
-    for (name, service) in services {
+    for name in services {
+        let wanted = planner.state.desired.services[name].replicas;
         let template = planner.state.plan.rollouts[name].target.clone();
         planner.begin_migrations(name);
-        planner.shrink(name, service.replicas);
-        planner.grow(name, service.replicas, &template);
+        planner.shrink(name, wanted);
+        planner.grow(name, wanted, &template);
     }
     let mut plan = planner.state.plan;
     if plan == state.plan {
@@ -63,7 +67,7 @@ pub fn next_plan(state: &ScheduleState) -> Option<Plan> {
 pub fn bound_plan(node: NodeNumber, desired: &DesiredState) -> Plan {
     let mut plan = Plan::default();
     for (name, service) in &desired.services {
-        let replica = plan.add_replica(name, &service.template, node);
+        let replica = plan.add_replica(None, name, &service.template, node);
         if service.replicas == 0 {
             replica.phase = ReplicaPhase::Leaving(0);
         }
@@ -73,22 +77,27 @@ pub fn bound_plan(node: NodeNumber, desired: &DesiredState) -> Plan {
 }
 
 impl Plan {
+    pub(crate) fn next_id(&mut self) -> ReplicaId {
+        let running = self.replicas.iter().map(|it| it.id);
+        let taken = running.chain(self.retained.values().map(|it| it.id));
+        self.last_id += 1;
+        while taken.clone().any(|it| port_of(it) == port_of(self.last_id)) {
+            self.last_id += 1;
+        }
+        self.last_id
+    }
+
+    /// Without `id`, the replica gets a new one.
     fn add_replica(
         &mut self,
+        id: Option<ReplicaId>,
         service: &str,
         template: &ServiceTemplate,
         node: NodeNumber,
     ) -> &mut Replica {
-        self.last_id += 1;
-        while self
-            .replicas
-            .iter()
-            .any(|it| port_of(it.id) == port_of(self.last_id))
-        {
-            self.last_id += 1;
-        }
+        let id = id.unwrap_or_else(|| self.next_id());
         self.replicas.push_mut(Replica {
-            id: self.last_id,
+            id,
             service: service.into(),
             revision: template.revision,
             node,
@@ -104,6 +113,8 @@ pub fn migration_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'s
     let rollout = state.plan.rollouts.get(&replica.service);
     let reason = if replica.needs.node.is_some() {
         "--node pins it to its node"
+    } else if state.plan.retained_of(replica).is_some() {
+        "it is retained"
     } else if replica.needs.pod.is_some() {
         "it is part of a pod"
     } else if rollout.is_none_or(|it| it.target.revision != replica.revision)
@@ -161,6 +172,10 @@ fn advance_rollout(
 ) {
     let revision = desired.revision;
     let staying = state.plan.staying_replicas(service);
+    // A retained service is never rolled back.
+    if state.desired.retained.contains_key(service) {
+        rollout.stable.take_if(|it| it.revision != revision);
+    }
     // A job that is done has nothing to keep running, and going back would repeat it.
     if rollout.stable.is_some() && staying.clone().any(|it| state.is_completed(it)) {
         rollout.previous = rollout.stable.take();
@@ -214,10 +229,14 @@ fn stray_replicas(state: &ScheduleState) -> Vec<ReplicaId> {
             continue;
         }
         let fitting = nodes_for_group(state, &group, PlacementRequest::for_replica(last));
-        let mut nodes = members.iter().map(|it| it.node);
+        // A replica that would not start again keeps its group where it is.
+        let anchors = members.iter().filter(|it| state.plan.runs_once(it));
+        let suits_anchors = |node: &NodeNumber| anchors.clone().all(|it| it.node == *node);
+        let is_movable = anchors.clone().next().is_none();
+        let mut nodes = members.iter().map(|it| it.node).filter(suits_anchors);
         if is_split && let Some(home) = nodes.find(|it| fitting.contains(it)) {
             strays.extend(members.iter().filter(|it| it.node != home).map(|it| it.id));
-        } else if fits_only_elsewhere(state, &group, &requests, last.node) {
+        } else if is_movable && fits_only_elsewhere(state, &group, &requests, last.node) {
             strays.extend(members.iter().map(|it| it.id));
         }
     }
@@ -383,7 +402,8 @@ impl Planner {
             let is_full = self.state.plan.replicas.len() >= REPLICAS_MAX
                 || (template.needs.is_exclusive && self.count(service, |_, _| true) >= wanted);
             if !is_full && let Some(node) = self.choose(request) {
-                self.state.plan.add_replica(service, template, node);
+                let id = retained::begin_run(&mut self.state, service, node);
+                self.state.plan.add_replica(id, service, template, node);
                 continue;
             }
             // Preempt other services if a replica is missing, even during an update. Stopping an old replica only makes
@@ -417,7 +437,8 @@ impl Planner {
         let state = &self.state;
         let mut moved = state.plan.staying_replicas(request.service);
         let requested = moved.find_map(|it| state.desired.moves.get(&it.id));
-        if let Some(&requested) = requested
+        let home = state.plan.retained.get(request.service).map(|it| &it.node);
+        if let Some(&requested) = requested.or(home)
             && self.is_open(requested, request)
             && let Some(node) = request.choose_node(state, &|node| node == requested)
         {

@@ -62,6 +62,11 @@ fn own_progress(state: &ScheduleState, name: &str) -> RolloutProgress {
     let Some(rollout) = state.plan.rollouts.get(name) else {
         return RolloutProgress::Underway;
     };
+    if let Some(request) = state.desired.retained.get(name)
+        && state.has_ended(name, request.number)
+    {
+        return RolloutProgress::Done;
+    }
     let revision = service.template.revision;
     if let Some(rejected) = &rollout.rejected
         && rejected.revision == revision

@@ -7,6 +7,9 @@
 //! leaders build on the same plan, only one succeeds, and a late write has no effect.
 
 use super::lease::NodeLeases;
+use super::peers::PeerScope;
+use super::retained::RetainedReplica;
+use super::run::{RunRequest, RunStatus};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::{vec, vec::Vec};
@@ -43,7 +46,7 @@ pub const MESH_PORTS: Range<u16> = 20_000..20_000 + REPLICA_SLOTS;
 pub const PROXY_PORTS: Range<u16> = MESH_PORTS.end..MESH_PORTS.end + REPLICA_SLOTS;
 /// A slot is an address and a port of each range. The planner skips an id whose slot is taken.
 const REPLICA_SLOTS: u16 = 1000;
-const _: () = assert!(crate::REPLICAS_MAX < REPLICA_SLOTS as usize);
+const _: () = assert!(crate::REPLICAS_MAX + crate::SCHEDULED_SERVICES_MAX < REPLICA_SLOTS as usize);
 /// The first replica address.
 const ADDRESSES: Ipv4Addr = Ipv4Addr::new(10, 77, 128, 0);
 
@@ -213,28 +216,6 @@ pub struct ServiceTemplate {
     pub udp_ports: SortedMap<u16, u16>,
 }
 
-/// Decides which services reach each other by name.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct PeerScope {
-    pub project: String,
-    pub tenant: usize,
-    /// The networks of the project that the service has joined.
-    pub networks: Vec<String>,
-    /// Further names of the service, in lower case.
-    pub aliases: Vec<String>,
-    /// Virtual addresses at which its peers reach it.
-    pub addresses: Vec<IpAddr>,
-}
-
-impl PeerScope {
-    /// Whether both belong to one project and one tenant, and meet in a network of the project.
-    pub fn is_peer_of(&self, other: &Self) -> bool {
-        self.project == other.project
-            && self.tenant == other.tenant
-            && self.networks.iter().any(|it| other.networks.contains(it))
-    }
-}
-
 impl ServiceTemplate {
     /// Whether its replicas listen on one of `PROXY_PORTS`.
     pub fn has_proxy_port(&self) -> bool {
@@ -269,6 +250,8 @@ pub struct DesiredState {
     /// The requested migrations, each with its target node and a random request ID. Each request is tried once.
     pub migrations: SortedMap<ReplicaId, (NodeNumber, u32)>,
     pub policy: PlacementPolicy,
+    /// Those of `services` that are retained.
+    pub retained: SortedMap<String, RunRequest>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -454,6 +437,10 @@ pub struct Plan {
     /// The revisions of rollouts and replicas whose images are for Linux. The configuration knows only the latest
     /// version of a service, which is not the one that runs after a rollback.
     pub linux_revisions: SortedSet<u32>,
+    /// By service.
+    pub retained: SortedMap<String, RetainedReplica>,
+    /// How the retained containers that were removed last have ended, for nodes that have skipped plans.
+    pub removed: Vec<(u64, RunStatus)>,
 }
 
 impl Plan {
@@ -553,6 +540,11 @@ pub struct NodeReport {
     pub unpacked: SortedSet<u64>,
     /// The IPv4 addresses of all its cards, which containers must not reach.
     pub card_addresses: Vec<IpAddr>,
+    /// A random number that changes when the node restarts.
+    pub boot: u64,
+    pub runs: SortedMap<ReplicaId, RunStatus>,
+    /// The containers of the services that are bound to the node.
+    pub bound: SortedMap<String, RunStatus>,
 }
 
 /// The digest prefix that identifies an image in reports.
@@ -682,6 +674,9 @@ impl ScheduleState {
 
     /// How many replicas of a service should be running, which excludes those that have completed.
     pub fn wanted_running(&self, service: &str) -> usize {
+        if self.plan.is_dormant(service) {
+            return 0;
+        }
         let wanted = self
             .desired
             .services

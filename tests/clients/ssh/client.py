@@ -156,7 +156,7 @@ def terminals():
     more = [Terminal("node") for _ in range(6)]
     for each in more:
         each.type(b"", b"rayos> ")
-    assert "too many connections" in ssh("version", status=255)[1]
+    assert "too many sessions" in ssh("version", status=1)[1]
     for each in crowd + more:
         each.ends(b"\x04", 0)
 

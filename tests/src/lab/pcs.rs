@@ -13,13 +13,15 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rayos_sim::framed::{Answer, Decoder};
+use xtask::container_runtime;
 use xtask::deadline::Deadline;
-use xtask::image::{BootFiles, Firmware};
+use xtask::image::{BootFiles, Bundle, Firmware};
 use xtask::qemu::devices::{Device, HardwareModel, NetBackend};
 use xtask::qemu::{Boot, BootMedium, BootSource, Machine, QemuConfig};
 
 use super::dhcp_server::DhcpServer;
 use super::{BRIDGE, Lab, shell};
+use crate::docker::DockerCli;
 use crate::{poll, screen};
 
 pub const FLOATING: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 250));
@@ -73,6 +75,18 @@ impl Site {
         })
     }
 
+    pub fn for_linux_containers() -> Result<Site> {
+        let mut files = boot_files("")?;
+        files.add_bundle(Bundle {
+            compiler: None,
+            linux_runtime: Some(fs::read(container_runtime::build()?)?),
+        });
+        let mut site = Site::new(files)?;
+        site.memory_mib = 2048;
+        site.disk_bytes = 8 << 30;
+        Ok(site)
+    }
+
     /// Installs the nodes 1 to 3, and gives them the floating addresses and the client's SSH key.
     pub fn cluster(&self) -> Result<Vec<Pc>> {
         let mut pcs = self.install(1..=3)?;
@@ -82,15 +96,21 @@ impl Site {
         }
         first.wait_for_count("cluster keys", "registered", 3)?;
         first.wait_for_count("raft nodes", "voter", 3)?;
-        let key = shell(
-            &self.lab,
-            "ssh-keygen -qN '' -t ed25519 -f key; cat key.pub",
-        )?;
-        first.retry(&format!("ssh add {}", key.trim()))?;
+        self.add_ssh_key(first)?;
         for address in [FLOATING, FLOATING_V6] {
             first.retry(&format!("cluster address add {address}"))?;
         }
         Ok(pcs)
+    }
+
+    /// Creates the client's SSH key, and lets it log in.
+    pub fn add_ssh_key(&self, pc: &mut Pc) -> Result<()> {
+        let key = shell(
+            &self.lab,
+            "ssh-keygen -qN '' -t ed25519 -f key; cat key.pub",
+        )?;
+        pc.retry(&format!("ssh add {}", key.trim()))?;
+        Ok(())
     }
 
     /// Installs new PCs, and boots them without the stick.
@@ -171,6 +191,14 @@ impl Site {
         self.client(&format!("ssh {SSH_OPTIONS} {FLOATING} '{command}'"))
     }
 
+    /// Returns Docker's clients, which log in at `address`.
+    pub fn docker(&self, address: IpAddr) -> Result<DockerCli> {
+        let mut docker = DockerCli::new(&self.lab.scratch_dir().path().join("key"))?;
+        docker.host = Some(format!("ssh://{address}"));
+        docker.namespace = Some(self.lab.namespace().proc_path().into());
+        Ok(docker)
+    }
+
     /// Copies a file to the node that holds the floating address.
     pub fn upload(&self, name: &str, bytes: &[u8]) -> Result<()> {
         fs::write(self.lab.scratch_dir().path().join(name), bytes)?;
@@ -191,6 +219,16 @@ impl Pc {
         let answer = self.try_run(line)?;
         ensure!(answer.has_succeeded, "{line}: {}", answer.text);
         Ok(answer.text)
+    }
+
+    /// Prints the answers to commands that may fail.
+    pub fn print(&mut self, lines: &[impl AsRef<str>]) -> Result<()> {
+        for line in lines {
+            let line = line.as_ref();
+            let answer = self.try_run(line)?;
+            println!("node {}> {line}\n{}", self.number, answer.text);
+        }
+        Ok(())
     }
 
     /// Repeats a command until it succeeds, because a slow host can cause an election at any moment.

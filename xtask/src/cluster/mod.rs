@@ -20,6 +20,7 @@ use crate::deploy::local::{self, Announcement};
 use crate::doctor::{self, Purpose};
 use crate::kernel::BuildProfile;
 use crate::outcome::Outcome;
+use crate::qemu::forward::DOCKER_PORT;
 use crate::workspace;
 
 /// Boot a cluster and control its nodes and the network between them
@@ -104,11 +105,14 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     plan.machine = options.compiler.attach(plan.machine)?;
     plan.machine = local::with_api_access(plan.machine, plan.has_tpm)?;
     let cluster = Cluster::boot(&plan)?;
-    let ports = cluster
-        .node_numbers()
-        .filter_map(|it| cluster.host_port(it, 80));
+    let ports = cluster.node_numbers().filter_map(|it| {
+        cluster
+            .host_port(it, 80)
+            .zip(cluster.host_port(it, DOCKER_PORT))
+    });
     let _announcement = Announcement::new(&plan.machine, ports)?;
     eprint!("{cluster}");
+    eprintln!("{}", local::DOCKER_HINT);
     let is_interactive = options.script.is_none() && io::stdin().is_terminal();
     run_console(Console::new(cluster), input, is_interactive).map(ExitCode::from)
 }

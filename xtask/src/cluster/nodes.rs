@@ -16,7 +16,7 @@ use crate::session::{Answer, Session};
 use crate::workspace::TempDir;
 
 /// (host, guest) port pairs of the first node; later nodes use the following host ports.
-const PORTS: [(u16, u16); 8] = [
+const PORTS: [(u16, u16); 9] = [
     (8081, 80),
     (6379, 6379),
     (8001, 8000),
@@ -25,6 +25,7 @@ const PORTS: [(u16, u16); 8] = [
     (9443, 9443),
     (6480, 6380),
     (2221, 22),
+    (forward::DOCKER_PORT, forward::DOCKER_PORT),
 ];
 /// The time limit for booting all nodes. It is generous because the nodes share the host's cores.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
@@ -331,6 +332,9 @@ impl Node {
                 forward::open_preferred(machine, &self.config, usual, guest_port)
             });
         self.forwards = forwards.collect::<anyhow::Result<_>>()?;
+        if has_usual_ports && number == 1 {
+            forward::open_published(machine, &self.config)?;
+        }
         Ok(())
     }
 }

@@ -11,6 +11,8 @@ use std::path::PathBuf;
 use crate::qemu::QemuConfig;
 use crate::workspace;
 
+pub const DOCKER_HINT: &str = r#"connect docker with: eval "$(cargo xtask docker-env)""#;
+
 /// Like `without_api_auth`, and adds a random token unless that would change how the machine behaves: a token closes
 /// an open store, and a TPM measures it.
 pub fn with_api_access(config: QemuConfig, has_tpm: bool) -> anyhow::Result<QemuConfig> {
@@ -31,8 +33,11 @@ pub struct Announcement {
 }
 
 impl Announcement {
-    /// `ports` are the host's ports that lead to the API.
-    pub fn new(config: &QemuConfig, ports: impl Iterator<Item = u16>) -> anyhow::Result<Self> {
+    /// `ports` has the host's ports that lead to each node's HTTP API and Docker API.
+    pub fn new(
+        config: &QemuConfig,
+        ports: impl Iterator<Item = (u16, u16)>,
+    ) -> anyhow::Result<Self> {
         let directory = directory();
         fs::create_dir_all(&directory)?;
         let path = directory.join(std::process::id().to_string());
@@ -46,8 +51,8 @@ impl Announcement {
         let mut settings = config.command_line.split_whitespace().rev();
         let token = settings.find_map(|it| it.strip_prefix("token="));
         writeln!(file, "{}", token.unwrap_or_default())?;
-        for port in ports {
-            writeln!(file, "127.0.0.1:{port}")?;
+        for (port, docker_port) in ports {
+            writeln!(file, "127.0.0.1:{port} {docker_port}")?;
         }
         file.lock()?;
         Ok(Self { path, _lock: file })
@@ -67,8 +72,14 @@ fn directory() -> PathBuf {
     workspace::cache_root().join(format!("running/{namespace}"))
 }
 
-/// Returns an address and the token of each `run` and `cluster`, or only of the one that has the address `wanted`.
-pub(super) fn find(wanted: Option<&str>) -> Vec<(String, String)> {
+pub(super) struct LocalNode {
+    pub address: String,
+    pub token: String,
+    pub docker_port: u16,
+}
+
+/// Returns a node of each `run` and `cluster`, or only of the one that has the address `wanted`.
+pub(super) fn find(wanted: Option<&str>) -> Vec<LocalNode> {
     let entries = fs::read_dir(directory()).into_iter().flatten().flatten();
     let found = entries.filter_map(|entry| {
         File::open(entry.path()).ok()?.try_lock_shared().err()?;
@@ -76,9 +87,15 @@ pub(super) fn find(wanted: Option<&str>) -> Vec<(String, String)> {
         let (token, addresses) = text.split_once('\n')?;
         let mut addresses = addresses
             .lines()
-            .filter(|it| wanted.is_none_or(|wanted| wanted == *it));
-        let address = addresses.find(|it| TcpStream::connect(it).is_ok())?;
-        Some((address.to_string(), token.to_string()))
+            .filter_map(|line| line.split_once(' '))
+            .filter(|(address, _)| wanted.is_none_or(|wanted| wanted == *address));
+        let (address, docker_port) =
+            addresses.find(|(address, _)| TcpStream::connect(address).is_ok())?;
+        Some(LocalNode {
+            address: address.into(),
+            token: token.into(),
+            docker_port: docker_port.parse().ok()?,
+        })
     });
     found.collect()
 }

@@ -1,6 +1,7 @@
 //! `deploy`: rolls out a Compose file, or a program that it builds.
 
 mod compose;
+pub mod docker_env;
 pub mod local;
 mod project;
 
@@ -203,13 +204,15 @@ struct Node {
     token: String,
     /// Whether `run` or `cluster` has started it.
     is_local: bool,
+    /// The host's port that leads to the Docker API of a local node.
+    docker_port: Option<u16>,
 }
 
 impl Node {
     fn find(wanted: Option<&str>) -> Result<Self, UserError> {
         let found = local::find(wanted);
         let (address, token) = match (&found[..], wanted) {
-            ([one], _) => one.clone(),
+            ([one], _) => (one.address.clone(), one.token.clone()),
             (_, Some(address)) => (address.trim_end_matches('/').into(), String::new()),
             ([], None) => {
                 let why =
@@ -217,8 +220,8 @@ impl Node {
                 return Err(UserError(why.into()));
             }
             (_, None) => {
-                let choices =
-                    Vec::from_iter(found.iter().map(|it| format!("--to {}", it.0))).join(" or ");
+                let choices = Vec::from_iter(found.iter().map(|it| format!("--to {}", it.address)))
+                    .join(" or ");
                 return Err(UserError(format!(
                     "several machines are running; give {choices}"
                 )));
@@ -236,6 +239,7 @@ impl Node {
                 .ok_or_else(missing)?,
             address,
             is_local: !found.is_empty(),
+            docker_port: found.first().map(|it| it.docker_port),
         })
     }
 

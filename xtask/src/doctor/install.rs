@@ -139,9 +139,10 @@ impl InstallPlan {
                 Deadline::after(INSTALL_TIMEOUT),
             )?;
         }
-        for name in &self.conda {
+        for package in &self.conda {
+            let name = package.split_once('=').map_or(*package, |(name, _)| name);
             let mut create = Command::new("micromamba");
-            create.args(["create", name, "-y", "-c", "conda-forge", "-p"]);
+            create.args(["create", package, "-y", "-c", "conda-forge", "-p"]);
             create.arg(workspace::cache_root().join(name));
             process::checked_output(&mut create, INSTALL_TIMEOUT)?;
         }

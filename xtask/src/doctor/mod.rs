@@ -14,7 +14,7 @@ use clap::ValueEnum;
 use serde_json::{Value, json};
 
 pub use needs::Purpose;
-pub use needs::postgres_home;
+pub use needs::{find_compose, find_docker, postgres_home};
 
 use crate::outcome::{Outcome, UserError};
 use crate::table::Table;

@@ -2,7 +2,7 @@
 
 use super::remedy::{HostSystem, InstallMethod};
 use crate::toolchain::{self, CoreOrigin, SearchOutcome};
-use crate::{book, linux, process, qemu, support_file};
+use crate::{book, linux, process, qemu, support_file, workspace};
 use clap::ValueEnum;
 use std::path::PathBuf;
 use std::process::Command;
@@ -189,6 +189,20 @@ pub static REQUIRED_TOOLS: &[RequiredTool] = &[
             Some(_) => InstallMethod::Conda("mdbook"),
             None => InstallMethod::Crate("mdbook"),
         },
+    },
+    RequiredTool {
+        name: "docker",
+        purposes: &[Purpose::Interop],
+        serves: "is a client of the Docker API",
+        probe: || find_docker().map(|path| path.display().to_string()),
+        remedy: |_| InstallMethod::Conda("docker-cli=29.5.2"),
+    },
+    RequiredTool {
+        name: "docker compose",
+        purposes: &[Purpose::Interop],
+        serves: "deploys projects through the Docker API",
+        probe: || find_compose().map(|path| path.display().to_string()),
+        remedy: |_| InstallMethod::Conda("docker-compose=5.5.1"),
     },
     program! {
         "QEMU" from "qemu-system-x86", Run | Tests | Benchmarks: "runs the kernel",
@@ -406,7 +420,7 @@ fn qemu_window_backend() -> Option<String> {
 }
 
 pub fn component_version(subcommand: &str, before: &str) -> Option<String> {
-    let mut command = crate::workspace::cargo();
+    let mut command = workspace::cargo();
     command.args([subcommand, "--version"]);
     first_line_after(&mut command, before)
 }
@@ -432,6 +446,21 @@ fn first_line_after(command: &mut Command, before: &str) -> Option<String> {
             .trim_end_matches([')', ',', '"'])
             .to_string(),
     )
+}
+
+pub fn find_docker() -> Option<PathBuf> {
+    let pinned = workspace::cache_root().join("docker-cli/bin/docker");
+    if pinned.exists() {
+        return Some(pinned);
+    }
+    process::find_program("docker")
+}
+
+/// The `docker-compose` on the `PATH` may be version 1, which is no plugin.
+pub fn find_compose() -> Option<PathBuf> {
+    let pinned = workspace::cache_root().join("docker-compose/bin/docker-compose");
+    let packaged = PathBuf::from("/usr/libexec/docker/cli-plugins/docker-compose");
+    [pinned, packaged].into_iter().find(|path| path.exists())
 }
 
 /// PostgreSQL's installation directory on Debian.

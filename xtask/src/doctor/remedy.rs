@@ -30,7 +30,7 @@ pub enum InstallMethod {
     Rustup(String, Vec<&'static str>),
     /// A program that `cargo install` builds: its name, and any options.
     Crate(&'static str),
-    /// A package of conda-forge, which micromamba unpacks into the cache directory of that name.
+    /// `NAME[=VERSION]` of conda-forge, which micromamba unpacks into the cache directory of that name.
     Conda(&'static str),
     /// Downloaded by xtask itself into the target directory.
     LinuxKernel,

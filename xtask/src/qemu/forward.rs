@@ -5,6 +5,7 @@
 
 use std::fmt;
 use std::net::{Ipv4Addr, TcpListener};
+use std::ops::Range;
 
 use anyhow::{Context, bail, ensure};
 
@@ -14,6 +15,10 @@ use super::devices::{DeviceKind, NetBackend};
 
 /// Default (host, guest) ports: the dashboard, without and with TLS.
 pub const DEFAULT_PORTS: &[(u16, u16)] = &[(8080, 80), (4443, 443)];
+
+pub const DOCKER_PORT: u16 = 2376;
+/// The first ports that containers get if they ask for none in particular.
+const PUBLISHED_PORTS: Range<u16> = 16_000..16_016;
 
 /// Guest ports that are forwarded for UDP as well as TCP.
 const HTTP3_PORTS: [u16; 2] = [443, 8443];
@@ -83,6 +88,17 @@ pub fn open_free(
     guest_port: u16,
 ) -> anyhow::Result<PortForward> {
     open_preferred(machine, config, free_port()?, guest_port)
+}
+
+/// Forwards those of `PUBLISHED_PORTS` that are free. Another number would not help: clients use what Docker reports.
+pub fn open_published(machine: &mut Machine, config: &QemuConfig) -> anyhow::Result<()> {
+    let backend = user_network_backend(config)
+        .context("the machine is not connected to QEMU's user network")?;
+    for port in PUBLISHED_PORTS {
+        let line = format!("hostfwd_add {backend} tcp:127.0.0.1:{port}-:{port}");
+        machine.qmp().run_monitor_command(&line)?;
+    }
+    Ok(())
 }
 
 /// Forwards `host_port` to the SSH port of a virtual machine that shares the node's network card.

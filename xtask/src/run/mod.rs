@@ -119,8 +119,12 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let payload = BootSource::prepare(&config, &kernel)?;
     let mut machine = Machine::start(&config, &payload, Deadline::after(START_TIMEOUT))?;
     let forwards = open_ports(options, &mut machine, &config)?;
-    let api = forwards.iter().find(|it| it.guest_port == 80);
-    let _announcement = Announcement::new(&config, api.map(|it| it.host_port).into_iter())?;
+    let host_port = |guest_port: u16| {
+        let forward = forwards.iter().find(|it| it.guest_port == guest_port);
+        forward.map(|it| it.host_port)
+    };
+    let ports = host_port(80).zip(host_port(forward::DOCKER_PORT));
+    let _announcement = Announcement::new(&config, ports.into_iter())?;
     if options.config.verbose {
         print_machine_details(&machine, &config);
     }
@@ -154,8 +158,12 @@ fn open_ports(
         eprintln!("log in to a virtual machine at 10.0.2.NN with: ssh -p 220NN USER@127.0.0.1");
     }
     if !forwards.is_empty() {
+        let port = forward::DOCKER_PORT;
+        forwards.push(forward::open_preferred(machine, config, port, port)?);
+        forward::open_published(machine, config)?;
         let forwards: Vec<String> = forwards.iter().map(ToString::to_string).collect();
         eprintln!("ports: {}", forwards.join(", "));
+        eprintln!("{}", local::DOCKER_HINT);
     }
     Ok(forwards)
 }

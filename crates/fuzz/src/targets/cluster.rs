@@ -5,16 +5,17 @@ use rayos_base::time::{Duration, Instant};
 use rayos_kernel::cluster::{fetch, kv, notary, overlays, traces};
 use rayos_kernel::workloads::containers::migration::{saved::SavedContainer, wire};
 use rayos_kernel::workloads::schedule::directory::forward::DirectoryMessage;
+use rayos_kernel::workloads::schedule::remote::{ContainerFrame, ContainerRequest};
 use rayos_objects::catalog;
 use rayos_peer::session::SessionPayload;
-use rayos_peer::{bulk, datagram, link};
+use rayos_peer::{bulk, datagram, link, mux};
 use rayos_proxy::gateway::message::MeshRequest;
 use rayos_proxy::gateway::registry::MeshRegistry;
 use rayos_raft::{Member, NodeId, Raft, RaftRecovery, RaftStartup};
 use rayos_redis::state::value::Hash;
 use rayos_tcp::Tcp;
 use rayos_wal::LogModel;
-use rayos_workloads::{address, message, state, update};
+use rayos_workloads::{address, state, update};
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("datagram", |it| {
@@ -61,8 +62,18 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     }),
     ("migration", migration),
     ("schedule", schedule),
-    ("schedule-logs", |it| {
-        accepted(state::decode::<message::LogMessage>(it))
+    ("multiplexer", |it| {
+        let mut multiplexer = mux::Multiplexer::new(mux::MuxActivity::default());
+        let mut streams = Vec::new();
+        let result = multiplexer.receive(it, &mut streams);
+        multiplexer.transmit(&mut |bytes| bytes.len());
+        result.ok()
+    }),
+    ("container-request", |it| {
+        accepted(state::decode::<ContainerRequest>(it))
+    }),
+    ("container-frame", |it| {
+        accepted(state::decode::<ContainerFrame>(it))
     }),
     ("project-files", |it| {
         accepted(state::decode::<DirectoryMessage>(it))

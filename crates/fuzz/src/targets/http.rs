@@ -44,7 +44,43 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("url", |it| accepted(Url::parse(text(it)?))),
     ("traceparent", |it| accepted(TraceContext::parse(it))),
     ("proxy-header", proxy_header),
+    ("docker-request", docker_request),
+    ("docker-create", docker_create),
+    ("docker-exec", |it| {
+        use rayos_docker::{json, streams};
+        let body = json::parse(it).ok()?;
+        let keys = json::text(&body, "DetachKeys").ok()?;
+        streams::DetachKeys::parse(keys).ok()?.filter(it);
+        streams::parse_exec(&body).ok().map(drop)
+    }),
 ];
+
+/// The body also serves as the image's configuration, as a network and as an update.
+fn docker_create(input: &[u8]) -> Option<()> {
+    use rayos_docker::containers::{ContainerConfig, label_options, merged_labels};
+    let body = rayos_docker::json::parse(input).ok()?;
+    let _ = rayos_docker::networks::NetworkRequest::parse(&body);
+    let _ = rayos_docker::networks::NetworkingRequest::parse(&body);
+    let _ = rayos_docker::mounts::MountRequests::parse(&body);
+    let _ = rayos_docker::ports::PortsRequest::parse(&body, &[]);
+    let mut config = ContainerConfig::parse(&body, &body).ok()?;
+    config.options.extend(label_options(&body).ok()?);
+    merged_labels(&body, &body).ok()?;
+    config.command(&body);
+    config.config_json(&body);
+    config.host_config_json();
+    accepted(config.into_update(&body["HostConfig"]))
+}
+
+fn docker_request(input: &[u8]) -> Option<()> {
+    let (length, request) = rayos_docker::Request::parse(input).ok()??;
+    request.route().ok()?;
+    request.query.time("since").ok()?;
+    let filters = request.query.filters(&["name", "label"]).ok()?;
+    filters.matches_pattern("name", "/shop-web-1");
+    filters.matches_labels(|_| Some("shop"));
+    accepted(rayos_docker::json::parse(&input[length..]))
+}
 
 fn proxy_header(input: &[u8]) -> Option<()> {
     let (ends, rest) = parse_header(input)?;

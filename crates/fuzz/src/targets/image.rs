@@ -5,6 +5,7 @@ use rayos_base::crc32c::crc32c;
 use rayos_base::digest::sha256;
 use rayos_base::virtual_processor::{VcpuMode, VcpuState};
 use rayos_ip::forwarding::RoutedPacket;
+use rayos_kernel::workloads::containers::image_name::parse_name;
 use rayos_kernel::workloads::containers::linux::archive::{ArchiveIndex, TarHeader};
 use rayos_kernel::workloads::containers::linux::image::ImageProcess;
 use rayos_kernel::workloads::containers::program::Program;
@@ -38,7 +39,15 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     }),
     ("tar-header", |it| TarHeader::parse(it).map(drop)),
     ("docker-archive", docker_archive),
+    ("image-name", image_name),
 ];
+
+/// Rights are checked on the canonical name, so parsing that again must not give another.
+fn image_name(input: &[u8]) -> Option<()> {
+    let name = parse_name(text(input)?)?;
+    assert_eq!(parse_name(&name).as_ref(), Some(&name));
+    Some(())
+}
 
 /// The messages are the paths and the contents of files, in turn.
 fn docker_archive(input: &[u8]) -> Option<()> {
@@ -54,7 +63,7 @@ fn docker_archive(input: &[u8]) -> Option<()> {
         index.layers.insert(path.into(), blob);
         index.documents.insert(path.into(), bytes.into());
     }
-    accepted(index.image())
+    accepted(index.images())
 }
 
 /// The messages are `USER[:GROUP]`, `/etc/passwd` and `/etc/group`.
@@ -143,6 +152,7 @@ fn vsock(input: &[u8]) -> Option<()> {
         streams.extend(vsock.accept());
         streams.retain(|stream| {
             stream.read(|bytes| {
+                let _ = rayos_oci::decode::<rayos_oci::archive::ArchiveEvent>(bytes);
                 rayos_oci::decode::<Event>(bytes)
                     .iter()
                     .flatten()

@@ -37,8 +37,8 @@ use rayos_http::virtual_hosts::HostSet;
 use rayos_tls::acme::{CHALLENGE_PATH, without_wildcard};
 use rayos_tls::{
     AcmeCertificate, AcmeDomain, AuthorityOrigin, AuthoritySecret, DnsProvider,
-    ImportedCertificate, ImportedRoots, Provider, TlsError, TrustedRoots, certificate_names,
-    is_valid_server_name,
+    ImportedCertificate, ImportedRoots, Provider, TlsError, TrustedRoots, UserCertificate,
+    certificate_names, is_valid_server_name,
 };
 
 uses!(Certificates: Network, NetClients, Cluster, Database);
@@ -305,6 +305,29 @@ async fn current_bundle(
         }
     });
     Ok(receiver.await??)
+}
+
+/// Creates a certificate for a user who will connect to `host`. Returns it with the roots that the user must trust.
+pub(crate) async fn issue_to_user(
+    task: &mut TaskContext,
+    user: String,
+    host: &str,
+) -> Result<(UserCertificate, String), Failure> {
+    let bundle = current_bundle(task, false).await?;
+    if !bundle
+        .inputs
+        .names
+        .iter()
+        .any(|name| name.eq_ignore_ascii_case(host))
+    {
+        return Err(
+            "this node has no certificate for that host; use an address, or a name in hosts="
+                .into(),
+        );
+    }
+    let provider = bundle.provider.clone();
+    let issued = run_job(task, move || UserCertificate::generate(&user, &provider)).await?;
+    Ok((issued.map_err(TlsError::text)?, bundle.roots_pem()))
 }
 
 fn check(config: &Configuration) -> Result<(), ResourceError> {

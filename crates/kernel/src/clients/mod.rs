@@ -80,6 +80,11 @@ pub struct NetClients {
 impl NetClients {
     pub const BUSY_MESSAGE: &str = "too many fetches are running; try again";
 
+    /// Whether a fetch that can wait should start. It leaves room for those that cannot.
+    pub(crate) fn has_spare_fetch(&self) -> bool {
+        self.fetches.len() < HTTP_FETCHES_MAX * 3 / 4
+    }
+
     /// Creates the clients. `seed` must be unpredictable, because it protects DNS and SNTP against spoofing.
     pub fn new(seed: u64, boot: &BootView) -> Self {
         let mut resolver = Resolver::new(seed);

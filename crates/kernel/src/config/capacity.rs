@@ -3,7 +3,7 @@
 //! Their constants in `limits!` are upper bounds. Limits of replicated state do not belong here, because all nodes must
 //! agree on them.
 
-use super::limits::{ROUTED_CONNECTIONS_MAX, TLS_BYTES_MAX};
+use super::limits::{DOCKER_CONNECTIONS_MAX, ROUTED_CONNECTIONS_MAX, TLS_BYTES_MAX};
 use core::ops::RangeInclusive;
 use rayos_base::limits::TCP_CONNECTIONS_MAX;
 use rayos_base::quantity::parse_size;
@@ -25,6 +25,7 @@ named_enum! {
         TenantFlows => "FLOWS_TENANT_MAX",
         RoutedConnections => "ROUTED_CONNECTIONS_MAX",
         S3Requests => "S3_REQUESTS_MAX",
+        DockerConnections => "DOCKER_CONNECTIONS_MAX",
     }
 }
 
@@ -37,6 +38,7 @@ impl Capacity {
             Self::TenantFlows => FlowLimits::MIN.per_tenant..=FLOWS_TENANT_MAX,
             Self::RoutedConnections => 8192..=ROUTED_CONNECTIONS_MAX,
             Self::S3Requests => 16..=S3_REQUESTS_MAX,
+            Self::DockerConnections => 96..=DOCKER_CONNECTIONS_MAX,
         }
     }
 
@@ -49,6 +51,7 @@ impl Capacity {
             Self::TenantFlows => "must be from 128 to 16384",
             Self::RoutedConnections => "must be from 8192 to 65536",
             Self::S3Requests => "must be from 16 to 256",
+            Self::DockerConnections => "must be from 96 to 512",
         }
     }
 
@@ -62,6 +65,7 @@ impl Capacity {
             Self::TenantFlows => memory / (4 * MIB),
             Self::RoutedConnections => memory / (64 * KIB),
             Self::S3Requests => memory / (32 * MIB),
+            Self::DockerConnections => memory / (8 * MIB),
         }
     }
 

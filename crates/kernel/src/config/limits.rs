@@ -7,6 +7,8 @@ limits! {
     ROUTED_CONNECTIONS_MAX = 64 * 1024;
     /// Flows of Linux containers. A node has as many as `ROUTED_CONNECTIONS_MAX`.
     CONTAINER_FLOWS_MAX = ROUTED_CONNECTIONS_MAX;
+    /// Connections to the Docker API. It follows memory, and `limit=` sets it.
+    DOCKER_CONNECTIONS_MAX = 512;
     /// Precompiled programs that the settings can allow. The node compiles all other programs itself.
     NATIVE_PROGRAMS_MAX = 24;
     /// Reverse proxy host names in the settings. Requests for these hosts are not treated as cross-site.

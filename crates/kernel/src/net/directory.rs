@@ -6,7 +6,8 @@ use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Duration;
 use rayos_socket::packet::{EPHEMERAL_PORT_FIRST, Endpoint};
-use rayos_workloads::state::{PROXY_PORTS, PeerScope};
+use rayos_workloads::peers::PeerScope;
+use rayos_workloads::state::PROXY_PORTS;
 
 /// How long a connection to a container may wait for its first byte.
 pub(crate) const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -19,7 +20,7 @@ pub(crate) struct DirectoryEntries {
     /// The services of the mesh.
     pub listings: ServiceListings,
     pub published: SortedMap<u16, PublishedPort>,
-    /// The services that belong to a project.
+    /// The services that have a project or a network.
     pub peers: SortedMap<String, PeerService>,
     /// The addresses of the live nodes, and the floating addresses of replicas.
     pub cluster_addresses: SortedSet<IpAddr>,
@@ -42,7 +43,12 @@ pub(crate) struct PublishedPort {
 
 #[derive(PartialEq)]
 pub(crate) struct PeerService {
+    /// The name of the service, or of its Docker container.
+    pub name: String,
     pub scope: PeerScope,
+    pub is_ready: bool,
+    /// The addresses of all its Linux replicas, ready or not.
+    pub linux_addresses: Vec<Ipv4Addr>,
     /// The proxy ports of the ready replicas.
     pub replicas: Vec<Endpoint>,
 }

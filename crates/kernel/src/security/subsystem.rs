@@ -323,7 +323,7 @@ impl Subsystem for Security {
             is_in_role: self
                 .users
                 .user(request.subject)
-                .is_some_and(|it| it.may_run(request)),
+                .is_some_and(|it| it.may_run(cx, request)),
         };
         if self.would_record(&gate_request) && !self.admit_to_trail(cx.now(), request.subject) {
             return Err(share_is_busy("audit trail"));
@@ -337,6 +337,12 @@ impl Subsystem for Security {
             let text = format_args!("permission denied: {full} {denial}");
             Failure::with_verdict(Verdict::Forbidden, text)
         })
+    }
+
+    fn has_projects(&self, subject: Subject) -> bool {
+        self.users
+            .user(subject)
+            .is_some_and(|it| !it.projects.is_empty())
     }
 
     fn has_unlimited_share(&self, subject: Subject) -> bool {

@@ -530,6 +530,8 @@ pub struct CommandRequest<'a> {
     pub arguments: &'a [&'a str],
     /// The command line as typed.
     pub line: &'a str,
+    /// Whether the request keeps to the subject's `Scope` by itself, and has no arguments for the gate to check.
+    pub is_scoped: bool,
 }
 
 /// Proof that all subsystems have authorised a command. Every change requires one.
@@ -544,6 +546,10 @@ impl Permit {
     /// The authorised subject.
     pub const fn subject(&self) -> Subject {
         self.subject
+    }
+
+    pub(crate) const fn is_for_change(&self) -> bool {
+        self.action.access.is_mutating()
     }
 
     /// Returns the name of the authorised command.

@@ -12,10 +12,11 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
-use rayos_base::oneshot::{Sender, channel};
+use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::report::ByteCount;
 use rayos_base::share::ShareUsage;
 use rayos_base::sorted::{SortedMap, SortedSet};
+use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
 use rayos_config::{
     CONFIG_BYTES_MAX, Claims, ConfigReplica, Configuration, Kind, PendingRevision, Resource,
@@ -94,6 +95,8 @@ pub struct ConfigState {
     pub(crate) generation: u64,
     /// The last generation that is safe on this node's disk.
     pub(crate) durable_generation: u64,
+    /// Ready once the last of the queued changes has ended.
+    last_change: Option<Receiver<()>>,
     controllers: Vec<&'static Controller>,
     applied: Configuration,
     /// The value of `number_on_disk` at the last `apply`.
@@ -143,6 +146,7 @@ impl ConfigState {
             requests: Vec::new(),
             generation: 0,
             durable_generation: 0,
+            last_change: None,
             controllers,
             applied: Configuration::new(node),
             applied_number: None,
@@ -376,6 +380,8 @@ fn check_unconfirmed(current: &Configuration, draft: &Configuration) -> Result<(
 /// The author of a change, for the history.
 #[derive(Clone)]
 pub struct ConfigChange {
+    /// Set if the author had projects when the command began. Deleting the user must not lift that limit.
+    confined: Option<Subject>,
     author: String,
     command: String,
     /// Whether the author is charged for resources, and limited to a share.
@@ -391,10 +397,18 @@ impl ConfigChange {
             command: call.command,
             action: call.action,
         };
+        Self::by_subject(call.subject, &command.to_string(), cx)
+    }
+
+    pub(crate) fn by_subject(subject: Subject, command: &str, cx: &KernelContext) -> Self {
         Self {
-            author: call.subject.to_string(),
-            command: command.to_string(),
-            has_quota: cx.has_quota(call.subject),
+            confined: cx
+                .subsystems()
+                .any(|it| it.has_projects(subject))
+                .then_some(subject),
+            author: subject.to_string(),
+            command: command.into(),
+            has_quota: cx.has_quota(subject),
             is_local: false,
             keeps_errors: false,
         }
@@ -402,6 +416,7 @@ impl ConfigChange {
 
     pub fn by_kernel(reason: &str) -> Self {
         Self {
+            confined: None,
             author: "kernel".into(),
             command: reason.into(),
             has_quota: false,
@@ -437,6 +452,14 @@ impl ConfigChange {
         self.charged_revision(cx, draft).map(drop)
     }
 
+    /// Waits until this node has all changes that the cluster has committed.
+    pub(crate) async fn catch_up(task: &mut TaskContext) -> Result<(), Failure> {
+        if task.with(|cx, _| cx.config.is_shared) {
+            request(task, None).await?;
+        }
+        Ok(())
+    }
+
     /// Waits until this node's disk, if it has one, has stored all changes.
     pub async fn flush(task: &mut TaskContext) -> Result<(), Failure> {
         if wait_until_durable(task).await {
@@ -456,6 +479,7 @@ impl ConfigChange {
         edit: &mut Edit<'_>,
     ) -> Result<(), ChangeError> {
         let mut is_up_to_date = !task.with(|cx, _| cx.config.is_shared) || self.is_local;
+        let mut _turn = None;
         for _ in 0..ATTEMPTS_MAX {
             let prepared = task.with(|cx, _| self.prepare(cx, edit));
             let is_own = matches!(&prepared, Ok((_, it)) if !it.changes.is_empty() && it.changes.iter().all(|change| change.key.node == Some(it.info.node)));
@@ -463,9 +487,10 @@ impl ConfigChange {
                 is_up_to_date = true;
                 // This node may not have heard of the change that the edit builds on.
                 match request(task, None).await {
-                    Ok(_) => continue,
+                    Ok(_) => _turn = Some(wait_for_turn(task).await),
                     Err(failure) => return Err(prepared.err().unwrap_or(failure.into())),
                 }
+                continue;
             }
             let (answer, revision) = prepared?;
             if is_own
@@ -496,6 +521,11 @@ impl ConfigChange {
     ) -> Result<(String, PendingRevision), ChangeError> {
         let mut draft = cx.config.current().clone();
         let answer = edit(&mut draft, cx)?;
+        if let Some(author) = self.confined {
+            for subsystem in cx.subsystems() {
+                subsystem.authorize_change(cx, author, &draft)?;
+            }
+        }
         check_unconfirmed(cx.config.current(), &draft)?;
         cx.config.check(&draft).map_err(ChangeError::Resource)?;
         Ok((answer, self.charged_revision(cx, draft)?))
@@ -594,6 +624,16 @@ impl KernelContext {
         });
         self.apply_config(false);
     }
+}
+
+/// Queues this node's changes, of which all but one would otherwise lose each race and be prepared again. The turn
+/// ends when the result is dropped. The wait is bounded, and correctness does not depend on it.
+async fn wait_for_turn(task: &mut TaskContext) -> Sender<()> {
+    let (turn, end) = channel();
+    if let Some(previous) = task.with(|cx, _| cx.config.last_change.replace(end)) {
+        task.wait_until(|_| previous.is_ready()).await;
+    }
+    turn
 }
 
 async fn commit_locally(

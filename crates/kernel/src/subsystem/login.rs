@@ -43,6 +43,8 @@ pub struct Pipe {
     /// Wakes the program's task when the client does something. Used only if the program runs as a task.
     pub notifier: Option<Sender<()>>,
     pub counts: ConsoleView,
+    /// Whether an HTTP connection has become a raw stream, whose client may end its input and go on reading.
+    pub is_upgraded: bool,
 }
 
 impl Pipe {

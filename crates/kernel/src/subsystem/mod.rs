@@ -57,6 +57,7 @@ pub use tick::{PhaseView, TickView};
 pub(crate) use user_commands::{CommandSlot, USER_COMMANDS_MAX};
 
 use alloc::boxed::Box;
+use alloc::string::String;
 use core::any::Any;
 use rayos_base::caller::Caller;
 use rayos_base::console::Console;
@@ -206,6 +207,26 @@ pub trait Subsystem: Any {
         _request: &CommandRequest<'_>,
     ) -> Result<(), Failure> {
         Ok(())
+    }
+
+    /// Whether this subject is limited to projects.
+    fn has_projects(&self, _subject: Subject) -> bool {
+        false
+    }
+
+    /// Decides whether such an `author` may change the current configuration into `draft`.
+    fn authorize_change(
+        &self,
+        _cx: &KernelContext,
+        _author: Subject,
+        _draft: &Configuration,
+    ) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    /// The project of a service of the cluster, for the gate.
+    fn project_of_service(&self, _cx: &KernelContext, _service: &str) -> Option<String> {
+        None
     }
 
     /// Whether an admin has exempted this subject from shares.

@@ -58,6 +58,9 @@ pub trait Terminal {
         keys: &[u8],
         output_max: usize,
     ) -> Option<TerminalOutput>;
+
+    /// Precedes each `exchange` if the size of the user's terminal is known.
+    fn set_size(&mut self, _columns: u16, _rows: u16) {}
 }
 
 pub struct TerminalOutput {

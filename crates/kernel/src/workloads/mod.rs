@@ -10,6 +10,6 @@ pub(crate) mod real_time;
 pub(crate) mod reclaim;
 pub mod schedule;
 pub(crate) mod snapshots;
-mod stdout;
+pub(crate) mod stdout;
 pub(crate) mod support_files;
 pub mod vm;

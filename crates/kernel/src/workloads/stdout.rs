@@ -1,44 +1,155 @@
 //! The recent output of a container or a virtual machine.
+//!
+//! A reader's cursor is an offset into all bytes that were ever written. A slow reader loses old ones, and delays nobody.
 
-use crate::subsystem::{Failure, TaskContext};
+use crate::subsystem::{Failure, KernelContext, TaskContext};
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::fixed::Queue;
 use rayos_editor::plain_text::PlainTextFilter;
 
-/// The amount of output that is retained, which is enough for a few hundred lines.
+/// The least output that is retained, which is enough for a few hundred lines.
 const RETAINED_BYTES: usize = 16 << 10;
+const RETAINED_BYTES_MAX: usize = 1 << 20;
+/// A buffer has room for one header for this many bytes.
+const BYTES_PER_HEADER: usize = 32;
+const RECORD_BYTES_MAX: usize = 8 << 10;
 
-#[derive(Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum OutputStream {
+    Stdout,
+    Stderr,
+}
+
+/// A line with its line feed, or a part of one.
+pub struct LogRecord {
+    pub stream: OutputStream,
+    /// See `log_time_ns`.
+    pub time_ns: u64,
+    pub run: u32,
+    pub bytes: Vec<u8>,
+    /// How much output between the cursor and this record was evicted.
+    pub lost_bytes: u64,
+}
+
+/// Describes the bytes from the end of the previous header to `end`.
+struct RecordHeader {
+    end: u64,
+    time_ns: u64,
+    run: u32,
+    stream: OutputStream,
+}
+
 pub struct StdoutBuffer {
     bytes: VecDeque<u8>,
+    headers: VecDeque<RecordHeader>,
+    capacity: usize,
     pub total: u64,
+    /// How often the program has started on this node.
+    pub run: u32,
+}
+
+/// Nanoseconds since 1970, or since the boot if the wall clock is not set.
+pub(super) fn log_time_ns(cx: &KernelContext) -> u64 {
+    let now = cx.now();
+    cx.clock
+        .at(now)
+        .map_or(now.as_nanos(), |time| time.as_nanos())
+}
+
+impl Default for StdoutBuffer {
+    fn default() -> Self {
+        Self::new(RETAINED_BYTES)
+    }
 }
 
 impl StdoutBuffer {
-    /// Moves all bytes of `from` into this buffer. Returns whether there were any.
-    pub fn drain_from<const N: usize>(&mut self, from: &mut Queue<u8, N>) -> bool {
-        let is_any = !from.is_empty();
-        while !from.is_empty() {
-            let count = from.front_slice().len();
-            self.append(from.front_slice());
-            from.skip(count);
+    pub(super) fn new(capacity: usize) -> Self {
+        Self {
+            bytes: VecDeque::new(),
+            headers: VecDeque::new(),
+            capacity: capacity.clamp(RETAINED_BYTES, RETAINED_BYTES_MAX),
+            total: 0,
+            run: 0,
         }
-        is_any
     }
 
+    /// For output that has neither streams nor times, such as that of a serial line.
     pub fn append(&mut self, bytes: &[u8]) {
+        self.record(OutputStream::Stdout, 0, bytes);
+    }
+
+    pub fn record(&mut self, stream: OutputStream, time_ns: u64, bytes: &[u8]) {
+        if bytes.is_empty() {
+            return;
+        }
+        // Typing must not take a header for each key.
+        let extends_line = self.bytes.back() != Some(&b'\n') && !bytes.contains(&b'\n');
         self.bytes.extend(bytes);
         self.total += bytes.len() as u64;
-        let surplus = self.bytes.len().saturating_sub(RETAINED_BYTES);
-        self.bytes.drain(..surplus);
+        let end = self.total;
+        let run = self.run;
+        let alike = self
+            .headers
+            .back_mut()
+            .filter(|it| it.stream == stream && it.run == run);
+        match alike {
+            Some(last) if extends_line || last.time_ns == time_ns => last.end = end,
+            _ => self.headers.push_back(RecordHeader {
+                end,
+                time_ns,
+                run,
+                stream,
+            }),
+        }
+        self.evict();
+    }
+
+    fn evict(&mut self) {
+        let mut kept_bytes = self.bytes.len().min(self.capacity);
+        while let Some(oldest) = self.headers.front() {
+            let later_bytes = (self.total - oldest.end) as usize;
+            if later_bytes < kept_bytes && self.headers.len() < self.capacity / BYTES_PER_HEADER {
+                break;
+            }
+            kept_bytes = kept_bytes.min(later_bytes);
+            self.headers.pop_front();
+        }
+        self.bytes.drain(..self.bytes.len() - kept_bytes);
+    }
+
+    pub(super) fn first_offset(&self) -> u64 {
+        self.total - self.bytes.len() as u64
+    }
+
+    /// Where as much output starts as a message to another node may carry.
+    pub(super) const fn recent_offset(&self) -> u64 {
+        self.total.saturating_sub(RETAINED_BYTES as u64)
+    }
+
+    /// Returns the record at `cursor`, and advances that. A cursor starts at `tail_offset`, or at `total`.
+    pub fn read_record(&self, cursor: &mut u64) -> Option<LogRecord> {
+        let start = self.first_offset().max(*cursor);
+        let header = self
+            .headers
+            .get(self.headers.partition_point(|it| it.end <= start))?;
+        let length_max = RECORD_BYTES_MAX.min((header.end - start) as usize);
+        let rest = self.bytes.range((start - self.first_offset()) as usize..);
+        let line_feed = rest.take(length_max).position(|byte| *byte == b'\n');
+        let lost_bytes = start - *cursor;
+        Some(LogRecord {
+            stream: header.stream,
+            time_ns: header.time_ns,
+            run: header.run,
+            bytes: self.read_from(cursor, line_feed.map_or(length_max, |index| index + 1)),
+            lost_bytes,
+        })
     }
 
     /// Returns up to `max_bytes` from `offset`, and advances `offset`. Output that has been evicted is skipped.
     pub fn read_from(&self, offset: &mut u64, max_bytes: usize) -> Vec<u8> {
-        let first = self.total - self.bytes.len() as u64;
+        let first = self.first_offset();
         let skipped = offset.saturating_sub(first) as usize;
         let new: Vec<u8> = self
             .bytes
@@ -52,10 +163,10 @@ impl StdoutBuffer {
     }
 
     /// Makes the output the answer of a command. A script gets an error rather than only the end of it.
-    pub(super) fn report(&self, cx: &mut TaskContext, advice: &str) -> Result<(), Failure> {
+    pub(super) fn report(&self, cx: &mut TaskContext) -> Result<(), Failure> {
         let warning = (self.total > RETAINED_BYTES as u64).then(|| {
             format!(
-                "the command succeeded, but only the last {RETAINED_BYTES} of {} bytes of output were kept{advice}",
+                "the command succeeded, but only the last {RETAINED_BYTES} of {} bytes of output were kept; use ssh NODE containers exec -i",
                 self.total
             )
         });
@@ -93,20 +204,28 @@ impl StdoutBuffer {
         let backwards = self.bytes.iter().rev().enumerate();
         let mut ends = backwards.filter(|(back, byte)| *back == 0 || **byte == b'\n');
         ends.nth(lines)
-            .map_or(0, |(back, _)| self.total - back as u64)
+            .map_or(self.first_offset(), |(back, _)| self.total - back as u64)
     }
 
     /// Visits the last `count` lines, as plain text. Invalid UTF-8 becomes replacement characters.
-    pub fn visit_lines(&self, count: usize, mut visit: impl FnMut(&str)) {
-        let is_truncated = self.total > self.bytes.len() as u64;
-        let bytes: Vec<u8> = self.bytes.iter().copied().collect();
+    pub fn visit_lines(&self, count: usize, visit: impl FnMut(&str)) {
+        if count > 0 {
+            self.visit_lines_from(self.tail_offset(count), visit);
+        }
+    }
+
+    pub(super) fn visit_lines_from(&self, mut offset: u64, mut visit: impl FnMut(&str)) {
+        let is_truncated = match offset.saturating_sub(self.first_offset()) as usize {
+            0 => self.first_offset() > 0,
+            index => self.bytes.get(index - 1) != Some(&b'\n'),
+        };
+        let bytes = self.read_from(&mut offset, usize::MAX);
         let bytes = bytes.strip_suffix(b"\n").unwrap_or(&bytes);
         // If the output was truncated, skip the first line, which has lost its beginning.
         let all = bytes.split(|byte| *byte == b'\n');
         let is_first_left_out = is_truncated && all.clone().nth(1).is_some();
         let whole = all.skip(if is_first_left_out { 1 } else { 0 });
-        let lines = whole.clone().count();
-        for line in whole.skip(lines.saturating_sub(count)) {
+        for line in whole {
             let line = String::from_utf8_lossy(line);
             visit(&PlainTextFilter::default().filter(line.as_bytes()));
         }
@@ -116,6 +235,40 @@ impl StdoutBuffer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn records_keep_their_bytes_stream_time_and_run() {
+        let mut log = StdoutBuffer::default();
+        log.record(OutputStream::Stdout, 1, b"a\n\xff\r\nb");
+        log.run = 1;
+        log.record(OutputStream::Stderr, 2, b"c\n");
+        let mut cursor = log.tail_offset(2);
+        let records = core::iter::from_fn(|| log.read_record(&mut cursor));
+        assert_eq!(
+            Vec::from_iter(records.map(|it| (it.stream, it.time_ns, it.run, it.bytes))),
+            [
+                (OutputStream::Stdout, 1, 0, b"\xff\r\n".to_vec()),
+                (OutputStream::Stdout, 1, 0, b"b".to_vec()),
+                (OutputStream::Stderr, 2, 1, b"c\n".to_vec()),
+            ]
+        );
+    }
+
+    #[test]
+    fn a_slow_follower_is_told_how_much_it_has_lost() {
+        for length in [1, 1000] {
+            let mut log = StdoutBuffer::default();
+            for time_ns in 0..1000 {
+                log.record(OutputStream::Stdout, time_ns, &b"\n".repeat(length));
+            }
+            let mut cursor = 0;
+            let first = log.read_record(&mut cursor).unwrap();
+            assert!(first.lost_bytes > 0);
+            assert_eq!(first.time_ns, first.lost_bytes / length as u64);
+            let rest = core::iter::from_fn(|| log.read_record(&mut cursor)).count();
+            assert_eq!(first.lost_bytes as usize + 1 + rest, 1000 * length);
+        }
+    }
 
     #[test]
     fn log_lines_have_no_escape_sequences() {

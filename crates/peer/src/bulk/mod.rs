@@ -31,6 +31,10 @@ const ACK_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a stream waits before it resends data. Until then, the transport retransmits lost messages itself.
 const RESEND_TIMEOUT: Duration = Duration::from_secs(1);
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
+/// One in each direction, and those that they replace.
+const PEER_MULTIPLEXERS_MAX: usize = 4;
+/// Streams wait while this many of the transport's buffers are in use, however many nodes they lead to.
+const MESSAGE_BUFFERS_MAX: usize = BULK_STREAMS_MAX * CLUSTER_PEER_MESSAGES_MAX / 2;
 
 limits! {
     /// The maximum number of bulk streams. The limit leaves message buffers free for other traffic.
@@ -46,6 +50,8 @@ pub enum BulkService {
     Machines,
     Files,
     Updates,
+    /// Carries a [`crate::mux::Multiplexer`]. It may last for days, so it does not count towards `BULK_STREAMS_MAX`.
+    Multiplexer,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -109,12 +115,25 @@ impl BulkStreams {
     }
 
     fn add(&mut self, stream: BulkStream) -> Result<(), BulkError> {
-        if self.streams.len() == BULK_STREAMS_MAX {
+        let is_full = if stream.is_multiplexer {
+            let to_node = self
+                .streams
+                .iter()
+                .filter(|it| it.id.node == stream.id.node);
+            to_node.filter(|it| it.is_multiplexer).count() == PEER_MULTIPLEXERS_MAX
+        } else {
+            self.transfer_count() == BULK_STREAMS_MAX
+        };
+        if is_full {
             self.refused += 1;
             return Err(BulkError::Full);
         }
         self.streams.push(stream);
         Ok(())
+    }
+
+    fn transfer_count(&self) -> usize {
+        self.streams.iter().filter(|it| !it.is_multiplexer).count()
     }
 
     /// Whether `send` has nothing to do.
@@ -233,6 +252,7 @@ impl BulkStreams {
             &mut |node, parts| links.send(now, tcp, node, ClusterChannel::Bulk, parts);
         self.transmit(link, &mut |node, message| {
             transport.backlog(node) < CLUSTER_PEER_MESSAGES_MAX / 2
+                && transport.outgoing.short.used() < MESSAGE_BUFFERS_MAX
                 && transport.send(node, ClusterChannel::Bulk, message).is_ok()
         });
     }
@@ -258,7 +278,7 @@ impl BulkStreams {
     }
 
     pub fn usage(&self) -> Usage {
-        usage!(BULK_STREAMS_MAX, used: self.streams.len(), refused: self.refused)
+        usage!(BULK_STREAMS_MAX, used: self.transfer_count(), refused: self.refused)
     }
 }
 
@@ -335,6 +355,7 @@ pub struct BulkStream {
     pub id: BulkStreamId,
     /// The service that has yet to accept this stream.
     pub offered_to: Option<u8>,
+    is_multiplexer: bool,
     state: State,
     is_closed: bool,
     /// The send buffer, which starts at stream offset `acked`.
@@ -368,6 +389,7 @@ impl BulkStream {
         Self {
             id,
             offered_to: Some(service),
+            is_multiplexer: service == BulkService::Multiplexer as u8,
             state: State::Open,
             is_closed: false,
             outgoing: VecDeque::new(),

@@ -100,6 +100,17 @@ fn an_idle_stream_lasts_until_the_other_node_is_silent() {
 }
 
 #[test]
+fn multiplexers_and_transfers_have_limits_of_their_own() {
+    let mut streams = BulkStreams::new(0);
+    let mut fill = |node, service| {
+        core::iter::from_fn(|| streams.open(Instant::ZERO, node, service).ok()).count()
+    };
+    assert_eq!(fill(1, BulkService::Multiplexer), PEER_MULTIPLEXERS_MAX);
+    assert_eq!(fill(1, BulkService::Files), BULK_STREAMS_MAX);
+    assert_eq!(fill(2, BulkService::Multiplexer), PEER_MULTIPLEXERS_MAX);
+}
+
+#[test]
 fn a_restart_closes_a_stream_and_so_does_a_service_that_does_not_accept() {
     let (mut pair, id, _) = Pair::connected(1);
     pair.nodes[1] = BulkStreams::new(2 << 32);

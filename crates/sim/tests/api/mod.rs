@@ -1,5 +1,9 @@
 //! The HTTP API and the SSH server.
 
+pub mod docker_client;
+mod docker_lifecycle;
+mod docker_streams;
+mod docker_tls;
 mod http;
 pub mod lab;
 mod openapi;

@@ -1,6 +1,7 @@
 //! Access control, quotas and measured boot.
 
 mod config_quota;
+mod docker;
 mod entropy;
 mod file_shares;
 pub mod gate;

@@ -699,3 +699,17 @@ fn the_search_for_secrets_finds_what_an_admin_reads() {
     }
     assert_is_found(&|attack| attack.by_sftp(&admin));
 }
+
+#[test]
+fn a_retained_root_disk_without_a_container_is_deleted() {
+    let lab = &mut boot();
+    let create = VolumeChange::Create {
+        name: VolumeName::truncated("root.0"),
+        kind: VolumeKind::Block,
+        bytes: 1 << 20,
+        user: None,
+    };
+    run_as(lab, VolumeOwner::Containers, VolumeCommand::Change(create));
+    lab.wait_ms(8000);
+    assert!(volumes_of(lab, VolumeOwner::Containers).is_empty());
+}

@@ -5,6 +5,7 @@
 use rayos_base::digest::{Hex, sha256};
 use rayos_base::time::{Duration, Instant};
 use rayos_kernel::registry::Lookup;
+use rayos_kernel::security::users::Authenticator;
 use rayos_kernel::storage::Storage;
 use rayos_sim::framed::Decoder;
 use rayos_sim::peer::Peer;
@@ -16,6 +17,7 @@ use smoltcp::iface::SocketHandle;
 use smoltcp::socket::tcp::{Socket, SocketBuffer};
 use std::collections::BTreeMap;
 
+use crate::api::docker_client::DockerClient;
 use crate::assert_contains;
 
 const WITHIN: Duration = Duration::from_secs(30);
@@ -101,8 +103,10 @@ impl Hub {
                 format!("307 Temporary Redirect\r\nLocation: http://{CDN}/cdn/{name}"),
                 Vec::new(),
             )
+        } else if let Some(manifest) = self.files.get(name) {
+            ("200 OK".into(), manifest.clone())
         } else {
-            ("200 OK".into(), self.files[name].clone())
+            ("404 Not Found".into(), Vec::new())
         }
     }
 
@@ -114,8 +118,28 @@ impl Hub {
     fn pull(&mut self, world: &mut World, tag: &str) -> String {
         self.exec(
             world,
-            &format!("containers pull {REGISTRY}/app:{tag} --login hub"),
+            &format!("containers pull {REGISTRY}/app:{tag} app:{tag} --login hub"),
         )
+    }
+
+    /// Sends requests of the Docker API at once, with the login `a:b`, and waits until each answer has `part`.
+    #[track_caller]
+    fn docker(&mut self, world: &mut World, lines: &[String], part: &str) {
+        let auth = rayos_http::websocket::encode_base64(br#"{"username":"a","password":"b"}"#);
+        let mut clients = Vec::new();
+        for line in lines {
+            let client = DockerClient::connect(world, 0);
+            client.write(
+                world,
+                format!("{line} HTTP/1.1\r\nX-Registry-Auth: {auth}\r\n\r\n").as_bytes(),
+            );
+            clients.push(client);
+        }
+        for client in &clients {
+            let output = || String::from_utf8(client.pipe.borrow().output.clone().into()).unwrap();
+            world.run_with_host(self, WITHIN, |_, _| output().contains(part));
+            assert_contains(&output(), part);
+        }
     }
 
     /// Runs a command on the first node. The hub answers only meanwhile.
@@ -134,7 +158,7 @@ impl Hub {
 
 impl Host for Hub {
     fn poll(&mut self, now: Instant) {
-        while self.listeners.len() < 4 {
+        while self.listeners.len() < 8 {
             let buffer = |bytes| SocketBuffer::new(vec![0; bytes]);
             let socket = Socket::new(buffer(4096), buffer(160_000));
             self.listeners.push(self.peer.listen(socket, 5000));
@@ -475,7 +499,7 @@ fn a_slow_pull_shows_on_its_terminal_and_in_containers() {
     hub.body_bytes_max = 1000;
     world.feed(
         0,
-        format!("containers pull {REGISTRY}/app:1 --login hub\r").as_bytes(),
+        format!("containers pull {REGISTRY}/app:1 app:1 --login hub\r").as_bytes(),
     );
     let mut screen = String::new();
     world.run_with_host(hub, WITHIN, |world, _| {
@@ -485,4 +509,135 @@ fn a_slow_pull_shows_on_its_terminal_and_in_containers() {
     assert_contains(&screen, PROGRESS);
     let handle = request(world, &mut hub.peer, "GET /api/v1/containers/list", 0, b"");
     expect_response(world, &mut hub.peer, handle, PROGRESS);
+}
+
+#[test]
+fn docker_pulls_with_its_own_login_and_any_node_saves_and_loads_the_image() {
+    let (world, hub) = &mut boot(2);
+    hub.push("1", &[b"base", b"top"]);
+    let pull = |name: &str| format!("POST /images/create?fromImage={name}");
+    let name = format!("{REGISTRY}/app:1");
+    hub.docker(world, &[pull(&format!("{name}0"))], "HTTP/1.1 404");
+    hub.docker(world, &[pull(&name)], "Downloaded newer image");
+    assert_eq!(volumes(world, 1).len(), 2);
+    hub.docker(world, &vec![pull(&name); 10], "Image is up to date");
+
+    let other = &mut DockerClient::connect(world, 1);
+    let inspect = format!("GET /images/{name}/json");
+    let pinned = format!("{REGISTRY}/app@{}", digest(&hub.files["1"]));
+    assert_eq!(
+        other.expect(world, &inspect, "", 200)["RepoDigests"],
+        json!([pinned])
+    );
+    other.expect(world, "GET /images/app:1/json", "", 404);
+    other.send(world, &format!("GET /images/{name}/get"), b"");
+    let (_, saved) = other.response(world);
+    other.expect(
+        world,
+        &format!("DELETE /images/{}", digest(CONFIG)),
+        "",
+        200,
+    );
+    other.expect(world, &inspect, "", 404);
+    other.send(world, "POST /images/load", &saved);
+    other.response(world);
+    assert_eq!(other.expect(world, &inspect, "", 200)["Id"], digest(CONFIG));
+
+    // The hub asserts that no login comes.
+    hub.is_private = false;
+    world.exec_ok(0, &format!("containers registry set {REGISTRY}"));
+    hub.docker(
+        world,
+        &[pull("docker.io/library/app:1")],
+        "newer image for app:1",
+    );
+}
+
+#[test]
+fn the_image_names_of_a_limited_user_mean_nothing_to_others() {
+    let (world, hub) = &mut boot(1);
+    hub.push("1", &[b"good"]);
+    assert_contains(&hub.pull(world, "1"), "stored");
+    world.exec_ok(0, "user create ann --role operator --project shop");
+    let answer = world.exec(0, "user token create ann --expires never").text;
+    let users = Authenticator::new(world.kernel(0).cx());
+    let caller = answer
+        .split_whitespace()
+        .find_map(|it| users.by_token(it.as_bytes()));
+    let ann = &mut DockerClient::connect_as(world, 0, caller.unwrap());
+    let admin = &mut DockerClient::connect(world, 0);
+    assert_eq!(ann.expect(world, "GET /images/json", "", 200), json!([]));
+    ann.expect(world, "DELETE /images/app:1?force=1", "", 404);
+    ann.expect(
+        world,
+        &format!("GET /images/{}/get", digest(CONFIG)),
+        "",
+        404,
+    );
+    let root = String::from_utf8(tar_entry("evil", b"evil")).unwrap();
+    let imported = ann.expect(
+        world,
+        "POST /images/create?fromSrc=-&repo=app:1",
+        &root,
+        200,
+    );
+    let inspect = "GET /images/app:1/json";
+    assert_eq!(
+        ann.expect(world, inspect, "", 200)["Id"],
+        imported["status"]
+    );
+    ann.expect(world, "POST /images/app:1/tag?repo=_other/app", "", 400);
+    ann.expect(
+        world,
+        "POST /images/prune?filters=%7B%22dangling%22:[%22false%22]%7D",
+        "",
+        200,
+    );
+    ann.expect(world, inspect, "", 404);
+    assert_eq!(admin.expect(world, inspect, "", 200)["Id"], digest(CONFIG));
+    admin.expect(
+        world,
+        "POST /images/app:1/tag?repo=library/linux-runtime",
+        "",
+        403,
+    );
+}
+
+#[test]
+fn a_container_keeps_an_image_that_has_lost_its_name() {
+    let (world, hub) = &mut boot(1);
+    hub.push("1", &[b"good"]);
+    assert_contains(&hub.pull(world, "1"), "stored");
+    world.exec_ok(0, "containers create app:1");
+    let client = &mut DockerClient::connect(world, 0);
+    client.expect(world, "DELETE /images/app:1", "", 409);
+    let removed = client.expect(world, "DELETE /images/app:1?force=1", "", 200);
+    assert_eq!(removed, json!([{"Untagged": "app:1"}]));
+    world.exec_ok(0, "containers images prune");
+    client.expect(
+        world,
+        &format!("POST /images/{}/tag?repo=old", digest(CONFIG)),
+        "",
+        201,
+    );
+    assert_eq!(volumes(world, 0).len(), 1);
+}
+
+#[test]
+fn docker_loads_a_program_with_all_its_tags() {
+    let (world, _) = &mut boot(1);
+    let module = rayos_sim::programs::compile("hello").unwrap();
+    let manifest = json!([{"Config": digest(b"{}"), "Layers": [digest(&module)], "RepoTags": ["a:1", "ghcr.io/b/a:1"]}]);
+    let entries = [
+        tar_entry(&digest(&module), &module),
+        tar_entry(&digest(b"{}"), b"{}"),
+        tar_entry("manifest.json", manifest.to_string().as_bytes()),
+        vec![0; 1024],
+    ];
+    let client = &mut DockerClient::connect(world, 0);
+    client.send(world, "POST /images/load", &entries.concat());
+    client.response(world);
+    let images = client.expect(world, "GET /images/json", "", 200);
+    assert_eq!(images[0]["RepoTags"], manifest[0]["RepoTags"]);
+    world.exec_ok(0, "containers run ghcr.io/b/a:1");
 }

@@ -1,7 +1,9 @@
 //! Containers, virtual machines and their scheduler.
 
+mod attach;
 mod component_queue;
 mod core_suite;
+mod docker_create;
 mod footprint;
 mod handler;
 mod hostile;

@@ -68,21 +68,27 @@ impl exit::Host for Host {
     }
 }
 
-struct EmptyInput;
+struct StandardInput;
 
-impl Ready for EmptyInput {
-    fn ready(&mut self, _: &mut WasiContext) -> WasiResult {
-        Ok(())
+impl Ready for StandardInput {
+    fn ready(&mut self, wasi: &mut WasiContext) -> WasiResult {
+        ready_if(!wasi.lacks_input())
     }
 }
 
-impl InputStream for EmptyInput {
-    fn read(&mut self, _: &mut WasiContext, _: usize) -> StreamResult<Vec<u8>> {
-        Err(StreamError::Closed)
+impl InputStream for StandardInput {
+    fn read(&mut self, wasi: &mut WasiContext, bytes_max: usize) -> StreamResult<Vec<u8>> {
+        let input = &mut wasi.exchange.input;
+        if input.is_empty() && !wasi.is_input_open {
+            return Err(StreamError::Closed);
+        }
+        Ok(input.drain(..bytes_max.min(input.len())).collect())
     }
 }
 
-struct LogOutput;
+struct LogOutput {
+    is_error: bool,
+}
 
 impl Ready for LogOutput {
     fn ready(&mut self, wasi: &mut WasiContext) -> WasiResult {
@@ -103,26 +109,28 @@ impl OutputStream for LogOutput {
     }
 
     fn write(&mut self, wasi: &mut WasiContext, bytes: &[u8]) -> StreamResult<()> {
-        wasi.output.push_partial(bytes);
+        wasi.write_output(self.is_error, bytes);
         Ok(())
     }
 }
 
 impl stdin::Host for Host {
     fn get_stdin(&mut self) -> Result<Resource<DynInputStream>> {
-        Ok(self.table.push::<DynInputStream>(Box::new(EmptyInput))?)
+        Ok(self.table.push::<DynInputStream>(Box::new(StandardInput))?)
     }
 }
 
 impl stdout::Host for Host {
     fn get_stdout(&mut self) -> Result<Resource<DynOutputStream>> {
-        Ok(self.table.push::<DynOutputStream>(Box::new(LogOutput))?)
+        let output = Box::new(LogOutput { is_error: false });
+        Ok(self.table.push::<DynOutputStream>(output)?)
     }
 }
 
 impl stderr::Host for Host {
     fn get_stderr(&mut self) -> Result<Resource<DynOutputStream>> {
-        stdout::Host::get_stdout(self)
+        let output = Box::new(LogOutput { is_error: true });
+        Ok(self.table.push::<DynOutputStream>(output)?)
     }
 }
 

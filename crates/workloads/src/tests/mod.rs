@@ -2,4 +2,5 @@
 
 mod colocation;
 mod model;
+mod retained;
 mod runs;

@@ -5,6 +5,8 @@
 use crate::lease::{HEARTBEAT_INTERVAL, NodeLeases, ReplicaAction};
 use crate::migrator::{Migrator, WorkloadMigration};
 use crate::planner::next_plan;
+use crate::retained::RunAction;
+use crate::run::{RunState, RunStatus};
 use crate::state::*;
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
@@ -26,12 +28,13 @@ pub(super) enum Bug {
     GroupsAreIgnored,
     MemoryIsIgnored,
     StartsWhileMigrating,
+    RebootsAreIgnored,
 }
 
 enum Write {
     Desired(DesiredState),
     Plan(Plan),
-    Report(NodeNumber, u64, NodeReport),
+    Report(NodeNumber, u64, Box<NodeReport>),
 }
 
 #[derive(Default)]
@@ -43,6 +46,10 @@ pub(super) struct Node {
     pub drift: u64,
     pub running: BTreeMap<ReplicaId, (Replica, ReplicaStatus)>,
     pub state: ScheduleState,
+    /// The requests without a restart policy that it has run, in any boot.
+    pub requests_run: Vec<u32>,
+    runs: BTreeMap<ReplicaId, RunStatus>,
+    boot: u64,
     number: NodeNumber,
     applied: usize,
     leases: NodeLeases,
@@ -233,6 +240,8 @@ impl Node {
             is_off: true,
             number: self.number,
             drift: self.drift,
+            boot: self.boot + 1,
+            requests_run: std::mem::take(&mut self.requests_run),
             ..Self::default()
         };
     }
@@ -254,7 +263,7 @@ impl Node {
                     if state.reports.get(node) == Some(report) {
                         continue;
                     }
-                    state.reports.insert(*node, report.clone());
+                    state.reports.insert(*node, NodeReport::clone(report));
                 }
             }
             self.is_stale = true;
@@ -277,6 +286,33 @@ impl Node {
             .iter()
             .filter(|it| it.is_on(number))
         {
+            if let Some(retained) = self.state.plan.retained_of(replica) {
+                let boot = match bug {
+                    Some(Bug::RebootsAreIgnored) => retained.boot,
+                    _ => self.boot,
+                };
+                let status = self.runs.entry(replica.id).or_default();
+                match retained.action(&self.state.plan, self.leases.is_held(now), boot) {
+                    RunAction::Run => {
+                        if status.run != retained.status.run {
+                            status.run = retained.status.run;
+                            status.starts = retained.status.starts + 1;
+                            if !retained.request.has_restart_policy {
+                                self.requests_run.push(retained.request.number);
+                            }
+                        }
+                        status.state = RunState::Running;
+                    }
+                    RunAction::Keep => {}
+                    RunAction::Fence => status.state = RunState::Restarting,
+                    RunAction::Stop => status.state = RunState::Exited,
+                }
+                if status.state == RunState::Running {
+                    self.running
+                        .insert(replica.id, (replica.clone(), ReplicaStatus::Ready));
+                }
+                continue;
+            }
             let action = match self.leases.action_for(now, replica) {
                 ReplicaAction::Stop
                     if bug == Some(Bug::RunsWithoutLease) && !replica.is_leaving() =>
@@ -346,9 +382,11 @@ impl Node {
                 .map(|it| it.0.id)
                 .collect(),
             migrations: self.migrator.known.clone(),
+            boot: self.boot,
+            runs: self.runs.clone().into_iter().collect(),
             ..NodeReport::default()
         };
-        Some(Write::Report(number, beat, report))
+        Some(Write::Report(number, beat, Box::new(report)))
     }
 
     fn plan(&mut self, now: Instant) -> Option<Write> {

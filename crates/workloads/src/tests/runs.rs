@@ -10,7 +10,7 @@ use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
 use std::collections::BTreeSet;
 
-fn service(group: &str, replicas: usize, memory_bytes: u64) -> Service {
+pub(super) fn service(group: &str, replicas: usize, memory_bytes: u64) -> Service {
     let resources = Resources {
         memory_bytes,
         containers: 1,

@@ -3,12 +3,14 @@
 //! Each page gets a network namespace, so that the ports that it names are free.
 
 use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
 use std::process::{ChildStdout, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use rayos_sim::scenario::is_match;
 use rayos_tests::book::{CodeBlock, Document};
+use rayos_tests::docker::DockerCli;
 use rayos_tests::{poll, xtask_binary};
 use xtask::deadline::Deadline;
 use xtask::namespace::Namespace;
@@ -29,6 +31,7 @@ pub fn follow(page: &str) -> anyhow::Result<()> {
         console: None,
         namespace: Namespace::new()?,
         directory: TempDir::new()?,
+        exports: String::new(),
     };
     let directory = reader.directory.path();
     std::fs::create_dir(directory.join("target"))?;
@@ -52,6 +55,8 @@ struct Reader {
     console: Option<Console>,
     namespace: Namespace,
     directory: TempDir,
+    /// What the latest `eval` has set in the terminal.
+    exports: String,
 }
 
 impl Reader {
@@ -84,6 +89,15 @@ impl Reader {
     }
 
     fn run_on_host(&mut self, command: &str) -> anyhow::Result<String> {
+        if let Some(inner) = command.strip_prefix("eval \"$(") {
+            self.exports = self.run_on_host(inner.trim_end_matches(")\""))?;
+            return Ok(String::new());
+        }
+        if command.starts_with("docker ") {
+            let mut docker = DockerCli::new(Path::new("/dev/null"))?;
+            docker.namespace = Some(self.namespace.proc_path().into());
+            return docker.run(&format!("{}{command}", self.exports));
+        }
         // A nested cargo would wait for the build that runs this test.
         let script = command.replace("cargo xtask", "exec \"$XTASK\"");
         let mut shell = self.namespace.command("sh")?;

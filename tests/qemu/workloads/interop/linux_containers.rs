@@ -3,6 +3,7 @@
 mod applications;
 mod clones;
 mod compose_mounts;
+mod docker;
 mod hostile;
 mod network;
 mod options;
@@ -67,6 +68,10 @@ const EXEC_CHECKS: &str = r#"head -c 300000 /dev/urandom > in
 $ssh "containers exec -i -u root busybox sh -c 'cat; id -u >&2'" < in > out 2> errors
 cmp in out
 grep -x 0 errors
+$ssh "containers exec -e A=b -w /dev busybox sh -c 'echo \$A \$PWD'" | grep 'b /dev'
+$ssh containers set busybox --memory 64M --pids-limit 99
+$ssh containers exec busybox cat /sys/fs/cgroup/memory.max | grep 67108864
+$ssh containers exec busybox cat /sys/fs/cgroup/pids.max | grep -w 99
 $ssh containers exec busybox seq 9999 2>&1 | grep 'error: .* only the last'
 $ssh -tt containers exec -it busybox tty | grep /dev/pts/0
 "#;
@@ -299,7 +304,7 @@ fn a_linux_image_runs_as_its_configuration_says() -> Result<()> {
         ("sh -c 'touch new; echo [ * ]'", true, "[ index.html new ]"),
         (&format!("wget -qO- 10.0.2.2:{port}"), true, "from outside"),
         ("wget -qO- 10.0.2.15", false, "exit code 1"),
-        ("absent", false, "not found in PATH"),
+        ("absent", false, "executable file not found in $PATH"),
     ] {
         site.expect(
             &format!("containers exec busybox -- {command}"),

@@ -242,7 +242,7 @@ fn log_in(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
     expect(
         guest,
         &format!("{line} --login me"),
-        "stored team/dial:private",
+        &format!("stored {HOST}:5001/team/dial:private"),
     )
 }
 
@@ -256,7 +256,7 @@ fn serve(lab: &Lab, guest: &mut Guest, module: &[u8]) -> anyhow::Result<()> {
     put(lab, &format!("{node}/secrets/own"), TOKEN, b"correct-horse")?;
     expect(
         guest,
-        &format!("pull {GUEST}:80/team/dial:1 copy --token own"),
+        &format!("pull {GUEST}:80/team/dial:all copy --token own"),
         "stored copy",
     )?;
     let upload = || put(lab, &format!("{node}/images/more"), TOKEN, module);

@@ -7,7 +7,9 @@ mod commands;
 mod server;
 mod sftp;
 
+use crate::api::docker::Docker;
 use crate::cluster::Cluster;
+use crate::config::capacity::Capacity;
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::security::users::Authenticator;
@@ -32,15 +34,16 @@ use rayos_base::metric::Usage;
 use rayos_base::offenders::client_prefix;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
+use rayos_docker::system::is_dial_stdio;
 use rayos_ssh::{Fingerprint, HostKey, Program};
 use rayos_tcp::ServicePorts;
 use server::{SharedHostKey, SshNotice, SshServer};
 use sftp::SftpTransfers;
 
-uses!(Ssh: Security, Storage, Network, Cluster);
+uses!(Ssh: Security, Storage, Network, Cluster, Docker);
 
 limits! {
-    /// Concurrent SSH shells, commands and transfers. The same limit applies to logged-in connections.
+    /// Concurrent SSH shells, commands and transfers. Connections to the Docker API do not count.
     SSH_SESSIONS_MAX = 16;
     /// Unauthenticated SSH connections; at the limit, a new connection evicts an existing one.
     SSH_UNAUTHENTICATED_MAX = 32;
@@ -119,6 +122,8 @@ pub(crate) struct Ssh {
     /// Running cryptographic jobs, each with its client's number.
     jobs: Vec<(u64, Receiver<rayos_ssh::CryptoResult>)>,
     transfers: SftpTransfers,
+    /// Each session and each Docker connection may have a login of its own.
+    logins_max: usize,
     is_powering_off: bool,
     counters: SshCounters,
 }
@@ -127,6 +132,7 @@ impl Ssh {
     fn new(cx: &KernelContext) -> Self {
         Self {
             boot_keys: cx.boot_view().config.ssh_keys.to_vec(),
+            logins_max: SSH_SESSIONS_MAX + cx.capacity(Capacity::DockerConnections),
             ..Self::default()
         }
     }
@@ -214,6 +220,7 @@ impl Ssh {
             authenticator: Authenticator::new(cx),
             has_keys,
             has_spare_memory: cx.spare_heap_bytes() > SESSION_BYTES,
+            logins_max: self.logins_max,
             is_powering_off: self.is_powering_off,
             counters: &mut self.counters,
             notices: &mut notices,
@@ -279,6 +286,14 @@ impl Ssh {
             }
             SshNotice::Failed(from, error) => {
                 return cx.write_log(Level::Debug, "ssh", format_args!("{from}: {error}"));
+            }
+            SshNotice::Started(pipe, caller, Program::Command(line), _) if is_dial_stdio(&line) => {
+                let accepted =
+                    cx.with(|docker: &mut Docker, cx| docker.accept(cx, pipe.clone(), caller));
+                if let Err(failure) = accepted {
+                    server::refuse_session(&pipe, &failure.text);
+                }
+                return;
             }
             SshNotice::Started(pipe, caller, program, has_terminal) => {
                 return self.start(pipe, caller, program, has_terminal, cx);

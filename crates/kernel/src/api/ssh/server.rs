@@ -19,6 +19,7 @@ use rayos_base::digest::Digest;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_base::verdict::Verdict;
+use rayos_docker::system::is_dial_stdio;
 use rayos_socket::fairness;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 use rayos_ssh::{
@@ -198,8 +199,15 @@ impl SshServer {
             return;
         };
         self.has_progressed[0] = true;
+        let logins_max = if cx.has_spare_memory {
+            cx.logins_max
+        } else {
+            SSH_SESSIONS_MAX
+        };
         match self.clients[index].on_outcome(outcome) {
-            Some(Event::LoggedIn(key)) if !self.ensure_slot(key, SshClient::login_count) => {
+            Some(Event::LoggedIn(key))
+                if !self.ensure_slot(key, logins_max, SshClient::login_count) =>
+            {
                 self.clients[index].close_reason = Some(SshCloseReason::Full)
             }
             Some(event) => self.clients[index].on_event(event, cx),
@@ -234,7 +242,7 @@ impl SshServer {
             })?;
         let key = self.clients[client].key?;
         let has_memory = has_spare_memory || self.held_by(Some(key), SshClient::session_count) == 0;
-        (has_memory && self.ensure_slot(key, SshClient::session_count))
+        (has_memory && self.ensure_slot(key, SSH_SESSIONS_MAX, SshClient::session_count))
             .then(|| self.clients[client].channels[channel].is_admitted = true)
     }
 
@@ -242,8 +250,13 @@ impl SshServer {
     ///
     /// If the server is full and the most used key has at least two more than `key`, this makes room by evicting the
     /// most used key's longest-idle connection.
-    fn ensure_slot(&mut self, key: Fingerprint, count: fn(&SshClient) -> usize) -> bool {
-        if self.clients.iter().map(count).sum::<usize>() < SSH_SESSIONS_MAX {
+    fn ensure_slot(
+        &mut self,
+        key: Fingerprint,
+        capacity: usize,
+        count: fn(&SshClient) -> usize,
+    ) -> bool {
+        if self.clients.iter().map(count).sum::<usize>() < capacity {
             return true;
         }
         let holders = self
@@ -294,6 +307,7 @@ pub(super) struct SshStepContext<'a> {
     pub authenticator: Authenticator,
     pub has_keys: bool,
     pub has_spare_memory: bool,
+    pub logins_max: usize,
     pub is_powering_off: bool,
     pub counters: &'a mut SshCounters,
     pub notices: &'a mut Vec<SshNotice>,
@@ -622,6 +636,7 @@ impl SessionChannel {
             pipe: SharedPipe::default(),
             kind: match program {
                 Program::Shell => "shell",
+                Program::Command(line) if is_dial_stdio(line) => "docker",
                 Program::Command(_) => "command",
                 Program::Sftp => "sftp",
             },

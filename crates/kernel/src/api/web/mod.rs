@@ -140,6 +140,7 @@ impl Web {
                 command,
                 action: &command.actions[0],
                 line: "observe history",
+                is_scoped: false,
             });
             self.api.live.set_authorized(slot, permit.is_ok());
         }

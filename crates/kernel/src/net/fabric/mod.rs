@@ -10,4 +10,5 @@ mod subsystem;
 
 pub use containers::NetworkAttachment;
 pub(super) use reconcile::NETWORKS;
+pub(crate) use resources::NetworkResource;
 pub(super) use shaping::NETIO;

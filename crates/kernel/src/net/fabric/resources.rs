@@ -35,7 +35,7 @@ pub(super) const RATE: &str = "a rate such as 100mbit or 10MB/s, at least 8kbit;
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct NetworkResource {
+pub(crate) struct NetworkResource {
     #[serde(flatten)]
     pub options: OptionMap,
     pub suspended: bool,

@@ -134,6 +134,9 @@ pub enum TlsPort {
     Standalone(Alpn),
     /// Connections go to the port that the connecting node requests.
     Nodes,
+    /// Connections are accepted on the TLS port itself, once they have sent data. The service must check
+    /// `Tls::client_fingerprint`.
+    Users,
 }
 
 pub struct Listener {
@@ -180,6 +183,10 @@ impl Tls {
             ),
             TlsPort::Standalone(alpn) => (Role::Server(alpn), own),
             TlsPort::Nodes => (Role::NodeServer, own),
+            TlsPort::Users => {
+                let timeout = Some(TIMEOUT);
+                (Role::UserServer, TlsService { port, timeout })
+            }
         };
         let id = tcp.listen_deferred(Tenant::KERNEL, None, port, TIMEOUT)?;
         self.listeners.push(Listener {
@@ -233,6 +240,13 @@ impl Tls {
             for queue in &mut self.events {
                 queue.retain(|it| *it != id);
             }
+        }
+    }
+
+    pub(crate) fn client_fingerprint(&self, id: StreamId) -> Option<[u8; 32]> {
+        match &self.links.get(id)?.stage {
+            LinkStage::Open(connection) => connection.client_fingerprint(),
+            _ => None,
         }
     }
 

@@ -20,7 +20,7 @@ use rayos_config::Configuration;
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 pub(crate) const KEY: Argument = required("KEY", ArgumentKind::Text);
 pub(crate) const COMMENT: Argument = any_number_of("COMMENT", ArgumentKind::Text);
-const TOKEN_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
+pub(crate) const TOKEN_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
 const OPTION: Argument = options_of!(OPTIONS);
 
 pub(crate) const COMMANDS: CommandTable = &[command(
@@ -63,6 +63,8 @@ const OPTIONS: &[OptionSpec<UserOptions>] = choices! { it, word;
         "a bucket" => it.limits.get_or_insert_default().buckets.push(word.into());
     "--service SERVICE" "limit the user to this service; repeatable",
         "a service" => it.limits.get_or_insert_default().services.push(word.into());
+    "--project PROJECT" "limit the user to this Compose project; repeatable",
+        "a project" => it.limits.get_or_insert_default().projects.push(word.into());
     "--no-limits" "remove all limits",
         "" => it.limits = Some(User::default());
     "--share default|unlimited" "unlimited lets the user take as much as an admin",
@@ -87,6 +89,7 @@ impl UserOptions {
             user.key_prefixes = it.key_prefixes;
             user.buckets = it.buckets;
             user.services = it.services;
+            user.projects = it.projects;
         }
     }
 }
@@ -94,10 +97,10 @@ impl UserOptions {
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "users",
-        columns![name role ssh_keys tokens key_prefixes buckets services],
+        columns![name role ssh_keys tokens key_prefixes buckets services projects],
     );
     for (name, user) in cx.config.current().all::<User>() {
-        let [prefixes, buckets, services] = user.limits().map(|list| {
+        let [prefixes, buckets, services, projects] = user.limits().map(|list| {
             if !list.is_empty() {
                 list.join(",")
             } else if user.is_limited() {
@@ -107,7 +110,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
             }
         });
         table.row(cells! {
-            name, user.role.name(), user.ssh_keys.len(), user.tokens.len(), &*prefixes, &*buckets, &*services
+            name, user.role.name(), user.ssh_keys.len(), user.tokens.len(), &*prefixes, &*buckets, &*services, &*projects
         });
     }
     Ok(())
@@ -131,6 +134,7 @@ fn whoami(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     fields.text("name", &name).text("role", role);
     if let Some(user) = user.filter(|it| it.is_limited()) {
         fields.text("services", &user.services.join(","));
+        fields.text("projects", &user.projects.join(","));
     }
     Ok(())
 }
@@ -274,16 +278,21 @@ const LIFETIME: &[OptionSpec<Option<Duration>>] = choices! { it, word;
         *it = if word == NEVER { None } else { Some(parse_duration(word)?) };
 };
 
+pub(crate) fn expiry_after(
+    lifetime: Option<Duration>,
+    cx: &KernelContext,
+) -> Result<String, Failure> {
+    match (lifetime, cx.clock.at(cx.now())) {
+        (None, _) => Ok(NEVER.into()),
+        (Some(lifetime), Some(now)) => Ok((now + lifetime).to_string()),
+        (Some(_), None) => Err("the time is unknown; see date, or use --expires never".into()),
+    }
+}
+
 fn token_create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let mut lifetime = Some(TOKEN_LIFETIME);
     parse_options(call.rest(), &[LIFETIME], &mut lifetime)?;
-    let expires = match (lifetime, cx.clock.at(cx.now())) {
-        (None, _) => NEVER.into(),
-        (Some(lifetime), Some(now)) => (now + lifetime).to_string(),
-        (Some(_), None) => {
-            return Err("the time is unknown; see date, or use --expires never".into());
-        }
-    };
+    let expires = expiry_after(lifetime, cx)?;
     let token = Hex(&cx.random_bytes::<16>()).to_string();
     let hash = SecretHash::of(token.as_bytes());
     let id = hash.id();

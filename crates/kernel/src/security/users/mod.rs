@@ -2,12 +2,15 @@
 
 mod revocation;
 mod roles;
+mod scope;
 mod table;
 mod user;
 
 pub(crate) use revocation::{Revocation, record_revocations};
 pub use revocation::{describe_revived, exclude_revoked};
 pub use roles::{is_public_key, is_url};
+pub use scope::Scope;
+pub(crate) use scope::outside_limits;
 pub use table::{Authenticator, UserTable};
 pub use user::{ConsoleSettings, Role, SecretHash, SshKey, User};
 pub(crate) use user::{NEVER, S3Key};

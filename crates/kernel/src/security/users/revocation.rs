@@ -65,6 +65,12 @@ fn retain(config: &mut Configuration, keep: &mut dyn FnMut(Credential) -> bool) 
                 format!("token {} of {name}", hash.id()),
             ))
         });
+        user.certificates.retain(|hash, _| {
+            keep(Credential::new(
+                &hash.0,
+                format!("certificate {} of {name}", hash.id()),
+            ))
+        });
         user.ssh_keys.retain(|line| match SshKey::parse(line) {
             Ok(SshKey { fingerprint, .. }) => keep(Credential::new(
                 &fingerprint.0,
@@ -147,6 +153,9 @@ fn keep_successors(current: &Configuration, wanted: &Configuration, draft: &mut 
         let mut user = kept.clone();
         if user.tokens.is_empty() && !old.tokens.is_empty() {
             user.tokens = now.tokens;
+        }
+        if user.certificates.is_empty() && !old.certificates.is_empty() {
+            user.certificates = now.certificates;
         }
         if user.ssh_keys.is_empty() && !old.ssh_keys.is_empty() {
             user.ssh_keys = now.ssh_keys;

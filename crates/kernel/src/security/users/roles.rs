@@ -7,7 +7,7 @@
 //! such a denial is in the audit trail, and because the kernel itself reads the files that a virtual machine boots.
 
 use super::{Role, User};
-use crate::subsystem::{ArgumentKind, CommandRequest};
+use crate::subsystem::{ArgumentKind, CommandRequest, KernelContext};
 use Condition::*;
 use rayos_base::capability::{Capability, CapabilitySet};
 use rayos_fat::files::is_user_file;
@@ -116,7 +116,7 @@ impl User {
         }
     }
 
-    pub(crate) fn may_run(&self, request: &CommandRequest<'_>) -> bool {
+    pub(crate) fn may_run(&self, cx: &KernelContext, request: &CommandRequest<'_>) -> bool {
         let tables: &[_] = match self.role {
             Role::Reader => &[READER],
             Role::Operator => &[READER, OPERATOR],
@@ -127,9 +127,48 @@ impl User {
         permissions.any(|(command, actions, condition)| {
             *command == request.command.name
                 && actions.split(", ").any(|it| it == request.action.name)
-                && condition.allows_files(request)
-                && self.meets(*condition, request.arguments)
+                && self.is_within_limits(cx, *condition, request)
         })
+    }
+
+    fn is_within_limits(
+        &self,
+        cx: &KernelContext,
+        condition: Condition,
+        request: &CommandRequest<'_>,
+    ) -> bool {
+        let has_projects = !self.projects.is_empty();
+        if request.is_scoped {
+            return has_projects || !self.is_limited();
+        }
+        if has_projects && self.is_within_projects(cx, request) {
+            return true;
+        }
+        condition.allows_files(request) && self.meets(condition, request.arguments)
+    }
+
+    /// What these commands make of a service is checked when they commit it.
+    fn is_within_projects(&self, cx: &KernelContext, request: &CommandRequest<'_>) -> bool {
+        let first = request.arguments.first().copied().unwrap_or_default();
+        let is_own_path = |path: &str| self.has_project(before(path, &['/']));
+        match (request.command.name, request.action.name) {
+            ("project", _) => is_own_path(first),
+            ("schedule", "run") => true,
+            ("schedule", "apply") => {
+                first == "-" || first.strip_prefix("/projects/").is_some_and(is_own_path)
+            }
+            (
+                "schedule",
+                "logs" | "crashes" | "options" | "set" | "scale" | "restart" | "rollback"
+                | "delete",
+            ) => {
+                let project = cx
+                    .subsystems()
+                    .find_map(|it| it.project_of_service(cx, first));
+                project.is_some_and(|it| self.has_project(&it))
+            }
+            _ => false,
+        }
     }
 
     fn meets(&self, condition: Condition, arguments: &[&str]) -> bool {
@@ -156,12 +195,12 @@ impl User {
         }
     }
 
-    fn has_service(&self, name: &str) -> bool {
+    pub(crate) fn has_service(&self, name: &str) -> bool {
         self.services.iter().any(|it| it == name)
     }
 
     /// Whether a name is `SERVICE` or `SERVICE_...`, not counting an image's tag.
-    fn owns(&self, word: &str) -> bool {
+    pub(crate) fn owns(&self, word: &str) -> bool {
         let name = before(word, &[':']);
         if word.contains('/') || name.contains('.') {
             return false;

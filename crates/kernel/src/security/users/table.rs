@@ -20,15 +20,17 @@ use rayos_base::subject::{Subject, UserId};
 use rayos_base::wall_time::WallTime;
 use rayos_config::{Configuration, ResourceError};
 use rayos_ssh::Fingerprint;
+use rayos_workloads::state::NAME_BYTES_MAX;
 
 const INVALID_NAME: &str =
     "a user name has up to 16 lower-case letters, digits, - or _, and starts with a letter";
 
-/// What a client must present. Keys and tokens are distinct, because the preimage of a fingerprint is public.
+/// What a client must present. The kinds are distinct, because the preimage of a fingerprint is public.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Verifier {
     SshKey(Fingerprint),
     Token(SecretHash),
+    Certificate(SecretHash),
 }
 
 struct Credential {
@@ -80,10 +82,14 @@ impl UserTable {
         if user.role == Role::Admin && user.is_limited() {
             return Err("an admin cannot have limits; use the role operator".into());
         }
+        if !user.projects.iter().all(|it| is_project_name(it)) {
+            return Err("a project name has up to 32 lower-case letters, digits, - or _".into());
+        }
         if user.limits().into_iter().flatten().any(|it| it.is_empty()) {
             return Err("a key prefix, bucket or service cannot be empty".into());
         }
-        if self.credentials.len() + user.ssh_keys.len() + user.tokens.len() > USER_CREDENTIALS_MAX {
+        let count = user.ssh_keys.len() + user.tokens.len() + user.certificates.len();
+        if self.credentials.len() + count > USER_CREDENTIALS_MAX {
             return Err(format_args!(
                 "too many keys and tokens (at most {USER_CREDENTIALS_MAX}); remove one first"
             )
@@ -95,6 +101,9 @@ impl UserTable {
         }
         for (hash, expires) in &user.tokens {
             verifiers.push((Verifier::Token(*hash), parse_expiry(expires)?));
+        }
+        for (hash, expires) in &user.certificates {
+            verifiers.push((Verifier::Certificate(*hash), parse_expiry(expires)?));
         }
         let is_unchanged = old
             .user(subject)
@@ -169,8 +178,13 @@ impl UserTable {
     pub fn ssh_keys(&self) -> impl Iterator<Item = Fingerprint> {
         self.credentials.iter().filter_map(|it| match it.verifier {
             Verifier::SshKey(key) => Some(key),
-            Verifier::Token(_) => None,
+            Verifier::Token(_) | Verifier::Certificate(_) => None,
         })
+    }
+
+    pub(crate) fn has_certificates(&self) -> bool {
+        let mut all = self.credentials.iter();
+        all.any(|it| matches!(it.verifier, Verifier::Certificate(_)))
     }
 
     fn tokens(&self) -> impl Iterator<Item = &Credential> {
@@ -188,6 +202,11 @@ impl UserTable {
         visit(&usage!(USERS_MAX, used: self.users.len()));
         visit(&usage!(USER_CREDENTIALS_MAX, used: self.credentials.len()));
     }
+}
+
+fn is_project_name(name: &str) -> bool {
+    let is_valid = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_');
+    (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_valid)
 }
 
 /// The users and the time at one moment. Servers take a new one in each step.
@@ -214,6 +233,11 @@ impl Authenticator {
 
     pub fn by_token(&self, token: &[u8]) -> Option<Caller> {
         let caller = self.users.find(Verifier::Token(SecretHash::of(token)));
+        caller.filter(|it| self.is_valid(it))
+    }
+
+    pub(crate) fn by_certificate(&self, fingerprint: SecretHash) -> Option<Caller> {
+        let caller = self.users.find(Verifier::Certificate(fingerprint));
         caller.filter(|it| self.is_valid(it))
     }
 

@@ -33,7 +33,7 @@ impl SecretHash {
         Self(sha256(&[secret]))
     }
 
-    /// The digits by which commands name a token.
+    /// The digits by which commands name a token or a certificate.
     pub(crate) fn id(&self) -> String {
         Hex(&self.0[..4]).to_string()
     }
@@ -72,6 +72,9 @@ pub struct User {
     pub store_password: Option<SecretHash>,
     /// The names of the S3 keys, whose secrets are resources of their own.
     pub s3_keys: Vec<String>,
+    pub projects: Vec<String>,
+    /// The fingerprints of client certificates, which expire like `tokens`.
+    pub certificates: SortedMap<SecretHash, String>,
 }
 
 impl Resource for User {
@@ -89,13 +92,22 @@ impl User {
             .ok_or_else(|| format_args!("no user \"{}\"; see user list", excerpt(name)).into())
     }
 
-    /// Whether the user has limits. Such a user can reach only the keys, buckets and services that are listed.
+    /// Whether the user has limits. Such a user can reach only the keys, buckets, services and projects that are listed.
     pub fn is_limited(&self) -> bool {
-        !(self.key_prefixes.is_empty() && self.buckets.is_empty() && self.services.is_empty())
+        self.limits().iter().any(|it| !it.is_empty())
     }
 
-    pub(crate) const fn limits(&self) -> [&Vec<String>; 3] {
-        [&self.key_prefixes, &self.buckets, &self.services]
+    pub(crate) const fn limits(&self) -> [&Vec<String>; 4] {
+        [
+            &self.key_prefixes,
+            &self.buckets,
+            &self.services,
+            &self.projects,
+        ]
+    }
+
+    pub fn has_project(&self, name: &str) -> bool {
+        self.projects.iter().any(|it| it == name)
     }
 
     pub fn allows_key(&self, key: &[u8]) -> bool {

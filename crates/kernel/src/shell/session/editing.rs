@@ -178,6 +178,7 @@ impl ShellSession {
                 action: &command.actions[0],
                 arguments: &[path],
                 line: &self.line,
+                is_scoped: false,
             })
         });
         match (permit, FileRequest::new(path, FileAction::Put { text })) {

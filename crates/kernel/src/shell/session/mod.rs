@@ -492,6 +492,9 @@ impl ShellSession {
         mut terminal: Box<dyn Terminal>,
         cx: &mut ContextOwner,
     ) -> bool {
+        if let Some(size) = self.frontend.size() {
+            terminal.set_size(size.columns, size.rows);
+        }
         let waiting = self.input.front_slice();
         let keys = waiting
             .split(|key| *key == DETACH_KEY)

@@ -182,6 +182,7 @@ impl CommandInvocation<'_> {
             action,
             arguments: call.arguments,
             line: command.source,
+            is_scoped: false,
         })?;
         let slot = self
             .admit(action.run, cx)

@@ -11,6 +11,7 @@ use crate::subsystem::{Failure, TaskContext};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::digest::Digest;
 use rayos_config::Configuration;
 
 /// Mounts the anonymous volumes of a service whose image is known, or warns that it has none.
@@ -48,9 +49,7 @@ fn mount(config: &Configuration, spec: &mut ServiceSpec) -> Result<Vec<String>, 
     };
     for mut mount in mounts {
         mount.volume = volume.clone();
-        // The directories are side by side, even if one mount is inside another.
-        let relative = mount.path.trim_start_matches('/');
-        mount.subpath = relative.replace('%', "%25").replace('/', "%2F");
+        mount.subpath = subpath_for(&mount.path);
         mount.is_private = true;
         spec.settings
             .apply_option("--volume", Some(&mount.to_string()), ContainerOptions::All)?;
@@ -59,17 +58,35 @@ fn mount(config: &Configuration, spec: &mut ServiceSpec) -> Result<Vec<String>, 
     Ok(Vec::new())
 }
 
+/// The directories are side by side, even if one mount is inside another.
+pub(crate) fn subpath_for(path: &str) -> String {
+    let relative = path.trim_start_matches('/');
+    relative.replace('%', "%25").replace('/', "%2F")
+}
+
 /// Returns the image's volumes that are in no mount.
 pub(super) fn unmounted_paths(config: &Configuration, settings: &ContainerSettings) -> Vec<String> {
-    let image = image_with_digest(config, settings.digest).unwrap_or_default();
-    let directory = |path: &str| format!("{}/", path.trim_end_matches('/'));
     let tmpfs_paths = settings.linux.tmpfs_mounts.iter().map(|it| &it.path);
     let mount_points = settings
         .volumes
         .iter()
         .map(|it| &it.path)
         .chain(tmpfs_paths);
-    let mounted = Vec::from_iter(mount_points.map(|it| directory(it)));
+    unmounted_image_paths(
+        config,
+        settings.digest,
+        &Vec::from_iter(mount_points.cloned()),
+    )
+}
+
+pub(crate) fn unmounted_image_paths(
+    config: &Configuration,
+    digest: Digest,
+    mount_points: &[String],
+) -> Vec<String> {
+    let image = image_with_digest(config, digest).unwrap_or_default();
+    let directory = |path: &str| format!("{}/", path.trim_end_matches('/'));
+    let mounted = Vec::from_iter(mount_points.iter().map(|it| directory(it)));
     let declared = image
         .volumes
         .iter()

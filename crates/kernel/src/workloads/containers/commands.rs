@@ -1,8 +1,10 @@
 //! `containers`: commands to run and inspect containers.
 
 use super::anonymous;
+use super::catalog::find_within_limits;
 use super::container::Container;
-use super::images::{self, Image, ImageResource, command_task, parse_name, stem};
+use super::image_name::parse_name;
+use super::images::{self, Image, ImageResource, command_task, stem};
 use super::prefetch::PulledImages;
 use super::program::{Program, ProgramError};
 use super::pull::pull_by_name;
@@ -192,18 +194,25 @@ pub(crate) async fn resolve_image(
     settings: &mut ContainerSettings,
     pulled: &PulledImages,
 ) -> Result<(), Failure> {
-    let author = cx.with(|kernel, _| files::owner_for(kernel, subject));
-    settings.restrict_imports(author, None);
     let image = image_of(cx, subject, change, &settings.image, &settings.name, pulled).await?;
     settings.image = image.name.as_str().into();
     settings.digest = image.digest;
-    let resource =
-        cx.with(|kernel, _| images::image_with_digest(kernel.config.current(), image.digest));
-    let resource = resource.unwrap_or_default();
-    if settings.memory_bytes == 0 && change.has_quota {
-        settings.memory_bytes = cx.with(|kernel, _| default_memory_of_user(kernel, &resource));
-    }
+    cx.with(|kernel, _| limit_to_author(kernel, subject, change, settings));
     Ok(())
+}
+
+/// Keeps a container whose image is known within the files and the share of its author.
+pub(crate) fn limit_to_author(
+    cx: &KernelContext,
+    subject: Subject,
+    change: &ConfigChange,
+    settings: &mut ContainerSettings,
+) {
+    settings.restrict_imports(files::owner_for(cx, subject), None);
+    if settings.memory_bytes == 0 && change.has_quota {
+        let image = images::image_with_digest(cx.config.current(), settings.digest);
+        settings.memory_bytes = default_memory_of_user(cx, &image.unwrap_or_default());
+    }
 }
 
 /// A user's container needs a fixed limit, because its memory is charged before its program is loaded.
@@ -232,6 +241,9 @@ async fn image_of(
     // A Compose file must not replace the runtime in passing.
     if images::is_runtime(argument) || images::is_runtime(container) {
         return Err(images::RUNTIME_RESERVED.into());
+    }
+    if let Some(image) = cx.with(|kernel, _| find_within_limits(kernel, subject, argument))? {
+        return Ok(image);
     }
     if let Some(result) = pulled.get(argument) {
         return result;
@@ -311,13 +323,8 @@ fn inspect(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         }
     }
     if !settings.arguments.is_empty() {
-        let words = Vec::from_iter(
-            settings
-                .arguments
-                .iter()
-                .map(|it| super::docker::quote_word(it)),
-        );
-        table.row(cells! { "--", words.join(" ").as_str() });
+        let words = rayos_compose::join_words(&settings.arguments);
+        table.row(cells! { "--", words.as_str() });
     }
     Ok(())
 }
@@ -462,7 +469,8 @@ fn limit(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     if container.settings.is_scheduled() {
         return Err("this container is a replica; update its service with schedule set".into());
     }
-    let is_later = container.state.is_alive() && arguments.contains(&"--memory");
+    let is_later =
+        container.state.is_alive() && !container.is_linux() && arguments.contains(&"--memory");
     let mut settings = container.settings.clone();
     settings.apply_options(arguments, Changeable)?;
     let limit_of = |bytes: Option<u64>| bytes.unwrap_or(u64::MAX);

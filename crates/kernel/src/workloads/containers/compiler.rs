@@ -61,11 +61,9 @@ fn run(compiler: &Program, module: &[u8]) -> Result<Vec<u8>, ProgramError> {
     let mut diagnostics = Vec::new();
     loop {
         let outcome = instance.run();
-        let output = &mut instance.wasi_mut().output;
-        while !output.is_empty() {
-            diagnostics.extend_from_slice(output.front_slice());
-            output.skip(output.front_slice().len());
-        }
+        instance
+            .wasi_mut()
+            .drain_output(&mut |_, bytes| diagnostics.extend_from_slice(bytes));
         match outcome {
             SliceOutcome::Preempted | SliceOutcome::Blocked(_) => {}
             SliceOutcome::Exited(0) => break,

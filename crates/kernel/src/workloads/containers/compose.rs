@@ -5,7 +5,7 @@
 mod mounts;
 mod networks;
 
-use super::docker::quote_word;
+use super::docker::quote_variable;
 use super::mounts::VolumeMount;
 use super::project::ProjectName;
 use super::service::ServiceSpec;
@@ -17,7 +17,9 @@ use alloc::vec::Vec;
 use core::fmt::Display;
 use rayos_base::sorted::SortedMap;
 use rayos_compose::model::{HealthTest, Healthcheck, Located, Project, Service, StartCondition};
-use rayos_compose::{ComposeErrors, ComposeInput, NeededFiles, check_support, load};
+use rayos_compose::{
+    ComposeErrors, ComposeInput, NeededFiles, check_support, join_words, load, quote_word,
+};
 use rayos_http::virtual_hosts::HTTPS_PORT;
 use rayos_workloads::dependency::start_order;
 use rayos_workloads::state::Binding;
@@ -273,13 +275,7 @@ impl ServiceTranslator<'_> {
         self.set_each("--user", service.user.as_slice());
         self.set_each("--workdir", service.working_dir.as_slice());
         for (name, Located { line, value }) in &service.environment {
-            // `--env` would remove the quotes that belong to the value.
-            if value.trim_start().starts_with('"') {
-                let quoted = serde_json::Value::from(value.as_str());
-                self.set(*line, "--env", format!("{name}={quoted}"));
-            } else {
-                self.set(*line, "--env", format!("{name}={value}"));
-            }
+            self.set(*line, "--env", quote_variable(name, value));
         }
         if let Some(bytes) = &service.mem_limit
             && bytes.value != 0
@@ -516,10 +512,6 @@ impl ServiceTranslator<'_> {
         }
         Some(text.into())
     }
-}
-
-fn join_words(words: &[String]) -> String {
-    Vec::from_iter(words.iter().map(|it| quote_word(it))).join(" ")
 }
 
 #[cfg(test)]

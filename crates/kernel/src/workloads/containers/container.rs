@@ -2,15 +2,17 @@
 //!
 //! Invariant: while a worker core runs the program, that core owns the whole instance.
 
+use super::attach::AttachedClients;
 use super::behaviour::BehaviourCounters;
 use super::links::ConnectionLinks;
 use super::linux::LinuxState;
 use super::linux::member::Member;
 use super::mounts::VolumeMount;
 use super::network::OutgoingState;
-use super::probe::{ProbeResult, Probes};
+use super::probe::{ProbeReport, Probes};
 use super::program::{Instance, Program, ProgramError, SliceOutcome};
 use super::settings::{ContainerSettings, RestartPolicy};
+use super::status::RunHistory;
 use super::tenants::{RightsSnapshot, TenantLease};
 use super::volumes::VolumeHandle;
 use crate::net::fabric::NetworkAttachment;
@@ -23,6 +25,8 @@ use rayos_base::fixed::Text;
 use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::time::{Duration, Instant};
 use rayos_fabric::containers::EndpointHandle;
+use rayos_oci::{SIGKILL, SIGTERM, signal_exit_code, start_failure_code};
+use rayos_workloads::run::StopOptions;
 
 /// The initial delay before a restart. It doubles each time that the program ends soon after starting.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
@@ -35,6 +39,8 @@ const STARTUP_CPU_TIME: Duration = Duration::from_millis(100);
 const BACKOFF_RESET: Duration = Duration::from_secs(60);
 /// With the backoff, this many restarts take a minute.
 const STARTUP_RESTARTS_MAX: u32 = 6;
+/// That of SIGABRT, as in Wasmtime.
+const TRAP_EXIT_CODE: u8 = 134;
 
 named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -99,6 +105,11 @@ pub struct Container {
     /// The address of a container that the cluster has scheduled. The container keeps it when moving to another node.
     pub address: Option<core::net::IpAddr>,
     pub stdout: StdoutBuffer,
+    pub(super) clients: AttachedClients,
+    /// That of the last run that has ended: 128 plus the signal if one ended it, and 126 to 128 if it could not start.
+    pub exit_code: Option<u8>,
+    /// The code with which this run is ending. Without one, the node has killed it.
+    pub(super) pending_exit_code: Option<u8>,
     /// Deadline of the next slice; `None` if only an event can wake the program.
     pub due: Option<Instant>,
     /// The time until which the container is paused for using up its CPU share. Events do not wake it earlier.
@@ -132,9 +143,7 @@ pub struct Container {
     pub volumes: Vec<VolumeMount>,
     pub probes: Probes,
     /// Where to send the result, if this container is an exec probe.
-    pub prober: Option<Sender<ProbeResult>>,
-    /// Closes when the `exec` command that owns this container ends.
-    pub caller: Option<Sender<()>>,
+    pub prober: Option<Sender<ProbeReport>>,
     pub outgoing: OutgoingState,
     pub credential: Option<Rc<WorkloadCredential>>,
     pub checked: Option<RightsSnapshot>,
@@ -148,6 +157,7 @@ pub struct Container {
     /// Whether a failed first start has just been reported to the caller.
     pub is_discarded: bool,
     pub has_run: bool,
+    pub history: RunHistory,
     /// The version of its service that it runs, once the reconciler has seen it.
     pub revision: Option<u32>,
     /// Whether its service asks for it to run.
@@ -208,7 +218,7 @@ impl Container {
     /// Takes the instance back after a slice and schedules the next one. The CPU share is halved `halvings` times.
     pub fn on_slice_finished(&mut self, now: Instant, slice: SliceResult, halvings: u32) {
         let SliceResult {
-            mut instance,
+            instance,
             outcome,
             elapsed,
         } = slice;
@@ -222,8 +232,8 @@ impl Container {
             _ => Duration::ZERO,
         };
         self.memory_bytes = instance.memory_bytes();
-        let has_output = self.stdout.drain_from(&mut instance.wasi_mut().output);
         self.instance = InstanceSlot::Idle(instance);
+        let has_output = !self.clients.holds_output() && self.maybe_take_output();
         // A container limited to less than a whole core pauses after each slice.
         let percent = self.settings.cpu_percent.unwrap_or(100).min(100);
         let share = (percent >> halvings).max(1);
@@ -234,12 +244,15 @@ impl Container {
             SliceOutcome::Blocked(_) if has_output => Some(now),
             SliceOutcome::Blocked(until) => until,
             SliceOutcome::Exited(0) => {
+                self.pending_exit_code = Some(0);
                 return self.on_program_ended(now, State::Exited, format_args!("exited"));
             }
             SliceOutcome::Exited(code) => {
+                self.pending_exit_code = Some(u8::try_from(code).unwrap_or(u8::MAX));
                 return self.on_program_ended(now, State::Failed, format_args!("exit code {code}"));
             }
             SliceOutcome::MemoryTrap(error) | SliceOutcome::Failed(error) => {
+                self.pending_exit_code = Some(TRAP_EXIT_CODE);
                 return self.on_program_ended(now, State::Failed, format_args!("{error}"));
             }
         };
@@ -251,7 +264,20 @@ impl Container {
     /// Records the program's end and applies the restart policy.
     pub fn on_program_ended(&mut self, now: Instant, state: State, why: core::fmt::Arguments<'_>) {
         self.exit_reason = Text::format(why);
+        let code = self
+            .pending_exit_code
+            .take()
+            .unwrap_or(signal_exit_code(SIGKILL));
+        self.exit_code = Some(code);
+        self.maybe_take_output();
+        // The client of an `exec` command waits until its changes to volumes are durable.
+        if self.settings.parent.is_none() {
+            let error = (self.state == State::Starting).then_some(self.exit_reason.as_str());
+            core::mem::take(&mut self.clients).on_exit(code, error);
+        }
         self.ended_as = Some(state);
+        self.history.finished = Some(now);
+        self.history.has_failed_to_start = self.state == State::Starting;
         self.credential = None;
         self.endpoint = None;
         self.linux = LinuxState::None;
@@ -340,6 +366,10 @@ impl Container {
                 self.started = now;
                 self.due = Some(now);
                 self.has_run = true;
+                self.history.starts = self.history.starts.saturating_add(1);
+                self.history.has_failed_to_start = false;
+                self.stdout.run += 1;
+                self.clients.on_started(1);
                 let probes = match self.program.as_ref().and_then(Program::linux_image) {
                     Some(image) => image.process.probes(&self.settings),
                     None => self.settings.probes.clone(),
@@ -350,6 +380,7 @@ impl Container {
                 Ok(())
             }
             Err(error) => {
+                self.pending_exit_code = Some(start_failure_code(&error));
                 // Only a command that still waits can remove the resource.
                 if self.is_provisional && starter.as_ref().is_some_and(|it| !it.is_closed()) {
                     self.is_discarded = true;
@@ -372,13 +403,29 @@ impl Container {
     }
 
     pub fn stop(&mut self, now: Instant) -> Result<(), &'static str> {
+        if self.state == State::Stopping && !self.is_pending {
+            return Err("the container is not running");
+        }
+        self.stop_with(now, StopOptions::default())
+    }
+
+    /// This can also shorten a stop that is under way. A WebAssembly program has no handlers, so it ends at once.
+    pub fn stop_with(&mut self, now: Instant, options: StopOptions) -> Result<(), &'static str> {
         let must_wait = match (self.state, &self.instance) {
-            (State::Running | State::Paused, InstanceSlot::OnWorker(_)) => true,
-            (State::Running | State::Paused, _) => self.linux.maybe_signal(now, &self.settings),
+            (State::Running | State::Paused | State::Stopping, InstanceSlot::OnWorker(_)) => true,
+            (State::Running | State::Paused | State::Stopping, _) => {
+                self.linux.maybe_stop(now, &self.settings, options)
+            }
             (State::Starting | State::Restarting, _) => false,
-            (state, _) if self.is_pending => state == State::Stopping,
+            _ if self.is_pending => false,
             _ => return Err("the container is not running"),
         };
+        if self.state == State::Restarting {
+            self.pending_exit_code = self.exit_code;
+        } else if !self.is_linux() {
+            self.pending_exit_code
+                .get_or_insert(signal_exit_code(options.signal.map_or(SIGTERM, i32::from)));
+        }
         self.is_pending = false;
         self.state = State::Stopping;
         if !must_wait {
@@ -506,6 +553,7 @@ mod tests {
             secret: None,
             layers: Vec::new(),
             process: ImageProcess::default(),
+            config: "{}".into(),
         }));
         container.has_run = true;
         for _ in 0..8 {

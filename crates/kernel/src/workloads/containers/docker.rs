@@ -6,7 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::failure::{Failure, excerpt};
 use rayos_base::time::Duration;
-use rayos_oci::{ExecIo, ExecSpec};
+use rayos_oci::{ExecSpec, WindowSize};
 
 /// Docker's detach options. They have no effect, because containers always run in the background.
 pub(super) const DETACH: [&str; 2] = ["-d", "--detach"];
@@ -35,12 +35,21 @@ pub(super) fn parse_exec<'a>(arguments: &[&'a str]) -> Result<(&'a str, ExecSpec
     let mut spec = ExecSpec::default();
     while let Some(option) = words.next_if(|it| it.starts_with('-')) {
         match option {
-            "-i" | "--interactive" => spec.io = spec.io.max(ExecIo::Pipes),
-            "-t" | "--tty" | "-it" | "-ti" => spec.io = ExecIo::Terminal,
+            "-i" | "--interactive" => spec.io.has_input = true,
+            "-t" | "--tty" | "-it" | "-ti" => {
+                spec.io.has_input = true;
+                spec.io.terminal = Some(WindowSize::default());
+            }
+            "-e" | "--env" => {
+                let variable = words.next().filter(|it| it.contains('='));
+                spec.environment
+                    .push(variable.ok_or("-e takes NAME=VALUE")?.into());
+            }
+            "-w" | "--workdir" => spec.working_directory = words.next().map(String::from),
             "-u" | "--user" => spec.user = words.next().map(String::from),
             _ => {
                 return Err(Failure::malformed(format_args!(
-                    "unknown option \"{}\"; expected -i, -t or -u USER",
+                    "unknown option \"{}\"; expected -i, -t, -u USER, -e NAME=VALUE or -w PATH",
                     excerpt(option)
                 )));
             }
@@ -87,13 +96,12 @@ fn toggle_quote(quote: &mut Option<char>, character: char) -> bool {
     true
 }
 
-/// Quotes a word for `split_words` and for a probe, if necessary.
-pub(super) fn quote_word(word: &str) -> String {
-    if word.is_empty() || word.contains(|it: char| it.is_whitespace() || "\"',\\;&|<>".contains(it))
-    {
-        format!("'{}'", word.replace('\'', r#"'"'"'"#))
+/// Returns a value for `--env`, which would otherwise remove the quotes that belong to the variable.
+pub(super) fn quote_variable(name: &str, value: &str) -> String {
+    if value.trim_start().starts_with('"') {
+        format!("{name}={}", serde_json::Value::from(value))
     } else {
-        word.into()
+        format!("{name}={value}")
     }
 }
 
@@ -112,7 +120,7 @@ mod tests {
     fn a_quoted_word_is_split_into_itself() {
         for word in ["", "it's", "a\\n", "||", "\"a b\""] {
             assert_eq!(
-                rayos_compose::split_words(&quote_word(word)).unwrap(),
+                rayos_compose::split_words(&rayos_compose::quote_word(word)).unwrap(),
                 [word]
             );
         }

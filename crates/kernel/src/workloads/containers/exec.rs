@@ -1,21 +1,26 @@
 //! `containers health` and `exec`.
 
-use super::commands::{run_container, wait_for_start, wait_until_ended};
+use super::attach::{Attachment, ProcessEvent, ProcessExit};
 use super::container::State;
 use super::images::command_task;
-use super::{ContainerTable, Containers, Lookup};
+use super::process::{self, OnDetach};
+use super::{Containers, Lookup};
 use crate::subsystem::*;
-use crate::workloads::name::Name;
-use rayos_base::fixed::Text;
+use crate::workloads::stdout::{OutputStream, StdoutBuffer};
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::console::Console;
 use rayos_base::report::{Report, Value};
-use rayos_oci::ExecIo;
+use rayos_oci::WindowSize;
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "containers",
     actions! {
         "health" [] "show how containers answer their probes", READ_ONLY, read_only(health);
         "exec" [required("NAME", ArgumentKind::Text), any_number_of("ARGUMENT", ArgumentKind::Text)]
-            "run a command in a Linux container (-i, -t or -u USER before NAME), or a program again", ADMINISTER, mutating(exec);
+            "run a command in a Linux container (-i, -t, -u, -e, -w before NAME), or a program again", ADMINISTER, mutating(exec);
     },
 )];
 
@@ -43,53 +48,114 @@ fn health(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 }
 
 fn exec(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let containers = kernel.get::<Containers>();
     let (name, spec) = super::docker::parse_exec(call.arguments)?;
-    let container = containers.table.get(name).ok_or(ContainerTable::UNKNOWN)?;
-    let settings = &container.settings;
-    if container.is_linux() {
-        return super::linux::exec::run(kernel, name, spec);
-    } else if spec.user.is_some() || spec.io != ExecIo::Log {
-        return Err("-i, -t and -u need a running Linux container".into());
+    if let Some(size) = spec.io.terminal {
+        return Ok(CommandOutcome::Attach(Box::new(ExecTerminal {
+            process: Some(process::exec(kernel, name, spec, OnDetach::Kill)?),
+            size,
+            unsent: Vec::new(),
+        })));
     }
-    let name = free_name(containers, &settings.name)
-        .ok_or("too many exec commands are running in that container; try again later")?;
-    let settings = settings.for_exec(name, spec.arguments);
+    let name = String::from(name);
     command_task(async move |mut cx| {
-        let name = settings.name.clone();
-        let started = run_container(&mut cx, settings)?;
-        let _caller = cx.start_request(|kernel, caller| {
-            let container = kernel.get_mut::<Containers>().table.find(&name)?;
-            container.caller = Some(caller);
-            Ok::<(), &'static str>(())
-        })?;
-        wait_for_start(&mut cx, &name, started).await?;
-        wait_until_ended(&mut cx, &name).await;
-        let output = cx.with(|kernel, _| {
-            let table = &mut kernel.get_mut::<Containers>().table;
-            let container = table.find(&name)?;
-            let result = match container.state {
-                State::Exited => Ok(core::mem::take(&mut container.stdout)),
-                _ => Err(container.stdout.with_tail(&container.exit_reason)),
-            };
-            table.remove(&name)?;
-            result
-        })?;
-        output.report(&mut cx, "")
+        let has_input = spec.io.has_input;
+        if has_input {
+            // The command must not run without its input.
+            cx.pipe()?;
+        }
+        let process = cx.with(|cx, _| process::exec(cx, &name, spec, OnDetach::Kill))?;
+        if has_input {
+            connect_pipes(&mut cx, process).await
+        } else {
+            collect_output(&mut cx, process).await
+        }
     })
 }
 
-/// Returns an unused name for an `exec` container by adding a number, as in `web-2`.
-fn free_name(containers: &Containers, name: &Name) -> Option<Name> {
-    let names = (2..10).map(|number| Text::format(format_args!("{name}-{number}")));
-    let is_free = |name: &Name| {
-        containers
-            .table
-            .all
-            .iter()
-            .all(|it| it.settings.name != *name)
+fn check_exit(exit: ProcessExit) -> Result<(), Failure> {
+    match (exit.error, exit.code) {
+        (Some(error), _) => Err(error.into()),
+        (None, 0) => Ok(()),
+        (None, code) => Err(format!("exit code {code}").into()),
+    }
+}
+
+async fn collect_output(cx: &mut TaskContext, process: Attachment) -> Result<(), Failure> {
+    let mut output = StdoutBuffer::default();
+    let poll = |cx: &mut KernelContext| loop {
+        match process.next_event(cx)? {
+            ProcessEvent::Output(_, bytes) => output.append(&bytes),
+            ProcessEvent::Exited(exit) => return Some(check_exit(exit)),
+        }
     };
-    names
-        .into_iter()
-        .find(|name| !name.is_truncated() && is_free(name))
+    let result = cx.poll_each_tick(poll).await;
+    result.map_err(|why| output.with_tail(&why.text))?;
+    output.report(cx)
+}
+
+/// Connects the process to the standard streams of an SSH client.
+async fn connect_pipes(cx: &mut TaskContext, process: Attachment) -> Result<(), Failure> {
+    let pipe = cx.pipe()?;
+    cx.poll_each_tick(|cx| {
+        let mut pipe = pipe.borrow_mut();
+        let count = process.write(cx, pipe.input.make_contiguous());
+        pipe.input.drain(..count);
+        if pipe.has_input_ended && pipe.input.is_empty() {
+            process.close_input();
+        }
+        while pipe.write_space() > 0 {
+            match process.next_event(cx)? {
+                ProcessEvent::Output(OutputStream::Stdout, bytes) => pipe.output.extend(bytes),
+                ProcessEvent::Output(OutputStream::Stderr, bytes) => pipe.errors.extend(bytes),
+                ProcessEvent::Exited(exit) => return Some(check_exit(exit)),
+            }
+        }
+        None
+    })
+    .await
+}
+
+struct ExecTerminal {
+    /// `None` once the process has ended.
+    process: Option<Attachment>,
+    size: WindowSize,
+    unsent: Vec<u8>,
+}
+
+impl Terminal for ExecTerminal {
+    fn exchange(
+        &mut self,
+        cx: &mut KernelContext,
+        keys: &[u8],
+        output_max: usize,
+    ) -> Option<TerminalOutput> {
+        while self.unsent.is_empty() {
+            match self.process.as_ref()?.next_event(cx) {
+                None => break,
+                Some(ProcessEvent::Output(_, bytes)) => self.unsent = bytes,
+                Some(ProcessEvent::Exited(exit)) => {
+                    self.process = None;
+                    self.unsent = format!("error: {}\r\n", exit.error?).into();
+                }
+            }
+        }
+        // There may be further events.
+        if output_max > 0 && !self.unsent.is_empty() {
+            cx.wake_all();
+        }
+        let consumed = self.process.as_ref().map_or(0, |it| it.write(cx, keys));
+        let count = output_max.min(self.unsent.len());
+        let output = self.unsent.drain(..count).collect();
+        Some(TerminalOutput { consumed, output })
+    }
+
+    fn set_size(&mut self, columns: u16, rows: u16) {
+        let size = WindowSize { columns, rows };
+        if size != self.size
+            && let Some(process) = &self.process
+        {
+            self.size = size;
+            process.resize(size);
+        }
+    }
 }

@@ -1,16 +1,21 @@
 //! The port of a service to which the mesh sends requests.
 //!
-//! Invariant: a project's service is in the mesh only with `--http-port`, because Docker keeps exposed ports private.
+//! Invariant: a service with peers is in the mesh only with `--http-port`, because Docker keeps exposed ports private.
 
+use super::record::Labels;
 use super::service::{RunOptions, ServiceResource};
 use super::settings::ContainerSettings;
+use crate::workloads::name::Name;
 use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
 use rayos_base::failure::Failure;
-use rayos_config::Configuration;
+use rayos_config::{Configuration, Kind, Resource};
 use rayos_proxy::gateway::registry::ROUTE_OPTIONS;
 use rayos_proxy::gateway::routes::MeshRoute;
 use rayos_proxy::resources::MeshRouteResource;
 use rayos_workloads::state::Binding;
+use serde::{Deserialize, Serialize};
 
 /// The likeliest comes first.
 const HTTP_PORTS: [u16; 4] = [80, 8080, 8000, 3000];
@@ -19,9 +24,30 @@ const USER_PORT_FIRST: u16 = 1024;
 /// Databases, queues, SSH and HTTPS.
 const OTHER_PORTS: [u16; 9] = [1433, 2222, 3306, 5432, 5672, 6379, 8443, 11211, 27017];
 
+/// The port that `mesh serve` has chosen for a service of `docker compose`, whose containers come and go.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct HttpPortResource {
+    port: u16,
+}
+
+impl Resource for HttpPortResource {
+    const KIND: Kind = Kind::named("http-port");
+}
+
 impl ContainerSettings {
+    /// The full name of the Compose service to which a Docker container with these labels belongs.
+    pub(crate) fn compose_service(&self, labels: &Labels) -> Option<Name> {
+        if labels
+            .get("com.docker.compose.oneoff")
+            .is_some_and(|it| it == "True")
+        {
+            return None;
+        }
+        self.name_in_project(labels.get("com.docker.compose.service")?)
+    }
+
     pub(super) fn served_port(&self) -> Option<u16> {
-        if self.http_port.is_some() || self.project.is_some() {
+        if self.http_port.is_some() || self.project.is_some() || !self.memberships.is_empty() {
             return self.http_port;
         }
         self.exposed.first().copied()
@@ -47,11 +73,19 @@ impl ContainerSettings {
 
     /// Keeps the new version of a scheduled service in the mesh, if a route leads to it.
     pub(crate) fn follow_routes(&mut self, config: &Configuration) {
-        if self.http_port.is_some() || !is_routed(config, &self.name) {
+        let service = self.name.clone();
+        self.follow_routes_to(config, &service);
+    }
+
+    /// The same for a container that the mesh knows as `service`.
+    pub(crate) fn follow_routes_to(&mut self, config: &Configuration, service: &str) {
+        if self.http_port.is_some() || !is_routed(config, service) {
             return;
         }
+        let stored = config.get::<HttpPortResource>(service).map(|it| it.port);
         if let Some(port) = self
             .earlier_http_port(config)
+            .or(stored)
             .or_else(|| self.guess_http_port())
         {
             self.set_http_port(port);
@@ -87,24 +121,62 @@ pub(crate) fn add_to_mesh(
     name: &str,
     port: Option<u16>,
 ) -> Result<Option<u16>, Failure> {
-    let resource = config.get::<ServiceResource>(name);
-    let Some(mut resource) = resource.filter(|it| it.run.image.is_some()) else {
+    let mut members = Vec::new();
+    for (key, resource) in config
+        .all::<ServiceResource>()
+        .filter(|(_, it)| it.run.image.is_some())
+    {
+        let Ok(spec) = resource.spec(config, Binding::Cluster, key) else {
+            continue;
+        };
+        let record = resource.container.as_ref();
+        let service = record.and_then(|it| spec.settings.compose_service(&it.labels));
+        if service.as_deref().unwrap_or(key) == name {
+            members.push((resource, spec.settings));
+        }
+    }
+    let Some((_, first)) = members.first() else {
         return Ok(None);
     };
-    let mut settings = resource.spec(config, Binding::Cluster, name)?.settings;
-    let served = settings.served_port();
-    let Some(port) = port.or(served).or_else(|| settings.guess_http_port()) else {
+    let Some(port) = port
+        .or(first.served_port())
+        .or_else(|| first.guess_http_port())
+    else {
         return Err(format!("cannot tell the HTTP port of {name}; add --port PORT").into());
     };
-    if served != Some(port) {
+    forget_unrouted(config);
+    for (mut resource, mut settings) in members {
+        if resource.container.is_some() {
+            config.put(name, &HttpPortResource { port });
+        }
+        if settings.served_port() == Some(port) {
+            continue;
+        }
         settings.set_http_port(port);
         resource
             .run
             .options
             .merge(&RunOptions::new(&settings)?.options);
-        config.put(name, &resource);
+        // A retained container opens the port when it starts again.
+        if let Some(record) = &mut resource.container
+            && resource.replicas > 0
+        {
+            record.run = record.run.saturating_add(1);
+            record.stop = None;
+        }
+        config.put(&settings.name, &resource);
     }
     Ok(Some(port))
+}
+
+fn forget_unrouted(config: &mut Configuration) {
+    let stored = config.of_kind(HttpPortResource::KIND).into_keys();
+    let names = Vec::from_iter(stored.map(String::from));
+    for name in names {
+        if !is_routed(config, &name) {
+            config.remove::<HttpPortResource>(&name);
+        }
+    }
 }
 
 #[cfg(test)]

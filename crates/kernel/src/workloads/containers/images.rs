@@ -2,6 +2,7 @@
 //!
 //! Limits: `IMAGES_MAX` names.
 
+use super::image_name::{ImageName, NameParts, digest_of, parse_name};
 use super::linux::image::{RUNTIME_IMAGE, unpacked_bytes};
 use super::linux::layers;
 use super::linux::load::{is_archive, load_archive};
@@ -21,8 +22,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::num::NonZeroU32;
 use rayos_base::capability::Capability;
-use rayos_base::digest::{Digest, Hex, parse_hex, sha256};
-use rayos_base::fixed::Text;
+use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::job::JobOptions;
 use rayos_base::metric::Usage;
 use rayos_base::report::{Report, Value};
@@ -58,16 +58,13 @@ limits! {
     IMAGES_MAX = 128;
 }
 
-const NAME_BYTES_MAX: usize = 64;
 const INVALID_DIGEST: &str = "invalid sha256 digest; expected 64 hexadecimal digits";
 pub(super) const RUNTIME_RESERVED: &str =
     "only an administrator can store linux-runtime, with containers pull or an upload";
-const DEFAULT_TAG: &str = "latest";
+pub(crate) const DIGEST_RESERVED: &str =
+    "only a pull of that digest can store a name with a digest; use a tag";
 /// Image directory on the exchange partition.
 pub(crate) const FOLDER: &str = "images";
-
-/// A name and tag, such as `hello:1`.
-pub(super) type ImageName = Text<NAME_BYTES_MAX>;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Image {
@@ -89,14 +86,23 @@ pub(crate) struct ImageResource {
     /// The paths at which a Linux image expects volumes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub volumes: Vec<String>,
-    /// The URL of the manifest, if it was pulled from a registry.
+    /// The digest of its manifest or index, if it was pulled from a registry.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub source: Option<String>,
+    pub manifest: Option<String>,
+    /// The digest of a Linux image's configuration.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
 }
 
-/// Where in a registry a program was found, and the digest that it must have.
+impl ImageResource {
+    pub(super) fn id(&self) -> Option<Digest> {
+        digest_of(self.id.as_ref()?)
+    }
+}
+
+/// The manifest in which a program was found, and the digest that it must have.
 pub(super) struct ProgramOrigin {
-    pub source: String,
+    pub manifest: Digest,
     pub digest: Digest,
 }
 
@@ -129,7 +135,7 @@ pub(super) fn usage(config: &Configuration) -> Usage {
 }
 
 /// Finds an image by name; the tag is optional.
-pub(super) fn find(config: &Configuration, text: &str) -> Option<Image> {
+pub(crate) fn find(config: &Configuration, text: &str) -> Option<Image> {
     let name = parse_name(text)?;
     let digest = digest_of(&config.get::<ImageResource>(&name)?.sha256)?;
     Some(Image { name, digest })
@@ -174,7 +180,7 @@ pub(super) fn pinned_reference(name: &str, digest: &Digest) -> String {
 }
 
 pub(crate) fn resolve_reference(config: &Configuration, text: &str) -> Result<Image, Failure> {
-    let Some((name, digits)) = text.split_once("@sha256:") else {
+    let Some((name, digits)) = text.rsplit_once("@sha256:") else {
         let name = canonical_name(text)?;
         let unknown =
             || format!("image {name} is in use, so the configuration needs [image.\"{name}\"]");
@@ -193,28 +199,10 @@ pub(crate) fn configured_digests(config: &Configuration) -> SortedSet<Digest> {
     all(config).chain(used).map(|it| it.digest).collect()
 }
 
-pub(super) fn digest_of(text: &str) -> Option<Digest> {
-    parse_hex(text, &mut Digest::default())?.try_into().ok()
-}
-
-/// Parses `NAME[:TAG]`; the tag defaults to `latest`.
-pub(super) fn parse_name(text: &str) -> Option<ImageName> {
-    let (name, tag) = text.split_once(':').unwrap_or((text, DEFAULT_TAG));
-    let is_valid = |part: &str, punctuation: &[u8]| {
-        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || punctuation.contains(&byte);
-        !part.is_empty() && part.bytes().all(is_allowed)
-    };
-    let fits = name.len() + 1 + tag.len() <= NAME_BYTES_MAX;
-    if !fits || !is_valid(name, b"-_./") || !is_valid(tag, b"-_.") {
-        return None;
-    }
-    Some(Text::format(format_args!("{name}:{tag}")))
-}
-
 /// The last component of a file or image name, without extension and tag.
 pub(super) fn stem(name: &str) -> &str {
     let file = name.rsplit('/').next().unwrap_or(name);
-    file.split(['.', ':', '?']).next().unwrap_or(file)
+    file.split(['.', ':', '?', '@']).next().unwrap_or(file)
 }
 
 /// Path of the program with this digest.
@@ -256,16 +244,16 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     Ok(())
 }
 
-pub(super) fn is_runtime(reference: &str) -> bool {
-    stem(reference.split('@').next().unwrap_or_default()) == stem(RUNTIME_IMAGE)
+pub(crate) fn is_runtime(reference: &str) -> bool {
+    stem(reference) == stem(RUNTIME_IMAGE)
 }
 
 /// Parses an image name into its canonical form.
-pub(super) fn canonical_name(text: &str) -> Result<ImageName, Failure> {
+pub(crate) fn canonical_name(text: &str) -> Result<ImageName, Failure> {
     parse_name(text).ok_or_else(|| {
         let text = excerpt(text);
         Failure::malformed(format_args!(
-            "invalid image \"{text}\"; expected a name such as hello:1, of at most 64 letters, digits and -_./"
+            "invalid image \"{text}\"; expected a name such as hello:1 or registry.example/team/hello:1"
         ))
     })
 }
@@ -317,10 +305,18 @@ pub(super) async fn remove_unused(
         Ok(answer)
     };
     change.commit(cx, &mut edit).await?;
+    delete_unused_programs(cx).await;
+    Ok(())
+}
+
+/// Returns the size of the programs and layers that it has deleted from this node.
+pub(crate) async fn delete_unused_programs(cx: &mut TaskContext) -> u64 {
+    let _lock = layers::lock(cx, "images").await;
     // Ignore the error, because a node without a disk has nothing to delete.
     let _ = programs::list(cx).await;
+    let before = layers::stored_bytes(cx).await;
     programs::remove_unused(cx, None).await;
-    Ok(())
+    before.saturating_sub(layers::stored_bytes(cx).await)
 }
 
 pub(super) async fn read_program(cx: &mut TaskContext, path: &str) -> Result<Vec<u8>, Failure> {
@@ -352,6 +348,9 @@ impl Containers {
 
 fn receive(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let name = new_name(kernel, call.subject, call.text(0).unwrap_or_default())?;
+    if name.contains('@') {
+        return Err(DIGEST_RESERVED.into());
+    }
     let change = ConfigChange::by_caller(call, kernel);
     let user = kernel.charged_user(call.subject);
     image_task(async move |mut cx| {
@@ -413,7 +412,7 @@ pub(super) async fn store_image(
         .and_then(NonZeroU32::new);
     let resource = ImageResource {
         memory_mib,
-        source: origin.map(|it| it.source),
+        manifest: origin.map(|it| format!("{}", Hex(&it.manifest))),
         ..ImageResource::default()
     };
     commit_image(cx, change, Image { name, digest }, &bytes, resource).await
@@ -425,21 +424,39 @@ pub(super) async fn commit_image(
     change: &ConfigChange,
     image: Image,
     bytes: &[u8],
-    mut resource: ImageResource,
+    resource: ImageResource,
 ) -> Result<Image, Failure> {
     cx.wait_until(files::is_storage_ready).await;
     // Two pulls may write the same file, and `make_room` deletes one that has no name yet.
     let _lock = layers::lock(cx, "images").await;
     Containers::make_room(cx, bytes.len()).await;
     programs::write(cx, image.digest, bytes).await?;
+    put_name(cx, change, &image, resource).await?;
+    Ok(image)
+}
+
+/// The name under which an image is stored until it gets a real one.
+pub(crate) fn untagged_name(namespace: Option<&str>, id: &Digest) -> ImageName {
+    let prefix = namespace.map(|it| format!("_{it}/")).unwrap_or_default();
+    format!("{prefix}sha256:{}", Hex(id))
+}
+
+pub(super) async fn put_name(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    image: &Image,
+    mut resource: ImageResource,
+) -> Result<(), Failure> {
     resource.sha256 = format!("{}", Hex(&image.digest));
+    let namespace = NameParts::parse(&image.name).and_then(|it| it.namespace);
+    let untagged = untagged_name(namespace, &resource.id().unwrap_or(image.digest));
     let mut edit = |config: &mut Configuration, _: &KernelContext| {
+        config.remove::<ImageResource>(&untagged);
         remove_everywhere(config, ImageResource::KIND, &image.name);
         config.put(&image.name, &resource);
         Ok(String::new())
     };
-    change.commit(cx, &mut edit).await?;
-    Ok(image)
+    Ok(change.commit(cx, &mut edit).await?)
 }
 
 #[cfg(test)]
@@ -447,14 +464,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_follow_docker_syntax() {
-        let parsed = |text| parse_name(text).map(|name| name.as_str().into());
-        let some = |name: &str| Some(String::from(name));
-        assert_eq!(parsed("hello"), some("hello:latest"));
-        assert_eq!(parsed("team/hello:1.2"), some("team/hello:1.2"));
-        for bad in ["", ":1", "a:", "a:b:c", "a b", "a\nb", &"a".repeat(60)] {
-            assert_eq!(parsed(bad), None, "{bad}");
-        }
+    fn a_stem_has_no_path_extension_or_tag() {
         assert_eq!(stem("http://host:8000/apps/hello.wasm?x=1"), "hello");
         assert_eq!([stem("hello:1"), stem("hello")], ["hello"; 2]);
     }

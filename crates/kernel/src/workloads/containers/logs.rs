@@ -4,11 +4,13 @@ use super::{Containers, Lookup};
 use crate::subsystem::*;
 use crate::workloads::name::Name;
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 use rayos_base::report::Report;
 use rayos_editor::plain_text::PlainTextFilter;
 
 const CTRL_C: u8 = 0x03;
 const DEFAULT_LINES: usize = 20;
+const LOST_NOTICE: &[u8] = b"\r\nrayos: output was lost, because it was read too slowly\r\n";
 const TAIL: Argument = optional(
     "LINES",
     ArgumentKind::Number {
@@ -35,7 +37,7 @@ fn logs(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResu
     if follows {
         return Ok(CommandOutcome::Attach(Box::new(Follower {
             name: container.settings.name.clone(),
-            offset: lines.map_or(0, |lines| output.tail_offset(lines)),
+            offset: output.tail_offset(lines.unwrap_or(usize::MAX)),
             plain: PlainTextFilter::default(),
         })));
     }
@@ -61,15 +63,24 @@ impl Terminal for Follower {
         capacity: usize,
     ) -> Option<TerminalOutput> {
         let container = cx.get_mut::<Containers>().table.find(&self.name).ok()?;
+        let has_lost = self.offset < container.stdout.first_offset();
+        let notice = if has_lost { LOST_NOTICE } else { &[] };
+        let Some(capacity) = capacity.checked_sub(notice.len()) else {
+            return Some(TerminalOutput {
+                consumed: 0,
+                output: Vec::new(),
+            });
+        };
         let count = capacity / PlainTextFilter::EXPANSION_MAX;
         let output = container.stdout.read_from(&mut self.offset, count);
         let is_over = !container.state.is_alive() && output.is_empty() && count > 0;
         if is_over || keys.contains(&CTRL_C) {
             return None;
         }
+        let text = self.plain.filter(&output).replace('\n', "\r\n");
         Some(TerminalOutput {
             consumed: keys.len(),
-            output: self.plain.filter(&output).replace('\n', "\r\n").into(),
+            output: [notice, text.as_bytes()].concat(),
         })
     }
 }

@@ -6,8 +6,10 @@
 //! Limits: `CONTAINERS_MAX`; a share of the heap for all interpreted programs, and a share of the remaining memory for
 //! compiled ones.
 
-pub(super) mod anonymous;
+pub(crate) mod anonymous;
+pub mod attach;
 mod behaviour;
+pub(crate) mod catalog;
 mod commands;
 mod compile_service;
 #[cfg(target_os = "none")]
@@ -24,7 +26,9 @@ mod exec;
 mod footprint;
 pub mod handler;
 mod http_port;
-mod images;
+pub mod image_name;
+pub(crate) mod images;
+pub(crate) mod initial_files;
 mod interpreted;
 mod links;
 pub mod linux;
@@ -36,15 +40,19 @@ mod mounts;
 mod native;
 mod network;
 mod peer_code;
+pub(crate) mod peers;
 mod pods;
 mod prefetch;
-mod probe;
+pub(crate) mod probe;
+pub mod process;
 pub mod program;
 mod programs;
 mod project;
 pub mod pull;
+pub(crate) mod record;
 mod resource;
 mod routing;
+pub(crate) mod run_options;
 mod runs;
 pub(super) mod secrets;
 mod sections;
@@ -55,29 +63,33 @@ pub mod sizing;
 #[cfg(target_os = "none")]
 mod slices;
 mod splices;
+mod status;
+mod stdio_options;
 mod subsystem;
 mod tenants;
 mod throttle;
-mod volumes;
+pub(crate) mod volumes;
 
+pub(crate) use self::commands::limit_to_author;
 pub(super) use self::commands::{confirm, resolve_image, wait_for_program};
 pub(super) use self::container::{Container, State as ContainerState};
-pub(crate) use self::http_port::add_to_mesh;
+pub(crate) use self::http_port::{HttpPortResource, add_to_mesh};
 pub use self::images::IMAGE_TIMEOUT;
 pub(super) use self::images::{ImageResource, command_task, configured_digests, image_task};
+pub(crate) use self::mounts::{VolumeMount, mount_option};
 pub(super) use self::pods::inherit_mounts;
 pub(super) use self::prefetch::PulledImages;
-pub(super) use self::project::{ProjectName, directory_volume};
+pub(crate) use self::project::{ProjectName, directory_volume, is_directory_volume};
 pub use self::secrets::SECRET_BYTES_MAX;
-pub(super) use self::service::as_strs;
+pub(crate) use self::service::as_strs;
 pub use self::settings::ContainerSettings;
-pub(super) use self::settings::{RestartPolicy, ScheduledReplica};
+pub(crate) use self::settings::{RestartPolicy, ScheduledReplica};
 pub use self::throttle::ProgramUsage;
 pub(crate) use self::volumes::backup::{ProjectParts, volume_groups};
 pub(super) use self::volumes::growth::change_local;
 pub(crate) use self::volumes::storage_names;
 pub use pull::MANIFEST_MEDIA_TYPE;
-pub(super) use settings::ContainerOptions;
+pub(crate) use settings::ContainerOptions;
 
 use self::container::State;
 use self::loader::{PROGRAM_BYTES_MAX, ProgramLoader};
@@ -88,6 +100,7 @@ use crate::net::Network;
 use crate::security::Security;
 use crate::storage::Storage;
 use crate::subsystem::{Call, KernelContext, SubsystemEntry, uses};
+use crate::workloads::stdout::StdoutBuffer;
 use crate::workloads::vm::Guests;
 use alloc::boxed::Box;
 use alloc::rc::{Rc, Weak};
@@ -130,6 +143,8 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 
 /// Programs may use at most 1/4 of the heap.
 const PROGRAM_HEAP_DIVISOR: u64 = 4;
+/// The text in the logs of a full table of containers may take 1/16 of the heap.
+const LOG_HEAP_DIVISOR: usize = 16;
 /// A quarter of the memory that is free at boot is left for devices and other users, up to `RESERVE_BYTES_MAX`.
 const RESERVE_DIVISOR: u64 = 4;
 const RESERVE_BYTES_MAX: u64 = 128 << 20;
@@ -195,6 +210,8 @@ pub struct ContainerTable {
     high_water: usize,
     /// Number of containers refused because of `CONTAINERS_MAX`.
     too_many: u64,
+    /// The size of each container's log.
+    log_bytes: usize,
 }
 
 /// The memory that all programs together may reserve.
@@ -214,6 +231,10 @@ impl Containers {
         let reserve_max = RESERVE_BYTES_MAX + memory.free_bytes / TEMPLATE_DIVISOR;
         let reserve = reserve_max.min(memory.free_bytes / RESERVE_DIVISOR);
         Self {
+            table: ContainerTable {
+                log_bytes: memory.heap_bytes as usize / LOG_HEAP_DIVISOR / CONTAINERS_MAX,
+                ..ContainerTable::default()
+            },
             volumes: ContainerVolumes::new(memory.heap_bytes as usize),
             memory: MemoryBudget {
                 interpreted_bytes: (memory.heap_bytes / PROGRAM_HEAP_DIVISOR) as usize,
@@ -306,6 +327,7 @@ impl ContainerTable {
         self.high_water = self.high_water.max(self.listed().count() + 1);
         let container = self.all.push_mut(Container::new(settings, now));
         container.state = State::Created;
+        container.stdout = StdoutBuffer::new(self.log_bytes);
         Ok(container)
     }
 

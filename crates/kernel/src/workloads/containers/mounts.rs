@@ -1,10 +1,14 @@
 //! The value of `--volume`: which part of a volume appears where.
 
+use super::project::{ProjectName, directory_volume};
 use super::settings::ContainerSettings;
 use crate::workloads::name::{self, Name};
-use alloc::string::String;
+use alloc::format;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
+use rayos_compose::model::{Mount, MountSource};
+use rayos_compose::project_path;
 use rayos_fat::files::FileOwner;
 
 const SUBPATH_BYTES_MAX: usize = 512;
@@ -56,9 +60,51 @@ impl VolumeMount {
         Some(mount)
     }
 
+    pub(super) fn bind(
+        project: &ProjectName,
+        source: &str,
+        target: &str,
+        is_read_only: bool,
+    ) -> Result<Self, String> {
+        Ok(Self {
+            volume: directory_volume(project)?,
+            path: target.into(),
+            subpath: project_path(source),
+            is_read_only,
+            is_nocopy: true,
+            is_private: true,
+            ..Self::default()
+        })
+    }
+
     pub(super) fn has_source_of(&self, other: &Self) -> bool {
         self.volume == other.volume && self.subpath == other.subpath
     }
+}
+
+/// Returns the option and its value for a bind mount or a tmpfs, unless it needs none.
+pub(crate) fn mount_option(
+    project: &ProjectName,
+    mount: &Mount,
+) -> Result<Option<(&'static str, String)>, String> {
+    let target = &mount.target;
+    let access = if mount.is_read_only { "ro" } else { "rw" };
+    Ok(match &mount.source {
+        MountSource::Tmpfs { size, mode } => {
+            let mut text = format!("{target}:{access}");
+            text.extend(size.map(|it| format!(",size={it}")));
+            text.extend(mode.map(|it| format!(",mode={it:o}")));
+            Some(("--tmpfs", text))
+        }
+        MountSource::Bind(path) if mount.is_time_zone() => {
+            Some(("--volume", format!("{path}:{target}:{access}")))
+        }
+        MountSource::Bind(path) if !mount.is_system_data() => {
+            let bind = VolumeMount::bind(project, path, target, mount.is_read_only)?;
+            Some(("--volume", bind.to_string()))
+        }
+        _ => None,
+    })
 }
 
 /// Whether the text names something below a directory, in the shortest way.

@@ -6,11 +6,12 @@
 use super::container::{Container, InstanceSlot, State};
 use super::dns_session::DnsSession;
 use super::links::{Link, Pipe};
+use super::peers::PeerRoute;
 use super::program::ProgramError;
 use super::service::exposed_port;
 use super::{ContainerSettings, Counters, Lookup};
 use crate::clients::NetClients;
-use crate::net::directory::{DirectoryEntries, FIRST_BYTE_TIMEOUT};
+use crate::net::directory::FIRST_BYTE_TIMEOUT;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use alloc::boxed::Box;
@@ -26,13 +27,13 @@ use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_fabric::containers::service_address;
+use rayos_fabric::router::ipv4;
 use rayos_http::virtual_hosts::is_web_port;
 use rayos_proxy::proxy_protocol::{ProxiedEndpoints, encode_header, parse_header};
 use rayos_socket::packet::Endpoint;
 use rayos_socket::stream::{Alpn, ConnectError, StreamId, Streams, TlsMode};
 use rayos_tcp::{ServicePorts, TcpOptions, TcpStreams};
 use rayos_wasi::{DialState, Errno, HostLookup, WasiConnections};
-use rayos_workloads::state::PeerScope;
 
 /// Delay after a denial, so that a program cannot flood the log and the audit trail.
 const PENALTY: Duration = Duration::from_secs(1);
@@ -51,7 +52,7 @@ const REPLACED_ANSWERS_MAX: usize = 32;
 /// A host and port that the container may connect to, as given with `--connect`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AllowedDestination {
-    pub(super) host: String,
+    pub(crate) host: String,
     pub(super) port: u16,
 }
 
@@ -115,9 +116,10 @@ impl OutgoingState {
         earlier.any(|(host, old)| *host == destination.host && *old == address)
     }
 
-    fn peer_at(&self, address: IpAddr) -> Option<String> {
+    /// Translates the answer to a lookup into the peer's virtual address.
+    fn peer_at(&self, address: IpAddr) -> Option<Ipv4Addr> {
         let (_, name) = self.peer_addresses().find(|(own, _)| *own == address)?;
-        Some(name.clone())
+        Some(service_address(name))
     }
 
     fn peer_addresses(&self) -> impl Iterator<Item = (Ipv4Addr, &String)> {
@@ -140,124 +142,31 @@ pub(super) struct ContainerNetwork {
     pub peer_listener: Option<ServicePorts>,
 }
 
-/// The way to a service of the same project.
-pub(super) enum PeerRoute<'a> {
-    /// A pipe to the container at this index.
-    Local(usize),
-    /// A stream to one of these proxy ports. Unlike a pipe, it survives the migration of either end.
-    Scheduled(&'a [Endpoint]),
-    /// Packets to one of these Linux replicas.
-    Routed(&'a [Ipv4Addr]),
-}
-
 impl ContainerSettings {
     /// The ports of the node that lead straight to a listener, each with the index of that listener.
     pub(super) fn direct_ports(&self) -> impl Iterator<Item = (usize, u16)> {
-        let published: &[u16] = if self.is_scheduled() {
-            &[]
+        let published = self.port_pairs().filter(|_| !self.is_scheduled());
+        let pairs = published.chain(self.mesh_port.zip(self.served_port()));
+        pairs.filter_map(|(outer, inner)| Some((self.listener_at(inner)?, outer)))
+    }
+
+    /// Each published port of one protocol, with the container's port that it leads to.
+    pub(crate) fn published_pairs(&self, is_udp: bool) -> Vec<(u16, u16)> {
+        if is_udp {
+            self.udp_ports.clone()
         } else {
-            &self.ports
-        };
-        let served = self
-            .listening_ports()
-            .position(|it| Some(it) == self.served_port());
-        let for_mesh = served.zip(self.mesh_port);
-        published.iter().copied().enumerate().chain(for_mesh)
+            self.port_pairs().collect()
+        }
+    }
+
+    fn listener_at(&self, port: u16) -> Option<usize> {
+        self.listening_ports().position(|it| it == port)
     }
 
     /// The ports that the container opens on its node.
     pub(super) fn node_ports(&self) -> impl Iterator<Item = u16> {
         let direct = self.direct_ports().map(|(_, port)| port);
         direct.chain(self.proxy_port)
-    }
-
-    /// The services that this container, or its parent, reaches by name.
-    pub(super) fn peers(
-        &self,
-        all: &[Container],
-        directory: &DirectoryEntries,
-    ) -> Vec<(String, PeerScope)> {
-        let mut peers = Vec::new();
-        let containers = all.iter().map(|it| &it.settings);
-        let Some(owner) = containers.clone().find(|it| it.name == *self.owner()) else {
-            return peers;
-        };
-        let Some(own) = owner.peer_scope() else {
-            return peers;
-        };
-        for other in containers.filter(|it| !it.is_scheduled() && it.project == owner.project) {
-            if let Some(scope) = other.peer_scope().filter(|it| own.is_peer_of(it)) {
-                peers.push((other.service().to_ascii_lowercase(), scope));
-            }
-        }
-        for (name, peer) in &directory.peers {
-            if own.is_peer_of(&peer.scope) {
-                peers.push((name.to_ascii_lowercase(), peer.scope.clone()));
-            }
-        }
-        peers
-    }
-
-    /// Returns the full name of the peer that has `host` as its short name, its full name or an alias.
-    pub(super) fn peer_named(
-        &self,
-        host: &str,
-        all: &[Container],
-        directory: &DirectoryEntries,
-    ) -> Option<String> {
-        let peers = self.peers(all, directory);
-        let host = host.to_ascii_lowercase();
-        let named = |wanted: &str| peers.iter().find(|(name, _)| name.as_str() == wanted);
-        let in_project = self.name_in_project(&host).and_then(|it| named(&it));
-        let by_alias = peers.iter().find(|(_, it)| it.aliases.contains(&host));
-        let (name, _) = in_project.or(named(&host)).or(by_alias)?;
-        Some(name.clone())
-    }
-
-    /// Returns the full name of the peer that has this virtual address for Linux containers.
-    pub(super) fn peer_with_address(
-        &self,
-        address: Ipv4Addr,
-        all: &[Container],
-        directory: &DirectoryEntries,
-    ) -> Option<String> {
-        let mut peers = self.peers(all, directory).into_iter();
-        let (name, _) = peers.find(|(name, scope)| {
-            service_address(name) == address || scope.addresses.contains(&address.into())
-        })?;
-        Some(name)
-    }
-
-    /// Finds the service with this full name, if it is a peer of this container, or of its parent.
-    pub(super) fn find_peer<'a>(
-        &self,
-        name: &str,
-        all: &[Container],
-        directory: &'a DirectoryEntries,
-    ) -> Option<PeerRoute<'a>> {
-        let owner = all
-            .iter()
-            .position(|it| it.settings.name == *self.owner())?;
-        let own = all[owner].settings.peer_scope()?;
-        let local = all.iter().position(|Container { settings, .. }| {
-            !settings.is_scheduled()
-                && settings.service().eq_ignore_ascii_case(name)
-                && settings.peer_scope().is_some_and(|it| own.is_peer_of(&it))
-        });
-        if let Some(index) = local {
-            return Some(PeerRoute::Local(index));
-        }
-        let (service, peer) = directory.peers.iter().find(|(service, peer)| {
-            service.eq_ignore_ascii_case(name) && own.is_peer_of(&peer.scope)
-        })?;
-        if let Some(replicas) = directory.linux_replicas.get(service) {
-            return Some(PeerRoute::Routed(replicas));
-        }
-        // A health check may use the service's own name before any replica is ready.
-        if peer.replicas.is_empty() && self.service().as_str() == service.as_str() {
-            return Some(PeerRoute::Local(owner));
-        }
-        Some(PeerRoute::Scheduled(&peer.replicas))
     }
 
     /// Returns the name under which `--connect` allows `host`, which may be short for a service of the project.
@@ -498,7 +407,8 @@ impl Container {
             return None;
         } else {
             network.tcp_mut().set_proxied_client(stream, client.address);
-            self.settings.ports.iter().position(|it| *it == port)?
+            let (_, inner) = self.settings.port_pairs().find(|(it, _)| *it == port)?;
+            self.settings.listener_at(inner)?
         };
         let InstanceSlot::Idle(instance) = &mut self.instance else {
             return None;
@@ -576,12 +486,18 @@ impl ContainerNetwork {
         cx: &mut KernelContext,
     ) -> Result<DialState, Errno> {
         let port = to.port;
+        let random = usize::from_le_bytes(cx.random_bytes());
+        let directory = cx.get::<Network>().directory.entries();
+        let own = &all[index];
+        let looked_up = own.outgoing.peer_at(to.address);
+        let address = looked_up.or(ipv4(to.address));
+        let route = address.and_then(|it| own.settings.find_peer(it, random, all, directory));
+        let is_for_peer = looked_up.is_some() || route.is_some();
         let from = &mut all[index];
         let connection = from.connections().and_then(|it| it.get(slot).ok());
         let tls_mode = connection.map(|it| it.tls_mode.clone()).unwrap_or_default();
-        let peer = from.outgoing.peer_at(to.address);
         let is_for_pod = to.address.is_loopback() && !from.settings.is_node_service(to);
-        if peer.is_none() && !is_for_pod {
+        if !is_for_peer && !is_for_pod {
             let stream = self.open_stream(from, counters, to, &tls_mode, cx)?;
             from.links.streams.push(Link { slot, stream, port });
             return Ok(DialState::Connecting);
@@ -589,10 +505,7 @@ impl ContainerNetwork {
         if tls_mode != TlsMode::None {
             return Err(Errno::NotSupported);
         }
-        let pipe = if let Some(name) = peer {
-            let random = usize::from_le_bytes(cx.random_bytes());
-            let directory = cx.get::<Network>().directory.entries();
-            let route = all[index].settings.find_peer(&name, all, directory);
+        let pipe = if is_for_peer {
             match route.ok_or(Errno::ConnectionRefused)? {
                 PeerRoute::Local(other) => all[other].accept_peer(port),
                 PeerRoute::Scheduled([]) | PeerRoute::Routed([]) => None,
@@ -625,7 +538,7 @@ impl ContainerNetwork {
         Ok(DialState::Done)
     }
 
-    /// Answers a lookup for another service of the container's project.
+    /// Answers a lookup for a peer.
     fn look_up_peer(all: &mut [Container], index: usize, cx: &KernelContext) -> Option<()> {
         let HostLookup::Requested(host) = &all[index].connections()?.lookup else {
             return None;
@@ -637,7 +550,7 @@ impl ContainerNetwork {
             return None;
         }
         let directory = cx.get::<Network>().directory.entries();
-        let name = own.settings.peer_named(&host, all, directory)?;
+        let name = own.settings.peers(all, directory)?.resolve(&host)?;
         // So does another scheduled service that `--connect` names.
         if let Some(allowed) = own.settings.allowed_host(&host)
             && allowed != name.as_str()

@@ -4,7 +4,7 @@
 
 use super::images::{self, IMAGE_TIMEOUT, Image};
 use super::linux::layers::POLL_INTERVAL;
-use super::pull::{find_pulled, pull_by_name};
+use super::pull::pull_by_name;
 use crate::subsystem::{ConfigChange, Failure, TaskContext};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -40,9 +40,7 @@ impl PulledImages {
             if is_program_file(name) || images::is_runtime(name) || names[..index].contains(name) {
                 continue;
             }
-            let known = cx.with(|kernel, _| {
-                images::find(kernel.config.current(), name).or_else(|| find_pulled(kernel, name))
-            });
+            let known = cx.with(|kernel, _| images::find(kernel.config.current(), name));
             if let Some(image) = known
                 && always.iter().all(|it| it.as_str() != *name)
             {

@@ -6,15 +6,16 @@
 
 use super::ContainerTable;
 use super::container::{Container, InstanceSlot, State};
-use super::docker::{parse_go_duration, quote_word, unquoted};
+use super::docker::{parse_go_duration, unquoted};
 use super::links::Pipe;
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::fixed::Text;
 use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::time::{Duration, Instant};
-use rayos_compose::split_words;
+use rayos_compose::{join_words, split_words};
 use rayos_http::probe::{HealthThresholds, ProbeError, ProbeExchange, ProbeIo, ServerHealth};
 use rayos_socket::stream::StreamState;
 
@@ -32,6 +33,8 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(30);
 const PERIOD: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(5);
 const FAILURES: u32 = 3;
+const RECORDS_MAX: usize = 5;
+const RECORD_OUTPUT_BYTES_MAX: usize = 1024;
 /// Bounds the time for merging the settings of two options.
 const SETTINGS_MAX: usize = 16;
 pub(super) const SPAN_MIN: Duration = Duration::from_millis(100);
@@ -44,9 +47,40 @@ pub enum ProbeResult {
     Skipped(String),
 }
 
+/// How an attempt has ended.
+pub struct ProbeReport {
+    result: ProbeResult,
+    exit_code: Option<u8>,
+    output: String,
+}
+
+/// One of the last attempts of a health check.
+pub struct HealthRecord {
+    pub started: Instant,
+    pub ended: Instant,
+    /// `None` for a failure in which no command has exited, such as a timeout.
+    pub exit_code: Option<u8>,
+    /// The start of the command's output, or else the error.
+    pub output: String,
+}
+
+impl From<ProbeResult> for ProbeReport {
+    fn from(result: ProbeResult) -> Self {
+        let (exit_code, output) = match &result {
+            ProbeResult::Passed => (Some(0), String::new()),
+            ProbeResult::Failed(why) | ProbeResult::Skipped(why) => (None, why.clone()),
+        };
+        Self {
+            result,
+            exit_code,
+            output,
+        }
+    }
+}
+
 pub enum ProbeAttempt {
     Connection(Pipe, ProbeExchange),
-    Program(Receiver<ProbeResult>),
+    Program(Receiver<ProbeReport>),
 }
 
 /// A callback that starts a probe attempt. It returns `None` if the program's backlog is full.
@@ -70,6 +104,9 @@ pub struct Probe {
     pub last_passed: Option<Instant>,
     pub health: ServerHealth,
     pub error: String,
+    attempt_started: Instant,
+    /// The oldest comes first. Only a health check has any.
+    pub records: VecDeque<HealthRecord>,
 }
 
 impl Probes {
@@ -160,7 +197,9 @@ impl Probes {
             if !probe.makes_attempts(is_starting) {
                 continue;
             }
-            if let Some(result) = probe.step(now, begin) {
+            if let Some(report) = probe.step(now, begin) {
+                probe.add_record(now, report.exit_code, report.output);
+                let result = report.result;
                 if matches!(result, ProbeResult::Failed(_)) {
                     failed += 1;
                 }
@@ -208,6 +247,8 @@ impl Probe {
             last_passed: None,
             health: ServerHealth::with_initial_state(false),
             error: String::new(),
+            attempt_started: began,
+            records: VecDeque::new(),
         }
     }
 
@@ -234,19 +275,35 @@ impl Probe {
         }
     }
 
-    fn step(&mut self, now: Instant, begin: &mut BeginAttempt<'_>) -> Option<ProbeResult> {
+    fn step(&mut self, now: Instant, begin: &mut BeginAttempt<'_>) -> Option<ProbeReport> {
         if let Some(attempt) = &mut self.attempt {
             return attempt.poll(now, self.due, &self.settings.action);
         }
         if now < self.due {
             return None;
         }
+        self.attempt_started = now;
         let Some(attempt) = begin(&self.settings) else {
-            return Some(ProbeResult::Failed("connection refused".into()));
+            return Some(ProbeResult::Failed("connection refused".into()).into());
         };
         self.attempt = Some(attempt);
         self.due = now + self.settings.timeout;
         None
+    }
+
+    fn add_record(&mut self, now: Instant, exit_code: Option<u8>, output: String) {
+        if self.settings.kind != ProbeKind::Health {
+            return;
+        }
+        if self.records.len() == RECORDS_MAX {
+            self.records.pop_front();
+        }
+        self.records.push_back(HealthRecord {
+            started: self.attempt_started,
+            ended: now,
+            exit_code,
+            output,
+        });
     }
 
     /// Counts a success or a failure.
@@ -301,13 +358,13 @@ impl ProbeAttempt {
         Self::Connection(pipe, exchange)
     }
 
-    fn poll(&mut self, now: Instant, due: Instant, action: &ProbeAction) -> Option<ProbeResult> {
+    fn poll(&mut self, now: Instant, due: Instant, action: &ProbeAction) -> Option<ProbeReport> {
         let result = match self {
             Self::Program(response) if now >= due && !response.is_ready() => {
                 Err(ProbeError::TimedOut)
             }
             Self::Program(response) => {
-                let cancelled = |_| ProbeResult::Skipped("cancelled".into());
+                let cancelled = |_| ProbeReport::from(ProbeResult::Skipped("cancelled".into()));
                 return Some(response.try_recv()?.unwrap_or_else(cancelled));
             }
             Self::Connection(pipe, exchange) => {
@@ -319,12 +376,12 @@ impl ProbeAttempt {
                 exchange.poll(now, state, pipe)?
             }
         };
-        Some(match result {
+        Some(ProbeReport::from(match result {
             Ok(()) => ProbeResult::Passed,
             Err(ProbeError::TimedOut) => ProbeResult::Failed("timed out".into()),
             Err(ProbeError::Status(status)) => ProbeResult::Failed(format!("status {status}")),
             Err(_) => ProbeResult::Failed("no HTTP answer".into()),
-        })
+        }))
     }
 }
 
@@ -396,8 +453,7 @@ fn split_parts(text: &str) -> impl Iterator<Item = &str> {
 
 /// Returns the value of an option that runs this command.
 pub(super) fn exec_text(command: &[String]) -> String {
-    let words = Vec::from_iter(command.iter().map(|it| quote_word(it)));
-    format!("exec:{}", words.join(" "))
+    format!("exec:{}", join_words(command))
 }
 
 impl ProbeSettings {
@@ -493,7 +549,8 @@ impl ContainerTable {
         let mut added = Vec::new();
         let mut failed = 0;
         for container in &mut self.all {
-            if container.prober.as_ref().is_some_and(Sender::is_closed) || container.is_abandoned()
+            if container.prober.as_ref().is_some_and(Sender::is_closed)
+                || container.clients.is_abandoned()
             {
                 // Ignore the error, because the probe's container may have exited already.
                 let _ = container.stop(now);
@@ -510,23 +567,23 @@ impl ContainerTable {
         failed
     }
 
-    /// Reports how exec probes have ended, and removes their containers.
+    /// Reports how exec probes and `exec` commands have ended, and removes their containers.
     pub(super) fn collect_probes(&mut self) {
-        self.all.retain(|container| {
+        self.all.retain_mut(|container| {
             let is_over =
                 !container.state.is_alive() && matches!(container.instance, InstanceSlot::Empty);
-            if !is_over {
+            if !is_over || container.settings.parent.is_none() {
                 return true;
             }
-            let Some(prober) = &container.prober else {
-                return !container.is_abandoned();
-            };
-            let why = container.exit_reason.as_str().into();
-            prober.send_replace(match container.state {
-                State::Exited => ProbeResult::Passed,
-                _ if container.has_run => ProbeResult::Failed(why),
-                _ => ProbeResult::Skipped(why),
-            });
+            if let Some(prober) = &container.prober {
+                prober.send_replace(container.probe_report());
+            } else if container.is_syncing() {
+                return true;
+            } else if let Some(code) = container.exit_code {
+                let has_exited = container.has_run && code < 128;
+                let error = (!has_exited).then_some(container.exit_reason.as_str());
+                container.clients.on_exit(code, error);
+            }
             false
         });
     }
@@ -539,8 +596,19 @@ impl Container {
         probes.any(|it| it.kind == ProbeKind::Health && it.is_enabled())
     }
 
-    fn is_abandoned(&self) -> bool {
-        self.caller.as_ref().is_some_and(Sender::is_closed)
+    fn probe_report(&self) -> ProbeReport {
+        let why = self.exit_reason.as_str().into();
+        let mut report = ProbeReport::from(match self.state {
+            State::Exited => ProbeResult::Passed,
+            _ if self.has_run => ProbeResult::Failed(why),
+            _ => return ProbeResult::Skipped(why).into(),
+        });
+        report.exit_code = self.exit_code;
+        let output = self.stdout.read_from(&mut 0, RECORD_OUTPUT_BYTES_MAX);
+        if !output.is_empty() {
+            report.output = String::from_utf8_lossy(&output).into();
+        }
+        report
     }
 
     fn step_probes(&mut self, now: Instant, added: &mut Vec<Self>) -> u64 {
@@ -592,6 +660,18 @@ mod tests {
                 Some(ProbeAttempt::from_pipe(near, now, settings))
             });
         }
+    }
+
+    #[test]
+    fn a_health_check_keeps_its_last_results() {
+        let mut probes = probes(ProbeKind::Health, "/well,period=1s");
+        simulate(&mut probes, 0..20, b"HTTP/1.0 200 OK\r\n\r\n");
+        simulate(&mut probes, 20..24, b"HTTP/1.0 500 X\r\n\r\n");
+        let records = &probes.0[0].records;
+        assert_eq!(records.len(), 5);
+        assert_eq!(records[0].exit_code, Some(0));
+        assert_eq!(records[4].output, "status 500");
+        assert!(records[4].started > records[3].ended);
     }
 
     #[test]

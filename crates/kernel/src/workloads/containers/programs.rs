@@ -2,7 +2,8 @@
 //!
 //! Invariant: a program's file is named after its SHA-256, so reassigning a name never affects a running container.
 
-use super::images::{self, FOLDER, code_path_of, digest_of, path_of};
+use super::image_name::digest_of;
+use super::images::{self, FOLDER, code_path_of, path_of};
 use super::resource::node_views;
 use super::{Containers, Lookup};
 use crate::cluster::fetch::{Download, FileHeader, Upload};

@@ -5,13 +5,11 @@
 use super::settings::ContainerSettings;
 use crate::workloads::name::{self, NAME_BYTES_MAX, Name};
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 use rayos_base::crc32::crc32;
 use rayos_base::failure::excerpt;
-use rayos_compose::model::DEFAULT_NETWORK;
-use rayos_workloads::state::PeerScope;
 
 /// The pool puts `fs.` or `ext4.` before the name of a volume.
 pub(super) const VOLUME_BYTES_MAX: usize = rayos_volumes::limits::VOLUME_NAME_MAX - "ext4.".len();
@@ -25,6 +23,10 @@ const ANONYMOUS_PREFIX: &str = "__";
 pub struct ProjectName(Name);
 
 impl ProjectName {
+    pub(crate) fn as_str(&self) -> &str {
+        self.0.as_str()
+    }
+
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let is_valid = |it: char| it.is_ascii_alphanumeric() || matches!(it, '-' | '_');
         if text.starts_with('-') || !text.chars().all(is_valid) {
@@ -59,7 +61,7 @@ impl ProjectName {
     }
 
     /// Like `qualify`, but abbreviates `short` if necessary.
-    pub(super) fn qualify_within(&self, short: &str, bytes_max: usize) -> Result<Name, String> {
+    pub(crate) fn qualify_within(&self, short: &str, bytes_max: usize) -> Result<Name, String> {
         let prefix_bytes = self.prefix().len() + 1;
         let fitting = abbreviate(short, bytes_max.saturating_sub(prefix_bytes));
         fitting.and_then(|it| self.qualify(&it)).ok_or_else(|| {
@@ -94,7 +96,7 @@ impl ProjectName {
     }
 
     /// Undoes `qualify`. A name from outside the project stays as it is.
-    pub(super) fn short_name<'a>(&self, name: &'a str) -> &'a str {
+    pub(crate) fn short_name<'a>(&self, name: &'a str) -> &'a str {
         let prefix = format!("{}-", self.prefix());
         name.strip_prefix(&prefix).unwrap_or(name)
     }
@@ -109,6 +111,10 @@ impl fmt::Display for ProjectName {
 /// Returns the volume that holds the sources of a project's bind mounts. Fails if the project's name is too long.
 pub(crate) fn directory_volume(project: &ProjectName) -> Result<Name, String> {
     project.qualify_within("_dir", VOLUME_BYTES_MAX)
+}
+
+pub(crate) fn is_directory_volume(name: &str) -> bool {
+    name.ends_with("-_dir")
 }
 
 fn checksum_suffix(text: &str) -> String {
@@ -128,7 +134,7 @@ pub(super) fn abbreviate(text: &str, bytes_max: usize) -> Option<Name> {
 
 impl ContainerSettings {
     /// Returns the full name that a service called `short` would have in this container's project.
-    pub(super) fn name_in_project(&self, short: &str) -> Option<Name> {
+    pub(crate) fn name_in_project(&self, short: &str) -> Option<Name> {
         let project = self.project.as_ref()?;
         project.qualify_within(short, NAME_BYTES_MAX).ok()
     }
@@ -137,29 +143,6 @@ impl ContainerSettings {
     pub(crate) fn anonymous_volume(&self) -> Option<Name> {
         let project = self.project.as_ref()?;
         project.anonymous_volume(project.short_name(&self.name))
-    }
-
-    /// A probe or an `exec` has no scope: it is nobody's peer, and connects as its parent.
-    pub(super) fn peer_scope(&self) -> Option<PeerScope> {
-        if self.parent.is_some() {
-            return None;
-        }
-        Some(PeerScope {
-            project: self.project.as_ref()?.to_string(),
-            tenant: self.tenant.index(),
-            networks: self.joined_networks().map(String::from).collect(),
-            aliases: self.aliases.clone(),
-            addresses: self.addresses.clone(),
-        })
-    }
-
-    pub(crate) fn names_no_network(&self) -> bool {
-        self.network.is_none() && self.project_networks.is_empty()
-    }
-
-    fn joined_networks(&self) -> impl Iterator<Item = &str> {
-        let named = self.project_networks.iter().map(|it| it.as_str());
-        named.chain(self.names_no_network().then_some(DEFAULT_NETWORK))
     }
 
     /// Checks that a project's service does not replace something else that has its name.

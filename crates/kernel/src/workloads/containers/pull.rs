@@ -1,30 +1,38 @@
 //! `containers pull` and `serve`: downloads and serves images.
 
-use super::images::{
-    self, Image, ImageName, ImageResource, ProgramOrigin, command_task, image_task, parse_name,
-    path_of, read_program, report_stored, stem, store_image,
+use super::image_name::{
+    DEFAULT_TAG, DOCKER_HUB, ImageName, NameParts, parse_digest, parse_name, split_host,
 };
-use super::linux::image::{ImageProcess, LinuxImage};
+use super::images::{
+    self, Image, ProgramOrigin, command_task, image_task, path_of, read_program, report_stored,
+    stem, store_image,
+};
+use super::linux::image::{ImageOrigin, LinuxImage};
+use super::linux::layers::POLL_INTERVAL;
 use super::{Containers, Lookup};
 use crate::clients::commands::{check_capability, fetch_url};
 use crate::clients::download::{check_fetch, stream_url};
-use crate::clients::report;
+use crate::clients::{NetClients, report};
 use crate::storage::commands::files::{STDIN, access_file};
 use crate::subsystem::*;
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::format;
+use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::cell::RefCell;
 use rayos_base::capability::Capability;
 use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::failure::Failure;
 use rayos_base::report::Report;
-use rayos_base::subject::Subject;
+use rayos_base::subject::{Subject, UserId};
+use rayos_base::time::Duration;
 use rayos_base::verdict::Verdict;
 use rayos_config::{Configuration, Kind, Resource, ResourceError};
 use rayos_fat::files::{FileAction, FileError, append_chunk, is_program_file};
-use rayos_http::Url;
 use rayos_http::websocket::encode_base64;
+use rayos_http::{FetchError, Url};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -52,7 +60,8 @@ pub const MANIFEST_BYTES_MAX: usize = 128 << 10;
 /// Docker cannot build more layers either.
 pub(super) const LAYERS_MAX: usize = 128;
 const BLOB_BYTES_MAX: u64 = 1 << 40;
-const DOCKER_HUB: &str = "docker.io";
+/// How long a request waits for its turn. Compose pulls all images of a project at once.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The placeholder that OCI uses as the config blob of an artefact without configuration.
 pub const EMPTY_CONFIG: &[u8] = b"{}";
 /// Media types of WebAssembly layers: the CNCF type, and those used by older tools.
@@ -63,7 +72,7 @@ const LAYERS: [&str; 3] = [
 ];
 const NO_PROGRAM: &str = "the image is neither for WebAssembly nor for linux/amd64";
 
-/// The registry for images that name no host.
+/// The registry that stands in for Docker Hub.
 #[derive(PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct DefaultRegistry {
@@ -119,13 +128,26 @@ pub enum RegistrySecret {
 }
 
 /// Fetches the parts of one image.
-pub(super) struct RegistryClient {
+#[derive(Clone)]
+pub(crate) struct RegistryClient {
     subject: Subject,
     secret: Option<RegistrySecret>,
     /// Header lines of each request.
     headers: String,
     /// The header line that carries the password, to be sent if the server asks for one.
     login: Option<String>,
+    /// The HTTP status with which the last request was refused.
+    pub refusal: Option<u16>,
+    pub received: ReceivedBytes,
+}
+
+/// The bytes of each layer that a client and its clones have downloaded.
+pub(crate) type ReceivedBytes = Rc<RefCell<BTreeMap<Digest, u64>>>;
+
+/// A manifest or an index, and the URL of its repository.
+pub(crate) struct RemoteManifest {
+    base: String,
+    pub bytes: Vec<u8>,
 }
 
 fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -146,10 +168,13 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     } else if source.contains(':') {
         ImageReference::resolve(kernel, &source)
     } else {
-        ImageReference::parse(&source)
+        ImageReference::parse(&source).and_then(|_| ImageReference::resolve(kernel, &source))
     };
     let default_name = reference.as_ref().map_or(stem(&source), |it| &it.name);
     let name = images::new_name(kernel, call.subject, call.text(1).unwrap_or(default_name))?;
+    if name.contains('@') && name != default_name {
+        return Err(images::DIGEST_RESERVED.into());
+    }
     let change = ConfigChange::by_caller(call, kernel);
     image_task(async move |mut cx| {
         let is_bare = reference.is_none() && !source.contains(['.', ':', '/']) && *source != *STDIN;
@@ -174,15 +199,6 @@ fn pull(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
     })
 }
 
-/// Finds what an earlier pull of a reference has stored. The name alone tells neither the host nor the digest.
-pub(super) fn find_pulled(cx: &KernelContext, text: &str) -> Option<Image> {
-    let reference = ImageReference::resolve(cx, text)?;
-    let config = cx.config.current();
-    let image = images::find(config, &reference.name)?;
-    let source = config.get::<ImageResource>(&image.name)?.source?;
-    (source == reference.manifest_url(reference.digest)).then_some(image)
-}
-
 /// Pulls the image that a container names.
 pub(super) async fn pull_by_name(
     cx: &mut TaskContext,
@@ -199,7 +215,7 @@ pub(super) async fn pull_by_name(
 }
 
 impl RegistryClient {
-    pub(super) fn new(
+    pub(crate) fn new(
         cx: &KernelContext,
         subject: Subject,
         secret: Option<&RegistrySecret>,
@@ -225,7 +241,26 @@ impl RegistryClient {
             secret: secret.cloned(),
             headers,
             login,
+            refusal: None,
+            received: Rc::default(),
         })
+    }
+
+    /// Sets `USER:PASSWORD` for this client alone. Unlike a secret's name, it is not stored with the image.
+    pub(crate) fn set_login(&mut self, login: &str) {
+        self.login = basic_auth_header(login.as_bytes());
+    }
+
+    /// Fails if the registry does not accept the login.
+    pub(crate) async fn check_login(
+        &mut self,
+        cx: &mut TaskContext,
+        host: &str,
+    ) -> Result<(), Failure> {
+        let name = format!("{host}/a");
+        let parts = split_host(&name).0.and(NameParts::parse(&name));
+        let url = registry_url(parts.ok_or("invalid address of a registry")?.host);
+        self.fetch_document(cx, &url, "").await.map(drop)
     }
 
     /// Downloads and stores an image, verifying all digests.
@@ -236,59 +271,108 @@ impl RegistryClient {
         name: ImageName,
         reference: &ImageReference,
     ) -> Result<Image, Failure> {
-        let mut target = self.manifest(cx, reference, reference.digest).await?;
-        if let ManifestTarget::Manifest(digest) = target {
-            target = self.manifest(cx, reference, Some(digest)).await?;
+        let manifest = self.find(cx, reference).await?;
+        let target = self.select(cx, &manifest).await?;
+        let user = cx.with(|kernel, _| kernel.charged_user(self.subject));
+        self.store(cx, change, name, &manifest, target, user).await
+    }
+
+    pub(crate) async fn find(
+        &mut self,
+        cx: &mut TaskContext,
+        reference: &ImageReference,
+    ) -> Result<RemoteManifest, Failure> {
+        let mut found = self.manifest(cx, &reference.base, &reference.version).await;
+        if self.refusal.is_some()
+            && let Some(base) = &reference.library_base
+        {
+            found = self.manifest(cx, base, &reference.version).await;
         }
-        let source = reference.manifest_url(reference.digest);
+        found.map_err(|why| format!("cannot pull {}: {}", reference.name, why.text).into())
+    }
+
+    /// Reads a manifest. Of an index, it reads the manifest for a platform that a node runs.
+    pub(crate) async fn select(
+        &mut self,
+        cx: &mut TaskContext,
+        manifest: &RemoteManifest,
+    ) -> Result<ManifestTarget, Failure> {
+        let target = parse_manifest(&manifest.bytes)?;
+        let ManifestTarget::Manifest(digest) = target else {
+            return Ok(target);
+        };
+        let version = format!("sha256:{}", Hex(&digest));
+        let selected = self.manifest(cx, &manifest.base, &version).await?;
+        Ok(parse_manifest(&selected.bytes)?)
+    }
+
+    pub(crate) async fn store(
+        &mut self,
+        cx: &mut TaskContext,
+        change: &ConfigChange,
+        name: ImageName,
+        remote: &RemoteManifest,
+        target: ManifestTarget,
+        user: Option<UserId>,
+    ) -> Result<Image, Failure> {
+        let manifest = sha256(&[&remote.bytes]);
         match target {
             ManifestTarget::Manifest(_) => Err("nested OCI image indexes are not supported".into()),
             ManifestTarget::Module(blob) => {
                 let bytes = self
-                    .fetch_program(cx, &blob.url(&reference.base), blob.size as usize)
+                    .fetch_program(cx, &blob.url(&remote.base), blob.size as usize)
                     .await?;
                 let origin = ProgramOrigin {
-                    source,
+                    manifest,
                     digest: blob.digest,
                 };
                 store_image(cx, change, name, bytes, Some(origin)).await
             }
             ManifestTarget::Linux { config, layers } => {
-                let bytes = self
-                    .fetch_document(cx, &config.url(&reference.base), "")
-                    .await?;
-                if sha256(&[&bytes]) != config.digest {
-                    return Err("the image's configuration does not match its digest".into());
-                }
-                let linux = LinuxImage {
-                    repository: reference.base.clone(),
-                    secret: self.secret,
-                    layers,
-                    process: ImageProcess::parse(&bytes)?,
+                let mut linux = LinuxImage::new(&self.config(cx, remote, &config).await?, layers)?;
+                linux.repository.clone_from(&remote.base);
+                linux.secret.clone_from(&self.secret);
+                let origin = ImageOrigin {
+                    registry: self,
+                    manifest,
                 };
-                let user = cx.with(|kernel, _| kernel.charged_user(self.subject));
-                linux
-                    .store(cx, change, name, &bytes, user, Some(source))
-                    .await
+                linux.store(cx, change, name, user, Some(origin)).await
             }
         }
+    }
+
+    pub(crate) async fn config(
+        &mut self,
+        cx: &mut TaskContext,
+        manifest: &RemoteManifest,
+        config: &Blob,
+    ) -> Result<Vec<u8>, Failure> {
+        let bytes = self
+            .fetch_document(cx, &config.url(&manifest.base), "")
+            .await?;
+        if sha256(&[&bytes]) != config.digest {
+            return Err("the image's configuration does not match its digest".into());
+        }
+        Ok(bytes)
     }
 
     async fn manifest(
         &mut self,
         cx: &mut TaskContext,
-        reference: &ImageReference,
-        digest: Option<Digest>,
-    ) -> Result<ManifestTarget, Failure> {
-        let url = reference.manifest_url(digest);
+        base: &str,
+        version: &str,
+    ) -> Result<RemoteManifest, Failure> {
+        let url = format!("{base}/manifests/{version}");
         let accept =
             format!("Accept: {MANIFEST_MEDIA_TYPE}, {INDEX_MEDIA_TYPE}, {DOCKER_MEDIA_TYPES}\r\n");
-        let bytes = self.fetch_document(cx, &url, &accept).await;
-        let bytes = bytes.map_err(|why| format!("cannot pull {}: {}", reference.name, why.text))?;
-        if digest.is_some_and(|digest| digest != sha256(&[&bytes])) {
+        let bytes = self.fetch_document(cx, &url, &accept).await?;
+        if parse_digest(version).is_some_and(|digest| digest != sha256(&[&bytes])) {
             return Err("the manifest does not match its digest".into());
         }
-        Ok(parse_manifest(&bytes)?)
+        Ok(RemoteManifest {
+            base: base.into(),
+            bytes,
+        })
     }
 
     /// Downloads a manifest or a configuration.
@@ -347,7 +431,9 @@ impl RegistryClient {
         let refused = |reason| Failure::malformed(format_args!("\"{url}\": {reason}"));
         let url = Url::parse(url).map_err(refused)?;
         let mut has_logged_in = false;
+        self.refusal = None;
         let fetched = loop {
+            wait_for_turn(cx).await?;
             let fetched = stream_url(
                 cx,
                 url.clone(),
@@ -362,7 +448,7 @@ impl RegistryClient {
             let Some(challenge) = &fetched.challenge else {
                 break fetched;
             };
-            match answer_challenge(cx, &url, challenge, self.login.as_deref()).await? {
+            match answer_challenge(cx, &url, challenge, self).await? {
                 Some(line) => {
                     self.headers = line;
                     has_logged_in = true;
@@ -374,8 +460,22 @@ impl RegistryClient {
         if is_partial && offset > 0 {
             return Ok(());
         }
+        if let Some(Err(FetchError::BadStatus(status))) = fetched.result() {
+            self.refusal = Some(status);
+        }
         check_fetch(&fetched)
     }
+}
+
+async fn wait_for_turn(cx: &mut TaskContext) -> Result<(), Failure> {
+    let deadline = cx.with(|cx, _| cx.now() + QUEUE_TIMEOUT);
+    while !cx.with(|cx, _| cx.get::<NetClients>().has_spare_fetch()) {
+        if cx.with(|cx, _| cx.now()) >= deadline {
+            return Err(NetClients::BUSY_MESSAGE.into());
+        }
+        cx.sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// Serves the content at `PATH`, the part of an OCI distribution URL that follows `/v2/`.
@@ -419,11 +519,13 @@ async fn content(cx: &mut TaskContext, path: &str) -> Result<Vec<u8>, Failure> {
 pub struct ImageReference {
     /// The repository's URL.
     pub base: String,
-    /// Repository and tag, without the host.
-    pub name: String,
-    pub tag: String,
-    /// Digest of the manifest.
-    pub digest: Option<Digest>,
+    /// Where a mirror of Docker Hub has an official image, if not at `base`.
+    library_base: Option<String>,
+    pub name: ImageName,
+    /// A tag, or the digest of a manifest.
+    version: String,
+    /// Whether another registry stands in for Docker Hub.
+    pub is_mirrored: bool,
 }
 
 /// The object that a manifest or an index refers to.
@@ -447,60 +549,52 @@ impl Blob {
 }
 
 impl ImageReference {
-    fn manifest_url(&self, digest: Option<Digest>) -> String {
-        let version = digest.map_or(self.tag.clone(), |it| format!("sha256:{}", Hex(&it)));
-        format!("{}/manifests/{version}", self.base)
-    }
-
-    /// Like `parse`, with the default registry for a name without a host.
-    pub(super) fn resolve(cx: &KernelContext, text: &str) -> Option<Self> {
-        if let Some(reference) = Self::parse(text) {
-            return Some(reference);
+    /// Like `parse`, with the default registry for the names of Docker Hub.
+    pub(crate) fn resolve(cx: &KernelContext, text: &str) -> Option<Self> {
+        let name = parse_name(text)?;
+        if split_host(&name).0.is_some() {
+            return Self::parse(&name);
         }
         let host = cx.config.current().singleton::<DefaultRegistry>().host;
-        let name = parse_name(text.split('@').next()?)?;
-        let mut reference = Self::parse(&format!("{host}/{text}"))?;
-        reference.name = name.as_str().into();
+        let mut reference = Self::parse(&format!("{host}/{name}"))?;
+        reference.is_mirrored = host != DOCKER_HUB;
+        if reference.is_mirrored && !name.contains('/') {
+            reference.library_base =
+                Self::parse(&format!("{host}/library/{name}")).map(|it| it.base);
+        }
+        reference.name = name;
         Some(reference)
     }
 
-    /// Parses a reference. As in Docker, the first component is a host only if it contains a dot or a colon.
+    /// Parses a reference that begins with a host.
     pub fn parse(text: &str) -> Option<Self> {
-        let (host, rest) = text.split_once('/')?;
-        if !host.contains(['.', ':']) || host.starts_with('.') || rest.starts_with('/') {
-            return None;
-        }
-        let (name, digest) = match rest.split_once('@') {
-            Some((name, digest)) => (name, Some(parse_digest(digest)?)),
-            None => (rest, None),
-        };
-        let name = parse_name(name)?;
-        let (repository, tag) = name.split_once(':')?;
-        let port = host
-            .rsplit_once(':')
-            .and_then(|(_, port)| port.parse::<u16>().ok());
-        let scheme = match port {
-            None | Some(443) => "https",
-            Some(_) => "http",
-        };
-        let base = match host {
-            DOCKER_HUB if repository.contains('/') => {
-                format!("https://registry-1.{host}/v2/{repository}")
-            }
-            DOCKER_HUB => format!("https://registry-1.{host}/v2/library/{repository}"),
-            _ => format!("{scheme}://{host}/v2/{repository}"),
+        split_host(text).0?;
+        let parts = NameParts::parse(text).filter(|it| it.namespace.is_none())?;
+        let is_official = parts.host.is_none() && !parts.path.contains('/');
+        let namespace = if is_official { "library/" } else { "" };
+        let version = match &parts.digest {
+            Some(digest) => format!("sha256:{}", Hex(digest)),
+            None => parts.tag.unwrap_or(DEFAULT_TAG).into(),
         };
         Some(Self {
-            base,
-            name: name.as_str().into(),
-            tag: tag.into(),
-            digest,
+            base: format!("{}{namespace}{}", registry_url(parts.host), parts.path),
+            library_base: None,
+            name: parse_name(text)?,
+            version,
+            is_mirrored: false,
         })
     }
 }
 
-pub fn parse_digest(text: &str) -> Option<Digest> {
-    images::digest_of(text.strip_prefix("sha256:")?)
+fn registry_url(host: Option<&str>) -> String {
+    let host = host.unwrap_or("registry-1.docker.io");
+    let port = host
+        .rsplit_once(':')
+        .and_then(|(_, port)| port.parse::<u16>().ok());
+    match port {
+        None | Some(443) => format!("https://{host}/v2/"),
+        Some(_) => format!("http://{host}/v2/"),
+    }
 }
 
 /// Reads a manifest or an index.
@@ -584,12 +678,13 @@ pub fn basic_auth_header(login: &[u8]) -> Option<String> {
 }
 
 /// Answers a `WWW-Authenticate` challenge. Returns the header line to retry with, or `None` if unsupported.
-pub async fn answer_challenge(
+async fn answer_challenge(
     cx: &mut TaskContext,
     registry: &Url,
     challenge: &str,
-    login: Option<&str>,
+    client: &mut RegistryClient,
 ) -> Result<Option<String>, Failure> {
+    let login = client.login.as_deref();
     let (scheme, parameters) = challenge.split_once(' ').unwrap_or((challenge, ""));
     if scheme.eq_ignore_ascii_case("basic") {
         return Ok(login.map(String::from));
@@ -600,10 +695,12 @@ pub async fn answer_challenge(
     if registry.is_https && !url.is_https {
         return Err("the registry's token server does not use HTTPS".into());
     }
+    wait_for_turn(cx).await?;
     let fetched = fetch_url(cx, url, None, login.unwrap_or_default()).await?;
     match fetched.result() {
         Some(Err(error)) => return Err(report::failure(error, &fetched).into()),
         Some(Ok(facts)) if facts.status != 200 => {
+            client.refusal = Some(facts.status);
             return Err(Failure::new(format_args!(
                 "the token server answered {}; check the image's name and --login",
                 facts.status

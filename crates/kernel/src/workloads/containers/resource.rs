@@ -1,8 +1,10 @@
-//! The resources of images, secrets and the default registry.
+//! The resources of images, volumes, secrets and the default registry.
 
 use super::images::{self, ImageResource};
+use super::initial_files::InitialFiles;
 use super::pull::DefaultRegistry;
 use super::secrets::{self, Secret};
+use super::volumes::catalog::VolumeResource;
 use crate::subsystem::Controller;
 use rayos_base::sorted::SortedSet;
 use rayos_config::{Configuration, Kind, ResourceError, Schema};
@@ -12,12 +14,15 @@ pub(super) const CONTROLLER: Controller = Controller {
     ..Controller::passive(&[
         Schema::of::<ImageResource>(),
         Schema::of::<Secret>(),
+        Schema::of::<VolumeResource>(),
+        Schema::of::<InitialFiles>(),
         Schema::of::<DefaultRegistry>(),
     ])
 };
 
 fn check(config: &Configuration) -> Result<(), ResourceError> {
     images::check(config)?;
+    VolumeResource::check(config)?;
     secrets::check(config)?;
     DefaultRegistry::check(config)
 }

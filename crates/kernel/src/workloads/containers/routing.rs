@@ -3,15 +3,16 @@
 //! Invariant: without a grant, a flow reaches only a peer, a published port, a virtual host, or a host that is not a node.
 
 use super::container::Container;
-use super::network::{ContainerNetwork, PeerRoute};
+use super::network::ContainerNetwork;
+use super::peers::PeerRoute;
 use super::program::ProgramError;
 use super::service::exposed_port;
 use super::{ContainerTable, Counters, Lookup};
 use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
+use crate::workloads::stdout::{OutputStream, log_time_ns};
 use alloc::format;
-use alloc::string::String;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use rayos_base::capability::Capability;
@@ -147,7 +148,9 @@ impl Reach<'_> {
             GATEWAY
         } else if let Some(name) = service {
             service_address(name)
-        } else if let Some(name) = settings.peer_named(&host, self.all, directory) {
+        } else if let Some(peers) = settings.peers(self.all, directory)
+            && let Some(name) = peers.resolve(&host)
+        {
             service_address(&name)
         } else if granted.is_some() {
             return None;
@@ -203,28 +206,15 @@ impl Reach<'_> {
         let to = tuple.to;
         let settings = &self.own.settings;
         let directory = self.network.directory.entries();
-        let containers = &self.network.stack().container_addresses;
-        if containers.contains(&IpAddr::V4(*to.ip())) {
-            let has_address = |name: &String| match settings.find_peer(name, self.all, directory) {
-                Some(PeerRoute::Local(index)) => self.all[index].routed_address() == Some(*to.ip()),
-                Some(PeerRoute::Routed(replicas)) => replicas.contains(to.ip()),
-                _ => false,
+        let is_webassembly_up =
+            match settings.find_peer(*to.ip(), self.random, self.all, directory)? {
+                PeerRoute::Routed(replicas) => return Some(self.to_replica(replicas, to.port())),
+                PeerRoute::Scheduled(replicas) => !replicas.is_empty(),
+                PeerRoute::Local(index) => match self.all[index].routed_address() {
+                    Some(address) => return Some(self.to_replica(&[address], to.port())),
+                    None => self.all[index].is_serving(),
+                },
             };
-            let peers = settings.peers(self.all, directory);
-            return peers
-                .iter()
-                .any(|(name, _)| has_address(name))
-                .then_some(Decision::Forward(to));
-        }
-        let name = settings.peer_with_address(*to.ip(), self.all, directory)?;
-        let is_webassembly_up = match settings.find_peer(&name, self.all, directory)? {
-            PeerRoute::Routed(replicas) => return Some(self.to_replica(replicas, to.port())),
-            PeerRoute::Scheduled(replicas) => !replicas.is_empty(),
-            PeerRoute::Local(index) => match self.all[index].routed_address() {
-                Some(address) => return Some(self.to_replica(&[address], to.port())),
-                None => self.all[index].is_serving(),
-            },
-        };
         if is_webassembly_up && tuple.protocol == TCP {
             return Some(Decision::Forward(PEER_LISTENER));
         }
@@ -417,7 +407,8 @@ impl ContainerNetwork {
             if from.outgoing.hint_count < HINTS_MAX {
                 from.outgoing.hint_count += 1;
                 let hint = format!("rayos: connection denied; allow it with --connect {to}\n");
-                from.stdout.append(hint.as_bytes());
+                from.stdout
+                    .record(OutputStream::Stderr, log_time_ns(cx), hint.as_bytes());
             }
             return Decision::Refuse;
         };

@@ -5,6 +5,7 @@
 
 use super::images::{image_with_digest, pinned_reference, resolve_reference};
 use super::mounts::VolumeMount;
+use super::record::ContainerRecord;
 use super::resource::node_views;
 use super::settings::{ContainerOptions, ContainerSettings, RestartPolicy};
 use crate::workloads::{name, vm};
@@ -142,6 +143,8 @@ pub(crate) struct ServiceResource {
     pub retry: Option<u32>,
     /// The replicas that `project stop` has taken, and that `project start` gives back.
     pub stopped: Option<usize>,
+    /// Set if the service is retained: it has one container, which stays on its node when it has ended.
+    pub container: Option<ContainerRecord>,
     #[serde(flatten)]
     pub(super) run: RunOptions,
 }
@@ -217,6 +220,12 @@ impl ServiceResource {
         let Some(mut service) = Self::get(config, binding, name) else {
             return false;
         };
+        if let Some(record) = &mut service.container {
+            record.stop = None;
+            if replicas > service.replicas {
+                record.run = record.run.saturating_add(1);
+            }
+        }
         service.replicas = replicas;
         service.stopped = None;
         service.put(config, binding, name);
@@ -232,6 +241,7 @@ impl ServiceResource {
             replicas,
             retry: None,
             stopped: None,
+            container: None,
             run: RunOptions::new(settings)?,
         })
     }
@@ -275,8 +285,14 @@ impl ServiceResource {
             replicas: service.replicas,
             retry: None,
             stopped: None,
+            container: None,
             run,
         })
+    }
+
+    /// A retained service has its ports and addresses only while it is to run.
+    pub(crate) const fn is_dormant(&self) -> bool {
+        self.container.is_some() && self.replicas == 0
     }
 
     pub(crate) fn container_words(&self, name: &str) -> Result<Vec<String>, Failure> {
@@ -289,6 +305,12 @@ impl ServiceResource {
         binding: Binding,
         name: &str,
     ) -> Result<ServiceSpec, Failure> {
+        if let Some(record) = &self.container {
+            record.check()?;
+            if binding == Binding::Node || self.run.image.is_none() {
+                return Err("only the cluster's services of containers can be retained".into());
+            }
+        }
         let Some(reference) = &self.run.image else {
             if binding == Binding::Node {
                 return Err("missing image".into());
@@ -317,6 +339,8 @@ impl ServiceResource {
         let words = self.container_words(name)?;
         let mut spec = ServiceSpec::parse(binding, &image.name, &as_strs(&words))?;
         spec.settings.digest = image.digest;
+        spec.settings.is_retained = self.container.is_some();
+        spec.needs.is_exclusive |= spec.settings.is_retained;
         spec.adopt_image_defaults(config);
         Ok(spec)
     }
@@ -327,7 +351,7 @@ fn option_names() -> impl Iterator<Item = &'static str> {
 }
 
 /// Returns the key in a Compose file's `deploy` section that corresponds to a scheduler option.
-fn deploy_key(option: &str) -> Option<String> {
+pub(super) fn deploy_key(option: &str) -> Option<String> {
     option_names()
         .any(|it| it == option)
         .then(|| option[2..].into())

@@ -4,9 +4,11 @@ use super::docker;
 use super::images::stem;
 use super::mounts::VolumeMount;
 use super::network::AllowedDestination;
+use super::peers::OPTIONS as PEERS;
 use super::probe::{ProbeAction, ProbeKind, ProbeSettings, exec_text};
 use super::project::ProjectName;
 use super::secrets::SecretMount;
+use super::stdio_options::{STDIO, StdioSettings};
 use crate::workloads::name::{self, Name};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -24,14 +26,11 @@ use rayos_base::tenant::Tenant;
 use rayos_compose::split_words;
 use rayos_objects::objects::check_name;
 use rayos_oci::{LinuxOptions, capability_mask, is_dotted_name, signal_number};
+use rayos_workloads::peers::NetworkMembership;
 use rayos_workloads::state::{Binding, Dependency, DependencyCondition, ReplicaId};
 
 /// How far a program's memory may grow beyond its initial size by default.
 const DEFAULT_GROWTH_BYTES: usize = 4 << 20;
-/// Each connection between two services compares their networks.
-const PROJECT_NETWORKS_MAX: usize = 8;
-/// Each lookup of a peer compares its aliases or its addresses.
-const ALIASES_MAX: usize = 16;
 /// Bounds the search for cycles.
 const DEPENDENCIES_MAX: usize = 32;
 const LINUX_OPTIONS_MAX: usize = 128;
@@ -39,7 +38,7 @@ const LINUX_OPTION_BYTES_MAX: usize = 512;
 /// Linux's `HOST_NAME_MAX`.
 const HOSTNAME_BYTES_MAX: usize = 64;
 /// An update of the cluster gives a node 15 minutes to drain.
-const GRACE_SECONDS_MAX: u64 = 600;
+pub(super) const GRACE_SECONDS_MAX: u64 = 600;
 const CPU_PERCENT_MAX: u64 = 100 * 1024;
 
 const NAME: &str = "at most 32 letters, digits, - or _";
@@ -164,6 +163,11 @@ const CHANGEABLE: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         "none" => None,
         _ => Some(cpu_share(word.strip_suffix('%').unwrap_or(word).parse().ok()?)?),
     };
+    "--pids-limit COUNT" "limit its processes and threads (Linux)",
+        "a number, or -1 for the default" => it.pids_limit = match word {
+        "-1" | "0" => None,
+        _ => Some(word.parse().ok()?),
+    };
     "--disk SIZE" "limit the size of its files",
         SIZE => it.disk_bytes = match word {
         "none" => None,
@@ -177,29 +181,6 @@ const CHANGEABLE: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         "no, always, unless-stopped or on-failure[:COUNT]" => it.restart = RestartPolicy::parse(word)?;
 };
 
-const PROJECT: &[OptionSpec<ContainerSettings>] = choices! { it, word;
-    "--project NAME" "the Compose project that it belongs to",
-        NAME => it.project = Some(ProjectName::parse(word)?);
-    "--project-network NAME" "join a network of its project",
-        "a name, for at most 8 networks" => {
-        if it.project_networks.len() == PROJECT_NETWORKS_MAX {
-            return None;
-        }
-        it.project_networks.push(name::parse(word)?);
-    };
-    "--network-alias NAME" "another name by which its project reaches it",
-        "a host name of at most 64 characters, at most 16 times" => {
-        if !is_hostname(word) || it.aliases.len() == ALIASES_MAX {
-            return None;
-        }
-        it.aliases.push(word.to_ascii_lowercase());
-    };
-    "--ip ADDRESS" "an address at which its project reaches it (Linux)",
-        "a unicast address, such as 172.20.0.2, at most 16 times" => it.add_address(word.parse().ok()?)?;
-    "--internal" "reach only its project and what --connect allows",
-        "" => it.is_internal = true;
-};
-
 /// `apply_option` records the values of these options, so they need no code that prints them.
 const LINUX: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     "--tmpfs PATH[:OPTIONS]" "mount a file system in memory (Linux)",
@@ -209,11 +190,6 @@ const LINUX: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     "--ulimit NAME=SOFT[:HARD]" "limit a resource of each process (Linux)",
         "NAME=SOFT[:HARD], such as memlock=-1 or nofile=1024:4096; nofile is at most 1048576" =>
         it.linux.add_ulimit(word)?;
-    "--pids-limit COUNT" "limit its processes and threads (Linux)",
-        "a number, or -1 for the default" => it.pids_limit = match word {
-        "-1" | "0" => None,
-        _ => Some(word.parse().ok()?),
-    };
     "--cap-add CAPABILITY" "grant a capability (Linux)",
         CAPABILITY => it.linux.added_capabilities |= capability_mask(word)?;
     "--cap-drop CAPABILITY" "withhold a capability (Linux)",
@@ -308,6 +284,8 @@ pub struct ContainerSettings {
     pub project: Option<ProjectName>,
     /// The networks of its project that it has joined. They only decide which services reach each other.
     pub project_networks: Vec<Name>,
+    /// The networks that it has joined by their names in the cluster.
+    pub memberships: Vec<NetworkMembership>,
     /// The container that this `exec` or probe container belongs to. Such containers are not persisted.
     pub parent: Option<Name>,
     /// Set if the cluster has placed this container or its parent. Such containers are not persisted, because after
@@ -339,6 +317,8 @@ pub struct ContainerSettings {
     pub volumes: Vec<VolumeMount>,
     /// Whether the volumes follow a service from node to node.
     pub has_distributed_volumes: bool,
+    /// Whether it keeps its output and its root disk between runs. No option sets this; see `ContainerRecord`.
+    pub is_retained: bool,
     pub secrets: Vec<SecretMount>,
     /// The container's probes, at most one of each kind.
     pub probes: Vec<ProbeSettings>,
@@ -360,6 +340,7 @@ pub struct ContainerSettings {
     pub hostname: Option<String>,
     pub stop_signal: Option<String>,
     pub linux: LinuxOptions,
+    pub stdio: StdioSettings,
     /// The options of the table `LINUX` that have a value, as they were given.
     pub linux_values: Vec<(&'static str, String)>,
     /// Each published UDP port, with the container's port that it leads to.
@@ -382,6 +363,7 @@ impl Default for ContainerSettings {
             tenant: Tenant::KERNEL,
             project: None,
             project_networks: Vec::new(),
+            memberships: Vec::new(),
             parent: None,
             replica: None,
             dependencies: Vec::new(),
@@ -398,6 +380,7 @@ impl Default for ContainerSettings {
             environment: Vec::new(),
             volumes: Vec::new(),
             has_distributed_volumes: false,
+            is_retained: false,
             secrets: Vec::new(),
             probes: Vec::new(),
             arguments: Vec::new(),
@@ -414,6 +397,7 @@ impl Default for ContainerSettings {
             hostname: None,
             stop_signal: None,
             linux: LinuxOptions::default(),
+            stdio: StdioSettings::default(),
             linux_values: Vec::new(),
             udp_ports: Vec::new(),
             aliases: Vec::new(),
@@ -433,7 +417,7 @@ pub enum ContainerOptions {
 impl ContainerOptions {
     pub(super) const fn tables(self) -> &'static [&'static [OptionSpec<ContainerSettings>]] {
         match self {
-            Self::All => &[FIXED, CHANGEABLE, PROJECT, LINUX],
+            Self::All => &[FIXED, CHANGEABLE, PEERS, LINUX, STDIO],
             Self::Changeable => &[CHANGEABLE],
         }
     }
@@ -519,7 +503,10 @@ impl ContainerSettings {
 
     /// Returns the ports that the program listens on, in the order of their file descriptors.
     pub fn listening_ports(&self) -> impl Iterator<Item = u16> {
-        self.inner_ports.iter().chain(&self.exposed).copied()
+        // Several published ports may lead to one listener.
+        let published = self.inner_ports.iter().enumerate();
+        let distinct = published.filter(|(index, port)| !self.inner_ports[..*index].contains(port));
+        distinct.map(|(_, port)| port).chain(&self.exposed).copied()
     }
 
     /// Returns the options that override a Linux image's configuration, with their values.
@@ -533,6 +520,7 @@ impl ContainerSettings {
             .into_iter()
             .filter_map(|(option, value)| Some((option, value.clone()?)))
             .chain(self.linux_values.iter().cloned())
+            .chain(self.pids_limit.map(|it| ("--pids-limit", it.to_string())))
     }
 
     fn linux_flags(&self) -> impl Iterator<Item = &'static str> {
@@ -563,6 +551,7 @@ impl ContainerSettings {
                 "a secret or config outside of /run/secrets",
                 has_secret_path,
             ),
+            ("--tty", self.stdio.has_terminal),
             ("a UDP port", !self.udp_ports.is_empty()),
             ("--ip", !self.addresses.is_empty()),
         ];
@@ -634,6 +623,7 @@ impl ContainerSettings {
             name,
             arguments,
             parent: Some(self.owner().clone()),
+            stdio: StdioSettings::default(),
             network: None,
             ports: Vec::new(),
             mesh_port: None,
@@ -653,9 +643,12 @@ impl ContainerSettings {
         *new == Self {
             memory_bytes: new.memory_bytes,
             cpu_percent: new.cpu_percent,
+            pids_limit: new.pids_limit,
             disk_bytes: new.disk_bytes,
             network_bytes_per_s: new.network_bytes_per_s,
             restart: new.restart,
+            memberships: new.memberships.clone(),
+            is_internal: new.is_internal,
             ..self.clone()
         }
     }
@@ -855,6 +848,9 @@ impl ContainerSettings {
         for network in &self.project_networks {
             add("--project-network", network.to_string());
         }
+        for membership in &self.memberships {
+            add("--join", membership.to_string());
+        }
         for alias in &self.aliases {
             add("--network-alias", alias.clone());
         }
@@ -865,6 +861,7 @@ impl ContainerSettings {
             arguments.push("--internal".into());
         }
         arguments.extend(self.linux_flags().map(String::from));
+        arguments.extend(self.stdio.flags().map(String::from));
         if !self.arguments.is_empty() {
             arguments.push("--".into());
             arguments.extend(self.arguments.iter().cloned());
@@ -893,7 +890,12 @@ impl ContainerSettings {
         let outer = parse_port(outer)?;
         match protocol {
             "tcp" => {
-                self.inner_ports.push(self.new_listener(inner)?);
+                let inner = parse_port(inner)?;
+                if self.exposed.contains(&inner) || self.port_pairs().any(|it| it == (outer, inner))
+                {
+                    return None;
+                }
+                self.inner_ports.push(inner);
                 self.ports.push(outer);
             }
             "udp" if self.udp_ports.iter().all(|(port, _)| *port != outer) => {
@@ -901,16 +903,6 @@ impl ContainerSettings {
             }
             _ => return None,
         }
-        Some(())
-    }
-
-    fn add_address(&mut self, address: IpAddr) -> Option<()> {
-        let is_special =
-            address.is_unspecified() || address.is_loopback() || address.is_multicast();
-        if is_special || self.addresses.len() == ALIASES_MAX {
-            return None;
-        }
-        self.addresses.push(address);
         Some(())
     }
 
@@ -990,6 +982,8 @@ mod tests {
         let line = "--name web -p 8081:80 -e A=1 -v data:/data --health /well --memory 16M --cpu 50% \
             --pod shop --tenant 2 --expose 81 --connect db.example:5432 --connect [fd00::1]:80 --secret key \
             -v data/a/b:/b:ro,nocopy -p 8081:53/udp --network-alias www --ip 172.20.0.2 --internal \
+            --tty --interactive --stdin-once --pids-limit 9 \
+            -p 8082:80 --join lan,alias=a,ip=fd00::2,link=b:c \
             --readiness tcp,port=81,period=1s --disk 1M --bandwidth 1000 --restart always -- --verbose x";
         let options: Vec<&str> = line.split(' ').collect();
         let settings =

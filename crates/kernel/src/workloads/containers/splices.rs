@@ -7,7 +7,8 @@
 use super::container::Container;
 use super::dns_session::DnsSession;
 use super::links::{Pipe, Splice};
-use super::network::{ContainerNetwork, PeerRoute};
+use super::network::ContainerNetwork;
+use super::peers::PeerRoute;
 use super::routing::{PEER_LISTENER, decide, endpoint_of, socket_address};
 use super::{Counters, Lookup};
 use crate::net::network::Network;
@@ -201,8 +202,7 @@ impl ContainerNetwork {
         }
         let directory = network.directory.entries();
         let settings = &all[index].settings;
-        let name = settings.peer_with_address(*to.ip(), all, directory)?;
-        let pipe = match settings.find_peer(&name, all, directory)? {
+        let pipe = match settings.find_peer(*to.ip(), random, all, directory)? {
             PeerRoute::Local(other) => all[other].accept_peer(to.port())?,
             PeerRoute::Routed(_) | PeerRoute::Scheduled([]) => return None,
             PeerRoute::Scheduled(replicas) => {

@@ -46,7 +46,8 @@ impl Containers {
             .all
             .iter_mut()
             .filter(|it| it.state == State::Starting);
-        for container in starting.filter(|it| it.starter.is_none() && it.prober.is_none()) {
+        for container in starting.filter(|it| it.starter.is_none() && it.settings.parent.is_none())
+        {
             let settings = &container.settings;
             let config = cx.config.current();
             let missing =
@@ -129,15 +130,16 @@ impl Containers {
             is_component: program.is_component(),
             is_http_handler: program.is_http_handler(),
         };
+        let is_linux = program.linux_image().is_some();
+        settings.check_image_kind(is_linux).map_err(|it| it.text)?;
         container.reserved_bytes = match program.linux_image() {
-            None if let Some(option) = settings.linux_only_option() => {
-                return Err(format!("{option} is for Linux images"));
+            None if settings.is_handler && settings.stdio.is_interactive => {
+                return Err(
+                    "the input of a --handler is its request; leave out --interactive".into(),
+                );
             }
             None => {
                 settings.memory_limit(min_bytes, shape.default_memory_bytes().unwrap_or(0), free)?
-            }
-            Some(_) if settings.is_handler => {
-                return Err("--handler is for WebAssembly modules".into());
             }
             Some(_) if settings.parent.is_some() => 0,
             Some(_) if (1..min_bytes).contains(&settings.memory_bytes) => {
@@ -166,6 +168,23 @@ impl Containers {
         match program.linux_image() {
             Some(image) => self.table.start_linux(index, image, instance, cx),
             None => Ok(Some(instance)),
+        }
+    }
+
+    /// Gives running Linux containers their new memory limits, as soon as the node can reserve that much.
+    fn update_memory_limits(&mut self, cx: &KernelContext) {
+        for index in 0..self.table.all.len() {
+            if !self.table.all[index].has_outdated_limit {
+                continue;
+            }
+            let free = self.free_bytes(true);
+            let container = &mut self.table.all[index];
+            let bytes = container.settings.linux_reserved_bytes();
+            let fits = bytes <= free + container.reserved_bytes;
+            if fits && container.linux.maybe_limit_memory(&container.settings, cx) {
+                container.reserved_bytes = bytes;
+                container.has_outdated_limit = false;
+            }
         }
     }
 
@@ -337,13 +356,16 @@ impl Containers {
                 container.reserved_bytes = 0;
                 container.close_ports(cx.now(), cx.get_mut(), &mut self.network.ports);
             }
-            if container.is_discarded {
+            let is_refused_exec = container.settings.parent.is_some() && !container.has_run;
+            if container.is_discarded || is_refused_exec {
                 self.counters.refused += 1;
-                // The command removes a service's container with its resource, or the reconciler would add it again.
-                container.is_discarded = container.settings.parent.is_some();
+                // The command removes the container with its resource, or the reconciler would add it again.
+                container.is_discarded = false;
                 continue;
             }
-            let has_failed = container.ended_as == Some(State::Failed);
+            // The exit code of a job is for the client that has run it.
+            let is_job = container.settings.is_retained && !container.state.is_alive();
+            let has_failed = container.ended_as == Some(State::Failed) && !is_job;
             if has_failed {
                 self.counters.failed += 1;
             }
@@ -352,7 +374,6 @@ impl Containers {
             let why = &container.exit_reason;
             cx.write_log(level, "containers", format_args!("{name}: {why}"));
         }
-        self.table.all.retain(|it| !it.is_discarded);
     }
 }
 
@@ -390,6 +411,7 @@ fn instance(
         wall: cx.clock,
     });
     wasi.connections.ports = settings.listening_ports().collect();
+    wasi.is_input_open = settings.stdio.is_interactive;
     wasi.store = container.store_access();
     secrets::inject(cx.config.current(), &settings.secrets, &mut wasi)?;
     let instance = if settings.is_handler {
@@ -405,7 +427,9 @@ impl Subsystem for Containers {
         self.volumes.visit_warnings(visit);
         for container in self.table.listed() {
             let name = &container.settings.name;
-            if container.is_oom_killed && container.state != State::Stopped {
+            let is_over = container.state == State::Stopped
+                || (container.settings.is_retained && !container.state.is_alive());
+            if container.is_oom_killed && !is_over {
                 visit(
                     "containers",
                     format_args!(
@@ -453,10 +477,14 @@ impl Subsystem for Containers {
             return;
         }
         self.update_waiting(cx);
+        self.update_memory_limits(cx);
         let table = &mut self.table;
         self.counters.probes_failed +=
             table.step_probes(cx.now(), cx.get::<Guests>().is_shutting_down());
         table.step_linux(self.throttle.halvings, cx);
+        for container in &mut table.all {
+            container.exchange_stdio(cx.now());
+        }
         self.network.route(&mut table.all, &mut self.counters, cx);
         self.network
             .accept_for_peers(&mut table.all, &mut self.counters, cx);

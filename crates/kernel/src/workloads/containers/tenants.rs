@@ -44,6 +44,7 @@ impl Container {
             || !self.settings.destinations.is_empty()
             || self.settings.network.is_some()
             || self.settings.project.is_some()
+            || !self.settings.memberships.is_empty()
             || self.settings.needs_credential()
             || self.is_linux()
         {

@@ -3,6 +3,8 @@
 use super::Lookup;
 use super::changes::{commit, deploy, ensure_diststore, revise_and_describe, run_options};
 use super::commands::{NO_SERVICE, SERVICE, binding_of};
+use super::inventory::{self, ContainerKind, ContainerView};
+use super::lifecycle::{self, LifecycleError};
 use crate::storage::commands::files::owner_for;
 use crate::subsystem::*;
 use crate::workloads::containers::anonymous::mount_or_warn;
@@ -15,6 +17,7 @@ use rayos_base::digest::Hex;
 use rayos_base::options::{OptionSpec, parse_options};
 use rayos_base::report::Report;
 use rayos_base::sort::IndirectSort;
+use rayos_workloads::run::StopOptions;
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
     "schedule",
@@ -121,6 +124,20 @@ fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
 
 /// Like `kubectl rollout restart`, this is an update that changes only a marker.
 fn restart(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let is_named =
+        |it: &&ContainerView| it.kind == ContainerKind::Retained && it.service == call.arguments[0];
+    let retained = inventory::containers(cx).find(is_named).cloned();
+    if let Some(view) = retained {
+        let change = ConfigChange::by_caller(call, cx);
+        return command_task(async move |mut cx| {
+            match lifecycle::restart(&mut cx, &change, &view, StopOptions::default()).await {
+                Ok(()) => cx.print_line(format_args!("restarted {}", view.service)),
+                Err(LifecycleError::Failed(failure)) => return Err(failure),
+                Err(_) => return Err(NO_SERVICE.into()),
+            }
+            Ok(())
+        });
+    }
     let marker = format!("RAYOS_RESTART={}", Hex(&cx.random_bytes::<4>()));
     set(call, cx, &["--env", &marker])
 }

@@ -9,7 +9,8 @@ use super::compose_source::ComposeSource;
 use super::directory::server::find_volume;
 use super::resource::SERVICES_BYTES_MAX;
 use super::subsystem::{ROUND, node};
-use super::{Lookup, Scheduler};
+use super::{Lookup, Scheduler, confinement};
+use crate::security::users::Scope;
 use crate::subsystem::*;
 use crate::workloads::containers::compose::{ComposeProject, ComposeService};
 use crate::workloads::containers::linux::replication::wait_for_copies;
@@ -70,7 +71,12 @@ fn apply(call: &Call, cx: &KernelContext, binding: Binding) -> CommandResult {
     let change = ConfigChange::by_caller(call, cx);
     image_task(async move |mut cx| {
         let with_path = |why: &str| format!("{path}: {why}");
-        let project = Box::pin(source.read(&mut cx, binding)).await?;
+        let mut project = Box::pin(source.read(&mut cx, binding)).await?;
+        let scope = cx.with(|kernel, _| Scope::of(kernel, subject));
+        scope.check_project(Some(&project.name.to_string()))?;
+        for service in &mut project.services {
+            cx.with(|kernel, _| confinement::adopt(kernel, subject, &mut service.settings))?;
+        }
         for note in &project.notes {
             cx.print_line(format_args!("note: {note}"));
         }
@@ -226,6 +232,14 @@ impl ProjectUpdate {
         if !self.members(config, other).is_empty() {
             return Err(format!("project {} {advice}", self.project).into());
         }
+        let mut services = settings_of(config, Binding::Cluster);
+        if services.any(|it| it.is_retained && it.project.as_ref() == Some(&self.project)) {
+            return Err(format!(
+                "project {} has Docker containers; use docker compose, or delete the project first",
+                self.project
+            )
+            .into());
+        }
         let mut replaced = Vec::new();
         for (name, value) in self.secrets.iter() {
             if secrets::value(config, name).is_ok_and(|old| old != *value) {
@@ -302,6 +316,7 @@ impl ProjectUpdate {
             {
                 spec.replicas.get_or_insert(old.stopped.unwrap_or(1));
             }
+            super::networks::join_external(config, &mut spec.settings);
             if binding == Binding::Cluster {
                 spec.settings.follow_routes(config);
             }

@@ -2,7 +2,7 @@
 
 use super::commands::{NO_SERVICE, SERVICE, binding_of};
 use super::resource::SchedulerResource;
-use super::{Lookup, Scheduler};
+use super::{Lookup, Scheduler, confinement};
 use crate::cluster::kv::{self, Database, TableUpdate};
 use crate::cluster::objects::{DEFAULT_REPLICAS, has_placement_map, start_storage};
 use crate::storage::Storage;
@@ -133,6 +133,7 @@ pub(super) fn deploy(call: &Call, cx: &KernelContext, mut spec: ServiceSpec) -> 
         let pulled = PulledImages::default();
         // Only a project's service gets its anonymous volumes.
         cx.with(|kernel, _| keep_project(kernel.config.current(), &mut spec));
+        cx.with(|kernel, _| confinement::adopt(kernel, subject, &mut spec.settings))?;
         let _program = prepare(&mut cx, subject, &change, &mut spec, &pulled).await?;
         commit(
             &mut cx,
@@ -238,6 +239,7 @@ fn keep_project(config: &Configuration, spec: &mut ServiceSpec) {
         // Without networks, it would join the default one, and reach other peers.
         if old.settings.project.is_some() && spec.settings.names_no_network() {
             spec.settings.project_networks = old.settings.project_networks;
+            spec.settings.memberships = old.settings.memberships;
             spec.settings.network = old.settings.network;
         }
         if old.settings.project.is_some() {
@@ -314,6 +316,7 @@ pub(super) fn revise(
         .and_then(|it| it.spec(config, binding, name).ok());
     if let Some(old) = &old_spec {
         spec.settings.check_replaces(&old.settings)?;
+        check_retained(old, spec)?;
     }
     // Otherwise the service would come up with a new, empty volume.
     if let Some(old) = old_spec
@@ -348,6 +351,7 @@ pub(super) fn revise(
     };
     let service = Service { replicas, template };
     let mut resource = ServiceResource::new(name, &service)?;
+    resource.container = old.as_ref().and_then(|it| it.container.clone());
     if spec.replicas.is_none() {
         resource.stopped = old.as_ref().and_then(|it| it.stopped);
     }
@@ -361,6 +365,20 @@ pub(super) fn revise(
     }
     resource.put(config, binding, name);
     Ok(change)
+}
+
+/// No update replaces the container of a retained service.
+fn check_retained(old: &ServiceSpec, new: &ServiceSpec) -> Result<(), Failure> {
+    let mut settings = new.settings.clone();
+    settings.is_retained = true;
+    if !old.settings.is_retained || (old.settings.can_become(&settings) && new.replicas.is_none()) {
+        return Ok(());
+    }
+    Err(format!(
+        "{} is a Docker container, so only its limits, networks and restart policy can change; create it again",
+        settings.name
+    )
+    .into())
 }
 
 fn scale(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {

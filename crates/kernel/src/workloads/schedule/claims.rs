@@ -8,7 +8,7 @@ use super::{Lookup, Scheduler, gauge};
 use crate::cluster::kv::Database;
 use crate::storage::bundle;
 use crate::subsystem::KernelContext;
-use crate::workloads::containers::service::{ServiceResource, ServiceSpec, settings_of};
+use crate::workloads::containers::service::{ServiceResource, ServiceSpec};
 use crate::workloads::containers::{CONTAINERS_MAX, Containers, ImageResource};
 use crate::workloads::demand::{Demand, is_uncharged};
 use crate::workloads::vm::{GUESTS_MAX, Guests};
@@ -48,7 +48,7 @@ impl Scheduler {
         }
 
         for binding in [Binding::Cluster, Binding::Node] {
-            for settings in settings_of(config, binding) {
+            for settings in super::ports::port_holders(config, binding) {
                 let key = ServiceResource::key(config, binding, &settings.name);
                 let claim = super::udp_ports::claim(settings.udp_ports.len());
                 claims.entry(key).or_default().extend(claim);
@@ -70,7 +70,9 @@ impl Scheduler {
                 bytes,
             ));
 
-            own.extend(super::ports::claims(&template, nodes.len(), cluster));
+            if !service.is_dormant() {
+                own.extend(super::ports::claims(&template, nodes.len(), cluster));
+            }
 
             let mut replica = replica_demand(cx, &template, spec.is_linux);
             // If an update fails, all replicas run the stable version again.

@@ -72,7 +72,9 @@ pub(super) fn service_state(state: &ScheduleState, name: &str, service: &Service
     let any = |predicate: &dyn Fn(&Replica) -> bool| own.clone().any(predicate);
     let revision = service.template.revision;
     let rejected = rollout.rejected.as_ref();
-    if any(&|it| state.crash_of(it).is_some()) {
+    if state.plan.is_dormant(name) {
+        ServiceState::Stopped
+    } else if any(&|it| state.crash_of(it).is_some()) {
         ServiceState::Failing
     } else if own.clone().count() < service.replicas {
         ServiceState::Pending

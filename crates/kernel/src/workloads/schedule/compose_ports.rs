@@ -1,24 +1,30 @@
-//! Chooses the ports at which the services of a Compose file are published.
+//! Chooses the published ports of Compose services and Docker containers.
 //!
 //! Ports 80 and 443 are never handed over: an application with the dashboard's origin could read its tokens.
 //! A substitute may also be the source port of an outgoing connection. TCP and NAT tell them apart by the remote end.
 
 use super::ports::reserved_for;
+use super::udp_ports;
 use crate::workloads::containers::compose::ComposeProject;
-use crate::workloads::containers::service::{all_containers, all_services};
-use crate::workloads::containers::{ContainerSettings, ProjectName};
+use crate::workloads::containers::record::Labels;
+use crate::workloads::containers::service::{ServiceResource, all_containers};
+use crate::workloads::containers::{ContainerOptions, ContainerSettings};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::sorted::SortedMap;
+use core::ops::RangeInclusive;
+use rayos_base::failure::Failure;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_compose::ComposeErrors;
 use rayos_config::Configuration;
-use rayos_http::virtual_hosts::is_web_port;
+use rayos_http::virtual_hosts::{HTTPS_PORT, is_web_port};
 use rayos_proxy::resources::BalancerResource;
 use rayos_workloads::PUBLISHED_PORTS_MAX;
 use rayos_workloads::state::Binding;
 
 const SUBSTITUTE_OFFSET: u16 = 30_000;
+/// For Docker containers that leave the choice open. The source ports of NAT and of the nodes' connections are higher.
+const DYNAMIC_PORTS: RangeInclusive<u16> = 16_000..=16_255;
 
 /// Replaces the TCP ports that nodes need or that the file leaves open, and reports those that are in use.
 pub(super) fn choose_ports(
@@ -28,7 +34,9 @@ pub(super) fn choose_ports(
     errors: &mut ComposeErrors,
 ) {
     let is_scheduled = project.binding(binding) == Binding::Cluster;
-    let mut table = PortTable::new(config, &project.name);
+    let mut table = PortTable::new(config, false, &|it, _| {
+        it.project.as_ref() == Some(&project.name)
+    });
     let mut open = Vec::new();
     for (service_index, service) in project.services.iter().enumerate() {
         for (index, (port, origin)) in service
@@ -72,68 +80,186 @@ pub(super) fn choose_ports(
         let wanted = core::mem::replace(&mut settings.ports[index], port);
         let name = &settings.name;
         if port != wanted {
-            let user = reserved_for(wanted).unwrap_or("others");
-            project.notes.push(format!(
-                "{name} is published at port {port}, because {wanted} is kept for {user}"
-            ));
+            project.notes.push(substitution_note(name, wanted, port));
         }
-        let advice = format!("to reach {name} at ports 80 and 443, run: mesh serve HOST {name}");
+        let advice = mesh_advice(name);
         if is_scheduled && is_web_port(wanted) && !project.notes.contains(&advice) {
             project.notes.push(advice);
         }
     }
 }
 
+fn substitution_note(name: &str, wanted: u16, port: u16) -> String {
+    let user = reserved_for(wanted).unwrap_or("others");
+    format!("{name} is published at port {port}, because {wanted} is kept for {user}")
+}
+
+fn mesh_advice(name: &str) -> String {
+    format!("to reach {name} at ports 80 and 443, run: mesh serve HOST {name}")
+}
+
+const fn substitutes(wanted: u16) -> RangeInclusive<u16> {
+    SUBSTITUTE_OFFSET + wanted % SUBSTITUTE_OFFSET..=u16::MAX
+}
+
+/// The published ports of one protocol.
 #[derive(Default)]
-struct PortTable {
+pub(crate) struct PortTable {
+    is_udp: bool,
     users: SortedMap<u16, String>,
-    /// The services that the file replaces.
+    /// The ports of stopped containers and of `earlier`, which are not chosen for others.
+    avoided: SortedSet<u16>,
+    /// The services that are being replaced.
     earlier: Vec<ContainerSettings>,
 }
 
 impl PortTable {
-    fn new(config: &Configuration, project: &ProjectName) -> Self {
-        let mut table = Self::default();
-        for (name, balancer) in config.all::<BalancerResource>().filter(|(_, it)| !it.udp) {
+    fn new(
+        config: &Configuration,
+        is_udp: bool,
+        is_replaced: &dyn Fn(&ContainerSettings, &Labels) -> bool,
+    ) -> Self {
+        let mut table = Self {
+            is_udp,
+            ..Self::default()
+        };
+        for (name, balancer) in config
+            .all::<BalancerResource>()
+            .filter(|(_, it)| it.udp == is_udp)
+        {
             table
                 .users
                 .insert(balancer.port.get(), format!("load balancer {name}"));
         }
-        for service in all_services(config).chain(all_containers(config)) {
-            if service.project.as_ref() == Some(project) {
-                table.earlier.push(service);
-                continue;
+        let mut add = |service: ContainerSettings, is_dormant: bool, labels: Labels| {
+            let is_earlier = is_replaced(&service, &labels);
+            for (port, _) in service.published_pairs(is_udp) {
+                if is_earlier || is_dormant {
+                    table.avoided.insert(port);
+                } else {
+                    table
+                        .users
+                        .insert(port, format!("service {}", service.name));
+                }
             }
-            for &port in &service.ports {
-                table
-                    .users
-                    .insert(port, format!("service {}", service.name));
+            if is_earlier {
+                table.earlier.push(service);
+            }
+        };
+        for (name, resource) in config.all::<ServiceResource>() {
+            if let Ok(spec) = resource.spec(config, Binding::Cluster, name) {
+                let is_dormant = resource.is_dormant();
+                add(
+                    spec.settings,
+                    is_dormant,
+                    resource.container.unwrap_or_default().labels,
+                );
             }
         }
+        for container in all_containers(config) {
+            add(container, false, Labels::new());
+        }
         table
+    }
+
+    /// Compose creates a container beside its predecessor, whose ports it gets.
+    pub(crate) fn for_container(
+        config: &Configuration,
+        is_udp: bool,
+        settings: &ContainerSettings,
+        labels: &Labels,
+    ) -> Self {
+        let identity = |settings: &ContainerSettings, labels: &Labels| {
+            let number = labels.get("com.docker.compose.container-number");
+            settings.compose_service(labels).zip(number.cloned())
+        };
+        let own = identity(settings, labels);
+        Self::new(config, is_udp, &|other, labels| {
+            own.is_some() && own == identity(other, labels)
+        })
+    }
+
+    /// Publishes a Docker container's port at one of `wanted`. Only its start finds out whether a fixed port is free.
+    pub(crate) fn publish(
+        &mut self,
+        settings: &mut ContainerSettings,
+        labels: &Labels,
+        wanted: Option<RangeInclusive<u16>>,
+        inner: u16,
+        notes: &mut Vec<String>,
+    ) -> Result<(), Failure> {
+        let name = settings
+            .compose_service(labels)
+            .unwrap_or_else(|| settings.name.clone());
+        let range = wanted.unwrap_or(DYNAMIC_PORTS);
+        let first = *range.start();
+        let old = self.earlier.first();
+        let port = match self.reserved_for(first) {
+            _ if first != *range.end() => {
+                let unused = self.find(old, inner, core::slice::from_ref(&range));
+                let port = unused.or_else(|| range.clone().find(|it| self.is_free(*it)));
+                port.ok_or("no port is free")?
+            }
+            None => first,
+            Some(_) if !self.is_udp => {
+                let port = self
+                    .find(old, inner, &[substitutes(first)])
+                    .ok_or("no port is free")?;
+                notes.push(substitution_note(&name, first, port));
+                if is_web_port(first) && !notes.contains(&mesh_advice(&name)) {
+                    notes.push(mesh_advice(&name));
+                }
+                port
+            }
+            Some(_) if first == HTTPS_PORT => {
+                notes.push(format!("{name} is not published at port {first}/udp, because the nodes speak HTTP/3 themselves"));
+                return Ok(());
+            }
+            Some(purpose) => {
+                return Err(Failure::malformed(format_args!(
+                    "port {first}/udp is reserved for {purpose}; publish another"
+                )));
+            }
+        };
+        self.users.insert(port, format!("service {name}"));
+        let protocol = if self.is_udp { "udp" } else { "tcp" };
+        let value = format!("{port}:{inner}/{protocol}");
+        settings.apply_option("--port", Some(&value), ContainerOptions::All)
     }
 
     /// A service keeps its port when the file is applied again.
     fn choose(&self, settings: &ContainerSettings, index: usize) -> Option<u16> {
         let wanted = settings.ports[index];
-        let substitute = SUBSTITUTE_OFFSET + wanted % SUBSTITUTE_OFFSET;
-        let is_free = |port: &u16| reserved_for(*port).is_none() && !self.users.contains_key(port);
-        if let Some(port) = self.earlier_port(settings, index)
-            && (port == wanted || port >= substitute)
-            && is_free(&port)
-        {
-            return Some(port);
-        }
-        let candidates = [wanted].into_iter().chain(substitute..=u16::MAX);
-        candidates
-            .filter(is_free)
-            .find(|port| self.earlier.iter().all(|it| !it.ports.contains(port)))
+        let inner = *settings.inner_ports.get(index)?;
+        let old = self.earlier.iter().find(|it| it.name == settings.name);
+        self.find(old, inner, &[wanted..=wanted, substitutes(wanted)])
     }
 
-    fn earlier_port(&self, settings: &ContainerSettings, index: usize) -> Option<u16> {
-        let old = self.earlier.iter().find(|it| it.name == settings.name)?;
-        let inner = settings.inner_ports.get(index)?;
-        let position = old.inner_ports.iter().position(|it| it == inner)?;
-        old.ports.get(position).copied()
+    /// Returns a free port of `ranges`, if possible one that `old` has for `inner`.
+    fn find(
+        &self,
+        old: Option<&ContainerSettings>,
+        inner: u16,
+        ranges: &[RangeInclusive<u16>],
+    ) -> Option<u16> {
+        for (port, target) in old.iter().flat_map(|it| it.published_pairs(self.is_udp)) {
+            if target == inner && self.is_free(port) && ranges.iter().any(|it| it.contains(&port)) {
+                return Some(port);
+            }
+        }
+        let mut candidates = ranges.iter().flat_map(Clone::clone);
+        candidates.find(|it| self.is_free(*it) && !self.avoided.contains(it))
+    }
+
+    fn is_free(&self, port: u16) -> bool {
+        self.reserved_for(port).is_none() && !self.users.contains_key(&port)
+    }
+
+    fn reserved_for(&self, port: u16) -> Option<&'static str> {
+        if self.is_udp {
+            udp_ports::reserved_for(port)
+        } else {
+            reserved_for(port)
+        }
     }
 }

@@ -4,7 +4,6 @@
 //! Invariant: an image is stored only if it matches its digest.
 
 use super::Lookup;
-use super::logs::ServiceLogs;
 use crate::cluster::Cluster;
 use crate::cluster::fetch::{Fetch, FetchRequest, Upload};
 use crate::cluster::kv::Database;
@@ -123,8 +122,7 @@ impl ImageReplicator {
         self.fetch.is_none()
     }
 
-    pub fn step(&mut self, logs: &mut ServiceLogs, cx: &mut KernelContext) {
-        logs.receive(cx);
+    pub fn step(&mut self, cx: &mut KernelContext) {
         self.uploads.retain(|it| !it.is_ready());
         while let Some(upload) = Upload::accept(cx, BulkService::Files) {
             let task = cx.start_task(LOAD_TIMEOUT, async move |mut cx| {

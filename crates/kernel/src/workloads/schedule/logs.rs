@@ -3,6 +3,7 @@
 //! Limits: a node remembers `ENDED_REPLICAS_MAX` replicas until it reboots, and answers with `REPLY_BYTES_MAX`.
 
 use super::commands::{NO_SERVICE, SERVICE, binding_of, service};
+use super::remote::{self, ContainerFrame, ContainerRequest};
 use super::subsystem::node;
 use super::{Lookup, Scheduler};
 use crate::cluster::Cluster;
@@ -12,15 +13,13 @@ use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
-use rayos_base::oneshot::{Sender, channel};
 use rayos_base::options::{OptionSpec, parse_options};
 use rayos_base::report::Report;
 use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedSet;
 use rayos_base::time::Duration;
-use rayos_peer::ClusterChannel;
-use rayos_workloads::message::{LogMessage, ReplicaLog};
-use rayos_workloads::state::{Binding, NodeNumber, Plan, decode, encode, replica_name};
+use rayos_workloads::message::ReplicaLog;
+use rayos_workloads::state::{Binding, NodeNumber, Plan, replica_name};
 
 const DEFAULT_LINES: usize = 20;
 const ENDED_REPLICAS_MAX: usize = 32;
@@ -28,8 +27,6 @@ const ENDED_REPLICAS_MAX: usize = 32;
 const ENDED_BYTES_MAX: usize = 4 << 10;
 /// The output in one node's reply. Its replicas get equal shares.
 const REPLY_BYTES_MAX: usize = 32 << 10;
-const RESEND_INTERVAL: Duration = Duration::from_millis(100);
-const TRIES_MAX: usize = 20;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) const COMMANDS: CommandTable = &[extend_command(
@@ -51,7 +48,9 @@ pub(super) fn log_of(container: &Container) -> Option<ReplicaLog> {
     let total_bytes = container.stdout.total;
     container
         .stdout
-        .visit_lines(usize::MAX, |line| text.extend([line, "\n"]));
+        .visit_lines_from(container.stdout.recent_offset(), |line| {
+            text.extend([line, "\n"])
+        });
     if total_bytes == 0 {
         return None;
     }
@@ -67,14 +66,6 @@ pub(super) fn log_of(container: &Container) -> Option<ReplicaLog> {
 #[derive(Default)]
 pub struct ServiceLogs {
     ended: VecDeque<ReplicaLog>,
-    /// The replies that commands wait for, by request and node.
-    awaited: Vec<AwaitedReply>,
-}
-
-struct AwaitedReply {
-    id: u64,
-    node: NodeNumber,
-    sender: Sender<Vec<ReplicaLog>>,
 }
 
 impl ServiceLogs {
@@ -85,63 +76,25 @@ impl ServiceLogs {
         self.ended.push_back(log.tail(usize::MAX, ENDED_BYTES_MAX));
     }
 
-    /// Forgets removed services, whose names may be used again, and the requests of commands that have ended.
+    /// Forgets removed services, whose names may be used again.
     pub(super) fn prune(&mut self, plan: &Plan) {
         self.ended
             .retain(|it| plan.rollouts.contains_key(&it.service));
-        self.awaited.retain(|it| !it.sender.is_closed());
-    }
-
-    fn local(&self, service: &str, lines: usize, cx: &KernelContext) -> Vec<ReplicaLog> {
-        let replicas = cx.get::<Containers>().table.replicas(Binding::Cluster);
-        let present = Vec::from_iter(replicas.filter(|it| it.settings.service() == service));
-        let ended = self.ended.iter().filter(|it| it.service == service);
-        let count = present.len() + ended.clone().count();
-        let share = REPLY_BYTES_MAX / count.max(1);
-        let all = ended.cloned().chain(present.into_iter().filter_map(log_of));
-        all.map(|it| it.tail(lines, share)).collect()
-    }
-
-    pub(super) fn receive(&mut self, cx: &mut KernelContext) {
-        cx.with(|cluster: &mut Cluster, cx| {
-            while let Some((from, bytes)) = cluster.next_message(ClusterChannel::Logs) {
-                if let Some((message, _)) = decode(bytes)
-                    && let Some(reply) = self.on_message(from, message, cx)
-                {
-                    // If sending fails, the other node repeats its request.
-                    let _ = cluster.send(from, ClusterChannel::Logs, &reply);
-                }
-            }
-        });
-    }
-
-    /// Returns the reply to a request.
-    fn on_message(
-        &mut self,
-        from: NodeNumber,
-        message: LogMessage,
-        cx: &KernelContext,
-    ) -> Option<Vec<u8>> {
-        match message {
-            LogMessage::Request { id, service, lines } => {
-                let logs = self.local(&service, lines, cx);
-                Some(encode(&LogMessage::Reply { id, logs }))
-            }
-            LogMessage::Reply { id, logs } => {
-                let index = self
-                    .awaited
-                    .iter()
-                    .position(|it| it.id == id && it.node == from)?;
-                self.awaited.swap_remove(index).sender.send(logs);
-                None
-            }
-        }
     }
 }
 
+pub(super) fn local_logs(cx: &KernelContext, service: &str, lines: usize) -> Vec<ReplicaLog> {
+    let logs = &cx.get::<Scheduler>().logs;
+    let replicas = cx.get::<Containers>().table.replicas(Binding::Cluster);
+    let present = Vec::from_iter(replicas.filter(|it| it.settings.service() == service));
+    let ended = logs.ended.iter().filter(|it| it.service == service);
+    let count = present.len() + ended.clone().count();
+    let share = REPLY_BYTES_MAX / count.max(1);
+    let all = ended.cloned().chain(present.into_iter().filter_map(log_of));
+    all.map(|it| it.tail(lines, share)).collect()
+}
+
 fn logs(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let id = u64::from_le_bytes(cx.random_bytes());
-    let own = node(cx);
     let mut lines = DEFAULT_LINES;
     parse_options(&call.arguments[1..], &[OPTIONS], &mut lines)?;
     if binding_of(call, cx) == Binding::Node {
@@ -156,39 +109,29 @@ fn logs(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResu
         });
         return Ok(CommandOutcome::Done);
     }
-    let Scheduler { state, logs, .. } = cx.get();
+    let state = &cx.get::<Scheduler>().state;
     let (name, found) = service(call, state)?;
     if found.template.needs.is_machine() {
         return Err("the service runs virtual machines; see vm console on their nodes".into());
     }
-    let mut replies = Vec::from([(own, Some(logs.local(name, lines, cx)))]);
-    let service = name.clone();
-    let request = encode(&LogMessage::Request { id, service, lines });
+    let name = name.clone();
     let peers = cx.get::<Cluster>().peers().map(|it| it.node);
-    let nodes = SortedSet::from_iter(peers.chain(state.reports.keys().copied()));
-    let awaited = &mut cx.get_mut::<Scheduler>().logs.awaited;
-    let mut pending = Vec::new();
-    for node in nodes.into_iter().filter(|it| *it != own) {
-        let (sender, receiver) = channel();
-        awaited.push(AwaitedReply { id, node, sender });
-        pending.push((node, receiver));
+    let mut nodes = SortedSet::from_iter(peers.chain(state.reports.keys().copied()));
+    nodes.insert(node(cx));
+    let mut streams = Vec::new();
+    for node in nodes {
+        let service = name.clone();
+        let request = ContainerRequest::ServiceLogs { service, lines };
+        streams.push((node, remote::open(cx, node, request)));
     }
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut task| {
-        for _ in 0..TRIES_MAX {
-            if pending.iter().all(|(_, reply)| reply.is_ready()) {
-                break;
-            }
-            for &(node, _) in pending.iter().filter(|(_, reply)| !reply.is_ready()) {
-                // A node that cannot be reached is reported as silent.
-                let _ = task.with(|cx, _| {
-                    cx.get_mut::<Cluster>()
-                        .send(node, ClusterChannel::Logs, &request)
-                });
-            }
-            task.sleep(RESEND_INTERVAL).await;
-        }
-        for (node, reply) in pending {
-            replies.push((node, reply.try_recv().and_then(Result::ok)));
+        let mut replies = Vec::new();
+        for (node, stream) in streams {
+            let logs = match stream.receive(&mut task).await {
+                Ok(ContainerFrame::ServiceLogs(logs)) => Some(logs),
+                _ => None,
+            };
+            replies.push((node, logs));
         }
         task.with_report(|report| show(&replies, report));
         Ok(())

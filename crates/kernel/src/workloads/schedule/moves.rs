@@ -214,6 +214,8 @@ async fn begin_drain(
             if let Some(why) = migration_blocker(state, replica) {
                 let disposition = if replica.needs.node.is_some() {
                     "stays"
+                } else if state.plan.runs_once(replica) {
+                    "will stop"
                 } else {
                     "will be replaced"
                 };

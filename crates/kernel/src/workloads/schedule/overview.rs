@@ -18,7 +18,7 @@ use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_peer::PeerState;
 use rayos_raft::MemberRole;
-use rayos_workloads::state::{NodeNumber, ReplicaStatus, ScheduleState};
+use rayos_workloads::state::{NodeNumber, ReplicaStatus, Resources, ScheduleState};
 
 /// These need no capability, so users with limits can run them. They must not show options, environments or output.
 pub(super) const COMMANDS: CommandTable = &[
@@ -131,6 +131,18 @@ impl ClusterOverview {
         let all = self.workloads.iter();
         all.filter(|it| it.kind == kind && it.is_running).count()
     }
+}
+
+/// What each node offers to containers. Nodes report that only once the cluster has a service.
+pub(crate) fn allocatable(cx: &KernelContext) -> Vec<Resources> {
+    let state = &cx.get::<Scheduler>().state;
+    let present = state
+        .reports
+        .iter()
+        .filter(|(node, _)| !state.gone.contains(*node));
+    present
+        .map(|(_, report)| state.container_capacity(report))
+        .collect()
 }
 
 fn nodes(cx: &KernelContext, own: NodeNumber) -> Vec<NodeSummary> {

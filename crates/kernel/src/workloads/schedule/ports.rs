@@ -11,7 +11,7 @@ use crate::config::values::TestService;
 use crate::net::directory::{DirectoryEntries, PeerService, PublishedPort, ServiceListings};
 use crate::net::network::Network;
 use crate::net::tls::NODE_TLS_PORT;
-use crate::workloads::containers::service::{ServiceResource, all_containers, all_services};
+use crate::workloads::containers::service::{ServiceResource, all_containers};
 use crate::workloads::containers::{ContainerSettings, as_strs};
 use crate::workloads::demand::Demand;
 use alloc::format;
@@ -31,8 +31,8 @@ use rayos_socket::packet::Endpoint;
 use rayos_socket::packet::protocol::{TCP, UDP};
 use rayos_workloads::PUBLISHED_PORTS_MAX;
 use rayos_workloads::state::{
-    MESH_PORTS, NodeNumber, PROXY_PORTS, Replica, ReplicaId, ScheduleState, ServiceTemplate,
-    address_of, port_of, proxy_port_of, slot_of,
+    Binding, MESH_PORTS, NodeNumber, PROXY_PORTS, Replica, ReplicaId, ScheduleState,
+    ServiceTemplate, address_of, port_of, proxy_port_of, slot_of,
 };
 
 /// Returns what a node needs this TCP port for.
@@ -40,6 +40,7 @@ pub(super) fn reserved_for(port: u16) -> Option<&'static str> {
     match port {
         22 => Some("SSH"),
         80 | 443 | 9100 => Some("the API"),
+        2376 => Some("the Docker API"),
         REDIS_PORT | REDIS_TLS_PORT => Some("the store"),
         s3::PORT | s3::TLS_PORT => Some("S3"),
         MESH_PORT | MESH_TLS_PORT => Some("the mesh"),
@@ -50,19 +51,41 @@ pub(super) fn reserved_for(port: u16) -> Option<&'static str> {
     }
 }
 
+/// The services that have their ports.
+pub(super) fn port_holders(
+    config: &Configuration,
+    binding: Binding,
+) -> impl Iterator<Item = ContainerSettings> {
+    let resources = ServiceResource::all(config, binding).filter(|(_, it)| !it.is_dormant());
+    resources.filter_map(move |(name, it)| Some(it.spec(config, binding, name).ok()?.settings))
+}
+
+/// A conflict with a Docker container names nobody, because its user may see only one project.
+pub(super) fn user_name(service: &ContainerSettings) -> Option<String> {
+    (!service.is_retained).then(|| format!("service {}", service.name))
+}
+
+pub(super) fn conflict(user: Option<String>, service: &ContainerSettings, port: &str) -> String {
+    match user.zip(user_name(service)) {
+        Some((first, second)) => format!("{first} and {second} cannot both have port {port}"),
+        None => format!("cannot publish {port}: port is already allocated"),
+    }
+}
+
 /// Checks that nothing else has a port that a scheduled service publishes.
 pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
-    let services = Vec::from_iter(all_services(config).filter(|it| !it.ports.is_empty()));
+    let services =
+        Vec::from_iter(port_holders(config, Binding::Cluster).filter(|it| !it.ports.is_empty()));
     if services.is_empty() {
         return Ok(());
     }
-    let mut users = SortedMap::<u16, String>::new();
+    let mut users = SortedMap::<u16, Option<String>>::new();
     for (name, balancer) in config.all::<BalancerResource>().filter(|(_, it)| !it.udp) {
-        users.insert(balancer.port.get(), format!("load balancer {name}"));
+        users.insert(balancer.port.get(), Some(format!("load balancer {name}")));
     }
     for container in all_containers(config) {
         for &port in &container.ports {
-            users.insert(port, format!("container {}", container.name));
+            users.insert(port, Some(format!("container {}", container.name)));
         }
     }
     let mut count = 0;
@@ -76,8 +99,8 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
                 )
             } else if let Some(purpose) = reserved_for(port) {
                 format!("port {port} is reserved for {purpose}; publish another")
-            } else if let Some(user) = users.insert(port, format!("service {name}")) {
-                format!("{user} and service {name} cannot both have port {port}")
+            } else if let Some(user) = users.insert(port, user_name(service)) {
+                conflict(user, service, &format!("{port}"))
             } else if count > PUBLISHED_PORTS_MAX {
                 format!("too many published ports (at most {PUBLISHED_PORTS_MAX} in all)")
             } else {
@@ -137,17 +160,58 @@ pub(super) fn report(state: &ScheduleState, report: &mut Report) {
     }
 }
 
+/// The names of a Docker container, which are not in its template.
+pub(super) struct ContainerNames {
+    name: String,
+    short_id: String,
+    /// The containers of one Compose service are one service of the mesh.
+    mesh_service: String,
+}
+
+pub(super) type NamesByService = SortedMap<String, ContainerNames>;
+
+pub(super) fn container_names(config: &Configuration) -> NamesByService {
+    let mut all = SortedMap::new();
+    for (service, resource) in config.all::<ServiceResource>() {
+        if let Some(record) = &resource.container
+            && let Ok(spec) = resource.spec(config, Binding::Cluster, service)
+        {
+            let compose_service = spec.settings.compose_service(&record.labels);
+            let names = ContainerNames {
+                name: record.name.clone(),
+                short_id: record.id.chars().take(12).collect(),
+                mesh_service: compose_service.as_deref().unwrap_or(service).into(),
+            };
+            all.insert(service.into(), names);
+        }
+    }
+    all
+}
+
+/// Whether this is a Docker container that has given up its ports.
+fn is_dormant(state: &ScheduleState, service: &str) -> bool {
+    let is_retained =
+        state.desired.retained.contains_key(service) || state.plan.retained.contains_key(service);
+    is_retained
+        && state
+            .desired
+            .services
+            .get(service)
+            .is_none_or(|it| it.replicas == 0)
+}
+
 /// Brings this node's routes and its service directory in line with `state`.
 pub(super) fn update_network(
     state: &ScheduleState,
+    names: &NamesByService,
     suspected: &SortedSet<NodeNumber>,
     network: &mut Network,
 ) {
     route(state, network);
     let mut entries = DirectoryEntries {
-        listings: listings(state, suspected, network),
+        listings: listings(state, names, suspected, network),
         published: published_ports(state, suspected, network),
-        peers: peers(state, suspected, network),
+        peers: peers(state, names, suspected, network),
         linux_replicas: linux_replicas(state, suspected),
         ..DirectoryEntries::default()
     };
@@ -197,6 +261,9 @@ fn container_routes(
         published.insert((TCP, port), servers);
     }
     for (name, rollout) in &state.plan.rollouts {
+        if is_dormant(state, name) {
+            continue;
+        }
         for &port in rollout.target.udp_ports.keys() {
             let servers = linux_servers(state, suspected, name, |it| {
                 it.udp_ports.get(&port).copied()
@@ -219,12 +286,30 @@ fn linux_servers(
     inner_port: impl Fn(&ServiceTemplate) -> Option<u16>,
 ) -> Vec<SocketAddrV4> {
     let target = state.plan.rollouts.get(service).map(|it| &it.target);
-    let replicas = serving_replicas(state, suspected, service).filter(|it| is_routed(state, it));
-    let servers = replicas.filter_map(|replica| {
+    // As with Docker, a retained container gets its clients whether or not it is ready.
+    let mut replicas = if state.plan.retained.contains_key(service) {
+        Vec::from_iter(state.plan.replicas_of(service))
+    } else {
+        Vec::from_iter(serving_replicas(state, suspected, service))
+    };
+    replicas.retain(|it| is_routed(state, it));
+    let servers = replicas.into_iter().filter_map(|replica| {
         let port = inner_port(state.plan.template(replica).or(target)?)?;
         Some(SocketAddrV4::new(routed_address(replica), port))
     });
     servers.collect()
+}
+
+/// An older version may be in other networks.
+fn has_scope(state: &ScheduleState, replica: &Replica, target: &ServiceTemplate) -> bool {
+    let own = state
+        .plan
+        .template(replica)
+        .unwrap_or(target)
+        .peer_scope
+        .as_ref();
+    let wanted = target.peer_scope.as_ref();
+    wanted.is_none_or(|scope| own.is_some_and(|it| it == scope || it.is_peer_of(scope)))
 }
 
 fn linux_replicas(
@@ -236,16 +321,8 @@ fn linux_replicas(
         if !state.is_linux(rollout.target.revision) {
             continue;
         }
-        // An older version may belong to another project.
-        let is_suitable = |replica: &&Replica| {
-            let template = state.plan.template(replica).unwrap_or(&rollout.target);
-            let own = template.peer_scope.as_ref();
-            let has_scope = match &rollout.target.peer_scope {
-                Some(scope) => own.is_some_and(|it| it.is_peer_of(scope)),
-                None => true,
-            };
-            has_scope && is_routed(state, replica)
-        };
+        let is_suitable =
+            |it: &&Replica| is_routed(state, it) && has_scope(state, it, &rollout.target);
         let ready = serving_replicas(state, suspected, name).filter(is_suitable);
         let mut addresses = Vec::from_iter(ready.map(routed_address));
         if addresses.is_empty() {
@@ -310,6 +387,7 @@ fn serving_replicas<'a>(
 /// The replicas that the mesh may send requests to.
 fn listings(
     state: &ScheduleState,
+    names: &NamesByService,
     suspected: &SortedSet<NodeNumber>,
     network: &Network,
 ) -> ServiceListings {
@@ -318,16 +396,18 @@ fn listings(
         .rollouts
         .iter()
         .filter(|(_, it)| it.target.is_served);
-    let listings = served.map(|(name, _)| {
+    let mut listings = ServiceListings::new();
+    for (name, _) in served {
         let servers = serving_replicas(state, suspected, name).filter_map(|replica| {
             let node = state.reports.get(&replica.node)?;
             let address = reachable_address(state, network, replica)?;
             let port = port_of(replica.id);
             Some((Endpoint { address, port }, node.region.clone()))
         });
-        (name.clone(), servers.collect())
-    });
-    listings.collect()
+        let listed = names.get(name).map_or(name, |it| &it.mesh_service);
+        listings.entry(listed.clone()).or_default().extend(servers);
+    }
+    listings
 }
 
 /// The proxy ports of a service's ready replicas, without those of an unsuitable version.
@@ -363,6 +443,9 @@ fn published_ports(
     let planned = rollouts.map(|(name, it)| (name, &it.target));
     let mut published = SortedMap::<u16, PublishedPort>::new();
     for (name, template) in configured.chain(planned) {
+        if is_dormant(state, name) {
+            continue;
+        }
         let rollout = state.plan.rollouts.get(name);
         let is_linux = state.is_linux(rollout.map_or(template, |it| &it.target).revision);
         for &port in template.ports.keys() {
@@ -397,16 +480,34 @@ fn published_ports(
 
 fn peers(
     state: &ScheduleState,
+    names: &NamesByService,
     suspected: &SortedSet<NodeNumber>,
     network: &Network,
 ) -> SortedMap<String, PeerService> {
     let peers = state.plan.rollouts.iter().filter_map(|(name, rollout)| {
-        let scope = rollout.target.peer_scope.clone()?;
+        let mut scope = rollout.target.peer_scope.clone()?;
         let replicas = proxy_ports(state, suspected, network, name, |template| {
             let own = template.peer_scope.as_ref();
             own.is_some_and(|it| it.is_peer_of(&scope))
         });
-        Some((name.clone(), PeerService { scope, replicas }))
+        let container = names.get(name);
+        scope
+            .aliases
+            .extend(container.map(|it| it.short_id.clone()));
+        let routed = state
+            .plan
+            .replicas_of(name)
+            .filter(|it| is_routed(state, it) && has_scope(state, it, &rollout.target));
+        let peer = PeerService {
+            name: container.map_or(name, |it| &it.name).clone(),
+            scope,
+            is_ready: state
+                .available_replicas(name)
+                .any(|it| !suspected.contains(&it.node)),
+            linux_addresses: routed.map(routed_address).collect(),
+            replicas,
+        };
+        Some((name.clone(), peer))
     });
     peers.collect()
 }

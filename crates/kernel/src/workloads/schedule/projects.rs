@@ -8,17 +8,19 @@ use super::commands::{service_state, warn};
 use super::directory::server::find_volume;
 use super::overview::ServiceState;
 use super::subsystem::ROUND;
+use super::volumes::{UNMOUNT_TIMEOUT, delete_storage};
 use super::{Lookup, Scheduler};
 use crate::cluster::objects::has_placement_map;
 use crate::storage::Storage;
 use crate::storage::commands::volumes::FORCE;
-use crate::storage::volume_client::{change_distributed, is_distributed};
+use crate::storage::volume_client::is_distributed;
 use crate::subsystem::*;
 use crate::workloads::containers::service::{ServiceResource, settings_of};
+use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::containers::{
-    ContainerSettings, ProjectName, change_local, command_task, confirm, directory_volume,
-    storage_names,
+    ContainerSettings, ProjectName, command_task, confirm, directory_volume, storage_names,
 };
+use crate::workloads::name::Name;
 use crate::workloads::snapshots::check_no_snapshots;
 use crate::workloads::vm::Guests;
 use alloc::format;
@@ -26,12 +28,11 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::report::Report;
 use rayos_base::sorted::{SortedMap, SortedSet};
-use rayos_base::time::Duration;
-use rayos_volumes::{DistributedAction, VolumeChange, VolumeError, VolumeName, VolumeOwner};
+use rayos_config::Configuration;
+use rayos_volumes::{VolumeError, VolumeOwner};
 use rayos_workloads::dependency::start_order;
 use rayos_workloads::state::{Binding, ScheduleState};
 
-const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 const NO_PROJECT: &str = "no such project; see project list";
 /// If both have a project of one name, commands mean the cluster's.
 const BINDINGS: [Binding; 2] = [Binding::Cluster, Binding::Node];
@@ -61,8 +62,10 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
         let view = Scheduler::view(cx, binding);
         let mut projects = SortedMap::<&str, Vec<ServiceState>>::new();
         for (name, service) in &view.desired.services {
-            if let Some(peers) = &service.template.peer_scope {
-                let states = projects.entry(peers.project.as_str()).or_default();
+            if let Some(peers) = &service.template.peer_scope
+                && let Some(project) = &peers.project
+            {
+                let states = projects.entry(project.as_str()).or_default();
                 states.push(service_state(&view, name, service));
             }
         }
@@ -96,7 +99,7 @@ fn published_ports(state: &ScheduleState, project: &str) -> String {
         if template
             .peer_scope
             .as_ref()
-            .is_some_and(|it| it.project == project)
+            .is_some_and(|it| it.project.as_deref() == Some(project))
         {
             for (ports, suffix) in [(&template.ports, ""), (&template.udp_ports, "/udp")] {
                 all.extend(
@@ -139,7 +142,8 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
             let volumes = cx.with(|kernel, _| project.deletable_volumes(kernel, is_forced))?;
             project.release_volumes(&mut cx, &volumes).await?;
             for volume in volumes {
-                delete_volume(&mut cx, &volume).await?;
+                delete_storage(&mut cx, &volume).await?;
+                cx.print_line(format_args!("deleted volume {volume}"));
             }
         }
         for volume in project.volumes() {
@@ -147,21 +151,8 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
                 cx.print_line(format_args!("kept volume {volume}"));
             }
         }
-        project.remove(&mut cx).await
+        project.remove(&mut cx, deletes_volumes).await
     })
-}
-
-async fn delete_volume(cx: &mut TaskContext, volume: &str) -> Result<(), Failure> {
-    if cx.with(|kernel, _| is_distributed(kernel, volume)) {
-        // Only its writer may delete it.
-        change_distributed(cx, volume, DistributedAction::Attach).await?;
-        change_distributed(cx, volume, DistributedAction::Delete).await?;
-    } else {
-        let name = VolumeName::truncated(volume);
-        change_local(cx, VolumeChange::Delete { name }).await?;
-    }
-    cx.print_line(format_args!("deleted volume {volume}"));
-    Ok(())
 }
 
 /// A project that moves between a node and the cluster cannot mount its old volume, which still has the data.
@@ -198,13 +189,17 @@ impl Project {
         ProjectName::parse(word).ok_or(NO_PROJECT)
     }
 
-    /// A project that has only a directory.
+    /// A project that has only a directory or volumes.
     fn without_services(call: &Call, cx: &KernelContext) -> Result<Self, Failure> {
         let name = Self::name_of(call)?;
-        let directory = find_volume(cx, &name).map_err(|_| NO_PROJECT)?;
+        let has_volumes = !VolumeResource::keys_of(cx.config.current(), &name).is_empty();
+        let is_distributed = has_volumes
+            || find_volume(cx, &name)
+                .map_err(|_| NO_PROJECT)?
+                .is_distributed();
         Ok(Self {
             name,
-            binding: if directory.is_distributed() {
+            binding: if is_distributed {
                 Binding::Cluster
             } else {
                 Binding::Node
@@ -246,6 +241,13 @@ impl Project {
         mounts.map(|it| it.volume.as_str()).collect()
     }
 
+    fn recorded_volumes(&self, config: &Configuration) -> Vec<Name> {
+        match self.binding {
+            Binding::Cluster => VolumeResource::keys_of(config, &self.name),
+            Binding::Node => Vec::new(),
+        }
+    }
+
     fn owns(&self, volume: &str) -> bool {
         let mounts = self.services.iter().flat_map(|it| &it.volumes);
         let mut external = mounts.filter(|it| it.is_external);
@@ -267,6 +269,9 @@ impl Project {
                     let is_unfinished = completed.count() < service.replicas;
                     service.stopped = is_unfinished.then_some(service.replicas);
                     service.replicas = 0;
+                    if let Some(record) = &mut service.container {
+                        record.stop = None;
+                    }
                     service.put(config, binding, name);
                 }
                 Ok(String::new())
@@ -305,10 +310,15 @@ impl Project {
         Ok(())
     }
 
-    async fn remove(&self, cx: &mut TaskContext) -> Result<(), Failure> {
+    async fn remove(&self, cx: &mut TaskContext, deletes_volumes: bool) -> Result<(), Failure> {
         commit(cx, &self.change, self.binding, &mut |config, _| {
             for name in self.service_names() {
                 ServiceResource::remove(config, self.binding, name);
+            }
+            for volume in self.recorded_volumes(config) {
+                if deletes_volumes && self.owns(&volume) {
+                    config.remove::<VolumeResource>(&volume);
+                }
             }
             Ok(format!("deleted project {}", self.name))
         })
@@ -351,7 +361,8 @@ impl Project {
     ) -> Result<Vec<String>, Failure> {
         // These can exist although nothing mounts them.
         let anonymous = self.services.iter().filter_map(|it| it.anonymous_volume());
-        let implicit = Vec::from_iter(anonymous.chain(directory_volume(&self.name).ok()));
+        let mut implicit = self.recorded_volumes(cx.config.current());
+        implicit.extend(anonymous.chain(directory_volume(&self.name).ok()));
         let stored = self.stored_anonymous_volumes(cx);
         let mut own = self.volumes();
         own.extend(stored.iter().map(String::as_str));

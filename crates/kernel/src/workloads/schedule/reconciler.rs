@@ -19,12 +19,16 @@ use rayos_base::failure::Failure;
 use rayos_base::fixed::Text;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::{Duration, Instant};
+use rayos_oci::start_failure_code;
 use rayos_workloads::dependency::awaited_service;
 use rayos_workloads::lease::{NodeLeases, ReplicaAction};
 use rayos_workloads::migrator::WorkloadMigration;
+use rayos_workloads::retained::{RetainedReplica, RunAction};
+use rayos_workloads::run::{RunState, RunStatus, StopOptions};
 use rayos_workloads::state::{
     Binding, MigrationOutcome, NodeNumber, Plan, PlannedMigration, ProbeStatus, Readiness, Replica,
     ReplicaCrash, ReplicaId, ReplicaStatus, ScheduleState, ServiceTemplate, address_of,
+    replica_name,
 };
 
 /// How long a program must run before it counts as ready. This keeps a program that fails at once from counting as
@@ -42,6 +46,7 @@ const OUTPUT_BYTES: usize = 256;
 pub(super) struct Reconciler<'a> {
     pub now: Instant,
     pub node: NodeNumber,
+    pub boot: u64,
     pub binding: Binding,
     pub state: &'a ScheduleState,
     pub leases: &'a NodeLeases,
@@ -55,6 +60,8 @@ pub(super) struct ReconcileOutcome {
     pub statuses: SortedMap<ReplicaId, ReplicaStatus>,
     /// The services whose containers could not be added.
     pub refused: Vec<(String, Failure)>,
+    /// The runs of retained replicas that have failed for that reason.
+    pub refused_runs: Vec<(ReplicaId, RunStatus)>,
     /// Whether another pass has nothing to do until the plan changes.
     pub is_settled: bool,
 }
@@ -64,14 +71,18 @@ impl Reconciler<'_> {
         let plan = &self.state.plan;
         let assigned = plan
             .replicas_on(self.node)
-            .filter(|it| !it.needs.is_machine());
+            .filter(|it| !it.needs.is_machine() && plan.retained_of(it).is_none());
+        let retained = plan.retained.iter().filter(|(_, it)| it.node == self.node);
+        let retained = SortedMap::from_iter(
+            retained.map(|(service, it)| (replica_name(service, it.id), service)),
+        );
         let by_name = SortedMap::from_iter(assigned.clone().map(|it| (it.name(), it)));
         let present = self.containers.table.replicas(self.binding);
         let mut present =
             SortedSet::from_iter(present.map(|it| String::from(it.settings.name.as_str())));
         let mut retiring = Vec::new();
         present.retain(|name| {
-            if self.follow(name, by_name.get(name).copied()) {
+            if retained.contains_key(name) || self.follow(name, by_name.get(name).copied()) {
                 return true;
             }
             let is_removed = self.maybe_remove(name);
@@ -84,6 +95,7 @@ impl Reconciler<'_> {
         let mut outcome = ReconcileOutcome {
             statuses: SortedMap::new(),
             refused: Vec::new(),
+            refused_runs: Vec::new(),
             is_settled: retiring.is_empty(),
         };
         for replica in assigned {
@@ -92,6 +104,22 @@ impl Reconciler<'_> {
                 self.add_missing(replica, &retiring, &mut outcome);
             }
             self.start_if_due(&name, replica, &retiring);
+        }
+        for (name, service) in retained {
+            let replica = &plan.retained[service];
+            // It may need the place of a retiring container.
+            if let Err(failure) = self.follow_retained(&name, service, replica, &retiring)
+                && replica.is_wanted
+                && retiring.is_empty()
+            {
+                let status = RunStatus {
+                    state: RunState::Exited,
+                    exit_code: Some(start_failure_code(&failure.text).into()),
+                    error: failure.text,
+                    ..replica.status.clone()
+                };
+                outcome.refused_runs.push((replica.id, status));
+            }
         }
         let table = &self.containers.table;
         if table.replicas(self.binding).any(|it| it.is_pending) {
@@ -138,6 +166,62 @@ impl Reconciler<'_> {
             ReplicaAction::Stop => return !replica.is_leaving() && !container.state.is_alive(),
         }
         true
+    }
+
+    /// Its container exists even without a lease or an image, and remembers which run it has begun.
+    fn follow_retained(
+        &mut self,
+        name: &str,
+        service: &str,
+        retained: &RetainedReplica,
+        retiring: &[String],
+    ) -> Result<(), Failure> {
+        let now = self.now;
+        let plan = &self.state.plan;
+        let template = &plan
+            .rollouts
+            .get(service)
+            .ok_or("it has no version")?
+            .target;
+        let replica = Replica {
+            id: retained.id,
+            service: service.into(),
+            revision: template.revision,
+            needs: template.needs.clone(),
+            ..Replica::default()
+        };
+        let table = &mut self.containers.table;
+        if table.find_scheduled(name).is_none() {
+            add(now, &replica, template, table)?.settings.is_retained = true;
+        }
+        let container = table.find(name)?;
+        let action = retained.action(plan, self.leases.is_held(now), self.boot);
+        let is_new_run = action == RunAction::Run && container.history.run != retained.status.run;
+        // Its ports are closed when its exit is reported.
+        let is_down = !container.state.is_alive() && !container.has_unreported_exit;
+        if is_new_run || container.revision != Some(template.revision) {
+            let mut settings = settings_for(&replica, template)?;
+            settings.is_retained = true;
+            if is_down && settings.digest != container.settings.digest {
+                container.program = None;
+            }
+            if is_down || container.settings.can_become(&settings) {
+                change_limits(container, settings);
+            }
+            container.revision = Some(template.revision);
+        }
+        match action {
+            RunAction::Run if is_new_run && is_down => container.begin_run(&retained.status),
+            // This node has missed the plans that ended the last run.
+            RunAction::Run if is_new_run => container.end_run(now, StopOptions::KILL),
+            RunAction::Run | RunAction::Keep => {}
+            RunAction::Fence => container.interrupt_run(now),
+            RunAction::Stop => container.end_run(now, retained.request.stop),
+        }
+        if action == RunAction::Run {
+            self.start_if_due(name, &replica, retiring);
+        }
+        Ok(())
     }
 
     fn maybe_remove(&mut self, name: &str) -> bool {
@@ -395,6 +479,9 @@ pub(super) fn statuses(
 ) -> SortedMap<ReplicaId, ReplicaStatus> {
     let mut statuses = SortedMap::new();
     for container in table.replicas(binding) {
+        if container.settings.is_retained && container.is_at_rest() {
+            continue;
+        }
         if let Some(replica) = &container.settings.replica {
             statuses.insert(replica.id, status(now, container));
         } else if let Some(replica) = plan.replicas_of(&container.settings.name).next()

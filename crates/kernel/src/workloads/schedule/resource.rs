@@ -3,12 +3,16 @@
 //! Invariant: the desired state depends only on replicated data, so every leader plans the same.
 
 use super::bound::BoundServices;
+use super::networks::ContainerNetworkResource;
 use super::{Lookup, Scheduler};
 use crate::subsystem::{Controller, Failure, KernelContext};
+use crate::workloads::containers::record::key_of;
 use crate::workloads::containers::service::{
     ServiceResource, ServiceSpec, all_services, has_exclusive_resource,
 };
-use crate::workloads::containers::{ContainerTable, Containers, ImageResource};
+use crate::workloads::containers::{
+    ContainerTable, Containers, HttpPortResource, ImageResource, RestartPolicy,
+};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -18,6 +22,7 @@ use rayos_base::time::Instant;
 use rayos_config::{Configuration, Kind, Resource, ResourceError, Schema};
 use rayos_proxy::resources::BalancerResource;
 use rayos_workloads::dependency::start_order;
+use rayos_workloads::run::RunRequest;
 use rayos_workloads::state::{
     Binding, DesiredState, NodeNumber, PlacementPolicy, PlacementStrategy, Service,
     ServiceTemplate, encode,
@@ -32,6 +37,8 @@ pub(super) const CONTROLLER: Controller = Controller {
         Schema::of::<SchedulerResource>(),
         Schema::of::<ImageResource>(),
         Schema::of::<BalancerResource>(),
+        Schema::of::<ContainerNetworkResource>(),
+        Schema::of::<HttpPortResource>(),
     ],
     check,
     apply,
@@ -108,8 +115,34 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
     if binding == Binding::Node {
         check_pods_are_own(config, &specs)?;
     }
+    check_addresses(config, binding, &specs)?;
+    super::networks::check(config)?;
     super::udp_ports::check(config)?;
     super::ports::check(config)
+}
+
+/// Checks that a fixed address has one user in each network.
+fn check_addresses(
+    config: &Configuration,
+    binding: Binding,
+    specs: &[ServiceSpec],
+) -> Result<(), ResourceError> {
+    let mut scopes = Vec::new();
+    for ServiceSpec {
+        settings, replicas, ..
+    } in specs
+    {
+        let is_dormant = settings.is_retained && *replicas == Some(0);
+        let Some(own) = settings.peer_scope().filter(|_| !is_dormant) else {
+            continue;
+        };
+        if let Some(address) = scopes.iter().find_map(|it| own.common_address(it)) {
+            let why = format!("a service in its network already has the address {address}");
+            return Err(service_error(config, binding, &settings.name, why.into()));
+        }
+        scopes.push(own);
+    }
+    Ok(())
 }
 
 /// A scheduled pod could not start on a node that has a pod of its name.
@@ -143,7 +176,7 @@ fn service_error(
     ResourceError::new(ServiceResource::key(config, binding, name), why)
 }
 
-/// Checks what a service has in common with others: a pod, a volume or an address.
+/// Checks what a service has in common with others: a pod or a volume.
 fn check_sharing(spec: &ServiceSpec, others: &[ServiceSpec]) -> Result<(), String> {
     for other in others {
         let own = &spec.settings;
@@ -154,14 +187,6 @@ fn check_sharing(spec: &ServiceSpec, others: &[ServiceSpec]) -> Result<(), Strin
             return Err("the services of a pod need the same --node and --priority".into());
         }
         let is_same_project = own.project == theirs.project;
-        if is_same_project
-            && let Some(address) = own
-                .addresses
-                .iter()
-                .find(|it| theirs.addresses.contains(it))
-        {
-            return Err(format!("{} already has the address {address}", theirs.name));
-        }
         let Some(volume) = own.common_volume(theirs) else {
             continue;
         };
@@ -198,6 +223,8 @@ fn check_replicas(spec: &ServiceSpec, others: &[ServiceSpec]) -> Result<(), Stri
         format!("too many replicas: all services together can have {REPLICAS_MAX}")
     } else if replicas <= 1 {
         return Ok(());
+    } else if spec.settings.is_retained {
+        "too many replicas: a Docker container has 1; use docker compose up --scale".into()
     } else if is_bound {
         "too many replicas: a service that is bound to its node can have 1; use schedule run".into()
     } else if (template.is_served || spec.settings.published_ports().next().is_some())
@@ -239,6 +266,7 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
     }
     let bound = read_services(config, Binding::Node, &mut errors);
     let outcome = cx.with(|scheduler: &mut Scheduler, cx| {
+        scheduler.container_names = super::ports::container_names(config);
         scheduler.reconfigure(services);
         scheduler.replace_bound(config.node(), bound);
         scheduler.follow_bound(cx)
@@ -259,6 +287,14 @@ fn read_services(
     for (name, resource) in ServiceResource::all(config, binding) {
         let spec = resource.spec(config, binding, name);
         let is_linux = spec.as_ref().is_ok_and(|it| it.is_linux);
+        let request = resource.container.as_ref().map(|record| RunRequest {
+            container: key_of(&record.id),
+            number: record.run,
+            has_restart_policy: spec
+                .as_ref()
+                .is_ok_and(|it| it.settings.restart != RestartPolicy::Never),
+            stop: record.stop.unwrap_or_default(),
+        });
         let template = match spec {
             Ok(spec) => {
                 let mut template = spec.template(0);
@@ -275,6 +311,7 @@ fn read_services(
             name: name.into(),
             replicas: resource.replicas,
             is_linux,
+            request,
             template,
         });
     }
@@ -285,6 +322,8 @@ pub(super) struct ConfiguredService {
     name: String,
     replicas: usize,
     is_linux: bool,
+    /// Set if it is retained.
+    request: Option<RunRequest>,
     /// `None` if this kernel does not understand the resource.
     template: Option<ServiceTemplate>,
 }
@@ -336,6 +375,9 @@ impl Scheduler {
             if let Some(template) = running.or(wanted).cloned() {
                 if service.is_linux {
                     desired.linux_revisions.insert(template.revision);
+                }
+                if let Some(request) = service.request {
+                    desired.retained.insert(service.name.clone(), request);
                 }
                 let replicas = service.replicas;
                 desired

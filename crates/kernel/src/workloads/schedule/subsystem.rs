@@ -8,11 +8,15 @@ use super::directory::forward::DirectoryCalls;
 use super::directory::server::DirectoryServer;
 use super::gauge::{ResourceGauge, linux_memory};
 use super::images::{ImageReplicator, reported_images, reported_unpacked};
+use super::inventory::Inventory;
+use super::leftovers::LeftoverCollector;
 use super::logs::ServiceLogs;
 use super::machines::{MachineAgent, MachineMover};
 use super::reconciler::{ContainerMover, ReconcileOutcome, Reconciler, savable_replicas};
+use super::remote::ContainerStreams;
 use super::resource::{self, ConfiguredService};
-use super::{Lookup, referral};
+use super::runs::{bound_runs, replica_runs};
+use super::{Lookup, confinement, lifecycle, referral};
 use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, SystemResult, TableUpdate};
 use crate::net::network::Network;
@@ -31,6 +35,7 @@ use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::oneshot::{Receiver, Sender};
 use rayos_base::sorted::SortedSet;
+use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_config::{Claims, Configuration};
 use rayos_workloads::lease::{HEARTBEAT_INTERVAL, NodeLeases};
@@ -64,6 +69,8 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 pub(super) const ROUND: Duration = Duration::from_millis(50);
 /// Interval at which a node without services checks for new ones.
 const IDLE_ROUND: Duration = Duration::from_millis(500);
+/// How long the leader may take to remove ended containers with their volumes.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
 /// The job options for planning, which has priority over container programs.
 const PLANNING: JobOptions = JobOptions {
     priority: 2,
@@ -97,12 +104,18 @@ pub struct Scheduler {
     pub(super) services: Vec<ConfiguredService>,
     pub(super) update_turn: Option<UpdateTurn>,
     /// Whether the configuration has changed since the last round.
+    pub(super) container_names: super::ports::NamesByService,
     is_reconfigured: bool,
     pub(super) bound: BoundServices,
     pub(super) logs: ServiceLogs,
+    pub(super) streams: ContainerStreams,
     pub(super) directories: DirectoryServer,
     pub(super) directory_calls: DirectoryCalls,
     pub(super) address: AddressAgent,
+    pub(super) inventory: Inventory,
+    cleanup: Option<Receiver<Result<(), Failure>>>,
+    /// See `NodeReport::boot`.
+    boot: Option<u64>,
     /// The nodes to whose replicas this node avoids sending requests.
     suspected: SortedSet<NodeNumber>,
     machines: MachineAgent,
@@ -118,6 +131,7 @@ pub struct Scheduler {
     /// Whether the state has changed since a plan was last computed.
     is_stale: bool,
     counters: Counters,
+    leftovers: LeftoverCollector,
 }
 
 #[derive(Default)]
@@ -150,10 +164,17 @@ impl Scheduler {
     pub(super) fn round(&mut self, cx: &mut KernelContext) {
         let now = cx.now();
         self.read(cx);
+        self.inventory.refresh(&self.state, cx);
+        self.clean_up(cx);
         self.images.reconcile(&self.state, cx);
         let ScheduleState { desired, plan, .. } = &self.state;
-        let has_work =
-            !(desired.services.is_empty() && plan.rollouts.is_empty() && plan.replicas.is_empty());
+        // Other nodes learn from the reports how bound containers run.
+        let shares_bound = self.inventory.containers().next().is_some()
+            && cx.get::<Database>().member_roles().nth(1).is_some();
+        let has_work = shares_bound
+            || !(desired.services.is_empty()
+                && plan.rollouts.is_empty()
+                && plan.replicas.is_empty());
         let is_held = self.leases.is_held(now);
         let has_containers = cx
             .get::<Containers>()
@@ -174,12 +195,33 @@ impl Scheduler {
             }
             self.plan(cx);
         }
+        self.leftovers.step(&self.inventory, cx);
         let interval = if self.is_active { ROUND } else { IDLE_ROUND };
         let mut due = now + interval;
         if is_held && let Some(expiry) = self.leases.expiry() {
             due = due.min(expiry);
         }
         self.due = Some(due);
+    }
+
+    fn clean_up(&mut self, cx: &mut KernelContext) {
+        self.cleanup.take_if(|it| it.is_ready());
+        let may_begin = self.cleanup.is_none()
+            && self.leases.may_plan(cx.now())
+            && cx.get::<Database>().is_leader();
+        if may_begin
+            && self
+                .inventory
+                .containers()
+                .any(|it| lifecycle::needs_cleanup(&self.state, it))
+        {
+            self.cleanup = Some(cx.start_task(CLEANUP_TIMEOUT, async |mut cx| {
+                if lifecycle::clean_up(&mut cx).await.is_err() {
+                    cx.sleep(IDLE_ROUND).await;
+                }
+                Ok(())
+            }));
+        }
     }
 
     fn read(&mut self, cx: &mut KernelContext) {
@@ -204,6 +246,7 @@ impl Scheduler {
         if has_changed {
             self.state.desired = self.desired_state(cx.config.current());
             self.is_stale = true;
+            self.inventory.is_stale = true;
             for watcher in self.watchers.drain(..) {
                 watcher.send(());
             }
@@ -214,7 +257,12 @@ impl Scheduler {
             .unwrap_or_default();
         if has_changed || suspected != self.suspected {
             self.suspected = suspected;
-            super::ports::update_network(&self.state, &self.suspected, cx.get_mut());
+            super::ports::update_network(
+                &self.state,
+                &self.container_names,
+                &self.suspected,
+                cx.get_mut(),
+            );
         }
     }
 
@@ -283,6 +331,7 @@ impl Scheduler {
             let reconciler = Reconciler {
                 now: cx.now(),
                 node,
+                boot: self.boot.unwrap_or(0),
                 binding,
                 state,
                 leases: &self.leases,
@@ -315,7 +364,13 @@ impl Scheduler {
     fn follow(&mut self, cx: &mut KernelContext) -> NodeReport {
         self.gauge.step(cx);
         self.migrate(cx);
-        let mut replicas = self.reconcile(Binding::Cluster, cx).statuses;
+        let boot = *self
+            .boot
+            .get_or_insert_with(|| u64::from_le_bytes(cx.random_bytes()));
+        let outcome = self.reconcile(Binding::Cluster, cx);
+        let mut replicas = outcome.statuses;
+        let mut runs = replica_runs(&self.state.plan, cx);
+        runs.extend(outcome.refused_runs);
         let node = node(cx);
         let plan = &self.state.plan;
         self.logs.prune(plan);
@@ -338,6 +393,9 @@ impl Scheduler {
             migrations: self.migrator.known.clone(),
             replicas,
             images: reported_images(&self.state, cx),
+            boot,
+            runs,
+            bound: bound_runs(cx),
             machine_bytes: self.gauge.machine_bytes,
             linux_memory: linux_memory(cx),
             unpacked: reported_unpacked(cx),
@@ -485,14 +543,15 @@ impl Subsystem for Scheduler {
     }
 
     fn step(&mut self, cx: &mut KernelContext) {
+        self.streams.step(cx);
         if cx.get::<Cluster>().node_id().is_some() {
-            self.images.step(&mut self.logs, cx);
+            self.images.step(cx);
             self.directory_calls.step(&mut self.directories, cx);
         }
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
-        if self.directories.needs_tick {
+        if self.directories.needs_tick || self.streams.needs_tick() {
             return Some(Instant::ZERO);
         }
         let others = self.bound.due.into_iter().chain(self.address.due);
@@ -507,6 +566,7 @@ impl Subsystem for Scheduler {
         !self.is_active
             && self.bound.due.is_none()
             && self.images.is_idle()
+            && self.streams.is_idle()
             && self.directory_calls.is_idle()
             && !self.directories.needs_tick
     }
@@ -521,6 +581,19 @@ impl Subsystem for Scheduler {
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
         self.address.visit_warnings(visit);
+    }
+
+    fn authorize_change(
+        &self,
+        cx: &KernelContext,
+        author: Subject,
+        draft: &Configuration,
+    ) -> Result<(), Failure> {
+        confinement::check(cx, author, draft)
+    }
+
+    fn project_of_service(&self, cx: &KernelContext, service: &str) -> Option<String> {
+        confinement::project_of(cx.config.current(), service)
     }
 
     fn authorize(

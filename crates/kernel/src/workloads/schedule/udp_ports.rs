@@ -1,5 +1,6 @@
 //! Which UDP ports services may publish.
 
+use super::ports::{conflict, port_holders, user_name};
 use crate::config::values::TestService;
 use crate::workloads::containers::service::ServiceResource;
 use alloc::format;
@@ -15,7 +16,7 @@ use rayos_workloads::PUBLISHED_PORTS_MAX;
 use rayos_workloads::state::Binding;
 
 /// Returns what a node needs this port for. A service may take port 53 from the mesh.
-fn reserved_for(port: u16) -> Option<&'static str> {
+pub(super) fn reserved_for(port: u16) -> Option<&'static str> {
     match port {
         68 => Some("DHCP"),
         HTTPS_PORT | MESH_TLS_PORT => Some("HTTP/3"),
@@ -29,22 +30,20 @@ fn reserved_for(port: u16) -> Option<&'static str> {
 
 /// Checks that each port has one user in a node's view of the configuration.
 pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
-    let mut users = SortedMap::<u16, String>::new();
+    let mut users = SortedMap::<u16, Option<String>>::new();
     for (name, balancer) in config.all::<BalancerResource>().filter(|(_, it)| it.udp) {
-        users.insert(balancer.port.get(), format!("load balancer {name}"));
+        users.insert(balancer.port.get(), Some(format!("load balancer {name}")));
     }
     let mut count = 0;
     for binding in [Binding::Cluster, Binding::Node] {
-        for (name, resource) in ServiceResource::all(config, binding) {
-            let Ok(spec) = resource.spec(config, binding, name) else {
-                continue;
-            };
-            for (port, _) in spec.settings.udp_ports {
+        for service in port_holders(config, binding) {
+            let name = service.name.as_str();
+            for &(port, _) in &service.udp_ports {
                 count += 1;
                 let why = if let Some(purpose) = reserved_for(port) {
                     format!("port {port}/udp is reserved for {purpose}; publish another")
-                } else if let Some(user) = users.insert(port, format!("service {name}")) {
-                    format!("{user} and service {name} cannot both have port {port}/udp")
+                } else if let Some(user) = users.insert(port, user_name(&service)) {
+                    conflict(user, &service, &format!("{port}/udp"))
                 } else if count > PUBLISHED_PORTS_MAX {
                     format!("too many published UDP ports (at most {PUBLISHED_PORTS_MAX} in all)")
                 } else {

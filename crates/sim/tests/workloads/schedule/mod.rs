@@ -3,6 +3,8 @@
 mod application;
 mod compose;
 mod compose_ports;
+mod docker_networks;
+mod docker_volumes;
 mod health;
 mod kernels;
 mod migration;

@@ -2,23 +2,24 @@
 //!
 //! The clients know only the cluster's address.
 
+mod compose;
+
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::thread;
 use std::time::Instant;
-use std::{fs, thread};
 
 use anyhow::{Result, ensure};
 use rayos_tests::lab::pcs::{self, FLOATING, Pc, SSH_OPTIONS, Site, WITHIN};
 use rayos_tests::lab::{self, HOST};
 use rayos_tests::poll;
 use rayos_tests::report::Report;
-use xtask::image::Bundle;
 use xtask::registry::{self, StockRegistry};
 use xtask::serve_once::serve_once_at;
-use xtask::{container_runtime, workspace};
+use xtask::workspace;
 
 const NODES: [u8; 3] = [1, 2, 3];
 const PROJECTS: [&str; 3] = ["proxy", "dns", "reports"];
@@ -60,14 +61,7 @@ struct ApplicationSite {
 
 impl ApplicationSite {
     fn new() -> Result<Self> {
-        let mut files = pcs::boot_files("")?;
-        files.add_bundle(Bundle {
-            compiler: None,
-            linux_runtime: Some(fs::read(container_runtime::build()?)?),
-        });
-        let mut site = Site::new(files)?;
-        site.memory_mib = 2048;
-        site.disk_bytes = 8 << 30;
+        let site = Site::for_linux_containers()?;
         site.lab.add_address(OUTSIDE)?;
         Ok(Self {
             site,
@@ -130,12 +124,17 @@ impl ApplicationSite {
         })
     }
 
-    /// Deploys all projects from a registry that ends afterwards.
-    fn deploy(&self) -> Result<()> {
+    fn start_registry(&self) -> Result<StockRegistry> {
         let registry = StockRegistry::start_in(self.site.lab.namespace())?;
         registry.push_application_images()?;
         self.site
             .ssh(&format!("containers registry set {HOST}:{}", registry.port))?;
+        Ok(registry)
+    }
+
+    /// Deploys all projects from a registry that ends afterwards.
+    fn deploy(&self) -> Result<()> {
+        let _registry = self.start_registry()?;
         for project in PROJECTS {
             let directory = workspace::root().join("tests/applications").join(project);
             let copy = format!(
@@ -149,6 +148,10 @@ impl ApplicationSite {
             lab::shell(&self.site.lab, &apply)?;
             self.log(&format!("deployed {project}"));
         }
+        self.create_table()
+    }
+
+    fn create_table(&self) -> Result<()> {
         self.retry("create-table", || self.client("create-table"))
             .map(drop)
     }
@@ -264,23 +267,23 @@ fn print_state(pc: &mut Pc) -> Result<()> {
     let mut lines = Vec::from(listings.map(String::from));
     lines.extend(SERVICES.map(|it| format!("schedule logs {it}")));
     lines.extend(SERVICES.map(|it| format!("schedule crashes {it}")));
-    for line in lines {
-        let answer = pc.try_run(&line)?;
-        println!("node {}> {line}\n{}", pc.number, answer.text);
-    }
-    Ok(())
+    pc.print(&lines)
 }
 
-#[test]
-#[ignore = "it recovers three applications four times"]
-fn three_applications_outlive_each_node_and_a_power_cut_of_all() -> Result<()> {
+fn with_cluster(test: impl FnOnce(&ApplicationSite, &mut Vec<Pc>) -> Result<()>) -> Result<()> {
     let applications = ApplicationSite::new()?;
     let mut pcs = applications.site.cluster()?;
     applications.log("the cluster is installed");
-    let result = applications.outlive_power_cuts(&mut pcs);
+    let result = test(&applications, &mut pcs);
     if let Err(error) = &result {
         applications.log(&format!("{error:#}"));
         pcs.iter_mut().try_for_each(print_state)?;
     }
     result
+}
+
+#[test]
+#[ignore = "it recovers three applications four times"]
+fn three_applications_outlive_each_node_and_a_power_cut_of_all() -> Result<()> {
+    with_cluster(ApplicationSite::outlive_power_cuts)
 }

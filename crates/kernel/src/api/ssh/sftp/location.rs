@@ -2,6 +2,7 @@
 
 use super::error::{SftpError, unsupported};
 use super::{files, projects, volumes};
+use crate::security::users::Scope;
 use crate::storage::commands;
 use crate::subsystem::{CommandRequest, TaskContext};
 use crate::workloads::schedule::directory::{self, client::ProjectFile};
@@ -97,8 +98,13 @@ impl SftpLocation {
             command,
             action,
             // Each path of a move is resolved separately, so it stands for both arguments.
-            arguments: &[rest, rest][..if top == FILES { 2 } else { 0 }],
+            arguments: &[rest, rest][..if matches!(top, FILES | PROJECTS) {
+                2
+            } else {
+                0
+            }],
             line: &format!("sftp {path}"),
+            is_scoped: matches!(location, Self::Projects),
         };
         cx.with(|kernel, _| kernel.authorize(&access))?;
         Ok(location)
@@ -151,7 +157,10 @@ impl SftpLocation {
         match self {
             Self::Root => Ok([FILES, PROJECTS, VOLUMES].map(directory_entry).into()),
             Self::Projects => {
-                let names = cx.with(|kernel, _| ProjectFile::project_names(kernel));
+                let caller = cx.caller();
+                let scope = cx.with(|kernel, _| Scope::of(kernel, caller));
+                let mut names = cx.with(|kernel, _| ProjectFile::project_names(kernel));
+                names.retain(|it| scope.sees(Some(it)));
                 Ok(names.iter().map(|it| directory_entry(it)).collect())
             }
             Self::Project(file) => projects::list(cx, file).await,

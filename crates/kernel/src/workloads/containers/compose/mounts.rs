@@ -1,15 +1,14 @@
 //! Translates a service's `volumes`, `secrets` and `configs`.
 
 use super::{INVALID_NAME, ServiceTranslator};
-use crate::workloads::containers::mounts::VolumeMount;
-use crate::workloads::containers::project::{VOLUME_BYTES_MAX, directory_volume};
+use crate::workloads::containers::mounts::{VolumeMount, mount_option};
+use crate::workloads::containers::project::VOLUME_BYTES_MAX;
 use crate::workloads::containers::secrets::SECRET_BYTES_MAX;
 use crate::workloads::name;
 use alloc::format;
 use alloc::vec::Vec;
 use rayos_base::crc32::crc32;
 use rayos_compose::model::{Declaration, FileMount, Located, Mount, MountSource, Service};
-use rayos_compose::project_path;
 
 impl ServiceTranslator<'_> {
     pub(super) fn set_mounts(&mut self, service: &Service) {
@@ -46,7 +45,6 @@ impl ServiceTranslator<'_> {
 
     fn add_mount(&mut self, line: usize, mount: &Mount) -> Option<()> {
         let target = &mount.target;
-        let access = if mount.is_read_only { "ro" } else { "rw" };
         let mut own = VolumeMount {
             path: target.clone(),
             subpath: mount.subpath.clone(),
@@ -69,48 +67,26 @@ impl ServiceTranslator<'_> {
                 own.is_external = outer_name.is_some() && self.project_name.owns(&own.volume);
                 self.set(line, "--volume", own);
             }
-            MountSource::Tmpfs { size, mode } => {
-                let mut text = format!("{target}:{access}");
-                text.extend(size.map(|it| format!(",size={it}")));
-                text.extend(mode.map(|it| format!(",mode={it:o}")));
-                self.set(line, "--tmpfs", text);
+            MountSource::Tmpfs { .. } | MountSource::Bind(_) => {
+                let (option, value) = self
+                    .errors
+                    .check(line, mount_option(self.project_name, mount))??;
+                self.set(line, option, value);
             }
-            MountSource::Bind(path) if mount.is_time_zone() => {
-                self.set(line, "--volume", format!("{path}:{target}:{access}"));
-            }
-            MountSource::Bind(_) if mount.is_system_data() => {}
-            MountSource::Bind(path) => self.add_bind(line, path, target, mount.is_read_only)?,
             MountSource::Anonymous => self.anonymous_mounts.push(own),
         }
-        Some(())
-    }
-
-    fn add_bind(
-        &mut self,
-        line: usize,
-        source: &str,
-        target: &str,
-        is_read_only: bool,
-    ) -> Option<()> {
-        let mount = VolumeMount {
-            volume: self
-                .errors
-                .check(line, directory_volume(self.project_name))?,
-            path: target.into(),
-            subpath: project_path(source),
-            is_read_only,
-            is_nocopy: true,
-            is_private: true,
-            ..VolumeMount::default()
-        };
-        self.set(line, "--volume", mount);
         Some(())
     }
 
     fn add_config(&mut self, line: usize, mount: &FileMount) -> Option<()> {
         let declared = self.project.configs.get(&mount.source).map(|it| &it.value);
         match declared.and_then(|it| it.file.as_ref()) {
-            Some(file) => self.add_bind(line, file, &mount.target, true),
+            Some(file) => {
+                let bind = VolumeMount::bind(self.project_name, file, &mount.target, true);
+                let bind = self.errors.check(line, bind)?;
+                self.set(line, "--volume", bind);
+                Some(())
+            }
             // A secret of the file may have the same name.
             None => self.add_secret(line, mount, declared, "_config"),
         }

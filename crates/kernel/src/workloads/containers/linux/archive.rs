@@ -2,7 +2,8 @@
 //!
 //! Only the outer archive is parsed. Its layers stay opaque.
 
-use crate::workloads::containers::pull::{Blob, LAYERS_MAX, parse_digest};
+use crate::workloads::containers::image_name::parse_digest;
+use crate::workloads::containers::pull::{Blob, LAYERS_MAX};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
@@ -12,7 +13,9 @@ use serde::Deserialize;
 use serde_json::Value;
 
 pub const HEADER_BYTES: usize = 512;
-pub(super) const INVALID: &str = "invalid archive; expected the output of docker save";
+/// The most images of an archive, and the most tags of each.
+pub(crate) const SAVED_IMAGES_MAX: usize = 32;
+pub(super) const INVALID: &str = "invalid archive; expected the uncompressed output of docker save";
 const MISMATCH: &str = "a file of the archive does not match its SHA-256 digest";
 
 /// A ustar header (POSIX.1-2017, pax).
@@ -48,6 +51,31 @@ impl TarHeader {
         let size = u64::from_str_radix(text(124, 12)?.trim(), 8).ok()?;
         Some(Self { path, size, kind })
     }
+
+    /// Returns the header of a regular file, if the path and the size fit.
+    pub fn encode_file(path: &str, size: u64) -> Option<Vec<u8>> {
+        if path.len() > 100 || size >= 1 << 33 {
+            return None;
+        }
+        let mut header = alloc::vec![0; HEADER_BYTES];
+        let size = format!("{size:011o}");
+        // The name, mode, size, blank checksum, type, magic and version.
+        let fields = [
+            (0, path),
+            (100, "0000644"),
+            (124, size.as_str()),
+            (148, "        "),
+            (156, "0"),
+            (257, "ustar"),
+            (263, "00"),
+        ];
+        for (start, text) in fields {
+            header[start..][..text.len()].copy_from_slice(text.as_bytes());
+        }
+        let sum: u32 = header.iter().copied().map(u32::from).sum();
+        header[148..155].copy_from_slice(format!("{sum:06o}\0").as_bytes());
+        Some(header)
+    }
 }
 
 /// The files of an archive, by their paths.
@@ -64,16 +92,31 @@ pub struct ArchiveIndex {
 struct SavedImage {
     config: String,
     layers: Vec<String>,
+    repo_tags: Option<Vec<String>>,
+}
+
+/// An image whose files have matched their digests.
+pub struct ArchivedImage<'a> {
+    pub config: &'a [u8],
+    pub layers: Vec<Blob>,
+    pub tags: Vec<String>,
 }
 
 impl ArchiveIndex {
-    /// Returns the configuration and the layers of the archive's only image.
-    pub fn image(&self) -> Result<(&[u8], Vec<Blob>), &'static str> {
+    pub fn images(&self) -> Result<Vec<ArchivedImage<'_>>, &'static str> {
         let manifest = self.documents.get("manifest.json").ok_or(INVALID)?;
         let images: Vec<SavedImage> = serde_json::from_slice(manifest).map_err(|_| INVALID)?;
-        let [image] = &images[..] else {
-            return Err("the archive must have exactly one image; give docker save one NAME:TAG");
-        };
+        if !(1..=SAVED_IMAGES_MAX).contains(&images.len()) {
+            return Err("an archive must have 1 to 32 images");
+        }
+        images.into_iter().map(|it| self.verify(it)).collect()
+    }
+
+    fn verify(&self, image: SavedImage) -> Result<ArchivedImage<'_>, &'static str> {
+        let tags = image.repo_tags.unwrap_or_default();
+        if tags.len() > SAVED_IMAGES_MAX {
+            return Err("an image of the archive has more than 32 tags");
+        }
         if !(1..=LAYERS_MAX).contains(&image.layers.len()) {
             return Err("an image must have 1 to 128 layers");
         }
@@ -95,7 +138,11 @@ impl ArchiveIndex {
             }
             layers.push(layer.clone());
         }
-        Ok((config, layers))
+        Ok(ArchivedImage {
+            config,
+            layers,
+            tags,
+        })
     }
 }
 

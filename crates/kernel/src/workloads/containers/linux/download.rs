@@ -13,7 +13,7 @@ use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
-use rayos_base::subject::{Subject, UserId};
+use rayos_base::subject::UserId;
 use rayos_base::time::Duration;
 
 const IMAGE_DOWNLOADS_MAX: usize = 2;
@@ -35,6 +35,7 @@ struct LayerDownload {
 /// Downloads the layers that this node lacks.
 pub(super) async fn download_layers(
     cx: &mut TaskContext,
+    registry: &RegistryClient,
     name: &str,
     image: &LinuxImage,
     user: Option<UserId>,
@@ -42,9 +43,8 @@ pub(super) async fn download_layers(
     let progress = ImageProgress::start(cx, format!("pulling {name}"), &image.layers);
     let mut tasks = VecDeque::new();
     for (index, layer) in image.layers.iter().enumerate() {
-        let secret = image.secret.as_ref();
         let download = LayerDownload {
-            registry: cx.with(|cx, _| RegistryClient::new(cx, Subject::KERNEL, secret))?,
+            registry: registry.clone(),
             url: layer.url(&image.repository),
             layer: layer.clone(),
             user,
@@ -99,6 +99,8 @@ impl LayerDownload {
     ) -> Result<(), Failure> {
         let grace_end = cx.with(|cx, _| cx.now() + super::INIT_TIMEOUT);
         let progress = &self.progress;
+        let received = self.registry.received.clone();
+        let digest = self.layer.digest;
         let mut retries = 0;
         loop {
             let offset = writer.written;
@@ -112,6 +114,7 @@ impl LayerDownload {
                 }
                 writer.write(cx, chunk).await?;
                 progress.advance(cx, chunk.len() as u64);
+                received.borrow_mut().insert(digest, writer.written);
                 can_resume = true;
                 Ok(())
             };

@@ -13,12 +13,15 @@ use super::{INIT_LIMITS, INIT_MEMORY_BYTES, Init, layers};
 use crate::storage::commands::files::is_storage_ready;
 use crate::storage::{Storage, bundle, volume_client};
 use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
-use crate::workloads::containers::images::{Image, ImageName, ImageResource};
+use crate::workloads::containers::image_name::ImageName;
+use crate::workloads::containers::images::{Image, ImageResource};
 use crate::workloads::containers::probe::{ProbeAction, ProbeKind, ProbeSettings};
 use crate::workloads::containers::program::{
     EngineInstance, EngineModule, ProgramError, SliceOutcome,
 };
-use crate::workloads::containers::pull::{Blob, RegistrySecret};
+use crate::workloads::containers::pull::{
+    Blob, MANIFEST_BYTES_MAX, RegistryClient, RegistrySecret,
+};
 use crate::workloads::containers::{ContainerSettings, Containers};
 use crate::workloads::containers::{Lookup, images};
 use crate::workloads::support_files;
@@ -31,7 +34,7 @@ use alloc::vec::Vec;
 use core::num::NonZeroU32;
 use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::sorted::SortedMap;
-use rayos_base::subject::UserId;
+use rayos_base::subject::{Subject, UserId};
 use rayos_boot::BundledFile;
 use rayos_oci::{ContainerSpec, Event, HostRequest};
 use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
@@ -55,6 +58,14 @@ pub struct LinuxImage {
     pub secret: Option<RegistrySecret>,
     pub layers: Vec<Blob>,
     pub process: ImageProcess,
+    /// The OCI configuration, byte for byte, because its digest is the image's ID.
+    pub config: String,
+}
+
+/// The registry from which an image is being pulled, and the digest of its manifest there.
+pub(crate) struct ImageOrigin<'a> {
+    pub registry: &'a RegistryClient,
+    pub manifest: Digest,
 }
 
 /// The execution parameters of an image's configuration (OCI image specification, config.md).
@@ -276,7 +287,25 @@ fn unpack_permit(cx: &mut KernelContext) -> Option<Rc<()>> {
 }
 
 impl LinuxImage {
-    pub const FILE_BYTES_MAX: u64 = 32 << 10;
+    pub const FILE_BYTES_MAX: u64 = MANIFEST_BYTES_MAX as u64;
+
+    /// Describes an image that no registry has.
+    pub(crate) fn new(config: &[u8], layers: Vec<Blob>) -> Result<Self, Failure> {
+        // Every listing parses it again, so it must be within that parser's limits.
+        rayos_docker::json::parse(config)
+            .map_err(|_| "the image's configuration is invalid or too large")?;
+        Ok(Self {
+            repository: String::new(),
+            secret: None,
+            layers,
+            process: ImageProcess::parse(config)?,
+            config: str::from_utf8(config)?.into(),
+        })
+    }
+
+    pub(crate) fn id(&self) -> Digest {
+        sha256(&[self.config.as_bytes()])
+    }
 
     pub fn decode(file: &[u8]) -> Option<Self> {
         postcard::from_bytes(file.strip_prefix(SIGNATURE)?).ok()
@@ -290,41 +319,47 @@ impl LinuxImage {
         sha256(&[&self.encode()])
     }
 
-    /// Gets the layers, and gives the image its name. `config` is its OCI configuration.
+    /// Gets the layers, and gives the image its name.
     pub(crate) async fn store(
         &self,
         cx: &mut TaskContext,
         change: &ConfigChange,
         name: ImageName,
-        config: &[u8],
         user: Option<UserId>,
-        source: Option<String>,
+        origin: Option<ImageOrigin<'_>>,
     ) -> Result<Image, Failure> {
         let file = self.encode();
         if file.len() as u64 > Self::FILE_BYTES_MAX {
-            return Err("the image's command and environment are too long".into());
+            return Err("the image's configuration is too large".into());
         }
         let _pins = Vec::from_iter(self.layers.iter().map(|it| layers::pin(cx, it)));
         cx.wait_until(is_storage_ready).await;
-        download_layers(cx, &name, self, user).await?;
+        if let Some(origin) = &origin {
+            download_layers(cx, origin.registry, &name, self, user).await?;
+        }
         // A node that cannot run the image can still pull it for the others.
         if cx.with(|cx, _| cx.machine.check_virtualization()).is_ok() {
             Box::pin(self.unpack(cx, &name, user)).await?;
         }
+        let resource = self.resource(origin.map(|it| it.manifest));
+        let digest = self.digest();
+        images::commit_image(cx, change, Image { name, digest }, &file, resource).await
+    }
+
+    pub(crate) fn resource(&self, manifest: Option<Digest>) -> ImageResource {
         let secret = match &self.secret {
             Some(RegistrySecret::Token(name) | RegistrySecret::Login(name)) => Some(name.clone()),
             None => None,
         };
-        let resource = ImageResource {
+        ImageResource {
             memory_mib: NonZeroU32::new((MEMORY_BYTES_DEFAULT >> 20) as u32),
             is_linux: true,
-            volumes: declared_volumes(config),
+            volumes: declared_volumes(self.config.as_bytes()),
             secret,
-            source,
+            manifest: manifest.map(|it| format!("{}", Hex(&it))),
+            id: Some(format!("{}", Hex(&self.id()))),
             ..ImageResource::default()
-        };
-        let digest = self.digest();
-        images::commit_image(cx, change, Image { name, digest }, &file, resource).await
+        }
     }
 
     /// Makes sure that the image's snapshot exists, and charges it to `user`.
@@ -352,7 +387,9 @@ impl LinuxImage {
             if self.repository.is_empty() {
                 return Err(format!("a layer is missing: {}", why.text).into());
             }
-            download_layers(cx, name, self, user).await?;
+            let registry =
+                cx.with(|cx, _| RegistryClient::new(cx, Subject::KERNEL, self.secret.as_ref()))?;
+            download_layers(cx, &registry, name, self, user).await?;
         }
         let progress = ImageProgress::start(cx, format!("unpacking {name}"), &self.layers);
         let _permit = cx.poll_each_tick(unpack_permit).await;

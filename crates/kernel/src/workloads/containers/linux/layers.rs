@@ -32,6 +32,8 @@ const MISMATCH: &str = "it does not match the size and the SHA-256 digest in the
 pub(crate) struct LayerStore {
     /// The layers of the program files that have been read. A WebAssembly program has none.
     pub(super) of_program: BTreeMap<Digest, Vec<Blob>>,
+    /// The IDs of the Linux images among them.
+    pub(crate) ids: BTreeMap<Digest, Digest>,
     /// Volumes that are in use, although no image may have them yet.
     pins: HeldNames,
     /// Volumes and snapshots that a task is creating or deleting.
@@ -132,6 +134,15 @@ impl LayerWriter {
             let blocks = size.div_ceil(BLOCK_BYTES as u64);
             cx.with(|cx, _| cx.get::<Storage>().volumes.check_share(user, blocks))?;
         }
+        Self::with_capacity(cx, size, user).await
+    }
+
+    /// For a layer of up to `size` bytes. Its volume is thin.
+    pub(super) async fn with_capacity(
+        cx: &mut TaskContext,
+        size: u64,
+        user: Option<UserId>,
+    ) -> Result<Self, Failure> {
         let id: [u8; 8] = cx.with(|cx, _| cx.random_bytes());
         let name = format!("{PARTIAL_PREFIX}{}", Hex(&id));
         let pin = with_store(cx, |store| store.pins.hold(&name));
@@ -198,18 +209,26 @@ pub(super) async fn read(
     mut start: u64,
     mut consume: impl AsyncFnMut(&mut TaskContext, &[u8]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let name = volume_of(layer);
     while start < layer.size {
-        let volume = cx.with(|cx, _| volume_client::find(cx, OWNER, &name))?;
-        let end = layer
-            .size
-            .min((start + 1).next_multiple_of(CHUNK_BYTES as u64));
-        let chunk = ChunkCursor::new(volume).read(cx, start..end).await;
-        let chunk = chunk.map_err(|why| format!("{name}: {}", why.text))?;
+        let chunk = read_chunk(cx, layer, start).await?;
         consume(cx, &chunk).await?;
-        start = end;
+        start += chunk.len() as u64;
     }
     Ok(())
+}
+
+pub(super) async fn read_chunk(
+    cx: &mut TaskContext,
+    layer: &Blob,
+    start: u64,
+) -> Result<Vec<u8>, Failure> {
+    let name = volume_of(layer);
+    let volume = cx.with(|cx, _| volume_client::find(cx, OWNER, &name))?;
+    let end = layer
+        .size
+        .min((start + 1).next_multiple_of(CHUNK_BYTES as u64));
+    let chunk = ChunkCursor::new(volume).read(cx, start..end).await;
+    chunk.map_err(|why| format!("{name}: {}", why.text).into())
 }
 
 /// Returns the volumes of complete and of partial layers.
@@ -247,6 +266,9 @@ pub(super) async fn read_programs(cx: &mut TaskContext) {
         };
         let image = file.as_deref().and_then(LinuxImage::decode);
         let intact = image.filter(|it| it.digest() == digest);
+        if let Some(image) = &intact {
+            with_store(cx, |store| store.ids.insert(digest, image.id()));
+        }
         let layers = intact.map(|it| it.layers).unwrap_or_default();
         with_store(cx, |store| store.of_program.insert(digest, layers));
     }
@@ -255,7 +277,24 @@ pub(super) async fn read_programs(cx: &mut TaskContext) {
             programs, layers, ..
         } = cx.get_mut::<Containers>();
         layers.of_program.retain(|it, _| programs.contains(it));
+        layers.ids.retain(|it, _| programs.contains(it));
     });
+}
+
+/// The size of this node's programs and their layers.
+pub(crate) async fn stored_bytes(cx: &mut TaskContext) -> u64 {
+    read_programs(cx).await;
+    cx.with(|cx, _| {
+        let Containers {
+            programs, layers, ..
+        } = cx.get::<Containers>();
+        let mut sizes = BTreeMap::new();
+        for layer in layers.of_program.values().flatten() {
+            sizes.insert(layer.digest, layer.size);
+        }
+        let files = programs.stored.keys().filter_map(|it| programs.size(it));
+        files.chain(sizes.into_values()).sum()
+    })
 }
 
 /// Deletes abandoned partial layers, and the layers that no image on this node has had for `retention`.

@@ -13,7 +13,7 @@ use crate::workloads::containers::volumes::{self, DiskOptions};
 use crate::workloads::loading::LOAD_TIMEOUT;
 use crate::workloads::name::Name;
 use crate::workloads::vm::Guests;
-use crate::workloads::vm::sandbox::SandboxLimits;
+use crate::workloads::vm::sandbox::{RootDisk, SandboxLimits};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::rc::{Rc, Weak};
@@ -255,9 +255,9 @@ impl SharedMachine {
         self.members.iter().any(|it| !it.is_abandoned())
     }
 
-    /// Root disks need no unmounting, and without volumes, ending the machine is the fastest way to kill.
+    /// Without disks that need unmounting, ending the machine is the fastest way to kill.
     fn is_needed(&self) -> bool {
-        self.has_holders() || self.disks.borrow().iter().any(AttachedDisk::is_volume)
+        self.has_holders() || self.disks.borrow().iter().any(AttachedDisk::is_kept)
     }
 
     fn next_deadline(&self) -> Option<Instant> {
@@ -317,7 +317,7 @@ impl SharedMachine {
         let is_ending = self.live_members().next().is_none();
         for disk in self.disks.borrow_mut().iter_mut() {
             if !self.is_used(&disk.name) {
-                if is_ending && !disk.is_volume() {
+                if is_ending && !disk.is_kept() {
                     continue;
                 }
                 return Some(DiskChange::Detach(disk.slot));
@@ -428,6 +428,10 @@ impl SharedMachine {
 }
 
 impl AttachedDisk {
+    fn is_kept(&self) -> bool {
+        self.is_volume() || RootDisk::is_retained(&self.pool_name)
+    }
+
     const fn is_volume(&self) -> bool {
         matches!(self.name, DiskName::Volume(_))
     }

@@ -60,6 +60,8 @@ pub(super) struct ContainerClaim {
 pub(crate) struct Member {
     /// `None` for a lease.
     pub(super) container: Option<ContainerClaim>,
+    /// A fresh clone of the image, to compare the root disk with.
+    pub(super) image: Option<RootDisk>,
     pub(super) disks: Vec<DiskClaim>,
     pub(super) disk_options: DiskOptions,
     pub(super) limits: Cell<SandboxLimits>,
@@ -120,6 +122,7 @@ impl Member {
     const fn new(disk_options: DiskOptions, limits: SandboxLimits) -> Self {
         Self {
             container: None,
+            image: None,
             disks: Vec::new(),
             disk_options,
             limits: Cell::new(limits),
@@ -134,13 +137,13 @@ impl Member {
     }
 
     pub(super) fn of_container(
-        cx: &mut KernelContext,
+        cx: &KernelContext,
         settings: &ContainerSettings,
+        root: RootDisk,
         tenant: Tenant,
         limits: SandboxLimits,
-    ) -> Rc<Self> {
+    ) -> Self {
         let mut member = Self::new(DiskOptions::of(cx, settings), limits);
-        let root = RootDisk::new(cx);
         member.claim(DiskName::Root(root.name().clone()), true);
         for mount in &settings.volumes {
             member.claim(DiskName::Volume(mount.volume.clone()), !mount.is_read_only);
@@ -152,7 +155,12 @@ impl Member {
             trust: TrustDomain::of(settings),
             tenant,
         });
-        Rc::new(member)
+        member
+    }
+
+    pub(super) fn claim_image(&mut self, disk: RootDisk) {
+        self.claim(DiskName::Root(disk.name().clone()), true);
+        self.image = Some(disk);
     }
 
     fn claim(&mut self, name: DiskName, is_written: bool) {
@@ -215,14 +223,14 @@ impl Member {
     pub(super) async fn expect_event(
         &self,
         cx: &mut TaskContext,
-        expected: Event,
+        is_expected: fn(&Event) -> bool,
     ) -> Result<(), Failure> {
         let deadline = cx.with(|cx, _| cx.now() + INIT_TIMEOUT);
         let poll = |cx: &mut KernelContext| match self.next_event() {
             Ok(None) if cx.now() >= deadline => Some(Err(Failure::from(NO_ANSWER))),
             result => result.transpose(),
         };
-        if cx.poll_each_tick(poll).await? != expected {
+        if !is_expected(&cx.poll_each_tick(poll).await?) {
             return Err(PROTOCOL_ERROR.into());
         }
         Ok(())
@@ -239,9 +247,9 @@ impl Member {
         Ok(init.ok_or("its virtual machine has ended")?)
     }
 
-    pub(super) fn send(&self, command: ContainerCommand) {
+    pub(super) fn send(&self, command: &ContainerCommand) {
         if let Some(events) = self.events.get() {
-            events.write_all(&encode(&command));
+            events.write_all(&encode(command));
         }
     }
 
@@ -282,7 +290,7 @@ impl Member {
             return Ok(());
         }
         if self.kill_deadline.get().is_none() {
-            self.send(ContainerCommand::Kill);
+            self.send(&ContainerCommand::Kill);
             // While the init fills a volume, it reads no commands, but nothing of the image runs yet.
             let has_run = self.phase.get() == MemberPhase::Running;
             let timeout = if has_run { KILL_TIMEOUT } else { INIT_TIMEOUT };

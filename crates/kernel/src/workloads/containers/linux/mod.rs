@@ -3,35 +3,44 @@
 //! A sandbox's init, `crates/init`, takes requests over vsock, and is not trusted.
 
 pub mod archive;
+pub(crate) mod copy;
 mod download;
-pub(super) mod exec;
 pub(crate) mod files;
 mod health;
 pub mod image;
+pub(super) mod inspect;
 pub(super) mod layers;
-pub(super) mod load;
+pub(crate) mod load;
 pub(super) mod machine;
 pub(crate) mod member;
 pub(super) mod progress;
 pub(crate) mod replication;
 mod resources;
+mod rootfs;
+pub(crate) mod save;
 mod space;
+mod stdio;
 mod trust;
 
 use self::health::Watchdog;
 use self::image::LinuxImage;
-use self::member::{DiskName, Member, MemberPhase};
+use self::member::{Member, MemberPhase};
+use self::stdio::{ExecProcess, FlowControl, output_of};
 use super::container::{Container, State};
+use super::process::NOT_RUNNING;
 use super::program::{Instance, ProgramError};
+use super::settings::GRACE_SECONDS_MAX;
 use super::{ContainerSettings, ContainerTable, Lookup};
 use crate::storage::Storage;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::loading::LOAD_TIMEOUT;
+use crate::workloads::stdout::log_time_ns;
 use crate::workloads::vm::Guests;
-use crate::workloads::vm::sandbox::{Sandbox, SandboxLimits, change_pool, worker_count};
+use crate::workloads::vm::sandbox::{Sandbox, SandboxLimits, worker_count};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::rc::Rc;
+use alloc::vec::Vec;
 use core::cell::Cell;
 use core::mem::take;
 use rayos_base::oneshot::{Receiver, channel};
@@ -40,11 +49,12 @@ use rayos_editor::plain_text::PlainTextFilter;
 use rayos_fabric::containers::{EndpointHandle, MTU};
 use rayos_ip::forwarding::{GATEWAY, PREFIX_LENGTH};
 use rayos_oci::{
-    ContainerCommand, ContainerSpec, Event, ExecSpec, HostRequest, MountSpec, NetworkSpec, PORT,
-    decode, encode,
+    ContainerCommand, ContainerResources, ContainerSpec, ContainerUsage, Event, ExecSpec,
+    HostRequest, NetworkSpec, PORT, SIGKILL, decode, encode,
 };
 use rayos_vmm::devices::vsock::VsockStream;
-use rayos_volumes::{BLOCK_BYTES, VolumeChange, VolumeName, VolumeOwner};
+use rayos_volumes::{BLOCK_BYTES, VolumeName, VolumeOwner};
+use rayos_workloads::run::StopOptions;
 use serde::de::DeserializeOwned;
 
 /// For the init's own work: unpacking layers, and serving files.
@@ -103,11 +113,15 @@ pub(super) struct LinuxProcess {
     watchdog: Watchdog,
     reported_cpu_us: u64,
     /// What its control group was last told.
-    cpu_percent: Option<u64>,
+    resources: ContainerResources,
     is_frozen: bool,
     /// Whether it is stopping, to start again in another machine.
     is_moving: bool,
     kill_at: Option<Instant>,
+    flow: FlowControl,
+    execs: Vec<ExecProcess>,
+    /// Shared with each query, for which the machine runs even while the container is frozen.
+    queries: Rc<()>,
 }
 
 /// Takes the next message from a stream.
@@ -235,27 +249,8 @@ impl LinuxProcess {
         member: Rc<Member>,
         endpoint: EndpointHandle,
     ) -> Result<Self, Failure> {
-        let user = member.disk_options.user;
-        Box::pin(image.unpack(cx, &settings.image, user)).await?;
-        let root = member.root()?;
-        let clone = VolumeChange::Clone {
-            snapshot: image::snapshot_of(&settings.digest),
-            name: root.clone(),
-            user,
-        };
-        change_pool(cx, clone).await?;
-        member.join(cx).await?;
-        spec.root_slot = member.slot_of(&DiskName::Root(root.clone()))?;
-        for mount in &settings.volumes {
-            spec.mounts.push(MountSpec {
-                slot: member.slot_of(&DiskName::Volume(mount.volume.clone()))?,
-                subpath: mount.subpath.clone(),
-                target: mount.path.clone(),
-                is_read_only: mount.is_read_only,
-                is_nocopy: mount.is_nocopy,
-            });
-        }
-        let cpu_percent = spec.resources.cpu_percent;
+        (spec.root, spec.mounts) = Box::pin(member.attach(cx, &image, &settings)).await?;
+        let resources = spec.resources;
         let init = member.init()?;
         let id = init.next_container.get();
         init.next_container.set(id.wrapping_add(1));
@@ -274,11 +269,16 @@ impl LinuxProcess {
             .events
             .get_or_init(|| init.request(&HostRequest::Start(Box::new(spec))));
         drop(init);
-        member.expect_event(cx, Event::Mounted).await?;
+        if let Err(why) = member.expect_event(cx, |it| *it == Event::Mounted).await {
+            cx.with(|cx, _| member.on_init_failed(cx, &why.text));
+            return Err(why);
+        }
         member.phase.set(MemberPhase::Mounted);
         member.wait_for_phase(cx, MemberPhase::Running).await?;
-        member.send(ContainerCommand::Run);
-        member.expect_event(cx, Event::Started).await?;
+        member.send(&ContainerCommand::Run);
+        member
+            .expect_event(cx, |it| matches!(it, Event::Spawned(_)))
+            .await?;
         let reports = member
             .init()?
             .request(&HostRequest::Watch { container: id });
@@ -289,10 +289,13 @@ impl LinuxProcess {
             watch_again_at: Instant::ZERO,
             watchdog: Watchdog::default(),
             reported_cpu_us: 0,
-            cpu_percent,
+            resources,
             is_frozen: false,
             is_moving: false,
             kill_at: None,
+            flow: FlowControl::default(),
+            execs: Vec::new(),
+            queries: Rc::default(),
         })
     }
 
@@ -305,42 +308,100 @@ impl LinuxProcess {
     }
 
     /// The node enforces the sum of its members' limits, and the init those of each.
-    fn apply_limits(&mut self, mut limits: SandboxLimits) {
+    fn apply_limits(&mut self, mut limits: SandboxLimits, pids_limit: Option<u64>) {
         if self.is_moving {
             limits.is_paused = false;
         }
-        self.member.limits.set(limits);
         if self.is_frozen != limits.is_paused {
             self.is_frozen = limits.is_paused;
-            self.member.send(if self.is_frozen {
+            self.member.send(&if self.is_frozen {
                 ContainerCommand::Freeze
             } else {
                 ContainerCommand::Thaw
             });
         }
-        if self.cpu_percent != limits.cpu_percent {
-            self.cpu_percent = limits.cpu_percent;
-            self.member
-                .send(ContainerCommand::LimitCpu(self.cpu_percent));
+        if Rc::strong_count(&self.queries) > 1 {
+            limits.is_paused = false;
+        }
+        self.member.limits.set(limits);
+        let resources = ContainerResources {
+            memory_limit_bytes: limits.memory_limit_bytes.map(|it| it as u64),
+            memory_reservation_bytes: limits.memory_reservation_bytes as u64,
+            cpu_percent: limits.cpu_percent,
+            pids_limit,
+        };
+        if self.resources != resources {
+            self.resources = resources;
+            self.member.send(&ContainerCommand::Limit(resources));
         }
     }
 
-    fn stop(&mut self, now: Instant, settings: &ContainerSettings) {
-        if self.kill_at.is_none() {
-            self.member.send(ContainerCommand::Stop);
-            let grace = Duration::from_secs(settings.linux.grace_seconds);
-            self.kill_at = Some(now + grace + SYNC_TIMEOUT);
+    fn stop(&mut self, now: Instant, settings: &ContainerSettings, options: StopOptions) {
+        let signal = options.signal.map(i32::from);
+        let grace_seconds = match options.seconds {
+            _ if signal == Some(SIGKILL) => 0,
+            Some(seconds) => GRACE_SECONDS_MAX.min(seconds.into()),
+            None => settings.linux.grace_seconds,
+        };
+        let kill_at = now + Duration::from_secs(grace_seconds) + SYNC_TIMEOUT;
+        if self.kill_at.is_none_or(|at| kill_at < at) {
+            self.member.send(&ContainerCommand::Stop {
+                signal,
+                grace_seconds,
+            });
+            self.kill_at = Some(kill_at);
         }
     }
 }
 
 impl LinuxState {
     /// Sends the stop signal, if there is a process that takes one.
-    pub(super) fn maybe_signal(&mut self, now: Instant, settings: &ContainerSettings) -> bool {
+    pub(super) fn maybe_stop(
+        &mut self,
+        now: Instant,
+        settings: &ContainerSettings,
+        options: StopOptions,
+    ) -> bool {
         let Self::Running(process) = self else {
             return false;
         };
-        process.stop(now, settings);
+        process.stop(now, settings, options);
+        true
+    }
+
+    pub(super) fn signal(&self, signal: i32) -> Result<(), &'static str> {
+        let Self::Running(process) = self else {
+            return Err(NOT_RUNNING);
+        };
+        if !process
+            .member
+            .events
+            .get()
+            .is_some_and(VsockStream::has_room)
+        {
+            return Err(NO_ANSWER);
+        }
+        process.member.send(&ContainerCommand::Signal(signal));
+        Ok(())
+    }
+
+    pub(super) fn maybe_limit_memory(
+        &self,
+        settings: &ContainerSettings,
+        cx: &KernelContext,
+    ) -> bool {
+        let Self::Running(process) = self else {
+            return false;
+        };
+        if (1..resources::MEMORY_BYTES_MIN).contains(&settings.memory_bytes) {
+            return false;
+        }
+        let resources = settings.linux_resources(cx);
+        process.member.limits.set(SandboxLimits {
+            memory_reservation_bytes: resources.memory_reservation_bytes as usize,
+            memory_limit_bytes: resources.memory_limit_bytes.map(|it| it as usize),
+            ..process.member.limits.get()
+        });
         true
     }
 
@@ -414,13 +475,19 @@ impl ContainerTable {
         spec.secrets = take(&mut wasi.secrets);
         let image = image.clone();
         spec.resources = resources;
+        spec.io.has_input = settings.stdio.is_interactive;
+        if settings.stdio.has_terminal {
+            spec.io.terminal = Some(container.clients.new_size.unwrap_or_default());
+        }
         let limits = SandboxLimits {
             cpu_percent: container.cpu_share(0, cx),
             is_paused: false,
             memory_reservation_bytes: resources.memory_reservation_bytes as usize,
             memory_limit_bytes: resources.memory_limit_bytes.map(|it| it as usize),
         };
-        let member = Member::of_container(cx, &settings, container.tenant(), limits);
+        let root = rootfs::root_disk(cx, &settings);
+        let member = Member::of_container(cx, &settings, root, container.tenant(), limits);
+        let member = Rc::new(member);
         container.member = Rc::downgrade(&member);
         let (sender, process) = channel();
         let task = cx.start_task(LOAD_TIMEOUT, async move |mut cx| {
@@ -449,7 +516,7 @@ impl ContainerTable {
                 spec,
             }));
         }
-        Err("the container is not running")
+        Err(NOT_RUNNING)
     }
 
     /// Serves the Linux containers that run. The CPU shares are halved `halvings` times.
@@ -457,7 +524,11 @@ impl ContainerTable {
         self.machines.step(cx);
         for container in self.all.iter_mut().filter(|it| it.linux.has_process()) {
             let is_moving = matches!(&container.linux, LinuxState::Running(it) if it.is_moving);
-            let (state, why) = match container.step_linux(halvings, cx) {
+            let result = container.step_linux(halvings, cx);
+            if let Ok(Some(code)) = result {
+                container.pending_exit_code = Some(code);
+            }
+            let (state, why) = match result {
                 Ok(None) => continue,
                 // The container keeps its state, so that its restart policy applies at the next boot.
                 _ if cx.get::<Guests>().is_shutting_down()
@@ -525,7 +596,7 @@ impl Container {
             && let Some(event) = next_event(events)?
         {
             match event {
-                Event::Output(bytes) => self.stdout.append(&bytes),
+                Event::Output(bytes) | Event::ErrorOutput(bytes) => self.stdout.append(&bytes),
                 Event::Exited(code) => return Ok(Some(code)),
                 _ => {}
             }
@@ -536,13 +607,24 @@ impl Container {
             return Ok(None);
         };
         let init = process.member.init()?;
-        while let Some(event) = process.member.next_event()? {
+        process.execs.retain_mut(ExecProcess::step);
+        while !self.clients.is_full()
+            && let Some(event) = process.member.next_event()?
+        {
+            if let Some((stream, bytes)) = output_of(&event) {
+                self.stdout.record(stream, log_time_ns(cx), bytes);
+            }
             match event {
-                Event::Output(bytes) => self.stdout.append(&bytes),
                 Event::OutOfMemory => self.is_oom_killed = true,
                 Event::Exited(code) => return Ok(Some(code)),
-                _ => {}
+                _ => process.flow.on_event(&event, &self.clients),
             }
+        }
+        if let Some(stream) = process.member.events.get() {
+            let closes_input = self.settings.stdio.is_stdin_once;
+            process
+                .flow
+                .send_commands(stream, &mut self.clients, closes_input);
         }
         let is_overdue = process.kill_at.is_some_and(|at| now >= at);
         if is_overdue {
@@ -554,14 +636,14 @@ impl Container {
         }
         if process.member.is_evicted.get() && process.kill_at.is_none() {
             process.is_moving = true;
-            process.stop(now, &self.settings);
+            process.stop(now, &self.settings, StopOptions::default());
         }
         let limits = SandboxLimits {
             cpu_percent,
             is_paused: self.state == State::Paused,
             ..process.member.limits.get()
         };
-        process.apply_limits(limits);
+        process.apply_limits(limits, self.settings.pids_limit);
         Ok(None)
     }
 
@@ -577,10 +659,11 @@ impl Container {
             match event {
                 Event::Listening(ports) => self.probes.on_listening(now, &ports),
                 Event::OutOfMemory => self.is_oom_killed = true,
-                Event::Usage {
+                Event::Usage(ContainerUsage {
                     cpu_us,
                     memory_bytes,
-                } => {
+                    ..
+                }) => {
                     reported_us += cpu_us.saturating_sub(process.reported_cpu_us);
                     process.reported_cpu_us = cpu_us.max(process.reported_cpu_us);
                     self.memory_bytes = memory_bytes as usize;

@@ -118,7 +118,10 @@ pub(crate) fn has_layers(cx: &KernelContext, image: &Digest) -> bool {
 }
 
 /// Waits until two nodes have the layers of each Linux image, so that it outlives either of them.
-pub(crate) async fn wait_for_copies(cx: &mut TaskContext, wanted: &[(&str, Digest)]) {
+///
+/// Returns `false` if it has given up.
+pub(crate) async fn wait_for_copies(cx: &mut TaskContext, wanted: &[(&str, Digest)]) -> bool {
+    let mut are_copied = true;
     let deadline = cx.with(|cx, _| cx.now() + COPY_TIMEOUT);
     for &(name, digest) in wanted {
         while Box::pin(needs_copy(cx, digest)).await {
@@ -126,12 +129,14 @@ pub(crate) async fn wait_for_copies(cx: &mut TaskContext, wanted: &[(&str, Diges
                 cx.print_line(format_args!(
                     "warning: no second node has {name} yet; see status on the other nodes"
                 ));
+                are_copied = false;
                 break;
             }
             cx.set_progress(format!("waiting for another node to copy {name}"));
             cx.sleep(ROUND_INTERVAL).await;
         }
     }
+    are_copied
 }
 
 /// Asks the other nodes, because their reports name only the images of services.

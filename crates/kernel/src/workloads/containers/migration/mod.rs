@@ -24,7 +24,7 @@ use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::container::State;
-use crate::workloads::stdout::StdoutBuffer;
+use crate::workloads::stdout::{OutputStream, StdoutBuffer, log_time_ns};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -338,6 +338,7 @@ impl MigrationSource {
     }
 
     fn send_output(&mut self, transfer: &mut Transfer, container: &Container) {
+        self.stdout_offset = self.stdout_offset.max(container.stdout.recent_offset());
         let bytes = container
             .stdout
             .read_from(&mut self.stdout_offset, usize::MAX);
@@ -587,7 +588,10 @@ impl MigrationDestination {
             (Self::Complete(saved), MigrationMessage::Commit, _) => {
                 transfer.resume_probes(container);
                 let broken = container.restore(now, *saved, cx.get_mut::<Network>().tcp_mut());
-                container.stdout = core::mem::take(&mut transfer.stdout);
+                let output = transfer.stdout.read_from(&mut 0, usize::MAX);
+                container
+                    .stdout
+                    .record(OutputStream::Stdout, log_time_ns(cx), &output);
                 container.thaw(now);
                 transfer.move_address(container, cx);
                 *self = Self::Resuming { broken };

@@ -1,9 +1,11 @@
 //! Tells backups which volumes and resources belong together.
 
+use super::catalog::VolumeResource;
 use super::mount::storage_names;
 use crate::subsystem::Failure;
 use crate::workloads::containers::images::ImageResource;
-use crate::workloads::containers::project::{ProjectName, directory_volume};
+use crate::workloads::containers::initial_files::InitialFiles;
+use crate::workloads::containers::project::{ProjectName, VOLUME_BYTES_MAX, directory_volume};
 use crate::workloads::containers::secrets::Secret;
 use crate::workloads::containers::service::{ServiceResource, all_services, settings_of};
 use alloc::format;
@@ -17,6 +19,11 @@ use rayos_workloads::state::Binding;
 /// Returns the project, or else the pod or the service, for the stored name of each volume of the cluster's services.
 pub(crate) fn volume_groups(config: &Configuration) -> SortedMap<String, String> {
     let mut groups = SortedMap::new();
+    for (key, volume) in config.all::<VolumeResource>() {
+        if let Some(project) = volume.project {
+            groups.extend(storage_names(key).map(|name| (name, format!("project {project}"))));
+        }
+    }
     for service in all_services(config) {
         let group = match (&service.project, &service.pod) {
             (Some(project), _) => format!("project {project}"),
@@ -64,10 +71,25 @@ impl ProjectParts {
         if let [Ok(old), Ok(new)] = directories {
             parts.directory = Some((old.as_str().into(), new.as_str().into()));
         }
+        for volume in VolumeResource::keys_of(config, &project) {
+            let restored = match &new_project {
+                Some(new) => new.qualify_within(project.short_name(&volume), VOLUME_BYTES_MAX)?,
+                None => volume.clone(),
+            };
+            parts
+                .volumes
+                .insert(volume.as_str().into(), restored.as_str().into());
+            if new_project.is_none() {
+                parts.shared.push(config.key(VolumeResource::KIND, &volume));
+            }
+        }
         for binding in [Binding::Cluster, Binding::Node] {
             let services = settings_of(config, binding);
             for service in services.filter(|it| it.project.as_ref() == Some(&project)) {
                 for volume in service.volume_names() {
+                    if parts.volumes.contains_key(volume.as_str()) {
+                        continue;
+                    }
                     let is_anonymous = service.anonymous_volume().as_ref() == Some(volume);
                     let restored = match &new_project {
                         // Its abbreviation depends on the project, and a Compose file cannot name it.
@@ -87,6 +109,12 @@ impl ProjectParts {
                 }
                 let key = ServiceResource::key(config, binding, &service.name);
                 parts.services.push(key);
+                let resource = ServiceResource::get(config, binding, &service.name);
+                if let Some(record) = resource.and_then(|it| it.container) {
+                    parts
+                        .services
+                        .push(config.key(InitialFiles::KIND, &record.id));
+                }
                 parts.programs.push(service.digest);
                 parts
                     .shared

@@ -6,6 +6,7 @@
 //! Limits: `CONTAINER_VOLUMES_MAX`. They share fixed parts of the heap for their caches and their trees.
 
 pub(super) mod backup;
+pub(crate) mod catalog;
 pub(super) mod commands;
 mod copy;
 pub(super) mod growth;

@@ -99,6 +99,15 @@ struct FileUpload {
 impl FileUpload {
     async fn run(mut self, cx: &mut TaskContext) -> PathResult<&'static str> {
         let exists = match self.file.stat(cx).await {
+            Ok(stat)
+                if stat.size_bytes.is_none()
+                    && !self.is_directory
+                    && !self.file.path.is_empty() =>
+            {
+                // A container that started before its file was copied has left an empty directory.
+                let removal = PathOperation::Remove { is_directory: true };
+                self.file.request(cx, removal).await.is_err()
+            }
             Ok(_) => true,
             Err(PathError::NotFound) => false,
             Err(error) => return Err(error),

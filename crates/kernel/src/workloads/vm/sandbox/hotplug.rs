@@ -10,33 +10,106 @@ use crate::workloads::vm::guest::{COPY_TIMEOUT, with_guests};
 use crate::workloads::vm::{Guests, Lookup};
 use alloc::rc::Rc;
 use alloc::vec::Vec;
-use rayos_base::digest::Hex;
+use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::oneshot::Receiver;
+use rayos_base::subject::UserId;
 use rayos_vmm::devices::{DISK_SLOTS, DiskAddress};
 use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
 
 const ID_BYTES: usize = 8;
+const RETAINED_PREFIX: &str = "root.";
+/// One that is forgotten fails one more start.
+const DAMAGED_ROOTS_MAX: usize = 128;
 
 /// A container's root disk, whose volume the holder creates. It is deleted once it is dropped and detached. Those that a
-/// power cut has left are deleted when the next one is made.
+/// power cut has left are deleted when the next one is made. Only the scheduler deletes retained ones.
 pub struct RootDisk(Rc<VolumeName>);
 
 #[derive(Default)]
 pub(crate) struct RootDisks {
     /// Each is shared with its `RootDisk` and its `GuestDisk`.
     names: Vec<Rc<VolumeName>>,
+    damaged: Vec<VolumeName>,
     cleanup: Option<Receiver<Result<(), Failure>>>,
 }
 
 impl RootDisk {
     pub fn new(cx: &mut KernelContext) -> Self {
         let id: [u8; ID_BYTES] = cx.random_bytes();
-        let name = Rc::new(VolumeName::format(format_args!("sandbox.{}", Hex(&id))));
+        Self::named(cx, VolumeName::format(format_args!("sandbox.{}", Hex(&id))))
+    }
+
+    /// Several holders may have the same disk.
+    pub fn named(cx: &mut KernelContext, name: VolumeName) -> Self {
+        if let Some(held) = cx.get::<Guests>().roots.find(&name) {
+            return Self(held.clone());
+        }
+        let name = Rc::new(name);
         let cleanup = cx.start_task(COPY_TIMEOUT, delete_unused_roots);
         let roots = &mut cx.get_mut::<Guests>().roots;
         roots.cleanup = Some(cleanup);
         roots.names.push(name.clone());
         Self(name)
+    }
+
+    /// The name of a disk that outlasts its holders. With another image, a container gets another disk.
+    pub fn retained_name(container_id: &str, image: &Digest) -> VolumeName {
+        let hash = sha256(&[container_id.as_bytes(), &image[..]]);
+        VolumeName::format(format_args!("{RETAINED_PREFIX}{}", Hex(&hash[..13])))
+    }
+
+    pub fn is_retained(name: &str) -> bool {
+        name.starts_with(RETAINED_PREFIX)
+    }
+
+    /// The retained disks that nobody holds.
+    pub fn idle_retained(cx: &KernelContext) -> Vec<VolumeName> {
+        let mut names = unheld_roots(cx);
+        names.retain(|it| Self::is_retained(it));
+        names
+    }
+
+    /// Clones the snapshot, unless the disk exists and is intact.
+    pub async fn prepare(
+        &self,
+        cx: &mut TaskContext,
+        snapshot: VolumeName,
+        user: Option<UserId>,
+    ) -> Result<(), Failure> {
+        let name = self.name().clone();
+        if cx
+            .with(|cx, _| volume_client::find(cx, VolumeOwner::Containers, &name))
+            .is_ok()
+        {
+            if !cx.with(|cx, _| cx.get::<Guests>().roots.damaged.contains(&name)) {
+                return Ok(());
+            }
+            let check_unused = |it: &KernelContext| it.get::<Guests>().check_volume_unused(&name);
+            cx.wait_until(|it| check_unused(it).is_ok()).await;
+            cx.with(|cx, _| check_unused(cx))?;
+            change_pool(cx, VolumeChange::Delete { name: name.clone() }).await?;
+        }
+        cx.with(|cx, _| {
+            cx.get_mut::<Guests>()
+                .roots
+                .damaged
+                .retain(|it| *it != name)
+        });
+        change_pool(
+            cx,
+            VolumeChange::Clone {
+                snapshot,
+                name,
+                user,
+            },
+        )
+        .await
+    }
+
+    pub fn mark_damaged(&self, cx: &mut KernelContext) {
+        let damaged = &mut cx.get_mut::<Guests>().roots.damaged;
+        damaged.insert(0, self.name().clone());
+        damaged.truncate(DAMAGED_ROOTS_MAX);
     }
 
     pub fn name(&self) -> &VolumeName {
@@ -65,16 +138,20 @@ impl RootDisks {
     }
 }
 
-async fn delete_unused_roots(mut cx: TaskContext) -> Result<(), Failure> {
-    let mut unused = Vec::new();
-    with_guests(&mut cx, |guests, cx| {
-        let volumes = &cx.get::<Storage>().volumes;
-        volumes.visit_volumes(VolumeOwner::Containers, &mut |volume| {
-            if guests.roots.find(volume.name).is_none() {
-                unused.push(volume.name.clone());
-            }
-        });
+fn unheld_roots(cx: &KernelContext) -> Vec<VolumeName> {
+    let mut unheld = Vec::new();
+    let volumes = &cx.get::<Storage>().volumes;
+    volumes.visit_volumes(VolumeOwner::Containers, &mut |volume| {
+        if cx.get::<Guests>().roots.find(volume.name).is_none() {
+            unheld.push(volume.name.clone());
+        }
     });
+    unheld
+}
+
+async fn delete_unused_roots(mut cx: TaskContext) -> Result<(), Failure> {
+    let mut unused = cx.with(|cx, _| unheld_roots(cx));
+    unused.retain(|it| !RootDisk::is_retained(it));
     for name in unused {
         // An earlier run may be deleting it already.
         let _ = change_pool(&mut cx, VolumeChange::Delete { name }).await;

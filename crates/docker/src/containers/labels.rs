@@ -1,0 +1,54 @@
+//! A container's labels, the options that they stand for, and its name.
+
+use super::RunOption;
+use crate::{ApiError, json};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::digest::Hex;
+use rayos_base::failure::excerpt;
+use rayos_base::sorted::SortedMap;
+use serde_json::Value;
+
+pub const PROJECT_LABEL: &str = "com.docker.compose.project";
+const STEM_BYTES_MAX: usize = 16;
+/// The options of `schedule run` for which Docker has no field.
+const LABEL_OPTIONS: &str = "bandwidth, bucket, connect, disk, gpus, group, handler, health, http-port, key-prefix, \
+    liveness, node, placement, priority, readiness, secret, startup, tenant";
+
+/// Returns the labels of the image and of the request.
+pub fn merged_labels(body: &Value, image: &Value) -> Result<SortedMap<String, String>, ApiError> {
+    let mut labels = SortedMap::from_iter(json::pairs(image, "Labels")?);
+    labels.extend(json::pairs(body, "Labels")?);
+    Ok(labels)
+}
+
+/// Reads the labels `rayos.OPTION` and `rayos.OPTION.SUFFIX`. Those of an image do not count: it could grant itself secrets.
+pub fn label_options(body: &Value) -> Result<Vec<RunOption>, ApiError> {
+    let mut options = Vec::new();
+    for (key, value) in json::pairs(body, "Labels")? {
+        let Some(rest) = key.strip_prefix("rayos.") else {
+            continue;
+        };
+        let option = rest.split('.').next().unwrap_or_default();
+        if LABEL_OPTIONS.split(", ").all(|it| it != option) {
+            return Err(ApiError::bad_request(format!(
+                "unknown label {}; the options are {LABEL_OPTIONS}",
+                excerpt(&key)
+            )));
+        }
+        options.push((format!("--{option}"), value));
+    }
+    Ok(options)
+}
+
+/// Names a container after its image, such as `nginx-1f2e3d4c`.
+pub fn generated_name(image: &str, random: &[u8]) -> String {
+    let repository = image.rsplit('/').next().unwrap_or_default();
+    let letters = repository.chars().take_while(char::is_ascii_alphanumeric);
+    let mut stem = String::from_iter(letters.take(STEM_BYTES_MAX));
+    if stem.is_empty() {
+        stem += "container";
+    }
+    format!("{stem}-{}", Hex(random))
+}

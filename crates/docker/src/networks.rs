@@ -1,0 +1,328 @@
+//! Networks, and the endpoints that containers have in them.
+//!
+//! Invariant: what is stored to be given back is valid. Go clients fail on a whole list if one address in it is not.
+
+use crate::{ApiError, json};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::net::IpAddr;
+use rayos_base::failure::excerpt;
+use serde_json::{Map, Value, json};
+
+/// Each takes a search among all networks.
+const ENDPOINTS_MAX: usize = 16;
+const NAME_BYTES_MAX: usize = 128;
+/// For the labels, options and pools of one network.
+const DEFINITION_BYTES_MAX: usize = 4096;
+/// Docker's drivers ignore options outside of this namespace.
+const DRIVER_PREFIX: &str = "com.docker.network.";
+const HARMLESS_OPTIONS: [&str; 4] = ["driver.mtu", "bridge.name", "enable_ipv4", "enable_ipv6"];
+
+fn refuse(what: &str, remedy: &str) -> ApiError {
+    ApiError::bad_request(format!("{what} is not supported; {remedy}"))
+}
+
+fn invalid(what: &str, text: &str) -> ApiError {
+    ApiError::bad_request(format!("invalid {what} \"{}\"", excerpt(text)))
+}
+
+fn parse_address(text: &str) -> Result<IpAddr, ApiError> {
+    text.parse().map_err(|_| invalid("address", text))
+}
+
+fn normalize_subnet(text: &str) -> Result<String, ApiError> {
+    let (address, length) = text.split_once('/').unwrap_or((text, ""));
+    let address = parse_address(address)?;
+    let length_max = if address.is_ipv4() { 32 } else { 128 };
+    match length.parse::<u8>() {
+        Ok(length) if length <= length_max => Ok(format!("{address}/{length}")),
+        _ => Err(invalid("subnet", text)),
+    }
+}
+
+/// The body of `POST /networks/create`.
+pub struct NetworkRequest {
+    pub name: String,
+    pub is_internal: bool,
+    pub labels: Vec<(String, String)>,
+    /// The fields that have no effect, but that `inspect` gives back.
+    pub details: Map<String, Value>,
+    pub warnings: Vec<String>,
+}
+
+impl NetworkRequest {
+    pub fn parse(body: &Value) -> Result<Self, ApiError> {
+        let name = json::text(body, "Name")?;
+        let is_printable = name
+            .bytes()
+            .all(|it| matches!(it, b' '..=b'~') && it != b'/');
+        if name.trim().is_empty() || name.len() > NAME_BYTES_MAX || !is_printable {
+            return Err(invalid("network name", name));
+        }
+        if body.to_string().len() > DEFINITION_BYTES_MAX {
+            return Err(ApiError::bad_request(format!(
+                "the network's definition is longer than {DEFINITION_BYTES_MAX} bytes"
+            )));
+        }
+        check_driver(body)?;
+        let mut details = Map::new();
+        let mut warnings = Vec::new();
+        for flag in ["Attachable", "EnableIPv6"] {
+            if json::flag(body, flag)? {
+                details.insert(flag.into(), true.into());
+            }
+        }
+        if details.contains_key("EnableIPv6") {
+            warnings.push("containers reach each other only by IPv4".into());
+        }
+        let options = json::pairs(body, "Options")?;
+        for (key, _) in &options {
+            match key.strip_prefix(DRIVER_PREFIX) {
+                Some(option) if !HARMLESS_OPTIONS.contains(&option) => {
+                    return Err(refuse(key, "remove it"));
+                }
+                _ => warnings.push(format!("the option {key} has no effect")),
+            }
+        }
+        if !options.is_empty() {
+            details.insert("Options".into(), Value::from_iter(options));
+        }
+        let mut pools = Vec::new();
+        for pool in json::list(json::field(body, "IPAM"), "Config")? {
+            pools.push(parse_pool(pool)?);
+        }
+        if !pools.is_empty() {
+            warnings.push(
+                "only fixed addresses are in the subnet; connections come from 10.78.0.0/15".into(),
+            );
+            details.insert("IPAM".into(), ipam_json(pools));
+        }
+        Ok(Self {
+            name: name.into(),
+            is_internal: json::flag(body, "Internal")?,
+            labels: json::pairs(body, "Labels")?,
+            details,
+            warnings,
+        })
+    }
+}
+
+fn check_driver(body: &Value) -> Result<(), ApiError> {
+    let is_bridge = matches!(json::text(body, "Driver")?, "" | "bridge" | "overlay");
+    let ipam = json::field(body, "IPAM");
+    let has_default_ipam = matches!(json::text(ipam, "Driver")?, "" | "default");
+    let template = json::text(json::field(body, "ConfigFrom"), "Network")?;
+    for (feature, is_used) in [
+        ("this network driver", !is_bridge),
+        ("an IPAM driver", !has_default_ipam),
+        ("an IPAM option", !json::pairs(ipam, "Options")?.is_empty()),
+        ("Ingress", json::flag(body, "Ingress")?),
+        ("ConfigOnly", json::flag(body, "ConfigOnly")?),
+        ("ConfigFrom", !template.is_empty()),
+        (
+            "a network without IPv4",
+            json::field(body, "EnableIPv4").as_bool() == Some(false),
+        ),
+    ] {
+        if is_used {
+            return Err(refuse(
+                feature,
+                "use a plain bridge network, which spans all nodes",
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn parse_pool(pool: &Value) -> Result<Value, ApiError> {
+    let mut valid = json!({});
+    for key in ["Subnet", "IPRange", "Gateway"] {
+        match json::text(pool, key)? {
+            "" => {}
+            text if key == "Gateway" => valid[key] = parse_address(text)?.to_string().into(),
+            text => valid[key] = normalize_subnet(text)?.into(),
+        }
+    }
+    for (name, address) in json::pairs(pool, "AuxiliaryAddresses")? {
+        valid["AuxiliaryAddresses"][name] = parse_address(&address)?.to_string().into();
+    }
+    Ok(valid)
+}
+
+fn ipam_json(pools: Vec<Value>) -> Value {
+    json!({ "Driver": "default", "Options": null, "Config": pools })
+}
+
+/// The fields of a network that are constant, or that its stored `details` replace.
+pub fn network_defaults(details: &str) -> Value {
+    let mut network = json!({
+        "Scope": "local", "EnableIPv4": true, "EnableIPv6": false, "IPAM": ipam_json(Vec::new()),
+        "Attachable": false, "Ingress": false, "ConfigOnly": false, "ConfigFrom": { "Network": "" },
+        "Options": {}, "Containers": {},
+    });
+    if let Ok(Value::Object(fields)) = json::parse(details.as_bytes()) {
+        for (key, value) in fields {
+            network[key] = value;
+        }
+    }
+    network
+}
+
+/// What a container asks for in one network.
+pub struct EndpointRequest {
+    /// A name, an ID or a prefix of that.
+    pub network: String,
+    pub aliases: Vec<String>,
+    pub addresses: Vec<IpAddr>,
+    /// Names of containers, each with its alias.
+    pub links: Vec<(String, String)>,
+    pub driver_options: Vec<(String, String)>,
+}
+
+impl EndpointRequest {
+    pub fn parse(network: &str, endpoint: &Value) -> Result<Self, ApiError> {
+        check_no_mac(endpoint)?;
+        let driver_options = json::pairs(endpoint, "DriverOpts")?;
+        if let Some((key, _)) = driver_options
+            .iter()
+            .find(|(key, _)| key.starts_with(DRIVER_PREFIX))
+        {
+            return Err(refuse(key, "remove it"));
+        }
+        let ipam = json::field(endpoint, "IPAMConfig");
+        let mut addresses = Vec::new();
+        for key in ["IPv4Address", "IPv6Address", "LinkLocalIPs"] {
+            for text in json::texts(ipam, key)?.iter().filter(|it| !it.is_empty()) {
+                addresses.push(parse_address(text)?);
+            }
+        }
+        Ok(Self {
+            network: if network == "default" {
+                "bridge"
+            } else {
+                network
+            }
+            .into(),
+            aliases: json::texts(endpoint, "Aliases")?,
+            addresses,
+            links: parse_links(endpoint)?,
+            driver_options,
+        })
+    }
+}
+
+fn check_no_mac(object: &Value) -> Result<(), ApiError> {
+    if !json::text(object, "MacAddress")?.is_empty() {
+        return Err(refuse("a MAC address", "remove it"));
+    }
+    Ok(())
+}
+
+/// Reads `Links`, which are `NAME`, `NAME:ALIAS` or `/NAME:/OWNER/ALIAS`.
+fn parse_links(object: &Value) -> Result<Vec<(String, String)>, ApiError> {
+    let last_segment = |path: &str| String::from(path.rsplit('/').next().unwrap_or(path));
+    let mut links = Vec::new();
+    for link in json::texts(object, "Links")? {
+        let (target, alias) = link.split_once(':').unwrap_or((&link, &link));
+        links.push((last_segment(target), last_segment(alias)));
+    }
+    Ok(links)
+}
+
+/// The networks in the body of `create`.
+pub struct NetworkingRequest {
+    pub mode: String,
+    /// The first is that of `mode`. A later one may name the same network in another way.
+    pub endpoints: Vec<EndpointRequest>,
+    /// The links of `HostConfig`.
+    pub links: Vec<(String, String)>,
+}
+
+impl NetworkingRequest {
+    pub fn parse(body: &Value) -> Result<Self, ApiError> {
+        check_no_mac(body)?;
+        let host = json::field(body, "HostConfig");
+        let mut endpoints = Vec::new();
+        for (name, endpoint) in
+            json::entries(json::field(body, "NetworkingConfig"), "EndpointsConfig")?
+        {
+            if endpoints.len() == ENDPOINTS_MAX {
+                return Err(ApiError::bad_request("too many networks"));
+            }
+            endpoints.push(EndpointRequest::parse(name, endpoint)?);
+        }
+        let mode = match json::text(host, "NetworkMode")? {
+            _ if json::flag(body, "NetworkDisabled")? => "none",
+            "" | "default" => endpoints.first().map_or("bridge", |it| it.network.as_str()),
+            mode => mode,
+        };
+        if mode.starts_with("container:") {
+            return Err(refuse(
+                "joining the network of a container",
+                "put both into one network, or deploy network_mode: service:NAME with schedule apply",
+            ));
+        }
+        let mode = String::from(mode);
+        endpoints.insert(0, EndpointRequest::parse(&mode, &Value::Null)?);
+        Ok(Self {
+            mode,
+            endpoints,
+            links: parse_links(host)?,
+        })
+    }
+}
+
+/// `IPAMConfig` of an endpoint that has these fixed addresses.
+pub fn ipam_config(addresses: &[IpAddr]) -> Value {
+    let mut config = Value::Null;
+    let mut link_local = Vec::new();
+    for address in addresses {
+        let text = Value::from(address.to_string());
+        match address {
+            IpAddr::V4(address) if address.is_link_local() => link_local.push(text),
+            IpAddr::V4(_) => config["IPv4Address"] = text,
+            IpAddr::V6(_) => config["IPv6Address"] = text,
+        }
+    }
+    if !link_local.is_empty() {
+        config["LinkLocalIPs"] = link_local.into();
+    }
+    config
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_valid_pools_are_given_back() {
+        let create = |pool: &Value| {
+            NetworkRequest::parse(&json!({ "Name": "a b", "IPAM": { "Config": [pool] } }))
+        };
+        let pool =
+            json!({ "Subnet": "172.28.0.0/16", "AuxiliaryAddresses": { "a": "172.28.1.5" } });
+        let details = Value::from(create(&pool).unwrap().details).to_string();
+        assert_eq!(network_defaults(&details)["IPAM"]["Config"][0], pool);
+        assert!(create(&json!({ "Subnet": "172.28.0.0/33" })).is_err());
+        assert!(create(&json!({ "Gateway": "x" })).is_err());
+    }
+
+    #[test]
+    fn an_option_that_isolates_is_not_ignored() {
+        let body =
+            json!({ "Name": "a", "Options": { "com.docker.network.bridge.enable_icc": "false" } });
+        assert!(NetworkRequest::parse(&body).is_err());
+    }
+
+    #[test]
+    fn the_default_network_is_the_bridge() {
+        let body = json!({
+            "HostConfig": { "NetworkMode": "default", "Links": ["/db:/web/sql"] },
+            "NetworkingConfig": { "EndpointsConfig": { "default": {} } },
+        });
+        let request = NetworkingRequest::parse(&body).unwrap();
+        assert_eq!(request.mode, "bridge");
+        assert_eq!(request.links, [("db".into(), "sql".into())]);
+    }
+}

@@ -1,0 +1,127 @@
+//! Which shell command each endpoint counts as.
+//!
+//! Invariant: no handler runs before the gate has authorised that command. So roles, the policy and the audit trail
+//! apply as in the shell, whatever a handler forgets.
+
+use crate::subsystem::{CommandRequest, Failure, KernelContext, Permit};
+use alloc::format;
+use rayos_base::subject::Subject;
+use rayos_docker::{
+    ArchiveRoute, ContainerRoute, ImageRoute, LifecycleRoute, NetworkRoute, Request, Route,
+    StreamRoute, SystemRoute, VolumeRoute,
+};
+
+/// The parameters that say what a request is about.
+const AUDITED_PARAMETERS: [&str; 6] = ["name", "fromImage", "repo", "tag", "path", "signal"];
+
+/// What becomes of a handler when its client leaves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnDisconnect {
+    Cancel,
+    /// It makes a change in several steps, and ends by itself.
+    Finish,
+}
+
+pub(super) const fn command_for(route: &Route) -> (&'static str, OnDisconnect) {
+    use OnDisconnect::{Cancel, Finish};
+    match route {
+        Route::System(route) => match route {
+            SystemRoute::Ping | SystemRoute::Version => ("version", Cancel),
+            SystemRoute::Info => ("schedule resources", Cancel),
+            SystemRoute::PruneBuildCache => ("containers images prune", Cancel),
+        },
+        Route::Container(route) => match route {
+            ContainerRoute::List => ("schedule containers", Cancel),
+            ContainerRoute::Inspect(_) => ("schedule show", Cancel),
+            ContainerRoute::Create => ("schedule run", Finish),
+            ContainerRoute::Update(_) => ("schedule set", Finish),
+        },
+        Route::Lifecycle(route) => match route {
+            LifecycleRoute::Wait(_) | LifecycleRoute::Events => ("schedule containers", Cancel),
+            LifecycleRoute::Start(_) | LifecycleRoute::Stop(_) => ("schedule scale", Finish),
+            LifecycleRoute::Restart(_) => ("schedule restart", Finish),
+            LifecycleRoute::Rename(_) => ("schedule set", Finish),
+            LifecycleRoute::Delete(_) | LifecycleRoute::Prune => ("schedule delete", Finish),
+        },
+        Route::Stream(route) => match route {
+            StreamRoute::Stats(_) => ("containers list", Cancel),
+            StreamRoute::Logs(_) => ("schedule logs", Cancel),
+            // They show arguments.
+            StreamRoute::Top(_) | StreamRoute::ExecInspect(_) => ("containers show", Cancel),
+            StreamRoute::Kill(_) => ("schedule scale", Finish),
+            StreamRoute::Pause(_) => ("containers pause", Finish),
+            StreamRoute::Unpause(_) => ("containers resume", Finish),
+            StreamRoute::Attach(_)
+            | StreamRoute::Resize(_)
+            | StreamRoute::ExecCreate(_)
+            | StreamRoute::ExecStart(_)
+            | StreamRoute::ExecResize(_) => ("containers exec", Cancel),
+        },
+        Route::Archive(route) => match route {
+            ArchiveRoute::Stat(_)
+            | ArchiveRoute::Get(_)
+            | ArchiveRoute::Export(_)
+            | ArchiveRoute::Changes(_) => ("containers exec", Cancel),
+            ArchiveRoute::Put(_) => ("containers exec", Finish),
+        },
+        Route::Image(route) => match route {
+            ImageRoute::List | ImageRoute::Inspect(_) => ("containers images", Cancel),
+            ImageRoute::History(_) | ImageRoute::Save(_) | ImageRoute::SaveMany => {
+                ("containers show", Cancel)
+            }
+            ImageRoute::Create | ImageRoute::Auth | ImageRoute::Distribution(_) => {
+                ("containers pull", Cancel)
+            }
+            ImageRoute::Load | ImageRoute::Tag(_) => ("containers receive", Finish),
+            ImageRoute::Delete(_) => ("containers images delete", Finish),
+            ImageRoute::Prune => ("containers images prune", Finish),
+        },
+        Route::Volume(route) => match route {
+            VolumeRoute::List | VolumeRoute::Inspect(_) => ("containers volumes", Cancel),
+            VolumeRoute::Create => ("storage create", Finish),
+            VolumeRoute::Delete(_) | VolumeRoute::Prune => ("storage delete", Finish),
+        },
+        Route::Network(route) => match route {
+            NetworkRoute::List | NetworkRoute::Inspect(_) => ("network list", Cancel),
+            NetworkRoute::Create => ("network create", Finish),
+            NetworkRoute::Delete(_) | NetworkRoute::Prune => ("network delete", Finish),
+            NetworkRoute::Connect(_) | NetworkRoute::Disconnect(_) => ("schedule set", Finish),
+        },
+    }
+}
+
+pub(super) fn authorize(
+    cx: &mut KernelContext,
+    subject: Subject,
+    words: &str,
+    request: &Request,
+) -> Result<Permit, Failure> {
+    let (noun, verb) = words.split_once(' ').unwrap_or((words, ""));
+    let mut commands = (cx.catalog.commands)().into_iter();
+    let command = commands
+        .find(|it| it.name == noun)
+        .ok_or("no such command")?;
+    let action = command
+        .actions
+        .iter()
+        .find(|it| it.name == verb)
+        .ok_or("no such command")?;
+    let mut line = format!(
+        "docker {} {}",
+        request.method,
+        request.path.escape_default()
+    );
+    for name in AUDITED_PARAMETERS {
+        if let Some(value) = request.query.get(name) {
+            line += &format!(" {name}={}", value.escape_default());
+        }
+    }
+    cx.authorize(&CommandRequest {
+        subject,
+        command,
+        action,
+        arguments: &[],
+        line: &line,
+        is_scoped: true,
+    })
+}

@@ -1,0 +1,180 @@
+//! The endpoints for the files of containers.
+
+use super::exchange::Exchange;
+use crate::subsystem::TaskContext;
+use crate::workloads::containers::initial_files::{INITIAL_BYTES_MAX, InitialFiles};
+use crate::workloads::schedule::inventory::{ContainerKind, ContainerView};
+use crate::workloads::schedule::remote::{
+    self, ContainerFrame, ContainerRequest, ContainerStream, unexpected_frame,
+};
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::failure::Failure;
+use rayos_docker::archive::{STAT_HEADER, stat_header};
+use rayos_docker::{ApiError, ArchiveRoute, StatusCode};
+use rayos_http::JSON_CONTENT_TYPE;
+use rayos_oci::archive::{ArchiveEvent, ArchiveOperation, ExtractSpec};
+use serde_json::json;
+
+const TAR_CONTENT_TYPE: &str = "application/x-tar";
+
+/// An operation that the container's node carries out.
+struct RemoteCopy {
+    stream: ContainerStream,
+    not_found: ApiError,
+}
+
+pub(super) async fn handle(
+    cx: &mut TaskContext,
+    exchange: &mut Exchange,
+    route: ArchiveRoute,
+) -> Result<(), ApiError> {
+    let (ArchiveRoute::Stat(reference)
+    | ArchiveRoute::Get(reference)
+    | ArchiveRoute::Put(reference)
+    | ArchiveRoute::Export(reference)
+    | ArchiveRoute::Changes(reference)) = &route;
+    let container = exchange.find_container(cx, reference).await?;
+    let path = String::from(exchange.query().get("path").unwrap_or_default());
+    let operation = match route {
+        ArchiveRoute::Export(_) => ArchiveOperation::Export,
+        ArchiveRoute::Changes(_) => ArchiveOperation::Changes,
+        _ if path.is_empty() => return Err(ApiError::bad_request("the path cannot be empty")),
+        ArchiveRoute::Stat(_) => ArchiveOperation::Stat(path.clone()),
+        ArchiveRoute::Get(_) => ArchiveOperation::Get(path.clone()),
+        ArchiveRoute::Put(_) => return Box::pin(put(cx, exchange, &container, &path)).await,
+    };
+    let copy = RemoteCopy::open(cx, &container, &path, operation)?;
+    // The status depends on the first event.
+    let mut event = copy.next_event(cx).await?;
+    if let ArchiveEvent::Stat(stat) = &event {
+        exchange.add_header(STAT_HEADER, &stat_header(stat));
+        event = copy.next_event(cx).await?;
+    }
+    match route {
+        ArchiveRoute::Stat(_) => exchange.reply_empty(StatusCode::OK),
+        ArchiveRoute::Changes(_) => {
+            exchange.start_stream(JSON_CONTENT_TYPE);
+            exchange.write(cx, b"[").await?;
+            let mut separator = "";
+            while let ArchiveEvent::Change(kind, path) = &event {
+                let change = json!({ "Path": path, "Kind": *kind as u8 });
+                exchange
+                    .write(cx, format!("{separator}{change}").as_bytes())
+                    .await?;
+                separator = ",";
+                event = copy.next_event(cx).await?;
+            }
+            exchange.write(cx, b"]\n").await?;
+        }
+        _ => {
+            exchange.start_stream(TAR_CONTENT_TYPE);
+            while let ArchiveEvent::Data(bytes) = &event {
+                exchange.write(cx, bytes).await?;
+                event = copy.next_event(cx).await?;
+            }
+        }
+    }
+    check_done(&event)
+}
+
+async fn put(
+    cx: &mut TaskContext,
+    exchange: &mut Exchange,
+    container: &ContainerView,
+    path: &str,
+) -> Result<(), ApiError> {
+    let change = exchange.authorize(cx, container.project.as_deref())?;
+    let query = exchange.query();
+    let spec = ExtractSpec {
+        directory: path.into(),
+        owner: container
+            .settings
+            .user
+            .clone()
+            .filter(|_| query.flag("copyUIDGID")),
+        keeps_kinds: query.flag("noOverwriteDirNonDir"),
+    };
+    let copy = RemoteCopy::open(cx, container, path, ArchiveOperation::Put(spec.clone()))?;
+    let stream = &copy.stream;
+    let mut start = Vec::new();
+    // The stream closes after an error, or at the archive's last entry. Its answer is still there then.
+    while !stream.is_closed()
+        && let Some(bytes) = exchange.read_body(cx).await?
+    {
+        if start.len() <= INITIAL_BYTES_MAX {
+            start.extend_from_slice(&bytes);
+        }
+        stream.push(&ContainerFrame::Data(bytes));
+        cx.poll_each_tick(|_| (stream.has_room() || stream.is_closed()).then_some(()))
+            .await;
+    }
+    stream.push(&ContainerFrame::End);
+    check_done(&copy.next_event(cx).await?)?;
+    let is_new = container.kind == ContainerKind::Retained && container.status.starts == 0;
+    if is_new && start.len() <= INITIAL_BYTES_MAX && !is_in_volume(container, path) {
+        change
+            .commit(cx, &mut |config, _| {
+                InitialFiles::add(config, &container.id, &spec, &start);
+                Ok(String::new())
+            })
+            .await
+            .map_err(Failure::from)?;
+    }
+    exchange.reply_empty(StatusCode::OK);
+    Ok(())
+}
+
+fn is_in_volume(container: &ContainerView, path: &str) -> bool {
+    let mounts = container.settings.volumes.iter();
+    let mut rests = mounts.filter_map(|it| path.strip_prefix(it.path.as_str()));
+    rests.any(|it| it.is_empty() || it.starts_with('/'))
+}
+
+fn check_done(event: &ArchiveEvent) -> Result<(), ApiError> {
+    match event {
+        ArchiveEvent::Done => Ok(()),
+        _ => Err(unexpected_frame().into()),
+    }
+}
+
+impl RemoteCopy {
+    fn open(
+        cx: &mut TaskContext,
+        container: &ContainerView,
+        path: &str,
+        operation: ArchiveOperation,
+    ) -> Result<Self, ApiError> {
+        let name = &container.name;
+        if !container.is_linux {
+            return Err(ApiError::unsupported(
+                "cannot copy the files of a WebAssembly container; use containers volumes import or export in the shell",
+            ));
+        }
+        let has_files =
+            container.kind == ContainerKind::Retained || container.status.state.has_process();
+        let Some(node) = container.node.filter(|_| has_files) else {
+            return Err(ApiError::conflict(format!(
+                "container {name} is not running"
+            )));
+        };
+        let id = container.id.clone();
+        Ok(Self {
+            stream: cx
+                .with(|cx, _| remote::open(cx, node, ContainerRequest::Archive { id, operation })),
+            not_found: ApiError::not_found(format!(
+                "Could not find the file {path} in container {name}"
+            )),
+        })
+    }
+
+    async fn next_event(&self, cx: &mut TaskContext) -> Result<ArchiveEvent, ApiError> {
+        match self.stream.receive(cx).await? {
+            ContainerFrame::Archive(ArchiveEvent::NotFound) => Err(self.not_found.clone()),
+            ContainerFrame::Archive(event) => Ok(event),
+            _ => Err(unexpected_frame().into()),
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! The endpoints for creating and updating containers.
+
+use super::exchange::Exchange;
+use super::{images, inspect, mounts, networking};
+use crate::subsystem::{ConfigChange, Failure, TaskContext};
+use crate::workloads::containers::catalog::FoundImage;
+use crate::workloads::containers::run_options::take_placement;
+use crate::workloads::containers::{
+    ContainerOptions, ContainerSettings, ProjectName, RestartPolicy, as_strs, limit_to_author,
+};
+use crate::workloads::schedule::lifecycle::{self, ContainerRecord};
+use alloc::boxed::Box;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use rayos_config::Configuration;
+use rayos_docker::containers::{
+    ContainerConfig, PROJECT_LABEL, check_platform, generated_name, label_options, merged_labels,
+};
+use rayos_docker::{ApiError, ContainerRoute, StatusCode, json};
+use serde_json::{Value, json};
+
+const SHORT_ID_DIGITS: usize = 12;
+
+pub(super) async fn handle(
+    cx: &mut TaskContext,
+    exchange: &mut Exchange,
+    route: ContainerRoute,
+) -> Result<(), ApiError> {
+    match route {
+        ContainerRoute::Create => Box::pin(create(cx, exchange)).await,
+        ContainerRoute::Update(reference) => Box::pin(update(cx, exchange, &reference)).await,
+        ContainerRoute::List => Box::pin(inspect::list(cx, exchange)).await,
+        ContainerRoute::Inspect(reference) => {
+            Box::pin(inspect::inspect(cx, exchange, &reference)).await
+        }
+    }
+}
+
+/// A container that is not stored yet.
+struct NewContainer {
+    image: FoundImage,
+    record: ContainerRecord,
+    settings: ContainerSettings,
+    placement: Vec<(String, String)>,
+    warnings: Vec<String>,
+}
+
+async fn create(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), ApiError> {
+    let body = exchange.json(cx).await?;
+    if let Some(platform) = exchange.query().get("platform") {
+        check_platform(platform)?;
+    }
+    let reference = json::text(&body, "Image")?;
+    if reference.is_empty() {
+        return Err(ApiError::bad_request("the container has no Image"));
+    }
+    let project = project_of(cx, exchange, &body).await?;
+    let project_name = project.as_ref().map(ToString::to_string);
+    let change = exchange.authorize(cx, project_name.as_deref())?;
+    let image = Box::pin(images::find(cx, exchange, reference)).await?;
+    let mut new = NewContainer::parse(cx, exchange, &body, image)?;
+    new.settings.project = project;
+
+    let mounts = Box::pin(mounts::plan(
+        cx,
+        exchange,
+        &body,
+        project_name.as_deref(),
+        new.image.digest,
+    ))
+    .await?;
+    new.settings
+        .apply_options(&as_strs(&mounts.options), ContainerOptions::All)?;
+    new.record.annotations.extend(mounts.annotations.clone());
+    let caller = cx.caller();
+    cx.with(|kernel, _| limit_to_author(kernel, caller, &change, &mut new.settings));
+
+    let is_pinned = new.placement.iter().any(|(key, _)| key == "node");
+    if is_pinned && !new.settings.volumes.is_empty() {
+        return Err(ApiError::bad_request(
+            "a container with volumes cannot be pinned to a node; remove that label, or use schedule run",
+        ));
+    }
+    Box::pin(new.store(cx, exchange, &change, &body, &mounts)).await?;
+    new.warnings
+        .extend(Box::pin(mounts.warnings(cx, &new.record.name)).await);
+    let answer = json!({ "Id": new.record.id, "Warnings": new.warnings });
+    exchange.reply_json(StatusCode::CREATED, &answer);
+    Ok(())
+}
+
+async fn project_of(
+    cx: &mut TaskContext,
+    exchange: &Exchange,
+    body: &Value,
+) -> Result<Option<ProjectName>, ApiError> {
+    let named = match json::field(body, "Labels")[PROJECT_LABEL].as_str() {
+        Some(label) => Some(String::from(label)),
+        None => Box::pin(mounts::project_of(cx, exchange, body)).await?,
+    };
+    let scope = exchange.scope();
+    let named = named.or_else(|| {
+        cx.with(|kernel, _| networking::project_of(kernel.config.current(), scope, body))
+    });
+    let Some(name) = named.as_deref().or(scope.only_project()) else {
+        return Ok(None);
+    };
+    let project = ProjectName::parse(name).ok_or_else(|| {
+        ApiError::bad_request("invalid project name; use letters, digits, - or _")
+    })?;
+    Ok(Some(project))
+}
+
+impl NewContainer {
+    fn parse(
+        cx: &mut TaskContext,
+        exchange: &Exchange,
+        body: &Value,
+        image: FoundImage,
+    ) -> Result<Self, ApiError> {
+        let mut config = ContainerConfig::parse(body, &image.config)?;
+        if image.is_linux && config.command(&image.config).is_empty() {
+            return Err(ApiError::bad_request("no command specified"));
+        }
+        config.options.extend(label_options(body)?);
+        let placement = take_placement(&mut config.options);
+
+        let mut record = cx.with(|kernel, _| {
+            let generated = generated_name(&image.name, &kernel.random_bytes::<4>());
+            lifecycle::new_record(kernel, exchange.query().get("name").unwrap_or(&generated))
+        });
+        record.annotations = config.annotations;
+        record.auto_remove = json::flag(json::field(body, "HostConfig"), "AutoRemove")?;
+        record.labels = merged_labels(body, &image.config)?;
+        let has_own_project = json::field(body, "Labels")[PROJECT_LABEL].is_string();
+        let labelled = record.labels.get(PROJECT_LABEL).map(String::as_str);
+        // With its image's label, Compose would take it for a container of somebody else's project.
+        if !has_own_project && !exchange.scope().sees(labelled) {
+            record.labels.remove(PROJECT_LABEL);
+        }
+        record.check()?;
+
+        let mut settings = ContainerSettings::parse(&image.name, &[])?;
+        settings.digest = image.digest;
+        settings.apply_run_options(&config.options, ContainerOptions::All)?;
+        if image.is_linux {
+            settings.pin_reservation();
+            if settings.hostname.is_none() {
+                settings.apply_option(
+                    "--hostname",
+                    record.id.get(..SHORT_ID_DIGITS),
+                    ContainerOptions::All,
+                )?;
+            }
+        }
+        Ok(Self {
+            image,
+            record,
+            settings,
+            placement,
+            warnings: config.warnings,
+        })
+    }
+
+    async fn store(
+        &mut self,
+        cx: &mut TaskContext,
+        exchange: &Exchange,
+        change: &ConfigChange,
+        body: &Value,
+        mounts: &mounts::MountPlan,
+    ) -> Result<(), ApiError> {
+        let exposed = self.image.config["ExposedPorts"].as_object();
+        let image_ports = Vec::from_iter(exposed.into_iter().flat_map(|it| it.keys()).cloned());
+        let mut networks = Ok(Vec::new());
+        let mut edit = |config: &mut Configuration,
+                        settings: &mut ContainerSettings,
+                        record: &mut ContainerRecord| {
+            networks = networking::configure(
+                config,
+                exchange.scope(),
+                body,
+                &image_ports,
+                settings,
+                &mut record.annotations,
+            );
+            networks.as_ref().map_err(to_failure)?;
+            mounts.create_volumes(config)?;
+            check(settings, record, self.image.is_linux)
+        };
+        let result = lifecycle::create(
+            cx,
+            change,
+            &self.record,
+            &self.settings,
+            &self.placement,
+            &mut edit,
+        )
+        .await;
+        // This error has the status that the client expects.
+        self.warnings.extend(networks?);
+        result?;
+        Ok(())
+    }
+}
+
+async fn update(
+    cx: &mut TaskContext,
+    exchange: &mut Exchange,
+    reference: &str,
+) -> Result<(), ApiError> {
+    let body = exchange.json(cx).await?;
+    let view = exchange.find_container(cx, reference).await?;
+    let change = exchange.authorize(cx, view.project.as_deref())?;
+    let mut warnings = Vec::new();
+    let mut edit =
+        |_: &mut Configuration, settings: &mut ContainerSettings, record: &mut ContainerRecord| {
+            let old = inspect::config_of(settings, &record.annotations);
+            let update = old.into_update(&body).map_err(|it| to_failure(&it))?;
+            settings.apply_run_options(&update.options, ContainerOptions::Changeable)?;
+            record.annotations = update.annotations;
+            warnings = update.warnings;
+            check(settings, record, view.is_linux)
+        };
+    lifecycle::update(cx, &change, &view, &mut edit).await?;
+    exchange.reply_json(StatusCode::OK, &json!({ "Warnings": warnings }));
+    Ok(())
+}
+
+/// Refuses what would otherwise fail only at the start, or never be removed.
+fn check(
+    settings: &ContainerSettings,
+    record: &ContainerRecord,
+    is_linux: bool,
+) -> Result<(), Failure> {
+    if record.auto_remove && settings.restart != RestartPolicy::Never {
+        return Err(Failure::malformed(format_args!(
+            "a container with AutoRemove cannot have a restart policy"
+        )));
+    }
+    settings.check_image_kind(is_linux)
+}
+
+fn to_failure(error: &ApiError) -> Failure {
+    Failure::malformed(format_args!("{}", error.message))
+}

@@ -1,0 +1,337 @@
+//! The endpoints for images.
+
+mod archives;
+mod registry;
+
+use super::exchange::Exchange;
+use crate::subsystem::{ConfigChange, TaskContext};
+use crate::workloads::containers::catalog::{
+    self, CatalogEntry, FoundImage, ImageCatalog, ImageContents,
+};
+use crate::workloads::containers::image_name::NameParts;
+use crate::workloads::containers::images::{self, DIGEST_RESERVED, Image};
+use crate::workloads::containers::linux::replication::wait_for_copies;
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use rayos_base::subject::UserId;
+use rayos_docker::images::{ImageDetails, digest_text, join_reference, repository};
+use rayos_docker::{ApiError, ImageRoute, StatusCode};
+use serde_json::{Value, json};
+
+pub(super) async fn handle(
+    cx: &mut TaskContext,
+    exchange: &mut Exchange,
+    route: ImageRoute,
+) -> Result<(), ApiError> {
+    let answer = match route {
+        ImageRoute::List => list(cx, exchange).await?,
+        ImageRoute::Inspect(name) => inspect(cx, exchange, &name).await?.inspect(),
+        ImageRoute::History(name) => inspect(cx, exchange, &name).await?.history(),
+        ImageRoute::Delete(name) => Box::pin(delete(cx, exchange, &name)).await?,
+        ImageRoute::Prune => Box::pin(prune(cx, exchange)).await?,
+        ImageRoute::Auth => Box::pin(registry::log_in(cx, exchange)).await?,
+        ImageRoute::Distribution(name) => Box::pin(registry::inspect(cx, exchange, &name)).await?,
+        ImageRoute::Tag(name) => return Box::pin(tag(cx, exchange, &name)).await,
+        ImageRoute::Create if exchange.query().get("fromSrc").is_some() => {
+            return Box::pin(archives::import(cx, exchange)).await;
+        }
+        ImageRoute::Create => return Box::pin(registry::pull(cx, exchange)).await,
+        ImageRoute::Load => return Box::pin(archives::load(cx, exchange)).await,
+        ImageRoute::Save(name) => {
+            return Box::pin(archives::save(cx, exchange, &[name.as_str()])).await;
+        }
+        ImageRoute::SaveMany => {
+            let query = exchange.query().clone();
+            return Box::pin(archives::save(cx, exchange, &query.all("names"))).await;
+        }
+    };
+    exchange.reply_json(StatusCode::OK, &answer);
+    Ok(())
+}
+
+pub(super) fn visible(cx: &mut TaskContext, exchange: &Exchange) -> ImageCatalog {
+    let caller = cx.caller();
+    cx.with(|cx, _| ImageCatalog::new(cx, exchange.scope(), caller))
+}
+
+fn entry_of<'a>(catalog: &'a ImageCatalog, reference: &str) -> Result<&'a CatalogEntry, ApiError> {
+    catalog
+        .find(reference)
+        .ok_or_else(|| ApiError::not_found(format!("No such image: {reference}")))
+}
+
+/// Finds the image for a new container.
+pub(super) async fn find(
+    cx: &mut TaskContext,
+    exchange: &Exchange,
+    reference: &str,
+) -> Result<FoundImage, ApiError> {
+    let catalog = visible(cx, exchange);
+    let entry = entry_of(&catalog, reference)?;
+    let Image { name, digest } = entry.image.clone();
+    let contents = ImageContents::wait(cx, &digest).await?;
+    let is_linux = matches!(contents, ImageContents::Linux(_));
+    // A new service takes its defaults from the table of images.
+    if cx
+        .with(|cx, _| images::image_with_digest(cx.config.current(), digest))
+        .is_none()
+    {
+        return Err(ApiError::conflict(
+            "the image has lost its name; give it one with docker tag",
+        ));
+    }
+    Ok(FoundImage {
+        name,
+        digest,
+        is_linux,
+        config: contents.config(&digest)["config"].clone(),
+    })
+}
+
+/// A caller who may change images.
+struct ImageAuthor {
+    change: ConfigChange,
+    user: Option<UserId>,
+    namespace: Option<String>,
+}
+
+impl ImageAuthor {
+    fn authorize(cx: &mut TaskContext, exchange: &Exchange) -> Result<Self, ApiError> {
+        // A private name affects no project, so any of the caller's will do.
+        let project = exchange
+            .scope()
+            .limited_user()
+            .and_then(|it| it.projects.first());
+        let caller = cx.caller();
+        Ok(Self {
+            change: exchange.authorize(cx, project.map(String::as_str))?,
+            user: cx.with(|cx, _| cx.charged_user(caller)),
+            namespace: catalog::namespace_of(exchange.scope(), caller),
+        })
+    }
+
+    /// Returns the name in the table for a name that the caller gives.
+    fn new_name(&self, text: &str) -> Result<String, ApiError> {
+        let parts = NameParts::parse(text).filter(|it| it.namespace.is_none() && !it.is_id());
+        let mut parts = parts.ok_or_else(invalid_reference)?;
+        if images::is_runtime(text) {
+            return Err(ApiError::forbidden("the name linux-runtime is reserved"));
+        }
+        parts.namespace = self.namespace.as_deref();
+        Ok(images::canonical_name(&parts.to_string())?)
+    }
+
+    fn new_tag(&self, text: &str) -> Result<String, ApiError> {
+        if text.contains('@') {
+            return Err(ApiError::bad_request(DIGEST_RESERVED));
+        }
+        self.new_name(text)
+    }
+}
+
+fn invalid_reference() -> ApiError {
+    ApiError::bad_request("invalid reference format")
+}
+
+async fn write_status(
+    cx: &mut TaskContext,
+    exchange: &mut Exchange,
+    status: &str,
+) -> Result<(), ApiError> {
+    exchange.write_json(cx, &json!({ "status": status })).await
+}
+
+async fn wait_for_copy(
+    cx: &mut TaskContext,
+    exchange: &mut Exchange,
+    image: &Image,
+) -> Result<(), ApiError> {
+    if wait_for_copies(cx, &[(image.name.as_str(), image.digest)]).await {
+        return Ok(());
+    }
+    let warning = "Warning: no second node has the image yet; see status on the other nodes";
+    write_status(cx, exchange, warning).await
+}
+
+fn describe(
+    catalog: &ImageCatalog,
+    entry: &CatalogEntry,
+    contents: Option<ImageContents>,
+) -> ImageDetails {
+    let mut details = ImageDetails {
+        id: entry.id,
+        container_count: catalog.users(entry.id).count(),
+        ..ImageDetails::default()
+    };
+    for alias in catalog.with_id(entry.id) {
+        details.tags.extend(alias.tag.clone());
+        let new = alias
+            .repo_digest
+            .clone()
+            .filter(|it| !details.repo_digests.contains(it));
+        details.repo_digests.extend(new);
+    }
+    if let Some(contents) = contents {
+        details.config = contents.config(&entry.image.digest);
+        details.layer_sizes = contents.layer_sizes();
+    }
+    details
+}
+
+async fn inspect(
+    cx: &mut TaskContext,
+    exchange: &Exchange,
+    reference: &str,
+) -> Result<ImageDetails, ApiError> {
+    let catalog = visible(cx, exchange);
+    let entry = entry_of(&catalog, reference)?;
+    let contents = ImageContents::wait(cx, &entry.image.digest).await?;
+    let mut details = describe(&catalog, entry, Some(contents));
+    if !exchange.scope().sees_settings() {
+        details.redact();
+    }
+    Ok(details)
+}
+
+async fn list(cx: &mut TaskContext, exchange: &Exchange) -> Result<Value, ApiError> {
+    let query = exchange.query();
+    let filters = query.filters(&["before", "dangling", "label", "reference", "since", "until"])?;
+    let dangling = filters.flag("dangling")?;
+    let mut patterns = filters.values("reference");
+    patterns.extend(query.get("filter"));
+    let mut period = 0..u64::MAX;
+    for name in filters.values("since") {
+        period.start = period
+            .start
+            .max(inspect(cx, exchange, name).await?.created_secs() + 1);
+    }
+    for name in filters.values("before") {
+        period.end = period
+            .end
+            .min(inspect(cx, exchange, name).await?.created_secs());
+    }
+    let catalog = visible(cx, exchange);
+    let now = cx.with(|cx, _| cx.clock.at(cx.now()));
+    let mut rows = Vec::<Value>::new();
+    for entry in catalog.distinct() {
+        // An image that has not reached this node is listed by its names alone.
+        let contents = ImageContents::read(cx, &entry.image.digest).await.ok();
+        let mut details = describe(&catalog, entry, contents);
+        let created = details.created_secs();
+        let is_wanted = period.contains(&created)
+            && dangling.is_none_or(|it| it == details.is_dangling())
+            && details.matches(&filters, now)?;
+        if is_wanted && details.retain_names(&patterns)? {
+            let index = rows.partition_point(|it| it["Created"].as_u64() >= Some(created));
+            rows.insert(index, details.summary());
+        }
+    }
+    Ok(Value::Array(rows))
+}
+
+async fn tag(
+    cx: &mut TaskContext,
+    exchange: &mut Exchange,
+    reference: &str,
+) -> Result<(), ApiError> {
+    let author = ImageAuthor::authorize(cx, exchange)?;
+    let query = exchange.query();
+    let name = author.new_tag(&join_reference(
+        query.get("repo").unwrap_or_default(),
+        query.get("tag"),
+    ))?;
+    let source = entry_of(&visible(cx, exchange), reference)?.image.clone();
+    catalog::tag(cx, &author.change, &source, name).await?;
+    exchange.reply_empty(StatusCode::CREATED);
+    Ok(())
+}
+
+async fn delete(
+    cx: &mut TaskContext,
+    exchange: &Exchange,
+    reference: &str,
+) -> Result<Value, ApiError> {
+    let author = ImageAuthor::authorize(cx, exchange)?;
+    let is_forced = exchange.query().flag("force");
+    let catalog = visible(cx, exchange);
+    let id = entry_of(&catalog, reference)?.id;
+    let mut doomed = match catalog.named(reference) {
+        Some(entry) => Vec::from([entry]),
+        None => Vec::from_iter(catalog.with_id(id)),
+    };
+    let is_last = doomed.len() == catalog.with_id(id).count();
+    doomed.retain(|it| it.is_removable);
+    let conflict =
+        |why: &str| ApiError::conflict(format!("conflict: unable to delete {reference} {why}"));
+    let user = catalog.users(id).next();
+    let Some(first) = doomed.first() else {
+        let user = user.unwrap_or_default();
+        return Err(conflict(&format!(
+            "(cannot be forced) - image is being used by {user}"
+        )));
+    };
+    if !is_forced {
+        if is_last && let Some(user) = user {
+            return Err(conflict(&format!(
+                "(must be forced) - image is being used by {user}"
+            )));
+        }
+        if doomed
+            .iter()
+            .any(|it| repository(&it.image.name) != repository(&first.image.name))
+        {
+            return Err(conflict(
+                "(must be forced) - image is referenced in multiple repositories",
+            ));
+        }
+    }
+    catalog::untag(cx, &author.change, &doomed).await?;
+    let mut items = untagged_items(&doomed);
+    if is_last && user.is_none() {
+        items.push(json!({"Deleted": digest_text(&id)}));
+    }
+    Ok(Value::Array(items))
+}
+
+fn untagged_items(entries: &[&CatalogEntry]) -> Vec<Value> {
+    let names = entries
+        .iter()
+        .filter_map(|it| it.tag.as_ref().or(it.repo_digest.as_ref()));
+    names.map(|name| json!({ "Untagged": name })).collect()
+}
+
+async fn prune(cx: &mut TaskContext, exchange: &Exchange) -> Result<Value, ApiError> {
+    let author = ImageAuthor::authorize(cx, exchange)?;
+    let filters = exchange
+        .query()
+        .filters(&["dangling", "label", "label!", "until"])?;
+    let takes_named = filters.flag("dangling")? == Some(false);
+    let catalog = visible(cx, exchange);
+    let now = cx.with(|cx, _| cx.clock.at(cx.now()));
+    let mut doomed = Vec::new();
+    let mut items = Vec::new();
+    for entry in catalog.distinct() {
+        if catalog.users(entry.id).next().is_some() {
+            continue;
+        }
+        // Without its labels, nobody can tell whether a filter protects an image.
+        let Ok(contents) = ImageContents::read(cx, &entry.image.digest).await else {
+            continue;
+        };
+        let details = describe(&catalog, entry, Some(contents));
+        if details.matches(&filters, now)? && (takes_named || details.is_dangling()) {
+            let names = Vec::from_iter(catalog.with_id(entry.id).filter(|it| it.is_removable));
+            items.extend(untagged_items(&names));
+            items.push(json!({"Deleted": digest_text(&entry.id)}));
+            doomed.extend(names);
+        }
+    }
+    let mut reclaimed_bytes = 0;
+    if !doomed.is_empty() {
+        catalog::untag(cx, &author.change, &doomed).await?;
+        reclaimed_bytes = images::delete_unused_programs(cx).await;
+    }
+    Ok(json!({"ImagesDeleted": items, "SpaceReclaimed": reclaimed_bytes}))
+}

@@ -1,0 +1,288 @@
+//! The endpoints for the life cycle of containers, and events.
+
+use super::exchange::Exchange;
+use crate::subsystem::{KernelContext, TaskContext};
+use crate::workloads::schedule::events::{Event, EventLog};
+use crate::workloads::schedule::inventory::{self, ContainerKind, ContainerView};
+use crate::workloads::schedule::lifecycle::{self, LifecycleError, WaitCondition};
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+use rayos_compose::parse_duration;
+use rayos_docker::lifecycle::{EVENT_FILTERS, EventMessage};
+use rayos_docker::time::parse_time;
+use rayos_docker::{ApiError, LifecycleRoute, Query, StatusCode};
+use rayos_oci::signal_number;
+use rayos_workloads::run::{RunState, StopOptions};
+use serde_json::json;
+
+const JSON: &str = "application/json";
+/// As for `--stop-timeout`.
+const STOP_SECONDS_MAX: u32 = 600;
+
+impl From<LifecycleError> for ApiError {
+    fn from(error: LifecycleError) -> Self {
+        match error {
+            LifecycleError::Removed => Self::not_found("No such container: it has been removed"),
+            LifecycleError::NameInUse(name) => Self::conflict(format!(
+                "Conflict. The container name \"/{name}\" is already in use; remove or rename that container"
+            )),
+            LifecycleError::Failed(failure) => failure.into(),
+        }
+    }
+}
+
+pub(super) async fn handle(
+    cx: &mut TaskContext,
+    exchange: &mut Exchange,
+    route: LifecycleRoute,
+) -> Result<(), ApiError> {
+    let status = match route {
+        LifecycleRoute::Start(reference) => Box::pin(start(cx, exchange, &reference)).await?,
+        LifecycleRoute::Stop(reference) => Box::pin(stop(cx, exchange, &reference)).await?,
+        LifecycleRoute::Restart(reference) => Box::pin(restart(cx, exchange, &reference)).await?,
+        LifecycleRoute::Rename(reference) => Box::pin(rename(cx, exchange, &reference)).await?,
+        LifecycleRoute::Delete(reference) => Box::pin(delete(cx, exchange, &reference)).await?,
+        LifecycleRoute::Wait(reference) => return wait(cx, exchange, &reference).await,
+        LifecycleRoute::Prune => return Box::pin(prune(cx, exchange)).await,
+        LifecycleRoute::Events => return events(cx, exchange).await,
+    };
+    exchange.reply_empty(status);
+    Ok(())
+}
+
+async fn start(
+    cx: &mut TaskContext,
+    exchange: &Exchange,
+    reference: &str,
+) -> Result<StatusCode, ApiError> {
+    let view = exchange.find_container(cx, reference).await?;
+    let change = exchange.authorize(cx, view.project.as_deref())?;
+    if exchange.query().get("checkpoint").is_some() {
+        return Err(ApiError::unsupported(
+            "there are no checkpoints; omit --checkpoint",
+        ));
+    }
+    if view.status.state == RunState::Paused {
+        return Err(ApiError::conflict(
+            "cannot start a paused container; unpause it",
+        ));
+    }
+    if view.status.state.is_alive() && view.is_enabled {
+        return Ok(StatusCode::NOT_MODIFIED);
+    }
+    lifecycle::start(cx, &change, &view).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn stop(
+    cx: &mut TaskContext,
+    exchange: &Exchange,
+    reference: &str,
+) -> Result<StatusCode, ApiError> {
+    let view = exchange.find_container(cx, reference).await?;
+    let change = exchange.authorize(cx, view.project.as_deref())?;
+    let options = stop_options(exchange.query())?;
+    if is_stopped(&view) {
+        return Ok(StatusCode::NOT_MODIFIED);
+    }
+    lifecycle::stop(cx, &change, &view, options).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn restart(
+    cx: &mut TaskContext,
+    exchange: &Exchange,
+    reference: &str,
+) -> Result<StatusCode, ApiError> {
+    let view = exchange.find_container(cx, reference).await?;
+    let change = exchange.authorize(cx, view.project.as_deref())?;
+    lifecycle::restart(cx, &change, &view, stop_options(exchange.query())?).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn rename(
+    cx: &mut TaskContext,
+    exchange: &Exchange,
+    reference: &str,
+) -> Result<StatusCode, ApiError> {
+    let view = exchange.find_container(cx, reference).await?;
+    let change = exchange.authorize(cx, view.project.as_deref())?;
+    let name = exchange.query().get("name").unwrap_or_default();
+    lifecycle::rename(cx, &change, &view, name).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn delete(
+    cx: &mut TaskContext,
+    exchange: &Exchange,
+    reference: &str,
+) -> Result<StatusCode, ApiError> {
+    let query = exchange.query();
+    if query.flag("link") {
+        return Err(ApiError::unsupported(
+            "cannot remove a link; create the container without it",
+        ));
+    }
+    let view = exchange.find_container(cx, reference).await?;
+    let change = exchange.authorize(cx, view.project.as_deref())?;
+    // Deleting an ordinary service ends all its replicas.
+    let is_sibling = |it: &ContainerView| {
+        let are_replicas = matches!(
+            (it.kind, view.kind),
+            (ContainerKind::Replica(_), ContainerKind::Replica(_))
+        );
+        it.id == view.id || (are_replicas && it.service == view.service)
+    };
+    let is_running = cx.with(|kernel, _| {
+        inventory::containers(kernel).any(|it| is_sibling(it) && !is_stopped(it))
+    });
+    if is_running && !query.flag("force") {
+        return Err(ApiError::conflict(format!(
+            "cannot remove container \"/{}\": it is running; stop the container before removing it, or use --force",
+            view.name
+        )));
+    }
+    lifecycle::remove(cx, &change, &view, query.flag("v")).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn is_stopped(view: &ContainerView) -> bool {
+    let state = view.status.state;
+    state == RunState::Exited || (state == RunState::Created && !view.is_enabled)
+}
+
+fn stop_options(query: &Query) -> Result<StopOptions, ApiError> {
+    let mut options = StopOptions::default();
+    if let Some(name) = query.get("signal") {
+        let invalid = || ApiError::bad_request(format!("invalid signal: {name}"));
+        options.signal = Some(signal_number(name).ok_or_else(invalid)? as u8);
+    }
+    if let Some(seconds) = query.number("t")? {
+        let valid = u32::try_from(seconds)
+            .ok()
+            .filter(|it| *it <= STOP_SECONDS_MAX);
+        let invalid = || {
+            ApiError::bad_request(format!(
+                "invalid timeout; expected 0 to {STOP_SECONDS_MAX} seconds"
+            ))
+        };
+        options.seconds = Some(valid.ok_or_else(invalid)?);
+    }
+    Ok(options)
+}
+
+async fn wait(
+    cx: &mut TaskContext,
+    exchange: &mut Exchange,
+    reference: &str,
+) -> Result<(), ApiError> {
+    let condition = exchange.query().get("condition").unwrap_or("not-running");
+    let condition = WaitCondition::parse(condition).ok_or_else(|| {
+        ApiError::bad_request("invalid condition; expected not-running, next-exit or removed")
+    })?;
+    let view = exchange.find_container(cx, reference).await?;
+    // The client starts the container only when it has the headers.
+    exchange.start_stream(JSON);
+    let status = lifecycle::wait(cx, &view, condition).await;
+    let result = json!({ "StatusCode": status.exit_code.unwrap_or(0) });
+    exchange.write_json(cx, &result).await
+}
+
+/// Services that the shell has stopped are no garbage.
+async fn prune(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), ApiError> {
+    let filters = exchange.query().filters(&["label", "label!", "until"])?;
+    let mut until_ns = u64::MAX;
+    for text in filters.values("until") {
+        let now_ns = cx.with(|kernel, _| unix_ns(kernel));
+        let ago = parse_duration(text)
+            .ok()
+            .map(|it| u128::from(now_ns).saturating_sub(it.as_nanos()) as u64);
+        let time_ns = parse_time(text).map(|it| it.as_nanos()).or(ago);
+        let invalid =
+            || ApiError::bad_request("invalid until; expected a time, or a duration such as 24h");
+        until_ns = until_ns.min(time_ns.ok_or_else(invalid)?);
+    }
+    let mut deleted = Vec::new();
+    for view in inventory::list(cx).await {
+        let is_selected = view.kind == ContainerKind::Retained
+            && exchange.scope().sees(view.project.as_deref())
+            && view.created_unix_ns <= until_ns
+            && filters.matches_labels(|key| view.labels.get(key).map(|it| it.as_str()));
+        // It may have been started while others were removed.
+        if is_selected
+            && cx.with(|kernel, _| inventory::get(kernel, &view.id).is_some_and(is_stopped))
+        {
+            let change = exchange.authorize(cx, view.project.as_deref())?;
+            match lifecycle::remove(cx, &change, &view, false).await {
+                Ok(()) => deleted.push(view.id),
+                Err(LifecycleError::Removed) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+    exchange.reply_json(
+        StatusCode::OK,
+        &json!({ "ContainersDeleted": deleted, "SpaceReclaimed": 0 }),
+    );
+    Ok(())
+}
+
+fn unix_ns(cx: &KernelContext) -> u64 {
+    cx.clock.at(cx.now()).map_or(0, |it| it.as_nanos())
+}
+
+async fn events(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), ApiError> {
+    let query = exchange.query();
+    let filters = query.filters(EVENT_FILTERS)?;
+    let since_ns = query.time("since")?.map(|it| it.as_nanos());
+    let until_ns = query.time("until")?.map(|it| it.as_nanos());
+    let times = since_ns.unwrap_or(0)..=until_ns.unwrap_or(u64::MAX);
+    let kept = cx.with(|kernel, _| EventLog::of(kernel).numbers());
+    let wants_past = since_ns.is_some() || until_ns.is_some();
+    let mut number = if wants_past { kept.start } else { kept.end };
+    exchange.start_stream(JSON);
+    loop {
+        let next = cx.poll_each_tick(|kernel| {
+            let log = EventLog::of(kernel);
+            let is_over = until_ns.is_some_and(|it| unix_ns(kernel) > it);
+            match log.get(number) {
+                Some(event) => Some(Ok(Some(event.clone()))),
+                None if number < log.numbers().start => Some(Err(ApiError::internal(
+                    "events were lost, because the client is too slow",
+                ))),
+                None => is_over.then_some(Ok(None)),
+            }
+        });
+        let Some(event) = next.await? else {
+            return Ok(());
+        };
+        number += 1;
+        let message = message_of(&event);
+        if exchange.scope().sees(event.project.as_deref())
+            && times.contains(&event.unix_ns)
+            && message.matches(&filters)
+        {
+            exchange.write_json(cx, &message.to_json()).await?;
+        }
+    }
+}
+
+fn message_of(event: &Event) -> EventMessage<'_> {
+    let mut attributes = (*event.labels).clone();
+    attributes.insert("name".into(), event.name.clone());
+    if let Some(image) = &event.image {
+        attributes.insert("image".into(), image.clone());
+    }
+    if let Some(status) = event.status.as_ref().filter(|_| event.action == "die") {
+        attributes.insert("exitCode".into(), status.exit_code.unwrap_or(0).to_string());
+    }
+    EventMessage {
+        unix_ns: event.unix_ns,
+        kind: event.kind,
+        action: event.action,
+        id: &event.id,
+        attributes,
+    }
+}

@@ -1,0 +1,209 @@
+//! The Docker Engine API: a task for each connection that a server hands over.
+
+mod access;
+mod archive;
+mod certificates;
+mod connection;
+mod containers;
+mod exchange;
+mod images;
+mod inspect;
+mod lifecycle;
+mod mounts;
+mod networking;
+mod networks;
+mod relay;
+mod streams;
+mod system;
+mod tls;
+mod volumes;
+
+use crate::cluster::Cluster;
+use crate::config::capacity::Capacity;
+use crate::net::network::Network;
+use crate::security::Security;
+use crate::security::users::Authenticator;
+use crate::storage::Storage;
+use crate::subsystem::{Failure, KernelContext, SharedPipe, Subsystem, SubsystemEntry, uses};
+use crate::workloads::containers::Containers;
+use crate::workloads::schedule::Scheduler;
+use access::OnDisconnect;
+use alloc::boxed::Box;
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use connection::Connection;
+use core::cell::Cell;
+use rayos_base::caller::Caller;
+use rayos_base::measurement::MeasurementVisitor;
+use rayos_base::metric::Usage;
+use rayos_base::oneshot::Receiver;
+use rayos_base::share::share_is_busy;
+use rayos_base::subject::Subject;
+use rayos_base::time::{Duration, Instant};
+use rayos_base::verdict::Verdict;
+use tls::DockerPort;
+
+uses!(Docker: Security, Storage, Network, Cluster, Containers, Scheduler);
+
+pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
+    commands: &[certificates::COMMANDS],
+    listens_while_idle: true,
+    ..SubsystemEntry::with_constructor(|_| Box::<Docker>::default())
+};
+
+/// A stream may be silent for as long as its client stays.
+const NO_TIMEOUT: Duration = Duration::from_nanos(u64::MAX / 2);
+/// How long a change may go on without its client. It covers the longest stop timeout.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(900);
+
+counters! {
+    /// Docker API counters.
+    struct DockerCounters: "docker" {
+        /// Connections that were accepted.
+        connections,
+        /// Connections refused for lack of a free slot or memory.
+        refused,
+        /// Requests that were answered.
+        requests,
+        /// Requests that were answered with an error.
+        errors,
+    }
+}
+
+#[derive(Default)]
+pub struct Docker {
+    tasks: Vec<ConnectionTask>,
+    counters: DockerCounters,
+    port: DockerPort,
+}
+
+/// Dropping it cancels the task.
+struct ConnectionTask {
+    connection: Rc<Connection>,
+    result: Receiver<Result<(), Failure>>,
+    /// Set once the client has left.
+    deadline: Option<Instant>,
+}
+
+impl Docker {
+    /// Serves the API to a client that the caller has authenticated.
+    ///
+    /// The caller moves the bytes and bounds the input. It sets `has_input_ended` and `is_disconnected`, and causes a
+    /// tick after each change. It closes the connection once there is a `verdict` and no more output.
+    pub fn accept(
+        &mut self,
+        cx: &mut KernelContext,
+        pipe: SharedPipe,
+        caller: Caller,
+    ) -> Result<(), Failure> {
+        if let Err(failure) = self.check_room(cx, caller.subject) {
+            self.counters.refused += 1;
+            cx.on_request_failed(caller.subject, &failure);
+            return Err(failure);
+        }
+        self.counters.connections += 1;
+        let connection = Rc::new(Connection {
+            pipe,
+            caller,
+            on_disconnect: Cell::new(OnDisconnect::Cancel),
+        });
+        let served = connection.clone();
+        let result = cx.start_task(NO_TIMEOUT, async move |mut cx| {
+            served.serve(&mut cx).await;
+            Ok(())
+        });
+        self.tasks.push(ConnectionTask {
+            connection,
+            result,
+            deadline: None,
+        });
+        Ok(())
+    }
+
+    fn serve(&mut self, cx: &mut KernelContext) {
+        let now = cx.now();
+        let authenticator = Authenticator::new(cx);
+        self.tasks.retain_mut(|task| task.step(now, &authenticator));
+        self.accept_tls_clients(cx);
+        self.port.relay(cx);
+    }
+
+    fn check_room(&self, cx: &KernelContext, subject: Subject) -> Result<(), Failure> {
+        let capacity = cx.capacity(Capacity::DockerConnections);
+        if self.tasks.len() >= capacity {
+            return Err("too many Docker connections; try again later".into());
+        }
+        let holders = self.tasks.iter().map(|it| it.connection.caller.subject);
+        if !cx
+            .get::<Security>()
+            .users
+            .may_take(subject, capacity, holders)
+        {
+            return Err(share_is_busy("Docker connections"));
+        }
+        exchange::check_memory(cx)
+    }
+}
+
+impl ConnectionTask {
+    /// Returns whether the connection still holds its slot.
+    fn step(&mut self, now: Instant, authenticator: &Authenticator) -> bool {
+        let mut pipe = self.connection.pipe.borrow_mut();
+        if !authenticator.is_valid(&self.connection.caller) {
+            pipe.is_disconnected = true;
+            pipe.verdict = Some(Verdict::Forbidden);
+            pipe.output.clear();
+        }
+        if !pipe.is_disconnected {
+            return !self.result.is_ready() || !pipe.output.is_empty();
+        }
+        let deadline = *self.deadline.get_or_insert(now + FINISH_TIMEOUT);
+        self.connection.on_disconnect.get() == OnDisconnect::Finish && now < deadline
+    }
+}
+
+impl Subsystem for Docker {
+    fn step(&mut self, cx: &mut KernelContext) {
+        self.port.has_changed = false;
+        self.serve(cx);
+    }
+
+    /// A server may have seen its client leave after `step`, in the last tick before the node sleeps.
+    fn send(&mut self, cx: &mut KernelContext) {
+        self.serve(cx);
+    }
+
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        self.port.has_changed.then(|| cx.now())
+    }
+
+    /// For the clients of SSH it only cleans up, which can wait for the next round.
+    fn is_idle(&self, _: &KernelContext) -> bool {
+        !self.port.has_clients()
+    }
+
+    fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        if let Some(Err(reason)) = self.port.opened {
+            visit(
+                "net sockets",
+                format_args!("cannot open port {} for Docker: {reason}", tls::PORT),
+            );
+        }
+    }
+
+    fn visit_usages(&self, cx: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
+        let usage = Usage::of(
+            "DOCKER_CONNECTIONS_MAX",
+            cx.capacity(Capacity::DockerConnections),
+        );
+        visit(
+            &usage
+                .used(self.tasks.len() as u64)
+                .refused(self.counters.refused),
+        );
+    }
+
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
+        self.counters.visit(&[], visit);
+    }
+}

@@ -1,0 +1,378 @@
+//! The mounts of a container, for create and inspect.
+
+use super::exchange::Exchange;
+use super::volumes::{VolumeTable, parse_project};
+use crate::subsystem::{Failure, TaskContext};
+use crate::workloads::containers::anonymous::{subpath_for, unmounted_image_paths};
+use crate::workloads::containers::volumes::catalog::{VolumeEntry, VolumeResource};
+use crate::workloads::containers::{ProjectName, VolumeMount, is_directory_volume, mount_option};
+use crate::workloads::schedule::directory::client::{DIRECTORY_MODE, PROJECTS_PATH, ProjectFile};
+use crate::workloads::schedule::inventory::ContainerView;
+use crate::workloads::schedule::volumes;
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use rayos_base::digest::Digest;
+use rayos_compose::model::{Mount, MountSource};
+use rayos_compose::{project_path, quote_word};
+use rayos_config::Configuration;
+use rayos_docker::ApiError;
+use rayos_docker::json::field;
+use rayos_docker::mounts::{HOST_CONFIG_KEYS, MountRequest, MountRequests};
+use rayos_docker::volumes::{DRIVER, check_driver};
+use rayos_oci::files::{PathError, PathOperation, PathResponse, PathResult};
+use serde_json::{Value, json};
+
+/// Holds the part of the request that is about mounts.
+const ANNOTATION: &str = "mounts";
+/// Its directory serves the containers that have no project.
+const DEFAULT_PROJECT: &str = "default";
+
+pub(super) struct MountPlan {
+    /// Words such as `--volume` and `data:/data`.
+    pub options: Vec<String>,
+    pub annotations: Vec<(String, String)>,
+    project: Option<ProjectName>,
+    /// The project whose directory has the sources of bind mounts.
+    directory: ProjectName,
+    requests: MountRequests,
+    new_volumes: Vec<VolumeEntry>,
+}
+
+/// The project of the volumes that a request names.
+pub(super) async fn project_of(
+    cx: &mut TaskContext,
+    exchange: &Exchange,
+    body: &Value,
+) -> Result<Option<String>, ApiError> {
+    let requests = MountRequests::parse(body)?;
+    if let Some(from) = requests.volumes_from.first() {
+        return Ok(exchange.find_container(cx, &from.container).await?.project);
+    } else if requests.mounts.is_empty() {
+        return Ok(None);
+    }
+    let table = VolumeTable::read(cx, exchange).await;
+    let mut sources = requests.mounts.iter().map(|it| &it.source);
+    Ok(sources.find_map(|it| table.find(it)?.resource.project.clone()))
+}
+
+/// Translates the mounts of a request, and the volumes of its image. This changes nothing.
+pub(super) async fn plan(
+    cx: &mut TaskContext,
+    exchange: &Exchange,
+    body: &Value,
+    project: Option<&str>,
+    image: Digest,
+) -> Result<MountPlan, ApiError> {
+    let requests = MountRequests::parse(body)?;
+    let mut table = VolumeTable::read(cx, exchange).await;
+    let mut plan = MountPlan {
+        options: Vec::new(),
+        annotations: Vec::from_iter(annotation(body)),
+        project: project.map(parse_project).transpose()?,
+        directory: parse_project(project.unwrap_or(DEFAULT_PROJECT))?,
+        requests: MountRequests::default(),
+        new_volumes: Vec::new(),
+    };
+    for request in &requests.mounts {
+        plan.add_request(
+            cx,
+            &mut table,
+            request,
+            !requests.working_directory.is_empty(),
+        )?;
+    }
+    for (path, options) in &requests.tmpfs {
+        let options = if options.is_empty() { "rw" } else { options };
+        plan.set("--tmpfs", format!("{path}:{options}"));
+    }
+    let mut targets = Vec::from_iter(requests.targets().cloned());
+    // Later containers override earlier ones.
+    for from in requests.volumes_from.iter().rev() {
+        let other = exchange.find_container(cx, &from.container).await?;
+        plan.check_project(&other.name, other.project.as_deref())?;
+        for mut mount in other.settings.volumes.iter().cloned() {
+            if let Some(volume) = table.visible().find(|it| it.key == mount.volume) {
+                plan.check_volume(volume)?;
+            }
+            if !targets.contains(&mount.path) {
+                mount.is_read_only |= from.is_read_only;
+                mount.is_noimport = true;
+                plan.set("--volume", mount.to_string());
+                targets.push(mount.path);
+            }
+        }
+    }
+    let of_image = cx.with(|cx, _| unmounted_image_paths(cx.config.current(), image, &targets));
+    for path in requests.declared_paths.iter().chain(&of_image) {
+        if !targets.contains(path) {
+            let mount = plan.volume_mount(cx, &mut table, "", &[], path)?;
+            plan.set("--volume", mount.to_string());
+            targets.push(mount.path);
+        }
+    }
+    if !plan.new_volumes.is_empty() {
+        check_driver(&requests.driver, &[])?;
+    }
+    plan.requests = requests;
+    Ok(plan)
+}
+
+fn annotation(body: &Value) -> Option<(String, String)> {
+    let is_set = |value: &Value| ![json!(null), json!(""), json!([]), json!({})].contains(value);
+    let mut kept = Value::Null;
+    for key in HOST_CONFIG_KEYS {
+        let value = field(field(body, "HostConfig"), key);
+        if is_set(value) {
+            kept["HostConfig"][key] = value.clone();
+        }
+    }
+    if is_set(field(body, "Volumes")) {
+        kept["Volumes"] = field(body, "Volumes").clone();
+    }
+    is_set(&kept).then(|| (ANNOTATION.into(), kept.to_string()))
+}
+
+impl MountPlan {
+    fn set(&mut self, option: &str, value: String) {
+        self.options.extend([option.into(), value]);
+    }
+
+    fn add_request(
+        &mut self,
+        cx: &mut TaskContext,
+        table: &mut VolumeTable,
+        request: &MountRequest,
+        is_compose: bool,
+    ) -> Result<(), ApiError> {
+        let wanted = &request.mount;
+        if let Some((what, remedy)) = wanted.refusal() {
+            return Err(ApiError::bad_request(format!(
+                "{}: {what} is not supported; {remedy}",
+                request.source
+            )));
+        }
+        if matches!(
+            wanted.source,
+            MountSource::Bind(_) | MountSource::Tmpfs { .. }
+        ) {
+            if let Some((option, value)) =
+                mount_option(&self.directory, wanted).map_err(ApiError::bad_request)?
+            {
+                self.set(option, value);
+            }
+            return Ok(());
+        }
+        let mut mount =
+            self.volume_mount(cx, table, &request.source, &request.labels, &wanted.target)?;
+        mount.subpath.clone_from(&wanted.subpath);
+        mount.is_read_only = wanted.is_read_only;
+        mount.is_nocopy = wanted.is_nocopy;
+        // When Compose replaces a container of `schedule apply`, it hands the anonymous volumes on without their subpaths.
+        if is_compose
+            && mount.subpath.is_empty()
+            && self.directory.is_anonymous_volume(&mount.volume)
+        {
+            mount.subpath = subpath_for(&mount.path);
+        }
+        self.set("--volume", mount.to_string());
+        Ok(())
+    }
+
+    fn volume_mount(
+        &mut self,
+        cx: &mut TaskContext,
+        table: &mut VolumeTable,
+        name: &str,
+        labels: &[(String, String)],
+        path: &str,
+    ) -> Result<VolumeMount, ApiError> {
+        let volume = if let Some(existing) = table.find(name) {
+            existing.clone()
+        } else {
+            let new = table.add(
+                cx,
+                name,
+                self.project.as_ref(),
+                labels.iter().cloned().collect(),
+            )?;
+            self.new_volumes.push(new.clone());
+            new
+        };
+        self.check_volume(&volume)?;
+        let seems_own = self.project.as_ref().is_some_and(|it| it.owns(&volume.key));
+        Ok(VolumeMount {
+            is_external: seems_own && volume.resource.project.is_none(),
+            volume: volume.key,
+            path: path.into(),
+            is_noimport: true,
+            is_private: true,
+            ..VolumeMount::default()
+        })
+    }
+
+    fn check_volume(&self, volume: &VolumeEntry) -> Result<(), ApiError> {
+        let name = &volume.resource.name;
+        if volume.is_local {
+            return Err(ApiError::conflict(format!(
+                "volume {name} is local to one node; choose another name"
+            )));
+        }
+        self.check_project(name, volume.resource.project.as_deref())
+    }
+
+    fn check_project(&self, name: &str, owner: Option<&str>) -> Result<(), ApiError> {
+        match owner {
+            Some(owner) if ProjectName::parse(owner) != self.project => Err(ApiError::conflict(
+                format!("{name} belongs to the project {owner}, and projects share no volumes"),
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// For the change that creates the container.
+    pub(super) fn create_volumes(&self, config: &mut Configuration) -> Result<(), Failure> {
+        self.new_volumes
+            .iter()
+            .try_for_each(|it| volumes::put(config, it))
+    }
+
+    /// Looks for the sources of bind mounts, once the container exists.
+    pub(super) async fn warnings(self, cx: &mut TaskContext, container: &str) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for request in &self.requests.mounts {
+            let MountRequest {
+                mount,
+                source,
+                propagation,
+                ..
+            } = request;
+            let Some(subpath) = bind_subpath(mount) else {
+                continue;
+            };
+            if !matches!(propagation.as_str(), "" | "private" | "rprivate") {
+                warnings.push(format!(
+                    "{source}: {propagation} has no effect, because mounts do not propagate"
+                ));
+            }
+            match Box::pin(self.prepare_source(cx, &subpath)).await {
+                Ok(true) => {}
+                Ok(false) => warnings.push(format!(
+                    "the cluster has no files of {source}; if {container} needs them, copy them and restart it: {}",
+                    self.copy_command(source, &subpath)
+                )),
+                Err(error) => warnings.push(format!("cannot look for {source} in the cluster: {error}")),
+            }
+        }
+        warnings
+    }
+
+    /// Returns whether the source has contents. Creates its parent, so that one `scp` suits a file and a directory,
+    /// before and after a start.
+    async fn prepare_source(&self, cx: &mut TaskContext, subpath: &str) -> PathResult<bool> {
+        let file = ProjectFile::parse(&format!("{}/{subpath}", self.directory));
+        let mut file = file.map_err(|why| PathError::Failed(why.text))?;
+        let operation = match file.stat(cx).await {
+            Ok(stat) if stat.size_bytes.is_some() => return Ok(true),
+            Ok(_) => PathOperation::List { position: 0 },
+            Err(PathError::NotFound) => {
+                file.path = parent_of(subpath).trim_end_matches('/').into();
+                PathOperation::MakeDirectory {
+                    mode: DIRECTORY_MODE,
+                }
+            }
+            Err(error) => return Err(error),
+        };
+        let response = file.request(cx, operation).await?;
+        Ok(matches!(response, PathResponse::Entries { entries, .. } if !entries.is_empty()))
+    }
+
+    fn copy_command(&self, source: &str, subpath: &str) -> String {
+        let source = quote_word(source.trim_end_matches('/'));
+        let contents = if subpath.is_empty() { "/." } else { "" };
+        let parent = format!("{PROJECTS_PATH}{}/{}", self.directory, parent_of(subpath));
+        format!("scp -r {source}{contents} NODE:{}", quote_word(&parent))
+    }
+}
+
+/// Keeps the slash.
+fn parent_of(path: &str) -> &str {
+    path.trim_end_matches(|it: char| it != '/')
+}
+
+fn bind_subpath(mount: &Mount) -> Option<String> {
+    match &mount.source {
+        MountSource::Bind(path) if !mount.is_time_zone() && !mount.is_system_data() => {
+            Some(project_path(path))
+        }
+        _ => None,
+    }
+}
+
+fn original_request(container: &ContainerView) -> Value {
+    let text = container.annotations.get(ANNOTATION);
+    text.and_then(|it| serde_json::from_str(it).ok())
+        .unwrap_or_default()
+}
+
+/// `Mounts` of list and inspect.
+pub(super) fn mount_points(config: &Configuration, container: &ContainerView) -> Value {
+    let requests = MountRequests::parse(&original_request(container)).unwrap_or_default();
+    let settings = &container.settings;
+    let mut points = Vec::new();
+    for mount in &settings.volumes {
+        let request = requests
+            .mounts
+            .iter()
+            .find(|it| it.mount.target == mount.path);
+        let mut point = if is_directory_volume(&mount.volume) {
+            let project = container.project.as_deref().unwrap_or(DEFAULT_PROJECT);
+            let stored = format!("{PROJECTS_PATH}{project}/{}", mount.subpath);
+            let propagation = request
+                .map(|it| it.propagation.as_str())
+                .filter(|it| !it.is_empty());
+            json!({
+                "Type": "bind",
+                "Source": request.map_or(&stored, |it| &it.source),
+                "Propagation": propagation.unwrap_or("rprivate"),
+            })
+        } else {
+            let volume = VolumeResource::of(config, &mount.volume, settings.project.as_ref());
+            json!({
+                "Type": "volume",
+                "Name": volume.name,
+                "Source": mount.volume.as_str(),
+                "Driver": DRIVER,
+                "Propagation": "",
+            })
+        };
+        point["Destination"] = mount.path.as_str().into();
+        point["Mode"] = request.map_or("", |it| it.mode.as_str()).into();
+        point["RW"] = (!mount.is_read_only).into();
+        points.push(point);
+    }
+    Value::Array(points)
+}
+
+/// Adds `Mounts`, `Config.Volumes` and the keys of `HostConfig` to the answer of inspect.
+pub(super) fn inspect(config: &Configuration, container: &ContainerView, answer: &mut Value) {
+    let request = original_request(container);
+    for key in HOST_CONFIG_KEYS {
+        answer["HostConfig"][key] = request["HostConfig"][key].clone();
+    }
+    answer["HostConfig"]["VolumeDriver"] = request["HostConfig"]["VolumeDriver"]
+        .as_str()
+        .unwrap_or_default()
+        .into();
+    let declared = request["Volumes"]
+        .as_object()
+        .into_iter()
+        .flat_map(|it| it.keys());
+    let of_image = unmounted_image_paths(config, container.settings.digest, &[]);
+    answer["Config"]["Volumes"] = Value::Null;
+    for path in declared.chain(&of_image) {
+        answer["Config"]["Volumes"][path] = json!({});
+    }
+    answer["Mounts"] = mount_points(config, container);
+}

@@ -1,0 +1,377 @@
+//! The networks and ports of a container's creation and description.
+
+use crate::security::users::Scope;
+use crate::workloads::containers::ContainerSettings;
+use crate::workloads::containers::peers::NO_NETWORK;
+use crate::workloads::schedule::compose_ports::PortTable;
+use crate::workloads::schedule::inventory::ContainerView;
+use crate::workloads::schedule::networks::{self, HOST_NETWORK, NetworkView};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::net::IpAddr;
+use rayos_base::failure::Failure;
+use rayos_base::sort::IndirectSort;
+use rayos_base::sorted::SortedMap;
+use rayos_base::verdict::Verdict;
+use rayos_config::Configuration;
+use rayos_docker::networks::{EndpointRequest, NetworkingRequest, ipam_config};
+use rayos_docker::ports::{ContainerPort, PortMapping, PortsRequest, port_list, port_map};
+use rayos_docker::{ApiError, json};
+use rayos_fabric::containers::{replica_address, service_address};
+use rayos_workloads::peers::NetworkMembership;
+use rayos_workloads::state::slot_of;
+use serde_json::{Value, json};
+
+/// Holds the spellings of `create`, as a JSON object.
+const ANNOTATION: &str = "networking";
+const NONE_IS_EXCLUSIVE: &str = "a container cannot be in the network none and in another";
+
+pub(super) fn is_visible(scope: &Scope, network: &NetworkView) -> bool {
+    network.is_built_in() || scope.sees(network.resource.project.as_deref())
+}
+
+pub(super) fn not_found(reference: &str) -> ApiError {
+    ApiError::not_found(format!("network {reference} not found"))
+}
+
+/// Finds a network by its ID, its name or a prefix of its ID. One outside the scope does not exist.
+pub(super) fn find_network<'a>(
+    all: &'a SortedMap<String, NetworkView>,
+    scope: &Scope,
+    reference: &str,
+) -> Result<&'a NetworkView, ApiError> {
+    let visible = || all.values().filter(|it| is_visible(scope, it));
+    let by_id = Vec::from_iter(visible().filter(|it| it.id().starts_with(reference)));
+    let by_name = Vec::from_iter(visible().filter(|it| it.resource.name == reference));
+    match (&by_id[..], &by_name[..]) {
+        (&[network], _) if network.id() == reference => Ok(network),
+        (_, &[network]) | (&[network], &[]) => Ok(network),
+        (&[], &[]) => Err(not_found(reference)),
+        _ => Err(ApiError::bad_request(format!(
+            "network {reference} is ambiguous; use its ID"
+        ))),
+    }
+}
+
+/// The project of the first network in the body of `create` that has one.
+pub(super) fn project_of(config: &Configuration, scope: &Scope, body: &Value) -> Option<String> {
+    let all = networks::list(config);
+    let request = NetworkingRequest::parse(body).ok()?;
+    let joined = resolve(&all, scope, request.endpoints, &mut Vec::new()).ok()?;
+    joined
+        .iter()
+        .find_map(|(network, _)| network.resource.project.clone())
+}
+
+/// Finds the network of each endpoint. The first may be given twice.
+fn resolve<'a>(
+    all: &'a SortedMap<String, NetworkView>,
+    scope: &Scope,
+    endpoints: Vec<EndpointRequest>,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<(&'a NetworkView, EndpointRequest)>, ApiError> {
+    let mut joined = Vec::<(&NetworkView, EndpointRequest)>::new();
+    for endpoint in endpoints {
+        let network = find_network(all, scope, &endpoint.network)?;
+        for (key, _) in &endpoint.driver_options {
+            warnings.push(format!("the driver option {key} has no effect"));
+        }
+        match joined.iter_mut().find(|(it, _)| it.key == network.key) {
+            Some((_, earlier)) => *earlier = endpoint,
+            None => joined.push((network, endpoint)),
+        }
+    }
+    Ok(joined)
+}
+
+/// Sets the networks and ports of a new container, and returns warnings.
+///
+/// It allocates ports, so it belongs into the change that creates the container.
+pub(super) fn configure(
+    config: &Configuration,
+    scope: &Scope,
+    body: &Value,
+    image_ports: &[String],
+    settings: &mut ContainerSettings,
+    annotations: &mut SortedMap<String, String>,
+) -> Result<Vec<String>, ApiError> {
+    let mut warnings = Vec::new();
+    let all = networks::list(config);
+    let mut request = NetworkingRequest::parse(body)?;
+    let links = Vec::from_iter(request.links.iter().map(link_text));
+    if request.mode == NO_NETWORK && request.endpoints.iter().any(|it| it.network != NO_NETWORK) {
+        return Err(ApiError::bad_request(NONE_IS_EXCLUSIVE));
+    }
+    if !links.is_empty() {
+        warnings.push("links give host names, but no environment variables".into());
+    }
+    for (network, mut endpoint) in resolve(&all, scope, request.endpoints, &mut warnings)? {
+        // Compose names each link in both places.
+        request.links.retain(|it| !endpoint.links.contains(it));
+        endpoint.links.append(&mut request.links);
+        connect(network, &endpoint, settings, annotations)?;
+    }
+    networks::update_isolation(&all, settings);
+
+    let mut exposed = Vec::from_iter(
+        image_ports
+            .iter()
+            .filter_map(|it| ContainerPort::parse(it).ok()),
+    );
+    let ports = PortsRequest::parse(body, &exposed)?;
+    let labels = SortedMap::from_iter(json::pairs(body, "Labels")?);
+    if settings.is_internal && !ports.bindings.is_empty() {
+        warnings.push("no port is published, because all its networks are internal".into());
+    } else {
+        publish(config, &ports, &labels, settings, &mut warnings)?;
+    }
+    for port in ports.exposed.iter().filter(|it| !it.is_udp) {
+        if settings.listening_ports().all(|it| it != port.number) {
+            settings.exposed.push(port.number);
+        }
+    }
+    if let Some(service) = settings.compose_service(&labels) {
+        settings.follow_routes_to(config, &service);
+    }
+    exposed.extend(ports.exposed);
+    let spelling = json!({
+        "NetworkMode": request.mode,
+        "Links": links,
+        "PortBindings": ports.spelling,
+        "PublishAllPorts": ports.publishes_all,
+        "ExposedPorts": Vec::from_iter(exposed.iter().map(ToString::to_string)),
+    });
+    annotations.insert(ANNOTATION.into(), spelling.to_string());
+    Ok(warnings)
+}
+
+fn publish(
+    config: &Configuration,
+    ports: &PortsRequest,
+    labels: &SortedMap<String, String>,
+    settings: &mut ContainerSettings,
+    warnings: &mut Vec<String>,
+) -> Result<(), ApiError> {
+    for is_udp in [false, true] {
+        let mut bindings =
+            Vec::from_iter(ports.bindings.iter().filter(|it| it.port.is_udp == is_udp));
+        if bindings.is_empty() {
+            continue;
+        }
+        // Those with the least choice come first.
+        bindings.sort_indirect_by_key(|it| {
+            it.host_ports
+                .as_ref()
+                .map_or(usize::MAX, |range| range.len())
+        });
+        let mut table = PortTable::for_container(config, is_udp, settings, labels);
+        for binding in bindings {
+            let wanted = binding.host_ports.clone();
+            table.publish(settings, labels, wanted, binding.port.number, warnings)?;
+        }
+    }
+    Ok(())
+}
+
+fn link_text((target, alias): &(String, String)) -> String {
+    format!("{target}:{alias}")
+}
+
+fn driver_options_key(network: &str) -> String {
+    format!("driver-options-{network}")
+}
+
+pub(super) fn connect(
+    network: &NetworkView,
+    endpoint: &EndpointRequest,
+    settings: &mut ContainerSettings,
+    annotations: &mut SortedMap<String, String>,
+) -> Result<(), Failure> {
+    let name = &network.resource.name;
+    if network.key == HOST_NETWORK {
+        return Err(Failure::malformed(format_args!(
+            "the network host is not supported; publish ports"
+        )));
+    }
+    if settings.membership(&network.key).is_some() {
+        let text = format_args!("endpoint already exists in network {name}");
+        return Err(Failure::with_verdict(Verdict::Forbidden, text));
+    }
+    let has_no_network =
+        json::field(&annotation(annotations, ANNOTATION), "NetworkMode") == NO_NETWORK;
+    if !settings.memberships.is_empty() && (has_no_network || network.key == NO_NETWORK) {
+        return Err(Failure::malformed(format_args!("{NONE_IS_EXCLUSIVE}")));
+    }
+    let membership = NetworkMembership {
+        network: network.key.clone(),
+        aliases: endpoint.aliases.clone(),
+        addresses: endpoint.addresses.clone(),
+        links: endpoint.links.clone(),
+    };
+    if settings.join(&membership.to_string()).is_none() {
+        return Err(Failure::malformed(format_args!(
+            "cannot join {name}: too many networks, or invalid or too many aliases, addresses or links"
+        )));
+    }
+    if !endpoint.driver_options.is_empty() {
+        let options = Value::from_iter(endpoint.driver_options.clone());
+        annotations.insert(driver_options_key(&network.key), options.to_string());
+    }
+    Ok(())
+}
+
+pub(super) fn disconnect(
+    network: &NetworkView,
+    settings: &mut ContainerSettings,
+    annotations: &mut SortedMap<String, String>,
+) -> Result<(), Failure> {
+    if settings.membership(&network.key).is_none() {
+        return Err(format!(
+            "the container is not connected to network {}",
+            network.resource.name
+        )
+        .into());
+    }
+    settings.memberships.retain(|it| it.network != network.key);
+    annotations.remove(&driver_options_key(&network.key));
+    Ok(())
+}
+
+fn annotation(annotations: &SortedMap<String, String>, key: &str) -> Value {
+    let parsed = annotations
+        .get(key)
+        .and_then(|it| json::parse(it.as_bytes()).ok());
+    parsed.unwrap_or_default()
+}
+
+/// Whether the container has its addresses and ports.
+pub(super) const fn is_attached(view: &ContainerView) -> bool {
+    view.status.state.is_alive()
+}
+
+/// An address at which the other members of the network reach the container.
+pub(super) fn address(view: &ContainerView, membership: &NetworkMembership) -> Option<IpAddr> {
+    if !is_attached(view) || membership.network == NO_NETWORK {
+        return None;
+    }
+    let is_main = |it: &IpAddr| matches!(it, IpAddr::V4(address) if !address.is_link_local());
+    let fixed = membership.addresses.iter().copied().find(is_main);
+    let own = match view.replica_id {
+        Some(id) if view.is_linux => replica_address(slot_of(id)),
+        _ if view.settings.is_retained => service_address(&view.name),
+        _ => service_address(&view.service),
+    };
+    fixed.or(Some(own.into()))
+}
+
+/// Go's empty lists are `null`.
+fn list_or_null(items: Vec<String>) -> Value {
+    if items.is_empty() {
+        Value::Null
+    } else {
+        items.into()
+    }
+}
+
+fn endpoints(config: &Configuration, view: &ContainerView, spelling: &Value) -> Value {
+    let mut endpoints = json!({});
+    for membership in view.settings.joined_networks() {
+        let is_disconnected =
+            membership.network == NO_NETWORK && spelling["NetworkMode"] != NO_NETWORK;
+        if is_disconnected {
+            continue;
+        }
+        let network = NetworkView::of_member(config, &view.settings, &membership.network);
+        let address = address(view, &membership);
+        let aliases = [&view.settings.aliases[..], &membership.aliases[..]].concat();
+        endpoints[&network.resource.name] = json!({
+            "NetworkID": network.id(),
+            "Aliases": list_or_null(aliases),
+            "Links": list_or_null(membership.links.iter().map(link_text).collect()),
+            "IPAMConfig": ipam_config(&membership.addresses),
+            "DriverOpts": annotation(&view.annotations, &driver_options_key(&network.key)),
+            "IPAddress": address.map(|it| it.to_string()).unwrap_or_default(),
+            "IPPrefixLen": address.map_or(0, |_| 32),
+            "Gateway": "", "EndpointID": "", "MacAddress": "",
+            "GlobalIPv6Address": "", "GlobalIPv6PrefixLen": 0, "IPv6Gateway": "",
+        });
+    }
+    endpoints
+}
+
+fn mappings(settings: &ContainerSettings, spelling: &Value) -> Vec<PortMapping> {
+    let texts = json::texts(spelling, "ExposedPorts").unwrap_or_default();
+    let mut ports = Vec::from_iter(texts.iter().filter_map(|it| ContainerPort::parse(it).ok()));
+    ports.extend(settings.listening_ports().map(|number| ContainerPort {
+        number,
+        is_udp: false,
+    }));
+    ports.extend(settings.udp_ports.iter().map(|&(_, number)| ContainerPort {
+        number,
+        is_udp: true,
+    }));
+    let mut mappings = Vec::<PortMapping>::new();
+    for port in ports {
+        if mappings.iter().all(|it| it.port != port) {
+            let pairs = settings.published_pairs(port.is_udp).into_iter();
+            let own = pairs.filter(|(_, inner)| *inner == port.number);
+            let host_ports = own.map(|(outer, _)| outer).collect();
+            mappings.push(PortMapping { port, host_ports });
+        }
+    }
+    mappings
+}
+
+fn mode(spelling: &Value, endpoints: &Value) -> Value {
+    let first = endpoints.as_object().and_then(|it| it.keys().next());
+    let mode = spelling["NetworkMode"]
+        .as_str()
+        .or(first.map(String::as_str));
+    mode.unwrap_or("default").into()
+}
+
+/// Adds the networks and ports to the answer of `inspect`.
+pub(super) fn describe(config: &Configuration, view: &ContainerView, answer: &mut Value) {
+    let spelling = annotation(&view.annotations, ANNOTATION);
+    let endpoints = endpoints(config, view, &spelling);
+    let mut mappings = mappings(&view.settings, &spelling);
+    for mapping in &mappings {
+        answer["Config"]["ExposedPorts"][mapping.port.to_string()] = json!({});
+    }
+    answer["NetworkSettings"] = json!({
+        "Ports": port_map(if is_attached(view) { &mappings[..] } else { &[] }),
+        "IPAddress": endpoints["bridge"]["IPAddress"].as_str().unwrap_or_default(),
+        "Gateway": "", "MacAddress": "",
+        "Networks": endpoints,
+    });
+    let links = json::texts(&spelling, "Links").unwrap_or_default();
+    let links = links.iter().filter_map(|it| it.split_once(':'));
+    let links = links.map(|(target, alias)| format!("/{target}:/{}/{alias}", view.name));
+    mappings.retain(|it| !it.host_ports.is_empty());
+    let host = &mut answer["HostConfig"];
+    host["NetworkMode"] = mode(&spelling, &endpoints);
+    host["Links"] = list_or_null(links.collect());
+    host["PublishAllPorts"] = spelling["PublishAllPorts"]
+        .as_bool()
+        .unwrap_or_default()
+        .into();
+    host["PortBindings"] = spelling
+        .get("PortBindings")
+        .cloned()
+        .unwrap_or_else(|| port_map(&mappings));
+}
+
+/// Adds them to an entry of `list`.
+pub(super) fn summarize(config: &Configuration, view: &ContainerView, entry: &mut Value) {
+    let spelling = annotation(&view.annotations, ANNOTATION);
+    let endpoints = endpoints(config, view, &spelling);
+    let mappings = mappings(&view.settings, &spelling);
+    entry["Ports"] = port_list(if is_attached(view) {
+        &mappings[..]
+    } else {
+        &[]
+    });
+    entry["HostConfig"]["NetworkMode"] = mode(&spelling, &endpoints);
+    entry["NetworkSettings"]["Networks"] = endpoints;
+}

@@ -1,0 +1,417 @@
+//! The endpoints for the processes of containers.
+
+use super::exchange::Exchange;
+use super::relay::{Relay, RelayEnd};
+use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::schedule::inventory::{self, ContainerKind, ContainerView};
+use crate::workloads::schedule::lifecycle::{self, LifecycleError};
+use crate::workloads::schedule::remote::{
+    self, ContainerFrame, ContainerRequest, ContainerStream, ExecConfig, ExecKey, ExecRequest,
+    ExecState, ProcessRequest, ReplicaRef, unexpected_frame,
+};
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::ToString;
+use rayos_base::failure::excerpt;
+use rayos_base::time::Duration;
+use rayos_base::verdict::Verdict;
+use rayos_docker::streams::{self, DetachKeys, OutputEncoder};
+use rayos_docker::{ApiError, StatusCode, StreamRoute, json as fields};
+use rayos_http::JSON_CONTENT_TYPE;
+use rayos_oci::{SIGKILL, UsageSample, signal_number};
+use rayos_workloads::run::{RunState, StopOptions};
+use rayos_workloads::state::NodeNumber;
+use serde_json::json;
+
+const STATS_INTERVAL: Duration = Duration::from_secs(1);
+
+type ApiResult<T = ()> = Result<T, ApiError>;
+
+pub(super) async fn handle(
+    cx: &mut TaskContext,
+    exchange: &mut Exchange,
+    route: StreamRoute,
+) -> ApiResult {
+    match route {
+        StreamRoute::Logs(name) => logs(cx, exchange, &name).await,
+        StreamRoute::Attach(name) => attach(cx, exchange, &name).await,
+        StreamRoute::Resize(name) => resize(cx, exchange, &name).await,
+        StreamRoute::Kill(name) => kill(cx, exchange, &name).await,
+        StreamRoute::Pause(name) => change_state(cx, exchange, &name, ProcessRequest::Pause).await,
+        StreamRoute::Unpause(name) => {
+            change_state(cx, exchange, &name, ProcessRequest::Resume).await
+        }
+        StreamRoute::Top(name) => top(cx, exchange, &name).await,
+        StreamRoute::Stats(name) => stats(cx, exchange, &name).await,
+        StreamRoute::ExecCreate(name) => create_exec(cx, exchange, &name).await,
+        StreamRoute::ExecStart(id) => start_exec(cx, exchange, &id).await,
+        StreamRoute::ExecResize(id) => resize_exec(cx, exchange, &id).await,
+        StreamRoute::ExecInspect(id) => inspect_exec(cx, exchange, &id).await,
+    }
+}
+
+fn wrong_state(view: &ContainerView) -> ApiError {
+    let state = match view.status.state {
+        RunState::Paused => "paused; unpause it first",
+        RunState::Restarting => "restarting; wait until it is running",
+        _ => "not running",
+    };
+    ApiError::conflict(format!("container {} is {state}", view.id))
+}
+
+fn open(
+    cx: &mut TaskContext,
+    view: &ContainerView,
+    request: ProcessRequest,
+) -> ApiResult<ContainerStream> {
+    let node = view.node.ok_or_else(|| wrong_state(view))?;
+    let request = ContainerRequest::Process(ReplicaRef::of(view), request);
+    Ok(cx.with(|cx, _| remote::open(cx, node, request)))
+}
+
+/// What a node refuses does not fit the state of its container.
+fn node_error(failure: Failure) -> ApiError {
+    match failure.verdict {
+        Verdict::Failed => ApiError::conflict(failure.text),
+        _ => failure.into(),
+    }
+}
+
+async fn call(
+    cx: &mut TaskContext,
+    view: &ContainerView,
+    request: ProcessRequest,
+) -> ApiResult<ContainerFrame> {
+    let stream = open(cx, view, request)?;
+    stream.receive(cx).await.map_err(node_error)
+}
+
+async fn logs(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> ApiResult {
+    let view = exchange.find_container(cx, name).await?;
+    let query = exchange.query();
+    let encoder = OutputEncoder::for_logs(view.settings.stdio.has_terminal, query)?;
+    let tail = query.get("tail").and_then(|it| it.parse::<usize>().ok());
+    let until_ns = query.time("until")?.map(|it| it.as_nanos());
+    let request = ProcessRequest::Logs {
+        lines: tail.unwrap_or(usize::MAX),
+        follows: query.flag("follow"),
+        until_ns: until_ns.filter(|it| *it > 0).unwrap_or(u64::MAX),
+    };
+    if view.node.is_none() {
+        exchange.start_stream(encoder.content_type());
+        return Ok(());
+    }
+    let stream = open(cx, &view, request)?;
+    // A node that no longer has the container has no output of it either.
+    let has_log = match stream.receive(cx).await.map_err(node_error) {
+        Err(error) if error.status != StatusCode::CONFLICT => return Err(error),
+        result => result.is_ok(),
+    };
+    exchange.start_stream(encoder.content_type());
+    if has_log {
+        Relay::new(stream, encoder).run(cx, exchange).await?;
+    }
+    Ok(())
+}
+
+async fn attach(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> ApiResult {
+    let view = exchange.find_container(cx, name).await?;
+    exchange.authorize(cx, view.project.as_deref())?;
+    if matches!(view.status.state, RunState::Paused | RunState::Restarting) {
+        return Err(wrong_state(&view));
+    }
+    let query = exchange.query();
+    let has_terminal = view.settings.stdio.has_terminal;
+    let has_input = query.flag("stdin");
+    let replays_log = query.flag("logs");
+    let keys = DetachKeys::parse(query.get("detachKeys").unwrap_or_default())?;
+    let encoder = OutputEncoder::new(has_terminal, query.flag("stdout"), query.flag("stderr"));
+    let request = if query.flag("stream") {
+        ProcessRequest::Attach {
+            has_input,
+            replays_log,
+            is_late: false,
+        }
+    } else {
+        ProcessRequest::Logs {
+            lines: if replays_log { usize::MAX } else { 0 },
+            follows: false,
+            until_ns: u64::MAX,
+        }
+    };
+    let stream = open(cx, &view, request)?;
+    // The client starts the container as soon as it has the response.
+    stream.receive(cx).await.map_err(node_error)?;
+    exchange.hijack(cx, encoder.content_type()).await;
+    let mut relay = Relay::new(stream, encoder);
+    relay.has_input = has_input;
+    relay.detach_keys = has_terminal.then_some(keys);
+    follow_start(cx, exchange, view, relay).await
+}
+
+/// Runs the relay, and attaches again if the start puts the container elsewhere.
+async fn follow_start(
+    cx: &mut TaskContext,
+    exchange: &mut Exchange,
+    mut view: ContainerView,
+    mut relay: Relay,
+) -> ApiResult {
+    loop {
+        let mut seen = None;
+        let end = cx.poll_each_tick(|cx| {
+            let end = relay.poll(cx, exchange);
+            let version = Some(inventory::version(cx));
+            if end.is_some() || relay.has_started || seen == version {
+                return end;
+            }
+            seen = version;
+            let current = inventory::get(cx, &view.id)?;
+            let has_moved = current.node != view.node || current.replica != view.replica;
+            has_moved.then_some(Ok(RelayEnd::Withdrawn))
+        });
+        let end = end.await?;
+        view = match (end, cx.with(|cx, _| inventory::get(cx, &view.id).cloned())) {
+            (RelayEnd::Withdrawn, Some(current)) => current,
+            _ => return Ok(()),
+        };
+        let request = ProcessRequest::Attach {
+            has_input: relay.has_input,
+            replays_log: true,
+            is_late: true,
+        };
+        relay.stream = open(cx, &view, request)?;
+    }
+}
+
+async fn resize(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> ApiResult {
+    let view = exchange.find_container(cx, name).await?;
+    exchange.authorize(cx, view.project.as_deref())?;
+    let size = streams::parse_resize(exchange.query())?;
+    call(cx, &view, ProcessRequest::Resize(size)).await?;
+    exchange.reply_empty(StatusCode::OK);
+    Ok(())
+}
+
+async fn kill(cx: &mut TaskContext, exchange: &Exchange, name: &str) -> ApiResult {
+    let view = exchange.find_container(cx, name).await?;
+    let change = exchange.authorize(cx, view.project.as_deref())?;
+    let text = exchange.query().get("signal").unwrap_or("KILL");
+    let signal = signal_number(text)
+        .ok_or_else(|| ApiError::bad_request(format!("invalid signal: {}", excerpt(text))))?;
+    if !view.status.state.is_alive() {
+        return Err(wrong_state(&view));
+    }
+    // Only a retained container follows the options of a stop.
+    if signal != SIGKILL || view.kind != ContainerKind::Retained {
+        call(cx, &view, ProcessRequest::Signal(signal)).await?;
+    }
+    if signal != SIGKILL {
+        return Ok(());
+    }
+    match Box::pin(lifecycle::stop(cx, &change, &view, StopOptions::KILL)).await {
+        Err(LifecycleError::Failed(failure)) => Err(failure.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Pauses or resumes a container, and waits until this node's inventory shows that.
+async fn change_state(
+    cx: &mut TaskContext,
+    exchange: &Exchange,
+    name: &str,
+    request: ProcessRequest,
+) -> ApiResult {
+    let view = exchange.find_container(cx, name).await?;
+    exchange.authorize(cx, view.project.as_deref())?;
+    let old_state = match request {
+        ProcessRequest::Pause => RunState::Running,
+        _ => RunState::Paused,
+    };
+    if old_state == RunState::Running && view.status.state == RunState::Paused {
+        return Err(ApiError::conflict(format!(
+            "container {} is already paused",
+            view.id
+        )));
+    }
+    call(cx, &view, request).await?;
+    let is_shown = |cx: &KernelContext| {
+        inventory::get(cx, &view.id).is_none_or(|it| it.status.state != old_state)
+    };
+    cx.wait_until(is_shown).await;
+    Ok(())
+}
+
+async fn top(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> ApiResult {
+    let view = exchange.find_container(cx, name).await?;
+    if !matches!(exchange.query().get("ps_args"), None | Some("-ef")) {
+        return Err(ApiError::bad_request(
+            "top takes no options of ps; use docker exec CONTAINER ps",
+        ));
+    }
+    let ContainerFrame::Processes(processes) = call(cx, &view, ProcessRequest::Top).await? else {
+        return Err(unexpected_frame().into());
+    };
+    exchange.reply_json(StatusCode::OK, &streams::top_json(processes));
+    Ok(())
+}
+
+/// Returns `None` for a container that does not run.
+async fn sample(cx: &mut TaskContext, view: &ContainerView) -> ApiResult<Option<UsageSample>> {
+    if !view.status.state.has_process() {
+        return Ok(None);
+    }
+    match call(cx, view, ProcessRequest::Usage).await {
+        Ok(ContainerFrame::Usage(sample)) => Ok(Some(sample)),
+        Err(error) if error.status != StatusCode::CONFLICT => Err(error),
+        _ => Ok(None),
+    }
+}
+
+async fn stats(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> ApiResult {
+    let mut view = exchange.find_container(cx, name).await?;
+    let is_stream = exchange.query().flag_or("stream", true);
+    let is_one_shot = exchange.query().flag("one-shot");
+    if is_stream && is_one_shot {
+        return Err(ApiError::bad_request("one-shot needs stream=false"));
+    }
+    let mut previous = None;
+    let mut latest = sample(cx, &view).await?;
+    if !is_stream && !is_one_shot && latest.is_some() {
+        cx.sleep(STATS_INTERVAL).await;
+        previous = latest;
+        latest = sample(cx, &view).await?;
+    }
+    exchange.start_stream(JSON_CONTENT_TYPE);
+    loop {
+        let stats = streams::stats_json(&view.id, &view.name, latest.as_ref(), previous.as_ref());
+        exchange.write_json(cx, &stats).await?;
+        if !is_stream {
+            return Ok(());
+        }
+        cx.sleep(STATS_INTERVAL).await;
+        let Some(current) = cx.with(|cx, _| inventory::get(cx, &view.id).cloned()) else {
+            return Ok(());
+        };
+        let is_same_run = current.node == view.node && current.status.starts == view.status.starts;
+        view = current;
+        previous = latest.filter(|_| is_same_run);
+        latest = sample(cx, &view).await?;
+    }
+}
+
+/// An exec instance of the caller.
+struct ExecRef<'a> {
+    id: &'a str,
+    node: NodeNumber,
+}
+
+impl<'a> ExecRef<'a> {
+    fn request(&self, cx: &TaskContext, request: ExecRequest) -> ContainerRequest {
+        let key = ExecKey {
+            id: self.id.into(),
+            owner: cx.caller().to_string(),
+        };
+        ContainerRequest::Exec(key, request)
+    }
+
+    async fn call(&self, cx: &mut TaskContext, request: ExecRequest) -> ApiResult<ContainerFrame> {
+        let request = self.request(cx, request);
+        remote::call(cx, self.node, request)
+            .await
+            .map_err(node_error)
+    }
+
+    /// The caller's limits may have changed since it created the instance.
+    async fn find(
+        cx: &mut TaskContext,
+        exchange: &Exchange,
+        id: &'a str,
+    ) -> ApiResult<(Self, Box<ExecConfig>, ExecState)> {
+        if let Some(node) = remote::exec_node(id) {
+            let exec = Self { id, node };
+            if let ContainerFrame::Exec(config, state) = exec.call(cx, ExecRequest::Inspect).await?
+                && exchange.scope().sees(config.replica.project.as_deref())
+            {
+                return Ok((exec, config, state));
+            }
+        }
+        Err(ApiError::not_found(format!("No such exec instance: {id}")))
+    }
+}
+
+async fn create_exec(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> ApiResult {
+    let body = exchange.json(cx).await?;
+    let view = exchange.find_container(cx, name).await?;
+    exchange.authorize(cx, view.project.as_deref())?;
+    let config = Box::new(ExecConfig {
+        container_id: view.id.clone(),
+        replica: ReplicaRef::of(&view),
+        spec: streams::parse_exec(&body)?,
+        has_stdout: fields::flag(&body, "AttachStdout")?,
+        has_stderr: fields::flag(&body, "AttachStderr")?,
+        detach_keys: fields::text(&body, "DetachKeys")?.into(),
+    });
+    DetachKeys::parse(&config.detach_keys)?;
+    let (Some(node), RunState::Running) = (view.node, view.status.state) else {
+        return Err(wrong_state(&view));
+    };
+    let id = cx.with(|cx, _| remote::new_exec_id(cx, node));
+    let exec = ExecRef { id: &id, node };
+    exec.call(cx, ExecRequest::Create(config)).await?;
+    exchange.reply_json(StatusCode::CREATED, &json!({ "Id": id }));
+    Ok(())
+}
+
+async fn start_exec(cx: &mut TaskContext, exchange: &mut Exchange, id: &str) -> ApiResult {
+    let body = exchange.json(cx).await?;
+    let (exec, config, _) = ExecRef::find(cx, exchange, id).await?;
+    exchange.authorize(cx, config.replica.project.as_deref())?;
+    let is_detached = fields::flag(&body, "Detach")?;
+    // This request chooses the framing, even if the process has a terminal.
+    let encoder = OutputEncoder::new(
+        fields::flag(&body, "Tty")?,
+        config.has_stdout,
+        config.has_stderr,
+    );
+    let keys = DetachKeys::parse(&config.detach_keys)?;
+    if let Some(size) = streams::parse_console_size(&body)? {
+        exec.call(cx, ExecRequest::Resize(size)).await?;
+    }
+    let request = exec.request(cx, ExecRequest::Start);
+    let stream = cx.with(|cx, _| remote::open(cx, exec.node, request));
+    stream.receive(cx).await.map_err(node_error)?;
+    if is_detached {
+        exchange.reply_empty(StatusCode::OK);
+        return Ok(());
+    }
+    exchange.hijack(cx, encoder.content_type()).await;
+    let mut relay = Relay::new(stream, encoder);
+    relay.has_input = config.spec.io.has_input;
+    relay.detach_keys = config.spec.io.terminal.map(|_| keys);
+    relay.run(cx, exchange).await
+}
+
+async fn resize_exec(cx: &mut TaskContext, exchange: &mut Exchange, id: &str) -> ApiResult {
+    let (exec, ..) = ExecRef::find(cx, exchange, id).await?;
+    let size = streams::parse_resize(exchange.query())?;
+    exec.call(cx, ExecRequest::Resize(size)).await?;
+    exchange.reply_empty(StatusCode::OK);
+    Ok(())
+}
+
+async fn inspect_exec(cx: &mut TaskContext, exchange: &mut Exchange, id: &str) -> ApiResult {
+    let (_, config, state) = ExecRef::find(cx, exchange, id).await?;
+    let body = json!({
+        "ID": id,
+        "ContainerID": config.container_id,
+        "Running": state.is_running,
+        "ExitCode": state.exit_code,
+        "Pid": state.pid.unwrap_or(0),
+        "OpenStdin": config.spec.io.has_input,
+        "OpenStdout": config.has_stdout,
+        "OpenStderr": config.has_stderr,
+        "ProcessConfig": streams::process_json(&config.spec),
+    });
+    exchange.reply_json(StatusCode::OK, &body);
+    Ok(())
+}

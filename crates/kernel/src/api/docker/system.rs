@@ -1,0 +1,79 @@
+//! The endpoints for the engine as a whole.
+
+use super::Lookup;
+use super::exchange::Exchange;
+use crate::cluster::Cluster;
+use crate::config::VERSION;
+use crate::security::users::Scope;
+use crate::subsystem::{KernelContext, TaskContext};
+use crate::workloads::containers::catalog::ImageCatalog;
+use crate::workloads::schedule::inventory;
+use crate::workloads::schedule::overview::{ClusterOverview, allocatable};
+use alloc::string::ToString;
+use rayos_base::digest::{Hex, sha256};
+use rayos_base::subject::Subject;
+use rayos_docker::system::{EngineInfo, version};
+use rayos_docker::{ApiError, StatusCode, SystemRoute};
+use rayos_workloads::run::RunState;
+use serde_json::json;
+
+pub(super) async fn handle(
+    cx: &mut TaskContext,
+    exchange: &mut Exchange,
+    route: SystemRoute,
+) -> Result<(), ApiError> {
+    let caller = cx.caller();
+    let answer = match route {
+        SystemRoute::Ping => {
+            // The classic builder posts to `/build`, and shows our error.
+            exchange.add_header("Builder-Version", "1");
+            exchange.add_header("Swarm", "inactive");
+            exchange.reply(StatusCode::OK, "text/plain", b"OK");
+            return Ok(());
+        }
+        SystemRoute::Version => version(VERSION, env!("RAYOS_BUILD_COMMIT")),
+        SystemRoute::Info => cx
+            .with(|cx, _| info(cx, exchange.scope(), caller))
+            .to_json(),
+        // `docker system prune` asks for this too.
+        SystemRoute::PruneBuildCache => json!({ "CachesDeleted": [], "SpaceReclaimed": 0 }),
+    };
+    exchange.reply_json(StatusCode::OK, &answer);
+    Ok(())
+}
+
+fn info(cx: &KernelContext, scope: &Scope, caller: Subject) -> EngineInfo {
+    // All nodes have this secret, and it never changes.
+    let seed = cx
+        .get::<Cluster>()
+        .keyring()
+        .host_key_seed
+        .unwrap_or_default();
+    let mut info = EngineInfo {
+        id: Hex(&sha256(&[b"rayos docker id", &seed])[..16]).to_string(),
+        name: cx
+            .boot_view()
+            .config
+            .name
+            .as_deref()
+            .unwrap_or("rayos")
+            .into(),
+        release: VERSION,
+        time: cx.clock.at(cx.now()),
+        images: ImageCatalog::new(cx, scope, caller).distinct().len(),
+        nodes: ClusterOverview::new(cx).nodes_up(),
+        ..EngineInfo::default()
+    };
+    for resources in allocatable(cx) {
+        info.cpu_percent = info.cpu_percent.saturating_add(resources.cpu_percent);
+        info.memory_bytes = info.memory_bytes.saturating_add(resources.memory_bytes);
+    }
+    for container in inventory::containers(cx).filter(|it| scope.sees(it.project.as_deref())) {
+        match container.status.state {
+            RunState::Running | RunState::Restarting => info.running += 1,
+            RunState::Paused => info.paused += 1,
+            RunState::Created | RunState::Exited => info.stopped += 1,
+        }
+    }
+    info
+}

@@ -1,0 +1,178 @@
+//! The port for clients with a certificate.
+//!
+//! Invariants: it is open only while a user has a certificate. An unknown client holds nothing here: it waits within
+//! the limits of `net::tls` until it has sent data, and is then refused in one step.
+
+use super::{Docker, Lookup};
+use crate::net::network::Network;
+use crate::net::tls::TlsPort;
+use crate::security::Security;
+use crate::security::users::{Authenticator, SecretHash};
+use crate::subsystem::{KernelContext, Pipe, SharedPipe};
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_audit::TrailEvent;
+use rayos_base::offenders::client_prefix;
+use rayos_base::time::Duration;
+use rayos_docker::system::refusal;
+use rayos_socket::stream::{StreamId, StreamState, Streams};
+use rayos_tcp::{ServicePorts, TcpOptions};
+
+pub(super) const PORT: u16 = 2376;
+const INPUT_BYTES_MAX: usize = 64 << 10;
+const _: () = assert!(INPUT_BYTES_MAX > rayos_docker::HEAD_BYTES_MAX);
+/// Only probes show that the client of a silent stream has vanished.
+const TCP_OPTIONS: TcpOptions = TcpOptions {
+    keep_alive: Some(Duration::from_secs(60)),
+    ..TcpOptions::NO_DELAY
+};
+const NOT_ACCEPTED: &str =
+    "the certificate is unknown, revoked or expired; see user certificate create";
+
+#[derive(Default)]
+pub(super) struct DockerPort {
+    /// The result of opening the port, while it is wanted.
+    pub opened: Option<Result<(), &'static str>>,
+    /// Whether a pipe has changed in this tick, which its task may not have seen.
+    pub has_changed: bool,
+    ports: ServicePorts,
+    clients: Vec<(StreamId, SharedPipe)>,
+}
+
+impl Docker {
+    pub(super) fn accept_tls_clients(&mut self, cx: &mut KernelContext) {
+        self.port.update_listener(cx);
+        while let Some(id) = self.port.next_client(cx) {
+            if let Err(response) = self.admit(cx, id) {
+                self.port.refuse(cx, id, &response);
+            }
+        }
+    }
+
+    /// The error is the response for the client.
+    fn admit(&mut self, cx: &mut KernelContext, id: StreamId) -> Result<(), String> {
+        let fingerprint = cx.get::<Network>().tls.client_fingerprint(id);
+        let authenticator = Authenticator::new(cx);
+        let Some(caller) = fingerprint.and_then(|it| authenticator.by_certificate(SecretHash(it)))
+        else {
+            audit_denial(cx, id);
+            return Err(refusal("401 Unauthorized", NOT_ACCEPTED));
+        };
+        let pipe = SharedPipe::default();
+        self.accept(cx, pipe.clone(), caller)
+            .map_err(|failure| refusal("503 Service Unavailable", &failure.text))?;
+        cx.get_mut::<Network>()
+            .tcp_mut()
+            .set_options(id, TCP_OPTIONS);
+        self.port.clients.push((id, pipe));
+        Ok(())
+    }
+}
+
+fn audit_denial(cx: &mut KernelContext, id: StreamId) {
+    let Some((_, peer)) = cx.get::<Network>().tcp().endpoints(id) else {
+        return;
+    };
+    let now = cx.now();
+    let client = client_prefix(peer.address);
+    let event = TrailEvent::login_denied(format_args!("{client}"), "certificate not accepted");
+    cx.get_mut::<Security>().audit.append(now, event);
+}
+
+impl DockerPort {
+    pub(super) const fn has_clients(&self) -> bool {
+        !self.clients.is_empty()
+    }
+
+    fn update_listener(&mut self, cx: &mut KernelContext) {
+        if !cx.get::<Security>().users.has_certificates() {
+            if self.opened.take() == Some(Ok(())) {
+                cx.get_mut::<Network>().close_service(&mut self.ports, PORT);
+            }
+        } else if self.opened.is_none() && cx.accepts_commands() {
+            self.opened = Some(cx.get_mut::<Network>().open_tls_port(PORT, TlsPort::Users));
+        }
+    }
+
+    fn next_client(&self, cx: &mut KernelContext) -> Option<StreamId> {
+        if self.opened != Some(Ok(())) {
+            return None;
+        }
+        let now = cx.now();
+        let mut client = None;
+        let network = cx.get_mut::<Network>();
+        network.with_open_streams(now, &self.ports, |streams| client = streams.accept(PORT));
+        client
+    }
+
+    fn refuse(&self, cx: &mut KernelContext, id: StreamId, response: &str) {
+        let now = cx.now();
+        let network = cx.get_mut::<Network>();
+        network.with_open_streams(now, &self.ports, |streams| {
+            streams.write(id, response.as_bytes());
+            streams.release(id);
+        });
+    }
+
+    /// Moves bytes between the connections and their pipes, and releases those that have ended.
+    pub(super) fn relay(&mut self, cx: &mut KernelContext) {
+        if !self.has_clients() {
+            return;
+        }
+        let now = cx.now();
+        let network = cx.get_mut::<Network>();
+        network.with_open_streams(now, &self.ports, |streams| {
+            self.clients.retain(|(id, pipe)| {
+                let mut pipe = pipe.borrow_mut();
+                self.has_changed |= maybe_receive(streams, *id, &mut pipe);
+                self.has_changed |= maybe_send(streams, *id, &mut pipe);
+                if !has_ended(streams.state(*id), &pipe) {
+                    return true;
+                }
+                pipe.is_disconnected = true;
+                streams.release(*id);
+                self.has_changed = true;
+                false
+            });
+        });
+    }
+}
+
+fn maybe_receive(streams: &mut dyn Streams, id: StreamId, pipe: &mut Pipe) -> bool {
+    let before = pipe.input.len();
+    loop {
+        let bytes = streams.readable(id);
+        let count = bytes
+            .len()
+            .min(INPUT_BYTES_MAX.saturating_sub(pipe.input.len()));
+        if count == 0 {
+            break;
+        }
+        pipe.input.extend(&bytes[..count]);
+        streams.consume(id, count);
+    }
+    if streams.state(id) == StreamState::Ended && !pipe.has_input_ended {
+        pipe.has_input_ended = true;
+        return true;
+    }
+    pipe.input.len() > before
+}
+
+fn maybe_send(streams: &mut dyn Streams, id: StreamId, pipe: &mut Pipe) -> bool {
+    let before = pipe.output.len();
+    while !pipe.output.is_empty() {
+        let count = streams.write(id, pipe.output.as_slices().0);
+        if count == 0 {
+            break;
+        }
+        pipe.output.drain(..count);
+    }
+    pipe.output.len() < before
+}
+
+/// A close looks like a half-close, so only an upgraded connection outlasts the end of its input.
+fn has_ended(state: StreamState, pipe: &Pipe) -> bool {
+    let has_left = state == StreamState::Closed || (pipe.has_input_ended && !pipe.is_upgraded);
+    let is_answered = pipe.verdict.is_some() && pipe.output.is_empty();
+    has_left || is_answered
+}

@@ -1,0 +1,251 @@
+//! The endpoints for volumes.
+
+use super::exchange::Exchange;
+use crate::security::users::Scope;
+use crate::subsystem::{Failure, TaskContext};
+use crate::workloads::containers::ProjectName;
+use crate::workloads::containers::record::Labels;
+use crate::workloads::containers::volumes::catalog::{
+    self, ANONYMOUS_LABEL, VolumeEntry, VolumeResource,
+};
+use crate::workloads::schedule::{inventory, volumes};
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use rayos_base::digest::Hex;
+use rayos_base::failure::excerpt;
+use rayos_base::wall_time::WallTime;
+use rayos_docker::containers::PROJECT_LABEL;
+use rayos_docker::json::{pairs, text};
+use rayos_docker::time::rfc3339;
+use rayos_docker::volumes::{DRIVER, check_driver};
+use rayos_docker::{ApiError, ApiVersion, Filters, StatusCode, VolumeRoute};
+use serde_json::{Value, json};
+
+/// The volumes of the cluster, for one caller.
+pub(super) struct VolumeTable {
+    all: Vec<VolumeEntry>,
+    scope: Scope,
+}
+
+impl VolumeTable {
+    pub(super) async fn read(cx: &mut TaskContext, exchange: &Exchange) -> Self {
+        inventory::catch_up(cx).await;
+        Self {
+            all: cx.with(|cx, _| catalog::list(cx)),
+            scope: exchange.scope().clone(),
+        }
+    }
+
+    pub(super) fn visible(&self) -> impl Iterator<Item = &VolumeEntry> {
+        self.all
+            .iter()
+            .filter(|it| self.scope.sees(it.resource.project.as_deref()))
+    }
+
+    /// Also takes the name that the shell has for it.
+    pub(super) fn find(&self, name: &str) -> Option<&VolumeEntry> {
+        if name.is_empty() {
+            return None;
+        }
+        let named = self.visible().find(|it| it.resource.name == name);
+        named.or_else(|| self.visible().find(|it| it.key.as_str() == name))
+    }
+
+    /// Adds a volume to this table only. One without a name is anonymous.
+    pub(super) fn add(
+        &mut self,
+        cx: &mut TaskContext,
+        name: &str,
+        project: Option<&ProjectName>,
+        labels: Labels,
+    ) -> Result<VolumeEntry, ApiError> {
+        let mut resource = VolumeResource {
+            name: name.into(),
+            project: project.map(ToString::to_string),
+            labels,
+            created_unix_ns: cx
+                .with(|cx, _| cx.clock.at(cx.now()))
+                .map(WallTime::as_nanos),
+        };
+        self.scope.check_project(resource.project.as_deref())?;
+        if name.is_empty() {
+            let id: [u8; 32] = cx.with(|cx, _| cx.random_bytes());
+            resource.name = Hex(&id).to_string();
+            resource
+                .labels
+                .insert(ANONYMOUS_LABEL.into(), String::new());
+        }
+        let Some(key) = resource.new_key(self.scope.is_limited()) else {
+            return Err(ApiError::bad_request(format!(
+                "invalid volume name \"{}\"; use letters, digits, _, . or -, or an absolute path for a bind mount",
+                excerpt(name)
+            )));
+        };
+        let mut entry = VolumeEntry {
+            key,
+            resource,
+            ..VolumeEntry::default()
+        };
+        let has_resource =
+            cx.with(|cx, _| cx.config.current().contains::<VolumeResource>(&entry.key));
+        for other in self
+            .all
+            .iter()
+            .filter(|it| it.key == entry.key || it.resource.name == name)
+        {
+            // Compose takes over what `schedule apply` has made.
+            let is_own = other.users.is_empty() || other.resource.project == entry.resource.project;
+            if has_resource || other.key != entry.key || !is_own {
+                return Err(ApiError::conflict(format!(
+                    "the volume name {name} is in use; choose another"
+                )));
+            }
+            entry.is_local = other.is_local;
+        }
+        self.all.push(entry.clone());
+        Ok(entry)
+    }
+}
+
+pub(super) async fn handle(
+    cx: &mut TaskContext,
+    exchange: &mut Exchange,
+    route: VolumeRoute,
+) -> Result<(), ApiError> {
+    let body = exchange.json(cx).await?;
+    let mut table = VolumeTable::read(cx, exchange).await;
+    let not_found = |name: &str| ApiError::not_found(format!("get {name}: no such volume"));
+    match route {
+        VolumeRoute::List => list(exchange, &table)?,
+        VolumeRoute::Create => {
+            let volume = Box::pin(create(cx, exchange, &mut table, &body)).await?;
+            exchange.reply_json(StatusCode::CREATED, &describe(&volume));
+        }
+        VolumeRoute::Prune => Box::pin(prune(cx, exchange, &table)).await?,
+        VolumeRoute::Inspect(name) => {
+            let volume = table.find(&name).ok_or_else(|| not_found(&name))?;
+            exchange.reply_json(StatusCode::OK, &describe(volume));
+        }
+        VolumeRoute::Delete(name) => match table.find(&name) {
+            Some(volume) => delete(cx, exchange, volume).await?,
+            None if exchange.query().flag("force") => {}
+            None => return Err(not_found(&name)),
+        },
+    }
+    Ok(())
+}
+
+/// No node has a path for it, so its mount point is the name that `--volume` takes.
+fn describe(volume: &VolumeEntry) -> Value {
+    let resource = &volume.resource;
+    json!({
+        "Name": resource.name,
+        "Driver": DRIVER,
+        "Mountpoint": volume.key.as_str(),
+        "CreatedAt": rfc3339(resource.created_unix_ns.map(WallTime::from_nanos)),
+        "Labels": resource.labels,
+        "Scope": "local",
+        "Options": null,
+    })
+}
+
+fn has_labels(volume: &VolumeEntry, filters: &Filters) -> bool {
+    filters.matches_labels(|key| volume.resource.labels.get(key).map(String::as_str))
+}
+
+fn list(exchange: &mut Exchange, table: &VolumeTable) -> Result<(), ApiError> {
+    let filters = exchange
+        .query()
+        .filters(&["dangling", "driver", "label", "name"])?;
+    let dangling = filters.flag("dangling")?;
+    let listed = table.visible().filter(|volume| {
+        dangling.is_none_or(|it| it == volume.users.is_empty())
+            && filters.matches("driver", |it| it == DRIVER)
+            && filters.matches_pattern("name", &volume.resource.name)
+            && has_labels(volume, &filters)
+    });
+    let listed = Value::from_iter(listed.map(describe));
+    exchange.reply_json(
+        StatusCode::OK,
+        &json!({ "Volumes": listed, "Warnings": null }),
+    );
+    Ok(())
+}
+
+async fn create(
+    cx: &mut TaskContext,
+    exchange: &Exchange,
+    table: &mut VolumeTable,
+    body: &Value,
+) -> Result<VolumeEntry, ApiError> {
+    check_driver(text(body, "Driver")?, &pairs(body, "DriverOpts")?)?;
+    let name = text(body, "Name")?;
+    if let Some(existing) = table.find(name) {
+        return Ok(existing.clone());
+    }
+    let labels = Labels::from_iter(pairs(body, "Labels")?);
+    let label = labels.get(PROJECT_LABEL).map(String::as_str);
+    let project = label
+        .or(exchange.scope().only_project())
+        .map(parse_project)
+        .transpose()?;
+    let volume = table.add(cx, name, project.as_ref(), labels)?;
+    let change = exchange.authorize(cx, volume.resource.project.as_deref())?;
+    change
+        .commit(cx, &mut |config, _| {
+            volumes::put(config, &volume).map(|()| String::new())
+        })
+        .await
+        .map_err(Failure::from)?;
+    Ok(volume)
+}
+
+pub(super) fn parse_project(name: &str) -> Result<ProjectName, ApiError> {
+    ProjectName::parse(name).ok_or_else(|| ApiError::bad_request("invalid project name"))
+}
+
+async fn delete(
+    cx: &mut TaskContext,
+    exchange: &Exchange,
+    volume: &VolumeEntry,
+) -> Result<(), ApiError> {
+    let change = exchange.authorize(cx, volume.resource.project.as_deref())?;
+    cx.with(|cx, _| volumes::check_deletable(cx, volume))
+        .map_err(|why| {
+            ApiError::conflict(format!("remove {}: {}", volume.resource.name, why.text))
+        })?;
+    Ok(Box::pin(volumes::delete(cx, &change, &volume.key)).await?)
+}
+
+async fn prune(
+    cx: &mut TaskContext,
+    exchange: &mut Exchange,
+    table: &VolumeTable,
+) -> Result<(), ApiError> {
+    let filters = exchange.query().filters(&["all", "label", "label!"])?;
+    let takes_named = filters
+        .flag("all")?
+        .unwrap_or(exchange.version() < ApiVersion(1, 42));
+    let mut deleted = Vec::new();
+    let mut reclaimed_bytes = 0;
+    for volume in table.visible() {
+        let is_selected =
+            (takes_named || volume.resource.is_anonymous()) && has_labels(volume, &filters);
+        if is_selected
+            && cx
+                .with(|cx, _| volumes::check_deletable(cx, volume))
+                .is_ok()
+        {
+            delete(cx, exchange, volume).await?;
+            deleted.push(volume.resource.name.as_str());
+            reclaimed_bytes += volume.used_bytes;
+        }
+    }
+    exchange.reply_json(
+        StatusCode::OK,
+        &json!({ "VolumesDeleted": deleted, "SpaceReclaimed": reclaimed_bytes }),
+    );
+    Ok(())
+}

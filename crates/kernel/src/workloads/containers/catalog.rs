@@ -1,0 +1,338 @@
+//! The cluster's images by their IDs, and what each caller sees of them.
+//!
+//! Invariant: a limited user changes only private names, `_NAMESPACE/NAME`, and sees them without that prefix.
+
+use super::image_name::{NameParts, digest_of};
+use super::images::{self, Image, ImageResource};
+use super::linux::image::{LinuxImage, RUNTIME_IMAGE};
+use super::resource::remove_everywhere;
+use super::service::{all_containers, all_services};
+use super::{Containers, Lookup};
+use crate::security::users::{Scope, outside_limits};
+use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
+use crate::workloads::loading::read_file;
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use rayos_base::digest::{Digest, Hex};
+use rayos_base::subject::Subject;
+use rayos_config::{Configuration, Resource};
+use serde_json::{Value, json};
+
+const NOT_ARRIVED: &str = "the image has not reached this node; see status";
+/// A shorter word is more likely the name of an image that is missing, such as `db`.
+const ID_DIGITS_MIN: usize = 4;
+
+/// What a container needs of its image.
+pub(crate) struct FoundImage {
+    /// With `digest`, this is what `ContainerSettings` has of an image.
+    pub name: String,
+    pub digest: Digest,
+    pub is_linux: bool,
+    /// The object `config` of the OCI configuration, with `Cmd`, `Env`, `Labels` and so on.
+    pub config: Value,
+}
+
+/// A row of the table of images, or a program that a service has kept after its name has gone.
+pub(crate) struct CatalogEntry {
+    pub image: Image,
+    pub id: Digest,
+    /// `NAME:TAG`, as the caller spells it.
+    pub tag: Option<String>,
+    /// `NAME@sha256:DIGEST`, if it was pulled.
+    pub repo_digest: Option<String>,
+    /// Whether it is in the caller's namespace, which for a caller without limits is the common one.
+    pub is_own: bool,
+    pub is_removable: bool,
+}
+
+struct ImageUser {
+    id: Digest,
+    service: String,
+}
+
+#[derive(Default)]
+pub(crate) struct ImageCatalog {
+    /// In the order of lookups. An ID proves nothing about compressed layers, so other people's names come last.
+    pub entries: Vec<CatalogEntry>,
+    users: Vec<ImageUser>,
+}
+
+impl CatalogEntry {
+    fn nameless(image: Image, id: Digest) -> Self {
+        Self {
+            image,
+            id,
+            tag: None,
+            repo_digest: None,
+            is_own: false,
+            is_removable: false,
+        }
+    }
+
+    fn set_names(&mut self, mut parts: NameParts<'_>, manifest: Option<Digest>) {
+        if parts.digest.is_none() && !parts.is_id() {
+            self.tag = Some(parts.to_string());
+        }
+        parts.digest = parts.digest.or(manifest);
+        if parts.digest.is_some() {
+            self.repo_digest = Some(parts.to_string());
+        }
+    }
+}
+
+/// Returns the namespace of a limited user. The users of one project share theirs. A user of several gets another, so
+/// that nobody can plant an image in a project of others.
+pub(crate) fn namespace_of(scope: &Scope, caller: Subject) -> Option<String> {
+    scope.limited_user()?;
+    Some(match scope.only_project() {
+        Some(project) => project.into(),
+        // No project has a dot in its name.
+        None => format!(".{caller}"),
+    })
+}
+
+impl ImageCatalog {
+    pub(crate) fn new(cx: &KernelContext, scope: &Scope, caller: Subject) -> Self {
+        let config = cx.config.current();
+        let namespace = namespace_of(scope, caller);
+        let mut catalog = Self::default();
+        let mut used = Vec::new();
+        for settings in all_services(config).chain(all_containers(config)) {
+            let project = settings.project.as_ref().map(ToString::to_string);
+            let is_machine = settings.digest == Digest::default();
+            if !is_machine && scope.sees(project.as_deref()) {
+                let image = Image {
+                    name: settings.image.clone(),
+                    digest: settings.digest,
+                };
+                used.push((image, settings.name.to_string()));
+            }
+        }
+        let mut rows = Vec::from_iter(config.all::<ImageResource>());
+        rows.retain(|(name, _)| *name != RUNTIME_IMAGE);
+        let is_foreign = |name: &str| {
+            NameParts::parse(name).is_none_or(|it| it.namespace != namespace.as_deref())
+        };
+        let own = rows.iter().filter(|(name, _)| !is_foreign(name));
+        for (name, resource) in own.chain(rows.iter().filter(|(name, _)| is_foreign(name))) {
+            let Some(mut parts) = NameParts::parse(name) else {
+                continue;
+            };
+            let Some(digest) = digest_of(&resource.sha256) else {
+                continue;
+            };
+            let image = Image {
+                name: String::from(*name),
+                digest,
+            };
+            let mut entry = CatalogEntry::nameless(image, resource.id().unwrap_or(digest));
+            entry.is_own = !is_foreign(name);
+            entry.is_removable = entry.is_own || !scope.is_limited();
+            if !entry.is_removable && used.iter().all(|(image, _)| *image != entry.image) {
+                continue;
+            }
+            if entry.is_own {
+                parts.namespace = None;
+            }
+            entry.set_names(parts, resource.manifest.as_deref().and_then(digest_of));
+            entry.tag.take_if(|tag| catalog.named(tag).is_some());
+            catalog.entries.push(entry);
+        }
+        for (image, service) in used {
+            let known = catalog
+                .entries
+                .iter()
+                .find(|it| it.image.digest == image.digest);
+            let id = known.map_or_else(|| image_id(cx, &image.digest), |it| it.id);
+            if known.is_none() {
+                catalog.entries.push(CatalogEntry::nameless(image, id));
+            }
+            catalog.users.push(ImageUser { id, service });
+        }
+        catalog
+    }
+
+    pub(crate) fn named(&self, text: &str) -> Option<&CatalogEntry> {
+        let name = Some(NameParts::parse(text)?.to_string());
+        self.entries
+            .iter()
+            .find(|it| it.tag == name || it.repo_digest == name)
+    }
+
+    /// Finds an image by a name, or by the beginning of its ID if no other ID has that.
+    pub(crate) fn find(&self, text: &str) -> Option<&CatalogEntry> {
+        if let Some(entry) = self.named(text) {
+            return Some(entry);
+        }
+        let digits = text.strip_prefix("sha256:").unwrap_or(text);
+        if digits.len() < ID_DIGITS_MIN {
+            return None;
+        }
+        let mut matches = self
+            .entries
+            .iter()
+            .filter(|it| Hex(&it.id).to_string().starts_with(digits));
+        let first = matches.next()?;
+        matches.all(|it| it.id == first.id).then_some(first)
+    }
+
+    /// Returns one entry for each ID.
+    pub(crate) fn distinct(&self) -> Vec<&CatalogEntry> {
+        let mut distinct = Vec::<&CatalogEntry>::new();
+        for entry in &self.entries {
+            if distinct.iter().all(|it| it.id != entry.id) {
+                distinct.push(entry);
+            }
+        }
+        distinct
+    }
+
+    pub(crate) fn with_id(&self, id: Digest) -> impl Iterator<Item = &CatalogEntry> {
+        self.entries.iter().filter(move |it| it.id == id)
+    }
+
+    /// Returns the services that use an image.
+    pub(crate) fn users(&self, id: Digest) -> impl Iterator<Item = &str> {
+        let users = self.users.iter().filter(move |it| it.id == id);
+        users.map(|it| it.service.as_str())
+    }
+}
+
+/// Finds the image for a command of a user who is limited to projects. Returns `None` for any other caller.
+pub(super) fn find_within_limits(
+    cx: &KernelContext,
+    caller: Subject,
+    text: &str,
+) -> Result<Option<Image>, Failure> {
+    let scope = Scope::of(cx, caller);
+    if scope
+        .limited_user()
+        .is_none_or(|user| user.projects.is_empty() || user.owns(text))
+    {
+        return Ok(None);
+    }
+    let catalog = ImageCatalog::new(cx, &scope, caller);
+    // `schedule set` passes the name that the service has stored.
+    let stored = catalog.entries.iter().find(|it| it.image.name == text);
+    let entry = catalog
+        .named(text)
+        .or(stored)
+        .ok_or_else(|| outside_limits("image", text))?;
+    Ok(Some(entry.image.clone()))
+}
+
+/// Returns Docker's ID of a program, also if it has lost its name.
+///
+/// That of a WebAssembly program is its own digest, because many share the configuration `{}`.
+pub(crate) fn image_id(cx: &KernelContext, digest: &Digest) -> Digest {
+    let known = cx.get::<Containers>().layers.ids.get(digest).copied();
+    let id = known.or_else(|| images::image_with_digest(cx.config.current(), *digest)?.id());
+    id.unwrap_or(*digest)
+}
+
+/// What a program's file says about its image.
+pub(crate) enum ImageContents {
+    Linux(Box<LinuxImage>),
+    Module { size: u64 },
+}
+
+impl ImageContents {
+    /// Gives a program that another node has just received the time to arrive.
+    pub(crate) async fn wait(cx: &mut TaskContext, digest: &Digest) -> Result<Self, Failure> {
+        cx.wait_until(|it| it.get::<Containers>().programs.contains(digest))
+            .await;
+        Self::read(cx, digest).await
+    }
+
+    pub(crate) async fn read(cx: &mut TaskContext, digest: &Digest) -> Result<Self, Failure> {
+        let size = cx.with(|cx, _| cx.get::<Containers>().programs.size(digest));
+        let size = size.ok_or(NOT_ARRIVED)?;
+        if size <= LinuxImage::FILE_BYTES_MAX
+            && let Some(image) = LinuxImage::decode(&read_program(cx, digest).await?)
+        {
+            return Ok(Self::Linux(Box::new(image)));
+        }
+        Ok(Self::Module { size })
+    }
+
+    /// Returns the OCI configuration of the program with this digest.
+    pub(crate) fn config(&self, digest: &Digest) -> Value {
+        match self {
+            Self::Linux(image) => {
+                serde_json::from_slice(image.config.as_bytes()).unwrap_or_default()
+            }
+            Self::Module { .. } => json!({
+                "os": "wasi",
+                "architecture": "wasm",
+                "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{}", Hex(digest))]},
+            }),
+        }
+    }
+
+    pub(crate) fn layer_sizes(&self) -> Vec<u64> {
+        match self {
+            Self::Linux(image) => image.layers.iter().map(|it| it.size).collect(),
+            Self::Module { size } => Vec::from([*size]),
+        }
+    }
+}
+
+/// Reads a program with the kernel's rights.
+pub(super) async fn read_program(
+    cx: &mut TaskContext,
+    digest: &Digest,
+) -> Result<Vec<u8>, Failure> {
+    let bytes_max = cx.with(|cx, _| Containers::program_bytes_max(cx));
+    let file = read_file(cx, &images::path_of(digest), bytes_max).await?;
+    Ok(file.ok_or(NOT_ARRIVED)?)
+}
+
+/// Gives an image another name.
+pub(crate) async fn tag(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    source: &Image,
+    name: String,
+) -> Result<(), Failure> {
+    let known = cx.with(|cx, _| cx.config.current().get::<ImageResource>(&source.name));
+    let mut resource = match known.filter(|it| digest_of(&it.sha256) == Some(source.digest)) {
+        Some(resource) => resource,
+        None => {
+            let bytes = read_program(cx, &source.digest).await?;
+            let Some(image) = LinuxImage::decode(&bytes) else {
+                return Box::pin(images::store_image(cx, change, name, bytes, None))
+                    .await
+                    .map(drop);
+            };
+            image.resource(None)
+        }
+    };
+    let names = NameParts::parse(&source.name).zip(NameParts::parse(&name));
+    if !names.is_some_and(|(old, new)| old.has_repository_of(&new)) {
+        resource.manifest = None;
+    }
+    let image = Image {
+        name,
+        digest: source.digest,
+    };
+    images::put_name(cx, change, &image, resource).await
+}
+
+/// Removes names, unless they have been given to other programs meanwhile. Services keep their programs.
+pub(crate) async fn untag(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    entries: &[&CatalogEntry],
+) -> Result<(), Failure> {
+    let mut edit = |config: &mut Configuration, _: &KernelContext| {
+        for entry in entries {
+            if images::find(config, &entry.image.name).as_ref() == Some(&entry.image) {
+                remove_everywhere(config, ImageResource::KIND, &entry.image.name);
+            }
+        }
+        Ok(String::new())
+    };
+    Ok(change.commit(cx, &mut edit).await?)
+}

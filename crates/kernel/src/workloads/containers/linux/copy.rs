@@ -1,0 +1,123 @@
+//! Has the init copy files into or out of a container.
+//!
+//! A copy is a member that claims the container's disks. So it joins the machine of a running container, and one that
+//! starts meanwhile joins the copy's. The kernel never parses the archive.
+
+use super::image::LinuxImage;
+use super::member::{DiskName, Member};
+use super::rootfs::root_disk;
+use super::{INIT_LIMITS, receive};
+use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::containers::project::is_directory_volume;
+use crate::workloads::containers::{ContainerSettings, Containers, Lookup, images};
+use crate::workloads::loading::read_file;
+use crate::workloads::vm::sandbox::RootDisk;
+use alloc::boxed::Box;
+use alloc::rc::Rc;
+use rayos_base::digest::Digest;
+use rayos_oci::HostRequest;
+use rayos_oci::archive::{ArchiveEvent, ArchiveOperation, ArchiveSpec};
+use rayos_vmm::devices::vsock::VsockStream;
+
+pub(crate) struct FileCopy {
+    /// Takes the archive of `Put`.
+    pub stream: VsockStream,
+    member: Rc<Member>,
+    is_writing: bool,
+}
+
+impl FileCopy {
+    /// This node takes the volumes of `settings` over. `replica` is the container's name in this node's table.
+    pub(crate) async fn start(
+        cx: &mut TaskContext,
+        replica: &str,
+        settings: &ContainerSettings,
+        operation: ArchiveOperation,
+    ) -> Result<Self, Failure> {
+        let image = read_image(cx, &settings.digest).await?;
+        let mut member = cx.with(|cx, _| new_member(cx, replica, settings))?;
+        if operation == ArchiveOperation::Changes {
+            member.claim_image(cx.with(|cx, _| RootDisk::new(cx)));
+        }
+        let member = Rc::new(member);
+        let (root, mut mounts) = Box::pin(member.attach(cx, &image, settings)).await?;
+        // There is no host on which the source of a read-only bind mount could be changed instead.
+        for (mount, source) in mounts.iter_mut().zip(&settings.volumes) {
+            mount.is_read_only &= !is_directory_volume(&source.volume);
+        }
+        let image_disk = member
+            .image
+            .as_ref()
+            .map(|it| DiskName::Root(it.name().clone()));
+        let is_writing = matches!(operation, ArchiveOperation::Put(_));
+        let spec = ArchiveSpec {
+            root,
+            mounts,
+            has_read_only_root: settings.linux.has_read_only_root,
+            image_slot: image_disk.map(|it| member.slot_of(&it)).transpose()?,
+            operation,
+        };
+        let stream = member
+            .init()?
+            .request(&HostRequest::Archive(Box::new(spec)));
+        cx.with(|cx, _| cx.wake_all());
+        Ok(Self {
+            stream,
+            member,
+            is_writing,
+        })
+    }
+
+    pub(crate) fn check(&self, cx: &KernelContext) -> Result<(), Failure> {
+        let init = self.member.init()?;
+        if self.member.is_evicted.get() {
+            return Err("its volumes are moving to another machine; try again".into());
+        } else if self.is_writing && init.is_filling_pool(cx, self.member.root()?) {
+            return Err("the pool is nearly full; see storage status".into());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn next_event(
+        &self,
+        cx: &mut KernelContext,
+    ) -> Result<Option<ArchiveEvent>, Failure> {
+        match receive(&self.stream)? {
+            Some(ArchiveEvent::Failed(why)) => {
+                self.member.on_init_failed(cx, &why);
+                Err(why.replace(char::is_control, " ").into())
+            }
+            event => Ok(event),
+        }
+    }
+}
+
+fn new_member(
+    cx: &mut KernelContext,
+    replica: &str,
+    settings: &ContainerSettings,
+) -> Result<Member, Failure> {
+    let container = cx.get::<Containers>().table.get(replica);
+    let root = match container.and_then(|it| it.member.upgrade()) {
+        Some(running) => RootDisk::named(cx, running.root()?.clone()),
+        None if settings.is_retained => root_disk(cx, settings),
+        None => return Err("the container is not running".into()),
+    };
+    Ok(Member::of_container(
+        cx,
+        settings,
+        root,
+        settings.tenant,
+        INIT_LIMITS,
+    ))
+}
+
+async fn read_image(cx: &mut TaskContext, digest: &Digest) -> Result<LinuxImage, Failure> {
+    cx.wait_until(|it| it.get::<Containers>().programs.contains(digest))
+        .await;
+    let path = images::path_of(digest);
+    let file = read_file(cx, &path, LinuxImage::FILE_BYTES_MAX as usize).await?;
+    let image = file.as_deref().and_then(LinuxImage::decode);
+    let intact = image.filter(|it| it.digest() == *digest);
+    Ok(intact.ok_or("the image has not reached the container's node; try again")?)
+}

@@ -1,0 +1,83 @@
+//! The root disk and the mounts of a container, for a start or for a copy.
+
+use super::image::{LinuxImage, snapshot_of};
+use super::layers;
+use super::member::{DiskName, Member};
+use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::containers::ContainerSettings;
+use crate::workloads::containers::initial_files::InitialFiles;
+use crate::workloads::containers::service::ServiceResource;
+use crate::workloads::vm::sandbox::RootDisk;
+use alloc::boxed::Box;
+use alloc::rc::Rc;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_oci::MountSpec;
+use rayos_oci::archive::{ROOT_DAMAGED, RootSpec};
+
+/// The ID of a retained container.
+fn retained_id(cx: &KernelContext, settings: &ContainerSettings) -> Option<String> {
+    if !settings.is_retained {
+        return None;
+    }
+    let service = cx
+        .config
+        .current()
+        .get::<ServiceResource>(settings.service())?;
+    Some(service.container?.id)
+}
+
+pub(super) fn root_disk(cx: &mut KernelContext, settings: &ContainerSettings) -> RootDisk {
+    match retained_id(cx, settings) {
+        Some(id) => RootDisk::named(cx, RootDisk::retained_name(&id, &settings.digest)),
+        None => RootDisk::new(cx),
+    }
+}
+
+impl Member {
+    /// Creates its root disks if necessary, and joins a machine.
+    pub(super) async fn attach(
+        self: &Rc<Self>,
+        cx: &mut TaskContext,
+        image: &LinuxImage,
+        settings: &ContainerSettings,
+    ) -> Result<(RootSpec, Vec<MountSpec>), Failure> {
+        let user = self.disk_options.user;
+        Box::pin(image.unpack(cx, &settings.image, user)).await?;
+        for disk in self.container.iter().map(|it| &it.root).chain(&self.image) {
+            let _lock = layers::lock(cx, disk.name()).await;
+            disk.prepare(cx, snapshot_of(&settings.digest), user)
+                .await?;
+        }
+        self.join(cx).await?;
+        let name = self.root()?;
+        let mut root = RootSpec {
+            slot: self.slot_of(&DiskName::Root(name.clone()))?,
+            is_retained: RootDisk::is_retained(name),
+            initial_archives: Vec::new(),
+        };
+        if let Some(id) = cx.with(|cx, _| retained_id(cx, settings)) {
+            root.initial_archives =
+                cx.with(|cx, _| InitialFiles::archives(cx.config.current(), &id));
+        }
+        let mut mounts = Vec::new();
+        for mount in &settings.volumes {
+            mounts.push(MountSpec {
+                slot: self.slot_of(&DiskName::Volume(mount.volume.clone()))?,
+                subpath: mount.subpath.clone(),
+                target: mount.path.clone(),
+                is_read_only: mount.is_read_only,
+                is_nocopy: mount.is_nocopy,
+            });
+        }
+        Ok((root, mounts))
+    }
+
+    pub(super) fn on_init_failed(&self, cx: &mut KernelContext, why: &str) {
+        if let Some(container) = &self.container
+            && why.starts_with(ROOT_DAMAGED)
+        {
+            container.root.mark_damaged(cx);
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Connects Linux processes to their attached clients.
+//!
+//! A process's stream also carries its commands and its exit, so neither side may stop reading it. Input therefore has
+//! a window, and output is held in the guest.
+
+use super::{LinuxState, next_event};
+use crate::subsystem::Failure;
+use crate::workloads::containers::ContainerTable;
+use crate::workloads::containers::attach::{AttachedClients, INPUT_BYTES_MAX};
+use crate::workloads::containers::process::{NOT_RUNNING, TOO_MANY_EXECS};
+use crate::workloads::stdout::OutputStream;
+use rayos_oci::{
+    ContainerCommand, Event, ExecSpec, SIGKILL, encode, signal_exit_code, start_failure_code,
+};
+use rayos_vmm::devices::vsock::VsockStream;
+
+/// For each container, with those whose client has detached.
+const EXECS_MAX: usize = 32;
+
+/// What the init has been told about the standard streams of a process.
+#[derive(Default)]
+pub(super) struct FlowControl {
+    unconfirmed_bytes: usize,
+    is_input_closed: bool,
+    is_output_held: bool,
+}
+
+/// An `exec` command. Dropping it kills the process.
+pub(super) struct ExecProcess {
+    stream: VsockStream,
+    flow: FlowControl,
+    clients: AttachedClients,
+    has_started: bool,
+}
+
+/// The output in an event, if it has any.
+pub(super) fn output_of(event: &Event) -> Option<(OutputStream, &[u8])> {
+    match event {
+        Event::Output(bytes) => Some((OutputStream::Stdout, bytes.as_slice())),
+        Event::ErrorOutput(bytes) => Some((OutputStream::Stderr, bytes.as_slice())),
+        _ => None,
+    }
+}
+
+impl FlowControl {
+    pub(super) fn on_event(&mut self, event: &Event, clients: &AttachedClients) {
+        if let Some((stream, bytes)) = output_of(event) {
+            clients.on_output(stream, bytes);
+        } else if let Event::InputTaken(count) = event {
+            self.unconfirmed_bytes = self.unconfirmed_bytes.saturating_sub(*count);
+        }
+    }
+
+    pub(super) fn send_commands(
+        &mut self,
+        stream: &VsockStream,
+        clients: &mut AttachedClients,
+        closes_input: bool,
+    ) {
+        // The machine is paused, or its init confirms what it has not read.
+        if !stream.has_room() {
+            return;
+        }
+        let send = |command: ContainerCommand| stream.write_all(&encode(&command));
+        if self.is_output_held != clients.holds_output() {
+            self.is_output_held = clients.holds_output();
+            send(ContainerCommand::HoldOutput(self.is_output_held));
+        }
+        let input = clients.take_input(INPUT_BYTES_MAX - self.unconfirmed_bytes);
+        if let Some(size) = clients.new_size.take() {
+            send(ContainerCommand::Resize(size));
+        }
+        if !input.is_empty() {
+            self.unconfirmed_bytes += input.len();
+            send(ContainerCommand::Input(input));
+        }
+        if closes_input && clients.has_input_ended && !self.is_input_closed {
+            self.is_input_closed = true;
+            send(ContainerCommand::CloseInput);
+        }
+    }
+}
+
+impl ExecProcess {
+    /// Returns whether the process goes on.
+    pub(super) fn step(&mut self) -> bool {
+        // Its input was cut, so it must not see an end of that before it is killed.
+        if self.clients.is_abandoned() {
+            return false;
+        }
+        match self.poll_exit() {
+            Ok(None) => return true,
+            Ok(Some(code)) => self.clients.on_exit(code, None),
+            Err(why) => {
+                let code = if self.has_started {
+                    signal_exit_code(SIGKILL)
+                } else {
+                    start_failure_code(&why.text)
+                };
+                self.clients.on_exit(code, Some(why.text.as_str()));
+            }
+        }
+        false
+    }
+
+    fn poll_exit(&mut self) -> Result<Option<u8>, Failure> {
+        while !self.clients.is_full()
+            && let Some(event) = next_event(&self.stream)?
+        {
+            match event {
+                Event::Spawned(pid) => {
+                    self.has_started = true;
+                    self.clients.on_started(pid);
+                }
+                Event::Exited(code) => return Ok(Some(code)),
+                _ => self.flow.on_event(&event, &self.clients),
+            }
+        }
+        self.flow
+            .send_commands(&self.stream, &mut self.clients, true);
+        Ok(None)
+    }
+}
+
+impl ContainerTable {
+    pub(in crate::workloads::containers) fn add_linux_exec(
+        &mut self,
+        name: &str,
+        spec: ExecSpec,
+    ) -> Result<&mut AttachedClients, &'static str> {
+        // If the stream is dropped in this tick, the init never sees the request.
+        let stream = self.exec_linux(name, spec)?;
+        let LinuxState::Running(process) = &mut self.find(name)?.linux else {
+            return Err(NOT_RUNNING);
+        };
+        if process.execs.len() == EXECS_MAX {
+            return Err(TOO_MANY_EXECS);
+        }
+        let exec = process.execs.push_mut(ExecProcess {
+            stream,
+            flow: FlowControl::default(),
+            clients: AttachedClients::default(),
+            has_started: false,
+        });
+        Ok(&mut exec.clients)
+    }
+}

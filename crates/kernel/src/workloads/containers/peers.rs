@@ -1,0 +1,326 @@
+//! A container's networks, and how it finds its peers in them.
+//!
+//! Invariant: a peer's virtual address depends only on the name that was looked up, so it outlasts the container.
+
+use super::container::Container;
+use super::project::ProjectName;
+use super::settings::ContainerSettings;
+use crate::net::directory::{DirectoryEntries, PeerService};
+use crate::workloads::name::{self, Name};
+use alloc::borrow::Cow;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::net::{IpAddr, Ipv4Addr};
+use rayos_base::options::OptionSpec;
+use rayos_compose::model::DEFAULT_NETWORK;
+use rayos_fabric::containers::service_address;
+use rayos_oci::is_dotted_name;
+use rayos_socket::packet::Endpoint;
+use rayos_workloads::peers::{NetworkMembership, PeerScope};
+
+/// Docker's default network. Each project has its own, and the containers without a project share one.
+pub(crate) const BRIDGE_NETWORK: &str = "bridge";
+/// Its members are not peers.
+pub(crate) const NO_NETWORK: &str = "none";
+/// Each connection between two services compares their networks.
+const NETWORKS_MAX: usize = 8;
+/// Each lookup of a peer compares its aliases or its addresses.
+const ALIASES_MAX: usize = 16;
+/// Compose makes three of each link in a file.
+const LINKS_MAX: usize = 64;
+const ALIAS_BYTES_MAX: usize = 128;
+
+pub(super) const OPTIONS: &[OptionSpec<ContainerSettings>] = choices! { it, word;
+    "--project NAME" "the Compose project that it belongs to",
+        "at most 32 letters, digits, - or _" => it.project = Some(ProjectName::parse(word)?);
+    "--project-network NAME" "join a network of its project",
+        "a name, for at most 8 networks" => push_within(&mut it.project_networks, name::parse(word)?, NETWORKS_MAX)?;
+    "--join NETWORK[,alias=NAME]" "join a network of any project or of Docker, such as shop-default",
+        "another network, at most 8 times, optionally followed by ,alias=NAME,ip=ADDRESS,link=NAME:ALIAS" =>
+        it.join(word)?;
+    "--network-alias NAME" "another name by which its project reaches it",
+        "a host name, at most 16 times" => push_within(&mut it.aliases, parse_alias(word)?, ALIASES_MAX)?;
+    "--ip ADDRESS" "an address at which its project reaches it (Linux)",
+        "a unicast address, such as 172.20.0.2, at most 16 times" =>
+        push_within(&mut it.addresses, parse_address(word)?, ALIASES_MAX)?;
+    "--internal" "reach only its project and what --connect allows",
+        "" => it.is_internal = true;
+};
+
+fn push_within<T>(list: &mut Vec<T>, item: T, count_max: usize) -> Option<()> {
+    if list.len() >= count_max {
+        return None;
+    }
+    list.push(item);
+    Some(())
+}
+
+fn parse_alias(text: &str) -> Option<String> {
+    let is_valid = is_dotted_name(text) && text.len() <= ALIAS_BYTES_MAX;
+    is_valid.then(|| text.to_ascii_lowercase())
+}
+
+fn parse_address(text: &str) -> Option<IpAddr> {
+    let address: IpAddr = text.parse().ok()?;
+    let is_special = address.is_unspecified() || address.is_loopback() || address.is_multicast();
+    (!is_special).then_some(address)
+}
+
+/// The way to a peer.
+pub(super) enum PeerRoute<'a> {
+    /// A pipe to the container at this index.
+    Local(usize),
+    /// A stream to one of these proxy ports. Unlike a pipe, it survives the migration of either end.
+    Scheduled(&'a [Endpoint]),
+    /// Packets to one of these Linux replicas.
+    Routed(&'a [Ipv4Addr]),
+}
+
+struct Peer<'a, 'd> {
+    name: &'a str,
+    scope: Cow<'d, PeerScope>,
+    route: PeerRoute<'d>,
+    is_ready: bool,
+    replica_addresses: &'d [Ipv4Addr],
+}
+
+/// The dot keeps an alias from having the address of a service that `--connect` names.
+fn qualify_alias(alias: &str) -> String {
+    format!("{alias}.")
+}
+
+/// The services that a container, or its parent, reaches.
+pub(super) struct Peers<'a, 'd> {
+    owner: &'a ContainerSettings,
+    scope: PeerScope,
+    containers: &'a [Container],
+    list: Vec<Peer<'a, 'd>>,
+}
+
+impl<'d> Peers<'_, 'd> {
+    /// Looks for a short name, a full name or an alias, and returns the name whose `service_address` leads there.
+    pub(super) fn resolve(&self, host: &str) -> Option<String> {
+        let host = host.to_ascii_lowercase();
+        let host = self.scope.link_target(&host).unwrap_or(&host);
+        let in_project = self.owner.name_in_project(host);
+        for name in in_project.as_deref().into_iter().chain([host]) {
+            if self
+                .list
+                .iter()
+                .any(|it| it.name.eq_ignore_ascii_case(name))
+            {
+                return Some(name.into());
+            }
+        }
+        let mut aliases = self
+            .list
+            .iter()
+            .flat_map(|it| it.scope.aliases_for(&self.scope));
+        aliases.any(|it| it == host).then(|| qualify_alias(host))
+    }
+
+    /// Finds the peer at a real or virtual address. `random` chooses among those that share an alias.
+    pub(super) fn route(mut self, address: Ipv4Addr, random: usize) -> Option<PeerRoute<'d>> {
+        for peer in &self.list {
+            if let Some(replica) = peer.replica_addresses.iter().find(|it| **it == address) {
+                return Some(PeerRoute::Routed(core::slice::from_ref(replica)));
+            }
+        }
+        let is_owner = |peer: &Peer<'_, '_>| match peer.route {
+            PeerRoute::Local(index) if self.containers[index].routed_address() == Some(address) => {
+                true
+            }
+            _ => service_address(peer.name) == address,
+        };
+        if let Some(index) = self.list.iter().position(is_owner) {
+            return Some(self.list.swap_remove(index).route);
+        }
+        self.list.retain(|peer| {
+            let mut aliases = peer.scope.aliases_for(&self.scope);
+            let mut addresses = peer.scope.addresses_for(&self.scope);
+            addresses.any(|it| *it == address)
+                || aliases.any(|it| service_address(&qualify_alias(it)) == address)
+        });
+        let rank = |peer: &Peer<'_, '_>| {
+            let is_down = matches!(peer.route, PeerRoute::Scheduled([]) | PeerRoute::Routed([]));
+            (!is_down, peer.is_ready)
+        };
+        let best = self.list.iter().map(rank).max()?;
+        self.list.retain(|it| rank(it) == best);
+        let index = random % self.list.len();
+        Some(self.list.swap_remove(index).route)
+    }
+}
+
+impl ContainerSettings {
+    /// Applies the value of `--join`.
+    pub(crate) fn join(&mut self, text: &str) -> Option<()> {
+        let mut parts = text.split(',');
+        let mut new = NetworkMembership::new(&name::parse(parts.next()?)?);
+        for part in parts {
+            match part.split_once('=')? {
+                ("alias", alias) => {
+                    push_within(&mut new.aliases, parse_alias(alias)?, ALIASES_MAX)?
+                }
+                ("ip", address) => {
+                    push_within(&mut new.addresses, parse_address(address)?, ALIASES_MAX)?
+                }
+                ("link", link) => {
+                    let (target, alias) = link.split_once(':')?;
+                    push_within(
+                        &mut new.links,
+                        (parse_alias(target)?, parse_alias(alias)?),
+                        LINKS_MAX,
+                    )?;
+                }
+                _ => return None,
+            }
+        }
+        if self.memberships.iter().any(|it| it.network == new.network) {
+            return None;
+        }
+        push_within(&mut self.memberships, new, NETWORKS_MAX)
+    }
+
+    pub(crate) fn names_no_network(&self) -> bool {
+        self.network.is_none() && self.project_networks.is_empty() && self.memberships.is_empty()
+    }
+
+    /// The networks that it has through its project, by their names in the cluster.
+    pub(crate) fn own_networks(&self) -> impl Iterator<Item = Name> {
+        let named = self.project_networks.iter().map(Name::as_str);
+        let short_names = named.chain(self.names_no_network().then_some(DEFAULT_NETWORK));
+        short_names.filter_map(|it| self.name_in_project(it))
+    }
+
+    pub(crate) fn joined_networks(&self) -> Vec<NetworkMembership> {
+        let mut joined = self.memberships.clone();
+        joined.extend(self.own_networks().map(|it| NetworkMembership::new(&it)));
+        joined
+    }
+
+    pub(crate) fn membership(&self, network: &str) -> Option<NetworkMembership> {
+        self.joined_networks()
+            .into_iter()
+            .find(|it| it.network == network)
+    }
+
+    /// A probe or an `exec` has no scope: it is nobody's peer, and connects as its parent.
+    pub(crate) fn peer_scope(&self) -> Option<PeerScope> {
+        if self.parent.is_some() || (self.project.is_none() && self.memberships.is_empty()) {
+            return None;
+        }
+        let mut networks = self.joined_networks();
+        networks.retain(|it| it.network != NO_NETWORK);
+        if let Some(project) = &self.project
+            && let Some(bridge) = networks.iter_mut().find(|it| it.network == BRIDGE_NETWORK)
+        {
+            // No option can name this network.
+            bridge.network = format!("{project}/{BRIDGE_NETWORK}");
+        }
+        let mut aliases = self.aliases.clone();
+        if self.is_retained {
+            aliases.extend(self.hostname.as_deref().map(str::to_ascii_lowercase));
+        }
+        Some(PeerScope {
+            project: self.project.as_ref().map(ToString::to_string),
+            tenant: self.tenant.index(),
+            networks,
+            aliases,
+            addresses: self.addresses.clone(),
+        })
+    }
+
+    pub(super) fn peers<'a, 'd: 'a>(
+        &self,
+        all: &'a [Container],
+        directory: &'d DirectoryEntries,
+    ) -> Option<Peers<'a, 'd>> {
+        let owner = all
+            .iter()
+            .position(|it| it.settings.name == *self.owner())?;
+        let own = all[owner].settings.peer_scope()?;
+        let mut list = Vec::new();
+        for (index, other) in all.iter().enumerate() {
+            if !other.settings.is_scheduled()
+                && let Some(scope) = other.settings.peer_scope()
+                && own.is_peer_of(&scope)
+            {
+                list.push(Peer {
+                    name: other.settings.service().as_str(),
+                    scope: Cow::Owned(scope),
+                    route: PeerRoute::Local(index),
+                    is_ready: other.is_accepting(),
+                    replica_addresses: &[],
+                });
+            }
+        }
+        for (service, peer) in &directory.peers {
+            let PeerService {
+                scope, replicas, ..
+            } = peer;
+            if !own.is_peer_of(scope) {
+                continue;
+            }
+            let route = match directory.linux_replicas.get(service) {
+                Some(addresses) => PeerRoute::Routed(addresses),
+                // A health check may use the service's own name before any replica is ready.
+                None if replicas.is_empty() && self.service().as_str() == service => {
+                    PeerRoute::Local(owner)
+                }
+                None => PeerRoute::Scheduled(replicas),
+            };
+            list.push(Peer {
+                name: &peer.name,
+                scope: Cow::Borrowed(scope),
+                route,
+                is_ready: peer.is_ready,
+                replica_addresses: &peer.linux_addresses,
+            });
+        }
+        Some(Peers {
+            owner: &all[owner].settings,
+            scope: own,
+            containers: all,
+            list,
+        })
+    }
+
+    pub(super) fn find_peer<'d>(
+        &self,
+        address: Ipv4Addr,
+        random: usize,
+        all: &[Container],
+        directory: &'d DirectoryEntries,
+    ) -> Option<PeerRoute<'d>> {
+        self.peers(all, directory)?.route(address, random)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn projects_meet_only_in_a_network_that_they_name() {
+        let scope = |line: &str| {
+            let settings = ContainerSettings::parse("a", &Vec::from_iter(line.split(' ')));
+            settings.unwrap().peer_scope().unwrap()
+        };
+        for (first, second, are_peers) in [
+            ("--project=a", "--project=b", false),
+            ("--project=a", "--project=b --join=a-default", true),
+            ("--project=a", "--join=a-default,alias=x", true),
+            ("--join=bridge", "--join=bridge", true),
+            ("--join=bridge", "--project=a --join=bridge", false),
+            ("--join=none", "--join=none", false),
+        ] {
+            assert_eq!(
+                scope(first).is_peer_of(&scope(second)),
+                are_peers,
+                "{second}"
+            );
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! What makes a service retained: the identity of its one container.
+//!
+//! None of it is in the service's template, so a change never replaces the container.
+
+use super::project::{ProjectName, abbreviate};
+use super::settings::ContainerSettings;
+use crate::workloads::name::{NAME_BYTES_MAX, Name};
+use alloc::format;
+use alloc::string::{String, ToString};
+use rayos_base::failure::{Failure, excerpt};
+use rayos_base::sorted::SortedMap;
+use rayos_workloads::run::StopOptions;
+use serde::{Deserialize, Serialize};
+
+const CONTAINER_NAME_BYTES_MAX: usize = 255;
+/// For labels and annotations together.
+const LABEL_BYTES_MAX: usize = 32 << 10;
+
+pub(crate) type Labels = SortedMap<String, String>;
+
+#[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct ContainerRecord {
+    /// 64 hexadecimal digits.
+    pub id: String,
+    pub name: String,
+    pub created_unix_ns: u64,
+    pub labels: Labels,
+    /// The spellings that a client expects back, and that the settings do not keep.
+    pub annotations: Labels,
+    /// Whether the cluster deletes the service when its container has ended.
+    pub auto_remove: bool,
+    /// Each higher number starts the container once.
+    pub run: u32,
+    /// How the last stop was asked for.
+    pub stop: Option<StopOptions>,
+}
+
+impl ContainerRecord {
+    pub(crate) fn check(&self) -> Result<(), Failure> {
+        let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+        if self.id.len() != 64 || !self.id.bytes().all(is_digit) {
+            return Err("invalid container id; expected 64 hexadecimal digits".into());
+        }
+        let is_allowed = |it: char| it.is_ascii_alphanumeric() || matches!(it, '_' | '.' | '-');
+        let is_valid_name = self.name.len() <= CONTAINER_NAME_BYTES_MAX
+            && self.name.starts_with(|it: char| it.is_ascii_alphanumeric())
+            && self.name.chars().all(is_allowed);
+        if !is_valid_name {
+            return Err(Failure::malformed(format_args!(
+                "invalid container name \"{}\"; use letters, digits, _, . or -",
+                excerpt(&self.name)
+            )));
+        }
+        if label_bytes(&self.labels) + label_bytes(&self.annotations) > LABEL_BYTES_MAX {
+            return Err(Failure::malformed(format_args!(
+                "the labels are longer than {LABEL_BYTES_MAX} bytes"
+            )));
+        }
+        Ok(())
+    }
+
+    /// The names that its service can have, best first.
+    pub(crate) fn service_names(
+        &self,
+        project: Option<&ProjectName>,
+    ) -> impl Iterator<Item = Name> {
+        let unique = format!("{}-{:06x}", self.name, key_of(&self.id) >> 40);
+        let names = [&self.name, &unique].map(|name| service_name(project, name));
+        names.into_iter().flatten()
+    }
+}
+
+fn service_name(project: Option<&ProjectName>, container: &str) -> Option<Name> {
+    let Some(project) = project else {
+        return abbreviate(container, NAME_BYTES_MAX);
+    };
+    let rest = container.strip_prefix(&project.to_string());
+    let short = rest.and_then(|it| it.strip_prefix(['-', '_']));
+    let qualify = |name: &str| project.qualify_within(name, NAME_BYTES_MAX).ok();
+    short.and_then(qualify).or_else(|| qualify(container))
+}
+
+/// The part of a container's ID that the plan has.
+pub(crate) fn key_of(id: &str) -> u64 {
+    let digits = id.get(..16).unwrap_or_default();
+    u64::from_str_radix(digits, 16).unwrap_or(0)
+}
+
+/// The memory that the labels take.
+pub(crate) fn label_bytes(labels: &Labels) -> usize {
+    let sizes = labels.iter().map(|(key, value)| key.len() + value.len());
+    sizes.sum::<usize>() + labels.len() * size_of::<(String, String)>()
+}
+
+impl ContainerSettings {
+    /// The name of its service in the Compose file.
+    pub(crate) fn short_name(&self) -> &str {
+        match &self.project {
+            Some(project) => project.short_name(&self.name),
+            None => self.name.as_str(),
+        }
+    }
+}

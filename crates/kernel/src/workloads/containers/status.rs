@@ -1,0 +1,103 @@
+//! The runs of a container, as the cluster asks for them and sees them.
+
+use super::container::{Container, State};
+use super::probe::ProbeKind;
+use crate::subsystem::KernelContext;
+use alloc::string::ToString;
+use rayos_base::time::Instant;
+use rayos_workloads::run::{Health, RunState, RunStatus, StopOptions};
+
+#[derive(Default)]
+pub struct RunHistory {
+    /// The run of a retained replica that this node has begun.
+    pub run: u32,
+    pub(super) starts: u32,
+    /// When the program last ended in this run.
+    pub(super) finished: Option<Instant>,
+    pub(super) has_failed_to_start: bool,
+    /// The stop that is under way.
+    stop: Option<StopOptions>,
+}
+
+impl Container {
+    /// Whether nothing of a run is left, or is to come.
+    pub(crate) fn is_at_rest(&self) -> bool {
+        !self.state.is_alive() && !self.is_pending && !self.is_syncing()
+    }
+
+    pub(crate) fn begin_run(&mut self, planned: &RunStatus) {
+        self.history = RunHistory {
+            run: planned.run,
+            starts: planned.starts,
+            ..RunHistory::default()
+        };
+        self.restarts = 0;
+        self.exit_code = None;
+        self.is_pending = true;
+    }
+
+    /// Sends each signal once, however often it is called.
+    pub(crate) fn end_run(&mut self, now: Instant, options: StopOptions) {
+        let is_repeated = self.history.stop.replace(options) == Some(options);
+        if is_repeated && self.state == State::Stopping && !self.is_pending {
+            return;
+        }
+        // Ignore the error, because the container may have ended already.
+        let _ = self.stop_with(now, options);
+    }
+
+    /// Kills the program without ending its run, so that the reconciler starts it again.
+    pub(crate) fn interrupt_run(&mut self, now: Instant) {
+        if !self.state.is_alive() {
+            return;
+        }
+        let resumes = self.is_pending || self.state != State::Stopping;
+        self.kill(now);
+        self.end_run(now, StopOptions::KILL);
+        self.is_pending = resumes;
+    }
+
+    pub(crate) fn run_status(&self, cx: &KernelContext) -> RunStatus {
+        let history = &self.history;
+        let unix_ns = |at: Instant| cx.clock.at(at).map(|it| it.as_nanos());
+        let mut status = RunStatus {
+            state: self.run_state(),
+            run: history.run,
+            starts: history.starts,
+            exit_code: self.exit_code.map(i32::from),
+            is_oom_killed: self.is_oom_killed,
+            started_unix_ns: unix_ns(self.started).filter(|_| self.has_run),
+            finished_unix_ns: history.finished.and_then(unix_ns),
+            restarts: self.restarts,
+            ..RunStatus::default()
+        };
+        if history.has_failed_to_start {
+            status.error = self.exit_reason.to_string();
+        }
+        let mut probes = self.probes.0.iter();
+        if let Some(probe) = probes.find(|it| it.settings.kind == ProbeKind::Health) {
+            status.health = Health::parse(probe.state_name());
+            status.failing_streak = probe.health.failures.min(probe.settings.failure_threshold);
+        }
+        status
+    }
+
+    fn run_state(&self) -> RunState {
+        let is_starting = self.is_pending || self.state == State::Starting;
+        match self.state {
+            State::Running | State::Stopping => RunState::Running,
+            State::Paused => RunState::Paused,
+            State::Restarting => RunState::Restarting,
+            State::Created => RunState::Created,
+            _ if is_starting && self.history.finished.is_some() => RunState::Restarting,
+            _ if is_starting => RunState::Created,
+            // Whoever waits for its exit relies on what it has written.
+            State::Exited | State::Failed
+                if self.is_syncing() && !self.history.has_failed_to_start =>
+            {
+                RunState::Running
+            }
+            _ => RunState::Exited,
+        }
+    }
+}

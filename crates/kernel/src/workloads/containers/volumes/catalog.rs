@@ -1,0 +1,206 @@
+//! The volumes of containers by the names that Docker's clients know.
+//!
+//! A volume exists if it has a resource, if a service names it, or if it has storage, which it gets at its first use.
+
+use super::mount::{LINUX_PREFIX, PREFIX};
+use crate::storage::Storage;
+use crate::subsystem::KernelContext;
+use crate::workloads::containers::project::{
+    ProjectName, VOLUME_BYTES_MAX, abbreviate, is_directory_volume,
+};
+use crate::workloads::containers::record::Labels;
+use crate::workloads::containers::service::{ServiceResource, all_containers};
+use crate::workloads::containers::{ContainerSettings, Lookup};
+use crate::workloads::name::Name;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use rayos_base::sorted::SortedMap;
+use rayos_config::{Claim, Configuration, Kind, Resource, ResourceError};
+use rayos_docker::containers::PROJECT_LABEL;
+use rayos_objects::DISTSTORE_VOLUMES_MAX;
+use rayos_volumes::VolumeOwner;
+use rayos_workloads::state::Binding;
+use serde::{Deserialize, Serialize};
+
+pub(crate) const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
+const NAME_BYTES_MAX: usize = 255;
+
+/// Its key is the name that `--volume` takes.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct VolumeResource {
+    pub name: String,
+    pub project: Option<String>,
+    pub labels: Labels,
+    pub created_unix_ns: Option<u64>,
+}
+
+impl Resource for VolumeResource {
+    const KIND: Kind = Kind::named("volume");
+
+    fn claims(&self) -> Vec<Claim> {
+        [Claim::new("volumes", DISTSTORE_VOLUMES_MAX, 1)].into()
+    }
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct VolumeEntry {
+    pub key: Name,
+    pub resource: VolumeResource,
+    /// The services that name it, whether they run or not.
+    pub users: Vec<Name>,
+    pub used_bytes: u64,
+    /// Whether it is in the pool of one node.
+    pub is_local: bool,
+}
+
+impl VolumeResource {
+    /// Returns the resource of a volume, or what Compose would have made for a service of `project` that mounts it.
+    pub(crate) fn of(config: &Configuration, key: &str, project: Option<&ProjectName>) -> Self {
+        if let Some(resource) = config.get::<Self>(key) {
+            return resource;
+        }
+        let mut resource = Self {
+            name: key.into(),
+            ..Self::default()
+        };
+        if let Some(project) = project.filter(|it| it.owns(key)) {
+            let short = project.short_name(key);
+            resource.name = format!("{project}_{short}");
+            resource.project = Some(project.to_string());
+            resource
+                .labels
+                .insert(PROJECT_LABEL.into(), project.to_string());
+            resource
+                .labels
+                .insert("com.docker.compose.volume".into(), short.into());
+        }
+        resource
+    }
+
+    /// The keys of a project's resources.
+    pub(crate) fn keys_of(config: &Configuration, project: &ProjectName) -> Vec<Name> {
+        let project = Some(project.to_string());
+        let own = config.all::<Self>().filter(|(_, it)| it.project == project);
+        own.map(|(key, _)| Name::truncated(key)).collect()
+    }
+
+    pub(crate) fn is_anonymous(&self) -> bool {
+        self.labels.contains_key(ANONYMOUS_LABEL)
+    }
+
+    /// Returns the key that `schedule apply` would use, if the name is valid. A user with limits gets only the project's.
+    pub(crate) fn new_key(&self, is_limited: bool) -> Option<Name> {
+        let name = self.name.as_str();
+        let is_allowed = |it: char| it.is_ascii_alphanumeric() || matches!(it, '_' | '.' | '-');
+        let starts_well = name.starts_with(|it: char| it.is_ascii_alphanumeric());
+        if !starts_well || name.len() > NAME_BYTES_MAX || !name.chars().all(is_allowed) {
+            return None;
+        }
+        // The label has the name of a long project in full.
+        let label = self.labels.get(PROJECT_LABEL).or(self.project.as_ref());
+        let short = label.and_then(|it| name.strip_prefix(it.as_str())?.strip_prefix('_'));
+        let key = match self.project.as_deref().and_then(ProjectName::parse) {
+            Some(project) if short.is_some() || is_limited || self.is_anonymous() => project
+                .qualify_within(short.unwrap_or(name), VOLUME_BYTES_MAX)
+                .ok(),
+            _ => abbreviate(name, VOLUME_BYTES_MAX),
+        };
+        key.filter(|it| !is_directory_volume(it))
+    }
+
+    pub(crate) fn check(config: &Configuration) -> Result<(), ResourceError> {
+        for (index, key) in config.of_kind(Self::KIND).into_keys().enumerate() {
+            let why = if index >= DISTSTORE_VOLUMES_MAX {
+                format!("too many volumes (at most {DISTSTORE_VOLUMES_MAX}); remove one")
+            } else if abbreviate(key, VOLUME_BYTES_MAX).as_deref() != Some(key) {
+                format!("invalid name; expected at most {VOLUME_BYTES_MAX} letters, digits, - or _")
+            } else {
+                continue;
+            };
+            return Err(config.error::<Self>(key, why));
+        }
+        Ok(())
+    }
+}
+
+/// Leaves out the directories of projects, and the unused local volumes of other nodes.
+pub(crate) fn list(cx: &KernelContext) -> Vec<VolumeEntry> {
+    let config = cx.config.current();
+    let mut entries = SortedMap::<String, VolumeEntry>::new();
+    let mut projects = SortedMap::<String, Option<ProjectName>>::new();
+    let mut add_user = |settings: &ContainerSettings, is_local: bool| {
+        for key in settings.volume_names() {
+            let entry = entries.entry(key.to_string()).or_default();
+            let project = projects.entry(key.to_string()).or_default();
+            if entry.users.is_empty() {
+                project.clone_from(&settings.project);
+            } else if *project != settings.project {
+                *project = None;
+            }
+            entry.users.push(settings.name.clone());
+            entry.is_local |= is_local;
+        }
+    };
+    for (name, service) in ServiceResource::all(config, Binding::Cluster) {
+        if let Ok(spec) = service.spec(config, Binding::Cluster, name) {
+            add_user(&spec.settings, !spec.has_distributed_volumes());
+        }
+    }
+    for settings in all_containers(config) {
+        add_user(&settings, true);
+    }
+    let mut add_storage = |name: &str, used_bytes: u64, is_local: bool| {
+        if let Some(key) = name
+            .strip_prefix(PREFIX)
+            .or(name.strip_prefix(LINUX_PREFIX))
+        {
+            let entry = entries.entry(key.into()).or_default();
+            entry.used_bytes += used_bytes;
+            entry.is_local |= is_local;
+        }
+    };
+    let volumes = &cx.get::<Storage>().volumes;
+    volumes.visit_volumes(VolumeOwner::Users, &mut |it| {
+        add_storage(it.name, it.referenced_bytes, true)
+    });
+    for volume in volumes.distributed.volumes.iter().flatten() {
+        add_storage(&volume.name, volume.used_bytes, false);
+    }
+    for key in config.of_kind(VolumeResource::KIND).into_keys() {
+        entries.entry(key.into()).or_default();
+    }
+    let listed = entries
+        .into_iter()
+        .filter(|(key, _)| !is_directory_volume(key));
+    Vec::from_iter(listed.map(|(key, entry)| VolumeEntry {
+        key: Name::truncated(&key),
+        resource: VolumeResource::of(config, &key, projects.get(&key).and_then(Option::as_ref)),
+        ..entry
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_limited_user_names_only_volumes_of_the_project() {
+        for (name, is_limited, key) in [
+            ("shop_data", false, Some("shop-data")),
+            ("shared", false, Some("shared")),
+            ("blog-data", true, Some("shop-blog-data")),
+            ("shop_-x-data", true, None),
+            ("blog-_dir", false, None),
+            ("a/b", false, None),
+        ] {
+            let resource = VolumeResource {
+                name: name.into(),
+                project: Some("shop".into()),
+                ..VolumeResource::default()
+            };
+            assert_eq!(resource.new_key(is_limited).as_deref(), key);
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Keeps the services of a user with limits inside that user's projects.
+//!
+//! `ConfigChange::commit` applies the check to the final settings of every service that such a user changes, so neither
+//! a command nor an endpoint has to call it.
+
+use crate::security::users::{Scope, User, outside_limits};
+use crate::subsystem::{Failure, KernelContext};
+use crate::workloads::containers::catalog::{ImageCatalog, namespace_of};
+use crate::workloads::containers::image_name::NameParts;
+use crate::workloads::containers::peers::{BRIDGE_NETWORK, NO_NETWORK};
+use crate::workloads::containers::service::{ServiceResource, ServiceSpec};
+use crate::workloads::containers::volumes::catalog::VolumeResource;
+use crate::workloads::containers::{ContainerSettings, ImageResource, ProjectName};
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::fmt::Display;
+use rayos_base::subject::Subject;
+use rayos_base::tenant::Tenant;
+use rayos_config::{Configuration, Resource, ResourceKey};
+use rayos_workloads::state::Binding;
+
+pub(super) fn project_of(config: &Configuration, service: &str) -> Option<String> {
+    let key = ServiceResource::key(config, Binding::Cluster, service);
+    project_name(&spec_at(config, &key).ok()??.settings)
+}
+
+/// Gives a service from the shell its author's project.
+pub(super) fn adopt(
+    cx: &KernelContext,
+    author: Subject,
+    settings: &mut ContainerSettings,
+) -> Result<(), Failure> {
+    let scope = Scope::of(cx, author);
+    if user_with_projects(&scope).is_none_or(|user| user.has_service(&settings.name)) {
+        return Ok(());
+    }
+    if settings.project.is_none() {
+        settings.project = scope.only_project().and_then(ProjectName::parse);
+    }
+    scope.check_project(project_name(settings).as_deref())?;
+    Ok(())
+}
+
+pub(super) fn check(
+    cx: &KernelContext,
+    author: Subject,
+    draft: &Configuration,
+) -> Result<(), Failure> {
+    let scope = Scope::of(cx, author);
+    let Some(user) = user_with_projects(&scope) else {
+        return Err("your user has changed since the command began".into());
+    };
+    let namespace = namespace_of(&scope, author);
+    let owns_image = |name: &str| {
+        user.owns(name)
+            || NameParts::parse(name).is_some_and(|it| it.namespace == namespace.as_deref())
+    };
+    let may_run = |settings: &ContainerSettings| {
+        let visible = ImageCatalog::new(cx, &scope, author).entries;
+        user.owns(&settings.image) || visible.iter().any(|it| it.image.digest == settings.digest)
+    };
+    for change in cx.config.current().changes_to(draft) {
+        let key = &change.key;
+        if key.kind == ServiceResource::KIND.name {
+            check_service(cx, user, draft, key, &may_run)?;
+        } else if key.kind == ImageResource::KIND.name && !owns_image(&key.name) {
+            return Err(outside_limits("image", &key.name));
+        }
+    }
+    Ok(())
+}
+
+/// For other users with limits, the gate has checked each word of the command.
+fn user_with_projects(scope: &Scope) -> Option<&User> {
+    scope
+        .limited_user()
+        .filter(|user| !user.projects.is_empty())
+}
+
+fn check_service(
+    cx: &KernelContext,
+    user: &User,
+    draft: &Configuration,
+    key: &ResourceKey,
+    may_run: &dyn Fn(&ContainerSettings) -> bool,
+) -> Result<(), Failure> {
+    let old = spec_at(cx.config.current(), key)?;
+    let new = spec_at(draft, key)?;
+    for spec in old.iter().chain(&new) {
+        let is_own = match project_name(&spec.settings) {
+            Some(project) => user.has_project(&project),
+            None => key.node.is_none() && user.has_service(&key.name),
+        };
+        if !is_own {
+            return Err(outside_limits("service", &key.name));
+        }
+    }
+    let Some(new) = new else { return Ok(()) };
+    // What somebody with more rights has given the service stays.
+    let granted = old
+        .as_ref()
+        .map(|it| excess_options(user, draft, it))
+        .unwrap_or_default();
+    let mut excess = excess_options(user, draft, &new).into_iter();
+    if let Some((option, value)) = excess.find(|it| !granted.contains(it)) {
+        return Err(outside_limits(option, &value));
+    }
+    let keeps_image = old.is_some_and(|it| it.settings.digest == new.settings.digest);
+    if !keeps_image && !may_run(&new.settings) {
+        return Err(outside_limits("image", &new.settings.image));
+    }
+    Ok(())
+}
+
+/// Returns each option that reaches beyond the user's limits, with its value.
+fn excess_options(
+    user: &User,
+    config: &Configuration,
+    spec: &ServiceSpec,
+) -> Vec<(&'static str, String)> {
+    let ServiceSpec {
+        settings, needs, ..
+    } = spec;
+    let projects = Vec::from_iter(user.projects.iter().filter_map(|it| ProjectName::parse(it)));
+    let owns = |name: &str| user.owns(name) || projects.iter().any(|it| it.owns(name));
+    let mut excess = Vec::new();
+    let mut require = |is_allowed: bool, option: &'static str, value: &dyn Display| {
+        if !is_allowed {
+            excess.push((option, value.to_string()));
+        }
+    };
+    require(owns(&settings.name), "--name", &settings.name);
+    require(owns(&needs.group), "--group", &needs.group);
+    require(needs.priority == 0, "--priority", &needs.priority);
+    require(
+        settings.tenant == Tenant::KERNEL,
+        "--tenant",
+        &settings.tenant.index(),
+    );
+    for (option, name) in [("--pod", &settings.pod), ("--network", &settings.network)] {
+        if let Some(name) = name {
+            require(owns(name), option, name);
+        }
+    }
+    for network in settings.memberships.iter().map(|it| &it.network) {
+        let is_own_bridge = network == BRIDGE_NETWORK && settings.project.is_some();
+        require(
+            is_own_bridge || network == NO_NETWORK || owns(network),
+            "--join",
+            network,
+        );
+    }
+    for mount in &settings.volumes {
+        let is_own = match config.get::<VolumeResource>(&mount.volume) {
+            Some(volume) => volume.project.is_some_and(|it| user.has_project(&it)),
+            None => owns(&mount.volume),
+        };
+        require(is_own, "--volume", mount);
+    }
+    for secret in &settings.secrets {
+        require(owns(&secret.name), "--secret", &secret.name);
+    }
+    for dependency in &settings.dependencies {
+        require(
+            owns(&dependency.service),
+            "--depends-on",
+            &dependency.service,
+        );
+    }
+    for destination in &settings.destinations {
+        require(owns(&destination.host), "--connect", destination);
+    }
+    for prefix in &settings.key_prefixes {
+        require(user.allows_key(prefix.as_bytes()), "--key-prefix", prefix);
+    }
+    for bucket in &settings.buckets {
+        require(user.allows_bucket(bucket), "--bucket", bucket);
+    }
+    // It would answer in place of the mesh's name server.
+    let serves_dns = settings.udp_ports.iter().any(|(port, _)| *port == 53);
+    require(!serves_dns, "--port", &"53/udp");
+    excess
+}
+
+fn project_name(settings: &ContainerSettings) -> Option<String> {
+    settings.project.as_ref().map(ToString::to_string)
+}
+
+fn spec_at(config: &Configuration, key: &ResourceKey) -> Result<Option<ServiceSpec>, Failure> {
+    let binding = match key.node {
+        Some(_) => Binding::Node,
+        None => Binding::Cluster,
+    };
+    let view = config.for_node(key.node.unwrap_or(0));
+    let resource = ServiceResource::get(&view, binding, &key.name);
+    resource
+        .map(|it| it.spec(&view, binding, &key.name))
+        .transpose()
+}

@@ -1,0 +1,142 @@
+//! All containers of the cluster, on any node.
+
+use super::events::EventLog;
+use super::runs::bound_runs;
+pub(crate) use super::view::{ContainerKind, ContainerView};
+use super::{Lookup, Scheduler};
+use crate::cluster::kv::Database;
+use crate::subsystem::{ConfigChange, KernelContext, TaskContext};
+use crate::workloads::containers::service::ServiceResource;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::digest::{Digest, sha256};
+use rayos_base::sorted::SortedMap;
+use rayos_config::{Configuration, Resource};
+pub(crate) use rayos_workloads::run::RunStatus;
+use rayos_workloads::state::{Binding, ScheduleState};
+
+#[derive(Default)]
+pub(super) struct Inventory {
+    /// The containers of each service, by a hash of its resource, which is thus parsed only when it changes.
+    services: SortedMap<Digest, Vec<ContainerView>>,
+    /// That of the configuration from which `services` come.
+    generation: Option<u64>,
+    /// The statuses of this node's bound containers.
+    bound: SortedMap<String, RunStatus>,
+    pub is_stale: bool,
+    pub events: EventLog,
+    version: u64,
+}
+
+impl Inventory {
+    pub(super) fn containers(&self) -> impl Iterator<Item = &ContainerView> + Clone {
+        self.services.values().flatten()
+    }
+
+    /// Follows the configuration and the state, and records the differences as events.
+    pub(super) fn refresh(&mut self, state: &ScheduleState, cx: &mut KernelContext) {
+        let bound = bound_runs(cx);
+        let is_reconfigured = self.generation != Some(cx.config.generation);
+        if !self.is_stale && !is_reconfigured && bound == self.bound {
+            return;
+        }
+        self.is_stale = false;
+        self.bound = bound;
+        let config = cx.config.current();
+        let known = self.containers().map(|it| (it.id.clone(), it.clone()));
+        let mut before = SortedMap::from_iter(known);
+        if is_reconfigured {
+            self.generation = Some(cx.config.generation);
+            self.read(config);
+            self.events.on_reconfigured(cx);
+        }
+        for view in self.services.values_mut().flatten() {
+            let old = before.remove(&view.id);
+            if let Some(old) = &old {
+                view.replica_id = old.replica_id;
+                view.status = old.status.clone();
+            }
+            view.update(state, config.node(), &self.bound);
+            self.events.on_container(old.as_ref(), view, cx);
+        }
+        for old in before.into_values() {
+            let mut last = old.clone();
+            if old.kind == ContainerKind::Retained {
+                last.update(state, config.node(), &self.bound);
+            }
+            self.events.on_removed(&old, last, cx);
+        }
+        self.version += 1;
+        // The tasks that wait for the version may have been polled already.
+        cx.wake_all();
+    }
+
+    fn read(&mut self, config: &Configuration) {
+        let mut before = core::mem::take(&mut self.services);
+        let resources = config.iter();
+        for (key, json) in resources.filter(|(key, _)| key.kind == ServiceResource::KIND.name) {
+            let node = key.node.unwrap_or(0);
+            let hash = sha256(&[&[node], key.name.as_bytes(), json.as_bytes()]);
+            let binding = match key.node {
+                Some(_) => Binding::Node,
+                None => Binding::Cluster,
+            };
+            let parse = || ContainerView::of_service(&config.for_node(node), binding, &key.name);
+            if let Some(views) = before.remove(&hash).or_else(parse) {
+                self.services.insert(hash, views);
+            }
+        }
+    }
+}
+
+/// Grows whenever a container or the events may have changed. It is cheap enough for `poll_each_tick`.
+pub(crate) fn version(cx: &KernelContext) -> u64 {
+    cx.get::<Scheduler>().inventory.version
+}
+
+/// The containers as this node has last seen them, in no order.
+pub(crate) fn containers(cx: &KernelContext) -> impl Iterator<Item = &ContainerView> + Clone {
+    cx.get::<Scheduler>().inventory.containers()
+}
+
+pub(crate) fn get<'a>(cx: &'a KernelContext, id: &str) -> Option<&'a ContainerView> {
+    containers(cx).find(|it| it.id == id)
+}
+
+/// Learns of the changes that other nodes have made. Without a majority, the node answers from what it knows.
+pub(crate) async fn catch_up(cx: &mut TaskContext) {
+    if cx.with(|kernel, _| kernel.get::<Database>().has_leader()) {
+        let _ = ConfigChange::catch_up(cx).await;
+    }
+    cx.with(|kernel, _| kernel.with(Scheduler::round));
+}
+
+pub(crate) async fn list(cx: &mut TaskContext) -> Vec<ContainerView> {
+    catch_up(cx).await;
+    cx.with(|kernel, _| containers(kernel).cloned().collect())
+}
+
+/// Finds a container by its ID, its name, or an unambiguous prefix of its ID, among those that are visible.
+pub(crate) async fn find(
+    cx: &mut TaskContext,
+    reference: &str,
+    is_visible: &dyn Fn(&ContainerView) -> bool,
+) -> Option<ContainerView> {
+    let name = reference.strip_prefix('/').unwrap_or(reference);
+    let tests: [&dyn Fn(&ContainerView) -> bool; 4] = [
+        &|it| it.id == reference,
+        &|it| it.name == name && it.kind == ContainerKind::Retained,
+        &|it| it.name == name,
+        &|it| !reference.is_empty() && it.id.starts_with(reference),
+    ];
+    catch_up(cx).await;
+    cx.with(|kernel, _| {
+        for test in tests {
+            let mut found = containers(kernel).filter(|it| is_visible(it) && test(it));
+            if let Some(first) = found.next() {
+                return found.next().is_none().then(|| first.clone());
+            }
+        }
+        None
+    })
+}

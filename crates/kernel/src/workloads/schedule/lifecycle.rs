@@ -1,0 +1,598 @@
+//! Creates, starts, stops and removes single containers.
+//!
+//! Each function changes the configuration, and returns when this node's inventory shows the result. For a container
+//! that is not retained, it changes the whole service.
+
+use super::apply::wait_for;
+use super::changes::{commit, ensure_diststore};
+use super::inventory::{self, ContainerKind, ContainerView};
+use super::subsystem::ROUND;
+use super::volumes::delete_anonymous;
+use super::{Lookup, Scheduler};
+use crate::cluster::kv::Database;
+use crate::storage::commands::files::is_storage_ready;
+use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
+use crate::workloads::containers::ContainerSettings;
+pub(crate) use crate::workloads::containers::record::ContainerRecord;
+use crate::workloads::containers::service::{ServiceResource, ServiceSpec};
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use rayos_base::digest::Hex;
+use rayos_base::time::Duration;
+use rayos_config::Configuration;
+use rayos_workloads::progress::{RolloutProgress, rollout_progress};
+use rayos_workloads::run::{RunState, RunStatus, StopOptions};
+use rayos_workloads::state::{Binding, ScheduleState, Service};
+
+/// How long a node may be without its lease before it stops waiting. It covers an election.
+const LEASE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a start may find no node. It covers the first reports of the nodes.
+const STALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(crate) enum LifecycleError {
+    /// The container has been removed meanwhile.
+    Removed,
+    /// Another container has this name.
+    NameInUse(String),
+    Failed(Failure),
+}
+
+impl From<Failure> for LifecycleError {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+type LifecycleResult<T = ()> = Result<T, LifecycleError>;
+
+/// Changes a container within the change that stores it. It may be called several times, each time on a fresh copy.
+pub(crate) type ContainerEdit<'a> = dyn FnMut(&mut Configuration, &mut ContainerSettings, &mut ContainerRecord) -> Result<(), Failure>
+    + 'a;
+
+/// Returns the record of a new container, with its ID and the time.
+pub(crate) fn new_record(cx: &mut KernelContext, name: &str) -> ContainerRecord {
+    let id = Hex(&cx.random_bytes::<32>()).to_string();
+    ContainerRecord {
+        name: name.strip_prefix('/').unwrap_or(name).into(),
+        created_unix_ns: cx.clock.at(cx.now()).map_or(0, |it| it.as_nanos()),
+        id,
+        ..ContainerRecord::default()
+    }
+}
+
+/// Creates a retained container. `settings` have their image's digest; their name is chosen here.
+pub(crate) async fn create(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    record: &ContainerRecord,
+    settings: &ContainerSettings,
+    placement: &[(String, String)],
+    edit: &mut ContainerEdit<'_>,
+) -> LifecycleResult<ContainerView> {
+    record.check()?;
+    cx.wait_until(is_storage_ready).await;
+    cx.with(|kernel, _| kernel.get::<Database>().check_running())?;
+    if !settings.volumes.is_empty() {
+        Box::pin(ensure_diststore(cx)).await?;
+    }
+    check_name_is_unlisted(cx, &record.name)?;
+    configure(cx, change, Binding::Cluster, &mut |config, _| {
+        check_name_is_free(config, &record.name)?;
+        let mut record = record.clone();
+        let mut settings = settings.clone();
+        name_service(config, &record, &mut settings)?;
+        edit(config, &mut settings, &mut record)?;
+        let mut spec = ServiceSpec::new(Binding::Cluster, settings, placement)?;
+        spec.has_quota = change.has_quota;
+        spec.adopt_image_defaults(config);
+        Ok(put(config, &spec, 0, record)?)
+    })
+    .await?;
+    wait_for_node(cx, &record.id).await
+}
+
+/// Changes options of a retained container. Those that `ContainerSettings::can_become` allows take effect at once, and
+/// the others at its next start.
+pub(crate) async fn update(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    view: &ContainerView,
+    edit: &mut ContainerEdit<'_>,
+) -> LifecycleResult<ContainerView> {
+    configure(cx, change, Binding::Cluster, &mut |config, _| {
+        let (resource, mut record) = retained_resource(config, view)?;
+        let mut old = resource.spec(config, Binding::Cluster, &view.service)?;
+        let had_limit = old.settings.memory_bytes > 0;
+        edit(config, &mut old.settings, &mut record)?;
+        let mut spec = ServiceSpec::new(Binding::Cluster, old.settings, &[])?;
+        spec.has_quota = change.has_quota && had_limit;
+        spec.adopt_image_defaults(config);
+        // The resource takes only the placement options from these.
+        spec.needs = old.needs;
+        Ok(put(config, &spec, resource.replicas, record)?)
+    })
+    .await?;
+    wait_for_node(cx, &view.id).await
+}
+
+/// The service of a container that has never been started follows the new name.
+pub(crate) async fn rename(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    view: &ContainerView,
+    name: &str,
+) -> LifecycleResult {
+    let name = name.strip_prefix('/').unwrap_or(name);
+    check_name_is_unlisted(cx, name)?;
+    configure(cx, change, Binding::Cluster, &mut |config, _| {
+        check_name_is_free(config, name)?;
+        let (resource, mut record) = retained_resource(config, view)?;
+        let mut spec = resource.spec(config, Binding::Cluster, &view.service)?;
+        record.name = name.into();
+        record.check()?;
+        if record.run == 0 {
+            let owner = config.owner(&ServiceResource::key(
+                config,
+                Binding::Cluster,
+                &view.service,
+            ));
+            ServiceResource::remove(config, Binding::Cluster, &view.service);
+            name_service(config, &record, &mut spec.settings)?;
+            spec.needs.group = spec.settings.name.to_string();
+            if let Some(owner) = owner {
+                let key = ServiceResource::key(config, Binding::Cluster, &spec.settings.name);
+                config.set_owner(&key, &owner);
+            }
+        }
+        Ok(put(config, &spec, resource.replicas, record)?)
+    })
+    .await?;
+    wait_for_node(cx, &view.id).await.map(drop)
+}
+
+/// Runs a container that is not running. If its program cannot start, it stays stopped.
+pub(crate) async fn start(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    view: &ContainerView,
+) -> LifecycleResult {
+    let result = Box::pin(run(cx, change, view, None)).await;
+    // The leader does not hear of a start that the configuration has refused, and the client waits for the removal.
+    if result.is_err() && view.auto_remove {
+        let _ = Box::pin(remove(cx, change, view, true)).await;
+    }
+    result
+}
+
+pub(crate) async fn restart(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    view: &ContainerView,
+    options: StopOptions,
+) -> LifecycleResult {
+    Box::pin(run(cx, change, view, Some(options))).await
+}
+
+/// With `restart`, a container that runs is stopped first.
+async fn run(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    view: &ContainerView,
+    restart: Option<StopOptions>,
+) -> LifecycleResult {
+    if view.kind != ContainerKind::Retained {
+        return run_service(cx, change, view, restart).await;
+    }
+    // The leader does this too, but the ports of a container that has just ended must be free now.
+    release_ended(cx).await?;
+    let mut number = 0;
+    configure(cx, change, Binding::Cluster, &mut |config, state| {
+        let (mut resource, mut record) = retained_resource(config, view)?;
+        if restart.is_some() || resource.replicas == 0 || state.has_ended(&view.service, record.run)
+        {
+            record.run = state.next_request(&view.service, record.run);
+        }
+        if restart.is_some() {
+            record.stop = restart;
+        }
+        number = record.run;
+        resource.replicas = 1;
+        resource.stopped = None;
+        resource.container = Some(record);
+        resource.put(config, Binding::Cluster, &view.service);
+        Ok(())
+    })
+    .await?;
+    let Some(why) = wait_for_start(cx, view, number).await? else {
+        return Ok(());
+    };
+    match stop(cx, change, view, StopOptions::KILL).await {
+        Err(LifecycleError::Failed(failure)) => Err(failure.into()),
+        _ => Err(Failure::from(format!("cannot start {}: {why}", view.name)).into()),
+    }
+}
+
+/// Returns why the start with this number has failed, if it has.
+async fn wait_for_start(
+    cx: &mut TaskContext,
+    view: &ContainerView,
+    number: u32,
+) -> Result<Option<String>, Failure> {
+    let mut stalled_since = None;
+    let mut failure = None;
+    watch(cx, &mut |kernel| {
+        let state = &kernel.get::<Scheduler>().state;
+        let status = last_status(kernel, &view.id).unwrap_or(&view.status);
+        let is_admitted = status.run > view.status.run || view.request == number;
+        if is_admitted && status.starts > view.status.starts {
+            return true;
+        }
+        let is_removed = inventory::get(kernel, &view.id).is_none();
+        if is_admitted && !status.error.is_empty() {
+            failure = Some(status.error.clone());
+        } else if is_removed || state.has_ended(&view.service, number) {
+            failure = Some("it was stopped first".into());
+        } else if let RolloutProgress::Stalled(why) = rollout_progress(state, &view.service) {
+            let since = *stalled_since.get_or_insert(kernel.now());
+            let is_placed = state.plan.replicas_of(&view.service).next().is_some();
+            // Its node may still be fetching the image.
+            let timeout = if is_placed {
+                LEASE_TIMEOUT
+            } else {
+                STALL_TIMEOUT
+            };
+            failure = (kernel.now() >= since + timeout).then_some(why);
+        } else {
+            stalled_since = None;
+        }
+        failure.is_some()
+    })
+    .await?;
+    Ok(failure)
+}
+
+async fn run_service(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    view: &ContainerView,
+    restart: Option<StopOptions>,
+) -> LifecycleResult {
+    let has_ended = view.is_enabled && view.status.state == RunState::Exited;
+    if restart.is_some() || has_ended {
+        stop(cx, change, view, restart.unwrap_or_default()).await?;
+    }
+    edit_resource(cx, change, view, &|mut resource| {
+        if resource.replicas == 0 {
+            resource.replicas = resource.stopped.take().unwrap_or(1);
+        }
+        Some(resource)
+    })
+    .await?;
+    let own_node = cx.with(|kernel, _| kernel.config.current().node());
+    if view.kind == ContainerKind::Bound && view.node != Some(own_node) {
+        let mut has_changed = |kernel: &KernelContext| {
+            let now = inventory::get(kernel, &view.id).map(|it| &it.status);
+            now.is_none_or(|it| it.starts != view.status.starts || !it.error.is_empty())
+        };
+        return Ok(watch(cx, &mut has_changed).await?);
+    }
+    match wait_for(cx, view.binding(), &view.service).await? {
+        Some(why) => Err(Failure::from(format!("cannot start {}: {why}", view.name)).into()),
+        None => Ok(()),
+    }
+}
+
+/// No restart policy undoes this. `StopOptions::KILL` kills the container. Only a retained one follows the options.
+pub(crate) async fn stop(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    view: &ContainerView,
+    options: StopOptions,
+) -> LifecycleResult {
+    // The resource gets longer, which must neither change its owner nor fail on a full share.
+    let mut change = change.clone();
+    change.has_quota = false;
+    edit_resource(cx, &change, view, &|mut resource| {
+        if resource.replicas > 0 {
+            resource.stopped = Some(resource.replicas);
+        }
+        resource.replicas = 0;
+        if let Some(record) = &mut resource.container {
+            record.stop = Some(options);
+        }
+        Some(resource)
+    })
+    .await?;
+    let mut is_over = |kernel: &KernelContext| {
+        let Some(now) = inventory::get(kernel, &view.id) else {
+            return true;
+        };
+        let plan = &kernel.get::<Scheduler>().state.plan;
+        let is_planned =
+            view.binding() == Binding::Cluster && plan.replicas_of(&view.service).next().is_some();
+        // Somebody may have started it again.
+        now.is_enabled || (!is_planned && !now.status.state.is_alive())
+    };
+    Ok(watch(cx, &mut is_over).await?)
+}
+
+/// Kills the container if it runs, and deletes its service.
+pub(crate) async fn remove(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    view: &ContainerView,
+    removes_volumes: bool,
+) -> LifecycleResult {
+    Box::pin(stop(cx, change, view, StopOptions::KILL)).await?;
+    match edit_resource(cx, change, view, &|_| None).await {
+        // The leader removes a container with `auto_remove` as soon as it has stopped.
+        Err(LifecycleError::Removed) => return Ok(()),
+        result => result?,
+    }
+    if removes_volumes || view.auto_remove {
+        Box::pin(delete_anonymous(cx, change, &view.settings)).await?;
+    }
+    Ok(())
+}
+
+named_enum! {
+    #[derive(Clone, Copy, PartialEq, Eq)]
+    pub enum WaitCondition {
+        NotRunning => "not-running",
+        NextExit => "next-exit",
+        Removed => "removed",
+    }
+}
+
+/// Waits for a condition, counted from when `view` was taken.
+pub(crate) async fn wait(
+    cx: &mut TaskContext,
+    view: &ContainerView,
+    condition: WaitCondition,
+) -> RunStatus {
+    let mut seen = None;
+    let mut last = view.status.clone();
+    let result = cx.poll_each_tick(|kernel| {
+        let version = inventory::version(kernel);
+        if seen.replace(version) == Some(version) {
+            return None;
+        }
+        if let Some(status) = last_status(kernel, &view.id) {
+            last.clone_from(status);
+        }
+        let has_new_run_ended = last.run > view.status.run && last.state == RunState::Exited;
+        let has_exited = last.exits() > view.status.exits() || has_new_run_ended;
+        let is_met = match condition {
+            _ if inventory::get(kernel, &view.id).is_none() => true,
+            WaitCondition::NotRunning => has_exited || !last.state.is_alive(),
+            WaitCondition::NextExit => has_exited,
+            WaitCondition::Removed => false,
+        };
+        is_met.then(|| last.clone())
+    });
+    result.await
+}
+
+/// The status of a container, even of one that has just been removed.
+fn last_status<'a>(cx: &'a KernelContext, id: &str) -> Option<&'a RunStatus> {
+    match inventory::get(cx, id) {
+        Some(view) => Some(&view.status),
+        None => cx.get::<Scheduler>().inventory.events.final_status(id),
+    }
+}
+
+/// Whether `clean_up` has something to do for this container.
+pub(super) fn needs_cleanup(state: &ScheduleState, view: &ContainerView) -> bool {
+    let has_leftovers = view.is_enabled || (view.auto_remove && view.request > 0);
+    view.kind == ContainerKind::Retained
+        && has_leftovers
+        && state.has_ended(&view.service, view.request)
+}
+
+fn ended_containers(cx: &KernelContext) -> Vec<ContainerView> {
+    let state = &cx.get::<Scheduler>().state;
+    let ended = inventory::containers(cx).filter(|it| needs_cleanup(state, it));
+    ended.cloned().collect()
+}
+
+/// Scales the services of ended containers to 0, which frees their ports and their owners' shares.
+async fn release_ended(cx: &mut TaskContext) -> LifecycleResult {
+    let ended = cx.with(|kernel, _| ended_containers(kernel));
+    if ended.iter().all(|it| !it.is_enabled) {
+        return Ok(());
+    }
+    let change = ConfigChange::by_kernel("a container has ended");
+    configure(cx, &change, Binding::Cluster, &mut |config, _| {
+        for view in &ended {
+            if is_unchanged(config, view) {
+                ServiceResource::scale(config, Binding::Cluster, &view.service, 0);
+            }
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// The leader's work for containers that have ended, so that it needs no client.
+pub(super) async fn clean_up(cx: &mut TaskContext) -> LifecycleResult {
+    let change = ConfigChange::by_kernel("a container with --rm has ended");
+    let ended = cx.with(|kernel, _| ended_containers(kernel));
+    for view in ended.iter().filter(|it| it.auto_remove) {
+        configure(cx, &change, Binding::Cluster, &mut |config, _| {
+            if !is_unchanged(config, view) {
+                return Err(LifecycleError::Removed);
+            }
+            ServiceResource::remove(config, Binding::Cluster, &view.service);
+            Ok(())
+        })
+        .await?;
+        Box::pin(delete_anonymous(cx, &change, &view.settings)).await?;
+    }
+    release_ended(cx).await
+}
+
+/// Whether the container has been neither removed nor started since `view` was taken.
+fn is_unchanged(config: &Configuration, view: &ContainerView) -> bool {
+    retained_resource(config, view).is_ok_and(|(_, record)| record.run == view.request)
+}
+
+async fn configure(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    binding: Binding,
+    edit: &mut dyn FnMut(&mut Configuration, &ScheduleState) -> LifecycleResult,
+) -> LifecycleResult {
+    let mut refusal = None;
+    let mut edit = |config: &mut Configuration, state: &ScheduleState| {
+        refusal = edit(config, state).err();
+        match refusal {
+            Some(_) => Err(Failure::from("refused")),
+            None => Ok(String::new()),
+        }
+    };
+    let result = Box::pin(commit(cx, change, binding, &mut edit)).await;
+    result.map_err(|failure| refusal.unwrap_or(LifecycleError::Failed(failure)))
+}
+
+/// Replaces or deletes the resource of any kind of container.
+async fn edit_resource(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    view: &ContainerView,
+    edit: &dyn Fn(ServiceResource) -> Option<ServiceResource>,
+) -> LifecycleResult {
+    let own_node = cx.with(|kernel, _| kernel.config.current().node());
+    let node = view.node.unwrap_or(own_node);
+    // The resources of another node change through the cluster.
+    let route = if node == own_node {
+        view.binding()
+    } else {
+        Binding::Cluster
+    };
+    configure(cx, change, route, &mut |config, _| {
+        let mut draft = config.for_node(node);
+        match edit(resource_of(&draft, view)?) {
+            Some(resource) => resource.put(&mut draft, view.binding(), &view.service),
+            None => _ = ServiceResource::remove(&mut draft, view.binding(), &view.service),
+        }
+        *config = draft.for_node(own_node);
+        Ok(())
+    })
+    .await
+}
+
+/// Another container may meanwhile have the name of the service.
+fn resource_of(config: &Configuration, view: &ContainerView) -> LifecycleResult<ServiceResource> {
+    let resource = ServiceResource::get(config, view.binding(), &view.service);
+    let is_same = |resource: &ServiceResource| match &resource.container {
+        Some(record) => record.id == view.id,
+        None => view.kind != ContainerKind::Retained,
+    };
+    resource.filter(is_same).ok_or(LifecycleError::Removed)
+}
+
+fn retained_resource(
+    config: &Configuration,
+    view: &ContainerView,
+) -> LifecycleResult<(ServiceResource, ContainerRecord)> {
+    if view.kind != ContainerKind::Retained {
+        return Err(Failure::malformed(format_args!(
+            "{} belongs to the service {}; change it with schedule set",
+            view.name, view.service
+        ))
+        .into());
+    }
+    let resource = resource_of(config, view)?;
+    let record = resource.container.clone().ok_or(LifecycleError::Removed)?;
+    Ok((resource, record))
+}
+
+fn put(
+    config: &mut Configuration,
+    spec: &ServiceSpec,
+    replicas: usize,
+    record: ContainerRecord,
+) -> Result<(), Failure> {
+    let name = spec.settings.name.as_str();
+    let template = spec.template(0);
+    let mut resource = ServiceResource::new(name, &Service { replicas, template })?;
+    resource.stopped =
+        ServiceResource::get(config, Binding::Cluster, name).and_then(|it| it.stopped);
+    resource.container = Some(record);
+    resource.put(config, Binding::Cluster, name);
+    Ok(())
+}
+
+fn check_name_is_unlisted(cx: &mut TaskContext, name: &str) -> LifecycleResult {
+    let has_name = |it: &ContainerView| it.kind != ContainerKind::Retained && it.name == name;
+    if cx.with(|kernel, _| inventory::containers(kernel).any(has_name)) {
+        return Err(LifecycleError::NameInUse(name.into()));
+    }
+    Ok(())
+}
+
+fn check_name_is_free(config: &Configuration, name: &str) -> LifecycleResult {
+    let resources = ServiceResource::all(config, Binding::Cluster);
+    let mut records = resources.filter_map(|(_, it)| it.container);
+    if records.any(|it| it.name == name) {
+        return Err(LifecycleError::NameInUse(name.into()));
+    }
+    Ok(())
+}
+
+fn name_service(
+    config: &Configuration,
+    record: &ContainerRecord,
+    settings: &mut ContainerSettings,
+) -> LifecycleResult {
+    let free = record
+        .service_names(settings.project.as_ref())
+        .find(|it| !config.contains::<ServiceResource>(it));
+    settings.name = free.ok_or_else(|| LifecycleError::NameInUse(record.name.clone()))?;
+    Ok(())
+}
+
+/// Waits until the container's node has it as it is configured.
+async fn wait_for_node(cx: &mut TaskContext, id: &str) -> LifecycleResult<ContainerView> {
+    let mut planned_in = None;
+    watch(cx, &mut |kernel| {
+        let Some(view) = inventory::get(kernel, id) else {
+            return true;
+        };
+        let state = &kernel.get::<Scheduler>().state;
+        let desired = state.desired.services.get(&view.service);
+        let planned = state.plan.rollouts.get(&view.service);
+        let is_planned =
+            desired.map(|it| it.template.revision) == planned.map(|it| it.target.revision);
+        let Some(node) = view.node.filter(|_| is_planned) else {
+            return false;
+        };
+        let number = *planned_in.get_or_insert(state.plan.number);
+        state.gone.contains(&node) || state.reports.get(&node).is_some_and(|it| it.plan >= number)
+    })
+    .await?;
+    let view = cx.with(|kernel, _| inventory::get(kernel, id).cloned());
+    view.ok_or(LifecycleError::Removed)
+}
+
+/// Waits until `is_done`, or until this node has lost the cluster.
+async fn watch(
+    cx: &mut TaskContext,
+    is_done: &mut dyn FnMut(&KernelContext) -> bool,
+) -> Result<(), Failure> {
+    let mut deadline = cx.with(|kernel, _| kernel.now() + LEASE_TIMEOUT);
+    while !cx.with(|kernel, _| is_done(kernel)) {
+        let now = cx.with(|kernel, _| kernel.now());
+        if cx.with(|kernel, _| kernel.get::<Scheduler>().leases.is_held(now)) {
+            deadline = now + LEASE_TIMEOUT;
+        } else if now >= deadline {
+            return Err(Failure::unavailable(format_args!(
+                "the change is stored, but the cluster has not confirmed it; see schedule status"
+            )));
+        }
+        cx.sleep(ROUND).await;
+    }
+    Ok(())
+}

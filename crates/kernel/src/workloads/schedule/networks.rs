@@ -1,0 +1,214 @@
+//! The networks of containers, as Docker's clients see them.
+//!
+//! A network exists if it is built in, has a resource, or is one of a project that `schedule apply` has deployed.
+//!
+//! Limits: `NETWORKS_MAX` resources.
+//! Invariant: a project owns the keys of its networks, and no project owns any other key.
+
+use crate::net::fabric::NetworkResource;
+use crate::workloads::containers::peers::{BRIDGE_NETWORK, NO_NETWORK};
+use crate::workloads::containers::service::{all_containers, all_services};
+use crate::workloads::containers::{ContainerSettings, ProjectName};
+use crate::workloads::name::{self, NAME_BYTES_MAX};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use rayos_base::digest::{Hex, sha256};
+use rayos_base::failure::Failure;
+use rayos_base::sorted::SortedMap;
+use rayos_config::{Claim, Configuration, Kind, Resource, ResourceError};
+use rayos_docker::containers::PROJECT_LABEL;
+use rayos_workloads::SCHEDULED_SERVICES_MAX;
+use rayos_workloads::peers::NetworkMembership;
+use serde::{Deserialize, Serialize};
+
+/// It is listed, because clients expect it, but nobody can join it.
+pub(crate) const HOST_NETWORK: &str = "host";
+const BUILT_IN: [&str; 3] = [BRIDGE_NETWORK, HOST_NETWORK, NO_NETWORK];
+const NETWORKS_MAX: usize = SCHEDULED_SERVICES_MAX;
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ContainerNetworkResource {
+    /// Docker's name, such as `shop_default`.
+    pub name: String,
+    pub project: Option<String>,
+    pub internal: bool,
+    /// In seconds since 1970.
+    pub created: Option<u64>,
+    pub labels: SortedMap<String, String>,
+    /// IPAM and options, in Docker's JSON.
+    pub details: String,
+}
+
+impl Resource for ContainerNetworkResource {
+    const KIND: Kind = Kind::named("container-network");
+
+    fn claims(&self) -> Vec<Claim> {
+        [Claim::new("networks of containers", NETWORKS_MAX, 1)].into()
+    }
+}
+
+impl ContainerNetworkResource {
+    /// Returns the name for `--join`: the network `shop_default` of the project `shop` is `shop-default`.
+    pub(crate) fn key(&self) -> Result<String, Failure> {
+        let digest = Hex(&sha256(&[self.name.as_bytes()])[..8]).to_string();
+        let Some(text) = &self.project else {
+            let is_plain = name::parse(&self.name).is_some() && !self.name.contains('-');
+            return Ok(if is_plain { self.name.clone() } else { digest });
+        };
+        let project = ProjectName::parse(text).ok_or("invalid project name")?;
+        let spelling = self.labels.get(PROJECT_LABEL).unwrap_or(text);
+        let short = self.name.strip_prefix(&format!("{spelling}_"));
+        let key = project.qualify_within(short.unwrap_or(&self.name), NAME_BYTES_MAX);
+        let key = key.or_else(|_| project.qualify_within(&digest, NAME_BYTES_MAX))?;
+        Ok(key.to_string())
+    }
+}
+
+pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
+    for (index, (key, network)) in config.all::<ContainerNetworkResource>().enumerate() {
+        let why = if index >= NETWORKS_MAX {
+            format!("too many networks (at most {NETWORKS_MAX}); run docker network prune")
+        } else if BUILT_IN.contains(&key) || network.key().ok().as_deref() != Some(key) {
+            "the section does not match name and project; use docker network create".into()
+        } else {
+            continue;
+        };
+        return Err(config.error::<ContainerNetworkResource>(key, why));
+    }
+    Ok(())
+}
+
+pub(crate) struct NetworkView {
+    pub key: String,
+    pub resource: ContainerNetworkResource,
+}
+
+impl NetworkView {
+    /// A network that is only a name.
+    pub(crate) fn named(key: &str) -> Self {
+        let resource = ContainerNetworkResource {
+            name: key.into(),
+            internal: key == NO_NETWORK,
+            ..ContainerNetworkResource::default()
+        };
+        Self {
+            key: key.into(),
+            resource,
+        }
+    }
+
+    /// Containers know only the key, so a network that is created again has the same members and the same ID.
+    pub(crate) fn id(&self) -> String {
+        Hex(&sha256(&[b"network ", self.key.as_bytes()])).to_string()
+    }
+
+    pub(crate) fn is_built_in(&self) -> bool {
+        BUILT_IN.contains(&self.key.as_str())
+    }
+
+    /// Returns `false` if another network has its key or its name.
+    pub(crate) fn maybe_add(&self, config: &mut Configuration) -> bool {
+        let is_taken = list(config)
+            .values()
+            .any(|it| it.key == self.key || it.resource.name == self.resource.name);
+        if !is_taken {
+            config.put(&self.key, &self.resource);
+        }
+        !is_taken
+    }
+
+    /// One network of a service. Unlike `list`, this parses no other services.
+    pub(crate) fn of_member(config: &Configuration, member: &ContainerSettings, key: &str) -> Self {
+        match (config.get::<ContainerNetworkResource>(key), &member.project) {
+            (Some(resource), _) => Self {
+                key: key.into(),
+                resource,
+            },
+            (None, Some(project)) if project.owns(key) => Self::of_project(project, key),
+            (None, _) => Self::named(key),
+        }
+    }
+
+    fn of_project(project: &ProjectName, key: &str) -> Self {
+        let short = project.short_name(key);
+        let mut view = Self::named(key);
+        let resource = &mut view.resource;
+        resource.name = format!("{project}_{short}");
+        resource.project = Some(project.to_string());
+        resource
+            .labels
+            .insert(PROJECT_LABEL.into(), project.to_string());
+        resource
+            .labels
+            .insert("com.docker.compose.network".into(), short.into());
+        view
+    }
+}
+
+/// All networks, by their keys.
+pub(crate) fn list(config: &Configuration) -> SortedMap<String, NetworkView> {
+    let mut all = SortedMap::<String, NetworkView>::new();
+    for settings in all_services(config).chain(all_containers(config)) {
+        let Some(project) = &settings.project else {
+            continue;
+        };
+        for key in settings.own_networks() {
+            let view = all
+                .entry(key.to_string())
+                .or_insert_with(|| NetworkView::of_project(project, &key));
+            // A service is internal only if all its networks are.
+            view.resource.internal |= settings.is_internal;
+        }
+    }
+    for (key, resource) in config.all::<ContainerNetworkResource>() {
+        all.insert(
+            key.into(),
+            NetworkView {
+                key: key.into(),
+                resource,
+            },
+        );
+    }
+    for key in BUILT_IN {
+        all.insert(key.into(), NetworkView::named(key));
+    }
+    all
+}
+
+/// Gives a Docker container a way out if one of its networks has one. Without any, it is in `none`.
+pub(crate) fn update_isolation(
+    all: &SortedMap<String, NetworkView>,
+    settings: &mut ContainerSettings,
+) {
+    settings.memberships.retain(|it| it.network != NO_NETWORK);
+    let mut networks = settings
+        .memberships
+        .iter()
+        .filter_map(|it| all.get(&it.network));
+    settings.is_internal = networks.all(|it| it.resource.internal);
+    if settings.memberships.is_empty() {
+        settings
+            .memberships
+            .push(NetworkMembership::new(NO_NETWORK));
+    }
+}
+
+/// An external network of a Compose file is one of these, unless a virtual network has its name.
+pub(super) fn join_external(config: &Configuration, settings: &mut ContainerSettings) {
+    let Some(name) = settings.network.clone() else {
+        return;
+    };
+    if config.contains::<NetworkResource>(&name) {
+        return;
+    }
+    let mut all = list(config).into_values().filter(|it| !it.is_built_in());
+    if let Some(network) = all.find(|it| it.resource.name == name.as_str()) {
+        settings.network = None;
+        settings.is_internal |= network.resource.internal && settings.project_networks.is_empty();
+        settings
+            .memberships
+            .push(NetworkMembership::new(&network.key));
+    }
+}

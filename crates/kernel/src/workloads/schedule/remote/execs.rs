@@ -1,0 +1,231 @@
+//! Exec instances: commands that are created, started and inspected in steps.
+//!
+//! Limits: `OWNER_BYTES_MAX` for each creator. An instance that does not run expires, or makes room for a new one.
+
+use super::message::{ExecConfig, ExecKey, ExecRequest, ExecState};
+use super::processes::{output, relay};
+use super::{ContainerFrame, ContainerStream};
+use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::containers::ContainerState;
+use crate::workloads::containers::attach::{Attachment, ProcessStatus};
+use crate::workloads::containers::process::{self, OnDetach};
+use crate::workloads::schedule::{Lookup, Scheduler};
+use crate::workloads::stdout::OutputStream;
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::rc::{Rc, Weak};
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::cell::Cell;
+use rayos_base::digest::Hex;
+use rayos_base::time::{Duration, Instant};
+use rayos_oci::WindowSize;
+use rayos_workloads::state::{NodeNumber, encode};
+
+const OWNER_BYTES_MAX: usize = 256 << 10;
+/// What an instance counts as without its texts.
+const INSTANCE_BYTES: usize = 1 << 10;
+const LIFETIME: Duration = Duration::from_secs(300);
+const ID_BYTES: usize = 32;
+
+/// An ID begins with the number of its node, so that any node can find the instance.
+pub(crate) fn new_exec_id(cx: &mut KernelContext, node: NodeNumber) -> String {
+    let mut bytes: [u8; ID_BYTES] = cx.random_bytes();
+    bytes[0] = node;
+    Hex(&bytes).to_string()
+}
+
+pub(crate) fn exec_node(id: &str) -> Option<NodeNumber> {
+    if id.len() != 2 * ID_BYTES {
+        return None;
+    }
+    NodeNumber::from_str_radix(id.get(..2)?, 16).ok()
+}
+
+struct ExecInstance {
+    key: ExecKey,
+    config: Box<ExecConfig>,
+    charged_bytes: usize,
+    /// `None` until it is started.
+    status: Option<Rc<Cell<ProcessStatus>>>,
+    attachment: Weak<Attachment>,
+    /// `None` from its start until it is seen to have ended.
+    expires: Option<Instant>,
+}
+
+impl ExecInstance {
+    fn state(&self) -> ExecState {
+        let status = self.status.as_deref().map(Cell::get).unwrap_or_default();
+        ExecState {
+            is_running: self.status.is_some() && status.exit_code.is_none(),
+            pid: status.pid,
+            exit_code: status.exit_code,
+        }
+    }
+
+    fn resize(&mut self, size: WindowSize) {
+        if let Some(terminal) = &mut self.config.spec.io.terminal {
+            *terminal = size;
+        }
+        if let Some(attachment) = self.attachment.upgrade() {
+            attachment.resize(size);
+        }
+    }
+
+    fn start(&mut self, cx: &mut KernelContext) -> Result<Rc<Attachment>, Failure> {
+        let ExecConfig { replica, spec, .. } = &*self.config;
+        if self.status.is_some() {
+            return Err("the exec command has already run".into());
+        } else if replica.find(cx)?.state != ContainerState::Running {
+            return Err("the container is not running".into());
+        }
+        let attachment = Rc::new(process::exec(
+            cx,
+            &replica.name,
+            spec.clone(),
+            OnDetach::Continue,
+        )?);
+        self.status = Some(attachment.status.clone());
+        self.attachment = Rc::downgrade(&attachment);
+        self.expires = None;
+        Ok(attachment)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct ExecTable(Vec<ExecInstance>);
+
+impl ExecTable {
+    fn expire(&mut self, now: Instant) {
+        for instance in &mut self.0 {
+            // A client that still reads the output will ask for the exit code.
+            if !instance.state().is_running && instance.attachment.strong_count() == 0 {
+                instance.expires.get_or_insert(now + LIFETIME);
+            }
+        }
+        self.0.retain(|it| it.expires.is_none_or(|at| now < at));
+    }
+
+    fn find(&mut self, key: &ExecKey) -> Result<&mut ExecInstance, &'static str> {
+        self.0
+            .iter_mut()
+            .find(|it| it.key == *key)
+            .ok_or("the exec instance has expired")
+    }
+
+    fn create(
+        &mut self,
+        now: Instant,
+        key: ExecKey,
+        config: Box<ExecConfig>,
+    ) -> Result<(), &'static str> {
+        let texts = config.spec.arguments.len() + config.spec.environment.len();
+        let charged_bytes = INSTANCE_BYTES + texts * size_of::<String>() + encode(&config).len();
+        loop {
+            let owned = self
+                .0
+                .iter()
+                .enumerate()
+                .filter(|(_, it)| it.key.owner == key.owner);
+            let used_bytes: usize = owned.clone().map(|(_, it)| it.charged_bytes).sum();
+            if used_bytes + charged_bytes <= OWNER_BYTES_MAX {
+                break;
+            }
+            let oldest = owned
+                .filter_map(|(index, it)| Some((it.expires?, index)))
+                .min();
+            let (_, index) =
+                oldest.ok_or("too many of your exec commands are running; try again later")?;
+            self.0.remove(index);
+        }
+        self.0.push(ExecInstance {
+            key,
+            config,
+            charged_bytes,
+            status: None,
+            attachment: Weak::new(),
+            expires: Some(now + LIFETIME),
+        });
+        Ok(())
+    }
+
+    /// Answers a request, and returns the attachment if it starts the command.
+    fn answer(
+        &mut self,
+        cx: &mut KernelContext,
+        stream: &ContainerStream,
+        key: ExecKey,
+        request: ExecRequest,
+    ) -> Result<Option<Rc<Attachment>>, Failure> {
+        self.expire(cx.now());
+        let mut attachment = None;
+        let mut reply = ContainerFrame::Done;
+        match request {
+            ExecRequest::Create(config) => self.create(cx.now(), key, config)?,
+            ExecRequest::Inspect => {
+                if let Ok(instance) = self.find(&key) {
+                    reply = ContainerFrame::Exec(instance.config.clone(), instance.state());
+                }
+            }
+            ExecRequest::Resize(size) => {
+                self.find(&key)?.resize(size);
+                cx.wake_all();
+            }
+            ExecRequest::Start => attachment = Some(self.find(&key)?.start(cx)?),
+        }
+        stream.push(&reply);
+        Ok(attachment)
+    }
+}
+
+pub(super) async fn serve(
+    cx: &mut TaskContext,
+    stream: &ContainerStream,
+    key: ExecKey,
+    request: ExecRequest,
+) -> Result<(), Failure> {
+    let answer = |scheduler: &mut Scheduler, cx: &mut KernelContext| {
+        scheduler.streams.execs.answer(cx, stream, key, request)
+    };
+    let Some(attachment) = cx.with(|cx, _| cx.with(answer))? else {
+        return Ok(());
+    };
+    if let Some(error) = relay(cx, stream, &attachment).await?.error {
+        stream.push(&output(
+            OutputStream::Stderr,
+            0,
+            format!("{error}\r\n").into(),
+        ));
+    }
+    stream.push(&ContainerFrame::End);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn key(owner: &str, number: usize) -> ExecKey {
+        ExecKey {
+            id: number.to_string(),
+            owner: owner.into(),
+        }
+    }
+
+    #[test]
+    fn instances_belong_to_their_creator_and_displace_only_its_own() {
+        let mut table = ExecTable::default();
+        let now = Instant::ZERO;
+        table.create(now, key("alice", 0), Box::default()).unwrap();
+        assert!(table.find(&key("bob", 0)).is_err());
+        for number in 1..=OWNER_BYTES_MAX / INSTANCE_BYTES {
+            table
+                .create(now, key("bob", number), Box::default())
+                .unwrap();
+        }
+        assert!(table.find(&key("bob", 1)).is_err());
+        assert!(table.find(&key("alice", 0)).is_ok());
+        table.expire(now + LIFETIME);
+        assert!(table.0.is_empty());
+    }
+}

@@ -1,0 +1,153 @@
+//! What a node asks about the containers of another, and what follows.
+
+use crate::workloads::schedule::inventory::ContainerView;
+use alloc::boxed::Box;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_oci::archive::{ArchiveEvent, ArchiveOperation};
+use rayos_oci::{ExecSpec, ProcessEntry, UsageSample, WindowSize};
+use rayos_workloads::message::ReplicaLog;
+use serde::{Deserialize, Serialize};
+
+/// The first message of a stream. The node that sends it has authorised it.
+#[derive(Serialize, Deserialize)]
+pub enum ContainerRequest {
+    /// Answered with `ServiceLogs`.
+    ServiceLogs {
+        service: String,
+        lines: usize,
+    },
+    Process(ReplicaRef, ProcessRequest),
+    Exec(ExecKey, ExecRequest),
+    /// Answered with `Archive`. The archive of a `Put` follows as `Data` and `End`.
+    Archive {
+        id: String,
+        operation: ArchiveOperation,
+    },
+    /// Answered with `Done`.
+    DeleteVolume {
+        key: String,
+        storage_name: String,
+    },
+}
+
+/// The messages after the request, in either direction.
+#[derive(Serialize, Deserialize)]
+pub enum ContainerFrame {
+    /// The request has failed. `ContainerStream` returns this as an error.
+    Failed(String),
+    /// The request has been accepted or carried out.
+    Done,
+    Data(Vec<u8>),
+    /// No more data follows in this direction.
+    End,
+    ServiceLogs(Vec<ReplicaLog>),
+    Archive(ArchiveEvent),
+    /// Only the records of a log have a time.
+    Output {
+        is_stderr: bool,
+        time_ns: u64,
+        bytes: Vec<u8>,
+    },
+    Started,
+    /// The container has left this node without having started.
+    Withdrawn,
+    Processes(Vec<ProcessEntry>),
+    Usage(UsageSample),
+    HealthLog(HealthLog),
+    Exec(Box<ExecConfig>, ExecState),
+}
+
+/// A container in the table of its node.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct ReplicaRef {
+    pub name: String,
+    /// The request was authorised for this project. A container of another one may have got the name since.
+    pub project: Option<String>,
+}
+
+impl ReplicaRef {
+    pub(crate) fn of(view: &ContainerView) -> Self {
+        Self {
+            name: view.replica.clone(),
+            project: view.project.clone(),
+        }
+    }
+}
+
+/// Each is answered with `Done`, unless it says otherwise.
+#[derive(Serialize, Deserialize)]
+pub enum ProcessRequest {
+    /// `Output` and `End` follow.
+    Logs {
+        lines: usize,
+        follows: bool,
+        until_ns: u64,
+    },
+    /// `Started`, `Output`, and `End` or `Withdrawn` follow. The client sends `Data` and `End`.
+    Attach {
+        has_input: bool,
+        replays_log: bool,
+        /// Whether it is meant for the first run on this node, which may be over.
+        is_late: bool,
+    },
+    Resize(WindowSize),
+    Signal(i32),
+    Pause,
+    Resume,
+    /// Answered with `Processes`.
+    Top,
+    /// Answered with `Usage`.
+    Usage,
+    /// Answered with `HealthLog`.
+    HealthLog,
+}
+
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExecKey {
+    pub id: String,
+    /// The subject that has created the instance.
+    pub owner: String,
+}
+
+/// Each is answered with `Done`, unless it says otherwise.
+#[derive(Serialize, Deserialize)]
+pub enum ExecRequest {
+    Create(Box<ExecConfig>),
+    /// Answered with `Exec` if the instance exists.
+    Inspect,
+    Resize(WindowSize),
+    /// Goes on like `ProcessRequest::Attach`. The exit code is known before `End`.
+    Start,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct ExecConfig {
+    pub container_id: String,
+    pub replica: ReplicaRef,
+    pub spec: ExecSpec,
+    pub has_stdout: bool,
+    pub has_stderr: bool,
+    pub detach_keys: String,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct ExecState {
+    pub is_running: bool,
+    pub pid: Option<u32>,
+    pub exit_code: Option<u8>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct HealthLog {
+    pub failing_streak: u32,
+    pub results: Vec<HealthResult>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct HealthResult {
+    pub started_unix_ns: Option<u64>,
+    pub ended_unix_ns: Option<u64>,
+    pub exit_code: Option<u8>,
+    pub output: String,
+}

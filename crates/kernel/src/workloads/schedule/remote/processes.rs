@@ -1,0 +1,209 @@
+//! Serves the requests about the processes of a container on this node.
+
+use super::message::{ProcessRequest, ReplicaRef};
+use super::{ContainerFrame, ContainerStream, unexpected_frame};
+use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::containers::attach::{Attachment, ProcessEvent, ProcessExit};
+use crate::workloads::containers::{Container, ContainerState, Containers, ProjectName, process};
+use crate::workloads::schedule::Lookup;
+use crate::workloads::stdout::{OutputStream, log_time_ns};
+use crate::workloads::vm::sandbox::worker_count;
+use alloc::format;
+use alloc::vec::Vec;
+use rayos_oci::{SIGKILL, UsageSample, signal_exit_code};
+
+impl ReplicaRef {
+    pub(super) fn find<'a>(&self, cx: &'a KernelContext) -> Result<&'a Container, &'static str> {
+        let container = cx.get::<Containers>().table.get(&self.name);
+        let is_meant = |it: &&Container| {
+            it.settings.parent.is_none()
+                && it.settings.project.as_ref().map(ProjectName::as_str) == self.project.as_deref()
+        };
+        container
+            .filter(is_meant)
+            .ok_or("the container is not running")
+    }
+}
+
+pub(super) async fn serve(
+    cx: &mut TaskContext,
+    stream: &ContainerStream,
+    replica: &ReplicaRef,
+    request: ProcessRequest,
+) -> Result<(), Failure> {
+    if matches!(request, ProcessRequest::Attach { .. }) {
+        // The client's node may have seen the plan first.
+        cx.wait_until(|cx| replica.find(cx).is_ok() || stream.is_closed())
+            .await;
+    }
+    let name = replica.name.as_str();
+    let now = cx.with(|cx, _| replica.find(cx).map(|_| cx.now()))?;
+    let mut reply = ContainerFrame::Done;
+    match request {
+        ProcessRequest::Logs {
+            lines,
+            follows,
+            until_ns,
+        } => {
+            let mut reader = cx.with(|cx, _| LogReader::new(cx, replica, lines))?;
+            reader.until_ns = until_ns;
+            if follows {
+                reader.end = u64::MAX;
+            }
+            stream.push(&ContainerFrame::Done);
+            cx.poll_each_tick(|cx| reader.poll(cx, stream)).await;
+            reply = ContainerFrame::End;
+        }
+        ProcessRequest::Attach {
+            has_input,
+            replays_log,
+            is_late,
+        } => {
+            let attachment = cx.with(|cx, _| process::attach(cx, name, has_input))?;
+            let lines = if replays_log { usize::MAX } else { 0 };
+            let mut reader = cx.with(|cx, _| LogReader::new(cx, replica, lines))?;
+            let has_ended = cx.with(|cx, _| replica.find(cx).map(|it| it.ended_as.is_some()))?;
+            stream.push(&ContainerFrame::Done);
+            cx.poll_each_tick(|cx| reader.poll(cx, stream)).await;
+            reply = ContainerFrame::End;
+            if !(is_late && has_ended) {
+                let exit = relay(cx, stream, &attachment).await?;
+                let has_started = attachment.status.get().pid.is_some();
+                if !has_started && exit.code == signal_exit_code(SIGKILL) {
+                    reply = ContainerFrame::Withdrawn;
+                }
+            }
+        }
+        ProcessRequest::Resize(size) => cx.with(|cx, _| process::resize(cx, name, size))?,
+        ProcessRequest::Signal(signal) => cx.with(|cx, _| process::signal(cx, name, signal))?,
+        ProcessRequest::Pause => {
+            cx.with(|cx, _| cx.get_mut::<Containers>().table.find(name)?.pause())?
+        }
+        ProcessRequest::Resume => {
+            cx.with(|cx, _| cx.get_mut::<Containers>().table.find(name)?.resume(now))?
+        }
+        ProcessRequest::Top => reply = ContainerFrame::Processes(process::top(cx, name).await?),
+        ProcessRequest::HealthLog => {
+            let log = cx.with(|cx, _| super::health::local_log(cx, replica));
+            reply = ContainerFrame::HealthLog(log.unwrap_or_default());
+        }
+        ProcessRequest::Usage => {
+            let usage = process::usage(cx, name).await?;
+            let sample = cx.with(|cx, _| UsageSample {
+                usage,
+                time_ns: log_time_ns(cx),
+                uptime_ns: cx.now().as_nanos(),
+                cores: worker_count(cx) as u64,
+            });
+            reply = ContainerFrame::Usage(sample);
+        }
+    }
+    stream.push(&reply);
+    Ok(())
+}
+
+/// A position in a container's log. The container does not wait for it.
+struct LogReader<'a> {
+    replica: &'a ReplicaRef,
+    cursor: u64,
+    end: u64,
+    until_ns: u64,
+}
+
+impl<'a> LogReader<'a> {
+    fn new(cx: &KernelContext, replica: &'a ReplicaRef, lines: usize) -> Result<Self, Failure> {
+        let log = &replica.find(cx)?.stdout;
+        Ok(Self {
+            replica,
+            cursor: log.tail_offset(lines),
+            end: log.total,
+            until_ns: u64::MAX,
+        })
+    }
+
+    /// Sends the records that fit. Returns `Some` after the last one.
+    fn poll(&mut self, cx: &KernelContext, stream: &ContainerStream) -> Option<()> {
+        let Ok(container) = self.replica.find(cx) else {
+            return Some(());
+        };
+        while self.cursor < self.end && !stream.is_closed() {
+            if !stream.has_room() {
+                return None;
+            }
+            let Some(mut record) = container.stdout.read_record(&mut self.cursor) else {
+                // Clients ask again after a restart.
+                let has_ended =
+                    !container.state.is_alive() || container.state == ContainerState::Restarting;
+                return (has_ended || log_time_ns(cx) > self.until_ns).then_some(());
+            };
+            if record.time_ns > self.until_ns {
+                break;
+            }
+            if record.lost_bytes > 0 {
+                let notice = format!(
+                    "[{} bytes were dropped before they were read]\n",
+                    record.lost_bytes
+                );
+                stream.push(&output(OutputStream::Stderr, record.time_ns, notice.into()));
+            }
+            // The last line may have grown since the end was set.
+            let excess = self.cursor.saturating_sub(self.end) as usize;
+            record
+                .bytes
+                .truncate(record.bytes.len().saturating_sub(excess));
+            stream.push(&output(record.stream, record.time_ns, record.bytes));
+        }
+        Some(())
+    }
+}
+
+pub(super) fn output(stream: OutputStream, time_ns: u64, bytes: Vec<u8>) -> ContainerFrame {
+    ContainerFrame::Output {
+        is_stderr: stream == OutputStream::Stderr,
+        time_ns,
+        bytes,
+    }
+}
+
+/// Passes input and output until the process exits. Fails if the client leaves.
+pub(super) async fn relay(
+    cx: &mut TaskContext,
+    stream: &ContainerStream,
+    attachment: &Attachment,
+) -> Result<ProcessExit, Failure> {
+    let mut input: Vec<u8> = Vec::new();
+    let mut has_started = false;
+    let mut poll = |cx: &mut KernelContext| -> Result<Option<ProcessExit>, Failure> {
+        if !has_started && attachment.status.get().pid.is_some() {
+            has_started = true;
+            stream.push(&ContainerFrame::Started);
+        }
+        loop {
+            let count = attachment.write(cx, &input);
+            input.drain(..count);
+            // A process that does not read must not keep a client that has left.
+            if !input.is_empty() && !stream.is_closed() {
+                break;
+            }
+            match stream.try_receive()? {
+                Some(ContainerFrame::Data(bytes)) => input = bytes,
+                Some(ContainerFrame::End) => {
+                    attachment.close_input();
+                    cx.wake_all();
+                }
+                Some(_) => return Err(unexpected_frame()),
+                None => break,
+            }
+        }
+        while stream.has_room()
+            && let Some(event) = attachment.next_event(cx)
+        {
+            match event {
+                ProcessEvent::Output(source, bytes) => stream.push(&output(source, 0, bytes)),
+                ProcessEvent::Exited(exit) => return Ok(Some(exit)),
+            }
+        }
+        Ok(None)
+    };
+    cx.poll_each_tick(|cx| poll(cx).transpose()).await
+}

@@ -1,0 +1,30 @@
+//! Passes the request of a stream to the code that answers it.
+
+use super::{ContainerFrame, ContainerRequest, ContainerStream, archive, execs, processes};
+use crate::subsystem::{Failure, TaskContext};
+use crate::workloads::schedule::{logs, volumes};
+
+/// Runs as a task of its own. An error is sent to the client, and the stream closes afterwards.
+pub(super) async fn serve(
+    cx: &mut TaskContext,
+    stream: &ContainerStream,
+    request: ContainerRequest,
+) -> Result<(), Failure> {
+    match request {
+        ContainerRequest::Archive { id, operation } => {
+            archive::serve(cx, stream, &id, operation).await
+        }
+        ContainerRequest::DeleteVolume { key, storage_name } => {
+            volumes::delete_when_unmounted(cx, &key, &storage_name).await?;
+            stream.send(cx, &ContainerFrame::Done).await
+        }
+        ContainerRequest::Process(replica, request) => {
+            processes::serve(cx, stream, &replica, request).await
+        }
+        ContainerRequest::Exec(key, request) => execs::serve(cx, stream, key, request).await,
+        ContainerRequest::ServiceLogs { service, lines } => {
+            let logs = cx.with(|cx, _| logs::local_logs(cx, &service, lines));
+            stream.send(cx, &ContainerFrame::ServiceLogs(logs)).await
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! The statuses of this node's containers, for its report.
+
+use super::Lookup;
+use crate::subsystem::KernelContext;
+use crate::workloads::containers::Containers;
+use alloc::string::{String, ToString};
+use rayos_base::sorted::SortedMap;
+use rayos_workloads::run::RunStatus;
+use rayos_workloads::state::{Binding, Plan, ReplicaId};
+
+pub(super) fn bound_runs(cx: &KernelContext) -> SortedMap<String, RunStatus> {
+    let bound = cx.get::<Containers>().table.replicas(Binding::Node);
+    bound
+        .map(|it| (it.settings.name.to_string(), it.run_status(cx)))
+        .collect()
+}
+
+/// Leaves out retained replicas between their runs, whose statuses the plan has.
+pub(super) fn replica_runs(plan: &Plan, cx: &KernelContext) -> SortedMap<ReplicaId, RunStatus> {
+    let mut runs = SortedMap::new();
+    for container in cx.get::<Containers>().table.replicas(Binding::Cluster) {
+        if let Some(replica) = &container.settings.replica
+            && plan.replicas.iter().any(|it| it.id == replica.id)
+        {
+            runs.insert(replica.id, container.run_status(cx));
+        }
+    }
+    runs
+}

@@ -1,0 +1,169 @@
+//! Creates and deletes the volumes of containers, from any node.
+//!
+//! Invariant: the resource goes after the storage, so an interrupted deletion can be repeated.
+
+use super::changes::{commit, store};
+use super::remote::{self, ContainerRequest};
+use super::subsystem::{ROUND, node};
+use super::{Lookup, Scheduler};
+use crate::cluster::Cluster;
+use crate::cluster::kv::TableUpdate;
+use crate::cluster::objects::has_placement_map;
+use crate::storage::Storage;
+use crate::storage::volume_client::{change_distributed, is_distributed};
+use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
+use crate::workloads::containers::volumes::catalog::{self, VolumeEntry, VolumeResource};
+use crate::workloads::containers::{ContainerSettings, Containers, change_local, storage_names};
+use crate::workloads::snapshots::check_no_snapshots;
+use crate::workloads::vm::Guests;
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::String;
+use rayos_base::time::Duration;
+use rayos_config::Configuration;
+use rayos_volumes::{DistributedAction, VolumeChange, VolumeError, VolumeName, VolumeOwner};
+use rayos_workloads::state::{Binding, DESIRED_STATE, NodeNumber};
+
+pub(super) const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Adds the resource of a new volume, unless another client was first.
+pub(crate) fn put(config: &mut Configuration, volume: &VolumeEntry) -> Result<(), Failure> {
+    let new = &volume.resource;
+    match config.get::<VolumeResource>(&volume.key) {
+        None => config.put(&volume.key, new),
+        Some(old) if old.name == new.name && old.project == new.project => {}
+        Some(_) => return Err(format!("the volume name {} is in use", new.name).into()),
+    }
+    Ok(())
+}
+
+/// Fails if a service names the volume, or if it has snapshots. Nothing overrides that, because Compose always forces.
+pub(crate) fn check_deletable(cx: &KernelContext, volume: &VolumeEntry) -> Result<(), Failure> {
+    if let Some(user) = volume.users.first() {
+        return Err(format!("volume is in use by {user}; remove that first").into());
+    }
+    for name in storage_names(&volume.key) {
+        if is_distributed(cx, &name) && check_no_snapshots(cx, &name).is_err() {
+            return Err(format!(
+                "{name} has snapshots; delete them first, or use storage delete --force"
+            )
+            .into());
+        }
+    }
+    Ok(())
+}
+
+/// The caller has used `check_deletable`.
+pub(crate) async fn delete(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    key: &str,
+) -> Result<(), Failure> {
+    store(cx, TableUpdate::new(DESIRED_STATE)).await?;
+    let deadline = cx.with(|kernel, _| kernel.now() + UNMOUNT_TIMEOUT);
+    cx.retry(ROUND, deadline, |kernel| check_unplanned(kernel, key))
+        .await?;
+    for name in storage_names(key) {
+        let Some(holder) = cx.with(|kernel, _| holder_of(kernel, &name))? else {
+            continue;
+        };
+        let request = ContainerRequest::DeleteVolume {
+            key: key.into(),
+            storage_name: name.clone(),
+        };
+        remote::call(cx, holder, request).await?;
+        cx.wait_until(|it| !is_distributed(it, &name)).await;
+    }
+    commit(cx, change, Binding::Cluster, &mut |config, _| {
+        config.remove::<VolumeResource>(key);
+        Ok(String::new())
+    })
+    .await
+}
+
+/// Deletes the anonymous volumes of a container that has been removed, unless another has them too.
+pub(crate) async fn delete_anonymous(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    settings: &ContainerSettings,
+) -> Result<(), Failure> {
+    if settings.volumes.is_empty() {
+        return Ok(());
+    }
+    for volume in cx.with(|kernel, _| catalog::list(kernel)) {
+        let was_mounted = settings.volumes.iter().any(|it| it.volume == volume.key);
+        if was_mounted
+            && volume.resource.is_anonymous()
+            && cx
+                .with(|kernel, _| check_deletable(kernel, &volume))
+                .is_ok()
+        {
+            Box::pin(delete(cx, change, &volume.key)).await?;
+        }
+    }
+    Ok(())
+}
+
+fn check_unplanned(cx: &KernelContext, key: &str) -> Result<(), &'static str> {
+    let replicas = cx.get::<Scheduler>().state.plan.replicas.iter();
+    if replicas
+        .flat_map(|it| &it.needs.volumes)
+        .any(|it| it == key)
+    {
+        return Err("volume is in use by a container that has yet to stop");
+    }
+    Ok(())
+}
+
+/// The node that may still have the volume mounted. Taking it from there would end a machine with other containers.
+fn holder_of(cx: &KernelContext, name: &str) -> Result<Option<NodeNumber>, Failure> {
+    let storage = &cx.get::<Storage>().volumes;
+    if has_placement_map(cx) && storage.distributed.volumes.is_none() {
+        return Err(VolumeError::NeedsCluster.into());
+    }
+    match storage.volume_named(VolumeOwner::Users, name) {
+        Ok(_) => {}
+        Err(VolumeError::NoVolume) => return Ok(None),
+        Err(error) => return Err(error.into()),
+    }
+    let writer = storage.find_distributed(name).map(|it| it.writer);
+    let reachable = writer.filter(|it| cx.get::<Cluster>().joined_nodes().contains(it));
+    Ok(Some(reachable.unwrap_or_else(|| node(cx))))
+}
+
+/// The holder's part of `delete`.
+pub(super) async fn delete_when_unmounted(
+    cx: &mut TaskContext,
+    key: &str,
+    name: &str,
+) -> Result<(), Failure> {
+    let deadline = cx.with(|kernel, _| kernel.now() + UNMOUNT_TIMEOUT);
+    let unmounted = cx.retry(ROUND, deadline, |kernel| {
+        // A new container may have got it meanwhile.
+        check_unplanned(kernel, key)?;
+        let mounted = kernel.get::<Containers>().volumes_in_use(kernel, true);
+        if mounted.iter().any(|it| it.as_str() == key) {
+            return Err(Failure::from("volume is in use"));
+        }
+        kernel.get::<Guests>().check_volume_unused(name)
+    });
+    unmounted.await?;
+    let result = delete_storage(cx, name).await;
+    match cx.with(|kernel, _| holder_of(kernel, name))? {
+        Some(_) => result,
+        // Both the client and the leader clean up after a container with `--rm`.
+        None => Ok(()),
+    }
+}
+
+pub(super) async fn delete_storage(cx: &mut TaskContext, name: &str) -> Result<(), Failure> {
+    if cx.with(|kernel, _| is_distributed(kernel, name)) {
+        // Only its writer may delete it.
+        change_distributed(cx, name, DistributedAction::Attach).await?;
+        change_distributed(cx, name, DistributedAction::Delete).await?;
+    } else {
+        let name = VolumeName::truncated(name);
+        change_local(cx, VolumeChange::Delete { name }).await?;
+    }
+    Ok(())
+}

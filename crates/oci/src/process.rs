@@ -1,0 +1,107 @@
+//! The processes of a container: their streams, exit codes and usage.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
+
+pub const SIGKILL: i32 = 9;
+pub const SIGTERM: i32 = 15;
+/// Docker's clients look for these phrases in the error of a start.
+pub const NOT_IN_PATH: &str = "executable file not found in $PATH";
+pub const NO_SUCH_FILE: &str = "no such file or directory";
+pub const PERMISSION_DENIED: &str = "permission denied";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WindowSize {
+    pub columns: u16,
+    pub rows: u16,
+}
+
+/// What the standard streams of a process are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProcessIo {
+    pub has_input: bool,
+    /// The initial size of its terminal. Without one, it has pipes.
+    pub terminal: Option<WindowSize>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExecSpec {
+    pub arguments: Vec<String>,
+    /// `None` means the container's user.
+    pub user: Option<String>,
+    pub io: ProcessIo,
+    /// `NAME=VALUE`, on top of the container's variables.
+    pub environment: Vec<String>,
+    pub working_directory: Option<String>,
+}
+
+/// What a container has used since it started. `None` means that it is not measured.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ContainerUsage {
+    pub cpu_us: u64,
+    pub memory_bytes: u64,
+    /// The part of `memory_bytes` that is cache and not in use.
+    pub inactive_file_bytes: u64,
+    /// Its limit, or else the memory that it sees.
+    pub memory_limit_bytes: u64,
+    pub pids: u64,
+    pub network: Option<TransferredBytes>,
+    pub block: Option<TransferredBytes>,
+}
+
+/// A usage, with the clocks and the cores of the node that has measured it.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub struct UsageSample {
+    pub usage: ContainerUsage,
+    pub time_ns: u64,
+    pub uptime_ns: u64,
+    pub cores: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TransferredBytes {
+    pub read: u64,
+    pub written: u64,
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProcessEntry {
+    /// Its number in the machine.
+    pub pid: u32,
+    pub uid: u32,
+    pub cpu_ms: u64,
+    pub command: String,
+}
+
+impl Default for WindowSize {
+    fn default() -> Self {
+        Self {
+            columns: 80,
+            rows: 24,
+        }
+    }
+}
+
+pub const fn signal_exit_code(signal: i32) -> u8 {
+    128 | signal as u8
+}
+
+/// The exit code of a command that could not start, as in Docker.
+///
+/// ```
+/// use rayos_oci::start_failure_code;
+///
+/// assert_eq!(start_failure_code("exec: \"x\": executable file not found in $PATH"), 127);
+/// assert_eq!(start_failure_code("exec: \"/etc\": permission denied"), 126);
+/// assert_eq!(start_failure_code("the image has no user \"x\""), 128);
+/// ```
+pub fn start_failure_code(error: &str) -> u8 {
+    if error.contains(NOT_IN_PATH) || error.contains(NO_SUCH_FILE) {
+        127
+    } else if error.contains(PERMISSION_DENIED) {
+        126
+    } else {
+        128
+    }
+}

@@ -1,0 +1,115 @@
+//! The life cycle of Docker containers, also when their nodes fail.
+
+use super::docker_client::DockerClient;
+use crate::assert_contains;
+use rayos_base::time::Duration;
+use rayos_sim::segment::Segment;
+use rayos_sim::{Settings, World, programs};
+use serde_json::{Value, json};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// A cluster with the image `app`, which the stopped service `plain` has stored.
+fn cluster(program: &str) -> World {
+    let nodes = Settings::founding_nodes(&Segment::new(0), 3, "");
+    let mut world = World::with_formatted_disks(nodes, SECOND);
+    world
+        .put_file(2, "app.wasm", &programs::compile(program).unwrap())
+        .unwrap();
+    world.exec_ok(2, "schedule run app.wasm --name plain --replicas 0");
+    world
+}
+
+#[track_caller]
+fn call(world: &mut World, line: &str, body: &str, status: u16) -> Value {
+    let mut client = DockerClient::connect(world, 2);
+    let reply = client.expect(world, line, body, status);
+    client.pipe.borrow_mut().has_input_ended = true;
+    client.write(world, b"");
+    reply
+}
+
+fn create(world: &mut World, name: &str, host: Value) {
+    let body = json!({ "Image": "app", "Cmd": ["x"], "HostConfig": host });
+    call(
+        world,
+        &format!("POST /containers/create?name={name}"),
+        &body.to_string(),
+        201,
+    );
+}
+
+fn open(world: &mut World, line: &str) -> DockerClient {
+    let mut client = DockerClient::connect(world, 1);
+    client.send(world, line, b"");
+    client.wait_for(world, "200 OK");
+    client
+}
+
+#[test]
+fn a_short_job_is_removed_without_losing_its_events_or_its_exit_code() {
+    let world = &mut cluster("trap");
+    create(world, "0a_job", json!({ "AutoRemove": true }));
+    call(world, "POST /containers/0a_job/rename?name=job", "", 204);
+    world.exec_ok(0, "schedule show job");
+    let mut events = open(world, "GET /events");
+    let mut waiter = open(world, "POST /containers/job/wait?condition=removed");
+    call(world, "POST /containers/job/start", "", 204);
+    waiter.wait_for(world, r#""StatusCode":134"#);
+    for text in ["\"start\"", r#""exitCode":"134""#, "\"destroy\""] {
+        events.wait_for(world, text);
+    }
+
+    create(world, "large", json!({ "Memory": 1 << 30 }));
+    let error = call(world, "POST /containers/large/start", "", 500);
+    assert_contains(&error.to_string(), "not enough memory");
+}
+
+#[test]
+fn only_containers_with_a_restart_policy_run_again_after_a_power_cut() {
+    let world = &mut cluster("sleep");
+    create(world, "once", json!({}));
+    create(
+        world,
+        "ever",
+        json!({ "RestartPolicy": { "Name": "always" } }),
+    );
+    for name in ["once", "ever", "plain-1"] {
+        call(world, &format!("POST /containers/{name}/start"), "", 204);
+    }
+    (0..3).for_each(|node| world.crash(node));
+    (0..3).for_each(|node| world.restart(node));
+    world.run_for(Duration::from_secs(8));
+    assert_eq!(
+        call(world, "POST /containers/once/wait", "", 200)["StatusCode"],
+        255
+    );
+    assert_eq!(
+        call(world, "GET /containers/ever/json", "", 200)["State"]["Status"],
+        "running"
+    );
+
+    assert_eq!(
+        world.exec_ok(0, "schedule restart once"),
+        "restarted once\n"
+    );
+    call(world, "POST /containers/ever/stop?signal=INT", "", 204);
+    assert_eq!(
+        call(world, "POST /containers/ever/wait", "", 200)["StatusCode"],
+        130
+    );
+    for name in ["once", "plain-1"] {
+        call(world, &format!("DELETE /containers/{name}"), "", 409);
+        call(
+            world,
+            &format!("DELETE /containers/{name}?force=1"),
+            "",
+            204,
+        );
+    }
+    call(world, "POST /containers/prune", "", 200);
+    assert_eq!(
+        call(world, "GET /containers/json?all=1", "", 200),
+        json!([])
+    );
+}

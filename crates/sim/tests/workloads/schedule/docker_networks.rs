@@ -1,0 +1,126 @@
+//! The networks and ports of Docker containers.
+
+use super::ports::{GET, Site};
+use crate::api::docker_client::DockerClient;
+use crate::assert_contains;
+use serde_json::{Value, json};
+
+impl Site {
+    #[track_caller]
+    fn docker(&mut self, line: &str, body: &str, status: u16) -> Value {
+        DockerClient::connect(&mut self.world, 0).expect(&mut self.world, line, body, status)
+    }
+
+    /// The shell's project `shop` brings the image and the network.
+    fn with_shop() -> Self {
+        let mut site = Self::new(1);
+        let line = "schedule run web.wasm --name shop-old --project shop -m 128K --replicas 0";
+        site.world.exec_ok(0, line);
+        site
+    }
+
+    /// Creates a container of the service `web`, as Compose does.
+    fn create_web(&mut self, name: &str, number: &str) -> Value {
+        let body = json!({
+            "Image": "web",
+            "Labels": {
+                "com.docker.compose.project": "shop",
+                "com.docker.compose.service": "web",
+                "com.docker.compose.container-number": number,
+            },
+            "HostConfig": {
+                "Memory": 256 << 10,
+                "NetworkMode": "shop_default",
+                "PortBindings": { "81/tcp": [{ "HostPort": "80" }, { "HostPort": "" }] },
+            },
+            "NetworkingConfig": { "EndpointsConfig": { "shop_default": { "Aliases": ["web"] } } },
+        });
+        self.docker(
+            &format!("POST /containers/create?name={name}"),
+            &body.to_string(),
+            201,
+        )
+    }
+
+    fn start_web(&mut self, name: &str) {
+        self.docker(&format!("POST /containers/{name}/start"), "", 204);
+        self.wait(2000);
+    }
+
+    fn reaches(&mut self, client: &str, host: &str) -> bool {
+        let line = format!("containers exec {client} {host} 81");
+        self.world.exec(0, &line).text.contains("200 OK")
+    }
+}
+
+#[test]
+fn names_count_in_their_network_and_follow_connect_and_disconnect() {
+    let mut site = Site::with_shop();
+    site.docker("POST /networks/create", r#"{"Name":"lan"}"#, 201);
+    site.docker("POST /networks/create", r#"{"Name":"lan"}"#, 409);
+    for options in ["near --project shop", "far --join lan,link=one:first"] {
+        let line = format!("containers create dial.wasm -m 128K --name {options}");
+        site.world.exec_ok(0, &line);
+    }
+    let created = site.create_web("one", "1");
+    site.create_web("stopped", "2");
+    site.start_web("one");
+    for host in [
+        "one",
+        "web",
+        "web",
+        "web",
+        &created["Id"].as_str().unwrap()[..12],
+    ] {
+        assert!(site.reaches("near", host), "{host}");
+    }
+    assert!(!site.reaches("far", "one"));
+    assert!(!site.reaches("far", "first"), "a link opens no network");
+
+    let before = site.docker("GET /containers/one/json", "", 200);
+    let endpoint = r#"{"Container":"one","EndpointConfig":{"Aliases":["www"]}}"#;
+    site.docker("POST /networks/lan/connect", endpoint, 200);
+    assert_eq!(
+        ["www", "first", "web"].map(|it| site.reaches("far", it)),
+        [true, true, false]
+    );
+    site.docker("DELETE /networks/lan", "", 403);
+    site.docker("POST /networks/lan/disconnect", endpoint, 200);
+    assert!(!site.reaches("far", "one"));
+    let after = site.docker("GET /containers/one/json", "", 200);
+    assert_eq!(after["State"], before["State"]);
+    site.docker("DELETE /networks/lan", "", 204);
+}
+
+#[test]
+fn a_recreated_container_gets_the_ports_and_routes_of_its_predecessor() {
+    const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: shop.mesh\r\n\r\n";
+    let mut site = Site::with_shop();
+    let warnings = site.create_web("one", "1")["Warnings"].to_string();
+    assert_contains(&warnings, "published at port 30080");
+    site.start_web("one");
+    assert_eq!(site.answer("mesh status"), "none");
+    site.world
+        .exec_ok(0, "mesh serve shop.mesh shop-web --port 81");
+    site.wait(15_000);
+    assert_contains(&site.fetch(1, 8000, REQUEST), "hello");
+
+    site.create_web("successor", "1");
+    let refusal = site.docker("POST /containers/successor/start", "", 500);
+    assert_contains(&refusal.to_string(), "port is already allocated");
+    site.docker("POST /containers/one/stop?t=0", "", 204);
+    site.start_web("successor");
+    for port in [30080, 16000] {
+        assert_contains(&site.fetch(1, port, GET), "hello");
+    }
+
+    for name in ["one", "successor"] {
+        site.docker(&format!("DELETE /containers/{name}?force=1"), "", 204);
+    }
+    for (name, number) in [("one", "1"), ("two", "2")] {
+        site.create_web(name, number);
+        site.start_web(name);
+    }
+    assert_eq!(site.answer("mesh instances").matches("shop-web").count(), 2);
+    assert_contains(&site.fetch(1, 8000, REQUEST), "hello");
+}

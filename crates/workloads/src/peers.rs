@@ -1,0 +1,124 @@
+//! Which services reach each other, and by which names.
+//!
+//! A network is only a name, which is the same in the whole cluster.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+use core::net::IpAddr;
+use serde::{Deserialize, Serialize};
+
+/// A service's place in one network. Its host names are in lower case.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct NetworkMembership {
+    pub network: String,
+    pub aliases: Vec<String>,
+    /// Virtual addresses at which the other members reach it.
+    pub addresses: Vec<IpAddr>,
+    /// Names of other members, each with the alias that only this service has for it.
+    pub links: Vec<(String, String)>,
+}
+
+impl NetworkMembership {
+    pub fn new(network: &str) -> Self {
+        Self {
+            network: network.into(),
+            ..Self::default()
+        }
+    }
+}
+
+/// Prints the value of `--join`.
+impl fmt::Display for NetworkMembership {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.network)?;
+        for alias in &self.aliases {
+            write!(formatter, ",alias={alias}")?;
+        }
+        for address in &self.addresses {
+            write!(formatter, ",ip={address}")?;
+        }
+        for (target, alias) in &self.links {
+            write!(formatter, ",link={target}:{alias}")?;
+        }
+        Ok(())
+    }
+}
+
+/// Decides which services reach each other by name.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct PeerScope {
+    pub project: Option<String>,
+    pub tenant: usize,
+    pub networks: Vec<NetworkMembership>,
+    /// Further names in all its networks, in lower case.
+    pub aliases: Vec<String>,
+    /// Virtual addresses in all its networks.
+    pub addresses: Vec<IpAddr>,
+}
+
+impl PeerScope {
+    /// Whether both have one tenant and a network in common.
+    pub fn is_peer_of(&self, other: &Self) -> bool {
+        self.shared_with(other).next().is_some()
+    }
+
+    fn shared_with(&self, other: &Self) -> impl Iterator<Item = &NetworkMembership> {
+        self.networks.iter().filter(|own| {
+            self.tenant == other.tenant && other.networks.iter().any(|it| it.network == own.network)
+        })
+    }
+
+    pub fn aliases_for(&self, peer: &Self) -> impl Iterator<Item = &String> {
+        let shared = self.shared_with(peer).flat_map(|it| &it.aliases);
+        self.aliases.iter().chain(shared)
+    }
+
+    pub fn addresses_for(&self, peer: &Self) -> impl Iterator<Item = &IpAddr> {
+        let shared = self.shared_with(peer).flat_map(|it| &it.addresses);
+        self.addresses.iter().chain(shared)
+    }
+
+    /// Returns an address that both have in one network.
+    pub fn common_address(&self, other: &Self) -> Option<IpAddr> {
+        if !self.is_peer_of(other) {
+            return None;
+        }
+        let mut addresses = self.addresses_for(other).copied();
+        addresses.find(|own| other.addresses_for(self).any(|it| it == own))
+    }
+
+    /// Returns the name that a link of this service calls `host`.
+    pub fn link_target(&self, host: &str) -> Option<&str> {
+        let mut links = self.networks.iter().flat_map(|it| &it.links);
+        let (target, _) = links.find(|(_, alias)| alias == host)?;
+        Some(target)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member_of(networks: &[&str]) -> PeerScope {
+        let mut scope = PeerScope::default();
+        for &network in networks {
+            let mut membership = NetworkMembership::new(network);
+            membership.aliases.push(network.into());
+            membership.addresses.push([172, 20, 0, 2].into());
+            scope.networks.push(membership);
+        }
+        scope
+    }
+
+    #[test]
+    fn names_and_addresses_count_only_in_their_network() {
+        let both = member_of(&["front", "back"]);
+        let mut back = member_of(&["back"]);
+        assert_eq!(Vec::from_iter(both.aliases_for(&back)), ["back"]);
+        assert!(both.common_address(&back).is_some());
+        assert_eq!(member_of(&["front"]).common_address(&back), None);
+        back.tenant = 1;
+        assert!(!both.is_peer_of(&back));
+    }
+}

@@ -1,0 +1,300 @@
+//! Retained replicas, which stay on their node when they do not run.
+//!
+//! Such a replica is in `Plan::replicas` only during a run, so it holds nothing in between.
+//! Invariant: without a restart policy, a request leads to at most one run, which belongs to one boot of one node.
+
+use super::colocation::ColocationGroup;
+use super::placement::PlacementRequest;
+use super::run::{RunRequest, RunState, RunStatus, StopOptions};
+use super::state::{NodeNumber, NodeReport, Plan, Replica, ReplicaId, ReplicaPhase, ScheduleState};
+use alloc::string::String;
+use alloc::vec::Vec;
+use serde::{Deserialize, Serialize};
+
+const REMOVED_MAX: usize = 16;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct RetainedReplica {
+    /// It gets a new one when it changes its node, as any replica does.
+    pub id: ReplicaId,
+    pub node: NodeNumber,
+    /// Its number is the last that the planner has accepted.
+    pub request: RunRequest,
+    /// Whether it runs for that request, or has yet to.
+    pub is_wanted: bool,
+    /// The boot of its node that may start this run.
+    pub boot: u64,
+    /// The number of the plan since which another node may take over.
+    pub fails_over_since: Option<u64>,
+    pub status: RunStatus,
+}
+
+/// What a node does with a retained replica.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RunAction {
+    /// Begin the run, unless this node has begun it already.
+    Run,
+    Keep,
+    /// Kill it, because it may start elsewhere. The run goes on if the lease returns in time.
+    Fence,
+    Stop,
+}
+
+impl RetainedReplica {
+    pub fn action(&self, plan: &Plan, holds_lease: bool, boot: u64) -> RunAction {
+        let mut replicas = plan.replicas.iter();
+        let is_active = replicas.any(|it| it.id == self.id && !it.is_leaving());
+        let may_have_run = boot != self.boot && !self.request.has_restart_policy;
+        if !holds_lease && self.fails_over_since.is_some() {
+            RunAction::Fence
+        } else if !is_active {
+            RunAction::Stop
+        } else if !holds_lease || may_have_run {
+            RunAction::Keep
+        } else {
+            RunAction::Run
+        }
+    }
+
+    fn on_report(&mut self, report: &NodeReport, is_gone: bool, is_leaving: bool) {
+        if self.request.has_restart_policy {
+            self.boot = report.boot;
+        } else if is_leaving {
+            self.is_wanted = false;
+        }
+        if self.status.state == RunState::Exited {
+            return;
+        }
+        if let Some(reported) = report.runs.get(&self.id)
+            && reported.run == self.status.run
+        {
+            self.status.merge(reported);
+        }
+        if self.status.state == RunState::Exited {
+            // One that the planner has evicted goes on elsewhere.
+            self.is_wanted &= is_leaving;
+        } else if is_gone || report.boot != self.boot {
+            self.status.become_lost(self.node);
+            // A node that has not heard of the policy does not fence the replica.
+            self.is_wanted &= self.fails_over_since.is_some_and(|it| report.plan >= it);
+        }
+    }
+
+    fn on_request(&mut self, request: RunRequest, is_enabled: bool, is_placed: bool) {
+        let is_new = request.number > self.request.number;
+        let mut number = self.request.number;
+        if is_new && !is_placed {
+            number = request.number;
+            self.is_wanted = is_enabled;
+        } else if is_new || !is_enabled {
+            self.is_wanted = false;
+        }
+        self.request = RunRequest { number, ..request };
+        // The options of an earlier stop are not for an eviction.
+        if is_enabled && !is_new {
+            self.request.stop = StopOptions::default();
+        }
+
+        let status = &mut self.status;
+        if !is_placed && status.state.has_process() {
+            status.become_lost(self.node);
+        }
+        let is_between_runs = status.state == RunState::Exited || (!is_placed && status.run > 0);
+        if is_between_runs {
+            let runs_again = self.is_wanted || (is_new && is_enabled);
+            status.state = if runs_again {
+                RunState::Restarting
+            } else {
+                RunState::Exited
+            };
+        }
+    }
+}
+
+impl Plan {
+    /// Whether this is a retained service that is not to run.
+    pub fn is_dormant(&self, service: &str) -> bool {
+        self.retained.get(service).is_some_and(|it| !it.is_wanted)
+    }
+
+    pub fn retained_of(&self, replica: &Replica) -> Option<&RetainedReplica> {
+        let retained = self.retained.get(&replica.service)?;
+        (retained.id == replica.id).then_some(retained)
+    }
+
+    /// Whether the replica would not start again if the planner stopped it.
+    pub fn runs_once(&self, replica: &Replica) -> bool {
+        self.retained_of(replica)
+            .is_some_and(|it| !it.request.has_restart_policy)
+    }
+
+    fn move_retained(&mut self, service: &str, node: NodeNumber) -> Option<&mut RetainedReplica> {
+        let old = self.retained.get(service)?;
+        let id = if old.node == node {
+            old.id
+        } else {
+            self.next_id()
+        };
+        let retained = self.retained.get_mut(service)?;
+        retained.id = id;
+        retained.node = node;
+        Some(retained)
+    }
+}
+
+impl ScheduleState {
+    fn retained(&self, service: &str) -> Option<&RetainedReplica> {
+        let container = self.desired.retained.get(service)?.container;
+        let retained = self.plan.retained.get(service)?;
+        (retained.request.container == container).then_some(retained)
+    }
+
+    /// Whether the request with this number is over.
+    pub fn has_ended(&self, service: &str, number: u32) -> bool {
+        let Some(retained) = self.retained(service) else {
+            return false;
+        };
+        let is_down = retained.status.state == RunState::Exited
+            || self.plan.replicas_of(service).next().is_none();
+        retained.request.number >= number && !retained.is_wanted && is_down
+    }
+
+    /// The number that starts a service again. After a restore, the configuration is behind the plan.
+    pub fn next_request(&self, service: &str, configured: u32) -> u32 {
+        let accepted = self.retained(service).map_or(0, |it| it.request.number);
+        accepted.max(configured).saturating_add(1)
+    }
+}
+
+/// Records how runs go. This must see each replica before it leaves the plan.
+pub(crate) fn follow_reports(state: &mut ScheduleState) {
+    for replica in &state.plan.replicas {
+        if let Some(retained) = state.plan.retained.get_mut(&replica.service)
+            && retained.id == replica.id
+            && let Some(report) = state.reports.get(&replica.node)
+        {
+            retained.on_report(
+                report,
+                state.gone.contains(&replica.node),
+                replica.is_leaving(),
+            );
+        }
+    }
+}
+
+/// Accepts requests, and sets the desired replicas to 1 or 0, which the planner then treats like any others.
+pub(crate) fn follow_requests(state: &mut ScheduleState) {
+    forget_removed(state);
+    for (name, request) in state.desired.retained.clone() {
+        if !state.plan.retained.contains_key(&name) {
+            place_new(state, &name);
+        }
+        let plan = &mut state.plan;
+        let Some(service) = state.desired.services.get_mut(&name) else {
+            continue;
+        };
+        let is_enabled = core::mem::take(&mut service.replicas) > 0;
+        let Some(retained) = plan.retained.get_mut(&name) else {
+            continue;
+        };
+        let mut is_placed = false;
+        for replica in plan.replicas.iter_mut().filter(|it| it.service == name) {
+            if replica.id == retained.id {
+                is_placed = true;
+                // An update never replaces it.
+                replica.revision = service.template.revision;
+                replica.needs.resources = service.template.needs.resources;
+            } else if !replica.is_leaving() {
+                replica.phase = ReplicaPhase::Leaving(plan.number + 1);
+            }
+        }
+        retained.on_request(request, is_enabled, is_placed);
+        retained.fails_over_since = if !request.has_restart_policy || state.reports.len() == 1 {
+            None
+        } else if is_placed {
+            retained.fails_over_since.or(Some(plan.number + 1))
+        } else {
+            Some(0)
+        };
+        if retained.is_wanted {
+            service.replicas = 1;
+        }
+    }
+}
+
+fn forget_removed(state: &mut ScheduleState) {
+    let names = state.plan.retained.keys();
+    let removed = Vec::from_iter(names.filter(|it| state.retained(it).is_none()).cloned());
+    let plan = &mut state.plan;
+    for retained in removed.iter().filter_map(|it| plan.retained.remove(it)) {
+        let mut replicas = plan.replicas.iter_mut();
+        if let Some(replica) = replicas.find(|it| it.id == retained.id && !it.is_leaving()) {
+            replica.phase = ReplicaPhase::Leaving(plan.number + 1);
+        }
+        plan.removed
+            .push((retained.request.container, retained.status));
+    }
+    plan.removed
+        .drain(..plan.removed.len().saturating_sub(REMOVED_MAX));
+}
+
+/// Gives a new service a node, and gathers there those of its colocation group that have never run.
+fn place_new(state: &mut ScheduleState, name: &str) -> Option<()> {
+    let plan = &state.plan;
+    let request = PlacementRequest::for_template(name, &plan.rollouts.get(name)?.target);
+    let group = ColocationGroup::with_dormant(plan, request.needs);
+    let is_member = |name: &String| {
+        plan.rollouts
+            .get(name)
+            .is_some_and(|it| group.contains(&it.target.needs))
+    };
+    let members = plan.retained.iter().filter(|(name, _)| is_member(name));
+    let running = plan.replicas.iter().filter(|it| group.contains(&it.needs));
+    let mut homes = Vec::from_iter(running.flat_map(Replica::nodes));
+    homes.extend(members.clone().map(|(_, it)| it.node));
+    let home = homes
+        .into_iter()
+        .find(|it| !state.gone.contains(it) && !state.desired.drained.contains(it));
+    let node = home.or_else(|| least_busy_node(state, request))?;
+    let unused = members.filter(|(_, it)| it.status.run == 0);
+    for member in Vec::from_iter(unused.map(|(name, _)| name.clone())) {
+        state.plan.move_retained(&member, node);
+    }
+    let retained = RetainedReplica {
+        id: state.plan.next_id(),
+        node,
+        ..RetainedReplica::default()
+    };
+    state.plan.retained.insert(name.into(), retained);
+    Some(())
+}
+
+/// Containers that have yet to start reserve nothing, so only their number keeps them from all getting the same node.
+fn least_busy_node(state: &ScheduleState, request: PlacementRequest<'_>) -> Option<NodeNumber> {
+    let waiting_on = |node: NodeNumber| {
+        let here = state.plan.retained.values().filter(|it| it.node == node);
+        here.filter(|it| it.status.state == RunState::Created)
+            .count()
+    };
+    let nodes = request.candidates(state, &|_| false);
+    let live = nodes.iter().filter(|it| !state.gone.contains(&it.node));
+    // If it fits nowhere, its start says why.
+    let best = live
+        .min_by_key(|it| (it.rejection.is_some(), waiting_on(it.node)))?
+        .node;
+    let chosen = request.choose_node(state, &|node| waiting_on(node) == waiting_on(best));
+    Some(chosen.unwrap_or(best))
+}
+
+/// Begins a run on `node`, and returns the replica's ID. Returns `None` if the service is not retained.
+pub(crate) fn begin_run(
+    state: &mut ScheduleState,
+    service: &str,
+    node: NodeNumber,
+) -> Option<ReplicaId> {
+    let retained = state.plan.move_retained(service, node)?;
+    retained.boot = state.reports.get(&node).map_or(0, |it| it.boot);
+    retained.status.run = retained.status.run.saturating_add(1);
+    retained.status.error.clear();
+    Some(retained.id)
+}

@@ -1,0 +1,140 @@
+//! Retained replicas on unreliable nodes.
+
+use super::model::{Bug, Model, STEPS_PER_S};
+use super::runs::service;
+use crate::retained::RetainedReplica;
+use crate::run::{EXIT_LOST, RunState};
+use rayos_base::prng::Prng;
+
+fn create(model: &mut Model, name: &str, has_restart_policy: bool, volumes: &[&str]) {
+    let mut new = service(name, 0, 10);
+    new.template.needs.is_exclusive = true;
+    new.template.needs.volumes = volumes.iter().map(|it| it.to_string()).collect();
+    model.update_desired(|desired| {
+        desired.services.insert(name.into(), new);
+        desired
+            .retained
+            .entry(name.into())
+            .or_default()
+            .has_restart_policy = has_restart_policy;
+    });
+}
+
+fn start(model: &mut Model, name: &str) {
+    model.update_desired(|desired| {
+        desired.services.get_mut(name).unwrap().replicas = 1;
+        desired.retained.get_mut(name).unwrap().number += 1;
+    });
+}
+
+fn settle(model: &mut Model) {
+    for _ in 0..12 * STEPS_PER_S {
+        model.step(false);
+    }
+}
+
+fn retained(model: &Model, name: &str) -> RetainedReplica {
+    let leader = model.nodes.iter().find(|it| it.leads).unwrap();
+    leader.state.plan.retained[name].clone()
+}
+
+fn run(seed: u64, bug: Option<Bug>) -> Result<(), &'static str> {
+    let mut model = Model::new(Prng::new(seed), 3, bug);
+    let prng = &mut Prng::new(!seed);
+    create(&mut model, "job", false, &[]);
+    create(&mut model, "db", true, &[]);
+    settle(&mut model);
+    start(&mut model, "db");
+    for _ in 0..400 {
+        let node = &mut model.nodes[prng.below(3) as usize];
+        match prng.below(60) {
+            0 => node.crash(),
+            1 => node.is_cut = true,
+            2 | 3 => {
+                node.crash();
+                node.is_off = false;
+            }
+            4 | 5 => start(&mut model, "job"),
+            6..14 => {
+                node.is_off = false;
+                node.is_cut = false;
+                node.leads = true;
+            }
+            _ => {}
+        }
+        model.step(true);
+        if model.running("db").count() > 1 {
+            return Err("it runs on two nodes");
+        }
+    }
+    for node in &mut model.nodes {
+        node.is_off = false;
+        node.is_cut = false;
+        node.leads = true;
+    }
+    settle(&mut model);
+    let mut requests = Vec::from_iter(model.nodes.iter().flat_map(|it| &it.requests_run));
+    requests.sort();
+    if requests.windows(2).any(|it| it[0] == it[1]) {
+        return Err("a request has run twice");
+    }
+    if model.running("db").count() != 1 {
+        return Err("the restart policy has failed");
+    }
+    Ok(())
+}
+
+#[test]
+fn only_a_restart_policy_repeats_a_run() {
+    for seed in 0..40 {
+        assert_eq!(run(seed, None), Ok(()), "seed {seed}");
+    }
+    assert!((0..40).any(|seed| run(seed, Some(Bug::RebootsAreIgnored)).is_err()));
+}
+
+#[test]
+fn a_run_without_a_policy_outlasts_an_election_but_not_its_node() {
+    let mut model = Model::new(Prng::new(1), 3, None);
+    create(&mut model, "job", false, &[]);
+    start(&mut model, "job");
+    settle(&mut model);
+    for is_cut in [true, false] {
+        model.nodes.iter_mut().for_each(|it| it.is_cut = is_cut);
+        settle(&mut model);
+        assert_eq!(model.running("job").count(), 1);
+    }
+    model.nodes[0].crash();
+    model.nodes[1].leads = true;
+    settle(&mut model);
+    let status = retained(&model, "job").status;
+    assert_eq!(
+        (status.state, status.exit_code),
+        (RunState::Exited, Some(EXIT_LOST))
+    );
+    start(&mut model, "job");
+    settle(&mut model);
+    assert_eq!(retained(&model, "job").status.starts, 2);
+}
+
+#[test]
+fn new_containers_spread_unless_they_share_volumes_and_stopped_ones_pin_nobody() {
+    let mut model = Model::new(Prng::new(1), 3, None);
+    create(&mut model, "a", true, &["v"]);
+    create(&mut model, "b", false, &["w"]);
+    create(&mut model, "c", true, &[]);
+    settle(&mut model);
+    let nodes = |model: &Model| ["a", "b", "c"].map(|it| retained(model, it).node);
+    assert_eq!(nodes(&model), [1, 2, 3]);
+    create(&mut model, "d", true, &["v", "w"]);
+    settle(&mut model);
+    for name in ["a", "b", "c"] {
+        start(&mut model, name);
+    }
+    settle(&mut model);
+    assert_eq!(nodes(&model), [1, 1, 3]);
+
+    model.update_desired(|desired| desired.drained.extend([1]));
+    settle(&mut model);
+    assert_eq!(nodes(&model), [2, 1, 3]);
+    assert_eq!(["a", "b"].map(|it| model.running(it).count()), [1, 0]);
+}
