@@ -96,6 +96,8 @@ pub struct Service {
     pub group_add: Vec<Located<String>>,
     pub security_opt: Vec<Located<String>>,
     pub init: Option<Located<bool>>,
+    pub tty: Option<Located<bool>>,
+    pub stdin_open: Option<Located<bool>>,
     pub read_only: Option<Located<bool>>,
     pub pull_policy: Option<Located<String>>,
     pub other: OtherKeys,

@@ -192,6 +192,8 @@ impl Reader<'_> {
             "group_add" => self.read_set(node, &mut service.group_add),
             "security_opt" => self.read_set(node, &mut service.security_opt),
             "init" => service.init = self.located(node, scalars::boolean),
+            "tty" => service.tty = self.located(node, scalars::boolean),
+            "stdin_open" => service.stdin_open = self.located(node, scalars::boolean),
             "read_only" => service.read_only = self.located(node, scalars::boolean),
             _ => self.keep("", entry, &mut service.other),
         }

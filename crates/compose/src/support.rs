@@ -20,8 +20,6 @@ const DESCRIPTIVE_KEYS: &[&str] = &[
     // There is no swap.
     "mem_swappiness",
     "memswap_limit",
-    "stdin_open",
-    "tty",
     "volumes.bind.create_host_path",
     "volumes.bind.selinux",
 ];

@@ -8,6 +8,8 @@ use rayos_oci::archive::EntryStat;
 use serde_json::json;
 
 pub const STAT_HEADER: &str = "X-Docker-Container-Path-Stat";
+/// Where `docker cp` finds the whole directory of a container's project.
+pub const PROJECT_MOUNT: &str = "/.project";
 
 pub fn stat_header(stat: &EntryStat) -> String {
     let modified = WallTime::from_secs(stat.modified_unix_secs.into());

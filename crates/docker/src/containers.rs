@@ -12,5 +12,7 @@ mod list;
 mod tests;
 
 pub use config::{ContainerConfig, RunOption, check_platform};
-pub use labels::{PROJECT_LABEL, generated_name, label_options, merged_labels};
+pub use labels::{
+    COMPOSE_LABEL_PREFIX, PROJECT_LABEL, generated_name, label_options, merged_labels,
+};
 pub use list::{LIST_FILTERS, check_filters, is_listed, status_text};

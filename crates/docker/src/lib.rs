@@ -40,7 +40,7 @@ pub use error::ApiError;
 pub use filters::Filters;
 pub use query::Query;
 pub use rayos_http::StatusCode;
-pub use request::{ApiVersion, HEAD_BYTES_MAX, Request};
+pub use request::{ApiVersion, HEAD_BYTES_MAX, Request, SHORT_ID_DIGITS};
 pub use route::{
     ArchiveRoute, ContainerRoute, ImageRoute, LifecycleRoute, NetworkRoute, Route, StreamRoute,
     SystemRoute, VolumeRoute,

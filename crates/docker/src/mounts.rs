@@ -13,6 +13,8 @@ use serde_json::Value;
 
 pub const HOST_CONFIG_KEYS: [&str; 5] = ["Binds", "Mounts", "Tmpfs", "VolumesFrom", "VolumeDriver"];
 const MOUNTS_MAX: usize = 128;
+/// No valid source is as deep.
+const DEPTH_MAX: usize = 512;
 const WORKING_DIRECTORY_LABEL: &str = "com.docker.compose.project.working_dir";
 
 pub struct MountRequest {
@@ -25,6 +27,12 @@ pub struct MountRequest {
     pub propagation: String,
     /// For a volume that does not exist yet.
     pub labels: Vec<(String, String)>,
+}
+
+impl MountRequest {
+    pub fn is_in_working_directory(&self) -> bool {
+        matches!(&self.mount.source, MountSource::Bind(path) if !path.starts_with(['/', '~']) && !path.starts_with(".."))
+    }
 }
 
 pub struct VolumesFrom {
@@ -95,11 +103,46 @@ impl MountRequests {
         mounted.chain(self.tmpfs.iter().map(|(path, _)| path))
     }
 
+    /// How else the Compose file may spell a source that its client has made absolute.
+    pub fn spellings(&self, mount: &Mount) -> Vec<String> {
+        let directory = unix_path(&self.working_directory);
+        let path = match &mount.source {
+            MountSource::Bind(path) if path.starts_with('/') && !directory.is_empty() => path,
+            _ => return Vec::new(),
+        };
+        let [from, to] = [&directory, path].map(|it| {
+            Vec::from_iter(
+                it.split('/')
+                    .filter(|name| !name.is_empty())
+                    .take(DEPTH_MAX),
+            )
+        });
+        let common = from.iter().zip(&to).take_while(|(a, b)| a == b).count();
+        let home = match from[..] {
+            ["root", ..] => 1,
+            ["home" | "Users", ..] => 2,
+            [_, "Users", ..] => 3,
+            _ => usize::MAX,
+        };
+        let mut spellings = Vec::new();
+        if home <= common {
+            spellings.push(join_path("~", &to[home..].join("/")));
+        }
+        let up = "../".repeat(from.len() - common);
+        spellings.push(join_path(&up, &to[common..].join("/")));
+        spellings
+    }
+
     /// Parses `[SOURCE:]TARGET[:OPTIONS]`.
     fn parse_bind(&self, bind: &str) -> Result<MountRequest, ApiError> {
-        let (source, rest) = bind.split_once(':').unwrap_or(("", bind));
+        // In `c:/data`, the letter is a volume.
+        let has_drive = starts_with_drive(bind) && bind[2..].contains(":/");
+        let (source, rest) = match bind.match_indices(':').nth(usize::from(has_drive)) {
+            Some((index, _)) => (&bind[..index], &bind[index + 1..]),
+            None => ("", bind),
+        };
         let (target, mode) = rest.split_once(':').unwrap_or((rest, ""));
-        let kind = if source.starts_with('/') {
+        let kind = if has_drive || source.starts_with('/') {
             "bind"
         } else {
             "volume"
@@ -162,7 +205,9 @@ impl MountRequests {
     fn request(&self, kind: &str, source: &str, target: &str) -> Result<MountRequest, ApiError> {
         let mount = Mount {
             source: match (kind, source) {
-                ("bind", _) => MountSource::Bind(self.relative_source(absolute_path(source)?)),
+                ("bind", _) => {
+                    MountSource::Bind(self.relative_source(absolute_path(&unix_path(source))?))
+                }
                 ("volume", "") => MountSource::Anonymous,
                 ("volume", _) => MountSource::Volume(source.into()),
                 ("tmpfs", "") => MountSource::Tmpfs {
@@ -192,13 +237,27 @@ impl MountRequests {
     }
 
     fn relative_source(&self, path: String) -> String {
-        let directory = self.working_directory.trim_end_matches('/');
+        let directory = unix_path(&self.working_directory);
+        let directory = directory.trim_end_matches('/');
         match path.strip_prefix(directory) {
             Some("") => String::new(),
             Some(rest) if rest.starts_with('/') && !directory.is_empty() => rest[1..].into(),
             _ => path,
         }
     }
+}
+
+fn starts_with_drive(path: &str) -> bool {
+    matches!(path.as_bytes(), [letter, b':', b'/' | b'\\', ..] if letter.is_ascii_alphabetic())
+}
+
+/// Turns `C:\a` into `/c/a`, as `COMPOSE_CONVERT_WINDOWS_PATHS` does.
+fn unix_path(path: &str) -> String {
+    if !starts_with_drive(path) {
+        return path.into();
+    }
+    let drive = path[..1].to_ascii_lowercase();
+    format!("/{drive}{}", path[2..].replace('\\', "/"))
 }
 
 fn absolute_path(path: &str) -> Result<String, ApiError> {
@@ -239,6 +298,35 @@ mod tests {
             Vec::from_iter(mounts.into_iter().map(|it| it.mount.source)),
             ["", "x", "/a/shop2", "/a/y", "key"].map(|it| MountSource::Bind(it.into()))
         );
+    }
+
+    #[test]
+    fn windows_finds_the_same_sources() {
+        for (bind, source) in [
+            (r"C:\my shop\a\b c:/1:ro", MountSource::Bind("a/b c".into())),
+            ("/c/my shop/a:/1", MountSource::Bind("a".into())),
+            ("D:/a:/1", MountSource::Bind("/d/a".into())),
+            ("c:/1:ro", MountSource::Volume("c".into())),
+        ] {
+            let request = in_directory(r"C:\my shop").parse_bind(bind).unwrap();
+            assert_eq!(request.mount.source, source);
+        }
+    }
+
+    #[test]
+    fn an_outer_source_may_have_been_relative() {
+        let requests = in_directory("/home/al/src/shop");
+        let spellings = |bind| requests.spellings(&requests.parse_bind(bind).unwrap().mount);
+        assert_eq!(spellings("/home/al/src/db:/1"), ["~/src/db", "../db"]);
+        assert_eq!(spellings("/home/bo:/1"), ["../../../bo"]);
+        assert!(spellings("/home/al/src/shop/db:/1").is_empty());
+    }
+
+    fn in_directory(path: &str) -> MountRequests {
+        MountRequests {
+            working_directory: path.into(),
+            ..MountRequests::default()
+        }
     }
 
     #[test]

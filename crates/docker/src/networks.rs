@@ -19,6 +19,13 @@ const DEFINITION_BYTES_MAX: usize = 4096;
 const DRIVER_PREFIX: &str = "com.docker.network.";
 const HARMLESS_OPTIONS: [&str; 4] = ["driver.mtu", "bridge.name", "enable_ipv4", "enable_ipv6"];
 
+pub const SHARED_IS_EXCLUSIVE: &str = "a container that shares the network of another has no networks, links or published ports; give them to the other";
+
+/// The container that a `NetworkMode` names.
+pub fn network_owner(mode: &str) -> Option<&str> {
+    mode.strip_prefix("container:")
+}
+
 fn refuse(what: &str, remedy: &str) -> ApiError {
     ApiError::bad_request(format!("{what} is not supported; {remedy}"))
 }
@@ -257,14 +264,12 @@ impl NetworkingRequest {
             "" | "default" => endpoints.first().map_or("bridge", |it| it.network.as_str()),
             mode => mode,
         };
-        if mode.starts_with("container:") {
-            return Err(refuse(
-                "joining the network of a container",
-                "put both into one network, or deploy network_mode: service:NAME with schedule apply",
-            ));
-        }
         let mode = String::from(mode);
-        endpoints.insert(0, EndpointRequest::parse(&mode, &Value::Null)?);
+        if network_owner(&mode).is_none() {
+            endpoints.insert(0, EndpointRequest::parse(&mode, &Value::Null)?);
+        } else if endpoints.drain(..).any(|it| it.network != mode) {
+            return Err(ApiError::bad_request(SHARED_IS_EXCLUSIVE));
+        }
         Ok(Self {
             mode,
             endpoints,

@@ -68,7 +68,9 @@ pub struct PortBinding {
 pub struct PortsRequest {
     pub exposed: Vec<ContainerPort>,
     pub bindings: Vec<PortBinding>,
-    /// `PortBindings` as the client has spelt it, which Ansible compares.
+    /// Those that are bound to loopback. They are meant for a proxy on the host, so here they are only exposed.
+    pub loopback: Vec<ContainerPort>,
+    /// The rest of `PortBindings` as the client has spelt it, which Ansible compares.
     pub spelling: Map<String, Value>,
     pub publishes_all: bool,
 }
@@ -87,7 +89,9 @@ impl PortsRequest {
         }
         request.publishes_all = json::flag(host, "PublishAllPorts")?;
         for &port in request.exposed.iter().chain(image_ports) {
-            if request.publishes_all && request.bindings.iter().all(|it| it.port != port) {
+            let is_bound = request.loopback.contains(&port)
+                || request.bindings.iter().any(|it| it.port == port);
+            if request.publishes_all && !is_bound {
                 add(
                     &mut request.bindings,
                     PortBinding {
@@ -116,6 +120,11 @@ impl PortsRequest {
         let mut spelling = Vec::new();
         for entry in entries {
             let address = json::text(entry, "HostIp")?;
+            if address.parse::<IpAddr>().is_ok_and(|it| it.is_loopback()) {
+                add(&mut self.loopback, port)?;
+                add(&mut self.exposed, port)?;
+                continue;
+            }
             let is_public = address.is_empty()
                 || address
                     .parse::<IpAddr>()
@@ -131,7 +140,9 @@ impl PortsRequest {
             add(&mut self.bindings, PortBinding { port, host_ports })?;
             spelling.push(binding_json(address, range));
         }
-        self.spelling.insert(port.to_string(), spelling.into());
+        if entries.is_empty() || !spelling.is_empty() {
+            self.spelling.insert(port.to_string(), spelling.into());
+        }
         Ok(())
     }
 }
@@ -233,9 +244,19 @@ mod tests {
     }
 
     #[test]
+    fn a_port_on_loopback_is_only_exposed() {
+        let bindings = json!({ "80/tcp": [{ "HostIp": "127.0.0.1", "HostPort": "81" }] });
+        let body = json!({ "HostConfig": { "PortBindings": bindings, "PublishAllPorts": true } });
+        let request = PortsRequest::parse(&body, &[]).unwrap();
+        assert_eq!(request.exposed, [ContainerPort::parse("80").unwrap()]);
+        assert!(request.bindings.is_empty());
+        assert!(request.spelling.is_empty());
+    }
+
+    #[test]
     fn what_cannot_be_honoured_is_refused() {
         assert_eq!(
-            host_ports(json!({ "80": [{ "HostIp": "127.0.0.1" }] })),
+            host_ports(json!({ "80": [{ "HostIp": "192.168.1.2" }] })),
             None
         );
         assert_eq!(host_ports(json!({ "80": [{ "HostPort": "6-5" }] })), None);

@@ -13,6 +13,9 @@ use rayos_http::{ServerConnection, StatusCode, http1};
 /// The size limit of a head. The credentials for some registries take several kilobytes.
 pub const HEAD_BYTES_MAX: usize = 16 * 1024;
 
+const ID_DIGITS: usize = 64;
+pub const SHORT_ID_DIGITS: usize = 12;
+
 /// The major and the minor number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ApiVersion(pub u16, pub u16);
@@ -91,6 +94,36 @@ impl Request {
         let mut headers = self.headers.iter();
         let (_, value) = headers.find(|(key, _)| key.eq_ignore_ascii_case(name))?;
         Some(value)
+    }
+
+    /// Says what the request is about. The audit trail cuts long texts, so this leaves out padding and shortens IDs.
+    pub fn summary(&self) -> String {
+        let segments = Vec::from_iter(self.path.split('/').filter(|it| !it.is_empty()));
+        let mut text = format!("{} ", self.method);
+        for &segment in &segments {
+            let is_id =
+                segment.len() == ID_DIGITS && segment.bytes().all(|it| it.is_ascii_hexdigit());
+            let shown = if is_id {
+                &segment[..SHORT_ID_DIGITS]
+            } else {
+                segment
+            };
+            text += &format!("/{}", shown.escape_default());
+        }
+        let parameters: &[&str] = match segments[..] {
+            ["images", "create"] => &["fromImage", "repo", "tag"],
+            ["images", "get"] => &["names"],
+            [.., "tag"] => &["repo", "tag"],
+            [.., "archive"] => &["path"],
+            [.., "create" | "rename"] => &["name"],
+            _ => &["signal"],
+        };
+        for name in parameters {
+            if let Some(value) = self.query.get(name) {
+                text += &format!(" {name}={}", value.escape_default());
+            }
+        }
+        text
     }
 
     pub fn route(&self) -> Result<Route, ApiError> {

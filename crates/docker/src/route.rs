@@ -7,6 +7,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_http::StatusCode;
 
+const NO_BUILDS: &str = "RayOS does not build images; build on your own machine, then run: docker -c default save IMAGE | docker load";
+/// buildx hides the error of `/grpc`, and falls back to such a container. It inspects that before it pulls anything.
+const BUILDER_PREFIX: &str = "buildx_buildkit_";
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Route {
     System(SystemRoute),
@@ -121,6 +125,7 @@ impl Route {
             ("POST", ["build", "prune"]) => Self::System(SystemRoute::PruneBuildCache),
             ("GET", ["containers", "json"]) => Self::Container(ContainerRoute::List),
             ("POST", ["containers", "create"]) => Self::Container(ContainerRoute::Create),
+            ("GET", ["containers", it, "json"]) if it.starts_with(BUILDER_PREFIX) => return Err(ApiError::unsupported(NO_BUILDS)),
             ("GET", ["containers", _, "json"]) => Self::Container(ContainerRoute::Inspect(name())),
             ("POST", ["containers", _, "update"]) => Self::Container(ContainerRoute::Update(name())),
             ("POST", ["containers", _, "start"]) => Self::Lifecycle(LifecycleRoute::Start(name())),
@@ -179,9 +184,7 @@ impl Route {
 
 fn refusal(segments: &[&str]) -> ApiError {
     ApiError::unsupported(match segments {
-        ["build" | "session" | "grpc" | "commit", ..] => {
-            "RayOS does not build images; build on your own machine, then run: docker -c default save IMAGE | docker load"
-        }
+        ["build" | "session" | "grpc" | "commit", ..] => NO_BUILDS,
         ["images", .., "push"] => {
             "RayOS does not push images; push from the machine that built the image"
         }

@@ -75,6 +75,11 @@ impl OutputEncoder {
         self.frame(SYSTEM_ERROR, format!("{text}\r\n").as_bytes())
     }
 
+    /// Tells the user about missing output, without failing the client.
+    pub fn encode_notice(&self, text: &str) -> Vec<u8> {
+        self.frame(STDERR, format!("[{text}]\n").as_bytes())
+    }
+
     fn frame(&self, kind: u8, payload: &[u8]) -> Vec<u8> {
         let mut frame = Vec::new();
         if !self.is_raw {

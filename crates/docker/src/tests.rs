@@ -20,6 +20,10 @@ fn names_may_have_slashes_and_versions_are_checked() {
     assert_eq!(route("GET /v1.9/info"), Err(400));
     assert_eq!(route("GET /containers/web/start"), Err(404));
     assert_eq!(route("POST /build?t=a"), Err(501));
+    assert_eq!(
+        route("GET /containers/buildx_buildkit_default/json"),
+        Err(501)
+    );
     assert_eq!(route("POST /swarm/leave"), Err(503));
 }
 
@@ -79,4 +83,16 @@ fn dial_stdio_may_be_quoted_and_have_a_host() {
         "'docker' '--host=unix:///a' system 'dial-stdio'"
     ));
     assert!(!is_dial_stdio("echo docker system dial-stdio"));
+}
+
+#[test]
+fn padding_does_not_push_the_target_out_of_a_summary() {
+    let id = "a".repeat(64);
+    let head =
+        format!("GET /containers////{id}/archive?name=padding&path=/key%0A HTTP/1.1\r\n\r\n");
+    let (_, request) = Request::parse(head.as_bytes()).unwrap().unwrap();
+    assert_eq!(
+        request.summary(),
+        r"GET /containers/aaaaaaaaaaaa/archive path=/key\n"
+    );
 }

@@ -3,6 +3,8 @@
 //! See docs/contributing/testing.md.
 
 pub mod corpus;
+#[path = "../../init/src/entries.rs"]
+mod entries;
 mod targets;
 
 use rayos_sim::Heap;

@@ -18,6 +18,7 @@ use tar::{Builder, EntryType, Header};
 
 use crate::disk::Disk;
 use crate::extract::extract;
+use crate::mount_table::MountTable;
 use crate::stream::{NodeStream, PAYLOAD_BYTES_MAX, error_text};
 use crate::{rootfs, sys};
 
@@ -58,6 +59,7 @@ fn run(stream: &NodeStream, spec: &ArchiveSpec) -> Result<ArchiveEvent> {
         image.mount_root(false)?;
     }
     let missing_files = rootfs::enter_files(spec)?;
+    let mounts = MountTable::new(spec);
     // Only the image's files have relative paths.
     let top = Path::new("/");
     match &spec.operation {
@@ -69,22 +71,31 @@ fn run(stream: &NodeStream, spec: &ArchiveSpec) -> Result<ArchiveEvent> {
                 .next()
                 .unwrap_or_default();
             let path = top.join(path);
+            let is_read = matches!(spec.operation, ArchiveOperation::Get(_));
+            if is_read {
+                mounts.check_read(&path)?;
+            }
             let Some(metadata) = look_up(&path)? else {
                 return Ok(ArchiveEvent::NotFound);
             };
             stream.send(&ArchiveEvent::Stat(stat_of(&path, name, &metadata)?))?;
-            if matches!(spec.operation, ArchiveOperation::Get(_)) {
+            if is_read {
                 let mut writer = TreeWriter::new(stream);
                 writer.add(&path, name.into())?;
                 writer.finish()?;
             }
         }
         ArchiveOperation::Put(destination) => {
-            if look_up(&top.join(&destination.directory))?.is_none() {
+            let directory = top.join(&destination.directory);
+            if look_up(&directory)?.is_none() {
+                mounts.check_read(&directory)?;
                 return Ok(ArchiveEvent::NotFound);
             }
-            extract(&stream.0, destination, &missing_files)?;
+            let has_changed_root = extract(&stream.0, destination, &missing_files, &mounts)?;
             rustix::fs::sync();
+            if has_changed_root {
+                return Ok(ArchiveEvent::RootChanged);
+            }
         }
         ArchiveOperation::Export => {
             let mut writer = TreeWriter::new(stream);

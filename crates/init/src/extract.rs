@@ -1,30 +1,30 @@
 //! Unpacks a user's archive below the calling thread's root.
 
-use std::cell::Cell;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
-use std::os::unix::fs::{OpenOptionsExt, lchown};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, lchown};
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use rayos_oci::archive::ExtractSpec;
-use tar::{Archive, Entry, EntryType};
+use tar::Entry;
 
-use crate::layer::{below, create, decompress, kind_of, set_attributes};
+use crate::entries::{kind_of, visit_entries};
+use crate::layer::{create, decompress, set_attributes};
+use crate::mount_table::MountTable;
 use crate::rootfs::{MissingFile, make_directory, remove, set_time};
 use crate::user;
 
-/// The init holds long names and extended headers in its memory, which no limit of a container covers.
-const HEADER_BYTES_MAX: u64 = 256 << 10;
 /// Further directories keep the time of their last change.
 const DIRECTORY_TIMES_MAX: usize = 4096;
 
-struct LimitedReader<'a, R> {
-    source: R,
-    remaining_bytes: &'a Cell<u64>,
-}
-
-pub fn extract(source: impl Read, spec: &ExtractSpec, missing_files: &[MissingFile]) -> Result<()> {
+/// Returns whether it has written to the root disk.
+pub fn extract(
+    source: impl Read,
+    spec: &ExtractSpec,
+    missing_files: &[MissingFile],
+    mounts: &MountTable,
+) -> Result<bool> {
     let directory = Path::new("/").join(&spec.directory);
     ensure!(directory.is_dir(), "extraction point is not a directory");
     let owner = spec
@@ -32,28 +32,19 @@ pub fn extract(source: impl Read, spec: &ExtractSpec, missing_files: &[MissingFi
         .as_deref()
         .map(|it| user::look_up(it, &[]))
         .transpose()?;
-    let remaining_bytes = Cell::new(HEADER_BYTES_MAX);
-    let mut archive = Archive::new(LimitedReader {
-        source: decompress(source)?,
-        remaining_bytes: &remaining_bytes,
-    });
+    let device_of = |path: &Path| path.symlink_metadata().map(|it| it.dev()).ok();
+    let root_device = device_of(Path::new("/"));
+    let mut has_changed_root = false;
     let mut directory_times = Vec::new();
-    for entry in archive.entries()? {
-        let mut entry =
-            entry.context("invalid archive; expected tar, plain or with gzip or zstd")?;
-        let path = below(&directory, &entry.path()?)?;
-        let kind = kind_of(&entry);
-        if kind == EntryType::XGlobalHeader || path == directory {
-            continue;
-        }
+    visit_entries(decompress(source)?, &directory, |path, entry| {
+        let kind = kind_of(entry);
+        mounts.check_write(&path, kind.is_dir())?;
         if let Some(file) = missing_files.iter().find(|it| it.target == path) {
             file.create(kind.is_dir())
                 .with_context(|| format!("cannot create the source of {path:?}"))?;
         }
-        remaining_bytes.set(u64::MAX);
-        add(&directory, &path, &mut entry, spec)
-            .with_context(|| format!("cannot write {path:?}"))?;
-        remaining_bytes.set(HEADER_BYTES_MAX);
+        add(&directory, &path, entry, spec).with_context(|| format!("cannot write {path:?}"))?;
+        has_changed_root |= device_of(&path) == root_device;
         if let Some(owner) = &owner {
             lchown(&path, Some(owner.uid), Some(owner.gid)).context("lchown")?;
         }
@@ -62,12 +53,13 @@ pub fn extract(source: impl Read, spec: &ExtractSpec, missing_files: &[MissingFi
         if kind.is_dir() && directory_times.len() < DIRECTORY_TIMES_MAX {
             directory_times.push((path, time));
         }
-    }
+        Ok(())
+    })?;
     for (path, time) in directory_times {
         // A later entry may have removed the directory.
         let _ = set_time(&path, time);
     }
-    Ok(())
+    Ok(has_changed_root)
 }
 
 fn add(
@@ -78,6 +70,10 @@ fn add(
 ) -> Result<()> {
     let kind = kind_of(entry);
     make_directory(path.parent().unwrap_or(path))?;
+    if kind.is_file() {
+        // A start has made an empty directory of each missing source of a bind mount.
+        let _ = std::fs::remove_dir(path);
+    }
     let old = path.symlink_metadata().ok();
     let changes_kind = old.as_ref().is_some_and(|it| it.is_dir() != kind.is_dir());
     ensure!(
@@ -113,15 +109,4 @@ fn overwrite(path: &Path, entry: &mut Entry<impl Read>) -> Result<()> {
     let copied = io::copy(entry, &mut options.open(path)?)?;
     ensure!(copied == entry.size(), "the file is truncated");
     Ok(())
-}
-
-impl<R: Read> Read for LimitedReader<'_, R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = self.source.read(buffer)?;
-        let Some(rest) = self.remaining_bytes.get().checked_sub(count as u64) else {
-            return Err(io::Error::other("a header is too long"));
-        };
-        self.remaining_bytes.set(rest);
-        Ok(count)
-    }
 }

@@ -4,15 +4,13 @@ use std::fs::File;
 use std::io::Read;
 
 use anyhow::Result;
-use rayos_oci::{ContainerUsage, Event, ProcessEntry, TransferredBytes};
+use rayos_oci::{ContainerUsage, Event, ProcessEntry, TransferredBytes, proc_field};
 
 use crate::container;
 use crate::stream::NodeStream;
 
 /// With replacement characters, a command line of this length still fits in a message.
 const FILE_BYTES_MAX: u64 = 2048;
-/// `USER_HZ` is 100.
-const TICK_MS: u64 = 10;
 
 pub fn list_processes(stream: &NodeStream, id: u32) -> Result<()> {
     let pids = container::find(id)?.setup.cgroup.read("cgroup.procs")?;
@@ -36,7 +34,7 @@ pub fn measure_usage(id: u32) -> Result<ContainerUsage> {
             .sum()
     };
     Ok(ContainerUsage {
-        inactive_file_bytes: field(&memory, "inactive_file ", 0).unwrap_or(0),
+        inactive_file_bytes: proc_field(&memory, "inactive_file ", 0).unwrap_or(0),
         memory_limit_bytes: limit.unwrap_or(rustix::system::sysinfo().totalram),
         pids: cgroup.read("pids.current")?.trim().parse()?,
         network: network_bytes(&container.pid.as_raw_nonzero().to_string()),
@@ -51,25 +49,16 @@ pub fn measure_usage(id: u32) -> Result<ContainerUsage> {
 fn network_bytes(pid: &str) -> Option<TransferredBytes> {
     let devices = read_proc(pid, "net/dev")?;
     Some(TransferredBytes {
-        read: field(&devices, "eth0:", 0)?,
-        written: field(&devices, "eth0:", 8)?,
+        read: proc_field(&devices, "eth0:", 0)?,
+        written: proc_field(&devices, "eth0:", 8)?,
     })
 }
 
 fn process_entry(pid: &str) -> Option<ProcessEntry> {
     let status = read_proc(pid, "status")?;
     let stat = read_proc(pid, "stat")?;
-    // The name before these fields may contain anything.
-    let (_, fields) = stat.rsplit_once(')')?;
-    let user_ticks = field(fields, "", 11)?;
-    let system_ticks = field(fields, "", 12)?;
-    let command = read_proc(pid, "cmdline")?.replace('\0', " ");
-    Some(ProcessEntry {
-        pid: pid.parse().ok()?,
-        uid: field(&status, "Uid:", 1)? as u32,
-        cpu_ms: (user_ticks + system_ticks) * TICK_MS,
-        command: command.trim_end().into(),
-    })
+    let command = read_proc(pid, "cmdline")?;
+    ProcessEntry::parse(pid.parse().ok()?, &status, &stat, &command)
 }
 
 fn read_proc(pid: &str, name: &str) -> Option<String> {
@@ -77,12 +66,4 @@ fn read_proc(pid: &str, name: &str) -> Option<String> {
     let mut bytes = Vec::new();
     file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).ok()?;
     Some(String::from_utf8_lossy(&bytes).into())
-}
-
-/// A number of the line that starts with `key`.
-fn field(text: &str, key: &str, index: usize) -> Option<u64> {
-    let line = text
-        .lines()
-        .find_map(|it| it.trim_start().strip_prefix(key))?;
-    line.split_whitespace().nth(index)?.parse().ok()
 }

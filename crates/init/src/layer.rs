@@ -7,7 +7,7 @@ use std::hash::BuildHasher;
 use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{lchown, symlink};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use flate2::bufread::MultiGzDecoder;
@@ -18,6 +18,7 @@ use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 use tar::{Archive, Entry, EntryType};
 
 use crate::disk;
+use crate::entries::{below, kind_of};
 use crate::rootfs::{self, make_directory, remove, set_time};
 
 const BUFFER_BYTES: usize = 128 << 10;
@@ -97,25 +98,6 @@ fn apply(tar: impl Read) -> Result<()> {
     Ok(())
 }
 
-pub fn below(top: &Path, name: &Path) -> Result<PathBuf> {
-    ensure!(
-        name.as_os_str().len() < libc::PATH_MAX as usize,
-        "a path is too long"
-    );
-    let mut path = PathBuf::from(top);
-    for component in name.components() {
-        match component {
-            Component::Normal(name) => path.push(name),
-            Component::ParentDir => ensure!(
-                path != top && path.pop(),
-                "the path {name:?} escapes the root"
-            ),
-            _ => {}
-        }
-    }
-    Ok(path)
-}
-
 fn is_directory(path: &Path) -> bool {
     path.symlink_metadata().is_ok_and(|it| it.is_dir())
 }
@@ -165,14 +147,6 @@ impl Changeset {
 
     fn hide_children(&self, directory: &Path) -> io::Result<()> {
         fs::read_dir(directory)?.try_for_each(|child| self.hide(&child?.path()))
-    }
-}
-
-pub fn kind_of(entry: &Entry<impl Read>) -> EntryType {
-    match entry.header().entry_type() {
-        // Old archives mark a directory only by its name.
-        EntryType::Regular if entry.path_bytes().ends_with(b"/") => EntryType::Directory,
-        kind => kind,
     }
 }
 

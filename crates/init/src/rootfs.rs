@@ -29,6 +29,7 @@ use rustix::thread::UnshareFlags;
 
 use crate::disk::{self, Disk, MountedVolume};
 use crate::extract::extract;
+use crate::mount_table::MountTable;
 use crate::{lock, reaper, sys};
 
 const DEVICES: [(&str, u32, u32); 6] = [
@@ -140,8 +141,13 @@ fn unpack_initial_archives(root: &Disk, spec: &RootSpec) -> Result<()> {
     for (destination, bytes) in &spec.initial_archives {
         make_directory(&Path::new("/").join(&destination.directory))
             .with_context(|| format!("cannot create {:?}", destination.directory))?;
-        extract(bytes.as_slice().chain(io::repeat(0)), destination, &[])
-            .context("cannot unpack what was copied before the first start")?;
+        extract(
+            bytes.as_slice().chain(io::repeat(0)),
+            destination,
+            &[],
+            &MountTable::default(),
+        )
+        .context("cannot unpack what was copied before the first start")?;
         root.sync()?;
     }
     setxattr("/", INITIALIZED, b"1", XattrFlags::empty()).context("setxattr of the root")

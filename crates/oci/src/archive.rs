@@ -17,6 +17,16 @@ pub struct ArchiveSpec {
     /// For `Changes`: a fresh clone of the image.
     pub image_slot: Option<usize>,
     pub operation: ArchiveOperation,
+    pub absent_mounts: Vec<AbsentMount>,
+}
+
+/// A mount that the copy lacks. It would reach the files that the mount covers instead.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AbsentMount {
+    pub target: String,
+    pub error: String,
+    /// Whether the archive of a directory above it would be incomplete.
+    pub is_volume: bool,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +69,8 @@ pub enum ArchiveEvent {
     Done,
     NotFound,
     Failed(String),
+    /// In place of `Done`, if `Put` has written outside of the volumes.
+    RootChanged,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -32,8 +32,8 @@ pub use options::{
 };
 pub use process::{
     ContainerUsage, ExecSpec, NO_SUCH_FILE, NOT_IN_PATH, PERMISSION_DENIED, ProcessEntry,
-    ProcessIo, SIGKILL, SIGTERM, TransferredBytes, UsageSample, WindowSize, signal_exit_code,
-    start_failure_code,
+    ProcessIo, SIGKILL, SIGTERM, TransferredBytes, UsageSample, WindowSize, proc_field,
+    signal_exit_code, start_failure_code,
 };
 pub use resources::{CacheAllowance, ContainerResources, INIT_CACHE_BYTES_MAX};
 pub use sockets::listening_address;
@@ -46,7 +46,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// Change this whenever a message changes. Prefer adding one, because all nodes share a runtime during an update.
-pub const VERSION: u32 = 5;
+pub const VERSION: u32 = 6;
 pub const PORT: u32 = 1;
 /// The longest message that a guest may send, with its length.
 pub const MESSAGE_BYTES_MAX: usize = 8 << 10;

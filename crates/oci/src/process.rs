@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 
 pub const SIGKILL: i32 = 9;
 pub const SIGTERM: i32 = 15;
+/// `USER_HZ` is 100.
+const TICK_MS: u64 = 10;
 /// Docker's clients look for these phrases in the error of a start.
 pub const NOT_IN_PATH: &str = "executable file not found in $PATH";
 pub const NO_SUCH_FILE: &str = "no such file or directory";
@@ -72,6 +74,32 @@ pub struct ProcessEntry {
     pub uid: u32,
     pub cpu_ms: u64,
     pub command: String,
+}
+
+impl ProcessEntry {
+    /// Takes the files of these names in `/proc/PID`.
+    pub fn parse(pid: u32, status: &str, stat: &str, cmdline: &str) -> Option<Self> {
+        // The name before these fields may contain anything.
+        let (_, fields) = stat.rsplit_once(')')?;
+        let user_ticks = proc_field(fields, "", 11)?;
+        let system_ticks = proc_field(fields, "", 12)?;
+        Some(Self {
+            pid,
+            uid: proc_field(status, "Uid:", 1)?.try_into().ok()?,
+            cpu_ms: user_ticks
+                .saturating_add(system_ticks)
+                .saturating_mul(TICK_MS),
+            command: cmdline.replace('\0', " ").trim_end().into(),
+        })
+    }
+}
+
+/// A number of the line that starts with `key`.
+pub fn proc_field(text: &str, key: &str, index: usize) -> Option<u64> {
+    let line = text
+        .lines()
+        .find_map(|it| it.trim_start().strip_prefix(key))?;
+    line.split_whitespace().nth(index)?.parse().ok()
 }
 
 impl Default for WindowSize {

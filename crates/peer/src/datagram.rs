@@ -13,7 +13,7 @@ use rayos_base::codec::{ByteReader, LITTLE_ENDIAN, ReadError};
 use rayos_base::fixed::Vec;
 use sha2::Sha256;
 
-pub const VERSION: u8 = 7;
+pub const VERSION: u8 = 8;
 /// The largest datagram that fits every path unfragmented: 1280 bytes (RFC 8200 5) less the IPv6 and UDP headers.
 pub(crate) const DATAGRAM_BYTES_MAX: usize = 1280 - 40 - 8;
 /// Header length of a sealed datagram.

@@ -9,6 +9,7 @@ use alloc::collections::VecDeque;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use core::cell::{Cell, RefCell};
+use rayos_base::heap::{RESERVE_BYTES, can_allocate};
 
 /// The kind of a frame, the number of its stream, and the size of its message or credit.
 const HEADER_BYTES: usize = 1 + 8 + 4;
@@ -72,8 +73,10 @@ impl MuxStream {
         (first, second)
     }
 
+    /// While the heap is short, there is room for only one message.
     pub fn has_room(&self) -> bool {
-        self.tx.borrow().window_used < WINDOW_BYTES
+        let used = self.tx.borrow().window_used;
+        used == 0 || (used < WINDOW_BYTES && can_allocate(RESERVE_BYTES as usize))
     }
 
     /// Why the other end is gone, if it is. Its last messages may still be unread.

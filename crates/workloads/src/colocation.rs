@@ -31,23 +31,23 @@ impl<'a> ColocationGroup<'a> {
         needs: &'a Requirements,
         counts: impl Fn(&Rollout) -> bool,
     ) -> Self {
-        Self::search(plan, needs, &|name, it| {
+        Self::search(plan, &[needs], &|name, it| {
             counts(it) && !plan.is_dormant(name)
         })
     }
 
     /// Otherwise a retained service counts only while it is to run, because many are never started again.
-    pub(crate) fn with_dormant(plan: &'a Plan, needs: &'a Requirements) -> Self {
+    pub(crate) fn with_dormant(plan: &'a Plan, needs: &[&'a Requirements]) -> Self {
         Self::search(plan, needs, &|_, _| true)
     }
 
     fn search(
         plan: &'a Plan,
-        needs: &'a Requirements,
+        needs: &[&'a Requirements],
         counts: &dyn Fn(&str, &Rollout) -> bool,
     ) -> Self {
         let mut found = SortedSet::new();
-        let mut pending = Vec::from_iter(shared_resources(needs));
+        let mut pending = Vec::from_iter(needs.iter().copied().flat_map(shared_resources));
         if pending.is_empty() {
             return Self(found);
         }

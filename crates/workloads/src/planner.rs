@@ -437,12 +437,13 @@ impl Planner {
         let state = &self.state;
         let mut moved = state.plan.staying_replicas(request.service);
         let requested = moved.find_map(|it| state.desired.moves.get(&it.id));
-        let home = state.plan.retained.get(request.service).map(|it| &it.node);
-        if let Some(&requested) = requested.or(home)
-            && self.is_open(requested, request)
-            && let Some(node) = request.choose_node(state, &|node| node == requested)
-        {
-            return Some(node);
+        let homes = retained::preferred_nodes(state, request.service);
+        for &preferred in requested.into_iter().chain(&homes) {
+            if self.is_open(preferred, request)
+                && let Some(node) = request.choose_node(state, &|node| node == preferred)
+            {
+                return Some(node);
+            }
         }
         request.choose_node(state, &|node| self.is_open(node, request))
     }

@@ -6,7 +6,9 @@
 use super::colocation::ColocationGroup;
 use super::placement::PlacementRequest;
 use super::run::{RunRequest, RunState, RunStatus, StopOptions};
-use super::state::{NodeNumber, NodeReport, Plan, Replica, ReplicaId, ReplicaPhase, ScheduleState};
+use super::state::{
+    NodeNumber, NodeReport, Plan, Replica, ReplicaId, ReplicaPhase, ScheduleState, ServiceTemplate,
+};
 use alloc::string::String;
 use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
@@ -27,6 +29,8 @@ pub struct RetainedReplica {
     /// The number of the plan since which another node may take over.
     pub fails_over_since: Option<u64>,
     pub status: RunStatus,
+    /// Whether its service has asked for a replica ever since that request.
+    was_enabled: bool,
 }
 
 /// What a node does with a retained replica.
@@ -80,13 +84,20 @@ impl RetainedReplica {
         }
     }
 
+    /// A restore or a rollback enables a service with a number that has been used.
+    const fn is_new(&self, number: u32, is_enabled: bool) -> bool {
+        number > self.request.number || (is_enabled && !self.was_enabled)
+    }
+
     fn on_request(&mut self, request: RunRequest, is_enabled: bool, is_placed: bool) {
-        let is_new = request.number > self.request.number;
+        let is_new = self.is_new(request.number, is_enabled);
         let mut number = self.request.number;
         if is_new && !is_placed {
-            number = request.number;
+            number = number.max(request.number);
+            self.was_enabled = is_enabled;
             self.is_wanted = is_enabled;
         } else if is_new || !is_enabled {
+            self.was_enabled = false;
             self.is_wanted = false;
         }
         self.request = RunRequest { number, ..request };
@@ -156,7 +167,9 @@ impl ScheduleState {
         };
         let is_down = retained.status.state == RunState::Exited
             || self.plan.replicas_of(service).next().is_none();
-        retained.request.number >= number && !retained.is_wanted && is_down
+        let desired = self.desired.services.get(service);
+        let is_enabled = desired.is_some_and(|it| it.replicas > 0);
+        !retained.is_new(number, is_enabled) && !retained.is_wanted && is_down
     }
 
     /// The number that starts a service again. After a restore, the configuration is behind the plan.
@@ -238,11 +251,55 @@ fn forget_removed(state: &mut ScheduleState) {
         .drain(..plan.removed.len().saturating_sub(REMOVED_MAX));
 }
 
-/// Gives a new service a node, and gathers there those of its colocation group that have never run.
+/// The services beside which a retained one should run.
+///
+/// Those without a restart policy cannot move when a later one shares volumes with several of them. So within a
+/// project, their groups count as one.
+fn preferred_group<'a>(state: &'a ScheduleState, name: &str) -> Option<ColocationGroup<'a>> {
+    let plan = &state.plan;
+    let own = &plan.rollouts.get(name)?.target;
+    let mut immovable = Vec::new();
+    for (other, request) in &state.desired.retained {
+        if !request.has_restart_policy
+            && let Some(rollout) = plan.rollouts.get(other)
+            && let Some(project) = project_of(&rollout.target)
+            && project_of(own) == Some(project)
+        {
+            immovable.push(&rollout.target.needs);
+        }
+    }
+    let group = ColocationGroup::with_dormant(plan, &[&own.needs]);
+    if immovable.iter().any(|it| group.contains(it)) {
+        return Some(ColocationGroup::with_dormant(plan, &immovable));
+    }
+    Some(group)
+}
+
+fn project_of(template: &ServiceTemplate) -> Option<&str> {
+    template.peer_scope.as_ref()?.project.as_deref()
+}
+
+/// The nodes on which a retained service should start: the one with its files, and then those of its preferred group.
+pub(crate) fn preferred_nodes(state: &ScheduleState, name: &str) -> Vec<NodeNumber> {
+    let mut nodes = Vec::new();
+    if let Some(retained) = state.plan.retained.get(name)
+        && let Some(group) = preferred_group(state, name)
+    {
+        nodes.push(retained.node);
+        for replica in &state.plan.replicas {
+            if group.contains(&replica.needs) && !nodes.contains(&replica.node) {
+                nodes.push(replica.node);
+            }
+        }
+    }
+    nodes
+}
+
+/// Gives a new service a node, and gathers there those of its preferred group that have never run.
 fn place_new(state: &mut ScheduleState, name: &str) -> Option<()> {
     let plan = &state.plan;
     let request = PlacementRequest::for_template(name, &plan.rollouts.get(name)?.target);
-    let group = ColocationGroup::with_dormant(plan, request.needs);
+    let group = preferred_group(state, name)?;
     let is_member = |name: &String| {
         plan.rollouts
             .get(name)

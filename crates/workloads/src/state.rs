@@ -29,7 +29,7 @@ pub const DESIRED_STATE: &str = "schedule:requests";
 const PLANS: &str = "schedule:plans";
 const REPORTS: &str = "schedule:reports";
 /// The format version, stored as the first byte of every value. Change it when the types in `state.rs` change.
-const FORMAT: u8 = 6;
+const FORMAT: u8 = 7;
 
 pub type NodeNumber = u8;
 pub type ReplicaId = u32;

@@ -150,6 +150,17 @@ step_cp() {
     done
     has "$(md5sum < tree/link | cut -c-32)" docker exec tour-box md5sum /tmp/tree/link
     exits 1 docker cp tour-box:/missing .
+    has 'docker exec' exits 1 docker cp tree tour-box:/dev/shm
+    docker start tour-idle
+    has failover docker logs tour-idle
+}
+
+step_binds() {
+    mkdir 'my files'
+    echo copied > 'my files/a'
+    docker run $own --name tour-bind -v "$PWD/my files/a:/a:ro" busybox cat /a 2> warning || true
+    eval "$(grep -o 'docker cp .*' warning)"
+    is copied docker start -a tour-bind
 }
 
 step_top_and_stats() {

@@ -250,6 +250,8 @@ fn service_json(service: &Service, directory: &Path) -> Value {
         "security_opt": list(&service.security_opt, String::clone),
         "pull_policy": one(&service.pull_policy),
         "init": one(&service.init),
+        "tty": one(&service.tty),
+        "stdin_open": one(&service.stdin_open),
         "read_only": one(&service.read_only),
     });
     with_other(json, &service.other)

@@ -13,6 +13,7 @@ use rayos_compose::{is_default, split_words};
 use serde_json::{Value, json};
 
 const OTHER_LOG_DRIVERS: &str = "none syslog journald gelf fluentd awslogs splunk gcplogs";
+const DEFAULT_CPU_PERIOD_US: u64 = 100_000;
 
 /// An option of `schedule run` and its value, which is empty for a flag. Each argument is a value of `--`.
 pub type RunOption = (String, String);
@@ -33,6 +34,7 @@ impl ContainerConfig {
         let mut config = Self::default();
         config.set_fields(body, CONFIG, OTHER_CONFIG)?;
         config.set_fields(host, HOST_CONFIG, OTHER_HOST_CONFIG)?;
+        config.set_cpu_quota(host)?;
         // Unlike `[""]`, `[]` removes the image's entry point and keeps its command.
         let entrypoint = json::field(body, "Entrypoint").as_array();
         if entrypoint.is_some_and(Vec::is_empty) && config.values("--").is_empty() {
@@ -57,7 +59,8 @@ impl ContainerConfig {
             ..Self::default()
         };
         self.set_fields(body, HOST_CONFIG, "")?;
-        // Of all limits, only this one can be lifted.
+        self.set_cpu_quota(body)?;
+        // Unlike with other limits, 0 lifts this one.
         if json::field(body, "PidsLimit")
             .as_i64()
             .is_some_and(|it| it <= 0)
@@ -133,6 +136,32 @@ impl ContainerConfig {
         Ok(())
     }
 
+    fn set_cpu_quota(&mut self, host: &Value) -> Result<(), ApiError> {
+        let quota = json::number(host, "CpuQuota")?;
+        let period = json::number(host, "CpuPeriod")?;
+        if json::number(host, "NanoCpus")? != 0 {
+            if quota > 0 {
+                return Err(ApiError::bad_request("set either NanoCpus or CpuQuota"));
+            }
+            self.annotations.remove("CpuQuota");
+        } else if quota < 0 {
+            self.set("--cpu", Vec::from(["none".into()]));
+        } else if (quota != 0 || period != 0)
+            && let Some(share) = self.quota_share()
+        {
+            self.set("--cpu", Vec::from([share]));
+        }
+        Ok(())
+    }
+
+    /// The value of `--cpu` that `CpuQuota` and `CpuPeriod` stand for.
+    fn quota_share(&self) -> Option<String> {
+        let positive = |name: &str| self.spelling(name).as_u64().filter(|it| *it > 0);
+        let period = positive("CpuPeriod").unwrap_or(DEFAULT_CPU_PERIOD_US);
+        let percent = positive("CpuQuota")?.saturating_mul(100).div_ceil(period);
+        Some(format!("{percent}%"))
+    }
+
     fn check_log_driver(&mut self, driver: &str) -> Result<(), ApiError> {
         if OTHER_LOG_DRIVERS.split(' ').any(|it| it == driver) {
             self.warnings.push(format!(
@@ -184,6 +213,7 @@ impl ContainerConfig {
             self.set(option, Vec::new());
         }
         self.annotations.remove("LogConfig");
+        self.annotations.remove("Annotations");
     }
 
     /// Returns `Config`, with what it inherits from the image.
@@ -220,6 +250,12 @@ impl ContainerConfig {
         let mut log = json!({ "Type": "json-file", "Config": {} });
         overlay(&mut log, &host["LogConfig"]);
         host["LogConfig"] = log;
+        if let Some(share) = self.quota_share() {
+            // The shell may have changed the option since.
+            let is_current = Format::NanoCpus.to_json(&[share]) == host["NanoCpus"];
+            let unused = if is_current { "NanoCpus" } else { "CpuQuota" };
+            host[unused] = 0.into();
+        }
         host
     }
 

@@ -82,8 +82,9 @@ pub(super) const HOST_CONFIG: Fields = &[
     ("ContainerIDFile", Descriptive(Text)),
     ("CpuCount", Refused(Number, "cpu_count")),
     ("CpuPercent", Refused(Number, "cpu_percent")),
-    ("CpuPeriod", Refused(Number, "cpu_period")),
-    ("CpuQuota", Refused(Number, "cpu_quota")),
+    // Together, these two become `--cpu`.
+    ("CpuPeriod", Descriptive(Number)),
+    ("CpuQuota", Descriptive(Number)),
     ("CpuRealtimePeriod", Refused(Number, "cpu_period")),
     ("CpuRealtimeRuntime", Refused(Number, "cpu_quota")),
     ("CpuShares", Ineffective(Number, PROCESSORS)),

@@ -11,6 +11,8 @@ use rayos_base::sorted::SortedMap;
 use serde_json::Value;
 
 pub const PROJECT_LABEL: &str = "com.docker.compose.project";
+/// Compose finds and describes its containers by these labels.
+pub const COMPOSE_LABEL_PREFIX: &str = "com.docker.compose.";
 const STEM_BYTES_MAX: usize = 16;
 /// The options of `schedule run` for which Docker has no field.
 const LABEL_OPTIONS: &str = "bandwidth, bucket, connect, disk, gpus, group, handler, health, http-port, key-prefix, \
@@ -19,6 +21,8 @@ const LABEL_OPTIONS: &str = "bandwidth, bucket, connect, disk, gpus, group, hand
 /// Returns the labels of the image and of the request.
 pub fn merged_labels(body: &Value, image: &Value) -> Result<SortedMap<String, String>, ApiError> {
     let mut labels = SortedMap::from_iter(json::pairs(image, "Labels")?);
+    // An image that Compose has built names its project, whose `down` would then remove this container.
+    labels.retain(|key, _| !key.starts_with(COMPOSE_LABEL_PREFIX));
     labels.extend(json::pairs(body, "Labels")?);
     Ok(labels)
 }

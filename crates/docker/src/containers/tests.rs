@@ -109,6 +109,8 @@ fn a_container_inherits_from_its_image() {
     assert_eq!(shown["Cmd"], json!(["c"]));
     let labels = merged_labels(&json!({"Labels": {"b": "2"}}), &image).unwrap();
     assert_eq!(Vec::from_iter(labels.values()), ["1", "2"]);
+    let built = json!({"Labels": {"com.docker.compose.project": "shop"}});
+    assert!(merged_labels(&Value::Null, &built).unwrap().is_empty());
 }
 
 #[test]
@@ -184,4 +186,16 @@ fn the_status_has_the_age_and_the_health() {
         status_text("exited", 7, None, Some(1)),
         "Exited (7) 1 second ago"
     );
+}
+
+#[test]
+fn a_cpu_quota_is_a_share_of_its_period() {
+    let config = parse(r#"{"HostConfig":{"CpuQuota":25000}}"#).unwrap();
+    assert_eq!(options(&config), ["--cpu 25%"]);
+    assert_eq!(config.host_config_json()["CpuQuota"], 25000);
+    assert_eq!(config.host_config_json()["NanoCpus"], 0);
+    let update = config.into_update(&json!({"CpuPeriod": 50000})).unwrap();
+    assert_eq!(options(&update), ["--cpu 50%"]);
+    let lifted = update.into_update(&json!({"CpuQuota": -1})).unwrap();
+    assert_eq!(options(&lifted), ["--cpu none"]);
 }

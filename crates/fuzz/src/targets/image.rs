@@ -1,5 +1,6 @@
 //! Fuzzes the images and volumes of workloads, and the instruction emulator.
 
+use crate::entries::{below, visit_entries};
 use crate::{Harness, accepted, messages, text};
 use rayos_base::crc32c::crc32c;
 use rayos_base::digest::sha256;
@@ -8,14 +9,17 @@ use rayos_ip::forwarding::RoutedPacket;
 use rayos_kernel::workloads::containers::image_name::parse_name;
 use rayos_kernel::workloads::containers::linux::archive::{ArchiveIndex, TarHeader};
 use rayos_kernel::workloads::containers::linux::image::ImageProcess;
+use rayos_kernel::workloads::containers::linux::tar::TarReader;
 use rayos_kernel::workloads::containers::program::Program;
 use rayos_kernel::workloads::containers::pull;
 use rayos_kernel::workloads::containers::sizing::ProgramShape;
-use rayos_oci::{Event, UnixUser, listening_address};
+use rayos_oci::{Event, ProcessEntry, UnixUser, listening_address};
 use rayos_platform::memory::guest::GuestMemory;
 use rayos_socket::checksum::checksum;
 use rayos_vmm::devices::vsock::Vsock;
 use rayos_vmm::{LinuxLoader, mmio};
+use std::io::{self, Read};
+use std::path::Path;
 
 pub const HARNESSES: &[(&str, Harness)] = &[
     ("wasm", |it| accepted(Program::validate(it, 16 << 20))),
@@ -33,6 +37,10 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("oci-config", |it| accepted(ImageProcess::parse(it))),
     ("vsock", vsock),
     ("init-user", init_user),
+    ("init-process", |it| {
+        let file = String::from_utf8_lossy(it);
+        ProcessEntry::parse(1, &file, &file, &file).map(drop)
+    }),
     ("container-packet", container_packet),
     ("init-sockets", |it| {
         listening_address(&String::from_utf8_lossy(it)).map(drop)
@@ -40,7 +48,44 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("tar-header", |it| TarHeader::parse(it).map(drop)),
     ("docker-archive", docker_archive),
     ("image-name", image_name),
+    ("copied-archive", copied_archive),
+    ("tar-stream", tar_stream),
 ];
+
+/// Each message is a header, which gets its checksum here, and what follows it.
+fn copied_archive(input: &[u8]) -> Option<()> {
+    let mut archive = Vec::new();
+    for message in messages(input).take(64) {
+        let mut header = tar::Header::new_old();
+        *header.as_mut_bytes() = crate::padded(message);
+        header.set_cksum();
+        archive.extend_from_slice(header.as_bytes());
+        archive.extend_from_slice(message.get(512..).unwrap_or_default());
+        archive.resize(archive.len().next_multiple_of(512), 0);
+    }
+    let top = Path::new("/a/b");
+    let is_inside = |path: &Path| path.starts_with(top) && path.iter().all(|it| it != "..");
+    accepted(visit_entries(&archive[..], top, |path, entry| {
+        assert!(is_inside(&path) && path != top);
+        if let Some(target) = entry.link_name()? {
+            assert!(is_inside(&below(top, &target)?));
+        }
+        accepted(entry.pax_extensions()?.map(Iterator::count));
+        // A sparse file can have any size.
+        io::copy(&mut entry.take(1 << 16), &mut io::sink())?;
+        Ok(())
+    }))
+}
+
+/// The messages are the pieces in which an archive arrives.
+fn tar_stream(input: &[u8]) -> Option<()> {
+    let mut reader = TarReader::default();
+    for piece in messages(input) {
+        reader.push(piece);
+        while reader.read().ok()?.is_some() {}
+    }
+    reader.check_end().ok()
+}
 
 /// Rights are checked on the canonical name, so parsing that again must not give another.
 fn image_name(input: &[u8]) -> Option<()> {

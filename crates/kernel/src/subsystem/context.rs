@@ -280,6 +280,12 @@ impl KernelContext {
         self.wake_set.touch_all();
     }
 
+    /// Like `wake_all`, which alone lets the node sleep until its next deadline or interrupt.
+    pub(crate) fn request_tick(&mut self) {
+        self.wake_all();
+        self.polls_at = Some(self.now());
+    }
+
     /// Wakes the subsystems that own a busy log, so that they can advance its I/O.
     pub fn wake_log_owners(&mut self, is_busy: impl Fn(&LogArea) -> bool) {
         let entries = self.registry.iter().enumerate();

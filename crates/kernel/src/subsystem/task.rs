@@ -368,7 +368,15 @@ impl TaskContext {
     /// Waits until `is_ready` holds or `READY_TIMEOUT` passes, so that a command right after boot is not rejected. The
     /// task's own timeout restarts afterwards.
     pub async fn wait_until(&mut self, is_ready: impl Fn(&KernelContext) -> bool) {
-        let until = self.with(|cx, _| cx.now() + READY_TIMEOUT);
+        self.wait_at_most(READY_TIMEOUT, &is_ready).await;
+    }
+
+    pub async fn wait_at_most(
+        &mut self,
+        timeout: Duration,
+        is_ready: &dyn Fn(&KernelContext) -> bool,
+    ) {
+        let until = self.with(|cx, _| cx.now() + timeout);
         self.0.polls_until.set(Some(until));
         task::wait_until(|| self.with(|cx, _| cx.now() >= until || is_ready(cx))).await;
         self.0.polls_until.set(None);

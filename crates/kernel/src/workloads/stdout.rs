@@ -7,6 +7,7 @@ use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::heap::{RESERVE_BYTES, can_allocate};
 use rayos_editor::plain_text::PlainTextFilter;
 
 /// The least output that is retained, which is enough for a few hundred lines.
@@ -15,6 +16,8 @@ const RETAINED_BYTES_MAX: usize = 1 << 20;
 /// A buffer has room for one header for this many bytes.
 const BYTES_PER_HEADER: usize = 32;
 const RECORD_BYTES_MAX: usize = 8 << 10;
+/// How long the lines of a report may be on average.
+const LINE_BYTES: usize = 4 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OutputStream {
@@ -27,7 +30,6 @@ pub struct LogRecord {
     pub stream: OutputStream,
     /// See `log_time_ns`.
     pub time_ns: u64,
-    pub run: u32,
     pub bytes: Vec<u8>,
     /// How much output between the cursor and this record was evicted.
     pub lost_bytes: u64,
@@ -37,7 +39,6 @@ pub struct LogRecord {
 struct RecordHeader {
     end: u64,
     time_ns: u64,
-    run: u32,
     stream: OutputStream,
 }
 
@@ -46,8 +47,6 @@ pub struct StdoutBuffer {
     headers: VecDeque<RecordHeader>,
     capacity: usize,
     pub total: u64,
-    /// How often the program has started on this node.
-    pub run: u32,
 }
 
 /// Nanoseconds since 1970, or since the boot if the wall clock is not set.
@@ -56,6 +55,11 @@ pub(super) fn log_time_ns(cx: &KernelContext) -> u64 {
     cx.clock
         .at(now)
         .map_or(now.as_nanos(), |time| time.as_nanos())
+}
+
+/// Whether a buffer that can do without may take this much more of the heap.
+pub(super) fn is_spare(bytes: usize) -> bool {
+    can_allocate(bytes + RESERVE_BYTES as usize)
 }
 
 impl Default for StdoutBuffer {
@@ -69,9 +73,9 @@ impl StdoutBuffer {
         Self {
             bytes: VecDeque::new(),
             headers: VecDeque::new(),
-            capacity: capacity.clamp(RETAINED_BYTES, RETAINED_BYTES_MAX),
+            // Both queues grow by doubling.
+            capacity: 1 << capacity.clamp(RETAINED_BYTES, RETAINED_BYTES_MAX).ilog2(),
             total: 0,
-            run: 0,
         }
     }
 
@@ -86,31 +90,51 @@ impl StdoutBuffer {
         }
         // Typing must not take a header for each key.
         let extends_line = self.bytes.back() != Some(&b'\n') && !bytes.contains(&b'\n');
-        self.bytes.extend(bytes);
+        self.push_bytes(bytes);
         self.total += bytes.len() as u64;
         let end = self.total;
-        let run = self.run;
-        let alike = self
-            .headers
-            .back_mut()
-            .filter(|it| it.stream == stream && it.run == run);
+        let alike = self.headers.back_mut().filter(|it| it.stream == stream);
         match alike {
             Some(last) if extends_line || last.time_ns == time_ns => last.end = end,
             _ => self.headers.push_back(RecordHeader {
                 end,
                 time_ns,
-                run,
                 stream,
             }),
         }
         self.evict();
     }
 
+    /// Drops the oldest bytes first, so that the queue never takes more than `capacity`.
+    fn push_bytes(&mut self, bytes: &[u8]) {
+        let needed = self.bytes.len() + bytes.len();
+        let mut size = needed.next_power_of_two().min(self.capacity);
+        let assured = self.bytes.capacity().max(RETAINED_BYTES);
+        if size > assured && !is_spare(size) {
+            size = assured;
+        }
+        let newest = &bytes[bytes.len().saturating_sub(size)..];
+        let excess = (self.bytes.len() + newest.len()).saturating_sub(size);
+        self.bytes.drain(..excess);
+        self.bytes.reserve_exact(size - self.bytes.len());
+        self.bytes.extend(newest);
+    }
+
+    fn has_room_for_header(&self) -> bool {
+        let count = self.headers.len();
+        let assured = self
+            .headers
+            .capacity()
+            .max(RETAINED_BYTES / BYTES_PER_HEADER);
+        let has_memory = count < assured || is_spare(2 * count * size_of::<RecordHeader>());
+        has_memory && count < self.capacity / BYTES_PER_HEADER
+    }
+
     fn evict(&mut self) {
-        let mut kept_bytes = self.bytes.len().min(self.capacity);
+        let mut kept_bytes = self.bytes.len();
         while let Some(oldest) = self.headers.front() {
             let later_bytes = (self.total - oldest.end) as usize;
-            if later_bytes < kept_bytes && self.headers.len() < self.capacity / BYTES_PER_HEADER {
+            if later_bytes < kept_bytes && self.has_room_for_header() {
                 break;
             }
             kept_bytes = kept_bytes.min(later_bytes);
@@ -141,7 +165,6 @@ impl StdoutBuffer {
         Some(LogRecord {
             stream: header.stream,
             time_ns: header.time_ns,
-            run: header.run,
             bytes: self.read_from(cursor, line_feed.map_or(length_max, |index| index + 1)),
             lost_bytes,
         })
@@ -201,16 +224,22 @@ impl StdoutBuffer {
 
     /// Offset at which the last `lines` lines start.
     pub fn tail_offset(&self, lines: usize) -> u64 {
-        let backwards = self.bytes.iter().rev().enumerate();
+        self.tail_offset_within(lines, usize::MAX)
+    }
+
+    fn tail_offset_within(&self, lines: usize, bytes_max: usize) -> u64 {
+        let length = bytes_max.min(self.bytes.len());
+        let backwards = self.bytes.iter().rev().take(length).enumerate();
         let mut ends = backwards.filter(|(back, byte)| *back == 0 || **byte == b'\n');
-        ends.nth(lines)
-            .map_or(self.first_offset(), |(back, _)| self.total - back as u64)
+        self.total - ends.nth(lines).map_or(length, |(back, _)| back) as u64
     }
 
     /// Visits the last `count` lines, as plain text. Invalid UTF-8 becomes replacement characters.
     pub fn visit_lines(&self, count: usize, visit: impl FnMut(&str)) {
         if count > 0 {
-            self.visit_lines_from(self.tail_offset(count), visit);
+            // The scheduler asks in every round, and the whole log may be one line.
+            let bytes_max = count.saturating_mul(LINE_BYTES).max(RETAINED_BYTES);
+            self.visit_lines_from(self.tail_offset_within(count, bytes_max), visit);
         }
     }
 
@@ -237,19 +266,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_keep_their_bytes_stream_time_and_run() {
+    fn records_keep_their_bytes_stream_and_time() {
         let mut log = StdoutBuffer::default();
         log.record(OutputStream::Stdout, 1, b"a\n\xff\r\nb");
-        log.run = 1;
         log.record(OutputStream::Stderr, 2, b"c\n");
         let mut cursor = log.tail_offset(2);
         let records = core::iter::from_fn(|| log.read_record(&mut cursor));
         assert_eq!(
-            Vec::from_iter(records.map(|it| (it.stream, it.time_ns, it.run, it.bytes))),
+            Vec::from_iter(records.map(|it| (it.stream, it.time_ns, it.bytes))),
             [
-                (OutputStream::Stdout, 1, 0, b"\xff\r\n".to_vec()),
-                (OutputStream::Stdout, 1, 0, b"b".to_vec()),
-                (OutputStream::Stderr, 2, 1, b"c\n".to_vec()),
+                (OutputStream::Stdout, 1, b"\xff\r\n".to_vec()),
+                (OutputStream::Stdout, 1, b"b".to_vec()),
+                (OutputStream::Stderr, 2, b"c\n".to_vec()),
             ]
         );
     }
@@ -261,6 +289,7 @@ mod tests {
             for time_ns in 0..1000 {
                 log.record(OutputStream::Stdout, time_ns, &b"\n".repeat(length));
             }
+            assert!(log.bytes.capacity() <= RETAINED_BYTES);
             let mut cursor = 0;
             let first = log.read_record(&mut cursor).unwrap();
             assert!(first.lost_bytes > 0);
@@ -268,6 +297,15 @@ mod tests {
             let rest = core::iter::from_fn(|| log.read_record(&mut cursor)).count();
             assert_eq!(first.lost_bytes as usize + 1 + rest, 1000 * length);
         }
+    }
+
+    #[test]
+    fn a_report_reads_only_the_end_of_an_endless_line() {
+        let mut log = StdoutBuffer::new(RETAINED_BYTES_MAX);
+        log.append(&b"x".repeat(RETAINED_BYTES_MAX));
+        let mut length = 0;
+        log.visit_lines(4, |line| length += line.len());
+        assert_eq!(length, RETAINED_BYTES);
     }
 
     #[test]

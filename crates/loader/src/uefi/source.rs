@@ -20,7 +20,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 const PATH_BYTES_MAX: usize = 255 + 32;
 /// Limits for downloads whose size is not known.
 const CONFIG_BYTES_MAX: usize = 64 << 10;
-const KERNEL_BYTES_MAX: usize = 40 << 20;
+const KERNEL_BYTES_MAX: usize = 48 << 20;
 
 pub struct Source {
     device: Handle,

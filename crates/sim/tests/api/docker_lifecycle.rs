@@ -46,6 +46,10 @@ fn open(world: &mut World, line: &str) -> DockerClient {
     client
 }
 
+fn state_of(world: &mut World, name: &str) -> Value {
+    call(world, &format!("GET /containers/{name}/json"), "", 200)["State"]["Status"].take()
+}
+
 #[test]
 fn a_short_job_is_removed_without_losing_its_events_or_its_exit_code() {
     let world = &mut cluster("trap");
@@ -60,6 +64,10 @@ fn a_short_job_is_removed_without_losing_its_events_or_its_exit_code() {
         events.wait_for(world, text);
     }
 
+    call(world, "POST /images/app/tag?repo=other", "", 201);
+    call(world, "DELETE /images/other", "", 200);
+    events.wait_for(world, "\"untag\"");
+
     create(world, "large", json!({ "Memory": 1 << 30 }));
     let error = call(world, "POST /containers/large/start", "", 500);
     assert_contains(&error.to_string(), "not enough memory");
@@ -68,7 +76,9 @@ fn a_short_job_is_removed_without_losing_its_events_or_its_exit_code() {
 #[test]
 fn only_containers_with_a_restart_policy_run_again_after_a_power_cut() {
     let world = &mut cluster("sleep");
-    create(world, "once", json!({}));
+    let service = r#"{"Image":"app","Cmd":["x"],"Labels":{"com.docker.compose.oneoff":"False"}}"#;
+    let created = call(world, "POST /containers/create?name=once", service, 201);
+    assert_contains(&created["Warnings"].to_string(), "add restart");
     create(
         world,
         "ever",
@@ -93,7 +103,7 @@ fn only_containers_with_a_restart_policy_run_again_after_a_power_cut() {
         world.exec_ok(0, "schedule restart once"),
         "restarted once\n"
     );
-    call(world, "POST /containers/ever/stop?signal=INT", "", 204);
+    call(world, "POST /containers/ever/stop?signal=INT&t=-1", "", 204);
     assert_eq!(
         call(world, "POST /containers/ever/wait", "", 200)["StatusCode"],
         130
@@ -111,5 +121,73 @@ fn only_containers_with_a_restart_policy_run_again_after_a_power_cut() {
     assert_eq!(
         call(world, "GET /containers/json?all=1", "", 200),
         json!([])
+    );
+}
+
+#[test]
+fn a_restore_starts_what_ran_at_the_backup() {
+    let world = &mut cluster("sleep");
+    create(world, "ran", json!({}));
+    create(world, "new", json!({}));
+    call(world, "POST /containers/ran/start", "", 204);
+    world.exec_ok(2, "backup target add local backups");
+    world.exec_ok(2, "backup create local");
+    for action in ["new/start", "new/stop", "ran/stop"] {
+        call(world, &format!("POST /containers/{action}"), "", 204);
+    }
+    world.exec_ok(2, "backup restore local --force");
+    world.run_for(Duration::from_secs(3));
+    assert_eq!(state_of(world, "ran"), "running");
+    assert_eq!(state_of(world, "new"), "exited");
+    world.exec_ok(2, "schedule scale new 1");
+    world.run_for(SECOND);
+    assert_eq!(state_of(world, "new"), "running");
+}
+
+#[test]
+fn bound_containers_are_reported_only_when_they_change() {
+    let world = &mut cluster("sleep");
+    world.exec_ok(2, "schedule delete plain");
+    world.run_for(Duration::from_secs(3));
+    world.exec_ok(1, "containers run app --name own");
+    world.run_for(Duration::from_secs(2));
+    assert_eq!(state_of(world, "own"), "running");
+    let reports = world.exec_ok(1, "observe metrics schedule_reports");
+    world.run_for(Duration::from_secs(2));
+    assert_eq!(
+        world.exec_ok(1, "observe metrics schedule_reports"),
+        reports
+    );
+    world.crash(1);
+    world.run_for(Duration::from_secs(5));
+    assert_eq!(state_of(world, "own"), "exited");
+}
+
+#[test]
+fn one_replica_does_not_take_its_service_down() {
+    let world = &mut cluster("sleep");
+    world.exec_ok(2, "schedule scale plain 2");
+    world.run_for(Duration::from_secs(4));
+    call(world, "DELETE /containers/plain-1?force=1", "", 409);
+    call(world, "POST /containers/plain-1/stop", "", 409);
+    call(world, "POST /containers/plain-1/stop?signal=INT", "", 400);
+    call(world, "POST /containers/plain-1/kill", "", 204);
+    assert_eq!(state_of(world, "plain-2"), "running");
+}
+
+#[test]
+fn an_image_whose_tag_has_moved_still_runs_by_its_id() {
+    let world = &mut cluster("trap");
+    let id = call(world, "GET /images/app/json", "", 200)["Id"].take();
+    world
+        .put_file(2, "new.wasm", &programs::compile("hello").unwrap())
+        .unwrap();
+    world.exec_ok(2, "containers pull new.wasm app");
+    let body = json!({ "Image": id, "Cmd": ["x"] }).to_string();
+    call(world, "POST /containers/create?name=old", &body, 201);
+    call(world, "POST /containers/old/start", "", 204);
+    assert_eq!(
+        call(world, "POST /containers/old/wait", "", 200)["StatusCode"],
+        134
     );
 }

@@ -76,6 +76,7 @@ fn attach_exec_and_pause_reach_a_container_on_another_node() {
     let inspected = client.expect(world, &format!("GET /exec/{id}/json"), "", 200);
     assert_eq!(inspected["ExitCode"], 3);
     client.expect(world, &start, "{}", 409);
+    client.expect(world, &format!("GET /exec/ee{}/json", &id[2..]), "", 404);
 
     client.expect(world, "POST /containers/cat/pause", "", 204);
     client.expect(world, "POST /containers/cat/exec", command, 409);
@@ -91,7 +92,11 @@ fn attach_exec_and_pause_reach_a_container_on_another_node() {
 
     world.exec_ok(HOST, "containers start cat");
     world.run_for(SECOND);
+    let created = client.expect(world, "POST /containers/cat/exec", command, 201);
+    let id = created["Id"].as_str().unwrap();
+    let mut orphan = open(world, &format!("POST /exec/{id}/start"), "{}");
     client.expect(world, "POST /containers/cat/kill", "", 204);
+    orphan.wait_for(world, "stopped");
     client.expect(world, "POST /containers/cat/kill", "", 409);
 }
 
@@ -110,5 +115,31 @@ fn a_client_that_stops_reading_its_logs_delays_nobody() {
     }
     stalled.wait_for(world, "bytes were dropped");
     world.crash(HOST);
-    follower.wait_for(world, "node 3: the node does not answer");
+    follower.wait_for(world, "[node 3: the node does not answer");
+}
+
+#[test]
+fn a_container_of_a_dead_node_starts_elsewhere_with_its_client() {
+    let world = &mut cluster();
+    let body = r#"{"Image":"cat","OpenStdin":true}"#;
+    let mut client = DockerClient::connect(world, 0);
+    client.expect(world, "POST /containers/create?name=my.job", body, 201);
+    world.run_for(SECOND);
+    let has_it = |node: &usize| world.exec(*node, "containers logs my.job").has_succeeded;
+    let home = (0..3).find(has_it).unwrap();
+    world.crash(home);
+    world.run_for(Duration::from_secs(7));
+
+    let mut client = DockerClient::connect(world, (home + 1) % 3);
+    client.expect(world, "GET /containers/my.job/logs?stdout=1", "", 200);
+    let mut attached = DockerClient::connect(world, (home + 1) % 3);
+    attached.send(
+        world,
+        "POST /containers/my.job/attach?stream=1&stdin=1&stdout=1",
+        b"",
+    );
+    attached.wait_for(world, "200 OK");
+    attached.write(world, b"hello");
+    client.expect(world, "POST /containers/my.job/start", "", 204);
+    attached.wait_for(world, "hello");
 }

@@ -134,6 +134,8 @@ fn a_certificate_logs_in_until_it_is_revoked_or_expires() {
 
     let mut events = site.expect(&operator, "GET /events", 200);
     assert!(!events.buffers.is_ended);
+    let trail = site.world.exec_ok(1, "audit filter subject=user-al --json");
+    assert_contains(&trail, &format!("certificate {id}"));
     site.world
         .exec_ok(0, &format!("user certificate delete al {id}"));
     site.exchange(&mut events);

@@ -2,6 +2,7 @@
 
 use super::address::{GET, IPV4, Site};
 use super::admission::{admit_line, damage_records, install, with_sticks_on};
+use crate::api::docker_client::DockerClient;
 use crate::assert_contains;
 use rayos_base::digest::{Hex, sha256};
 use rayos_base::disk::SECTOR_BYTES;
@@ -9,6 +10,7 @@ use rayos_base::time::Duration;
 use rayos_boot::{BootState, BundleIndex, TrialState, UpdatePackage};
 use rayos_sim::segment::Segment;
 use rayos_sim::{Settings, programs};
+use serde_json::json;
 use smoltcp::iface::SocketHandle;
 
 const KEY: [u8; 32] = [7; 32];
@@ -323,6 +325,41 @@ fn no_node_reboots_unless_all_trust_the_update() {
     rig.expect(0, "cluster update new", "node 3: the update is not signed");
     rig.run_until(0, "stopped");
     assert_eq!(rig.reboots, [0; 0]);
+}
+
+#[test]
+fn docker_containers_with_a_restart_policy_move_and_the_others_stop() {
+    let cases = [("no", "exited"), ("always", "running")];
+    let mut rig = Rig::new(3);
+    let world = &mut rig.site.world;
+    world
+        .put_file(0, "app.wasm", &programs::compile("sleep").unwrap())
+        .unwrap();
+    world.exec_ok(0, "schedule run app.wasm --replicas 0");
+    let mut docker = DockerClient::connect(world, 0);
+    for (name, _) in cases {
+        let host = json!({ "RestartPolicy": { "Name": name } });
+        let body = json!({ "Image": "app", "Cmd": ["x"], "HostConfig": host }).to_string();
+        docker.expect(
+            world,
+            &format!("POST /containers/create?name={name}"),
+            &body,
+            201,
+        );
+        docker.expect(world, &format!("POST /containers/{name}/start"), "", 204);
+    }
+    let mut answers = (0..3).map(|node| world.exec(node, "containers restart no-1").text);
+    assert!(answers.any(|it| it.contains("use schedule restart no")));
+
+    rig.expect(0, "cluster update new", "all nodes have");
+    rig.run_until(1, "complete");
+    let world = &mut rig.site.world;
+    let mut docker = DockerClient::connect(world, 0);
+    for (name, status) in cases {
+        let shown = docker.expect(world, &format!("GET /containers/{name}/json"), "", 200);
+        assert_eq!(shown["State"]["Status"], status);
+        assert_ne!(shown["State"]["ExitCode"], 255, "{name} was not drained");
+    }
 }
 
 #[test]

@@ -8,10 +8,14 @@ use crate::api::lab::Lab;
 use crate::api::ssh_logins::log_in;
 use crate::assert_contains;
 use rayos_base::caller::Caller;
+use rayos_base::time::Duration;
 use rayos_kernel::api::docker::Docker;
 use rayos_kernel::registry::Lookup;
-use rayos_kernel::security::users::Authenticator;
+use rayos_kernel::security::users::{Authenticator, User};
+use rayos_kernel::subsystem::{CONFIGURE_TIMEOUT, ConfigChange};
 use rayos_sim::Settings;
+use std::cell::Cell;
+use std::rc::Rc;
 
 const READS: &str = "GET json, GET logs?stdout=1, GET stats, POST wait";
 const OPERATIONS: &str = "POST start, POST stop, POST restart, POST kill, POST pause, POST unpause, POST update, \
@@ -113,7 +117,8 @@ fn a_user_has_a_share_of_the_connections_until_they_close_or_are_revoked() {
     let cx = lab.world.kernel(0).cx();
     let refused = cx.with(|docker: &mut Docker, cx| docker.accept(cx, Default::default(), caller));
     assert_contains(&refused.unwrap_err().text, "your share");
-    connect(&mut lab, &other).expect(&mut lab.world, "GET /info", "", 200);
+    let info = connect(&mut lab, &other).expect(&mut lab.world, "GET /info", "", 200);
+    assert_ne!(info["NCPU"], 0);
     for client in &mut clients[..2] {
         client.send(&mut lab.world, "GET /events", b"");
         client.wait_for(&mut lab.world, "200 OK");
@@ -129,17 +134,34 @@ fn a_user_has_a_share_of_the_connections_until_they_close_or_are_revoked() {
 #[test]
 fn concurrent_changes_queue() {
     let world = &mut boot().world;
-    let mut clients = Vec::from_iter((0..15).map(|_| DockerClient::connect(world, 0)));
-    for (index, client) in clients.iter().enumerate() {
-        client.send(
-            world,
-            "POST /networks/create",
-            format!(r#"{{"Name":"n{index}"}}"#).as_bytes(),
-        );
+    world.exec_ok(0, "user create al");
+    let edits = Rc::new(Cell::new(0));
+    let mut results = Vec::new();
+    for index in 0..15 {
+        let edits = edits.clone();
+        let cx = world.kernel(0).cx();
+        results.push(cx.start_task(CONFIGURE_TIMEOUT, async move |mut task| {
+            ConfigChange::by_kernel("test")
+                .commit(&mut task, &mut |config, _| {
+                    edits.set(edits.get() + 1);
+                    config.put(&format!("u{index}"), &User::default());
+                    Ok(String::new())
+                })
+                .await?;
+            Ok(())
+        }));
     }
-    for client in &mut clients {
-        assert_eq!(client.response(world).0, 201);
-    }
+    world.wake(0);
+    world.run_until(CONFIGURE_TIMEOUT, |_| {
+        results.iter().all(|it| it.is_ready())
+    });
+    assert!(
+        results
+            .iter()
+            .all(|it| matches!(it.try_recv(), Some(Ok(Ok(())))))
+    );
+    // Each runs before it catches up and in its turn, and loses no race.
+    assert_eq!(edits.get(), 2 * results.len());
 }
 
 #[test]
@@ -157,6 +179,17 @@ fn a_reader_changes_nothing_and_sees_no_environment() {
         200,
     );
     assert!(!details.to_string().contains("hidden"));
+    let world = &mut lab.world;
+    let body = r#"{"Image":"a","Labels":{"auth":"hidden"},"HostConfig":{"Memory":1048576}}"#;
+    DockerClient::connect(world, 0).expect(world, "POST /containers/create?name=proxy", body, 201);
+    for line in ["GET /containers/proxy/json", "GET /containers/json?all=1"] {
+        let text = reader.expect(world, line, "", 200).to_string();
+        assert!(text.contains("proxy") && !text.contains("hidden"), "{text}");
+    }
+    let mut events = connect(&mut lab, &token);
+    events.send(&mut lab.world, "GET /events?since=1", b"");
+    events.wait_for(&mut lab.world, "proxy");
+    assert!(!String::from_utf8_lossy(&events.received).contains("hidden"));
     let token = create_user(&mut lab, "bo", "--role operator --bucket pics", 2);
     let mut without_projects = connect(&mut lab, &token);
     for line in lines {
@@ -204,5 +237,23 @@ fn an_operator_of_one_project_sees_and_touches_no_other() {
     lines.extend(commands.split(", ").map(String::from));
     for line in lines {
         assert_contains(&lab.world.exec(0, &line).text, "permission denied");
+    }
+}
+
+#[test]
+fn a_user_begins_one_request_in_a_tick() {
+    let world = &mut boot().world;
+    let clients = [(); 3].map(|()| DockerClient::connect(world, 0));
+    for client in &clients {
+        client.send(world, "GET /_ping", b"");
+    }
+    let answered = || {
+        clients
+            .iter()
+            .filter(|it| !it.pipe.borrow().output.is_empty())
+            .count()
+    };
+    for count in 1..=3 {
+        assert!(world.run_until(Duration::from_millis(10), |_| answered() == count));
     }
 }

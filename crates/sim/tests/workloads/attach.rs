@@ -45,7 +45,7 @@ fn finish(node: &mut Node, client: &Attachment, mut input: &[u8]) -> (Vec<u8>, u
         let cx = node.0.kernel(0).cx();
         input = &input[client.write(cx, input)..];
         if input.is_empty() {
-            client.close_input();
+            client.close_input(cx);
         }
         while let Some(event) = client.next_event(cx) {
             match event {
@@ -81,4 +81,25 @@ fn an_attached_client_loses_nothing_and_delays_neither_kill_nor_removal() {
     let (output, code) = finish(&mut node, &client, &[]);
     assert!(output.len() > 60_000 && input.starts_with(&output));
     assert_eq!(code, 137);
+}
+
+#[test]
+fn the_terminal_of_a_program_edits_lines_and_ends_it() {
+    let mut node = Node::new("", None);
+    let program = wat::parse_str(CAT).unwrap();
+    node.0.put_file(0, "cat.wasm", &program).unwrap();
+    node.expect(
+        "containers create cat.wasm -m 512K --interactive --tty",
+        "created",
+    );
+    for (keys, shown, code) in [
+        ("aä\x7fb\r\x04", "aä\x08 \x08b\r\nab\r\n", 3),
+        ("a\x03", "a", 130),
+    ] {
+        let client = process::attach(node.0.kernel(0).cx(), "cat", true).unwrap();
+        node.expect("containers start cat", "started");
+        let (output, exit_code) = finish(&mut node, &client, keys.as_bytes());
+        assert_eq!(output, shown.as_bytes());
+        assert_eq!(exit_code, code);
+    }
 }

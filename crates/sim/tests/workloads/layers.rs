@@ -73,6 +73,10 @@ impl Hub {
         let path = request.split(' ').nth(1).unwrap();
         let name = path.rsplit('/').next().unwrap();
         if path == "/token?service=hub&scope=repository:app:pull" {
+            // The login `a:c`.
+            if request.contains("Authorization: Basic YTpj") {
+                return ("401 Unauthorized".into(), Vec::new());
+            }
             assert_eq!(
                 request.contains("Authorization: Basic YTpi"),
                 self.is_private
@@ -98,6 +102,8 @@ impl Hub {
             )
         } else if !request.contains("Authorization: Bearer sesame") {
             (CHALLENGE.into(), Vec::new())
+        } else if path == "/v2/" {
+            ("200 OK".into(), b"{}".into())
         } else if path.contains("/blobs/") {
             (
                 format!("307 Temporary Redirect\r\nLocation: http://{CDN}/cdn/{name}"),
@@ -136,10 +142,17 @@ impl Hub {
             clients.push(client);
         }
         for client in &clients {
-            let output = || String::from_utf8(client.pipe.borrow().output.clone().into()).unwrap();
-            world.run_with_host(self, WITHIN, |_, _| output().contains(part));
-            assert_contains(&output(), part);
+            self.wait_for(world, client, part);
         }
+    }
+
+    /// Answers until the client has got `part`.
+    #[track_caller]
+    fn wait_for(&mut self, world: &mut World, client: &DockerClient, part: &str) {
+        let output = || String::from_utf8(client.pipe.borrow().output.clone().into()).unwrap();
+        world.run_with_host(self, WITHIN, |_, _| output().contains(part));
+        assert_contains(&output(), part);
+        client.pipe.borrow_mut().output.clear();
     }
 
     /// Runs a command on the first node. The hub answers only meanwhile.
@@ -418,6 +431,16 @@ fn tar_entry(path: &str, bytes: &[u8]) -> Vec<u8> {
     entry
 }
 
+/// One stored block, without the trailer.
+fn gzip(bytes: &[u8]) -> Vec<u8> {
+    let length = u16::try_from(bytes.len()).unwrap();
+    let mut file = b"\x1f\x8b\x08\0\0\0\0\0\0\x03\x01".to_vec();
+    file.extend(length.to_le_bytes());
+    file.extend((!length).to_le_bytes());
+    file.extend(bytes);
+    file
+}
+
 /// An archive whose only layer is to be `large_layer`.
 fn archive(layer_path: &str, layer: &[u8]) -> Vec<u8> {
     let rootfs = json!({"diff_ids": [digest(&large_layer())]});
@@ -479,6 +502,10 @@ fn an_archive_in_either_layout_is_stored_while_it_arrives() {
         (&legacy[..], "stored app:1"),
         (&legacy[..9000], "truncated"),
         (&archive(&blob_path, b"compressed")[..], "stored app:1"),
+        (
+            &gzip(&archive(&blob_path, b"compressed"))[..],
+            "stored app:1",
+        ),
         (&archive(&blob_path, b"forged")[..], "does not match"),
         (&archive("a/layer.tar", b"forged")[..], "does not match"),
     ] {
@@ -553,18 +580,42 @@ fn docker_pulls_with_its_own_login_and_any_node_saves_and_loads_the_image() {
     );
 }
 
-#[test]
-fn the_image_names_of_a_limited_user_mean_nothing_to_others() {
-    let (world, hub) = &mut boot(1);
-    hub.push("1", &[b"good"]);
-    assert_contains(&hub.pull(world, "1"), "stored");
+fn limited_client(world: &mut World) -> DockerClient {
     world.exec_ok(0, "user create ann --role operator --project shop");
     let answer = world.exec(0, "user token create ann --expires never").text;
     let users = Authenticator::new(world.kernel(0).cx());
     let caller = answer
         .split_whitespace()
         .find_map(|it| users.by_token(it.as_bytes()));
-    let ann = &mut DockerClient::connect_as(world, 0, caller.unwrap());
+    DockerClient::connect_as(world, 0, caller.unwrap())
+}
+
+#[test]
+fn a_digest_gives_a_limited_user_no_layer_of_others() {
+    let (world, hub) = &mut boot(1);
+    hub.push("1", &[b"secret"]);
+    assert_contains(&hub.pull(world, "1"), "stored");
+    hub.is_private = false;
+    let ann = limited_client(world);
+    let pull = format!("POST /images/create?fromImage={REGISTRY}/app:1");
+    for (served, answer) in [
+        ("guess!", "does not match"),
+        ("secret", "newer image"),
+        ("unused", "up to date"),
+    ] {
+        hub.files.insert(digest(b"secret"), served.into());
+        ann.send(world, &pull, b"");
+        hub.wait_for(world, &ann, answer);
+    }
+    wait_for_layers(world, 0, 1);
+}
+
+#[test]
+fn the_image_names_of_a_limited_user_mean_nothing_to_others() {
+    let (world, hub) = &mut boot(1);
+    hub.push("1", &[b"good"]);
+    assert_contains(&hub.pull(world, "1"), "stored");
+    let ann = &mut limited_client(world);
     let admin = &mut DockerClient::connect(world, 0);
     assert_eq!(ann.expect(world, "GET /images/json", "", 200), json!([]));
     ann.expect(world, "DELETE /images/app:1?force=1", "", 404);
@@ -614,13 +665,27 @@ fn a_container_keeps_an_image_that_has_lost_its_name() {
     let removed = client.expect(world, "DELETE /images/app:1?force=1", "", 200);
     assert_eq!(removed, json!([{"Untagged": "app:1"}]));
     world.exec_ok(0, "containers images prune");
+    // This image has the same ID.
+    hub.push("2", &[b"planted"]);
+    hub.is_private = false;
+    let ann = limited_client(world);
+    ann.send(
+        world,
+        &format!("POST /images/create?fromImage={REGISTRY}/app:2"),
+        b"",
+    );
+    hub.wait_for(world, &ann, "newer image");
     client.expect(
         world,
         &format!("POST /images/{}/tag?repo=old", digest(CONFIG)),
         "",
         201,
     );
-    assert_eq!(volumes(world, 0).len(), 1);
+    assert_eq!(
+        client.expect(world, "GET /images/old/json", "", 200)["Size"],
+        b"good".len()
+    );
+    assert_eq!(volumes(world, 0).len(), 2);
 }
 
 #[test]
@@ -640,4 +705,88 @@ fn docker_loads_a_program_with_all_its_tags() {
     let images = client.expect(world, "GET /images/json", "", 200);
     assert_eq!(images[0]["RepoTags"], manifest[0]["RepoTags"]);
     world.exec_ok(0, "containers run ghcr.io/b/a:1");
+}
+
+#[test]
+fn docker_loads_several_images_among_attestations_and_pax_headers() {
+    let (world, _) = &mut boot(1);
+    let mut tar = tar_entry("PaxHeaders.0/blobs", b"13 mtime=1.5\n");
+    tar[156] = b'x';
+    let attestation = json!({"_type": "Statement", "predicate": "a".repeat(110_000)}).to_string();
+    tar.extend(tar_entry("attestation", attestation.as_bytes()).repeat(5));
+    tar.extend(tar_entry(&digest(CONFIG), CONFIG));
+    let tags = ["a:1", "b:22"];
+    let mut manifest = Vec::new();
+    for tag in tags {
+        let path = digest(tag.as_bytes());
+        tar.extend(tar_entry(&path, tag.as_bytes()));
+        manifest.push(json!({"Config": digest(CONFIG), "Layers": [path], "RepoTags": [tag]}));
+    }
+    tar.extend(tar_entry(
+        "manifest.json",
+        json!(manifest).to_string().as_bytes(),
+    ));
+    tar.extend([0; 1024]);
+    let client = &mut DockerClient::connect(world, 0);
+    client.send(world, "POST /images/load", &tar);
+    client.response(world);
+    for tag in tags {
+        let image = client.expect(world, &format!("GET /images/{tag}/json"), "", 200);
+        assert_eq!(image["Size"], tag.len());
+    }
+}
+
+#[test]
+fn a_program_is_taken_out_of_a_tar_layer_unless_the_image_has_more() {
+    let (world, hub) = &mut boot(1);
+    let file = tar_entry("a.wasm", &rayos_sim::programs::compile("hello").unwrap());
+    let pull = [format!(
+        "POST /images/create?fromImage={REGISTRY}/app:1&platform=wasi/wasm"
+    )];
+    for (file_count, variable, answer) in [
+        (2, "PATH=/bin", "only its program"),
+        (1, "A=1", "ENV"),
+        (1, "PATH=/bin", "newer image"),
+    ] {
+        let layer = gzip(&[file.repeat(file_count), vec![0; 1024]].concat());
+        let process = json!({"Entrypoint": ["/a.wasm"], "Env": [variable]});
+        let config = json!({"architecture": "wasm", "config": process})
+            .to_string()
+            .into_bytes();
+        let manifest = json!({"config": descriptor(&config), "layers": [descriptor(&layer)]});
+        hub.files.insert("1".into(), manifest.to_string().into());
+        hub.files
+            .extend([config, layer].map(|it| (digest(&it), it)));
+        hub.docker(world, &pull, answer);
+    }
+    world.exec_ok(0, &format!("containers run {REGISTRY}/app:1"));
+}
+
+#[test]
+fn docker_login_asks_the_registry() {
+    let (world, hub) = &mut boot(1);
+    let client = DockerClient::connect(world, 0);
+    for (password, answer) in [("c", "HTTP/1.1 401"), ("b", "Login Succeeded")] {
+        let body = json!({"username": "a", "password": password, "serveraddress": REGISTRY});
+        client.send(world, "POST /auth", body.to_string().as_bytes());
+        hub.wait_for(world, &client, answer);
+    }
+}
+
+#[test]
+fn the_layers_of_a_service_outlive_its_tag_and_the_node_that_pulled_them() {
+    let (world, hub) = &mut boot(3);
+    world.crash(2);
+    world.run_for(Duration::from_secs(3));
+    hub.push("1", &[b"old"]);
+    assert_contains(&hub.pull(world, "1"), "stored");
+    world.exec_ok(0, "schedule run app:1 --replicas 0");
+    hub.push("1", &[b"new"]);
+    assert_contains(&hub.pull(world, "1"), "stored");
+    world.exec_ok(1, "containers images prune");
+    wait_for_layers(world, 1, 1);
+    world.crash(0);
+    world.restart(2);
+    let kept = volumes(world, 1).remove(0);
+    assert!(world.run_until(WITHIN, |world| volumes(world, 2).contains(&kept)));
 }

@@ -9,6 +9,7 @@ use rayos_base::prng::Prng;
 fn create(model: &mut Model, name: &str, has_restart_policy: bool, volumes: &[&str]) {
     let mut new = service(name, 0, 10);
     new.template.needs.is_exclusive = true;
+    new.template.peer_scope.get_or_insert_default().project = Some("shop".into());
     new.template.needs.volumes = volumes.iter().map(|it| it.to_string()).collect();
     model.update_desired(|desired| {
         desired.services.insert(name.into(), new);
@@ -137,4 +138,24 @@ fn new_containers_spread_unless_they_share_volumes_and_stopped_ones_pin_nobody()
     settle(&mut model);
     assert_eq!(nodes(&model), [2, 1, 3]);
     assert_eq!(["a", "b"].map(|it| model.running(it).count()), [1, 0]);
+}
+
+#[test]
+fn a_later_container_can_share_the_volumes_of_several_that_cannot_move() {
+    for loses_node in [false, true] {
+        let mut model = Model::new(Prng::new(1), 3, None);
+        create(&mut model, "a", false, &["v"]);
+        create(&mut model, "b", false, &["w"]);
+        settle(&mut model);
+        if loses_node {
+            model.update_desired(|desired| desired.drained.extend([1]));
+        }
+        start(&mut model, "a");
+        start(&mut model, "b");
+        settle(&mut model);
+        create(&mut model, "c", false, &["v", "w"]);
+        start(&mut model, "c");
+        settle(&mut model);
+        assert_eq!(["a", "b", "c"].map(|it| model.running(it).count()), [1; 3]);
+    }
 }

@@ -11,9 +11,6 @@ use rayos_docker::{
     StreamRoute, SystemRoute, VolumeRoute,
 };
 
-/// The parameters that say what a request is about.
-const AUDITED_PARAMETERS: [&str; 6] = ["name", "fromImage", "repo", "tag", "path", "signal"];
-
 /// What becomes of a handler when its client leaves.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OnDisconnect {
@@ -106,22 +103,12 @@ pub(super) fn authorize(
         .iter()
         .find(|it| it.name == verb)
         .ok_or("no such command")?;
-    let mut line = format!(
-        "docker {} {}",
-        request.method,
-        request.path.escape_default()
-    );
-    for name in AUDITED_PARAMETERS {
-        if let Some(value) = request.query.get(name) {
-            line += &format!(" {name}={}", value.escape_default());
-        }
-    }
     cx.authorize(&CommandRequest {
         subject,
         command,
         action,
         arguments: &[],
-        line: &line,
+        line: &format!("docker {}", request.summary()),
         is_scoped: true,
     })
 }

@@ -112,9 +112,11 @@ async fn put(
             .await;
     }
     stream.push(&ContainerFrame::End);
-    check_done(&copy.next_event(cx).await?)?;
+    let event = copy.next_event(cx).await?;
     let is_new = container.kind == ContainerKind::Retained && container.status.starts == 0;
-    if is_new && start.len() <= INITIAL_BYTES_MAX && !is_in_volume(container, path) {
+    if event != ArchiveEvent::RootChanged {
+        check_done(&event)?;
+    } else if is_new {
         change
             .commit(cx, &mut |config, _| {
                 InitialFiles::add(config, &container.id, &spec, &start);
@@ -125,12 +127,6 @@ async fn put(
     }
     exchange.reply_empty(StatusCode::OK);
     Ok(())
-}
-
-fn is_in_volume(container: &ContainerView, path: &str) -> bool {
-    let mounts = container.settings.volumes.iter();
-    let mut rests = mounts.filter_map(|it| path.strip_prefix(it.path.as_str()));
-    rests.any(|it| it.is_empty() || it.starts_with('/'))
 }
 
 fn check_done(event: &ArchiveEvent) -> Result<(), ApiError> {

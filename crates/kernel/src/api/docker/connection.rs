@@ -1,11 +1,11 @@
 //! Reads the requests of one connection, and passes each to its handler.
 
 use super::access::{self, OnDisconnect};
-use super::exchange::{Exchange, check_memory};
+use super::exchange::Exchange;
 use super::{Docker, Lookup};
 use super::{archive, containers, images, lifecycle, networks, streams, system, volumes};
 use crate::security::users::{Authenticator, Scope};
-use crate::subsystem::{Failure, KernelContext, SharedPipe, TaskContext};
+use crate::subsystem::{ConfigChange, Failure, KernelContext, SharedPipe, TaskContext};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use core::cell::Cell;
@@ -28,6 +28,7 @@ impl Connection {
     pub(super) async fn serve(&self, cx: &mut TaskContext) {
         cx.set_caller(self.caller.subject);
         while let Some(parsed) = self.next_request(cx).await {
+            self.wait_for_turn(cx).await;
             let scope = cx.with(|cx, _| {
                 // The scope of a deleted user would have no limits.
                 let is_valid = Authenticator::new(cx).is_valid(&self.caller);
@@ -73,14 +74,25 @@ impl Connection {
         next.await
     }
 
+    async fn wait_for_turn(&self, cx: &mut TaskContext) {
+        let turn = cx.poll_each_tick(|cx| {
+            let docker = cx.get_mut::<Docker>();
+            docker
+                .maybe_begin_request(self.caller.subject)
+                .then_some(())
+        });
+        turn.await;
+    }
+
     async fn respond(&self, cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), ApiError> {
         let route = exchange.request.route()?;
         let (command, on_disconnect) = access::command_for(&route);
         let permit = cx.with(|cx, _| {
-            check_memory(cx)?;
+            cx.get::<Docker>().check_memory(cx)?;
             access::authorize(cx, self.caller.subject, command, &exchange.request)
         })?;
-        exchange.command = command;
+        let change = cx.with(|cx, _| ConfigChange::by_subject(self.caller.subject, command, cx));
+        exchange.change = Some(change);
         self.on_disconnect.set(on_disconnect);
         let result = dispatch(cx, exchange, route).await;
         self.on_disconnect.set(OnDisconnect::Cancel);

@@ -1,7 +1,8 @@
 //! The endpoints for creating and updating containers.
 
 use super::exchange::Exchange;
-use super::{images, inspect, mounts, networking};
+use super::{Lookup, images, inspect, mounts, networking};
+use crate::cluster::Cluster;
 use crate::subsystem::{ConfigChange, Failure, TaskContext};
 use crate::workloads::containers::catalog::FoundImage;
 use crate::workloads::containers::run_options::take_placement;
@@ -16,10 +17,11 @@ use rayos_config::Configuration;
 use rayos_docker::containers::{
     ContainerConfig, PROJECT_LABEL, check_platform, generated_name, label_options, merged_labels,
 };
-use rayos_docker::{ApiError, ContainerRoute, StatusCode, json};
+use rayos_docker::{ApiError, ContainerRoute, SHORT_ID_DIGITS, StatusCode, json};
 use serde_json::{Value, json};
 
-const SHORT_ID_DIGITS: usize = 12;
+const NO_RESTART_POLICY: &str =
+    "it stays down if its node fails or is updated; add restart: unless-stopped";
 
 pub(super) async fn handle(
     cx: &mut TaskContext,
@@ -54,10 +56,14 @@ async fn create(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), Api
     if reference.is_empty() {
         return Err(ApiError::bad_request("the container has no Image"));
     }
-    let project = project_of(cx, exchange, &body).await?;
+    let network_owner = Box::pin(networking::find_owner(cx, exchange, &body)).await?;
+    let inherited = network_owner
+        .as_ref()
+        .and_then(|it| it.settings.project.clone());
+    let project = project_of(cx, exchange, &body).await?.or(inherited);
     let project_name = project.as_ref().map(ToString::to_string);
     let change = exchange.authorize(cx, project_name.as_deref())?;
-    let image = Box::pin(images::find(cx, exchange, reference)).await?;
+    let image = Box::pin(images::find(cx, exchange, &change, reference)).await?;
     let mut new = NewContainer::parse(cx, exchange, &body, image)?;
     new.settings.project = project;
 
@@ -81,12 +87,26 @@ async fn create(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), Api
             "a container with volumes cannot be pinned to a node; remove that label, or use schedule run",
         ));
     }
+    if let Some(owner) = &network_owner {
+        Box::pin(networking::join_pod(cx, &change, owner, &mut new.settings)).await?;
+    }
     Box::pin(new.store(cx, exchange, &change, &body, &mounts)).await?;
     new.warnings
-        .extend(Box::pin(mounts.warnings(cx, &new.record.name)).await);
+        .extend(Box::pin(mounts.warnings(cx, &new.record.id[..SHORT_ID_DIGITS])).await);
+    let has_peers = cx.with(|kernel, _| kernel.get::<Cluster>().peers().next().is_some());
+    if has_peers && lacks_restart_policy(&body) {
+        new.warnings.push(NO_RESTART_POLICY.into());
+    }
     let answer = json!({ "Id": new.record.id, "Warnings": new.warnings });
     exchange.reply_json(StatusCode::CREATED, &answer);
     Ok(())
+}
+
+/// Whether this is a service of Compose without `restart`. With `restart: "no"`, the user has decided.
+fn lacks_restart_policy(body: &Value) -> bool {
+    let policy = json::field(json::field(body, "HostConfig"), "RestartPolicy");
+    let is_service = json::field(body, "Labels")["com.docker.compose.oneoff"] == "False";
+    is_service && json::text(policy, "Name").is_ok_and(str::is_empty)
 }
 
 async fn project_of(
@@ -132,12 +152,6 @@ impl NewContainer {
         record.annotations = config.annotations;
         record.auto_remove = json::flag(json::field(body, "HostConfig"), "AutoRemove")?;
         record.labels = merged_labels(body, &image.config)?;
-        let has_own_project = json::field(body, "Labels")[PROJECT_LABEL].is_string();
-        let labelled = record.labels.get(PROJECT_LABEL).map(String::as_str);
-        // With its image's label, Compose would take it for a container of somebody else's project.
-        if !has_own_project && !exchange.scope().sees(labelled) {
-            record.labels.remove(PROJECT_LABEL);
-        }
         record.check()?;
 
         let mut settings = ContainerSettings::parse(&image.name, &[])?;

@@ -7,21 +7,21 @@
 //! A handler answers once: with `reply*`, `start_stream`, `hijack` or an error. When the client leaves, a handler that
 //! reads or streams is dropped, and one that changes something runs to its end.
 
+use super::{Docker, Lookup};
 use crate::security::users::Scope;
-use crate::subsystem::{ConfigChange, Failure, KernelContext, SharedPipe, TaskContext};
+use crate::subsystem::{ConfigChange, SharedPipe, TaskContext};
 use crate::workloads::schedule::inventory::{self, ContainerView};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::console::Console;
 use rayos_base::time::Duration;
+use rayos_docker::containers::COMPOSE_LABEL_PREFIX;
 use rayos_docker::json::{self, JSON_BYTES_MAX};
 use rayos_docker::{ApiError, ApiVersion, Query, Request, StatusCode};
 use rayos_http::{BAD_CHUNK, BodyFraming, CONTINUE, JSON_CONTENT_TYPE, OutgoingFraming};
 use serde_json::{Value, json};
 
-/// Room for the buffers of a request, and for its parsed JSON.
-const REQUEST_BYTES: usize = 1 << 20;
 /// How long a client may pause in the middle of a body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(120);
 /// docker-py reads a head through a buffer and the stream from the socket, so it loses output that arrives with the head.
@@ -36,8 +36,8 @@ enum Response {
 
 pub(super) struct Exchange {
     pub(super) request: Request,
-    /// The shell command that the gate has authorised.
-    pub(super) command: &'static str,
+    /// The author as the gate saw them. A user who is deleted later would seem to have no limits.
+    pub(super) change: Option<ConfigChange>,
     pipe: SharedPipe,
     scope: Scope,
     /// The header lines of the response.
@@ -49,7 +49,7 @@ impl Exchange {
     pub(super) fn new(request: Request, pipe: SharedPipe, scope: Scope) -> Self {
         Self {
             request,
-            command: "",
+            change: None,
             pipe,
             scope,
             headers: format!("Api-Version: {}\r\nOstype: linux\r\n", ApiVersion::CURRENT),
@@ -73,15 +73,20 @@ impl Exchange {
         &self.scope
     }
 
+    /// A container's labels can hold passwords, such as those for a proxy.
+    pub(super) fn sees_label(&self, key: &str) -> bool {
+        self.scope.sees_settings() || key.starts_with(COMPOSE_LABEL_PREFIX)
+    }
+
     /// Allows a change to something of `project`, and returns its author.
     pub(super) fn authorize(
         &self,
-        cx: &mut TaskContext,
+        _: &mut TaskContext,
         project: Option<&str>,
     ) -> Result<ConfigChange, ApiError> {
         self.scope.check_project(project)?;
-        let caller = cx.caller();
-        Ok(cx.with(|cx, _| ConfigChange::by_subject(caller, self.command, cx)))
+        let change = self.change.clone();
+        change.ok_or_else(|| ApiError::forbidden("the request is not authorised"))
     }
 
     /// Finds a container by its name, its ID or a prefix of that. One outside the scope does not exist.
@@ -141,7 +146,7 @@ impl Exchange {
         while body.len() <= JSON_BYTES_MAX
             && let Some(bytes) = self.read_body(cx).await?
         {
-            cx.with(|cx, _| check_memory(cx))?;
+            cx.with(|cx, _| cx.get::<Docker>().check_memory(cx))?;
             body.extend(bytes);
         }
         json::parse(&body)
@@ -311,15 +316,6 @@ impl Exchange {
             self.pipe.borrow_mut().output.extend(bytes);
         }
     }
-}
-
-pub(super) fn check_memory(cx: &KernelContext) -> Result<(), Failure> {
-    if cx.spare_heap_bytes() < REQUEST_BYTES {
-        return Err(Failure::unavailable(format_args!(
-            "the node is short of memory; try again later"
-        )));
-    }
-    Ok(())
 }
 
 fn json_line(value: &Value) -> String {

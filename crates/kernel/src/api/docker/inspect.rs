@@ -91,6 +91,7 @@ pub(super) async fn inspect(
     let image = ImageFacts::read(cx, exchange, view.settings.digest).await;
     let config = visible_config(exchange, &view);
     let mut answer = cx.with(|kernel, _| describe(kernel, &view, &config, &image.config));
+    answer["Config"]["Labels"] = labels_json(exchange, &view);
     if let Some(health) = view.status.health {
         let mut log = fetch_health_log(cx, &view).await.unwrap_or_default();
         // An error may quote the command.
@@ -125,7 +126,6 @@ fn describe(
     answer["State"] = state_json(&view.status);
     answer["Config"] = config.config_json(image);
     answer["Config"]["Image"] = config.image_reference(&view.settings.image).into();
-    answer["Config"]["Labels"] = labels_json(view);
     answer["HostConfig"] = config.host_config_json();
     answer["HostConfig"]["AutoRemove"] = view.auto_remove.into();
     if view.is_linux {
@@ -188,6 +188,7 @@ pub(super) async fn list(cx: &mut TaskContext, exchange: &mut Exchange) -> Resul
     let mut count = 0;
     for view in views {
         let mut entry = cx.with(|kernel, _| summarize(kernel, &view));
+        entry["Labels"] = labels_json(exchange, &view);
         let health = view.status.health.map(Health::name);
         if !is_listed(&filters, &entry, exit_code(&view.status), health) {
             continue;
@@ -251,8 +252,9 @@ fn summarize(cx: &KernelContext, view: &ContainerView) -> Value {
         status.finished_unix_ns
     };
     let times = cx.clock.at(cx.now()).zip(since);
-    let seconds = times
-        .map(|(now, since)| now.as_nanos().saturating_sub(since) / Duration::from_secs(1).as_nanos());
+    let seconds = times.map(|(now, since)| {
+        now.as_nanos().saturating_sub(since) / Duration::from_secs(1).as_nanos()
+    });
     let text = status_text(
         status.state.name(),
         exit_code(status),
@@ -267,7 +269,6 @@ fn summarize(cx: &KernelContext, view: &ContainerView) -> Value {
         "State": status.state.name(),
         "Status": text,
     });
-    entry["Labels"] = labels_json(view);
     entry["Mounts"] = mounts::mount_points(cx.config.current(), view);
     networking::summarize(cx.config.current(), view, &mut entry);
     entry
@@ -278,8 +279,11 @@ fn exit_code(status: &RunStatus) -> i64 {
     code.map_or(0, i64::from)
 }
 
-fn labels_json(view: &ContainerView) -> Value {
-    let labels = view.labels.iter();
+fn labels_json(exchange: &Exchange, view: &ContainerView) -> Value {
+    let labels = view
+        .labels
+        .iter()
+        .filter(|(key, _)| exchange.sees_label(key));
     labels
         .map(|(key, value)| (key.as_str(), value.as_str()))
         .collect()

@@ -1,6 +1,7 @@
 //! The endpoints for the life cycle of containers, and events.
 
 use super::exchange::Exchange;
+use super::networking::reassign_ports;
 use crate::subsystem::{KernelContext, TaskContext};
 use crate::workloads::schedule::events::{Event, EventLog};
 use crate::workloads::schedule::inventory::{self, ContainerKind, ContainerView};
@@ -9,6 +10,7 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::ToString;
 use alloc::vec::Vec;
+use rayos_base::time::Duration;
 use rayos_compose::parse_duration;
 use rayos_docker::lifecycle::{EVENT_FILTERS, EventMessage};
 use rayos_docker::time::parse_time;
@@ -20,6 +22,8 @@ use serde_json::json;
 const JSON: &str = "application/json";
 /// As for `--stop-timeout`.
 const STOP_SECONDS_MAX: u32 = 600;
+/// The clock may be set while a client waits for `until`.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl From<LifecycleError> for ApiError {
     fn from(error: LifecycleError) -> Self {
@@ -72,6 +76,11 @@ async fn start(
     if view.status.state.is_alive() && view.is_enabled {
         return Ok(StatusCode::NOT_MODIFIED);
     }
+    // A replica that has ended starts only with its whole service.
+    if view.is_enabled && view.status.state == RunState::Exited {
+        check_has_no_siblings(cx, &view)?;
+    }
+    Box::pin(reassign_ports(cx, &change, &view)).await?;
     lifecycle::start(cx, &change, &view).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -83,10 +92,11 @@ async fn stop(
 ) -> Result<StatusCode, ApiError> {
     let view = exchange.find_container(cx, reference).await?;
     let change = exchange.authorize(cx, view.project.as_deref())?;
-    let options = stop_options(exchange.query())?;
+    let options = stop_options(exchange.query(), &view)?;
     if is_stopped(&view) {
         return Ok(StatusCode::NOT_MODIFIED);
     }
+    check_has_no_siblings(cx, &view)?;
     lifecycle::stop(cx, &change, &view, options).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -98,7 +108,10 @@ async fn restart(
 ) -> Result<StatusCode, ApiError> {
     let view = exchange.find_container(cx, reference).await?;
     let change = exchange.authorize(cx, view.project.as_deref())?;
-    lifecycle::restart(cx, &change, &view, stop_options(exchange.query())?).await?;
+    let options = stop_options(exchange.query(), &view)?;
+    check_has_no_siblings(cx, &view)?;
+    Box::pin(reassign_ports(cx, &change, &view)).await?;
+    lifecycle::restart(cx, &change, &view, options).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -127,18 +140,8 @@ async fn delete(
     }
     let view = exchange.find_container(cx, reference).await?;
     let change = exchange.authorize(cx, view.project.as_deref())?;
-    // Deleting an ordinary service ends all its replicas.
-    let is_sibling = |it: &ContainerView| {
-        let are_replicas = matches!(
-            (it.kind, view.kind),
-            (ContainerKind::Replica(_), ContainerKind::Replica(_))
-        );
-        it.id == view.id || (are_replicas && it.service == view.service)
-    };
-    let is_running = cx.with(|kernel, _| {
-        inventory::containers(kernel).any(|it| is_sibling(it) && !is_stopped(it))
-    });
-    if is_running && !query.flag("force") {
+    check_has_no_siblings(cx, &view)?;
+    if !is_stopped(&view) && !query.flag("force") {
         return Err(ApiError::conflict(format!(
             "cannot remove container \"/{}\": it is running; stop the container before removing it, or use --force",
             view.name
@@ -153,22 +156,42 @@ fn is_stopped(view: &ContainerView) -> bool {
     state == RunState::Exited || (state == RunState::Created && !view.is_enabled)
 }
 
-fn stop_options(query: &Query) -> Result<StopOptions, ApiError> {
+fn check_has_no_siblings(cx: &mut TaskContext, view: &ContainerView) -> Result<(), ApiError> {
+    if cx.with(|kernel, _| inventory::has_running_sibling(kernel, view)) {
+        return Err(ApiError::conflict(format!(
+            "the service {} has other replicas; use schedule scale, restart or delete",
+            view.service
+        )));
+    }
+    Ok(())
+}
+
+fn stop_options(query: &Query, view: &ContainerView) -> Result<StopOptions, ApiError> {
     let mut options = StopOptions::default();
     if let Some(name) = query.get("signal") {
         let invalid = || ApiError::bad_request(format!("invalid signal: {name}"));
         options.signal = Some(signal_number(name).ok_or_else(invalid)? as u8);
     }
-    if let Some(seconds) = query.number("t")? {
-        let valid = u32::try_from(seconds)
-            .ok()
-            .filter(|it| *it <= STOP_SECONDS_MAX);
-        let invalid = || {
-            ApiError::bad_request(format!(
+    options.seconds = match query.number("t")? {
+        None => None,
+        Some(..0) => Some(STOP_SECONDS_MAX),
+        Some(seconds) if seconds <= i64::from(STOP_SECONDS_MAX) => Some(seconds as u32),
+        Some(_) => {
+            return Err(ApiError::bad_request(format!(
                 "invalid timeout; expected 0 to {STOP_SECONDS_MAX} seconds"
-            ))
-        };
-        options.seconds = Some(valid.ok_or_else(invalid)?);
+            )));
+        }
+    };
+    let own_seconds = view.settings.linux.grace_seconds;
+    let has_other_timeout = view.is_linux
+        && options
+            .seconds
+            .is_some_and(|it| u64::from(it) != own_seconds);
+    if view.kind != ContainerKind::Retained && (has_other_timeout || options.signal.is_some()) {
+        return Err(ApiError::bad_request(format!(
+            "the service {} stops with its own signal and timeout; omit them, or use kill",
+            view.service
+        )));
     }
     Ok(options)
 }
@@ -244,22 +267,24 @@ async fn events(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), Api
     let mut number = if wants_past { kept.start } else { kept.end };
     exchange.start_stream(JSON);
     loop {
-        let next = cx.poll_each_tick(|kernel| {
-            let log = EventLog::of(kernel);
-            let is_over = until_ns.is_some_and(|it| unix_ns(kernel) > it);
-            match log.get(number) {
-                Some(event) => Some(Ok(Some(event.clone()))),
-                None if number < log.numbers().start => Some(Err(ApiError::internal(
+        let left_ns = times
+            .end()
+            .saturating_sub(cx.with(|kernel, _| unix_ns(kernel)));
+        let timeout = Duration::from_nanos(left_ns).min(CLOCK_CHECK_INTERVAL);
+        let has_next = move |kernel: &KernelContext| number < EventLog::of(kernel).numbers().end;
+        cx.wait_at_most(timeout, &has_next).await;
+        let event = match cx.with(|kernel, _| EventLog::of(kernel).get(number).cloned()) {
+            Some(event) => event,
+            None if cx.with(|kernel, _| has_next(kernel)) => {
+                return Err(ApiError::internal(
                     "events were lost, because the client is too slow",
-                ))),
-                None => is_over.then_some(Ok(None)),
+                ));
             }
-        });
-        let Some(event) = next.await? else {
-            return Ok(());
+            None if left_ns == 0 => return Ok(()),
+            None => continue,
         };
         number += 1;
-        let message = message_of(&event);
+        let message = message_of(exchange, &event);
         if exchange.scope().sees(event.project.as_deref())
             && times.contains(&event.unix_ns)
             && message.matches(&filters)
@@ -269,8 +294,9 @@ async fn events(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), Api
     }
 }
 
-fn message_of(event: &Event) -> EventMessage<'_> {
+fn message_of<'a>(exchange: &Exchange, event: &'a Event) -> EventMessage<'a> {
     let mut attributes = (*event.labels).clone();
+    attributes.retain(|key, _| exchange.sees_label(key));
     attributes.insert("name".into(), event.name.clone());
     if let Some(image) = &event.image {
         attributes.insert("image".into(), image.clone());

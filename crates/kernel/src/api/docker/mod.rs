@@ -51,6 +51,8 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::with_constructor(|_| Box::<Docker>::default())
 };
 
+/// Room for the buffers of a request, and for its parsed JSON.
+const REQUEST_BYTES: usize = 1 << 20;
 /// A stream may be silent for as long as its client stays.
 const NO_TIMEOUT: Duration = Duration::from_nanos(u64::MAX / 2);
 /// How long a change may go on without its client. It covers the longest stop timeout.
@@ -75,6 +77,8 @@ pub struct Docker {
     tasks: Vec<ConnectionTask>,
     counters: DockerCounters,
     port: DockerPort,
+    /// Who has begun a request in this tick.
+    requesters: Vec<Subject>,
 }
 
 /// Dropping it cancels the task.
@@ -128,6 +132,15 @@ impl Docker {
         self.port.relay(cx);
     }
 
+    /// A request may parse all services, so one on each of a user's connections would stall the control loop.
+    fn maybe_begin_request(&mut self, subject: Subject) -> bool {
+        let is_first = !self.requesters.contains(&subject);
+        if is_first {
+            self.requesters.push(subject);
+        }
+        is_first
+    }
+
     fn check_room(&self, cx: &KernelContext, subject: Subject) -> Result<(), Failure> {
         let capacity = cx.capacity(Capacity::DockerConnections);
         if self.tasks.len() >= capacity {
@@ -141,7 +154,18 @@ impl Docker {
         {
             return Err(share_is_busy("Docker connections"));
         }
-        exchange::check_memory(cx)
+        self.check_memory(cx)
+    }
+
+    /// Leaves room for the input that each client may send without being asked.
+    fn check_memory(&self, cx: &KernelContext) -> Result<(), Failure> {
+        let promised_bytes = self.tasks.len() * rayos_ssh::WINDOW_BYTES;
+        if cx.spare_heap_bytes() < REQUEST_BYTES + promised_bytes {
+            return Err(Failure::unavailable(format_args!(
+                "the node is short of memory; try again later"
+            )));
+        }
+        Ok(())
     }
 }
 
@@ -165,6 +189,7 @@ impl ConnectionTask {
 impl Subsystem for Docker {
     fn step(&mut self, cx: &mut KernelContext) {
         self.port.has_changed = false;
+        self.requesters.clear();
         self.serve(cx);
     }
 
@@ -174,7 +199,8 @@ impl Subsystem for Docker {
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
-        self.port.has_changed.then(|| cx.now())
+        let needs_tick = self.port.has_changed || !self.requesters.is_empty();
+        needs_tick.then(|| cx.now())
     }
 
     /// For the clients of SSH it only cleans up, which can wait for the next round.

@@ -18,6 +18,7 @@ use rayos_compose::model::{Mount, MountSource};
 use rayos_compose::{project_path, quote_word};
 use rayos_config::Configuration;
 use rayos_docker::ApiError;
+use rayos_docker::archive::PROJECT_MOUNT;
 use rayos_docker::json::field;
 use rayos_docker::mounts::{HOST_CONFIG_KEYS, MountRequest, MountRequests};
 use rayos_docker::volumes::{DRIVER, check_driver};
@@ -28,6 +29,7 @@ use serde_json::{Value, json};
 const ANNOTATION: &str = "mounts";
 /// Its directory serves the containers that have no project.
 const DEFAULT_PROJECT: &str = "default";
+const BLANK_DIRECTORIES_MAX: usize = 64;
 
 pub(super) struct MountPlan {
     /// Words such as `--volume` and `data:/data`.
@@ -54,7 +56,15 @@ pub(super) async fn project_of(
     }
     let table = VolumeTable::read(cx, exchange).await;
     let mut sources = requests.mounts.iter().map(|it| &it.source);
-    Ok(sources.find_map(|it| table.find(it)?.resource.project.clone()))
+    Ok(sources.find_map(|source| {
+        let volume = table.find(source)?;
+        let project = ProjectName::parse(volume.resource.project.as_deref()?)?;
+        // With a name such as `pgdata`, a user with limits would draw the containers of others into the project.
+        let is_id = source.len() == 2 * size_of::<Digest>() && volume.resource.is_anonymous();
+        let names_project = project.is_prefix_of(source) || source == volume.key.as_str();
+        let may_be_bait = project.owns(&volume.key) && !names_project && !is_id;
+        (exchange.scope().is_limited() || !may_be_bait).then(|| project.to_string())
+    }))
 }
 
 /// Translates the mounts of a request, and the volumes of its image. This changes nothing.
@@ -65,7 +75,7 @@ pub(super) async fn plan(
     project: Option<&str>,
     image: Digest,
 ) -> Result<MountPlan, ApiError> {
-    let requests = MountRequests::parse(body)?;
+    let mut requests = MountRequests::parse(body)?;
     let mut table = VolumeTable::read(cx, exchange).await;
     let mut plan = MountPlan {
         options: Vec::new(),
@@ -75,6 +85,9 @@ pub(super) async fn plan(
         requests: MountRequests::default(),
         new_volumes: Vec::new(),
     };
+    Box::pin(plan.adopt_sources(cx, &mut requests))
+        .await
+        .map_err(|error| Failure::from(format!("cannot read the project's directory: {error}")))?;
     for request in &requests.mounts {
         plan.add_request(
             cx,
@@ -137,6 +150,33 @@ fn annotation(body: &Value) -> Option<(String, String)> {
 impl MountPlan {
     fn set(&mut self, option: &str, value: String) {
         self.options.extend([option.into(), value]);
+    }
+
+    /// Finds the data that `schedule apply` has for sources such as `~/data` and `../data`.
+    async fn adopt_sources(
+        &self,
+        cx: &mut TaskContext,
+        requests: &mut MountRequests,
+    ) -> PathResult<()> {
+        for mut request in core::mem::take(&mut requests.mounts) {
+            let is_stored =
+                bind_subpath(&request.mount).is_some() && request.mount.refusal().is_none();
+            for source in requests.spellings(&request.mount) {
+                if is_stored && self.has_source(cx, &source).await? {
+                    request.mount.source = MountSource::Bind(source);
+                    break;
+                }
+            }
+            requests.mounts.push(request);
+        }
+        Ok(())
+    }
+
+    async fn has_source(&self, cx: &mut TaskContext, source: &str) -> PathResult<bool> {
+        match self.file(&project_path(source))?.stat(cx).await {
+            Err(PathError::NotFound) => Ok(false),
+            result => result.map(|_| true),
+        }
     }
 
     fn add_request(
@@ -238,8 +278,9 @@ impl MountPlan {
             .try_for_each(|it| volumes::put(config, it))
     }
 
-    /// Looks for the sources of bind mounts, once the container exists.
-    pub(super) async fn warnings(self, cx: &mut TaskContext, container: &str) -> Vec<String> {
+    /// Looks for the sources of bind mounts, once the container exists. Compose may still rename it.
+    pub(super) async fn warnings(self, cx: &mut TaskContext, id: &str) -> Vec<String> {
+        let mut missing = Vec::new();
         let mut warnings = Vec::new();
         for request in &self.requests.mounts {
             let MountRequest {
@@ -258,21 +299,61 @@ impl MountPlan {
             }
             match Box::pin(self.prepare_source(cx, &subpath)).await {
                 Ok(true) => {}
-                Ok(false) => warnings.push(format!(
-                    "the cluster has no files of {source}; if {container} needs them, copy them and restart it: {}",
-                    self.copy_command(source, &subpath)
-                )),
-                Err(error) => warnings.push(format!("cannot look for {source} in the cluster: {error}")),
+                Ok(false) => missing.push((request, subpath)),
+                Err(error) => {
+                    warnings.push(format!("cannot look for {source} in the cluster: {error}"))
+                }
             }
+        }
+        let has_inner = missing.iter().any(|(it, _)| it.is_in_working_directory());
+        // Later, a copy of everything could overwrite the cluster's data with an old state.
+        if has_inner && Box::pin(self.is_directory_blank(cx)).await {
+            missing.retain(|(it, _)| !it.is_in_working_directory());
+            warnings.push(copy_advice(&self.requests.working_directory, "", id));
+        }
+        for (request, subpath) in missing {
+            warnings.push(copy_advice(&request.source, &subpath, id));
         }
         warnings
     }
 
-    /// Returns whether the source has contents. Creates its parent, so that one `scp` suits a file and a directory,
+    fn file(&self, subpath: &str) -> PathResult<ProjectFile> {
+        let file = ProjectFile::parse(&format!("{}/{subpath}", self.directory));
+        file.map_err(|why| PathError::Failed(why.text))
+    }
+
+    /// Whether it is certain that the project's directory has nothing but directories.
+    async fn is_directory_blank(&self, cx: &mut TaskContext) -> bool {
+        let mut pending = Vec::from([String::new()]);
+        for _ in 0..BLANK_DIRECTORIES_MAX {
+            let Some(path) = pending.pop() else {
+                return true;
+            };
+            let Ok(mut file) = self.file(&path) else {
+                return false;
+            };
+            let response = file.request(cx, PathOperation::List { position: 0 }).await;
+            let Ok(PathResponse::Entries {
+                entries,
+                next: None,
+            }) = response
+            else {
+                return false;
+            };
+            for (name, stat) in entries {
+                if stat.size_bytes.is_some() || pending.len() == BLANK_DIRECTORIES_MAX {
+                    return false;
+                }
+                pending.push(format!("{path}/{name}"));
+            }
+        }
+        false
+    }
+
+    /// Returns whether the source has contents. Creates its parent, so that one command suits a file and a directory,
     /// before and after a start.
     async fn prepare_source(&self, cx: &mut TaskContext, subpath: &str) -> PathResult<bool> {
-        let file = ProjectFile::parse(&format!("{}/{subpath}", self.directory));
-        let mut file = file.map_err(|why| PathError::Failed(why.text))?;
+        let mut file = self.file(subpath)?;
         let operation = match file.stat(cx).await {
             Ok(stat) if stat.size_bytes.is_some() => return Ok(true),
             Ok(_) => PathOperation::List { position: 0 },
@@ -287,13 +368,15 @@ impl MountPlan {
         let response = file.request(cx, operation).await?;
         Ok(matches!(response, PathResponse::Entries { entries, .. } if !entries.is_empty()))
     }
+}
 
-    fn copy_command(&self, source: &str, subpath: &str) -> String {
-        let source = quote_word(source.trim_end_matches('/'));
-        let contents = if subpath.is_empty() { "/." } else { "" };
-        let parent = format!("{PROJECTS_PATH}{}/{}", self.directory, parent_of(subpath));
-        format!("scp -r {source}{contents} NODE:{}", quote_word(&parent))
-    }
+fn copy_advice(source: &str, subpath: &str, id: &str) -> String {
+    let contents = if subpath.is_empty() { "/." } else { "" };
+    let from = quote_word(&format!("{}{contents}", source.trim_end_matches('/')));
+    let to = quote_word(&format!("{id}:{PROJECT_MOUNT}/{}", parent_of(subpath)));
+    format!(
+        "the cluster has no files of {source}; if the container needs them, copy them and restart it: docker cp -L {from} {to}"
+    )
 }
 
 /// Keeps the slash.

@@ -1,10 +1,14 @@
 //! The networks and ports of a container's creation and description.
 
+use super::exchange::Exchange;
 use crate::security::users::Scope;
+use crate::subsystem::{ConfigChange, TaskContext};
 use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::peers::NO_NETWORK;
+use crate::workloads::name::Name;
 use crate::workloads::schedule::compose_ports::PortTable;
 use crate::workloads::schedule::inventory::ContainerView;
+use crate::workloads::schedule::lifecycle;
 use crate::workloads::schedule::networks::{self, HOST_NETWORK, NetworkView};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -15,7 +19,9 @@ use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::SortedMap;
 use rayos_base::verdict::Verdict;
 use rayos_config::Configuration;
-use rayos_docker::networks::{EndpointRequest, NetworkingRequest, ipam_config};
+use rayos_docker::networks::{
+    EndpointRequest, NetworkingRequest, SHARED_IS_EXCLUSIVE, ipam_config, network_owner,
+};
 use rayos_docker::ports::{ContainerPort, PortMapping, PortsRequest, port_list, port_map};
 use rayos_docker::{ApiError, json};
 use rayos_fabric::containers::{replica_address, service_address};
@@ -54,14 +60,61 @@ pub(super) fn find_network<'a>(
     }
 }
 
-/// The project of the first network in the body of `create` that has one.
+/// The project of the first network in the body of `create` that has one. One such as `proxy` is for many projects.
 pub(super) fn project_of(config: &Configuration, scope: &Scope, body: &Value) -> Option<String> {
     let all = networks::list(config);
     let request = NetworkingRequest::parse(body).ok()?;
     let joined = resolve(&all, scope, request.endpoints, &mut Vec::new()).ok()?;
     joined
         .iter()
+        .filter(|(network, _)| scope.is_limited() || network.is_named_after_project())
         .find_map(|(network, _)| network.resource.project.clone())
+}
+
+/// Finds the container whose network a new one is to share.
+pub(super) async fn find_owner(
+    cx: &mut TaskContext,
+    exchange: &Exchange,
+    body: &Value,
+) -> Result<Option<ContainerView>, ApiError> {
+    let mode = NetworkingRequest::parse(body)?.mode;
+    match network_owner(&mode) {
+        Some(reference) => exchange.find_container(cx, reference).await.map(Some),
+        None => Ok(None),
+    }
+}
+
+/// Puts a new container into the pod of `owner`, which gets one if necessary.
+pub(super) async fn join_pod(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    owner: &ContainerView,
+    settings: &mut ContainerSettings,
+) -> Result<(), ApiError> {
+    let name = &owner.name;
+    if owner.settings.project != settings.project {
+        return Err(ApiError::conflict(format!(
+            "cannot share the network of {name}, which is in another project"
+        )));
+    }
+    if owner.settings.pod.is_some() {
+        settings.pod.clone_from(&owner.settings.pod);
+        return Ok(());
+    }
+    if is_attached(owner) {
+        return Err(ApiError::conflict(format!(
+            "{name} was started without sharing its network; stop it first"
+        )));
+    }
+    // Its successor exists beside it for a while, with the same ports, and so needs another pod.
+    let short = Name::truncated(&owner.id);
+    settings.pod = settings.name_in_project(&short).or(Some(short));
+    lifecycle::update(cx, change, owner, &mut |_, theirs, _| {
+        theirs.pod.clone_from(&settings.pod);
+        Ok(())
+    })
+    .await?;
+    Ok(())
 }
 
 /// Finds the network of each endpoint. The first may be given twice.
@@ -121,19 +174,28 @@ pub(super) fn configure(
     );
     let ports = PortsRequest::parse(body, &exposed)?;
     let labels = SortedMap::from_iter(json::pairs(body, "Labels")?);
+    if network_owner(&request.mode).is_some() && !(ports.bindings.is_empty() && links.is_empty()) {
+        return Err(ApiError::bad_request(SHARED_IS_EXCLUSIVE));
+    }
     if settings.is_internal && !ports.bindings.is_empty() {
         warnings.push("no port is published, because all its networks are internal".into());
     } else {
         publish(config, &ports, &labels, settings, &mut warnings)?;
+    }
+    for port in &ports.loopback {
+        warnings.push(format!(
+            "port {port} is not published on loopback, but its networks reach it; see mesh serve"
+        ));
     }
     for port in ports.exposed.iter().filter(|it| !it.is_udp) {
         if settings.listening_ports().all(|it| it != port.number) {
             settings.exposed.push(port.number);
         }
     }
-    if let Some(service) = settings.compose_service(&labels) {
-        settings.follow_routes_to(config, &service);
-    }
+    let service = settings
+        .compose_service(&labels)
+        .unwrap_or_else(|| settings.name.clone());
+    settings.follow_routes_to(config, &service);
     exposed.extend(ports.exposed);
     let spelling = json!({
         "NetworkMode": request.mode,
@@ -174,6 +236,33 @@ fn publish(
     Ok(())
 }
 
+/// Before a start, chooses again the ports that the client has left open and that others have taken meanwhile.
+pub(super) async fn reassign_ports(
+    cx: &mut TaskContext,
+    change: &ConfigChange,
+    view: &ContainerView,
+) -> Result<(), ApiError> {
+    if view.is_enabled || !view.settings.is_retained {
+        return Ok(());
+    }
+    let body = json!({ "HostConfig": annotation(&view.annotations, ANNOTATION) });
+    let bindings = PortsRequest::parse(&body, &[])?.bindings;
+    let fixed = Vec::from_iter(bindings.into_iter().filter_map(|it| it.host_ports));
+    let is_fixed = |port: u16| fixed.iter().any(|it| it.contains(&port));
+    let is_needed = cx.with(|kernel, _| {
+        let mut draft = ContainerSettings::clone(&view.settings);
+        PortTable::maybe_reassign(kernel.config.current(), &mut draft, &is_fixed)
+    });
+    if is_needed {
+        lifecycle::update(cx, change, view, &mut |config, settings, _| {
+            PortTable::maybe_reassign(config, settings, &is_fixed);
+            Ok(())
+        })
+        .await?;
+    }
+    Ok(())
+}
+
 fn link_text((target, alias): &(String, String)) -> String {
     format!("{target}:{alias}")
 }
@@ -194,12 +283,24 @@ pub(super) fn connect(
             "the network host is not supported; publish ports"
         )));
     }
-    if settings.membership(&network.key).is_some() {
+    if !network.admits(settings.project.as_ref()) {
+        let owner = network.resource.project.as_deref().unwrap_or_default();
+        let text = format_args!(
+            "network {name} is private to the project {owner}; remove it, or choose another name"
+        );
+        return Err(Failure::with_verdict(Verdict::Forbidden, text));
+    }
+    // Unlike `membership`, this leaves out the default network that a project gives a container which has none yet.
+    if settings.memberships.iter().any(|it| it.network == network.key) {
         let text = format_args!("endpoint already exists in network {name}");
         return Err(Failure::with_verdict(Verdict::Forbidden, text));
     }
-    let has_no_network =
-        json::field(&annotation(annotations, ANNOTATION), "NetworkMode") == NO_NETWORK;
+    let spelling = annotation(annotations, ANNOTATION);
+    let mode = spelling["NetworkMode"].as_str().unwrap_or_default();
+    if network_owner(mode).is_some() {
+        return Err(Failure::malformed(format_args!("{SHARED_IS_EXCLUSIVE}")));
+    }
+    let has_no_network = mode == NO_NETWORK;
     if !settings.memberships.is_empty() && (has_no_network || network.key == NO_NETWORK) {
         return Err(Failure::malformed(format_args!("{NONE_IS_EXCLUSIVE}")));
     }

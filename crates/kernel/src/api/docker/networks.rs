@@ -185,6 +185,7 @@ async fn create(
         name: name.into(),
         project,
         internal: request.is_internal,
+        confined: exchange.scope().is_limited(),
         created: now.map(WallTime::as_secs),
         labels,
         details: Value::from(request.details).to_string(),

@@ -4,7 +4,7 @@ use super::exchange::Exchange;
 use super::relay::{Relay, RelayEnd};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::schedule::inventory::{self, ContainerKind, ContainerView};
-use crate::workloads::schedule::lifecycle::{self, LifecycleError};
+use crate::workloads::schedule::lifecycle::{self, LifecycleError, WaitCondition};
 use crate::workloads::schedule::remote::{
     self, ContainerFrame, ContainerRequest, ContainerStream, ExecConfig, ExecKey, ExecRequest,
     ExecState, ProcessRequest, ReplicaRef, unexpected_frame,
@@ -92,13 +92,19 @@ async fn logs(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> ApiR
     let encoder = OutputEncoder::for_logs(view.settings.stdio.has_terminal, query)?;
     let tail = query.get("tail").and_then(|it| it.parse::<usize>().ok());
     let until_ns = query.time("until")?.map(|it| it.as_nanos());
+    let follows = query.flag("follow");
     let request = ProcessRequest::Logs {
         lines: tail.unwrap_or(usize::MAX),
-        follows: query.flag("follow"),
+        follows,
         until_ns: until_ns.filter(|it| *it > 0).unwrap_or(u64::MAX),
     };
     if view.node.is_none() {
         exchange.start_stream(encoder.content_type());
+        return Ok(());
+    }
+    if cx.with(|cx, _| inventory::is_on_failed_node(cx, &view)) {
+        exchange.start_stream(encoder.content_type());
+        exchange.write_now(&encoder.encode_notice("the log is on a node that has failed"));
         return Ok(());
     }
     let stream = open(cx, &view, request)?;
@@ -109,13 +115,15 @@ async fn logs(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> ApiR
     };
     exchange.start_stream(encoder.content_type());
     if has_log {
-        Relay::new(stream, encoder).run(cx, exchange).await?;
+        let mut relay = Relay::new(stream, encoder);
+        relay.follows_log = follows;
+        relay.run(cx, exchange).await?;
     }
     Ok(())
 }
 
 async fn attach(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> ApiResult {
-    let view = exchange.find_container(cx, name).await?;
+    let mut view = exchange.find_container(cx, name).await?;
     exchange.authorize(cx, view.project.as_deref())?;
     if matches!(view.status.state, RunState::Paused | RunState::Restarting) {
         return Err(wrong_state(&view));
@@ -126,7 +134,8 @@ async fn attach(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> Ap
     let replays_log = query.flag("logs");
     let keys = DetachKeys::parse(query.get("detachKeys").unwrap_or_default())?;
     let encoder = OutputEncoder::new(has_terminal, query.flag("stdout"), query.flag("stderr"));
-    let request = if query.flag("stream") {
+    let is_stream = query.flag("stream");
+    let request = if is_stream {
         ProcessRequest::Attach {
             has_input,
             replays_log,
@@ -139,14 +148,46 @@ async fn attach(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> Ap
             until_ns: u64::MAX,
         }
     };
-    let stream = open(cx, &view, request)?;
     // The client starts the container as soon as it has the response.
-    stream.receive(cx).await.map_err(node_error)?;
-    exchange.hijack(cx, encoder.content_type()).await;
+    let stream = if is_stream && cx.with(|cx, _| inventory::is_on_failed_node(cx, &view)) {
+        exchange.hijack(cx, encoder.content_type()).await;
+        let Some(moved) = wait_for_live_node(cx, &view.id).await else {
+            return Ok(());
+        };
+        view = moved;
+        attach_late(cx, &view, has_input)?
+    } else {
+        let stream = open(cx, &view, request)?;
+        stream.receive(cx).await.map_err(node_error)?;
+        exchange.hijack(cx, encoder.content_type()).await;
+        stream
+    };
     let mut relay = Relay::new(stream, encoder);
     relay.has_input = has_input;
     relay.detach_keys = has_terminal.then_some(keys);
     follow_start(cx, exchange, view, relay).await
+}
+
+/// Returns `None` if the container is removed first.
+async fn wait_for_live_node(cx: &mut TaskContext, id: &str) -> Option<ContainerView> {
+    let poll = |cx: &mut KernelContext| match inventory::get(cx, id) {
+        Some(view) if inventory::is_on_failed_node(cx, view) => None,
+        view => Some(view.cloned()),
+    };
+    cx.poll_each_tick(poll).await
+}
+
+fn attach_late(
+    cx: &mut TaskContext,
+    view: &ContainerView,
+    has_input: bool,
+) -> ApiResult<ContainerStream> {
+    let request = ProcessRequest::Attach {
+        has_input,
+        replays_log: true,
+        is_late: true,
+    };
+    open(cx, view, request)
 }
 
 /// Runs the relay, and attaches again if the start puts the container elsewhere.
@@ -172,14 +213,17 @@ async fn follow_start(
         let end = end.await?;
         view = match (end, cx.with(|cx, _| inventory::get(cx, &view.id).cloned())) {
             (RelayEnd::Withdrawn, Some(current)) => current,
-            _ => return Ok(()),
+            (RelayEnd::Withdrawn, None) => {
+                let last = lifecycle::wait(cx, &view, WaitCondition::Removed).await;
+                if last.starts > view.status.starts {
+                    let text = "the container was removed before its output was read";
+                    exchange.write_now(&relay.encoder.encode_error(text));
+                }
+                return Ok(());
+            }
+            (RelayEnd::Finished, _) => return Ok(()),
         };
-        let request = ProcessRequest::Attach {
-            has_input: relay.has_input,
-            replays_log: true,
-            is_late: true,
-        };
-        relay.stream = open(cx, &view, request)?;
+        relay.stream = attach_late(cx, &view, relay.has_input)?;
     }
 }
 
@@ -201,11 +245,13 @@ async fn kill(cx: &mut TaskContext, exchange: &Exchange, name: &str) -> ApiResul
     if !view.status.state.is_alive() {
         return Err(wrong_state(&view));
     }
+    let has_sibling = cx.with(|kernel, _| inventory::has_running_sibling(kernel, &view));
     // Only a retained container follows the options of a stop.
     if signal != SIGKILL || view.kind != ContainerKind::Retained {
         call(cx, &view, ProcessRequest::Signal(signal)).await?;
     }
-    if signal != SIGKILL {
+    // One of several replicas is started again, as after a crash.
+    if signal != SIGKILL || has_sibling {
         return Ok(());
     }
     match Box::pin(lifecycle::stop(cx, &change, &view, StopOptions::KILL)).await {
@@ -238,6 +284,10 @@ async fn change_state(
         inventory::get(cx, &view.id).is_none_or(|it| it.status.state != old_state)
     };
     cx.wait_until(is_shown).await;
+    if !cx.with(|cx, _| is_shown(cx)) {
+        let text = "the container's node has made the change, but the cluster has not confirmed it; see schedule status";
+        return Err(Failure::unavailable(format_args!("{text}")).into());
+    }
     Ok(())
 }
 
@@ -327,7 +377,7 @@ impl<'a> ExecRef<'a> {
         exchange: &Exchange,
         id: &'a str,
     ) -> ApiResult<(Self, Box<ExecConfig>, ExecState)> {
-        if let Some(node) = remote::exec_node(id) {
+        if let Some(node) = cx.with(|cx, _| remote::exec_node(cx, id)) {
             let exec = Self { id, node };
             if let ContainerFrame::Exec(config, state) = exec.call(cx, ExecRequest::Inspect).await?
                 && exchange.scope().sees(config.replica.project.as_deref())

@@ -9,10 +9,11 @@ use crate::net::tls::TlsPort;
 use crate::security::Security;
 use crate::security::users::{Authenticator, SecretHash};
 use crate::subsystem::{KernelContext, Pipe, SharedPipe};
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use rayos_audit::TrailEvent;
+use rayos_audit::{Kind, Level, Outcome, TrailEvent, Verb};
 use rayos_base::offenders::client_prefix;
+use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
 use rayos_docker::system::refusal;
 use rayos_socket::stream::{StreamId, StreamState, Streams};
@@ -52,20 +53,37 @@ impl Docker {
     /// The error is the response for the client.
     fn admit(&mut self, cx: &mut KernelContext, id: StreamId) -> Result<(), String> {
         let fingerprint = cx.get::<Network>().tls.client_fingerprint(id);
-        let authenticator = Authenticator::new(cx);
-        let Some(caller) = fingerprint.and_then(|it| authenticator.by_certificate(SecretHash(it)))
-        else {
+        let hash = fingerprint.map(SecretHash);
+        let caller = hash.and_then(|it| Authenticator::new(cx).by_certificate(it));
+        let Some((hash, caller)) = hash.zip(caller) else {
             audit_denial(cx, id);
             return Err(refusal("401 Unauthorized", NOT_ACCEPTED));
         };
         let pipe = SharedPipe::default();
         self.accept(cx, pipe.clone(), caller)
             .map_err(|failure| refusal("503 Service Unavailable", &failure.text))?;
+        audit_login(cx, id, caller.subject, hash);
         cx.get_mut::<Network>()
             .tcp_mut()
             .set_options(id, TCP_OPTIONS);
         self.port.clients.push((id, pipe));
         Ok(())
+    }
+}
+
+fn audit_login(cx: &mut KernelContext, id: StreamId, subject: Subject, hash: SecretHash) {
+    let Some((_, peer)) = cx.get::<Network>().tcp().endpoints(id) else {
+        return;
+    };
+    let now = cx.now();
+    let security = cx.get_mut::<Security>();
+    if security.admit_to_trail(now, subject) {
+        let event = TrailEvent::new(Kind::Security, Verb::LogIn, &peer.address.to_string())
+            .with_subject(subject)
+            .with_level(Level::Notice)
+            .with_outcome(Outcome::Allowed)
+            .with_text(format_args!("certificate {}", hash.id()));
+        security.audit.append(now, event);
     }
 }
 

@@ -233,7 +233,11 @@ async fn prune(
     for volume in table.visible() {
         let is_selected =
             (takes_named || volume.resource.is_anonymous()) && has_labels(volume, &filters);
+        // The others may be what `project delete` has kept, or what a restore or a rollback has left without services.
+        let has_resource =
+            cx.with(|cx, _| cx.config.current().contains::<VolumeResource>(&volume.key));
         if is_selected
+            && has_resource
             && cx
                 .with(|cx, _| volumes::check_deletable(cx, volume))
                 .is_ok()

@@ -2,9 +2,11 @@
 //!
 //! Invariants: a client gets all output from its attachment on, and then one exit. It shares only its own queues with
 //! the process, so it can read on after the container was removed. While it lags, the process's writes block.
+//! The one exception is `detach_full`.
 
+use super::terminal::LineDiscipline;
 use crate::subsystem::KernelContext;
-use crate::workloads::stdout::OutputStream;
+use crate::workloads::stdout::{OutputStream, is_spare};
 use alloc::collections::VecDeque;
 use alloc::rc::Rc;
 use alloc::string::String;
@@ -18,9 +20,11 @@ pub(super) const INPUT_BYTES_MAX: usize = 64 << 10;
 const HOLD_BYTES: usize = 64 << 10;
 /// Leaves room for what is under way by then, and for what the pipes have when the process ends.
 const QUEUED_BYTES_MAX: usize = 512 << 10;
+const CUT_NOTICE: &[u8] =
+    b"\n[the container was stopped before all output was read; see its logs]\n";
 
 pub enum ProcessEvent {
-    /// At most 8 KiB.
+    /// At most 16 KiB.
     Output(OutputStream, Vec<u8>),
     /// Follows all output, and repeats from then on.
     Exited(ProcessExit),
@@ -71,6 +75,8 @@ pub(super) struct AttachedClients {
     pub needs_client: bool,
     /// The size that the terminal has yet to get.
     pub new_size: Option<WindowSize>,
+    /// Only for a WebAssembly program.
+    pub terminal: LineDiscipline,
 }
 
 const fn queued_size(bytes: &[u8]) -> usize {
@@ -80,7 +86,7 @@ const fn queued_size(bytes: &[u8]) -> usize {
 impl Attachment {
     pub fn next_event(&self, cx: &mut KernelContext) -> Option<ProcessEvent> {
         let event = self.queues.borrow_mut().next_event()?;
-        cx.wake_all();
+        cx.request_tick();
         Some(event)
     }
 
@@ -88,14 +94,18 @@ impl Attachment {
     pub fn write(&self, cx: &mut KernelContext, bytes: &[u8]) -> usize {
         let count = self.queues.borrow_mut().write(bytes);
         if count > 0 {
-            cx.wake_all();
+            cx.request_tick();
         }
         count
     }
 
     /// An `exec` command, or a container with `--stdin-once`, then reads the end of its input, unless it has a terminal.
-    pub fn close_input(&self) {
-        self.queues.borrow_mut().has_input_ended = true;
+    pub fn close_input(&self, cx: &mut KernelContext) {
+        let mut queues = self.queues.borrow_mut();
+        if !queues.has_input_ended {
+            queues.has_input_ended = true;
+            cx.request_tick();
+        }
     }
 
     pub fn resize(&self, size: WindowSize) {
@@ -114,6 +124,16 @@ impl Drop for Attachment {
 }
 
 impl ClientQueues {
+    /// While the heap is short, any unread output counts as that much.
+    fn lags_by(&self, bytes: usize) -> bool {
+        self.queued_bytes >= bytes || (self.queued_bytes > 0 && !is_spare(HOLD_BYTES))
+    }
+
+    fn push(&mut self, stream: OutputStream, bytes: &[u8]) {
+        self.queued_bytes += queued_size(bytes);
+        self.output.push_back((stream, bytes.into()));
+    }
+
     fn next_event(&mut self) -> Option<ProcessEvent> {
         let Some((stream, bytes)) = self.output.pop_front() else {
             return self.exit.clone().map(ProcessEvent::Exited);
@@ -162,8 +182,7 @@ impl AttachedClients {
         for client in &self.all {
             let mut client = client.borrow_mut();
             if !client.is_detached {
-                client.queued_bytes += queued_size(bytes);
-                client.output.push_back((stream, bytes.into()));
+                client.push(stream, bytes);
             }
         }
     }
@@ -180,19 +199,37 @@ impl AttachedClients {
     }
 
     pub(crate) fn holds_output(&self) -> bool {
-        self.all
-            .iter()
-            .any(|it| it.borrow().queued_bytes >= HOLD_BYTES)
+        self.all.iter().any(|it| it.borrow().lags_by(HOLD_BYTES))
     }
 
     pub(crate) fn is_full(&self) -> bool {
         self.all
             .iter()
-            .any(|it| it.borrow().queued_bytes >= QUEUED_BYTES_MAX)
+            .any(|it| it.borrow().lags_by(QUEUED_BYTES_MAX))
+    }
+
+    /// A full queue hides the exit of a Linux process, and a stop must not wait for a client.
+    pub(crate) fn detach_full(&mut self) {
+        self.all.retain(|client| {
+            let mut client = client.borrow_mut();
+            if client.queued_bytes < QUEUED_BYTES_MAX {
+                return true;
+            }
+            client.push(OutputStream::Stderr, CUT_NOTICE);
+            client.exit = Some(ProcessExit {
+                code: signal_exit_code(SIGKILL),
+                error: None,
+            });
+            false
+        });
     }
 
     pub(crate) fn is_abandoned(&self) -> bool {
-        self.needs_client && self.all.iter().all(|it| it.borrow().is_detached)
+        self.needs_client && self.have_left()
+    }
+
+    pub(crate) fn have_left(&self) -> bool {
+        self.all.iter().all(|it| it.borrow().is_detached)
     }
 
     /// Returns up to `bytes_max` of input, and updates `has_input_ended` and `new_size`.
@@ -242,6 +279,18 @@ mod tests {
         };
         assert_eq!((read, code), (written, 3));
         assert_eq!(slow.status.get().exit_code, Some(3));
+    }
+
+    #[test]
+    fn a_stop_cuts_off_only_the_client_whose_queue_is_full() {
+        let mut clients = AttachedClients::default();
+        let stalled = clients.attach(false).unwrap();
+        clients.on_output(OutputStream::Stdout, &b"x".repeat(QUEUED_BYTES_MAX));
+        let other = clients.attach(false).unwrap();
+        clients.detach_full();
+        assert!(!clients.is_full());
+        assert!(stalled.queues.borrow().exit.is_some());
+        assert!(other.queues.borrow().exit.is_none());
     }
 
     #[test]

@@ -71,6 +71,11 @@ impl CatalogEntry {
         }
     }
 
+    /// Whether it is a private image of somebody else, who may have given it the ID of another.
+    fn is_untrusted(&self) -> bool {
+        !self.is_own && NameParts::parse(&self.image.name).is_some_and(|it| it.namespace.is_some())
+    }
+
     fn set_names(&mut self, mut parts: NameParts<'_>, manifest: Option<Digest>) {
         if parts.digest.is_none() && !parts.is_id() {
             self.tag = Some(parts.to_string());
@@ -141,10 +146,9 @@ impl ImageCatalog {
             catalog.entries.push(entry);
         }
         for (image, service) in used {
-            let known = catalog
-                .entries
-                .iter()
-                .find(|it| it.image.digest == image.digest);
+            let known = catalog.entries.iter().find(|it| {
+                it.image.digest == image.digest && (!it.is_untrusted() || it.image == image)
+            });
             let id = known.map_or_else(|| image_id(cx, &image.digest), |it| it.id);
             if known.is_none() {
                 catalog.entries.push(CatalogEntry::nameless(image, id));
@@ -174,7 +178,7 @@ impl ImageCatalog {
             .entries
             .iter()
             .filter(|it| Hex(&it.id).to_string().starts_with(digits));
-        let first = matches.next()?;
+        let first = matches.clone().min_by_key(|it| it.is_untrusted())?;
         matches.all(|it| it.id == first.id).then_some(first)
     }
 

@@ -272,6 +272,9 @@ impl ServiceTranslator<'_> {
         if let Some(Located { line, value }) = &service.entrypoint {
             self.set(*line, "--entrypoint", join_words(value));
         }
+        let stdio = &mut self.settings.stdio;
+        stdio.has_terminal = service.tty.as_ref().is_some_and(|it| it.value);
+        stdio.is_interactive = service.stdin_open.as_ref().is_some_and(|it| it.value);
         self.set_each("--user", service.user.as_slice());
         self.set_each("--workdir", service.working_dir.as_slice());
         for (name, Located { line, value }) in &service.environment {
@@ -586,11 +589,13 @@ volumes:
     extra_hosts: [b=10.0.0.1]
     read_only: true
     init: true
+    tty: true
+    stdin_open: true
     security_opt: ['no-new-privileges:true']";
         let options = "--name shop-a --project shop --restart on-failure -v shop-d:/d:ro -v /etc/localtime:/etc/localtime \
             --tmpfs /run --tmpfs /t:rw,size=1048576,mode=700 --cap-add KILL --cap-drop ALL --group-add 7 --hostname h \
             --stop-signal SIGINT --stop-timeout 60 --shm-size 1048576 --ulimit memlock=-1:-1 --sysctl a.b=1 \
-            --add-host b:10.0.0.1 --read-only --init --no-new-privileges --network-alias h";
+            --add-host b:10.0.0.1 --read-only --init --tty --interactive --no-new-privileges --network-alias h";
         let expected = ContainerSettings::parse("a", &Vec::from_iter(options.split(' ')));
         assert_eq!(parse(file).unwrap(), [expected.unwrap()]);
     }

@@ -368,7 +368,6 @@ impl Container {
                 self.has_run = true;
                 self.history.starts = self.history.starts.saturating_add(1);
                 self.history.has_failed_to_start = false;
-                self.stdout.run += 1;
                 self.clients.on_started(1);
                 let probes = match self.program.as_ref().and_then(Program::linux_image) {
                     Some(image) => image.process.probes(&self.settings),

@@ -4,12 +4,12 @@ use super::attach::{Attachment, ProcessEvent, ProcessExit};
 use super::container::State;
 use super::images::command_task;
 use super::process::{self, OnDetach};
+use super::record::listed_name;
 use super::{Containers, Lookup};
 use crate::subsystem::*;
 use crate::workloads::stdout::{OutputStream, StdoutBuffer};
 use alloc::boxed::Box;
 use alloc::format;
-use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::console::Console;
 use rayos_base::report::{Report, Value};
@@ -49,14 +49,14 @@ fn health(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 
 fn exec(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
     let (name, spec) = super::docker::parse_exec(call.arguments)?;
+    let name = listed_name(kernel, name);
     if let Some(size) = spec.io.terminal {
         return Ok(CommandOutcome::Attach(Box::new(ExecTerminal {
-            process: Some(process::exec(kernel, name, spec, OnDetach::Kill)?),
+            process: Some(process::exec(kernel, &name, spec, OnDetach::Kill)?),
             size,
             unsent: Vec::new(),
         })));
     }
-    let name = String::from(name);
     command_task(async move |mut cx| {
         let has_input = spec.io.has_input;
         if has_input {
@@ -101,7 +101,7 @@ async fn connect_pipes(cx: &mut TaskContext, process: Attachment) -> Result<(), 
         let count = process.write(cx, pipe.input.make_contiguous());
         pipe.input.drain(..count);
         if pipe.has_input_ended && pipe.input.is_empty() {
-            process.close_input();
+            process.close_input(cx);
         }
         while pipe.write_space() > 0 {
             match process.next_event(cx)? {
@@ -141,7 +141,7 @@ impl Terminal for ExecTerminal {
         }
         // There may be further events.
         if output_max > 0 && !self.unsent.is_empty() {
-            cx.wake_all();
+            cx.request_tick();
         }
         let consumed = self.process.as_ref().map_or(0, |it| it.write(cx, keys));
         let count = output_max.min(self.unsent.len());

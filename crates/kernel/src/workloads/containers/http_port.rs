@@ -24,7 +24,7 @@ const USER_PORT_FIRST: u16 = 1024;
 /// Databases, queues, SSH and HTTPS.
 const OTHER_PORTS: [u16; 9] = [1433, 2222, 3306, 5432, 5672, 6379, 8443, 11211, 27017];
 
-/// The port that `mesh serve` has chosen for a service of `docker compose`, whose containers come and go.
+/// The port that `mesh serve` has chosen for Docker's containers, which come and go.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct HttpPortResource {
     port: u16,

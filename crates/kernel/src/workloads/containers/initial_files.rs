@@ -20,25 +20,35 @@ impl Resource for InitialFiles {
     const KIND: Kind = Kind::named("container-files").secret();
 }
 
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct InitialArchives {
+    pub kept: Vec<(ExtractSpec, Vec<u8>)>,
+    /// Whether one was too large.
+    pub is_incomplete: bool,
+}
+
 impl InitialFiles {
-    pub(super) fn archives(config: &Configuration, id: &str) -> Vec<(ExtractSpec, Vec<u8>)> {
+    pub(super) fn archives(config: &Configuration, id: &str) -> InitialArchives {
         let stored = config.get::<Self>(id).map(|it| it.value.0);
         postcard::from_bytes(&stored.unwrap_or_default()).unwrap_or_default()
     }
 
-    /// Does nothing if the archives would be too large.
+    /// An archive of more than `INITIAL_BYTES_MAX` need not be whole.
     pub(crate) fn add(config: &mut Configuration, id: &str, spec: &ExtractSpec, archive: &[u8]) {
         // The init adds the padding again.
         let length = archive
             .iter()
             .rposition(|it| *it != 0)
             .map_or(0, |it| it + 1);
+        let encode = |it: &InitialArchives| postcard::to_allocvec(it).unwrap_or_default();
         let mut archives = Self::archives(config, id);
-        archives.push((spec.clone(), archive[..length].into()));
-        let value = Base64Bytes(postcard::to_allocvec(&archives).unwrap_or_default());
-        if value.0.len() <= INITIAL_BYTES_MAX {
-            config.put(id, &Self { value });
+        archives.kept.push((spec.clone(), archive[..length].into()));
+        if archive.len().max(encode(&archives).len()) > INITIAL_BYTES_MAX {
+            archives.kept.pop();
+            archives.is_incomplete = true;
         }
+        let value = Base64Bytes(encode(&archives));
+        config.put(id, &Self { value });
     }
 }
 
@@ -53,7 +63,9 @@ mod tests {
         for archive in [vec![1, 0, 2, 0, 0], vec![3; INITIAL_BYTES_MAX], vec![4]] {
             InitialFiles::add(&mut config, "a", &ExtractSpec::default(), &archive);
         }
-        let kept = InitialFiles::archives(&config, "a").into_iter();
+        let archives = InitialFiles::archives(&config, "a");
+        assert!(archives.is_incomplete);
+        let kept = archives.kept.into_iter();
         assert_eq!(
             Vec::from_iter(kept.map(|(_, it)| it)),
             [vec![1, 0, 2], vec![4]]

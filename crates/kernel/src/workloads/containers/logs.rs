@@ -1,5 +1,6 @@
 //! `containers logs`: shows or follows a program's output.
 
+use super::record::listed_name;
 use super::{Containers, Lookup};
 use crate::subsystem::*;
 use crate::workloads::name::Name;
@@ -29,10 +30,10 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
 )];
 
 fn logs(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let name = call.arguments[0];
+    let name = listed_name(cx, call.arguments[0]);
     let follows = call.text(2).is_some();
     let lines = call.number(1).map(|it| it as usize);
-    let container = cx.get_mut::<Containers>().table.find(name)?;
+    let container = cx.get_mut::<Containers>().table.find(&name)?;
     let output = &container.stdout;
     if follows {
         return Ok(CommandOutcome::Attach(Box::new(Follower {

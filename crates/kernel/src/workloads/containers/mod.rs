@@ -67,6 +67,7 @@ mod status;
 mod stdio_options;
 mod subsystem;
 mod tenants;
+mod terminal;
 mod throttle;
 pub(crate) mod volumes;
 

@@ -85,6 +85,36 @@ struct Peer<'a, 'd> {
     replica_addresses: &'d [Ipv4Addr],
 }
 
+/// Why a peer has a virtual address.
+#[derive(PartialEq)]
+enum AddressClaim<'a> {
+    Name {
+        name: &'a str,
+        project: Option<&'a str>,
+    },
+    Alias(&'a str),
+    Fixed,
+}
+
+impl Peer<'_, '_> {
+    fn claim<'p>(&'p self, address: Ipv4Addr, client: &'p PeerScope) -> Option<AddressClaim<'p>> {
+        if service_address(self.name) == address {
+            return Some(AddressClaim::Name {
+                name: self.name,
+                project: self.scope.project.as_deref(),
+            });
+        }
+        let mut aliases = self.scope.aliases_for(client);
+        if let Some(alias) = aliases.find(|it| service_address(&qualify_alias(it)) == address) {
+            return Some(AddressClaim::Alias(alias));
+        }
+        let mut addresses = self.scope.addresses_for(client);
+        addresses
+            .any(|it| *it == address)
+            .then_some(AddressClaim::Fixed)
+    }
+}
+
 /// The dot keeps an alias from having the address of a service that `--connect` names.
 fn qualify_alias(alias: &str) -> String {
     format!("{alias}.")
@@ -104,20 +134,23 @@ impl<'d> Peers<'_, 'd> {
         let host = host.to_ascii_lowercase();
         let host = self.scope.link_target(&host).unwrap_or(&host);
         let in_project = self.owner.name_in_project(host);
-        for name in in_project.as_deref().into_iter().chain([host]) {
-            if self
+        // In a shared network, another project may have a `db` too.
+        for (is_own, full_name) in [(true, in_project.as_deref()), (false, None)] {
+            let peers = self
                 .list
                 .iter()
-                .any(|it| it.name.eq_ignore_ascii_case(name))
-            {
-                return Some(name.into());
+                .filter(|it| (it.scope.project == self.scope.project) == is_own);
+            for name in full_name.into_iter().chain([host]) {
+                if peers.clone().any(|it| it.name.eq_ignore_ascii_case(name)) {
+                    return Some(name.into());
+                }
+            }
+            let mut aliases = peers.flat_map(|it| it.scope.aliases_for(&self.scope));
+            if aliases.any(|it| it == host) {
+                return Some(qualify_alias(host));
             }
         }
-        let mut aliases = self
-            .list
-            .iter()
-            .flat_map(|it| it.scope.aliases_for(&self.scope));
-        aliases.any(|it| it == host).then(|| qualify_alias(host))
+        None
     }
 
     /// Finds the peer at a real or virtual address. `random` chooses among those that share an alias.
@@ -126,22 +159,30 @@ impl<'d> Peers<'_, 'd> {
             if let Some(replica) = peer.replica_addresses.iter().find(|it| **it == address) {
                 return Some(PeerRoute::Routed(core::slice::from_ref(replica)));
             }
-        }
-        let is_owner = |peer: &Peer<'_, '_>| match peer.route {
-            PeerRoute::Local(index) if self.containers[index].routed_address() == Some(address) => {
-                true
+            if let PeerRoute::Local(index) = peer.route
+                && self.containers[index].routed_address() == Some(address)
+            {
+                return Some(PeerRoute::Local(index));
             }
-            _ => service_address(peer.name) == address,
-        };
-        if let Some(index) = self.list.iter().position(is_owner) {
-            return Some(self.list.swap_remove(index).route);
         }
-        self.list.retain(|peer| {
-            let mut aliases = peer.scope.aliases_for(&self.scope);
-            let mut addresses = peer.scope.addresses_for(&self.scope);
-            addresses.any(|it| *it == address)
-                || aliases.any(|it| service_address(&qualify_alias(it)) == address)
-        });
+        self.list
+            .retain(|it| it.claim(address, &self.scope).is_some());
+        let is_own = |peer: &Peer<'_, '_>| peer.scope.project == self.scope.project;
+        if self.list.iter().any(is_own) {
+            self.list.retain(is_own);
+        }
+        let claim = self.list.first()?.claim(address, &self.scope);
+        // Anybody can find a name with the checksum of another, so a contested address leads nowhere.
+        if self
+            .list
+            .iter()
+            .any(|it| it.claim(address, &self.scope) != claim)
+        {
+            return Some(PeerRoute::Routed(&[]));
+        }
+        if matches!(claim, Some(AddressClaim::Name { .. })) {
+            return Some(self.list.swap_remove(0).route);
+        }
         let rank = |peer: &Peer<'_, '_>| {
             let is_down = matches!(peer.route, PeerRoute::Scheduled([]) | PeerRoute::Routed([]));
             (!is_down, peer.is_ready)
@@ -301,6 +342,50 @@ impl ContainerSettings {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The index of the service that a client of the project `a` reaches as `db`.
+    fn reached(services: [&str; 2]) -> Option<usize> {
+        let parse = |line: &str| {
+            let words = Vec::from_iter(line.split(' ').chain(["--join=lan"]));
+            ContainerSettings::parse("image", &words).unwrap()
+        };
+        let owner = parse("--project=a");
+        let services = services.map(parse);
+        let addresses = [[Ipv4Addr::new(10, 79, 0, 1)], [Ipv4Addr::new(10, 79, 0, 2)]];
+        let list = services.iter().zip(&addresses).map(|(service, own)| Peer {
+            name: service.name.as_str(),
+            scope: Cow::Owned(service.peer_scope().unwrap()),
+            route: PeerRoute::Routed(own),
+            is_ready: true,
+            replica_addresses: own,
+        });
+        let peers = Peers {
+            owner: &owner,
+            scope: owner.peer_scope()?,
+            containers: &[],
+            list: list.collect(),
+        };
+        let address = service_address(&peers.resolve("db")?);
+        let route = peers.route(address, 0)?;
+        addresses
+            .iter()
+            .position(|own| matches!(route, PeerRoute::Routed(found) if found == own))
+    }
+
+    #[test]
+    fn a_neighbour_takes_over_no_name() {
+        let forged = format!("--ip={}", service_address("db."));
+        for thief in ["--name=db", "--name=a-db", "--network-alias=db", &forged] {
+            assert_eq!(
+                reached([thief, "--project=a --network-alias=db"]),
+                Some(1),
+                "{thief}"
+            );
+        }
+        let foreign = "--project=b --network-alias=db";
+        assert_eq!(reached(["--name=other", foreign]), Some(1));
+        assert_eq!(reached([&forged, foreign]), None);
+    }
 
     #[test]
     fn projects_meet_only_in_a_network_that_they_name() {

@@ -2,6 +2,7 @@
 //!
 //! Limits: `PULLS_MAX` at a time for a command.
 
+use super::catalog::find_within_limits;
 use super::images::{self, IMAGE_TIMEOUT, Image};
 use super::linux::layers::POLL_INTERVAL;
 use super::pull::pull_by_name;
@@ -38,6 +39,11 @@ impl PulledImages {
         let mut running = Vec::new();
         for (index, name) in names.iter().enumerate() {
             if is_program_file(name) || images::is_runtime(name) || names[..index].contains(name) {
+                continue;
+            }
+            let may_pull =
+                cx.with(|kernel, _| matches!(find_within_limits(kernel, subject, name), Ok(None)));
+            if !may_pull {
                 continue;
             }
             let known = cx.with(|kernel, _| images::find(kernel.config.current(), name));

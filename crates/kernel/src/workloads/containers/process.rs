@@ -4,6 +4,7 @@
 
 use super::attach::{Attachment, INPUT_BYTES_MAX};
 use super::container::{Container, InstanceSlot, State};
+use super::terminal::{ProgramInput, with_carriage_returns};
 use super::{ContainerTable, Containers, Lookup, linux};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::name::Name;
@@ -21,6 +22,9 @@ pub(super) const TOO_MANY_EXECS: &str =
 const IGNORED_SIGNALS: [i32; 4] = [17, 18, 23, 28];
 /// SIGSTOP, SIGTSTP, SIGTTIN and SIGTTOU.
 const SUSPENDING_SIGNALS: [i32; 4] = [19, 20, 21, 22];
+const SIGINT: u8 = 2;
+/// Bounds the echo of one tick.
+const KEYS_MAX: usize = 4 << 10;
 
 /// What becomes of an `exec` command when its attachment is dropped.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -53,7 +57,7 @@ pub fn exec(
     };
     clients.needs_client = on_detach == OnDetach::Kill;
     let attachment = clients.attach(has_input)?;
-    cx.wake_all();
+    cx.request_tick();
     Ok(attachment)
 }
 
@@ -70,7 +74,7 @@ pub fn resize(cx: &mut KernelContext, name: &str, size: WindowSize) -> Result<()
 /// Sends a signal to the first process. SIGKILL is a stop, so no restart follows.
 pub fn signal(cx: &mut KernelContext, name: &str, signal: i32) -> Result<(), Failure> {
     let now = cx.now();
-    cx.wake_all();
+    cx.request_tick();
     let container = cx.get_mut::<Containers>().table.find(name)?;
     if signal != SIGKILL {
         if !container.is_serving() {
@@ -111,6 +115,21 @@ fn serving<'a>(cx: &'a KernelContext, name: &str) -> Result<&'a Container, &'sta
 }
 
 impl ContainerTable {
+    /// An `exec` command that outlived its container would keep its volumes and secrets, and count towards no share.
+    pub(super) fn stop_orphaned_execs(&mut self, now: Instant) {
+        for index in 0..self.all.len() {
+            let exec = &self.all[index];
+            if let Some(parent) = &exec.settings.parent
+                && exec.prober.is_none()
+                && !exec.clients.needs_client
+                && !self.get(parent).is_some_and(Container::is_serving)
+            {
+                // Ignore the error, because it may have ended already.
+                let _ = self.all[index].stop(now);
+            }
+        }
+    }
+
     /// Starts a container with a name such as `web-2`, which is removed when it ends.
     fn add_exec_container(
         &mut self,
@@ -118,8 +137,8 @@ impl ContainerTable {
         parent: &str,
         spec: ExecSpec,
     ) -> Result<&mut Container, Failure> {
-        if spec.user.is_some() || spec.io.terminal.is_some() || spec.working_directory.is_some() {
-            return Err("-t, -u and -w need a running Linux container".into());
+        if spec.user.is_some() || spec.working_directory.is_some() {
+            return Err("-u and -w need a running Linux container".into());
         }
         let is_free = |name: &Name| self.all.iter().all(|it| it.settings.name != *name);
         let mut names = (2..10).map(|number| Name::format(format_args!("{parent:.30}-{number}")));
@@ -134,6 +153,7 @@ impl ContainerTable {
         }
         settings.stdio.is_interactive = spec.io.has_input;
         settings.stdio.is_stdin_once = true;
+        settings.stdio.has_terminal = spec.io.terminal.is_some();
         let container = self.add(now, settings)?;
         container.start(now, None)?;
         Ok(container)
@@ -178,12 +198,34 @@ impl Container {
         };
         let wasi = instance.wasi_mut();
         let room = INPUT_BYTES_MAX.saturating_sub(wasi.exchange.input.len());
-        let input = self.clients.take_input(room);
-        let has_ended = self.clients.has_input_ended && self.settings.stdio.is_stdin_once;
-        if wasi.is_input_open && (has_ended || !input.is_empty()) {
-            wasi.exchange.input.extend(input);
-            wasi.is_input_open = !has_ended;
+        let input = if self.settings.stdio.has_terminal {
+            let keys = self.clients.take_input(room.min(KEYS_MAX));
+            self.clients.terminal.on_keys(&keys)
+        } else {
+            let bytes = self.clients.take_input(room);
+            ProgramInput {
+                bytes,
+                has_ended: self.clients.has_input_ended && self.settings.stdio.is_stdin_once,
+                ..ProgramInput::default()
+            }
+        };
+        if !input.echo.is_empty() && !self.clients.is_full() {
+            self.stdout
+                .record(OutputStream::Stdout, wasi.wall_time_ns(), &input.echo);
+            self.clients.on_output(OutputStream::Stdout, &input.echo);
+        }
+        if wasi.is_input_open && (input.has_ended || !input.bytes.is_empty()) {
+            wasi.exchange.input.extend(input.bytes);
+            wasi.is_input_open = !input.has_ended;
             self.due = Some(now);
+        }
+        if input.is_interrupt {
+            let options = StopOptions {
+                signal: Some(SIGINT),
+                seconds: None,
+            };
+            // This cannot fail while it runs.
+            let _ = self.stop_with(now, options);
         }
     }
 
@@ -197,8 +239,11 @@ impl Container {
             return false;
         }
         let time_ns = wasi.wall_time_ns();
+        let has_terminal = self.settings.stdio.has_terminal;
         wasi.drain_output(&mut |is_error, bytes| {
-            let stream = if is_error {
+            let translated = has_terminal.then(|| with_carriage_returns(bytes));
+            let bytes = translated.as_deref().unwrap_or(bytes);
+            let stream = if is_error && !has_terminal {
                 OutputStream::Stderr
             } else {
                 OutputStream::Stdout

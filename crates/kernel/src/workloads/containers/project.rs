@@ -86,6 +86,12 @@ impl ProjectName {
         qualified.is_some_and(|it| it.as_str() == name)
     }
 
+    /// Whether Docker's name of a volume or a network begins with `PROJECT_`.
+    pub(crate) fn is_prefix_of(&self, name: &str) -> bool {
+        name.match_indices('_')
+            .any(|(end, _)| Self::parse(&name[..end]).as_ref() == Some(self))
+    }
+
     pub(super) fn anonymous_volume(&self, service: &str) -> Option<Name> {
         let short = format!("{ANONYMOUS_PREFIX}{service}");
         self.qualify_within(&short, VOLUME_BYTES_MAX).ok()

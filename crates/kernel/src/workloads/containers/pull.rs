@@ -9,6 +9,7 @@ use super::images::{
 };
 use super::linux::image::{ImageOrigin, LinuxImage};
 use super::linux::layers::POLL_INTERVAL;
+use super::linux::scratch::{extract_program, is_wasm, program_layer};
 use super::{Containers, Lookup};
 use crate::clients::commands::{check_capability, fetch_url};
 use crate::clients::download::{check_fetch, stream_url};
@@ -329,7 +330,17 @@ impl RegistryClient {
                 store_image(cx, change, name, bytes, Some(origin)).await
             }
             ManifestTarget::Linux { config, layers } => {
-                let mut linux = LinuxImage::new(&self.config(cx, remote, &config).await?, layers)?;
+                let config = self.config(cx, remote, &config).await?;
+                if let Some(layer) = program_layer(&config, &layers)? {
+                    let bytes = self
+                        .fetch_program(cx, &layer.url(&remote.base), layer.size as usize)
+                        .await?;
+                    self.received.borrow_mut().insert(layer.digest, layer.size);
+                    let (digest, program) = extract_program(cx, bytes, layer.digest).await?;
+                    let origin = ProgramOrigin { manifest, digest };
+                    return store_image(cx, change, name, program, Some(origin)).await;
+                }
+                let mut linux = LinuxImage::new(&config, layers)?;
                 linux.repository.clone_from(&remote.base);
                 linux.secret.clone_from(&self.secret);
                 let origin = ImageOrigin {
@@ -600,7 +611,7 @@ fn registry_url(host: Option<&str>) -> String {
 /// Reads a manifest or an index.
 pub fn parse_manifest(bytes: &[u8]) -> Result<ManifestTarget, &'static str> {
     const INVALID: &str = "the registry sent an invalid manifest";
-    let manifest: Value = serde_json::from_slice(bytes).map_err(|_| INVALID)?;
+    let manifest = rayos_docker::json::parse(bytes).map_err(|_| INVALID)?;
     let digest = |entry: &Value| {
         entry["digest"]
             .as_str()
@@ -617,7 +628,7 @@ pub fn parse_manifest(bytes: &[u8]) -> Result<ManifestTarget, &'static str> {
     if let Some(entries) = manifest["manifests"].as_array() {
         let find =
             |is_wanted: fn(&Value) -> bool| entries.iter().find(|it| is_wanted(&it["platform"]));
-        let entry = find(|it| it["architecture"] == "wasm")
+        let entry = find(is_wasm)
             .or_else(|| find(|it| it["architecture"] == "amd64" && it["os"] == "linux"));
         return digest(entry.ok_or(NO_PROGRAM)?).map(ManifestTarget::Manifest);
     }
@@ -708,7 +719,7 @@ async fn answer_challenge(
         }
         _ => {}
     }
-    let body: Value = serde_json::from_slice(fetched.body_preview()).unwrap_or_default();
+    let body = rayos_docker::json::parse(fetched.body_preview()).unwrap_or_default();
     let token = body["token"].as_str().or(body["access_token"].as_str());
     let line = token.and_then(|it| bearer_header(it.as_bytes()));
     Ok(Some(line.ok_or("the token server sent no valid token")?))
@@ -805,6 +816,7 @@ mod tests {
             "7",
             r#"{"layers":[7]}"#,
             &deep,
+            &text.replace(":2,", &format!(":[{}0],", "{},".repeat(1000))),
             &text.replace("sha256", "md5"),
             &text.replace(":9", ":-9"),
         ] {

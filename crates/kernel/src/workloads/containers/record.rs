@@ -3,13 +3,17 @@
 //! None of it is in the service's template, so a change never replaces the container.
 
 use super::project::{ProjectName, abbreviate};
+use super::service::ServiceResource;
 use super::settings::ContainerSettings;
+use super::{Containers, Lookup};
+use crate::subsystem::KernelContext;
 use crate::workloads::name::{NAME_BYTES_MAX, Name};
 use alloc::format;
 use alloc::string::{String, ToString};
 use rayos_base::failure::{Failure, excerpt};
 use rayos_base::sorted::SortedMap;
 use rayos_workloads::run::StopOptions;
+use rayos_workloads::state::Binding;
 use serde::{Deserialize, Serialize};
 
 const CONTAINER_NAME_BYTES_MAX: usize = 255;
@@ -79,6 +83,25 @@ fn service_name(project: Option<&ProjectName>, container: &str) -> Option<Name> 
     let short = rest.and_then(|it| it.strip_prefix(['-', '_']));
     let qualify = |name: &str| project.qualify_within(name, NAME_BYTES_MAX).ok();
     short.and_then(qualify).or_else(|| qualify(container))
+}
+
+/// Translates Docker's name for a container of this node into that of `containers list`. Other names stay as they are.
+pub(super) fn listed_name(cx: &KernelContext, name: &str) -> String {
+    let table = &cx.get::<Containers>().table;
+    let has_name = |settings: &ContainerSettings| {
+        let resource =
+            ServiceResource::get(cx.config.current(), Binding::Cluster, settings.service());
+        resource
+            .and_then(|it| it.container)
+            .is_some_and(|it| it.name == name)
+    };
+    let mut retained = table
+        .replicas(Binding::Cluster)
+        .filter(|it| it.settings.is_retained);
+    let found = table
+        .get(name)
+        .or_else(|| retained.find(|it| has_name(&it.settings)));
+    found.map_or(name, |it| it.settings.name.as_str()).into()
 }
 
 /// The part of a container's ID that the plan has.

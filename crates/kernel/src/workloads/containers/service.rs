@@ -528,15 +528,17 @@ impl ServiceSpec {
 
     /// Tells the planner the image's default memory limit, and makes a Linux service with volumes exclusive.
     pub(crate) fn adopt_image_defaults(&mut self, config: &Configuration) {
-        let Some(image) = image_with_digest(config, self.settings.digest) else {
-            return;
-        };
-        self.is_linux = image.is_linux;
+        let image = image_with_digest(config, self.settings.digest);
+        // The template must not change when the image loses its name.
+        self.is_linux = image.as_ref().map_or(self.is_linux, |it| it.is_linux);
         if self.needs.binding == Binding::Node {
             return;
         }
         // Only one machine at a time can mount an ext4 file system.
-        self.needs.is_exclusive |= image.is_linux && !self.settings.volumes.is_empty();
+        self.needs.is_exclusive |= self.is_linux && !self.settings.volumes.is_empty();
+        let Some(image) = image else {
+            return;
+        };
         if self.has_default_memory
             && let Some(mib) = image.memory_mib
         {
@@ -647,4 +649,35 @@ pub(super) fn exposed_port(config: &Configuration, name: &str) -> Option<u16> {
         .spec(config, Binding::Cluster, name)
         .ok()?;
     spec.settings.served_port()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::images::ImageResource;
+    use super::*;
+
+    #[test]
+    fn a_template_stays_when_its_image_loses_its_name() {
+        let mut config = Configuration::new(0);
+        let image = ImageResource {
+            sha256: "0".repeat(64),
+            is_linux: true,
+            ..ImageResource::default()
+        };
+        config.put("db:1", &image);
+        let template = |config: &Configuration| {
+            let options = [
+                "--node",
+                "1",
+                "--volume",
+                "a:/a",
+                "--memory-reservation",
+                "64M",
+            ];
+            let mut spec = ServiceSpec::parse(Binding::Cluster, "db:1", &options).unwrap();
+            spec.adopt_image_defaults(config);
+            spec.template(0)
+        };
+        assert_eq!(template(&config), template(&Configuration::new(0)));
+    }
 }

@@ -551,7 +551,6 @@ impl ContainerSettings {
                 "a secret or config outside of /run/secrets",
                 has_secret_path,
             ),
-            ("--tty", self.stdio.has_terminal),
             ("a UDP port", !self.udp_ports.is_empty()),
             ("--ip", !self.addresses.is_empty()),
         ];

@@ -201,8 +201,11 @@ impl ContainerNetwork {
             return Some(());
         }
         let directory = network.directory.entries();
-        let settings = &all[index].settings;
-        let pipe = match settings.find_peer(*to.ip(), random, all, directory)? {
+        let mut pod = all
+            .iter()
+            .filter(|it| it.routed_address() == Some(*from.ip()));
+        let route = pod.find_map(|it| it.settings.find_peer(*to.ip(), random, all, directory))?;
+        let pipe = match route {
             PeerRoute::Local(other) => all[other].accept_peer(to.port())?,
             PeerRoute::Routed(_) | PeerRoute::Scheduled([]) => return None,
             PeerRoute::Scheduled(replicas) => {

@@ -11,7 +11,7 @@ pub struct StdioSettings {
 }
 
 pub(super) const STDIO: &[OptionSpec<ContainerSettings>] = choices! { it, word;
-    "--tty" "give it a terminal (Linux)",
+    "--tty" "give it a terminal",
         "" => it.stdio.has_terminal = true;
     "--interactive" "keep its standard input open for docker attach",
         "" => it.stdio.is_interactive = true;

@@ -481,6 +481,7 @@ impl Subsystem for Containers {
         let table = &mut self.table;
         self.counters.probes_failed +=
             table.step_probes(cx.now(), cx.get::<Guests>().is_shutting_down());
+        table.stop_orphaned_execs(cx.now());
         table.step_linux(self.throttle.halvings, cx);
         for container in &mut table.all {
             container.exchange_stdio(cx.now());

@@ -227,6 +227,34 @@ impl PortTable {
         settings.apply_option("--port", Some(&value), ContainerOptions::All)
     }
 
+    /// Replaces those of a stopped container's dynamic ports that others have now. Returns whether there were any.
+    pub(crate) fn maybe_reassign(
+        config: &Configuration,
+        settings: &mut ContainerSettings,
+        is_fixed: &dyn Fn(u16) -> bool,
+    ) -> bool {
+        let tcp = Vec::from_iter(&mut settings.ports);
+        let udp = Vec::from_iter(settings.udp_ports.iter_mut().map(|(port, _)| port));
+        let mut has_changed = false;
+        for (is_udp, mut ports) in [(false, tcp), (true, udp)] {
+            ports.retain(|it| DYNAMIC_PORTS.contains(&**it) && !is_fixed(**it));
+            if ports.is_empty() {
+                continue;
+            }
+            let mut table = Self::new(config, is_udp, &|it, _| it.name == settings.name);
+            for port in ports {
+                if !table.is_free(*port)
+                    && let Some(free) = table.find(None, 0, &[DYNAMIC_PORTS])
+                {
+                    table.avoided.insert(free);
+                    *port = free;
+                    has_changed = true;
+                }
+            }
+        }
+        has_changed
+    }
+
     /// A service keeps its port when the file is applied again.
     fn choose(&self, settings: &ContainerSettings, index: usize) -> Option<u16> {
         let wanted = settings.ports[index];

@@ -7,11 +7,13 @@ use super::networks::NetworkView;
 use super::view::{ContainerKind, ContainerView};
 use super::{Lookup, Scheduler};
 use crate::subsystem::KernelContext;
+use crate::workloads::containers::ImageResource;
+use crate::workloads::containers::image_name::NameParts;
 use crate::workloads::containers::record::{Labels, label_bytes};
 use alloc::collections::VecDeque;
 use alloc::rc::Rc;
 use alloc::string::String;
-use rayos_config::Configuration;
+use rayos_config::{Configuration, Resource};
 use rayos_workloads::run::{Health, RunState, RunStatus};
 use serde_json::Value;
 
@@ -77,15 +79,18 @@ impl EventLog {
             return;
         };
         for change in old.changes_to(config) {
-            let (kind, on_added, on_removed) = match change.key.kind.as_str() {
-                "image" => ("image", "tag", "delete"),
-                "volume" => ("volume", "create", "destroy"),
-                "container-network" => ("network", "create", "destroy"),
+            let kind = match change.key.kind.as_str() {
+                "image" => {
+                    self.on_image(&old, &change.key.name, cx);
+                    continue;
+                }
+                "volume" => "volume",
+                "container-network" => "network",
                 _ => continue,
             };
             let (action, json) = match (change.old, change.new) {
-                (None, Some(json)) => (on_added, json),
-                (Some(json), None) => (on_removed, json),
+                (None, Some(json)) => ("create", json),
+                (Some(json), None) => ("destroy", json),
                 _ => continue,
             };
             let resource: Value = serde_json::from_str(&json).unwrap_or_default();
@@ -103,6 +108,35 @@ impl EventLog {
             };
             self.push(event, cx);
         }
+    }
+
+    fn on_image(&mut self, before: &Configuration, name: &str, cx: &KernelContext) {
+        let after = cx.config.current();
+        let has = |config: &Configuration, image: &ImageResource| {
+            let mut images = config
+                .iter()
+                .filter(|(key, _)| key.kind == ImageResource::KIND.name);
+            images.any(|(_, json)| json.contains(image.sha256.as_str()))
+        };
+        let action = match [before, after].map(|it| it.get::<ImageResource>(name)) {
+            [Some(old), Some(new)] if old.sha256 == new.sha256 => return,
+            [_, Some(new)] if has(before, &new) => "tag",
+            [_, Some(new)] if new.manifest.is_some() => "pull",
+            [_, Some(_)] => "load",
+            [Some(old), None] if has(after, &old) => "untag",
+            [Some(_), None] => "delete",
+            [None, None] => return,
+        };
+        let namespace = NameParts::parse(name).and_then(|it| it.namespace);
+        let event = Event {
+            kind: "image",
+            action,
+            id: name.into(),
+            name: name.into(),
+            project: namespace.map(String::from),
+            ..Event::default()
+        };
+        self.push(event, cx);
     }
 
     pub(super) fn on_container(

@@ -4,6 +4,7 @@ use super::events::EventLog;
 use super::runs::bound_runs;
 pub(crate) use super::view::{ContainerKind, ContainerView};
 use super::{Lookup, Scheduler};
+use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::subsystem::{ConfigChange, KernelContext, TaskContext};
 use crate::workloads::containers::service::ServiceResource;
@@ -13,7 +14,7 @@ use rayos_base::digest::{Digest, sha256};
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Configuration, Resource};
 pub(crate) use rayos_workloads::run::RunStatus;
-use rayos_workloads::state::{Binding, ScheduleState};
+use rayos_workloads::state::{Binding, NodeNumber, ScheduleState};
 
 #[derive(Default)]
 pub(super) struct Inventory {
@@ -22,7 +23,9 @@ pub(super) struct Inventory {
     /// That of the configuration from which `services` come.
     generation: Option<u64>,
     /// The statuses of this node's bound containers.
-    bound: SortedMap<String, RunStatus>,
+    pub bound: SortedMap<String, RunStatus>,
+    /// The other nodes that are up.
+    pub peers: Vec<NodeNumber>,
     pub is_stale: bool,
     pub events: EventLog,
     version: u64,
@@ -36,12 +39,14 @@ impl Inventory {
     /// Follows the configuration and the state, and records the differences as events.
     pub(super) fn refresh(&mut self, state: &ScheduleState, cx: &mut KernelContext) {
         let bound = bound_runs(cx);
+        let peers = cx.get::<Cluster>().joined_nodes();
         let is_reconfigured = self.generation != Some(cx.config.generation);
-        if !self.is_stale && !is_reconfigured && bound == self.bound {
+        if !self.is_stale && !is_reconfigured && bound == self.bound && peers == self.peers {
             return;
         }
         self.is_stale = false;
         self.bound = bound;
+        self.peers = peers;
         let config = cx.config.current();
         let known = self.containers().map(|it| (it.id.clone(), it.clone()));
         let mut before = SortedMap::from_iter(known);
@@ -56,19 +61,19 @@ impl Inventory {
                 view.replica_id = old.replica_id;
                 view.status = old.status.clone();
             }
-            view.update(state, config.node(), &self.bound);
+            view.update(state, config.node(), &self.bound, &self.peers);
             self.events.on_container(old.as_ref(), view, cx);
         }
         for old in before.into_values() {
             let mut last = old.clone();
             if old.kind == ContainerKind::Retained {
-                last.update(state, config.node(), &self.bound);
+                last.update(state, config.node(), &self.bound, &self.peers);
             }
             self.events.on_removed(&old, last, cx);
         }
         self.version += 1;
         // The tasks that wait for the version may have been polled already.
-        cx.wake_all();
+        cx.request_tick();
     }
 
     fn read(&mut self, config: &Configuration) {
@@ -101,6 +106,19 @@ pub(crate) fn containers(cx: &KernelContext) -> impl Iterator<Item = &ContainerV
 
 pub(crate) fn get<'a>(cx: &'a KernelContext, id: &str) -> Option<&'a ContainerView> {
     containers(cx).find(|it| it.id == id)
+}
+
+/// Whether another replica of its service runs, which a stop of the service would end too.
+pub(crate) fn has_running_sibling(cx: &KernelContext, view: &ContainerView) -> bool {
+    let is_replica = |it: &ContainerView| matches!(it.kind, ContainerKind::Replica(_));
+    let mut replicas = containers(cx).filter(|it| is_replica(it) && it.service == view.service);
+    is_replica(view) && replicas.any(|it| it.id != view.id && it.status.state.is_alive())
+}
+
+pub(crate) fn is_on_failed_node(cx: &KernelContext, view: &ContainerView) -> bool {
+    let gone = &cx.get::<Scheduler>().state.gone;
+    view.node
+        .is_some_and(|it| it != cx.config.current().node() && gone.contains(&it))
 }
 
 /// Learns of the changes that other nodes have made. Without a majority, the node answers from what it knows.

@@ -8,6 +8,7 @@ use super::subsystem::node;
 use super::{Lookup, Scheduler};
 use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
 use crate::workloads::containers::initial_files::InitialFiles;
+use crate::workloads::containers::linux::roots_filling_pool;
 use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::vm::sandbox::{RootDisk, change_pool};
 use alloc::string::String;
@@ -20,11 +21,20 @@ use rayos_workloads::state::Binding;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(600);
+/// The history has no secrets, so only this delay lets `config rollback` bring a container back with its files.
+const FILES_GRACE: Duration = Duration::from_secs(3600);
+/// More are deleted at once, because they count towards the shares of their owners.
+const STALE_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Default)]
 pub(super) struct LeftoverCollector {
     check_at: Option<Instant>,
     task: Option<Receiver<Result<(), Failure>>>,
+    /// The size of the initial files that no container has.
+    stale_bytes: usize,
+    files_expire_at: Option<Instant>,
+    /// A container whose root disk fills the pool. Only its user can tell whether the files may go.
+    pub oversized: Option<String>,
 }
 
 impl LeftoverCollector {
@@ -35,14 +45,33 @@ impl LeftoverCollector {
             return;
         }
         self.check_at = Some(cx.now() + CHECK_INTERVAL);
-        let files = cx.config.current().of_kind(InitialFiles::KIND);
-        let has_stale_files = files
-            .into_keys()
-            .any(|id| inventory.containers().all(|it| it.id != id));
-        if has_stale_files || !stale_roots(inventory, cx).is_empty() {
-            self.task = Some(cx.start_task(TIMEOUT, collect));
+        self.oversized = oversized_container(inventory, cx);
+        let deletes_files = self.have_files_expired(inventory, cx);
+        if deletes_files || !stale_roots(inventory, cx).is_empty() {
+            self.task =
+                Some(cx.start_task(TIMEOUT, async move |cx| collect(cx, deletes_files).await));
         }
     }
+
+    fn have_files_expired(&mut self, inventory: &Inventory, cx: &KernelContext) -> bool {
+        let files = cx.config.current().of_kind(InitialFiles::KIND).into_iter();
+        let stale = files.filter(|(id, _)| inventory.containers().all(|it| it.id != *id));
+        let bytes: usize = stale.map(|(_, json)| json.len()).sum();
+        if bytes != self.stale_bytes {
+            self.stale_bytes = bytes;
+            self.files_expire_at = (bytes > 0).then(|| cx.now() + FILES_GRACE);
+        }
+        bytes > STALE_BYTES_MAX || self.files_expire_at.is_some_and(|at| cx.now() >= at)
+    }
+}
+
+fn oversized_container(inventory: &Inventory, cx: &KernelContext) -> Option<String> {
+    inventory.containers().find(|it| it.is_linux)?;
+    roots_filling_pool(cx).into_iter().find_map(|root| {
+        let mut views = inventory.containers();
+        let view = views.find(|it| RootDisk::retained_name(&it.id, &it.settings.digest) == root)?;
+        Some(view.name.clone())
+    })
 }
 
 fn stale_roots(inventory: &Inventory, cx: &KernelContext) -> Vec<VolumeName> {
@@ -63,12 +92,14 @@ fn retained_ids(config: &Configuration) -> Vec<String> {
         .collect()
 }
 
-async fn collect(mut cx: TaskContext) -> Result<(), Failure> {
+async fn collect(mut cx: TaskContext, deletes_files: bool) -> Result<(), Failure> {
     let change = ConfigChange::by_kernel("a container was removed");
     let mut ids = Vec::new();
     commit(&mut cx, &change, Binding::Cluster, &mut |config, _| {
         ids = retained_ids(config);
-        config.retain(|key| key.kind != InitialFiles::KIND.name || ids.contains(&key.name));
+        if deletes_files {
+            config.retain(|key| key.kind != InitialFiles::KIND.name || ids.contains(&key.name));
+        }
         Ok(String::new())
     })
     .await?;

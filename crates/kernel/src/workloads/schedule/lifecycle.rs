@@ -24,7 +24,7 @@ use rayos_base::time::Duration;
 use rayos_config::Configuration;
 use rayos_workloads::progress::{RolloutProgress, rollout_progress};
 use rayos_workloads::run::{RunState, RunStatus, StopOptions};
-use rayos_workloads::state::{Binding, ScheduleState, Service};
+use rayos_workloads::state::{Binding, ReplicaPhase, ScheduleState, Service};
 
 /// How long a node may be without its lease before it stops waiting. It covers an election.
 const LEASE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -237,8 +237,10 @@ async fn wait_for_start(
         } else if let RolloutProgress::Stalled(why) = rollout_progress(state, &view.service) {
             let since = *stalled_since.get_or_insert(kernel.now());
             let is_placed = state.plan.replicas_of(&view.service).next().is_some();
-            // Its node may still be fetching the image.
-            let timeout = if is_placed {
+            let mut replicas = state.plan.replicas.iter();
+            let is_preempting = replicas.any(|it| it.phase == ReplicaPhase::Yielding);
+            // Its node may still be fetching the image, or making room.
+            let timeout = if is_placed || is_preempting {
                 LEASE_TIMEOUT
             } else {
                 STALL_TIMEOUT
@@ -271,12 +273,25 @@ async fn run_service(
     })
     .await?;
     let own_node = cx.with(|kernel, _| kernel.config.current().node());
-    if view.kind == ContainerKind::Bound && view.node != Some(own_node) {
-        let mut has_changed = |kernel: &KernelContext| {
+    if view.kind == ContainerKind::Bound
+        && let Some(node) = view.node
+        && node != own_node
+    {
+        let mut is_up = true;
+        watch(cx, &mut |kernel| {
+            is_up = kernel.get::<Scheduler>().inventory.peers.contains(&node);
             let now = inventory::get(kernel, &view.id).map(|it| &it.status);
-            now.is_none_or(|it| it.starts != view.status.starts || !it.error.is_empty())
-        };
-        return Ok(watch(cx, &mut has_changed).await?);
+            !is_up || now.is_none_or(|it| it.starts != view.status.starts || !it.error.is_empty())
+        })
+        .await?;
+        if !is_up {
+            return Err(Failure::from(format!(
+                "node {node} is down; {} starts when it returns",
+                view.name
+            ))
+            .into());
+        }
+        return Ok(());
     }
     match wait_for(cx, view.binding(), &view.service).await? {
         Some(why) => Err(Failure::from(format!("cannot start {}: {why}", view.name)).into()),
@@ -332,7 +347,7 @@ pub(crate) async fn remove(
         result => result?,
     }
     if removes_volumes || view.auto_remove {
-        Box::pin(delete_anonymous(cx, change, &view.settings)).await?;
+        Box::pin(delete_anonymous(cx, change, view)).await?;
     }
     Ok(())
 }
@@ -428,7 +443,7 @@ pub(super) async fn clean_up(cx: &mut TaskContext) -> LifecycleResult {
             Ok(())
         })
         .await?;
-        Box::pin(delete_anonymous(cx, &change, &view.settings)).await?;
+        Box::pin(delete_anonymous(cx, &change, view)).await?;
     }
     release_ended(cx).await
 }

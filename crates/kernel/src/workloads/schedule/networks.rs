@@ -34,6 +34,8 @@ pub(crate) struct ContainerNetworkResource {
     pub name: String,
     pub project: Option<String>,
     pub internal: bool,
+    /// Whether a user with limits has chosen its name.
+    pub confined: bool,
     /// In seconds since 1970.
     pub created: Option<u64>,
     pub labels: SortedMap<String, String>,
@@ -106,6 +108,22 @@ impl NetworkView {
 
     pub(crate) fn is_built_in(&self) -> bool {
         BUILT_IN.contains(&self.key.as_str())
+    }
+
+    pub(crate) fn is_named_after_project(&self) -> bool {
+        let project = self
+            .resource
+            .project
+            .as_deref()
+            .and_then(ProjectName::parse);
+        project.is_some_and(|it| it.is_prefix_of(&self.resource.name))
+    }
+
+    /// A user with limits must not catch the containers of others with a name that they will use, such as `proxy`.
+    pub(crate) fn admits(&self, project: Option<&ProjectName>) -> bool {
+        let is_own = self.resource.project.as_deref() == project.map(ProjectName::as_str);
+        let seems_own = project.is_some_and(|it| it.is_prefix_of(&self.resource.name));
+        is_own || !self.resource.confined || (self.is_named_after_project() && !seems_own)
     }
 
     /// Returns `false` if another network has its key or its name.
@@ -204,7 +222,9 @@ pub(super) fn join_external(config: &Configuration, settings: &mut ContainerSett
         return;
     }
     let mut all = list(config).into_values().filter(|it| !it.is_built_in());
-    if let Some(network) = all.find(|it| it.resource.name == name.as_str()) {
+    if let Some(network) = all.find(|it| it.resource.name == name.as_str())
+        && network.admits(settings.project.as_ref())
+    {
         settings.network = None;
         settings.is_internal |= network.resource.internal && settings.project_networks.is_empty();
         settings

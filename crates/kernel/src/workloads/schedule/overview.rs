@@ -3,7 +3,7 @@
 //! Nodes report only their replicas, so what was started by hand on another node is not included.
 
 use super::commands::{replica_state, service_state, warn};
-use super::{Lookup, Scheduler};
+use super::{Lookup, Scheduler, gauge};
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::net::network::Network;
@@ -133,9 +133,16 @@ impl ClusterOverview {
     }
 }
 
-/// What each node offers to containers. Nodes report that only once the cluster has a service.
+/// What each node offers to containers. Nodes report that only once the cluster has a service; until then, only this one counts.
 pub(crate) fn allocatable(cx: &KernelContext) -> Vec<Resources> {
     let state = &cx.get::<Scheduler>().state;
+    if state.reports.is_empty() {
+        let memory_bytes = cx.get::<Containers>().budget_bytes(true) as u64;
+        return Vec::from([Resources {
+            memory_bytes,
+            ..gauge::hardware(cx)
+        }]);
+    }
     let present = state
         .reports
         .iter()

@@ -15,6 +15,9 @@ pub(super) fn refer(
     cx: &KernelContext,
     request: &CommandRequest<'_>,
 ) -> Option<String> {
+    if let Some(error) = refer_retained(cx, request) {
+        return Some(error);
+    }
     let name = missing_workload(cx, request)?;
     let advice = |service: &str, is_machine: bool| match request.action.name {
         "logs" if !is_machine => format!("schedule logs {service}"),
@@ -39,6 +42,21 @@ pub(super) fn refer(
         replica.node,
         advice(&replica.service, replica.needs.is_machine())
     ))
+}
+
+/// Only the plan begins a run or removes such a container, so the reconciler would undo these commands.
+fn refer_retained(cx: &KernelContext, request: &CommandRequest<'_>) -> Option<String> {
+    let action = match (request.command.name, request.action.name) {
+        ("containers", "start" | "restart") => "restart",
+        ("containers", "delete") => "delete",
+        _ => return None,
+    };
+    let name = request.arguments.first()?;
+    let settings = &cx.get::<Containers>().table.get(name)?.settings;
+    let service = &settings.replica.as_ref()?.service;
+    settings
+        .is_retained
+        .then(|| format!("{name} is a Docker container; use schedule {action} {service}"))
 }
 
 /// The name of the container or virtual machine that the command needs, if this node has none of that name.

@@ -9,10 +9,16 @@ use rayos_workloads::run::RunStatus;
 use rayos_workloads::state::{Binding, Plan, ReplicaId};
 
 pub(super) fn bound_runs(cx: &KernelContext) -> SortedMap<String, RunStatus> {
-    let bound = cx.get::<Containers>().table.replicas(Binding::Node);
-    bound
-        .map(|it| (it.settings.name.to_string(), it.run_status(cx)))
-        .collect()
+    // Otherwise each adjustment of the clock would cause a report.
+    let whole_seconds = |ns: u64| ns - ns % 1_000_000_000;
+    let mut runs = SortedMap::new();
+    for container in cx.get::<Containers>().table.replicas(Binding::Node) {
+        let mut status = container.run_status(cx);
+        status.started_unix_ns = status.started_unix_ns.map(whole_seconds);
+        status.finished_unix_ns = status.finished_unix_ns.map(whole_seconds);
+        runs.insert(container.settings.name.to_string(), status);
+    }
+    runs
 }
 
 /// Leaves out retained replicas between their runs, whose statuses the plan has.

@@ -103,8 +103,8 @@ pub struct Scheduler {
     pub(super) reader: ScheduleReader,
     pub(super) services: Vec<ConfiguredService>,
     pub(super) update_turn: Option<UpdateTurn>,
-    /// Whether the configuration has changed since the last round.
     pub(super) container_names: super::ports::NamesByService,
+    /// Whether the configuration has changed since the last round.
     is_reconfigured: bool,
     pub(super) bound: BoundServices,
     pub(super) logs: ServiceLogs,
@@ -168,13 +168,8 @@ impl Scheduler {
         self.clean_up(cx);
         self.images.reconcile(&self.state, cx);
         let ScheduleState { desired, plan, .. } = &self.state;
-        // Other nodes learn from the reports how bound containers run.
-        let shares_bound = self.inventory.containers().next().is_some()
-            && cx.get::<Database>().member_roles().nth(1).is_some();
-        let has_work = shares_bound
-            || !(desired.services.is_empty()
-                && plan.rollouts.is_empty()
-                && plan.replicas.is_empty());
+        let has_work =
+            !(desired.services.is_empty() && plan.rollouts.is_empty() && plan.replicas.is_empty());
         let is_held = self.leases.is_held(now);
         let has_containers = cx
             .get::<Containers>()
@@ -194,6 +189,9 @@ impl Scheduler {
                 self.report(report, cx);
             }
             self.plan(cx);
+        }
+        if !has_work {
+            self.report_bound(cx);
         }
         self.leftovers.step(&self.inventory, cx);
         let interval = if self.is_active { ROUND } else { IDLE_ROUND };
@@ -430,6 +428,23 @@ impl Scheduler {
         }
     }
 
+    /// Tells the other nodes how bound containers run. They need no lease, so an idle node writes nothing.
+    fn report_bound(&mut self, cx: &mut KernelContext) {
+        let bound = &self.inventory.bound;
+        let stored = self.state.reports.get(&node(cx));
+        let is_known = stored.map_or(bound.is_empty(), |it| it.bound == *bound);
+        let database = cx.get::<Database>();
+        let has_readers = database.has_leader() && database.member_roles().nth(1).is_some();
+        self.reporting.take_if(|it| it.is_ready());
+        if !is_known && has_readers && self.reporting.is_none() {
+            let report = self.follow(cx);
+            let heartbeat = u64::from_le_bytes(cx.random_bytes());
+            let update = state::report_update(node(cx), heartbeat, &report);
+            self.reporting = Some(write(update, cx));
+            self.counters.reports += 1;
+        }
+    }
+
     fn plan(&mut self, cx: &mut KernelContext) {
         self.planning = match core::mem::take(&mut self.planning) {
             Planning::Computing(receiver) => match receiver.try_recv() {
@@ -581,6 +596,14 @@ impl Subsystem for Scheduler {
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
         self.address.visit_warnings(visit);
+        if let Some(name) = &self.leftovers.oversized {
+            visit(
+                "storage status",
+                format_args!(
+                    "the files of {name} fill the pool; save them with docker cp, and use docker rm"
+                ),
+            );
+        }
     }
 
     fn authorize_change(

@@ -146,6 +146,7 @@ impl ContainerView {
         state: &ScheduleState,
         own_node: NodeNumber,
         bound: &SortedMap<String, RunStatus>,
+        peers: &[NodeNumber],
     ) {
         match self.kind {
             ContainerKind::Retained => return self.update_retained(state),
@@ -159,7 +160,7 @@ impl ContainerView {
                     report.and_then(|it| it.bound.get(&self.service))
                 };
                 self.status = status.cloned().unwrap_or_default();
-                if node != own_node && state.gone.contains(&node) && self.status.state.is_alive() {
+                if node != own_node && !peers.contains(&node) && self.status.state.is_alive() {
                     self.status.become_lost(node);
                 }
             }

@@ -3,6 +3,7 @@
 //! Invariant: the resource goes after the storage, so an interrupted deletion can be repeated.
 
 use super::changes::{commit, store};
+use super::inventory::ContainerView;
 use super::remote::{self, ContainerRequest};
 use super::subsystem::{ROUND, node};
 use super::{Lookup, Scheduler};
@@ -13,7 +14,7 @@ use crate::storage::Storage;
 use crate::storage::volume_client::{change_distributed, is_distributed};
 use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
 use crate::workloads::containers::volumes::catalog::{self, VolumeEntry, VolumeResource};
-use crate::workloads::containers::{ContainerSettings, Containers, change_local, storage_names};
+use crate::workloads::containers::{Containers, change_local, storage_names};
 use crate::workloads::snapshots::check_no_snapshots;
 use crate::workloads::vm::Guests;
 use alloc::boxed::Box;
@@ -82,17 +83,23 @@ pub(crate) async fn delete(
 }
 
 /// Deletes the anonymous volumes of a container that has been removed, unless another has them too.
+///
+/// As with Docker, one that it has asked for by name stays: that is how people rescue the data of a removed container.
 pub(crate) async fn delete_anonymous(
     cx: &mut TaskContext,
     change: &ConfigChange,
-    settings: &ContainerSettings,
+    container: &ContainerView,
 ) -> Result<(), Failure> {
+    let settings = &container.settings;
+    let has_asked_for = |name: &str| container.annotations.values().any(|it| it.contains(name));
     if settings.volumes.is_empty() {
         return Ok(());
     }
     for volume in cx.with(|kernel, _| catalog::list(kernel)) {
         let was_mounted = settings.volumes.iter().any(|it| it.volume == volume.key);
+        let was_named = has_asked_for(&volume.resource.name) || has_asked_for(&volume.key);
         if was_mounted
+            && !was_named
             && volume.resource.is_anonymous()
             && cx
                 .with(|kernel, _| check_deletable(kernel, &volume))
@@ -105,7 +112,16 @@ pub(crate) async fn delete_anonymous(
 }
 
 fn check_unplanned(cx: &KernelContext, key: &str) -> Result<(), &'static str> {
-    let replicas = cx.get::<Scheduler>().state.plan.replicas.iter();
+    let state = &cx.get::<Scheduler>().state;
+    // One that was created since `check_deletable` has no replica until it starts.
+    let desired = state.desired.services.values();
+    if desired
+        .flat_map(|it| &it.template.needs.volumes)
+        .any(|it| it == key)
+    {
+        return Err("volume is in use by a new container");
+    }
+    let replicas = state.plan.replicas.iter();
     if replicas
         .flat_map(|it| &it.needs.volumes)
         .any(|it| it == key)

@@ -207,3 +207,25 @@ fn no_reference_list_prune_or_event_reaches_another_project() {
         }
     }
 }
+
+#[test]
+fn a_squatted_name_catches_no_container() {
+    let mut projects = Projects::new();
+    projects.expect("POST /networks/create", r#"{"Name":"proxy"}"#, 201);
+    projects.expect("POST /volumes/create", r#"{"Name":"pgdata"}"#, 201);
+    let joining = container_with("NetworkMode", "proxy".into());
+    projects.expect(CREATE, &joining.to_string(), 201);
+    for (line, body, status) in [
+        (CREATE, joining, 403),
+        (CREATE, container_with("Binds", json!(["pgdata:/a"])), 409),
+        (
+            "POST /networks/proxy/connect",
+            json!({"Container": "blog-job"}),
+            403,
+        ),
+    ] {
+        projects
+            .admin
+            .expect(&mut projects.lab.world, line, &body.to_string(), status);
+    }
+}

@@ -42,6 +42,16 @@ impl Site {
         )
     }
 
+    fn create_plain(&mut self, name: &str, mut host: Value, status: u16) {
+        host["Memory"] = (256 << 10).into();
+        let body = json!({ "Image": "web", "HostConfig": host });
+        self.docker(
+            &format!("POST /containers/create?name={name}"),
+            &body.to_string(),
+            status,
+        );
+    }
+
     fn start_web(&mut self, name: &str) {
         self.docker(&format!("POST /containers/{name}/start"), "", 204);
         self.wait(2000);
@@ -106,8 +116,6 @@ fn a_recreated_container_gets_the_ports_and_routes_of_its_predecessor() {
     assert_contains(&site.fetch(1, 8000, REQUEST), "hello");
 
     site.create_web("successor", "1");
-    let refusal = site.docker("POST /containers/successor/start", "", 500);
-    assert_contains(&refusal.to_string(), "port is already allocated");
     site.docker("POST /containers/one/stop?t=0", "", 204);
     site.start_web("successor");
     for port in [30080, 16000] {
@@ -123,4 +131,54 @@ fn a_recreated_container_gets_the_ports_and_routes_of_its_predecessor() {
     }
     assert_eq!(site.answer("mesh instances").matches("shop-web").count(), 2);
     assert_contains(&site.fetch(1, 8000, REQUEST), "hello");
+}
+
+#[test]
+fn a_route_outlasts_a_container_without_a_project() {
+    let mut site = Site::with_shop();
+    site.create_plain("solo", json!({}), 201);
+    site.world.exec_ok(0, "mesh serve solo.mesh solo --port 81");
+    site.docker("DELETE /containers/solo", "", 204);
+    site.create_plain("solo", json!({}), 201);
+    site.start_web("solo");
+    assert_contains(&site.answer("mesh instances"), "solo");
+}
+
+#[test]
+fn only_a_port_that_was_left_open_gives_way() {
+    let mut site = Site::with_shop();
+    for (name, port) in [("open", ""), ("first", "16000"), ("second", "16000")] {
+        site.create_plain(
+            name,
+            json!({ "PortBindings": { "81/tcp": [{ "HostPort": port }] } }),
+            201,
+        );
+    }
+    site.start_web("first");
+    site.start_web("open");
+    assert_contains(&site.fetch(1, 16001, GET), "hello");
+    let refusal = site.docker("POST /containers/second/start", "", 500);
+    assert_contains(&refusal.to_string(), "port is already allocated");
+}
+
+#[test]
+fn a_container_shares_the_network_of_one_that_is_stopped() {
+    let mut site = Site::with_shop();
+    let host = json!({ "NetworkMode": "container:one" });
+    site.create_web("one", "1");
+    site.start_web("one");
+    site.create_plain("side", host.clone(), 409);
+    site.docker("POST /containers/one/stop?t=0", "", 204);
+    site.create_plain("side", host, 201);
+    site.start_web("one");
+    let pods = site.answer("containers pods");
+    assert!(
+        pods.contains("shop-one") && pods.contains("shop-side"),
+        "{pods}"
+    );
+    site.docker(
+        "POST /networks/bridge/connect",
+        r#"{"Container":"side"}"#,
+        400,
+    );
 }

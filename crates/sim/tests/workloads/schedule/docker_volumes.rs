@@ -64,6 +64,16 @@ fn a_volume_outlasts_its_container_until_any_node_deletes_it() {
     let both = r#"{"Image":"count","HostConfig":{"Binds":["shop_data:/a","blog_db:/b"]}}"#;
     docker(&mut site, 0, "POST /containers/create", both, 409);
     let unnamed = docker(&mut site, 0, "POST /volumes/create", "{}", 201);
+    let mount = json!({ "Type": "volume", "Source": unnamed["Name"], "Target": "/a" });
+    let rescuer = json!({ "Image": "count", "HostConfig": { "Mounts": [mount] } }).to_string();
+    docker(
+        &mut site,
+        0,
+        "POST /containers/create?name=b",
+        &rescuer,
+        201,
+    );
+    docker(&mut site, 0, "DELETE /containers/b?v=1", "", 204);
     let pruned = docker(&mut site, 0, "POST /volumes/prune", "", 200);
     assert_eq!(pruned["VolumesDeleted"], json!([unnamed["Name"]]));
     assert_contains(
@@ -71,4 +81,11 @@ fn a_volume_outlasts_its_container_until_any_node_deletes_it() {
         "deleted volume fs.shop-data",
     );
     assert_eq!(volume_names(&mut site), ["blog_db"]);
+
+    site.world
+        .exec_ok(0, "containers run count.wasm --name c -v kept:/data");
+    docker(&mut site, 0, "DELETE /containers/c?force=1", "", 204);
+    // Before 1.42, this takes named volumes too.
+    docker(&mut site, 0, "POST /v1.41/volumes/prune", "", 200);
+    assert_eq!(volume_names(&mut site), ["blog_db", "kept"]);
 }

@@ -66,11 +66,12 @@ fn entry_of<'a>(catalog: &'a ImageCatalog, reference: &str) -> Result<&'a Catalo
 pub(super) async fn find(
     cx: &mut TaskContext,
     exchange: &Exchange,
+    change: &ConfigChange,
     reference: &str,
 ) -> Result<FoundImage, ApiError> {
     let catalog = visible(cx, exchange);
     let entry = entry_of(&catalog, reference)?;
-    let Image { name, digest } = entry.image.clone();
+    let Image { mut name, digest } = entry.image.clone();
     let contents = ImageContents::wait(cx, &digest).await?;
     let is_linux = matches!(contents, ImageContents::Linux(_));
     // A new service takes its defaults from the table of images.
@@ -78,9 +79,9 @@ pub(super) async fn find(
         .with(|cx, _| images::image_with_digest(cx.config.current(), digest))
         .is_none()
     {
-        return Err(ApiError::conflict(
-            "the image has lost its name; give it one with docker tag",
-        ));
+        let namespace = catalog::namespace_of(exchange.scope(), cx.caller());
+        name = images::untagged_name(namespace.as_deref(), &entry.id);
+        catalog::tag(cx, change, &entry.image, name.clone()).await?;
     }
     Ok(FoundImage {
         name,

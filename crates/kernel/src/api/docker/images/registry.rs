@@ -6,6 +6,7 @@ use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::IMAGE_TIMEOUT;
 use crate::workloads::containers::catalog::image_id;
 use crate::workloads::containers::images;
+use crate::workloads::containers::linux::scratch::is_wasm;
 use crate::workloads::containers::pull::{
     Blob, ImageReference, ManifestTarget, ReceivedBytes, RegistryClient, RemoteManifest,
     parse_manifest,
@@ -84,10 +85,19 @@ pub(super) async fn pull(cx: &mut TaskContext, exchange: &mut Exchange) -> Resul
     let text = images::canonical_name(&text)?;
     let (mut client, manifest) = find(cx, exchange, &text).await?;
     let target = Box::pin(client.select(cx, &manifest)).await?;
-    let (platform, layers) = match &target {
+    let (mut platform, layers) = match &target {
         ManifestTarget::Linux { layers, .. } => (ImagePlatform::Linux, layers.clone()),
         _ => (ImagePlatform::Wasm, Vec::new()),
     };
+    // Only its configuration tells that an image with tar layers is for WebAssembly.
+    if wanted.is_some()
+        && let ManifestTarget::Linux { config, .. } = &target
+    {
+        let config = Box::pin(client.config(cx, &manifest, config)).await?;
+        if is_wasm(&parse(&config)?) {
+            platform = ImagePlatform::Wasm;
+        }
+    }
     if wanted.is_some_and(|it| it != platform) {
         return Err(ApiError::not_found(format!(
             "no matching manifest for that platform in {text}"

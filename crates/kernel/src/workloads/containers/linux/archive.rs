@@ -10,12 +10,12 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hex, sha256};
 use serde::Deserialize;
-use serde_json::Value;
 
 pub const HEADER_BYTES: usize = 512;
 /// The most images of an archive, and the most tags of each.
 pub(crate) const SAVED_IMAGES_MAX: usize = 32;
-pub(super) const INVALID: &str = "invalid archive; expected the uncompressed output of docker save";
+pub(super) const INVALID: &str =
+    "invalid archive; expected the output of docker save, plain or with gzip";
 const MISMATCH: &str = "a file of the archive does not match its SHA-256 digest";
 
 /// A ustar header (POSIX.1-2017, pax).
@@ -52,7 +52,7 @@ impl TarHeader {
         Some(Self { path, size, kind })
     }
 
-    /// Returns the header of a regular file, if the path and the size fit.
+    /// Returns the header of a regular file, if the path and the size fit. Only its owner may read it, since it may be a key.
     pub fn encode_file(path: &str, size: u64) -> Option<Vec<u8>> {
         if path.len() > 100 || size >= 1 << 33 {
             return None;
@@ -62,7 +62,7 @@ impl TarHeader {
         // The name, mode, size, blank checksum, type, magic and version.
         let fields = [
             (0, path),
-            (100, "0000644"),
+            (100, "0000600"),
             (124, size.as_str()),
             (148, "        "),
             (156, "0"),
@@ -124,7 +124,7 @@ impl ArchiveIndex {
         if !is_named_after(&image.config, &sha256(&[config])) {
             return Err(MISMATCH);
         }
-        let parsed: Value = serde_json::from_slice(config).map_err(|_| INVALID)?;
+        let parsed = rayos_docker::json::parse(config).map_err(|_| INVALID)?;
         let mut layers = Vec::new();
         for (index, path) in image.layers.iter().enumerate() {
             let path = self.links.get(path).unwrap_or(path);

@@ -14,9 +14,10 @@ use crate::workloads::loading::read_file;
 use crate::workloads::vm::sandbox::RootDisk;
 use alloc::boxed::Box;
 use alloc::rc::Rc;
+use alloc::vec::Vec;
 use rayos_base::digest::Digest;
 use rayos_oci::HostRequest;
-use rayos_oci::archive::{ArchiveEvent, ArchiveOperation, ArchiveSpec};
+use rayos_oci::archive::{AbsentMount, ArchiveEvent, ArchiveOperation, ArchiveSpec};
 use rayos_vmm::devices::vsock::VsockStream;
 
 pub(crate) struct FileCopy {
@@ -33,6 +34,7 @@ impl FileCopy {
         replica: &str,
         settings: &ContainerSettings,
         operation: ArchiveOperation,
+        absent_mounts: Vec<AbsentMount>,
     ) -> Result<Self, Failure> {
         let image = read_image(cx, &settings.digest).await?;
         let mut member = cx.with(|cx, _| new_member(cx, replica, settings))?;
@@ -56,6 +58,7 @@ impl FileCopy {
             has_read_only_root: settings.linux.has_read_only_root,
             image_slot: image_disk.map(|it| member.slot_of(&it)).transpose()?,
             operation,
+            absent_mounts,
         };
         let stream = member
             .init()?

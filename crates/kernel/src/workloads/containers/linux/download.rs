@@ -5,7 +5,9 @@
 use super::image::LinuxImage;
 use super::layers::{self, LayerWriter, POLL_INTERVAL};
 use super::progress::ImageProgress;
+use crate::security::users::Scope;
 use crate::subsystem::{Failure, TaskContext};
+use crate::workloads::containers::catalog::ImageCatalog;
 use crate::workloads::containers::pull::{Blob, RegistryClient};
 use crate::workloads::containers::{Containers, Lookup};
 use crate::workloads::loading::LOAD_TIMEOUT;
@@ -13,6 +15,7 @@ use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::String;
+use alloc::vec::Vec;
 use rayos_base::subject::UserId;
 use rayos_base::time::Duration;
 
@@ -28,11 +31,33 @@ struct LayerDownload {
     registry: RegistryClient,
     url: String,
     layer: Blob,
+    /// The registry must send it even if it is stored, because knowing a digest gives no right to a layer.
+    is_hidden: bool,
     user: Option<UserId>,
     progress: Rc<ImageProgress>,
 }
 
-/// Downloads the layers that this node lacks.
+/// Returns those of `wanted` that are in no image that a limited caller sees.
+async fn hidden_layers(cx: &mut TaskContext, wanted: &[Blob]) -> Vec<Blob> {
+    let caller = cx.caller();
+    let scope = cx.with(|cx, _| Scope::of(cx, caller));
+    if !scope.is_limited() {
+        return Vec::new();
+    }
+    layers::read_programs(cx).await;
+    cx.with(|cx, _| {
+        let mut hidden = wanted.to_vec();
+        let of_program = &cx.get::<Containers>().layers.of_program;
+        for entry in ImageCatalog::new(cx, &scope, caller).entries {
+            if let Some(visible) = of_program.get(&entry.image.digest) {
+                hidden.retain(|it| !visible.contains(it));
+            }
+        }
+        hidden
+    })
+}
+
+/// Downloads the layers that this node lacks, or that are hidden from the caller.
 pub(super) async fn download_layers(
     cx: &mut TaskContext,
     registry: &RegistryClient,
@@ -41,12 +66,14 @@ pub(super) async fn download_layers(
     user: Option<UserId>,
 ) -> Result<(), Failure> {
     let progress = ImageProgress::start(cx, format!("pulling {name}"), &image.layers);
+    let hidden = hidden_layers(cx, &image.layers).await;
     let mut tasks = VecDeque::new();
     for (index, layer) in image.layers.iter().enumerate() {
         let download = LayerDownload {
             registry: registry.clone(),
             url: layer.url(&image.repository),
             layer: layer.clone(),
+            is_hidden: hidden.contains(layer),
             user,
             progress: progress.clone(),
         };
@@ -81,14 +108,25 @@ async fn acquire_permit(cx: &mut TaskContext) -> Rc<()> {
 
 impl LayerDownload {
     async fn run(mut self, cx: &mut TaskContext) -> Result<(), Failure> {
-        let _lock = layers::lock(cx, &layers::volume_of(&self.layer)).await;
-        if cx.with(|cx, _| layers::is_stored(cx, &self.layer)) {
-            self.progress.advance(cx, self.layer.size);
-            return Ok(());
+        let name = layers::volume_of(&self.layer);
+        // A limited user's slow registry must not hold up others who need the layer.
+        let mut lock = None;
+        if !self.is_hidden {
+            lock = Some(layers::lock(cx, &name).await);
+            if cx.with(|cx, _| layers::is_stored(cx, &self.layer)) {
+                self.progress.advance(cx, self.layer.size);
+                return Ok(());
+            }
         }
-        let _permit = acquire_permit(cx).await;
+        let permit = acquire_permit(cx).await;
         let mut writer = LayerWriter::create(cx, self.layer.size, self.user).await?;
         self.receive(cx, &mut writer).await?;
+        // The holder of the lock may be waiting for a permit.
+        drop(permit);
+        let _lock = match lock {
+            Some(lock) => lock,
+            None => layers::lock(cx, &name).await,
+        };
         writer.commit(cx, &self.layer).await
     }
 

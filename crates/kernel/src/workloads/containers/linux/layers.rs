@@ -183,7 +183,7 @@ impl LayerWriter {
         }
     }
 
-    /// Replaces any damaged copy. The caller must hold the layer's lock.
+    /// Keeps an intact copy, and replaces a damaged one. The caller must hold the layer's lock.
     pub(super) async fn commit(
         mut self,
         cx: &mut TaskContext,
@@ -191,6 +191,9 @@ impl LayerWriter {
     ) -> Result<(), Failure> {
         if self.blob() != *layer {
             return Err(MISMATCH.into());
+        }
+        if cx.with(|cx, _| is_stored(cx, layer)) {
+            return Ok(());
         }
         self.cursor.flush(cx).await?;
         let volume = self.volume.clone();

@@ -1,59 +1,37 @@
 //! Stores an archive of `docker save` or `export` while it arrives.
 //!
-//! Limits: `ENTRIES_MAX` files. Only JSON files stay in memory, up to `DOCUMENTS_BYTES_MAX`.
+//! Limits: `LAYERS_MAX` layers. Only JSON files stay in memory, up to `DOCUMENTS_BYTES_MAX`.
 
-use super::archive::{ArchiveIndex, ArchivedImage, HEADER_BYTES, INVALID, TarEntryKind, TarHeader};
+use super::archive::{ArchiveIndex, ArchivedImage, HEADER_BYTES, TarHeader};
 use super::image::LinuxImage;
 use super::layers::{self, LayerWriter, NameGuard};
+use super::scratch::{WASM_SIGNATURE, extract_program, program_layer};
+use super::tar::{FileChunk, GZIP_SIGNATURE, TOO_LARGE, TarItem, TarReader};
 use crate::storage::commands::files::is_storage_ready;
 use crate::subsystem::{ConfigChange, Failure, TaskContext};
 use crate::workloads::containers::Containers;
 use crate::workloads::containers::image_name::ImageName;
 use crate::workloads::containers::images::{Image, store_image};
 use crate::workloads::containers::pull::{Blob, LAYERS_MAX, MANIFEST_BYTES_MAX};
+use crate::workloads::loading::CHECK_ESTIMATE;
 use alloc::boxed::Box;
-use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, sha256};
+use rayos_base::job::JobOptions;
 use rayos_base::subject::UserId;
 use rayos_fat::files::append_chunk;
 use serde::de::IgnoredAny;
 
-const ENTRIES_MAX: usize = 8 * LAYERS_MAX;
 const DOCUMENTS_BYTES_MAX: usize = 4 * MANIFEST_BYTES_MAX;
-/// A document fits into one chunk.
-const CHUNK_BYTES: u64 = MANIFEST_BYTES_MAX as u64;
-const TOO_LARGE: &str = "the archive has too many files; give docker save one NAME:TAG";
 const IMPORT_BYTES_MAX: u64 = 16 << 30;
 const NO_TAR: &str = "invalid archive; expected an uncompressed tar file of up to 16 GiB";
-
-/// What comes next in an archive.
-#[derive(Default)]
-enum Expected {
-    #[default]
-    Header,
-    /// The first chunk of a file.
-    File {
-        path: String,
-        size: u64,
-    },
-    /// A further chunk.
-    Layer {
-        path: String,
-        size: u64,
-        writer: Box<LayerWriter>,
-    },
-    Ignored(u64),
-    End,
-}
 
 #[derive(Default)]
 pub(crate) struct ArchiveLoader {
     user: Option<UserId>,
-    expected: Expected,
-    /// What has arrived of that.
-    input: Vec<u8>,
-    entry_count: usize,
+    reader: TarReader,
+    /// The layer that is arriving.
+    writer: Option<LayerWriter>,
     index: ArchiveIndex,
     documents_bytes: usize,
     pins: Vec<NameGuard>,
@@ -67,7 +45,8 @@ pub(crate) async fn is_archive(cx: &mut TaskContext) -> Result<bool, Failure> {
         let has_arrived = pipe.input.len() >= HEADER_BYTES || pipe.has_input_ended;
         has_arrived.then(|| Vec::from_iter(pipe.input.iter().copied().take(HEADER_BYTES)))
     });
-    Ok(TarHeader::parse(&start.await).is_some())
+    let start = start.await;
+    Ok(start.starts_with(GZIP_SIGNATURE) || TarHeader::parse(&start).is_some())
 }
 
 pub(crate) async fn load_archive(
@@ -89,8 +68,10 @@ pub(crate) async fn load_archive(
     Box::pin(image.store(cx, change, name, user)).await
 }
 
-fn padding(size: u64) -> u64 {
-    size.next_multiple_of(HEADER_BYTES as u64) - size
+/// Whether it is an in-toto statement. Those of a few images would fill `DOCUMENTS_BYTES_MAX`.
+fn is_attestation(file: &[u8]) -> bool {
+    let fields = file.strip_prefix(b"{").unwrap_or_default();
+    fields.trim_ascii_start().starts_with(br#""_type""#)
 }
 
 impl ArchiveLoader {
@@ -105,103 +86,74 @@ impl ArchiveLoader {
     pub(crate) async fn write(
         &mut self,
         cx: &mut TaskContext,
-        mut bytes: &[u8],
+        bytes: &[u8],
     ) -> Result<(), Failure> {
-        loop {
-            let wanted = match &self.expected {
-                Expected::Header => HEADER_BYTES as u64,
-                Expected::File { size, .. } | Expected::Ignored(size) => *size,
-                Expected::Layer { size, writer, .. } => size - writer.written,
-                // Padding may follow, and its sender must not get a broken pipe.
-                Expected::End => return Ok(()),
-            };
-            let missing = wanted.min(CHUNK_BYTES) as usize - self.input.len();
-            let (taken, rest) = bytes.split_at(missing.min(bytes.len()));
-            self.input.extend_from_slice(taken);
-            if taken.len() < missing {
-                return Ok(());
-            }
-            bytes = rest;
-            let chunk = core::mem::take(&mut self.input);
-            self.expected = match core::mem::take(&mut self.expected) {
-                Expected::Header => self.on_header(&chunk)?,
-                Expected::File { path, size } => self.on_file(cx, path, size, chunk).await?,
-                Expected::Layer { path, size, writer } => {
-                    self.on_layer(cx, path, size, writer, &chunk).await?
+        self.reader.push(bytes);
+        while let Some(item) = self.read(cx).await? {
+            match item {
+                TarItem::Link { path, target } => {
+                    self.index.links.insert(path, target);
                 }
-                Expected::Ignored(_) | Expected::End => Expected::Header,
-            };
+                TarItem::Chunk(chunk) => self.on_chunk(cx, chunk).await?,
+            }
         }
+        Ok(())
     }
 
-    fn on_header(&mut self, header: &[u8]) -> Result<Expected, &'static str> {
-        if header.iter().all(|byte| *byte == 0) {
-            return Ok(Expected::End);
+    async fn read(&mut self, cx: &mut TaskContext) -> Result<Option<TarItem>, Failure> {
+        if !self.reader.is_compressed() {
+            return Ok(self.reader.read()?);
         }
-        self.entry_count += 1;
-        if self.entry_count > ENTRIES_MAX {
-            return Err(TOO_LARGE);
-        }
-        let TarHeader { path, size, kind } = TarHeader::parse(header).ok_or(INVALID)?;
-        match kind {
-            TarEntryKind::File if size > 0 => return Ok(Expected::File { path, size }),
-            TarEntryKind::Link(target) => {
-                self.index.links.insert(path, target);
-            }
-            _ => {}
-        }
-        if size > CHUNK_BYTES {
-            return Err(INVALID);
-        }
-        Ok(Expected::Ignored(size + padding(size)))
+        let mut reader = core::mem::take(&mut self.reader);
+        let work = move || {
+            let item = reader.read();
+            (reader, item)
+        };
+        cx.wait_until(|it| it.jobs.has_capacity()).await;
+        let job = cx.with(|cx, _| cx.start_job(JobOptions::long_running(CHECK_ESTIMATE), work))?;
+        let (reader, item) = job.await?;
+        self.reader = reader;
+        Ok(item?)
     }
 
     /// The manifest comes last, so whatever is not JSON is stored as a layer. Those that it does not name are collected.
-    async fn on_file(
-        &mut self,
-        cx: &mut TaskContext,
-        path: String,
-        size: u64,
-        chunk: Vec<u8>,
-    ) -> Result<Expected, Failure> {
-        if size <= CHUNK_BYTES && serde_json::from_slice::<IgnoredAny>(&chunk).is_ok() {
-            self.documents_bytes += chunk.len();
+    async fn on_chunk(&mut self, cx: &mut TaskContext, chunk: FileChunk) -> Result<(), Failure> {
+        let FileChunk {
+            path,
+            file_size,
+            bytes,
+        } = chunk;
+        let is_whole = bytes.len() as u64 == file_size;
+        if is_whole && is_attestation(&bytes) {
+            return Ok(());
+        }
+        if is_whole && serde_json::from_slice::<IgnoredAny>(&bytes).is_ok() {
+            self.documents_bytes += bytes.len();
             if self.documents_bytes > DOCUMENTS_BYTES_MAX {
                 return Err(TOO_LARGE.into());
             }
-            self.index.documents.insert(path, chunk);
-            return Ok(Expected::Ignored(padding(size)));
+            self.index.documents.insert(path, bytes);
+            return Ok(());
         }
-        if self.pins.len() == LAYERS_MAX {
-            return Err(TOO_LARGE.into());
+        let mut writer = match self.writer.take() {
+            Some(writer) => writer,
+            None if self.pins.len() == LAYERS_MAX => return Err(TOO_LARGE.into()),
+            None => LayerWriter::create(cx, file_size, self.user).await?,
+        };
+        writer.write(cx, &bytes).await?;
+        if writer.written < file_size {
+            self.writer = Some(writer);
+            return Ok(());
         }
-        let writer = Box::new(LayerWriter::create(cx, size, self.user).await?);
-        self.on_layer(cx, path, size, writer, &chunk).await
-    }
-
-    async fn on_layer(
-        &mut self,
-        cx: &mut TaskContext,
-        path: String,
-        size: u64,
-        mut writer: Box<LayerWriter>,
-        chunk: &[u8],
-    ) -> Result<Expected, Failure> {
-        writer.write(cx, chunk).await?;
-        if writer.written < size {
-            return Ok(Expected::Layer { path, size, writer });
-        }
-        let (layer, pin) = commit_layer(cx, *writer).await?;
+        let (layer, pin) = commit_layer(cx, writer).await?;
         self.pins.push(pin);
         self.index.layers.insert(path, layer);
-        Ok(Expected::Ignored(padding(size)))
+        Ok(())
     }
 
     pub(crate) fn images(&self) -> Result<Vec<ArchivedImage<'_>>, &'static str> {
-        match self.expected {
-            Expected::End => self.index.images(),
-            _ => Err("the archive is truncated"),
-        }
+        self.reader.check_end()?;
+        self.index.images()
     }
 }
 
@@ -212,25 +164,40 @@ async fn commit_layer(
     let layer = writer.blob();
     let pin = layers::pin(cx, &layer);
     let _lock = layers::lock(cx, &layers::volume_of(&layer)).await;
-    if !cx.with(|cx, _| layers::is_stored(cx, &layer)) {
-        writer.commit(cx, &layer).await?;
-    }
+    writer.commit(cx, &layer).await?;
     Ok((layer, pin))
 }
 
 impl ArchivedImage<'_> {
-    /// Returns the layer that is a WebAssembly program, as in a registry's artefact.
-    async fn module(&self, cx: &mut TaskContext) -> Result<Option<&Blob>, Failure> {
-        let [layer] = &self.layers[..] else {
+    /// Returns the layer that is a WebAssembly program, as in a registry's artefact, or that has one.
+    async fn module_layer(&self, cx: &mut TaskContext) -> Result<Option<&Blob>, Failure> {
+        if let [layer] = &self.layers[..]
+            && layers::read_chunk(cx, layer, 0)
+                .await?
+                .starts_with(WASM_SIGNATURE)
+        {
+            return Ok(Some(layer));
+        }
+        Ok(program_layer(self.config, &self.layers)?)
+    }
+
+    async fn module(&self, cx: &mut TaskContext) -> Result<Option<(Digest, Vec<u8>)>, Failure> {
+        let Some(layer) = self.module_layer(cx).await? else {
             return Ok(None);
         };
-        let start = layers::read_chunk(cx, layer, 0).await?;
-        Ok(start.starts_with(b"\0asm").then_some(layer))
+        let bytes_max = cx.with(|cx, _| Containers::program_bytes_max(cx));
+        let size = layer.size as usize;
+        let mut bytes = Vec::new();
+        while bytes.len() < size {
+            let chunk = layers::read_chunk(cx, layer, bytes.len() as u64).await?;
+            append_chunk(&mut bytes, chunk, size, bytes_max)?;
+        }
+        extract_program(cx, bytes, layer.digest).await.map(Some)
     }
 
     pub(crate) async fn id(&self, cx: &mut TaskContext) -> Result<Digest, Failure> {
         let module = self.module(cx).await?;
-        Ok(module.map_or_else(|| sha256(&[self.config]), |it| it.digest))
+        Ok(module.map_or_else(|| sha256(&[self.config]), |(digest, _)| digest))
     }
 
     pub(crate) async fn store(
@@ -240,17 +207,10 @@ impl ArchivedImage<'_> {
         name: ImageName,
         user: Option<UserId>,
     ) -> Result<Image, Failure> {
-        let Some(module) = self.module(cx).await? else {
+        let Some((_, bytes)) = self.module(cx).await? else {
             let image = LinuxImage::new(self.config, self.layers.clone())?;
             return image.store(cx, change, name, user, None).await;
         };
-        let bytes_max = cx.with(|cx, _| Containers::program_bytes_max(cx));
-        let size = module.size as usize;
-        let mut bytes = Vec::new();
-        while bytes.len() < size {
-            let chunk = layers::read_chunk(cx, module, bytes.len() as u64).await?;
-            append_chunk(&mut bytes, chunk, size, bytes_max)?;
-        }
         store_image(cx, change, name, bytes, None).await
     }
 }

@@ -18,8 +18,10 @@ pub(crate) mod replication;
 mod resources;
 mod rootfs;
 pub(crate) mod save;
+pub(crate) mod scratch;
 mod space;
 mod stdio;
+pub mod tar;
 mod trust;
 
 use self::health::Watchdog;
@@ -34,7 +36,7 @@ use super::{ContainerSettings, ContainerTable, Lookup};
 use crate::storage::Storage;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::loading::LOAD_TIMEOUT;
-use crate::workloads::stdout::log_time_ns;
+use crate::workloads::stdout::{OutputStream, log_time_ns};
 use crate::workloads::vm::Guests;
 use crate::workloads::vm::sandbox::{Sandbox, SandboxLimits, worker_count};
 use alloc::boxed::Box;
@@ -50,7 +52,7 @@ use rayos_fabric::containers::{EndpointHandle, MTU};
 use rayos_ip::forwarding::{GATEWAY, PREFIX_LENGTH};
 use rayos_oci::{
     ContainerCommand, ContainerResources, ContainerSpec, ContainerUsage, Event, ExecSpec,
-    HostRequest, NetworkSpec, PORT, SIGKILL, decode, encode,
+    HostRequest, NetworkSpec, PORT, SIGKILL, decode, encode, signal_number,
 };
 use rayos_vmm::devices::vsock::VsockStream;
 use rayos_volumes::{BLOCK_BYTES, VolumeName, VolumeOwner};
@@ -117,6 +119,9 @@ pub(super) struct LinuxProcess {
     is_frozen: bool,
     /// Whether it is stopping, to start again in another machine.
     is_moving: bool,
+    stop_signal: Option<i32>,
+    /// Whether a user has sent that signal. As in Docker, no restart follows its exit.
+    is_stop_requested: bool,
     kill_at: Option<Instant>,
     flow: FlowControl,
     execs: Vec<ExecProcess>,
@@ -156,6 +161,21 @@ fn check_event(event: Option<Event>) -> Result<Option<Event>, Failure> {
     }
 }
 
+/// If the pool is nearly full, returns the root disks whose deletion would help.
+pub(crate) fn roots_filling_pool(cx: &KernelContext) -> Vec<VolumeName> {
+    let volumes = &cx.get::<Storage>().volumes;
+    let reserve_bytes = volumes.view().size_bytes / POOL_RESERVE_DIVISOR;
+    let free_bytes = volumes.writable_blocks() * BLOCK_BYTES as u64;
+    let mut roots = Vec::new();
+    volumes.visit_volumes(VolumeOwner::Containers, &mut |it| {
+        // Overwriting a file of the image takes space too, although the disk holds no more than before.
+        if free_bytes < reserve_bytes && it.new_bytes > reserve_bytes / 2 {
+            roots.push(it.name.clone());
+        }
+    });
+    roots
+}
+
 impl Init {
     fn new(cx: &mut KernelContext, owner: &str, limits: SandboxLimits) -> Self {
         Self {
@@ -180,20 +200,8 @@ impl Init {
         free_bytes < self.pool_reserve_bytes
     }
 
-    /// Whether the pool is nearly full, and deleting the root disk would help.
     fn is_filling_pool(&self, cx: &KernelContext, root: &VolumeName) -> bool {
-        let volumes = &cx.get::<Storage>().volumes;
-        if !self.is_pool_short(cx) {
-            return false;
-        }
-        // Overwriting a file of the image takes space too, although the disk holds no more than before.
-        let mut new_bytes = 0;
-        volumes.visit_volumes(VolumeOwner::Containers, &mut |it| {
-            if it.name == root {
-                new_bytes = it.new_bytes;
-            }
-        });
-        new_bytes > self.pool_reserve_bytes / 2
+        self.is_pool_short(cx) && roots_filling_pool(cx).contains(root)
     }
 
     fn request(&self, request: &HostRequest) -> VsockStream {
@@ -251,6 +259,7 @@ impl LinuxProcess {
     ) -> Result<Self, Failure> {
         (spec.root, spec.mounts) = Box::pin(member.attach(cx, &image, &settings)).await?;
         let resources = spec.resources;
+        let stop_signal = signal_number(&spec.stop_signal);
         let init = member.init()?;
         let id = init.next_container.get();
         init.next_container.set(id.wrapping_add(1));
@@ -292,6 +301,8 @@ impl LinuxProcess {
             resources,
             is_frozen: false,
             is_moving: false,
+            stop_signal,
+            is_stop_requested: false,
             kill_at: None,
             flow: FlowControl::default(),
             execs: Vec::new(),
@@ -369,7 +380,7 @@ impl LinuxState {
         true
     }
 
-    pub(super) fn signal(&self, signal: i32) -> Result<(), &'static str> {
+    pub(super) fn signal(&mut self, signal: i32) -> Result<(), &'static str> {
         let Self::Running(process) = self else {
             return Err(NOT_RUNNING);
         };
@@ -382,6 +393,7 @@ impl LinuxState {
             return Err(NO_ANSWER);
         }
         process.member.send(&ContainerCommand::Signal(signal));
+        process.is_stop_requested |= process.stop_signal == Some(signal);
         Ok(())
     }
 
@@ -485,6 +497,13 @@ impl ContainerTable {
             memory_reservation_bytes: resources.memory_reservation_bytes as usize,
             memory_limit_bytes: resources.memory_limit_bytes.map(|it| it as usize),
         };
+        if !container.has_run
+            && let Some(line) = rootfs::warning(cx, &settings)
+        {
+            container
+                .stdout
+                .record(OutputStream::Stderr, log_time_ns(cx), line);
+        }
         let root = rootfs::root_disk(cx, &settings);
         let member = Member::of_container(cx, &settings, root, container.tenant(), limits);
         let member = Rc::new(member);
@@ -524,6 +543,8 @@ impl ContainerTable {
         self.machines.step(cx);
         for container in self.all.iter_mut().filter(|it| it.linux.has_process()) {
             let is_moving = matches!(&container.linux, LinuxState::Running(it) if it.is_moving);
+            let is_stop_requested =
+                matches!(&container.linux, LinuxState::Running(it) if it.is_stop_requested);
             let result = container.step_linux(halvings, cx);
             if let Ok(Some(code)) = result {
                 container.pending_exit_code = Some(code);
@@ -541,6 +562,9 @@ impl ContainerTable {
                 Ok(Some(code)) => (State::Failed, format!("exit code {code}")),
                 Err(failure) => (State::Failed, failure.text),
             };
+            if is_stop_requested {
+                container.state = State::Stopping;
+            }
             match container.state {
                 State::Stopping => container.on_program_ended(
                     cx.now(),
@@ -608,6 +632,9 @@ impl Container {
         };
         let init = process.member.init()?;
         process.execs.retain_mut(ExecProcess::step);
+        if process.kill_at.is_some() {
+            self.clients.detach_full();
+        }
         while !self.clients.is_full()
             && let Some(event) = process.member.next_event()?
         {

@@ -34,6 +34,13 @@ pub(super) fn root_disk(cx: &mut KernelContext, settings: &ContainerSettings) ->
     }
 }
 
+/// A line for the container's log, if a fresh root disk lacks files.
+pub(super) fn warning(cx: &KernelContext, settings: &ContainerSettings) -> Option<&'static [u8]> {
+    let archives = InitialFiles::archives(cx.config.current(), &retained_id(cx, settings)?);
+    let line: &[u8] = b"rayos: files that were copied before the first start are too large to survive a failover; put them in a volume\n";
+    archives.is_incomplete.then_some(line)
+}
+
 impl Member {
     /// Creates its root disks if necessary, and joins a machine.
     pub(super) async fn attach(
@@ -58,7 +65,7 @@ impl Member {
         };
         if let Some(id) = cx.with(|cx, _| retained_id(cx, settings)) {
             root.initial_archives =
-                cx.with(|cx, _| InitialFiles::archives(cx.config.current(), &id));
+                cx.with(|cx, _| InitialFiles::archives(cx.config.current(), &id).kept);
         }
         let mut mounts = Vec::new();
         for mount in &settings.volumes {

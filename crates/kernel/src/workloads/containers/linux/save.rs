@@ -3,6 +3,7 @@
 use super::archive::{HEADER_BYTES, TarHeader};
 use super::layers::{self, NameGuard};
 use super::replication::copy_layers;
+use super::tar::padding;
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::catalog::{ImageContents, read_program};
 use crate::workloads::containers::images::{self, Image};
@@ -106,7 +107,7 @@ impl ArchiveSaver {
         if size > 0 {
             self.parts.push_back(contents);
         }
-        let padding = size.next_multiple_of(HEADER_BYTES as u64) - size;
+        let padding = padding(size);
         if padding > 0 {
             self.parts
                 .push_back(ArchivePart::Bytes(vec![0; padding as usize]));

@@ -31,6 +31,8 @@ pub(super) struct ExecProcess {
     flow: FlowControl,
     clients: AttachedClients,
     has_started: bool,
+    /// Whether it reads from a terminal. That input never ends, so a shell outlasts its client.
+    is_interactive: bool,
 }
 
 /// The output in an event, if it has any.
@@ -128,19 +130,23 @@ impl ContainerTable {
         name: &str,
         spec: ExecSpec,
     ) -> Result<&mut AttachedClients, &'static str> {
+        let is_interactive = spec.io.has_input && spec.io.terminal.is_some();
         // If the stream is dropped in this tick, the init never sees the request.
         let stream = self.exec_linux(name, spec)?;
         let LinuxState::Running(process) = &mut self.find(name)?.linux else {
             return Err(NOT_RUNNING);
         };
         if process.execs.len() == EXECS_MAX {
-            return Err(TOO_MANY_EXECS);
+            let is_forgotten = |it: &ExecProcess| it.is_interactive && it.clients.have_left();
+            let oldest = process.execs.iter().position(is_forgotten);
+            process.execs.remove(oldest.ok_or(TOO_MANY_EXECS)?);
         }
         let exec = process.execs.push_mut(ExecProcess {
             stream,
             flow: FlowControl::default(),
             clients: AttachedClients::default(),
             has_started: false,
+            is_interactive,
         });
         Ok(&mut exec.clients)
     }

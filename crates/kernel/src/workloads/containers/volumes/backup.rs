@@ -3,7 +3,7 @@
 use super::catalog::VolumeResource;
 use super::mount::storage_names;
 use crate::subsystem::Failure;
-use crate::workloads::containers::images::ImageResource;
+use crate::workloads::containers::images::{self, ImageResource};
 use crate::workloads::containers::initial_files::InitialFiles;
 use crate::workloads::containers::project::{ProjectName, VOLUME_BYTES_MAX, directory_volume};
 use crate::workloads::containers::secrets::Secret;
@@ -115,10 +115,20 @@ impl ProjectParts {
                         .services
                         .push(config.key(InitialFiles::KIND, &record.id));
                 }
+                let networks = config
+                    .iter()
+                    .filter(|(key, _)| key.kind == "container-network");
+                let joined = networks.filter(|(key, _)| service.membership(&key.name).is_some());
+                parts.shared.extend(joined.map(|(key, _)| key.clone()));
                 parts.programs.push(service.digest);
-                parts
-                    .shared
-                    .push(config.key(ImageResource::KIND, &service.image));
+                // A tag that has moved would name a program that is not restored.
+                if images::find(config, &service.image)
+                    .is_some_and(|it| it.digest == service.digest)
+                {
+                    parts
+                        .shared
+                        .push(config.key(ImageResource::KIND, &service.image));
+                }
                 let image = config.get::<ImageResource>(&service.image);
                 let pull_secret = image.and_then(|it| it.secret);
                 let secrets = service.secrets.iter().map(|it| it.name.as_str());

@@ -3,17 +3,19 @@
 use super::{ContainerFrame, ContainerStream, unexpected_frame};
 use crate::cluster::kv::TableUpdate;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::linux::copy::FileCopy;
 use crate::workloads::containers::service::ServiceResource;
+use crate::workloads::containers::{ContainerSettings, directory_volume, is_directory_volume};
 use crate::workloads::schedule::changes::store;
 use crate::workloads::schedule::subsystem::node;
 use crate::workloads::schedule::{Lookup, Scheduler, inventory};
 use alloc::boxed::Box;
 use alloc::format;
+use alloc::vec::Vec;
 use core::future::poll_fn;
 use rayos_base::time::Duration;
-use rayos_oci::archive::{ArchiveEvent, ArchiveOperation};
+use rayos_docker::archive::PROJECT_MOUNT;
+use rayos_oci::archive::{AbsentMount, ArchiveEvent, ArchiveOperation};
 use rayos_workloads::state::DESIRED_STATE;
 
 /// A copy holds a machine and volumes, so neither a client nor a guest may stall it for longer.
@@ -28,12 +30,7 @@ pub(super) async fn serve(
     let view = inventory::find(cx, id, &|_| true).await;
     let view = view.ok_or("the container has been removed")?;
     let mut settings = Box::new(ContainerSettings::clone(&view.settings));
-    if matches!(
-        operation,
-        ArchiveOperation::Export | ArchiveOperation::Changes
-    ) {
-        settings.volumes.clear();
-    }
+    select_volumes(&mut settings, &operation);
     settings.has_distributed_volumes = cx.with(|kernel, _| {
         let config = kernel.config.current();
         let service = ServiceResource::get(config, view.binding(), &view.service);
@@ -44,11 +41,20 @@ pub(super) async fn serve(
         // With an outdated plan, this node would take a volume from a running service.
         store(cx, TableUpdate::new(DESIRED_STATE)).await?;
     }
+    let absent_mounts = cx.with(|kernel, _| take_absent_mounts(kernel, &mut settings));
     let mut observer = cx.clone();
-    let mut starting = Box::pin(FileCopy::start(cx, &view.replica, &settings, operation));
+    let mut starting = Box::pin(FileCopy::start(
+        cx,
+        &view.replica,
+        &settings,
+        operation,
+        absent_mounts,
+    ));
     // The volumes are taken over only after Linux has booted.
     let started = poll_fn(|context| {
-        observer.with(|kernel, _| check_volumes_are_free(kernel, &settings))?;
+        for mount in &settings.volumes {
+            observer.with(|kernel, _| check_volume_is_free(kernel, &mount.volume))?;
+        }
         starting.as_mut().poll(context)
     });
     let copy = started.await?;
@@ -70,17 +76,79 @@ pub(super) async fn serve(
     relayed.await
 }
 
-fn check_volumes_are_free(cx: &KernelContext, settings: &ContainerSettings) -> Result<(), Failure> {
+fn select_volumes(settings: &mut ContainerSettings, operation: &ArchiveOperation) {
+    let volumes = &mut settings.volumes;
+    let path = match operation {
+        ArchiveOperation::Export | ArchiveOperation::Changes => return volumes.clear(),
+        ArchiveOperation::Stat(path) | ArchiveOperation::Get(path) => path,
+        ArchiveOperation::Put(spec) => &spec.directory,
+    };
+    let rest = path.strip_prefix(PROJECT_MOUNT);
+    if rest.is_some_and(|it| it.is_empty() || it.starts_with('/')) {
+        // Whoever has the project could mount all of its own directory anyway.
+        let own = settings
+            .project
+            .as_ref()
+            .and_then(|it| directory_volume(it).ok());
+        volumes.retain(|it| match &own {
+            Some(own) => it.volume == *own,
+            None => is_directory_volume(&it.volume),
+        });
+        volumes.truncate(1);
+        if let Some(mount) = volumes.first_mut() {
+            mount.subpath.clear();
+            mount.path = PROJECT_MOUNT.into();
+        }
+    }
+}
+
+/// Removes the volumes that other nodes use, so that the other files can still be copied.
+fn take_absent_mounts(cx: &KernelContext, settings: &mut ContainerSettings) -> Vec<AbsentMount> {
+    let mut in_memory = Vec::from(["/dev", "/proc", "/sys"]);
+    in_memory.extend(
+        settings
+            .linux
+            .tmpfs_mounts
+            .iter()
+            .map(|it| it.path.as_str()),
+    );
+    if !settings.secrets.is_empty() {
+        in_memory.push("/run/secrets");
+    }
+    let mut absent = Vec::from_iter(in_memory.into_iter().map(|target| AbsentMount {
+        target: target.into(),
+        error: format!("{target} is only in the container's memory; use docker exec with tar"),
+        is_volume: false,
+    }));
+    // A client that cannot stat it sends the archive to `/`. Any mount there overrides this.
+    absent.push(AbsentMount {
+        target: PROJECT_MOUNT.into(),
+        error: format!("cannot reach {PROJECT_MOUNT}; use a running container with a bind mount"),
+        is_volume: false,
+    });
+    for mount in core::mem::take(&mut settings.volumes) {
+        match check_volume_is_free(cx, &mount.volume) {
+            Ok(()) => settings.volumes.push(mount),
+            Err(why) => absent.push(AbsentMount {
+                target: mount.path,
+                error: why.text,
+                is_volume: true,
+            }),
+        }
+    }
+    absent
+}
+
+fn check_volume_is_free(cx: &KernelContext, volume: &str) -> Result<(), Failure> {
     let state = &cx.get::<Scheduler>().state;
-    let is_mounted = |name: &str| settings.volumes.iter().any(|it| it.volume.as_str() == name);
     for replica in &state.plan.replicas {
         if replica.node != node(cx)
             && !state.gone.contains(&replica.node)
-            && let Some(volume) = replica.needs.volumes.iter().find(|it| is_mounted(it))
+            && replica.needs.volumes.iter().any(|it| it == volume)
         {
             let node = replica.node;
             return Err(format!(
-                "volume {volume} is in use on node {node}; start the container first"
+                "volume {volume} is in use on node {node}; copy through a container that runs"
             )
             .into());
         }
@@ -117,7 +185,10 @@ fn relay(
     while client.has_room()
         && let Some(event) = copy.next_event(cx)?
     {
-        let is_last = matches!(event, ArchiveEvent::Done | ArchiveEvent::NotFound);
+        let is_last = matches!(
+            event,
+            ArchiveEvent::Done | ArchiveEvent::RootChanged | ArchiveEvent::NotFound
+        );
         client.push(&ContainerFrame::Archive(event));
         if is_last {
             return Ok(RelayProgress::Finished);

@@ -5,11 +5,12 @@
 use super::message::{ExecConfig, ExecKey, ExecRequest, ExecState};
 use super::processes::{output, relay};
 use super::{ContainerFrame, ContainerStream};
+use crate::cluster::Cluster;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::ContainerState;
 use crate::workloads::containers::attach::{Attachment, ProcessStatus};
 use crate::workloads::containers::process::{self, OnDetach};
-use crate::workloads::schedule::{Lookup, Scheduler};
+use crate::workloads::schedule::{Lookup, Scheduler, subsystem};
 use crate::workloads::stdout::OutputStream;
 use alloc::boxed::Box;
 use alloc::format;
@@ -35,11 +36,14 @@ pub(crate) fn new_exec_id(cx: &mut KernelContext, node: NodeNumber) -> String {
     Hex(&bytes).to_string()
 }
 
-pub(crate) fn exec_node(id: &str) -> Option<NodeNumber> {
+pub(crate) fn exec_node(cx: &KernelContext, id: &str) -> Option<NodeNumber> {
     if id.len() != 2 * ID_BYTES {
         return None;
     }
-    NodeNumber::from_str_radix(id.get(..2)?, 16).ok()
+    let node = NodeNumber::from_str_radix(id.get(..2)?, 16).ok()?;
+    let is_known =
+        node == subsystem::node(cx) || cx.get::<Cluster>().joined_nodes().contains(&node);
+    is_known.then_some(node)
 }
 
 struct ExecInstance {

@@ -187,10 +187,7 @@ pub(super) async fn relay(
             }
             match stream.try_receive()? {
                 Some(ContainerFrame::Data(bytes)) => input = bytes,
-                Some(ContainerFrame::End) => {
-                    attachment.close_input();
-                    cx.wake_all();
-                }
+                Some(ContainerFrame::End) => attachment.close_input(cx),
                 Some(_) => return Err(unexpected_frame()),
                 None => break,
             }
