@@ -13,6 +13,8 @@ use crate::process::{self, KillOnDrop, checked_output};
 use crate::workspace::{self, TempDir};
 
 const TIMEOUT: Duration = Duration::from_secs(600);
+/// The password is `sesame`.
+const HTPASSWD: &str = "alice:$2b$04$D6DeUP1ZtwFGeB.ZnWbWsulWDwv690ki4JLVZf4qR9CY71QslrcF.\n";
 
 pub struct StockRegistry {
     pub port: u16,
@@ -23,16 +25,23 @@ pub struct StockRegistry {
 impl StockRegistry {
     /// Starts `docker-registry` on loopback, with `busybox:1` and its broken variants.
     pub fn start() -> Result<Self> {
-        Self::start_at(Ipv4Addr::LOCALHOST, None)
+        Self::start_at(Ipv4Addr::LOCALHOST, None, None)
     }
 
     /// Like `start`, at all addresses of a network namespace.
     pub fn start_in(namespace: &Namespace) -> Result<Self> {
         let path = namespace.proc_path();
-        namespace.run_inside(|| Self::start_at(Ipv4Addr::UNSPECIFIED, Some(path)))?
+        namespace.run_inside(|| Self::start_at(Ipv4Addr::UNSPECIFIED, Some(path), None))?
     }
 
-    fn start_at(host: Ipv4Addr, namespace: Option<&Path>) -> Result<Self> {
+    /// Like `start_in`, only for the user `alice` with the password `sesame`.
+    pub fn start_private_in(namespace: &Namespace) -> Result<Self> {
+        let path = namespace.proc_path();
+        namespace
+            .run_inside(|| Self::start_at(Ipv4Addr::UNSPECIFIED, Some(path), Some(HTPASSWD)))?
+    }
+
+    fn start_at(host: Ipv4Addr, namespace: Option<&Path>, htpasswd: Option<&str>) -> Result<Self> {
         let storage = TempDir::new()?;
         let script = workspace::root().join("tests/images/busybox.py");
         checked_output(
@@ -42,9 +51,13 @@ impl StockRegistry {
         let address = TcpListener::bind((host, 0))?.local_addr()?;
         let config = storage.path().join("registry.yml");
         let root = storage.path().display();
-        let text = format!(
+        let mut text = format!(
             "version: 0.1\nstorage: {{filesystem: {{rootdirectory: '{root}'}}}}\nhttp: {{addr: '{address}'}}\n"
         );
+        if let Some(htpasswd) = htpasswd {
+            fs::write(storage.path().join("htpasswd"), htpasswd)?;
+            text += &format!("auth: {{htpasswd: {{realm: tests, path: '{root}/htpasswd'}}}}\n");
+        }
         fs::write(&config, text)?;
         let mut command = command_in("docker-registry", namespace);
         command

@@ -214,6 +214,15 @@ fn history_step(step: &Value, size: u64) -> Value {
     })
 }
 
+/// Clients print it as `TAG: Pulling from REPOSITORY`.
+pub fn pull_heading(name: &str) -> Value {
+    let version = name.split_once('@').or(name.rsplit_once(':'));
+    json!({
+        "status": format!("Pulling from {}", repository(name)),
+        "id": version.map(|(_, it)| it),
+    })
+}
+
 /// A line about a layer in the stream of a pull.
 pub fn layer_status(layer: &Digest, status: &str) -> Value {
     json!({"status": status, "id": format!("{}", Hex(&layer[..6])), "progressDetail": {}})

@@ -45,3 +45,6 @@ pub use route::{
     ArchiveRoute, ContainerRoute, ImageRoute, LifecycleRoute, NetworkRoute, Route, StreamRoute,
     SystemRoute, VolumeRoute,
 };
+
+/// Docker's value for a size or an exit code that it does not know.
+pub const UNKNOWN: i64 = -1;

@@ -38,12 +38,12 @@ fn parse_address(text: &str) -> Result<IpAddr, ApiError> {
     text.parse().map_err(|_| invalid("address", text))
 }
 
-fn normalize_subnet(text: &str) -> Result<String, ApiError> {
+fn parse_subnet(text: &str) -> Result<(IpAddr, u8), ApiError> {
     let (address, length) = text.split_once('/').unwrap_or((text, ""));
     let address = parse_address(address)?;
     let length_max = if address.is_ipv4() { 32 } else { 128 };
     match length.parse::<u8>() {
-        Ok(length) if length <= length_max => Ok(format!("{address}/{length}")),
+        Ok(length) if length <= length_max => Ok((address, length)),
         _ => Err(invalid("subnet", text)),
     }
 }
@@ -148,7 +148,10 @@ fn parse_pool(pool: &Value) -> Result<Value, ApiError> {
         match json::text(pool, key)? {
             "" => {}
             text if key == "Gateway" => valid[key] = parse_address(text)?.to_string().into(),
-            text => valid[key] = normalize_subnet(text)?.into(),
+            text => {
+                let (address, length) = parse_subnet(text)?;
+                valid[key] = format!("{address}/{length}").into();
+            }
         }
     }
     for (name, address) in json::pairs(pool, "AuxiliaryAddresses")? {
@@ -174,6 +177,15 @@ pub fn network_defaults(details: &str) -> Value {
         }
     }
     network
+}
+
+/// The address and the prefix length of each subnet in a network's stored `details`.
+pub fn subnets(details: &str) -> Vec<(IpAddr, u8)> {
+    let details = json::parse(details.as_bytes()).unwrap_or_default();
+    let pools = details["IPAM"]["Config"].as_array().into_iter().flatten();
+    pools
+        .filter_map(|it| parse_subnet(it["Subnet"].as_str()?).ok())
+        .collect()
 }
 
 /// What a container asks for in one network.

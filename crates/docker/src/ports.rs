@@ -70,7 +70,7 @@ pub struct PortsRequest {
     pub bindings: Vec<PortBinding>,
     /// Those that are bound to loopback. They are meant for a proxy on the host, so here they are only exposed.
     pub loopback: Vec<ContainerPort>,
-    /// The rest of `PortBindings` as the client has spelt it, which Ansible compares.
+    /// `PortBindings` as the client has spelt it, which Ansible compares.
     pub spelling: Map<String, Value>,
     pub publishes_all: bool,
 }
@@ -120,6 +120,9 @@ impl PortsRequest {
         let mut spelling = Vec::new();
         for entry in entries {
             let address = json::text(entry, "HostIp")?;
+            let range = json::text(entry, "HostPort")?;
+            let host_ports = parse_range(range)?;
+            spelling.push(binding_json(address, range));
             if address.parse::<IpAddr>().is_ok_and(|it| it.is_loopback()) {
                 add(&mut self.loopback, port)?;
                 add(&mut self.exposed, port)?;
@@ -135,14 +138,9 @@ impl PortsRequest {
                     "a port on one address is not supported; use expose, or remove the address to publish it to everybody",
                 ));
             }
-            let range = json::text(entry, "HostPort")?;
-            let host_ports = parse_range(range)?;
             add(&mut self.bindings, PortBinding { port, host_ports })?;
-            spelling.push(binding_json(address, range));
         }
-        if entries.is_empty() || !spelling.is_empty() {
-            self.spelling.insert(port.to_string(), spelling.into());
-        }
+        self.spelling.insert(port.to_string(), spelling.into());
         Ok(())
     }
 }
@@ -250,7 +248,7 @@ mod tests {
         let request = PortsRequest::parse(&body, &[]).unwrap();
         assert_eq!(request.exposed, [ContainerPort::parse("80").unwrap()]);
         assert!(request.bindings.is_empty());
-        assert!(request.spelling.is_empty());
+        assert_eq!(Value::from(request.spelling), bindings);
     }
 
     #[test]

@@ -7,7 +7,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_http::StatusCode;
 
-const NO_BUILDS: &str = "RayOS does not build images; build on your own machine, then run: docker -c default save IMAGE | docker load";
+/// The context `default` follows these variables, so with them it would be the cluster.
+const NO_BUILDS: &str = "RayOS does not build images; build on your own machine, then run: DOCKER_HOST= DOCKER_TLS_VERIFY= docker -c default save IMAGE | docker load";
 /// buildx hides the error of `/grpc`, and falls back to such a container. It inspects that before it pulls anything.
 const BUILDER_PREFIX: &str = "buildx_buildkit_";
 
@@ -29,6 +30,7 @@ pub enum SystemRoute {
     Version,
     Info,
     PruneBuildCache,
+    DiskUsage,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -122,6 +124,7 @@ impl Route {
             ("GET" | "HEAD", ["_ping"]) => Self::System(SystemRoute::Ping),
             ("GET", ["version"]) => Self::System(SystemRoute::Version),
             ("GET", ["info"]) => Self::System(SystemRoute::Info),
+            ("GET", ["system", "df"]) => Self::System(SystemRoute::DiskUsage),
             ("POST", ["build", "prune"]) => Self::System(SystemRoute::PruneBuildCache),
             ("GET", ["containers", "json"]) => Self::Container(ContainerRoute::List),
             ("POST", ["containers", "create"]) => Self::Container(ContainerRoute::Create),
@@ -188,16 +191,13 @@ fn refusal(segments: &[&str]) -> ApiError {
         ["images", .., "push"] => {
             "RayOS does not push images; push from the machine that built the image"
         }
-        ["images", "search"] => {
-            "RayOS does not search registries; run: docker -c default search TERM"
-        }
+        ["images", "search"] => "RayOS does not search registries; use the registry's website",
         ["containers", _, "attach", "ws"] => {
             "attaching by WebSocket is not supported; use docker attach"
         }
         ["containers", _, "checkpoints", ..] => {
             "checkpoints are not supported; to move a container, use schedule move"
         }
-        ["system", "df"] => "each node has its own disks; run df and storage volumes in the shell",
         ["plugins", ..] => "RayOS has no plugins; its own volumes and networks span the cluster",
         [
             "swarm" | "nodes" | "services" | "tasks" | "secrets" | "configs",

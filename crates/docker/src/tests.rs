@@ -96,3 +96,12 @@ fn padding_does_not_push_the_target_out_of_a_summary() {
         r"GET /containers/aaaaaaaaaaaa/archive path=/key\n"
     );
 }
+
+#[test]
+fn a_pull_begins_with_its_tag_or_digest() {
+    for (name, id) in [("hub:5000/a:1", "1"), ("hub:5000/a@sha256:0", "sha256:0")] {
+        let heading = crate::images::pull_heading(name);
+        assert_eq!(heading["id"], id);
+        assert_eq!(heading["status"], "Pulling from hub:5000/a");
+    }
+}

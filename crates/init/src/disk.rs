@@ -168,7 +168,9 @@ impl Disk {
             return self.mount(",noload").context(NO_FILE_SYSTEM);
         }
         match self.mount("") {
-            Err(error @ (Errno::INVAL | Errno::IO | Errno::UCLEAN | Errno::BADMSG)) => {
+            // The disk may work again, so its files must not be discarded.
+            Err(error @ Errno::IO) => Err(error).context("cannot mount its root disk"),
+            Err(error @ (Errno::INVAL | Errno::UCLEAN | Errno::BADMSG)) => {
                 Err(error).context(ROOT_DAMAGED)
             }
             result => {

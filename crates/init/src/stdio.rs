@@ -8,8 +8,8 @@ use std::os::fd::OwnedFd;
 
 use anyhow::{Context, Result};
 use rayos_oci::{Event, ProcessIo, WindowSize};
-use rustix::event::{PollFd, PollFlags};
-use rustix::io::{ioctl_fionbio, ioctl_fionread};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::{ioctl_fionbio, ioctl_fionread, retry_on_intr};
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 
@@ -17,6 +17,7 @@ use crate::stream::{NodeStream, PAYLOAD_BYTES_MAX};
 
 /// The default size of a pipe.
 const READ_BYTES_MAX: u64 = 64 << 10;
+const LINE_END_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 30_000_000 };
 
 pub struct StandardStreams {
     pub is_terminal: bool,
@@ -109,20 +110,32 @@ impl StandardStreams {
 
     /// Sends the output that is available now.
     pub fn forward_output(&self, stream: &NodeStream) -> Result<()> {
-        for (mut output, event) in self.outputs.iter().zip([Event::Output, Event::ErrorOutput]) {
-            let available = ioctl_fionread(output).context("FIONREAD")?;
-            let mut bytes = vec![0; available.min(READ_BYTES_MAX) as usize];
-            let count = match output.read(&mut bytes) {
-                // The container can empty the pipe through /proc.
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
-                result => result.context("cannot read the output")?,
-            };
-            for chunk in bytes[..count].chunks(PAYLOAD_BYTES_MAX) {
+        for (output, event) in self.outputs.iter().zip([Event::Output, Event::ErrorOutput]) {
+            let mut bytes = read_available(output)?;
+            // A terminal passes a line and its end separately, and this thread may run in between. An echo must not wait.
+            if self.is_terminal && bytes.len() > 1 && !bytes.ends_with(b"\n") {
+                let mut fds = [PollFd::new(output, PollFlags::IN)];
+                retry_on_intr(|| poll(&mut fds, Some(&LINE_END_TIMEOUT))).context("poll")?;
+                bytes.extend(read_available(output)?);
+            }
+            for chunk in bytes.chunks(PAYLOAD_BYTES_MAX) {
                 stream.send(&event(chunk.into()))?;
             }
         }
         Ok(())
     }
+}
+
+fn read_available(mut output: &File) -> Result<Vec<u8>> {
+    let available = ioctl_fionread(output).context("FIONREAD")?;
+    let mut bytes = vec![0; available.min(READ_BYTES_MAX) as usize];
+    let count = match output.read(&mut bytes) {
+        // The container can empty the pipe through /proc.
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
+        result => result.context("cannot read the output")?,
+    };
+    bytes.truncate(count);
+    Ok(bytes)
 }
 
 fn pipe() -> Result<(OwnedFd, OwnedFd)> {

@@ -298,19 +298,19 @@ mod tests {
         let cases: [(DatagramBody, &[u8]); 8] = [
             (
                 DatagramBody::Announce(sender),
-                b"RN\x07\x01\x07\x00identityepoch..1",
+                b"RN\x08\x01\x07\x00identityepoch..1",
             ),
             (
                 DatagramBody::Offer(cookies),
-                b"RN\x07\x08\x07\x00identityepoch..1identityepoch..2",
+                b"RN\x08\x08\x07\x00identityepoch..1identityepoch..2",
             ),
             (
                 DatagramBody::Hello(cookies, b"ab"),
-                b"RN\x07\x02\x07\x00identityepoch..1identityepoch..2ab",
+                b"RN\x08\x02\x07\x00identityepoch..1identityepoch..2ab",
             ),
             (
                 DatagramBody::Welcome(cookies, b"ab"),
-                b"RN\x07\x03\x07\x00identityepoch..1identityepoch..2ab",
+                b"RN\x08\x03\x07\x00identityepoch..1identityepoch..2ab",
             ),
             (
                 DatagramBody::Sealed {
@@ -318,17 +318,17 @@ mod tests {
                     number: 5,
                     content: b"ab",
                 },
-                b"RN\x07\x04\x07\x00\xbb\xaa\0\0\x05\0\0\0\0\0\0\0ab",
+                b"RN\x08\x04\x07\x00\xbb\xaa\0\0\x05\0\0\0\0\0\0\0ab",
             ),
             (
                 DatagramBody::Reject(PeerRejection::VersionMismatch),
-                b"RN\x07\x05\x07\x00\x01",
+                b"RN\x08\x05\x07\x00\x01",
             ),
             (
                 DatagramBody::Join { token, initiation },
-                b"RN\x07\x06\x07\x001234ab",
+                b"RN\x08\x06\x07\x001234ab",
             ),
-            (DatagramBody::Admit(b"ab"), b"RN\x07\x07\x07\x00ab"),
+            (DatagramBody::Admit(b"ab"), b"RN\x08\x07\x07\x00ab"),
         ];
         for (body, golden) in cases {
             let from = 7;
@@ -370,7 +370,7 @@ mod tests {
             DatagramBody::Reject(PeerRejection::KeyMismatch)
         );
         assert_eq!(
-            parse(b"RN\x07\x05\x07\x01\x09"),
+            parse(b"RN\x08\x05\x07\x01\x09"),
             Err(ClusterDatagramError::Malformed)
         );
     }

@@ -76,7 +76,9 @@ impl PeerScope {
 
     pub fn addresses_for(&self, peer: &Self) -> impl Iterator<Item = &IpAddr> {
         let shared = self.shared_with(peer).flat_map(|it| &it.addresses);
-        self.addresses.iter().chain(shared)
+        // No subnet bounds these, so they must not divert the traffic of other projects.
+        let is_own = self.project == peer.project;
+        self.addresses.iter().filter(move |_| is_own).chain(shared)
     }
 
     /// Returns an address that both have in one network.

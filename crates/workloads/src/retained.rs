@@ -275,7 +275,7 @@ fn preferred_group<'a>(state: &'a ScheduleState, name: &str) -> Option<Colocatio
     Some(group)
 }
 
-fn project_of(template: &ServiceTemplate) -> Option<&str> {
+pub fn project_of(template: &ServiceTemplate) -> Option<&str> {
     template.peer_scope.as_ref()?.project.as_deref()
 }
 

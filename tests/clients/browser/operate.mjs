@@ -120,6 +120,12 @@ async function startAndStop(user, audit) {
   await user.state("running");
   await user.confirm("Stop");
   await user.state("stopped");
+  await user.open("Services");
+  await user.see("h2", "Project shop");
+  await user.confirm("Stop");
+  await user.see("article", "0 of 0");
+  await user.press("button", "Start");
+  await user.see("article", "3 of 3");
   await user.open("Services", "shop-web");
   await user.confirm("Stop");
   await user.state("stopped");

@@ -1,6 +1,7 @@
 #!/bin/bash
 # Tries the everyday commands of docker and Compose on DOCKER_HOST, and lists the steps that fail: tour.sh [STEP...]
 # Each step creates what it needs. ADDRESS has the published ports, and STEP_SECONDS limits a step.
+# PRIVATE_REGISTRY has busybox:1 for alice:sesame, and WEB_WASM is the absolute path of the compiled examples/web.rs.
 here=$(dirname "$(realpath "$0")")
 export COMPOSE_FILE=$here/compose.yaml
 own='--label tour --memory 64M --stop-timeout 1'
@@ -50,6 +51,16 @@ step_pull() {
     has 'up to date' docker pull hello-world
     has hello-world docker images
     exits 1 docker pull busybox:missing
+}
+
+step_login() {
+    image=$PRIVATE_REGISTRY/busybox:1
+    has incorrect exits 1 docker login -u alice -p wrong "$PRIVATE_REGISTRY"
+    docker login -u alice -p sesame "$PRIVATE_REGISTRY"
+    docker pull "$image"
+    docker logout "$PRIVATE_REGISTRY"
+    has 'docker login' exits 1 docker pull "$image"
+    docker rmi "$image"
 }
 
 step_images() {
@@ -265,6 +276,28 @@ step_compose_down() {
     for list in 'ps -a' 'volume ls' 'network ls'; do
         is '' docker $list -q --filter label=com.docker.compose.project=tour
     done
+}
+
+step_webassembly() {
+    # The archive of an image that is built FROM scratch.
+    cp "$WEB_WASM" web.wasm
+    tar -cf layer.tar web.wasm
+    printf '{"os":"wasi","architecture":"wasm","config":{"Entrypoint":["/web.wasm"]},"rootfs":{"diff_ids":["sha256:%.64s"]}}' \
+        "$(sha256sum layer.tar)" > config
+    config=$(sha256sum config | cut -c-64).json
+    mv config "$config"
+    printf '[{"Config":"%s","Layers":["layer.tar"],"RepoTags":["hello:latest"]}]' "$config" > manifest.json
+    tar -c layer.tar "$config" manifest.json | docker load
+    has 'hello from Rust' docker run --rm --label tour hello
+    # Another container may have the file's own port.
+    sed 's/16000:80/80/' "$here/../../../examples/hello/compose.yaml" > compose.yaml
+    export COMPOSE_FILE=compose.yaml COMPOSE_PROJECT_NAME=tour
+    docker compose up -d --wait
+    docker compose restart
+    port=$(docker compose port page 80 | sed 's/.*://')
+    has 'hello from Rust' curl -fsS -m 30 --retry 5 --retry-all-errors "${ADDRESS:-127.0.0.1}:$port"
+    docker compose down --rmi all
+    exits 1 docker image inspect hello
 }
 
 step_clean() {

@@ -196,6 +196,8 @@ pub struct ContainerRouter {
     boot_ids: SortedMap<u8, u64>,
     /// The tunnels whose flows the next `step` ends.
     restarted: SortedSet<Side>,
+    /// The clients and servers whose flows the next `step` ends.
+    disconnected: SortedSet<(Ipv4Addr, Ipv4Addr)>,
     pub connections: Conntrack<Side>,
     /// The flows for which the table had no room.
     pub refused_count: u64,
@@ -215,6 +217,7 @@ impl ContainerRouter {
             peers: SortedMap::default(),
             boot_ids: SortedMap::default(),
             restarted: SortedSet::new(),
+            disconnected: SortedSet::new(),
             connections: Conntrack::new(connections_max),
             refused_count: 0,
             are_routes_changed: false,
@@ -261,6 +264,13 @@ impl ContainerRouter {
             self.restarted.insert(Side::Node(node));
             self.are_routes_changed = true;
         }
+    }
+
+    /// Ends the flows between two containers.
+    pub fn disconnect(&mut self, pair: [Ipv4Addr; 2]) {
+        let [first, second] = pair.map(|it| self.local_address(it).unwrap_or(it));
+        self.disconnected.extend([(first, second), (second, first)]);
+        self.are_routes_changed = true;
     }
 
     /// Returns a free address in the range of this node. They take turns, so that none is reused soon.
@@ -382,6 +392,7 @@ impl ContainerRouter {
             }
         }
         self.restarted.clear();
+        self.disconnected.clear();
         for ingress in ended {
             self.abort(rx, ingress);
         }
@@ -401,7 +412,10 @@ impl ContainerRouter {
         };
         let is_forgotten = self.restarted.contains(&ingress.interface)
             || self.restarted.contains(&egress.interface);
-        has_client && has_server && !is_forgotten
+        let is_disconnected = self
+            .disconnected
+            .contains(&(*ingress.tuple.from.ip(), *server));
+        has_client && has_server && !is_forgotten && !is_disconnected
     }
 
     /// Takes a frame whose source is the card that sent it. Returns false if it should be offered again.

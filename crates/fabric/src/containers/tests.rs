@@ -610,3 +610,22 @@ fn an_address_that_the_node_needs_is_noticed_in_the_containers_range() {
     let unused = ContainerRouter::new(64, [7; 16]);
     assert_eq!(unused.find_overlap(&node.stack, &[]), None);
 }
+
+#[test]
+fn a_connection_is_reset_when_its_containers_are_disconnected() {
+    let [mut near, mut far] = [1, 2].map(Node::new);
+    near.publish(2);
+    let request = tuple(TCP, "10.79.0.1:1000", "10.79.0.2:80");
+    near.connect(&frame(request, SYN, 0), Decision::Forward(request.to));
+    near.pass_frames_to(&mut far);
+    let reply = parse(&far.delivered()).tuple.reversed();
+    far.send(&frame(reply, ACK, 0));
+    for other in [3, 1] {
+        assert!(!far.stack.vm_nics.has_frame(CARD));
+        far.router
+            .borrow_mut()
+            .disconnect([2, other].map(replica_address));
+        far.publish(2);
+    }
+    assert_eq!(parse(&far.delivered()).flags(), RST);
+}

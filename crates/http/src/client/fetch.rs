@@ -35,6 +35,10 @@ enum Phase {
     /// The host name, if any, has yet to be resolved.
     Start,
     Resolving(HostLookup),
+    /// The server waits for `review`.
+    Unreviewed(IpAddr),
+    Approved(IpAddr),
+    Denied,
     Connecting(StreamId),
     Sending(StreamId, OutgoingRequest),
     Head(StreamId),
@@ -51,6 +55,7 @@ pub struct Fetch {
     has_preview: bool,
     /// Whether the connection may come from the pool, and return to it.
     keeps_alive: bool,
+    needs_review: bool,
     /// How much of the response body is retained even if it is not text.
     kept_bytes_max: Option<usize>,
     /// A method other than GET or POST.
@@ -77,6 +82,7 @@ impl Fetch {
             last_progress: now,
             has_preview: false,
             keeps_alive: false,
+            needs_review: false,
             kept_bytes_max: None,
             method: None,
             post_body: None,
@@ -117,6 +123,25 @@ impl Fetch {
     pub const fn keeping_alive(mut self) -> Self {
         self.keeps_alive = !self.summary.url.is_http3;
         self
+    }
+
+    /// Makes each new connection, also after a redirect, wait for `review`.
+    pub const fn require_review(&mut self) {
+        self.needs_review = true;
+    }
+
+    /// Decides on the TCP server to which the fetch is about to connect. Returns whether there was one.
+    pub fn review(&mut self, is_allowed: impl FnOnce(Endpoint) -> bool) -> bool {
+        let Phase::Unreviewed(address) = self.phase else {
+            return false;
+        };
+        let url = &self.summary.url;
+        self.phase = if !url.is_http3 && is_allowed(Endpoint::new(address, url.port)) {
+            Phase::Approved(address)
+        } else {
+            Phase::Denied
+        };
+        true
     }
 
     pub fn into_body(self) -> alloc::vec::Vec<u8> {
@@ -209,6 +234,8 @@ impl Fetch {
         match self.phase {
             Phase::Start => self.start(cx),
             Phase::Resolving(_) => self.resolve(cx),
+            Phase::Approved(address) => self.dial(address, cx).map(|()| true),
+            Phase::Denied => Err(FetchError::NotConnected("permission denied")),
             Phase::Connecting(stream) => self.connect(stream, cx),
             Phase::Sending(..) => self.send(cx),
             Phase::Head(stream) => self.receive_head(stream, cx),
@@ -219,7 +246,7 @@ impl Fetch {
                 }
                 Ok(false)
             }
-            Phase::Done(_) => Ok(false),
+            Phase::Unreviewed(_) | Phase::Done(_) => Ok(false),
         }
     }
 
@@ -259,6 +286,10 @@ impl Fetch {
         self.summary.server = address;
         self.summary.looked_up = cx.now.since(self.began);
         self.last_progress = cx.now;
+        if self.needs_review && !matches!(self.phase, Phase::Approved(_)) {
+            self.phase = Phase::Unreviewed(address);
+            return Ok(());
+        }
         let port = self.summary.url.port;
         let server = Endpoint { address, port };
         let tls_mode = self.summary.url.tls_mode();
@@ -518,7 +549,12 @@ impl Fetch {
                 }
                 cx.streams.release(stream);
             }
-            Phase::Start | Phase::Saving(_) | Phase::Done(_) => {}
+            Phase::Start
+            | Phase::Unreviewed(_)
+            | Phase::Approved(_)
+            | Phase::Denied
+            | Phase::Saving(_)
+            | Phase::Done(_) => {}
         }
         if let (Some(file), Err(_)) = (self.file, result) {
             cx.files.abort(file);

@@ -108,18 +108,17 @@ fn fetch(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResu
         }
     };
     Ok(CommandOutcome::wait(FETCH_TIMEOUT, async move |mut cx| {
-        let fetched = fetch_url(&mut cx, url, file, "").await?;
+        let fetched = fetch_url(&mut cx, url, file).await?;
         cx.with_report(|out| report::fetch(&fetched, out));
         Ok(())
     }))
 }
 
 /// Fetches a URL, into `file` if one is given.
-pub(crate) async fn fetch_url(
+async fn fetch_url(
     cx: &mut TaskContext,
     url: Url,
     file: Option<FileRequest>,
-    more_headers: &str,
 ) -> Result<Box<Fetch>, Failure> {
     let address = url.address();
     let is_saved = file.is_some();
@@ -137,7 +136,7 @@ pub(crate) async fn fetch_url(
             .map(|request| files.start(owner, request, None))
             .transpose()?;
         let headers = span.map(|open| kernel.spans.headers(open.context()));
-        let headers = headers.unwrap_or_default() + more_headers;
+        let headers = headers.unwrap_or_default();
         let mut fetch = Fetch::new(now, url).with_headers(headers);
         if let Some(file) = file {
             fetch = fetch.saving_to(file);

@@ -2,7 +2,7 @@
 
 use super::{Lookup, NetClients, PendingFetch, report};
 use crate::net::network::Network;
-use crate::subsystem::{Failure, TaskContext};
+use crate::subsystem::{Failure, KernelContext, TaskContext};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::rc::Rc;
@@ -12,14 +12,19 @@ use core::cell::{Cell, RefCell};
 use rayos_base::file_sink::{FileId, FileSink, SinkError};
 use rayos_base::oneshot::{Sender, channel};
 use rayos_http::{Fetch, Url};
+use rayos_socket::packet::Endpoint;
 
 const PIPE_BYTES: usize = 128 << 10;
+
+/// Whether a download may connect to a server.
+pub(crate) type ServerFilter = fn(&KernelContext, Endpoint) -> bool;
 
 /// Takes the place of the file that a fetch saves to.
 pub(super) struct DownloadPipe {
     bytes: Rc<RefCell<Vec<u8>>>,
     notifier: Sender<()>,
     pub(super) is_partial: Rc<Cell<bool>>,
+    pub(super) filter: Option<ServerFilter>,
 }
 
 impl FileSink for DownloadPipe {
@@ -48,6 +53,7 @@ pub(crate) async fn stream_url(
     url: Url,
     mut headers: String,
     offset: u64,
+    filter: Option<ServerFilter>,
     mut consume: impl AsyncFnMut(&mut TaskContext, &[u8]) -> Result<(), Failure>,
 ) -> Result<Box<Fetch>, Failure> {
     cx.wait_until(|kernel| kernel.get::<Network>().stack().is_ready_for(url.address()))
@@ -59,16 +65,20 @@ pub(crate) async fn stream_url(
     let bytes = Rc::new(RefCell::new(Vec::new()));
     let (notifier, mut arrivals) = channel();
     let finished = cx.start_request(|kernel, reply| {
-        let fetch = Box::new(
+        let mut fetch = Box::new(
             Fetch::new(kernel.now(), url)
                 .with_headers(headers)
                 .saving_to(FileId(0)),
         );
+        if filter.is_some() {
+            fetch.require_review();
+        }
         let bytes = bytes.clone();
         let pipe = Some(DownloadPipe {
             bytes,
             notifier,
             is_partial: is_partial.clone(),
+            filter,
         });
         let fetches = &mut kernel.get_mut::<NetClients>().fetches;
         let pushed = fetches.push(PendingFetch { reply, fetch, pipe });

@@ -52,6 +52,11 @@ impl Subsystem for NetClients {
                 );
             });
         });
+        for pending in self.fetches.iter_mut() {
+            if let Some(filter) = pending.pipe.as_ref().and_then(|it| it.filter) {
+                self.has_more |= pending.fetch.review(|server| filter(cx, server));
+            }
+        }
         cx.clock = self.time.clock;
         if let Some(setting) = self.time.take_adjustment() {
             on_clock_set(cx, &setting);

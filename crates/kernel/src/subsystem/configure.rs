@@ -242,6 +242,12 @@ impl ConfigState {
             .find_map(|errors| Some(errors.remove(errors.iter().position(is_new)?)))
     }
 
+    /// Whether a revision that has not reached the cluster changes one of the same resources.
+    pub(crate) fn has_pending_change_of(&self, revision: &PendingRevision) -> bool {
+        let mut pending = self.replica.pending().iter().flat_map(|it| &it.changes);
+        pending.any(|earlier| revision.changes.iter().any(|it| it.key == earlier.key))
+    }
+
     /// Returns what the user must know about the reach of these changes.
     fn caveat(&self, changes: &[ResourceChange]) -> Option<String> {
         if self.disk != ConfigDisk::Loaded {
@@ -489,6 +495,11 @@ impl ConfigChange {
                 match request(task, None).await {
                     Ok(_) => _turn = Some(wait_for_turn(task).await),
                     Err(failure) => return Err(prepared.err().unwrap_or(failure.into())),
+                }
+                if let Ok((_, revision)) = &prepared {
+                    // A change that this node has made by itself may still be on its way.
+                    task.wait_until(|cx| !cx.config.has_pending_change_of(revision))
+                        .await;
                 }
                 continue;
             }

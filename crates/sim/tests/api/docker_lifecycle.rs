@@ -168,11 +168,46 @@ fn one_replica_does_not_take_its_service_down() {
     let world = &mut cluster("sleep");
     world.exec_ok(2, "schedule scale plain 2");
     world.run_for(Duration::from_secs(4));
-    call(world, "DELETE /containers/plain-1?force=1", "", 409);
-    call(world, "POST /containers/plain-1/stop", "", 409);
     call(world, "POST /containers/plain-1/stop?signal=INT", "", 400);
     call(world, "POST /containers/plain-1/kill", "", 204);
     assert_eq!(state_of(world, "plain-2"), "running");
+    for action in ["2/restart", "1/stop", "2/stop", "2/start"] {
+        call(world, &format!("POST /containers/plain-{action}"), "", 204);
+    }
+    assert_eq!(state_of(world, "plain-1"), "exited");
+    call(world, "DELETE /containers/plain-1", "", 204);
+    assert_eq!(state_of(world, "plain-2"), "running");
+    call(world, "DELETE /containers/plain-2?force=1", "", 204);
+    assert!(!world.exec_ok(2, "schedule status").contains("plain"));
+}
+
+#[test]
+fn the_shell_manages_what_compose_has_created() {
+    let world = &mut cluster("sleep");
+    let labels = json!({ "com.docker.compose.project": "shop" });
+    let network = json!({ "Name": "shop_default", "Labels": labels }).to_string();
+    call(world, "POST /networks/create", &network, 201);
+    let web = json!({ "Image": "app", "Cmd": ["x"], "Labels": labels }).to_string();
+    call(world, "POST /containers/create?name=shop-web-1", &web, 201);
+    assert_contains(
+        &world.exec_ok(2, "schedule status | where project=shop"),
+        "created",
+    );
+    assert_contains(
+        &world.exec_ok(2, "project start shop"),
+        "started shop-web-1",
+    );
+    world.exec_ok(2, "project stop shop");
+    for line in ["ps", "schedule status", "schedule containers"] {
+        assert_contains(&world.exec_ok(2, line), "exited (143)");
+    }
+    let usage = call(world, "GET /system/df", "", 200);
+    assert_eq!(usage["LayersSize"], usage["Images"][0]["Size"]);
+    for index in 0..2 {
+        assert_eq!(usage["Containers"][index]["SizeRw"], 0);
+    }
+    world.exec_ok(2, "project delete shop");
+    call(world, "GET /networks/shop_default", "", 404);
 }
 
 #[test]

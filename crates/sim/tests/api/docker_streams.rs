@@ -32,7 +32,7 @@ fn cluster() -> World {
         .unwrap();
     world.exec_ok(
         HOST,
-        "containers create cat.wasm --interactive --stdin-once",
+        "containers create cat.wasm --interactive --stdin-once --memory 512K",
     );
     world.run_for(SECOND);
     world
@@ -66,7 +66,7 @@ fn attach_exec_and_pause_reach_a_container_on_another_node() {
     world.run_for(SECOND);
 
     let mut client = DockerClient::connect(world, 1);
-    let command = r#"{"Cmd":["x"],"AttachStdin":true,"AttachStdout":true}"#;
+    let command = r#"{"Cmd":["x"],"AttachStdin":true,"AttachStdout":true,"AttachStderr":true}"#;
     let created = client.expect(world, "POST /containers/cat/exec", command, 201);
     let id = created["Id"].as_str().unwrap();
     let start = format!("POST /exec/{id}/start");

@@ -2,6 +2,7 @@
 //!
 //! The simulator has no virtual machines, so nothing is unpacked.
 
+use rayos_base::caller::Caller;
 use rayos_base::digest::{Hex, sha256};
 use rayos_base::time::{Duration, Instant};
 use rayos_kernel::registry::Lookup;
@@ -100,6 +101,13 @@ impl Hub {
                 "206 Partial Content".into(),
                 self.files[name][offset..].into(),
             )
+        } else if name == "redirect" {
+            (
+                "302 Found\r\nLocation: http://127.0.0.1/".into(),
+                Vec::new(),
+            )
+        } else if name == "realm" {
+            (CHALLENGE.replace(REGISTRY, "127.0.0.1"), Vec::new())
         } else if !request.contains("Authorization: Bearer sesame") {
             (CHALLENGE.into(), Vec::new())
         } else if path == "/v2/" {
@@ -130,7 +138,7 @@ impl Hub {
 
     /// Sends requests of the Docker API at once, with the login `a:b`, and waits until each answer has `part`.
     #[track_caller]
-    fn docker(&mut self, world: &mut World, lines: &[String], part: &str) {
+    fn docker(&mut self, world: &mut World, lines: &[String], part: &str) -> String {
         let auth = rayos_http::websocket::encode_base64(br#"{"username":"a","password":"b"}"#);
         let mut clients = Vec::new();
         for line in lines {
@@ -141,18 +149,19 @@ impl Hub {
             );
             clients.push(client);
         }
-        for client in &clients {
-            self.wait_for(world, client, part);
-        }
+        let outputs = clients.iter().map(|it| self.wait_for(world, it, part));
+        outputs.collect()
     }
 
     /// Answers until the client has got `part`.
     #[track_caller]
-    fn wait_for(&mut self, world: &mut World, client: &DockerClient, part: &str) {
+    fn wait_for(&mut self, world: &mut World, client: &DockerClient, part: &str) -> String {
         let output = || String::from_utf8(client.pipe.borrow().output.clone().into()).unwrap();
         world.run_with_host(self, WITHIN, |_, _| output().contains(part));
-        assert_contains(&output(), part);
+        let text = output();
+        assert_contains(&text, part);
         client.pipe.borrow_mut().output.clear();
+        text
     }
 
     /// Runs a command on the first node. The hub answers only meanwhile.
@@ -205,12 +214,25 @@ impl Host for Hub {
 fn boot(node_count: usize) -> (World, Hub) {
     let lan = Segment::new(0);
     let nodes = Settings::founding_nodes(&lan, node_count, "token=correct-horse");
+    boot_nodes(&lan, nodes)
+}
+
+/// A limited user pulls only through the external card.
+fn boot_with_one_card() -> (World, Hub) {
+    let lan = Segment::new(0);
+    let mut nodes = Settings::founding_nodes(&lan, 1, "");
+    nodes[0].segments.remove(0);
+    nodes[0].command_line = nodes[0].command_line.replace("ip=off", "ip=10.77.0.1/24");
+    boot_nodes(&lan, nodes)
+}
+
+fn boot_nodes(lan: &Segment, nodes: Vec<Settings>) -> (World, Hub) {
     let mut world = World::with_formatted_disks(nodes, Duration::from_secs(3));
     world.put_file(0, "login", b"a:b").unwrap();
     world.exec_ok(0, "containers secrets create hub login");
     let addresses = [100, 101].map(|last: u8| ([10, 77, 0, last].into(), 24));
     let hub = Hub {
-        peer: Peer::new(&lan, 1, &addresses, 1500),
+        peer: Peer::new(lan, 1, &addresses, 1500),
         listeners: Vec::new(),
         files: BTreeMap::new(),
         cdn_requests: Vec::new(),
@@ -545,7 +567,8 @@ fn docker_pulls_with_its_own_login_and_any_node_saves_and_loads_the_image() {
     let pull = |name: &str| format!("POST /images/create?fromImage={name}");
     let name = format!("{REGISTRY}/app:1");
     hub.docker(world, &[pull(&format!("{name}0"))], "HTTP/1.1 404");
-    hub.docker(world, &[pull(&name)], "Downloaded newer image");
+    let progress = hub.docker(world, &[pull(&name)], "Downloaded newer image");
+    assert_eq!(progress.matches("Download complete").count(), 2);
     assert_eq!(volumes(world, 1).len(), 2);
     hub.docker(world, &vec![pull(&name); 10], "Image is up to date");
 
@@ -580,19 +603,24 @@ fn docker_pulls_with_its_own_login_and_any_node_saves_and_loads_the_image() {
     );
 }
 
-fn limited_client(world: &mut World) -> DockerClient {
+fn limited_caller(world: &mut World) -> Caller {
     world.exec_ok(0, "user create ann --role operator --project shop");
     let answer = world.exec(0, "user token create ann --expires never").text;
     let users = Authenticator::new(world.kernel(0).cx());
     let caller = answer
         .split_whitespace()
         .find_map(|it| users.by_token(it.as_bytes()));
-    DockerClient::connect_as(world, 0, caller.unwrap())
+    caller.unwrap()
+}
+
+fn limited_client(world: &mut World) -> DockerClient {
+    let caller = limited_caller(world);
+    DockerClient::connect_as(world, 0, caller)
 }
 
 #[test]
 fn a_digest_gives_a_limited_user_no_layer_of_others() {
-    let (world, hub) = &mut boot(1);
+    let (world, hub) = &mut boot_with_one_card();
     hub.push("1", &[b"secret"]);
     assert_contains(&hub.pull(world, "1"), "stored");
     hub.is_private = false;
@@ -656,7 +684,7 @@ fn the_image_names_of_a_limited_user_mean_nothing_to_others() {
 
 #[test]
 fn a_container_keeps_an_image_that_has_lost_its_name() {
-    let (world, hub) = &mut boot(1);
+    let (world, hub) = &mut boot_with_one_card();
     hub.push("1", &[b"good"]);
     assert_contains(&hub.pull(world, "1"), "stored");
     world.exec_ok(0, "containers create app:1");
@@ -789,4 +817,51 @@ fn the_layers_of_a_service_outlive_its_tag_and_the_node_that_pulled_them() {
     world.restart(2);
     let kept = volumes(world, 1).remove(0);
     assert!(world.run_until(WITHIN, |world| volumes(world, 2).contains(&kept)));
+}
+
+#[test]
+fn parallel_inspects_queue_and_leave_file_operations_to_others() {
+    let (world, hub) = &mut boot(1);
+    hub.push("1", &[b"good"]);
+    assert_contains(&hub.pull(world, "1"), "stored");
+    let mut clients = Vec::from_iter((0..30).map(|_| DockerClient::connect(world, 0)));
+    for client in &clients {
+        client.send(world, "GET /images/app:1/json", b"");
+    }
+    clients[0].wait_for(world, "amd64");
+    clients.drain(..5);
+    world.exec_ok(0, "containers secrets create other login");
+    for client in &mut clients {
+        client.wait_for(world, "amd64");
+    }
+}
+
+#[test]
+fn a_limited_user_pulls_from_no_node_and_leaves_downloads_to_others() {
+    let (world, hub) = &mut boot_with_one_card();
+    let ann = limited_caller(world);
+    let pull = |world: &mut World, name: &str| {
+        let client = DockerClient::connect_as(world, 0, ann);
+        client.send(world, &format!("POST /images/create?fromImage={name}"), b"");
+        client
+    };
+    for name in [
+        "127.0.0.1:80/app:1",
+        "10.77.0.1:80/app:1",
+        "169.254.169.254:80/app:1",
+        &format!("{REGISTRY}/app:redirect"),
+        &format!("{REGISTRY}/app:realm"),
+    ] {
+        let client = pull(world, name);
+        hub.wait_for(world, &client, "permission denied");
+    }
+    // Nobody has this address.
+    let stalled = [(); 8].map(|()| pull(world, "10.77.0.102:5000/app:1"));
+    world.run_for(Duration::from_millis(100));
+    hub.docker(
+        world,
+        &[format!("GET /distribution/{REGISTRY}/app:1/json")],
+        "HTTP/1.1 404",
+    );
+    assert!(stalled.iter().all(|it| it.pipe.borrow().output.is_empty()));
 }

@@ -7,8 +7,8 @@ use crate::subsystem::{CommandRequest, Failure, KernelContext, Permit};
 use alloc::format;
 use rayos_base::subject::Subject;
 use rayos_docker::{
-    ArchiveRoute, ContainerRoute, ImageRoute, LifecycleRoute, NetworkRoute, Request, Route,
-    StreamRoute, SystemRoute, VolumeRoute,
+    ArchiveRoute, ContainerRoute, ImageRoute, LifecycleRoute, NetworkRoute, Route, StreamRoute,
+    SystemRoute, VolumeRoute,
 };
 
 /// What becomes of a handler when its client leaves.
@@ -25,6 +25,7 @@ pub(super) const fn command_for(route: &Route) -> (&'static str, OnDisconnect) {
         Route::System(route) => match route {
             SystemRoute::Ping | SystemRoute::Version => ("version", Cancel),
             SystemRoute::Info => ("schedule resources", Cancel),
+            SystemRoute::DiskUsage => ("containers volumes", Cancel),
             SystemRoute::PruneBuildCache => ("containers images prune", Cancel),
         },
         Route::Container(route) => match route {
@@ -91,7 +92,7 @@ pub(super) fn authorize(
     cx: &mut KernelContext,
     subject: Subject,
     words: &str,
-    request: &Request,
+    summary: &str,
 ) -> Result<Permit, Failure> {
     let (noun, verb) = words.split_once(' ').unwrap_or((words, ""));
     let mut commands = (cx.catalog.commands)().into_iter();
@@ -108,7 +109,7 @@ pub(super) fn authorize(
         command,
         action,
         arguments: &[],
-        line: &format!("docker {}", request.summary()),
+        line: &format!("docker {summary}"),
         is_scoped: true,
     })
 }

@@ -86,7 +86,7 @@ async fn put(
     container: &ContainerView,
     path: &str,
 ) -> Result<(), ApiError> {
-    let change = exchange.authorize(cx, container.project.as_deref())?;
+    let change = exchange.authorize(container.project.as_deref())?;
     let query = exchange.query();
     let spec = ExtractSpec {
         directory: path.into(),

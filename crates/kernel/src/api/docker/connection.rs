@@ -89,7 +89,12 @@ impl Connection {
         let (command, on_disconnect) = access::command_for(&route);
         let permit = cx.with(|cx, _| {
             cx.get::<Docker>().check_memory(cx)?;
-            access::authorize(cx, self.caller.subject, command, &exchange.request)
+            access::authorize(
+                cx,
+                self.caller.subject,
+                command,
+                &exchange.request.summary(),
+            )
         })?;
         let change = cx.with(|cx, _| ConfigChange::by_subject(self.caller.subject, command, cx));
         exchange.change = Some(change);

@@ -62,7 +62,7 @@ async fn create(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), Api
         .and_then(|it| it.settings.project.clone());
     let project = project_of(cx, exchange, &body).await?.or(inherited);
     let project_name = project.as_ref().map(ToString::to_string);
-    let change = exchange.authorize(cx, project_name.as_deref())?;
+    let change = exchange.authorize(project_name.as_deref())?;
     let image = Box::pin(images::find(cx, exchange, &change, reference)).await?;
     let mut new = NewContainer::parse(cx, exchange, &body, image)?;
     new.settings.project = project;
@@ -225,7 +225,7 @@ async fn update(
 ) -> Result<(), ApiError> {
     let body = exchange.json(cx).await?;
     let view = exchange.find_container(cx, reference).await?;
-    let change = exchange.authorize(cx, view.project.as_deref())?;
+    let change = exchange.authorize(view.project.as_deref())?;
     let mut warnings = Vec::new();
     let mut edit =
         |_: &mut Configuration, settings: &mut ContainerSettings, record: &mut ContainerRecord| {

@@ -79,11 +79,7 @@ impl Exchange {
     }
 
     /// Allows a change to something of `project`, and returns its author.
-    pub(super) fn authorize(
-        &self,
-        _: &mut TaskContext,
-        project: Option<&str>,
-    ) -> Result<ConfigChange, ApiError> {
+    pub(super) fn authorize(&self, project: Option<&str>) -> Result<ConfigChange, ApiError> {
         self.scope.check_project(project)?;
         let change = self.change.clone();
         change.ok_or_else(|| ApiError::forbidden("the request is not authorised"))

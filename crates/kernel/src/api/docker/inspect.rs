@@ -8,6 +8,7 @@ use crate::workloads::containers::catalog::{ImageContents, image_id};
 use crate::workloads::containers::record::Labels;
 use crate::workloads::schedule::inventory::{self, ContainerView, RunStatus};
 use crate::workloads::schedule::remote::health::{HealthLog, fetch_health_log};
+use crate::workloads::schedule::remote::sizes::RootSizes;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -21,13 +22,10 @@ use rayos_docker::containers::{
     ContainerConfig, LIST_FILTERS, check_filters, is_listed, status_text,
 };
 use rayos_docker::time::rfc3339;
-use rayos_docker::{ApiError, Filters, StatusCode};
+use rayos_docker::{ApiError, Filters, StatusCode, UNKNOWN};
 use rayos_http::JSON_CONTENT_TYPE;
 use rayos_workloads::run::{Health, RunState};
 use serde_json::{Value, json};
-
-/// Docker's value for a size or an exit code that it does not know.
-const UNKNOWN: i64 = -1;
 
 pub(super) fn config_of(settings: &ContainerSettings, annotations: &Labels) -> ContainerConfig {
     ContainerConfig {
@@ -54,12 +52,17 @@ struct ImageFacts {
 }
 
 impl ImageFacts {
-    async fn read(cx: &mut TaskContext, exchange: &Exchange, digest: Digest) -> Self {
+    async fn read(
+        cx: &mut TaskContext,
+        exchange: &Exchange,
+        digest: Digest,
+    ) -> Result<Self, ApiError> {
         let mut facts = Self {
             digest,
             ..Self::default()
         };
-        if let Ok(contents) = Box::pin(ImageContents::read(cx, &digest)).await {
+        if cx.with(|cx, _| ImageContents::has_arrived(cx, &digest)) {
+            let contents = Box::pin(ImageContents::read(cx, &digest)).await?;
             facts.bytes = Some(
                 contents
                     .layer_sizes()
@@ -71,14 +74,15 @@ impl ImageFacts {
                 facts.config = contents.config(&digest)["config"].clone();
             }
         }
-        facts
+        Ok(facts)
     }
 
-    fn add_sizes(&self, exchange: &Exchange, answer: &mut Value) {
-        if exchange.query().flag("size") {
-            answer["SizeRw"] = UNKNOWN.into();
-            answer["SizeRootFs"] = self.bytes.into();
-        }
+    fn add_sizes(&self, own_bytes: Option<u64>, answer: &mut Value) {
+        let total = self
+            .bytes
+            .map(|it| it.saturating_add(own_bytes.unwrap_or(0)));
+        answer["SizeRw"] = own_bytes.map_or(Value::from(UNKNOWN), Value::from);
+        answer["SizeRootFs"] = total.into();
     }
 }
 
@@ -88,7 +92,7 @@ pub(super) async fn inspect(
     reference: &str,
 ) -> Result<(), ApiError> {
     let view = exchange.find_container(cx, reference).await?;
-    let image = ImageFacts::read(cx, exchange, view.settings.digest).await;
+    let image = ImageFacts::read(cx, exchange, view.settings.digest).await?;
     let config = visible_config(exchange, &view);
     let mut answer = cx.with(|kernel, _| describe(kernel, &view, &config, &image.config));
     answer["Config"]["Labels"] = labels_json(exchange, &view);
@@ -100,7 +104,9 @@ pub(super) async fn inspect(
         }
         answer["State"]["Health"] = health_json(health, &view.status, log);
     }
-    image.add_sizes(exchange, &mut answer);
+    if exchange.query().flag("size") {
+        image.add_sizes(RootSizes::default().get(cx, &view).await, &mut answer);
+    }
     exchange.reply_json(StatusCode::OK, &answer);
     Ok(())
 }
@@ -172,7 +178,6 @@ fn health_json(health: Health, status: &RunStatus, log: HealthLog) -> Value {
     json!({ "Status": health.name(), "FailingStreak": streak, "Log": results })
 }
 
-/// The answer is sent entry by entry, because all of it could take megabytes.
 pub(super) async fn list(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), ApiError> {
     let filters = exchange.query().filters(LIST_FILTERS)?;
     check_filters(&filters)?;
@@ -182,7 +187,31 @@ pub(super) async fn list(cx: &mut TaskContext, exchange: &mut Exchange) -> Resul
     let mut views = Box::pin(candidates(cx, exchange, &filters)).await?;
     views.retain(|it| has_stopped || it.status.state.is_alive());
 
+    let has_sizes = exchange.query().flag("size");
     exchange.start_stream(JSON_CONTENT_TYPE);
+    write_list(cx, exchange, views, &filters, limit, has_sizes).await
+}
+
+/// Writes the array of containers for `system df`.
+pub(super) async fn write_disk_usage(
+    cx: &mut TaskContext,
+    exchange: &mut Exchange,
+) -> Result<(), ApiError> {
+    let filters = Filters::default();
+    let views = Box::pin(candidates(cx, exchange, &filters)).await?;
+    write_list(cx, exchange, views, &filters, None, true).await
+}
+
+/// The answer is sent entry by entry, because all of it could take megabytes.
+async fn write_list(
+    cx: &mut TaskContext,
+    exchange: &mut Exchange,
+    views: Vec<ContainerView>,
+    filters: &Filters,
+    limit: Option<i64>,
+    has_sizes: bool,
+) -> Result<(), ApiError> {
+    let mut sizes = RootSizes::default();
     let mut text = String::from("[");
     let mut image = ImageFacts::default();
     let mut count = 0;
@@ -190,16 +219,21 @@ pub(super) async fn list(cx: &mut TaskContext, exchange: &mut Exchange) -> Resul
         let mut entry = cx.with(|kernel, _| summarize(kernel, &view));
         entry["Labels"] = labels_json(exchange, &view);
         let health = view.status.health.map(Health::name);
-        if !is_listed(&filters, &entry, exit_code(&view.status), health) {
+        if !is_listed(filters, &entry, exit_code(&view.status), health) {
             continue;
         }
         if image.digest != view.settings.digest {
-            image = ImageFacts::read(cx, exchange, view.settings.digest).await;
+            // One unreadable image must not hide all containers.
+            image = ImageFacts::read(cx, exchange, view.settings.digest)
+                .await
+                .unwrap_or_default();
         }
         let config = visible_config(exchange, &view);
         entry["Image"] = config.image_reference(&view.settings.image).into();
         entry["Command"] = rayos_compose::join_words(&config.command(&image.config)).into();
-        image.add_sizes(exchange, &mut entry);
+        if has_sizes {
+            image.add_sizes(sizes.get(cx, &view).await, &mut entry);
+        }
         if count > 0 {
             text.push(',');
         }

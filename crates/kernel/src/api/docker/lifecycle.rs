@@ -6,6 +6,8 @@ use crate::subsystem::{KernelContext, TaskContext};
 use crate::workloads::schedule::events::{Event, EventLog};
 use crate::workloads::schedule::inventory::{self, ContainerKind, ContainerView};
 use crate::workloads::schedule::lifecycle::{self, LifecycleError, WaitCondition};
+use crate::workloads::schedule::remote::sizes::RootSizes;
+use crate::workloads::schedule::remote::{self, ContainerRequest, ProcessRequest, ReplicaRef};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::ToString;
@@ -62,7 +64,7 @@ async fn start(
     reference: &str,
 ) -> Result<StatusCode, ApiError> {
     let view = exchange.find_container(cx, reference).await?;
-    let change = exchange.authorize(cx, view.project.as_deref())?;
+    let change = exchange.authorize(view.project.as_deref())?;
     if exchange.query().get("checkpoint").is_some() {
         return Err(ApiError::unsupported(
             "there are no checkpoints; omit --checkpoint",
@@ -76,10 +78,6 @@ async fn start(
     if view.status.state.is_alive() && view.is_enabled {
         return Ok(StatusCode::NOT_MODIFIED);
     }
-    // A replica that has ended starts only with its whole service.
-    if view.is_enabled && view.status.state == RunState::Exited {
-        check_has_no_siblings(cx, &view)?;
-    }
     Box::pin(reassign_ports(cx, &change, &view)).await?;
     lifecycle::start(cx, &change, &view).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -91,12 +89,11 @@ async fn stop(
     reference: &str,
 ) -> Result<StatusCode, ApiError> {
     let view = exchange.find_container(cx, reference).await?;
-    let change = exchange.authorize(cx, view.project.as_deref())?;
+    let change = exchange.authorize(view.project.as_deref())?;
     let options = stop_options(exchange.query(), &view)?;
     if is_stopped(&view) {
         return Ok(StatusCode::NOT_MODIFIED);
     }
-    check_has_no_siblings(cx, &view)?;
     lifecycle::stop(cx, &change, &view, options).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -107,9 +104,17 @@ async fn restart(
     reference: &str,
 ) -> Result<StatusCode, ApiError> {
     let view = exchange.find_container(cx, reference).await?;
-    let change = exchange.authorize(cx, view.project.as_deref())?;
+    let change = exchange.authorize(view.project.as_deref())?;
     let options = stop_options(exchange.query(), &view)?;
-    check_has_no_siblings(cx, &view)?;
+    if let Some(node) = view.node
+        && view.is_enabled
+        && view.status.state.is_alive()
+        && cx.with(|kernel, _| inventory::has_sibling(kernel, &view))
+    {
+        let request = ContainerRequest::Process(ReplicaRef::of(&view), ProcessRequest::Restart);
+        remote::call(cx, node, request).await?;
+        return Ok(StatusCode::NO_CONTENT);
+    }
     Box::pin(reassign_ports(cx, &change, &view)).await?;
     lifecycle::restart(cx, &change, &view, options).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -121,7 +126,7 @@ async fn rename(
     reference: &str,
 ) -> Result<StatusCode, ApiError> {
     let view = exchange.find_container(cx, reference).await?;
-    let change = exchange.authorize(cx, view.project.as_deref())?;
+    let change = exchange.authorize(view.project.as_deref())?;
     let name = exchange.query().get("name").unwrap_or_default();
     lifecycle::rename(cx, &change, &view, name).await?;
     Ok(StatusCode::NO_CONTENT)
@@ -139,8 +144,7 @@ async fn delete(
         ));
     }
     let view = exchange.find_container(cx, reference).await?;
-    let change = exchange.authorize(cx, view.project.as_deref())?;
-    check_has_no_siblings(cx, &view)?;
+    let change = exchange.authorize(view.project.as_deref())?;
     if !is_stopped(&view) && !query.flag("force") {
         return Err(ApiError::conflict(format!(
             "cannot remove container \"/{}\": it is running; stop the container before removing it, or use --force",
@@ -154,16 +158,6 @@ async fn delete(
 fn is_stopped(view: &ContainerView) -> bool {
     let state = view.status.state;
     state == RunState::Exited || (state == RunState::Created && !view.is_enabled)
-}
-
-fn check_has_no_siblings(cx: &mut TaskContext, view: &ContainerView) -> Result<(), ApiError> {
-    if cx.with(|kernel, _| inventory::has_running_sibling(kernel, view)) {
-        return Err(ApiError::conflict(format!(
-            "the service {} has other replicas; use schedule scale, restart or delete",
-            view.service
-        )));
-    }
-    Ok(())
 }
 
 fn stop_options(query: &Query, view: &ContainerView) -> Result<StopOptions, ApiError> {
@@ -228,18 +222,25 @@ async fn prune(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), ApiE
         until_ns = until_ns.min(time_ns.ok_or_else(invalid)?);
     }
     let mut deleted = Vec::new();
+    let mut sizes = RootSizes::default();
+    let mut reclaimed_bytes = 0_u64;
     for view in inventory::list(cx).await {
         let is_selected = view.kind == ContainerKind::Retained
             && exchange.scope().sees(view.project.as_deref())
             && view.created_unix_ns <= until_ns
             && filters.matches_labels(|key| view.labels.get(key).map(|it| it.as_str()));
+        if !is_selected {
+            continue;
+        }
+        let bytes = sizes.get(cx, &view).await.unwrap_or(0);
         // It may have been started while others were removed.
-        if is_selected
-            && cx.with(|kernel, _| inventory::get(kernel, &view.id).is_some_and(is_stopped))
-        {
-            let change = exchange.authorize(cx, view.project.as_deref())?;
+        if cx.with(|kernel, _| inventory::get(kernel, &view.id).is_some_and(is_stopped)) {
+            let change = exchange.authorize(view.project.as_deref())?;
             match lifecycle::remove(cx, &change, &view, false).await {
-                Ok(()) => deleted.push(view.id),
+                Ok(()) => {
+                    deleted.push(view.id);
+                    reclaimed_bytes = reclaimed_bytes.saturating_add(bytes);
+                }
                 Err(LifecycleError::Removed) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -247,7 +248,7 @@ async fn prune(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), ApiE
     }
     exchange.reply_json(
         StatusCode::OK,
-        &json!({ "ContainersDeleted": deleted, "SpaceReclaimed": 0 }),
+        &json!({ "ContainersDeleted": deleted, "SpaceReclaimed": reclaimed_bytes }),
     );
     Ok(())
 }

@@ -291,7 +291,11 @@ pub(super) fn connect(
         return Err(Failure::with_verdict(Verdict::Forbidden, text));
     }
     // Unlike `membership`, this leaves out the default network that a project gives a container which has none yet.
-    if settings.memberships.iter().any(|it| it.network == network.key) {
+    if settings
+        .memberships
+        .iter()
+        .any(|it| it.network == network.key)
+    {
         let text = format_args!("endpoint already exists in network {name}");
         return Err(Failure::with_verdict(Verdict::Forbidden, text));
     }
@@ -304,6 +308,7 @@ pub(super) fn connect(
     if !settings.memberships.is_empty() && (has_no_network || network.key == NO_NETWORK) {
         return Err(Failure::malformed(format_args!("{NONE_IS_EXCLUSIVE}")));
     }
+    network.check_addresses(&endpoint.addresses)?;
     let membership = NetworkMembership {
         network: network.key.clone(),
         aliases: endpoint.aliases.clone(),

@@ -179,7 +179,7 @@ async fn create(
         Some(text) => Some(check_project(exchange.scope(), text, name)?),
         None => None,
     };
-    let change = exchange.authorize(cx, project.as_deref())?;
+    let change = exchange.authorize(project.as_deref())?;
     let now = cx.with(|kernel, _| kernel.clock.at(kernel.now()));
     let resource = ContainerNetworkResource {
         name: name.into(),
@@ -238,7 +238,7 @@ async fn delete(
             "{name} is a pre-defined network and cannot be removed"
         )));
     }
-    let change = exchange.authorize(cx, network.resource.project.as_deref())?;
+    let change = exchange.authorize(network.resource.project.as_deref())?;
     let mut attached = snapshot
         .containers
         .iter()
@@ -306,7 +306,7 @@ async fn set_endpoint(
     endpoint: Option<EndpointRequest>,
 ) -> Result<(), ApiError> {
     let container = exchange.find_container(cx, reference).await?;
-    let change = exchange.authorize(cx, container.project.as_deref())?;
+    let change = exchange.authorize(container.project.as_deref())?;
     lifecycle::update(cx, &change, &container, &mut |_, settings, record| {
         match &endpoint {
             Some(endpoint) => {

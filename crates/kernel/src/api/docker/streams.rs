@@ -1,5 +1,6 @@
 //! The endpoints for the processes of containers.
 
+use super::access;
 use super::exchange::Exchange;
 use super::relay::{Relay, RelayEnd};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
@@ -16,7 +17,7 @@ use rayos_base::failure::excerpt;
 use rayos_base::time::Duration;
 use rayos_base::verdict::Verdict;
 use rayos_docker::streams::{self, DetachKeys, OutputEncoder};
-use rayos_docker::{ApiError, StatusCode, StreamRoute, json as fields};
+use rayos_docker::{ApiError, SHORT_ID_DIGITS, StatusCode, StreamRoute, json as fields};
 use rayos_http::JSON_CONTENT_TYPE;
 use rayos_oci::{SIGKILL, UsageSample, signal_number};
 use rayos_workloads::run::{RunState, StopOptions};
@@ -124,7 +125,7 @@ async fn logs(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> ApiR
 
 async fn attach(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> ApiResult {
     let mut view = exchange.find_container(cx, name).await?;
-    exchange.authorize(cx, view.project.as_deref())?;
+    exchange.authorize(view.project.as_deref())?;
     if matches!(view.status.state, RunState::Paused | RunState::Restarting) {
         return Err(wrong_state(&view));
     }
@@ -229,7 +230,7 @@ async fn follow_start(
 
 async fn resize(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> ApiResult {
     let view = exchange.find_container(cx, name).await?;
-    exchange.authorize(cx, view.project.as_deref())?;
+    exchange.authorize(view.project.as_deref())?;
     let size = streams::parse_resize(exchange.query())?;
     call(cx, &view, ProcessRequest::Resize(size)).await?;
     exchange.reply_empty(StatusCode::OK);
@@ -238,14 +239,14 @@ async fn resize(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> Ap
 
 async fn kill(cx: &mut TaskContext, exchange: &Exchange, name: &str) -> ApiResult {
     let view = exchange.find_container(cx, name).await?;
-    let change = exchange.authorize(cx, view.project.as_deref())?;
+    let change = exchange.authorize(view.project.as_deref())?;
     let text = exchange.query().get("signal").unwrap_or("KILL");
     let signal = signal_number(text)
         .ok_or_else(|| ApiError::bad_request(format!("invalid signal: {}", excerpt(text))))?;
     if !view.status.state.is_alive() {
         return Err(wrong_state(&view));
     }
-    let has_sibling = cx.with(|kernel, _| inventory::has_running_sibling(kernel, &view));
+    let has_sibling = cx.with(|kernel, _| inventory::has_sibling(kernel, &view));
     // Only a retained container follows the options of a stop.
     if signal != SIGKILL || view.kind != ContainerKind::Retained {
         call(cx, &view, ProcessRequest::Signal(signal)).await?;
@@ -268,7 +269,7 @@ async fn change_state(
     request: ProcessRequest,
 ) -> ApiResult {
     let view = exchange.find_container(cx, name).await?;
-    exchange.authorize(cx, view.project.as_deref())?;
+    exchange.authorize(view.project.as_deref())?;
     let old_state = match request {
         ProcessRequest::Pause => RunState::Running,
         _ => RunState::Paused,
@@ -392,7 +393,7 @@ impl<'a> ExecRef<'a> {
 async fn create_exec(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> ApiResult {
     let body = exchange.json(cx).await?;
     let view = exchange.find_container(cx, name).await?;
-    exchange.authorize(cx, view.project.as_deref())?;
+    exchange.authorize(view.project.as_deref())?;
     let config = Box::new(ExecConfig {
         container_id: view.id.clone(),
         replica: ReplicaRef::of(&view),
@@ -405,6 +406,15 @@ async fn create_exec(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) 
     let (Some(node), RunState::Running) = (view.node, view.status.state) else {
         return Err(wrong_state(&view));
     };
+    // The request was recorded before its body had arrived.
+    let command = rayos_compose::join_words(&config.spec.arguments);
+    let summary = format!(
+        "exec {:.SHORT_ID_DIGITS$} {}",
+        view.id,
+        command.escape_default()
+    );
+    let caller = cx.caller();
+    cx.with(|cx, _| access::authorize(cx, caller, "containers exec", &summary))?;
     let id = cx.with(|cx, _| remote::new_exec_id(cx, node));
     let exec = ExecRef { id: &id, node };
     exec.call(cx, ExecRequest::Create(config)).await?;
@@ -415,7 +425,7 @@ async fn create_exec(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) 
 async fn start_exec(cx: &mut TaskContext, exchange: &mut Exchange, id: &str) -> ApiResult {
     let body = exchange.json(cx).await?;
     let (exec, config, _) = ExecRef::find(cx, exchange, id).await?;
-    exchange.authorize(cx, config.replica.project.as_deref())?;
+    exchange.authorize(config.replica.project.as_deref())?;
     let is_detached = fields::flag(&body, "Detach")?;
     // This request chooses the framing, even if the process has a terminal.
     let encoder = OutputEncoder::new(

@@ -1,7 +1,8 @@
 //! The endpoints for the engine as a whole.
 
-use super::Lookup;
 use super::exchange::Exchange;
+use super::volumes::{self, VolumeTable};
+use super::{Lookup, images, inspect};
 use crate::cluster::Cluster;
 use crate::config::VERSION;
 use crate::security::users::Scope;
@@ -9,13 +10,16 @@ use crate::subsystem::{KernelContext, TaskContext};
 use crate::workloads::containers::catalog::ImageCatalog;
 use crate::workloads::schedule::inventory;
 use crate::workloads::schedule::overview::{ClusterOverview, allocatable};
+use alloc::boxed::Box;
+use alloc::format;
 use alloc::string::ToString;
 use rayos_base::digest::{Hex, sha256};
 use rayos_base::subject::Subject;
 use rayos_docker::system::{EngineInfo, version};
 use rayos_docker::{ApiError, StatusCode, SystemRoute};
+use rayos_http::JSON_CONTENT_TYPE;
 use rayos_workloads::run::RunState;
-use serde_json::json;
+use serde_json::{Value, json};
 
 pub(super) async fn handle(
     cx: &mut TaskContext,
@@ -35,11 +39,25 @@ pub(super) async fn handle(
         SystemRoute::Info => cx
             .with(|cx, _| info(cx, exchange.scope(), caller))
             .to_json(),
+        SystemRoute::DiskUsage => return Box::pin(disk_usage(cx, exchange)).await,
         // `docker system prune` asks for this too.
         SystemRoute::PruneBuildCache => json!({ "CachesDeleted": [], "SpaceReclaimed": 0 }),
     };
     exchange.reply_json(StatusCode::OK, &answer);
     Ok(())
+}
+
+async fn disk_usage(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), ApiError> {
+    let table = VolumeTable::read(cx, exchange).await;
+    let volumes = Value::from_iter(table.visible().map(volumes::disk_usage));
+    let (images, bytes) = Box::pin(images::disk_usage(cx, exchange)).await;
+    let head = format!(
+        r#"{{"LayersSize":{bytes},"Images":{images},"Volumes":{volumes},"BuildCache":[],"Containers":"#
+    );
+    exchange.start_stream(JSON_CONTENT_TYPE);
+    exchange.write(cx, head.as_bytes()).await?;
+    Box::pin(inspect::write_disk_usage(cx, exchange)).await?;
+    exchange.write(cx, b"}\n").await
 }
 
 fn info(cx: &KernelContext, scope: &Scope, caller: Subject) -> EngineInfo {

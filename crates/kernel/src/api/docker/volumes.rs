@@ -20,7 +20,7 @@ use rayos_docker::containers::PROJECT_LABEL;
 use rayos_docker::json::{pairs, text};
 use rayos_docker::time::rfc3339;
 use rayos_docker::volumes::{DRIVER, check_driver};
-use rayos_docker::{ApiError, ApiVersion, Filters, StatusCode, VolumeRoute};
+use rayos_docker::{ApiError, ApiVersion, Filters, StatusCode, UNKNOWN, VolumeRoute};
 use serde_json::{Value, json};
 
 /// The volumes of the cluster, for one caller.
@@ -151,6 +151,16 @@ fn describe(volume: &VolumeEntry) -> Value {
     })
 }
 
+pub(super) fn disk_usage(volume: &VolumeEntry) -> Value {
+    let mut entry = describe(volume);
+    entry["UsageData"] = json!({ "Size": volume.used_bytes, "RefCount": volume.users.len() });
+    // It may be in the pool of another node.
+    if volume.is_local && volume.used_bytes == 0 {
+        entry["UsageData"]["Size"] = UNKNOWN.into();
+    }
+    entry
+}
+
 fn has_labels(volume: &VolumeEntry, filters: &Filters) -> bool {
     filters.matches_labels(|key| volume.resource.labels.get(key).map(String::as_str))
 }
@@ -192,7 +202,7 @@ async fn create(
         .map(parse_project)
         .transpose()?;
     let volume = table.add(cx, name, project.as_ref(), labels)?;
-    let change = exchange.authorize(cx, volume.resource.project.as_deref())?;
+    let change = exchange.authorize(volume.resource.project.as_deref())?;
     change
         .commit(cx, &mut |config, _| {
             volumes::put(config, &volume).map(|()| String::new())
@@ -211,7 +221,7 @@ async fn delete(
     exchange: &Exchange,
     volume: &VolumeEntry,
 ) -> Result<(), ApiError> {
-    let change = exchange.authorize(cx, volume.resource.project.as_deref())?;
+    let change = exchange.authorize(volume.resource.project.as_deref())?;
     cx.with(|cx, _| volumes::check_deletable(cx, volume))
         .map_err(|why| {
             ApiError::conflict(format!("remove {}: {}", volume.resource.name, why.text))

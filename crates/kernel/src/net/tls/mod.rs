@@ -24,7 +24,7 @@ use link::{LinkOwner, LinkStage, Reason, TlsLink, TlsLinks, TlsService};
 use rayos_base::histogram::Histogram;
 use rayos_base::metric::Usage;
 use rayos_base::offload::Offload;
-use rayos_base::sorted::SortedMap;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::tenant::Tenant;
 use rayos_base::time::{Duration, Instant};
 use rayos_http::virtual_hosts::HostSet;
@@ -251,7 +251,7 @@ impl Tls {
     }
 
     pub fn ports(&self) -> impl Iterator<Item = u16> {
-        self.listeners.iter().map(|it| it.port)
+        SortedSet::from_iter(self.listeners.iter().map(|it| it.port)).into_iter()
     }
 
     /// The service listening on a plaintext port.

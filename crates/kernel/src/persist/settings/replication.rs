@@ -61,14 +61,9 @@ impl Replication {
         }
         self.publish(cx);
         for request in core::mem::take(&mut cx.config.requests) {
-            let changes = || request.revision.iter().flat_map(|it| &it.1.changes);
-            let mut pending = cx
-                .config
-                .replica
-                .pending()
-                .iter()
-                .flat_map(|it| &it.changes);
-            if pending.any(|earlier| changes().any(|it| it.key == earlier.key)) {
+            if let Some((_, revision)) = &request.revision
+                && cx.config.has_pending_change_of(revision)
+            {
                 // The request builds on a pending revision, which must be committed first.
                 request.reply.send(Err(
                     "an earlier change has not reached the cluster yet; see config status".into(),

@@ -5,6 +5,7 @@
 use super::image_name::{NameParts, digest_of};
 use super::images::{self, Image, ImageResource};
 use super::linux::image::{LinuxImage, RUNTIME_IMAGE};
+use super::linux::layers::POLL_INTERVAL;
 use super::resource::remove_everywhere;
 use super::service::{all_containers, all_services};
 use super::{Containers, Lookup};
@@ -13,6 +14,7 @@ use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
 use crate::workloads::loading::read_file;
 use alloc::boxed::Box;
 use alloc::format;
+use alloc::rc::{Rc, Weak};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, Hex};
@@ -243,10 +245,13 @@ pub(crate) enum ImageContents {
 }
 
 impl ImageContents {
+    pub(crate) fn has_arrived(cx: &KernelContext, digest: &Digest) -> bool {
+        cx.get::<Containers>().programs.contains(digest)
+    }
+
     /// Gives a program that another node has just received the time to arrive.
     pub(crate) async fn wait(cx: &mut TaskContext, digest: &Digest) -> Result<Self, Failure> {
-        cx.wait_until(|it| it.get::<Containers>().programs.contains(digest))
-            .await;
+        cx.wait_until(|it| Self::has_arrived(it, digest)).await;
         Self::read(cx, digest).await
     }
 
@@ -283,13 +288,35 @@ impl ImageContents {
     }
 }
 
+/// Hundreds of Docker requests may read at once, so they queue for one file operation. Dropping the result ends the turn.
+async fn wait_for_turn(cx: &mut TaskContext) -> Rc<()> {
+    let ticket = Rc::new(());
+    cx.with(|cx, _| {
+        let queue = &mut cx.get_mut::<Containers>().program_readers;
+        queue.retain(|it| it.strong_count() > 0);
+        queue.push(Rc::downgrade(&ticket));
+    });
+    let is_first = |cx: &KernelContext| {
+        let queue = &cx.get::<Containers>().program_readers;
+        let first = queue.iter().find_map(Weak::upgrade);
+        first.is_some_and(|it| Rc::ptr_eq(&it, &ticket))
+    };
+    while !cx.with(|cx, _| is_first(cx)) {
+        // A reader that is cancelled causes no tick.
+        cx.wait_at_most(POLL_INTERVAL, &is_first).await;
+    }
+    ticket
+}
+
 /// Reads a program with the kernel's rights.
 pub(super) async fn read_program(
     cx: &mut TaskContext,
     digest: &Digest,
 ) -> Result<Vec<u8>, Failure> {
+    let _turn = wait_for_turn(cx).await;
     let bytes_max = cx.with(|cx, _| Containers::program_bytes_max(cx));
     let file = read_file(cx, &images::path_of(digest), bytes_max).await?;
+    cx.with(|cx, _| cx.request_tick());
     Ok(file.ok_or(NOT_ARRIVED)?)
 }
 

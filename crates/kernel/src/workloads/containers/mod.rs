@@ -193,6 +193,8 @@ pub struct Containers {
     downloading: Rc<()>,
     /// Shared with each task that unpacks a Linux image.
     unpacking: Rc<()>,
+    /// The tasks that read a program for a client, or wait to, oldest first.
+    program_readers: Vec<Weak<()>>,
     pub(super) migration: migration::MigrationSlot,
     slices: subsystem::SliceScheduler,
     network: network::ContainerNetwork,

@@ -346,7 +346,8 @@ mod tests {
     /// The index of the service that a client of the project `a` reaches as `db`.
     fn reached(services: [&str; 2]) -> Option<usize> {
         let parse = |line: &str| {
-            let words = Vec::from_iter(line.split(' ').chain(["--join=lan"]));
+            let join = (!line.contains("--join")).then_some("--join=lan");
+            let words = Vec::from_iter(line.split(' ').chain(join));
             ContainerSettings::parse("image", &words).unwrap()
         };
         let owner = parse("--project=a");
@@ -374,7 +375,7 @@ mod tests {
 
     #[test]
     fn a_neighbour_takes_over_no_name() {
-        let forged = format!("--ip={}", service_address("db."));
+        let forged = format!("--join=lan,ip={}", service_address("db."));
         for thief in ["--name=db", "--name=a-db", "--network-alias=db", &forged] {
             assert_eq!(
                 reached([thief, "--project=a --network-alias=db"]),
@@ -385,6 +386,8 @@ mod tests {
         let foreign = "--project=b --network-alias=db";
         assert_eq!(reached(["--name=other", foreign]), Some(1));
         assert_eq!(reached([&forged, foreign]), None);
+        let in_project = format!("--project=c --ip={}", service_address("db."));
+        assert_eq!(reached([&in_project, foreign]), Some(1));
     }
 
     #[test]

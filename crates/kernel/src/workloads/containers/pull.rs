@@ -8,12 +8,13 @@ use super::images::{
     stem, store_image,
 };
 use super::linux::image::{ImageOrigin, LinuxImage};
-use super::linux::layers::POLL_INTERVAL;
+use super::linux::layers::{self, NameGuard, POLL_INTERVAL};
 use super::linux::scratch::{extract_program, is_wasm, program_layer};
+use super::routing::is_public_server;
 use super::{Containers, Lookup};
-use crate::clients::commands::{check_capability, fetch_url};
-use crate::clients::download::{check_fetch, stream_url};
-use crate::clients::{NetClients, report};
+use crate::clients::NetClients;
+use crate::clients::commands::check_capability;
+use crate::clients::download::{ServerFilter, check_fetch, stream_url};
 use crate::storage::commands::files::{STDIN, access_file};
 use crate::subsystem::*;
 use alloc::boxed::Box;
@@ -61,6 +62,7 @@ pub const MANIFEST_BYTES_MAX: usize = 128 << 10;
 /// Docker cannot build more layers either.
 pub(super) const LAYERS_MAX: usize = 128;
 const BLOB_BYTES_MAX: u64 = 1 << 40;
+const TOKEN_ANSWER_BYTES_MAX: usize = 16 << 10;
 /// How long a request waits for its turn. Compose pulls all images of a project at once.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The placeholder that OCI uses as the config blob of an artefact without configuration.
@@ -140,6 +142,8 @@ pub(crate) struct RegistryClient {
     /// The HTTP status with which the last request was refused.
     pub refusal: Option<u16>,
     pub received: ReceivedBytes,
+    /// That of the limited user who has named the registry.
+    pub namespace: Option<String>,
 }
 
 /// The bytes of each layer that a client and its clones have downloaded.
@@ -244,7 +248,23 @@ impl RegistryClient {
             login,
             refusal: None,
             received: Rc::default(),
+            namespace: None,
         })
+    }
+
+    fn filter(&self) -> Option<ServerFilter> {
+        self.namespace.as_ref()?;
+        Some(is_public_server)
+    }
+
+    /// A limited user has one download of each kind at a time, so a slow registry leaves the node's others free.
+    pub(super) async fn wait_for_share(
+        &self,
+        cx: &mut TaskContext,
+        kind: &str,
+    ) -> Option<NameGuard> {
+        let namespace = self.namespace.as_ref()?;
+        Some(layers::lock(cx, &format!("{kind} of {namespace}")).await)
     }
 
     /// Sets `USER:PASSWORD` for this client alone. Unlike a secret's name, it is not stored with the image.
@@ -402,6 +422,7 @@ impl RegistryClient {
                 Err("the manifest or the configuration is larger than 128 KiB".into())
             }
         };
+        let _share = self.wait_for_share(cx, "document").await;
         self.stream(cx, url, accept, 0, append).await?;
         Ok(bytes)
     }
@@ -424,6 +445,7 @@ impl RegistryClient {
                 error => Failure::from(error),
             })
         };
+        let _share = self.wait_for_share(cx, "layer").await;
         self.stream(cx, url, "", 0, append).await?;
         Ok(bytes)
     }
@@ -450,6 +472,7 @@ impl RegistryClient {
                 url.clone(),
                 format!("{}{header}", self.headers),
                 offset,
+                self.filter(),
                 &mut consume,
             )
             .await?;
@@ -707,19 +730,24 @@ async fn answer_challenge(
         return Err("the registry's token server does not use HTTPS".into());
     }
     wait_for_turn(cx).await?;
-    let fetched = fetch_url(cx, url, None, login.unwrap_or_default()).await?;
-    match fetched.result() {
-        Some(Err(error)) => return Err(report::failure(error, &fetched).into()),
-        Some(Ok(facts)) if facts.status != 200 => {
-            client.refusal = Some(facts.status);
-            return Err(Failure::new(format_args!(
-                "the token server answered {}; check the image's name and --login",
-                facts.status
-            )));
+    let mut bytes = Vec::new();
+    let append = async |_: &mut TaskContext, chunk: &[u8]| {
+        bytes.extend_from_slice(chunk);
+        if bytes.len() > TOKEN_ANSWER_BYTES_MAX {
+            return Err(Failure::from("the token server's answer is too long"));
         }
-        _ => {}
+        Ok(())
+    };
+    let headers = login.unwrap_or_default().into();
+    let fetched = stream_url(cx, url, headers, 0, client.filter(), append).await?;
+    if let Some(Err(FetchError::BadStatus(status))) = fetched.result() {
+        client.refusal = Some(status);
+        return Err(Failure::new(format_args!(
+            "the token server answered {status}; check the image's name and --login"
+        )));
     }
-    let body = rayos_docker::json::parse(fetched.body_preview()).unwrap_or_default();
+    check_fetch(&fetched)?;
+    let body = rayos_docker::json::parse(&bytes).unwrap_or_default();
     let token = body["token"].as_str().or(body["access_token"].as_str());
     let line = token.and_then(|it| bearer_header(it.as_bytes()));
     Ok(Some(line.ok_or("the token server sent no valid token")?))

@@ -16,6 +16,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use rayos_base::capability::Capability;
+use rayos_base::tenant::Tenant;
 use rayos_base::time::Instant;
 use rayos_fabric::containers::{
     Decision, EndpointHandle, TUNNEL_PORT, is_name_server, replica_address, service_address,
@@ -24,6 +25,8 @@ use rayos_fabric::names::NameQuery;
 use rayos_fabric::router::ipv4;
 use rayos_http::virtual_hosts::{HOSTS_ONLY_ADDRESS, is_web_port};
 use rayos_ip::forwarding::{GATEWAY, NatTuple, RoutedPacket};
+use rayos_ip::interface::EXTERNAL_NIC;
+use rayos_socket::address::is_host_address;
 use rayos_socket::packet::Endpoint;
 use rayos_socket::packet::protocol::{ICMP, TCP, UDP};
 use rayos_workloads::state::{MESH_PORTS, slot_of};
@@ -260,7 +263,7 @@ impl Reach<'_> {
         let is_container = self.network.stack().container_addresses.contains(&address);
         if self.own.settings.is_internal || is_container || address == GATEWAY {
             None
-        } else if self.is_node(address) {
+        } else if is_node(self.cx, address) {
             self.to_published_port(tuple)
                 .or_else(|| self.to_virtual_host(tuple))
         } else {
@@ -277,7 +280,7 @@ impl Reach<'_> {
 
     fn to_published_port(&self, tuple: NatTuple) -> Option<Decision> {
         let port = tuple.to.port();
-        if !self.is_node((*tuple.to.ip()).into()) || MESH_PORTS.contains(&port) {
+        if !is_node(self.cx, (*tuple.to.ip()).into()) || MESH_PORTS.contains(&port) {
             return None;
         }
         let router = self.network.container_router.borrow();
@@ -297,24 +300,6 @@ impl Reach<'_> {
         (has_listener && tuple.protocol == TCP).then_some(Decision::Forward(listener))
     }
 
-    fn is_node(&self, address: IpAddr) -> bool {
-        let stack = self.network.stack();
-        stack.is_local_address(address)
-            || stack.cluster.configured().contains(&address)
-            || self.network.is_floating(address)
-            || self
-                .network
-                .directory
-                .entries()
-                .node_addresses
-                .contains(&address)
-            || self
-                .cx
-                .get::<Cluster>()
-                .peers()
-                .any(|it| it.address.address == address)
-    }
-
     fn to_replica(&self, replicas: &[Ipv4Addr], port: u16) -> Decision {
         let router = self.network.container_router.borrow();
         let mut reachable = replicas.to_vec();
@@ -328,6 +313,40 @@ impl Reach<'_> {
     fn choose<'a, T>(&self, servers: &'a [T]) -> Option<&'a T> {
         servers.get(self.random.checked_rem(servers.len())?)
     }
+}
+
+fn is_node(cx: &KernelContext, address: IpAddr) -> bool {
+    let network = cx.get::<Network>();
+    let stack = network.stack();
+    stack.is_local_address(address)
+        || stack.cluster.configured().contains(&address)
+        || network.is_floating(address)
+        || network
+            .directory
+            .entries()
+            .node_addresses
+            .contains(&address)
+        || cx
+            .get::<Cluster>()
+            .peers()
+            .any(|it| it.address.address == address)
+}
+
+/// Whether a container would reach this TCP server without a grant.
+pub(super) fn is_public_server(cx: &KernelContext, server: Endpoint) -> bool {
+    let Endpoint { address, port } = server;
+    let is_host = ipv4(address).is_some_and(|it| is_host_address(it) && !it.is_link_local());
+    if !is_host || address == GATEWAY {
+        return false;
+    }
+    let network = cx.get::<Network>();
+    if is_node(cx, address) {
+        return network.directory.entries().published.contains_key(&port);
+    }
+    // The path to a container is through loopback.
+    let stack = network.stack();
+    let path = stack.path(cx.now(), Tenant::KERNEL, None, address, None);
+    path.is_some_and(|it| stack.interfaces[it.interface].port() == Some(EXTERNAL_NIC))
 }
 
 /// Returns `None` if the flow is denied. The members of a pod have one address, and so the rights of all.

@@ -15,6 +15,7 @@ use alloc::vec::Vec;
 use rayos_base::failure::{Failure, excerpt};
 use rayos_base::membership::parse_node_id;
 use rayos_base::options::OptionSpec;
+use rayos_base::sorted::SortedSet;
 use rayos_config::{Claim, Configuration, Kind, OptionMap, Resource, ResourceKey};
 use rayos_workloads::state::{
     Binding, Placement, Requirements, Resources, Service, ServiceTemplate,
@@ -141,12 +142,21 @@ pub(crate) struct ServiceResource {
     pub replicas: usize,
     /// Another number repeats an update that was rolled back.
     pub retry: Option<u32>,
-    /// The replicas that `project stop` has taken, and that `project start` gives back.
+    /// If some or all replicas are stopped, the count to which `project start` returns.
     pub stopped: Option<usize>,
+    /// Set if `replica_numbers` are not 1, 2, 3 and so on.
+    numbers: Option<Vec<usize>>,
     /// Set if the service is retained: it has one container, which stays on its node when it has ended.
     pub container: Option<ContainerRecord>,
     #[serde(flatten)]
     pub(super) run: RunOptions,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum ReplicaChange {
+    Start,
+    Stop,
+    Remove,
 }
 
 const fn one() -> usize {
@@ -228,8 +238,49 @@ impl ServiceResource {
         }
         service.replicas = replicas;
         service.stopped = None;
+        service.numbers = None;
         service.put(config, binding, name);
         true
+    }
+
+    /// The numbers by which Docker's clients know the replicas. The first `replicas` run, and the others are stopped.
+    pub(crate) fn replica_numbers(&self) -> Vec<usize> {
+        let count = self.replicas.max(self.stopped.unwrap_or(0));
+        let count = count.clamp(1, REPLICAS_MAX);
+        let is_valid =
+            |it: &Vec<usize>| it.len() == count && SortedSet::from_iter(it).len() == count;
+        let stored = self.numbers.clone().filter(is_valid);
+        stored.unwrap_or_else(|| (1..=count).collect())
+    }
+
+    /// Raises or lowers the count by one replica. Returns `None` if the last one is removed.
+    pub(crate) fn with_replica(mut self, number: usize, change: ReplicaChange) -> Option<Self> {
+        let mut numbers = self.replica_numbers();
+        let Some(index) = numbers.iter().position(|it| *it == number) else {
+            return Some(self);
+        };
+        let is_running = index < self.replicas;
+        match change {
+            ReplicaChange::Start if !is_running => {
+                numbers[self.replicas..=index].rotate_right(1);
+                self.replicas += 1;
+            }
+            ReplicaChange::Stop if is_running => {
+                let end = self.replicas.min(numbers.len());
+                numbers[index..end].rotate_left(1);
+                self.replicas -= 1;
+            }
+            ReplicaChange::Remove if numbers.len() == 1 => return None,
+            ReplicaChange::Remove => {
+                numbers.remove(index);
+                self.replicas -= usize::from(is_running);
+            }
+            ReplicaChange::Start | ReplicaChange::Stop => return Some(self),
+        }
+        self.stopped = (self.replicas < numbers.len()).then_some(numbers.len());
+        let is_default = numbers.iter().copied().eq(1..=numbers.len());
+        self.numbers = (!is_default).then_some(numbers);
+        Some(self)
     }
 
     /// A service without placement options.
@@ -241,6 +292,7 @@ impl ServiceResource {
             replicas,
             retry: None,
             stopped: None,
+            numbers: None,
             container: None,
             run: RunOptions::new(settings)?,
         })
@@ -285,6 +337,7 @@ impl ServiceResource {
             replicas: service.replicas,
             retry: None,
             stopped: None,
+            numbers: None,
             container: None,
             run,
         })

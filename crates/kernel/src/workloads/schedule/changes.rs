@@ -404,6 +404,9 @@ fn rollback(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
         );
     }
     let edit = move |config: &mut Configuration, state: &ScheduleState| {
+        if state.desired.retained.contains_key(&name) {
+            return Err("a Docker container keeps no versions; create it again".into());
+        }
         let mut service = state.desired.services.get(&name).ok_or(NO_SERVICE)?.clone();
         let template = state.plan.rollouts.get(&name).and_then(|rollout| {
             let mut earlier = rollout.stable.iter().chain(&rollout.previous);

@@ -14,8 +14,10 @@ use rayos_base::report::{Report, Value};
 use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_workloads::placement::{CandidateNode, PlacementRequest};
+use rayos_workloads::retained::project_of;
+use rayos_workloads::run::RunState;
 use rayos_workloads::state::{
-    Binding, NodeNumber, Replica, ReplicaStatus, Resources, ScheduleState, Service,
+    Binding, NodeNumber, Replica, ReplicaStatus, Resources, ScheduleState, Service, replica_name,
 };
 
 pub(super) const NO_SERVICE: &str = "no such service; see schedule status";
@@ -95,6 +97,48 @@ pub(super) fn service_state(state: &ScheduleState, name: &str, service: &Service
     }
 }
 
+/// Like `service_state`, but tells how a Docker container has ended.
+fn state_text(state: &ScheduleState, name: &str, service: &Service) -> String {
+    let status = state.plan.retained.get(name).map(|it| &it.status);
+    let is_dormant = state.plan.is_dormant(name);
+    match status.map(|it| (it.state, it.exit_code)) {
+        Some((RunState::Exited, Some(code))) => format!("exited ({code})"),
+        Some((RunState::Created, _)) if is_dormant => "created".into(),
+        Some((run, _)) if is_dormant && run.is_alive() => "stopping".into(),
+        Some((RunState::Paused, _)) => "paused".into(),
+        _ => service_state(state, name, service).name().into(),
+    }
+}
+
+/// A Docker container that does not run, and thus is not among the plan's replicas.
+pub(super) struct IdleContainer<'a> {
+    pub name: String,
+    pub service: &'a str,
+    pub node: NodeNumber,
+    pub image: &'a str,
+    pub state: String,
+    pub problem: &'a str,
+}
+
+pub(super) fn idle_containers(state: &ScheduleState) -> Vec<IdleContainer<'_>> {
+    let mut all = Vec::new();
+    for (name, retained) in &state.plan.retained {
+        if let Some(service) = state.desired.services.get(name)
+            && state.plan.replicas_of(name).next().is_none()
+        {
+            all.push(IdleContainer {
+                name: replica_name(name, retained.id),
+                service: name,
+                node: retained.node,
+                image: &service.template.image,
+                state: state_text(state, name, service),
+                problem: &retained.status.error,
+            });
+        }
+    }
+    all
+}
+
 /// Warns of problems on this node that may affect the output.
 pub(super) fn warn(cx: &KernelContext, report: &mut Report) {
     let Scheduler {
@@ -131,7 +175,10 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
 }
 
 fn list_services(title: &'static str, state: &ScheduleState, report: &mut Report) {
-    let mut table = report.table(title, columns![service image replicas updated ready state]);
+    let mut table = report.table(
+        title,
+        columns![service image replicas updated ready state project],
+    );
     for (name, service) in &state.desired.services {
         let template = state
             .plan
@@ -144,14 +191,14 @@ fn list_services(title: &'static str, state: &ScheduleState, report: &mut Report
             .filter(|it| it.revision == template.revision);
         table.row(cells! {
             name.as_str(), template.image.as_str(), service.replicas, updated.count(), ready,
-            service_state(state, name, service).name()
+            state_text(state, name, service).as_str(), project_of(template).unwrap_or_default()
         });
     }
 }
 
 fn containers(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let state = &cx.get::<Scheduler>().state;
-    list(state, state.plan.replicas.iter().collect(), report);
+    list(state, None, report);
     warn(cx, report);
     Ok(())
 }
@@ -183,13 +230,22 @@ pub(super) fn replica_state<'a>(
     }
 }
 
-fn list(state: &ScheduleState, mut replicas: Vec<&Replica>, report: &mut Report) {
+fn list(state: &ScheduleState, service: Option<&str>, report: &mut Report) {
+    let is_listed = |name: &str| service.is_none_or(|it| it == name);
+    let mut replicas = Vec::from_iter(&state.plan.replicas);
+    replicas.retain(|it| is_listed(&it.service));
     replicas.sort_indirect_by_key(|it| (&it.service, it.id));
     let mut table = report.table("containers", columns![name node image state problem]);
     for replica in replicas {
         let (status, problem) = replica_state(state, replica);
         let image = state.plan.template(replica).map(|it| it.image.as_str());
         table.row(cells! { replica.name().as_str(), replica.node, image, status, problem });
+    }
+    for it in idle_containers(state) {
+        if is_listed(it.service) {
+            table
+                .row(cells! { it.name.as_str(), it.node, it.image, it.state.as_str(), it.problem });
+        }
     }
 }
 
@@ -350,10 +406,14 @@ fn why(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
     let template = rollout.map_or(&service.template, |it| &it.target);
     let needs = &template.needs;
     let mut fields = report.fields("service");
-    fields.text("state", service_state(state, name, service).name());
+    fields.text("state", &state_text(state, name, service));
     if needs.binding == Binding::Node {
-        list(state, state.plan.replicas_of(name).collect(), report);
+        list(state, Some(name.as_str()), report);
         return Ok(());
+    }
+    let resource = ServiceResource::get(cx.config.current(), Binding::Cluster, name);
+    if let Some(record) = resource.and_then(|it| it.container) {
+        fields.text("docker_name", &record.name);
     }
     fields
         .value("memory_bytes", needs.resources.memory_bytes)
@@ -372,7 +432,7 @@ fn why(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
             &format!("{}: {}", service.template.image, rejected.crash.reason),
         );
     }
-    list(state, state.plan.replicas_of(name).collect(), report);
+    list(state, Some(name.as_str()), report);
     let mut table = report.table("nodes", columns![node has_image eligible reason]);
     let request = PlacementRequest::for_template(name, template);
     for it in request.candidates(state, &|_| false) {

@@ -108,11 +108,11 @@ pub(crate) fn get<'a>(cx: &'a KernelContext, id: &str) -> Option<&'a ContainerVi
     containers(cx).find(|it| it.id == id)
 }
 
-/// Whether another replica of its service runs, which a stop of the service would end too.
-pub(crate) fn has_running_sibling(cx: &KernelContext, view: &ContainerView) -> bool {
+/// Whether another replica of its service is to run. The planner might then stop that one instead.
+pub(crate) fn has_sibling(cx: &KernelContext, view: &ContainerView) -> bool {
     let is_replica = |it: &ContainerView| matches!(it.kind, ContainerKind::Replica(_));
     let mut replicas = containers(cx).filter(|it| is_replica(it) && it.service == view.service);
-    is_replica(view) && replicas.any(|it| it.id != view.id && it.status.state.is_alive())
+    is_replica(view) && replicas.any(|it| it.id != view.id && it.is_enabled)
 }
 
 pub(crate) fn is_on_failed_node(cx: &KernelContext, view: &ContainerView) -> bool {

@@ -1,7 +1,7 @@
 //! Creates, starts, stops and removes single containers.
 //!
-//! Each function changes the configuration, and returns when this node's inventory shows the result. For a container
-//! that is not retained, it changes the whole service.
+//! Each function changes the configuration, and returns when this node's inventory shows the result. The replicas of
+//! an ordinary service are interchangeable, so for one of them it changes their count.
 
 use super::apply::wait_for;
 use super::changes::{commit, ensure_diststore};
@@ -14,7 +14,7 @@ use crate::storage::commands::files::is_storage_ready;
 use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
 use crate::workloads::containers::ContainerSettings;
 pub(crate) use crate::workloads::containers::record::ContainerRecord;
-use crate::workloads::containers::service::{ServiceResource, ServiceSpec};
+use crate::workloads::containers::service::{ReplicaChange, ServiceResource, ServiceSpec};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -265,11 +265,8 @@ async fn run_service(
     if restart.is_some() || has_ended {
         stop(cx, change, view, restart.unwrap_or_default()).await?;
     }
-    edit_resource(cx, change, view, &|mut resource| {
-        if resource.replicas == 0 {
-            resource.replicas = resource.stopped.take().unwrap_or(1);
-        }
-        Some(resource)
+    edit_resource(cx, change, view, &|it| {
+        it.with_replica(view.number, ReplicaChange::Start)
     })
     .await?;
     let own_node = cx.with(|kernel, _| kernel.config.current().node());
@@ -310,14 +307,10 @@ pub(crate) async fn stop(
     let mut change = change.clone();
     change.has_quota = false;
     edit_resource(cx, &change, view, &|mut resource| {
-        if resource.replicas > 0 {
-            resource.stopped = Some(resource.replicas);
-        }
-        resource.replicas = 0;
         if let Some(record) = &mut resource.container {
             record.stop = Some(options);
         }
-        Some(resource)
+        resource.with_replica(view.number, ReplicaChange::Stop)
     })
     .await?;
     let mut is_over = |kernel: &KernelContext| {
@@ -325,15 +318,18 @@ pub(crate) async fn stop(
             return true;
         };
         let plan = &kernel.get::<Scheduler>().state.plan;
-        let is_planned =
-            view.binding() == Binding::Cluster && plan.replicas_of(&view.service).next().is_some();
+        let is_planned = match view.kind {
+            ContainerKind::Retained => plan.replicas_of(&view.service).next().is_some(),
+            ContainerKind::Replica(_) => now.node.is_some(),
+            ContainerKind::Bound => false,
+        };
         // Somebody may have started it again.
         now.is_enabled || (!is_planned && !now.status.state.is_alive())
     };
     Ok(watch(cx, &mut is_over).await?)
 }
 
-/// Kills the container if it runs, and deletes its service.
+/// Kills the container if it runs, and removes it. A service is deleted with its last container.
 pub(crate) async fn remove(
     cx: &mut TaskContext,
     change: &ConfigChange,
@@ -341,7 +337,11 @@ pub(crate) async fn remove(
     removes_volumes: bool,
 ) -> LifecycleResult {
     Box::pin(stop(cx, change, view, StopOptions::KILL)).await?;
-    match edit_resource(cx, change, view, &|_| None).await {
+    let edit = |resource: ServiceResource| match view.kind {
+        ContainerKind::Replica(_) => resource.with_replica(view.number, ReplicaChange::Remove),
+        ContainerKind::Retained | ContainerKind::Bound => None,
+    };
+    match edit_resource(cx, change, view, &edit).await {
         // The leader removes a container with `auto_remove` as soon as it has stopped.
         Err(LifecycleError::Removed) => return Ok(()),
         result => result?,

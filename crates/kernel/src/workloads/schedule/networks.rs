@@ -13,11 +13,14 @@ use crate::workloads::name::{self, NAME_BYTES_MAX};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use core::net::IpAddr;
 use rayos_base::digest::{Hex, sha256};
 use rayos_base::failure::Failure;
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Claim, Configuration, Kind, Resource, ResourceError};
 use rayos_docker::containers::PROJECT_LABEL;
+use rayos_docker::networks::subnets;
+use rayos_socket::address::Prefix;
 use rayos_workloads::SCHEDULED_SERVICES_MAX;
 use rayos_workloads::peers::NetworkMembership;
 use serde::{Deserialize, Serialize};
@@ -82,6 +85,24 @@ pub(super) fn check(config: &Configuration) -> Result<(), ResourceError> {
     Ok(())
 }
 
+/// Removes the networks of a project that no container joins.
+pub(super) fn remove_unused(config: &mut Configuration, project: &ProjectName) {
+    let mut keys = Vec::new();
+    for (key, network) in config.all::<ContainerNetworkResource>() {
+        if network.project.as_deref() == Some(project.as_str()) {
+            keys.push(String::from(key));
+        }
+    }
+    for settings in all_services(config).chain(all_containers(config)) {
+        for joined in settings.joined_networks() {
+            keys.retain(|key| *key != joined.network);
+        }
+    }
+    for key in keys {
+        config.remove::<ContainerNetworkResource>(&key);
+    }
+}
+
 pub(crate) struct NetworkView {
     pub key: String,
     pub resource: ContainerNetworkResource,
@@ -124,6 +145,25 @@ impl NetworkView {
         let is_own = self.resource.project.as_deref() == project.map(ProjectName::as_str);
         let seems_own = project.is_some_and(|it| it.is_prefix_of(&self.resource.name));
         is_own || !self.resource.confined || (self.is_named_after_project() && !seems_own)
+    }
+
+    /// With an address outside the subnets, a member would get what its peers send to the host that has it.
+    pub(crate) fn check_addresses(&self, addresses: &[IpAddr]) -> Result<(), Failure> {
+        let subnets = subnets(&self.resource.details);
+        for &address in addresses {
+            // Containers reach no host at such an address.
+            let is_link_local = matches!(address, IpAddr::V4(it) if it.is_link_local());
+            let mut prefixes = subnets
+                .iter()
+                .map(|&(base, length)| Prefix::new(base, length));
+            if !is_link_local && !prefixes.any(|it| it.contains(address)) {
+                return Err(Failure::malformed(format_args!(
+                    "no subnet of network {} contains {address}; create it with --subnet",
+                    self.resource.name
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Returns `false` if another network has its key or its name.

@@ -2,7 +2,7 @@
 //!
 //! Nodes report only their replicas, so what was started by hand on another node is not included.
 
-use super::commands::{replica_state, service_state, warn};
+use super::commands::{idle_containers, replica_state, service_state, warn};
 use super::{Lookup, Scheduler, gauge};
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
@@ -282,6 +282,11 @@ fn list_workloads(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(
         let service = it.service.unwrap_or_default();
         table.row(cells! {
             it.name.as_str(), it.kind.name(), service.as_str(), it.node, it.state, it.image.as_deref()
+        });
+    }
+    for it in idle_containers(&cx.get::<Scheduler>().state) {
+        table.row(cells! {
+            it.name.as_str(), WorkloadKind::Container.name(), it.service, it.node, it.state.as_str(), it.image
         });
     }
     warn(cx, report);

@@ -233,7 +233,27 @@ pub(super) fn update_network(
     entries.cluster_addresses.extend(floating);
     let routes = container_routes(state, suspected, &entries);
     network.container_router.borrow_mut().set_routes(routes);
+    disconnect_former_peers(network, &entries);
     network.directory.replace(entries);
+}
+
+/// Ends the flows between Linux replicas that no longer have a network in common.
+fn disconnect_former_peers(network: &Network, entries: &DirectoryEntries) {
+    let previous = network.directory.entries().peers.iter();
+    let services = Vec::from_iter(
+        previous.filter_map(|(name, old)| Some((old, &entries.peers.get(name)?.scope))),
+    );
+    let mut router = network.container_router.borrow_mut();
+    for (service, new) in services.iter().filter(|(old, new)| old.scope != **new) {
+        let former = services.iter().filter(|(other, theirs)| {
+            service.scope.is_peer_of(&other.scope) && !new.is_peer_of(theirs)
+        });
+        for &other in former.flat_map(|(it, _)| &it.linux_addresses) {
+            for &own in &service.linux_addresses {
+                router.disconnect([own, other]);
+            }
+        }
+    }
 }
 
 const fn routed_address(replica: &Replica) -> Ipv4Addr {

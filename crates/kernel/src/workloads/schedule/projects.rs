@@ -9,7 +9,7 @@ use super::directory::server::find_volume;
 use super::overview::ServiceState;
 use super::subsystem::ROUND;
 use super::volumes::{UNMOUNT_TIMEOUT, delete_storage};
-use super::{Lookup, Scheduler};
+use super::{Lookup, Scheduler, networks};
 use crate::cluster::objects::has_placement_map;
 use crate::storage::Storage;
 use crate::storage::commands::volumes::FORCE;
@@ -174,6 +174,23 @@ fn check_location(
     Ok(())
 }
 
+/// A Docker container also starts if it is new or has failed, unless `docker compose run` has made it.
+fn replicas_to_start(
+    state: &ScheduleState,
+    name: &str,
+    service: &ServiceResource,
+) -> Option<usize> {
+    let Some(record) = &service.container else {
+        return service.stopped;
+    };
+    let label = record.labels.get("com.docker.compose.oneoff");
+    let is_one_off = label.is_some_and(|it| it == "True");
+    let retained = state.plan.retained.get(name);
+    let has_succeeded = retained.is_some_and(|it| it.status.exit_code == Some(0));
+    let is_unfinished = service.stopped.is_some() || !has_succeeded;
+    (service.replicas == 0 && is_unfinished && !is_one_off).then_some(1)
+}
+
 struct Project {
     name: ProjectName,
     binding: Binding,
@@ -267,7 +284,7 @@ impl Project {
                     let replicas = state.plan.staying_replicas(name);
                     let completed = replicas.filter(|it| state.is_completed(it));
                     let is_unfinished = completed.count() < service.replicas;
-                    service.stopped = is_unfinished.then_some(service.replicas);
+                    service.stopped = is_unfinished.then_some(service.replica_numbers().len());
                     service.replicas = 0;
                     if let Some(record) = &mut service.container {
                         record.stop = None;
@@ -287,11 +304,11 @@ impl Project {
     async fn start(&self, cx: &mut TaskContext) -> Result<(), Failure> {
         let binding = self.binding;
         let mut started = Vec::new();
-        commit(cx, &self.change, binding, &mut |config, _| {
+        commit(cx, &self.change, binding, &mut |config, state| {
             started.clear();
             for name in self.service_names() {
                 let service = ServiceResource::get(config, binding, name);
-                if let Some(replicas) = service.and_then(|it| it.stopped) {
+                if let Some(replicas) = service.and_then(|it| replicas_to_start(state, name, &it)) {
                     ServiceResource::scale(config, binding, name, replicas);
                     started.push(name);
                 }
@@ -319,6 +336,9 @@ impl Project {
                 if deletes_volumes && self.owns(&volume) {
                     config.remove::<VolumeResource>(&volume);
                 }
+            }
+            if self.binding == Binding::Cluster {
+                networks::remove_unused(config, &self.name);
             }
             Ok(format!("deleted project {}", self.name))
         })

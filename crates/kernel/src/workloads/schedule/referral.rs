@@ -21,6 +21,9 @@ pub(super) fn refer(
     let name = missing_workload(cx, request)?;
     let advice = |service: &str, is_machine: bool| match request.action.name {
         "logs" if !is_machine => format!("schedule logs {service}"),
+        "start" | "restart" if state.desired.retained.contains_key(service) => {
+            format!("schedule restart {service}")
+        }
         "stop" | "kill" => format!("schedule scale {service} 0"),
         "delete" => format!("schedule delete {service}"),
         "migrate" => format!("schedule migrate {name} NODE"),

@@ -121,7 +121,7 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
     super::ports::check(config)
 }
 
-/// Checks that a fixed address has one user in each network.
+/// Checks that a fixed address fits its network, and has one user there.
 fn check_addresses(
     config: &Configuration,
     binding: Binding,
@@ -136,6 +136,15 @@ fn check_addresses(
         let Some(own) = settings.peer_scope().filter(|_| !is_dormant) else {
             continue;
         };
+        for joined in settings
+            .memberships
+            .iter()
+            .filter(|it| !it.addresses.is_empty())
+        {
+            super::networks::NetworkView::of_member(config, settings, &joined.network)
+                .check_addresses(&joined.addresses)
+                .map_err(|why| service_error(config, binding, &settings.name, why))?;
+        }
         if let Some(address) = scopes.iter().find_map(|it| own.common_address(it)) {
             let why = format!("a service in its network already has the address {address}");
             return Err(service_error(config, binding, &settings.name, why.into()));

@@ -10,7 +10,6 @@ use alloc::{vec, vec::Vec};
 use rayos_base::digest::{Hex, sha256};
 use rayos_base::sorted::SortedMap;
 use rayos_config::Configuration;
-use rayos_workloads::REPLICAS_MAX;
 use rayos_workloads::run::{RunState, RunStatus};
 use rayos_workloads::state::{Binding, NodeNumber, ReplicaId, ScheduleState, replica_name};
 
@@ -32,6 +31,8 @@ pub(crate) struct ContainerView {
     pub name: String,
     pub kind: ContainerKind,
     pub service: String,
+    /// One of its service's `replica_numbers`.
+    pub number: usize,
     /// Its name in the container table of `node`. Empty without a node.
     pub replica: String,
     pub replica_id: Option<ReplicaId>,
@@ -77,6 +78,7 @@ impl ContainerView {
             name: name.into(),
             kind: ContainerKind::Bound,
             service: name.into(),
+            number: 1,
             replica: String::new(),
             replica_id: None,
             node: None,
@@ -94,9 +96,10 @@ impl ContainerView {
         if binding == Binding::Node {
             view.node = Some(config.node());
             view.replica = name.into();
-            view.derive_identity(1);
+            view.derive_identity();
             return Some(vec![view]);
         }
+        let numbers = resource.replica_numbers();
         if let Some(record) = resource.container {
             return Some(vec![Self {
                 id: record.id,
@@ -110,19 +113,21 @@ impl ContainerView {
                 ..view
             }]);
         }
-        let count = resource.stopped.unwrap_or(resource.replicas);
-        let replicas = (0..count.clamp(1, REPLICAS_MAX)).map(|index| {
+        let replicas = numbers.into_iter().enumerate().map(|(index, number)| {
             let mut replica = view.clone();
             replica.kind = ContainerKind::Replica(index);
-            replica.name = format!("{name}-{}", index + 1);
-            replica.derive_identity(index + 1);
+            replica.number = number;
+            replica.name = format!("{name}-{number}");
+            replica.is_enabled = index < resource.replicas;
+            replica.derive_identity();
             replica
         });
         Some(replicas.collect())
     }
 
     /// The ID outlasts stops and failovers, as that of a retained container does.
-    fn derive_identity(&mut self, number: usize) {
+    fn derive_identity(&mut self) {
+        let number = self.number;
         let seed = format!("{} {} {number}", self.node.unwrap_or(0), self.service);
         self.id = Hex(&sha256(&[seed.as_bytes()])).to_string();
         let Some(project) = &self.project else {
@@ -181,7 +186,15 @@ impl ContainerView {
 
     fn update_replica(&mut self, state: &ScheduleState, index: usize) {
         let service = self.service.clone();
-        let Some(replica) = state.plan.replicas_of(&service).nth(index) else {
+        // The extra replica of an update does not stand for one that is stopped.
+        let desired = state.desired.services.get(&service);
+        let is_updating = desired.is_some_and(|it| it.replicas > 0)
+            && state
+                .plan
+                .staying_replicas(&service)
+                .any(|it| !state.is_current(it));
+        let planned = state.plan.replicas_of(&service).nth(index);
+        let Some(replica) = planned.filter(|_| self.is_enabled || !is_updating) else {
             self.node = None;
             self.replica.clear();
             if self.replica_id.is_some() || !self.is_enabled {

@@ -126,6 +126,8 @@ impl Projects {
         let exec = self
             .admin
             .expect(&mut self.lab.world, &line, r#"{"Cmd":["a"]}"#, 201);
+        let trail = self.lab.run("audit filter subject=ssh --json");
+        crate::assert_contains(&trail, &format!("docker exec {} a", &self.running_id[..12]));
         for line in [
             "GET /exec/*/json",
             "POST /exec/*/start",

@@ -67,7 +67,7 @@ fn a_file_with_ports_and_dependencies_gives_the_same_result_on_one_node_and_on_t
         assert_contains(&site.answer("schedule logs shop-migrate"), "200 OK");
         assert_contains(
             &site.answer("schedule status"),
-            "shop-db web:latest 1 1 1 running shop-migrate dial:latest 1 0 0 completed shop-web web:latest 1 1 1 running",
+            "shop-db web:latest 1 1 1 running shop shop-migrate dial:latest 1 0 0 completed shop shop-web web:latest 1 1 1 running",
         );
         let status = site.answer("status");
         assert!(!status.contains("shop-"), "{status}");

@@ -182,3 +182,18 @@ fn a_container_shares_the_network_of_one_that_is_stopped() {
         400,
     );
 }
+
+#[test]
+fn a_fixed_address_is_in_a_subnet_of_its_network() {
+    let mut site = Site::with_shop();
+    let network = r#"{"Name":"lan","IPAM":{"Config":[{"Subnet":"172.20.0.0/24"}]}}"#;
+    site.docker("POST /networks/create", network, 201);
+    site.create_web("one", "1");
+    for (address, status) in [("8.8.8.8", 400), ("172.20.0.2", 200)] {
+        let mut body = json!({ "Container": "one" });
+        body["EndpointConfig"]["IPAMConfig"]["IPv4Address"] = address.into();
+        site.docker("POST /networks/lan/connect", &body.to_string(), status);
+    }
+    let line = "schedule run web -m 128K --name thief --join lan,ip=8.8.8.8";
+    assert_contains(&site.world.exec(0, line).text, "no subnet");
+}

@@ -237,6 +237,9 @@ impl ApplicationSite {
     fn outlive_power_cuts(&self, pcs: &mut Vec<Pc>) -> Result<()> {
         self.deploy()?;
         self.verify()?;
+        let docker = self.site.docker(FLOATING)?;
+        let services = docker.run("docker compose -p reports ps --services | sort")?;
+        ensure!(services == "db\nworker\n", "Compose sees {services:?}");
         for victim in NODES {
             self.wait_for_redundancy(pcs)?;
             self.log(&format!("killing node {victim}"));

@@ -15,6 +15,8 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::digest::Digest;
+use rayos_base::sorted::SortedMap;
 use rayos_base::subject::UserId;
 use rayos_docker::images::{ImageDetails, digest_text, join_reference, repository};
 use rayos_docker::{ApiError, ImageRoute, StatusCode};
@@ -107,7 +109,7 @@ impl ImageAuthor {
             .and_then(|it| it.projects.first());
         let caller = cx.caller();
         Ok(Self {
-            change: exchange.authorize(cx, project.map(String::as_str))?,
+            change: exchange.authorize(project.map(String::as_str))?,
             user: cx.with(|cx, _| cx.charged_user(caller)),
             namespace: catalog::namespace_of(exchange.scope(), caller),
         })
@@ -230,6 +232,42 @@ async fn list(cx: &mut TaskContext, exchange: &Exchange) -> Result<Value, ApiErr
         }
     }
     Ok(Value::Array(rows))
+}
+
+/// Returns the images for `system df`, and their size, in which each layer counts once.
+pub(super) async fn disk_usage(cx: &mut TaskContext, exchange: &Exchange) -> (Value, u64) {
+    let catalog = visible(cx, exchange);
+    let mut images = Vec::new();
+    let mut user_counts = SortedMap::<Digest, usize>::new();
+    let mut total_bytes = 0_u64;
+    for entry in catalog.distinct() {
+        let contents = ImageContents::read(cx, &entry.image.digest).await.ok();
+        let layers: Vec<(Digest, u64)> = match &contents {
+            Some(ImageContents::Linux(image)) => {
+                image.layers.iter().map(|it| (it.digest, it.size)).collect()
+            }
+            Some(ImageContents::Module { size }) => Vec::from([(entry.image.digest, *size)]),
+            None => Vec::new(),
+        };
+        for (digest, size) in &layers {
+            let count = user_counts.entry(*digest).or_default();
+            *count += 1;
+            if *count == 1 {
+                total_bytes = total_bytes.saturating_add(*size);
+            }
+        }
+        images.push((describe(&catalog, entry, contents).summary(), layers));
+    }
+    let mut rows = Vec::new();
+    for (mut row, layers) in images {
+        let shared = layers.iter().filter(|(digest, _)| user_counts[digest] > 1);
+        row["SharedSize"] = shared
+            .map(|(_, size)| *size)
+            .fold(0, u64::saturating_add)
+            .into();
+        rows.push(row);
+    }
+    (Value::Array(rows), total_bytes)
 }
 
 async fn tag(

@@ -4,7 +4,7 @@ use super::{ImageAuthor, invalid_reference, wait_for_copy, write_status};
 use crate::api::docker::exchange::Exchange;
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::containers::IMAGE_TIMEOUT;
-use crate::workloads::containers::catalog::image_id;
+use crate::workloads::containers::catalog::{image_id, namespace_of};
 use crate::workloads::containers::images;
 use crate::workloads::containers::linux::scratch::is_wasm;
 use crate::workloads::containers::pull::{
@@ -20,7 +20,7 @@ use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
 use rayos_docker::images::{
     ImagePlatform, digest_text, join_reference, layer_progress, layer_status, login_of,
-    login_of_header, repository, server_of,
+    login_of_header, pull_heading, repository, server_of,
 };
 use rayos_docker::json::parse;
 use rayos_docker::{ApiError, StatusCode};
@@ -36,7 +36,9 @@ fn new_client(cx: &mut TaskContext, exchange: &Exchange) -> Result<RegistryClien
     } else {
         cx.caller()
     };
-    cx.with(|cx, _| RegistryClient::new(cx, subject, None))
+    let mut client = cx.with(|cx, _| RegistryClient::new(cx, subject, None))?;
+    client.namespace = namespace_of(exchange.scope(), cx.caller());
+    Ok(client)
 }
 
 async fn find(
@@ -111,7 +113,7 @@ pub(super) async fn pull(cx: &mut TaskContext, exchange: &mut Exchange) -> Resul
     });
     let manifest_digest = digest_text(&sha256(&[&manifest.bytes]));
     exchange.start_stream(JSON_CONTENT_TYPE);
-    write_status(cx, exchange, &format!("Pulling from {}", repository(&text))).await?;
+    exchange.write_json(cx, &pull_heading(&text)).await?;
     let received = client.received.clone();
     let (sender, stored) = channel();
     let task = cx.start_subtask(IMAGE_TIMEOUT, async move |mut cx: TaskContext| {

@@ -45,10 +45,10 @@ function openDialog(label, { title, text, inputs, submit, isDestructive }) {
   dialog.showModal();
 }
 
-export const button = (label, command) => make("button", { onclick: () => change(command).then(announce) }, label);
+export const button = (label, command, options) => make("button", { onclick: () => change(command, options).then(announce) }, label);
 
 export const dialogButton = (label, dialog) =>
   make("button", { class: dialog.isDestructive ? "danger" : null, onclick: () => openDialog(label, dialog) }, label);
 
-export const confirmButton = (label, command, subject, text) =>
-  dialogButton(label, { title: `${label} ${subject}?`, text, isDestructive: true, submit: () => change(command) });
+export const confirmButton = (label, command, subject, text, options) =>
+  dialogButton(label, { title: `${label} ${subject}?`, text, isDestructive: true, submit: () => change(command, options) });

@@ -89,7 +89,7 @@ export function overviewPage() {
     found.length > 0 && make("ul", { class: "problems", "aria-label": "problems" }, found.map(problemItem)),
     make("div", { class: "tiles" },
       tile("nodes", "Nodes", share(nodes(), (it) => !it.isDown), "up"),
-      tile("services", "Services", share(services().filter((it) => it.state !== "completed"), isRunning), "running"),
+      tile("services", "Services", share(services().filter((it) => !["completed", "exited (0)"].includes(it.state)), isRunning), "running"),
       tile("vms", "Virtual machines", share(machines(), isRunning), "running on this node"),
       tile("storage", "Storage", size ? percent(used / size) : "–", size ? `of ${bytes(size)} on this node` : "no pool"),
       tile("alerts", "Alerts", firingAlerts().length, "firing on this node")),

@@ -5,10 +5,11 @@ import { byId, make, sleep } from "./dom.js";
 // Empty if the node shows nothing without a token.
 export const user = {};
 
-// Only users with limits have a list of services, and they reach nothing else.
-const reaches = (service) => user.services == null || user.services.split(",").includes(service);
-export const mayReadLogs = (service) => user.role !== "none" && reaches(service);
-export const mayOperate = (service) => ["operator", "admin"].includes(user.role) && reaches(service);
+// Only users with limits have lists of services and projects, and they reach nothing else.
+const isIn = (list, name) => Boolean(name) && list.split(",").includes(name);
+const reaches = (service, project) => user.services == null || isIn(user.services, service) || isIn(user.projects, project);
+export const mayReadLogs = (service, project) => user.role !== "none" && reaches(service, project);
+export const mayOperate = (service, project) => ["operator", "admin"].includes(user.role) && reaches(service, project);
 
 export async function identify() {
   for (;;) {

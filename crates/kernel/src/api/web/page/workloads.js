@@ -10,6 +10,8 @@ import { reportCard, reportTable } from "./reports.js";
 import { report } from "./view.js";
 
 const COMPOSE_EXAMPLE = "name: shop\nservices:\n  web:\n    image: web:1\n    expose: [80]\n    http_port: 80\n    deploy:\n      replicas: 3";
+// For commands that wait until containers have stopped or started.
+const NO_TIMEOUT = { signal: null };
 
 export const services = () => rowsOf(report("schedule status"), "services");
 export const replicas = () => rowsOf(report("schedule containers"), "containers");
@@ -71,7 +73,7 @@ export const applyButton = () => mayOperate() && dialogButton("Apply file", {
   submit: applyCompose,
 });
 
-export const servicesTable = () => table("services", services(), [
+export const servicesTable = (rows = services(), name = "services") => table(name, rows, [
   ["service", (it) => link("services", it.service)],
   ["state", (it) => chip(it.state)],
   ["ready", (it) => gauge(it.ready / it.replicas, `${it.ready} of ${it.replicas}`)],
@@ -92,8 +94,32 @@ export const replicasCard = (rows) => card("Replicas", table("replicas", rows, [
   ["problem", (it) => it.problem, "long"],
 ]));
 
-export const servicesPage = () =>
-  [heading("Services", null, applyButton()), card("", servicesTable()), replicasCard(replicas())];
+const projectActions = (name, rows) => make("div", { class: "actions" },
+  rows.some((it) => it.replicas === 0) && button("Start", `project start ${name}`, NO_TIMEOUT),
+  rows.some((it) => it.replicas > 0) && confirmButton("Stop", `project stop ${name}`, name, "All its services stop.", NO_TIMEOUT),
+  confirmButton("Delete", `project delete ${name}`, name, "All its services are deleted. Its volumes stay.", NO_TIMEOUT));
+
+const projectCard = ([name, rows]) =>
+  card("Project " + name, servicesTable(rows, "project " + name), mayOperate(null, name) && projectActions(name, rows));
+
+export function servicesPage() {
+  const projects = Map.groupBy(services().filter((it) => it.project), (it) => it.project);
+  const others = services().filter((it) => !it.project);
+  return [
+    heading("Services", null, applyButton()),
+    (others.length > 0 || projects.size === 0) && card("", servicesTable(others)),
+    [...projects].map(projectCard),
+    replicasCard(replicas()),
+  ];
+}
+
+// A Docker container has one replica and no earlier version.
+const dockerActions = ({ service: name, replicas: wanted }) => [
+  wanted === 0 && button("Start", `schedule restart ${name}`, NO_TIMEOUT),
+  wanted > 0 && confirmButton("Restart", `schedule restart ${name}`, name, "Its program ends and runs again.", NO_TIMEOUT),
+  wanted > 0 && confirmButton("Stop", `schedule scale ${name} 0`, name, "Its program ends. It keeps its files and its output."),
+  confirmButton("Delete", `schedule delete ${name}`, name, "Its files outside of volumes and its output are deleted."),
+];
 
 function serviceActions({ service: name, replicas: wanted }) {
   const verb = wanted ? "Scale" : "Start";
@@ -114,12 +140,15 @@ export function servicePage(name) {
   const service = services().find((it) => it.service === name);
   if (!service) return notFound(name, report("schedule status"));
   const [details, mesh] = [report(`schedule show ${name}`), report("mesh status")];
-  const { memory_bytes: memory, rolled_back: rolledBack } = fieldsOf(details, "service");
+  const { memory_bytes: memory, rolled_back: rolledBack, docker_name: dockerName } = fieldsOf(details, "service");
+  const { project } = service;
+  const actions = dockerName ? dockerActions : serviceActions;
   const traffic = rowsOf(mesh, "services").find((it) => it.service === name);
-  const hasCrashed = ["failing", "rolled back"].includes(service.state) && mayReadLogs(name);
+  const hasCrashed = ["failing", "rolled back"].includes(service.state) && mayReadLogs(name, project);
   return [
-    heading(name, service.state, mayOperate(name) && serviceActions(service)),
+    heading(name, service.state, mayOperate(name, project) && actions(service)),
     facts({
+      project, "Docker name": dockerName,
       image: service.image, ready: `${service.ready} of ${service.replicas}`, "up to date": service.updated,
       "memory per replica": memory && bytes(memory), "rolled back": rolledBack,
     }),
@@ -127,7 +156,7 @@ export function servicePage(name) {
       make("pre", { class: "lines" }, linesOf(report(`schedule crashes ${name}`, Infinity)).join("\n"))),
     service.state === "pending" && card("Which nodes could take a replica", reportTable(details, "nodes")),
     replicasCard(rowsOf(details, "containers")),
-    logCard("Logs", `schedule logs ${name} --tail 100`, mayReadLogs(name)),
+    logCard("Logs", `schedule logs ${name} --tail 100`, mayReadLogs(name, project)),
     sampledCharts(mesh, [
       { title: "Ready replicas", value: service.ready, format: count },
       { title: "Requests at this node", total: traffic?.requests, format: rate },

@@ -8,9 +8,9 @@ use super::member::{DiskName, Member};
 use super::rootfs::root_disk;
 use super::{INIT_LIMITS, receive};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::containers::catalog::ImageContents;
 use crate::workloads::containers::project::is_directory_volume;
-use crate::workloads::containers::{ContainerSettings, Containers, Lookup, images};
-use crate::workloads::loading::read_file;
+use crate::workloads::containers::{ContainerSettings, Containers, Lookup};
 use crate::workloads::vm::sandbox::RootDisk;
 use alloc::boxed::Box;
 use alloc::rc::Rc;
@@ -63,7 +63,7 @@ impl FileCopy {
         let stream = member
             .init()?
             .request(&HostRequest::Archive(Box::new(spec)));
-        cx.with(|cx, _| cx.wake_all());
+        cx.with(|cx, _| cx.request_tick());
         Ok(Self {
             stream,
             member,
@@ -116,11 +116,8 @@ fn new_member(
 }
 
 async fn read_image(cx: &mut TaskContext, digest: &Digest) -> Result<LinuxImage, Failure> {
-    cx.wait_until(|it| it.get::<Containers>().programs.contains(digest))
-        .await;
-    let path = images::path_of(digest);
-    let file = read_file(cx, &path, LinuxImage::FILE_BYTES_MAX as usize).await?;
-    let image = file.as_deref().and_then(LinuxImage::decode);
-    let intact = image.filter(|it| it.digest() == *digest);
-    Ok(intact.ok_or("the image has not reached the container's node; try again")?)
+    match ImageContents::wait(cx, digest).await? {
+        ImageContents::Linux(image) if image.digest() == *digest => Ok(*image),
+        _ => Err("the image has not reached the container's node; try again".into()),
+    }
 }

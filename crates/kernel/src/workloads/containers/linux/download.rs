@@ -118,11 +118,13 @@ impl LayerDownload {
                 return Ok(());
             }
         }
+        let share = self.registry.wait_for_share(cx, "layer").await;
         let permit = acquire_permit(cx).await;
         let mut writer = LayerWriter::create(cx, self.layer.size, self.user).await?;
         self.receive(cx, &mut writer).await?;
         // The holder of the lock may be waiting for a permit.
         drop(permit);
+        drop(share);
         let _lock = match lock {
             Some(lock) => lock,
             None => layers::lock(cx, &name).await,

@@ -13,7 +13,7 @@ use super::{INIT_LIMITS, INIT_MEMORY_BYTES, Init, layers};
 use crate::storage::commands::files::is_storage_ready;
 use crate::storage::{Storage, bundle, volume_client};
 use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
-use crate::workloads::containers::image_name::ImageName;
+use crate::workloads::containers::image_name::{ImageName, NameParts};
 use crate::workloads::containers::images::{Image, ImageResource};
 use crate::workloads::containers::probe::{ProbeAction, ProbeKind, ProbeSettings};
 use crate::workloads::containers::program::{
@@ -387,8 +387,11 @@ impl LinuxImage {
             if self.repository.is_empty() {
                 return Err(format!("a layer is missing: {}", why.text).into());
             }
-            let registry =
+            let mut registry =
                 cx.with(|cx, _| RegistryClient::new(cx, Subject::KERNEL, self.secret.as_ref()))?;
+            registry.namespace = NameParts::parse(name)
+                .and_then(|it| it.namespace)
+                .map(String::from);
             download_layers(cx, &registry, name, self, user).await?;
         }
         let progress = ImageProgress::start(cx, format!("unpacking {name}"), &self.layers);

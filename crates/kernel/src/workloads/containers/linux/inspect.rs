@@ -28,7 +28,7 @@ impl InitQuery {
         request: fn(u32) -> HostRequest,
     ) -> Result<Self, Failure> {
         let deadline = cx.now() + QUERY_TIMEOUT;
-        cx.wake_all();
+        cx.request_tick();
         let container = cx.get::<Containers>().table.get(name).ok_or(NOT_RUNNING)?;
         let LinuxState::Running(process) = &container.linux else {
             return Err(NOT_RUNNING.into());

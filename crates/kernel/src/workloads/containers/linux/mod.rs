@@ -16,7 +16,7 @@ pub(crate) mod member;
 pub(super) mod progress;
 pub(crate) mod replication;
 mod resources;
-mod rootfs;
+pub(crate) mod rootfs;
 pub(crate) mod save;
 pub(crate) mod scratch;
 mod space;

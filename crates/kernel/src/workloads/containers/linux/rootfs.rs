@@ -3,17 +3,20 @@
 use super::image::{LinuxImage, snapshot_of};
 use super::layers;
 use super::member::{DiskName, Member};
+use crate::storage::Storage;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::containers::ContainerSettings;
 use crate::workloads::containers::initial_files::InitialFiles;
 use crate::workloads::containers::service::ServiceResource;
+use crate::workloads::containers::{ContainerSettings, Containers, Lookup};
 use crate::workloads::vm::sandbox::RootDisk;
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
+use rayos_base::digest::Digest;
 use rayos_oci::MountSpec;
 use rayos_oci::archive::{ROOT_DAMAGED, RootSpec};
+use rayos_volumes::VolumeOwner;
 
 /// The ID of a retained container.
 fn retained_id(cx: &KernelContext, settings: &ContainerSettings) -> Option<String> {
@@ -32,6 +35,31 @@ pub(super) fn root_disk(cx: &mut KernelContext, settings: &ContainerSettings) ->
         Some(id) => RootDisk::named(cx, RootDisk::retained_name(&id, &settings.digest)),
         None => RootDisk::new(cx),
     }
+}
+
+/// The space that a container of this node takes beyond its image. `name` is its name in the table.
+pub(crate) fn own_bytes(cx: &KernelContext, id: &str, name: &str, image: &Digest) -> u64 {
+    let container = cx.get::<Containers>().table.get(name);
+    let member = container.and_then(|it| it.member.upgrade());
+    let mounted = member.as_ref().and_then(|it| it.root().ok()).cloned();
+    let root = mounted.unwrap_or_else(|| RootDisk::retained_name(id, image));
+    let volumes = &cx.get::<Storage>().volumes;
+    let snapshot = snapshot_of(image);
+    let mut image_bytes = u64::MAX;
+    volumes.visit_snapshots(VolumeOwner::Containers, &mut |it| {
+        if *it.name == snapshot {
+            image_bytes = it.referenced_bytes;
+        }
+    });
+    let mut bytes = 0;
+    volumes.visit_volumes(VolumeOwner::Containers, &mut |it| {
+        if *it.name == root {
+            // A reboot can reset `new_bytes`, and the growth leaves out what was overwritten.
+            let growth = it.referenced_bytes.saturating_sub(image_bytes);
+            bytes = it.new_bytes.max(growth);
+        }
+    });
+    bytes
 }
 
 /// A line for the container's log, if a fresh root disk lacks files.

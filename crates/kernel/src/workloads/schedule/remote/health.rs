@@ -2,16 +2,11 @@
 
 pub(crate) use super::message::HealthLog;
 use super::message::{HealthResult, ProcessRequest, ReplicaRef};
-use super::{ContainerFrame, ContainerRequest, open};
+use super::{ContainerFrame, ContainerRequest, call_briefly};
 use crate::subsystem::{KernelContext, TaskContext};
 use crate::workloads::containers::probe::ProbeKind;
 use crate::workloads::schedule::inventory::ContainerView;
-use rayos_base::time::Duration;
 use rayos_base::wall_time::WallTime;
-
-/// A node that has just died must not hold up `docker compose ps`.
-const TIMEOUT: Duration = Duration::from_secs(1);
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Returns `None` if the node does not answer in time.
 pub(crate) async fn fetch_health_log(
@@ -20,15 +15,10 @@ pub(crate) async fn fetch_health_log(
 ) -> Option<HealthLog> {
     let node = view.node?;
     let request = ContainerRequest::Process(ReplicaRef::of(view), ProcessRequest::HealthLog);
-    let stream = cx.with(|cx, _| open(cx, node, request));
-    let deadline = cx.with(|cx, _| cx.now()) + TIMEOUT;
-    while cx.with(|cx, _| cx.now()) < deadline {
-        if let Some(ContainerFrame::HealthLog(log)) = stream.try_receive().ok()? {
-            return Some(log);
-        }
-        cx.sleep(POLL_INTERVAL).await;
+    match call_briefly(cx, node, request).await? {
+        ContainerFrame::HealthLog(log) => Some(log),
+        _ => None,
     }
-    None
 }
 
 pub(super) fn local_log(cx: &KernelContext, replica: &ReplicaRef) -> Option<HealthLog> {

@@ -29,6 +29,8 @@ pub enum ContainerRequest {
         key: String,
         storage_name: String,
     },
+    /// Answered with `RootSizes`.
+    RootSizes,
 }
 
 /// The messages after the request, in either direction.
@@ -56,6 +58,8 @@ pub enum ContainerFrame {
     Usage(UsageSample),
     HealthLog(HealthLog),
     Exec(Box<ExecConfig>, ExecState),
+    /// The ID and the bytes of each container of the node.
+    RootSizes(Vec<(String, u64)>),
 }
 
 /// A container in the table of its node.
@@ -101,6 +105,8 @@ pub enum ProcessRequest {
     Usage,
     /// Answered with `HealthLog`.
     HealthLog,
+    /// Only for a replica of an ordinary service.
+    Restart,
 }
 
 #[derive(PartialEq, Eq, Serialize, Deserialize)]

@@ -11,6 +11,7 @@ pub mod health;
 mod message;
 mod processes;
 mod serve;
+pub(crate) mod sizes;
 
 pub(crate) use execs::{exec_node, new_exec_id};
 pub use message::{
@@ -35,6 +36,9 @@ const SERVE_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a connection without streams stays open for the next one.
 const LINGER: Duration = Duration::from_secs(2);
 const READ_BYTES: usize = 2048;
+/// A node that has just died must not hold up `docker compose ps`.
+const BRIEF_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Sends a request to a node. If the node cannot be reached, or dies later, the stream returns an error.
 pub(crate) fn open(
@@ -57,6 +61,23 @@ pub(crate) async fn call(
 ) -> Result<ContainerFrame, Failure> {
     let stream = cx.with(|cx, _| open(cx, node, request));
     stream.receive(cx).await
+}
+
+/// Like `call`, for an answer that the caller can do without.
+async fn call_briefly(
+    cx: &mut TaskContext,
+    node: NodeNumber,
+    request: ContainerRequest,
+) -> Option<ContainerFrame> {
+    let stream = cx.with(|cx, _| open(cx, node, request));
+    let deadline = cx.with(|cx, _| cx.now()) + BRIEF_TIMEOUT;
+    while cx.with(|cx, _| cx.now()) < deadline {
+        if let Some(frame) = stream.try_receive().ok()? {
+            return Some(frame);
+        }
+        cx.sleep(POLL_INTERVAL).await;
+    }
+    None
 }
 
 /// The error for a frame that does not fit the request.

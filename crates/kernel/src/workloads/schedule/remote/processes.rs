@@ -10,7 +10,10 @@ use crate::workloads::stdout::{OutputStream, log_time_ns};
 use crate::workloads::vm::sandbox::worker_count;
 use alloc::format;
 use alloc::vec::Vec;
+use rayos_base::time::Duration;
 use rayos_oci::{SIGKILL, UsageSample, signal_exit_code};
+
+const START_SECONDS_MAX: u64 = 120;
 
 impl ReplicaRef {
     pub(super) fn find<'a>(&self, cx: &'a KernelContext) -> Result<&'a Container, &'static str> {
@@ -82,6 +85,7 @@ pub(super) async fn serve(
         ProcessRequest::Resume => {
             cx.with(|cx, _| cx.get_mut::<Containers>().table.find(name)?.resume(now))?
         }
+        ProcessRequest::Restart => restart(cx, replica).await?,
         ProcessRequest::Top => reply = ContainerFrame::Processes(process::top(cx, name).await?),
         ProcessRequest::HealthLog => {
             let log = cx.with(|cx, _| super::health::local_log(cx, replica));
@@ -99,6 +103,27 @@ pub(super) async fn serve(
         }
     }
     stream.push(&reply);
+    Ok(())
+}
+
+/// Stops a replica, and waits until the reconciler has started it again.
+async fn restart(cx: &mut TaskContext, replica: &ReplicaRef) -> Result<(), Failure> {
+    let grace_seconds = cx.with(|cx, _| -> Result<_, Failure> {
+        let now = cx.now();
+        let container = cx.get_mut::<Containers>().table.find(&replica.name)?;
+        container.stop(now)?;
+        Ok(container.settings.linux.grace_seconds)
+    })?;
+    let has_started = |cx: &KernelContext| {
+        use ContainerState::{Exited, Failed, Restarting, Running};
+        let state = replica.find(cx).map(|it| it.state);
+        matches!(state, Ok(Running | Restarting | Exited | Failed))
+    };
+    let timeout = Duration::from_secs(grace_seconds + START_SECONDS_MAX);
+    cx.wait_at_most(timeout, &has_started).await;
+    if !cx.with(|cx, _| has_started(cx)) {
+        return Err("the replica has not started again; see schedule containers".into());
+    }
     Ok(())
 }
 

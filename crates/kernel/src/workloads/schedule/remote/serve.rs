@@ -1,6 +1,6 @@
 //! Passes the request of a stream to the code that answers it.
 
-use super::{ContainerFrame, ContainerRequest, ContainerStream, archive, execs, processes};
+use super::{ContainerFrame, ContainerRequest, ContainerStream, archive, execs, processes, sizes};
 use crate::subsystem::{Failure, TaskContext};
 use crate::workloads::schedule::{logs, volumes};
 
@@ -22,6 +22,10 @@ pub(super) async fn serve(
             processes::serve(cx, stream, &replica, request).await
         }
         ContainerRequest::Exec(key, request) => execs::serve(cx, stream, key, request).await,
+        ContainerRequest::RootSizes => {
+            let sizes = cx.with(|cx, _| sizes::local_sizes(cx));
+            stream.send(cx, &ContainerFrame::RootSizes(sizes)).await
+        }
         ContainerRequest::ServiceLogs { service, lines } => {
             let logs = cx.with(|cx, _| logs::local_logs(cx, &service, lines));
             stream.send(cx, &ContainerFrame::ServiceLogs(logs)).await

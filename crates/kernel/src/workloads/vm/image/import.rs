@@ -162,7 +162,7 @@ impl StagedImage {
         };
         match source {
             DiskImageSource::Url(url) => {
-                let fetch = stream_url(cx, *url, String::new(), 0, append).await?;
+                let fetch = stream_url(cx, *url, String::new(), 0, None, append).await?;
                 check_fetch(&fetch)?
             }
             DiskImageSource::File(path) => stream_chunks(cx, &path, append).await?,

@@ -112,8 +112,12 @@ impl Compose<'_> {
         }
         let mut changes = String::from("services:\n");
         for service in project.services {
-            changes += &format!("  {service}: {{environment: [REVISION=second]}}\n");
+            // Compose refuses such a config for a read-only container.
+            let configs = if *service == "db" { "note" } else { "" };
+            changes +=
+                &format!("  {service}: {{environment: [REVISION=second], configs: [{configs}]}}\n");
         }
+        changes += "configs: {note: {content: inline}}\n";
         let arguments = format!("-f compose.yaml -f - up -d <<END\n{changes}END");
         self.run(project, &arguments).map(drop)
     }
@@ -155,6 +159,11 @@ fn stock_compose_manages_three_applications_that_outlive_a_node() -> Result<()> 
         };
         compose.deploy()?;
         compose.verify("first")?;
+        let listed = applications.site.ssh("project list")?;
+        ensure!(
+            PROJECTS.iter().all(|it| listed.contains(it.name)),
+            "{listed}"
+        );
         compose.switch_to_tls()?;
         PROJECTS.iter().try_for_each(|it| compose.update(it))?;
         compose.verify("second")?;
@@ -165,6 +174,10 @@ fn stock_compose_manages_three_applications_that_outlive_a_node() -> Result<()> 
         applications.write_during(|| pcs.retain(|it| it.number != victim))?;
         compose.verify("second")?;
         ensure!(compose.database_start_time()? != started_at);
+        let note = compose
+            .docker
+            .run(&format!("docker exec {DATABASE} cat /note"))?;
+        ensure!(note == "inline", "{note}");
         PROJECTS.iter().try_for_each(|it| compose.remove(it))
     })
 }

@@ -1,0 +1,42 @@
+//! The space that containers take in the pools of their nodes.
+
+use super::{ContainerFrame, ContainerRequest, call_briefly};
+use crate::subsystem::{KernelContext, TaskContext};
+use crate::workloads::containers::linux::rootfs::own_bytes;
+use crate::workloads::schedule::inventory::{self, ContainerView};
+use crate::workloads::schedule::subsystem::node;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::sorted::SortedMap;
+use rayos_workloads::state::NodeNumber;
+
+/// The answers so far, so that each node is asked once.
+#[derive(Default)]
+pub(crate) struct RootSizes(SortedMap<NodeNumber, Vec<(String, u64)>>);
+
+impl RootSizes {
+    /// Returns `None` if the container's node does not answer.
+    pub(crate) async fn get(&mut self, cx: &mut TaskContext, view: &ContainerView) -> Option<u64> {
+        let Some(node) = view.node else {
+            return Some(0);
+        };
+        if !self.0.contains_key(&node) {
+            let sizes = match call_briefly(cx, node, ContainerRequest::RootSizes).await {
+                Some(ContainerFrame::RootSizes(sizes)) => sizes,
+                _ => Vec::new(),
+            };
+            self.0.insert(node, sizes);
+        }
+        let (_, bytes) = self.0.get(&node)?.iter().find(|(id, _)| *id == view.id)?;
+        Some(*bytes)
+    }
+}
+
+pub(super) fn local_sizes(cx: &KernelContext) -> Vec<(String, u64)> {
+    let mut sizes = Vec::new();
+    for view in inventory::containers(cx).filter(|it| it.node == Some(node(cx))) {
+        let bytes = own_bytes(cx, &view.id, &view.replica, &view.settings.digest);
+        sizes.push((view.id.clone(), bytes));
+    }
+    sizes
+}
