@@ -1,10 +1,12 @@
 //! The parameter `filters` of lists, prunes and events.
 
+use crate::time::parse_time;
 use crate::{ApiError, json};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::failure::excerpt;
+use rayos_base::wall_time::WallTime;
 use serde_json::Value;
 
 /// Each filter is compared with each object.
@@ -73,6 +75,21 @@ impl Filters {
         let excluded = self.values("label!");
         let is_excluded = !excluded.is_empty() && excluded.iter().all(has);
         !is_excluded && self.values("label").iter().all(has)
+    }
+
+    /// The earliest value of `until`. Each is a time, or an age such as `24h`.
+    pub fn until(&self, now: Option<WallTime>) -> Result<Option<WallTime>, ApiError> {
+        let ago = |text: &str| {
+            let age = rayos_compose::parse_duration(text).ok()?;
+            let unix_ns = u128::from(now?.as_nanos()).saturating_sub(age.as_nanos());
+            Some(WallTime::from_nanos(unix_ns as u64))
+        };
+        let mut times = Vec::new();
+        for text in self.values("until") {
+            let time = parse_time(text).or_else(|| ago(text));
+            times.push(time.ok_or_else(|| invalid("until"))?);
+        }
+        Ok(times.into_iter().min())
     }
 
     /// The value of a filter such as `dangling`.

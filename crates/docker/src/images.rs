@@ -39,15 +39,6 @@ fn created_secs(object: &Value) -> u64 {
     parse_time(text_of(&object["created"])).map_or(0, |it| it.as_secs())
 }
 
-/// Parses a time, or an age such as `24h`.
-pub fn until_secs(text: &str, now: Option<WallTime>) -> Option<u64> {
-    if let Some(time) = parse_time(text) {
-        return Some(time.as_secs());
-    }
-    let age = rayos_compose::parse_duration(text).ok()?;
-    Some(now?.as_secs().saturating_sub(age.as_secs()))
-}
-
 /// Returns a name without its tag or digest.
 pub fn repository(name: &str) -> &str {
     let name = name.split('@').next().unwrap_or_default();
@@ -102,12 +93,9 @@ impl ImageDetails {
 
     /// Applies `label` and `until`.
     pub fn matches(&self, filters: &Filters, now: Option<WallTime>) -> Result<bool, ApiError> {
-        for until in filters.values("until") {
-            let limit = until_secs(until, now)
-                .ok_or_else(|| ApiError::bad_request("invalid filter 'until'"))?;
-            if self.created_secs() >= limit {
-                return Ok(false);
-            }
+        let until = filters.until(now)?;
+        if until.is_some_and(|it| self.created_secs() >= it.as_secs()) {
+            return Ok(false);
         }
         Ok(filters.matches_labels(|key| self.config["config"]["Labels"][key].as_str()))
     }

@@ -169,6 +169,11 @@ impl KernelContext {
         self.machine.now()
     }
 
+    /// Zero while the clock is not set.
+    pub(crate) fn unix_ns(&self) -> u64 {
+        self.clock.at(self.now()).map_or(0, |it| it.as_nanos())
+    }
+
     pub fn boot_view(&self) -> &BootView {
         self.machine.boot()
     }

@@ -3,6 +3,7 @@
 use super::exchange::Exchange;
 use super::networking::reassign_ports;
 use crate::subsystem::{KernelContext, TaskContext};
+use crate::workloads::containers::GRACE_SECONDS_MAX;
 use crate::workloads::schedule::events::{Event, EventLog};
 use crate::workloads::schedule::inventory::{self, ContainerKind, ContainerView};
 use crate::workloads::schedule::lifecycle::{self, LifecycleError, WaitCondition};
@@ -13,17 +14,13 @@ use alloc::format;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 use rayos_base::time::Duration;
-use rayos_compose::parse_duration;
 use rayos_docker::lifecycle::{EVENT_FILTERS, EventMessage};
-use rayos_docker::time::parse_time;
 use rayos_docker::{ApiError, LifecycleRoute, Query, StatusCode};
+use rayos_http::JSON_CONTENT_TYPE;
 use rayos_oci::signal_number;
 use rayos_workloads::run::{RunState, StopOptions};
 use serde_json::json;
 
-const JSON: &str = "application/json";
-/// As for `--stop-timeout`.
-const STOP_SECONDS_MAX: u32 = 600;
 /// The clock may be set while a client waits for `until`.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -168,11 +165,11 @@ fn stop_options(query: &Query, view: &ContainerView) -> Result<StopOptions, ApiE
     }
     options.seconds = match query.number("t")? {
         None => None,
-        Some(..0) => Some(STOP_SECONDS_MAX),
-        Some(seconds) if seconds <= i64::from(STOP_SECONDS_MAX) => Some(seconds as u32),
+        Some(..0) => Some(GRACE_SECONDS_MAX as u32),
+        Some(seconds) if seconds <= GRACE_SECONDS_MAX as i64 => Some(seconds as u32),
         Some(_) => {
             return Err(ApiError::bad_request(format!(
-                "invalid timeout; expected 0 to {STOP_SECONDS_MAX} seconds"
+                "invalid timeout; expected 0 to {GRACE_SECONDS_MAX} seconds"
             )));
         }
     };
@@ -201,7 +198,7 @@ async fn wait(
     })?;
     let view = exchange.find_container(cx, reference).await?;
     // The client starts the container only when it has the headers.
-    exchange.start_stream(JSON);
+    exchange.start_stream(JSON_CONTENT_TYPE);
     let status = lifecycle::wait(cx, &view, condition).await;
     let result = json!({ "StatusCode": status.exit_code.unwrap_or(0) });
     exchange.write_json(cx, &result).await
@@ -210,17 +207,8 @@ async fn wait(
 /// Services that the shell has stopped are no garbage.
 async fn prune(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), ApiError> {
     let filters = exchange.query().filters(&["label", "label!", "until"])?;
-    let mut until_ns = u64::MAX;
-    for text in filters.values("until") {
-        let now_ns = cx.with(|kernel, _| unix_ns(kernel));
-        let ago = parse_duration(text)
-            .ok()
-            .map(|it| u128::from(now_ns).saturating_sub(it.as_nanos()) as u64);
-        let time_ns = parse_time(text).map(|it| it.as_nanos()).or(ago);
-        let invalid =
-            || ApiError::bad_request("invalid until; expected a time, or a duration such as 24h");
-        until_ns = until_ns.min(time_ns.ok_or_else(invalid)?);
-    }
+    let now = cx.with(|kernel, _| kernel.clock.at(kernel.now()));
+    let until_ns = filters.until(now)?.map_or(u64::MAX, |it| it.as_nanos());
     let mut deleted = Vec::new();
     let mut sizes = RootSizes::default();
     let mut reclaimed_bytes = 0_u64;
@@ -253,10 +241,6 @@ async fn prune(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), ApiE
     Ok(())
 }
 
-fn unix_ns(cx: &KernelContext) -> u64 {
-    cx.clock.at(cx.now()).map_or(0, |it| it.as_nanos())
-}
-
 async fn events(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), ApiError> {
     let query = exchange.query();
     let filters = query.filters(EVENT_FILTERS)?;
@@ -266,11 +250,11 @@ async fn events(cx: &mut TaskContext, exchange: &mut Exchange) -> Result<(), Api
     let kept = cx.with(|kernel, _| EventLog::of(kernel).numbers());
     let wants_past = since_ns.is_some() || until_ns.is_some();
     let mut number = if wants_past { kept.start } else { kept.end };
-    exchange.start_stream(JSON);
+    exchange.start_stream(JSON_CONTENT_TYPE);
     loop {
         let left_ns = times
             .end()
-            .saturating_sub(cx.with(|kernel, _| unix_ns(kernel)));
+            .saturating_sub(cx.with(|kernel, _| kernel.unix_ns()));
         let timeout = Duration::from_nanos(left_ns).min(CLOCK_CHECK_INTERVAL);
         let has_next = move |kernel: &KernelContext| number < EventLog::of(kernel).numbers().end;
         cx.wait_at_most(timeout, &has_next).await;

@@ -15,7 +15,6 @@ use alloc::vec::Vec;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::wall_time::WallTime;
 use rayos_docker::containers::PROJECT_LABEL;
-use rayos_docker::images::until_secs;
 use rayos_docker::networks::{EndpointRequest, NetworkRequest, network_defaults};
 use rayos_docker::time::rfc3339;
 use rayos_docker::{ApiError, NetworkRoute, StatusCode, json};
@@ -269,12 +268,7 @@ async fn prune(
 ) -> Result<(), ApiError> {
     let filters = exchange.query().filters(&["label", "label!", "until"])?;
     let now = cx.with(|kernel, _| kernel.clock.at(kernel.now()));
-    let mut until = u64::MAX;
-    for text in filters.values("until") {
-        let limit =
-            until_secs(text, now).ok_or_else(|| ApiError::bad_request("invalid filter 'until'"))?;
-        until = until.min(limit);
-    }
+    let until = filters.until(now)?.map_or(u64::MAX, |it| it.as_secs());
     let used = snapshot.used_keys();
     let mut deleted = Vec::new();
     for network in snapshot.visible(exchange.scope()) {

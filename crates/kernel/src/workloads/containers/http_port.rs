@@ -2,7 +2,7 @@
 //!
 //! Invariant: a service with peers is in the mesh only with `--http-port`, because Docker keeps exposed ports private.
 
-use super::record::Labels;
+use super::record::{Labels, is_one_off};
 use super::service::{RunOptions, ServiceResource};
 use super::settings::ContainerSettings;
 use crate::workloads::name::Name;
@@ -37,10 +37,7 @@ impl Resource for HttpPortResource {
 impl ContainerSettings {
     /// The full name of the Compose service to which a Docker container with these labels belongs.
     pub(crate) fn compose_service(&self, labels: &Labels) -> Option<Name> {
-        if labels
-            .get("com.docker.compose.oneoff")
-            .is_some_and(|it| it == "True")
-        {
+        if is_one_off(labels) {
             return None;
         }
         self.name_in_project(labels.get("com.docker.compose.service")?)

@@ -84,7 +84,7 @@ pub(crate) use self::project::{ProjectName, directory_volume, is_directory_volum
 pub use self::secrets::SECRET_BYTES_MAX;
 pub(crate) use self::service::as_strs;
 pub use self::settings::ContainerSettings;
-pub(crate) use self::settings::{RestartPolicy, ScheduledReplica};
+pub(crate) use self::settings::{GRACE_SECONDS_MAX, RestartPolicy, ScheduledReplica};
 pub use self::throttle::ProgramUsage;
 pub(crate) use self::volumes::backup::{ProjectParts, volume_groups};
 pub(super) use self::volumes::growth::change_local;

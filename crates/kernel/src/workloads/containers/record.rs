@@ -16,7 +16,7 @@ use rayos_workloads::run::StopOptions;
 use rayos_workloads::state::Binding;
 use serde::{Deserialize, Serialize};
 
-const CONTAINER_NAME_BYTES_MAX: usize = 255;
+const DOCKER_NAME_BYTES_MAX: usize = 255;
 /// For labels and annotations together.
 const LABEL_BYTES_MAX: usize = 32 << 10;
 
@@ -46,11 +46,7 @@ impl ContainerRecord {
         if self.id.len() != 64 || !self.id.bytes().all(is_digit) {
             return Err("invalid container id; expected 64 hexadecimal digits".into());
         }
-        let is_allowed = |it: char| it.is_ascii_alphanumeric() || matches!(it, '_' | '.' | '-');
-        let is_valid_name = self.name.len() <= CONTAINER_NAME_BYTES_MAX
-            && self.name.starts_with(|it: char| it.is_ascii_alphanumeric())
-            && self.name.chars().all(is_allowed);
-        if !is_valid_name {
+        if !is_docker_name(&self.name) {
             return Err(Failure::malformed(format_args!(
                 "invalid container name \"{}\"; use letters, digits, _, . or -",
                 excerpt(&self.name)
@@ -73,6 +69,17 @@ impl ContainerRecord {
         let names = [&self.name, &unique].map(|name| service_name(project, name));
         names.into_iter().flatten()
     }
+}
+
+pub(super) fn is_docker_name(name: &str) -> bool {
+    let is_allowed = |it: char| it.is_ascii_alphanumeric() || matches!(it, '_' | '.' | '-');
+    let starts_well = name.starts_with(|it: char| it.is_ascii_alphanumeric());
+    starts_well && name.len() <= DOCKER_NAME_BYTES_MAX && name.chars().all(is_allowed)
+}
+
+pub(crate) fn is_one_off(labels: &Labels) -> bool {
+    let label = labels.get("com.docker.compose.oneoff");
+    label.is_some_and(|it| it == "True")
 }
 
 fn service_name(project: Option<&ProjectName>, container: &str) -> Option<Name> {

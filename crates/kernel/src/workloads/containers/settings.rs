@@ -38,7 +38,7 @@ const LINUX_OPTION_BYTES_MAX: usize = 512;
 /// Linux's `HOST_NAME_MAX`.
 const HOSTNAME_BYTES_MAX: usize = 64;
 /// An update of the cluster gives a node 15 minutes to drain.
-pub(super) const GRACE_SECONDS_MAX: u64 = 600;
+pub(crate) const GRACE_SECONDS_MAX: u64 = 600;
 const CPU_PERCENT_MAX: u64 = 100 * 1024;
 
 const NAME: &str = "at most 32 letters, digits, - or _";

@@ -234,7 +234,7 @@ impl EventLog {
     }
 
     fn push(&mut self, mut event: Event, cx: &KernelContext) {
-        event.unix_ns = cx.clock.at(cx.now()).map_or(0, |it| it.as_nanos());
+        event.unix_ns = cx.unix_ns();
         self.bytes += event.size_bytes();
         let bytes_max = *self
             .bytes_max

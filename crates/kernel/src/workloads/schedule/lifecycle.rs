@@ -56,7 +56,7 @@ pub(crate) fn new_record(cx: &mut KernelContext, name: &str) -> ContainerRecord 
     let id = Hex(&cx.random_bytes::<32>()).to_string();
     ContainerRecord {
         name: name.strip_prefix('/').unwrap_or(name).into(),
-        created_unix_ns: cx.clock.at(cx.now()).map_or(0, |it| it.as_nanos()),
+        created_unix_ns: cx.unix_ns(),
         id,
         ..ContainerRecord::default()
     }

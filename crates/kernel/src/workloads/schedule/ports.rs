@@ -21,6 +21,7 @@ use core::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use rayos_base::report::Report;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_config::{Claim, Configuration, ResourceError};
+use rayos_docker::SHORT_ID_DIGITS;
 use rayos_fabric::containers::{ClusterRoutes, TUNNEL_PORT, replica_address};
 use rayos_http::virtual_hosts::is_web_port;
 use rayos_objects::s3;
@@ -179,7 +180,7 @@ pub(super) fn container_names(config: &Configuration) -> NamesByService {
             let compose_service = spec.settings.compose_service(&record.labels);
             let names = ContainerNames {
                 name: record.name.clone(),
-                short_id: record.id.chars().take(12).collect(),
+                short_id: record.id.chars().take(SHORT_ID_DIGITS).collect(),
                 mesh_service: compose_service.as_deref().unwrap_or(service).into(),
             };
             all.insert(service.into(), names);

@@ -15,6 +15,7 @@ use crate::storage::Storage;
 use crate::storage::commands::volumes::FORCE;
 use crate::storage::volume_client::is_distributed;
 use crate::subsystem::*;
+use crate::workloads::containers::record::is_one_off;
 use crate::workloads::containers::service::{ServiceResource, settings_of};
 use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::containers::{
@@ -183,12 +184,10 @@ fn replicas_to_start(
     let Some(record) = &service.container else {
         return service.stopped;
     };
-    let label = record.labels.get("com.docker.compose.oneoff");
-    let is_one_off = label.is_some_and(|it| it == "True");
     let retained = state.plan.retained.get(name);
     let has_succeeded = retained.is_some_and(|it| it.status.exit_code == Some(0));
     let is_unfinished = service.stopped.is_some() || !has_succeeded;
-    (service.replicas == 0 && is_unfinished && !is_one_off).then_some(1)
+    (service.replicas == 0 && is_unfinished && !is_one_off(&record.labels)).then_some(1)
 }
 
 struct Project {

@@ -64,6 +64,15 @@ impl Site {
 }
 
 #[test]
+fn a_container_of_a_project_joins_its_default_network_at_create() {
+    let mut site = Site::with_shop();
+    site.create_web("one", "1");
+    let answer = site.docker("GET /containers/one/json", "", 200);
+    let endpoint = &answer["NetworkSettings"]["Networks"]["shop_default"];
+    assert_contains(&endpoint["Aliases"].to_string(), r#""web""#);
+}
+
+#[test]
 fn names_count_in_their_network_and_follow_connect_and_disconnect() {
     let mut site = Site::with_shop();
     site.docker("POST /networks/create", r#"{"Name":"lan"}"#, 201);

@@ -8,7 +8,7 @@ use crate::subsystem::KernelContext;
 use crate::workloads::containers::project::{
     ProjectName, VOLUME_BYTES_MAX, abbreviate, is_directory_volume,
 };
-use crate::workloads::containers::record::Labels;
+use crate::workloads::containers::record::{Labels, is_docker_name};
 use crate::workloads::containers::service::{ServiceResource, all_containers};
 use crate::workloads::containers::{ContainerSettings, Lookup};
 use crate::workloads::name::Name;
@@ -24,7 +24,6 @@ use rayos_workloads::state::Binding;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
-const NAME_BYTES_MAX: usize = 255;
 
 /// Its key is the name that `--volume` takes.
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -93,9 +92,7 @@ impl VolumeResource {
     /// Returns the key that `schedule apply` would use, if the name is valid. A user with limits gets only the project's.
     pub(crate) fn new_key(&self, is_limited: bool) -> Option<Name> {
         let name = self.name.as_str();
-        let is_allowed = |it: char| it.is_ascii_alphanumeric() || matches!(it, '_' | '.' | '-');
-        let starts_well = name.starts_with(|it: char| it.is_ascii_alphanumeric());
-        if !starts_well || name.len() > NAME_BYTES_MAX || !name.chars().all(is_allowed) {
+        if !is_docker_name(name) {
             return None;
         }
         // The label has the name of a long project in full.

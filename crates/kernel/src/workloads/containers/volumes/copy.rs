@@ -78,12 +78,8 @@ impl TreeAccess {
             };
             Err(format!("/{}: {why}", path.trim_start_matches('/')).into())
         };
-        cx.poll_each_tick(|kernel| {
-            let wall_time = kernel.clock.at(kernel.now());
-            let now = wall_time.map_or(0, |time| time.as_nanos());
-            attempt(now).transpose()
-        })
-        .await
+        cx.poll_each_tick(|kernel| attempt(kernel.unix_ns()).transpose())
+            .await
     }
 
     pub(super) async fn sync(&self, cx: &mut TaskContext) -> Result<(), Failure> {
