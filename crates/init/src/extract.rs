@@ -35,12 +35,13 @@ pub fn extract(
     let device_of = |path: &Path| path.symlink_metadata().map(|it| it.dev()).ok();
     let root_device = device_of(Path::new("/"));
     let mut has_changed_root = false;
+    let mut missing_files = Vec::from_iter(missing_files);
     let mut directory_times = Vec::new();
     visit_entries(decompress(source)?, &directory, |path, entry| {
         let kind = kind_of(entry);
         mounts.check_write(&path, kind.is_dir())?;
-        if let Some(file) = missing_files.iter().find(|it| it.target == path) {
-            file.create(kind.is_dir())
+        for file in missing_files.extract_if(.., |it| path.starts_with(&it.target)) {
+            file.create(kind.is_dir() || path != file.target)
                 .with_context(|| format!("cannot create the source of {path:?}"))?;
         }
         add(&directory, &path, entry, spec).with_context(|| format!("cannot write {path:?}"))?;

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
 use anyhow::{Context, Result, bail, ensure};
-use rayos_oci::archive::{ArchiveSpec, RootSpec};
+use rayos_oci::archive::{ArchiveOperation, ArchiveSpec, RootSpec};
 use rayos_oci::{ContainerSpec, MountSpec, TmpfsMount};
 use rustix::fs::{
     AtFlags, CWD, Dir, FileType, Mode, OFlags, RenameFlags, ResolveFlags, Timespec, Timestamps,
@@ -63,9 +63,11 @@ enum MountSource<'a> {
 
 type Mount<'a> = (&'a Path, MountSource<'a>);
 
-/// A mount whose source does not exist, and whose target shows that it should not become a directory.
+/// A mount whose source does not exist, and may have to be a file.
 pub struct MissingFile {
     pub target: PathBuf,
+    /// For a copy: a mount of the directory of `target` that stays writable.
+    target_parent: Option<OwnedFd>,
     top: File,
     subpath: PathBuf,
 }
@@ -113,14 +115,17 @@ pub fn enter(spec: &ContainerSpec) -> Result<()> {
 pub fn enter_files(spec: &ArchiveSpec) -> Result<Vec<MissingFile>> {
     let root = Disk::plug(spec.root.slot)?;
     change_root(&root, spec.root.is_retained)?;
-    let (mut mounts, missing_files) = open_volumes(&spec.mounts)?;
+    let (mut mounts, mut missing_files) =
+        open_volumes(&spec.mounts, &|it| may_become_file(spec, it))?;
     unpack_initial_archives(&root, &spec.root)?;
     mounts.sort_by_key(|(target, _)| *target);
     for (target, source) in &mounts {
         mount_at(target, source).with_context(|| format!("cannot mount {target:?}"))?;
     }
-    for parent in missing_files.iter().filter_map(|it| it.target.parent()) {
+    for file in &mut missing_files {
+        let parent = file.target.parent().context("a mount point is the root")?;
         make_directory(parent).with_context(|| format!("cannot create {parent:?}"))?;
+        file.target_parent = Some(open_tree(CWD, parent, CLONE_FLAGS).context("open_tree")?);
     }
     protect_mounts(&mounts)?;
     if spec.has_read_only_root {
@@ -173,7 +178,27 @@ fn protect_root() -> Result<()> {
     sys::make_mount_read_only(&top.into()).context("mount_setattr of the root")
 }
 
-fn open_volumes(specs: &[MountSpec]) -> Result<(Vec<Mount<'_>>, Vec<MissingFile>)> {
+fn needs_file(target: &Path) -> bool {
+    target.parent() == Some(Path::new("/run/secrets")) || target.is_file()
+}
+
+/// Unless something shows that it is a directory, the archive decides what a missing source becomes.
+fn may_become_file(spec: &ArchiveSpec, target: &Path) -> bool {
+    let prefix = format!("{}/", target.display());
+    let is_entered = match &spec.operation {
+        ArchiveOperation::Stat(path) => path.starts_with(&prefix),
+        ArchiveOperation::Put(put) => Path::new(&put.directory).starts_with(target),
+        _ => false,
+    };
+    let has_inner_mount = spec.mounts.iter().any(|it| it.target.starts_with(&prefix));
+    needs_file(target) || !(target.is_dir() || is_entered || has_inner_mount)
+}
+
+/// A missing source becomes a directory, unless `is_for_file` holds for its target.
+fn open_volumes<'a>(
+    specs: &'a [MountSpec],
+    is_for_file: &dyn Fn(&Path) -> bool,
+) -> Result<(Vec<Mount<'a>>, Vec<MissingFile>)> {
     let mut mounts = Vec::new();
     let mut missing_files = Vec::new();
     let mut volumes = Vec::from_iter(specs);
@@ -182,7 +207,9 @@ fn open_volumes(specs: &[MountSpec]) -> Result<(Vec<Mount<'_>>, Vec<MissingFile>
     for volume in volumes {
         let target = Path::new(&volume.target);
         ensure!(target.is_absolute(), "a mount point is relative");
-        if let Some(file) = MissingFile::of(volume)? {
+        if is_for_file(target)
+            && let Some(file) = MissingFile::of(volume)?
+        {
             missing_files.push(file);
             continue;
         }
@@ -197,8 +224,7 @@ fn open_volumes(specs: &[MountSpec]) -> Result<(Vec<Mount<'_>>, Vec<MissingFile>
 impl MissingFile {
     fn of(spec: &MountSpec) -> Result<Option<Self>> {
         let target = PathBuf::from(&spec.target);
-        let is_secret = target.parent() == Some(Path::new("/run/secrets"));
-        if spec.subpath.is_empty() || !(is_secret || target.is_file()) {
+        if spec.subpath.is_empty() {
             return Ok(None);
         }
         let top =
@@ -207,6 +233,7 @@ impl MissingFile {
         let is_missing = matches!(open_entry(&top, subpath.as_os_str()), Err(Errno::NOENT));
         Ok(is_missing.then_some(Self {
             target,
+            target_parent: None,
             top,
             subpath,
         }))
@@ -218,10 +245,10 @@ impl MissingFile {
             && let Some((parent, name)) = self.subpath.parent().zip(self.subpath.file_name())
         {
             let parent = open_or_create(&self.top, parent).context("mkdirat")?;
-            match mknodat(parent, name, FileType::RegularFile, 0o600.into(), 0) {
-                Err(Errno::EXIST) => {}
-                result => result.context("mknodat")?,
-            }
+            create_if_missing(&parent, name, false)?;
+        }
+        if let Some((parent, name)) = self.target_parent.as_ref().zip(self.target.file_name()) {
+            create_if_missing(parent, name, is_directory)?;
         }
         let source = open_or_create(&self.top, &self.subpath).context("openat2")?;
         let tree = open_tree(source, "", CLONE_FLAGS).context("open_tree")?;
@@ -230,10 +257,22 @@ impl MissingFile {
     }
 }
 
+fn create_if_missing(parent: impl AsFd, name: &OsStr, is_directory: bool) -> Result<()> {
+    let result = if is_directory {
+        mkdirat(parent, name, 0o755.into())
+    } else {
+        mknodat(parent, name, FileType::RegularFile, 0o600.into(), 0)
+    };
+    match result {
+        Err(Errno::EXIST) => Ok(()),
+        result => result.with_context(|| format!("cannot create {name:?}")),
+    }
+}
+
 /// Returns the targets with their sources, outer ones first.
 fn open_sources(spec: &ContainerSpec) -> Result<Vec<Mount<'_>>> {
     let detached = |tree, is_read_only| MountSource::Detached { tree, is_read_only };
-    let (mut mounts, missing_files) = open_volumes(&spec.mounts)?;
+    let (mut mounts, missing_files) = open_volumes(&spec.mounts, &needs_file)?;
     if let Some(MissingFile {
         target, subpath, ..
     }) = missing_files.first()

@@ -17,7 +17,10 @@ use crate::stream::{NodeStream, PAYLOAD_BYTES_MAX};
 
 /// The default size of a pipe.
 const READ_BYTES_MAX: u64 = 64 << 10;
-const LINE_END_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 30_000_000 };
+const LINE_END_TIMEOUT: Timespec = Timespec {
+    tv_sec: 0,
+    tv_nsec: 30_000_000,
+};
 
 pub struct StandardStreams {
     pub is_terminal: bool,

@@ -172,6 +172,19 @@ step_binds() {
     docker run $own --name tour-bind -v "$PWD/my files/a:/a:ro" busybox cat /a 2> warning || true
     eval "$(grep -o 'docker cp .*' warning)"
     is copied docker start -a tour-bind
+    # A copy decides whether a missing source becomes a file or a directory.
+    docker create $own --name tour-filled --read-only -v "$PWD/b:/new/b:ro" -v "$PWD/c:/c" -v "$PWD/d:/d" busybox cat /new/b /c/a /d/a
+    docker cp 'my files/a' tour-filled:/new/b
+    docker cp 'my files/.' tour-filled:/c
+    docker cp 'my files/a' tour-filled:/d/
+    is $'copied\ncopied\ncopied' docker start -a tour-filled
+    is $'copied\ncopied\ncopied' docker run --rm $own -v "$PWD:/all" -w /all busybox cat b c/a d/a
+}
+
+step_crash_loop() {
+    docker run -d $own --name tour-crash --restart always --health-cmd false --health-start-period 1h busybox false
+    eventually is unhealthy docker inspect -f '{{.State.Health.Status}}' tour-crash
+    docker rm -f tour-crash
 }
 
 step_top_and_stats() {

@@ -174,6 +174,12 @@ fn health_json(health: Health, status: &RunStatus, log: HealthLog) -> Value {
             "Output": result.output,
         })
     }));
+    // As in Docker. Compose would otherwise wait for ever for a dependency that keeps crashing.
+    let health = if status.state.has_process() {
+        health
+    } else {
+        Health::Unhealthy
+    };
     let streak = status.failing_streak.max(log.failing_streak);
     json!({ "Status": health.name(), "FailingStreak": streak, "Log": results })
 }

@@ -52,10 +52,7 @@ pub(super) async fn handle(
                 _ => None,
             };
             let container = json::text(&body, "Container")?;
-            Box::pin(set_endpoint(
-                cx, exchange, &snapshot, network, container, endpoint,
-            ))
-            .await
+            Box::pin(set_endpoint(cx, exchange, network, container, endpoint)).await
         }
     }
 }
@@ -294,21 +291,20 @@ async fn prune(
 async fn set_endpoint(
     cx: &mut TaskContext,
     exchange: &mut Exchange,
-    snapshot: &Snapshot,
     network: &NetworkView,
     reference: &str,
     endpoint: Option<EndpointRequest>,
 ) -> Result<(), ApiError> {
     let container = exchange.find_container(cx, reference).await?;
     let change = exchange.authorize(container.project.as_deref())?;
-    lifecycle::update(cx, &change, &container, &mut |_, settings, record| {
+    lifecycle::update(cx, &change, &container, &mut |config, settings, record| {
         match &endpoint {
             Some(endpoint) => {
                 networking::connect(network, endpoint, settings, &mut record.annotations)?
             }
             None => networking::disconnect(network, settings, &mut record.annotations)?,
         }
-        networks::update_isolation(&snapshot.all, settings);
+        networks::update_isolation(&networks::list(config), settings);
         Ok(())
     })
     .await?;
