@@ -86,6 +86,12 @@ fn the_screen_shows_the_next_step_and_no_report_shows_the_code() {
         assert!(!world.exec(0, report).text.contains(code), "{report}");
     }
     expect(&mut world, 0, "cluster status", "cluster create");
+    expect(
+        &mut world,
+        0,
+        "schedule vm a kernel=k",
+        "run cluster create",
+    );
     world.exec_ok(0, "cluster create");
     world.run_for(SETTLE);
     expect_once_on_screen(&mut world, "It is node 1");

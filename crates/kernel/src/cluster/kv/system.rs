@@ -7,6 +7,7 @@ use super::message::PROPOSAL_ID_BYTES;
 use super::reads::ReadQueue;
 use super::writes::WriteQueue;
 use super::{Database, Lookup, STORE_FORWARDED_BYTES_MAX};
+use crate::cluster::Cluster;
 use crate::storage::Storage;
 use crate::subsystem::TaskContext;
 use alloc::vec::Vec;
@@ -79,7 +80,12 @@ pub async fn update(cx: &mut TaskContext, update: TableUpdate) -> Result<bool, F
         .await;
     cx.with(|kernel, _| kernel.get::<Database>().check_running())?;
     let receiver = cx.with(|kernel, _| kernel.get_mut::<Database>().update_table(update));
-    receiver.await?.map_err(to_failure)
+    let result = receiver.await?;
+    let is_blank = cx.with(|kernel, _| kernel.get::<Cluster>().admission_code().is_some());
+    if result.is_err() && is_blank {
+        return Err("this node is blank; admit it on another node, or run cluster create".into());
+    }
+    result.map_err(to_failure)
 }
 
 /// Converts the error of an update to that of a command.

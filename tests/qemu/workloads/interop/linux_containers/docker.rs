@@ -20,6 +20,7 @@ fn with_pc(test: impl FnOnce(&Site, &mut Pc) -> Result<()>) -> Result<(Site, Pc)
     let registry = StockRegistry::start_in(site.lab.namespace())?;
     registry.push_hub_images()?;
     let mut pc = site.install(1..=1)?.remove(0);
+    pc.retry("cluster create")?;
     site.add_ssh_key(&mut pc)?;
     pc.retry(&format!("containers registry set {HOST}:{}", registry.port))?;
     let result = test(&site, &mut pc);
