@@ -315,11 +315,11 @@ mod tests {
 
     #[test]
     fn an_outer_source_may_have_been_relative() {
-        let requests = in_directory("/root/src/shop");
+        let requests = in_directory(r"C:\Users\al\src\shop");
         let spellings = |bind| requests.spellings(&requests.parse_bind(bind).unwrap().mount);
-        assert_eq!(spellings("/root/src/db:/1"), ["~/src/db", "../db"]);
-        assert_eq!(spellings("/bo:/1"), ["../../../bo"]);
-        assert!(spellings("/root/src/shop/db:/1").is_empty());
+        assert_eq!(spellings(r"C:\Users\al\src\db:/1"), ["~/src/db", "../db"]);
+        assert_eq!(spellings(r"C:\Users\bo:/1"), ["../../../bo"]);
+        assert!(spellings(r"C:\Users\al\src\shop\db:/1").is_empty());
     }
 
     fn in_directory(path: &str) -> MountRequests {
