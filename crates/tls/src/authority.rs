@@ -160,7 +160,7 @@ impl Authority {
     }
 }
 
-/// A credential for `Role::UserServer`. Whoever stores its fingerprint decides when it expires.
+/// A credential for `Role::UserServer`. The caller stores its fingerprint, and decides when it expires.
 ///
 /// It is self-signed, because nodes take any client with a certificate of their authority for a node.
 pub struct UserCertificate {

@@ -16,7 +16,7 @@ const RETAINED_BYTES_MAX: usize = 1 << 20;
 /// A buffer has room for one header for this many bytes.
 const BYTES_PER_HEADER: usize = 32;
 const RECORD_BYTES_MAX: usize = 8 << 10;
-/// How long the lines of a report may be on average.
+/// The bytes that `visit_lines` scans for each requested line.
 const LINE_BYTES: usize = 4 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -147,7 +147,7 @@ impl StdoutBuffer {
         self.total - self.bytes.len() as u64
     }
 
-    /// Where as much output starts as a message to another node may carry.
+    /// The offset of the last `RETAINED_BYTES`, which fit into a message to another node.
     pub(super) const fn recent_offset(&self) -> u64 {
         self.total.saturating_sub(RETAINED_BYTES as u64)
     }

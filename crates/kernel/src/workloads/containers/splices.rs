@@ -1,4 +1,4 @@
-//! Joins Linux containers to what has streams and no packets.
+//! Splices the TCP connections of Linux containers to the node's streams.
 //!
 //! These are probes, WebAssembly programs, DNS over TCP, and clients that come by IPv6 or by the cluster's TLS.
 //!

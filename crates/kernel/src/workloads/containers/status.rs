@@ -91,7 +91,7 @@ impl Container {
             State::Created => RunState::Created,
             _ if is_starting && self.history.finished.is_some() => RunState::Restarting,
             _ if is_starting => RunState::Created,
-            // Whoever waits for its exit relies on what it has written.
+            // A client that waits for its exit relies on what it has written.
             State::Exited | State::Failed
                 if self.is_syncing() && !self.history.has_failed_to_start =>
             {

@@ -85,7 +85,7 @@ fn select_volumes(settings: &mut ContainerSettings, operation: &ArchiveOperation
     };
     let rest = path.strip_prefix(PROJECT_MOUNT);
     if rest.is_some_and(|it| it.is_empty() || it.starts_with('/')) {
-        // Whoever has the project could mount all of its own directory anyway.
+        // A user of the project could mount all of its own directory anyway.
         let own = settings
             .project
             .as_ref()
