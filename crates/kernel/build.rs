@@ -37,8 +37,8 @@ fn pass_linker_script() {
     println!("cargo:rerun-if-changed=link.ld");
     println!("cargo:rustc-link-arg-bins=-T{folder}/link.ld");
     println!("cargo:rustc-link-arg-bins=--no-pie");
-    // Merge each crate's identical copies of generic functions. This is slow, so only release builds do it.
-    if profile().as_deref() == Some("release") {
+    // Merge each crate's identical copies of generic functions. A debugger needs them apart.
+    if profile().as_deref() != Some("gdb") {
         println!("cargo:rustc-link-arg-bins=--icf=all");
     }
 }

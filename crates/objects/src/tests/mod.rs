@@ -78,19 +78,19 @@ fn planted_bugs_are_found() {
     use Bug::*;
     // Each bug is paired with a seed known to expose it.
     for (bug, first) in [
-        (AnswersBeforeDurable, 4),
-        (CountsUnconfirmedWrites, 1),
-        (AcceptsOldTokens, 3),
-        (TrustsWipedDisk, 175),
+        (AnswersBeforeDurable, 9),
+        (CountsUnconfirmedWrites, 2),
+        (AcceptsOldTokens, 14),
+        (TrustsWipedDisk, 203),
         (ForgetsChanges, 1),
-        (ForgetsDiscards, 7),
+        (ForgetsDiscards, 8),
         (ReadsDamageAsHole, 33),
         (SwapsBlindly, 1),
-        (MovesWithoutCopying, 9),
-        (EvictsInSecret, 1),
-        (NeverCatchesUp, 104),
+        (MovesWithoutCopying, 11),
+        (EvictsInSecret, 4),
+        (NeverCatchesUp, 118),
         (FlushesNothing, 54),
-        (ConfirmsEveryObject, 14),
+        (ConfirmsEveryObject, 59),
     ] {
         let found =
             (first..first + 200).find_map(|seed| Some((seed, runs::run(seed, Some(bug)).err()?)));

@@ -31,17 +31,17 @@ impl Bug {
     pub const ALL: [(Self, u64); 13] = [
         (Self::VotesAreNotStored, 3),
         (Self::FlushesAreIgnored, 0),
-        (Self::EntriesAreAcknowledgedBeforeTheyAreStored, 11),
-        (Self::OlderTermsAreCommittedByCounting, 19),
+        (Self::EntriesAreAcknowledgedBeforeTheyAreStored, 58),
+        (Self::OlderTermsAreCommittedByCounting, 21),
         (Self::IncompleteLogsWinElections, 0),
-        (Self::VotesCountTwice, 106),
-        (Self::EntriesAreNotCompared, 0),
-        (Self::ReadsSkipQuorum, 9),
+        (Self::VotesCountTwice, 167),
+        (Self::EntriesAreNotCompared, 3),
+        (Self::ReadsSkipQuorum, 13),
         (Self::WritesAreAcknowledgedAtOnce, 0),
-        (Self::SnapshotLacksAnEntry, 1),
-        (Self::FilesAreNotFlushed, 0),
+        (Self::SnapshotLacksAnEntry, 8),
+        (Self::FilesAreNotFlushed, 7),
         (Self::EmptyDisksKeepTheirIdentity, 7),
-        (Self::LeasesTrustWildClocks, 542),
+        (Self::LeasesTrustWildClocks, 777),
     ];
 
     /// A replacement for `record`, or `None` to leave it unchanged.
