@@ -1,16 +1,14 @@
-//! A Prometheus server and a webhook receiver for the nodes' alerts.
+//! A Prometheus server that scrapes the nodes.
 
 use std::fs::{self, File};
-use std::io::{BufReader, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::process::Stdio;
-use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
 use xtask::process;
-use xtask::serve_once::{read_message, request_once};
+use xtask::serve_once::request_once;
 use xtask::workspace::TempDir;
 
 use crate::poll;
@@ -116,48 +114,4 @@ impl Prometheus {
             .filter(|line| line.contains("level=warn") || line.contains("level=error"));
         Ok(errors.chain(log.map(String::from)).collect())
     }
-}
-
-pub struct WebhookReceiver {
-    pub port: u16,
-    posted: Receiver<Value>,
-}
-
-impl WebhookReceiver {
-    /// Starts receiving webhooks on a background thread.
-    pub fn listen() -> anyhow::Result<WebhookReceiver> {
-        let listener = TcpListener::bind(("127.0.0.1", 0))?;
-        let port = listener.local_addr()?.port();
-        let (sender, posted) = channel();
-        std::thread::spawn(move || {
-            for stream in listener.incoming().flatten() {
-                // A malformed alert is dropped, so the test times out waiting for it.
-                let is_accepted = receive(&stream).is_ok_and(|alert| sender.send(alert).is_ok());
-                let status = if is_accepted {
-                    "200 OK"
-                } else {
-                    "400 Bad Request"
-                };
-                let _ = write!(&stream, "HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n");
-            }
-        });
-        Ok(WebhookReceiver { port, posted })
-    }
-
-    /// Waits until an alert of that name is `firing` or `resolved`.
-    pub fn wait_for_alert(&self, alert: &str, status: &str) -> anyhow::Result<Value> {
-        poll::until(&format!("{alert} {status}"), READY_WITHIN, || {
-            let mut posted = self.posted.try_iter();
-            Ok(
-                posted
-                    .find(|it| it["status"] == status && it["commonLabels"]["alertname"] == alert),
-            )
-        })
-    }
-}
-
-fn receive(stream: &TcpStream) -> anyhow::Result<Value> {
-    stream.set_read_timeout(Some(ANSWER_WITHIN))?;
-    let (_, body) = read_message(BufReader::new(stream))?;
-    Ok(serde_json::from_slice(&body)?)
 }

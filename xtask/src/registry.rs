@@ -106,6 +106,16 @@ impl StockRegistry {
         self.push_tag(&images, "alpine", "3.10")
     }
 
+    /// Adds a stand-in for `prom/prometheus`.
+    pub fn push_prometheus_image(&self) -> Result<()> {
+        let images = workspace::cached_dir("prometheus-image", |directory| {
+            let mut script = Command::new(workspace::root().join("tests/images/prometheus.sh"));
+            script.arg(application_packages()?);
+            checked_output(script.current_dir(directory), TIMEOUT).map(drop)
+        })?;
+        self.push_tag(&images, "prom/prometheus", "latest")
+    }
+
     fn push(&self, images: &Path, name: &str) -> Result<()> {
         self.push_tag(images, name, "1")
     }

@@ -45,4 +45,6 @@ pub use scalars::{
     duration as parse_duration, join_path, join_words, quote_word, size as parse_size,
     words as split_words,
 };
-pub use support::{check_support, is_default, is_supported_security_option, remedy};
+pub use support::{
+    LOG_KEYS, check_support, is_default, is_supported_security_option, log_size, remedy,
+};

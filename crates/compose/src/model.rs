@@ -91,6 +91,7 @@ pub struct Service {
     pub shm_size: Option<Located<u64>>,
     pub ulimits: ByName<Ulimit>,
     pub sysctls: ByName<String>,
+    pub labels: ByName<Option<String>>,
     pub cap_add: Vec<Located<String>>,
     pub cap_drop: Vec<Located<String>>,
     pub group_add: Vec<Located<String>>,

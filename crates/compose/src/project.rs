@@ -64,7 +64,8 @@ impl Reader<'_> {
         }
         let names = BTreeSet::from_iter(project.services.iter().map(|it| it.name.clone()));
         for service in &mut project.services {
-            if service.image.is_none() && service.build.is_none() {
+            let is_exec_job = service.other.contains_key("cron.exec");
+            if service.image.is_none() && service.build.is_none() && !is_exec_job {
                 self.fail(service.line, "image is missing");
             }
             self.resolve_dependencies(service, &names);

@@ -187,6 +187,7 @@ impl Reader<'_> {
                 }
             }
             "sysctls" => service.sysctls.extend(self.assignments(node, &['='])),
+            "labels" => service.labels.extend(self.pairs(node, &['='])),
             "cap_add" => self.read_set(node, &mut service.cap_add),
             "cap_drop" => self.read_set(node, &mut service.cap_drop),
             "group_add" => self.read_set(node, &mut service.group_add),

@@ -2,7 +2,8 @@
 
 use crate::errors::ComposeErrors;
 use crate::model::{Located, Mount, MountSource, OtherKeys, Project, Service};
-use alloc::string::String;
+use crate::scalars;
+use alloc::string::{String, ToString};
 
 /// Keys that describe a service, or concern only Docker's own tools.
 const DESCRIPTIVE_KEYS: &[&str] = &[
@@ -15,13 +16,19 @@ const DESCRIPTIVE_KEYS: &[&str] = &[
     "deploy.resources.reservations.cpus",
     "develop",
     "label_file",
-    "labels",
     "logging",
     // There is no swap.
     "mem_swappiness",
     "memswap_limit",
     "volumes.bind.create_host_path",
     "volumes.bind.selinux",
+];
+
+/// The keys of `logging` that have an effect, in the order of the parameters of `log_size`.
+pub const LOG_KEYS: [&str; 3] = [
+    "logging.driver",
+    "logging.options.max-size",
+    "logging.options.max-file",
 ];
 
 /// Keys with a value that asks for what RayOS does anyway.
@@ -44,6 +51,22 @@ const DEFAULTS: &[(&str, &str)] = &[
     ("runtime", "io.containerd.wasmtime.v1"),
     ("runtime", "runc"),
 ];
+
+/// Returns the value of `--log-size` for Docker's log driver and its options, which are empty if missing. An invalid
+/// size is passed on, so that the option refuses it.
+pub fn log_size(driver: &str, max_size: &str, max_file: &str) -> Option<String> {
+    if driver == "none" {
+        return Some("0".into());
+    } else if matches!(max_size, "" | "0" | "-1") {
+        return None;
+    }
+    let Ok(file_bytes) = scalars::size(max_size) else {
+        return Some(max_size.into());
+    };
+    let default_files = if driver == "local" { 5 } else { 1 };
+    let files = max_file.parse::<u64>().unwrap_or(default_files).max(1);
+    Some(file_bytes.saturating_mul(files).to_string())
+}
 
 const IN_MACHINE: &str = "remove it, because containers run in virtual machines";
 
@@ -267,6 +290,9 @@ pub fn is_supported_security_option(option: &str) -> bool {
 
 fn check_other_keys(other: &mut OtherKeys, errors: &mut ComposeErrors) {
     other.retain(|path, Located { line, value }| {
+        if LOG_KEYS.contains(&path.as_str()) {
+            return true;
+        }
         let has_default = matches!(&value[..], [only] if is_default(path, only));
         if has_default || is_within(path, DESCRIPTIVE_KEYS) {
             return false;

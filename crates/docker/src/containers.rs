@@ -14,5 +14,6 @@ mod tests;
 pub use config::{ContainerConfig, RunOption, check_platform};
 pub use labels::{
     COMPOSE_LABEL_PREFIX, PROJECT_LABEL, generated_name, label_options, merged_labels,
+    metrics_option,
 };
 pub use list::{LIST_FILTERS, check_filters, is_listed, status_text};

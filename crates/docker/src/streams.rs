@@ -25,7 +25,6 @@ pub struct OutputEncoder {
     is_selected: [bool; 2],
     is_within_line: [bool; 2],
     has_timestamps: bool,
-    since_ns: u64,
 }
 
 impl OutputEncoder {
@@ -43,7 +42,6 @@ impl OutputEncoder {
             return Err(ApiError::bad_request("you must choose at least one stream"));
         }
         encoder.has_timestamps = query.flag("timestamps");
-        encoder.since_ns = query.time("since")?.map_or(0, WallTime::as_nanos);
         Ok(encoder)
     }
 
@@ -58,7 +56,7 @@ impl OutputEncoder {
     /// Returns nothing for output that the client has not asked for.
     pub fn encode(&mut self, is_stderr: bool, time_ns: u64, bytes: &[u8]) -> Vec<u8> {
         let index = usize::from(is_stderr);
-        if bytes.is_empty() || !self.is_selected[index] || time_ns < self.since_ns {
+        if bytes.is_empty() || !self.is_selected[index] {
             return Vec::new();
         }
         let mut prefix = String::new();
@@ -285,9 +283,8 @@ mod tests {
 
     #[test]
     fn logs_are_selected_and_framed_and_each_line_has_one_timestamp() {
-        let query = Query::parse("stderr=1&timestamps=1&since=0.000000002");
+        let query = Query::parse("stderr=1&timestamps=1");
         let mut encoder = OutputEncoder::for_logs(false, &query).unwrap();
-        assert_eq!(encoder.encode(true, 1, b"early\n"), b"");
         assert_eq!(encoder.encode(false, 2, b"other\n"), b"");
         assert_eq!(
             encoder.encode(true, 2, b"a"),

@@ -1,7 +1,7 @@
 //! The history of metrics, and alert rules over them.
 //!
-//! [`history::MetricHistory`] and [`alert::AlertEvaluator`] get the measurements of a sample one by one, and then the
-//! time of the sample.
+//! [`history::MetricHistory`], [`archive::MetricArchive`] and [`alert::AlertEvaluator`] get the measurements of a sample
+//! one by one.
 #![cfg_attr(target_os = "none", no_std)]
 #![forbid(unsafe_code)]
 #![warn(unreachable_pub)]
@@ -11,4 +11,6 @@ extern crate alloc;
 extern crate rayos_base;
 
 pub mod alert;
+pub mod archive;
 pub mod history;
+pub mod logs;

@@ -13,7 +13,7 @@ use rayos_base::codec::{ByteReader, LITTLE_ENDIAN, ReadError};
 use rayos_base::fixed::Vec;
 use sha2::Sha256;
 
-pub const VERSION: u8 = 8;
+pub const VERSION: u8 = 9;
 /// The largest datagram that fits every path unfragmented: 1280 bytes (RFC 8200 5) less the IPv6 and UDP headers.
 pub(crate) const DATAGRAM_BYTES_MAX: usize = 1280 - 40 - 8;
 /// Header length of a sealed datagram.
@@ -298,19 +298,19 @@ mod tests {
         let cases: [(DatagramBody, &[u8]); 8] = [
             (
                 DatagramBody::Announce(sender),
-                b"RN\x08\x01\x07\x00identityepoch..1",
+                b"RN\x09\x01\x07\x00identityepoch..1",
             ),
             (
                 DatagramBody::Offer(cookies),
-                b"RN\x08\x08\x07\x00identityepoch..1identityepoch..2",
+                b"RN\x09\x08\x07\x00identityepoch..1identityepoch..2",
             ),
             (
                 DatagramBody::Hello(cookies, b"ab"),
-                b"RN\x08\x02\x07\x00identityepoch..1identityepoch..2ab",
+                b"RN\x09\x02\x07\x00identityepoch..1identityepoch..2ab",
             ),
             (
                 DatagramBody::Welcome(cookies, b"ab"),
-                b"RN\x08\x03\x07\x00identityepoch..1identityepoch..2ab",
+                b"RN\x09\x03\x07\x00identityepoch..1identityepoch..2ab",
             ),
             (
                 DatagramBody::Sealed {
@@ -318,17 +318,17 @@ mod tests {
                     number: 5,
                     content: b"ab",
                 },
-                b"RN\x08\x04\x07\x00\xbb\xaa\0\0\x05\0\0\0\0\0\0\0ab",
+                b"RN\x09\x04\x07\x00\xbb\xaa\0\0\x05\0\0\0\0\0\0\0ab",
             ),
             (
                 DatagramBody::Reject(PeerRejection::VersionMismatch),
-                b"RN\x08\x05\x07\x00\x01",
+                b"RN\x09\x05\x07\x00\x01",
             ),
             (
                 DatagramBody::Join { token, initiation },
-                b"RN\x08\x06\x07\x001234ab",
+                b"RN\x09\x06\x07\x001234ab",
             ),
-            (DatagramBody::Admit(b"ab"), b"RN\x08\x07\x07\x00ab"),
+            (DatagramBody::Admit(b"ab"), b"RN\x09\x07\x07\x00ab"),
         ];
         for (body, golden) in cases {
             let from = 7;
@@ -370,7 +370,7 @@ mod tests {
             DatagramBody::Reject(PeerRejection::KeyMismatch)
         );
         assert_eq!(
-            parse(b"RN\x08\x05\x07\x01\x09"),
+            parse(b"RN\x09\x05\x07\x01\x09"),
             Err(ClusterDatagramError::Malformed)
         );
     }

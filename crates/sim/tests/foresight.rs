@@ -1,8 +1,10 @@
 //! Forecasts, warnings and recovery in whole kernels.
 
+use crate::assert_contains;
 use rayos_anomaly::health::signals::Signal;
 use rayos_base::machine::PowerAction;
 use rayos_base::time::Duration;
+use rayos_base::wall_time::WallTime;
 use rayos_kernel::registry::Lookup;
 use rayos_kernel::workloads::containers::Containers;
 use rayos_kernel::workloads::schedule::gauge::ResourceGauge;
@@ -10,6 +12,8 @@ use rayos_sim::drill::detection::{DetectionStats, GRADUAL_FAULTS, plan_run};
 use rayos_sim::drill::recovery::{CASES, compare_recovery, run_leaking_containers};
 use rayos_sim::drill::rig::{self, CurveShape, DrillPlan};
 use rayos_sim::drill::{programs, series};
+use rayos_sim::segment::Segment;
+use rayos_sim::{Settings, World};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -135,7 +139,7 @@ fn a_reserve_keeps_new_containers_out_of_memory_that_will_be_needed() {
         world.machine(0).hardware.leaked_bytes = second << 20;
         world.run_for(SECOND);
     }
-    let offered = |world: &mut rayos_sim::World| {
+    let offered = |world: &mut World| {
         ResourceGauge::default()
             .capacity(world.kernel(0).cx())
             .memory_bytes
@@ -175,4 +179,45 @@ fn a_replayed_series_is_scored_against_both_baselines() {
     );
     assert!(field("known_found").total_cmp(&field("known")).is_eq());
     assert!(series::replay("1\n2\n", 24, "").is_err());
+}
+
+#[test]
+fn forecasts_start_from_earlier_boots_and_warn_of_a_volume_that_fills_up() {
+    let mut world =
+        World::with_formatted_disks(Settings::founding_nodes(&Segment::new(0), 1, ""), SECOND);
+    world.exec_ok(0, "storage create ext4.db --size 64K");
+    world.exec_ok(0, "storage create ext4.calm --size 64K");
+    world.run_for(seconds(6));
+    assert_contains(
+        &world.exec_ok(0, "predict space | match pool"),
+        "too little history",
+    );
+    // The node runs for a few seconds a day.
+    for day in 0..4 {
+        for block in [2 * day, 2 * day + 1] {
+            world.exec_ok(0, &format!("storage write ext4.db {} row", block * 4096));
+        }
+        world.run_for(seconds(2));
+        world.feed(0, b"poweroff --force\n");
+        let is_off = |world: &mut World| world.machine(0).power_actions.pop().is_some();
+        assert!(world.run_until(seconds(30), is_off));
+        let tomorrow = WallTime::EARLIEST_PLAUSIBLE + seconds((day + 1) * 24 * 3600);
+        world.machine(0).settings.rtc = Some(tomorrow);
+        world.power_cycle(0);
+        world.run_for(seconds(3));
+    }
+    world.run_for(seconds(75));
+    for (line, text) in [
+        ("predict forecast memory_used_bytes", " 2h "),
+        ("predict space | where days=4", "pool"),
+        ("predict space | match ext4.calm", "not growing"),
+        ("predict space | match ext4.db", " 8.0 KiB"),
+        ("predict space | match ext4.db", "2025-01-0"),
+        (
+            "monitor alerts | match filling-up | match firing",
+            "space=ext4.db",
+        ),
+    ] {
+        assert_contains(&world.exec_ok(0, line), text);
+    }
 }

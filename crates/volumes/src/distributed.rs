@@ -5,7 +5,7 @@
 
 use crate::limits::{VOLUME_REQUEST_BLOCKS_MAX, VOLUME_REQUESTS_MAX, VOLUME_SLOTS};
 use crate::{
-    BLOCK_BYTES, VolumeCaller, VolumeCompletion, VolumeError, VolumeId, VolumeName,
+    BLOCK_BYTES, VolumeCaller, VolumeCompletion, VolumeCounters, VolumeError, VolumeId, VolumeName,
     VolumeOperation, VolumeOwner, VolumeRequest, Volumes,
 };
 use alloc::collections::VecDeque;
@@ -102,6 +102,8 @@ pub struct DistributedVolumes {
     pub volumes: Option<Vec<DistributedVolume>>,
     /// By `DistributedVolume::id`. A new volume is missing for a moment.
     pub space: SortedMap<u32, DistributedSpace>,
+    /// The bytes that this node has read and written, by `DistributedVolume::id`.
+    pub counters: SortedMap<u32, VolumeCounters>,
     pub requests: Vec<VolumeRequest>,
     pub changes: Vec<DistributedChange>,
     /// Completed requests of `VolumeCaller::Replica`.
@@ -110,6 +112,22 @@ pub struct DistributedVolumes {
 }
 
 impl DistributedVolumes {
+    pub fn set_volumes(&mut self, volumes: Vec<DistributedVolume>) {
+        self.counters
+            .retain(|id, _| volumes.iter().any(|it| it.id == *id));
+        self.volumes = Some(volumes);
+    }
+
+    fn count(&mut self, request: &VolumeRequest) {
+        let counters = self.counters.entry(request.volume.id).or_default();
+        let bytes = request.blocks.saturating_mul(BLOCK_BYTES as u64);
+        match request.operation {
+            VolumeOperation::Read => counters.read_bytes += bytes,
+            VolumeOperation::Write { .. } => counters.written_bytes += bytes,
+            _ => {}
+        }
+    }
+
     /// Whether `owner` has a distributed volume of that name. Only the users have any.
     pub(crate) fn has(&self, owner: VolumeOwner, name: &str) -> bool {
         owner == VolumeOwner::Users && self.named(name).is_some()
@@ -213,6 +231,9 @@ impl Volumes {
 
     /// Handles a request completed by the cluster.
     pub fn on_distributed_done(&mut self, done: VolumeCompletion) {
+        if done.result.is_ok() {
+            self.distributed.count(&done.request);
+        }
         match done.request.caller {
             VolumeCaller::Command => self.on_command_io(done),
             VolumeCaller::Files => self.files_done.push(done),

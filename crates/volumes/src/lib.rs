@@ -140,6 +140,8 @@ pub struct Volumes {
     pub store_done: Vec<VolumeCompletion>,
     /// Completed requests of `VolumeCaller::Files`.
     pub files_done: Vec<VolumeCompletion>,
+    /// Completed requests of `VolumeCaller::History`.
+    pub history_done: Vec<VolumeCompletion>,
     pool: BlockPool,
     mount: MountProgress,
     changes: ChangeQueue,
@@ -269,6 +271,7 @@ impl Volumes {
             distributed: DistributedVolumes::default(),
             store_done: Vec::new(),
             files_done: Vec::new(),
+            history_done: Vec::new(),
             pool,
             mount: MountProgress::default(),
             changes: ChangeQueue::default(),
@@ -377,6 +380,7 @@ impl Volumes {
                 VolumeCaller::Backup => self.raw.on_done(done),
                 VolumeCaller::Store => self.store_done.push(done),
                 VolumeCaller::Files => self.files_done.push(done),
+                VolumeCaller::History => self.history_done.push(done),
                 VolumeCaller::Replica
                 | VolumeCaller::ReplicaReserve
                 | VolumeCaller::ReplicaPoison => self.distributed.replica_done.push(done),

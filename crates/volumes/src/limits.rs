@@ -3,7 +3,7 @@
 limits! {
     /// Maximum number of volumes. A small disk has fewer, because their table must fit into its log.
     VOLUMES_MAX = 4092;
-    /// Number of further volumes that only the store and backups may create.
+    /// Number of further volumes that only the store, backups and history may create.
     VOLUMES_RESERVED = 4;
     /// Number of further volumes for the replicas of distributed volumes and their snapshots. A small disk has fewer.
     VOLUMES_DISTSTORE_MAX = 1280;

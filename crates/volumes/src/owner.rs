@@ -22,6 +22,8 @@ named_enum! {
         Import = 5 => "import",
         /// The layers of Linux images.
         Layers = 6 => "layers",
+        /// This node's logs of workloads, metrics and events.
+        History = 7 => "history",
     }
 }
 
@@ -33,6 +35,6 @@ impl VolumeOwner {
 
     /// Whether it may take the slots of `VOLUMES_RESERVED`. No user can make it need more than one volume at a time.
     pub(crate) const fn may_use_reserve(self) -> bool {
-        matches!(self, Self::Store | Self::Backup)
+        matches!(self, Self::Store | Self::Backup | Self::History)
     }
 }

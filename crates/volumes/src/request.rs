@@ -52,6 +52,8 @@ pub enum VolumeCaller {
     Store,
     /// The file system of a container's volume, which has locked it.
     Files,
+    /// The store of logs, metrics and events.
+    History,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -320,6 +320,7 @@ impl VolumeRequests {
                 | VolumeCaller::Backup
                 | VolumeCaller::Store
                 | VolumeCaller::Files
+                | VolumeCaller::History
         );
         let done = VolumeCompletion { request, result };
         let is_queued = if is_internal {

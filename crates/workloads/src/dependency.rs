@@ -62,14 +62,14 @@ fn unmet<'a>(
         })
 }
 
-/// Nobody waits for a service that an operator has stopped or deleted.
+/// Nobody waits for a job on a schedule, or for a service that an operator has stopped or deleted.
 fn is_met(state: &ScheduleState, dependency: &Dependency) -> bool {
     let name = &dependency.service;
     let Some(service) = state.desired.services.get(name) else {
         // After a boot, a node may have the plan before it has the configuration.
         return !state.plan.rollouts.contains_key(name);
     };
-    if service.replicas == 0 {
+    if service.replicas == 0 || state.desired.jobs.contains(name) {
         return true;
     }
     let mut replicas = state.plan.staying_replicas(name);

@@ -32,7 +32,6 @@ pub mod address;
 mod colocation;
 pub mod dependency;
 pub mod lease;
-pub mod message;
 pub mod migrator;
 pub mod peers;
 pub mod placement;

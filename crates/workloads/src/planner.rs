@@ -170,6 +170,14 @@ fn advance_rollout(
     desired: &ServiceTemplate,
     rollout: &mut Rollout,
 ) {
+    // A job never becomes stable, so that its group fails over without it if necessary.
+    if state.desired.jobs.contains(service) {
+        *rollout = Rollout {
+            target: desired.clone(),
+            ..Rollout::default()
+        };
+        return;
+    }
     let revision = desired.revision;
     let staying = state.plan.staying_replicas(service);
     // A retained service is never rolled back.
@@ -215,7 +223,9 @@ fn stray_replicas(state: &ScheduleState) -> Vec<ReplicaId> {
         members.push(last);
         let mut requests = Vec::new();
         for (name, Rollout { target, .. }) in &state.plan.rollouts {
-            if group.contains(&target.needs) && state.wanted_running(name) > 0 {
+            // A job that is due must not restart the services whose volumes it mounts.
+            let is_job = state.desired.jobs.contains(name);
+            if group.contains(&target.needs) && state.wanted_running(name) > 0 && !is_job {
                 requests.push(PlacementRequest::for_template(name, target));
             }
         }

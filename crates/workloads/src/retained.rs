@@ -214,6 +214,13 @@ pub(crate) fn follow_requests(state: &mut ScheduleState) {
         for replica in plan.replicas.iter_mut().filter(|it| it.service == name) {
             if replica.id == retained.id {
                 is_placed = true;
+                // It would start with its job's new volumes, and take them from their services on another node.
+                let is_misplaced = state.desired.jobs.contains(&name)
+                    && retained.status.starts == 0
+                    && replica.needs.volumes != service.template.needs.volumes;
+                if is_misplaced && !replica.is_leaving() {
+                    replica.phase = ReplicaPhase::Leaving(plan.number + 1);
+                }
                 // An update never replaces it.
                 replica.revision = service.template.revision;
                 replica.needs.resources = service.template.needs.resources;

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// The exit code of a program that was lost with its node.
 pub(crate) const EXIT_LOST: i32 = 255;
+const LOST: &str = "has failed or restarted";
 
 named_enum! {
     #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -66,7 +67,11 @@ impl RunStatus {
     pub fn become_lost(&mut self, node: u8) {
         self.state = RunState::Exited;
         self.exit_code = Some(EXIT_LOST);
-        self.error = format!("node {node} has failed or restarted");
+        self.error = format!("node {node} {LOST}");
+    }
+
+    pub fn is_lost(&self) -> bool {
+        self.exit_code == Some(EXIT_LOST) && self.error.ends_with(LOST)
     }
 
     /// Takes a node's report, which knows nothing of earlier runs and boots.

@@ -29,7 +29,7 @@ pub const DESIRED_STATE: &str = "schedule:requests";
 const PLANS: &str = "schedule:plans";
 const REPORTS: &str = "schedule:reports";
 /// The format version, stored as the first byte of every value. Change it when the types in `state.rs` change.
-const FORMAT: u8 = 7;
+const FORMAT: u8 = 8;
 
 pub type NodeNumber = u8;
 pub type ReplicaId = u32;
@@ -227,7 +227,13 @@ impl ServiceTemplate {
         let words_per_option = if self.needs.is_machine() { 1 } else { 2 };
         let mut options = Vec::from_iter(self.options.chunks(words_per_option));
         let count = options.iter().take_while(|it| it[0] != "--").count();
-        options[..count].sort_indirect_by_key(|it| &it[0]);
+        let arguments = options.split_off(count);
+        options.sort_indirect_by_key(|it| &it[0]);
+        if self.needs.binding == Binding::Cluster {
+            // Nodes take these from the configuration, so a change replaces no replica.
+            options.retain(|it| !matches!(it[0].as_str(), "--log-size" | "--log-age"));
+        }
+        options.extend(arguments);
         encode(&(&self.needs, &self.image, self.digest, options))
     }
 }
@@ -252,6 +258,8 @@ pub struct DesiredState {
     pub policy: PlacementPolicy,
     /// Those of `services` that are retained.
     pub retained: SortedMap<String, RunRequest>,
+    /// The services that run on a schedule. They have no replicas between their runs.
+    pub jobs: SortedSet<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -545,6 +553,8 @@ pub struct NodeReport {
     pub runs: SortedMap<ReplicaId, RunStatus>,
     /// The containers of the services that are bound to the node.
     pub bound: SortedMap<String, RunStatus>,
+    /// The commands that jobs run inside its replicas, by the keys of the runs.
+    pub execs: SortedMap<u64, RunStatus>,
 }
 
 /// The digest prefix that identifies an image in reports.

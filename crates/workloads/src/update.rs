@@ -18,6 +18,8 @@ use serde::{Deserialize, Serialize};
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// How long the replicas of a node may take to catch up after its reboot.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(60 * 60);
+/// How long a node puts off its turn for the runs of jobs, which are not retried.
+const JOB_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// How long a new kernel must run in the cluster before it is judged.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
 /// How long a rollback waits for replicas, which the new kernel may have broken.
@@ -89,6 +91,8 @@ pub struct UpdateView {
     /// The time since this node saw the update change.
     pub waited: Duration,
     pub services: ReadyCounts,
+    /// A job that has a run on this node.
+    pub running_job: Option<String>,
     /// Whether the store keeps its majority without this node.
     pub is_safe_to_stop: bool,
     /// Whether the replicas of distributed storage are whole on all nodes.
@@ -174,7 +178,7 @@ impl ClusterUpdate {
             let predecessor = self.first_before(NodeProgress::Staged, view);
             return match predecessor.or_else(|| self.next_for_trial()) {
                 Some(node) if node != view.node => wait_for(node),
-                _ => self.take_turn(view),
+                _ => self.take_turn_after_jobs(view),
             };
         };
         match self.unless_waived(&view.drain, view) {
@@ -253,6 +257,15 @@ impl ClusterUpdate {
                 UpdateStep::Wait(reason.clone())
             }
             _ => self.advance(view.node, NodeProgress::Done),
+        }
+    }
+
+    fn take_turn_after_jobs(&self, view: &UpdateView) -> UpdateStep {
+        match &view.running_job {
+            Some(job) if view.waited < JOB_TIMEOUT => {
+                UpdateStep::Wait(format!("job {job} is running"))
+            }
+            _ => self.take_turn(view),
         }
     }
 
@@ -383,6 +396,7 @@ mod tests {
                     SETTLE_TIME
                 },
                 services: ReadyCounts::new(),
+                running_job: check(prng).err(),
                 is_safe_to_stop: !prng.one_in(4),
                 is_storage_whole: !prng.one_in(4),
                 drain: check(prng),
@@ -392,7 +406,14 @@ mod tests {
             has_passed[index] |= *slot == SlotState::OnTrial && view.data.is_ok();
             match update.next_step(&view) {
                 UpdateStep::Wait(_) => {}
-                UpdateStep::Write(next) => update = next,
+                UpdateStep::Write(next) => {
+                    let begins_trial =
+                        update.turn.is_none() && next.turn.is_some() && *slot == SlotState::Staged;
+                    if begins_trial && view.waited < JOB_TIMEOUT {
+                        assert_eq!(view.running_job, None);
+                    }
+                    update = next;
+                }
                 UpdateStep::Download => *slot = SlotState::Staged,
                 UpdateStep::Activate => *slot = SlotState::BootsNext,
                 UpdateStep::Discard => *slot = SlotState::Absent,

@@ -3,7 +3,7 @@ import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { createInterface } from "node:readline";
 import { chromium } from "playwright-core";
-import { operate } from "./operate.mjs";
+import { investigate, operate } from "./operate.mjs";
 
 const [, , executablePath, address, pictures] = process.argv;
 const WITHIN = { timeout: 180e3 };
@@ -19,7 +19,7 @@ const axe = readFileSync(createRequire(import.meta.url).resolve("axe-core/axe.mi
 const browser = await chromium.launch({ executablePath, args, ...WITHIN });
 const problems = [];
 
-const board = await browser.newPage({ baseURL: address, viewport: SIZES.desktop });
+const board = await browser.newPage({ baseURL: address, viewport: SIZES.desktop, timezoneId: "Asia/Kolkata" });
 let currentForm = FORMS[0];
 board.setDefaultTimeout(WITHIN.timeout);
 board.on("console", (message) => {
@@ -44,6 +44,7 @@ async function open(path) {
 // Takes pictures, and checks that the page is accessible and no wider than the screen.
 async function audit(name) {
   const before = currentForm;
+  await board.locator("main", { hasNotText: "Loading…" }).waitFor();
   if (!await board.evaluate(() => "axe" in window)) await board.evaluate(axe);
   for (const form of FORMS) {
     await setForm(form);
@@ -62,18 +63,24 @@ async function audit(name) {
 const COMMANDS = {
   // The charts have something to show, and go on.
   async moves() {
-    await open("metrics");
-    await board.locator(".chart").nth(4).waitFor();
+    await open("live");
+    await board.locator(".chart").nth(3).waitFor();
     for (let times = 0; times < 3; times += 1) {
       const curve = board.locator(".curve").first();
       await curve.and(board.locator(`:not([d="${await curve.getAttribute("d")}"])`)).waitFor({ state: "attached" });
     }
   },
-  // The overview says that this node is down. The answer is when, in milliseconds since 1970.
+  // The overview says that this node is down, and other pages miss it. The answer is when, in milliseconds since 1970.
   async lost(node) {
     await open("");
     await board.getByRole("link", { name: `Node ${node} is down` }).first().waitFor();
-    return Date.now();
+    const seen = Date.now();
+    for (const path of ["containers", "vms", "storage", "metrics", "alerts", ""]) {
+      await open(path);
+      await board.locator(".gap", { hasText: `Node ${node} did not answer` }).first().waitFor();
+    }
+    await audit("node-down");
+    return seen;
   },
   async judge(path, picture = path.replace("/", "-") || "visitor") {
     await open(path);
@@ -90,6 +97,10 @@ const COMMANDS = {
   async operate(adminToken) {
     await board.goto("/");
     await operate({ page: board, setForm, audit, adminToken });
+  },
+  async investigate(adminToken) {
+    await board.goto("/");
+    await investigate({ page: board, setForm, audit, adminToken });
   },
   // The text of a page elsewhere, and what a WebSocket at its path /socket answers.
   async echo(url) {

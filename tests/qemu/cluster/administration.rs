@@ -216,7 +216,10 @@ mod interop {
         NODES.into_iter().try_for_each(|node| site.visit(node))?;
 
         site.retry(2, &format!("{SERVICE} --env VERSION=2"))?;
-        site.retry(3, "as bob schedule logs guestbook | grep 'ended): visits'")?;
+        site.retry(
+            3,
+            "as bob schedule logs guestbook | grep 'ended): exit code'",
+        )?;
         site.retry(1, &format!("as alice backup target add offsite {location} --credentials - < s3.key >> backup.key"))?;
         site.run(
             1,

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use rayos_tests::prometheus::WebhookReceiver;
 use rayos_tests::report::Report;
 use rayos_tests::{form, poll};
 use xtask::cluster::{Cluster, ClusterConfig, NetworkFaults};
@@ -84,24 +83,6 @@ fn run(cluster: &mut Cluster, node: u8, line: &str) -> anyhow::Result<String> {
     client::run(cluster.session(node)?, line)
 }
 
-/// Checks that a webhook reports the leader's crash and its return.
-fn expect_crash_and_recovery_alerts(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let leader = wait_for_leader(cluster)?;
-    let witness = leader % 3 + 1;
-    let hook = WebhookReceiver::listen()?;
-    let url = format!("http://10.0.2.2:{}/", hook.port);
-    run(cluster, witness, &format!("monitor webhook {url}"))?;
-    run(
-        cluster,
-        witness,
-        "monitor add gone cluster_nodes_gone > 0 quiet 1s",
-    )?;
-    cluster.crash(leader)?;
-    hook.wait_for_alert("gone", "firing")?;
-    cluster.start(&[leader])?;
-    hook.wait_for_alert("gone", "resolved").map(drop)
-}
-
 #[test]
 fn a_cut_link_and_a_dead_node_are_noticed_and_heal() -> anyhow::Result<()> {
     let mut plan = ClusterConfig::bootstrapped(3, "");
@@ -132,7 +113,10 @@ fn a_cut_link_and_a_dead_node_are_noticed_and_heal() -> anyhow::Result<()> {
         ensure!(ping.ok || is_dropped, "{}", ping.output);
         Ok(ping.ok.then_some(()))
     })?;
-    expect_crash_and_recovery_alerts(&mut cluster)?;
+    let leader = wait_for_leader(&mut cluster)?;
+    cluster.crash(leader)?;
+    expect_state(&mut cluster, leader % 3 + 1, leader, "gone")?;
+    cluster.start(&[leader])?;
     expect_all(&mut cluster, &[1, 2, 3], "joined")
 }
 

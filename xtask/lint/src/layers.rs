@@ -10,17 +10,16 @@ use super::tokens::{Token, TokenKind, matches_at};
 pub const NAME: &str = "layers";
 
 /// The layers of `crates/kernel/src`, lowest first, as drawn in `docs/design/architecture.md`.
-const LAYERS: [(&str, &[&str]); 11] = [
+const LAYERS: [(&str, &[&str]); 13] = [
     ("1", &["config", "sched", "handlers"]),
     ("2", &["subsystem"]),
     ("3", &["net", "storage", "security"]),
     ("4", &["clients", "cluster", "encryption"]),
     ("4b", &["certificates"]),
     ("5", &["workloads", "mesh", "persist"]),
-    (
-        "6",
-        &["observe", "threats", "foresight", "backup", "update"],
-    ),
+    ("5b", &["update"]),
+    ("6", &["observe", "threats", "backup"]),
+    ("6b", &["foresight"]),
     ("7", &["api", "system"]),
     ("7b", &["registry"]),
     ("7c", &["shell"]),

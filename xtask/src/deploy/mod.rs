@@ -161,40 +161,40 @@ fn describe_replica(replica: &Value) -> String {
 
 fn follow_log(node: &Node, name: &str) -> anyhow::Result<()> {
     eprintln!("following the log; Ctrl-C leaves {name} running");
-    let mut shown = BTreeMap::<String, Vec<String>>::new();
+    let read = || node.run("schedule/logs", &[name, "--tail", LOG_LINES]);
+    let mut cursor = LogCursor::after_ended_runs(&read()?);
     loop {
-        let log = node
-            .run("schedule/logs", &[name, "--tail", LOG_LINES])?
-            .text();
-        let mut replicas = BTreeMap::<&str, Vec<String>>::new();
-        // A line looks like `web-1 (node 2, ended): text`.
-        for (source, line) in log.lines().filter_map(|it| it.split_once("): ")) {
-            let replica = source.split(' ').next().unwrap_or_default();
-            if !source.ends_with("ended") || shown.contains_key(replica) {
-                replicas.entry(replica).or_default().push(line.into());
-            }
-        }
-        for (replica, lines) in replicas {
-            let old = shown.entry(replica.into()).or_default();
-            for line in new_lines(old, &lines) {
-                writeln!(std::io::stdout(), "{replica}: {line}")?;
-            }
-            *old = lines;
+        for line in read()?.rows("lines").filter(|it| cursor.advance(it)) {
+            let replica = text(&line["replica"]);
+            writeln!(std::io::stdout(), "{replica}: {}", text(&line["text"]))?;
         }
         sleep(LOG_INTERVAL);
     }
 }
 
-/// Returns what follows the overlap of two tails of a log. A line that has grown is returned again.
-fn new_lines<'a>(old: &[String], new: &'a [String]) -> &'a [String] {
-    let Some((last, complete)) = old.split_last() else {
-        return new;
-    };
-    let overlaps =
-        |count: &usize| complete.ends_with(&new[..*count]) && new[*count].starts_with(last);
-    match (0..new.len()).rfind(overlaps) {
-        Some(count) => &new[count + usize::from(new[count] == *last)..],
-        None => new,
+/// The time of each replica's last line on each node. A node gives no two lines of a service the same time.
+#[derive(Default)]
+struct LogCursor(BTreeMap<String, String>);
+
+impl LogCursor {
+    fn after_ended_runs(log: &Report) -> Self {
+        let mut cursor = Self::default();
+        for exit in log.rows("lines").filter(|it| it["stream"] == "exit") {
+            cursor.advance(&exit);
+        }
+        cursor
+    }
+
+    /// Returns whether the line is new.
+    fn advance(&mut self, line: &Value) -> bool {
+        let source = format!("{} {}", line["replica"], line["node"]);
+        let last = self.0.entry(source).or_default();
+        let time = text(&line["time"]);
+        let is_new = time > last.as_str();
+        if is_new {
+            *last = time.into();
+        }
+        is_new
     }
 }
 
@@ -335,16 +335,22 @@ mod tests {
 
     #[test]
     fn a_line_of_the_log_is_shown_once() {
-        let lines = |text: &str| Vec::from_iter(text.split_whitespace().map(String::from));
-        for (old, new, shown) in [
-            ("", "a b", "a b"),
-            ("a b", "a b", ""),
-            ("a a", "a a a", "a"),
-            ("a b c", "b c d", "d"),
-            ("a b", "a bc d", "bc d"),
-            ("a b", "x y", "x y"),
-        ] {
-            assert_eq!(new_lines(&lines(old), &lines(new)), lines(shown));
+        let log = Report(serde_json::json!([{
+            "title": "lines",
+            "columns": ["time", "node", "replica", "stream", "text"],
+            "rows": [
+                ["1", 2, "web-2", "stdout", "a"],
+                ["2", 1, "web-1", "stdout", "earlier run"],
+                ["3", 1, "web-1", "exit", "exit code 1"],
+                ["4", 1, "web-1", "stdout", "b"],
+                ["5", 1, "web-1", "stdout", "b"],
+            ],
+        }]));
+        let mut cursor = LogCursor::after_ended_runs(&log);
+        for expected in ["abb", ""] {
+            let lines = log.rows("lines").filter(|it| cursor.advance(it));
+            let shown = String::from_iter(lines.map(|it| text(&it["text"]).to_owned()));
+            assert_eq!(shown, expected);
         }
     }
 }

@@ -115,6 +115,26 @@ impl Forecaster {
             anomaly = self.detect_anomaly(value, due.values[due.model as usize], to_fixed(noise));
             self.score(value, &due);
         }
+        self.advance(value);
+        anomaly
+    }
+
+    /// Fills a gap with the change of a season ago, so that the season does not shift. Nothing is scored against it.
+    pub(super) fn skip(&mut self) {
+        let Some(last) = self.back(0) else {
+            return;
+        };
+        if self.pending.len() == self.lengths.horizon {
+            self.pending.pop_front();
+        }
+        let season = self.lengths.season;
+        let earlier = self.back(season).zip(self.back(season - 1));
+        let change = earlier.map_or(0, |(from, to)| to - from);
+        self.outliers <<= 1;
+        self.advance((last + change).clamp(0, to_fixed(VALUE_MAX)));
+    }
+
+    fn advance(&mut self, value: i64) {
         push_bounded(&mut self.samples, self.lengths.retained, value);
         self.count += 1;
         self.smoothed += (value - self.smoothed) / self.count.min(8) as i64;
@@ -126,7 +146,6 @@ impl Forecaster {
             model,
             radius: (self.scored >= SCORED_MIN).then(|| self.error / 16 * self.width / 16),
         });
-        anomaly
     }
 
     /// Returns the forecast for the sample that is `horizon` samples ahead of the latest one.

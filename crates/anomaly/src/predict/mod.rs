@@ -4,6 +4,7 @@
 //! each of two time scales. Memory is allocated as the samples arrive.
 
 pub mod forecaster;
+pub mod trend;
 
 use self::forecaster::{Anomaly, Forecaster, SeriesLengths};
 use super::{SAMPLE_PERIOD, push_bounded};
@@ -12,6 +13,7 @@ use alloc::collections::VecDeque;
 use rayos_base::measurement::{Measurement, Value};
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
+use rayos_monitoring::archive::{Chart, Metric, MetricQuery};
 
 limits! {
     /// Resources that are forecast.
@@ -35,6 +37,7 @@ pub const TIME_SCALES: [TimeScale; 2] = [
     TimeScale::new("1m", 1, 12, 60),
     TimeScale::new("2h", 360, 4, 48),
 ];
+const LONG_SCALE: usize = 1;
 
 impl TimeScale {
     const fn new(name: &'static str, periods: u64, horizon: usize, season: usize) -> Self {
@@ -109,14 +112,52 @@ impl Predictor {
         self.before = Some((now, totals));
     }
 
+    /// Returns the query for `restore`, unless the long forecasts have all their samples.
+    pub fn missing_history(&self, now_ns: u64) -> Option<MetricQuery> {
+        let step = TIME_SCALES[LONG_SCALE].sample_interval();
+        let is_short = self.long_sample_count(MEMORY_INDEX) < FORECAST_SAMPLES;
+        is_short.then(|| MetricQuery::last_steps(FORECAST_SAMPLES, step, now_ns))
+    }
+
+    /// Rebuilds each long forecast for which the kept metrics reach further back than its samples.
+    pub fn restore(&mut self, chart: &Chart, now_ns: u64) {
+        for (index, resource) in RESOURCES.iter().enumerate() {
+            let metric = Metric::parse(resource.measurement);
+            let mut forecaster = Forecaster::new(TIME_SCALES[LONG_SCALE].lengths);
+            for point in 0..chart.point_count {
+                let sample = if index == MEMORY_INDEX {
+                    kept_memory_bytes(chart, point)
+                } else {
+                    metric.and_then(|it| resource.form.convert(it, chart.mean(it, point)?))
+                };
+                if let Some(sample) = sample {
+                    forecaster.push(sample, resource.noise);
+                } else {
+                    forecaster.skip();
+                }
+            }
+            if forecaster.sample_count() <= self.long_sample_count(index) {
+                continue;
+            }
+            // The next sample ends with the archive's step. The last one stands for the part that has passed.
+            let periods = now_ns % chart.step_ns / SAMPLE_PERIOD.as_nanos();
+            let sum = periods * forecaster.latest_sample().unwrap_or(0);
+            let all = self.series[index].get_or_insert_with(empty_series);
+            all[LONG_SCALE] = Series {
+                forecaster,
+                sum,
+                periods,
+            };
+        }
+    }
+
+    fn long_sample_count(&self, resource: usize) -> usize {
+        self.forecaster(resource, LONG_SCALE)
+            .map_or(0, Forecaster::sample_count)
+    }
+
     fn push(&mut self, at: Instant, resource: usize, value: u64) {
-        let all = self.series[resource].get_or_insert_with(|| {
-            Box::new(TIME_SCALES.map(|scale| Series {
-                forecaster: Forecaster::new(scale.lengths),
-                sum: 0,
-                periods: 0,
-            }))
-        });
+        let all = self.series[resource].get_or_insert_with(empty_series);
         for (scale, series) in all.iter_mut().enumerate() {
             series.sum = series.sum.saturating_add(value);
             series.periods += 1;
@@ -150,7 +191,7 @@ impl Predictor {
         let newest = self
             .forecaster(resource, 0)
             .and_then(Forecaster::latest_sample);
-        highest.unwrap_or(0).saturating_sub(newest.unwrap_or(0))
+        newest.map_or(0, |it| highest.unwrap_or(0).saturating_sub(it))
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
@@ -161,6 +202,21 @@ impl Predictor {
     }
 }
 
+fn empty_series() -> Box<[Series; TIME_SCALES.len()]> {
+    Box::new(TIME_SCALES.map(|scale| Series {
+        forecaster: Forecaster::new(scale.lengths),
+        sum: 0,
+        periods: 0,
+    }))
+}
+
+/// Memory counts as used if the heap cannot get it.
+fn kept_memory_bytes(chart: &Chart, point: usize) -> Option<u64> {
+    let mean = |metric| chart.mean(metric, point);
+    let free = mean(Metric::HeapTotal)?.saturating_sub(mean(Metric::HeapUsed)?);
+    Some(mean(Metric::MemoryTotal)?.saturating_sub(free))
+}
+
 #[derive(Clone, Copy)]
 enum SampleKind {
     Level,
@@ -169,6 +225,19 @@ enum SampleKind {
     Percent,
     /// Mean duration, in microseconds.
     Latency,
+}
+
+impl SampleKind {
+    /// Makes a sample of a number in the archive.
+    const fn convert(self, metric: Metric, stored: u64) -> Option<u64> {
+        let scale = metric.unit().scale();
+        match self {
+            Self::Level | Self::PerSecond => Some(stored / scale),
+            Self::Percent => Some(stored.saturating_mul(100) / scale),
+            // The archive has percentiles, not means.
+            Self::Latency => None,
+        }
+    }
 }
 
 pub struct Resource {
@@ -255,6 +324,10 @@ impl ResourceTotals {
         let Some(index) = RESOURCES.iter().position(is_source) else {
             return;
         };
+        // The archive leaves it out too.
+        if measurement.labels.contains(&("interface", "lo")) {
+            return;
+        }
         let (amount, count) = match measurement.value {
             Value::Counter(amount) | Value::Gauge(amount) => (amount, 0),
             Value::TimeCounter(span) | Value::TimeGauge(span) => (span.as_micros(), 0),

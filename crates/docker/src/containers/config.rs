@@ -9,10 +9,10 @@ use alloc::vec::Vec;
 use core::mem::discriminant;
 use rayos_base::failure::excerpt;
 use rayos_base::sorted::SortedMap;
-use rayos_compose::{is_default, split_words};
+use rayos_compose::{is_default, log_size, split_words};
 use serde_json::{Value, json};
 
-const OTHER_LOG_DRIVERS: &str = "none syslog journald gelf fluentd awslogs splunk gcplogs";
+const OTHER_LOG_DRIVERS: &str = "syslog journald gelf fluentd awslogs splunk gcplogs";
 const DEFAULT_CPU_PERIOD_US: u64 = 100_000;
 
 /// An option of `schedule run` and its value, which is empty for a flag. Each argument is a value of `--`.
@@ -94,7 +94,7 @@ impl ContainerConfig {
                     .push(format!("{} is unknown, and has no effect", excerpt(key)));
             }
         }
-        self.check_log_driver(json::text(json::field(object, "LogConfig"), "Type")?)
+        self.set_log_config(json::field(object, "LogConfig"))
     }
 
     fn set_field(&mut self, object: &Value, name: &str, rule: Rule) -> Result<(), ApiError> {
@@ -162,12 +162,17 @@ impl ContainerConfig {
         Some(format!("{percent}%"))
     }
 
-    fn check_log_driver(&mut self, driver: &str) -> Result<(), ApiError> {
+    fn set_log_config(&mut self, log: &Value) -> Result<(), ApiError> {
+        let driver = json::text(log, "Type")?;
+        let option = |name| json::text(json::field(log, "Config"), name);
+        if let Some(size) = log_size(driver, option("max-size")?, option("max-file")?) {
+            self.set("--log-size", Vec::from([size]));
+        }
         if OTHER_LOG_DRIVERS.split(' ').any(|it| it == driver) {
             self.warnings.push(format!(
                 "the log driver {driver} has no effect; the node keeps the output"
             ));
-        } else if !matches!(driver, "" | "json-file" | "local") {
+        } else if !matches!(driver, "" | "json-file" | "local" | "none") {
             return Err(ApiError::bad_request(format!(
                 "logger: no log driver named '{}' is registered",
                 excerpt(driver)

@@ -16,7 +16,7 @@ pub const COMPOSE_LABEL_PREFIX: &str = "com.docker.compose.";
 const STEM_BYTES_MAX: usize = 16;
 /// The options of `schedule run` for which Docker has no field.
 const LABEL_OPTIONS: &str = "bandwidth, bucket, connect, disk, gpus, group, handler, health, http-port, key-prefix, \
-    liveness, node, placement, priority, readiness, secret, startup, tenant";
+    liveness, node, placement, priority, readiness, scrape, secret, startup, tenant";
 
 /// Returns the labels of the image and of the request.
 pub fn merged_labels(body: &Value, image: &Value) -> Result<SortedMap<String, String>, ApiError> {
@@ -29,8 +29,13 @@ pub fn merged_labels(body: &Value, image: &Value) -> Result<SortedMap<String, St
 
 /// Reads the labels `rayos.OPTION` and `rayos.OPTION.SUFFIX`. Those of an image do not count: it could grant itself secrets.
 pub fn label_options(body: &Value) -> Result<Vec<RunOption>, ApiError> {
-    let mut options = Vec::new();
-    for (key, value) in json::pairs(body, "Labels")? {
+    let labels = json::pairs(body, "Labels")?;
+    let metrics = metrics_option(&|name| {
+        let (_, value) = labels.iter().find(|(key, _)| key == name)?;
+        Some(value.clone())
+    });
+    let mut options = Vec::from_iter(metrics.map(|it| (String::from("--metrics"), it)));
+    for (key, value) in labels {
         let Some(rest) = key.strip_prefix("rayos.") else {
             continue;
         };
@@ -44,6 +49,16 @@ pub fn label_options(body: &Value) -> Result<Vec<RunOption>, ApiError> {
         options.push((format!("--{option}"), value));
     }
     Ok(options)
+}
+
+/// Returns the value of `--metrics` that the labels `prometheus.io/...` stand for, with the defaults of Prometheus.
+pub fn metrics_option(label: &dyn Fn(&str) -> Option<String>) -> Option<String> {
+    if label("prometheus.io/scrape")? != "true" {
+        return None;
+    }
+    let port = label("prometheus.io/port").unwrap_or("80".into());
+    let path = label("prometheus.io/path").unwrap_or("metrics".into());
+    Some(format!("{port}/{}", path.trim_start_matches('/')))
 }
 
 /// Names a container after its image, such as `nginx-1f2e3d4c`.

@@ -91,6 +91,18 @@ fn a_field_without_effect_is_refused_or_warned_about() {
 }
 
 #[test]
+fn a_log_config_sets_the_size_of_the_log() {
+    for (log, bytes) in [
+        (r#"{"Type":"none"}"#, 0),
+        (r#"{"Config":{"max-size":"1m","max-file":"3"}}"#, 3 << 20),
+        (r#"{"Type":"local","Config":{"max-size":"1m"}}"#, 5 << 20),
+    ] {
+        let config = parse(&format!(r#"{{"HostConfig":{{"LogConfig":{log}}}}}"#)).unwrap();
+        assert_eq!(options(&config), [format!("--log-size {bytes}")]);
+    }
+}
+
+#[test]
 fn a_container_inherits_from_its_image() {
     let image =
         value(r#"{"Entrypoint":["e"],"Cmd":["c"],"Env":["A=1","B=1"],"Labels":{"a":"1","b":"1"}}"#);
@@ -146,6 +158,9 @@ fn labels_name_only_some_options() {
         "--connect"
     );
     assert!(label_options(&body("rayos.project", "other")).is_err());
+    let scrape = |text: &str| label_options(&body("prometheus.io/scrape", text)).unwrap();
+    assert_eq!(scrape("true")[0].1, "80/metrics");
+    assert!(scrape("false").is_empty());
 }
 
 #[test]

@@ -39,6 +39,9 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         rayos_raft::parse_stored_chunk(1, 2, it).map(drop)
     }),
     ("pbft", pbft),
+    ("timeline", |it| {
+        rayos_timeline::TimelineRequest::decode(it).map(drop)
+    }),
     ("database", |it| accepted(kv::message::KvMessage::parse(it))),
     ("shards", |mut it| {
         accepted(kv::shards::ShardMessage::decode_next(&mut it))

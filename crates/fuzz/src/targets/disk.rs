@@ -3,10 +3,14 @@
 use crate::{Harness, accepted, messages, padded};
 use rayos_base::crc32::crc32;
 use rayos_base::crc32c::crc32c;
+use rayos_base::time::{Duration, Instant};
 use rayos_boot::{BootState, BundleIndex, BundledFile, UpdatePackage, fat::RootFile};
+use rayos_chunks::{Cursor, Direction, Testbed, TimeRange};
 use rayos_fat::{CommitStage, FatAbort, FatGeometry, FatTimestamp, Sector, Sectors};
 use rayos_kernel::boot::cloud;
 use rayos_kernel::persist::log;
+use rayos_monitoring::archive::{Chart, MetricQuery};
+use rayos_monitoring::logs::{self, LogFrame, LogQuery, LogReader, LogWriters, ReadState};
 use rayos_partition::gpt;
 use rayos_volumes::page::BlockPointer;
 use rayos_volumes::{BLOCK_BYTES, SpaceState, directory, page, row};
@@ -23,6 +27,7 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     ("log-message", |it| {
         accepted(log::PersistedMessage::parse(it))
     }),
+    ("workload-log", workload_log),
     ("audit-record", |it| {
         accepted(rayos_audit::stored::TrailRecord::parse(it))
     }),
@@ -50,6 +55,8 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         accepted(rayos_boot::KernelSegments::parse(it))
     }),
     ("boot-settings", boot_settings),
+    ("metric-row", metric_row),
+    ("history", history),
 ];
 
 const SECTORS: u64 = 1 << 17;
@@ -89,6 +96,14 @@ impl Sectors for Disk {
     fn replace(&mut self, sector: u64, stage: CommitStage) -> Result<&mut Sector, FatAbort> {
         self.modify(sector, stage)
     }
+}
+
+/// A row of metrics has the same form on a disk and in the answer of a node.
+fn metric_row(input: &[u8]) -> Option<()> {
+    let query = MetricQuery::new(TimeRange::ALL, 0);
+    let chart = Chart::merge(&query, &[vec![input.to_vec()], vec![input.to_vec()]]);
+    chart.report(0, &mut rayos_base::report::Report::new());
+    chart.series.first().map(drop)
 }
 
 /// Lists directories and reads the start of each file. Returns `Some` if any file contains data.
@@ -221,4 +236,49 @@ fn boot_volume(input: &[u8]) -> Option<()> {
     let mut config = vec![0; file.bytes.min(1 << 16)];
     file.read(read, &mut config).ok()?;
     accepted(rayos_boot::setting(&config, "boot"))
+}
+
+/// Searches a chunk backwards, and then forwards.
+fn workload_log(input: &[u8]) -> Option<()> {
+    let mut disk = Testbed::new(64 << 20);
+    let stream = logs::stream_name("", "web", false);
+    disk.store
+        .append(&stream, 0, u64::MAX, input, Duration::ZERO)
+        .ok()?;
+    let query = LogQuery {
+        text: "a".into(),
+        tail: Some(2),
+        ..LogQuery::default()
+    };
+    let end = LogWriters::default().snapshot(Instant::ZERO, 0, &query.source);
+    let mut reader = LogReader::new(query, None, end, &disk.store);
+    let mut has_lines = false;
+    let mut on_frame = |frame: LogFrame| has_lines |= matches!(frame, LogFrame::Lines(_));
+    while reader.poll(&mut disk.store, &mut on_frame) != ReadState::Done {
+        disk.advance(Duration::ZERO);
+    }
+    has_lines.then_some(())
+}
+
+/// Each message is a two-byte block number followed by the block's contents.
+fn history(input: &[u8]) -> Option<()> {
+    let mut testbed = Testbed::new(64 << 20);
+    for message in messages(input).take(16) {
+        let (number, bytes) = message.split_first_chunk()?;
+        testbed.forge_block(u16::from_be_bytes(*number).into(), bytes);
+    }
+    testbed.cut_power();
+    let mut has_chunk = false;
+    for stream in testbed.store.list("") {
+        let mut cursor = Cursor::new(&stream.name, TimeRange::ALL, Direction::Forward);
+        while testbed.next_chunk(&mut cursor).is_some() {
+            has_chunk = true;
+        }
+        testbed
+            .store
+            .append(&stream.name, 0, 0, b"more", Duration::ZERO)
+            .ok()?;
+    }
+    testbed.advance(Duration::from_secs(3600));
+    has_chunk.then_some(())
 }

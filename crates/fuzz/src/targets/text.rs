@@ -2,6 +2,7 @@
 
 use crate::{Harness, accepted, messages, text};
 use rayos_base::time::Instant;
+use rayos_base::wall_time::WallTime;
 use rayos_config::ConfigFile;
 use rayos_editor::keys::KeyDecoder;
 use rayos_editor::parse::{ParsedLine, TokenBuffer};
@@ -13,6 +14,8 @@ use rayos_kernel::subsystem::ConfigState;
 use rayos_kernel::workloads::containers::{ContainerSettings, compose};
 use rayos_kernel::workloads::vm;
 use rayos_monitoring::alert::rule::AlertRule;
+use rayos_notify::smtp::{SmtpEvent, SmtpSession};
+use rayos_notify::{AlertReceiver, Notification, ReceiverConfig, ReceiverSecrets};
 use rayos_objects::s3::S3Client;
 
 pub const HARNESSES: &[(&str, Harness)] = &[
@@ -28,6 +31,9 @@ pub const HARNESSES: &[(&str, Harness)] = &[
     }),
     ("yaml", |it| rayos_yaml::parse(text(it)?).ok().map(drop)),
     ("cloud-init", cloud_init),
+    ("time-range", |it| {
+        accepted(rayos_chunks::TimeRange::parse(Some(text(it)?), None, 0))
+    }),
     ("compose", |it| {
         // The files that it asks for follow the Compose file, starting with `.env`.
         let mut files = text(it)?.split("===");
@@ -50,6 +56,13 @@ pub const HARNESSES: &[(&str, Harness)] = &[
         accepted(rule)
     }),
     ("alert", |it| accepted(AlertRule::parse(text(it)?))),
+    ("cron", |it| {
+        let (zone, schedule) = text(it)?.split_once(' ')?;
+        let calendar = rayos_cron::Calendar::parse(schedule, zone).ok()?;
+        assert!(calendar.next_after(1 << 31) > Some(1 << 31));
+        Some(())
+    }),
+    ("smtp", smtp),
     ("shell", |it| {
         accepted(
             ParsedLine::parse(text(it)?, &mut TokenBuffer::default())
@@ -116,4 +129,35 @@ fn agent(mut input: &[u8]) -> Option<()> {
         }
     }
     accepted(last)
+}
+
+/// The first message is the file of a receiver, and the others come from its server.
+fn smtp(input: &[u8]) -> Option<()> {
+    let mut messages = messages(input);
+    let config = ReceiverConfig {
+        kind: "mail".into(),
+        to: vec!["a@b".into()],
+        ..ReceiverConfig::default()
+    };
+    let secrets = ReceiverSecrets::parse(messages.next()?).ok()?;
+    let receiver = AlertReceiver::new("a", config, secrets).ok()?;
+    let notification = Notification {
+        changes: Vec::new(),
+        node: 1,
+        address: [10, 0, 0, 1].into(),
+        time: WallTime::EARLIEST_PLAUSIBLE,
+        random_id: [0; 16],
+    };
+    let mut session = SmtpSession::new(notification.mail(&receiver));
+    let mut has_tls = receiver.url.is_https;
+    for message in messages {
+        match session.receive(message).ok()? {
+            Some(SmtpEvent::Delivered) => return Some(()),
+            Some(SmtpEvent::StartTls) => has_tls = true,
+            None => {}
+        }
+        let sent = std::mem::take(&mut session.output);
+        assert!(has_tls || matches!(&sent[..], b"" | b"EHLO [10.0.0.1]\r\n" | b"STARTTLS\r\n"));
+    }
+    None
 }

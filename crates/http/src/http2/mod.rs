@@ -465,6 +465,13 @@ impl Streams for Http2Streams<'_> {
         }
     }
 
+    fn start_tls(&mut self, id: StreamId, host: &str) -> Result<(), ConnectError> {
+        if !is_plain(id) {
+            return Err(ConnectError::Unreachable);
+        }
+        self.below.start_tls(id, host)
+    }
+
     fn set_no_delay(&mut self, id: StreamId) {
         if is_plain(id) {
             self.below.set_no_delay(id);

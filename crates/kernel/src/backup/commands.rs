@@ -2,7 +2,8 @@
 
 use super::operations;
 use super::selection::RestoreOptions;
-use super::{BackupTarget, Backups, Lookup, TIMEOUT, backend};
+use super::{BackupTarget, Backups, Lookup, TIMEOUT, backend, record_result};
+use crate::cluster::timeline::EventKind;
 use crate::storage::commands::files;
 use crate::subsystem::*;
 use alloc::format;
@@ -203,7 +204,8 @@ fn run(
 }
 
 fn create(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let answer = cx.with(|it: &mut Backups, cx| it.start_backup(cx, first_argument(call)))?;
+    let user = Some(call.subject.to_string());
+    let answer = cx.with(|it: &mut Backups, cx| it.start_backup(cx, first_argument(call), user))?;
     Ok(CommandOutcome::wait(TIMEOUT, |it| print_answer(it, answer)))
 }
 
@@ -262,9 +264,17 @@ fn restore(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
     let options = BackupOptions::parse(call, cx, &[ACCESS, SELECT, RESTORE])?;
     options.restore.check()?;
     let change = ConfigChange::by_caller(call, cx);
-    run("the restore", options, async |mut task, options| {
-        let repository = backend::open(&mut task, &options.target, options.keys.clone()).await?;
-        operations::restore(&mut task, repository, options.restore, change).await
+    let user = Some(call.subject.to_string());
+    run("the restore", options, async move |mut task, options| {
+        let result = match backend::open(&mut task, &options.target, options.keys.clone()).await {
+            Ok(repository) => {
+                operations::restore(&mut task, repository, options.restore, change).await
+            }
+            Err(failure) => Err(failure),
+        };
+        let kinds = [EventKind::RestoreDone, EventKind::RestoreFailed];
+        record_result(&mut task, kinds, "backup", user, &result);
+        result
     })
 }
 

@@ -5,6 +5,7 @@
 
 mod backend;
 mod commands;
+pub(crate) mod coverage;
 mod operations;
 mod selection;
 mod volumes;
@@ -13,6 +14,7 @@ use crate::clients::NetClients;
 use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, FieldCondition, TableUpdate};
 use crate::cluster::objects::ObjectStore;
+use crate::cluster::timeline::{self, EventKind, TimelineEvent};
 use crate::storage::Storage;
 use crate::subsystem::*;
 use crate::workloads::containers::Containers;
@@ -24,6 +26,7 @@ use alloc::vec::Vec;
 use rayos_backup::volumes::{BackupSnapshot, delete_snapshots};
 use rayos_backup::{KeyFile, Result};
 use rayos_base::log::Level;
+use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::quantity::parse_duration;
 use rayos_base::sorted::SortedMap;
@@ -46,6 +49,8 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 
 /// The system table that holds when each target's interval began, so that all nodes notice an overdue backup.
 const TABLE: &str = "backups";
+/// The targets whose last backup had a problem, so that a reboot does not resolve the alert.
+const SAVED_LIST: &str = "backup-problems";
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 /// Large backups take days on a slow link. Each request has its own timeout.
@@ -205,6 +210,23 @@ fn interval_start(cx: &KernelContext, name: &str) -> Option<u64> {
         .ok()
 }
 
+/// Adds the result of a backup or restore to the timeline.
+fn record_result(
+    task: &mut TaskContext,
+    [done, failed]: [EventKind; 2],
+    target: &str,
+    user: Option<String>,
+    result: &Result<String>,
+) {
+    let (kind, text) = match result {
+        Ok(text) => (done, text),
+        Err(failure) => (failed, &failure.text),
+    };
+    let mut event = TimelineEvent::new(kind, target, text.trim_end().replace('\n', "; "));
+    event.user = user;
+    task.with(|cx, _| timeline::record(cx, event));
+}
+
 impl Backups {
     /// Starts an operation. It continues if the receiver of its answer is dropped.
     fn start(
@@ -268,6 +290,7 @@ impl Backups {
         &mut self,
         cx: &mut KernelContext,
         name: String,
+        user: Option<String>,
     ) -> Result<Receiver<Result<String>>> {
         let (target, keys) = commands::find_target(cx, &name)?;
         let began_secs = unix_secs(cx);
@@ -280,6 +303,8 @@ impl Backups {
                 let mut skipped = Vec::new();
                 let result =
                     operations::create(&mut task, &name, &target, keys, &mut skipped).await;
+                let kinds = [EventKind::BackupDone, EventKind::BackupFailed];
+                record_result(&mut task, kinds, &name, user, &result);
                 let problem = match &result {
                     Err(failure) => Some(format!("failed: {}", failure.text)),
                     Ok(_) => skipped.first().map(|it| format!("left out volume {it}")),
@@ -288,6 +313,7 @@ impl Backups {
                     && is_scheduler
                     && crate::cluster::kv::update(&mut task, update).await.is_ok();
                 task.with(|cx, _| {
+                    cx.is_unsaved = true;
                     if let Some(state) = cx.get_mut::<Self>().targets.get_mut(&name) {
                         state.problem = problem;
                         state.began_secs = began_secs;
@@ -331,6 +357,7 @@ impl Subsystem for Backups {
             };
             if start > state.began_secs {
                 // Another node has written a backup since.
+                cx.is_unsaved |= state.problem.is_some();
                 state.problem = None;
             }
             // A clock that was set back must not suspend the schedule.
@@ -345,7 +372,21 @@ impl Subsystem for Backups {
         }
         if let Some(name) = due {
             // It cannot be refused: the target exists, and nothing else is running.
-            let _ = self.start_backup(cx, name);
+            let _ = self.start_backup(cx, name, None);
+        }
+    }
+
+    fn save(&self, saved: &mut SavedSettings) {
+        let failed = self.targets.iter().filter(|(_, it)| it.problem.is_some());
+        saved.put_list(SAVED_LIST, failed.map(|(name, it)| (name, it.began_secs)));
+    }
+
+    fn restore(&mut self, _: &mut KernelContext, saved: &SavedSettings) {
+        for (name, began_secs) in saved.list::<(String, u64)>(SAVED_LIST) {
+            if let Some(state) = self.targets.get_mut(&name) {
+                state.problem = Some("failed or was incomplete; see cluster timeline".into());
+                state.began_secs = began_secs;
+            }
         }
     }
 
@@ -355,6 +396,24 @@ impl Subsystem for Backups {
 
     fn is_idle(&self, _: &KernelContext) -> bool {
         true
+    }
+
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
+        for (name, state) in &self.targets {
+            let health = [
+                (
+                    "backup_has_failed",
+                    "Whether this node's last backup failed or left something out.",
+                    Value::Gauge(state.problem.is_some().into()),
+                ),
+                (
+                    "backup_is_overdue",
+                    "Whether no backup has succeeded for two intervals.",
+                    Value::Gauge(state.is_overdue.into()),
+                ),
+            ];
+            emit(&[("target", name.as_str())], visit, &health);
+        }
     }
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {

@@ -2,7 +2,7 @@
 
 use super::backend::{self, Reader, TargetBackend, Writer};
 use super::selection::{RestoreOptions, Selection};
-use super::{BackupTarget, Lookup, is_abandoned, unix_secs, volumes};
+use super::{BackupTarget, Lookup, coverage, is_abandoned, unix_secs, volumes};
 use crate::cluster::Cluster;
 use crate::cluster::kv::backup as store;
 use crate::cluster::objects::{self, ObjectStore, catalog_of};
@@ -127,7 +127,9 @@ pub(super) async fn create(
 ) -> Result<String> {
     let series = task.with(|cx, _| target.snapshot_series(name, cx.config.current().node()));
     change_and_prune(task, name, target, keys, async move |task, repository| {
-        save(task, repository, &series, skipped).await
+        let (number, manifest) = save(task, repository, &series, skipped).await?;
+        task.with(|cx, _| coverage::record(cx, name, target, number, &manifest));
+        Ok(describe("created", number, &manifest))
     })
     .await
 }
@@ -148,7 +150,7 @@ async fn save(
     repository: &mut Repository<TargetBackend>,
     series: &str,
     skipped: &mut Vec<String>,
-) -> Result<String> {
+) -> Result<(u64, Manifest)> {
     let node = task.with(|cx, _| cx.config.current().node());
     let mut archive = Writer::new(repository, node).await?;
     let mut left_out = Vec::from(NEVER_SAVED.map(String::from));
@@ -189,8 +191,7 @@ async fn save(
     }
     archive.end_section(SectionKind::Configuration).await?;
     archive.manifest.left_out.extend(left_out);
-    let (number, manifest) = archive.finish().await?;
-    Ok(describe("created", number, &manifest))
+    archive.finish().await
 }
 
 /// Finds the backup with the number `wanted`. The default is the newest one, or the newest one of `node`.

@@ -266,6 +266,14 @@ impl Subsystem for Certificates {
     }
 
     fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
+        for name in self.acme.errors.keys() {
+            let help = "1 for a certificate that could not be obtained or renewed.";
+            emit(
+                &[("name", name.as_str())],
+                visit,
+                &[("tls_order_has_failed", help, Value::Gauge(1))],
+            );
+        }
         for (name, certificate) in self.bundle.iter().flat_map(|it| &it.certificates) {
             let expiry = (
                 "tls_certificate_expiry",

@@ -29,22 +29,11 @@ pub(crate) struct HttpDelivery {
     response: Option<Receiver<Box<Fetch>>>,
     next_try: Instant,
     backoff: Duration,
-    /// Whether statuses 500 and 501 are permanent failures.
-    is_strict: bool,
     /// Why the last attempt failed; empty once one has succeeded.
     pub last_error: Text<80>,
 }
 
 impl HttpDelivery {
-    /// Creates a delivery that does not retry statuses 500 and 501, as OpenTelemetry specifies. A payload that the
-    /// receiver cannot process then does not block later ones.
-    pub(crate) fn strict() -> Self {
-        Self {
-            is_strict: true,
-            ..Self::default()
-        }
-    }
-
     pub(crate) fn may_post(&self, now: Instant) -> bool {
         self.response.is_none() && now >= self.next_try
     }
@@ -83,7 +72,7 @@ impl HttpDelivery {
         })
     }
 
-    pub(crate) fn on_response(
+    fn on_response(
         &mut self,
         now: Instant,
         response: Result<&FetchSummary, FetchError>,
@@ -102,7 +91,8 @@ impl HttpDelivery {
         };
         let outcome = match status {
             200..300 => DeliveryOutcome::Accepted,
-            500 | 501 if self.is_strict => DeliveryOutcome::Rejected,
+            // As OpenTelemetry specifies: a payload that the receiver cannot process must not block later ones.
+            500 | 501 => DeliveryOutcome::Rejected,
             408 | 429 | 500.. => return self.schedule_retry(now, fetched.retry_after),
             _ => DeliveryOutcome::Rejected,
         };
@@ -123,5 +113,36 @@ impl HttpDelivery {
             Some(response) => response.is_ready().then_some(Instant::ZERO),
             None => is_waiting.then_some(self.next_try),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backs_off_and_honours_retry_after_but_retries_no_rejection() {
+        let now = Instant::ZERO;
+        let mut delivery = HttpDelivery::default();
+        for secs in [1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300] {
+            delivery.on_response(now, Err(FetchError::TimedOut));
+            assert_eq!(delivery.next_try, now + Duration::from_secs(secs));
+        }
+        let mut response = FetchSummary::new(Url::parse("http://10.0.0.3/").unwrap());
+        response.retry_after = Some(Duration::from_secs(600));
+        for (status, outcome) in [
+            (429, DeliveryOutcome::Retry),
+            (503, DeliveryOutcome::Retry),
+            (400, DeliveryOutcome::Rejected),
+            (500, DeliveryOutcome::Rejected),
+            (204, DeliveryOutcome::Accepted),
+        ] {
+            let now = delivery.next_try;
+            response.status = status;
+            assert_eq!(delivery.on_response(now, Ok(&response)), outcome);
+            let is_waiting = !delivery.may_post(now + Duration::from_secs(599));
+            assert_eq!(is_waiting, outcome == DeliveryOutcome::Retry);
+        }
+        assert!(delivery.last_error.is_empty());
     }
 }

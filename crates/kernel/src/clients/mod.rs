@@ -1,6 +1,6 @@
-//! Network clients: DNS, HTTP fetches, pings by name, and SNTP.
+//! Network clients: DNS, HTTP fetches, mail, pings by name, and SNTP.
 //!
-//! Limits: `DNS_LOOKUPS_MAX` lookups, one update and `HTTP_FETCHES_MAX` fetches at a time.
+//! Limits: `DNS_LOOKUPS_MAX` lookups, one update and `HTTP_FETCHES_MAX` fetches at a time, not counting alerts.
 //! Invariant: a request abandoned by its caller releases its socket and connection in the next step.
 
 pub(crate) mod commands;
@@ -23,13 +23,15 @@ use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::file_sink::FileSink;
 use rayos_base::fixed::Table;
-use rayos_base::oneshot::Sender;
+use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::time::{Duration, Instant};
 use rayos_dns::limits::DNS_LOOKUPS_MAX;
 use rayos_dns::update::{UpdateExchange, UpdateResult};
 use rayos_dns::{DnsAnswer, DnsError, DnsRecordType, DomainName, HostLookup, LookupId, Resolver};
 use rayos_http::client::ConnectionPool;
 use rayos_http::{Fetch, FetchContext};
+use rayos_notify::DeliveryResult;
+use rayos_notify::smtp::SmtpClient;
 use rayos_ntp::{NtpContext, TimeKeeper};
 use rayos_socket::datagram::DatagramSockets;
 use rayos_socket::stream::Streams;
@@ -53,6 +55,11 @@ struct PendingUpdate {
     exchange: UpdateExchange,
 }
 
+struct PendingMail {
+    reply: Sender<DeliveryResult>,
+    client: SmtpClient,
+}
+
 struct PendingFetch {
     reply: Sender<Box<Fetch>>,
     fetch: Box<Fetch>,
@@ -73,6 +80,8 @@ pub struct NetClients {
     queries: Vec<PendingQuery>,
     update: Option<PendingUpdate>,
     fetches: Table<PendingFetch, HTTP_FETCHES_MAX>,
+    urgent_fetches: Vec<PendingFetch>,
+    mails: Vec<PendingMail>,
     pool: ConnectionPool,
     has_more: bool,
 }
@@ -103,6 +112,8 @@ impl NetClients {
             queries: Vec::new(),
             update: None,
             fetches: Table::default(),
+            urgent_fetches: Vec::new(),
+            mails: Vec::new(),
             pool: ConnectionPool::default(),
             has_more: false,
         }
@@ -162,6 +173,25 @@ impl NetClients {
         pushed.map_err(|_| Self::BUSY_MESSAGE)
     }
 
+    /// Starts a fetch that downloads and backups cannot crowd out. The caller limits how many it runs at a time.
+    pub(crate) fn fetch_urgently(&mut self, fetch: Fetch) -> Receiver<Box<Fetch>> {
+        let (reply, response) = channel();
+        let fetch = Box::new(fetch);
+        let pipe = None;
+        self.urgent_fetches
+            .push(PendingFetch { reply, fetch, pipe });
+        self.has_more = true;
+        response
+    }
+
+    /// Submits a mail. The caller limits how many it sends at a time, and for how long.
+    pub(crate) fn send_mail(&mut self, client: SmtpClient) -> Receiver<DeliveryResult> {
+        let (reply, result) = channel();
+        self.mails.push(PendingMail { reply, client });
+        self.has_more = true;
+        result
+    }
+
     fn poll(
         &mut self,
         now: Instant,
@@ -177,6 +207,7 @@ impl NetClients {
         self.step_requests(now, datagrams, streams, files);
         self.pool.expire(now, streams);
         self.step_update(now, streams);
+        self.step_mails(streams);
         self.time.step(&mut NtpContext {
             now,
             leased: time_servers,
@@ -200,6 +231,19 @@ impl NetClients {
         }
     }
 
+    fn step_mails(&mut self, streams: &mut dyn Streams) {
+        self.mails.retain_mut(|mail| {
+            if !mail.reply.is_closed() {
+                match mail.client.step(streams) {
+                    Ok(false) => return true,
+                    result => mail.reply.send_replace(result.map(drop)),
+                }
+            }
+            mail.client.close(streams);
+            false
+        });
+    }
+
     pub fn flush_dns_cache(&mut self) {
         self.resolver.flush_cache();
     }
@@ -219,7 +263,11 @@ impl NetClients {
         let mut released = Vec::new();
         let release = &mut |lookup| released.push(lookup);
         self.has_more = false;
-        for PendingFetch { reply, fetch, pipe } in self.fetches.iter_mut() {
+        let fetches = self
+            .urgent_fetches
+            .iter_mut()
+            .chain(self.fetches.iter_mut());
+        for PendingFetch { reply, fetch, pipe } in fetches {
             let cx = &mut FetchContext {
                 now,
                 streams,
@@ -245,6 +293,9 @@ impl NetClients {
             if let Some(pending) = self.fetches.remove(index) {
                 pending.reply.send(pending.fetch);
             }
+        }
+        for pending in self.urgent_fetches.extract_if(.., |it| is_over(it)) {
+            pending.reply.send(pending.fetch);
         }
         self.resolutions.retain_mut(|it| {
             if it.reply.is_closed() {

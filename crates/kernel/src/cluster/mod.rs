@@ -12,7 +12,9 @@ pub(crate) mod objects;
 pub mod overlays;
 pub(crate) mod rescue;
 mod standby;
+pub(crate) mod streams;
 mod subsystem;
+pub mod timeline;
 pub mod traces;
 
 pub use subsystem::Cluster;

@@ -137,8 +137,6 @@ pub struct Config {
     store_password: Option<Result<Secret, &'static str>>,
     /// Alert rules in addition to the built-in ones.
     pub alerts: Vec<RuleLine, ALERT_SETTINGS_MAX>,
-    /// Where alerts are posted.
-    pub webhook: Option<Text<URL_BYTES_MAX>>,
     /// The syslog server, and the log levels sent to it.
     pub syslog: Option<Text<SYSLOG_BYTES_MAX>>,
     /// The OpenTelemetry collector that gets spans.
@@ -214,7 +212,6 @@ impl Default for Config {
             is_store_open: false,
             store_password: None,
             alerts: Vec::new(),
-            webhook: None,
             syslog: None,
             otlp: None,
             compiler: None,
@@ -331,7 +328,6 @@ impl Config {
                 password?;
             }
             "alert" => self.add_alert(value)?,
-            "webhook" => self.webhook = Some(parse_url(value)?),
             "syslog" => self.syslog = Some(parse_syslog(value)?),
             "otlp" => self.otlp = Some(parse_url(value)?),
             "update-key" => self.update_key = Some(parse_digest(value)?),

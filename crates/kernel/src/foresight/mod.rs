@@ -9,12 +9,15 @@ pub mod health;
 mod predict;
 pub(crate) mod recover;
 
+use self::predict::history::HistoryReader;
 use self::recover::Recovery;
 use crate::clients::NetClients;
 use crate::config::foresight::ReservePolicy;
 use crate::mesh::gateway::Mesh;
 use crate::net::network::Network;
+use crate::observe::archive::MetricArchiver;
 use crate::storage::Storage;
+use crate::storage::chunks::Chunks;
 use crate::subsystem::{KernelContext, SampleSchedule, Subsystem, SubsystemEntry, uses};
 use crate::workloads::containers::Containers;
 use alloc::boxed::Box;
@@ -31,7 +34,7 @@ use rayos_base::metric::Usage;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
 
-uses!(Foresight: Storage, Network, NetClients, Containers, Mesh);
+uses!(Foresight: Storage, Chunks, Network, NetClients, Containers, Mesh, MetricArchiver);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[
@@ -57,6 +60,7 @@ pub struct Foresight {
     pub predictor: Predictor,
     pub health: Health,
     pub recovery: Recovery,
+    history: HistoryReader,
     reserve: ReservePolicy,
     /// The sample that the models have not seen yet. They run in a tick of their own.
     sample: Option<Sample>,
@@ -81,6 +85,7 @@ impl Foresight {
             predictor: Predictor::default(),
             health: Health::default(),
             recovery: Recovery::new(settings.automatic),
+            history: HistoryReader::default(),
             reserve: settings.reserve,
             sample: None,
             signals: health::signals::SignalReader::default(),
@@ -107,6 +112,7 @@ impl Foresight {
         self.injection.step(cx);
         predict::read_machine(cx, &mut sample.totals);
         self.predictor.sample(sample.at, sample.totals);
+        self.history.on_sample(cx);
         self.apply_reserves(cx);
         let readings = self.signals.read(cx, &sample.gauges, sample.late);
         self.health.sample(now, readings, &mut |watch| {
@@ -198,6 +204,7 @@ impl Subsystem for Foresight {
 
     fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         self.predictor.counters.visit(&[], visit);
+        self.history.visit_measurements(visit);
         self.health.counters.visit(&[], visit);
         self.recovery.counters.visit(&[], visit);
     }

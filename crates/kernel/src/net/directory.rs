@@ -12,6 +12,9 @@ use rayos_workloads::state::PROXY_PORTS;
 /// How long a connection to a container may wait for its first byte.
 pub(crate) const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The port that serves only `/metrics` and its targets, so that a firewall can expose monitoring without the API.
+pub(crate) const METRICS_PORT: u16 = 9100;
+
 /// The servers of each service, with their regions.
 pub(crate) type ServiceListings = SortedMap<String, Vec<(Endpoint, Option<String>)>>;
 
@@ -30,6 +33,20 @@ pub(crate) struct DirectoryEntries {
     pub node_addresses: SortedSet<IpAddr>,
     /// The ready replicas of each Linux service, or all if none is ready.
     pub linux_replicas: SortedMap<String, Vec<Ipv4Addr>>,
+    /// What service discovery lists, and so what `--scrape` may reach besides the nodes.
+    pub scrape_targets: Vec<ScrapeTarget>,
+}
+
+/// A replica of a service with `--metrics`.
+#[derive(PartialEq)]
+pub(crate) struct ScrapeTarget {
+    pub endpoint: Endpoint,
+    pub path: String,
+    pub node: u8,
+    /// Empty if it has none.
+    pub project: String,
+    pub service: String,
+    pub replica: String,
 }
 
 #[derive(Clone, PartialEq)]

@@ -1,5 +1,6 @@
 //! Observability: metrics, logs, traces, profiles and alerts.
 
+pub(crate) mod archive;
 pub(crate) mod commands;
 pub(crate) mod exporter;
 pub(crate) mod history;
@@ -21,6 +22,7 @@ use crate::net::Network;
 use crate::observe::exporter::Exporter;
 use crate::security::Security;
 use crate::storage::Storage;
+use crate::storage::chunks::Chunks;
 use crate::subsystem::uses;
 pub use subsystem::ENTRY;
 
@@ -28,7 +30,7 @@ use panel::PanelWriter;
 use rayos_drivers::input_queue::InputQueue;
 use rejections::RejectionTracker;
 
-uses!(Observer: Security, Storage, Network, Cluster, Database, Notary, ObjectStore, Exporter);
+uses!(Observer: Security, Storage, Chunks, Network, Cluster, Database, Notary, ObjectStore, Exporter);
 
 #[derive(Default)]
 pub struct Observer {

@@ -21,7 +21,12 @@ const LOG: CommandRoute = CommandRoute {
 };
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
-    routes: &[LOG, metrics::OPENMETRICS_ROUTE, metrics::PROMETHEUS_ROUTE],
+    routes: &[
+        LOG,
+        metrics::OPENMETRICS_ROUTE,
+        metrics::PROMETHEUS_ROUTE,
+        super::commands::targets::ROUTE,
+    ],
     commands: super::commands::COMMANDS,
     limits: &[span::LIMITS],
     controllers: &[LogConfig::CONTROLLER, TraceConfig::CONTROLLER],

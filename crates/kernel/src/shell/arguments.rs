@@ -23,6 +23,10 @@ const SHORT_OPTIONS: [(&str, &str); 6] = [
     ("-o", "--output"),
 ];
 
+fn spells(word: &str, option: &str) -> bool {
+    word == option || SHORT_OPTIONS.contains(&(word, option))
+}
+
 /// Returns the validated arguments in the order of their declaration.
 pub(super) fn bind<'a>(usage: &UsageLine, words: &[&'a str]) -> Result<Vec<Cow<'a, str>>, Failure> {
     let action = usage.action;
@@ -69,7 +73,7 @@ fn names_first<'a>(usage: &UsageLine, words: &[&'a str]) -> Vec<&'a str> {
     {
         let mut at = index;
         while let Some((name, attached)) = words.get(at).map(|it| split_value(it))
-            && let Some(option) = table.iter().find(|it| it.long_name() == name)
+            && let Some(option) = table.iter().find(|it| spells(name, it.long_name()))
         {
             at += 1 + usize::from(option.value_name().is_some() && attached.is_none());
         }
@@ -98,8 +102,7 @@ fn sort_into_slots<'a>(
     let mut bare = Vec::new();
     while let Some(word) = words.next().filter(|it| *it != "--") {
         let (name, attached) = split_value(word);
-        let is_named =
-            |it: &Argument| it.option == name || SHORT_OPTIONS.contains(&(name, it.option));
+        let is_named = |it: &Argument| spells(name, it.option);
         let Some(index) = declared
             .iter()
             .position(is_named)
@@ -153,7 +156,7 @@ fn respell_options<'a>(action: &Action, words: &[&'a str]) -> Vec<Cow<'a, str>> 
     let mut out = Vec::new();
     while let Some(word) = words.next_if(|it| *it != "--") {
         let (name, attached) = split_value(word);
-        match table.iter().find(|it| it.long_name() == name) {
+        match table.iter().find(|it| spells(name, it.long_name())) {
             Some(option) if option.value_name().is_some() => {
                 let value = attached.or_else(|| words.next());
                 if option.name.ends_with('=') {

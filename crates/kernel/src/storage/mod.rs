@@ -8,6 +8,7 @@ pub(crate) mod boot_volume;
 mod buffer_pool;
 pub(crate) mod bundle;
 pub(crate) mod bundle_source;
+pub mod chunks;
 pub(crate) mod commands;
 pub mod limits;
 pub(crate) mod pool;

@@ -5,7 +5,7 @@ use crate::subsystem::{KernelContext, Machine, RequestHealth, Subsystem};
 use alloc::boxed::Box;
 use rayos_base::buffer::Buffer;
 use rayos_base::fixed::Text;
-use rayos_base::measurement::MeasurementVisitor;
+use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::metric::Usage;
 use rayos_base::time::Instant;
 use rayos_block::IoMemory;
@@ -75,7 +75,32 @@ impl Subsystem for Storage {
 
     fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         self.queues.visit_measurements(visit);
+        let pool = self.volumes.view();
+        let health = [
+            (
+                "pool_is_degraded",
+                "Whether a disk of the pool is missing or out of date.",
+                Value::Gauge(pool.is_degraded.into()),
+            ),
+            (
+                "pool_has_failed",
+                "Whether the pool cannot be used.",
+                Value::Gauge(pool.failure.is_some().into()),
+            ),
+        ];
+        emit(&[], visit, &health);
         self.files.visit_measurements(visit);
+        if let Some((used, size)) = self.pool_space() {
+            let measured = [
+                (
+                    "pool_used_bytes",
+                    "Used space of the pool.",
+                    Value::Gauge(used),
+                ),
+                ("pool_size_bytes", "Size of the pool.", Value::Gauge(size)),
+            ];
+            emit(&[], visit, &measured);
+        }
         for owner in VolumeOwner::ALL {
             self.volumes.visit_volumes(owner, &mut |volume| {
                 let labels = [("volume", volume.name.as_str()), ("owner", owner.name())];

@@ -1,4 +1,4 @@
-//! Volume I/O for virtual machines, and for the file systems of containers.
+//! Volume I/O for virtual machines, the files of containers, and history.
 //!
 //! Limits: `BUFFERS` concurrent requests; further ones wait at their source.
 
@@ -93,7 +93,7 @@ impl Drop for VolumeChunk {
 
 #[derive(Default)]
 pub struct VolumeClient {
-    /// `Kernel` or `Files`. There is one client for each.
+    /// `Kernel`, `Files` or `History`. There is one client for each.
     caller: VolumeCaller,
     free: Rc<RefCell<Vec<Buffer>>>,
     /// The number of buffers allocated so far. Buffers are allocated on demand and never freed.
@@ -222,6 +222,7 @@ impl VolumeClient {
         let volumes = &mut cx.get_mut::<Storage>().volumes;
         while let Some(done) = match self.caller {
             VolumeCaller::Files => volumes.files_done.pop(),
+            VolumeCaller::History => volumes.history_done.pop(),
             _ => volumes.next_completion(),
         } {
             self.on_done(done);

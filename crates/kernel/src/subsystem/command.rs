@@ -575,6 +575,33 @@ impl KernelContext {
             action: request.action,
         })
     }
+
+    /// Authorises what counts as the command `words`, and keeps to the subject's scope by itself.
+    pub(crate) fn authorize_scoped(
+        &mut self,
+        subject: Subject,
+        words: &str,
+        line: &str,
+    ) -> Result<Permit, Failure> {
+        let (noun, verb) = words.split_once(' ').unwrap_or((words, ""));
+        let mut commands = (self.catalog.commands)().into_iter();
+        let command = commands
+            .find(|it| it.name == noun)
+            .ok_or("no such command")?;
+        let action = command
+            .actions
+            .iter()
+            .find(|it| it.name == verb)
+            .ok_or("no such command")?;
+        self.authorize(&CommandRequest {
+            subject,
+            command,
+            action,
+            arguments: &[],
+            line,
+            is_scoped: true,
+        })
+    }
 }
 
 #[cfg(test)]

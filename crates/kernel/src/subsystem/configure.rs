@@ -91,6 +91,8 @@ pub struct ConfigState {
     /// Whether the disk that was loaded can hold an enrollment.
     pub(crate) is_enrollable: bool,
     pub(crate) requests: Vec<CommitRequest>,
+    /// The revisions that this node has made since the timeline last took them.
+    pub(crate) new_revisions: Vec<PendingRevision>,
     /// Counts the changes of `replica`.
     pub(crate) generation: u64,
     /// The last generation that is safe on this node's disk.
@@ -144,6 +146,7 @@ impl ConfigState {
             enrollment: None,
             is_enrollable: false,
             requests: Vec::new(),
+            new_revisions: Vec::new(),
             generation: 0,
             durable_generation: 0,
             last_change: None,
@@ -327,6 +330,7 @@ impl KernelContext {
 
     pub(crate) fn push_revision(&mut self, revision: PendingRevision) {
         if !revision.changes.is_empty() {
+            self.config.new_revisions.push(revision.clone());
             self.config.replica.push_pending(revision);
             self.config.generation += 1;
             self.wake_all();
@@ -664,6 +668,9 @@ async fn commit_locally(
             return Ok(());
         };
         cx.config.replica = before;
+        cx.config
+            .new_revisions
+            .retain(|it| it.info.id != revision.info.id);
         cx.apply_config(false);
         Err(ChangeError::Resource(error))
     })?;

@@ -18,6 +18,7 @@ pub(crate) mod selftest;
 pub(crate) mod threads;
 pub(crate) mod uptime;
 pub(crate) mod version;
+mod views;
 
 use crate::clients::NetClients;
 use crate::cluster::Cluster;
@@ -27,13 +28,14 @@ use crate::observe::Observer;
 use crate::observe::history::MetricHistory;
 use crate::storage::Storage;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, uses};
+use crate::workloads::containers::Containers;
 use alloc::boxed::Box;
 use alloc::string::ToString;
 use next_step::NextStep;
 use rayos_base::failure::Failure;
 use rayos_base::oneshot::Receiver;
 
-uses!(System: Storage, Network, NetClients, Cluster, Database, MetricHistory, Observer);
+uses!(System: Storage, Network, NetClients, Cluster, Containers, Database, MetricHistory, Observer);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[
@@ -52,9 +54,14 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
         selftest::COMMANDS,
         debug::COMMANDS,
         power::COMMANDS,
+        views::cluster::COMMANDS,
+        views::project::COMMANDS,
     ],
     controllers: &[first_boot::CONTROLLER, device_quota::CONTROLLER],
-    ..SubsystemEntry::with_constructor(|_| Box::<System>::default())
+    ..SubsystemEntry::with_constructor(|cx| {
+        views::tables::listen(cx);
+        Box::<System>::default()
+    })
 };
 
 #[derive(Default)]

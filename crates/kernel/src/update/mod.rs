@@ -16,12 +16,14 @@ use self::rolling::RollingUpdate;
 use self::slot::Slots;
 use crate::cluster::kv::Database;
 use crate::cluster::objects::ObjectStore;
+use crate::cluster::timeline::{self, EventKind};
 use crate::cluster::{Cluster, is_enrollable};
 use crate::net::network::Network;
 use crate::storage::Storage;
 use crate::subsystem::{ConfigDisk, KernelContext, Subsystem, SubsystemEntry, TaskContext, uses};
 use crate::workloads::schedule::Scheduler;
 use alloc::boxed::Box;
+use alloc::format;
 use alloc::rc::Weak;
 use core::fmt;
 use rayos_base::boot_inputs::SizedDigest;
@@ -34,7 +36,7 @@ use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
 use rayos_boot::TrialState;
-use rayos_workloads::update::{NodeProgress, UpdateDecision};
+use rayos_workloads::update::{NodeProgress, TurnStage, UpdateDecision};
 
 uses!(Updates: Storage, Network, Cluster, Database, ObjectStore, Scheduler);
 
@@ -88,6 +90,12 @@ pub struct Updates {
 }
 
 impl Updates {
+    /// The node that the cluster's update reboots, or has just rebooted.
+    pub(crate) fn rebooting_node(&self) -> Option<u8> {
+        let turn = self.rolling.active()?.turn.as_ref()?;
+        (turn.stage != TurnStage::Draining).then_some(turn.node)
+    }
+
     fn is_claimed(&self) -> bool {
         self.claim.strong_count() > 0
     }
@@ -151,6 +159,8 @@ async fn run_trial(cx: &mut TaskContext, area: UpdateArea) -> Result<(), Failure
                 Level::Error,
                 format_args!("{name} {reason}; rebooting into the old kernel"),
             );
+            let text = format!("returns to its old kernel because {name} {reason}");
+            cx.with(|kernel, _| timeline::record_own(kernel, EventKind::RolledBack, &text));
             reboot(cx);
         }
     }

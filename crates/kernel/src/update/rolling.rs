@@ -269,6 +269,7 @@ fn view(update: &ClusterUpdate, slot: SlotState, cx: &KernelContext) -> UpdateVi
         slot,
         waited: cx.now().since(cx.get::<Updates>().rolling.changed_at),
         services: maintenance::ready_counts(cx),
+        running_job: maintenance::running_job(cx),
         is_safe_to_stop: database.can_spare_this_node(cx.now()),
         is_storage_whole: members(cx).iter().all(|it| !broken.contains(it)),
         drain: maintenance::check_drained(&services, cx),

@@ -2,10 +2,12 @@
 
 use super::area::UpdateArea;
 use super::{Lookup, RunningKernel, Updates, has_address, log, settings};
+use crate::cluster::timeline::{self, EventKind};
 use crate::encryption::sealing;
 use crate::storage::commands::files::is_storage_ready;
 use crate::storage::limits::RAW_REQUEST_BYTES;
 use crate::subsystem::{Failure, TaskContext};
+use alloc::format;
 use alloc::rc::Rc;
 use alloc::vec::Vec;
 use rayos_base::digest::Hex;
@@ -71,6 +73,8 @@ impl Slots {
         self.set_trial(cx, TrialState::None).await?;
         cx.with(|kernel, _| kernel.get_mut::<Updates>().kernel = RunningKernel::Confirmed);
         let name = self.state.good.package.name();
+        let text = format!("was updated to {name}");
+        cx.with(|kernel, _| timeline::record_own(kernel, EventKind::NodeUpdated, &text));
         log(
             cx,
             Level::Info,

@@ -5,6 +5,7 @@ mod demand;
 pub(crate) mod limits;
 pub mod load;
 mod loading;
+pub(crate) mod logs;
 pub(crate) mod name;
 pub(crate) mod real_time;
 pub(crate) mod reclaim;

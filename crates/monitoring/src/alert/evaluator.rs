@@ -6,7 +6,7 @@
 //! Limits: `ALERT_RULES_MAX` rules and `ALERT_SERIES_MAX` series. Invariant: every series belongs to an existing rule.
 
 use super::reading::{AlertReading, RawSample, TimedSample};
-use super::rule::{AlertCondition, AlertRule, RuleName, Severity, ThresholdScale};
+use super::rule::{AlertCondition, AlertRule, Severity, ThresholdScale};
 use super::{ALERT_RULES_MAX, ALERT_SERIES_MAX};
 use core::fmt::{self, Write};
 use rayos_base::closest::closest_match;
@@ -45,12 +45,6 @@ pub struct ActiveRule {
 /// A state change of an alert.
 #[derive(Clone, Debug)]
 pub struct AlertEvent {
-    /// Sequence number since boot.
-    pub number: u64,
-    pub at: Instant,
-    /// When the alert began to fire.
-    pub since: Instant,
-    pub rule: RuleName,
     pub labels: AlertLabels,
     pub severity: Severity,
     pub change: AlertTransition,
@@ -127,14 +121,12 @@ pub struct AlertEvaluator {
     series: Table<AlertSeries, ALERT_SERIES_MAX>,
     evaluated_at: Option<Instant>,
     rules: u64,
-    events: u64,
 }
 
 impl AlertEvaluator {
     /// Adds a rule, replacing any rule of the same name.
     pub fn add(
         &mut self,
-        now: Instant,
         rule: AlertRule,
         origin: RuleOrigin,
         notify: &mut AlertCallback<'_>,
@@ -143,7 +135,7 @@ impl AlertEvaluator {
         if !is_known {
             self.watches.check_capacity()?;
         }
-        self.remove(now, &rule.name, notify);
+        self.remove(&rule.name, notify);
         self.rules += 1;
         self.watches.push(ActiveRule {
             number: self.rules,
@@ -157,7 +149,7 @@ impl AlertEvaluator {
     }
 
     /// Removes a rule, which ends its alerts.
-    pub fn remove(&mut self, now: Instant, name: &str, notify: &mut AlertCallback<'_>) -> bool {
+    pub fn remove(&mut self, name: &str, notify: &mut AlertCallback<'_>) -> bool {
         let index = self
             .watches
             .iter()
@@ -167,9 +159,8 @@ impl AlertEvaluator {
         };
         for series in self.series.iter().filter(|it| it.rule == watch.number) {
             if let Some(firing) = series.firing() {
-                self.events += 1;
                 let change = AlertTransition::Resolved;
-                let event = event(self.events, now, &watch, series, firing, change);
+                let event = event(series, firing, change);
                 notify(&event, &watch.rule);
             }
         }
@@ -255,11 +246,7 @@ impl AlertEvaluator {
                     firing.is_notified |= !is_silent;
                 }
                 if let (Some(change), Some(firing)) = (change, series.firing().copied().or(ended)) {
-                    self.events += 1;
-                    notify(
-                        &event(self.events, now, watch, series, &firing, change),
-                        &watch.rule,
-                    );
+                    notify(&event(series, &firing, change), &watch.rule);
                 }
             }
             watch.total = None;
@@ -298,19 +285,8 @@ impl AlertEvaluator {
     }
 }
 
-fn event(
-    number: u64,
-    at: Instant,
-    watch: &ActiveRule,
-    series: &AlertSeries,
-    firing: &FiringAlert,
-    change: AlertTransition,
-) -> AlertEvent {
+fn event(series: &AlertSeries, firing: &FiringAlert, change: AlertTransition) -> AlertEvent {
     AlertEvent {
-        number,
-        at,
-        since: firing.since,
-        rule: watch.rule.name.clone(),
         labels: series.labels.clone(),
         severity: firing.severity,
         change,
@@ -392,8 +368,22 @@ fn find_or_add<'s>(
             total: None,
         });
     }
+    if all.check_capacity().is_err() {
+        let index = series_to_evict(all, number)?;
+        all.remove(index);
+    }
     all.push(series).ok()?;
     all.last_mut()
+}
+
+/// A rule with less than its share of a full table takes the newest series of one with more.
+fn series_to_evict(all: &[AlertSeries], rule: u64) -> Option<usize> {
+    const SHARE: usize = ALERT_SERIES_MAX / ALERT_RULES_MAX;
+    let count = |rule: u64| all.iter().filter(|it| it.rule == rule).count();
+    if count(rule) >= SHARE {
+        return None;
+    }
+    all.iter().rposition(|it| count(it.rule) > SHARE)
 }
 
 /// The labels of a series, such as `disk=0`; empty if the metric has only one series.
@@ -481,7 +471,7 @@ impl AlertSeries {
                 (is_breached, !is_breached && is_recovered)
             }
         };
-        self.previous = current;
+        self.previous = current.filter(|it| breaches_alone(rule, &it.sample).is_none());
         if let AlertPhase::Firing(firing) = &mut self.phase {
             if firing.has_recovered(now, rule, is_recovered) {
                 self.phase = AlertPhase::Inactive;
@@ -530,6 +520,11 @@ impl AlertSeries {
 }
 
 impl FiringAlert {
+    /// Whether the alert only waits for the end of its quiet period.
+    pub const fn is_recovering(&self) -> bool {
+        self.recovered_at.is_some()
+    }
+
     fn has_recovered(&mut self, now: Instant, rule: &AlertRule, is_recovered: bool) -> bool {
         self.recovered_at = is_recovered.then(|| self.recovered_at.unwrap_or(now));
         let recovered_for = self.recovered_at.map(|since| elapsed(since, now));
@@ -553,8 +548,24 @@ fn elapsed(since: Instant, now: Instant) -> Duration {
     Duration::from_secs((now.since(since).as_millis() + 500) / 1000)
 }
 
+/// Whether a sample breaches the rule; `None` if that depends on other samples.
+fn breaches_alone(rule: &AlertRule, sample: &RawSample) -> Option<bool> {
+    let AlertCondition::Beyond(bound) = &rule.condition else {
+        return None;
+    };
+    let alone = TimedSample {
+        at: Instant::ZERO,
+        sample: *sample,
+        total: None,
+    };
+    Some(alone.read(&bound.scale, None)?.is_breached(bound))
+}
+
 /// Returns whether a series must be created for the sample. A counter at 0 is tracked only if the rule requires it.
 pub(super) fn needs_series(rule: &AlertRule, sample: &RawSample) -> bool {
+    if let Some(is_breached) = breaches_alone(rule, sample) {
+        return is_breached;
+    }
     match &rule.condition {
         AlertCondition::Absent => true,
         AlertCondition::Beyond(bound) => {

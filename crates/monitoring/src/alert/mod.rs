@@ -16,7 +16,7 @@ limits! {
     /// Length of an alert rule, in bytes.
     ALERT_RULE_BYTES_MAX = 160;
     /// The maximum number of alert rules, including the built-in ones.
-    ALERT_RULES_MAX = 36;
-    /// The maximum number of series that alert rules track, such as one per limit, service, disk or core.
+    ALERT_RULES_MAX = 48;
+    /// The maximum number of series that alert rules track: alerts, and what rates and shares are computed from.
     ALERT_SERIES_MAX = 512;
 }

@@ -25,7 +25,7 @@ pub type MeasurementName = Text<48>;
 const DEFAULT_QUIET: Duration = Duration::from_secs(60);
 
 named_enum! {
-    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+    #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, serde::Serialize, serde::Deserialize)]
     pub enum Severity {
         Info => "info",
         Warning => "warning",

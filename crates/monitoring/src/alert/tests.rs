@@ -32,9 +32,7 @@ impl Rig {
 
     fn add(&mut self, rule: &str) {
         let rule = AlertRule::parse(rule).unwrap();
-        let added = self
-            .watcher
-            .add(self.now, rule, RuleOrigin::Added, &mut |_, _| {});
+        let added = self.watcher.add(rule, RuleOrigin::Added, &mut |_, _| {});
         assert_eq!(added, Ok(()), "{}", self.watcher.rules().len());
     }
 
@@ -309,7 +307,7 @@ fn a_full_table_counts_rejections_and_keeps_working() {
     let more = AlertRule::parse("more a > 5").unwrap();
     assert!(
         rig.watcher
-            .add(rig.now, more, RuleOrigin::Added, &mut |_, _| {})
+            .add(more, RuleOrigin::Added, &mut |_, _| {})
             .is_err()
     );
     // Replacing a rule needs no free slot.
@@ -321,12 +319,12 @@ fn a_rule_that_is_removed_ends_its_alerts() {
     let mut rig = Rig::new(&["r a > 5", "other a > 5"]);
     rig.level(1, 9);
     let mut events = Vec::new();
-    let removed = rig.watcher.remove(rig.now, "r", &mut |event, _| {
-        events.push(event.change.name())
-    });
+    let removed = rig
+        .watcher
+        .remove("r", &mut |event, _| events.push(event.change.name()));
     assert_eq!((removed, events), (true, std::vec!["resolved"]));
     assert_eq!(rig.watcher.alerts().count(), 1);
-    assert!(!rig.watcher.remove(rig.now, "r", &mut |_, _| {}));
+    assert!(!rig.watcher.remove("r", &mut |_, _| {}));
 }
 
 #[test]
@@ -335,4 +333,28 @@ fn jitter_does_not_delay_an_alert_by_an_interval() {
     assert!(rig.level(2, 5).is_empty());
     rig.now = Instant::from_nanos(rig.now.as_nanos() - 1_000_000);
     assert_eq!(rig.level(1, 5).len(), 1);
+}
+
+#[test]
+fn many_series_of_one_rule_starve_no_other() {
+    let names = Vec::from_iter((0..ALERT_SERIES_MAX).map(|index| index.to_string()));
+    let labels = Vec::from_iter(names.iter().map(|name| [("service", name.as_str())]));
+    let mut rig = Rig::new(&["many a > 5 quiet 0s", "one b > 0 for 5s quiet 0s"]);
+    let mut evaluate = |level, last: Synthetic<'static>| {
+        let many = labels.iter().map(|it| ("a", &it[..], Value::Gauge(level)));
+        let mut measured: Vec<Synthetic<'_>> = many.collect();
+        measured.push(last);
+        rig.evaluate(&measured)
+    };
+    evaluate(9, ("b", &[], Value::Gauge(1)));
+    assert_eq!(
+        evaluate(9, ("b", &[], Value::Gauge(1))),
+        ["firing warning 1"]
+    );
+    // What is well takes no room.
+    evaluate(1, ("b", &[], Value::Gauge(0)));
+    assert_eq!(
+        evaluate(1, ("a", &[], Value::Gauge(7))),
+        ["firing warning 7"]
+    );
 }

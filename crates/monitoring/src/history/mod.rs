@@ -1,13 +1,12 @@
-//! One hour of history for the key metrics.
+//! The last minutes of the key metrics by the second, for live views.
 //!
-//! Limits: `HISTORY_SERIES_MAX` series, `HISTORY_SECONDS` and `HISTORY_COARSE_SAMPLES` rows. Invariant: a series has a value or
+//! Limits: `HISTORY_SERIES_MAX` series and `HISTORY_SECONDS` rows. Invariant: a series has a value or
 //! `UNKNOWN` for every row. Rows expire, but series do not.
 
 mod packed;
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-use core::ops::Range;
 use packed::PackedU64;
 use rayos_base::fixed::Text;
 use rayos_base::histogram::Histogram;
@@ -19,16 +18,14 @@ use rayos_base::time::{Duration, Instant};
 pub const LABEL_BYTES: usize = 24;
 
 limits! {
-    /// The maximum number of series in the history (3 KiB each). Enough for 32 cores, 4 disks and 8 ports.
+    /// The maximum number of series in the history. Enough for 32 cores, 4 disks and 8 ports.
     HISTORY_SERIES_MAX = 128;
     /// The number of 1-second samples kept for each series. They cover five minutes.
     HISTORY_SECONDS = 300;
-    /// The number of 10-second samples kept for each series. They cover one hour.
-    HISTORY_COARSE_SAMPLES = 360;
 }
 
 /// The names of the metrics whose history is recorded.
-pub const RECORDED: &[&str] = &[
+const RECORDED: &[&str] = &[
     "cpu_busy",
     "memory_total_bytes",
     "memory_free_bytes",
@@ -56,10 +53,6 @@ pub const RECORDED: &[&str] = &[
 
 /// How often `MetricHistory::end_row` is to be called.
 pub const ROW_PERIOD: Duration = Duration::from_secs(1);
-/// The number of 1 s rows that are combined into one 10 s row.
-const DOWNSAMPLE_FACTOR: usize = 10;
-const SLOTS: usize = HISTORY_SECONDS + HISTORY_COARSE_SAMPLES;
-const _: () = assert!(HISTORY_SECONDS.is_multiple_of(DOWNSAMPLE_FACTOR));
 
 /// A time interval for which every series has a value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -73,10 +66,9 @@ pub struct MetricHistory {
     /// The series in order of first appearance. A series is never removed.
     pub series: Vec<HistorySeries>,
     refused: u64,
-    rows: Box<[HistoryRow; SLOTS]>,
-    /// The numbers of 1 s and 10 s rows written since boot.
+    rows: Box<[HistoryRow; HISTORY_SECONDS]>,
+    /// The number of rows written since boot.
     seconds: usize,
-    tens: usize,
     /// End of the newest row.
     seen: Option<Instant>,
 }
@@ -86,9 +78,8 @@ impl Default for MetricHistory {
         Self {
             series: Vec::new(),
             refused: 0,
-            rows: Box::new([HistoryRow::default(); SLOTS]),
+            rows: Box::new([HistoryRow::default(); HISTORY_SECONDS]),
             seconds: 0,
-            tens: 0,
             seen: None,
         }
     }
@@ -111,22 +102,6 @@ impl MetricHistory {
             .iter_mut()
             .for_each(|series| series.store_pending(slot));
         self.seconds += 1;
-        if self.seconds.is_multiple_of(DOWNSAMPLE_FACTOR) {
-            self.downsample(slot + 1 - DOWNSAMPLE_FACTOR, slot);
-        }
-    }
-
-    fn downsample(&mut self, first: usize, last: usize) {
-        let slot = HISTORY_SECONDS + self.tens % HISTORY_COARSE_SAMPLES;
-        self.rows[slot] = HistoryRow {
-            from: self.rows[first].from,
-            to: self.rows[last].to,
-            slot,
-        };
-        for series in &mut self.series {
-            series.downsample(first..last + 1, slot);
-        }
-        self.tens += 1;
     }
 
     pub fn record(&mut self, measurement: &Measurement<'_>) {
@@ -146,29 +121,15 @@ impl MetricHistory {
         self.series.push(series);
     }
 
-    /// The 1 s rows, oldest first.
-    pub fn one_second_rows(
-        &self,
-    ) -> impl DoubleEndedIterator<Item = HistoryRow> + ExactSizeIterator + Clone {
+    /// The rows, oldest first.
+    pub fn rows(&self) -> impl DoubleEndedIterator<Item = HistoryRow> {
         let seconds = self.seconds.saturating_sub(HISTORY_SECONDS)..self.seconds;
         seconds.map(|number| self.rows[number % HISTORY_SECONDS])
     }
 
-    /// Returns the whole history, oldest row first. It uses 10 s rows for the older part and 1 s rows for the rest.
-    pub fn rows(&self) -> impl Iterator<Item = HistoryRow> {
-        let seconds = self.one_second_rows();
-        let first = seconds.clone().next().map(|row| row.from);
-        let tens = self.tens.saturating_sub(HISTORY_COARSE_SAMPLES)..self.tens;
-        let tens = tens.map(|number| self.rows[HISTORY_SECONDS + number % HISTORY_COARSE_SAMPLES]);
-        let older = tens.filter(move |ten| first.is_some_and(|first| ten.from < first));
-        // The newest 10 s row may overlap the 1 s rows.
-        let end = older.clone().next_back().map(|row| row.to);
-        older.chain(seconds.filter(move |row| end.is_none_or(|end| row.from >= end)))
-    }
-
     /// The newest value of a series, and the duration of its row.
     pub fn newest_value(&self, name: &str, label: &str) -> Option<(u64, Duration)> {
-        let row = self.one_second_rows().next_back()?;
+        let row = self.rows().next_back()?;
         let mut series = self.series.iter();
         let series = series.find(|it| it.name == name && &*it.label == label)?;
         Some((row.value(series)?, row.to.since(row.from)))
@@ -183,10 +144,8 @@ impl MetricHistory {
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
         let seconds = self.seconds.min(HISTORY_SECONDS);
-        let tens = self.tens.min(HISTORY_COARSE_SAMPLES);
         visit(&usage!(HISTORY_SERIES_MAX, used: self.series.len(), refused: self.refused));
         visit(&usage!(HISTORY_SECONDS, used: seconds).evicting());
-        visit(&usage!(HISTORY_COARSE_SAMPLES, used: tens).evicting());
     }
 }
 
@@ -228,13 +187,10 @@ pub struct HistorySeries {
     /// The core, disk or interface that the series describes. Empty if the metric has no labels.
     pub label: Text<LABEL_BYTES>,
     pub kind: SeriesKind,
-    /// The counter at the end of the previous row.
-    last_count: Option<u64>,
-    /// The histogram at the end of the previous row; `None` for other kinds.
-    last_histogram: Option<Box<Histogram>>,
+    baseline: Baseline,
     /// The value for the row being written.
     pending: Option<u64>,
-    values: Box<[PackedU64; SLOTS]>,
+    values: Box<[PackedU64; HISTORY_SECONDS]>,
 }
 
 impl HistorySeries {
@@ -243,10 +199,9 @@ impl HistorySeries {
             name: measurement.name,
             label: label(measurement),
             kind: SeriesKind::of(&measurement.value),
-            last_count: None,
-            last_histogram: None,
+            baseline: Baseline::default(),
             pending: None,
-            values: Box::new([PackedU64::UNKNOWN; SLOTS]),
+            values: Box::new([PackedU64::UNKNOWN; HISTORY_SECONDS]),
         }
     }
 
@@ -255,23 +210,7 @@ impl HistorySeries {
     }
 
     pub fn record(&mut self, value: &Value<'_>) {
-        self.pending = match value {
-            Value::Gauge(level) => Some(*level),
-            Value::TimeGauge(time) => Some(time.as_nanos()),
-            Value::Counter(count) => self.increase(*count),
-            Value::TimeCounter(time) => self.increase(time.as_nanos()),
-            Value::Distribution(times) => {
-                let before = self.last_histogram.get_or_insert_default();
-                let recent = times.since(before).quantile_per_mille(990);
-                (**before).clone_from(times);
-                recent.map(|time| time.as_nanos())
-            }
-        };
-    }
-
-    /// Returns the counter's increase since the previous sample, or `None` for the first sample and after a reset.
-    fn increase(&mut self, count: u64) -> Option<u64> {
-        count.checked_sub(self.last_count.replace(count)?)
+        self.pending = self.baseline.advance(value);
     }
 
     /// Stores the pending value, or `UNKNOWN` if nothing was measured.
@@ -279,19 +218,38 @@ impl HistorySeries {
         self.values[slot] = PackedU64::of(self.pending.take());
     }
 
-    /// Aggregates several rows into one.
-    pub fn downsample(&mut self, slots: Range<usize>, into: usize) {
-        let mut values = self.values[slots].iter().map(|value| value.get());
-        let value: Option<u64> = match self.kind {
-            SeriesKind::Counter | SeriesKind::Spent => values.sum(),
-            SeriesKind::Gauge => values.next_back().flatten(),
-            SeriesKind::Latency => values.flatten().max(),
-        };
-        self.values[into] = PackedU64::of(value);
-    }
-
     pub fn value_at(&self, slot: usize) -> Option<u64> {
         self.values[slot].get()
+    }
+}
+
+/// A counter or a histogram as it was at the previous sample.
+#[derive(Default)]
+pub(crate) struct Baseline {
+    count: Option<u64>,
+    histogram: Option<Box<Histogram>>,
+}
+
+impl Baseline {
+    /// Returns what a sample means, as `SeriesKind` describes it.
+    pub(crate) fn advance(&mut self, value: &Value<'_>) -> Option<u64> {
+        match value {
+            Value::Gauge(level) => Some(*level),
+            Value::TimeGauge(time) => Some(time.as_nanos()),
+            Value::Counter(count) => self.increase(*count),
+            Value::TimeCounter(time) => self.increase(time.as_nanos()),
+            Value::Distribution(times) => {
+                let before = self.histogram.get_or_insert_default();
+                let recent = times.since(before).quantile_per_mille(990);
+                (**before).clone_from(times);
+                recent.map(|time| time.as_nanos())
+            }
+        }
+    }
+
+    /// Returns the counter's increase since the previous sample, or `None` for the first sample and after a reset.
+    fn increase(&mut self, count: u64) -> Option<u64> {
+        count.checked_sub(self.count.replace(count)?)
     }
 }
 

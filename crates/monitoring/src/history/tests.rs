@@ -47,8 +47,8 @@ fn a_counter_is_stored_as_its_increase() {
 }
 
 #[test]
-fn rows_cover_the_last_hour_without_gaps_or_overlaps() {
-    for seconds in [5, 299, 300, 301, 309, 310, 4_000, 4_321] {
+fn rows_cover_the_last_minutes_without_gaps_or_overlaps() {
+    for seconds in [5, 299, 300, 301, 621] {
         let history = counting(seconds);
         let rows: Vec<_> = history.rows().collect();
         for pair in rows.windows(2) {
@@ -56,7 +56,7 @@ fn rows_cover_the_last_hour_without_gaps_or_overlaps() {
         }
         assert_eq!(rows.last().map(|row| row.to), Some(at(seconds)));
         let covered = rows.last().unwrap().to.since(rows[0].from);
-        assert!(covered >= Duration::from_secs(seconds.min(3_600).saturating_sub(10) as u64));
+        assert_eq!(covered, Duration::from_secs(seconds.min(300) as u64));
         let sum: u64 = values(&history).iter().flatten().sum();
         assert_eq!(
             sum,

@@ -6,7 +6,7 @@
 use super::budget::RetryBudget;
 use super::message::{MeshRejection, MeshRequest};
 use super::mirror::MirrorCopies;
-use super::routes::{MeshRoute, RouteQuery, normalized};
+use super::routes::{MeshRoute, RouteQuery, RouteStats, normalized};
 use super::session::ProxiedRequest;
 use super::{INSTANCES_MAX, ROUTES_MAX, SERVICES_MAX};
 use crate::backend::{Backend, BackendId};
@@ -104,7 +104,7 @@ impl MeshRegistry {
         let mut instances: Vec<(String, Endpoint, InstanceOptions)> = Vec::new();
         let mut diversions = Vec::new();
         let mut settings: Vec<(String, ProxySettings)> = Vec::new();
-        self.routes.clear();
+        let mut old_routes = core::mem::take(&mut self.routes);
         for (field, value) in fields {
             let field: Vec<_> = field.split(' ').collect();
             let value: Vec<_> = value.split_whitespace().collect();
@@ -127,6 +127,12 @@ impl MeshRegistry {
                         ..MeshRoute::default()
                     };
                     let _ = parse_options(&value, &[ROUTE_OPTIONS], &mut route);
+                    if let Some(index) = old_routes.iter().position(|it| it.name == route.name) {
+                        route.stats = old_routes.swap_remove(index).stats;
+                    } else {
+                        self.last_id += 1;
+                        route.stats.id = self.last_id;
+                    }
                     self.routes.push(route);
                 }
                 [kind @ ("canary" | "mirror"), name] => {
@@ -254,11 +260,27 @@ impl MeshRegistry {
         self.get(service)?.group.backend_mut(id)
     }
 
+    pub(crate) fn route_stats(&mut self, id: u32) -> Option<&mut RouteStats> {
+        self.routes
+            .iter_mut()
+            .map(|it| &mut *it.stats)
+            .find(|it| it.id == id)
+    }
+
     /// Returns the index of the service that a request is routed to.
     pub fn route_request(&mut self, query: &RouteQuery<'_>) -> Option<usize> {
-        let mut routes = self.routes.iter();
-        let name = match routes.find(|route| route.mismatch(query).is_none()) {
-            Some(route) => route.pick(&mut self.prng)?,
+        self.pick_service(self.matching_route(query), query)
+    }
+
+    fn matching_route(&self, query: &RouteQuery<'_>) -> Option<usize> {
+        self.routes
+            .iter()
+            .position(|route| route.mismatch(query).is_none())
+    }
+
+    fn pick_service(&mut self, route: Option<usize>, query: &RouteQuery<'_>) -> Option<usize> {
+        let name = match route {
+            Some(route) => self.routes[route].pick(&mut self.prng)?,
             None => query.service_name()?,
         };
         let index = self.index_of_host(name)?;
@@ -290,11 +312,19 @@ impl MeshRegistry {
         let header = |name: &str| request.header(name);
         let mut query = RouteQuery::new(request.host, request.target, &header);
         query.is_for_virtual_host = request.is_for_virtual_host;
-        let index = self.route_request(&query).ok_or(NO_SERVICE)?;
-        let service = self.services.get_mut(index).ok_or(NO_SERVICE)?;
-        if !service.admit(now) {
-            return Err(LIMITED);
+        let route = self.matching_route(&query);
+        let admitted = match self.pick_service(route, &query) {
+            Some(index) if self.services[index].admit(now) => Ok(index),
+            Some(_) => Err(LIMITED),
+            None => Err(NO_SERVICE),
+        };
+        if let Some(route) = route {
+            let stats = &mut self.routes[route].stats;
+            stats.requests += 1;
+            stats.errors += u64::from(admitted.is_err());
         }
+        let index = admitted?;
+        let service = &self.services[index];
         let mut head = Vec::with_capacity(request.length + 64);
         request.write_head(client, &mut head);
         let hashed = &service.settings.hash_header;
@@ -304,6 +334,7 @@ impl MeshRegistry {
         };
         let key = hashed.map_or_else(|| hash_address(client), |value| digest(value.trim_ascii()));
         let mut pending = ProxiedRequest::new(now, service.id, request, head, key);
+        pending.route = route.map(|it| self.routes[it].stats.id);
         pending.copy = self
             .mirror_of(index)
             .filter(|_| !pending.upgrades)

@@ -12,6 +12,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_base::fixed::Text;
+use rayos_base::histogram::Histogram;
 use rayos_base::prng::Prng;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Instant;
@@ -89,6 +90,18 @@ pub struct MeshRoute {
     pub headers: Vec<(Box<str>, Box<str>)>,
     /// Target services and their weights.
     pub to: Vec<(Box<str>, u8)>,
+    pub stats: Box<RouteStats>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct RouteStats {
+    /// Tells a request its route after a reload.
+    pub(super) id: u32,
+    pub requests: u64,
+    /// Requests that the gateway has refused or given up, or that got a 5xx response.
+    pub errors: u64,
+    /// The time until the head of the response.
+    pub latency: Histogram,
 }
 
 impl MeshRoute {

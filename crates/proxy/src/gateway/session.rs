@@ -173,6 +173,7 @@ impl Session {
                 GatewayStage::Responding(..) => self.forward_response(cx, streams),
                 GatewayStage::Upgraded(..) => Some(self.relay(cx, streams)),
                 GatewayStage::Closing => {
+                    self.count_outcome(cx, true);
                     streams.finish(self.client);
                     streams.release(self.client);
                     Some(SessionPoll::Done)
@@ -485,6 +486,17 @@ impl Session {
         self.stage = GatewayStage::Closing;
     }
 
+    /// Counts the first outcome of a request for its route.
+    fn count_outcome(&mut self, cx: &mut GatewayContext<'_>, is_error: bool) {
+        if let Some(pending) = &mut self.pending
+            && let Some(route) = pending.route.take()
+            && let Some(stats) = cx.registry.route_stats(route)
+        {
+            stats.errors += u64::from(is_error);
+            stats.latency.add(cx.now.since(pending.since));
+        }
+    }
+
     /// Closes the connection to an instance without counting a failure.
     fn release_upstream(
         &self,
@@ -531,6 +543,7 @@ impl Session {
         let may_retry = pending.may_retry();
         match response.status {
             101 => {
+                self.count_outcome(cx, false);
                 self.stage = GatewayStage::Upgraded(upstream, Pipe::default());
                 return;
             }
@@ -551,6 +564,7 @@ impl Session {
             drop_server(upstream, streams);
             return self.retry(upstream.backend, "it answers with 502, 503 or 504", cx);
         }
+        self.count_outcome(cx, response.status >= 500);
         if let Some(service) = self.service(cx.registry) {
             if let Some(backend) = service.group.backend_mut(upstream.backend) {
                 backend.counters.server_errors += u64::from(response.status >= 500);
@@ -684,6 +698,8 @@ pub(crate) fn drop_server(upstream: Upstream, streams: &mut dyn Streams) {
 
 pub struct ProxiedRequest {
     pub service: u32,
+    /// The ID of its route, until the outcome has been counted there.
+    pub route: Option<u32>,
     /// The head, rewritten for the back end.
     pub head: Vec<u8>,
     pub sent: usize,
@@ -711,6 +727,7 @@ impl ProxiedRequest {
     ) -> Self {
         Self {
             service,
+            route: None,
             head,
             sent: 0,
             http: request.http.clone(),

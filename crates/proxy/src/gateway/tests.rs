@@ -108,6 +108,32 @@ fn idempotent_request_survives_a_dead_or_busy_instance() {
 }
 
 #[test]
+fn a_route_counts_requests_errors_and_latency_across_reloads() {
+    let fields = [
+        ("service web", "--check none"),
+        ("instance web 10.0.0.1:1", ""),
+        ("route all", "--to web"),
+    ];
+    let mut rig = Rig::new("");
+    rig.gateway.registry.reload(fields.into_iter());
+    let client = rig.send_request(GET);
+    let server = rig.server(1);
+    rig.gateway.registry.reload(fields.into_iter());
+    rig.now = rig.now + Duration::from_millis(7);
+    rig.write(server, OK);
+    for response in [
+        "HTTP/1.1 500 Oops\r\nContent-Length: 0\r\n\r\n",
+        "nonsense\r\n\r\n",
+    ] {
+        rig.write(client, POST);
+        rig.write(server, response);
+    }
+    let stats = &rig.gateway.registry.routes[0].stats;
+    assert_eq!((stats.requests, stats.errors), (3, 2));
+    assert_eq!(stats.latency.sum(), Duration::from_millis(7));
+}
+
+#[test]
 fn non_idempotent_request_is_sent_once() {
     let mut rig = Rig::new("");
     let client = rig.send_request(POST);

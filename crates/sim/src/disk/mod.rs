@@ -103,6 +103,10 @@ impl SimDisk {
         self.boundaries
     }
 
+    pub const fn written_bytes(&self) -> u64 {
+        self.view.written_bytes
+    }
+
     pub const fn read_bytes(&self) -> u64 {
         self.view.read_bytes
     }

@@ -132,6 +132,11 @@ fn a_restore_starts_what_ran_at_the_backup() {
     call(world, "POST /containers/ran/start", "", 204);
     world.exec_ok(2, "backup target add local backups");
     world.exec_ok(2, "backup create local");
+    let timeline = world.exec_ok(0, "cluster timeline");
+    assert!(
+        timeline.contains("deployed") && timeline.contains("backup-done"),
+        "{timeline}"
+    );
     for action in ["new/start", "new/stop", "ran/stop"] {
         call(world, &format!("POST /containers/{action}"), "", 204);
     }
@@ -225,4 +230,35 @@ fn an_image_whose_tag_has_moved_still_runs_by_its_id() {
         call(world, "POST /containers/old/wait", "", 200)["StatusCode"],
         134
     );
+}
+
+#[test]
+fn a_job_follows_a_compose_service_to_its_next_container() {
+    let world = &mut cluster("sleep");
+    let labels =
+        json!({ "com.docker.compose.project": "shop", "com.docker.compose.service": "db" });
+    let db = json!({ "Image": "app", "Cmd": ["x"], "Labels": labels, "HostConfig": { "Memory": 1 << 20 } }).to_string();
+    call(world, "POST /containers/create?name=shop-db-1", &db, 201);
+    world.exec_ok(2, "cron create shop-job @yearly --exec shop-db-1 -- x");
+    call(world, "DELETE /containers/shop-db-1", "", 204);
+    call(world, "GET /networks/shop_default", "", 404);
+    call(world, "POST /containers/create?name=0a_db", &db, 201);
+    call(world, "POST /containers/0a_db/start", "", 204);
+    world.exec_ok(2, "cron run shop-job");
+    world.run_for(Duration::from_secs(2));
+    assert_contains(&world.exec_ok(2, "cron list"), "running");
+}
+
+#[test]
+fn a_prune_keeps_what_only_a_job_uses() {
+    let world = &mut cluster("sleep");
+    call(world, "POST /networks/create", r#"{"Name":"lan"}"#, 201);
+    call(world, "POST /volumes/create", r#"{"Name":"out"}"#, 201);
+    world.exec_ok(
+        2,
+        "cron create job @yearly --image app --join lan --volume out:/out",
+    );
+    call(world, "POST /networks/prune", "", 200);
+    call(world, "GET /networks/lan", "", 200);
+    call(world, "DELETE /volumes/out", "", 409);
 }

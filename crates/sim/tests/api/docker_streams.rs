@@ -107,13 +107,13 @@ fn a_client_that_stops_reading_its_logs_delays_nobody() {
     let writer = open(world, "POST /containers/cat/attach?stream=1&stdin=1", "");
     let mut stalled = open(world, FOLLOW, "");
     let mut follower = open(world, FOLLOW, "");
-    // This is more than the largest log and the buffers on the way hold.
-    for number in 0..400 {
+    // This is more than the buffers on the way hold.
+    for number in 0..200 {
         writer.write(world, format!("{number:4000}.\n").as_bytes());
         follower.wait_for(world, &format!(" {number}.\n"));
         follower.received.clear();
     }
-    stalled.wait_for(world, "bytes were dropped");
+    stalled.wait_for(world, " 199.\n");
     world.crash(HOST);
     follower.wait_for(world, "[node 3: the node does not answer");
 }

@@ -4,6 +4,7 @@ use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::Duration;
 use rayos_base::wall_clock::TimeSource;
 use rayos_base::wall_time::WallTime;
+use rayos_kernel::clients::NetClients;
 use rayos_kernel::cluster::kv::{ApplyError, Database};
 use rayos_kernel::registry::Lookup;
 use rayos_sim::segment::Segment;
@@ -39,12 +40,14 @@ fn wall(skew: i64) -> WallTime {
 }
 
 /// Sets how far off a node's wall clock is. The offset persists across reboots.
-fn set_skew(world: &mut World, node: usize, skew: i64) {
+pub(super) fn set_skew(world: &mut World, node: usize, skew: i64) {
     world.machine(node).settings.rtc = Some(wall(skew));
     let now = world.now();
     let time = WallTime::from_nanos(wall(skew).as_nanos() + now.as_nanos());
-    let clock = &mut world.kernel(node).cx().clock;
-    clock.set(now, time, TimeSource::Rtc);
+    let cx = world.kernel(node).cx();
+    cx.clock.set(now, time, TimeSource::Rtc);
+    // The time keeper would undo the step in the next tick.
+    cx.get_mut::<NetClients>().time.clock = cx.clock;
 }
 
 fn power_cycle(world: &mut World, skews: &[i64]) {

@@ -4,6 +4,7 @@ mod accounts;
 mod address;
 mod admission;
 mod chunk_links;
+mod cron;
 mod divergence;
 mod faults;
 mod joining;

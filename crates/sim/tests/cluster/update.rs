@@ -215,8 +215,17 @@ fn a_kernel_that_cannot_rejoin_is_rolled_back_on_all_nodes_that_tried_it() {
     for (unsupported, reboots) in [(1, &[1, 1][..]), (2, &[1, 2, 2, 1])] {
         let mut rig = Rig::new(3);
         rig.unsupported = Some(unsupported);
+        rig.site
+            .world
+            .put_file(0, "hook", b"http://10.77.0.98/")
+            .unwrap();
+        rig.expect(0, "monitor receiver add ops slack hook", "saved");
         rig.expect(0, "cluster update new", "all nodes have");
         rig.run_until(0, "stopped");
+        // A planned reboot is recorded, but no receiver is told.
+        rig.expect(0, "monitor history", "node-lost");
+        let problems = rig.site.world.exec_ok(0, "status problems");
+        assert!(!problems.contains("cannot send"), "{problems}");
         assert_eq!(rig.reboots, reboots);
         rig.expect_updated(false);
         let reason = format!("node {}: the new kernel", unsupported + 1);

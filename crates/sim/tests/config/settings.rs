@@ -28,11 +28,10 @@ fn apply(world: &mut World, tables: &str) {
 
 #[test]
 fn removing_a_resource_returns_to_the_boot_setting() {
-    let mut world = node("log=warn threat=off webhook=http://10.77.0.9/");
+    let mut world = node("log=warn threat=off");
     for (command, query) in [
         ("log level debug", "log status | match levels"),
         ("threat mode respond", "threat status | match mode"),
-        ("monitor webhook off", "monitor status | match url"),
         ("monitor remove threat", "monitor rules"),
         ("device quota set 2 network-out none", "device quota 2"),
         ("device tenant 1", "net interfaces | match eth0t1"),

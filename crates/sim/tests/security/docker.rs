@@ -221,19 +221,43 @@ fn an_operator_of_one_project_sees_and_touches_no_other() {
     let foreign = r#"{"Image":"a","Labels":{"com.docker.compose.project":"blog"}}"#;
     client.expect(&mut lab.world, "POST /containers/create", foreign, 403);
 
+    lab.run("monitor add any schedule_replicas_missing < 9 for 1h");
+    lab.world.run_for(Duration::from_secs(6));
+    assert_contains(&lab.run("monitor alerts"), "blog-web");
     create_user(&mut lab, "root", "--role admin", 2);
     lab.run("user console-login on");
     lab.run(&token);
+    let alerts = lab.run("monitor alerts");
+    assert!(
+        alerts.contains("shop-web") && !alerts.contains("blog"),
+        "{alerts}"
+    );
     lab.run("schedule set shop-web --env A=1");
+    lab.world.run_for(Duration::from_secs(1));
+    for (service, is_seen) in [("shop-web", true), ("blog-web", false)] {
+        let history = lab
+            .world
+            .exec(0, &format!("observe history --service {service}"))
+            .text;
+        assert_eq!(history.contains("service_memory_bytes"), is_seen);
+    }
+    assert!(!lab.run("project logs shop").contains("blog"));
+    let timeline = lab.run("cluster timeline");
+    assert_contains(&timeline, "user-al");
+    assert!(
+        !timeline.contains("blog") && !timeline.contains("booted"),
+        "{timeline}"
+    );
     let options = "--secret blog-key, --join blog-default, --pod blog-a, --group blog-web, --tenant 1, \
-        --connect blog-web:80, --key-prefix a, --bucket pics, --priority 1, --volume blog-data:/a --node 1";
+        --connect blog-web:80, --key-prefix a, --bucket pics, --priority 1, --scrape all, --volume blog-data:/a --node 1";
     let mut lines = Vec::from_iter(
         options
             .split(", ")
             .map(|it| format!("schedule set shop-web {it}")),
     );
     let commands = "schedule run a --name blog-web, schedule run a --name blog-db, schedule logs blog-web, \
-        project stop blog, project get blog/.env, schedule apply /projects/blog/compose.yml";
+        observe history --project blog, project logs blog, cron logs blog-web, monitor test, \
+        project stop blog, project show blog, cluster timeline --project blog, project get blog/.env, schedule apply /projects/blog/compose.yml";
     lines.extend(commands.split(", ").map(String::from));
     for line in lines {
         assert_contains(&lab.world.exec(0, &line).text, "permission denied");

@@ -170,6 +170,8 @@ fn every_read_only_command_succeeds_without_capabilities() {
         "lb show",
         "mesh show",
         "schedule show",
+        "project show",
+        "cron show",
         "audit notary",
         "bft",
         "diststore",

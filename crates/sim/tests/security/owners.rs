@@ -637,6 +637,8 @@ fn no_command_by_any_way_in_shows_or_changes_what_the_kernel_owns() {
         .find(|it| it.starts_with("backup_key"))
         .unwrap();
     lab.run("storage create own --type block --size 1M; storage write own 0 mine");
+    // The first event creates the volume of the history.
+    lab.wait_ms(2000);
     let before = state(&mut lab);
     lab.run("user console-login on");
     let mut attack = Attack {

@@ -13,16 +13,17 @@ use rayos_kernel::security::Security;
 use rayos_kernel::subsystem::*;
 
 const LIMITS: &str = "--service web --key-prefix web/ --bucket pics";
-const READER: &str = "kv get, kv list, kv watch, diststore get, diststore list, containers logs, containers secrets, \
-    schedule logs, schedule crashes, threat status, threat events, threat baselines, config history";
+const READER: &str = "kv get, kv list, kv watch, diststore get, diststore list, containers logs, containers secrets, cron logs, \
+    project logs, schedule logs, schedule crashes, threat status, threat events, threat baselines, config history, cluster timeline";
 const OPERATOR: &str = "containers, schedule, project, vm, network, lb, mesh, kv, dtxn, diststore, storage, monitor, dhcp, ls, \
-    df, net ping, net dns, net fetch, cluster ping";
+    df, net ping, net dns, net fetch, cluster ping, cron";
 /// Includes the actions whose sample names a file outside `apps/`.
 const NOT_OPERATOR: &str = "containers apply, containers secrets create, schedule apply, schedule policy, vm import, \
     vm display, vm restore, network connect, network disconnect, network nat add, network nat remove, network mirror, \
     network capture, kv restore, diststore start, diststore keys, diststore keys create, diststore keys delete, \
     diststore rebalance, diststore drain, diststore undrain, storage format, storage accept-loss, storage join, \
-    storage degraded, storage system delete, storage unlock, storage seal, monitor webhook, containers volumes import, \
+    storage degraded, storage system delete, storage unlock, storage seal, monitor receiver add, \
+    monitor receiver remove, monitor test, monitor heartbeat, containers volumes import, \
     containers volumes export, containers registry set, mesh serve";
 
 /// Lines whose arguments decide, with the users other than the admin who may run them.

@@ -132,8 +132,12 @@ impl Session {
                 drain(lab, *stream)
             }
             Self::WebSocket(stream) => {
-                assert!(path.len() < 126, "{line} needs a longer frame");
-                lab.send(*stream, [0x81, 0x80 | path.len() as u8, 0, 0, 0, 0]);
+                if path.len() < 126 {
+                    lab.send(*stream, [0x81, 0x80 | path.len() as u8, 0, 0, 0, 0]);
+                } else {
+                    let [high, low] = (path.len() as u16).to_be_bytes();
+                    lab.send(*stream, [0x81, 0x80 | 126, high, low, 0, 0, 0, 0]);
+                }
                 lab.send(*stream, path);
                 drain(lab, *stream)
             }

@@ -196,3 +196,8 @@ fn a_migrating_machine_keeps_its_owner() {
     let owner = VmManifest::for_migration("web", &destination).owner;
     assert_eq!(owner.as_deref(), Some("user-greedy"));
 }
+
+#[test]
+fn a_job_is_charged_between_its_runs() {
+    Site::boot().take_all("cron create j# @yearly --image sleep --memory 2M", HEAP);
+}

@@ -24,9 +24,13 @@ fn boot(nodes: u64) -> World {
         ..Settings::default()
     });
     let mut world = World::with_formatted_disks(settings.collect(), Duration::from_secs(3));
-    for file in ["web.wasm", "web2.wasm"] {
+    for (file, program) in [
+        ("web.wasm", "web"),
+        ("web2.wasm", "web"),
+        ("report.wasm", "hello"),
+    ] {
         world
-            .put_file(0, file, &programs::compile("web").unwrap())
+            .put_file(0, file, &programs::compile(program).unwrap())
             .unwrap();
     }
     let shop = b"services: {web: {image: web.wasm, expose: [80]}}";

@@ -14,11 +14,11 @@ const VERBS: &str = "abort accept accept-loss ack add admit anchor append apply 
     export fetch flush format get grant import inform inject install isolate join kill list load merge migrate mirror move \
     pause ping poll prune pull put read rebalance receive redirect register release reload remove renew rescue reset resize \
     respond restart restore resume revoke rollback rotate rotate-key run save scale scrub seal serve set shape show silence \
-    skip snapshot split start stop store suspend transfer trust type undo undrain unlock unset update verify wait watch write zero";
+    skip snapshot split start stop store suspend test transfer trust type undo undrain unlock unset update verify wait watch write zero";
 /// The settings of the form `NOUN SETTING VALUE`, and views that have to ask a device or another node.
 const NOUNS: &str = "auto balance balloon canary class code consistency console console-login degraded depth display dns earlier \
-    file keys latency level limit mode overcommit pcrs policy previous qos quote reserve sampling standing store-password syslog \
-    tenant tokens vm webhook";
+    file heartbeat keys latency level limit mode overcommit pcrs policy previous qos quote reserve sampling standing store-password syslog \
+    tenant tokens vm";
 const OPPOSITES: [(&str, &str); 3] = [("create", "delete"), ("add", "remove"), ("grant", "revoke")];
 
 /// The commands and subcommands that RayOS promises to keep.

@@ -269,6 +269,22 @@ fn a_schedule_keeps_the_newest_backups_and_warns_when_it_fails() {
 }
 
 #[test]
+fn only_a_good_backup_ends_the_alert_of_a_failed_one() {
+    let world = &mut single();
+    run(world, 0, "backup target add broken blocked; put blocked");
+    assert!(!world.exec(0, "backup create broken").has_succeeded);
+    let fires_after_reboot = |world: &mut World| {
+        world.run_for(Duration::from_secs(1));
+        world.power_cycle(0);
+        world.run_for(Duration::from_secs(12));
+        run(world, 0, "monitor alerts").contains("backup-failed")
+    };
+    assert!(fires_after_reboot(world));
+    run(world, 0, "rm blocked; backup create broken");
+    assert!(!fires_after_reboot(world));
+}
+
+#[test]
 fn another_node_takes_over_a_schedule_and_all_warn_when_it_is_overdue() {
     let machines = Settings::founding_nodes(&Segment::new(0), 3, "");
     let world = &mut World::with_formatted_disks(machines, Duration::from_secs(2));
@@ -285,6 +301,7 @@ fn another_node_takes_over_a_schedule_and_all_warn_when_it_is_overdue() {
     assert_ne!(verified[0], verified[1]);
     let status = run(world, 0, "status all");
     assert_contains(&status, "the backup to broken is overdue");
+    assert_contains(&run(world, 0, "monitor alerts"), "backup-overdue");
     assert!(!status.contains("the backup to far"), "{status}");
 }
 

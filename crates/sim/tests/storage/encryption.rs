@@ -5,6 +5,7 @@ use rayos_base::time::Duration;
 use rayos_boot::{BootState, BundleIndex, TrialState, UpdatePackage};
 use rayos_kernel::registry::Lookup;
 use rayos_kernel::storage::Storage;
+use rayos_kernel::storage::chunks::Chunks;
 use rayos_sim::{DiskSettings, Settings, SimTpm, TpmSettings, World};
 
 use super::versions::rename_log_partition;
@@ -95,6 +96,11 @@ fn markers_are_on_a_plain_disk_but_not_on_an_encrypted_one() {
             &[64],
         );
         node.wait(1);
+        // It waits in memory for the pool.
+        let store = &mut node.0.kernel(0).cx().get_mut::<Chunks>().store;
+        store
+            .append("logs/a/b", 1, 1, b"marker-log", Duration::ZERO)
+            .unwrap();
         if is_encrypted {
             node.0.encrypt_disk(0, FORMAT);
         } else {
@@ -116,7 +122,7 @@ fn markers_are_on_a_plain_disk_but_not_on_an_encrypted_one() {
         node.wait(3);
         // The operator's own file is the one copy that may be found.
         let image = node.image(0).replacen("marker-secret", "", 1);
-        for kind in ["key", "value", "block", "name", "object", "net"] {
+        for kind in ["key", "value", "block", "name", "object", "net", "log"] {
             assert_eq!(
                 image.contains(&format!("marker-{kind}")),
                 !is_encrypted,
@@ -263,7 +269,8 @@ fn a_mirror_is_encrypted_too_and_plain_disks_never_mix_with_it() {
     node.0.machine(0).disks.remove(0);
     node.reboot(|_| {});
     node.0.exec_ok(0, "storage degraded");
-    node.wait(1);
+    node.wait(7);
+    node.expect("monitor alerts", "pool-degraded");
     node.expect_open();
     node.expect("kv get name", "treasure");
 }

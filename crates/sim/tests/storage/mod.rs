@@ -2,6 +2,7 @@
 
 mod backup;
 mod bundles;
+mod chunks;
 mod encryption;
 mod files;
 pub mod log;

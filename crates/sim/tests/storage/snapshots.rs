@@ -166,6 +166,27 @@ fn a_full_pool_loses_only_the_oldest_automatic_snapshots_that_hold_space() {
     assert_contains(&status, "storage delete kept@monday");
 }
 
+#[test]
+fn full_volumes_and_a_full_pool_raise_alerts() {
+    let nodes = Settings::founding_nodes(&Segment::new(0), 1, "");
+    let world = &mut World::with_formatted_disks(nodes, SECOND);
+    world.put_file(0, "filler", &vec![1; 512 << 10]).unwrap();
+    for line in [
+        "diststore start",
+        "storage create ext4.db --type distributed --size 512K",
+        "storage create ext4.own --size 512K",
+        "vm import filler ext4.db; vm import filler ext4.own",
+    ] {
+        world.exec_ok(0, line);
+    }
+    fill_pool(world, 0);
+    world.run_for(Duration::from_secs(80));
+    for alert in ["pool-full", "volume=db", "volume=own"] {
+        let row = world.exec_ok(0, &format!("monitor alerts | match {alert}"));
+        assert_contains(&row, "firing");
+    }
+}
+
 /// Each is in another leaf of the block map, and some are below other pages.
 const OFFSETS: [&str; 4] = ["0", "1M", "300M", "70G"];
 

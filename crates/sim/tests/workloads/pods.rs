@@ -210,7 +210,12 @@ fn a_service_without_ready_replicas_raises_an_alert_unless_it_is_scaled_to_zero(
     let mut node = Node::new("", None);
     node.0.exec(0, "schedule run sleep --memory 128K");
     node.0.exec(0, "schedule run trap --memory 128K");
+    node.0.exec(
+        0,
+        "containers run trap --name loop -m 128K --restart always",
+    );
     node.0.run_for(Duration::from_secs(75));
+    node.expect("monitor alerts", "crash-loop container=loop pending");
     node.expect("monitor alerts", "service-down service=trap firing");
     node.0.exec_ok(0, "schedule scale trap 0");
     node.0.run_for(Duration::from_secs(30));

@@ -89,6 +89,11 @@ pub trait Streams {
         }
     }
 
+    /// Continues an outgoing connection with TLS. The stream is `Connecting` until the server has proved to be `host`.
+    fn start_tls(&mut self, _id: StreamId, _host: &str) -> Result<(), ConnectError> {
+        Err(ConnectError::Unreachable)
+    }
+
     /// Opens a stream for one request to an HTTP/2 server. Only the `http2` layer supports this method.
     ///
     /// If a client is given, the stream's memory is charged to that client.

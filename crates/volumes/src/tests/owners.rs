@@ -162,7 +162,7 @@ fn users_cannot_take_the_last_slots_from_the_kernel() {
     }
     for owner in VolumeOwner::ALL {
         rig.owner = owner;
-        let is_essential = matches!(owner.name(), "store" | "diststore" | "backup");
+        let is_essential = matches!(owner.name(), "store" | "diststore" | "backup" | "history");
         assert_eq!(rig.create("more", 1).is_ok(), is_essential, "{owner}");
     }
 }

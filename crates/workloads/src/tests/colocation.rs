@@ -1,6 +1,7 @@
 //! Services that share volumes.
 
 use super::model::CAPACITY;
+use crate::dependency::awaited_job;
 use crate::planner::next_plan;
 use crate::state::*;
 
@@ -116,4 +117,53 @@ fn groups_that_a_new_service_cannot_join_fail_over_separately() {
     deploy(state, "ab", 10);
     state.gone.insert(1);
     assert_eq!(settle(state), [2, 3]);
+}
+
+#[test]
+fn a_job_that_does_not_fit_neither_moves_nor_delays_a_service() {
+    let state = &mut cluster();
+    state.desired.policy.strategy = PlacementStrategy::FirstFit;
+    deploy(state, "x", 50);
+    deploy(state, "a", 10);
+    assert_eq!(settle(state), [1; 2]);
+    state.desired.jobs.insert("ab".into());
+    deploy(state, "ab", 50);
+    assert_eq!(settle(state), [1; 2]);
+    let dependent = state.plan.rollouts.entry("y".into()).or_default();
+    dependent.target.dependencies.push(Dependency {
+        service: "ab".into(),
+        condition: DependencyCondition::Completed,
+    });
+    assert_eq!(awaited_job(state, "y"), None);
+}
+
+#[test]
+fn groups_that_only_a_job_joins_can_fail_over_separately() {
+    let state = &mut cluster();
+    state.desired.policy.strategy = PlacementStrategy::FirstFit;
+    state.desired.jobs.insert("ab".into());
+    deploy(state, "a", 40);
+    deploy(state, "b", 40);
+    deploy(state, "ab", 10);
+    assert_eq!(settle(state), [1; 3]);
+    state.desired.services.get_mut("ab").unwrap().replicas = 0;
+    deploy(state, "x", 55);
+    deploy(state, "y", 55);
+    assert_eq!(settle(state), [1, 1, 2, 3]);
+    state.gone.insert(1);
+    assert_eq!(settle(state), [2, 3, 2, 3]);
+}
+
+#[test]
+fn a_pending_run_does_not_start_with_volumes_for_which_it_was_not_placed() {
+    let state = &mut cluster();
+    deploy(state, "j", 10);
+    state.desired.jobs.insert("j".into());
+    state.desired.retained.entry("j".into()).or_default().number = 1;
+    assert_eq!(settle(state), [1]);
+    let template = &mut state.desired.services.get_mut("j").unwrap().template;
+    template.revision += 1;
+    template.needs.volumes.extend([String::from("a")]);
+    assert!(settle(state).is_empty());
+    assert!(state.has_ended("j", 1));
 }

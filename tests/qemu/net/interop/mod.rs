@@ -1,6 +1,7 @@
 //! The network stack against other implementations.
 
 mod acme;
+mod mail;
 mod names;
 mod quic;
 mod tls;

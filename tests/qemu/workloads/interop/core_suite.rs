@@ -309,7 +309,7 @@ fn run(node: &mut ContainerNode, name: &str, script: &Script) -> anyhow::Result<
         "containers run {name} --name test --port {PORT} --handler cgi --memory 64M"
     ))?;
     let cases = [&script.traps[..], &[(0, PASSED.into())]].concat();
-    // Run the cases in batches of 100, so that all exit reasons fit in the container's log.
+    // Run the cases in batches of 100, so that all exit reasons fit in one report.
     for cases in cases.chunks(100) {
         node.lab.in_namespace(|| {
             for (line, _) in cases {

@@ -4,6 +4,7 @@ mod applications;
 mod clones;
 mod compose_mounts;
 mod docker;
+mod history;
 mod hostile;
 mod network;
 mod options;
@@ -341,7 +342,9 @@ fn a_hostile_image_gets_a_clear_error_and_leaves_nothing_behind() -> Result<()> 
     site.run("containers images prune")?;
     // The layers of a failed pull stay for a while, unless they are pruned.
     let inventory = "containers images prune; containers list; containers images; vm list; ls images; storage volumes; storage snapshots";
-    let before = site.nodes.run(inventory)?;
+    // The first write of metrics or events creates their volume, at any time.
+    let count = |text: &str| text.lines().count() - text.matches("rayos.history").count();
+    let before = count(&site.nodes.run(inventory)?);
     for (tag, error) in [
         ("cut-tar", "layer 1 is truncated"),
         ("cut-gzip", "layer 2 is truncated"),
@@ -356,7 +359,7 @@ fn a_hostile_image_gets_a_clear_error_and_leaves_nothing_behind() -> Result<()> 
         ("link-loop", "Too many levels of symbolic links"),
     ] {
         site.expect(&format!("containers run busybox:{tag}"), false, error)?;
-        site.wait_until(inventory, |it| it.lines().count() == before.lines().count())
+        site.wait_until(inventory, |it| count(it) == before)
             .context(tag)?;
     }
     // This takes until the template has expired.
@@ -551,6 +554,11 @@ fn a_compose_file_gives_the_same_result_on_one_node_and_on_three() -> Result<()>
         )?;
         site.expect("schedule logs shop-migrate", true, "hello from busybox")?;
         site.expect("schedule logs shop-migrate", true, "welcome")?;
+        if command == "schedule" {
+            site.run("cron create shop-job '* * * * *' --exec shop-db --env A=tock -- sh -c 'echo tick $A; exit 3'")?;
+            site.wait_for("cluster timeline", "run 1 failed: exit code 3")?;
+            site.expect("cron logs shop-job --run 1", true, "tick tock")?;
+        }
         for node in 1..=node_count {
             site.nodes.at = node;
             site.wait_for_page("web", 8081, "hello from busybox")?;

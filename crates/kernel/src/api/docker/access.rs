@@ -3,7 +3,7 @@
 //! Invariant: no handler runs before the gate has authorised that command. So roles, the policy and the audit trail
 //! apply as in the shell, whatever a handler forgets.
 
-use crate::subsystem::{CommandRequest, Failure, KernelContext, Permit};
+use crate::subsystem::{Failure, KernelContext, Permit};
 use alloc::format;
 use rayos_base::subject::Subject;
 use rayos_docker::{
@@ -94,22 +94,5 @@ pub(super) fn authorize(
     words: &str,
     summary: &str,
 ) -> Result<Permit, Failure> {
-    let (noun, verb) = words.split_once(' ').unwrap_or((words, ""));
-    let mut commands = (cx.catalog.commands)().into_iter();
-    let command = commands
-        .find(|it| it.name == noun)
-        .ok_or("no such command")?;
-    let action = command
-        .actions
-        .iter()
-        .find(|it| it.name == verb)
-        .ok_or("no such command")?;
-    cx.authorize(&CommandRequest {
-        subject,
-        command,
-        action,
-        arguments: &[],
-        line: &format!("docker {summary}"),
-        is_scoped: true,
-    })
+    cx.authorize_scoped(subject, words, &format!("docker {summary}"))
 }

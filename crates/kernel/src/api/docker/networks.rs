@@ -28,7 +28,15 @@ pub(super) async fn handle(
     let body = exchange.json(cx).await?;
     let containers = inventory::list(cx).await;
     let all = cx.with(|kernel, _| networks::list(kernel.config.current()));
-    let snapshot = Snapshot { all, containers };
+    let used = cx.with(|kernel, _| {
+        let joined = inventory::settings(kernel).flat_map(|it| it.joined_networks());
+        SortedSet::from_iter(joined.map(|it| it.network))
+    });
+    let snapshot = Snapshot {
+        all,
+        containers,
+        used,
+    };
     let find = |reference: &str| find_network(&snapshot.all, exchange.scope(), reference);
     match &route {
         NetworkRoute::List => list(exchange, &snapshot),
@@ -60,6 +68,8 @@ pub(super) async fn handle(
 struct Snapshot {
     all: SortedMap<String, NetworkView>,
     containers: Vec<ContainerView>,
+    /// The keys of the networks that containers and jobs have joined, whether they run or not.
+    used: SortedSet<String>,
 }
 
 impl Snapshot {
@@ -68,15 +78,6 @@ impl Snapshot {
             .values()
             .filter(|it| is_visible(scope, it))
             .collect()
-    }
-
-    /// The keys of the networks that containers have joined, whether they run or not.
-    fn used_keys(&self) -> SortedSet<String> {
-        let joined = self
-            .containers
-            .iter()
-            .flat_map(|it| it.settings.joined_networks());
-        joined.map(|it| it.network).collect()
     }
 }
 
@@ -104,7 +105,7 @@ fn list(exchange: &mut Exchange, snapshot: &Snapshot) -> Result<(), ApiError> {
     let known = ["dangling", "driver", "id", "label", "name", "scope", "type"];
     let filters = exchange.query().filters(&known)?;
     let wants_dangling = filters.flag("dangling")?;
-    let used = snapshot.used_keys();
+    let used = &snapshot.used;
     let mut entries = Vec::new();
     for network in snapshot.visible(exchange.scope()) {
         let resource = &network.resource;
@@ -244,6 +245,18 @@ async fn delete(
             "error while removing network: network {name} has active endpoints"
         )));
     }
+    // A project's own networks need no resource, and `docker compose down` must be able to remove them.
+    let has_job = cx.with(|kernel, _| {
+        let mut joined = inventory::jobs(kernel)
+            .iter()
+            .flat_map(|it| &it.memberships);
+        joined.any(|it| it.network == network.key)
+    });
+    if has_job {
+        return Err(ApiError::forbidden(format!(
+            "error while removing network: a job has joined network {name}; see cron list"
+        )));
+    }
     change
         .commit(cx, &mut |config, _| {
             if !config.remove::<ContainerNetworkResource>(&network.key) {
@@ -266,7 +279,7 @@ async fn prune(
     let filters = exchange.query().filters(&["label", "label!", "until"])?;
     let now = cx.with(|kernel, _| kernel.clock.at(kernel.now()));
     let until = filters.until(now)?.map_or(u64::MAX, |it| it.as_secs());
-    let used = snapshot.used_keys();
+    let used = &snapshot.used;
     let mut deleted = Vec::new();
     for network in snapshot.visible(exchange.scope()) {
         let resource = &network.resource;

@@ -22,8 +22,6 @@ pub(super) struct Relay {
     pub detach_keys: Option<DetachKeys>,
     /// Input waits until the start, which may be on another node.
     pub has_started: bool,
-    /// Whether the loss of the node is no error, because it ends the run that the client follows.
-    pub follows_log: bool,
 }
 
 impl Relay {
@@ -34,7 +32,6 @@ impl Relay {
             has_input: false,
             detach_keys: None,
             has_started: false,
-            follows_log: false,
         }
     }
 
@@ -63,12 +60,8 @@ impl Relay {
         }
         while exchange.is_writable() {
             match self.stream.try_receive().transpose()? {
-                Ok(ContainerFrame::Output {
-                    is_stderr,
-                    time_ns,
-                    bytes,
-                }) => {
-                    exchange.write_now(&self.encoder.encode(is_stderr, time_ns, &bytes));
+                Ok(ContainerFrame::Output { is_stderr, bytes }) => {
+                    exchange.write_now(&self.encoder.encode(is_stderr, 0, &bytes));
                     cx.wake_all();
                 }
                 Ok(ContainerFrame::Done) => {}
@@ -76,11 +69,6 @@ impl Relay {
                 Ok(ContainerFrame::End) => return Some(Ok(RelayEnd::Finished)),
                 Ok(ContainerFrame::Withdrawn) => return Some(Ok(RelayEnd::Withdrawn)),
                 Ok(_) => return Some(Err(unexpected_frame())),
-                // Compose follows the next run by itself, but an error would end the logs of all its containers.
-                Err(failure) if self.follows_log => {
-                    exchange.write_now(&self.encoder.encode_notice(&failure.text));
-                    return Some(Ok(RelayEnd::Finished));
-                }
                 Err(failure) => {
                     exchange.write_now(&self.encoder.encode_error(&failure.text));
                     return Some(Err(failure));

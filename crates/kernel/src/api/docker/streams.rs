@@ -3,7 +3,9 @@
 use super::access;
 use super::exchange::Exchange;
 use super::relay::{Relay, RelayEnd};
+use crate::cluster::streams::member_nodes;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
+use crate::workloads::logs::{LogClient, LogRead};
 use crate::workloads::schedule::inventory::{self, ContainerKind, ContainerView};
 use crate::workloads::schedule::lifecycle::{self, LifecycleError, WaitCondition};
 use crate::workloads::schedule::remote::{
@@ -13,12 +15,15 @@ use crate::workloads::schedule::remote::{
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::ToString;
+use alloc::vec::Vec;
+use core::task::Poll;
 use rayos_base::failure::excerpt;
 use rayos_base::time::Duration;
 use rayos_base::verdict::Verdict;
 use rayos_docker::streams::{self, DetachKeys, OutputEncoder};
 use rayos_docker::{ApiError, SHORT_ID_DIGITS, StatusCode, StreamRoute, json as fields};
 use rayos_http::JSON_CONTENT_TYPE;
+use rayos_monitoring::logs::RecordKind;
 use rayos_oci::{SIGKILL, UsageSample, signal_number};
 use rayos_workloads::run::{RunState, StopOptions};
 use rayos_workloads::state::NodeNumber;
@@ -91,36 +96,58 @@ async fn logs(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> ApiR
     let view = exchange.find_container(cx, name).await?;
     let query = exchange.query();
     let encoder = OutputEncoder::for_logs(view.settings.stdio.has_terminal, query)?;
-    let tail = query.get("tail").and_then(|it| it.parse::<usize>().ok());
     let until_ns = query.time("until")?.map(|it| it.as_nanos());
-    let follows = query.flag("follow");
-    let request = ProcessRequest::Logs {
-        lines: tail.unwrap_or(usize::MAX),
-        follows,
-        until_ns: until_ns.filter(|it| *it > 0).unwrap_or(u64::MAX),
-    };
-    if view.node.is_none() {
-        exchange.start_stream(encoder.content_type());
-        return Ok(());
-    }
-    if cx.with(|cx, _| inventory::is_on_failed_node(cx, &view)) {
-        exchange.start_stream(encoder.content_type());
-        exchange.write_now(&encoder.encode_notice("the log is on a node that has failed"));
-        return Ok(());
-    }
-    let stream = open(cx, &view, request)?;
-    // A node that no longer has the container has no output of it either.
-    let has_log = match stream.receive(cx).await.map_err(node_error) {
-        Err(error) if error.status != StatusCode::CONFLICT => return Err(error),
-        result => result.is_ok(),
-    };
+    let mut request = LogRead::default();
+    request.query.tail = query.get("tail").and_then(|it| it.parse().ok());
+    request.query.range.since_ns = query.time("since")?.map_or(0, |it| it.as_nanos());
+    request.query.range.until_ns = until_ns.filter(|it| *it > 0).unwrap_or(u64::MAX);
+    request.follows = query.flag("follow");
     exchange.start_stream(encoder.content_type());
-    if has_log {
-        let mut relay = Relay::new(stream, encoder);
-        relay.follows_log = follows;
-        relay.run(cx, exchange).await?;
-    }
+    Box::pin(send_log(cx, exchange, &view, request, encoder)).await;
     Ok(())
+}
+
+async fn send_log(
+    cx: &mut TaskContext,
+    exchange: &mut Exchange,
+    view: &ContainerView,
+    mut request: LogRead,
+    mut encoder: OutputEncoder,
+) {
+    let follows = request.follows;
+    request.query.source = cx.with(|cx, _| inventory::log_selector(cx, view));
+    request.query.has_exits = false;
+    request.container = Some(view.replica.clone());
+    request.ends_at_restart = true;
+    let nodes = match view.kind {
+        ContainerKind::Bound => Vec::from_iter(view.node),
+        _ => cx.with(|cx, _| member_nodes(cx)),
+    };
+    let mut client = cx.with(|cx, _| LogClient::new(cx, &nodes, request));
+    let poll = |cx: &mut KernelContext| {
+        while exchange.is_writable()
+            && let Poll::Ready(next) = client.poll_line()
+        {
+            let Some(line) = next else {
+                return Some(());
+            };
+            let is_stderr = line.kind != RecordKind::Stdout;
+            exchange.write_now(&encoder.encode(is_stderr, line.time_ns, &line.bytes));
+            cx.wake_all();
+        }
+        exchange.is_closed().then_some(())
+    };
+    cx.poll_each_tick(poll).await;
+    // Most containers have never been on the other nodes.
+    let Some((_, failure)) = client.failures().find(|(node, _)| view.node == Some(*node)) else {
+        return;
+    };
+    // Compose follows the next run by itself, but an error would end the logs of all its containers.
+    if follows || cx.with(|cx, _| inventory::is_on_failed_node(cx, view)) {
+        exchange.write_now(&encoder.encode_notice(&failure.text));
+    } else {
+        exchange.write_now(&encoder.encode_error(&failure.text));
+    }
 }
 
 async fn attach(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> ApiResult {
@@ -135,22 +162,20 @@ async fn attach(cx: &mut TaskContext, exchange: &mut Exchange, name: &str) -> Ap
     let replays_log = query.flag("logs");
     let keys = DetachKeys::parse(query.get("detachKeys").unwrap_or_default())?;
     let encoder = OutputEncoder::new(has_terminal, query.flag("stdout"), query.flag("stderr"));
-    let is_stream = query.flag("stream");
-    let request = if is_stream {
-        ProcessRequest::Attach {
-            has_input,
-            replays_log,
-            is_late: false,
+    if !query.flag("stream") {
+        exchange.hijack(cx, encoder.content_type()).await;
+        if replays_log {
+            Box::pin(send_log(cx, exchange, &view, LogRead::default(), encoder)).await;
         }
-    } else {
-        ProcessRequest::Logs {
-            lines: if replays_log { usize::MAX } else { 0 },
-            follows: false,
-            until_ns: u64::MAX,
-        }
+        return Ok(());
+    }
+    let request = ProcessRequest::Attach {
+        has_input,
+        replays_log,
+        is_late: false,
     };
     // The client starts the container as soon as it has the response.
-    let stream = if is_stream && cx.with(|cx, _| inventory::is_on_failed_node(cx, &view)) {
+    let stream = if cx.with(|cx, _| inventory::is_on_failed_node(cx, &view)) {
         exchange.hijack(cx, encoder.content_type()).await;
         let Some(moved) = wait_for_live_node(cx, &view.id).await else {
             return Ok(());

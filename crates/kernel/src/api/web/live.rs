@@ -16,7 +16,7 @@ use rayos_socket::fairness::{ClientKey, client_to_evict};
 use rayos_socket::stream::{StreamId, StreamState, Streams};
 
 limits! {
-    /// The maximum number of live views, such as open dashboards. Further clients are told to poll.
+    /// The maximum number of live views, such as open dashboards. Further clients are told to retry.
     LIVE_WATCHERS_MAX = 8;
 }
 

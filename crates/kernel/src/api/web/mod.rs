@@ -24,9 +24,10 @@ pub use service::Api;
 use self::limits::API_WORKERS_MAX;
 use crate::certificates::Certificates;
 use crate::mesh::gateway::Mesh;
+pub(crate) use crate::net::directory::METRICS_PORT;
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
-use crate::observe::history;
+use crate::observe::archive;
 use crate::security::Security;
 use crate::security::users::Authenticator;
 use crate::subsystem::{
@@ -66,8 +67,6 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     ..SubsystemEntry::with_constructor(|cx| Box::new(Web::new(cx)))
 };
 
-/// The port that serves only `/metrics`, so that a firewall can expose monitoring without the rest of the API.
-pub(crate) const METRICS_PORT: u16 = 9100;
 pub(crate) const PORTS: [u16; 2] = [HTTP_PORT, METRICS_PORT];
 /// The maximum number of concurrent requests per HTTP/3 connection. The limit leaves slots free for other clients.
 const HTTP3_REQUESTS: usize = HTTP_CONNECTIONS_MAX / 4;
@@ -132,7 +131,7 @@ impl Web {
 
     /// Authorises each new live view as if its client had run the command `observe history`.
     fn admit_watchers(&mut self, cx: &mut KernelContext) {
-        let command = &history::commands::COMMANDS[0];
+        let command = &archive::commands::COMMANDS[0];
         while let Some((slot, subject)) = self.api.live.next_to_authorize() {
             let permit = cx.authorize(&CommandRequest {
                 arguments: &[],

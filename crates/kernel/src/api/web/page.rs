@@ -34,7 +34,7 @@ const CSS: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 const SVG: &str = "image/svg+xml";
 
-static ASSETS: [Asset; 22] = assets! {
+static ASSETS: [Asset; 27] = assets! {
     "/" HTML "index.html",
     "/page.css" CSS "page.css",
     "/favicon.ico" SVG "icon.svg",
@@ -44,16 +44,21 @@ static ASSETS: [Asset; 22] = assets! {
     "/cluster.js" SCRIPT "cluster.js",
     "/dom.js" SCRIPT "dom.js",
     "/flame.js" SCRIPT "flame.js",
+    "/jobs.js" SCRIPT "jobs.js",
     "/layout.js" SCRIPT "layout.js",
     "/live.js" SCRIPT "live.js",
     "/login.js" SCRIPT "login.js",
     "/logs.js" SCRIPT "logs.js",
     "/main.js" SCRIPT "main.js",
     "/metrics.js" SCRIPT "metrics.js",
+    "/nodes.js" SCRIPT "nodes.js",
+    "/projects.js" SCRIPT "projects.js",
     "/reports.js" SCRIPT "reports.js",
+    "/routes.js" SCRIPT "routes.js",
     "/storage.js" SCRIPT "storage.js",
     "/system.js" SCRIPT "system.js",
     "/terminal.js" SCRIPT "terminal.js",
+    "/timeline.js" SCRIPT "timeline.js",
     "/traces.js" SCRIPT "traces.js",
     "/view.js" SCRIPT "view.js",
     "/workloads.js" SCRIPT "workloads.js",
@@ -147,16 +152,14 @@ mod tests {
                 assert!(is_known, "{} names {path}", asset.path);
             }
             assert!(!text.contains("innerHTML"), "{}", asset.path);
-            // Two kinds of external URL are allowed: the SVG namespace, which is never fetched, and links to other
-            // nodes.
+            // The SVG namespace is never fetched.
             let outside = text.replace("http://www.w3.org/2000/svg", "");
-            let outside = outside.replace("\"http://\" + peer.address", "");
             for pattern in ["http:", "https:", "//fonts", "url(", "@import", "import("] {
                 assert!(!outside.contains(pattern), "{} has {pattern}", asset.path);
             }
         }
         assert!(HEADERS.contains("default-src 'none'") && !HEADERS.contains("unsafe"));
-        assert!(ASSETS.iter().map(|asset| asset.bytes.len()).sum::<usize>() < 128 * 1024);
+        assert!(ASSETS.iter().map(|asset| asset.bytes.len()).sum::<usize>() < 160 * 1024);
     }
 
     #[test]

@@ -55,6 +55,8 @@ pub(super) struct StoreClock {
     /// How far the store clock is ahead of the quorum's wall time, which is the highest time that a quorum of wall
     /// clocks has reached.
     ahead_ms: Option<i64>,
+    /// The offset towards which the store clock slews.
+    target_ms: i64,
     startup_ends: Option<Instant>,
     has_quorum: bool,
     /// When the wait for a quorum began.
@@ -75,6 +77,12 @@ pub(super) struct ClockInputs<'a> {
 impl StoreClock {
     pub(super) fn now_ms(&self, now: Instant) -> u64 {
         (millis(now) + self.offset_ms).max(0) as u64
+    }
+
+    /// The median of the voters' wall clocks. If those that answer have none, the store clock decides between them.
+    pub(super) fn quorum_wall_ms(&self, now: Instant) -> Option<u64> {
+        self.has_quorum
+            .then(|| (millis(now) + self.target_ms).max(0) as u64)
     }
 
     /// Whether requests may use the clock. After a boot, a pause or a jump of the monotonic clock, they wait until a
@@ -196,12 +204,14 @@ impl StoreClock {
     fn follow_wall_clocks(&mut self, now: Instant, quorum: usize, elapsed_ms: i64) {
         let walls = self.offsets(|it| (it.reading.wall_ms, it.received));
         let bounds = walls.iter().nth_back(quorum - 1).zip(walls.get(quorum - 1));
+        self.target_ms = self.offset_ms;
         if let Some((&lower, &upper)) = bounds {
             let startup_ends = *self.startup_ends.get_or_insert(now + STARTUP);
             if now >= startup_ends {
                 self.own.is_past_startup = true;
             }
-            let error = self.offset_ms.min(upper).max(lower) - self.offset_ms;
+            self.target_ms = self.offset_ms.min(upper).max(lower);
+            let error = self.target_ms - self.offset_ms;
             let slew = (elapsed_ms / SLEW_DIVISOR).min(SLEW_MS_MAX);
             self.offset_ms += if self.own.is_past_startup {
                 error.clamp(-slew, slew)

@@ -69,6 +69,7 @@ use rayos_base::prng::Prng;
 use rayos_base::span::TraceContext;
 use rayos_base::time::Instant;
 use rayos_base::token::Token;
+use rayos_base::wall_time::WallTime;
 use rayos_peer::CLUSTER_JOINS_MAX;
 use rayos_raft::{Member, MemberRole, NodeId, RaftRole};
 use rayos_redis::clients::RedisClients;
@@ -124,6 +125,8 @@ pub struct Database {
     is_leaving: bool,
     /// The replicas whose stop has already been logged.
     logged_stops: Vec<(ShardId, ApplyError)>,
+    member_observer: rayos_timeline::MemberObserver,
+    observe_members_at: Instant,
     pause_cursor: PauseCursor,
     prng: Prng,
 }
@@ -172,6 +175,12 @@ impl Database {
     /// The time on the store's clock, in milliseconds since 1970.
     pub(crate) const fn clock_ms(&self) -> u64 {
         self.info.now_ms
+    }
+
+    /// The time of day, which no single node can move. Unlike the store's clock, it follows steps at once.
+    pub(crate) fn quorum_wall_time(&self, now: Instant) -> Option<WallTime> {
+        let unix_ms = self.running().ok()?.clock.quorum_wall_ms(now)?;
+        Some(WallTime::from_nanos(unix_ms.saturating_mul(1_000_000)))
     }
 
     /// What this node has to load before it can serve its clients.

@@ -31,8 +31,8 @@ const SKIP: u8 = 2;
 /// How often a stopped replica gives up leadership. If all replicas have stopped, one of them must lead for long enough
 /// to accept `raft skip`.
 const STEP_DOWN_PERIOD: Duration = Duration::from_secs(60);
-/// The same for a corrupt replica, which only another leader can rebuild.
-const CORRUPT_STEP_DOWN_PERIOD: Duration = Duration::from_secs(1);
+/// The same for a corrupt replica, which only another leader can rebuild, and after a transfer that has failed.
+const STEP_DOWN_RETRY: Duration = Duration::from_secs(1);
 /// The longest wait between two slices of a script.
 const SCRIPT_REST_MAX: Duration = Duration::from_millis(5);
 
@@ -64,7 +64,8 @@ pub struct Replica {
     /// index `scanned`.
     pub(super) skips: BTreeSet<Index>,
     scanned: Index,
-    step_down_at: Instant,
+    /// When, and in which term, it last tried to give up leadership.
+    last_step_down: Option<(Instant, u64)>,
 }
 
 /// Why a replica cannot apply an entry without diverging from the others.
@@ -118,7 +119,7 @@ impl Replica {
             crash_guard,
             skips: BTreeSet::new(),
             scanned: 0,
-            step_down_at: Instant::ZERO,
+            last_step_down: None,
         }
     }
 
@@ -307,8 +308,20 @@ impl Replica {
     /// Transfers leadership if this replica has stopped. Leadership passes from voter to voter in order, so it
     /// eventually reaches a healthy one.
     pub fn step_down_if_stopped(&mut self, now: Instant) {
-        if self.error.is_none() || now < self.step_down_at || !self.is_leader() {
+        if self.error.is_none() || !self.is_leader() {
             return;
+        }
+        if let Some((at, term)) = self.last_step_down {
+            let is_corrupt = matches!(self.error, Some(ApplyError::Corrupt(_)));
+            let has_failed = term == self.raft.term();
+            let period = if is_corrupt || has_failed {
+                STEP_DOWN_RETRY
+            } else {
+                STEP_DOWN_PERIOD
+            };
+            if now < at + period {
+                return;
+            }
         }
         let raft = &mut self.raft;
         let mut voters: Vec<_> = raft.membership().voters().map(|it| it.node).collect();
@@ -317,11 +330,7 @@ impl Replica {
             .iter()
             .any(|to| raft.transfer_leadership(now, Some(*to)).is_ok())
         {
-            let period = match self.error {
-                Some(ApplyError::Corrupt(_)) => CORRUPT_STEP_DOWN_PERIOD,
-                _ => STEP_DOWN_PERIOD,
-            };
-            self.step_down_at = now + period;
+            self.last_step_down = Some((now, raft.term()));
         }
     }
 

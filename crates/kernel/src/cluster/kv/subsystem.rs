@@ -8,7 +8,7 @@ use super::server::{REDIS_PORT, REDIS_TLS_PORT, RedisServer};
 use super::shards::{self, RecoveredReplicas};
 use super::snapshot_volume::SnapshotVolume;
 use super::{Database, Lookup, NodeInfo, Stage};
-use crate::cluster::{Cluster, is_enrollable};
+use crate::cluster::{Cluster, is_enrollable, timeline};
 use crate::net::network::Network;
 use crate::net::tls::TlsPort;
 use crate::security::Security;
@@ -31,10 +31,12 @@ use rayos_redis::STORE_PREFIXES_MAX;
 use rayos_redis::clients::RedisClients;
 use rayos_socket::stream::Alpn;
 use rayos_tcp::ServicePorts;
+use rayos_timeline::{MemberObserver, MemberView};
 use rayos_wal::{Log, LogArea, Lsn};
 
 /// The log area for Raft's terms, votes, entries and small snapshots.
 const LOG: LogArea = LogArea::STORE;
+const OBSERVE_MEMBERS_INTERVAL: Duration = Duration::from_millis(250);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[
@@ -110,6 +112,8 @@ impl Database {
             address_due: Instant::ZERO,
             is_leaving: false,
             logged_stops: Vec::new(),
+            member_observer: MemberObserver::default(),
+            observe_members_at: Instant::ZERO,
             pause_cursor: PauseCursor::default(),
             prng: Prng::new(seed),
         }
@@ -281,6 +285,26 @@ impl Database {
         self.logged_stops = stops;
     }
 
+    fn observe_members(&mut self, cx: &KernelContext) {
+        if self.info.now < self.observe_members_at {
+            return;
+        }
+        self.observe_members_at = self.info.now + OBSERVE_MEMBERS_INTERVAL;
+        let Stage::Running(running) = &self.stage else {
+            self.member_observer = MemberObserver::default();
+            return;
+        };
+        let view = MemberView {
+            node: cx.config.current().node(),
+            members: self.member_roles().map(|(node, _)| node).collect(),
+            reachable: cx.get::<Cluster>().joined_nodes(),
+            leader_term: running.is_leader().then(|| running.replica.raft.term()),
+        };
+        for event in self.member_observer.observe(view) {
+            timeline::record(cx, event);
+        }
+    }
+
     fn update_health(&mut self, cx: &KernelContext) {
         let now = self.info.now;
         let fault = self.server.fault.take();
@@ -415,6 +439,7 @@ impl Subsystem for Database {
             self.update_capacity(storage, cx);
         });
         self.log_stops(cx);
+        self.observe_members(cx);
         self.update_health(cx);
         self.maintain_keys(cx);
         cx.evidence.take_from(&mut self.clients.offenders.evidence);
@@ -493,13 +518,27 @@ impl Subsystem for Database {
         }
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
+    fn visit_measurements(&self, cx: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         self.clients.counters.visit(&[], visit);
         let latency = Value::Distribution(&self.server.latency);
         let help = "From when commands were understood until they were executed.";
         emit(&[], visit, &[("store_latency", help, latency)]);
         if let Ok(running) = self.running() {
             running.visit_measurements(visit);
+        }
+        // Unlike the transport, the membership knows a node that died before this one booted.
+        let cluster = cx.get::<Cluster>();
+        let joined = cluster.joined_nodes();
+        let is_other = |node: u8| cluster.node_id().is_some_and(|own| own != node);
+        for (node, _) in self.member_roles().filter(|(node, _)| is_other(*node)) {
+            let is_down = Value::Gauge(u64::from(!joined.contains(&node)));
+            let node = fixed::Text::<4>::format(format_args!("{node}"));
+            let help = "Whether another member does not answer.";
+            emit(
+                &[("node", node.as_str())],
+                visit,
+                &[("cluster_node_is_down", help, is_down)],
+            );
         }
     }
 

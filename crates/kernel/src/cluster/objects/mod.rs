@@ -462,7 +462,7 @@ impl Running {
                 is_attached: it.writer == self.engine.node.number,
                 writer: it.writer,
             });
-            volumes.distributed.volumes = Some(listed.collect());
+            volumes.distributed.set_volumes(listed.collect());
         }
         for (mut request, receiver) in self
             .requests

@@ -1,13 +1,17 @@
 //! The `predict` command, which shows forecasts and their accuracy.
 
+use super::history::POOL;
 use crate::config::foresight::ReservePolicy;
 use crate::foresight::{Foresight, Lookup};
+use crate::observe::archive::archive_time_ns;
+use crate::security::users::Scope;
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::String;
 use rayos_anomaly::predict::forecaster::{Forecaster, Model};
 use rayos_anomaly::predict::{Predictor, RESOURCE_NAMES, RESOURCES, TIME_SCALES};
 use rayos_base::report::{Report, Value};
+use rayos_base::wall_time::WallTime;
 
 const RESOURCE: Argument = optional("RESOURCE", ArgumentKind::Keyword(&RESOURCE_NAMES));
 const POLICY: Argument = required("POLICY", ArgumentKind::Keyword(&ReservePolicy::NAMES));
@@ -17,16 +21,17 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     "predict",
     "forecast the use of resources",
     "Errors are mean absolute errors of recent forecasts, in the unit that the resource's name ends with. An interval \
-     is meant to hold 9 of 10 outcomes; covered says how many it did. With too few samples, the model is \"now\". To see what will run out next, use health predict.",
+     is meant to hold 9 of 10 outcomes; covered says how many it did. With too few samples, the model is \"now\". To see what will run out within minutes, use health predict.",
     actions! {
         "status" [] "show the reserves and counters", READ_ONLY, read_only(status);
         "resources" [] "list the resources with their trend per minute and their volatility", READ_ONLY, read_only(resources);
         "forecast" [RESOURCE] "show forecasts for one minute and two hours ahead", READ_ONLY, read_only(forecast);
+        "space" [] "show when the pool and the volumes of containers will be full", READ_ONLY, read_only(space);
         "accuracy" [RESOURCE] "show the error of every model", READ_ONLY, read_only(accuracy);
         "anomalies" [] "list samples that were far from their forecast", READ_ONLY, read_only(anomalies);
         "reserve" [POLICY] "keep memory, connections and CPU free for forecast growth", ADMINISTER, mutating(reserve);
     },
-).with_examples(&["predict resources", "predict forecast memory_used_bytes"])];
+).with_examples(&["predict space", "predict resources", "predict forecast memory_used_bytes"])];
 
 fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let foresight = Foresight::of(cx)?;
@@ -91,6 +96,33 @@ fn forecast(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), 
         table.row(cells! {
             name, scale, forecaster.latest_sample(), forecast.value, low, high, forecast.model.name(),
             forecaster.mean_error(None), forecaster.mean_error(Some(Model::Now)), Value::Ratio { of, to }
+        });
+    }
+    Ok(())
+}
+
+fn space(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+    let spaces = &Foresight::of(cx)?.history.spaces;
+    let scope = Scope::of(cx, call.subject);
+    let now_ns = archive_time_ns(cx);
+    let columns =
+        columns![name used_bytes size_bytes days trend daily_growth_bytes full_in_ns full_at];
+    let mut table = report.table("space", columns);
+    for space in spaces
+        .iter()
+        .filter(|it| it.name == POOL || scope.sees(it.project.as_deref()))
+    {
+        let trend = match space.trend.bytes_per_day {
+            None => "too little history",
+            Some(0) => "not growing",
+            Some(_) => "growing",
+        };
+        let left = space.time_left();
+        let full_at =
+            left.map(|it| WallTime::from_nanos(now_ns.saturating_add(it.as_nanos())).text());
+        table.row(cells! {
+            space.name.as_str(), space.used_bytes, space.size_bytes, space.trend.days, trend,
+            space.trend.bytes_per_day, left, full_at.as_deref()
         });
     }
     Ok(())

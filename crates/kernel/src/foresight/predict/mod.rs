@@ -1,6 +1,7 @@
 //! Forecasts: the readings of the node, and the commands.
 
 pub(super) mod commands;
+pub(super) mod history;
 
 use super::Lookup;
 use crate::net::network::Network;

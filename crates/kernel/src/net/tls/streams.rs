@@ -49,6 +49,15 @@ impl<'a> TlsStreams<'a> {
         }
     }
 
+    fn adopt_outgoing(&mut self, id: StreamId, role: Role, port: u16) {
+        let service = TlsService {
+            port,
+            timeout: None,
+        };
+        let owner = LinkOwner::User(self.plain.ports.owner);
+        self.tls.adopt(id, role, owner, service, self.plain.tcp);
+    }
+
     /// Buffers bytes for the next record or batch. Returns the number accepted.
     fn stage(&mut self, id: StreamId, bytes: &[u8]) -> usize {
         let tls = &mut *self.tls;
@@ -158,13 +167,14 @@ impl Streams for TlsStreams<'_> {
             TlsMode::Cluster => (Role::NodeClient, NODE_TLS_PORT),
         };
         let id = self.connect(Endpoint { port, ..remote })?;
-        let service = TlsService {
-            port: remote.port,
-            timeout: None,
-        };
-        let owner = LinkOwner::User(self.plain.ports.owner);
-        self.tls.adopt(id, role, owner, service, self.plain.tcp);
+        self.adopt_outgoing(id, role, remote.port);
         Ok(id)
+    }
+
+    fn start_tls(&mut self, id: StreamId, host: &str) -> Result<(), ConnectError> {
+        let remote = self.remote(id).ok_or(ConnectError::Unreachable)?;
+        self.adopt_outgoing(id, Role::Client(host.into(), Alpn::None), remote.port);
+        Ok(())
     }
 
     fn charge_to(&mut self, id: StreamId, client: IpAddr) {

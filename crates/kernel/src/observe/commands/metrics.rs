@@ -1,8 +1,8 @@
 //! `observe`: shows and exports metrics.
 
 use crate::net::network::Network;
-use crate::observe::Lookup;
 use crate::observe::metrics::{Exposition, ExpositionFormat, MetricsSnapshot, SampleValue};
+use crate::observe::{Lookup, archive};
 use crate::subsystem::*;
 use alloc::boxed::Box;
 use rayos_base::report::{Report, Value};
@@ -30,7 +30,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
             "write all measurements in a format that monitoring systems read", READ_ONLY, read_only(export);
         "dashboard" [] "show the addresses of the dashboard", READ_ONLY, read_only(dashboard);
     },
-).with_examples(&["observe metrics memory", "observe dashboard"])];
+).with_examples(&["observe metrics memory", "observe history --since 8h", "observe dashboard"])];
 
 /// The `/metrics` route for clients that accept the OpenMetrics format.
 pub(crate) const OPENMETRICS_ROUTE: CommandRoute = CommandRoute {
@@ -75,6 +75,7 @@ fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failu
                 to: uptime.as_nanos(),
             },
         );
+    archive::report_status(cx, report);
     Ok(())
 }
 

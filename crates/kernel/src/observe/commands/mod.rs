@@ -6,6 +6,7 @@ pub(crate) mod limits;
 pub(crate) mod log;
 pub(crate) mod metrics;
 pub(crate) mod status;
+pub(crate) mod targets;
 pub(crate) mod trace_ring;
 
 use super::tracing;
@@ -14,6 +15,7 @@ use crate::subsystem::CommandTable;
 pub(crate) const COMMANDS: &[CommandTable] = &[
     status::COMMANDS,
     metrics::COMMANDS,
+    targets::COMMANDS,
     limits::COMMANDS,
     log::COMMANDS,
     trace_ring::COMMANDS,

@@ -64,7 +64,7 @@ impl SpanExport {
         *self = Self {
             url,
             next,
-            sender: HttpDelivery::strict(),
+            sender: HttpDelivery::default(),
             counters: self.counters.clone(),
             ..Self::default()
         };

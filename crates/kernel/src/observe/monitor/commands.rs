@@ -1,51 +1,64 @@
-//! `monitor`: alerts, alert rules and the webhook.
+//! `monitor`: alerts, alert rules and receivers.
 
+use super::dispatch::project_of;
+use super::receiver_commands::{
+    EVERY, FILE, KIND, OPTIONS, add_receiver, heartbeat, remove_receiver, report_receivers,
+    send_test,
+};
 use super::resources::{AlertConfig, OFF, SilenceConfig, boot_rules};
-use super::summary::AlertSummary;
 use super::{Lookup, Monitor, look_up_metrics};
+use crate::cluster::streams::{self, StreamService};
+use crate::cluster::timeline::{self, EventKind, TimelineQuery};
+use crate::security::users::Scope;
 use crate::subsystem::*;
 use alloc::format;
 use alloc::string::{String, ToString};
-use rayos_base::capability::Capability;
+use alloc::vec::Vec;
 use rayos_base::fixed::Text;
 use rayos_base::quantity::parse_duration;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
-use rayos_base::token::REDACTED;
-use rayos_http::Url;
+use rayos_chunks::TimeRange;
 use rayos_monitoring::alert::rule::AlertRule;
-use rayos_monitoring::alert::{AlertPhase, AlertReading, RuleOrigin};
+use rayos_monitoring::alert::{AlertReading, RuleOrigin};
+use rayos_notify::{ActiveAlert, AlertAnswer, AlertRequest, report_alerts};
 
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 const COUNT: Argument = optional(
     "COUNT",
     ArgumentKind::Number {
         min: 1,
-        max: super::ALERT_EVENTS_MAX as u64,
+        max: rayos_timeline::QUERY_COUNT_MAX as u64,
     },
 )
 .named("--count");
+const SINCE: Argument = optional("START", ArgumentKind::Text).named("--since");
+const UNTIL: Argument = optional("END", ArgumentKind::Text).named("--until");
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of events shown by default.
 const EVENTS_SHOWN: u64 = 20;
 
 pub(super) const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "monitor",
-    "show alerts and change the rules that they come from",
-    "A rule is MEASUREMENT < LIMIT, MEASUREMENT > LIMIT or MEASUREMENT absent. LIMIT is a number, a rate such as 10/s, or a share such as 10% of MEASUREMENT. Behind it may stand for TIME, until LIMIT, quiet TIME, info, warning or critical, and critical after TIME.",
+    "show alerts, and change their rules and receivers",
+    "A rule is MEASUREMENT < LIMIT, MEASUREMENT > LIMIT or MEASUREMENT absent. LIMIT is a number, a rate such as 10/s, or a share such as 10% of MEASUREMENT. Behind it may stand for TIME, until LIMIT, quiet TIME, info, warning or critical, and critical after TIME. FILE, or - for the input, has the URL of a receiver, and may have lines user = ..., password = ... and token = ...; the URL for mail is smtp://HOST or smtps://HOST.",
     actions! {
-        "status" [] "count rules, alerts and deliveries to the webhook", READ_ONLY, read_only(status);
-        "alerts" [] "list pending and firing alerts", READ_ONLY, read_only(alerts);
+        "status" [] "count this node's alerts, and list the receivers", READ_ONLY, read_only(status);
+        "alerts" [] "list the pending and firing alerts of all nodes", READ_ONLY, read_only_async(alerts);
         "rules" [] "list the rules", READ_ONLY, read_only(rules);
-        "history" [COUNT] "list what has happened to alerts, newest first",
-            READ_ONLY, read_only(history);
+        "history" [COUNT, SINCE, UNTIL] "list when alerts fired and ended",
+            READ_ONLY, read_only_async(history);
         "add" [NAME, any_number_of("RULE", ArgumentKind::Phrase(offer))]
             "add a rule, or change one, such as: disk-slow disk_latency > 20ms for 1m", ADMINISTER, mutating(add);
         "remove" [NAME] "remove a rule", ADMINISTER, mutating(remove);
         "ack" [NAME] "acknowledge the alerts of a rule: they do not become critical", ADMINISTER, mutating(acknowledge);
         "silence" [NAME, required("TIME", ArgumentKind::Text)]
             "tell nobody about a rule for TIME, such as 1h; 0s ends the silence", ADMINISTER, mutating(silence);
-        "webhook" [required("URL", ArgumentKind::Text)] "post alerts to URL; off stops it", ADMINISTER, mutating(webhook);
+        "receiver add" [NAME, KIND, FILE, options_of!(OPTIONS)] "add or replace a receiver of alerts", ADMINISTER_FROM_FILE, mutating(add_receiver);
+        "receiver remove" [NAME] "remove a receiver", ADMINISTER, mutating(remove_receiver);
+        "test" [optional("RECEIVER", ArgumentKind::Text)] "send a test from this node to one receiver, or to all", ADMINISTER, mutating(send_test);
+        "heartbeat" [FILE, EVERY] "request the URL in FILE every minute; off stops it", ADMINISTER_FROM_FILE, mutating(heartbeat);
     },
 ).with_examples(&["monitor alerts", "monitor add slow disk_latency > 20ms for 1m", "monitor silence slow 1h", "monitor remove slow"])];
 
@@ -68,55 +81,46 @@ fn offer(arguments: &[&str], offer: &mut dyn FnMut(&'static str)) {
     offered.iter().for_each(|word| offer(word));
 }
 
-fn status(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn status(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let monitor = cx.get::<Monitor>();
     let firing = monitor
         .watcher
         .alerts()
         .filter(|(_, it)| it.firing().is_some());
     let firing = firing.count();
-    let counters = &monitor.sinks.counters;
+    let counters = &monitor.counters;
     report
         .fields("monitor")
         .value("rules", monitor.watcher.rules().len())
         .value("alerts_firing", firing)
         .counters(counters);
-    let webhook = &monitor.sinks.webhook;
-    let mut fields = report.fields("webhook");
-    let held = cx.handlers.grants().held_capabilities(call.subject);
-    match &monitor.sinks.url {
-        // The URL of a webhook is often its only secret.
-        Some(_) if !held.contains(Capability::Administer) => fields.text("url", REDACTED),
-        Some(url) => fields.value("url", format_args!("{url}")),
-        None => fields.text("url", "none"),
-    };
-    fields
-        .value("waiting", webhook.queued_count())
-        .counters(&webhook.counters);
-    if !webhook.sender.last_error.is_empty() {
-        fields.text("problem", &webhook.sender.last_error);
-    }
+    report_receivers(monitor, report);
     Ok(())
 }
 
-fn alerts(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let columns = columns![alert subject state severity value rule for_ns acknowledged summary];
-    let mut table = report.table("alerts", columns);
-    for (watch, series) in cx.get::<Monitor>().watcher.alerts() {
-        let rule = &watch.rule;
-        let (state, since, severity, is_acknowledged) = match &series.phase {
-            AlertPhase::Inactive => continue,
-            AlertPhase::Pending { since } => ("pending", since, rule.severity, false),
-            AlertPhase::Firing(it) => ("firing", &it.since, it.severity, it.is_acknowledged),
-        };
-        let AlertSummary { text, see } = AlertSummary::new(rule, series);
-        table.row(cells! {
-            rule.name.as_str(), series.labels.as_str(), state, severity.name(),
-            format_reading(series.reading).as_deref(), rule.text.as_str(), cx.now().since(*since),
-            is_acknowledged, format_args!("{text}; see {see}")
-        });
+/// Returns the alerts of all nodes, and the nodes that did not answer.
+async fn ask_nodes(task: &mut TaskContext, request: AlertRequest) -> (Vec<ActiveAlert>, Vec<u8>) {
+    let nodes = streams::ask_all::<AlertAnswer>(task, StreamService::Alerts, &request).await;
+    let mut all = Vec::new();
+    for (_, answer) in nodes.answers {
+        if let AlertAnswer::Alerts(alerts) = answer {
+            all.extend(alerts);
+        }
     }
-    Ok(())
+    (all, nodes.unanswered)
+}
+
+fn alerts(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let scope = Scope::of(cx, call.subject);
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut task| {
+        let (mut alerts, unanswered) = ask_nodes(&mut task, AlertRequest::List).await;
+        if scope.is_limited() {
+            task.with(|cx, _| alerts.retain(|it| scope.sees(project_of(cx, &it.key).as_deref())));
+        }
+        task.with_report(|report| report_alerts(report, &alerts));
+        task.with_report(|report| streams::report_unanswered(report, &unanswered));
+        Ok(())
+    }))
 }
 
 fn format_reading(reading: Option<AlertReading>) -> Option<Text<24>> {
@@ -141,21 +145,17 @@ fn rules(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failur
     Ok(())
 }
 
-fn history(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
+fn history(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let count = call.number(COUNT).unwrap_or(EVENTS_SHOWN) as usize;
-    let mut table = report.table(
-        "history",
-        columns![time at_ns alert subject state severity value],
-    );
-    let events = cx.get::<Monitor>().sinks.history.iter().rev();
-    for event in events.take(count) {
-        let time = cx.clock.at(event.at).map(|time| time.text());
-        table.row(cells! {
-            time.as_deref(), event.at, event.rule.as_str(), event.labels.as_str(),
-            event.change.name(), event.severity.name(), format_reading(event.reading).as_deref()
-        });
-    }
-    Ok(())
+    let range = TimeRange::parse(call.text(SINCE), call.text(UNTIL), cx.unix_ns())?;
+    let scope = Scope::of(cx, call.subject);
+    Ok(timeline::show(TimelineQuery {
+        kinds: [EventKind::AlertFired, EventKind::AlertResolved].into(),
+        projects: scope
+            .limited_user()
+            .map(|user| user.projects.iter().map(ToString::to_string).collect()),
+        ..TimelineQuery::new(range, count)
+    }))
 }
 
 fn add(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -195,19 +195,21 @@ fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     })
 }
 
-fn acknowledge(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let name = call.text(0).unwrap_or_default();
-    check_known(name, cx)?;
-    match cx.get_mut::<Monitor>().watcher.acknowledge(name) {
-        0 => Err(format_args!("{name} is not firing").into()),
-        count => {
-            report
-                .text("")
-                .line(format_args!("acknowledged {name} (alerts: {count})"))
-                .line("temporary: until the alerts end or this node reboots");
-            Ok(CommandOutcome::Done)
+fn acknowledge(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
+    let name = String::from(call.text(0).unwrap_or_default());
+    Ok(CommandOutcome::wait(TIMEOUT, async move |mut task| {
+        let (alerts, unanswered) =
+            ask_nodes(&mut task, AlertRequest::Acknowledge(name.clone())).await;
+        if !alerts.iter().any(|it| it.is_firing && it.key.rule == name) {
+            return Err(format!("{} is not firing", excerpt(&name)).into());
         }
-    }
+        task.print_line(format_args!("acknowledged {name}"));
+        task.print_line(format_args!(
+            "temporary: until the alerts end or their node reboots"
+        ));
+        task.with_report(|report| streams::report_unanswered(report, &unanswered));
+        Ok(())
+    }))
 }
 
 fn silence(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
@@ -230,30 +232,6 @@ fn silence(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
         let until = (now + time).to_string();
         config.put(&name, &SilenceConfig { until });
         Ok(format!("silenced {name} for {time}"))
-    })
-}
-
-settings! {
-    pub(super) struct WebhookConfig: "webhook" {
-        url: String => or_off(Url::parse),
-    }
-    apply: apply_webhook
-}
-
-fn apply_webhook(cx: &mut KernelContext, url: Option<Option<Url>>) {
-    let boot = cx.boot_view().config.webhook.as_deref();
-    let url = url.unwrap_or_else(|| Url::parse(boot?).ok());
-    cx.get_mut::<Monitor>().set_webhook(url);
-}
-
-fn webhook(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let word = String::from(call.text(0).unwrap_or_default());
-    let answer = match or_off(Url::parse)(&word)? {
-        Some(url) => format!("alerts are posted to {url}"),
-        None => "stopped posting alerts".into(),
-    };
-    change_setting(call, cx, answer, move |it: &mut WebhookConfig| {
-        it.url = Some(word)
     })
 }
 

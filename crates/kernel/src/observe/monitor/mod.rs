@@ -1,11 +1,13 @@
 //! Monitoring: alert rules over metrics, and alert delivery.
 //!
-//! `rayos_monitoring` evaluates rules, `sinks` delivers alerts, and `resources` follows the configuration.
+//! `rayos_monitoring` evaluates rules, `dispatch` delivers alerts, and `resources` follows the configuration.
 
 mod commands;
+mod delivery;
+mod dispatch;
+mod receiver_commands;
 mod resources;
 mod shipped;
-mod sinks;
 mod subsystem;
 mod summary;
 
@@ -13,32 +15,56 @@ pub(crate) use commands::add_firing_alerts;
 pub(crate) use subsystem::ENTRY;
 pub(crate) use summary::firing_alerts;
 
+use crate::clients::NetClients;
 use crate::cluster::Cluster;
+use crate::cluster::kv::Database;
 use crate::net::Network;
-use crate::subsystem::{KernelContext, uses};
+use crate::subsystem::{Failure, KernelContext, uses};
+use crate::update::Updates;
 use alloc::string::String;
+use alloc::vec::Vec;
+use delivery::Delivery;
+use rayos_base::log::Level;
+use rayos_base::oneshot::Receiver;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::Duration;
 use rayos_base::time::Instant;
 use rayos_base::wall_time::WallTime;
-use rayos_http::Url;
-use rayos_monitoring::alert::rule::AlertRule;
-use rayos_monitoring::alert::{AlertEvaluator, RuleMetrics};
-use sinks::AlertSinks;
+use rayos_monitoring::alert::rule::{AlertRule, Severity};
+use rayos_monitoring::alert::{AlertEvaluator, AlertEvent, AlertTransition, RuleMetrics};
+use rayos_notify::{AlertReceiver, Dispatcher};
 
-uses!(Monitor: Network, Cluster);
+uses!(Monitor: Network, NetClients, Cluster, Database, Updates);
 
-limits! {
-    /// The maximum number of alert events kept for `monitor history`.
-    ALERT_EVENTS_MAX = 1024;
-    /// The maximum number of alert notifications queued for the webhook.
-    ALERT_NOTIFICATIONS_MAX = 64;
+counters! {
+    /// Alert statistics since boot.
+    pub struct AlertCounters: "alerts" {
+        /// Alerts that started firing.
+        fired,
+        /// Alerts escalated to critical because they were not acknowledged.
+        escalated,
+        /// Alerts that were resolved.
+        resolved,
+        /// Messages and heartbeats that receivers have accepted from this node.
+        deliveries,
+        /// Attempts to reach a receiver that failed.
+        delivery_failures,
+    }
 }
 
 #[derive(Default)]
 pub(crate) struct Monitor {
     watcher: AlertEvaluator,
-    sinks: AlertSinks,
+    counters: AlertCounters,
+    dispatcher: Dispatcher,
+    receivers: Vec<AlertReceiver>,
+    /// By the name of their receiver.
+    deliveries: SortedMap<String, Delivery>,
+    /// The latest exchange with the other nodes.
+    exchange: Option<Receiver<Result<(), Failure>>>,
+    saved_logs: Option<Vec<u8>>,
+    /// Whether the dispatcher has yet to see the last evaluation.
+    is_round_due: bool,
     /// When the silence of each rule ends.
     silences: SortedMap<String, WallTime>,
     /// Whether the configured rules have been checked against their metrics' units.
@@ -57,19 +83,32 @@ impl Monitor {
             Some(now + Duration::from_nanos(end.as_nanos().checked_sub(time.as_nanos())?))
         });
     }
+}
 
-    /// Sets the webhook, and notifies it of alerts that are already firing.
-    fn set_webhook(&mut self, url: Option<Url>) {
-        let is_wanted = url.is_some();
-        self.sinks.set_url(url);
-        let alerts = self.watcher.alerts().filter(|_| is_wanted);
-        for (watch, series) in alerts.filter(|(_, series)| series.firing().is_some()) {
-            let name = &watch.rule.name;
-            let labels = &series.labels;
-            self.sinks.requeue_newest(&watch.rule, |event| {
-                event.rule == *name && event.labels == *labels
-            });
-        }
+/// Counts and logs an event of this node. Consoles show warnings and errors immediately.
+fn log_event(
+    cx: &KernelContext,
+    counters: &mut AlertCounters,
+    event: &AlertEvent,
+    rule: &AlertRule,
+) {
+    match event.change {
+        AlertTransition::Fired => counters.fired += 1,
+        AlertTransition::Escalated => counters.escalated += 1,
+        AlertTransition::Resolved => counters.resolved += 1,
+    }
+    let level = match (event.change, event.severity) {
+        (AlertTransition::Resolved, _) | (_, Severity::Info) => Level::Info,
+        (_, Severity::Warning) => Level::Warn,
+        (_, Severity::Critical) => Level::Critical,
+    };
+    if !event.is_silent {
+        let summary = event.summary(rule);
+        cx.write_log(
+            level,
+            "monitor",
+            format_args!("{}: {summary}", event.change),
+        );
     }
 }
 
@@ -78,6 +117,3 @@ fn look_up_metrics(cx: &KernelContext, rule: &AlertRule) -> RuleMetrics {
     cx.visit_measurements(&mut |it| metrics.record(it, rule));
     metrics
 }
-
-#[cfg(test)]
-mod tests;

@@ -1,6 +1,6 @@
-//! Alert rules and silences as resources.
+//! Alert rules, silences and receivers as resources.
 
-use super::{Lookup, Monitor, shipped};
+use super::{Lookup, Monitor, log_event, shipped};
 use crate::subsystem::{Controller, KernelContext, parse_time};
 use alloc::format;
 use alloc::string::String;
@@ -9,6 +9,7 @@ use rayos_base::wall_time::WallTime;
 use rayos_config::{Claim, Configuration, Kind, Resource, ResourceError, Schema};
 use rayos_monitoring::alert::rule::AlertRule;
 use rayos_monitoring::alert::{ALERT_RULES_MAX, RuleOrigin};
+use rayos_notify::{ReceiverConfig, ReceiverSecrets, check_receivers, load_receivers};
 use serde::{Deserialize, Serialize};
 
 const TOO_MANY: &str = "too many rules; see monitor rules and monitor remove";
@@ -54,6 +55,20 @@ pub(super) const CONTROLLER: Controller = Controller {
     kinds: &[Schema::of::<AlertConfig>(), Schema::of::<SilenceConfig>()],
     check,
     apply: |config, cx| cx.with(|monitor: &mut Monitor, cx| monitor.apply(config, cx)),
+};
+
+pub(super) const RECEIVER_CONTROLLER: Controller = Controller {
+    kinds: &[
+        Schema::of::<ReceiverConfig>(),
+        Schema::of::<ReceiverSecrets>(),
+    ],
+    check: check_receivers,
+    apply: |config, cx| {
+        let mut errors = Vec::new();
+        let receivers = load_receivers(config, &mut errors);
+        cx.get_mut::<Monitor>().set_receivers(receivers);
+        errors
+    },
 };
 
 type Rules = Vec<(AlertRule, RuleOrigin)>;
@@ -113,12 +128,12 @@ impl Monitor {
         let errors = overlay(config, &mut rules);
         let active = self.watcher.rules().iter();
         let active = Vec::from_iter(active.map(|it| (it.rule.clone(), it.origin)));
-        let mut notify = |event: &_, rule: &_| self.sinks.notify(cx, event, rule);
+        let mut notify = |event: &_, rule: &_| log_event(cx, &mut self.counters, event, rule);
         for (rule, _) in active.iter().filter(|it| !rules.contains(it)) {
-            self.watcher.remove(cx.now(), &rule.name, &mut notify);
+            self.watcher.remove(&rule.name, &mut notify);
         }
         for (rule, origin) in rules.into_iter().filter(|it| !active.contains(it)) {
-            let added = self.watcher.add(cx.now(), rule, origin, &mut notify);
+            let added = self.watcher.add(rule, origin, &mut notify);
             invariant!(added.is_ok(), "the default rules do not fit");
             self.is_checked = false;
         }

@@ -1,33 +1,33 @@
 //! The monitor's subsystem and its registry entry.
 
-use super::{LIMITS, Monitor, commands, look_up_metrics, resources};
-use crate::subsystem::{KernelContext, SampleSchedule, Subsystem, SubsystemEntry};
+use super::{Monitor, commands, dispatch, log_event, look_up_metrics, resources};
+use crate::cluster::streams::{self, StreamService};
+use crate::subsystem::{KernelContext, SampleSchedule, SavedSettings, Subsystem, SubsystemEntry};
 use alloc::boxed::Box;
 use rayos_base::log::Level;
 use rayos_base::measurement::{Measurement, MeasurementVisitor, Value};
 use rayos_base::metric::Usage;
 use rayos_base::time::{Duration, Instant};
-use rayos_http::Url;
 use rayos_monitoring::alert::rule::Severity;
 use rayos_monitoring::alert::{self, EVALUATION_INTERVAL, RuleOrigin};
+use rayos_notify::TIMELINE;
+
+const SAVED_LIST: &str = "notifications";
 
 pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[commands::COMMANDS],
-    limits: &[alert::LIMITS, LIMITS],
-    controllers: &[resources::CONTROLLER, commands::WebhookConfig::CONTROLLER],
+    limits: &[alert::LIMITS, rayos_notify::LIMITS],
+    controllers: &[resources::CONTROLLER, resources::RECEIVER_CONTROLLER],
     ..SubsystemEntry::with_constructor(new)
 };
 
 fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
     let mut monitor = Box::<Monitor>::default();
     monitor.apply(cx.config.current(), cx);
-    match cx.boot_view().config.webhook.as_deref().map(Url::parse) {
-        Some(Ok(url)) => monitor.sinks.set_url(Some(url)),
-        Some(Err(reason)) => {
-            cx.write_log(Level::Warn, "monitor", format_args!("webhook: {reason}"))
-        }
-        None => {}
-    }
+    monitor.dispatcher.reset_receiver(TIMELINE);
+    streams::listen(cx, StreamService::Alerts, |task, stream| {
+        Box::pin(stream.serve(task, dispatch::serve))
+    });
     monitor
 }
 
@@ -38,8 +38,10 @@ impl Monitor {
             return;
         };
         cx.visit_limit_measurements(&mut |measurement| self.watcher.record(measurement));
-        self.watcher
-            .end_evaluation(at, &mut |event, rule| self.sinks.notify(cx, event, rule));
+        self.watcher.end_evaluation(at, &mut |event, rule| {
+            log_event(cx, &mut self.counters, event, rule)
+        });
+        self.is_round_due = true;
     }
 
     /// Checks the units of the rules after a change. This cannot be done at boot, when no metrics exist yet.
@@ -67,7 +69,33 @@ impl Subsystem for Monitor {
             self.finish_evaluation(cx);
             self.maybe_check_settings(cx);
         }
-        self.sinks.post_next(cx);
+        self.finish_deliveries(cx);
+        if core::mem::take(&mut self.is_round_due) {
+            self.run_round(cx);
+        }
+        self.maybe_save(cx);
+    }
+
+    fn save(&self, saved: &mut SavedSettings) {
+        saved.put_list(SAVED_LIST, self.saved_logs.iter());
+    }
+
+    fn restore(&mut self, _: &mut KernelContext, saved: &SavedSettings) {
+        self.saved_logs = saved.list(SAVED_LIST).pop();
+        if let Some(bytes) = &self.saved_logs {
+            self.dispatcher.restore(bytes);
+        }
+    }
+
+    fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        for name in self.receivers.iter().map(|it| &it.name) {
+            if let Some(problem) = self.dispatcher.problem(name) {
+                visit(
+                    "monitor test",
+                    format_args!("cannot send to receiver {name}: {problem}"),
+                );
+            }
+        }
     }
 
     fn sample_schedule(&self, _: &KernelContext) -> Option<SampleSchedule> {
@@ -90,7 +118,7 @@ impl Subsystem for Monitor {
     }
 
     fn next_deadline(&self, _: &KernelContext) -> Option<Instant> {
-        self.sampled_at.or_else(|| self.sinks.next_deadline())
+        self.sampled_at
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {
@@ -99,7 +127,6 @@ impl Subsystem for Monitor {
 
     fn visit_usages(&self, _: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
         self.watcher.visit_usages(visit);
-        self.sinks.visit_usages(visit);
     }
 
     fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
@@ -111,7 +138,6 @@ impl Subsystem for Monitor {
                 labels: &[("severity", severity.name())],
             });
         }
-        self.sinks.counters.visit(&[], visit);
-        self.sinks.webhook.counters.visit(&[], visit);
+        self.counters.visit(&[], visit);
     }
 }

@@ -30,6 +30,8 @@ struct InFlight {
     request: CommitRequest,
     result: Receiver<SystemResult>,
     keeps_history: bool,
+    /// Whether the revision is in force already, and thus in the timeline.
+    is_pending: bool,
 }
 
 impl Replication {
@@ -51,6 +53,12 @@ impl Replication {
                     self.submit(cx, flight.request, false)
                 }
                 Some(Ok(result)) => {
+                    if matches!(result, Ok(true))
+                        && !flight.is_pending
+                        && let Some((_, revision)) = flight.request.revision
+                    {
+                        cx.config.new_revisions.push(revision);
+                    }
                     self.read_table(cx, result.is_ok());
                     flight.request.reply.send(result.map_err(kv::to_failure));
                 }
@@ -141,10 +149,13 @@ impl Replication {
 
     fn submit(&mut self, cx: &mut KernelContext, request: CommitRequest, keeps_history: bool) {
         let mut update = TableUpdate::new(TABLE);
+        let mut is_pending = false;
         if let Some((base, revision)) = &request.revision {
             if *base != cx.config.replica.revision() {
                 return request.reply.send(Ok(false));
             }
+            let pending = cx.config.replica.pending();
+            is_pending = pending.iter().any(|it| it.info.id == revision.info.id);
             let proposal =
                 cx.config
                     .replica
@@ -165,6 +176,7 @@ impl Replication {
             request,
             result,
             keeps_history,
+            is_pending,
         });
     }
 

@@ -22,9 +22,12 @@ const READER: &[Permission] = &[
     ("kv", "list, watch", KeyPattern),
     ("diststore", "get, list", Bucket),
     ("schedule", "logs, crashes", Service),
+    ("project", "logs", Unlimited),
     ("containers", "logs, secrets", Unlimited),
+    ("cron", "logs", Unlimited),
     ("threat", "status, events, baselines", Unlimited),
     ("config", "history", Unlimited),
+    ("cluster", "timeline", Unlimited),
 ];
 
 /// What an operator may do in addition.
@@ -42,6 +45,7 @@ const OPERATOR: &[Permission] = &[
     ("schedule", "set, migrate, move, drain, undrain", Unlimited),
     ("schedule", "apply", ComposeFile),
     ("schedule", "vm", BootFiles),
+    ("cron", "create, run, pause, resume, delete", Unlimited),
     ("project", "start, stop, delete, get, put", Unlimited),
     ("containers", "run, create, pull", AnyFile),
     ("containers", "show, exec, start, stop, restart, pause, resume, set, delete", Unlimited),
@@ -153,7 +157,9 @@ impl User {
         let is_own_path = |path: &str| self.has_project(before(path, &['/']));
         match (request.command.name, request.action.name) {
             ("project", _) => is_own_path(first),
-            ("schedule", "run") => true,
+            ("schedule", "run") | ("cron", "create") => true,
+            // It shows only their projects.
+            ("cluster", "timeline") => true,
             ("schedule", "apply") => {
                 first == "-" || first.strip_prefix("/projects/").is_some_and(is_own_path)
             }
@@ -161,7 +167,8 @@ impl User {
                 "schedule",
                 "logs" | "crashes" | "options" | "set" | "scale" | "restart" | "rollback"
                 | "delete",
-            ) => {
+            )
+            | ("cron", _) => {
                 let project = cx
                     .subsystems()
                     .find_map(|it| it.project_of_service(cx, first));
@@ -229,6 +236,7 @@ impl User {
             | ["--entrypoint" | "--user" | "--workdir", _]
             | ["--tmpfs" | "--shm-size" | "--ulimit" | "--sysctl", _]
             | ["--cap-add" | "--cap-drop" | "--group-add", _]
+            | ["--log-size" | "--log-age" | "--metrics", _]
             | ["--add-host" | "--hostname", _]
             | ["--stop-signal" | "--stop-timeout", _]
             | ["--memory" | "--cpu" | "--disk" | "--bandwidth", _]

@@ -18,8 +18,11 @@ use core::fmt::Display;
 use rayos_base::sorted::SortedMap;
 use rayos_compose::model::{HealthTest, Healthcheck, Located, Project, Service, StartCondition};
 use rayos_compose::{
-    ComposeErrors, ComposeInput, NeededFiles, check_support, join_words, load, quote_word,
+    ComposeErrors, ComposeInput, LOG_KEYS, NeededFiles, check_support, join_words, load, log_size,
+    quote_word,
 };
+use rayos_cron::{Job, JobSettings};
+use rayos_docker::containers::metrics_option;
 use rayos_http::virtual_hosts::HTTPS_PORT;
 use rayos_workloads::dependency::start_order;
 use rayos_workloads::state::Binding;
@@ -51,9 +54,13 @@ pub struct ComposeProject {
 }
 
 impl ComposeProject {
-    /// The key `deploy` hands a file to the cluster, whatever the command asks for.
+    /// The keys `deploy` and `cron` hand a file to the cluster, whatever the command asks for.
     pub(crate) fn binding(&self, requested: Binding) -> Binding {
-        if self.services.iter().any(|it| !it.deploy.is_empty()) {
+        if self
+            .services
+            .iter()
+            .any(|it| !it.deploy.is_empty() || it.job.is_some())
+        {
             return Binding::Cluster;
         }
         requested
@@ -69,6 +76,7 @@ pub struct ComposeService {
     /// One for each of the settings' `ports`.
     pub port_origins: Vec<PortOrigin>,
     pub always_pulls: bool,
+    pub job: Option<JobSettings>,
 }
 
 #[derive(Clone, Debug)]
@@ -133,6 +141,7 @@ pub(crate) fn translate(
             deploy: Vec::new(),
             anonymous_mounts: Vec::new(),
             port_origins: Vec::new(),
+            job: None,
         };
         services.push(translator.translate(service));
     }
@@ -206,6 +215,7 @@ struct ServiceTranslator<'a> {
     deploy: DeployOptions,
     anonymous_mounts: Vec<VolumeMount>,
     port_origins: Vec<PortOrigin>,
+    job: Option<JobSettings>,
 }
 
 impl ServiceTranslator<'_> {
@@ -220,6 +230,7 @@ impl ServiceTranslator<'_> {
         self.set_ports(service);
         self.set_networks(service);
         self.set_udp_ports(service);
+        self.set_monitoring(service);
         self.set_mounts(service);
         if let Some(Located { line, value }) = &service.healthcheck {
             self.set_healthcheck(*line, value);
@@ -235,11 +246,15 @@ impl ServiceTranslator<'_> {
         if let Err(failure) = self.settings.clone().with_options(&[]) {
             self.errors.add(service.line, failure.text);
         }
+        if let Some(job) = &self.job {
+            self.errors.check(service.line, Job::new(job));
+        }
         ComposeService {
             settings: self.settings,
             deploy: self.deploy,
             anonymous_mounts: self.anonymous_mounts,
             port_origins: self.port_origins,
+            job: self.job,
             always_pulls: service
                 .pull_policy
                 .as_ref()
@@ -289,6 +304,14 @@ impl ServiceTranslator<'_> {
             && bytes.value != 0
         {
             self.set(bytes.line, "--memory-reservation", bytes.value);
+        }
+        let logging = LOG_KEYS.map(|key| service.other.get(key));
+        let [driver, max_size, max_file] =
+            logging.map(|key| key.map(|it| it.value.concat()).unwrap_or_default());
+        if let Some(size) = log_size(&driver, &max_size, &max_file)
+            && let Some(key) = logging.into_iter().flatten().next()
+        {
+            self.set(key.line, "--log-size", size);
         }
         if let Some(count) = &service.pids_limit
             && count.value > 0
@@ -439,6 +462,16 @@ impl ServiceTranslator<'_> {
         format!("exec:/bin/sh -c {}", quote_word(text))
     }
 
+    fn set_monitoring(&mut self, service: &Service) {
+        let label = |name: &str| service.labels.get(name)?.value.clone();
+        if let Some(value) = metrics_option(&label) {
+            self.set(service.line, "--metrics", value);
+        }
+        if let Some(value) = label("rayos.scrape") {
+            self.set(service.line, "--scrape", value);
+        }
+    }
+
     fn set_probe(&mut self, service: &Service, prefix: &str, option: &str) {
         let mut action = String::new();
         let mut settings = String::new();
@@ -482,6 +515,20 @@ impl ServiceTranslator<'_> {
             "connect" => {
                 let destination = self.destination(line, value)?;
                 self.set(line, "--connect", destination);
+            }
+            _ if LOG_KEYS.contains(&key) => {}
+            "cron" | "cron.schedule" => self.job.get_or_insert_default().schedule = value.into(),
+            "cron.time_zone" => self.job.get_or_insert_default().time_zone = value.into(),
+            "cron.overlap" => self.job.get_or_insert_default().overlap = value.into(),
+            "cron.deadline" => self.job.get_or_insert_default().deadline = value.into(),
+            "cron.timeout" => self.job.get_or_insert_default().timeout = value.into(),
+            "cron.exec" => {
+                if self.project.services.iter().all(|it| it.name != value) {
+                    self.errors
+                        .add(line, "cron.exec names no service of this file");
+                }
+                let service = self.qualify(line, value)?;
+                self.job.get_or_insert_default().exec = Some(service.to_string());
             }
             "deploy.group" => {
                 let group = self.qualify(line, value)?;
@@ -792,6 +839,9 @@ networks: {default: {name: lan}}
             ),
             service("deploy: {replicas: 2}, restart: 'on-failure:3', runtime: runc")
         );
+        let log_bytes = |keys: &str| service(&format!("logging: {{{keys}}}")).0.log.bytes;
+        assert_eq!(log_bytes("options: {max-size: 2m, max-file: '3'}"), 6 << 20);
+        assert_eq!(log_bytes("driver: none"), 0);
         assert_eq!(service("pids_limit: 9").0.pids_limit, Some(9));
         assert_eq!(service("pids_limit: -1").0.pids_limit, None);
     }

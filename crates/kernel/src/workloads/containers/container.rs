@@ -313,6 +313,15 @@ impl Container {
         }
     }
 
+    /// The number of restarts since it last ran for `BACKOFF_RESET`.
+    pub(super) fn restart_streak(&self, now: Instant) -> u32 {
+        match self.state {
+            State::Restarting | State::Starting => self.tries,
+            State::Running if now.since(self.started) < BACKOFF_RESET => self.tries,
+            _ => 0,
+        }
+    }
+
     /// Whether its failure does not count yet. Many Compose files rely on restarts until their database listens.
     pub fn is_retrying_startup(&self) -> bool {
         let has_crashed = self.has_run && self.ended_as == Some(State::Failed);

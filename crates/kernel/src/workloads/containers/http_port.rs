@@ -102,14 +102,20 @@ impl ContainerSettings {
     }
 }
 
+pub(crate) fn routes_to(config: &Configuration, service: &str) -> Vec<MeshRoute> {
+    let mut routes = Vec::new();
+    for (_, MeshRouteResource(options)) in config.all::<MeshRouteResource>() {
+        let mut route = MeshRoute::default();
+        let is_valid = options.parse_into(&[ROUTE_OPTIONS], &mut route).is_ok();
+        if is_valid && route.to.iter().any(|(name, _)| **name == *service) {
+            routes.push(route);
+        }
+    }
+    routes
+}
+
 fn is_routed(config: &Configuration, service: &str) -> bool {
-    config
-        .all::<MeshRouteResource>()
-        .any(|(_, MeshRouteResource(options))| {
-            let mut route = MeshRoute::default();
-            let is_valid = options.parse_into(&[ROUTE_OPTIONS], &mut route).is_ok();
-            is_valid && route.to.iter().any(|(name, _)| **name == *service)
-        })
+    !routes_to(config, service).is_empty()
 }
 
 /// Puts a service into the mesh and returns its port, or `None` if the cluster has no such service of containers.

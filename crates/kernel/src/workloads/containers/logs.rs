@@ -1,87 +1,147 @@
-//! `containers logs`: shows or follows a program's output.
+//! Connects containers to the logs of their services.
 
-use super::record::listed_name;
-use super::{Containers, Lookup};
-use crate::subsystem::*;
-use crate::workloads::name::Name;
-use alloc::boxed::Box;
+use super::{Container, ContainerSettings, ContainerTable, Containers, Lookup, ProjectName};
+use crate::storage::chunks::Chunks;
+use crate::subsystem::KernelContext;
+use crate::workloads::stdout::log_time_ns;
+use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
-use rayos_base::report::Report;
-use rayos_editor::plain_text::PlainTextFilter;
+use rayos_base::quantity::parse_duration;
+use rayos_base::time::Duration;
+use rayos_monitoring::logs::{LogRetention, LogSelector, RecordKind, stream_name};
+use rayos_workloads::state::Binding;
 
-const CTRL_C: u8 = 0x03;
-const DEFAULT_LINES: usize = 20;
-const LOST_NOTICE: &[u8] = b"\r\nrayos: output was lost, because it was read too slowly\r\n";
-const TAIL: Argument = optional(
-    "LINES",
-    ArgumentKind::Number {
-        min: 0,
-        max: 1_000_000,
-    },
-)
-.named("--tail");
-
-pub(super) const COMMANDS: CommandTable = &[extend_command(
-    "containers",
-    actions! {
-        "logs" [required("NAME", ArgumentKind::Text), TAIL, flag("--follow")]
-            "show a container's output; --follow goes on until Ctrl-C", AUDIT, read_only_async(logs);
-    },
-)];
-
-fn logs(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandResult {
-    let name = listed_name(cx, call.arguments[0]);
-    let follows = call.text(2).is_some();
-    let lines = call.number(1).map(|it| it as usize);
-    let container = cx.get_mut::<Containers>().table.find(&name)?;
-    let output = &container.stdout;
-    if follows {
-        return Ok(CommandOutcome::Attach(Box::new(Follower {
-            name: container.settings.name.clone(),
-            offset: output.tail_offset(lines.unwrap_or(usize::MAX)),
-            plain: PlainTextFilter::default(),
-        })));
-    }
-    let mut text = report.text("");
-    output.visit_lines(lines.unwrap_or(DEFAULT_LINES), |line| {
-        text.line(line);
-    });
-    Ok(CommandOutcome::Done)
+/// Parses the value of `--log-age`, which is saved in whole seconds.
+pub(super) fn parse_age(text: &str) -> Option<Duration> {
+    let seconds = parse_duration(text)?.as_millis() / 1000;
+    (seconds > 0).then(|| Duration::from_secs(seconds))
 }
 
-struct Follower {
-    name: Name,
-    /// Offset of the next output byte to show.
-    offset: u64,
-    plain: PlainTextFilter,
-}
-
-impl Terminal for Follower {
-    fn exchange(
-        &mut self,
-        cx: &mut KernelContext,
-        keys: &[u8],
-        capacity: usize,
-    ) -> Option<TerminalOutput> {
-        let container = cx.get_mut::<Containers>().table.find(&self.name).ok()?;
-        let has_lost = self.offset < container.stdout.first_offset();
-        let notice = if has_lost { LOST_NOTICE } else { &[] };
-        let Some(capacity) = capacity.checked_sub(notice.len()) else {
-            return Some(TerminalOutput {
-                consumed: 0,
-                output: Vec::new(),
-            });
-        };
-        let count = capacity / PlainTextFilter::EXPANSION_MAX;
-        let output = container.stdout.read_from(&mut self.offset, count);
-        let is_over = !container.state.is_alive() && output.is_empty() && count > 0;
-        if is_over || keys.contains(&CTRL_C) {
-            return None;
+impl ContainerSettings {
+    /// Those that differ from their defaults.
+    pub(super) fn log_options(&self, add: &mut dyn FnMut(&str, String)) {
+        let default = LogRetention::default();
+        if self.log.bytes != default.bytes {
+            add("--log-size", format!("{}", self.log.bytes));
         }
-        let text = self.plain.filter(&output).replace('\n', "\r\n");
-        Some(TerminalOutput {
-            consumed: keys.len(),
-            output: [notice, text.as_bytes()].concat(),
-        })
+        if self.log.age != default.age {
+            add("--log-age", format!("{}s", self.log.age.as_millis() / 1000));
+        }
+    }
+
+    fn log_project(&self) -> &str {
+        self.project.as_ref().map_or("", ProjectName::as_str)
+    }
+
+    pub(crate) fn log_stream(&self, binding: Binding) -> String {
+        stream_name(self.log_project(), self.service(), binding == Binding::Node)
+    }
+
+    /// Selects all output of its service.
+    pub(crate) fn log_selector(&self, binding: Binding) -> LogSelector {
+        LogSelector {
+            project: Some(self.log_project().into()),
+            service: Some(self.service().as_str().into()),
+            is_bound: Some(binding == Binding::Node),
+            ..LogSelector::default()
+        }
+    }
+}
+
+impl Container {
+    pub(crate) fn log_selector(&self) -> LogSelector {
+        LogSelector {
+            replica: self.settings.replica.as_ref().map(|it| it.id.into()),
+            container: Some(self.stdout.origin.container),
+            ..self.settings.log_selector(self.settings.binding())
+        }
+    }
+
+    pub(super) fn log_exit(&self, cx: &KernelContext) {
+        let (Some(log), Some(code)) = (&self.stdout.log, self.exit_code) else {
+            return;
+        };
+        let mut line = format!("exit code {code}");
+        let reason = self.exit_reason.as_str();
+        if reason.starts_with(&line) {
+            line = reason.into();
+        } else if !matches!(reason, "" | "exited") {
+            line.extend([": ", reason]);
+        }
+        if self.is_oom_killed {
+            line += " (out of memory)";
+        }
+        line.push('\n');
+        log.write(
+            self.stdout.origin,
+            RecordKind::Exit,
+            log_time_ns(cx),
+            line.as_bytes(),
+        );
+    }
+}
+
+impl ContainerTable {
+    /// The name of each bound container, and its number in the log.
+    pub(super) fn saved_log_numbers(&self) -> impl Iterator<Item = (&str, u64)> {
+        self.replicas(Binding::Node)
+            .map(|it| (it.settings.name.as_str(), it.stdout.origin.container))
+    }
+
+    pub(super) fn restore_log_numbers(&mut self, numbers: &[(String, u64)]) {
+        for (name, number) in numbers.iter().filter(|(_, number)| *number != 0) {
+            if let Ok(container) = self.find(name) {
+                container.stdout.origin.container = *number;
+            }
+        }
+    }
+}
+
+impl Containers {
+    /// Precedes the first start of a container. The output of `exec` commands and probes is not logged.
+    pub(super) fn open_logs(&mut self, cx: &mut KernelContext) {
+        for Container {
+            settings,
+            stdout,
+            has_run,
+            ..
+        } in &mut self.table.all
+        {
+            if *has_run || stdout.log.is_some() || settings.parent.is_some() {
+                continue;
+            }
+            if let Some(replica) = &settings.replica {
+                stdout.origin.replica = replica.id.into();
+            } else if stdout.origin.container == 0 {
+                stdout.origin.container = u64::from_le_bytes(cx.random_bytes());
+                cx.is_unsaved = true;
+            }
+            stdout.log = Some(
+                self.logs
+                    .open(settings.log_stream(settings.binding()), settings.log),
+            );
+        }
+    }
+
+    pub(super) fn store_logs(&mut self, cx: &mut KernelContext) {
+        if self.logs.needs_retentions(&cx.get::<Chunks>().store) {
+            self.logs
+                .apply_retentions(&mut cx.get_mut::<Chunks>().store);
+        }
+        let now = cx.now();
+        let is_due = self.logs.next_deadline().is_some_and(|at| at <= now);
+        if is_due && self.logs.step(now, &mut cx.get_mut::<Chunks>().store) {
+            // The readers that wait for these chunks have been polled already.
+            cx.request_tick();
+        }
+    }
+
+    /// Sets the retention of the streams of all services.
+    pub(crate) fn configure_logs(cx: &mut KernelContext, retentions: Vec<(String, LogRetention)>) {
+        cx.with(|own: &mut Self, cx| {
+            own.logs
+                .configure(retentions, &mut cx.get_mut::<Chunks>().store)
+        });
     }
 }

@@ -56,7 +56,7 @@ pub(crate) mod run_options;
 mod runs;
 pub(super) mod secrets;
 mod sections;
-pub(super) mod service;
+pub(crate) mod service;
 mod settings;
 mod sharing;
 pub mod sizing;
@@ -74,7 +74,7 @@ pub(crate) mod volumes;
 pub(crate) use self::commands::limit_to_author;
 pub(super) use self::commands::{confirm, resolve_image, wait_for_program};
 pub(super) use self::container::{Container, State as ContainerState};
-pub(crate) use self::http_port::{HttpPortResource, add_to_mesh};
+pub(crate) use self::http_port::{HttpPortResource, add_to_mesh, routes_to};
 pub use self::images::IMAGE_TIMEOUT;
 pub(super) use self::images::{ImageResource, command_task, configured_digests, image_task};
 pub(crate) use self::mounts::{VolumeMount, mount_option};
@@ -100,8 +100,8 @@ use crate::cluster::Cluster;
 use crate::net::Network;
 use crate::security::Security;
 use crate::storage::Storage;
+use crate::storage::chunks::Chunks;
 use crate::subsystem::{Call, KernelContext, SubsystemEntry, uses};
-use crate::workloads::stdout::StdoutBuffer;
 use crate::workloads::vm::Guests;
 use alloc::boxed::Box;
 use alloc::rc::{Rc, Weak};
@@ -111,9 +111,10 @@ use rayos_base::digest::Digest;
 use rayos_base::failure::Failure;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::Instant;
+use rayos_monitoring::logs::LogWriters;
 use rayos_workloads::state::Binding;
 
-uses!(Containers: Security, Storage, Network, NetClients, Cluster, Guests);
+uses!(Containers: Security, Storage, Chunks, Network, NetClients, Cluster, Guests);
 
 limits! {
     /// The maximum number of containers on a node, including stopped ones.
@@ -123,7 +124,6 @@ limits! {
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[
         commands::COMMANDS,
-        logs::COMMANDS,
         images::COMMANDS,
         pull::COMMANDS,
         exec::COMMANDS,
@@ -144,7 +144,7 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 
 /// Programs may use at most 1/4 of the heap.
 const PROGRAM_HEAP_DIVISOR: u64 = 4;
-/// The text in the logs of a full table of containers may take 1/16 of the heap.
+/// Output that waits for the disk may take 1/16 of the heap.
 const LOG_HEAP_DIVISOR: usize = 16;
 /// A quarter of the memory that is free at boot is left for devices and other users, up to `RESERVE_BYTES_MAX`.
 const RESERVE_DIVISOR: u64 = 4;
@@ -179,6 +179,7 @@ counters! {
 #[derive(Default)]
 pub struct Containers {
     pub table: ContainerTable,
+    pub(crate) logs: LogWriters,
     pub(super) programs: programs::ProgramFiles,
     disk_key: disk_key::DiskKeyLookup,
     leases: tenants::TenantLeases,
@@ -201,6 +202,8 @@ pub struct Containers {
     pub(super) memory: MemoryBudget,
     pub throttle: throttle::ContainerThrottle,
     counters: Counters,
+    /// Unlike `Counters::failed`, this includes jobs.
+    pub(crate) failed_runs: u64,
 }
 
 /// The node's containers, in any state.
@@ -213,8 +216,6 @@ pub struct ContainerTable {
     high_water: usize,
     /// Number of containers refused because of `CONTAINERS_MAX`.
     too_many: u64,
-    /// The size of each container's log.
-    log_bytes: usize,
 }
 
 /// The memory that all programs together may reserve.
@@ -228,16 +229,14 @@ pub struct MemoryBudget {
 }
 
 impl Containers {
-    fn new(cx: &KernelContext) -> Self {
+    fn new(cx: &mut KernelContext) -> Self {
+        let boot = u64::from_le_bytes(cx.random_bytes());
         program::trust_digests(&cx.boot_view().config.native);
         let memory = cx.memory();
         let reserve_max = RESERVE_BYTES_MAX + memory.free_bytes / TEMPLATE_DIVISOR;
         let reserve = reserve_max.min(memory.free_bytes / RESERVE_DIVISOR);
         Self {
-            table: ContainerTable {
-                log_bytes: memory.heap_bytes as usize / LOG_HEAP_DIVISOR / CONTAINERS_MAX,
-                ..ContainerTable::default()
-            },
+            logs: LogWriters::new(boot, memory.heap_bytes as usize / LOG_HEAP_DIVISOR),
             volumes: ContainerVolumes::new(memory.heap_bytes as usize),
             memory: MemoryBudget {
                 interpreted_bytes: (memory.heap_bytes / PROGRAM_HEAP_DIVISOR) as usize,
@@ -330,7 +329,6 @@ impl ContainerTable {
         self.high_water = self.high_water.max(self.listed().count() + 1);
         let container = self.all.push_mut(Container::new(settings, now));
         container.state = State::Created;
-        container.stdout = StdoutBuffer::new(self.log_bytes);
         Ok(container)
     }
 

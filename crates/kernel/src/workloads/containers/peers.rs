@@ -30,6 +30,7 @@ const ALIASES_MAX: usize = 16;
 /// Compose makes three of each link in a file.
 const LINKS_MAX: usize = 64;
 const ALIAS_BYTES_MAX: usize = 128;
+const METRICS_PATH_BYTES_MAX: usize = 128;
 
 pub(super) const OPTIONS: &[OptionSpec<ContainerSettings>] = choices! { it, word;
     "--project NAME" "the Compose project that it belongs to",
@@ -46,7 +47,30 @@ pub(super) const OPTIONS: &[OptionSpec<ContainerSettings>] = choices! { it, word
         push_within(&mut it.addresses, parse_address(word)?, ALIASES_MAX)?;
     "--internal" "reach only its project and what --connect allows",
         "" => it.is_internal = true;
+    "--metrics PORT[/PATH]" "offer a scheduled service's metrics to Prometheus; see observe targets",
+        "a port and optionally a path, such as 9187/metrics" => {
+        parse_metrics(word)?;
+        it.metrics = Some(word.into());
+    };
+    "--scrape all" "allow connections to all that observe targets lists (Linux)",
+        "all" => {
+        if word != "all" {
+            return None;
+        }
+        it.is_scraper = true;
+    };
 };
+
+/// Splits the value of `--metrics` into a port and a path.
+pub(crate) fn parse_metrics(text: &str) -> Option<(u16, &str)> {
+    let (port, path) = text
+        .find('/')
+        .map_or((text, "/metrics"), |it| text.split_at(it));
+    let port = port.parse::<u16>().ok().filter(|it| *it != 0)?;
+    let is_path =
+        path.len() <= METRICS_PATH_BYTES_MAX && path.bytes().all(|it| it.is_ascii_graphic());
+    is_path.then_some((port, path))
+}
 
 fn push_within<T>(list: &mut Vec<T>, item: T, count_max: usize) -> Option<()> {
     if list.len() >= count_max {

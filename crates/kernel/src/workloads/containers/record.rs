@@ -93,7 +93,7 @@ fn service_name(project: Option<&ProjectName>, container: &str) -> Option<Name> 
 }
 
 /// Translates Docker's name for a container of this node into that of `containers list`. Other names stay as they are.
-pub(super) fn listed_name(cx: &KernelContext, name: &str) -> String {
+pub(crate) fn listed_name(cx: &KernelContext, name: &str) -> String {
     let table = &cx.get::<Containers>().table;
     let has_name = |settings: &ContainerSettings| {
         let resource =

@@ -9,6 +9,7 @@ use super::program::ProgramError;
 use super::service::exposed_port;
 use super::{ContainerTable, Counters, Lookup};
 use crate::cluster::Cluster;
+use crate::net::directory::METRICS_PORT;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use crate::workloads::stdout::{OutputStream, log_time_ns};
@@ -191,6 +192,7 @@ impl Reach<'_> {
             .or_else(|| self.to_peer(tuple))
             .or_else(|| self.to_neighbour(tuple.to))
             .or_else(|| self.to_granted(tuple))
+            .or_else(|| self.to_scrape_target(tuple))
     }
 
     fn to_gateway(&self, tuple: NatTuple) -> Option<Decision> {
@@ -256,6 +258,18 @@ impl Reach<'_> {
             }
         }
         None
+    }
+
+    fn to_scrape_target(&self, tuple: NatTuple) -> Option<Decision> {
+        if !self.own.settings.is_scraper || tuple.protocol != TCP {
+            return None;
+        }
+        let to = endpoint_of(tuple.to);
+        let is_at_node = to.address == GATEWAY || is_node(self.cx, to.address);
+        let is_node_target = is_at_node && to.port == METRICS_PORT;
+        let replicas = &self.network.directory.entries().scrape_targets;
+        let is_target = is_node_target || replicas.iter().any(|it| it.endpoint == to);
+        is_target.then_some(Decision::Forward(tuple.to))
     }
 
     fn to_public_host(&self, tuple: NatTuple) -> Option<Decision> {

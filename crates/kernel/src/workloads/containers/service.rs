@@ -17,6 +17,7 @@ use rayos_base::membership::parse_node_id;
 use rayos_base::options::OptionSpec;
 use rayos_base::sorted::SortedSet;
 use rayos_config::{Claim, Configuration, Kind, OptionMap, Resource, ResourceKey};
+use rayos_cron::JobSettings;
 use rayos_workloads::state::{
     Binding, Placement, Requirements, Resources, Service, ServiceTemplate,
 };
@@ -148,6 +149,8 @@ pub(crate) struct ServiceResource {
     numbers: Option<Vec<usize>>,
     /// Set if the service is retained: it has one container, which stays on its node when it has ended.
     pub container: Option<ContainerRecord>,
+    /// Set if the service is a job: it runs only when it is due, and not at all with 0 replicas.
+    pub cron: Option<JobSettings>,
     #[serde(flatten)]
     pub(super) run: RunOptions,
 }
@@ -294,6 +297,7 @@ impl ServiceResource {
             stopped: None,
             numbers: None,
             container: None,
+            cron: None,
             run: RunOptions::new(settings)?,
         })
     }
@@ -339,8 +343,20 @@ impl ServiceResource {
             stopped: None,
             numbers: None,
             container: None,
+            cron: None,
             run,
         })
+    }
+
+    /// A job stays paused when it is replaced.
+    pub(crate) fn set_job(&mut self, mut job: JobSettings, old: Option<&Self>) {
+        job.paused = old
+            .and_then(|it| it.cron.as_ref())
+            .is_some_and(|it| it.paused);
+        if job.exec.is_some() {
+            self.run.image = None;
+        }
+        self.cron = Some(job);
     }
 
     /// A retained service has its ports and addresses only while it is to run.
@@ -353,6 +369,26 @@ impl ServiceResource {
     }
 
     pub(crate) fn spec(
+        &self,
+        config: &Configuration,
+        binding: Binding,
+        name: &str,
+    ) -> Result<ServiceSpec, Failure> {
+        let Some(job) = &self.cron else {
+            return self.spec_without_job(config, binding, name);
+        };
+        let mut spec = match self.run.image {
+            Some(_) => self.spec_without_job(config, binding, name)?,
+            None => ServiceSpec::parse(binding, "", &as_strs(&self.container_words(name)?))?,
+        };
+        if self.container.is_some() {
+            return Err("a Docker container cannot be a job".into());
+        }
+        spec.become_job(job.clone())?;
+        Ok(spec)
+    }
+
+    fn spec_without_job(
         &self,
         config: &Configuration,
         binding: Binding,
@@ -431,6 +467,7 @@ pub(crate) struct ServiceSpec {
     pub anonymous_mounts: Vec<VolumeMount>,
     /// Whether its author has a quota, so that even a Linux image needs a memory limit.
     pub has_quota: bool,
+    pub job: Option<JobSettings>,
 }
 
 impl ServiceSpec {
@@ -543,6 +580,7 @@ impl ServiceSpec {
             has_default_memory,
             is_linux,
             has_quota: false,
+            job: None,
             anonymous_mounts: Vec::new(),
         };
         for (option, value) in options {
@@ -561,6 +599,31 @@ impl ServiceSpec {
         // In a pod, a replica and its replacement would listen on the same ports.
         spec.needs.is_exclusive |= spec.needs.pod.is_some();
         spec.validated()
+    }
+
+    pub(crate) fn become_job(&mut self, job: JobSettings) -> Result<(), &'static str> {
+        let settings = &mut self.settings;
+        let has_mounts = !settings.volumes.is_empty() || !settings.secrets.is_empty();
+        if self.needs.binding == Binding::Node {
+            return Err("a job cannot be bound to a node; use --node");
+        } else if job.exec.is_some() != settings.image.is_empty() {
+            return Err("a job needs either an image or exec");
+        } else if !settings.ports.is_empty() || !settings.udp_ports.is_empty() {
+            return Err("a job cannot publish ports");
+        } else if job.exec.is_some() && settings.arguments.is_empty() {
+            return Err("a job with exec needs a command");
+        } else if job.exec.is_some() && (has_mounts || self.needs.node.is_some()) {
+            return Err("a job with exec has the volumes, secrets and node of its service");
+        }
+        settings.restart = RestartPolicy::Never;
+        self.needs.is_exclusive = true;
+        self.job = Some(job);
+        Ok(())
+    }
+
+    /// Such a job has neither an image nor replicas. Its settings only describe its command.
+    pub(crate) fn is_exec_job(&self) -> bool {
+        self.job.as_ref().is_some_and(|it| it.exec.is_some())
     }
 
     pub(super) fn update_volume_needs(&mut self) {

@@ -2,6 +2,7 @@
 
 use super::docker;
 use super::images::stem;
+use super::logs::parse_age;
 use super::mounts::VolumeMount;
 use super::network::AllowedDestination;
 use super::peers::OPTIONS as PEERS;
@@ -24,6 +25,7 @@ use rayos_base::quantity::parse_size;
 use rayos_base::sort::IndirectSort;
 use rayos_base::tenant::Tenant;
 use rayos_compose::split_words;
+use rayos_monitoring::logs::LogRetention;
 use rayos_objects::objects::check_name;
 use rayos_oci::{LinuxOptions, capability_mask, is_dotted_name, signal_number};
 use rayos_workloads::peers::NetworkMembership;
@@ -179,6 +181,10 @@ const CHANGEABLE: &[OptionSpec<ContainerSettings>] = choices! { it, word;
         it.network_bytes_per_s = if word == "none" { None } else { Some(positive_size(word)?) };
     "--restart POLICY" "when to run it again: no, always, unless-stopped or on-failure[:COUNT]",
         "no, always, unless-stopped or on-failure[:COUNT]" => it.restart = RestartPolicy::parse(word)?;
+    "--log-size SIZE" "how much compressed output each node keeps; by default 100M",
+        SIZE => it.log.bytes = parse_size(word)?;
+    "--log-age DURATION" "how long output is kept; by default 30d",
+        "a duration, such as 7d" => it.log.age = parse_age(word)?;
 };
 
 /// `apply_option` records the values of these options, so they need no code that prints them.
@@ -297,6 +303,9 @@ pub struct ContainerSettings {
     /// Ports that are not published on the node.
     pub exposed: Vec<u16>,
     pub http_port: Option<u16>,
+    /// See `parse_metrics`.
+    pub metrics: Option<String>,
+    pub is_scraper: bool,
     /// Allowed destinations of outgoing connections.
     pub destinations: Vec<AllowedDestination>,
     /// The keys and buckets that the container's credential allows.
@@ -337,6 +346,7 @@ pub struct ContainerSettings {
     /// Bandwidth limit for both directions together.
     pub network_bytes_per_s: Option<u64>,
     pub restart: RestartPolicy,
+    pub log: LogRetention,
     pub hostname: Option<String>,
     pub stop_signal: Option<String>,
     pub linux: LinuxOptions,
@@ -370,6 +380,8 @@ impl Default for ContainerSettings {
             inner_ports: Vec::new(),
             exposed: Vec::new(),
             http_port: None,
+            metrics: None,
+            is_scraper: false,
             destinations: Vec::new(),
             key_prefixes: Vec::new(),
             buckets: Vec::new(),
@@ -394,6 +406,7 @@ impl Default for ContainerSettings {
             disk_bytes: None,
             network_bytes_per_s: None,
             restart: RestartPolicy::Never,
+            log: LogRetention::default(),
             hostname: None,
             stop_signal: None,
             linux: LinuxOptions::default(),
@@ -553,6 +566,7 @@ impl ContainerSettings {
             ),
             ("a UDP port", !self.udp_ports.is_empty()),
             ("--ip", !self.addresses.is_empty()),
+            ("--scrape", self.is_scraper),
         ];
         if let Some((feature, _)) = features.into_iter().find(|(_, is_used)| *is_used) {
             return Some(feature);
@@ -646,6 +660,7 @@ impl ContainerSettings {
             disk_bytes: new.disk_bytes,
             network_bytes_per_s: new.network_bytes_per_s,
             restart: new.restart,
+            log: new.log,
             memberships: new.memberships.clone(),
             is_internal: new.is_internal,
             ..self.clone()
@@ -783,6 +798,12 @@ impl ContainerSettings {
         if let Some(port) = self.http_port {
             add("--http-port", port.to_string());
         }
+        if let Some(metrics) = &self.metrics {
+            add("--metrics", metrics.clone());
+        }
+        if self.is_scraper {
+            add("--scrape", "all".into());
+        }
         for destination in &self.destinations {
             add("--connect", destination.to_string());
         }
@@ -841,6 +862,7 @@ impl ContainerSettings {
             add("--cpu", format!("{percent}%"));
         }
         add("--restart", self.restart.to_string());
+        self.log_options(&mut add);
         if let Some(project) = &self.project {
             add("--project", project.to_string());
         }
@@ -981,7 +1003,7 @@ mod tests {
         let line = "--name web -p 8081:80 -e A=1 -v data:/data --health /well --memory 16M --cpu 50% \
             --pod shop --tenant 2 --expose 81 --connect db.example:5432 --connect [fd00::1]:80 --secret key \
             -v data/a/b:/b:ro,nocopy -p 8081:53/udp --network-alias www --ip 172.20.0.2 --internal \
-            --tty --interactive --stdin-once --pids-limit 9 \
+            --tty --interactive --stdin-once --pids-limit 9 --log-size 1M --log-age 2d \
             -p 8082:80 --join lan,alias=a,ip=fd00::2,link=b:c \
             --readiness tcp,port=81,period=1s --disk 1M --bandwidth 1000 --restart always -- --verbose x";
         let options: Vec<&str> = line.split(' ').collect();

@@ -2,7 +2,9 @@
 
 use super::container::{Container, State};
 use super::probe::ProbeKind;
+use crate::cluster::timeline::{EventKind, TimelineEvent};
 use crate::subsystem::KernelContext;
+use alloc::format;
 use alloc::string::ToString;
 use rayos_base::time::Instant;
 use rayos_workloads::run::{Health, RunState, RunStatus, StopOptions};
@@ -11,6 +13,8 @@ use rayos_workloads::run::{Health, RunState, RunStatus, StopOptions};
 pub struct RunHistory {
     /// The run of a retained replica that this node has begun.
     pub run: u32,
+    /// Whether it is the run of a job, whose result `cron` records.
+    pub is_job: bool,
     pub(super) starts: u32,
     /// When the program last ended in this run.
     pub(super) finished: Option<Instant>,
@@ -80,6 +84,35 @@ impl Container {
             status.failing_streak = probe.health.failures.min(probe.settings.failure_threshold);
         }
         status
+    }
+
+    /// The event for an exit that nobody has asked for, unless the program has simply finished.
+    pub(super) fn exit_event(&self, node: u8) -> Option<TimelineEvent> {
+        let settings = &self.settings;
+        let name = &settings.name;
+        let why = &self.exit_reason;
+        let restarts = self.state == State::Restarting;
+        let (kind, mut text) = match self.ended_as? {
+            _ if settings.parent.is_some() || self.history.is_job => return None,
+            State::Failed => (
+                EventKind::Failed,
+                format!("{name} failed on node {node}: {why}"),
+            ),
+            _ if restarts => (
+                EventKind::Restarted,
+                format!("{name} ended on node {node}: {why}"),
+            ),
+            _ => return None,
+        };
+        if self.is_oom_killed {
+            text += "; it has run out of memory";
+        }
+        if restarts {
+            text += "; it restarts";
+        }
+        let mut event = TimelineEvent::new(kind, settings.service().as_str(), text);
+        event.project = settings.project.as_ref().map(ToString::to_string);
+        Some(event)
     }
 
     fn run_state(&self) -> RunState {

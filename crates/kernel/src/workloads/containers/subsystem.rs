@@ -8,6 +8,7 @@ use super::program::{Instance, Program, ProgramError, SLICE, end_slices, set_alo
 use super::secrets::{self, Secret};
 use super::sizing::ProgramShape;
 use super::{CONTAINERS_MAX, Containers, Lookup, images, volumes};
+use crate::cluster::timeline;
 use crate::net::network::Network;
 use crate::security::Security;
 use crate::security::accounts::generate_secret;
@@ -35,8 +36,9 @@ const FILE_BYTES: usize = 1 << 20;
 const CONTENTION_HOLD: Duration = Duration::from_millis(100);
 /// Retry interval while the job queue is full.
 const JOB_RETRY_INTERVAL: Duration = Duration::from_millis(1);
-/// The name of the saved list.
+/// The names of the saved lists.
 const RUNS_LIST: &str = "container-runs";
+const LOG_NUMBERS_LIST: &str = "container-logs";
 
 impl Containers {
     /// Holds back the containers whose image or secret is missing. A command that starts one gets an error instead.
@@ -363,6 +365,13 @@ impl Containers {
                 container.is_discarded = false;
                 continue;
             }
+            if container.ended_as == Some(State::Failed) {
+                self.failed_runs += 1;
+            }
+            container.log_exit(cx);
+            if let Some(event) = container.exit_event(cx.config.current().node()) {
+                timeline::record(cx, event);
+            }
             // The exit code of a job is for the client that has run it.
             let is_job = container.settings.is_retained && !container.state.is_alive();
             let has_failed = container.ended_as == Some(State::Failed) && !is_job;
@@ -476,6 +485,7 @@ impl Subsystem for Containers {
         if self.is_idle(cx) {
             return;
         }
+        self.open_logs(cx);
         self.update_waiting(cx);
         self.update_memory_limits(cx);
         let table = &mut self.table;
@@ -503,16 +513,20 @@ impl Subsystem for Containers {
 
     fn save(&self, saved: &mut SavedSettings) {
         saved.put_list(RUNS_LIST, self.table.saved_runs());
+        saved.put_list(LOG_NUMBERS_LIST, self.table.saved_log_numbers());
     }
 
     fn restore(&mut self, _: &mut KernelContext, saved: &SavedSettings) {
         self.table.restore_runs(&saved.list(RUNS_LIST));
+        self.table
+            .restore_log_numbers(&saved.list(LOG_NUMBERS_LIST));
     }
 
     /// Chooses the slice length, now that all of this tick's jobs have been submitted.
     fn send(&mut self, cx: &mut KernelContext) {
         let is_throttled = self.throttle.halvings > 0;
         self.slices.choose_length(&self.table.all, is_throttled, cx);
+        self.store_logs(cx);
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
@@ -525,6 +539,7 @@ impl Subsystem for Containers {
         let own = self.table.all.iter().filter_map(|it| it.next_deadline());
         own.chain(self.volumes.next_deadline())
             .chain(self.table.machines.next_deadline())
+            .chain(self.logs.next_deadline())
             .min()
     }
 
@@ -534,14 +549,16 @@ impl Subsystem for Containers {
             && self.migration.is_empty()
             && self.loader.is_idle()
             && self.volumes.is_idle()
+            && self.logs.next_deadline().is_none()
     }
 
     fn is_quiesced(&self, _: &KernelContext) -> bool {
-        !self.table.is_dirty && self.volumes.are_saved()
+        !self.table.is_dirty && self.volumes.are_saved() && self.logs.is_quiesced()
     }
 
     fn quiesce(&mut self) {
         self.volumes.freeze();
+        self.logs.quiesce();
     }
 
     fn reserved_bytes(&self) -> u64 {
@@ -567,10 +584,24 @@ impl Subsystem for Containers {
         visit(&self.table.pod_usage());
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
+    fn visit_measurements(&self, cx: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
+        super::volumes::catalog::visit_fill_levels(cx, visit);
         self.counters.visit(&[], visit);
         for container in self.table.listed() {
             let labels = [("container", container.settings.name.as_str())];
+            let streak = container.restart_streak(cx.now());
+            if streak > 0 {
+                let help = "Restarts of a container since it last ran for a minute.";
+                emit(
+                    &labels,
+                    visit,
+                    &[(
+                        "container_restart_streak",
+                        help,
+                        Value::Gauge(streak.into()),
+                    )],
+                );
+            }
             emit(
                 &labels,
                 visit,

@@ -95,6 +95,11 @@ fn set(call: &Call, cx: &KernelContext, changes: &[&str]) -> CommandResult {
         image.unwrap_or(&old.settings.image),
         &merged.concat(),
     )?;
+    if old.is_exec_job() {
+        return Err("change a job with --exec by cron create".into());
+    } else if let Some(job) = old.job.clone() {
+        spec.become_job(job)?;
+    }
     if image.is_some() {
         return deploy(call, cx, spec);
     }
@@ -137,6 +142,11 @@ fn restart(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult
             }
             Ok(())
         });
+    }
+    let name = call.arguments[0];
+    let resource = ServiceResource::get(cx.config.current(), binding_of(call, cx), name);
+    if resource.is_some_and(|it| it.cron.is_some()) {
+        return Err(format!("{name} is a job; use cron run").into());
     }
     let marker = format!("RAYOS_RESTART={}", Hex(&cx.random_bytes::<4>()));
     set(call, cx, &["--env", &marker])

@@ -134,6 +134,7 @@ impl ProjectUpdate {
             settings,
             deploy,
             anonymous_mounts,
+            job,
             ..
         } in project.services
         {
@@ -141,6 +142,10 @@ impl ProjectUpdate {
             let spec = ServiceSpec::new(binding, settings, &deploy);
             let mut spec = spec.map_err(|why| format!("service {name}: {}", why.text))?;
             spec.anonymous_mounts = anonymous_mounts;
+            if let Some(job) = job {
+                spec.become_job(job)
+                    .map_err(|why| format!("service {name}: {why}"))?;
+            }
             services.push(spec);
         }
         Ok(Self {
@@ -163,7 +168,8 @@ impl ProjectUpdate {
     ) -> Result<Vec<String>, Failure> {
         cx.with(|kernel, _| self.check(kernel.config.current()))?;
         cx.with(|kernel, _| self.check_directory(kernel))?;
-        let images = Vec::from_iter(self.services.iter().map(|it| it.settings.image.as_str()));
+        let with_image = self.services.iter().filter(|it| !it.is_exec_job());
+        let images = Vec::from_iter(with_image.map(|it| it.settings.image.as_str()));
         cx.set_progress("waiting for images".into());
         let pulled =
             PulledImages::pull(cx, subject, &self.change, &images, &self.always_pulled).await?;
@@ -209,7 +215,8 @@ impl ProjectUpdate {
             failures.push(result.unwrap_or_else(|why| format!("cannot roll back: {}", why.text)));
         }
         if self.binding == Binding::Cluster && !is_detached && failures.is_empty() {
-            let all = self.services.iter().map(|it| &it.settings);
+            let with_image = self.services.iter().filter(|it| !it.is_exec_job());
+            let all = with_image.map(|it| &it.settings);
             let images = Vec::from_iter(all.map(|it| (it.image.as_str(), it.digest)));
             wait_for_copies(cx, &images).await;
         }
@@ -334,6 +341,7 @@ impl ProjectUpdate {
             if let Some(old) = &mut old
                 && matches!(change, ServiceChange::Updated | ServiceChange::Removed)
                 && has_ended
+                && old.cron.is_none()
             {
                 old.replicas = 0;
             }
@@ -353,6 +361,7 @@ impl ProjectUpdate {
     /// Starts replicas again that the change itself leaves alone, but that do not run as the file says.
     async fn revive(&self, cx: &mut TaskContext, edit: &mut ServiceEdit) -> Result<(), Failure> {
         let is_revived = match self.binding {
+            _ if edit.new.as_ref().is_some_and(|it| it.cron.is_some()) => false,
             Binding::Node => cx.with(|kernel, _| maybe_restart_container(kernel, &edit.name)),
             Binding::Cluster => maybe_replace_failed(cx, &edit.name).await?,
         };
@@ -498,7 +507,14 @@ fn describe_wait(state: &ScheduleState, name: &str) -> String {
 fn progress(cx: &mut KernelContext, binding: Binding, name: &str) -> Option<RolloutProgress> {
     cx.with(|scheduler: &mut Scheduler, cx| {
         if binding == Binding::Cluster {
-            let progress = rollout_progress(&scheduler.state, name);
+            let table = &scheduler.cron.table;
+            let progress = match table.jobs.get(name) {
+                Some(job) if job.is_stopped && table.active_run(name).is_some() => {
+                    RolloutProgress::Underway
+                }
+                Some(_) => RolloutProgress::Done,
+                None => rollout_progress(&scheduler.state, name),
+            };
             // A node without services holds no lease.
             let is_known = progress == RolloutProgress::Done || scheduler.leases.is_held(cx.now());
             return is_known.then_some(progress);

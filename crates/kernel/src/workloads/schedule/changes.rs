@@ -104,7 +104,7 @@ pub(super) async fn commit(
     Ok(())
 }
 
-fn edit_schedule(
+pub(super) fn edit_schedule(
     call: &Call,
     cx: &KernelContext,
     binding: Binding,
@@ -163,6 +163,11 @@ pub(super) async fn prepare(
         cx.with(|kernel, _| kernel.get::<Database>().check_running())?;
     }
     if spec.needs.is_machine() {
+        return Ok(None);
+    }
+    if spec.is_exec_job() {
+        let line = format!("job {}", spec.settings.name);
+        cx.with(|kernel, _| kernel.authorize_scoped(subject, "containers exec", &line))?;
         return Ok(None);
     }
     spec.has_quota = change.has_quota;
@@ -317,7 +322,11 @@ pub(super) fn revise(
     if let Some(old) = &old_spec {
         spec.settings.check_replaces(&old.settings)?;
         check_retained(old, spec)?;
+        check_job(old, spec)?;
     }
+    let has_new_retention = old_spec
+        .as_ref()
+        .is_some_and(|it| it.settings.log != spec.settings.log);
     // Otherwise the service would come up with a new, empty volume.
     if let Some(old) = old_spec
         && old.needs.node != spec.needs.node
@@ -343,9 +352,9 @@ pub(super) fn revise(
         Some(rollout) => is_same(&rollout.target),
         None => is_repeated,
     };
-    let change = match &old {
+    let mut change = match &old {
         None => ServiceChange::Created,
-        Some(_) if !is_running => ServiceChange::Updated,
+        Some(_) if !is_running || has_new_retention => ServiceChange::Updated,
         Some(old) if old.replicas != replicas => ServiceChange::Scaled,
         Some(_) => ServiceChange::Unchanged,
     };
@@ -355,7 +364,15 @@ pub(super) fn revise(
     if spec.replicas.is_none() {
         resource.stopped = old.as_ref().and_then(|it| it.stopped);
     }
-    if is_repeated {
+    if let Some(job) = &spec.job {
+        resource.set_job(job.clone(), old.as_ref());
+        // The desired state has neither its schedule nor an `exec` command.
+        change = match &old {
+            None => ServiceChange::Created,
+            Some(old) if *old == resource => ServiceChange::Unchanged,
+            Some(_) => ServiceChange::Updated,
+        };
+    } else if is_repeated {
         let retry = old.and_then(|it| it.retry);
         resource.retry = if rolled_back.is_some() {
             Some(retry.unwrap_or(0).wrapping_add(1))
@@ -365,6 +382,18 @@ pub(super) fn revise(
     }
     resource.put(config, binding, name);
     Ok(change)
+}
+
+/// A job that became a service by mistake would run at once, again and again.
+fn check_job(old: &ServiceSpec, new: &ServiceSpec) -> Result<(), String> {
+    let name = &new.settings.name;
+    match (&old.job, &new.job) {
+        (Some(_), None) => Err(format!(
+            "{name} is a job; use cron create, or delete it first"
+        )),
+        (None, Some(_)) => Err(format!("{name} is a service; delete it first")),
+        _ => Ok(()),
+    }
 }
 
 /// No update replaces the container of a retained service.
@@ -404,6 +433,9 @@ fn rollback(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
         );
     }
     let edit = move |config: &mut Configuration, state: &ScheduleState| {
+        if state.desired.jobs.contains(&name) {
+            return Err("a job keeps no versions; see config history".into());
+        }
         if state.desired.retained.contains_key(&name) {
             return Err("a Docker container keeps no versions; create it again".into());
         }

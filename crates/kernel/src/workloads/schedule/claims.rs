@@ -70,6 +70,10 @@ impl Scheduler {
                 bytes,
             ));
 
+            // Its command runs within the limits of its service.
+            if spec.is_exec_job() {
+                continue;
+            }
             if !service.is_dormant() {
                 own.extend(super::ports::claims(&template, nodes.len(), cluster));
             }

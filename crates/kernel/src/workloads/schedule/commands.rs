@@ -102,6 +102,7 @@ fn state_text(state: &ScheduleState, name: &str, service: &Service) -> String {
     let status = state.plan.retained.get(name).map(|it| &it.status);
     let is_dormant = state.plan.is_dormant(name);
     match status.map(|it| (it.state, it.exit_code)) {
+        _ if state.desired.jobs.contains(name) => "job".into(),
         Some((RunState::Exited, Some(code))) => format!("exited ({code})"),
         Some((RunState::Created, _)) if is_dormant => "created".into(),
         Some((run, _)) if is_dormant && run.is_alive() => "stopping".into(),

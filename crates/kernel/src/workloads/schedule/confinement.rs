@@ -96,6 +96,10 @@ fn check_service(
         }
     }
     let Some(new) = new else { return Ok(()) };
+    // Its project is all that limits where its command runs.
+    if new.is_exec_job() && new.settings.project.is_none() {
+        return Err(outside_limits("job", &key.name));
+    }
     // What somebody with more rights has given the service stays.
     let granted = old
         .as_ref()
@@ -106,7 +110,7 @@ fn check_service(
         return Err(outside_limits(option, &value));
     }
     let keeps_image = old.is_some_and(|it| it.settings.digest == new.settings.digest);
-    if !keeps_image && !may_run(&new.settings) {
+    if !keeps_image && !new.is_exec_job() && !may_run(&new.settings) {
         return Err(outside_limits("image", &new.settings.image));
     }
     Ok(())
@@ -132,6 +136,7 @@ fn excess_options(
     require(owns(&settings.name), "--name", &settings.name);
     require(owns(&needs.group), "--group", &needs.group);
     require(needs.priority == 0, "--priority", &needs.priority);
+    require(!settings.is_scraper, "--scrape", &"all");
     require(
         settings.tenant == Tenant::KERNEL,
         "--tenant",

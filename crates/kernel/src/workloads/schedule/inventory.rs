@@ -7,12 +7,15 @@ use super::{Lookup, Scheduler};
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
 use crate::subsystem::{ConfigChange, KernelContext, TaskContext};
+use crate::workloads::containers::record::key_of;
 use crate::workloads::containers::service::ServiceResource;
+use crate::workloads::containers::{ContainerSettings, Containers};
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Configuration, Resource};
+use rayos_monitoring::logs::{LogRetention, LogSelector};
 pub(crate) use rayos_workloads::run::RunStatus;
 use rayos_workloads::state::{Binding, NodeNumber, ScheduleState};
 
@@ -20,6 +23,8 @@ use rayos_workloads::state::{Binding, NodeNumber, ScheduleState};
 pub(super) struct Inventory {
     /// The containers of each service, by a hash of its resource, which is thus parsed only when it changes.
     services: SortedMap<Digest, Vec<ContainerView>>,
+    /// Docker's clients do not see the containers of jobs.
+    pub jobs: Vec<ContainerSettings>,
     /// That of the configuration from which `services` come.
     generation: Option<u64>,
     /// The statuses of this node's bound containers.
@@ -71,9 +76,25 @@ impl Inventory {
             }
             self.events.on_removed(&old, last, cx);
         }
+        if is_reconfigured {
+            let retentions = self.log_retentions(config.node());
+            Containers::configure_logs(cx, retentions);
+        }
         self.version += 1;
         // The tasks that wait for the version may have been polled already.
         cx.request_tick();
+    }
+
+    fn log_retentions(&self, node: NodeNumber) -> Vec<(String, LogRetention)> {
+        let services = self.services.values().filter_map(|views| views.first());
+        let own = services.filter(|it| it.kind != ContainerKind::Bound || it.node == Some(node));
+        let jobs = self
+            .jobs
+            .iter()
+            .map(|it| (it.log_stream(Binding::Cluster), it.log));
+        own.map(|it| (it.settings.log_stream(it.binding()), it.settings.log))
+            .chain(jobs)
+            .collect()
     }
 
     fn read(&mut self, config: &Configuration) {
@@ -99,9 +120,23 @@ pub(crate) fn version(cx: &KernelContext) -> u64 {
     cx.get::<Scheduler>().inventory.version
 }
 
+/// That of the configuration from which the containers come.
+pub(crate) fn generation(cx: &KernelContext) -> Option<u64> {
+    cx.get::<Scheduler>().inventory.generation
+}
+
 /// The containers as this node has last seen them, in no order.
 pub(crate) fn containers(cx: &KernelContext) -> impl Iterator<Item = &ContainerView> + Clone {
     cx.get::<Scheduler>().inventory.containers()
+}
+
+pub(crate) fn jobs(cx: &KernelContext) -> &[ContainerSettings] {
+    &cx.get::<Scheduler>().inventory.jobs
+}
+
+/// The settings of all containers and jobs.
+pub(crate) fn settings(cx: &KernelContext) -> impl Iterator<Item = &ContainerSettings> {
+    containers(cx).map(|it| &*it.settings).chain(jobs(cx))
 }
 
 pub(crate) fn get<'a>(cx: &'a KernelContext, id: &str) -> Option<&'a ContainerView> {
@@ -115,6 +150,17 @@ pub(crate) fn has_sibling(cx: &KernelContext, view: &ContainerView) -> bool {
     is_replica(view) && replicas.any(|it| it.id != view.id && it.is_enabled)
 }
 
+/// The only replica of a service also has the output of those that it has replaced.
+pub(crate) fn log_selector(cx: &KernelContext, view: &ContainerView) -> LogSelector {
+    let mut source = view.settings.log_selector(view.binding());
+    if view.kind == ContainerKind::Retained {
+        source.container = Some(key_of(&view.id));
+    } else if has_sibling(cx, view) || matches!(view.kind, ContainerKind::Replica(1..)) {
+        source.replica = Some(view.replica_id.unwrap_or(0).into());
+    }
+    source
+}
+
 pub(crate) fn is_on_failed_node(cx: &KernelContext, view: &ContainerView) -> bool {
     let gone = &cx.get::<Scheduler>().state.gone;
     view.node
@@ -126,7 +172,12 @@ pub(crate) async fn catch_up(cx: &mut TaskContext) {
     if cx.with(|kernel, _| kernel.get::<Database>().has_leader()) {
         let _ = ConfigChange::catch_up(cx).await;
     }
-    cx.with(|kernel, _| kernel.with(Scheduler::round));
+    cx.with(|kernel, _| refresh(kernel));
+}
+
+/// Takes in what this node has learned since the scheduler's last round.
+pub(crate) fn refresh(cx: &mut KernelContext) {
+    cx.with(Scheduler::round);
 }
 
 pub(crate) async fn list(cx: &mut TaskContext) -> Vec<ContainerView> {

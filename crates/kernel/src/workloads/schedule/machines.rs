@@ -2,10 +2,12 @@
 
 use super::Lookup;
 use super::reconciler::{DRAIN_MAX, crash, status_after_failed_start};
+use crate::cluster::timeline::{self, EventKind, TimelineEvent};
 use crate::subsystem::KernelContext;
 use crate::workloads::vm::Guests;
 use crate::workloads::vm::scheduled::{MachineState, MigrationHandle};
 use crate::workloads::vm::settings::VmSettings;
+use alloc::format;
 use alloc::string::{String, ToString};
 use rayos_base::digest::sha256;
 use rayos_base::failure::Failure;
@@ -142,6 +144,13 @@ impl MachineAgent {
             // Derive a stable MAC address, so that the machine keeps its DHCP lease after the node reboots.
             let [a, b, c, d, ..] = sha256(&[name.as_bytes(), &template.revision.to_le_bytes()]);
             settings.assign_mac([a, b, c, d]);
+        }
+        if let Some((MachineState::Off(why, _), _)) = cx.get::<Guests>().scheduled_state(&name) {
+            let text = format!("{name} failed on node {}: {why}; it restarts", replica.node);
+            timeline::record(
+                cx,
+                TimelineEvent::new(EventKind::Failed, &replica.service, text),
+            );
         }
         self.migrated.remove(&replica.id);
         self.started.insert(replica.id, StartedMachine::new(name));

@@ -18,6 +18,10 @@ pub(crate) fn ready_counts(cx: &KernelContext) -> ReadyCounts {
     for binding in BINDINGS {
         let state = Scheduler::view(cx, binding);
         for name in state.desired.services.keys() {
+            // Nobody can wait for the run of a job to come back.
+            if state.desired.jobs.contains(name) {
+                continue;
+            }
             for replica in state.ready_replicas(name) {
                 let count = counts.entry(name.clone()).or_default();
                 // A node that the admin has drained gets no replica back.
@@ -35,6 +39,17 @@ pub(crate) fn ready_counts(cx: &KernelContext) -> ReadyCounts {
         }
     }
     counts
+}
+
+/// A job that has a run on this node.
+pub(crate) fn running_job(cx: &KernelContext) -> Option<String> {
+    let table = &cx.get::<Scheduler>().cron.table;
+    let runs_here = |name: &&String| {
+        table
+            .active_run(name)
+            .is_some_and(|it| it.run.node == Some(node(cx)))
+    };
+    table.jobs.keys().find(runs_here).cloned()
 }
 
 /// Fails while a replica of one of `services` has yet to leave this node, or its successor is not ready.

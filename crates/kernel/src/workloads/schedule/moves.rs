@@ -4,6 +4,7 @@ use super::changes::{commit, refreshed_state, store, store_and_report};
 use super::resource::SchedulerResource;
 use super::{Lookup, Scheduler, subsystem};
 use crate::cluster::kv::Database;
+use crate::cluster::timeline::{EventKind, TimelineEvent};
 use crate::subsystem::*;
 use crate::workloads::containers::command_task;
 use alloc::format;
@@ -67,6 +68,8 @@ fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
     let node = node(call, 1, state)?;
     let name = chosen.name();
     let request = DesiredEntry::Migrate(chosen.id, (node, request_id)).to_update();
+    let event = request_event(call, chosen, node);
+    subsystem::record_of_service(kernel, event);
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,
         async move |mut cx| {
@@ -107,6 +110,14 @@ fn migrate(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRe
             }
         },
     ))
+}
+
+/// The leader records the move itself, but does not know who has asked for it.
+fn request_event(call: &Call, replica: &Replica, node: NodeNumber) -> TimelineEvent {
+    let text = format!("asked to move {} to node {node}", replica.name());
+    let mut event = TimelineEvent::new(EventKind::Configured, &replica.service, text);
+    event.user = Some(call.subject.to_string());
+    event
 }
 
 fn counted(connections: usize) -> Option<usize> {
@@ -179,8 +190,11 @@ fn move_replica(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandR
     } else if let Some(misfit) = PlacementRequest::for_replica(replica).rejection_on(state, node) {
         misfit.to_string()
     } else {
+        let request = DesiredEntry::Move(replica.id, node).to_update();
+        let event = request_event(call, replica, node);
+        subsystem::record_of_service(cx, event);
         return store_and_report(
-            DesiredEntry::Move(replica.id, node).to_update(),
+            request,
             format!("replacing {name} by a new container on node {node}"),
         );
     };

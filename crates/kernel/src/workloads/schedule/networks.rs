@@ -212,6 +212,10 @@ pub(crate) fn list(config: &Configuration) -> SortedMap<String, NetworkView> {
         let Some(project) = &settings.project else {
             continue;
         };
+        // A job with `exec` must not keep a network beyond `docker compose down`.
+        if settings.image.is_empty() {
+            continue;
+        }
         for key in settings.own_networks() {
             let view = all
                 .entry(key.to_string())

@@ -45,7 +45,7 @@ pub(super) const COMMANDS: CommandTable = &[
         actions! {
             "nodes" [] "list all nodes with their state, role and workloads", READ_ONLY, read_only(list_nodes);
         },
-    ).with_examples(&["cluster nodes", "cluster admit token=7kq2-m9xd-04tb-hw55", "cluster update rayos.update", "cluster drain 3", "cluster remove 3", "cluster address add 10.77.0.250", "cluster rescue"]),
+    ).with_examples(&["cluster nodes", "cluster overview", "cluster timeline --since 8h", "cluster admit token=7kq2-m9xd-04tb-hw55", "cluster update rayos.update", "cluster drain 3", "cluster remove 3", "cluster address add 10.77.0.250", "cluster rescue"]),
 ];
 
 pub(crate) struct ClusterOverview {
@@ -84,6 +84,7 @@ named_enum! {
         Starting => "starting",
         Stopped => "stopped",
         Completed => "completed",
+        Scheduled => "scheduled",
         Running => "running",
     }
 }
@@ -101,8 +102,8 @@ pub(crate) struct Workload {
     pub kind: WorkloadKind,
     pub service: Option<String>,
     pub has_failed: bool,
-    is_running: bool,
-    node: NodeNumber,
+    pub is_running: bool,
+    pub node: NodeNumber,
     state: &'static str,
     image: Option<String>,
     reserved_bytes: u64,
@@ -182,7 +183,9 @@ fn nodes(cx: &KernelContext, own: NodeNumber) -> Vec<NodeSummary> {
 }
 
 fn services(state: &ScheduleState) -> Vec<ServiceSummary> {
-    let all = state.desired.services.iter().map(|(name, service)| {
+    let services = state.desired.services.iter();
+    let services = services.filter(|(name, _)| !state.desired.jobs.contains(*name));
+    let all = services.map(|(name, service)| {
         let mut replicas = state.plan.staying_replicas(name);
         let is_unplaced =
             state.plan.rollouts.contains_key(name) && replicas.clone().count() < service.replicas;

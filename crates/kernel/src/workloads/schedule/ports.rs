@@ -8,10 +8,13 @@
 
 use crate::cluster::kv::{REDIS_PORT, REDIS_TLS_PORT};
 use crate::config::values::TestService;
-use crate::net::directory::{DirectoryEntries, PeerService, PublishedPort, ServiceListings};
+use crate::net::directory::{
+    DirectoryEntries, PeerService, PublishedPort, ScrapeTarget, ServiceListings,
+};
 use crate::net::network::Network;
 use crate::net::tls::NODE_TLS_PORT;
-use crate::workloads::containers::service::{ServiceResource, all_containers};
+use crate::workloads::containers::peers::parse_metrics;
+use crate::workloads::containers::service::{ServiceResource, all_containers, group_options};
 use crate::workloads::containers::{ContainerSettings, as_strs};
 use crate::workloads::demand::Demand;
 use alloc::format;
@@ -31,6 +34,7 @@ use rayos_proxy::resources::BalancerResource;
 use rayos_socket::packet::Endpoint;
 use rayos_socket::packet::protocol::{TCP, UDP};
 use rayos_workloads::PUBLISHED_PORTS_MAX;
+use rayos_workloads::retained::project_of;
 use rayos_workloads::state::{
     Binding, MESH_PORTS, NodeNumber, PROXY_PORTS, Replica, ReplicaId, ScheduleState,
     ServiceTemplate, address_of, port_of, proxy_port_of, slot_of,
@@ -166,10 +170,21 @@ pub(super) struct ContainerNames {
     name: String,
     short_id: String,
     /// The containers of one Compose service are one service of the mesh.
-    mesh_service: String,
+    pub mesh_service: String,
 }
 
 pub(super) type NamesByService = SortedMap<String, ContainerNames>;
+
+/// The services that `docker compose` has made for one service of its file. An update gives them other names.
+pub(super) fn compose_containers<'a>(
+    names: &'a NamesByService,
+    service: &'a str,
+) -> impl Iterator<Item = &'a String> {
+    let own = names
+        .iter()
+        .filter(move |(_, it)| it.mesh_service == service);
+    own.map(|(name, _)| name)
+}
 
 pub(super) fn container_names(config: &Configuration) -> NamesByService {
     let mut all = SortedMap::new();
@@ -214,6 +229,7 @@ pub(super) fn update_network(
         published: published_ports(state, suspected, network),
         peers: peers(state, names, suspected, network),
         linux_replicas: linux_replicas(state, suspected),
+        scrape_targets: scrape_targets(state, names, network),
         ..DirectoryEntries::default()
     };
     for (node, report) in &state.reports {
@@ -429,6 +445,60 @@ fn listings(
         listings.entry(listed.clone()).or_default().extend(servers);
     }
     listings
+}
+
+/// Replicas that are not ready are included, so that Prometheus reports them as down.
+fn scrape_targets(
+    state: &ScheduleState,
+    names: &NamesByService,
+    network: &Network,
+) -> Vec<ScrapeTarget> {
+    let targets = state.plan.replicas.iter().filter_map(|replica| {
+        let template = state.plan.template(replica)?;
+        let (port, path) = parse_metrics(option_value(template, "--metrics")?)?;
+        if state.gone.contains(&replica.node) || state.is_completed(replica) || replica.is_leaving()
+        {
+            return None;
+        }
+        let endpoint = if state.is_linux(replica.revision) {
+            Endpoint::new(routed_address(replica).into(), port)
+        } else {
+            // The other ports of a WebAssembly replica need a PROXY header.
+            let served =
+                option_value(template, "--http-port").or(option_value(template, "--expose"))?;
+            if !template.is_served || served.parse::<u16>() != Ok(port) {
+                return None;
+            }
+            Endpoint::new(
+                reachable_address(state, network, replica)?,
+                port_of(replica.id),
+            )
+        };
+        let container = names.get(&replica.service);
+        Some(ScrapeTarget {
+            endpoint,
+            path: path.into(),
+            node: replica.node,
+            project: project_of(template).unwrap_or_default().into(),
+            service: container
+                .map_or(&replica.service, |it| &it.mesh_service)
+                .clone(),
+            replica: container.map_or_else(|| replica.name(), |it| it.name.clone()),
+        })
+    });
+    targets.collect()
+}
+
+/// The first value of an option. Parsing all settings of each replica would take too long for every change of the state.
+fn option_value<'a>(template: &'a ServiceTemplate, option: &str) -> Option<&'a str> {
+    if template.options.iter().all(|it| it != option) {
+        return None;
+    }
+    let words = as_strs(&template.options);
+    let group = group_options(&words)
+        .into_iter()
+        .find(|it| it[0] == option)?;
+    group.get(1).copied()
 }
 
 /// The proxy ports of a service's ready replicas, without those of an unsuitable version.

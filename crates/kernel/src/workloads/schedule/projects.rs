@@ -21,6 +21,7 @@ use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::containers::{
     ContainerSettings, ProjectName, command_task, confirm, directory_volume, storage_names,
 };
+use crate::workloads::logs;
 use crate::workloads::name::Name;
 use crate::workloads::snapshots::check_no_snapshots;
 use crate::workloads::vm::Guests;
@@ -30,29 +31,30 @@ use alloc::vec::Vec;
 use rayos_base::report::Report;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_config::Configuration;
+use rayos_monitoring::logs::LogSelector;
 use rayos_volumes::{VolumeError, VolumeOwner};
 use rayos_workloads::dependency::start_order;
 use rayos_workloads::state::{Binding, ScheduleState};
 
-const NO_PROJECT: &str = "no such project; see project list";
+pub(super) const NO_PROJECT: &str = "no such project; see project list";
 /// If both have a project of one name, commands mean the cluster's.
 const BINDINGS: [Binding; 2] = [Binding::Cluster, Binding::Node];
-const PROJECT: Argument = required("PROJECT", ArgumentKind::Text);
+pub(super) const PROJECT: Argument = required("PROJECT", ArgumentKind::Text);
 const VOLUMES: Argument = flag("--volumes");
 
 pub(super) const COMMANDS: CommandTable = &[command(
     Group::Workloads,
     "project",
-    "stop, start or delete all services of a Compose file",
+    "show, stop, start or delete all services of a Compose file",
     "schedule apply creates and updates a project. A service stops before those that it depends on. Volumes that have snapshots are deleted only with --force.",
     actions! {
         "list" [] "list the projects of the cluster and of this node", READ_ONLY, read_only(list);
         "stop" [PROJECT] "stop a project's services", ADMINISTER, mutating(stop);
         "start" [PROJECT] "start the services that project stop has stopped", ADMINISTER, mutating(start);
-        "delete" [PROJECT, VOLUMES, FORCE] "delete a project's services, and with --volumes its data",
+        "delete" [PROJECT, VOLUMES, FORCE] "delete a project's services, and with --volumes its data and logs",
             ADMINISTER_TO_FILE, mutating(delete);
     },
-).with_examples(&["schedule apply shop.yml", "project stop shop", "project start shop", "project delete shop --volumes"])];
+).with_examples(&["schedule apply shop.yml", "project show shop", "project logs shop --since 8h --grep error", "project stop shop", "project start shop", "project delete shop --volumes"])];
 
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
@@ -65,9 +67,25 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
         for (name, service) in &view.desired.services {
             if let Some(peers) = &service.template.peer_scope
                 && let Some(project) = &peers.project
+                && !view.desired.jobs.contains(name)
             {
                 let states = projects.entry(project.as_str()).or_default();
                 states.push(service_state(&view, name, service));
+            }
+        }
+        let cron = &cx.get::<Scheduler>().cron.table;
+        for (name, job) in &cron.jobs {
+            if binding == Binding::Cluster
+                && let Some(project) = &job.project
+            {
+                let state = if cron.is_failing(name) {
+                    ServiceState::Failing
+                } else if job.is_enabled() {
+                    ServiceState::Scheduled
+                } else {
+                    ServiceState::Stopped
+                };
+                projects.entry(project.as_str()).or_default().push(state);
             }
         }
         let scope = match binding {
@@ -81,9 +99,10 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
             let most_notable = states.iter().max_by_key(|it| match it {
                 ServiceState::Completed => 0,
                 ServiceState::Stopped => 1,
-                ServiceState::Running => 2,
-                ServiceState::Failing => 4,
-                _ => 3,
+                ServiceState::Scheduled => 2,
+                ServiceState::Running => 3,
+                ServiceState::Failing => 5,
+                _ => 4,
             });
             let state = most_notable.map(|it| it.name());
             let ports = published_ports(&view, name);
@@ -128,7 +147,10 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
     let deletes_volumes = call.has(VOLUMES);
     let project = match Project::find(call, cx) {
         Err(why) if deletes_volumes && why.text == NO_PROJECT => {
-            Project::without_services(call, cx)?
+            match Project::without_services(call, cx) {
+                Ok(project) => project,
+                Err(_) => return delete_only_logs(Project::name_of(call)?),
+            }
         }
         found => found?,
     };
@@ -146,6 +168,12 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
                 delete_storage(&mut cx, &volume).await?;
                 cx.print_line(format_args!("deleted volume {volume}"));
             }
+            // The place of a volume does not tell where deleted services ran.
+            for binding in BINDINGS {
+                if binding == project.binding || project.services.is_empty() {
+                    delete_logs(&mut cx, &project.name, binding).await;
+                }
+            }
         }
         for volume in project.volumes() {
             if !deletes_volumes || !project.owns(volume) {
@@ -154,6 +182,30 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
         }
         project.remove(&mut cx, deletes_volumes).await
     })
+}
+
+fn delete_only_logs(project: ProjectName) -> CommandResult {
+    command_task(async move |mut cx| {
+        let mut has_deleted = false;
+        for binding in BINDINGS {
+            has_deleted |= delete_logs(&mut cx, &project, binding).await;
+        }
+        if !has_deleted {
+            return Err(NO_PROJECT.into());
+        }
+        cx.print_line(format_args!("deleted the logs of project {project}"));
+        Ok(())
+    })
+}
+
+/// Returns whether there may have been any.
+async fn delete_logs(cx: &mut TaskContext, project: &ProjectName, binding: Binding) -> bool {
+    let source = LogSelector {
+        project: Some(project.as_str().into()),
+        is_bound: Some(binding == Binding::Node),
+        ..LogSelector::default()
+    };
+    logs::delete(cx, source).await
 }
 
 /// A project that moves between a node and the cluster cannot mount its old volume, which still has the data.

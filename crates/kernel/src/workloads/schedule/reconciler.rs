@@ -2,7 +2,6 @@
 //!
 //! It follows the cluster's plan and that of the bound services alike, and keeps its state in the containers.
 
-use super::logs::{ServiceLogs, log_of};
 use crate::net::network::Network;
 use crate::workloads::containers::migration::MigrationTicket;
 use crate::workloads::containers::{
@@ -51,7 +50,6 @@ pub(super) struct Reconciler<'a> {
     pub state: &'a ScheduleState,
     pub leases: &'a NodeLeases,
     pub network: &'a Network,
-    pub logs: &'a mut ServiceLogs,
     pub containers: &'a mut Containers,
 }
 
@@ -195,6 +193,7 @@ impl Reconciler<'_> {
             add(now, &replica, template, table)?.settings.is_retained = true;
         }
         let container = table.find(name)?;
+        container.stdout.origin.container = retained.request.container;
         let action = retained.action(plan, self.leases.is_held(now), self.boot);
         let is_new_run = action == RunAction::Run && container.history.run != retained.status.run;
         // Its ports are closed when its exit is reported.
@@ -218,6 +217,7 @@ impl Reconciler<'_> {
             RunAction::Fence => container.interrupt_run(now),
             RunAction::Stop => container.end_run(now, retained.request.stop),
         }
+        container.history.is_job = self.state.desired.jobs.contains(&replica.service);
         if action == RunAction::Run {
             self.start_if_due(name, &replica, retiring);
         }
@@ -238,13 +238,7 @@ impl Reconciler<'_> {
         if container.is_syncing() {
             return false;
         }
-        // Only a container that has ended before this pass is removed in it.
-        let has_ended = self.binding == Binding::Cluster && !container.state.is_alive();
-        let log = if has_ended { log_of(container) } else { None };
         let is_removed = table.maybe_stop_and_remove(self.now, name);
-        if is_removed && let Some(log) = log {
-            self.logs.keep(log);
-        }
         if is_removed && self.binding == Binding::Node {
             table.is_dirty = true;
         }

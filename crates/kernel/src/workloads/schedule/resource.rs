@@ -4,6 +4,7 @@
 
 use super::bound::BoundServices;
 use super::networks::ContainerNetworkResource;
+use super::ports::{NamesByService, compose_containers};
 use super::{Lookup, Scheduler};
 use crate::subsystem::{Controller, Failure, KernelContext};
 use crate::workloads::containers::record::key_of;
@@ -11,7 +12,7 @@ use crate::workloads::containers::service::{
     ServiceResource, ServiceSpec, all_services, has_exclusive_resource,
 };
 use crate::workloads::containers::{
-    ContainerTable, Containers, HttpPortResource, ImageResource, RestartPolicy,
+    ContainerSettings, ContainerTable, Containers, HttpPortResource, ImageResource, RestartPolicy,
 };
 use alloc::format;
 use alloc::string::String;
@@ -20,6 +21,7 @@ use rayos_base::digest::sha256;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::time::Instant;
 use rayos_config::{Configuration, Kind, Resource, ResourceError, Schema};
+use rayos_cron::Job;
 use rayos_proxy::resources::BalancerResource;
 use rayos_workloads::dependency::start_order;
 use rayos_workloads::run::RunRequest;
@@ -94,6 +96,9 @@ fn check(config: &Configuration) -> Result<(), ResourceError> {
         let error = |why: Failure| service_error(config, binding, name, why);
         let mut spec = resource.spec(config, binding, name).map_err(error)?;
         spec.replicas = Some(resource.replicas);
+        if let Some(job) = &spec.job {
+            Job::new(job).map_err(|why| error(why.into()).at("cron"))?;
+        }
         check_replicas(&spec, &specs).map_err(|why| error(why.into()).at("replicas"))?;
         check_sharing(&spec, &specs).map_err(|why| error(why.into()))?;
         table
@@ -234,6 +239,8 @@ fn check_replicas(spec: &ServiceSpec, others: &[ServiceSpec]) -> Result<(), Stri
         return Ok(());
     } else if spec.settings.is_retained {
         "too many replicas: a Docker container has 1; use docker compose up --scale".into()
+    } else if spec.job.is_some() {
+        "too many replicas: a job has 1".into()
     } else if is_bound {
         "too many replicas: a service that is bound to its node can have 1; use schedule run".into()
     } else if (template.is_served || spec.settings.published_ports().next().is_some())
@@ -274,8 +281,12 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
         );
     }
     let bound = read_services(config, Binding::Node, &mut errors);
+    let names = super::ports::container_names(config);
+    let (jobs, job_settings) = read_jobs(config, &names, &mut errors);
     let outcome = cx.with(|scheduler: &mut Scheduler, cx| {
-        scheduler.container_names = super::ports::container_names(config);
+        scheduler.container_names = names;
+        scheduler.cron.table.jobs = jobs;
+        scheduler.inventory.jobs = job_settings;
         scheduler.reconfigure(services);
         scheduler.replace_bound(config.node(), bound);
         scheduler.follow_bound(cx)
@@ -285,6 +296,38 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
         errors.push(service_error(config, Binding::Node, &name, why));
     }
     errors
+}
+
+fn read_jobs(
+    config: &Configuration,
+    names: &NamesByService,
+    errors: &mut Vec<ResourceError>,
+) -> (SortedMap<String, Job>, Vec<ContainerSettings>) {
+    let mut job_settings = Vec::new();
+    let mut jobs = SortedMap::new();
+    for (name, resource) in ServiceResource::all(config, Binding::Cluster) {
+        let Some(settings) = &resource.cron else {
+            continue;
+        };
+        // `read_services` reports this error.
+        let Ok(spec) = resource.spec(config, Binding::Cluster, name) else {
+            continue;
+        };
+        match Job::new(settings) {
+            Ok(mut job) => {
+                job.project = spec.settings.project.as_ref().map(|it| it.as_str().into());
+                job.is_stopped = resource.replicas == 0;
+                if let Some(service) = &settings.exec {
+                    job.exec_services
+                        .extend(compose_containers(names, service).cloned());
+                }
+                jobs.insert(name.into(), job);
+                job_settings.push(spec.settings);
+            }
+            Err(why) => errors.push(config.error::<ServiceResource>(name, why)),
+        }
+    }
+    (jobs, job_settings)
 }
 
 fn read_services(
@@ -305,6 +348,7 @@ fn read_services(
             stop: record.stop.unwrap_or_default(),
         });
         let template = match spec {
+            Ok(spec) if spec.is_exec_job() => continue,
             Ok(spec) => {
                 let mut template = spec.template(0);
                 let [a, b, c, d, ..] = sha256(&[&template.content(), &encode(&resource.retry)]);
@@ -318,7 +362,11 @@ fn read_services(
         };
         services.push(ConfiguredService {
             name: name.into(),
-            replicas: resource.replicas,
+            replicas: if resource.cron.is_some() {
+                0
+            } else {
+                resource.replicas
+            },
             is_linux,
             request,
             template,
@@ -394,6 +442,7 @@ impl Scheduler {
                     .insert(service.name.clone(), Service { replicas, template });
             }
         }
+        self.cron.table.add_requests(&self.state.plan, &mut desired);
         desired
     }
 }

@@ -4,21 +4,22 @@
 
 use super::address::{self, AddressAgent};
 use super::bound::BoundServices;
+use super::cron::{self, CronAgent};
 use super::directory::forward::DirectoryCalls;
 use super::directory::server::DirectoryServer;
 use super::gauge::{ResourceGauge, linux_memory};
 use super::images::{ImageReplicator, reported_images, reported_unpacked};
 use super::inventory::Inventory;
 use super::leftovers::LeftoverCollector;
-use super::logs::ServiceLogs;
 use super::machines::{MachineAgent, MachineMover};
 use super::reconciler::{ContainerMover, ReconcileOutcome, Reconciler, savable_replicas};
-use super::remote::ContainerStreams;
+use super::remote::ExecTable;
 use super::resource::{self, ConfiguredService};
 use super::runs::{bound_runs, replica_runs};
 use super::{Lookup, confinement, lifecycle, referral};
 use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, SystemResult, TableUpdate};
+use crate::cluster::timeline;
 use crate::net::network::Network;
 use crate::subsystem::{
     CommandRequest, ConfigDisk, Failure, KernelContext, Subsystem, SubsystemEntry,
@@ -38,6 +39,7 @@ use rayos_base::sorted::SortedSet;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 use rayos_config::{Claims, Configuration};
+use rayos_timeline::{PlanObserver, ProblemObserver, TimelineEvent};
 use rayos_workloads::lease::{HEARTBEAT_INTERVAL, NodeLeases};
 use rayos_workloads::migrator::{Migrator, Movers};
 use rayos_workloads::state::{
@@ -50,19 +52,25 @@ use rayos_workloads::{REPLICAS_MAX, SCHEDULED_SERVICES_MAX, planner};
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[
         super::commands::COMMANDS,
-        super::logs::COMMANDS,
         super::changes::COMMANDS,
         super::apply::COMMANDS,
         super::amend::COMMANDS,
         super::moves::COMMANDS,
         super::overview::COMMANDS,
         super::projects::COMMANDS,
+        super::logs::COMMANDS,
+        crate::workloads::logs::COMMANDS,
         super::directory::commands::COMMANDS,
         address::COMMANDS,
+        cron::COMMANDS,
     ],
     controllers: &[resource::CONTROLLER, address::CONTROLLER],
     limits: &[rayos_workloads::LIMITS],
-    ..SubsystemEntry::with_constructor(|_| Box::<Scheduler>::default())
+    ..SubsystemEntry::with_constructor(|cx| {
+        super::remote::listen(cx);
+        crate::workloads::logs::listen(cx);
+        Box::<Scheduler>::default()
+    })
 };
 
 /// The interval between scheduling rounds. Running one in every tick would be wasteful.
@@ -107,11 +115,11 @@ pub struct Scheduler {
     /// Whether the configuration has changed since the last round.
     is_reconfigured: bool,
     pub(super) bound: BoundServices,
-    pub(super) logs: ServiceLogs,
-    pub(super) streams: ContainerStreams,
+    pub(super) execs: ExecTable,
     pub(super) directories: DirectoryServer,
     pub(super) directory_calls: DirectoryCalls,
     pub(super) address: AddressAgent,
+    pub(super) cron: CronAgent,
     pub(super) inventory: Inventory,
     cleanup: Option<Receiver<Result<(), Failure>>>,
     /// See `NodeReport::boot`.
@@ -128,6 +136,8 @@ pub struct Scheduler {
     reported: Option<(Instant, NodeReport)>,
     reporting: Option<Receiver<SystemResult>>,
     planning: Planning,
+    plan_observer: PlanObserver,
+    problem_observer: ProblemObserver,
     /// Whether the state has changed since a plan was last computed.
     is_stale: bool,
     counters: Counters,
@@ -168,8 +178,9 @@ impl Scheduler {
         self.clean_up(cx);
         self.images.reconcile(&self.state, cx);
         let ScheduleState { desired, plan, .. } = &self.state;
-        let has_work =
+        let has_services =
             !(desired.services.is_empty() && plan.rollouts.is_empty() && plan.replicas.is_empty());
+        let has_work = has_services || !self.cron.table.is_empty();
         let is_held = self.leases.is_held(now);
         let has_containers = cx
             .get::<Containers>()
@@ -189,6 +200,13 @@ impl Scheduler {
                 self.report(report, cx);
             }
             self.plan(cx);
+            let is_planner = self.is_planner(cx);
+            if is_planner {
+                for event in self.problem_observer.observe(now, &self.state) {
+                    record_of_service(cx, event);
+                }
+            }
+            self.cron.round(&self.state, is_planner, cx);
         }
         if !has_work {
             self.report_bound(cx);
@@ -226,6 +244,9 @@ impl Scheduler {
         let now = cx.now();
         let database = cx.get::<Database>();
         let mut has_changed = core::mem::take(&mut self.is_reconfigured);
+        if self.cron.maybe_read(self.leases.is_held(now), cx) {
+            has_changed = true;
+        }
         if database.is_running() {
             let table = |name: &str| database.table(name);
             let read = self
@@ -243,6 +264,7 @@ impl Scheduler {
         }
         if has_changed {
             self.state.desired = self.desired_state(cx.config.current());
+            self.record_events(cx);
             self.is_stale = true;
             self.inventory.is_stale = true;
             for watcher in self.watchers.drain(..) {
@@ -261,6 +283,16 @@ impl Scheduler {
                 &self.suspected,
                 cx.get_mut(),
             );
+        }
+    }
+
+    /// Every node follows the plans, because it may be the next leader. One with a lease does not replay old ones.
+    fn record_events(&mut self, cx: &KernelContext) {
+        let events = self.plan_observer.observe(&self.state);
+        if self.leases.may_plan(cx.now()) && cx.get::<Database>().is_leader() {
+            for event in events {
+                record_of_service(cx, event);
+            }
         }
     }
 
@@ -334,7 +366,6 @@ impl Scheduler {
                 state,
                 leases: &self.leases,
                 network: cx.get(),
-                logs: &mut self.logs,
                 containers,
             };
             reconciler.run()
@@ -366,12 +397,14 @@ impl Scheduler {
             .boot
             .get_or_insert_with(|| u64::from_le_bytes(cx.random_bytes()));
         let outcome = self.reconcile(Binding::Cluster, cx);
+        if self.leases.is_held(cx.now()) {
+            self.cron.execs.follow(&self.cron.table, boot, cx);
+        }
         let mut replicas = outcome.statuses;
         let mut runs = replica_runs(&self.state.plan, cx);
         runs.extend(outcome.refused_runs);
         let node = node(cx);
         let plan = &self.state.plan;
-        self.logs.prune(plan);
         replicas.extend(self.machines.step(node, plan, &self.leases, cx));
         let config = &cx.boot_view().config;
         NodeReport {
@@ -394,6 +427,7 @@ impl Scheduler {
             boot,
             runs,
             bound: bound_runs(cx),
+            execs: self.cron.execs.statuses(&self.cron.table),
             machine_bytes: self.gauge.machine_bytes,
             linux_memory: linux_memory(cx),
             unpacked: reported_unpacked(cx),
@@ -469,13 +503,16 @@ impl Scheduler {
         };
     }
 
+    /// A node that cannot read its configuration would stop all services.
+    fn is_planner(&self, cx: &KernelContext) -> bool {
+        cx.config.disk == ConfigDisk::Loaded
+            && self.leases.may_plan(cx.now())
+            && cx.get::<Database>().is_leader()
+    }
+
     /// Starts computing a plan. Any node could do this, but only the leader does, to avoid duplicate work.
     fn begin_planning(&mut self, cx: &mut KernelContext) -> Option<Planning> {
-        // A node that cannot read its configuration would stop all services.
-        if cx.config.disk != ConfigDisk::Loaded
-            || !self.leases.may_plan(cx.now())
-            || !cx.get::<Database>().is_leader()
-        {
+        if !self.is_planner(cx) {
             return None;
         }
         if let Some(request) = self.reader.next_cleanup(&self.state) {
@@ -537,6 +574,12 @@ fn log_changes(before: &ScheduleState, plan: &Plan, cx: &KernelContext) {
     }
 }
 
+/// Adds an event whose subject is a service to the timeline of its project.
+pub(super) fn record_of_service(cx: &KernelContext, mut event: TimelineEvent) {
+    event.project = confinement::project_of(cx.config.current(), &event.subject);
+    timeline::record(cx, event);
+}
+
 impl Subsystem for Scheduler {
     /// Runs before the containers do. If this machine has been paused, that order keeps containers from running under
     /// an expired lease.
@@ -558,7 +601,7 @@ impl Subsystem for Scheduler {
     }
 
     fn step(&mut self, cx: &mut KernelContext) {
-        self.streams.step(cx);
+        self.cron.execs.step(cx);
         if cx.get::<Cluster>().node_id().is_some() {
             self.images.step(cx);
             self.directory_calls.step(&mut self.directories, cx);
@@ -566,7 +609,7 @@ impl Subsystem for Scheduler {
     }
 
     fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
-        if self.directories.needs_tick || self.streams.needs_tick() {
+        if self.directories.needs_tick {
             return Some(Instant::ZERO);
         }
         let others = self.bound.due.into_iter().chain(self.address.due);
@@ -581,7 +624,6 @@ impl Subsystem for Scheduler {
         !self.is_active
             && self.bound.due.is_none()
             && self.images.is_idle()
-            && self.streams.is_idle()
             && self.directory_calls.is_idle()
             && !self.directories.needs_tick
     }
@@ -596,6 +638,7 @@ impl Subsystem for Scheduler {
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
         self.address.visit_warnings(visit);
+        self.cron.visit_warnings(visit);
         if let Some(name) = &self.leftovers.oversized {
             visit(
                 "storage status",
@@ -637,8 +680,12 @@ impl Subsystem for Scheduler {
 
     fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         self.counters.visit(&[], visit);
+        self.cron.visit_measurements(visit);
         let state = &self.state;
         for name in state.desired.services.keys() {
+            if state.desired.jobs.contains(name) {
+                continue;
+            }
             let wanted = state.wanted_running(name);
             let ready = state.ready_replicas(name).count();
             let missing = Value::Gauge(wanted.saturating_sub(ready) as u64);

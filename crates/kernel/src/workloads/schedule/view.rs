@@ -70,7 +70,7 @@ impl ContainerView {
     ) -> Option<Vec<Self>> {
         let resource = ServiceResource::get(config, binding, name)?;
         let spec = resource.spec(config, binding, name).ok()?;
-        if spec.needs.is_machine() {
+        if spec.needs.is_machine() || spec.job.is_some() {
             return None;
         }
         let mut view = Self {

@@ -10,7 +10,7 @@ use crate::workloads::stdout::StdoutBuffer;
 use rayos_base::failure::Failure;
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::subject::Subject;
-use rayos_base::time::Instant;
+use rayos_base::time::{Duration, Instant};
 use rayos_vmm::SliceOutcome;
 
 /// Option that marks a migrating VM as managed by the scheduler.
@@ -42,7 +42,28 @@ impl MigrationHandle {
     }
 }
 
+pub(crate) struct MachineSample<'a> {
+    pub name: &'a str,
+    pub busy: Duration,
+    pub memory_bytes: u64,
+    pub is_running: bool,
+}
+
 impl Guests {
+    /// Visits the VMs that are on, except those of Linux containers.
+    pub(crate) fn visit_machines(&self, visit: &mut dyn FnMut(MachineSample<'_>)) {
+        for guest in self.all.iter().filter(|it| !it.settings.is_sandbox) {
+            if let GuestPhase::On(machine) = &guest.phase {
+                visit(MachineSample {
+                    name: &guest.settings.name,
+                    busy: guest.statistics.busy,
+                    memory_bytes: guest.settings.memory_bytes as u64,
+                    is_running: !machine.is_paused,
+                });
+            }
+        }
+    }
+
     fn find_scheduled(&mut self, name: &str) -> Option<&mut Guest> {
         self.find(name).ok().filter(|it| it.settings.is_scheduled)
     }

@@ -1,6 +1,5 @@
 //! The kernel's TCP against smoltcp's, with loss, duplication and reordering.
 
-mod alerts;
 mod ends;
 mod http;
 mod lab;

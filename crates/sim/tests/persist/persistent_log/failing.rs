@@ -17,6 +17,8 @@ fn a_temporary_disk_failure_loses_nothing_acknowledged() {
     for line in [
         "storage create box --type object --size 1MB",
         "storage keys put box before acknowledged",
+        // Its event creates the volume of the history, whose writes then fail too.
+        "monitor remove threat",
         "device quota set 64 network-out 1MB",
     ] {
         rig.run_ok(line);

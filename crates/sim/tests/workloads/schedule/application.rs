@@ -30,6 +30,11 @@ fn visit(world: &mut World, count: usize) {
     );
 }
 
+fn without_times(logs: &str) -> String {
+    let lines = logs.split_inclusive('\n');
+    lines.map(|it| it.split_once(' ').unwrap().1).collect()
+}
+
 #[test]
 fn a_service_keeps_its_store_and_its_logs_wherever_it_runs() {
     let world = &mut cluster();
@@ -47,20 +52,20 @@ fn a_service_keeps_its_store_and_its_logs_wherever_it_runs() {
     visit(world, 2);
     assert_eq!(secret(world, 1), before);
     assert_eq!(
-        world.exec_ok(0, "schedule logs app"),
-        "app-1 (node 2): visits 1\napp-1 (node 2): visits 2\n"
+        without_times(&world.exec_ok(0, "schedule logs app")),
+        "app-1 (node 1): visits 1\napp-1 (node 2): visits 2\n"
     );
 
     world.exec_ok(2, &format!("{RUN} --node 1"));
     visit(world, 3);
     assert_eq!(
-        world.exec_ok(2, "schedule logs app --tail 1"),
-        "app-1 (node 2, ended): visits 2\napp-2 (node 1): visits 3\n"
+        without_times(&world.exec_ok(2, "schedule logs app --tail 2 --grep visits")),
+        "app-1 (node 2): visits 2\napp-2 (node 1): visits 3\n"
     );
     world.crash(1);
     visit(world, 4);
     let logs = world.exec_ok(2, "schedule logs app");
-    assert_contains(&logs, "node 2 did not answer");
+    assert_contains(&logs, "unanswered");
     assert_contains(&logs, "app-2 (node 1): visits 4");
 }
 

@@ -128,6 +128,7 @@ fn a_failed_job_holds_back_its_dependents_and_rolls_an_update_back() {
 fn a_completed_job_does_not_run_again_when_its_node_dies() {
     let mut site = Site::new(3);
     assert_eq!(site.apply("schedule", SHOP), STARTED);
+    site.wait(3000);
     let before = site.answer("schedule containers | match migrate");
     for node in [1, 2, 0] {
         site.world.crash(node);
@@ -137,16 +138,15 @@ fn a_completed_job_does_not_run_again_when_its_node_dies() {
         site.wait(4000);
     }
     assert_eq!(site.answer("schedule containers | match migrate"), before);
-    assert_eq!(
-        site.answer("schedule logs shop-migrate"),
-        "no replica has printed anything"
-    );
+    let logs = site.answer("schedule logs shop-migrate");
+    assert_eq!(logs.matches("200 OK").count(), 1, "{logs}");
 }
 
 #[test]
 fn bound_services_start_in_order_and_can_be_changed_without_a_quorum() {
     let mut site = Site::new(3);
     assert_eq!(site.apply("containers", SHOP), STARTED);
+    site.wait(3000);
     site.world.crash(1);
     site.world.crash(2);
     site.world.power_cycle(0);
@@ -157,11 +157,8 @@ fn bound_services_start_in_order_and_can_be_changed_without_a_quorum() {
     );
     site.wait(4000);
     assert_contains(&site.fetch(1, 8080, GET), "hello");
-    assert!(
-        !site
-            .answer("containers logs shop-migrate")
-            .contains("200 OK")
-    );
+    let logs = site.answer("containers logs shop-migrate");
+    assert_eq!(logs.matches("200 OK").count(), 1, "{logs}");
     for (line, view, part) in [
         (
             "schedule scale shop-web 0",

@@ -108,6 +108,12 @@ fn names_count_in_their_network_and_follow_connect_and_disconnect() {
     assert!(!site.reaches("far", "one"));
     let after = site.docker("GET /containers/one/json", "", 200);
     assert_eq!(after["State"], before["State"]);
+    site.world.exec_ok(
+        0,
+        "cron create report @yearly --image web.wasm --memory 128K --join lan",
+    );
+    site.docker("DELETE /networks/lan", "", 403);
+    site.world.exec_ok(0, "cron delete report");
     site.docker("DELETE /networks/lan", "", 204);
 }
 

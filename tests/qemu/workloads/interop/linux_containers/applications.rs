@@ -3,6 +3,7 @@
 //! The clients know only the cluster's address.
 
 mod compose;
+mod prometheus;
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;

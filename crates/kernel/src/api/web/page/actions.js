@@ -19,7 +19,7 @@ export async function change(command, options) {
   return answer;
 }
 
-const announce = (answer) => toast(answer.error ?? (linesOf(answer).join("\n") || "done"), !answer.ok);
+const announce = (answer) => toast([answer.error ?? [], linesOf(answer)].flat().join("\n") || "done", !answer.ok);
 
 // `submit` gets the values of the form, and returns the node's answer. After an error, the dialog stays open.
 function openDialog(label, { title, text, inputs, submit, isDestructive }) {

@@ -34,6 +34,16 @@ const pathOf = (command) => [...command.matchAll(/"([^"]*)"|'([^']*)'|(\S+)/g)]
 // Returns the command's JSON with the HTTP status. Without a `method`, the node runs only commands that read.
 export const run = (command, options) => answerOf("/api/v1/" + pathOf(command), options);
 
+// Leaves out what is empty.
+export function queryOf(values) {
+  const query = String(new URLSearchParams(Object.entries(values).filter(([, value]) => value != null && value !== "")));
+  return query && "?" + query;
+}
+
+// Runs a command that reads, and may take long. The values of its options can be any text.
+export const runSlow = (command, options) =>
+  answerOf("/api/v1/" + pathOf(command) + queryOf(options), { signal: AbortSignal.timeout(COMMAND_TIMEOUT_MS) });
+
 export async function answerOf(path, options = {}) {
   const signal = AbortSignal.timeout(options.method ? COMMAND_TIMEOUT_MS : READ_TIMEOUT_MS);
   try {
@@ -78,3 +88,4 @@ export const rowsOf = (answer, title) => blocksOf(answer, "table").filter((it) =
 export const fieldsOf = (answer, title) => blocksOf(answer, "fields").find((it) => it.title === title)?.fields ?? {};
 export const field = (answer, key) => blocksOf(answer, "fields").find((it) => key in it.fields)?.fields[key];
 export const linesOf = (answer) => (answer.report || []).flatMap((block) => block.lines || []);
+export const warningsOf = (answer) => linesOf({ report: answer.report?.filter((it) => it.title === "warning") });

@@ -1,64 +1,42 @@
 // The overview, the nodes and the alerts.
 import { button, confirmButton } from "./actions.js";
-import { field, rowsOf } from "./api.js";
-import { byteRate, bytes, duration, make, percent } from "./dom.js";
-import { badge, card, chip, empty, facts, heading, link, notFound, table } from "./layout.js";
-import { isCluster, latest, live } from "./live.js";
-import { mayOperate } from "./login.js";
-import { BYTES, nodeCharts, sampledCharts } from "./metrics.js";
+import { field, fieldsOf, rowsOf } from "./api.js";
+import { bytes, duration, make, percent } from "./dom.js";
+import { badge, card, chip, code, facts, gaps, heading, link, notFound, sentence, table } from "./layout.js";
+import { live } from "./live.js";
+import { mayOperate, user } from "./login.js";
+import { historyCharts } from "./metrics.js";
+import { dashboardLink, members, nodeLink, onlyOnNode, ownNode } from "./nodes.js";
 import { reportCard, reportTable } from "./reports.js";
-import { pool, usage } from "./storage.js";
-import { report } from "./view.js";
-import {
-  applyButton, containers, instancesTable, machines, replicas, replicasCard, serviceOf, services, servicesTable,
-} from "./workloads.js";
+import { usage } from "./storage.js";
+import { eventsTable, timelineCard } from "./timeline.js";
+import { CLUSTER_MS, RARELY_MS, report, slowReport } from "./view.js";
+import { applyButton, replicas, replicasCard, servicesTable } from "./workloads.js";
 
-const RARELY_MS = 30e3;
 // The page for a problem, by the first word of the command that `status` suggests.
 const PROBLEM_PAGES = {
   cluster: "nodes", raft: "nodes", schedule: "services", containers: "containers", vm: "vms", storage: "storage",
-  diststore: "storage", monitor: "alerts",
+  diststore: "storage", monitor: "alerts", cron: "jobs", project: "projects",
 };
 
-const alerts = () => rowsOf(report("monitor alerts"), "alerts");
-const firingAlerts = () => alerts().filter((it) => it.state === "firing");
-const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+const alertsReport = () => report("monitor alerts", CLUSTER_MS);
+const alerts = () => rowsOf(alertsReport(), "alerts");
 
-// Joins what the transport, Raft and the scheduler know about each node.
+// Adds what the scheduler knows about each node.
 function nodes() {
-  const number = field(report("cluster status", RARELY_MS), "node");
-  const isAlone = !Number.isInteger(number);
-  const own = isAlone ? 1 : number;
-  const peers = isAlone ? [] : rowsOf(report("cluster peers"), "peers");
-  const members = isAlone ? [] : rowsOf(report("raft nodes"), "members");
   const scheduled = rowsOf(report("schedule nodes"), "nodes");
-  const loads = rowsOf(report("schedule resources"), "resources").filter((it) => it.amount === "used");
-  // A peer that is gone and no longer a member was removed on purpose.
-  const numbers = new Set([own, ...[...peers.filter((it) => it.state !== "gone"), ...members].map((it) => it.node)]);
-  return [...numbers].sort((a, b) => a - b).map((node) => {
-    const [peer, member, plan, load] = [peers, members, scheduled, loads].map((rows) => rows.find((it) => it.node === node));
-    const isOwn = node === own;
-    const isDown = !isOwn && (peer?.state !== "joined" || member?.state === "not answering");
-    return {
-      node, isOwn, isDown, peer, plan, load: isDown ? null : load,
-      state: isDown ? "down" : plan?.state ?? "up",
-      role: !isDown && latest("raft_leader") === node ? "leader" : member?.membership,
-    };
+  const loads = rowsOf(report("schedule resources", CLUSTER_MS), "resources").filter((it) => it.amount === "used");
+  return members().map((member) => {
+    const [plan, load] = [scheduled, loads].map((rows) => rows.find((it) => it.node === member.node));
+    return member.state === "down" ? { ...member, plan } : { ...member, plan, load, state: plan?.state ?? member.state };
   });
 }
 
-// A node's address leads somewhere only for a browser on its network.
-function address({ peer, isOwn }) {
-  if (isOwn) return badge("this node");
-  const network = (text) => text?.split(".").slice(0, 3).join(".");
-  const isNear = /^\d+(\.\d+){3}$/.test(location.hostname) && network(location.hostname) === network(peer?.address);
-  return isNear ? make("a", { href: "http://" + peer.address + "/" }, peer.address) : peer?.address;
-}
-
+const address = (node) => (node.local ? badge("this node") : dashboardLink(node.address));
 const reservedMemory = ({ plan }) => usage(plan?.reserved_bytes, plan?.allocatable_bytes);
 
 const nodesTable = () => table("nodes", nodes(), [
-  ["node", (it) => link("nodes", it.node, "node " + it.node)],
+  ["node", (it) => nodeLink(it.node)],
   ["state", (it) => chip(it.state)],
   ["role", (it) => it.role],
   ["address", address],
@@ -67,36 +45,41 @@ const nodesTable = () => table("nodes", nodes(), [
   ["reserved memory", reservedMemory],
 ]);
 
-function problemItem({ severity, next, problem }) {
+function problemItem({ severity, nodes: list, next, problem }) {
   const [noun, verb, name] = next.split(" ");
-  const target = noun in PROBLEM_PAGES ? [PROBLEM_PAGES[noun], verb === "show" ? name : ""] : ["terminal", next];
-  return make("li", { class: severity === "critical" ? "bad" : "warn" }, link(...target, sentence(problem)));
+  const reporters = list.split(",").map(Number);
+  const node = reporters.includes(ownNode()) ? ownNode() : reporters[0];
+  const fallback = node === ownNode() ? ["terminal", next] : ["nodes", node];
+  const target = noun in PROBLEM_PAGES ? [PROBLEM_PAGES[noun], verb === "show" ? name : ""] : fallback;
+  const origin = members().length > 1 && make("small", {}, ` reported by node ${reporters.join(", ")}`);
+  return make("li", { class: severity === "critical" ? "bad" : "warn" }, link(...target, [sentence(problem), origin], { node }));
 }
 
 const tile = (page, title, value, note) =>
   make("a", { class: "card tile", href: "#/" + page }, title, make("strong", {}, value), make("small", {}, note));
-const share = (rows, test) => (rows.length ? `${rows.filter(test).length} of ${rows.length}` : "0");
-const isRunning = (it) => it.state === "running";
+const share = (part, total) => (total ? `${part} of ${total}` : "0");
 
 export function overviewPage() {
-  const status = report("status problems");
-  const found = rowsOf(status, "problems").filter((it) => it.severity !== "info");
-  const { used_bytes: used, size_bytes: size } = pool();
-  const standalone = containers().filter((it) => !serviceOf(it.name));
-  const isKnown = live.state !== "lost" && status.ok;
+  const overview = report("cluster overview", CLUSTER_MS);
+  const found = rowsOf(overview, "problems").filter((it) => it.severity !== "info");
+  const totals = fieldsOf(overview, "totals");
+  const { pool_used_bytes: used, pool_size_bytes: size } = totals;
+  const isKnown = live.state !== "lost" && overview.ok;
+  const isHealthy = !found.length && !rowsOf(overview, "unanswered").length;
   return [
-    heading("Overview", !isKnown ? "unknown" : found.length ? null : "healthy", applyButton()),
+    heading("Overview", !isKnown ? "unknown" : isHealthy && "healthy", applyButton()),
     found.length > 0 && make("ul", { class: "problems", "aria-label": "problems" }, found.map(problemItem)),
-    make("div", { class: "tiles" },
-      tile("nodes", "Nodes", share(nodes(), (it) => !it.isDown), "up"),
-      tile("services", "Services", share(services().filter((it) => !["completed", "exited (0)"].includes(it.state)), isRunning), "running"),
-      tile("vms", "Virtual machines", share(machines(), isRunning), "running on this node"),
-      tile("storage", "Storage", size ? percent(used / size) : "–", size ? `of ${bytes(size)} on this node` : "no pool"),
-      tile("alerts", "Alerts", firingAlerts().length, "firing on this node")),
+    gaps(overview, overview.error && [overview.error]),
+    overview.ok && make("div", { class: "tiles" },
+      tile("nodes", "Nodes", share(totals.nodes_up, totals.nodes), "up"),
+      tile("services", "Services", share(totals.services_running, totals.services - totals.services_completed), "running"),
+      tile("containers", "Containers", share(totals.containers_running, totals.containers), "running"),
+      tile("vms", "Virtual machines", share(totals.vms_running, totals.vms), "running"),
+      tile("storage", "Storage", size ? percent(used / size) : "–", size ? `of ${bytes(size)}` : "no pool"),
+      tile("alerts", "Alerts", alertsReport().ok ? alerts().filter((it) => it.state === "firing").length : "–", "firing")),
     card("Nodes", nodesTable()),
     card("Services", servicesTable()),
-    machines().length > 0 && card("Virtual machines on this node", instancesTable("vms", machines())),
-    standalone.length > 0 && card("Other containers on this node", instancesTable("containers", standalone)),
+    timelineCard({}),
   ];
 }
 
@@ -106,7 +89,7 @@ function blankNodesCard() {
 }
 
 export const nodesPage = () =>
-  [heading("Nodes"), card("", nodesTable()), blankNodesCard(), isCluster() && reportCard("Elections", "raft elections")];
+  [heading("Nodes"), card("", nodesTable()), blankNodesCard(), members().length > 1 && reportCard("Elections that this node has seen", "raft elections")];
 
 function ownFacts() {
   const status = report("status all", RARELY_MS);
@@ -123,31 +106,42 @@ const drainButton = ({ node, plan }) => (plan.state?.startsWith("drain")
 export function nodePage(number) {
   const node = nodes().find((it) => String(it.node) === number);
   if (!node) return notFound("Node " + number, report("schedule nodes"));
-  const { isOwn, load } = node;
   return [
     heading("Node " + number, node.state, mayOperate() && node.plan && drainButton(node)),
-    facts({ role: node.role, address: address(node), "reserved memory": reservedMemory(node), ...isOwn && ownFacts() }),
-    isOwn ? nodeCharts() : sampledCharts(report("schedule resources"), [
-      { title: "Workload CPU", value: load?.cpu_ratio, format: percent, scale: { least: .9 } },
-      { title: "Workload memory", value: load?.memory_bytes, format: bytes, scale: BYTES },
-      { title: "Workload traffic", value: load?.network_bytes_per_s, format: byteRate, scale: BYTES },
-    ]),
+    facts({ role: node.role, address: address(node), "reserved memory": reservedMemory(node), ...node.local && ownFacts() }),
+    historyCharts({ node: node.node }),
     replicasCard(replicas().filter((it) => it.node === node.node)),
-    !isOwn && empty("The node's own dashboard has its log, its disks and its virtual machines."),
+    timelineCard({ node: node.node }),
+    !node.local && onlyOnNode(node.node, "its kernel log, its devices and its terminal"),
   ];
+}
+
+function receiversCard() {
+  const answer = report("monitor status", CLUSTER_MS);
+  return card("Receivers", table("receivers", rowsOf(answer, "receivers"), [
+    ["receiver", (it) => it.name],
+    ["kind", (it) => it.kind],
+    ["sends", (it) => it.sends],
+    ["waiting", (it) => it.waiting, "number"],
+    ["problem at this node", (it) => it.problem, "long"],
+    ["test", (it) => (user.role === "admin" ? button("Send a test", `monitor test ${it.name}`) : "needs an admin")],
+  ], answer.error ?? ["Alerts reach nobody yet. See ", code("help monitor"), "."]));
 }
 
 export const alertsPage = () => [
   heading("Alerts"),
+  gaps(alertsReport()),
   card("", table("alerts", alerts(), [
     ["alert", (it) => it.alert],
     ["summary", (it) => sentence(it.summary), "long"],
     ["state", (it) => chip(it.state)],
+    ["node", (it) => nodeLink(it.node)],
     ["severity", (it) => chip(it.severity)],
     ["for", (it) => duration(it.for_ns), "number"],
     ["acknowledged", (it) => (it.acknowledged ? "yes"
       : mayOperate() && it.state === "firing" ? button("Acknowledge", `monitor ack ${it.alert}`) : "no")],
-  ], report("monitor alerts").error ?? "No alert is pending or firing.")),
-  reportCard("History", "monitor history"),
+  ], alertsReport().error ?? "No alert is pending or firing.")),
+  receiversCard(),
+  card("History", eventsTable(slowReport("monitor history", {}, RARELY_MS))),
   reportCard("Rules", "monitor rules"),
 ];

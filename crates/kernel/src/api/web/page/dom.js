@@ -83,8 +83,19 @@ export function duration(nanos) {
     .join(" ");
 }
 
+const TIME_FIELDS = { month: "short", day: "numeric", hour: "2-digit", minute: "2-digit", second: "2-digit" };
+const THIS_YEAR = new Intl.DateTimeFormat(undefined, TIME_FIELDS);
+const OTHER_YEAR = new Intl.DateTimeFormat(undefined, { ...TIME_FIELDS, year: "numeric" });
+
+// Takes RFC 3339, or milliseconds since 1970. Words such as "none" stay as they are.
+export function localTime(time) {
+  const date = new Date(time ?? NaN);
+  if (Number.isNaN(date.getTime())) return time;
+  return (date.getFullYear() === new Date().getFullYear() ? THIS_YEAR : OTHER_YEAR).format(date);
+}
+
 export const bytes = (value) => scaled(value, ["B", "KiB", "MiB", "GiB", "TiB"], 1024);
 export const byteRate = (value) => scaled(Math.round(value), ["B/s", "KiB/s", "MiB/s", "GiB/s"], 1024);
 export const percent = (value) => (100 * value).toFixed(value > 0 && value < .0995 ? 1 : 0) + " %";
 export const count = (value) => Math.round(value).toLocaleString("en");
-export const rate = (value) => (value > 0 && value < 9.95 ? value.toFixed(1) : count(value)) + " /s";
+export const rate = (value) => (value > 0 && value < 9.95 ? value.toPrecision(2) : count(value)) + " /s";

@@ -1,12 +1,11 @@
 // The measurements of each second: the past first, then what is new, for as long as it takes.
-import { NO_ANSWER, field, request, run } from "./api.js";
+import { request, run } from "./api.js";
 import { sleep } from "./dom.js";
 
-const KEPT_MS = 3600e3;
+export const KEPT_MS = 300e3;
 // The node says something each second.
 const SILENCE_MS = 3500;
 const RETRY_MS = 1000;
-const POLL_MS = 2000;
 // A page that nobody looks at gives its place to others.
 const HIDDEN_MS = 60e3;
 
@@ -77,42 +76,15 @@ async function follow(response) {
   }
 }
 
-// The newest values, as the command for people shows them.
-async function poll() {
-  const [answer, uptime] = await Promise.all([run("observe history"), run("uptime")]);
-  if (answer === NO_ANSWER) throw new Error(answer.error);
-  if (!answer.ok || !uptime.ok) return;
-  const at = field(uptime, "uptime_ns") / 1e6;
-  if (at < live.rows.at(-1)?.at) live.rows = [];
-  live.boot = Date.now() - at;
-  const values = new Map();
-  for (const { columns, rows } of answer.report) {
-    const now = columns.findIndex((column) => column.startsWith("now"));
-    for (const row of rows) values.set(row[0] + " " + row[1], row[now]);
-  }
-  live.rows.push({ at, took: POLL_MS, values: live.series.map(([name, label]) => {
-    const value = values.get(name + " " + label);
-    values.delete(name + " " + label);
-    return value ?? null;
-  }) });
-  for (const [key, value] of values) {
-    live.series.push(key.split(/ (.*)/).slice(0, 2).concat("level"));
-    live.rows.at(-1).values.push(value);
-  }
-  forget(live.rows, at);
-  become("polling");
-}
-
 async function connect() {
   stop = new AbortController();
   const response = await inTime(request("/live", { signal: stop.signal }));
   if (response.ok) return follow(response);
   if (response.status < 500) return become("refused");
-  const until = Date.now() + 1000 * (response.headers.get("Retry-After") || 10);
-  while (Date.now() < until) {
-    await poll();
-    await sleep(POLL_MS);
-  }
+  if (response.status !== 503) throw new Error("a proxy does not reach the node");
+  live.rows = [];
+  become("busy");
+  await sleep(1000 * (response.headers.get("Retry-After") || 10));
 }
 
 // Reconnects until the node refuses this user.
@@ -136,13 +108,9 @@ document.addEventListener("visibilitychange", () => {
   if (document.hidden) hiding = setTimeout(() => { isPaused = true; stop.abort(); }, HIDDEN_MS);
 });
 
-export const latest = (name) => (live.rows.length ? sum(name)?.(live.rows.at(-1)) : null);
-export const isCluster = () => latest("raft_members") > 1;
-
-// A function from a row to the sum of a measurement; `null` when this node has none.
-export function sum(name, test = () => true) {
-  const indexes = live.series.flatMap(([known, label], index) => (known === name && test(label) ? [index] : []));
-  if (!indexes.length) return null;
+// A function from a row to the sum of a measurement, without the node's traffic to itself.
+export function sum(name) {
+  const indexes = live.series.flatMap(([known, label], index) => (known === name && !["lo", "loopback"].includes(label) ? [index] : []));
   return (row) => {
     const values = indexes.map((index) => row.values[index]).filter((value) => value != null);
     return values.length ? values.reduce((all, value) => all + value, 0) : null;

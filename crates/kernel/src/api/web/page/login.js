@@ -1,14 +1,16 @@
 // The login page, and what the user's role allows. The role only hides controls: the node checks every request.
 import { NO_ANSWER, fieldsOf, run, switchUser } from "./api.js";
 import { byId, make, sleep } from "./dom.js";
+import { empty } from "./layout.js";
 
 // Empty if the node shows nothing without a token.
 export const user = {};
 
 // Only users with limits have lists of services and projects, and they reach nothing else.
 const isIn = (list, name) => Boolean(name) && list.split(",").includes(name);
-const reaches = (service, project) => user.services == null || isIn(user.services, service) || isIn(user.projects, project);
+export const reaches = (service, project) => user.services == null || isIn(user.services, service) || isIn(user.projects, project);
 export const mayReadLogs = (service, project) => user.role !== "none" && reaches(service, project);
+export const mayReadTimeline = () => user.role !== "none" && user.projects !== "";
 export const mayOperate = (service, project) => ["operator", "admin"].includes(user.role) && reaches(service, project);
 
 export async function identify() {
@@ -34,6 +36,7 @@ async function logIn(event) {
 }
 
 export const loginLink = () => make("a", { href: "#/login" + location.hash.slice(1) }, "Log in");
+export const notAllowed = () => empty(user.role === "none" ? [loginLink(), " to see this."] : "Your role or your limits do not allow this.");
 
 export function showLogin() {
   byId("main").replaceChildren(make("form", { class: "card login", onsubmit: logIn },

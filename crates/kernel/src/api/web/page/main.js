@@ -3,32 +3,41 @@ import { savedToken, switchUser } from "./api.js";
 import { alertsPage, nodePage, nodesPage, overviewPage } from "./cluster.js";
 import { byId, make, patch, setText } from "./dom.js";
 import { showFlame } from "./flame.js";
+import { jobPage, jobsPage } from "./jobs.js";
 import { heading } from "./layout.js";
 import { live, watch } from "./live.js";
 import { identify, loginLink, showLogin, user } from "./login.js";
-import { nodeCharts } from "./metrics.js";
+import { historyCharts, liveCharts } from "./metrics.js";
+import { projectPage, projectsPage } from "./projects.js";
+import { routePage, routesPage } from "./routes.js";
 import { storagePage, volumePage } from "./storage.js";
 import { limitsPage, logPage, networkPage, securityPage, systemPage, trafficPage } from "./system.js";
 import { showTerminal } from "./terminal.js";
+import { timelinePage } from "./timeline.js";
 import { showTrace, tracesPage } from "./traces.js";
 import { render, setView } from "./view.js";
 import { containerPage, containersPage, machinePage, machinesPage, servicePage, servicesPage } from "./workloads.js";
 
-const STATES = { connecting: "connecting", live: "live", lost: "offline", refused: "no live data", polling: "every 2 s" };
+const STATES = { connecting: "connecting", live: "live", lost: "offline", refused: "no live data", busy: "no live data" };
 
 // `list` is the view at #/PATH, and `detail` the one at #/PATH/NAME. Otherwise, `show` draws the page once.
 const MENU = {
   Cluster: [
     { path: "", title: "Overview", list: overviewPage },
     { path: "nodes", title: "Nodes", list: nodesPage, detail: nodePage },
+    { path: "projects", title: "Projects", list: projectsPage, detail: projectPage },
     { path: "services", title: "Services", list: servicesPage, detail: servicePage },
+    { path: "jobs", title: "Jobs", list: jobsPage, detail: jobPage },
+    { path: "containers", title: "Containers", list: containersPage, detail: containerPage },
     { path: "vms", title: "Virtual machines", list: machinesPage, detail: machinePage },
     { path: "storage", title: "Storage", list: storagePage, detail: volumePage },
+    { path: "routes", title: "Routes", list: routesPage, detail: routePage },
+    { path: "metrics", title: "Metrics", list: () => [heading("Metrics"), historyCharts({})] },
+    { path: "timeline", title: "Timeline", list: timelinePage },
     { path: "alerts", title: "Alerts", list: alertsPage },
   ],
   "This node": [
-    { path: "containers", title: "Containers", list: containersPage, detail: containerPage },
-    { path: "metrics", title: "Metrics", list: () => [heading("Metrics"), nodeCharts()] },
+    { path: "live", title: "Live", list: () => [heading("Live"), liveCharts()] },
     { path: "log", title: "Log", list: logPage },
     { path: "traffic", title: "Traffic", list: trafficPage },
     { path: "traces", title: "Traces", list: tracesPage, show: showTrace },
@@ -52,12 +61,13 @@ function showMenu(current) {
 
 function route() {
   const { hash } = location;
-  const [, path, name = ""] = hash.split("/").map(decodeURIComponent);
+  const [, path, name = ""] = hash.split("?")[0].split("/").map(decodeURIComponent);
   const page = PAGES.find((it) => it.path === path) ?? PAGES[0];
   const isLogin = path === "login" || !user.name;
   document.title = (isLogin ? "Log in" : `${page.title} ${name}`) + " - RayOS";
   document.querySelector("dialog")?.close();
   byId("sidebar").hidden = isLogin;
+  byId("scope").hidden = isLogin || MENU.Cluster.includes(page);
   byId("main").replaceChildren();
   byId("main").focus({ preventScroll: true });
   setView(null);

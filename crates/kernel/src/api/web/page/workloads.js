@@ -1,25 +1,28 @@
-// Services of the cluster, and the containers and virtual machines of this node.
+// The services, containers and virtual machines of the cluster.
 import { button, change, confirmButton, dialogButton } from "./actions.js";
 import { answerOf, field, fieldsOf, linesOf, rowsOf } from "./api.js";
-import { bytes, count, duration, make, percent, rate } from "./dom.js";
-import { card, chip, code, facts, gauge, heading, link, notFound, table } from "./layout.js";
+import { bytes, duration, make } from "./dom.js";
+import { jobPage } from "./jobs.js";
+import { card, chip, code, empty, facts, gaps, gauge, heading, link, notFound, table } from "./layout.js";
 import { mayOperate, mayReadLogs } from "./login.js";
-import { consolePrompt, logCard } from "./logs.js";
-import { BYTES, sampledCharts } from "./metrics.js";
+import { consolePrompt, logCard, outputCard } from "./logs.js";
+import { historyCharts } from "./metrics.js";
+import { chosenNode, nodeLink, onlyOnNode, ownNode } from "./nodes.js";
 import { reportCard, reportTable } from "./reports.js";
-import { report } from "./view.js";
+import { routesCard } from "./routes.js";
+import { timelineCard } from "./timeline.js";
+import { CLUSTER_MS, report } from "./view.js";
 
 const COMPOSE_EXAMPLE = "name: shop\nservices:\n  web:\n    image: web:1\n    expose: [80]\n    http_port: 80\n    deploy:\n      replicas: 3";
 // For commands that wait until containers have stopped or started.
-const NO_TIMEOUT = { signal: null };
+export const NO_TIMEOUT = { signal: null };
 
-export const services = () => rowsOf(report("schedule status"), "services");
+const services = () => rowsOf(report("schedule status"), "services");
 export const replicas = () => rowsOf(report("schedule containers"), "containers");
-export const machines = () => rowsOf(report("vm list"), "virtual machines");
-export const containers = () => rowsOf(report("containers list"), "containers");
-
-// A replica is named SERVICE-NUMBER.
-export const serviceOf = (name) => (replicas().some((it) => it.name === name) ? name.replace(/-\d+$/, "") : null);
+const machinesReport = () => report("cluster vms", CLUSTER_MS);
+const containersReport = () => report("cluster containers", CLUSTER_MS);
+const machines = () => rowsOf(machinesReport(), "virtual machines");
+const containers = () => rowsOf(containersReport(), "containers");
 
 const COMPOSE_NAME = /^(docker-)?compose\.ya?ml$/;
 // The path of a file within the folder that was chosen.
@@ -73,45 +76,23 @@ export const applyButton = () => mayOperate() && dialogButton("Apply file", {
   submit: applyCompose,
 });
 
-export const servicesTable = (rows = services(), name = "services") => table(name, rows, [
+export const servicesTable = () => table("services", services().filter((it) => it.state !== "job"), [
   ["service", (it) => link("services", it.service)],
+  ["project", (it) => it.project && link("projects", it.project)],
   ["state", (it) => chip(it.state)],
   ["ready", (it) => gauge(it.ready / it.replicas, `${it.ready} of ${it.replicas}`)],
   ["image", (it) => it.image],
 ], report("schedule status").error ?? ["No services yet. Apply a Compose file, or use ", code("schedule run IMAGE"), "."]);
 
-// Only the replicas on this node have pages of their own.
-function replicaLink({ name }) {
-  const isIn = (rows) => rows.some((it) => it.name === name);
-  return isIn(containers()) ? link("containers", name) : isIn(machines()) ? link("vms", name) : name;
-}
-
 export const replicasCard = (rows) => card("Replicas", table("replicas", rows, [
-  ["replica", replicaLink],
+  ["replica", (it) => link("containers", it.name, it.name, { node: it.node })],
   ["state", (it) => chip(it.state)],
-  ["node", (it) => link("nodes", it.node, "node " + it.node)],
+  ["node", (it) => nodeLink(it.node)],
   ["image", (it) => it.image],
   ["problem", (it) => it.problem, "long"],
 ]));
 
-const projectActions = (name, rows) => make("div", { class: "actions" },
-  rows.some((it) => it.replicas === 0) && button("Start", `project start ${name}`, NO_TIMEOUT),
-  rows.some((it) => it.replicas > 0) && confirmButton("Stop", `project stop ${name}`, name, "All its services stop.", NO_TIMEOUT),
-  confirmButton("Delete", `project delete ${name}`, name, "All its services are deleted. Its volumes stay.", NO_TIMEOUT));
-
-const projectCard = ([name, rows]) =>
-  card("Project " + name, servicesTable(rows, "project " + name), mayOperate(null, name) && projectActions(name, rows));
-
-export function servicesPage() {
-  const projects = Map.groupBy(services().filter((it) => it.project), (it) => it.project);
-  const others = services().filter((it) => !it.project);
-  return [
-    heading("Services", null, applyButton()),
-    (others.length > 0 || projects.size === 0) && card("", servicesTable(others)),
-    [...projects].map(projectCard),
-    replicasCard(replicas()),
-  ];
-}
+export const servicesPage = () => [heading("Services", null, applyButton()), card("", servicesTable()), replicasCard(replicas())];
 
 // A Docker container has one replica and no earlier version.
 const dockerActions = ({ service: name, replicas: wanted }) => [
@@ -136,19 +117,28 @@ function serviceActions({ service: name, replicas: wanted }) {
   ];
 }
 
+const serviceHistory = (name, project) => [
+  logCard("Logs", `schedule logs ${name}`, mayReadLogs(name, project)),
+  historyCharts({ service: name }),
+  timelineCard({ service: name }),
+];
+
 export function servicePage(name) {
   const service = services().find((it) => it.service === name);
-  if (!service) return notFound(name, report("schedule status"));
-  const [details, mesh] = [report(`schedule show ${name}`), report("mesh status")];
+  if (!report("schedule status").ok) return notFound(name, report("schedule status"));
+  if (!service) return [heading(name), empty("It is not a service of the cluster now. This is its history."), serviceHistory(name)];
+  if (service.state === "job") return jobPage(name);
+  const details = report(`schedule show ${name}`);
   const { memory_bytes: memory, rolled_back: rolledBack, docker_name: dockerName } = fieldsOf(details, "service");
   const { project } = service;
   const actions = dockerName ? dockerActions : serviceActions;
-  const traffic = rowsOf(mesh, "services").find((it) => it.service === name);
+  // Docker Compose names a container PROJECT-SERVICE-NUMBER, and a route leads to all of these.
+  const routedAs = (project && dockerName?.match(/^(.+)-\d+$/)?.[1]) || name;
   const hasCrashed = ["failing", "rolled back"].includes(service.state) && mayReadLogs(name, project);
   return [
     heading(name, service.state, mayOperate(name, project) && actions(service)),
     facts({
-      project, "Docker name": dockerName,
+      project: project && link("projects", project), "Docker name": dockerName,
       image: service.image, ready: `${service.ready} of ${service.replicas}`, "up to date": service.updated,
       "memory per replica": memory && bytes(memory), "rolled back": rolledBack,
     }),
@@ -156,33 +146,31 @@ export function servicePage(name) {
       make("pre", { class: "lines" }, linesOf(report(`schedule crashes ${name}`, Infinity)).join("\n"))),
     service.state === "pending" && card("Which nodes could take a replica", reportTable(details, "nodes")),
     replicasCard(rowsOf(details, "containers")),
-    logCard("Logs", `schedule logs ${name} --tail 100`, mayReadLogs(name, project)),
-    sampledCharts(mesh, [
-      { title: "Ready replicas", value: service.ready, format: count },
-      { title: "Requests at this node", total: traffic?.requests, format: rate },
-      { title: "Errors at this node", total: traffic?.errors, format: rate },
-    ]),
+    routesCard(routedAs),
+    serviceHistory(name, project),
   ];
 }
 
-export const instancesTable = (page, rows, whenEmpty) => table(page, rows, [
-  ["name", (it) => link(page, it.name)],
+const instancesTable = (page, rows, whenEmpty) => table(page, rows, [
+  ["name", (it) => link(page, it.name, it.name, { node: it.node })],
+  ["node", (it) => nodeLink(it.node)],
   ["state", (it) => chip(it.state)],
   ["for", (it) => duration(it.for_ns), "number"],
   ["memory", (it) => it.memory_bytes != null && bytes(it.memory_bytes), "number"],
   ["last exit", (it) => it.exit_reason, "long"],
 ], whenEmpty);
 
-const usageCharts = (answer, busyNs, memoryBytes) => sampledCharts(answer, [
-  { title: "Processor", total: busyNs / 1e9, format: percent, scale: { least: .9 } },
-  { title: "Memory", value: memoryBytes, format: bytes, scale: BYTES },
-]);
+const instanceCharts = ({ name, service, node }) => [
+  service && empty(`The charts add up all replicas of ${service} on node ${node}.`),
+  historyCharts({ service: service || name, node }),
+];
 
 export const containersPage = () => [
   heading("Containers"),
-  card("On this node", instancesTable("containers", containers(),
-    report("containers list").error ?? ["None yet. Start one with ", code("containers run IMAGE"), "."])),
-  reportCard("Images", "containers images"),
+  gaps(containersReport()),
+  card("", instancesTable("containers", containers(),
+    containersReport().error ?? ["None yet. Start one with ", code("containers run IMAGE"), "."])),
+  reportCard("Images on this node", "containers images"),
 ];
 
 function containerActions({ name, state }) {
@@ -196,23 +184,28 @@ function containerActions({ name, state }) {
 }
 
 export function containerPage(name) {
-  const container = containers().find((it) => it.name === name);
-  if (!container) return notFound(name, report("containers list"));
-  const { image, engine, restarts, ports } = container;
-  const service = serviceOf(name);
+  const node = chosenNode();
+  const container = containers().find((it) => it.name === name && it.node === node);
+  // The link of a replica does not know its kind.
+  if (!container) return containersReport().ok ? machinePage(name) : notFound(name, containersReport());
+  const { image, restarts, ports, service } = container;
+  const isLocal = node === ownNode();
   return [
     // The scheduler would undo changes to a replica.
-    heading(name, container.state, mayOperate() && !service && containerActions(container)),
-    facts({ service: service && link("services", service), image, engine, restarts, ports, "last exit": container.exit_reason }),
-    logCard("Logs", `containers logs ${name} --tail 200`, mayReadLogs()),
-    usageCharts(report("containers list"), container.busy_ns, container.memory_bytes),
+    heading(name, container.state, mayOperate() && isLocal && !service && containerActions(container)),
+    facts({ node: nodeLink(node), service: service && link("services", service), image, restarts, ports, "last exit": container.exit_reason }),
+    service ? logCard("Logs of " + service, `schedule logs ${service}`, mayReadLogs(service, container.project))
+      : isLocal ? outputCard("Logs", `containers logs ${name} --tail 200`, mayReadLogs())
+        : onlyOnNode(node, "its output, and to start or stop it"),
+    instanceCharts(container),
   ];
 }
 
 export const machinesPage = () => [
   heading("Virtual machines"),
-  card("On this node", instancesTable("vms", machines(), report("vm list").error ?? ["None yet. See ", code("help vm"), "."])),
-  card("Scheduled in the cluster", reportTable(report("schedule nodes"), "virtual machines"), link("services", "", "Services")),
+  gaps(machinesReport()),
+  card("", instancesTable("vms", machines(), machinesReport().error ?? ["None yet. See ", code("help vm"), "."])),
+  card("Reserved by services", reportTable(report("schedule nodes"), "virtual machines"), link("services", "", "Services")),
 ];
 
 function machineActions({ name, state }) {
@@ -226,17 +219,21 @@ function machineActions({ name, state }) {
 }
 
 export function machinePage(name) {
-  const machine = machines().find((it) => it.name === name);
-  if (!machine) return notFound(name, report("vm list"));
-  const [stats, service] = [report(`vm stats ${name}`), serviceOf(name)];
+  const node = chosenNode();
+  const machine = machines().find((it) => it.name === name && it.node === node);
+  if (!machine) return notFound(name, machinesReport());
+  const { service } = machine;
+  const isLocal = node === ownNode();
+  const stats = isLocal ? report(`vm stats ${name}`) : {};
   return [
-    heading(name, machine.state, mayOperate() && !service && machineActions(machine)),
+    heading(name, machine.state, mayOperate() && isLocal && !service && machineActions(machine)),
     facts({
-      service: service && link("services", service), memory: bytes(machine.memory_bytes),
+      node: nodeLink(node), service: service && link("services", service), memory: bytes(machine.memory_bytes),
       [machine.state + " for"]: duration(machine.for_ns), options: field(stats, "options"), "last exit": machine.exit_reason,
     }),
-    logCard("Console", `vm logs ${name} --tail 200`, mayOperate(), machine.state === "running" && consolePrompt(name)),
-    usageCharts(stats, field(stats, "busy_ns"), field(stats, "used_bytes")),
-    card("Devices", reportTable(stats, "devices")),
+    isLocal ? outputCard("Console", `vm logs ${name} --tail 200`, mayOperate(), machine.state === "running" && consolePrompt(name))
+      : onlyOnNode(node, "its console and its power buttons"),
+    instanceCharts(machine),
+    isLocal && card("Devices", reportTable(stats, "devices")),
   ];
 }

@@ -413,7 +413,7 @@ impl Api {
         }
         self.check_origin(request).map_err(HttpAction::Response)?;
         let path = request.head.path;
-        if request.port == METRICS_PORT && path != "/metrics" {
+        if request.port == METRICS_PORT && !matches!(path, "/metrics" | "/metrics/targets") {
             return Err(reject(StatusCode::NOT_FOUND, ONLY_METRICS));
         }
         let route = route::find(path, request.head.accept, &self.pages);

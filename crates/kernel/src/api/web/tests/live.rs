@@ -56,9 +56,9 @@ fn a_view_replays_history_then_streams_each_second() {
 }
 
 #[test]
-fn an_hour_arrives_whole() {
+fn the_history_arrives_whole() {
     let mut rig = rig();
-    advance_secs(&mut rig, 2_000);
+    advance_secs(&mut rig, 400);
     let client = watch(&mut rig);
     let mut received = String::new();
     for _ in 0..20 {

@@ -127,8 +127,11 @@ fn storage(cx: &KernelContext) -> String {
 }
 
 fn alerts(cx: &KernelContext) -> String {
-    let names = Vec::from_iter(firing_alerts(cx).map(|it| it.name));
-    match names.len() {
+    let mut names = Vec::from_iter(firing_alerts(cx).map(|it| it.name));
+    let count = names.len();
+    names.sort_unstable();
+    names.dedup();
+    match count {
         0 => "none".into(),
         count => format!("{count} firing: {}", names.join(", ")),
     }

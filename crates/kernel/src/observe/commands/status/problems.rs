@@ -24,6 +24,16 @@ use rayos_raft::MemberRole;
 
 /// How long a full table counts as a problem after it last refused something.
 const REJECTION_AGE_MAX: Duration = Duration::from_secs(300);
+/// Alerts for what `find` sees by itself, sooner and in more detail.
+const CHECKED_ALERTS: &[&str] = &[
+    "backup-failed",
+    "backup-overdue",
+    "certificate-failed",
+    "job-failed",
+    "pool-degraded",
+    "pool-failed",
+    "pool-full",
+];
 
 pub(super) struct Problem {
     /// `Info` is advice, and leaves the verdict at "ok".
@@ -48,7 +58,7 @@ pub(super) fn find(cx: &KernelContext, cluster: &ClusterOverview) -> Vec<Problem
     visit_warnings(cx, &mut |see, text| {
         found.add(Warning, format!("{text}"), see)
     });
-    for alert in firing_alerts(cx) {
+    for alert in firing_alerts(cx).filter(|it| !CHECKED_ALERTS.contains(&it.name)) {
         found.add(alert.severity, alert.summary.text, alert.summary.see);
     }
     found.0.sort_indirect_by_key(|it| Reverse(it.severity));

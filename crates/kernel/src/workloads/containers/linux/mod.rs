@@ -584,7 +584,7 @@ impl ContainerTable {
 }
 
 impl Container {
-    pub(super) fn is_linux(&self) -> bool {
+    pub(crate) fn is_linux(&self) -> bool {
         self.program
             .as_ref()
             .is_some_and(|it| it.linux_image().is_some())

@@ -24,7 +24,6 @@ use crate::cluster::Cluster;
 use crate::net::network::Network;
 use crate::subsystem::KernelContext;
 use crate::workloads::containers::container::State;
-use crate::workloads::stdout::{OutputStream, StdoutBuffer, log_time_ns};
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -77,8 +76,6 @@ struct Transfer {
     progress_at: Instant,
     /// The container's probes, while they are suspended.
     probes: Option<Probes>,
-    /// Output received from the source.
-    stdout: StdoutBuffer,
     failure: Option<ProgramError>,
     outcome: Option<MigrationOutcome>,
     must_remove: bool,
@@ -105,7 +102,6 @@ impl MigrationSlot {
             wire: MigrationStream::default(),
             progress_at: now,
             probes: None,
-            stdout: StdoutBuffer::default(),
             failure: None,
             outcome: None,
             must_remove: false,
@@ -139,6 +135,10 @@ impl MigrationSlot {
         }
         let name = &migration.transfer.ticket.container;
         if migration.transfer.must_remove {
+            // Its run goes on elsewhere, so this end is not for the log.
+            if let Ok(container) = table.find(name) {
+                container.stdout.log = None;
+            }
             let is_removed = match table.find_scheduled(name) {
                 Some(_) => table.maybe_stop_and_remove(cx.now(), name),
                 None => true,
@@ -275,7 +275,6 @@ pub struct MigrationSource {
     pages: usize,
     /// The last time the program was known to be running.
     ran_at: Instant,
-    stdout_offset: u64,
     links: SavedLinks,
 }
 
@@ -314,7 +313,6 @@ impl MigrationSource {
                 {
                     return Err(SHORT_OF_MEMORY.into());
                 }
-                self.send_output(transfer, container);
                 self.stage = Stage::Greeted;
             }
             (Stage::Sent, Some(MigrationMessage::Complete), Some(container)) => {
@@ -335,14 +333,6 @@ impl MigrationSource {
             _ if waited > TIMEOUT => Err("the program has made no system call for 12 s".into()),
             _ => Ok(()),
         }
-    }
-
-    fn send_output(&mut self, transfer: &mut Transfer, container: &Container) {
-        self.stdout_offset = self.stdout_offset.max(container.stdout.recent_offset());
-        let bytes = container
-            .stdout
-            .read_from(&mut self.stdout_offset, usize::MAX);
-        transfer.wire.send(&MigrationMessage::Output, &bytes);
     }
 
     /// Moves to the next stage if the current one is complete. Returns whether it did.
@@ -448,7 +438,6 @@ impl MigrationSource {
         }
         let is_ready = transfer.probes.as_ref().is_some_and(|it| it.is_ready());
         let (bytes, links) = container.save(is_ready, cx)?;
-        self.send_output(transfer, container);
         transfer.wire.send(&MigrationMessage::State, &bytes);
         self.links = links;
         Ok(Stage::Sent)
@@ -572,7 +561,6 @@ impl MigrationDestination {
                 transit.batch = Some(batch);
                 container.run_now(now);
             }
-            (Self::Receiving, MigrationMessage::Output, _) => transfer.stdout.append(&payload),
             (Self::Receiving, MigrationMessage::State, _) => {
                 let (saved, rest) = decode(&payload)?;
                 if container.settings.needs_credential() {
@@ -588,10 +576,6 @@ impl MigrationDestination {
             (Self::Complete(saved), MigrationMessage::Commit, _) => {
                 transfer.resume_probes(container);
                 let broken = container.restore(now, *saved, cx.get_mut::<Network>().tcp_mut());
-                let output = transfer.stdout.read_from(&mut 0, usize::MAX);
-                container
-                    .stdout
-                    .record(OutputStream::Stdout, log_time_ns(cx), &output);
                 container.thaw(now);
                 transfer.move_address(container, cx);
                 *self = Self::Resuming { broken };

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// The protocol version. Increment it whenever a saved type changes.
-pub const VERSION: u32 = 2;
+pub const VERSION: u32 = 3;
 /// Size of each message's length prefix.
 const LENGTH_BYTES: usize = 4;
 /// The number of copies of a container's state that are in memory while it is encoded or decoded.
@@ -28,8 +28,6 @@ pub enum MigrationMessage {
         version: u32,
         migration: u32,
     },
-    /// The payload is the program's output.
-    Output,
     Pages(PageBatch),
     /// The payload is all state except the memory.
     State,

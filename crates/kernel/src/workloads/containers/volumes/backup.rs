@@ -120,7 +120,10 @@ impl ProjectParts {
                     .filter(|(key, _)| key.kind == "container-network");
                 let joined = networks.filter(|(key, _)| service.membership(&key.name).is_some());
                 parts.shared.extend(joined.map(|(key, _)| key.clone()));
-                parts.programs.push(service.digest);
+                // A job with `exec` has none.
+                if !service.image.is_empty() {
+                    parts.programs.push(service.digest);
+                }
                 // A tag that has moved would name a program that is not restored.
                 if images::find(config, &service.image)
                     .is_some_and(|it| it.digest == service.digest)

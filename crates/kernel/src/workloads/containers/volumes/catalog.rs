@@ -15,11 +15,12 @@ use crate::workloads::name::Name;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use rayos_base::measurement::{MeasurementVisitor, Value, emit};
 use rayos_base::sorted::SortedMap;
 use rayos_config::{Claim, Configuration, Kind, Resource, ResourceError};
 use rayos_docker::containers::PROJECT_LABEL;
 use rayos_objects::DISTSTORE_VOLUMES_MAX;
-use rayos_volumes::VolumeOwner;
+use rayos_volumes::{BLOCK_BYTES, VolumeOwner};
 use rayos_workloads::state::Binding;
 use serde::{Deserialize, Serialize};
 
@@ -122,6 +123,12 @@ impl VolumeResource {
     }
 }
 
+/// The inverse of `storage_names`.
+pub(crate) fn key_of_storage(name: &str) -> Option<&str> {
+    name.strip_prefix(PREFIX)
+        .or(name.strip_prefix(LINUX_PREFIX))
+}
+
 /// Leaves out the directories of projects, and the unused local volumes of other nodes.
 pub(crate) fn list(cx: &KernelContext) -> Vec<VolumeEntry> {
     let config = cx.config.current();
@@ -149,10 +156,7 @@ pub(crate) fn list(cx: &KernelContext) -> Vec<VolumeEntry> {
         add_user(&settings, true);
     }
     let mut add_storage = |name: &str, used_bytes: u64, is_local: bool| {
-        if let Some(key) = name
-            .strip_prefix(PREFIX)
-            .or(name.strip_prefix(LINUX_PREFIX))
-        {
+        if let Some(key) = key_of_storage(name) {
             let entry = entries.entry(key.into()).or_default();
             entry.used_bytes += used_bytes;
             entry.is_local |= is_local;
@@ -176,6 +180,30 @@ pub(crate) fn list(cx: &KernelContext) -> Vec<VolumeEntry> {
         resource: VolumeResource::of(config, &key, projects.get(&key).and_then(Option::as_ref)),
         ..entry
     }))
+}
+
+/// Measures how full the volumes of Linux containers are. Their file systems discard what they free.
+pub(crate) fn visit_fill_levels(cx: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
+    let mut measure = |metric: &'static str, name: &str, used_bytes: u64, size_bytes: u64| {
+        if let Some(key) = name.strip_prefix(LINUX_PREFIX) {
+            let percent = Value::Gauge(used_bytes.saturating_mul(100) / size_bytes.max(1));
+            let help = "How full the volume of a Linux container is.";
+            emit(&[("volume", key)], visit, &[(metric, help, percent)]);
+        }
+    };
+    let volumes = &cx.get::<Storage>().volumes;
+    volumes.visit_volumes(VolumeOwner::Users, &mut |it| {
+        measure(
+            "local_volume_used_percent",
+            it.name,
+            it.referenced_bytes,
+            it.size_bytes,
+        )
+    });
+    for it in volumes.distributed.volumes.iter().flatten() {
+        let size_bytes = it.blocks.saturating_mul(BLOCK_BYTES as u64);
+        measure("volume_used_percent", &it.name, it.used_bytes, size_bytes);
+    }
 }
 
 #[cfg(test)]

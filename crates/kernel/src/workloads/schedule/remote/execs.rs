@@ -97,7 +97,7 @@ impl ExecInstance {
 }
 
 #[derive(Default)]
-pub(super) struct ExecTable(Vec<ExecInstance>);
+pub(crate) struct ExecTable(Vec<ExecInstance>);
 
 impl ExecTable {
     fn expire(&mut self, now: Instant) {
@@ -189,17 +189,13 @@ pub(super) async fn serve(
     request: ExecRequest,
 ) -> Result<(), Failure> {
     let answer = |scheduler: &mut Scheduler, cx: &mut KernelContext| {
-        scheduler.streams.execs.answer(cx, stream, key, request)
+        scheduler.execs.answer(cx, stream, key, request)
     };
     let Some(attachment) = cx.with(|cx, _| cx.with(answer))? else {
         return Ok(());
     };
     if let Some(error) = relay(cx, stream, &attachment).await?.error {
-        stream.push(&output(
-            OutputStream::Stderr,
-            0,
-            format!("{error}\r\n").into(),
-        ));
+        stream.push(&output(OutputStream::Stderr, format!("{error}\r\n").into()));
     }
     stream.push(&ContainerFrame::End);
     Ok(())

@@ -6,17 +6,11 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_oci::archive::{ArchiveEvent, ArchiveOperation};
 use rayos_oci::{ExecSpec, ProcessEntry, UsageSample, WindowSize};
-use rayos_workloads::message::ReplicaLog;
 use serde::{Deserialize, Serialize};
 
 /// The first message of a stream. The node that sends it has authorised it.
 #[derive(Serialize, Deserialize)]
 pub enum ContainerRequest {
-    /// Answered with `ServiceLogs`.
-    ServiceLogs {
-        service: String,
-        lines: usize,
-    },
     Process(ReplicaRef, ProcessRequest),
     Exec(ExecKey, ExecRequest),
     /// Answered with `Archive`. The archive of a `Put` follows as `Data` and `End`.
@@ -36,19 +30,14 @@ pub enum ContainerRequest {
 /// The messages after the request, in either direction.
 #[derive(Serialize, Deserialize)]
 pub enum ContainerFrame {
-    /// The request has failed. `ContainerStream` returns this as an error.
-    Failed(String),
     /// The request has been accepted or carried out.
     Done,
     Data(Vec<u8>),
     /// No more data follows in this direction.
     End,
-    ServiceLogs(Vec<ReplicaLog>),
     Archive(ArchiveEvent),
-    /// Only the records of a log have a time.
     Output {
         is_stderr: bool,
-        time_ns: u64,
         bytes: Vec<u8>,
     },
     Started,
@@ -82,12 +71,6 @@ impl ReplicaRef {
 /// Each is answered with `Done`, unless it says otherwise.
 #[derive(Serialize, Deserialize)]
 pub enum ProcessRequest {
-    /// `Output` and `End` follow.
-    Logs {
-        lines: usize,
-        follows: bool,
-        until_ns: u64,
-    },
     /// `Started`, `Output`, and `End` or `Withdrawn` follow. The client sends `Data` and `End`.
     Attach {
         has_input: bool,

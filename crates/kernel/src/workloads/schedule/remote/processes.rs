@@ -5,12 +5,14 @@ use super::{ContainerFrame, ContainerStream, unexpected_frame};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::attach::{Attachment, ProcessEvent, ProcessExit};
 use crate::workloads::containers::{Container, ContainerState, Containers, ProjectName, process};
+use crate::workloads::logs::{self, LogRead};
 use crate::workloads::schedule::Lookup;
 use crate::workloads::stdout::{OutputStream, log_time_ns};
 use crate::workloads::vm::sandbox::worker_count;
-use alloc::format;
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use rayos_base::time::Duration;
+use rayos_monitoring::logs::{LogFrame, RecordKind};
 use rayos_oci::{SIGKILL, UsageSample, signal_exit_code};
 
 const START_SECONDS_MAX: u64 = 120;
@@ -43,31 +45,17 @@ pub(super) async fn serve(
     let now = cx.with(|cx, _| replica.find(cx).map(|_| cx.now()))?;
     let mut reply = ContainerFrame::Done;
     match request {
-        ProcessRequest::Logs {
-            lines,
-            follows,
-            until_ns,
-        } => {
-            let mut reader = cx.with(|cx, _| LogReader::new(cx, replica, lines))?;
-            reader.until_ns = until_ns;
-            if follows {
-                reader.end = u64::MAX;
-            }
-            stream.push(&ContainerFrame::Done);
-            cx.poll_each_tick(|cx| reader.poll(cx, stream)).await;
-            reply = ContainerFrame::End;
-        }
         ProcessRequest::Attach {
             has_input,
             replays_log,
             is_late,
         } => {
             let attachment = cx.with(|cx, _| process::attach(cx, name, has_input))?;
-            let lines = if replays_log { usize::MAX } else { 0 };
-            let mut reader = cx.with(|cx, _| LogReader::new(cx, replica, lines))?;
             let has_ended = cx.with(|cx, _| replica.find(cx).map(|it| it.ended_as.is_some()))?;
             stream.push(&ContainerFrame::Done);
-            cx.poll_each_tick(|cx| reader.poll(cx, stream)).await;
+            if replays_log {
+                Box::pin(replay_log(cx, stream, replica)).await?;
+            }
             reply = ContainerFrame::End;
             if !(is_late && has_ended) {
                 let exit = relay(cx, stream, &attachment).await?;
@@ -127,65 +115,32 @@ async fn restart(cx: &mut TaskContext, replica: &ReplicaRef) -> Result<(), Failu
     Ok(())
 }
 
-/// A position in a container's log. The container does not wait for it.
-struct LogReader<'a> {
-    replica: &'a ReplicaRef,
-    cursor: u64,
-    end: u64,
-    until_ns: u64,
-}
-
-impl<'a> LogReader<'a> {
-    fn new(cx: &KernelContext, replica: &'a ReplicaRef, lines: usize) -> Result<Self, Failure> {
-        let log = &replica.find(cx)?.stdout;
-        Ok(Self {
-            replica,
-            cursor: log.tail_offset(lines),
-            end: log.total,
-            until_ns: u64::MAX,
-        })
-    }
-
-    /// Sends the records that fit. Returns `Some` after the last one.
-    fn poll(&mut self, cx: &KernelContext, stream: &ContainerStream) -> Option<()> {
-        let Ok(container) = self.replica.find(cx) else {
-            return Some(());
-        };
-        while self.cursor < self.end && !stream.is_closed() {
-            if !stream.has_room() {
-                return None;
+/// Must be polled in the tick of the attachment, which gets all later output.
+async fn replay_log(
+    cx: &mut TaskContext,
+    stream: &ContainerStream,
+    replica: &ReplicaRef,
+) -> Result<(), Failure> {
+    let mut request = LogRead::default();
+    request.query.source = cx.with(|cx, _| replica.find(cx).map(Container::log_selector))?;
+    request.query.has_exits = false;
+    let has_room = || (!stream.is_closed()).then(|| stream.has_room());
+    let mut send = |frame: LogFrame| {
+        if let LogFrame::Lines(lines) = frame {
+            for line in lines {
+                stream.push(&ContainerFrame::Output {
+                    is_stderr: line.kind != RecordKind::Stdout,
+                    bytes: line.bytes,
+                });
             }
-            let Some(mut record) = container.stdout.read_record(&mut self.cursor) else {
-                // Clients ask again after a restart.
-                let has_ended =
-                    !container.state.is_alive() || container.state == ContainerState::Restarting;
-                return (has_ended || log_time_ns(cx) > self.until_ns).then_some(());
-            };
-            if record.time_ns > self.until_ns {
-                break;
-            }
-            if record.lost_bytes > 0 {
-                let notice = format!(
-                    "[{} bytes were dropped before they were read]\n",
-                    record.lost_bytes
-                );
-                stream.push(&output(OutputStream::Stderr, record.time_ns, notice.into()));
-            }
-            // The last line may have grown since the end was set.
-            let excess = self.cursor.saturating_sub(self.end) as usize;
-            record
-                .bytes
-                .truncate(record.bytes.len().saturating_sub(excess));
-            stream.push(&output(record.stream, record.time_ns, record.bytes));
         }
-        Some(())
-    }
+    };
+    logs::read(cx, request, &has_room, &mut send).await
 }
 
-pub(super) fn output(stream: OutputStream, time_ns: u64, bytes: Vec<u8>) -> ContainerFrame {
+pub(super) fn output(stream: OutputStream, bytes: Vec<u8>) -> ContainerFrame {
     ContainerFrame::Output {
         is_stderr: stream == OutputStream::Stderr,
-        time_ns,
         bytes,
     }
 }
@@ -221,7 +176,7 @@ pub(super) async fn relay(
             && let Some(event) = attachment.next_event(cx)
         {
             match event {
-                ProcessEvent::Output(source, bytes) => stream.push(&output(source, 0, bytes)),
+                ProcessEvent::Output(source, bytes) => stream.push(&output(source, bytes)),
                 ProcessEvent::Exited(exit) => return Ok(Some(exit)),
             }
         }

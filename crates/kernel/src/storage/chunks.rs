@@ -1,0 +1,227 @@
+//! Runs the store of logs, metrics and events on a volume of the pool.
+
+use super::Storage;
+use super::volume_client::{VolumeClient, VolumeTransfer, VolumeTransferResult, WRITE, creation};
+use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, TaskContext, uses};
+use alloc::boxed::Box;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+use core::task::Poll;
+use rayos_base::measurement::MeasurementVisitor;
+use rayos_base::oneshot::{Receiver, Sender};
+use rayos_base::time::{Duration, Instant};
+use rayos_block::IoPriority;
+use rayos_chunks::{
+    Chunk, ChunkIoError, ChunkIoResult, ChunkOperation, ChunkStore, Cursor, PoolSpace, VOLUME_BYTES,
+};
+use rayos_volumes::{
+    BLOCK_BYTES, VolumeCaller, VolumeError, VolumeId, VolumeOperation, VolumeOwner,
+};
+
+uses!(Chunks: Storage);
+
+pub const ENTRY: SubsystemEntry = SubsystemEntry::with_constructor(new);
+
+const VOLUME_NAME: &str = "rayos.history";
+/// One more than the store's writes, so that a flood leaves one to readers.
+const REQUESTS_MAX: usize = 4;
+/// The lowest that gets a share of a busy disk.
+const PRIORITY: IoPriority = IoPriority::best_effort(7);
+/// An idle store looks at the pool only this often, because most ticks are those of other work.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+pub struct Chunks {
+    pub store: ChunkStore,
+    client: VolumeClient,
+    /// Whether the boot has found out if there is a pool.
+    has_started: bool,
+    was_pool_ready: bool,
+    check_at: Instant,
+    running: Vec<(PoolReply, Sender<ChunkIoResult>)>,
+}
+
+enum PoolReply {
+    Creation(Receiver<Result<(), VolumeError>>),
+    Read(Receiver<VolumeTransferResult>),
+    Other(Receiver<VolumeTransferResult>),
+}
+
+impl PoolReply {
+    fn take_result(&self) -> Option<ChunkIoResult> {
+        let result = match self {
+            Self::Creation(reply) => reply.try_recv()?.ok()?.map(|()| Vec::new()),
+            Self::Read(reply) => reply.try_recv()?.ok()?.map(|it| it.bytes().to_vec()),
+            Self::Other(reply) => reply.try_recv()?.ok()?.map(|_| Vec::new()),
+        };
+        Some(result.map_err(|error| ChunkIoError {
+            is_damage: matches!(error, VolumeError::Damaged { .. }),
+            text: error.to_string(),
+        }))
+    }
+}
+
+fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
+    Box::new(Chunks {
+        store: ChunkStore::new(cx.memory().total_bytes),
+        client: VolumeClient::new(VolumeCaller::History),
+        has_started: false,
+        was_pool_ready: false,
+        check_at: Instant::ZERO,
+        running: Vec::new(),
+    })
+}
+
+/// Returns the next chunk that overlaps the cursor's range. Waits for the mount, and skips damaged data.
+///
+/// All cursors together get a bounded number of bytes in a tick, so a loop over this need not yield.
+pub(crate) async fn next_chunk(cx: &mut TaskContext, cursor: &mut Cursor) -> Option<Chunk> {
+    cx.poll_each_tick(
+        |kernel| match cursor.poll_next(&mut kernel.get_mut::<Chunks>().store) {
+            Poll::Ready(chunk) => Some(chunk),
+            Poll::Pending => None,
+        },
+    )
+    .await
+}
+
+impl Chunks {
+    fn is_due(&self, cx: &KernelContext) -> bool {
+        let now = cx.now();
+        let has_pool_changed = cx.get::<Storage>().volumes.is_ready() != self.was_pool_ready;
+        let has_work =
+            !self.store.is_ready() || self.store.next_deadline().is_some_and(|at| at <= now);
+        has_pool_changed || has_work || now >= self.check_at
+    }
+
+    fn run_store(&mut self, cx: &mut KernelContext) {
+        let storage = cx.get::<Storage>();
+        self.check_at = cx.now() + CHECK_INTERVAL;
+        self.was_pool_ready = storage.volumes.is_ready();
+        let was_ready = self.store.is_ready();
+        self.has_started = self.has_started || (cx.accepts_commands() && !storage.is_preparing());
+        if !self.has_started {
+            return;
+        }
+        let volumes = &storage.volumes;
+        let found = volumes.volume_named(VolumeOwner::History, VOLUME_NAME);
+        let has_pool = matches!(found, Ok(_) | Err(VolumeError::NoVolume));
+        // A new volume has its name before it takes requests.
+        let is_creating = self
+            .running
+            .iter()
+            .any(|(it, _)| matches!(it, PoolReply::Creation(_)));
+        let volume = found.ok().filter(|_| !is_creating);
+        self.store.step(has_pool.then(|| PoolSpace {
+            size_bytes: volumes.view().size_bytes,
+            free_bytes: volumes.writable_blocks() * BLOCK_BYTES as u64,
+            volume: volume.map(|it| (volumes.unmounts() << 32) | u64::from(it.number())),
+        }));
+        if self.store.is_ready() != was_ready {
+            cx.request_tick();
+        }
+        while self.running.len() < REQUESTS_MAX
+            && self.store.has_request()
+            && self.client.has_capacity(cx)
+            && let Some(request) = self.store.next_request()
+        {
+            let reply = self.submit(cx, volume.unwrap_or_default(), request.operation);
+            self.running.push((reply, request.reply));
+        }
+    }
+
+    fn submit(
+        &mut self,
+        cx: &mut KernelContext,
+        volume: VolumeId,
+        operation: ChunkOperation,
+    ) -> PoolReply {
+        let (operation, blocks, bytes) = match operation {
+            ChunkOperation::Create => {
+                let change = creation(VOLUME_NAME, VOLUME_BYTES, None);
+                return PoolReply::Creation(self.client.submit_change(
+                    cx,
+                    VolumeOwner::History,
+                    change,
+                ));
+            }
+            ChunkOperation::Read(blocks) => (VolumeOperation::Read, blocks, Vec::new()),
+            ChunkOperation::Write(blocks, bytes) => (WRITE, blocks, bytes),
+            ChunkOperation::Discard(blocks) => (VolumeOperation::Discard, blocks, Vec::new()),
+            ChunkOperation::Flush => (VolumeOperation::Flush, 0..0, Vec::new()),
+        };
+        let transfer = VolumeTransfer::new(volume, operation, &blocks);
+        let reply = self.client.submit_with(PRIORITY, cx, transfer, |buffer| {
+            let (data, padding) = buffer.split_at_mut(bytes.len());
+            data.copy_from_slice(&bytes);
+            padding.fill(0);
+        });
+        if operation == VolumeOperation::Read {
+            PoolReply::Read(reply)
+        } else {
+            PoolReply::Other(reply)
+        }
+    }
+}
+
+impl Subsystem for Chunks {
+    fn step(&mut self, cx: &mut KernelContext) {
+        self.client.step(cx);
+        let running_count = self.running.len();
+        self.running.retain(|(reply, sender)| {
+            let Some(result) = reply.take_result() else {
+                return true;
+            };
+            sender.send_replace(result);
+            false
+        });
+        let has_completions = self.running.len() < running_count;
+        // Cursors and writers may be waiting.
+        if has_completions || self.store.is_throttling() {
+            cx.wake_all();
+        }
+        self.store.begin_tick(cx.now());
+        if has_completions || self.is_due(cx) {
+            self.run_store(cx);
+        }
+    }
+
+    fn send(&mut self, cx: &mut KernelContext) {
+        if self.store.has_request() {
+            self.run_store(cx);
+        }
+    }
+
+    fn next_deadline(&self, cx: &KernelContext) -> Option<Instant> {
+        // Another subsystem may have stepped the pool.
+        let has_completions = !cx.get::<Storage>().volumes.history_done.is_empty();
+        if self.client.has_submitted || has_completions {
+            return Some(cx.now());
+        }
+        self.store.next_deadline()
+    }
+
+    fn is_idle(&self, _: &KernelContext) -> bool {
+        self.store.is_ready() && self.running.is_empty() && !self.store.has_request()
+    }
+
+    fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
+        if let Some(reason) = self.store.failure() {
+            visit(
+                "storage status",
+                format_args!("new logs, metrics and events are only in memory: {reason}"),
+            );
+        }
+    }
+
+    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
+        self.store.counters.visit(&[], visit);
+    }
+
+    fn quiesce(&mut self) {
+        self.store.quiesce();
+    }
+
+    fn is_quiesced(&self, _: &KernelContext) -> bool {
+        self.store.is_durable() || !self.store.is_persistent()
+    }
+}

@@ -1,0 +1,190 @@
+//! Runs the commands of jobs inside this node's replicas.
+//!
+//! Limits: one run for each job. It is remembered after its end, so that it cannot start again.
+
+use crate::subsystem::{Failure, KernelContext};
+use crate::workloads::containers::attach::{Attachment, ProcessEvent};
+use crate::workloads::containers::process::{self, OnDetach};
+use crate::workloads::containers::service::ServiceResource;
+use crate::workloads::containers::{ContainerState, Containers};
+use crate::workloads::schedule::Lookup;
+use crate::workloads::stdout::{OutputStream, log_time_ns};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use rayos_base::sorted::SortedMap;
+use rayos_cron::{ActiveRun, JobTable, NO_JOB};
+use rayos_monitoring::logs::{LogHandle, LogOrigin, RecordKind};
+use rayos_oci::{ExecSpec, SIGKILL, signal_exit_code};
+use rayos_workloads::run::{RunState, RunStatus};
+use rayos_workloads::state::Binding;
+
+#[derive(Default)]
+pub(in crate::workloads::schedule) struct JobExecs(Vec<JobExec>);
+
+struct JobExec {
+    job: String,
+    key: u64,
+    process: Option<JobProcess>,
+    status: RunStatus,
+}
+
+/// Dropping it kills the command.
+struct JobProcess {
+    attachment: Attachment,
+    log: LogHandle,
+    origin: LogOrigin,
+}
+
+impl JobExecs {
+    /// Starts and kills commands as the records say. Only a node with a lease knows that they are current.
+    pub(crate) fn follow(&mut self, table: &JobTable, boot: u64, cx: &mut KernelContext) {
+        self.0.retain(|it| table.records.contains_key(&it.job));
+        for exec in &mut self.0 {
+            let is_wanted = |it: &ActiveRun| it.key == exec.key && it.stop.is_none();
+            if !table.active_run(&exec.job).is_some_and(is_wanted) {
+                exec.end(signal_exit_code(SIGKILL), cx);
+            }
+        }
+        for name in table.jobs.keys() {
+            if let Some(active) = table.active_run(name)
+                && active.boot == Some(boot)
+                && self.0.iter().all(|it| it.key != active.key)
+            {
+                self.0.retain(|it| it.job != *name);
+                self.0.push(JobExec::begin(name, active, cx));
+            }
+        }
+    }
+
+    pub(crate) fn step(&mut self, cx: &mut KernelContext) {
+        for exec in &mut self.0 {
+            exec.step(cx);
+        }
+    }
+
+    pub(crate) fn statuses(&self, table: &JobTable) -> SortedMap<u64, RunStatus> {
+        let mut statuses = SortedMap::new();
+        for exec in &self.0 {
+            if table
+                .active_run(&exec.job)
+                .is_some_and(|it| it.key == exec.key)
+            {
+                statuses.insert(exec.key, exec.status.clone());
+            }
+        }
+        statuses
+    }
+}
+
+impl JobExec {
+    fn begin(job: &str, active: &ActiveRun, cx: &mut KernelContext) -> Self {
+        let mut process = None;
+        let mut status = RunStatus {
+            started_unix_ns: Some(cx.unix_ns()),
+            ..RunStatus::default()
+        };
+        if active.stop.is_none() {
+            match start_command(job, active, cx) {
+                Ok(started) => process = Some(started),
+                Err(failure) => status.error = failure.text,
+            }
+        }
+        if process.is_none() {
+            status.state = RunState::Exited;
+        }
+        Self {
+            job: job.into(),
+            key: active.key,
+            process,
+            status,
+        }
+    }
+
+    fn step(&mut self, cx: &mut KernelContext) {
+        while let Some(process) = &self.process {
+            if process.attachment.status.get().pid.is_some() {
+                self.status.starts = 1;
+                self.status.state = RunState::Running;
+            }
+            match process.attachment.next_event(cx) {
+                None => return,
+                Some(ProcessEvent::Output(OutputStream::Stdout, bytes)) => {
+                    process.write_log(RecordKind::Stdout, &bytes, cx)
+                }
+                Some(ProcessEvent::Output(OutputStream::Stderr, bytes)) => {
+                    process.write_log(RecordKind::Stderr, &bytes, cx)
+                }
+                Some(ProcessEvent::Exited(exit)) => {
+                    // The error may quote the command, which `cron show` must not.
+                    if let Some(error) = exit.error {
+                        process.write_log(RecordKind::Stderr, format!("{error}\n").as_bytes(), cx);
+                        self.status.error = "the command did not finish; see cron logs".into();
+                    }
+                    self.end(exit.code, cx);
+                }
+            }
+        }
+    }
+
+    fn end(&mut self, code: u8, cx: &KernelContext) {
+        let Some(process) = self.process.take() else {
+            return;
+        };
+        process.write_log(
+            RecordKind::Exit,
+            format!("exit code {code}\n").as_bytes(),
+            cx,
+        );
+        self.status.state = RunState::Exited;
+        self.status.exit_code = Some(code.into());
+        self.status.finished_unix_ns = Some(cx.unix_ns());
+    }
+}
+
+impl JobProcess {
+    fn write_log(&self, kind: RecordKind, bytes: &[u8], cx: &KernelContext) {
+        self.log.write(self.origin, kind, log_time_ns(cx), bytes);
+    }
+}
+
+fn start_command(
+    job: &str,
+    active: &ActiveRun,
+    cx: &mut KernelContext,
+) -> Result<JobProcess, Failure> {
+    let run = &active.run;
+    let config = cx.config.current();
+    let resource = ServiceResource::get(config, Binding::Cluster, job).ok_or(NO_JOB)?;
+    let settings = resource.spec(config, Binding::Cluster, job)?.settings;
+    let service = resource.cron.and_then(|it| it.exec).ok_or(NO_JOB)?;
+    let container = cx
+        .get::<Containers>()
+        .table
+        .replicas(Binding::Cluster)
+        .find(|it| it.settings.replica.as_ref().map(|replica| replica.id) == run.replica);
+    let container = container
+        .filter(|it| it.state == ContainerState::Running)
+        .ok_or("the replica has stopped")?;
+    // Only this check holds however the job was made, and also if another project has taken the service's name.
+    if container.settings.project != settings.project {
+        return Err(format!("{service} is not in the job's project").into());
+    }
+    let name = container.settings.name.clone();
+    let stream = settings.log_stream(Binding::Cluster);
+    let spec = ExecSpec {
+        arguments: settings.arguments,
+        user: settings.user,
+        environment: settings.environment,
+        working_directory: settings.working_directory,
+        ..ExecSpec::default()
+    };
+    Ok(JobProcess {
+        attachment: process::exec(cx, &name, spec, OnDetach::Kill)?,
+        log: cx.get_mut::<Containers>().logs.open(stream, settings.log),
+        origin: LogOrigin {
+            replica: run.number,
+            container: active.key,
+        },
+    })
+}

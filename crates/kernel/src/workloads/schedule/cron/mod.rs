@@ -1,0 +1,129 @@
+//! Jobs: services that run on a schedule. `rayos_cron` decides when.
+//!
+//! A job is a service's resource with a table `cron`, so projects, limits, shares and backups treat it as a service.
+//! Its runs are only in the store, so the configuration's history neither grows with them nor repeats them.
+
+mod commands;
+mod execs;
+
+use super::Lookup;
+use crate::cluster::kv::{Database, SystemResult};
+use crate::cluster::timeline::{self, EventKind, TimelineEvent};
+use crate::subsystem::KernelContext;
+use alloc::string::String;
+pub(super) use commands::COMMANDS;
+pub(crate) use commands::report_jobs;
+use core::fmt::Arguments;
+use rayos_base::measurement::{MeasurementVisitor, Value, emit};
+use rayos_base::oneshot::Receiver;
+use rayos_base::wall_time::WallTime;
+use rayos_cron::{ClusterTime, JOB_TABLE, JobTable, Run, RunResult};
+use rayos_workloads::state::ScheduleState;
+
+#[derive(Default)]
+pub(super) struct CronAgent {
+    pub table: JobTable,
+    pub execs: execs::JobExecs,
+    writing: Option<Receiver<SystemResult>>,
+    /// Why jobs cannot start, as far as this node knows.
+    problem: Option<&'static str>,
+}
+
+fn cluster_time(cx: &KernelContext) -> Option<ClusterTime> {
+    let database = cx.get::<Database>();
+    let wall = database.quorum_wall_time(cx.now())?;
+    Some(ClusterTime {
+        unix_secs: (wall >= WallTime::EARLIEST_PLAUSIBLE).then_some(wall.as_secs() as i64),
+        store_ms: database.clock_ms(),
+    })
+}
+
+impl CronAgent {
+    /// Returns whether the records have changed. A node without a lease may be replaying old changes.
+    pub(super) fn maybe_read(&mut self, holds_lease: bool, cx: &KernelContext) -> bool {
+        let stored = cx.get::<Database>().table(JOB_TABLE);
+        let Some((version, table)) = stored.filter(|(version, _)| *version != self.table.version)
+        else {
+            return false;
+        };
+        for (name, run) in self.table.read(version, table) {
+            if holds_lease && let Some(event) = self.event(name, &run) {
+                timeline::record(cx, event);
+            }
+        }
+        true
+    }
+
+    fn event(&self, name: String, run: &Run) -> Option<TimelineEvent> {
+        Some(TimelineEvent {
+            kind: match run.result {
+                RunResult::Missed => EventKind::JobMissed,
+                _ => EventKind::JobFailed,
+            },
+            project: self.table.jobs.get(&name)?.project.clone(),
+            id: Some(self.table.records.get(&name)?.key_of(run)),
+            subject: name,
+            user: None,
+            text: run.describe(),
+        })
+    }
+
+    pub(super) fn round(
+        &mut self,
+        state: &ScheduleState,
+        is_planner: bool,
+        cx: &mut KernelContext,
+    ) {
+        let time = cluster_time(cx).filter(|_| !self.table.is_empty());
+        if let Some(receiver) = &self.writing {
+            let Some(result) = receiver.try_recv() else {
+                return;
+            };
+            let is_written = matches!(result, Ok(Ok(_)));
+            self.problem = (!is_written).then_some("the store refuses to record their runs");
+            self.writing = None;
+        } else {
+            let is_unset = time.is_some_and(|it| it.unix_secs.is_none());
+            self.problem = is_unset.then_some("the clock is not set");
+        }
+        let Some(time) = time.filter(|_| is_planner) else {
+            return;
+        };
+        let update = self
+            .table
+            .next_update(state, time, &mut || u64::from_le_bytes(cx.random_bytes()));
+        if !update.is_empty() {
+            self.writing = Some(cx.get_mut::<Database>().update_table(update));
+        }
+    }
+
+    pub(super) fn visit_warnings(&self, visit: &mut dyn FnMut(&str, Arguments<'_>)) {
+        if let Some(problem) = self.problem {
+            visit("cron list", format_args!("jobs cannot start: {problem}"));
+        }
+        for name in self
+            .table
+            .jobs
+            .keys()
+            .filter(|it| self.table.is_failing(it))
+        {
+            visit(
+                "cron list",
+                format_args!("job {name} has failed or missed a run"),
+            );
+        }
+    }
+
+    pub(super) fn visit_measurements(&self, visit: &mut MeasurementVisitor<'_>) {
+        for name in self.table.jobs.keys() {
+            let help = "Whether a job has failed or missed a run, and has not recovered.";
+            let value = Value::Gauge(self.table.is_failing(name).into());
+            // Prometheus sets the label `job` itself.
+            emit(
+                &[("service", name)],
+                visit,
+                &[("cron_job_failing", help, value)],
+            );
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Records what this node's containers and machines use, by their services.
+
+use super::{Lookup, Scheduler};
+use crate::subsystem::KernelContext;
+use crate::workloads::containers::{
+    Container, ContainerState, Containers, ProjectName, RestartPolicy,
+};
+use crate::workloads::name::Name;
+use crate::workloads::vm::Guests;
+use alloc::string::String;
+use rayos_base::measurement::Value::{Counter, Gauge, TimeCounter};
+use rayos_base::sorted::SortedMap;
+use rayos_base::time::Duration;
+use rayos_monitoring::archive::{Metric, MetricArchive, Source, TOTAL};
+
+/// A container of `docker run` gets series of its own at this age, so that those of a CI server get none.
+const LONG_LIVED: Duration = Duration::from_secs(600);
+
+/// For the service of each Docker container, the Compose service that it belongs to.
+pub(crate) type DockerServices = SortedMap<String, Option<Name>>;
+
+pub(crate) fn record(cx: &KernelContext, docker: &DockerServices, archive: &mut MetricArchive) {
+    let containers = cx.get::<Containers>().table.listed();
+    for container in containers.filter(|it| it.state.is_alive()) {
+        let settings = &container.settings;
+        let service = service_of(cx, docker, container);
+        let source = Source {
+            project: settings.project.as_ref().map(ProjectName::as_str),
+            subject: service.as_deref().unwrap_or(TOTAL),
+            instance: &settings.name,
+        };
+        let is_running = container.state == ContainerState::Running;
+        let is_ready = is_running && settings.parent.is_none() && container.probes.is_ready();
+        let mut record = |metric, value| archive.record(source, metric, value);
+        record(Metric::ServiceCpu, TimeCounter(container.busy));
+        record(Metric::ServiceMemory, Gauge(container.memory_bytes as u64));
+        record(Metric::ServiceReady, Gauge(is_ready.into()));
+        record(Metric::ServiceRestarts, Counter(container.restarts.into()));
+        record(Metric::ServiceNetwork, Counter(container.links.meter.bytes));
+    }
+    let replicas = &cx.get::<Scheduler>().state.plan.replicas;
+    cx.get::<Guests>().visit_machines(&mut |machine| {
+        let mut machines = replicas.iter().filter(|it| it.needs.is_machine());
+        let replica = machines.find(|it| it.name() == machine.name);
+        let source = Source {
+            project: None,
+            subject: replica.map_or(machine.name, |it| it.service.as_str()),
+            instance: machine.name,
+        };
+        archive.record(source, Metric::ServiceCpu, TimeCounter(machine.busy));
+        archive.record(source, Metric::ServiceMemory, Gauge(machine.memory_bytes));
+        archive.record(
+            source,
+            Metric::ServiceReady,
+            Gauge(machine.is_running.into()),
+        );
+    });
+}
+
+/// Returns `None` for a container that counts only in the total of its project.
+fn service_of(cx: &KernelContext, docker: &DockerServices, container: &Container) -> Option<Name> {
+    let settings = &container.settings;
+    let service = settings.service();
+    let Some(compose_service) = docker.get(service.as_str()) else {
+        return Some(service.clone());
+    };
+    if compose_service.is_some() {
+        return compose_service.clone();
+    }
+    let restarts = !matches!(settings.restart, RestartPolicy::Never);
+    let is_old = cx.now().since(container.started) >= LONG_LIVED;
+    (restarts || is_old).then(|| service.clone())
+}

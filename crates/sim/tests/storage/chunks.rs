@@ -1,0 +1,89 @@
+//! The store of logs, metrics and events on a real pool.
+
+use crate::api::lab::Lab;
+use crate::assert_contains;
+use rayos_base::time::Duration;
+use rayos_chunks::{ChunkStore, Cursor, Direction, TimeRange};
+use rayos_kernel::registry::Lookup;
+use rayos_kernel::storage::chunks::Chunks;
+use rayos_sim::DiskMode;
+use std::task::Poll;
+
+const STREAM: &str = "logs/test/raw";
+
+fn store(lab: &mut Lab) -> &mut ChunkStore {
+    lab.world.wake(0);
+    &mut lab.world.kernel(0).cx().get_mut::<Chunks>().store
+}
+
+fn append(lab: &mut Lab, text: &str, flush_within_secs: u64) {
+    lab.wait_ms(100);
+    let within = Duration::from_secs(flush_within_secs);
+    store(lab)
+        .append(STREAM, 1, 1, text.as_bytes(), within)
+        .unwrap();
+}
+
+fn read_after_power_cycle(lab: &mut Lab) -> Vec<String> {
+    lab.world.power_cycle(0);
+    let mut cursor = Cursor::new(STREAM, TimeRange::ALL, Direction::Forward);
+    let mut texts = Vec::new();
+    for _ in 0..100 {
+        match cursor.poll_next(store(lab)) {
+            Poll::Ready(Some(chunk)) => texts.push(String::from_utf8(chunk.bytes).unwrap()),
+            Poll::Ready(None) => return texts,
+            Poll::Pending => {
+                lab.wait_ms(50);
+            }
+        }
+    }
+    panic!("the cursor hangs");
+}
+
+#[test]
+fn a_chunk_is_durable_when_due_and_after_a_power_off() {
+    let mut lab = Lab::boot(&[""]);
+    append(&mut lab, "due", 1);
+    lab.wait_ms(1000);
+    assert_eq!(read_after_power_cycle(&mut lab), ["due"]);
+    append(&mut lab, "early", 300);
+    lab.world.feed(0, b"poweroff\n");
+    lab.wait_ms(2000);
+    assert_eq!(read_after_power_cycle(&mut lab), ["due", "early"]);
+}
+
+#[test]
+fn history_starts_anew_after_its_volume_is_deleted() {
+    let mut lab = Lab::boot(&[""]);
+    append(&mut lab, "old", 1);
+    lab.wait_ms(1000);
+    lab.run("storage system delete history rayos.history --force");
+    append(&mut lab, "new", 1);
+    lab.wait_ms(1000);
+    assert_eq!(read_after_power_cycle(&mut lab), ["new"]);
+}
+
+#[test]
+fn a_query_ends_although_the_disk_hangs_and_status_says_why() {
+    let mut lab = Lab::boot(&[""]);
+    append(&mut lab, "old", 1);
+    lab.wait_ms(1000);
+    assert_eq!(read_after_power_cycle(&mut lab), ["old"]);
+    lab.world.machine(0).disks[0].set_mode(DiskMode::Silent);
+    assert_contains(&lab.run("project logs test --grep a"), "only in memory");
+    assert_contains(
+        &lab.world.exec(0, "status all").text,
+        "the disk is too slow",
+    );
+    // It reads the same way as `docker logs`.
+    lab.world
+        .feed(0, b"project logs test --since 1970-01-01 --follow\n");
+    lab.wait_ms(1000);
+    lab.world.feed(0, b"\x03");
+    let followed = lab.world.read_answer(0, Duration::from_secs(1)).unwrap();
+    assert_contains(&followed.text, "cannot be read from the disk");
+    // A framed session leaves the Ctrl-C in its next line.
+    lab.world.exec(0, "");
+    let deletion = lab.world.exec(0, "project delete test --volumes");
+    assert_contains(&deletion.text, "may still have logs");
+}

@@ -1,0 +1,25 @@
+;; Lives long enough to be measured, prints more than a page of the dashboard's log, and fails.
+(module
+  (import "wasi_snapshot_preview1" "fd_write" (func $write (param i32 i32 i32 i32) (result i32)))
+  (import "wasi_snapshot_preview1" "poll_oneoff" (func $poll (param i32 i32 i32 i32) (result i32)))
+  (import "wasi_snapshot_preview1" "proc_exit" (func $exit (param i32)))
+  (memory (export "memory") 1)
+  (data (i32.const 256) "first words\n")
+  (data (i32.const 288) "working\n")
+  (data (i32.const 320) "<i>last words</i>\n")
+  (func $print (param $fd i32) (param $text i32) (param $length i32)
+    (i32.store (i32.const 0) (local.get $text))
+    (i32.store (i32.const 4) (local.get $length))
+    (drop (call $write (local.get $fd) (i32.const 0) (i32.const 1) (i32.const 8))))
+  (func (export "_start") (local $lines i32)
+    ;; The subscription at 64 waits for the monotonic clock.
+    (i32.store (i32.const 80) (i32.const 1))
+    (i64.store (i32.const 88) (i64.const 3_000_000_000))
+    (drop (call $poll (i32.const 64) (i32.const 128) (i32.const 1) (i32.const 8)))
+    (call $print (i32.const 1) (i32.const 256) (i32.const 12))
+    (loop $more
+      (call $print (i32.const 1) (i32.const 288) (i32.const 8))
+      (local.set $lines (i32.add (local.get $lines) (i32.const 1)))
+      (br_if $more (i32.lt_u (local.get $lines) (i32.const 120))))
+    (call $print (i32.const 2) (i32.const 320) (i32.const 18))
+    (call $exit (i32.const 3))))
