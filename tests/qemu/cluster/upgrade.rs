@@ -13,7 +13,7 @@ use xtask::workspace::{self, TempDir};
 use super::client::{self, TIMEOUT};
 
 /// The oldest version from which an update must work.
-const OLD_COMMIT: &str = "5b947266";
+const OLD_COMMIT: &str = "372a9537";
 const BUILD_TIMEOUT: Duration = Duration::from_secs(3600);
 const KEY: &str = "AAAAC3NzaC1lZDI1NTE5AAAAIM5xqtEIz43N32X/BF/CzGD+QbotLAtfuV8stLSNx4Go";
 
