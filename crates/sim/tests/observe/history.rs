@@ -37,8 +37,8 @@ fn single_node() -> World {
     World::with_formatted_disks(Settings::founding_nodes(&Segment::new(0), 1, ""), SECOND)
 }
 
-fn node_with_sleeper() -> World {
-    let nodes = Settings::founding_nodes(&Segment::new(0), 1, "");
+fn node_with_sleeper(command_line: &str) -> World {
+    let nodes = Settings::founding_nodes(&Segment::new(0), 1, command_line);
     let nodes = nodes.into_iter().map(|it| Settings {
         memory_bytes: 256 << 20,
         ..it
@@ -128,7 +128,7 @@ fn a_shutdown_keeps_the_open_rows_of_services_volumes_and_routes() {
 
 #[test]
 fn a_service_of_docker_compose_is_found_by_its_name_and_by_that_of_its_container() {
-    let world = &mut node_with_sleeper();
+    let world = &mut node_with_sleeper("");
     world.exec_ok(0, "schedule run a.wasm --name other --memory 128K");
     let body = r#"{"Image":"a","HostConfig":{"Memory":1048576},
         "Labels":{"com.docker.compose.project":"shop","com.docker.compose.service":"web"}}"#;
@@ -149,7 +149,7 @@ fn a_service_of_docker_compose_is_found_by_its_name_and_by_that_of_its_container
 
 #[test]
 fn the_io_of_a_jobs_distributed_volume_counts_in_its_project() {
-    let world = &mut node_with_sleeper();
+    let world = &mut node_with_sleeper("");
     world.exec_ok(0, "diststore start");
     world.exec_ok(0, "storage create fs.shop-out --type distributed --size 1M");
     world.exec_ok(
@@ -168,7 +168,8 @@ fn the_io_of_a_jobs_distributed_volume_counts_in_its_project() {
     }
 }
 
-fn check_idle_writes(mut world: World, minutes: u64) {
+fn check_idle_writes(minutes: u64) {
+    let mut world = single_node();
     // The first flush creates the volume.
     world.run_for(Duration::from_secs(330));
     assert!((1..=100 << 20).contains(&written_per_day(&mut world, minutes)));
@@ -198,19 +199,17 @@ fn a_line_a_second_writes_at_a_rate_of_at_most_2_gib_a_day() {
 
 #[test]
 fn an_idle_node_writes_at_a_rate_of_at_most_100_mib_a_day() {
-    check_idle_writes(single_node(), 5);
+    check_idle_writes(5);
 }
 
 #[test]
 #[ignore = "it simulates a day"]
 fn an_idle_node_writes_at_most_100_mib_in_a_whole_day() {
-    check_idle_writes(single_node(), 24 * 60);
+    check_idle_writes(24 * 60);
 }
 
-#[test]
-#[ignore = "it simulates two hours"]
-fn a_node_with_ten_idle_projects_writes_at_a_rate_of_at_most_100_mib_a_day() {
-    let mut world = node_with_sleeper();
+fn node_with_ten_projects(command_line: &str) -> World {
+    let mut world = node_with_sleeper(command_line);
     // The sleeper would restart every hour.
     let sleeps_for_days = CRASH.replace("4000000000", "400000000000000");
     world
@@ -225,7 +224,17 @@ fn a_node_with_ten_idle_projects_writes_at_a_rate_of_at_most_100_mib_a_day() {
             ),
         );
     }
-    world.run_for(Duration::from_secs(15));
-    assert_eq!(peak(&mut world, 0, "service_ready --project shop9"), 2);
-    check_idle_writes(world, 2 * 60);
+    world.run_for(Duration::from_secs(330));
+    world
+}
+
+/// A node with scheduled services writes even if it keeps no metrics.
+#[test]
+#[ignore = "it simulates hours"]
+fn the_history_of_ten_idle_projects_adds_at_most_100_mib_a_day() {
+    let without = written_per_day(&mut node_with_ten_projects("observe=off"), 100);
+    let world = &mut node_with_ten_projects("");
+    assert_eq!(peak(world, 0, "service_ready --project shop9"), 2);
+    let with = written_per_day(world, 100);
+    assert!((1..=100 << 20).contains(&(with - without)));
 }
