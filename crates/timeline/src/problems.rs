@@ -16,7 +16,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 pub struct ProblemObserver {
     check_at: Instant,
     /// The services that had a problem at the last check, and whether it has been reported.
-    troubled: SortedMap<String, bool>,
+    problems: SortedMap<String, bool>,
 }
 
 impl ProblemObserver {
@@ -27,7 +27,7 @@ impl ProblemObserver {
             return events;
         }
         self.check_at = now + CHECK_INTERVAL;
-        let before = core::mem::take(&mut self.troubled);
+        let before = core::mem::take(&mut self.problems);
         for service in state.desired.services.keys() {
             let Some(text) = service_problem(state, service) else {
                 continue;
@@ -36,7 +36,7 @@ impl ProblemObserver {
             if was_reported == Some(false) {
                 events.push(TimelineEvent::new(EventKind::Failed, service, text));
             }
-            self.troubled
+            self.problems
                 .insert(service.clone(), was_reported.is_some());
         }
         events
