@@ -1,10 +1,11 @@
-//! `sim`: runs measurements in the simulator.
+//! `sim`: runs tests and measurements in the simulator.
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use crate::delegate;
 
-/// Measure in simulated worlds
+/// Test and measure in simulated worlds
 #[derive(clap::Args, Debug)]
 pub struct Options {
     #[command(subcommand)]
@@ -13,6 +14,9 @@ pub struct Options {
 
 #[derive(clap::Subcommand, Debug)]
 enum Simulation {
+    /// Run a cluster with clients, an admin and faults, and check that it loses nothing
+    Chaos(delegate::ForwardedArgs),
+
     /// Compare I/O schedulers on a simulated hard disk and SSD
     Io {
         /// A scheduler, such as bfq, or all
@@ -36,6 +40,12 @@ enum Simulation {
 
 pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
     let arguments = match &options.world {
+        Simulation::Chaos(args) => {
+            let arguments = [OsString::from("chaos")]
+                .into_iter()
+                .chain(args.arguments.clone());
+            return delegate::run(delegate::SIM, arguments);
+        }
         Simulation::Io {
             scheduler,
             workload,

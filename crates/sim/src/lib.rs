@@ -1,6 +1,7 @@
 //! Whole kernels on simulated machines.
 
 pub mod attacks;
+pub mod chaos;
 pub mod dhcp;
 mod disk;
 pub mod drill;

@@ -4,21 +4,24 @@ use rayos_base::report::Report;
 use rayos_block::schedulers::IoPolicy;
 use rayos_editor::render::{RenderMode, ReportRenderer};
 use rayos_sim::schedulers::{self, Workload};
-use rayos_sim::{drill, operations, packing};
+use rayos_sim::{chaos, drill, operations, packing};
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-const USAGE: &str = "usage: rayos-sim io [SCHEDULER|all] [WORKLOAD], rayos-sim operations, rayos-sim schedule [FILE], \
+const USAGE: &str = "usage: rayos-sim chaos [OPTION...], rayos-sim io [SCHEDULER|all] [WORKLOAD], rayos-sim operations, rayos-sim schedule [FILE], \
     rayos-sim drill all|failures|crashes|attacks short|long, rayos-sim train FILE, or rayos-sim series FILE PER_DAY ANOMALIES";
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    let Err(reason) = run(&args) else {
-        return ExitCode::SUCCESS;
+    let result = match args.as_slice() {
+        ["chaos", options @ ..] => chaos::command(options),
+        _ => run(&args).map(|()| ExitCode::SUCCESS),
     };
-    eprintln!("error: {reason}");
-    ExitCode::from(2)
+    result.unwrap_or_else(|reason| {
+        eprintln!("error: {reason}");
+        ExitCode::from(2)
+    })
 }
 
 fn run(args: &[&str]) -> Result<(), String> {

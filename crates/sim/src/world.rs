@@ -4,7 +4,7 @@ use crate::disk::SimDisk;
 use crate::framed::{Answer, Decoder};
 use crate::machine::{Settings, SimMachine};
 use crate::wire::Wire;
-use rayos_base::file_sink::FileSink;
+use rayos_base::file_sink::{FileId, FileSink};
 use rayos_base::time::{Duration, Instant};
 use rayos_fat::files::{FileAction, FileOwner, FileRequest};
 use rayos_kernel::kernel::Kernel;
@@ -18,7 +18,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 const TICK_TIME: Duration = Duration::from_micros(1);
 
 /// Every command finishes or fails within this time.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The panic payload of a failpoint. The node reboots, whereas any other panic fails the test.
 pub struct InjectedPanic;
@@ -26,6 +26,7 @@ pub struct InjectedPanic;
 pub struct World {
     now: Instant,
     nodes: Vec<Node>,
+    last_ticked: usize,
 }
 
 struct Node {
@@ -35,6 +36,7 @@ struct Node {
     is_off: bool,
     paused_until: Instant,
     panics: usize,
+    boots: u64,
 }
 
 pub trait Host {
@@ -85,10 +87,12 @@ impl World {
             is_off: false,
             paused_until: Instant::ZERO,
             panics: 0,
+            boots: 1,
         });
         Self {
             now: Instant::ZERO,
             nodes: nodes.collect(),
+            last_ticked: 0,
         }
     }
 
@@ -144,6 +148,7 @@ impl World {
             machine.disks.iter_mut().for_each(SimDisk::reset);
         }
         node.kernel = Kernel::new(machine.next_boot());
+        node.boots += 1;
         node.deadline = Some(now);
     }
 
@@ -152,14 +157,31 @@ impl World {
         self.restart(node);
     }
 
-    fn reboot_after_panic(&mut self, node: usize) {
+    pub(crate) fn has_power(&self, node: usize) -> bool {
+        !self.nodes[node].is_off
+    }
+
+    pub(crate) fn is_paused(&self, node: usize) -> bool {
+        self.now < self.nodes[node].paused_until
+    }
+
+    pub(crate) fn boot_count(&self, node: usize) -> u64 {
+        self.nodes[node].boots
+    }
+
+    /// The node whose tick began last. After a panic, it is the one that has panicked.
+    pub(crate) fn last_ticked(&self) -> usize {
+        self.last_ticked
+    }
+
+    pub(crate) fn reboot_after_panic(&mut self, node: usize) {
         self.nodes[node].panics += 1;
         let record = self.machine(node).crash_guard().save();
         self.restart(node);
         self.machine(node).crash_guard().load(&record);
     }
 
-    /// How many times a failpoint has crashed the node.
+    /// How many times the node has rebooted after a panic.
     pub fn panic_count(&self, node: usize) -> usize {
         self.nodes[node].panics
     }
@@ -199,6 +221,7 @@ impl World {
         let due: Vec<_> = (0..self.nodes.len()).filter(is_due).collect();
         self.move_clock(now);
         for index in due {
+            self.last_ticked = index;
             let node = &mut self.nodes[index];
             let heap = node.kernel.machine::<SimMachine>().heap;
             match heap.track_allocations(|| catch_unwind(AssertUnwindSafe(|| node.kernel.tick()))) {
@@ -255,23 +278,13 @@ impl World {
 
     /// Writes a file to the exchange partition, as if from another computer.
     pub fn put_file(&mut self, node: usize, path: &str, bytes: &[u8]) -> Result<(), String> {
-        let request =
-            FileRequest::new(path, FileAction::Receive).map_err(|error| error.to_string())?;
-        let files = &mut self.kernel(node).cx().get_mut::<Storage>().files;
-        let file = files.start(FileOwner::KERNEL, request, None)?;
-        let mut rest = bytes;
+        let mut upload = FileUpload::start(self, node, path, bytes)?;
         let mut outcome = None;
         self.run_until(ANSWER_TIMEOUT, |world| {
-            let files = &mut world.kernel(node).cx().get_mut::<Storage>().files;
-            rest = &rest[files.write(file, rest)..];
-            if rest.is_empty() {
-                files.end(file);
-            }
-            outcome = outcome.take().or_else(|| files.outcome(file));
+            outcome = upload.poll(world);
             outcome.is_some()
         });
-        let outcome = outcome.ok_or("the disk does not answer")?;
-        outcome.map(|_| ()).map_err(|error| error.to_string())
+        outcome.ok_or("the disk does not answer")?
     }
 
     /// Formats a disk, entering the confirmation code as a user would.
@@ -324,6 +337,43 @@ impl World {
                 is_reached(world, host) || host.next_event().is_some_and(|at| at < next)
             });
         }
+    }
+}
+
+/// A file that is being written to a node's exchange partition. It is valid until the node reboots.
+pub(crate) struct FileUpload<'a> {
+    node: usize,
+    file: FileId,
+    rest: &'a [u8],
+}
+
+impl<'a> FileUpload<'a> {
+    pub fn start(
+        world: &mut World,
+        node: usize,
+        path: &str,
+        bytes: &'a [u8],
+    ) -> Result<Self, String> {
+        let request =
+            FileRequest::new(path, FileAction::Receive).map_err(|error| error.to_string())?;
+        let files = &mut world.kernel(node).cx().get_mut::<Storage>().files;
+        let file = files.start(FileOwner::KERNEL, request, None)?;
+        Ok(Self {
+            node,
+            file,
+            rest: bytes,
+        })
+    }
+
+    /// Hands over as many bytes as the node takes, and returns the result once there is one.
+    pub fn poll(&mut self, world: &mut World) -> Option<Result<(), String>> {
+        let files = &mut world.kernel(self.node).cx().get_mut::<Storage>().files;
+        self.rest = &self.rest[files.write(self.file, self.rest)..];
+        if self.rest.is_empty() {
+            files.end(self.file);
+        }
+        let outcome = files.outcome(self.file)?;
+        Some(outcome.map(|_| ()).map_err(|error| error.to_string()))
     }
 }
 

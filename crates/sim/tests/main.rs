@@ -1,6 +1,7 @@
 //! Tests on simulated machines. Each module is an area for `cargo xtask test AREA`.
 
 mod api;
+mod chaos;
 mod cluster;
 mod config;
 mod foresight;

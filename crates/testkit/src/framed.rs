@@ -18,7 +18,8 @@ pub enum Event {
 }
 
 const ENQ: u8 = 0x05;
-const STX: u8 = 0x02;
+/// The byte with which an answer begins.
+pub const STX: u8 = 0x02;
 const ETX: u8 = 0x03;
 const CAN: u8 = 0x18;
 const EOT: u8 = 0x04;

@@ -8,14 +8,18 @@ use rayos_base::time::{Duration, Instant};
 use smoltcp::iface::{Config, Interface, SocketHandle, SocketSet};
 use smoltcp::socket::tcp;
 use smoltcp::time::Instant as PeerInstant;
-use smoltcp::wire::{EthernetAddress, IpCidr};
+use smoltcp::wire::{
+    ArpOperation, ArpPacket, ArpRepr, EthernetAddress, EthernetFrame, EthernetProtocol, IpCidr,
+};
 use std::cell::Cell;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 /// The first ephemeral port.
 const PORTS_START: u16 = 49_152;
 /// Time between an application's calls into the stack.
 const CALL_TIME: Duration = Duration::from_micros(1);
+/// The shortest Ethernet frame, without its checksum.
+const FRAME_BYTES_MIN: usize = 60;
 
 thread_local! {
     /// The clock for TCP timestamps. smoltcp reads it through a plain function, so it cannot be a field of `Peer`.
@@ -61,6 +65,25 @@ impl Peer {
     pub fn dial(&mut self, remote: impl Into<SocketAddr>, buffer_bytes: usize) -> SocketHandle {
         let buffer = || tcp::SocketBuffer::new(vec![0; buffer_bytes]);
         self.connect(tcp::Socket::new(buffer(), buffer()), remote.into())
+    }
+
+    /// Refreshes the neighbour cache. smoltcp ignores the announcement of an address that has moved, and sends only
+    /// one request a second, which a dead neighbour can use up.
+    pub(crate) fn send_arp_request(&mut self, target: Ipv4Addr) {
+        let own = EthernetAddress(self.device.port.hardware_address());
+        let request = ArpRepr::EthernetIpv4 {
+            operation: ArpOperation::Request,
+            source_hardware_addr: own,
+            source_protocol_addr: self.interface.ipv4_addr().unwrap_or(Ipv4Addr::UNSPECIFIED),
+            target_hardware_addr: EthernetAddress::BROADCAST,
+            target_protocol_addr: target,
+        };
+        let mut frame = EthernetFrame::new_unchecked([0_u8; FRAME_BYTES_MIN]);
+        frame.set_src_addr(own);
+        frame.set_dst_addr(EthernetAddress::BROADCAST);
+        frame.set_ethertype(EthernetProtocol::Arp);
+        request.emit(&mut ArpPacket::new_unchecked(frame.payload_mut()));
+        self.device.port.send(&frame.into_inner());
     }
 
     /// The host's port index on its segment.

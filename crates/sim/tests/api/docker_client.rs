@@ -3,13 +3,12 @@
 use rayos_base::caller::Caller;
 use rayos_base::subject::Subject;
 use rayos_base::time::Duration;
-use rayos_http::http1::parse_response;
 use rayos_kernel::api::docker::Docker;
 use rayos_kernel::registry::Lookup;
 use rayos_kernel::subsystem::SharedPipe;
 use rayos_sim::World;
+use rayos_sim::peer::Response;
 use serde_json::Value;
-use std::mem::MaybeUninit;
 
 pub struct DockerClient {
     pub pipe: SharedPipe,
@@ -94,21 +93,9 @@ impl DockerClient {
     }
 
     fn take_response(&mut self) -> Option<(u16, Vec<u8>)> {
-        let mut slots = [MaybeUninit::uninit(); 16];
-        let (status, _, head) = parse_response(&self.received, &mut slots).unwrap()?;
-        let mut framing = head.response_framing(status, false).unwrap();
-        let mut at = head.length;
-        let mut body = Vec::new();
-        while !framing.is_done() && at < self.received.len() {
-            let (skipped, data) = framing.next(&self.received[at..]).unwrap();
-            body.extend_from_slice(&self.received[at + skipped..][..data]);
-            at += skipped + data;
-        }
-        if !framing.is_done() && self.pipe.borrow().verdict.is_none() {
-            return None;
-        }
-        self.received.drain(..at);
-        Some((status, body))
+        let has_ended = self.pipe.borrow().verdict.is_some();
+        let response = Response::take(&mut self.received, false, has_ended).unwrap()?;
+        Some((response.status, response.body))
     }
 }
 
