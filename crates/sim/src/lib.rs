@@ -1,6 +1,8 @@
 //! Whole kernels on simulated machines.
 
 pub mod attacks;
+pub mod boot;
+pub mod clock;
 pub mod dhcp;
 mod disk;
 pub mod drill;

@@ -1,5 +1,6 @@
 //! The simulated machine on which a kernel runs on the host.
 
+use crate::boot::{KERNEL_CODE, KERNEL_CONSTANTS, KERNEL_DATA, run_loader};
 use crate::disk::{DiskSettings, SimDisk};
 use crate::heap::{Heap, uncharged};
 use crate::real_time::IdleCores;
@@ -55,6 +56,8 @@ pub struct Settings {
     pub is_config_signed: bool,
     /// What measured boot takes for the kernel's code.
     pub kernel_code: &'static [u8],
+    /// Whether each reboot takes the kernel that the boot state on the first disk names.
+    pub has_boot_loader: bool,
     /// What the real-time clock shows at boot; `None` for a machine without one.
     pub rtc: Option<WallTime>,
     /// The rate of the kernel's clock, in percent of the true rate.
@@ -103,7 +106,8 @@ impl Default for Settings {
             command_line: "shell=framed".to_string(),
             ramdisk: None,
             is_config_signed: false,
-            kernel_code: b"its code",
+            kernel_code: KERNEL_CODE,
+            has_boot_loader: false,
             rtc: Some(WallTime::EARLIEST_PLAUSIBLE),
             clock_percent: 100,
             failpoint: None,
@@ -183,6 +187,9 @@ impl SimMachine {
 
     /// The machine after a reboot, with the same disks and network ports.
     pub fn next_boot(&mut self) -> Self {
+        if self.settings.has_boot_loader {
+            self.settings.kernel_code = run_loader(&mut self.disks[0]);
+        }
         let mut settings = self.settings.clone();
         // Each boot gets different random numbers.
         settings.seed = self.prng.next_u64();
@@ -191,6 +198,7 @@ impl SimMachine {
         next.tpm = self.tpm.take();
         next.tpm.iter_mut().for_each(SimTpm::restart);
         next.ports = std::mem::take(&mut self.ports);
+        next.ports.iter_mut().for_each(SegmentPort::reset);
         next.advance_to(self.now);
         next
     }
@@ -260,11 +268,8 @@ fn ports(settings: &Settings) -> Vec<SegmentPort> {
 /// Returns the inputs of measured boot. No image was loaded, so placeholders stand in for its code and data.
 fn inputs(boot: &BootView, settings: &Settings) -> BootInputs {
     BootInputs {
-        code: [
-            b"the read-only data of a simulated kernel",
-            settings.kernel_code,
-        ],
-        data: Some(SizedDigest::of(b"the data of a simulated kernel")),
+        code: [KERNEL_CONSTANTS, settings.kernel_code],
+        data: Some(SizedDigest::of(KERNEL_DATA)),
         command_line: SizedDigest::of_settings(settings.command_line.as_bytes()),
         token: boot.config.token.as_ref().map(Token::fingerprint),
         ramdisk: settings

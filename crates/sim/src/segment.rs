@@ -7,12 +7,15 @@ use rayos_base::network_port::{ChecksumStatus, Frame, NetworkPort, NicCounters, 
 use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Capacity of a port's receive ring.
 const RING_FRAMES: usize = 256;
 /// Maximum number of frames that a kernel may hold at once.
 const OUTSTANDING_MAX: usize = 512;
+/// A port's hardware address is this prefix and its index plus one.
+const ADDRESS_PREFIX: [u8; 5] = [0x52, 0x54, 0x00, 0x77, 0x00];
 
 /// The fault rates of a segment. A rate of `n` affects one in `n` frames, and 0 disables the fault.
 #[derive(Clone, Copy, Debug)]
@@ -86,6 +89,7 @@ struct Wire {
     ports: Vec<PortState>,
     /// Blocked (sender, receiver) pairs.
     cuts: BTreeSet<(usize, usize)>,
+    is_switched: bool,
     counters: SegmentCounters,
 }
 
@@ -108,12 +112,18 @@ impl Segment {
             faults: Faults::default(),
             ports: Vec::new(),
             cuts: BTreeSet::new(),
+            is_switched: false,
             counters: SegmentCounters::default(),
         };
         Self {
             wire: Arc::new(Mutex::new(wire)),
             features,
         }
+    }
+
+    /// Delivers a frame for a port's own address only to that port, which spares the other kernels a tick.
+    pub fn enable_switching(&self) {
+        self.lock().is_switched = true;
     }
 
     pub fn set_faults(&self, faults: Faults) {
@@ -178,13 +188,25 @@ impl Wire {
         one_in > 0 && self.prng.one_in(one_in)
     }
 
-    /// Sends a frame to every other port, with independent faults for each.
+    fn destinations(&self, frame: &[u8]) -> Range<usize> {
+        let number = frame
+            .strip_prefix(&ADDRESS_PREFIX)
+            .and_then(|it| it.first());
+        let number = number.map_or(0, |it| usize::from(*it));
+        if self.is_switched && (1..=self.ports.len()).contains(&number) {
+            number - 1..number
+        } else {
+            0..self.ports.len()
+        }
+    }
+
+    /// Sends a frame to the other ports, with independent faults for each.
     fn broadcast(&mut self, from: usize, bytes: &[u8]) {
         self.counters.frames += 1;
         if !self.ports[from].is_up {
             return;
         }
-        for to in 0..self.ports.len() {
+        for to in self.destinations(bytes) {
             let port = &self.ports[to];
             let is_cut = self.cuts.contains(&(from, to));
             if to == from || is_cut || !port.is_up || !port.is_plugged {
@@ -242,6 +264,12 @@ impl SegmentPort {
         self.outstanding
     }
 
+    /// Forgets the frames that the kernel held when it went down.
+    pub(crate) fn reset(&mut self) {
+        self.outstanding = 0;
+        self.borrowed.clear();
+    }
+
     pub fn is_plugged(&self) -> bool {
         self.segment.lock().ports[self.index].is_plugged
     }
@@ -259,7 +287,8 @@ impl SegmentPort {
     }
 
     pub const fn hardware_address(&self) -> [u8; 6] {
-        [0x52, 0x54, 0x00, 0x77, 0x00, self.index as u8 + 1]
+        let [a, b, c, d, e] = ADDRESS_PREFIX;
+        [a, b, c, d, e, self.index as u8 + 1]
     }
 
     /// Returns the next received frame as bytes. Simulated hosts that do not run a kernel use this method.

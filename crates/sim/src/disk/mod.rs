@@ -14,6 +14,9 @@ use rayos_base::prng::Prng;
 use rayos_base::time::{Duration, Instant};
 use std::ops::Range;
 
+/// An untouched page of the host.
+const ZEROS: &[u8] = &[0; 4096];
+
 /// How the disk responds to requests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiskMode {
@@ -360,7 +363,6 @@ fn sparse_zeros(len: usize) -> Vec<u8> {
 
 /// Copies only the pages that are not all zeros, which are few on most disks.
 fn sparse_copy(source: &[u8]) -> Vec<u8> {
-    const ZEROS: &[u8] = &[0; 4096];
     let mut copy = sparse_zeros(source.len());
     for (to, from) in copy.chunks_mut(ZEROS.len()).zip(source.chunks(ZEROS.len())) {
         if from != ZEROS {
@@ -368,6 +370,18 @@ fn sparse_copy(source: &[u8]) -> Vec<u8> {
         }
     }
     copy
+}
+
+/// Like `copy_from_slice`, but zeros over zeros take no memory of the host.
+fn sparse_write(target: &mut [u8], source: &[u8]) {
+    for (to, from) in target
+        .chunks_mut(ZEROS.len())
+        .zip(source.chunks(ZEROS.len()))
+    {
+        if from != ZEROS || *to != *ZEROS {
+            to.copy_from_slice(from);
+        }
+    }
 }
 
 impl SectorStore {
@@ -401,7 +415,7 @@ impl SectorStore {
             written.clear();
         }
         written.resize(range.len(), 0);
-        self.visible[range.clone()].copy_from_slice(&written);
+        sparse_write(&mut self.visible[range.clone()], &written);
         self.cached.push((range.start, written));
     }
 
@@ -417,7 +431,7 @@ impl SectorStore {
 
     pub fn flush(&mut self) {
         for (start, bytes) in self.cached.drain(..) {
-            self.durable[start..start + bytes.len()].copy_from_slice(&bytes);
+            sparse_write(&mut self.durable[start..start + bytes.len()], &bytes);
         }
     }
 
@@ -446,7 +460,7 @@ impl SectorStore {
             }
         }
         for range in touched {
-            self.visible[range.clone()].copy_from_slice(&self.durable[range]);
+            sparse_write(&mut self.visible[range.clone()], &self.durable[range]);
         }
     }
 }

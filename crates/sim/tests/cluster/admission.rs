@@ -4,6 +4,7 @@ use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::time::Duration;
 use rayos_kernel::registry::Lookup;
 use rayos_kernel::storage::Storage;
+use rayos_sim::boot::make_stick;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, SimDisk, World, programs};
 
@@ -29,11 +30,7 @@ fn with_disks(lan: &Segment, mebibytes: &[u64], settings: &str) -> World {
     });
     let mut world = World::new(machines.collect());
     for machine in 0..mebibytes.len() {
-        // The partition entries of a boot stick for BIOS.
-        world.machine(machine).disks[1].tamper(0, |record| {
-            record[450..459].copy_from_slice(&[0x20, 0, 0, 0, 1, 0, 0, 0, 1]);
-            record[466..475].copy_from_slice(&[0x0c, 0, 0, 0, 2, 0, 0, 0, 8]);
-        });
+        make_stick(&mut world.machine(machine).disks[1]);
     }
     world.run_for(SETTLE);
     world

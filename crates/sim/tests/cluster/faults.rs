@@ -2,9 +2,7 @@
 
 use rayos_base::oneshot::{Receiver, channel};
 use rayos_base::time::Duration;
-use rayos_base::wall_clock::TimeSource;
 use rayos_base::wall_time::WallTime;
-use rayos_kernel::clients::NetClients;
 use rayos_kernel::cluster::kv::{ApplyError, Database};
 use rayos_kernel::registry::Lookup;
 use rayos_sim::segment::Segment;
@@ -41,13 +39,7 @@ fn wall(skew: i64) -> WallTime {
 
 /// Sets how far off a node's wall clock is. The offset persists across reboots.
 pub(super) fn set_skew(world: &mut World, node: usize, skew: i64) {
-    world.machine(node).settings.rtc = Some(wall(skew));
-    let now = world.now();
-    let time = WallTime::from_nanos(wall(skew).as_nanos() + now.as_nanos());
-    let cx = world.kernel(node).cx();
-    cx.clock.set(now, time, TimeSource::Rtc);
-    // The time keeper would undo the step in the next tick.
-    cx.get_mut::<NetClients>().time.clock = cx.clock;
+    rayos_sim::clock::set_origin(world, node, wall(skew));
 }
 
 fn power_cycle(world: &mut World, skews: &[i64]) {

@@ -4,28 +4,20 @@ use super::address::{GET, IPV4, Site};
 use super::admission::{admit_line, damage_records, install, with_sticks_on};
 use crate::api::docker_client::DockerClient;
 use crate::assert_contains;
-use rayos_base::digest::{Hex, sha256};
-use rayos_base::disk::SECTOR_BYTES;
+use rayos_base::digest::Hex;
 use rayos_base::time::Duration;
-use rayos_boot::{BootState, BundleIndex, TrialState, UpdatePackage};
+use rayos_boot::TrialState;
+use rayos_sim::boot::{
+    UPDATE_KEY, UPDATED_CODE, boot_state, run_loader, update_file, update_key_setting,
+};
+use rayos_sim::programs;
 use rayos_sim::segment::Segment;
-use rayos_sim::{Settings, programs};
 use serde_json::json;
 use smoltcp::iface::SocketHandle;
 
-const KEY: [u8; 32] = [7; 32];
-const NEW_CODE: &[u8] = b"the new code";
 const SETTLE: Duration = Duration::from_secs(3);
 /// The time that the firmware takes.
 const BOOT_TIME: Duration = Duration::from_secs(5);
-
-fn update_file(key: &[u8; 32]) -> Vec<u8> {
-    let kernel = Vec::from_iter((0..200_001).map(|at| (at % 251) as u8));
-    let code = sha256(&[b"the read-only data of a simulated kernel", NEW_CODE]);
-    let index = BundleIndex::of(&[], &[]);
-    let header = UpdatePackage::sign(&kernel, &index, code, "1.1", key).to_bytes();
-    [&header[..], &kernel, &index.0].concat()
-}
 
 struct Rig {
     site: Site,
@@ -41,8 +33,7 @@ struct Rig {
 impl Rig {
     fn new(count: usize) -> Self {
         let lan = Segment::new(0);
-        let key = ed25519_dalek::SigningKey::from_bytes(&KEY).verifying_key();
-        let settings = format!("store=open update-key={}", Hex(key.as_bytes()));
+        let settings = format!("store=open {}", update_key_setting());
         let mut world = with_sticks_on(&lan, count, &settings);
         (0..count).for_each(|machine| install(&mut world, machine));
         world.run_for(SETTLE);
@@ -53,7 +44,9 @@ impl Rig {
             world.run_for(SETTLE);
         }
         world.exec_ok(0, "diststore start");
-        world.put_file(0, "new", &update_file(&KEY)).unwrap();
+        world
+            .put_file(0, "new", &update_file(UPDATED_CODE, &UPDATE_KEY))
+            .unwrap();
         Self {
             site: Site::around(world, lan, IPV4),
             reboots: Vec::new(),
@@ -105,30 +98,10 @@ impl Rig {
         }
     }
 
-    fn boot_state(&mut self, machine: usize) -> BootState {
-        let disk = self.site.world.machine(machine).disks[0].durable_contents();
-        let sector = &disk[BootState::SECTOR as usize * SECTOR_BYTES..];
-        BootState::parse(&disk[SECTOR_BYTES..], sector).unwrap()
-    }
-
-    /// Does what the boot loader does.
     fn boot(&mut self, machine: usize) {
-        let mut state = self.boot_state(machine);
-        state.trial = match state.trial {
-            TrialState::Pending => TrialState::Started,
-            TrialState::Started => TrialState::Failed,
-            other => other,
-        };
-        let is_new = state.trial == TrialState::Started || state.good.package.bytes > 0;
         let pc = self.site.world.machine(machine);
-        pc.disks[0].tamper(BootState::SECTOR, |bytes| {
-            bytes.copy_from_slice(&state.to_bytes())
-        });
-        pc.settings.kernel_code = if is_new {
-            NEW_CODE
-        } else {
-            Settings::default().kernel_code
-        };
+        pc.settings.kernel_code = run_loader(&mut pc.disks[0]);
+        let is_new = pc.settings.kernel_code == UPDATED_CODE;
         let is_broken = is_new && self.unsupported == Some(machine);
         self.site.lan.set_link(machine, !is_broken);
         self.site.world.restart(machine);
@@ -183,7 +156,7 @@ impl Rig {
         for machine in 0..self.site.world.node_count() {
             for _ in 0..2 {
                 let code = self.site.world.machine(machine).settings.kernel_code;
-                assert_eq!(code == NEW_CODE, is_updated, "machine {machine}");
+                assert_eq!(code == UPDATED_CODE, is_updated, "machine {machine}");
                 self.site.world.crash(machine);
                 self.boot(machine);
             }
@@ -272,7 +245,8 @@ fn a_stick_that_boots_first_stops_the_update() {
     rig.expect(0, "cluster update new", "all nodes have");
     rig.expect(0, "boot set keymap=de", "being updated");
     rig.site.wait(10_000);
-    assert_eq!(rig.boot_state(0).trial, TrialState::Pending);
+    let state = boot_state(&mut rig.site.world.machine(0).disks[0]);
+    assert_eq!(state.trial, TrialState::Pending);
     rig.site.world.power_cycle(0);
     rig.run_until(0, "stopped");
     assert_eq!(rig.reboots, [0; 0]);
@@ -321,7 +295,7 @@ fn no_node_reboots_unless_all_trust_the_update() {
     let mut rig = Rig::new(3);
     rig.site
         .world
-        .put_file(0, "foreign", &update_file(&[8; 32]))
+        .put_file(0, "foreign", &update_file(UPDATED_CODE, &[8; 32]))
         .unwrap();
     rig.expect(0, "cluster update foreign", "not signed");
     rig.site.world.crash(2);
@@ -392,7 +366,9 @@ fn one_node_updates_itself_and_two_need_force() {
 fn a_kernel_that_cannot_read_the_number_of_its_node_fails_its_trial() {
     let mut rig = Rig::new(2);
     let world = &mut rig.site.world;
-    world.put_file(1, "new", &update_file(&KEY)).unwrap();
+    world
+        .put_file(1, "new", &update_file(UPDATED_CODE, &UPDATE_KEY))
+        .unwrap();
     world.exec_ok(1, "update install new");
     damage_records(world, 1, b"enrollment");
     world.crash(1);

@@ -3,9 +3,9 @@
 use rayos_base::digest::{Hex, sha256};
 use rayos_base::time::Duration;
 use rayos_boot::{BootState, BundleIndex, TrialState, UpdatePackage};
+use rayos_sim::boot::{UPDATE_KEY, make_stick, update_key_setting};
 use rayos_sim::{DiskSettings, Settings, World, hostile};
 
-const KEY: [u8; 32] = [7; 32];
 const SETTLE: Duration = Duration::from_secs(3);
 const INSTALLED: &[u8] = b"the installed compiler";
 const FIRST: &[u8] = &[1; 9000];
@@ -17,7 +17,7 @@ fn update(compiler: &[u8]) -> Vec<u8> {
     let constants = b"the read-only data of a simulated kernel";
     let code = sha256(&[constants, Settings::default().kernel_code]);
     let index = BundleIndex::of(compiler, RUNTIME);
-    let header = UpdatePackage::sign(KERNEL, &index, code, "new", &KEY).to_bytes();
+    let header = UpdatePackage::sign(KERNEL, &index, code, "new", &UPDATE_KEY).to_bytes();
     [&header, KERNEL, &index.0, compiler, RUNTIME].concat()
 }
 
@@ -26,21 +26,16 @@ struct Node(World);
 
 impl Node {
     fn new() -> Self {
-        let key = ed25519_dalek::SigningKey::from_bytes(&KEY).verifying_key();
         let mut world = World::single(Settings {
             command_line: format!(
-                "shell=framed update-key={} compiler={}",
-                Hex(key.as_bytes()),
+                "shell=framed {} compiler={}",
+                update_key_setting(),
                 Hex(&sha256(&[INSTALLED]))
             ),
             disks: vec![DiskSettings::ssd(104), DiskSettings::ssd(1)],
             ..Settings::default()
         });
-        // The partition entries of a boot stick for BIOS.
-        world.machine(0).disks[1].tamper(0, |record| {
-            record[450..459].copy_from_slice(&[0x20, 0, 0, 0, 1, 0, 0, 0, 1]);
-            record[466..475].copy_from_slice(&[0x0c, 0, 0, 0, 2, 0, 0, 0, 8]);
-        });
+        make_stick(&mut world.machine(0).disks[1]);
         world.run_for(SETTLE);
         let plan = world.exec_ok(0, "install disk0");
         world.exec_ok(0, plan.split_once("run: ").unwrap().1.trim());

@@ -1,11 +1,11 @@
 //! Encrypted disks: what a thief finds, and what opens them.
 
-use rayos_base::digest::{Hex, sha256};
 use rayos_base::time::Duration;
-use rayos_boot::{BootState, BundleIndex, TrialState, UpdatePackage};
+use rayos_boot::{BootState, TrialState};
 use rayos_kernel::registry::Lookup;
 use rayos_kernel::storage::Storage;
 use rayos_kernel::storage::chunks::Chunks;
+use rayos_sim::boot::{UPDATE_KEY, make_stick, update_file, update_key_setting};
 use rayos_sim::{DiskSettings, Settings, SimTpm, TpmSettings, World};
 
 use super::versions::rename_log_partition;
@@ -14,7 +14,6 @@ mod boot_settings;
 
 pub const DISK_KEY: &str = "disk-key=0123456789abcdef0123456789abcdef";
 const FORMAT: &str = "storage format disk0";
-const UPDATE_KEY: [u8; 32] = [7; 32];
 
 struct Node(World);
 
@@ -323,36 +322,8 @@ fn the_key_slots_survive_a_damaged_copy_and_a_power_cut_while_they_are_replaced(
 
 /// Installs an ELF file with the segments that the simulator measures.
 fn install_update(node: &mut Node, code: &[u8]) {
-    let segments: [(u64, &[u8]); 3] = [
-        (4, b"the read-only data of a simulated kernel"),
-        (5, code),
-        (6, b"the data of a simulated kernel"),
-    ];
-    let mut file = b"\x7fELF\x02\x01".to_vec();
-    file.resize(64 + 3 * 56, 0);
-    file[32] = 64;
-    file[56] = 3;
-    for (index, (flags, bytes)) in segments.into_iter().enumerate() {
-        let header =
-            [flags << 32 | 1, file.len() as u64, 0, 0, bytes.len() as u64].map(u64::to_le_bytes);
-        file[64 + index * 56..][..40].copy_from_slice(header.as_flattened());
-        file.extend(bytes);
-    }
-    let index = BundleIndex::of(&[], &[]);
-    let package = UpdatePackage::sign(
-        &file,
-        &index,
-        sha256(&[segments[0].1, code]),
-        "new",
-        &UPDATE_KEY,
-    );
-    node.0
-        .put_file(
-            0,
-            "new",
-            &[&package.to_bytes()[..], &file, &index.0].concat(),
-        )
-        .unwrap();
+    let file = update_file(code, &UPDATE_KEY);
+    node.0.put_file(0, "new", &file).unwrap();
     node.expect("update install new", "reboot to try it");
     node.expect("storage status", "for this boot and the next");
 }
@@ -365,25 +336,8 @@ fn load(node: &mut Node, trial: TrialState, code: &'static [u8]) {
 
 #[test]
 fn an_update_is_sealed_for_before_it_boots_and_the_kernel_that_loses_is_locked_out() {
-    let key = ed25519_dalek::SigningKey::from_bytes(&UPDATE_KEY).verifying_key();
-    let mut node = Node::new(
-        &format!("update-key={}", Hex(key.as_bytes())),
-        true,
-        &[104, 1],
-    );
-    // The partition entries of a boot stick for BIOS.
-    node.0.machine(0).disks[1].tamper(0, |record| {
-        for (at, byte) in [
-            (450, 0x20),
-            (454, 1),
-            (458, 1),
-            (466, 0x0c),
-            (470, 2),
-            (474, 8),
-        ] {
-            record[at] = byte;
-        }
-    });
+    let mut node = Node::new(&update_key_setting(), true, &[104, 1]);
+    make_stick(&mut node.0.machine(0).disks[1]);
     node.encrypt("install disk0");
     let old = Settings::default().kernel_code;
 

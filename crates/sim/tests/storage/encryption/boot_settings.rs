@@ -151,9 +151,8 @@ fn a_power_cut_at_any_write_leaves_settings_that_open_the_disk() {
 #[test]
 fn settings_and_a_kernel_are_never_new_together() {
     let mut node = installed();
-    let key = ed25519_dalek::SigningKey::from_bytes(&UPDATE_KEY).verifying_key();
     node.0
-        .exec_ok(0, &format!("boot set update-key={}", Hex(key.as_bytes())));
+        .exec_ok(0, &format!("boot set {}", update_key_setting()));
     boot(&mut node);
     node.expect("update install new", "settings are still on trial");
     node.expect("boot discard", "settings are still on trial");
