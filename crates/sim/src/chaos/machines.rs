@@ -1,6 +1,6 @@
 //! The machines of a run, and how they become a cluster: installed from a stick and admitted, as users do it.
 
-use super::{Sim, TOKEN, Task, join_all};
+use super::{Sim, TOKEN, Task, join_all, rows};
 use crate::boot::{make_stick, update_key_setting};
 use crate::segment::Segment;
 use crate::{DiskModel, DiskSettings, Settings, SimDisk, SimTpm, TpmSettings};
@@ -9,6 +9,7 @@ use rayos_base::time::Duration;
 use rayos_base::wall_time::WallTime;
 use rayos_kernel::cluster::Cluster;
 use rayos_kernel::registry::Lookup;
+use serde_json::Value;
 
 /// One is enough, because a machine that was removed becomes a spare.
 const SPARES: usize = 1;
@@ -88,7 +89,7 @@ fn pick<T: Copy>(prng: &mut Prng, of: &[T]) -> T {
 pub(super) async fn form_cluster(sim: &Sim) -> Result<(), String> {
     let members = sim.world().node_count() - SPARES;
     (members..members + SPARES).for_each(|spare| sim.crash(spare));
-    let mut installations: Vec<Task<'_, _>> = Vec::new();
+    let mut installations: Vec<Task<'_, Result<(), String>>> = Vec::new();
     for node in 0..members {
         installations.push(Box::pin(install(sim, node)));
     }
@@ -160,9 +161,9 @@ pub(super) async fn admit(sim: &Sim, node: usize) -> Result<(), String> {
         sim.exec(sim.any_member(), line.trim()).await?;
     }
     let id = assigned_id(sim, node).ok_or("the admitted node has no number")?;
-    let members = sim.exec(node, "raft nodes").await?;
-    if !row_of(&members, id).is_some_and(|it| it.contains("voter")) {
-        return Err(format!("node {id} does not vote: {members}"));
+    let row = row_of(&sim.json(node, "raft nodes").await?, "members", id);
+    if row["membership"] != "voter" {
+        return Err(format!("node {id} does not vote: {row}"));
     }
     sim.add_member(node, id);
     Ok(())
@@ -174,8 +175,8 @@ fn assigned_id(sim: &Sim, node: usize) -> Option<u64> {
     cluster.node_id().map(u64::from)
 }
 
-/// Finds the row of a table whose first column is this number.
-pub(super) fn row_of(table: &str, number: u64) -> Option<&str> {
-    let start = format!("{number} ");
-    table.lines().find(|it| it.trim_start().starts_with(&start))
+/// The row of a node in a report's table, or null.
+pub(super) fn row_of(report: &Value, table: &str, id: u64) -> Value {
+    let mut all = rows(report, table).into_iter();
+    all.find(|it| it["node"] == id).unwrap_or_default()
 }

@@ -119,6 +119,12 @@ impl SimDisk {
         self.cut_at = Some(boundaries);
     }
 
+    /// Whether a power cut now could lose or tear a write.
+    pub fn has_unflushed_writes(&self) -> bool {
+        let mut in_flight = self.in_flight.iter();
+        !self.store.cached.is_empty() || in_flight.any(|(_, it)| is_write(it.operation))
+    }
+
     pub fn is_powered_off(&self) -> bool {
         self.cut_at.is_some_and(|at| self.boundaries >= at)
     }
