@@ -2,6 +2,8 @@
 
 pub mod attacks;
 pub mod chaos;
+pub mod boot;
+pub mod clock;
 pub mod dhcp;
 mod disk;
 pub mod drill;
