@@ -15,6 +15,7 @@ pub mod packing;
 pub mod peer;
 pub mod programs;
 mod real_time;
+pub mod s3;
 pub mod scenario;
 pub mod schedulers;
 mod screen;

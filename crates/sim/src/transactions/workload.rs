@@ -69,6 +69,16 @@ async fn ask_ok(connection: &mut impl Connection, lines: &str) -> Option<Reply> 
 }
 
 impl Workload {
+    /// Patterns that match all keys of the workload.
+    pub const KEY_PATTERNS: [&'static str; 6] = [
+        "*:list",
+        "*:register",
+        "*:account",
+        "*:purse",
+        "*:resting",
+        "swaps",
+    ];
+
     fn seen(&self) -> MutexGuard<'_, Seen> {
         self.0.lock().unwrap_or_else(|it| it.into_inner())
     }
@@ -316,8 +326,10 @@ impl Workload {
     pub fn check(&self) -> Result<(), String> {
         let seen = self.seen();
         cycles::check_history(&seen.transactions).map_err(|anomaly| format!("{anomaly:?}"))?;
-        if let Some((register, _)) = seen.registers.iter().find(|it| !is_linearizable(it.1)) {
-            return Err(format!("register {register} is not linearizable"));
+        if let Some((register, history)) = seen.registers.iter().find(|it| !is_linearizable(it.1)) {
+            return Err(format!(
+                "register {register} is not linearizable: {history:?}"
+            ));
         }
         seen.violations.first().cloned().map_or(Ok(()), Err)
     }

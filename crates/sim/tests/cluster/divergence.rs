@@ -12,7 +12,8 @@ use rayos_redis::clients::RedisClients;
 use rayos_redis::entry::EntryBuilder;
 use rayos_redis::resp::RespVersion;
 use rayos_redis::sharding::ShardId;
-use rayos_redis::state::{DigestCursor, DigestSlice};
+use rayos_redis::state::DigestSlice;
+use rayos_sim::transactions::state_digests;
 use rayos_sim::{DiskSettings, World};
 
 const PASS_PAUSE: Duration = Duration::from_secs(60);
@@ -25,9 +26,7 @@ fn replica(world: &mut World, node: usize, shard: ShardId) -> &mut Replica {
 }
 
 fn digests(world: &mut World, node: usize, shard: ShardId) -> Vec<DigestSlice> {
-    let state = &replica(world, node, shard).state;
-    let first = state.digest_slice(DigestCursor::default());
-    std::iter::successors(Some(first), |it| Some(state.digest_slice(it.next.clone()?))).collect()
+    state_digests(&replica(world, node, shard).state)
 }
 
 /// Waits until all three replicas serve and have applied the same entries, and compares them.

@@ -4,12 +4,12 @@ use crate::api::lab::{Lab, Stream};
 use crate::assert_contains;
 use rayos_base::digest::{Hex, sha256};
 use rayos_base::time::Duration;
+use rayos_base::wall_time::WallTime;
 use rayos_kernel::cluster::kv::Database;
 use rayos_kernel::registry::Lookup;
+pub use rayos_sim::s3::Key;
+use rayos_sim::s3::sign_at;
 use rayos_sim::{DiskSettings, Settings, programs};
-
-/// An access key and its secret.
-pub struct Key(pub &'static str, pub String);
 
 pub fn boot() -> Lab {
     boot_with(|it| it)
@@ -29,11 +29,6 @@ fn grant(lab: &mut Lab, name: &'static str) -> Key {
     Key(name, answer.split_whitespace().last().unwrap().into())
 }
 
-fn hmac(key: Vec<u8>, text: &str) -> Vec<u8> {
-    let pad = |with: u8| -> [u8; 64] { std::array::from_fn(|at| key.get(at).unwrap_or(&0) ^ with) };
-    sha256(&[&pad(0x5c), &sha256(&[&pad(0x36), text.as_bytes()])]).into()
-}
-
 /// Builds the signed head of a request for the object `notes/a`. The request's date is the simulated machine's boot
 /// time.
 pub fn signed_head(method: &str, key: &Key, length: &str) -> String {
@@ -47,41 +42,14 @@ pub fn signed_head_for(method: &str, path: &str, source: &str, key: &Key, length
     sign(method, path, &headers, key, length)
 }
 
-/// The query of `target` and the `name:value` lines of `headers` must be in their canonical form.
-fn sign(
-    method: &str,
-    target: &str,
-    headers: &[&str],
-    Key(name, secret): &Key,
-    length: &str,
-) -> String {
-    let day = "20250101";
-    let time = format!("{day}T000000Z");
-    let scope = format!("{day}/a/s3/aws4_request");
-    let date = format!("x-amz-date:{time}");
-    let mut headers = [headers, &[&*date]].concat();
-    headers.sort_unstable();
-    let signed = Vec::from_iter(headers.iter().map(|it| it.split_once(':').unwrap().0)).join(";");
-    let payload = headers
-        .iter()
-        .find_map(|it| it.strip_prefix("x-amz-content-sha256:"));
-    let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let canonical = format!(
-        "{method}\n{path}\n{query}\n{}\n\n{signed}\n{}",
-        headers.join("\n"),
-        payload.unwrap_or("UNSIGNED-PAYLOAD")
-    );
-    let digest = sha256(&[canonical.as_bytes()]);
-    let key = scope.split('/').fold(format!("AWS4{secret}").into(), hmac);
-    let signature = hmac(
+fn sign(method: &str, target: &str, headers: &[&str], key: &Key, length: &str) -> String {
+    sign_at(
+        WallTime::EARLIEST_PLAUSIBLE,
+        method,
+        target,
+        headers,
         key,
-        &format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{}", Hex(&digest)),
-    );
-    let headers = headers.join("\r\n");
-    format!(
-        "{method} {target} HTTP/1.1\r\n{headers}\r\nContent-Length: {length}\r\n\
-        Authorization: AWS4-HMAC-SHA256 Credential={name}/{scope},SignedHeaders={signed},Signature={}\r\n\r\n",
-        Hex(&signature)
+        length,
     )
 }
 
