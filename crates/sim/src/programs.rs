@@ -5,7 +5,7 @@ macro_rules! programs {
 }
 
 /// The name and source text of each program.
-pub const ALL: &[(&str, &str)] = programs!["bulk" "cgi" "check" "churn" "count" "deep" "dial" "guestbook" "hello" "hoard" "pulse" "random" "secret" "sleep" "spin" "trap" "visits" "web"];
+pub const ALL: &[(&str, &str)] = programs!["bulk" "cgi" "check" "churn" "count" "deep" "dial" "guestbook" "hello" "hoard" "journal" "nap" "pulse" "random" "secret" "sleep" "spin" "trap" "visits" "web"];
 
 pub fn compile(name: &str) -> Result<Vec<u8>, String> {
     let mut all = ALL.iter();

@@ -78,7 +78,7 @@ pub struct VolumeChunk {
 }
 
 impl VolumeChunk {
-    pub(crate) fn bytes(&self) -> &[u8] {
+    pub fn bytes(&self) -> &[u8] {
         self.request.data.as_ref().map_or(&[], |it| {
             &it.bytes()[..self.request.blocks as usize * BLOCK_BYTES]
         })
