@@ -180,7 +180,7 @@ fn server(
 
 #[derive(Debug)]
 pub struct CertificateResolver {
-    /// The certificates to choose from. The first match is used.
+    /// The certificates to choose from. Of equal matches, the first is used.
     pub certificates: Vec<Certificate>,
     pub fallback: Arc<CertifiedKey>,
     pub authority: Authority,
@@ -199,20 +199,22 @@ impl CertificateResolver {
         named.unwrap_or_else(|| self.fallback.clone())
     }
 
-    /// Finds a certificate for `name` that supports one of `schemes`. An exact name is preferred to a wildcard.
+    /// Finds a certificate for `name` that supports one of `schemes`. An exact name is preferred to a wildcard, and an
+    /// expired certificate comes last.
     fn find(&self, name: &str, schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        let with = |fits: &dyn Fn(&String) -> bool| {
-            let mut named = self
-                .certificates
-                .iter()
-                .filter(|it| it.names.iter().any(fits));
-            named.find(|it| it.chain.key.choose_scheme(schemes).is_some())
+        let now = self.provider.unix_secs();
+        let parent = name.split_once('.').map(|(_, parent)| parent);
+        let is_exact = |it: &Certificate| it.names.iter().any(|own| own == name);
+        let has_wildcard = |it: &Certificate| {
+            let mut domains = it.names.iter().filter_map(|own| own.strip_prefix("*."));
+            domains.any(|domain| Some(domain) == parent)
         };
-        let found = with(&|own| own == name).or_else(|| {
-            let (_, parent) = name.split_once('.')?;
-            with(&|own| own.strip_prefix("*.") == Some(parent))
-        });
-        found.map(|it| it.chain.clone())
+        self.certificates
+            .iter()
+            .filter(|it| is_exact(it) || has_wildcard(it))
+            .filter(|it| it.chain.key.choose_scheme(schemes).is_some())
+            .min_by_key(|it| (it.expires_unix_secs < now, !is_exact(it)))
+            .map(|it| it.chain.clone())
     }
 
     /// Issues a certificate for the mesh service `NAME.mesh`. Each service needs its own certificate, because clients
@@ -237,5 +239,36 @@ impl CertificateResolver {
 impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.choose_certificate(hello.server_name(), hello.signature_schemes()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_expired_certificate_does_not_hide_its_successor() {
+        let provider = Provider::new([0; 32]);
+        let authority = Authority::new(b"secret").unwrap();
+        provider.set_time(1_800_000_000);
+        let old = authority
+            .issue(&["www.web.test".into()], &provider)
+            .unwrap();
+        provider.set_time(old.expires_unix_secs);
+        let new = authority.issue(&["*.web.test".into()], &provider).unwrap();
+        let both = Vec::from([new.clone(), old.clone()]);
+        let roots = TrustedRoots::mozilla();
+        let config =
+            Config::new(&provider, &[authority], &["node".into()], both, None, roots).unwrap();
+        for (now, expected) in [
+            (old.expires_unix_secs, &old),
+            (old.expires_unix_secs + 1, &new),
+        ] {
+            provider.set_time(now);
+            let found = config
+                .resolver
+                .find("www.web.test", &[SignatureScheme::ECDSA_NISTP256_SHA256]);
+            assert!(Arc::ptr_eq(&found.unwrap(), &expected.chain));
+        }
     }
 }
