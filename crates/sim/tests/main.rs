@@ -1,5 +1,6 @@
 //! Tests on simulated machines. Each module is an area for `cargo xtask test AREA`.
 
+mod age;
 mod api;
 mod cluster;
 mod config;
