@@ -83,6 +83,11 @@ pub fn certificate_names(pem: &[u8]) -> Result<Vec<String>, TlsError> {
     dns_names(&CertificateDer::from_pem_slice(pem).map_err(|_| TlsError::NoCertificate)?)
 }
 
+/// Returns when a PEM file's first certificate expires, in Unix seconds.
+pub fn certificate_expiry(pem: &[u8]) -> Option<u64> {
+    expiry(&CertificateDer::from_pem_slice(pem).ok()?).ok()
+}
+
 fn dns_names(certificate: &CertificateDer<'_>) -> Result<Vec<String>, TlsError> {
     let parsed =
         webpki::EndEntityCert::try_from(certificate).map_err(|_| TlsError::BadCertificate)?;

@@ -27,7 +27,9 @@ mod tests;
 
 pub use authority::{Authority, UserCertificate};
 pub use batches::RecordBatches;
-pub use certificate::{Certificate, TrustedRoots, certificate_names, certificates_pem};
+pub use certificate::{
+    Certificate, TrustedRoots, certificate_expiry, certificate_names, certificates_pem,
+};
 pub use cmac::cmac;
 pub use config::{Alpn, Config, Role, is_valid_server_name};
 pub use connection::Connection;

@@ -38,7 +38,7 @@ use rayos_tls::acme::{CHALLENGE_PATH, without_wildcard};
 use rayos_tls::{
     AcmeCertificate, AcmeDomain, AuthorityOrigin, AuthoritySecret, DnsProvider,
     ImportedCertificate, ImportedRoots, Provider, TlsError, TrustedRoots, UserCertificate,
-    certificate_names, is_valid_server_name,
+    certificate_expiry, certificate_names, is_valid_server_name,
 };
 
 uses!(Certificates: Network, NetClients, Cluster, Database);
@@ -88,6 +88,8 @@ type TaskHandle = Receiver<Result<(), Failure>>;
 pub struct Certificates {
     /// The names in imported and ACME certificates, which clients trust without knowing the cluster.
     pub(crate) names: HostSet,
+    /// The name and expiry of each imported certificate. The bundle has them only after a handshake.
+    imported_expiries: Vec<(String, u64)>,
     provider: Option<Provider>,
     bundle: Option<Arc<CertificateBundle>>,
     /// The result of the load in progress, and the handle that keeps its task alive.
@@ -265,7 +267,7 @@ impl Subsystem for Certificates {
         self.loading.is_none()
     }
 
-    fn visit_measurements(&self, _: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
+    fn visit_measurements(&self, cx: &KernelContext, visit: &mut MeasurementVisitor<'_>) {
         for name in self.acme.errors.keys() {
             let help = "1 for a certificate that could not be obtained or renewed.";
             emit(
@@ -281,6 +283,15 @@ impl Subsystem for Certificates {
                 Value::Gauge(certificate.expires_unix_secs),
             );
             emit(&[("name", name)], visit, &[expiry]);
+        }
+        let Some(now) = unix_secs(cx) else { return };
+        for (name, expiry) in &self.imported_expiries {
+            let left = (
+                "tls_import_expires_in",
+                "Time until an imported certificate expires.",
+                Value::TimeGauge(Duration::from_secs(expiry.saturating_sub(now))),
+            );
+            emit(&[("name", name.as_str())], visit, &[left]);
         }
     }
 }
@@ -370,6 +381,10 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
     let pems = imported.chain(own.acme.certificates().map(|(_, pem)| pem));
     let names = pems.flat_map(|pem| certificate_names(pem.as_bytes()).unwrap_or_default());
     own.names = HostSet::new(names);
+    own.imported_expiries = config
+        .all::<ImportedCertificate>()
+        .filter_map(|(name, it)| Some((name.into(), certificate_expiry(it.pem.as_bytes())?)))
+        .collect();
     let before = core::mem::replace(&mut own.authority, config.get(""));
     own.generation += 1;
     own.check_at = Instant::ZERO;

@@ -1,5 +1,6 @@
 //! TLS between whole kernels: the cluster's authority, mutual TLS, renewal, and time limits.
 
+use crate::age::{leap, leap_to, new_year};
 use rayos_base::job::JobOptions;
 use rayos_base::time::Duration;
 use rayos_kernel::backup::Backups;
@@ -269,11 +270,10 @@ fn a_single_node_keeps_its_authority_once_it_has_a_disk() {
 }
 
 #[test]
-#[ignore = "simulating a day takes a quarter of a minute"]
 fn a_certificate_is_renewed_after_a_day() {
     let mut world = single(Settings::default());
     let mut expiry_after = |hours: u64| {
-        world.run_for(Duration::from_secs(hours * 3600));
+        leap(&mut world, Duration::from_secs(hours * 3600));
         expect_fetch(&mut world, "https://127.0.0.1/", "status 200");
         let config = tls(&mut world, 0).config.clone().unwrap().unwrap();
         config.identity.expires_unix_secs
@@ -355,6 +355,24 @@ fn an_imported_certificate_reaches_all_nodes_and_no_export() {
     world.exec_ok(1, "tls trust lab web.pem");
     expect(&mut world, "tls certificates", "web.test");
     assert!(!world.exec_ok(0, "config export").contains("PRIVATE"));
+}
+
+#[test]
+fn status_warns_before_an_imported_certificate_expires() {
+    let mut world =
+        World::with_formatted_disks(Settings::founding_nodes(&Segment::new(0), 1, ""), SECOND);
+    world.put_file(0, "web.pem", WEB_PEM).unwrap();
+    world.exec_ok(0, "tls import web web.pem");
+    // It expires on 16 February 2109.
+    for (days, is_due) in [(30, false), (35, true), (50, true)] {
+        leap_to(
+            &mut world,
+            new_year(2109) + Duration::from_secs(days * 86_400),
+        );
+        world.run_for(Duration::from_secs(11));
+        let problems = world.exec_ok(0, "status problems");
+        assert_eq!(problems.contains("tls certificates"), is_due, "{problems}");
+    }
 }
 
 #[test]

@@ -41,6 +41,8 @@ const RULES: &[(&str, &str, &str)] = &[
         "a container keeps ending soon after its start", "containers list"),
     ("certificate-failed tls_order_has_failed > 0 for 1h",
         "a certificate cannot be obtained or renewed", "tls status"),
+    ("certificate-expiry tls_import_expires_in < 14d",
+        "an imported certificate expires soon or has expired", "tls certificates"),
     ("store-full store_used_bytes > 90% of store_limit_bytes until 85%",
         "the store is almost full and will refuse writes", "df"),
     ("store-stopped store_replicas_stopped > 0 critical",
