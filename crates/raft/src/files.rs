@@ -43,6 +43,8 @@ struct Shared {
     empty: Cell<u128>,
     /// The total size of the snapshots that are held in memory.
     inline_bytes: Cell<u64>,
+    /// How often unflushed writes may have been lost.
+    losses: Cell<u64>,
 }
 
 pub(crate) struct SnapshotFile {
@@ -50,6 +52,8 @@ pub(crate) struct SnapshotFile {
     pub id: u64,
     /// Whether a read has failed.
     pub is_damaged: Cell<bool>,
+    /// `Shared::losses` when the file was opened.
+    losses: u64,
     shared: Weak<Shared>,
 }
 
@@ -105,6 +109,11 @@ impl SnapshotFiles {
         self.0.empty.set(self.closed());
     }
 
+    /// Fails all later flushes of the files that are open now.
+    pub fn on_unflushed_writes_lost(&self) {
+        self.0.losses.update(|it| it + 1);
+    }
+
     fn closed(&self) -> u128 {
         let open = self.0.open.borrow();
         open.iter().fold(u128::MAX, |it, slot| it & !(1 << slot))
@@ -124,6 +133,7 @@ impl SnapshotFiles {
         let file = SnapshotFile {
             id,
             is_damaged: Cell::new(false),
+            losses: self.0.losses.get(),
             shared: Rc::downgrade(&self.0),
         };
         self.0.open.borrow_mut().push(file.slot());
@@ -162,6 +172,11 @@ impl Drop for InlineCharge {
 impl SnapshotFile {
     const fn slot(&self) -> u8 {
         (self.id % RAFT_FILES_MAX as u64) as u8
+    }
+
+    fn may_lack_writes(&self) -> bool {
+        let shared = self.shared.upgrade();
+        shared.is_some_and(|it| it.losses.get() != self.losses)
     }
 
     pub(crate) fn submit(self: &Rc<Self>, operation: FileOperation) -> Receiver<FileResult> {
@@ -227,11 +242,31 @@ impl FileRequest {
             FileOperation::Read(number) => {
                 parse_stored_chunk(self.file.id, number, stored).ok_or(SnapshotError)
             }
+            FileOperation::Flush if self.file.may_lack_writes() => Err(SnapshotError),
             _ => Ok(Arc::default()),
         });
         if result.is_err() && matches!(self.operation, FileOperation::Read(_)) {
             self.file.is_damaged.set(true);
         }
         self.reply.send(result);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_may_have_lost_writes_cannot_be_flushed() {
+        let files = SnapshotFiles::default();
+        files.assume_empty();
+        let older = files.create(1).unwrap();
+        files.on_unflushed_writes_lost();
+        let newer = files.create(2).unwrap();
+        for (file, is_flushed) in [(&older, false), (&newer, true)] {
+            let reply = file.submit(FileOperation::Flush);
+            files.next_request().unwrap().complete(Ok(&[]));
+            assert_eq!(matches!(reply.try_recv(), Some(Ok(Ok(_)))), is_flushed);
+        }
     }
 }

@@ -171,7 +171,7 @@ struct BlockPool {
     leftovers: Vec<VolumeId>,
     /// The lowest id of a volume that the last transaction has given the tree of another.
     replaced_id: Option<u32>,
-    unmounts: u64,
+    unmounts: u32,
     open: OpenTransaction,
     commit: CommittingTransaction,
     reaper: Reaper,
@@ -495,14 +495,23 @@ impl Volumes {
             return Ok(VolumeId {
                 slot: distributed::SLOT,
                 id: volume.id,
+                unmounts: 0,
             });
         }
         let (slot, row) = self.pool.table.volume_named(owner, name)?;
-        Ok(VolumeId { slot, id: row.id })
+        Ok(self.pool.handle(slot, row.id))
     }
 }
 
 impl BlockPool {
+    const fn handle(&self, slot: usize, id: u32) -> VolumeId {
+        VolumeId {
+            slot,
+            id,
+            unmounts: self.unmounts,
+        }
+    }
+
     /// Returns whether there are no changes to commit and no dropped trees to free.
     fn is_idle(&self) -> bool {
         self.commit.is_idle() && self.reaper.is_idle() && !self.open.has_changes()
@@ -526,7 +535,7 @@ impl BlockPool {
         self.live.clear();
         self.locked.clear();
         self.leftovers.clear();
-        self.unmounts += 1;
+        self.unmounts = self.unmounts.wrapping_add(1);
     }
 
     /// Returns an error unless the pool accepts requests.

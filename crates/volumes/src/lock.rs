@@ -16,7 +16,7 @@ impl Volumes {
 
     /// How often the pool has been unmounted.
     pub const fn unmounts(&self) -> u64 {
-        self.pool.unmounts
+        self.pool.unmounts as u64
     }
 
     /// Fails if the volume may no longer be as the holder of the lock has left it.
@@ -50,7 +50,7 @@ impl BlockPool {
     ) -> Result<(), VolumeError> {
         let found = self.table.volume_named(owner, name);
         found.map_or(Ok(()), |(slot, row)| {
-            self.check_unlocked(VolumeId { slot, id: row.id })
+            self.check_unlocked(self.handle(slot, row.id))
         })
     }
 }

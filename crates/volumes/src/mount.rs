@@ -14,7 +14,6 @@ use crate::page::PagePosition;
 use crate::page::{BLOCK_BYTES, BLOCK_SECTORS, BlockPointer};
 use crate::reaper::Reaper;
 use crate::ref_counts::{CountsMiss, SPACE_BUFFERS};
-use crate::request::VolumeId;
 use crate::row::{JournalRow, PoolOrigin, PoolRow, RowError, SpaceMapRow};
 use crate::scrub::Scrub;
 use crate::space_map::{SpaceEntry, SpaceLayout};
@@ -489,7 +488,7 @@ impl BlockPool {
             live.growth = self.table.growth_of(row);
             self.live.push(Some(live));
             if row.owner.is_temporary() {
-                self.leftovers.push(VolumeId { slot, id: row.id });
+                self.leftovers.push(self.handle(slot, row.id));
             }
         }
     }

@@ -16,10 +16,15 @@ use rayos_base::time::Instant;
 use rayos_block::IoPriority;
 
 /// The handle of a volume, which its owner gets from `Volumes::volume_named`. The default one is that of no volume.
+///
+/// An unmount may lose completed writes. It therefore invalidates the handles of local volumes, so that no later flush
+/// vouches for those writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct VolumeId {
     pub(crate) slot: usize,
     pub(crate) id: u32,
+    /// `Volumes::unmounts` when it was looked up; 0 for a distributed volume.
+    pub(crate) unmounts: u32,
 }
 
 impl VolumeId {

@@ -427,7 +427,7 @@ impl ScrubRun {
         let older = || {
             let volumes = pool.table.volumes();
             let older = volumes.filter(|(_, row)| row.family == own.family && row.id < own.id);
-            older.map(|(slot, row)| VolumeId { slot, id: row.id })
+            older.map(|(slot, row)| pool.handle(slot, row.id))
         };
         Some([
             older().max_by_key(|it| it.id),

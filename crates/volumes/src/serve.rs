@@ -118,7 +118,8 @@ impl Volumes {
 impl BlockPool {
     pub(crate) fn live_of(&self, volume: VolumeId) -> Option<&LiveVolume> {
         let live = self.live.get(volume.slot)?.as_ref()?;
-        (live.id == volume.id && live.state != VolumeState::Deleted).then_some(live)
+        let is_current = volume == self.handle(volume.slot, live.id);
+        (is_current && live.state != VolumeState::Deleted).then_some(live)
     }
 
     fn tree_writer(&mut self, volume: usize) -> TreeWriter<'_> {

@@ -93,6 +93,19 @@ fn a_write_outlives_the_caches_of_all_replicas_if_its_writer_lives() {
 }
 
 #[test]
+fn a_write_outlives_a_remount_of_all_pools() {
+    let (mut sim, id) = sim_with_volume(3);
+    write(&mut sim, 0, id, 2).unwrap();
+    for host in 0..3 {
+        sim.hosts[host].pool.lose_power();
+        sim.node(host).volumes().on_unflushed_writes_lost();
+    }
+    sim.run_on(0, async move |it| it.volumes().flush(id).await)
+        .unwrap();
+    assert_eq!(read(&mut sim, 0, id), Ok(2));
+}
+
+#[test]
 fn a_write_outlives_the_engine_of_its_writer() {
     let (mut sim, id) = sim_with_volume(3);
     write(&mut sim, 0, id, 7).unwrap();

@@ -1,7 +1,8 @@
 //! Serves a primary's requests from this node's images.
 //!
 //! Invariant: once `Open` has been answered, no request with an earlier token is running, and no other node holds a
-//! lease from this replica. A boot forgets the token, which tells the primary that unflushed writes may be lost.
+//! lease from this replica. A boot or an unmount forgets the token, which tells the primary that unflushed writes may
+//! be lost.
 
 use super::record::{HeadContents, ReplicaRecord};
 use super::{
@@ -66,6 +67,17 @@ impl VolumeClient<'_> {
             VolumeCall::Freeze(image) => Ok(self.freeze(volume, image).await?),
             VolumeCall::Thaw(image) => Ok(self.thaw(volume, image)?),
         }
+    }
+
+    /// Ends all sessions with this node's replicas, so that their primaries repeat the unflushed writes.
+    pub fn on_unflushed_writes_lost(&self) {
+        let mut state = self.state();
+        state.image_requests.clear();
+        for fence in state.fences.values_mut() {
+            fence.token = SessionToken::default();
+        }
+        drop(state);
+        self.node.tasks.notify();
     }
 
     async fn open_replica(&self, from: u8, volume: u64, token: SessionToken) -> VolumeResponse {

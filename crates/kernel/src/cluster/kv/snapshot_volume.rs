@@ -56,6 +56,8 @@ pub(super) struct SnapshotVolume {
     has_snapshot: bool,
     /// Whether the volume has vanished with a snapshot in it, and no other has been written since.
     pub is_lost: bool,
+    /// `Volumes::unmounts` at the last `submit`.
+    unmounts: u64,
 }
 
 struct SubmittedRequest {
@@ -152,6 +154,10 @@ impl SnapshotVolume {
         storage: &mut Storage,
         cx: &mut KernelContext,
     ) {
+        if self.unmounts != storage.volumes.unmounts() {
+            self.unmounts = storage.volumes.unmounts();
+            files.on_unflushed_writes_lost();
+        }
         let is_needed = self.is_wanted || files.has_open_files();
         if !is_needed {
             self.error = None;

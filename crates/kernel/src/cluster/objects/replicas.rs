@@ -69,6 +69,8 @@ pub(super) struct PoolReplicas {
     is_turn_of_images: bool,
     listings: Vec<Listing>,
     changes: VecDeque<ImageChange>,
+    /// `Volumes::unmounts` at the last `step`.
+    unmounts: u64,
 }
 
 pub(super) fn volume_name(map: &PlacementMap) -> VolumeName {
@@ -207,6 +209,12 @@ impl PoolReplicas {
         volumes: &mut Volumes,
         machine: &mut dyn Machine,
     ) -> bool {
+        if self.unmounts != volumes.unmounts() {
+            self.unmounts = volumes.unmounts();
+            self.listings.clear();
+            node.volumes().on_unflushed_writes_lost();
+            return true;
+        }
         let mut has_begun = false;
         while self.maybe_start_next(node, volumes, machine) {
             has_begun = true;

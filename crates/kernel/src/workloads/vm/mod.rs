@@ -270,8 +270,8 @@ impl Guests {
             return Err("another virtual machine uses that volume".into());
         }
         let name = Rc::new(VolumeName::truncated(&settings.volume));
-        let mut first = GuestDisk::new(cx, name, volume, DiskAddress::Fixed(0));
-        let seed = settings.has_seed.then(|| first.split_off_seed(cx));
+        let mut first = GuestDisk::new(name, volume, DiskAddress::Fixed(0));
+        let seed = settings.has_seed.then(|| first.split_off_seed());
         Ok([first].into_iter().chain(seed).collect())
     }
 

@@ -61,8 +61,6 @@ pub(crate) struct GuestDisk {
     /// The unfinished parts, oldest first.
     parts: Vec<(RequestPart, Option<SubmittedTransfer>)>,
     retry_at: Instant,
-    /// `Volumes::unmounts` when the disk was opened.
-    unmounts: u64,
 }
 
 /// Serves the disks of a machine. A suspended machine only finishes the requests that it has begun.
@@ -111,8 +109,7 @@ pub(crate) fn serve(
 }
 
 impl GuestDisk {
-    pub(crate) fn new(
-        cx: &KernelContext,
+    pub(crate) const fn new(
         name: Rc<VolumeName>,
         volume: SizedVolume,
         address: DiskAddress,
@@ -129,12 +126,11 @@ impl GuestDisk {
             is_detached: false,
             parts: Vec::new(),
             retry_at: Instant::ZERO,
-            unmounts: cx.get::<Storage>().volumes.unmounts(),
         }
     }
 
     /// Makes the end of a machine's only volume its second disk.
-    pub(crate) fn split_off_seed(&mut self, cx: &KernelContext) -> Self {
+    pub(crate) fn split_off_seed(&mut self) -> Self {
         self.blocks.end = self
             .volume
             .blocks
@@ -142,7 +138,7 @@ impl GuestDisk {
         Self {
             blocks: self.blocks.end..self.volume.blocks,
             is_read_only: true,
-            ..Self::new(cx, self.name.clone(), self.volume, DiskAddress::Fixed(1))
+            ..Self::new(self.name.clone(), self.volume, DiskAddress::Fixed(1))
         }
     }
 
@@ -251,9 +247,6 @@ impl GuestDisk {
         }
         let storage = cx.get::<Storage>();
         let priority = storage.queues.default_priority(account.tenant);
-        // An unmount may have lost completed writes, so no later flush may succeed.
-        let is_lost =
-            !self.volume.id.is_distributed() && storage.volumes.unmounts() != self.unmounts;
         for at in 0..self.parts.len().min(budget.window) {
             let (part, submitted) = &self.parts[at];
             let earlier = &self.parts[..at];
@@ -264,10 +257,6 @@ impl GuestDisk {
                 return;
             }
             if !client.has_capacity_for(cx, self.volume.id) {
-                return account.retry_soon(cx);
-            }
-            if is_lost {
-                self.fail_part(at, board);
                 return account.retry_soon(cx);
             }
             match account.admit(cx, charge(part)) {

@@ -174,7 +174,7 @@ impl Sandbox {
             let volume = volume_client::find(cx, owner, &name)?;
             let running = guests.find(&self.name)?.running_mut()?;
             let slot = self.take_slot(&running.disks)?;
-            let disk = GuestDisk::new(cx, name, volume, DiskAddress::Slot(slot));
+            let disk = GuestDisk::new(name, volume, DiskAddress::Slot(slot));
             running.disks.push(disk);
             running.account.schedule_retry(cx.now());
             Ok(slot)
