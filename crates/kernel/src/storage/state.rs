@@ -177,6 +177,11 @@ impl Storage {
         pool.follow_mirror(volumes, mirror);
         volumes.grow_cache(memory);
         volumes.step(now, queues, pool);
+        if pool.maybe_remount(now, volumes) {
+            // No I/O is in flight that would cause another tick.
+            pool.step(now, &self.layouts, &mut self.buffers, memory, queues);
+            volumes.step(now, queues, pool);
+        }
         if let Some(logs) = self.system_disk.logs_mut() {
             logs.drop_absent_disks(&self.layouts);
             pool.update_mirror(volumes, &mut logs.mirror);

@@ -4,7 +4,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_kernel::registry::Lookup;
 use rayos_kernel::storage::{Storage, VolumeClient, VolumeTransfer};
 use rayos_kernel::subsystem::KernelContext;
-use rayos_sim::World;
+use rayos_sim::{DiskFaults, DiskMode, World};
 use rayos_volumes::{VolumeCompletion, VolumeId, VolumeOperation, VolumeOwner, VolumeRequest};
 
 use crate::api::lab::Lab;
@@ -95,4 +95,60 @@ fn a_write_to_a_distributed_volume_reaches_the_disk_in_one_tick() {
     lab.wait_ms(100);
     client.step(lab.world.kernel(0).cx());
     assert!(matches!(completion.try_recv(), Some(Ok(Ok(_)))));
+}
+
+/// Returns whether the transfer has succeeded.
+fn run_transfer(lab: &mut Lab, transfer: VolumeTransfer) -> bool {
+    let mut client = VolumeClient::default();
+    let cx = lab.world.kernel(0).cx();
+    assert!(client.has_capacity_for(cx, transfer.volume));
+    let completion = client.submit(cx, transfer, |block| block.fill(1));
+    lab.world.wake(0);
+    lab.wait_ms(100);
+    client.step(lab.world.kernel(0).cx());
+    assert!(completion.is_ready());
+    matches!(completion.try_recv(), Some(Ok(Ok(_))))
+}
+
+/// Fails a commit with `inject`, and heals the disk after the first remount has failed too.
+fn check_recovery(inject: fn(&mut Lab)) {
+    let lab = &mut Lab::boot(&[""]);
+    lab.run("storage create own --type block --size 1M");
+    lab.run("kv set before kept");
+    let old = find(lab.world.kernel(0).cx(), "own");
+    let write = VolumeOperation::Write { is_synced: false };
+    assert!(run_transfer(lab, VolumeTransfer::new(old, write, &(0..1))));
+    inject(lab);
+    let created = lab
+        .world
+        .exec(0, "storage create lost --type block --size 1M");
+    assert!(!created.has_succeeded);
+    lab.wait_ms(2000);
+    let disk = &mut lab.world.machine(0).disks[0];
+    disk.set_mode(DiskMode::Healthy);
+    disk.set_faults(DiskFaults::default());
+    lab.world.run_for(Duration::from_secs(10));
+
+    lab.run("storage write own 0 again");
+    lab.run("kv set after 1");
+    assert_eq!(lab.run("kv get before").trim(), "kept");
+    assert!(!run_transfer(lab, VolumeTransfer::flush(old)));
+}
+
+#[test]
+fn a_pool_returns_after_its_disk_has_failed_and_old_handles_do_not() {
+    check_recovery(|lab| lab.world.machine(0).disks[0].set_mode(DiskMode::Failing));
+}
+
+#[test]
+fn a_pool_returns_after_errors_that_spared_its_journal() {
+    check_recovery(|lab| {
+        let storage = lab.world.kernel(0).cx().get::<Storage>();
+        let pool = storage.system_disk.layout().unwrap().pool;
+        let sectors = pool.first..pool.first + pool.sectors;
+        lab.world.machine(0).disks[0].set_faults(DiskFaults {
+            bad_sectors: sectors.step_by(8).collect(),
+            ..DiskFaults::default()
+        });
+    });
 }

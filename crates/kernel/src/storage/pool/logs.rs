@@ -122,10 +122,11 @@ impl DiskPool {
     /// Tells the mirror the members of the pool.
     pub(in crate::storage) fn update_mirror(&self, volumes: &Volumes, mirror: &mut LogMirror) {
         // A pool that has lost its journal or its members is about to be mounted again.
-        let is_final =
+        let is_lasting =
             |it: PoolFailure| !matches!(it, PoolFailure::Journal | PoolFailure::NoMember);
-        mirror
-            .set_pool_stopped(!volumes.is_ready() && volumes.view().failure.is_some_and(is_final));
+        mirror.set_pool_stopped(
+            !volumes.is_ready() && volumes.view().failure.is_some_and(is_lasting),
+        );
         // While the journal of the logs' disk has failed, the pool of an unrelated disk may be mounted.
         let is_related = self
             .member_layouts()

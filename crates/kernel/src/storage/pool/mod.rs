@@ -39,6 +39,8 @@ pub struct DiskPool {
     /// Whether an operator allowed starting without the missing disks or the unreadable journals.
     allow_degraded: bool,
     decision: MountDecision,
+    /// Schedules the next mount of a pool that a disk error has stopped.
+    remount: DiskBackoff,
 }
 
 impl Default for DiskPool {
@@ -50,6 +52,7 @@ impl Default for DiskPool {
             lost: 0,
             allow_degraded: false,
             decision: MountDecision::NoPool,
+            remount: DiskBackoff::default(),
         }
     }
 }
@@ -180,14 +183,42 @@ impl DiskPool {
         } else if volumes.view().failure == Some(PoolFailure::Journal) {
             // The last up-to-date disk is gone, and the remaining disks are stale. Unmount the pool, replay all logs,
             // and wait for that disk to return.
-            (0..DISKS_MAX).for_each(|disk| self.leave(disk));
-            volumes.force_unmount();
+            self.start_over(volumes);
         } else if is_joined {
             self.rejoin_members(volumes);
         } else if !self.has_replay_error() {
             // Fail the waiting requests, then start over.
             volumes.force_unmount();
         }
+    }
+
+    /// Unmounts the pool, and replays all logs for the next mount.
+    fn start_over(&mut self, volumes: &mut Volumes) {
+        (0..DISKS_MAX).for_each(|disk| self.leave(disk));
+        volumes.force_unmount();
+    }
+
+    /// Starts over, after a delay, if a disk error has stopped the pool. Returns whether it did.
+    pub(super) fn maybe_remount(&mut self, now: Instant, volumes: &mut Volumes) -> bool {
+        let is_stopped = !volumes.is_ready()
+            && self.all_joined().next().is_some()
+            && matches!(
+                volumes.view().failure,
+                Some(PoolFailure::Disk(_) | PoolFailure::NoMember | PoolFailure::SpaceMap)
+            );
+        if !is_stopped {
+            if self.remount.next_deadline().is_some() {
+                // The journal has failed too, and the mount follows its reopening.
+                self.remount.record_attempt(now);
+            }
+            return false;
+        }
+        if !self.remount.is_due(now) {
+            return false;
+        }
+        self.remount.record_attempt(now);
+        self.start_over(volumes);
+        true
     }
 
     /// Whether a partition table or a journal is still being read.
@@ -410,7 +441,8 @@ impl DiskPool {
 
     pub fn next_deadline(&self) -> Option<Instant> {
         let copies = self.copies.iter().flatten();
-        copies.filter_map(JournalCopy::next_deadline).min()
+        let deadlines = copies.filter_map(JournalCopy::next_deadline);
+        deadlines.chain(self.remount.next_deadline()).min()
     }
 
     pub fn visit_usages(&self, visit: &mut dyn FnMut(&Usage)) {
