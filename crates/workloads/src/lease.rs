@@ -78,6 +78,22 @@ impl NodeLeases {
         }
     }
 
+    /// Renews the lease without a heartbeat, and returns whether it did.
+    ///
+    /// `node` must have been the cluster's only member since it sent its last heartbeat. A node that joins then sees
+    /// that heartbeat after `now`, and so waits for longer than the lease lasts.
+    pub fn maybe_renew_alone(&mut self, now: Instant, node: NodeNumber) -> bool {
+        if self.sent.is_some() || !self.is_held(now) {
+            return false;
+        }
+        let Some(own) = self.seen.get_mut(&node) else {
+            return false;
+        };
+        own.at = now;
+        self.renewed = Some(now);
+        true
+    }
+
     pub fn expiry(&self) -> Option<Instant> {
         self.renewed.map(|at| at + LEASE)
     }

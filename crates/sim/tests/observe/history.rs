@@ -37,8 +37,8 @@ fn single_node() -> World {
     World::with_formatted_disks(Settings::founding_nodes(&Segment::new(0), 1, ""), SECOND)
 }
 
-fn node_with_sleeper(command_line: &str) -> World {
-    let nodes = Settings::founding_nodes(&Segment::new(0), 1, command_line);
+fn node_with_sleeper() -> World {
+    let nodes = Settings::founding_nodes(&Segment::new(0), 1, "");
     let nodes = nodes.into_iter().map(|it| Settings {
         memory_bytes: 256 << 20,
         ..it
@@ -128,7 +128,7 @@ fn a_shutdown_keeps_the_open_rows_of_services_volumes_and_routes() {
 
 #[test]
 fn a_service_of_docker_compose_is_found_by_its_name_and_by_that_of_its_container() {
-    let world = &mut node_with_sleeper("");
+    let world = &mut node_with_sleeper();
     world.exec_ok(0, "schedule run a.wasm --name other --memory 128K");
     let body = r#"{"Image":"a","HostConfig":{"Memory":1048576},
         "Labels":{"com.docker.compose.project":"shop","com.docker.compose.service":"web"}}"#;
@@ -149,7 +149,7 @@ fn a_service_of_docker_compose_is_found_by_its_name_and_by_that_of_its_container
 
 #[test]
 fn the_io_of_a_jobs_distributed_volume_counts_in_its_project() {
-    let world = &mut node_with_sleeper("");
+    let world = &mut node_with_sleeper();
     world.exec_ok(0, "diststore start");
     world.exec_ok(0, "storage create fs.shop-out --type distributed --size 1M");
     world.exec_ok(
@@ -208,8 +208,8 @@ fn an_idle_node_writes_at_most_100_mib_in_a_whole_day() {
     check_idle_writes(24 * 60);
 }
 
-fn node_with_ten_projects(command_line: &str) -> World {
-    let mut world = node_with_sleeper(command_line);
+fn node_with_ten_projects() -> World {
+    let mut world = node_with_sleeper();
     // The sleeper would restart every hour.
     let sleeps_for_days = CRASH.replace("4000000000", "400000000000000");
     world
@@ -228,13 +228,27 @@ fn node_with_ten_projects(command_line: &str) -> World {
     world
 }
 
-/// A node with scheduled services writes even if it keeps no metrics.
+#[test]
+fn a_single_node_keeps_its_lease_without_writing_reports() {
+    let world = &mut node_with_sleeper();
+    world.exec_ok(
+        0,
+        "schedule run a.wasm --name nap --memory 128K --exclusive",
+    );
+    world.run_for(Duration::from_secs(10));
+    let reports = world.exec_ok(0, "observe metrics schedule_reports");
+    world.run_for(Duration::from_secs(10));
+    assert_eq!(
+        world.exec_ok(0, "observe metrics schedule_reports"),
+        reports
+    );
+    assert_contains(&world.exec_ok(0, "containers list"), "running");
+}
+
 #[test]
 #[ignore = "it simulates hours"]
-fn the_history_of_ten_idle_projects_adds_at_most_100_mib_a_day() {
-    let without = written_per_day(&mut node_with_ten_projects("observe=off"), 100);
-    let world = &mut node_with_ten_projects("");
+fn a_node_with_ten_idle_projects_writes_at_most_100_mib_a_day() {
+    let world = &mut node_with_ten_projects();
     assert_eq!(peak(world, 0, "service_ready --project shop9"), 2);
-    let with = written_per_day(world, 100);
-    assert!((1..=100 << 20).contains(&(with - without)));
+    assert!((1..=100 << 20).contains(&written_per_day(world, 100)));
 }

@@ -134,6 +134,8 @@ pub struct Scheduler {
     due: Option<Instant>,
     is_active: bool,
     reported: Option<(Instant, NodeReport)>,
+    /// Whether this node has been the only member since it sent its last report.
+    has_been_alone: bool,
     reporting: Option<Receiver<SystemResult>>,
     planning: Planning,
     plan_observer: PlanObserver,
@@ -452,14 +454,25 @@ impl Scheduler {
             .reported
             .as_ref()
             .is_none_or(|(at, last)| now >= *at + HEARTBEAT_INTERVAL || *last != report);
-        if is_due && self.reporting.is_none() {
+        let is_alone = is_only_member(cx);
+        self.has_been_alone &= is_alone;
+        if !is_due || self.reporting.is_some() {
+            return;
+        }
+        let is_stored =
+            self.problem.is_none() && self.state.reports.get(&node(cx)) == Some(&report);
+        // A heartbeat that no other node reads would only wear the disk.
+        let is_renewed =
+            is_stored && self.has_been_alone && self.leases.maybe_renew_alone(now, node(cx));
+        if !is_renewed {
             let heartbeat = u64::from_le_bytes(cx.random_bytes());
             self.leases.on_heartbeat_sent(now, heartbeat);
             let update = state::report_update(node(cx), heartbeat, &report);
             self.reporting = Some(write(update, cx));
-            self.reported = Some((now, report));
+            self.has_been_alone = is_alone;
             self.counters.reports += 1;
         }
+        self.reported = Some((now, report));
     }
 
     /// Tells the other nodes how bound containers run. They need no lease, so an idle node writes nothing.
@@ -540,6 +553,14 @@ impl Scheduler {
             self.counters.writes_failed += 1;
         }
     }
+}
+
+/// Whether the store works, and has no other member, not even a learner.
+fn is_only_member(cx: &KernelContext) -> bool {
+    let database = cx.get::<Database>();
+    database.member_roles().count() == 1
+        && database.is_leader()
+        && database.unavailable_reason().is_none()
 }
 
 fn write(update: TableUpdate, cx: &mut KernelContext) -> Receiver<SystemResult> {
