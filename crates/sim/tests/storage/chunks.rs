@@ -82,8 +82,7 @@ fn a_query_ends_although_the_disk_hangs_and_status_says_why() {
     lab.world.feed(0, b"\x03");
     let followed = lab.world.read_answer(0, Duration::from_secs(1)).unwrap();
     assert_contains(&followed.text, "cannot be read from the disk");
-    // A framed session leaves the Ctrl-C in its next line.
-    lab.world.exec(0, "");
+    assert_eq!(lab.run("echo next"), "next\n");
     let deletion = lab.world.exec(0, "project delete test --volumes");
     assert_contains(&deletion.text, "may still have logs");
 }

@@ -507,7 +507,10 @@ impl ShellSession {
             terminal.exchange(cx, keys, self.output.space())
         };
         let Some(mut exchanged) = exchanged else {
-            self.input.skip(is_detaching.into());
+            // The key that has ended the program is not part of the next line.
+            let interrupt = keys.iter().rposition(|key| *key == CTRL_C);
+            let consumed = interrupt.map_or(usize::from(is_detaching), |at| at + 1);
+            self.input.skip(consumed);
             if self.frontend.is_terminal() {
                 self.output.push_lines(b"\ndisconnected\n");
             }
