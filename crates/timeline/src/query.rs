@@ -49,6 +49,8 @@ pub struct TimelineQuery {
     pub subject: Option<String>,
     /// Selects the events that this node has recorded, and those that mention it.
     pub node: Option<u8>,
+    /// Whether `subject` is known not to be a service of Docker Compose.
+    pub is_subject_exact: bool,
 }
 
 impl TimelineQuery {
@@ -61,6 +63,7 @@ impl TimelineQuery {
             projects: None,
             subject: None,
             node: None,
+            is_subject_exact: false,
         }
     }
 
@@ -94,13 +97,14 @@ impl TimelineQuery {
 
     fn selects(&self, record: &TimelineRecord) -> bool {
         let event = &record.event;
+        let may_be_compose = !self.is_subject_exact && event.project.is_some();
+        let is_about = |name: &String| {
+            event.subject == *name || (may_be_compose && is_container_of(&event.subject, name))
+        };
         (self.since_ns..=self.until_ns).contains(&record.unix_ns)
             && self.kinds.contains(&event.kind)
             && self.selects_project(event.project.as_deref())
-            && self
-                .subject
-                .as_ref()
-                .is_none_or(|it| is_or_belongs_to(&event.subject, it))
+            && self.subject.as_ref().is_none_or(is_about)
             && self
                 .node
                 .is_none_or(|it| it == record.node || mentions_node(&event.text, it))
@@ -279,8 +283,7 @@ impl TimelineScan {
 }
 
 /// Docker Compose makes each container a service of its own, named `SERVICE-NUMBER`.
-fn is_or_belongs_to(subject: &str, service: &str) -> bool {
+fn is_container_of(subject: &str, service: &str) -> bool {
     let numbered = subject.rsplit_once('-');
-    subject == service
-        || numbered.is_some_and(|(name, number)| name == service && number.parse::<u16>().is_ok())
+    numbered.is_some_and(|(name, number)| name == service && number.parse::<u16>().is_ok())
 }

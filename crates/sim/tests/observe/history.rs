@@ -252,3 +252,16 @@ fn a_node_with_ten_idle_projects_writes_at_most_100_mib_a_day() {
     assert_eq!(peak(world, 0, "service_ready --project shop9"), 2);
     assert!((1..=100 << 20).contains(&written_per_day(world, 100)));
 }
+
+#[test]
+fn the_timeline_of_a_service_leaves_out_one_with_a_numbered_name() {
+    let world = &mut node_with_sleeper();
+    for name in ["shop-web", "shop-web-7"] {
+        let line = format!("schedule run a.wasm --name {name} --project shop --memory 128K");
+        world.exec_ok(0, &line);
+    }
+    world.run_for(SECOND);
+    let events = world.exec_ok(0, "cluster timeline --service shop-web");
+    assert_contains(&events, "deployed");
+    assert!(!events.contains("shop-web-7"), "{events}");
+}

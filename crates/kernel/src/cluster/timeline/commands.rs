@@ -46,6 +46,11 @@ fn timeline(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
     let count = call.number(COUNT).unwrap_or(DEFAULT_COUNT);
     let mut query = TimelineQuery::new(range, count as usize);
     query.subject = call.text(SERVICE).map(String::from);
+    if let Some(name) = call.text(SERVICE) {
+        let mut resources = cx.config.current().iter();
+        query.is_subject_exact =
+            resources.any(|(key, _)| key.kind == "service" && key.name == name);
+    }
     query.node = call.number(NODE).map(|it| it as u8);
     if let Some(kinds) = call.text(KINDS) {
         query.kinds = kinds.split(',').map(parse_kind).collect::<Result<_, _>>()?;
