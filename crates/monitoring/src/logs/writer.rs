@@ -3,7 +3,7 @@
 //! Limits: a service that writes faster than `NANOS_PER_BYTE` or the store allows loses its oldest buffered chunks.
 //! Invariant: a write never waits, and is only copied.
 
-use super::query::LogSelector;
+use super::query::{LogSelector, service_of};
 use super::record::{ChunkHeader, LogOrigin, RECORD_BYTES_MAX, Record, RecordKind, encode};
 use alloc::collections::VecDeque;
 use alloc::rc::Rc;
@@ -76,6 +76,8 @@ struct LogWriter {
     queue: VecDeque<BufferedChunk>,
     queued_bytes: usize,
     queue_bytes_max: usize,
+    /// Whether a chunk was dropped since the last step.
+    has_dropped: bool,
     append_at: Instant,
     epoch: u64,
     next_index: u64,
@@ -164,6 +166,7 @@ impl LogWriter {
         self.queued_bytes += chunk.records.len();
         self.queue.push_back(chunk);
         while self.is_overfull() {
+            self.has_dropped = true;
             self.pop_chunk();
             if let Some(next) = self.queue.front_mut() {
                 next.header.follows_gap = true;
@@ -299,6 +302,7 @@ pub struct LogWriters {
     epoch: u64,
     /// What must be stored before the power goes off.
     last_snapshot: Option<LogSnapshot>,
+    last_flood: Option<(String, Instant)>,
 }
 
 impl LogWriters {
@@ -375,6 +379,9 @@ impl LogWriters {
             let mut writer = handle.0.borrow_mut();
             writer.queue_bytes_max = self.share_bytes();
             writer.run_timer(now);
+            if core::mem::take(&mut writer.has_dropped) {
+                self.last_flood = Some((service_of(&writer.stream).into(), now));
+            }
             if writer.append_at <= now {
                 bytes += writer.append(now, self.boot, store);
             }
@@ -390,6 +397,12 @@ impl LogWriters {
             .iter()
             .filter_map(|it| it.0.borrow().next_deadline())
             .min()
+    }
+
+    /// The service that has last lost lines, and when.
+    pub fn last_flood(&self) -> Option<(&str, Instant)> {
+        let (service, at) = self.last_flood.as_ref()?;
+        Some((service.as_str(), *at))
     }
 
     fn selected(&self, source: &LogSelector) -> impl Iterator<Item = &RefCell<LogWriter>> {

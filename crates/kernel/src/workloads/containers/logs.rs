@@ -8,7 +8,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::quantity::parse_duration;
-use rayos_base::time::Duration;
+use rayos_base::time::{Duration, Instant};
 use rayos_monitoring::logs::{LogRetention, LogSelector, RecordKind, stream_name};
 use rayos_workloads::state::Binding;
 
@@ -135,6 +135,10 @@ impl Containers {
             // The readers that wait for these chunks have been polled already.
             cx.request_tick();
         }
+    }
+
+    pub(crate) fn last_log_flood(cx: &KernelContext) -> Option<(&str, Instant)> {
+        cx.get::<Self>().logs.last_flood()
     }
 
     /// Sets the retention of the streams of all services.

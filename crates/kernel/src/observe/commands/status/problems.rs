@@ -10,6 +10,7 @@ use crate::observe::rejections::LimitName;
 use crate::observe::{Lookup, Observer};
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
+use crate::workloads::containers::Containers;
 use crate::workloads::schedule::overview::{ClusterOverview, ServiceState, WorkloadKind};
 use alloc::format;
 use alloc::string::String;
@@ -22,7 +23,7 @@ use rayos_objects::node::StorageHealth;
 use rayos_partition::{DiskContents, DiskState};
 use rayos_raft::MemberRole;
 
-/// How long a full table counts as a problem after it last refused something.
+/// How long a full table or log buffer counts as a problem after it last refused something.
 const REJECTION_AGE_MAX: Duration = Duration::from_secs(300);
 /// Alerts for what `find` sees by itself, sooner and in more detail.
 const CHECKED_ALERTS: &[&str] = &[
@@ -54,6 +55,7 @@ pub(super) fn find(cx: &KernelContext, cluster: &ClusterOverview) -> Vec<Problem
     found.check_replicated_data(cx, cluster);
     found.check_container_network(cx);
     found.check_workloads(cluster);
+    found.check_log_flood(cx);
     found.check_machine(cx);
     visit_warnings(cx, &mut |see, text| {
         found.add(Warning, format!("{text}"), see)
@@ -321,6 +323,15 @@ impl Problems {
                 format!("{} {} has failed", it.kind.name(), it.name),
                 next,
             );
+        }
+    }
+
+    fn check_log_flood(&mut self, cx: &KernelContext) {
+        if let Some((service, at)) = Containers::last_log_flood(cx)
+            && cx.now().since(at) < REJECTION_AGE_MAX
+        {
+            let text = format!("{service} logs faster than can be stored; lines were dropped");
+            self.add(Warning, text, &format!("schedule logs {service}"));
         }
     }
 
