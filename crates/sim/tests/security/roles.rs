@@ -245,3 +245,27 @@ fn sftp_and_the_other_routes_follow_the_roles() {
         }
     }
 }
+
+#[test]
+fn a_limited_user_lists_only_the_containers_of_their_projects() {
+    let lab = &mut Lab::boot(&[""]);
+    let program = rayos_sim::programs::compile("sleep").unwrap();
+    lab.world.put_file(0, "a.wasm", &program).unwrap();
+    for project in ["shop", "blog"] {
+        lab.run(&format!(
+            "schedule run a.wasm --name {project}-web --project {project} --memory 128K"
+        ));
+    }
+    let token = create_user(lab, "alice", "--role reader --project shop", 1);
+    let request = http(
+        "POST /api/v1/cluster/containers",
+        &token,
+        "Content-Length: 0\r\n",
+    );
+    let stream = lab.request(0, 80, &request);
+    let shown = String::from_utf8(drain(lab, stream)).unwrap();
+    assert!(
+        shown.contains("shop-web") && !shown.contains("blog"),
+        "{shown}"
+    );
+}

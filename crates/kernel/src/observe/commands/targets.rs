@@ -4,7 +4,10 @@ use crate::cluster::streams::member_nodes;
 use crate::net::directory::{METRICS_PORT, ScrapeTarget};
 use crate::net::network::Network;
 use crate::observe::Lookup;
+use crate::security::users::Scope;
 use crate::subsystem::*;
+use crate::workloads::containers::ProjectName;
+use crate::workloads::schedule::inventory;
 use crate::workloads::schedule::overview::ClusterOverview;
 use alloc::boxed::Box;
 use alloc::format;
@@ -34,7 +37,14 @@ pub(crate) const ROUTE: CommandRoute = CommandRoute {
 fn list(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let nodes = node_targets(cx);
     let replicas = &cx.get::<Network>().directory.entries().scrape_targets;
-    let targets = nodes.iter().chain(replicas);
+    let scope = Scope::of(cx, call.subject);
+    // A project that an admin allows to scrape all targets must be able to find them.
+    let has_scraper = inventory::settings(cx)
+        .any(|it| it.is_scraper && scope.sees(it.project.as_ref().map(ProjectName::as_str)));
+    let visible = replicas
+        .iter()
+        .filter(|it| has_scraper || scope.sees(Some(it.project.as_str())));
+    let targets = nodes.iter().chain(visible);
     if call.has(FORMAT) {
         report.lazy_text(Box::new(JsonArray(targets.map(target_group).collect())));
         return Ok(());

@@ -5,6 +5,7 @@ use super::tables::{
     UNSCHEDULED, VOLUMES,
 };
 use crate::cluster::streams::member_nodes;
+use crate::security::users::Scope;
 use crate::subsystem::*;
 use crate::workloads::schedule::overview::{ClusterOverview, ServiceState, WorkloadKind};
 use alloc::format;
@@ -20,19 +21,21 @@ pub(crate) const COMMANDS: CommandTable = &[extend_command(
     actions! {
         "overview" [] "show the totals and the problems of all nodes", READ_ONLY, read_only_async(overview);
         "containers" [] "list the containers of all nodes",
-            READ_ONLY, read_only_async(|_, _, _| Ok(list(&[CONTAINERS])));
+            READ_ONLY, read_only_async(|call, cx, _| Ok(list(call, cx, &[CONTAINERS])));
         "vms" [] "list the virtual machines of all nodes",
-            READ_ONLY, read_only_async(|_, _, _| Ok(list(&[MACHINES])));
+            READ_ONLY, read_only_async(|call, cx, _| Ok(list(call, cx, &[MACHINES])));
         "storage" [] "show the pools and the disks of all nodes",
-            READ_ONLY, read_only_async(|_, _, _| Ok(list(&[POOLS, DISKS])));
+            READ_ONLY, read_only_async(|call, cx, _| Ok(list(call, cx, &[POOLS, DISKS])));
         "volumes" [] "list the volumes in the pools of all nodes",
-            READ_ONLY, read_only_async(|_, _, _| Ok(list(&[VOLUMES])));
+            READ_ONLY, read_only_async(|call, cx, _| Ok(list(call, cx, &[VOLUMES])));
     },
 )];
 
-fn list(tables: &'static [&'static NodeTable]) -> CommandOutcome {
+fn list(call: &Call, cx: &KernelContext, tables: &'static [&'static NodeTable]) -> CommandOutcome {
+    let scope = Scope::of(cx, call.subject);
     CommandOutcome::wait(TIMEOUT, async move |mut cx| {
-        let rows = ClusterRows::gather(&mut cx, tables).await;
+        let mut rows = ClusterRows::gather(&mut cx, tables).await;
+        rows.limit_to(&scope);
         cx.with_report(|report| {
             rows.report_gaps(report);
             for &table in tables {

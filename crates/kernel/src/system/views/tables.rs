@@ -5,6 +5,7 @@
 //! Invariant: the rows hold only what commands without a capability show.
 
 use crate::cluster::streams::{self, NodeStream, StreamService};
+use crate::security::users::Scope;
 use crate::storage::Storage;
 use crate::subsystem::{ActionHandler, Call, Failure, KernelContext, READ_ONLY, TaskContext};
 use crate::system::Lookup;
@@ -351,6 +352,12 @@ impl ClusterRows {
         self.rows
             .iter()
             .filter(move |it| it.table.title == table.title)
+    }
+
+    /// Leaves out the rows of other projects, in the tables that have this column.
+    pub(super) fn limit_to(&mut self, scope: &Scope) {
+        self.rows
+            .retain(|it| it.index_of("project").is_none() || scope.sees(Some(it.text("project"))));
     }
 
     /// Says whose rows are missing.

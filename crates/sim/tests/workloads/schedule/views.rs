@@ -114,6 +114,13 @@ fn discovery_needs_a_token_and_lists_the_services_that_ask_for_it() {
     );
 
     let request = format!("{REQUEST}Authorization: Bearer {}\r\n\r\n", &token[..32]);
+    let limited = site.fetch(1, 9100, request.as_bytes());
+    assert_contains(&limited, "10.77.0.1:9100");
+    assert!(!limited.contains("shop"), "{limited}");
+    site.world
+        .exec_ok(0, "user create alice --role reader --project shop");
+    let own_token = site.answer("user token create alice --expires never");
+    let request = request.replace(&token[..32], &own_token[..32]);
     let response = site.fetch(1, 9100, request.as_bytes());
     let (head, body) = response.split_once("\r\n\r\n").unwrap();
     assert_contains(head, "application/json");
