@@ -26,19 +26,20 @@ pub fn build() -> Result<PathBuf> {
         .zip(linux::kernel_version())
         .context("the Linux kernel is missing")?;
     let init = build_init()?;
-    let order = linux::CONTAINER_MODULES.join("\n");
-    let inputs = [fs::read(&init)?, fs::read(MKE2FS)?, order.clone().into()].concat();
-    let name = format!("{FILE}-{version}-{}", hex(&sha256(&inputs)[..8]));
+    let root = TempDir::new()?;
+    fs::copy(init, root.path().join("init"))?;
+    linux::copy_with_libraries(root.path(), Path::new(MKE2FS))?;
+    linux::copy_modules(root.path(), &version, linux::CONTAINER_MODULES)?;
+    fs::write(
+        root.path().join("modules/order"),
+        linux::CONTAINER_MODULES.join("\n"),
+    )?;
+    let initramfs = fs::read(linux::pack_initramfs(root.path(), "initramfs-runtime")?)?;
+    let kernel = fs::read(kernel)?;
+    let length = u32::try_from(kernel.len())?.to_le_bytes();
+    let bytes = [SIGNATURE, &length, &kernel, &initramfs].concat();
+    let name = format!("{FILE}-{version}-{}", hex(&sha256(&bytes)[..8]));
     let directory = workspace::cached_dir(&name, |directory| {
-        let root = TempDir::new()?;
-        fs::copy(&init, root.path().join("init"))?;
-        linux::copy_with_libraries(root.path(), Path::new(MKE2FS))?;
-        linux::copy_modules(root.path(), &version, linux::CONTAINER_MODULES)?;
-        fs::write(root.path().join("modules/order"), order)?;
-        let initramfs = fs::read(linux::pack_initramfs(root.path(), "initramfs-runtime")?)?;
-        let kernel = fs::read(kernel)?;
-        let length = u32::try_from(kernel.len())?.to_le_bytes();
-        let bytes = [SIGNATURE, &length, &kernel, &initramfs].concat();
         Ok(fs::write(directory.join(FILE), bytes)?)
     })?;
     Ok(directory.join(FILE))

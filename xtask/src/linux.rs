@@ -264,11 +264,14 @@ pub fn insmod_script(names: &[&str]) -> String {
     )
 }
 
-/// Packs a directory and its contents into an archive called `name`.
+/// Packs a directory and its contents into an archive called `name`, without dates, owners or inode numbers.
 pub fn pack_initramfs(root: &Path, name: &str) -> anyhow::Result<PathBuf> {
     let archive = directory().join(name);
     let mut pack = Command::new("sh");
-    let script = format!("{BUSYBOX} find . | {BUSYBOX} cpio -o -H newc > \"$1\"");
+    let script = format!(
+        "find . -exec touch -hd @0 {{}} + && find . | LC_ALL=C sort | \
+         {BUSYBOX} cpio -o -H newc -R 0:0 --ignore-devno --renumber-inodes > \"$1\""
+    );
     pack.current_dir(root)
         .args(["-c", &script, "sh"])
         .arg(&archive);
@@ -332,6 +335,14 @@ pub fn fetch_kernel() -> anyhow::Result<()> {
         &directory(),
         &all_modules().copied().collect::<Vec<_>>(),
     )
+}
+
+/// Like `fetch_kernel`, but first deletes all cached kernels.
+pub(crate) fn replace_kernel() -> anyhow::Result<()> {
+    if directory().exists() {
+        fs::remove_dir_all(directory())?;
+    }
+    fetch_kernel()
 }
 
 /// The distribution's generic kernel and its version; downloaded on first use.

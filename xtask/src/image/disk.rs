@@ -1,12 +1,15 @@
 //! The boot partition, and the partition tables around it.
 //!
-//! `install` recognises an image by this layout (`crates/partition/src/install.rs`).
+//! `install` recognises an image by this layout (`crates/partition/src/install.rs`). IDs are derived from the
+//! contents, so that images are reproducible.
 
 use std::io::Cursor;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use gpt::mbr::ProtectiveMBR;
 use gpt::{GptConfig, partition_types};
+
+use crate::compile::{hex, sha256};
 
 const SECTOR_BYTES: usize = 512;
 /// Every part of the volume is a multiple of this, so that `install` can copy it to a disk with sectors of this size.
@@ -15,6 +18,8 @@ const CLUSTER_BYTES: usize = 4096;
 const VOLUME_BYTES_MIN: usize = 17 << 20;
 const ROOT_ENTRIES: usize = 512;
 const LABEL: &str = "RAYOS";
+/// `BS_VolID` in the boot sector.
+const VOLUME_ID_AT: usize = 39;
 const FIXED_DISK: u8 = 0xf8;
 const END_OF_CHAIN: u16 = 0xffff;
 const ATTR_VOLUME_ID: u8 = 0x08;
@@ -124,14 +129,14 @@ pub fn fat_volume(nodes: &[Node<'_>]) -> Vec<u8> {
         (24, 2, 32), // BPB_SecPerTrk
         (26, 2, 64), // BPB_NumHeads
         (32, 4, bytes / SECTOR_BYTES),
-        (36, 1, 0x80),                // BS_DrvNum
-        (38, 1, 0x29),                // BS_BootSig
-        (39, 4, fastrand::usize(..)), // BS_VolID
+        (36, 1, 0x80), // BS_DrvNum
+        (38, 1, 0x29), // BS_BootSig
         (510, 2, 0xaa55),
     ] {
         put(at, &value.to_le_bytes()[..width]);
     }
     put(0, b"\xeb\x3c\x90MSWIN4.1");
+    put(VOLUME_ID_AT, &sha256(&clusters.data)[..4]);
     put(43, format!("{LABEL:11}FAT16   ").as_bytes());
     let mut table: Vec<u8> = clusters
         .table
@@ -151,7 +156,7 @@ pub fn with_mbr(loader: &[u8], volume: &[u8]) -> Vec<u8> {
     const ACTIVE: u8 = 0x80;
     const USE_LBA: [u8; 3] = [0xfe, 0xff, 0xff];
     let mut disk = loader[..SECTOR_BYTES].to_vec();
-    fastrand::fill(&mut disk[440..444]);
+    disk[440..444].copy_from_slice(&volume[VOLUME_ID_AT..][..4]);
     for (at, flags, kind, contents) in [
         (446, 0, 0x20, &loader[STAGE_AT..]),
         (462, ACTIVE, 0x0c, volume),
@@ -182,9 +187,11 @@ pub fn with_gpt(volume: &[u8]) -> Result<Vec<u8>> {
     let mut disk = Cursor::new(vec![0; sectors * SECTOR_BYTES]);
     disk.get_mut()[GPT_SECTORS * SECTOR_BYTES..][..volume.len()].copy_from_slice(volume);
     ProtectiveMBR::with_lb_size(sectors as u32 - 1).overwrite_lba0(&mut disk)?;
+    let digest = hex(&sha256(&volume[..SECTOR_BYTES]));
+    let (disk_guid, partition_guid) = digest.split_at(digest.len() / 2);
     let mut table = GptConfig::new()
         .writable(true)
-        .create_from_device(disk, None)?;
+        .create_from_device(disk, disk_guid.parse().ok())?;
     table.add_partition_at(
         "RayOS boot",
         1,
@@ -193,6 +200,11 @@ pub fn with_gpt(volume: &[u8]) -> Result<Vec<u8>> {
         partition_types::EFI,
         0,
     )?;
+    let mut partitions = table.partitions().clone();
+    for partition in partitions.values_mut() {
+        partition.part_guid = partition_guid.parse().ok().context("invalid GUID")?;
+    }
+    table.update_partitions(partitions)?;
     Ok(table.write()?.into_inner())
 }
 
