@@ -19,6 +19,8 @@ use crate::workspace;
 
 /// The environment variable that selects an existing kernel executable to boot.
 pub const KERNEL_VARIABLE: &str = "RAYOS_KERNEL";
+/// The commit that the kernel reports. Unless the caller sets it, a new commit alone does not cause a rebuild.
+pub(crate) const COMMIT_VARIABLE: &str = "RAYOS_COMMIT";
 
 /// Time limit for a kernel build. The first build may fetch and compile every dependency and the core library, while
 /// the host's tests are also being built.
@@ -144,7 +146,8 @@ fn build_when_stale(build: BuildProfile) -> anyhow::Result<()> {
     let _lock = workspace::lock(&format!("kernel-{}", build.name()))?;
 
     // Fingerprint before building, so that a source edited during the build triggers the next rebuild.
-    let sources = fingerprint_of_sources();
+    let commit = std::env::var(COMMIT_VARIABLE).unwrap_or_default();
+    let sources = fingerprint_of_sources() + commit.as_str();
     if is_stamped(build, &sources) {
         return Ok(());
     }
@@ -194,8 +197,8 @@ fn run_cargo(build: BuildProfile, is_own: bool) -> anyhow::Result<()> {
     let mut cargo = toolchain.cargo("build");
     cargo.args(["--package", "rayos-kernel", "--bin", "rayos"]);
     cargo.args(["--profile", build.name()]);
-    if let Some(commit) = commit() {
-        cargo.env("RAYOS_COMMIT", commit);
+    if let Some(commit) = std::env::var(COMMIT_VARIABLE).ok().or_else(commit) {
+        cargo.env(COMMIT_VARIABLE, commit);
     }
     progress::run(
         "building the kernel",
@@ -208,7 +211,7 @@ fn run_cargo(build: BuildProfile, is_own: bool) -> anyhow::Result<()> {
 }
 
 /// The checked-out commit, followed by a plus sign if the tree has changes. Returns `None` without git.
-fn commit() -> Option<String> {
+pub(crate) fn commit() -> Option<String> {
     let git = |arguments: &[&str]| {
         let output = std::process::Command::new("git")
             .args(arguments)

@@ -28,6 +28,7 @@ pub mod public_suite;
 pub mod qemu;
 pub mod qemu_options;
 pub mod registry;
+pub mod release;
 pub mod run;
 pub mod serve_once;
 pub mod session;

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use xtask::{
     book, cluster, compile, delegate, demo, deploy, doctor, drill, examples, exec, flash, fuzz,
-    guest, image, kernel, migratable, outcome, run, sim, suite, support_file,
+    guest, image, kernel, migratable, outcome, release, run, sim, suite, support_file,
 };
 
 #[derive(Parser)]
@@ -48,6 +48,7 @@ enum Task {
     Flash(flash::Options),
     Image(image::Options),
     Update(image::update::Options),
+    Release(release::Options),
     Kernel(kernel::Options),
     /// Verify an exported audit trail
     Audit(delegate::ForwardedArgs),
@@ -81,6 +82,7 @@ fn main() -> ExitCode {
         Task::Flash(options) => flash::command(&options),
         Task::Image(options) => image::command(&options),
         Task::Update(options) => image::update::command(&options),
+        Task::Release(options) => release::command(&options),
         Task::Kernel(options) => kernel::command(&options),
         Task::Audit(args) => delegate::verify("audit", args),
         Task::Guest(options) => guest::command(&options),

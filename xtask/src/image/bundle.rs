@@ -8,7 +8,7 @@ use crate::doctor::Purpose;
 use crate::{compile, container_runtime};
 
 #[derive(clap::Args, Clone, Debug)]
-pub(super) struct BundleOptions {
+pub(crate) struct BundleOptions {
     /// Leave out the compiler for the programs of containers, whose first build can take 20 minutes
     #[arg(long)]
     pub no_compiler: bool,

@@ -18,8 +18,8 @@ use rayos_boot::{BundledFile, CONFIG_FILE, KERNEL_FILE};
 
 pub use self::build::{build_loaders, stripped_kernel};
 pub use self::bundle::Bundle;
+pub(crate) use self::bundle::BundleOptions;
 
-use self::bundle::BundleOptions;
 use self::disk::Node;
 use crate::doctor::{self, Purpose};
 use crate::kernel::{self, BuildProfile};
@@ -29,6 +29,8 @@ use crate::{compile, process, support_file, workspace};
 
 const TOOL_TIMEOUT: Duration = Duration::from_secs(120);
 const UEFI_LOADER_FILE: &str = "bootx64.efi";
+/// The date of a CD, in Unix time. It is fixed so that images are reproducible.
+const JANUARY_1_1980: &str = "315532800";
 
 /// Create disk images for BIOS and UEFI machines
 #[derive(clap::Args, Debug)]
@@ -85,11 +87,8 @@ impl ContentOptions {
             .map(secure_boot::Key::open_or_create)
             .transpose()?;
         let settings = self.update_key.add_to(&self.cmdline)?;
-        let mut files = BootFiles::new(&kernel::ensure_built(BuildProfile::Release)?, &settings)?;
-        files.add_bundle(self.bundle.build()?);
-        if let Some(path) = support_file::find_bios() {
-            files.vm_bios = Some(fs::read(path)?);
-        }
+        let kernel = kernel::ensure_built(BuildProfile::Release)?;
+        let mut files = BootFiles::with_bundle(&kernel, &settings, self.bundle.build()?)?;
         if let Some(key) = key {
             key.sign(&mut files)?;
         }
@@ -167,6 +166,16 @@ impl BootFiles {
         })
     }
 
+    /// Like `new`, with the bundle and, if the host has it, the BIOS of virtual machines.
+    pub(crate) fn with_bundle(kernel: &Path, settings: &str, bundle: Bundle) -> Result<Self> {
+        let mut files = Self::new(kernel, settings)?;
+        files.add_bundle(bundle);
+        if let Some(path) = support_file::find_bios() {
+            files.vm_bios = Some(fs::read(path)?);
+        }
+        Ok(files)
+    }
+
     /// Adds the files, and their digests to the settings, which Secure Boot covers.
     pub fn add_bundle(&mut self, bundle: Bundle) {
         if let Some(file) = &bundle.compiler {
@@ -229,9 +238,11 @@ impl BootFiles {
         write(scratch.path(), "volume", &self.volume())?;
         let mut xorriso = tool(
             "xorriso -as mkisofs -V RAYOS -partition_offset 16 -append_partition 2 0xef volume \
+             -r --set_all_file_dates 1980010100000000 \
              -b loader.bin -no-emul-boot -boot-load-size 4 -boot-info-table \
              -eltorito-alt-boot -e --interval:appended_partition_2:all:: -no-emul-boot cd -o",
         )?;
+        xorriso.env("SOURCE_DATE_EPOCH", JANUARY_1_1980);
         process::checked_output(xorriso.arg(&file).current_dir(scratch.path()), TOOL_TIMEOUT)?;
         Ok(file)
     }

@@ -96,6 +96,10 @@ fn secret(file: &Path) -> Result<[u8; 32]> {
         }
         create_secret(file, &secret)?;
     }
+    read_secret(file)
+}
+
+pub(crate) fn read_secret(file: &Path) -> Result<[u8; 32]> {
     let bytes = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     bytes
         .try_into()

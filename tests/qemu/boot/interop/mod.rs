@@ -4,3 +4,4 @@ mod bochs;
 mod images;
 mod kvm;
 mod media;
+mod release;

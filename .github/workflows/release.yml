@@ -1,0 +1,53 @@
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  # Nothing is cached, so no other workflow can change what is signed.
+  build:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    environment: release
+    container:
+      image: rust:1.95.0-bookworm
+      # The build needs a mount namespace.
+      options: --privileged --init
+    env:
+      RUSTUP_TOOLCHAIN: 1.95.0
+    steps:
+      - uses: actions/checkout@v4
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - name: The tag is the workspace's version
+        run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - run: xtask/release/pin-debian.sh
+      - run: rustup target add x86_64-unknown-none wasm32-wasip1
+      - run: cargo xtask doctor --install --yes --for linux-containers --for iso --for qcow2 --for vm-bios
+      - name: Write the update key
+        env:
+          UPDATE_KEY: ${{ secrets.UPDATE_KEY }}
+        run: printenv UPDATE_KEY | base64 --decode >"$RUNNER_TEMP/update.key"
+      - run: cargo xtask release --update-key "$RUNNER_TEMP/update.key"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: target/dist
+
+  draft:
+    needs: build
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: dist
+      - run: sha256sum --check SHA256SUMS
+      - env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+        run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "RayOS ${GITHUB_REF_NAME#v}" --notes "See CHANGELOG.md." ./*
