@@ -1,6 +1,6 @@
-//! A cluster of an earlier version is updated node by node.
+//! This version reads the disks of the last release, and forms a cluster with it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -14,6 +14,9 @@ use super::client::{self, TIMEOUT};
 
 /// The oldest version from which an update must work.
 const OLD_COMMIT: &str = "372a9537";
+/// A node's disk, as the last release has written it; see `docs/contributing/releasing.md`.
+const RELEASED_DISK: &str = "tests/disks/release.tar.gz";
+const AUTHORITY_FILE: &str = "authority.pem";
 const BUILD_TIMEOUT: Duration = Duration::from_secs(3600);
 const KEY: &str = "AAAAC3NzaC1lZDI1NTE5AAAAIM5xqtEIz43N32X/BF/CzGD+QbotLAtfuV8stLSNx4Go";
 
@@ -61,21 +64,19 @@ fn curl(cluster: &Cluster, node: u8, port: u16, path: &str, options: &[&str]) ->
     process::checked_output(curl.arg(format!("http://127.0.0.1:{port}{path}")), TIMEOUT)
 }
 
-fn fill(cluster: &mut Cluster) -> Result<()> {
+fn upload(cluster: &Cluster, node: u8, name: &str) -> Result<()> {
     let scratch = TempDir::new()?;
-    let program = scratch.path().join("web.wasm");
-    std::fs::write(
-        &program,
-        rayos_sim::programs::compile("web").map_err(anyhow::Error::msg)?,
-    )?;
-    for node in 1..=3 {
-        curl(
-            cluster,
-            node,
-            80,
-            "/images/web",
-            &["-T", &program.to_string_lossy()],
-        )?;
+    let file = scratch.path().join(name);
+    let program = rayos_sim::programs::compile(name).map_err(anyhow::Error::msg)?;
+    std::fs::write(&file, program)?;
+    let path = format!("/images/{name}");
+    curl(cluster, node, 80, &path, &["-T", &file.to_string_lossy()]).map(drop)
+}
+
+fn fill(cluster: &mut Cluster) -> Result<()> {
+    for node in cluster.node_numbers() {
+        upload(cluster, node, "web")?;
+        upload(cluster, node, "hello")?;
         client::run(
             cluster.session(node)?,
             &format!(
@@ -95,11 +96,30 @@ fn fill(cluster: &mut Cluster) -> Result<()> {
     ] {
         client::run(cluster.session(1)?, line)?;
     }
-    expect(cluster, 1, "diststore put pics/cat meow", "stored")
+    expect(cluster, 1, "diststore put pics/cat meow", "stored")?;
+    for line in [
+        "put note.txt oldfile",
+        "user create alice --role operator",
+        "storage create local --size 1M",
+        "storage write local 5000 hello",
+        "storage snapshot local monday",
+        "storage create shared --type distributed --size 1M",
+        "storage write shared 0 blocks",
+        "storage snapshot shared tuesday",
+        "cron create report @yearly --image hello",
+        "cron run report",
+        "backup target add daily backups",
+        "backup create daily",
+        // The backup has made a snapshot of the store, so this is only in its log.
+        "kv set late entry",
+    ] {
+        client::run(cluster.session(1)?, line)?;
+    }
+    Ok(())
 }
 
 fn check(cluster: &mut Cluster, authority: &str) -> Result<()> {
-    for node in 1..=3 {
+    for node in cluster.node_numbers() {
         for (line, part) in [
             ("kv get old", "data"),
             ("kv set new data", "OK"),
@@ -117,13 +137,77 @@ fn check(cluster: &mut Cluster, authority: &str) -> Result<()> {
         }
         curl(cluster, node, 8000, "/", &["-H", "Host: web"])?;
     }
-    expect(cluster, 1, "ssh keys", "me@home")
+    for (line, part) in [
+        ("ssh keys", "me@home"),
+        ("user list", "alice"),
+        ("kv get late", "entry"),
+        ("cat note.txt", "oldfile"),
+        ("storage read local 5000 --count 5", "hello"),
+        ("storage read shared 0 --count 6", "blocks"),
+        ("storage snapshots", "monday"),
+        ("storage snapshots", "tuesday"),
+        ("cron logs report --run 1", "hello from a container"),
+        ("cluster timeline --since 7d --service web", "deployed"),
+        ("backup verify daily", "verified"),
+        ("audit verify", "on disk"),
+    ] {
+        expect(cluster, 1, line, part)?;
+    }
+    Ok(())
+}
+
+fn plan(nodes: u8) -> ClusterConfig {
+    let mut plan = ClusterConfig::bootstrapped(nodes, "token=boot-token");
+    plan.machine = plan.machine.memory_mib(256);
+    plan
+}
+
+/// Boots one node with its disk in `directory`. The date is fixed, so that nothing on a kept disk expires.
+fn boot_alone(directory: &Path, date: &str) -> Result<Cluster> {
+    let mut plan = plan(1);
+    plan.machine = plan.machine.qemu_args(&["-rtc", &format!("base={date}")]);
+    plan.disks = Some(directory.into());
+    plan.disk_bytes = 512 << 20;
+    Cluster::boot(&plan)
+}
+
+fn tar(action: &str, directory: &Path) -> Result<()> {
+    let mut tar = Command::new("tar");
+    tar.current_dir(directory)
+        .args([action, "--sparse", "--gzip", "--file"])
+        .arg(workspace::root().join(RELEASED_DISK))
+        .args(["node1/disk0.img", AUTHORITY_FILE]);
+    process::checked_output(&mut tar, TIMEOUT).map(drop)
+}
+
+fn rewrite_released_disk() -> Result<()> {
+    let scratch = TempDir::new()?;
+    let cluster = &mut boot_alone(scratch.path(), "2030-03-01T12:00:00")?;
+    fill(cluster)?;
+    let authority = client::run(cluster.session(1)?, "tls authority")?;
+    check(cluster, &authority)?;
+    std::fs::write(scratch.path().join(AUTHORITY_FILE), authority)?;
+    cluster.run(1, "poweroff --force")?;
+    cluster.session(1)?.wait_for_exit(TIMEOUT)?;
+    tar("--create", scratch.path())
+}
+
+#[test]
+fn the_released_disk_keeps_its_data_and_settings() -> Result<()> {
+    if std::env::var_os("RAYOS_REWRITE").is_some() {
+        rewrite_released_disk()?;
+    }
+    let scratch = TempDir::new()?;
+    tar("--extract", scratch.path())?;
+    let authority = std::fs::read_to_string(scratch.path().join(AUTHORITY_FILE))?;
+    let cluster = &mut boot_alone(scratch.path(), "2030-03-01T13:00:00")?;
+    check(cluster, &authority)
 }
 
 #[test]
 #[ignore = "building an old kernel takes minutes"]
 fn an_old_cluster_keeps_its_data_and_settings_at_every_step() -> Result<()> {
-    let mut plan = ClusterConfig::bootstrapped(3, "token=boot-token");
+    let mut plan = plan(3);
     // QEMU boots the kernel that is named last.
     let old = old_kernel()?;
     plan.machine = plan.machine.qemu_args(&["-kernel", &old.to_string_lossy()]);

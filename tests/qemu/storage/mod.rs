@@ -1,7 +1,6 @@
 //! Files, volumes and logs.
 
 mod backup;
-mod compatibility;
 mod encryption;
 pub mod files;
 mod power_cut;
