@@ -198,11 +198,17 @@ impl<B: Backend> Repository<B> {
         self.confirm_lock(file.is_exclusive).await
     }
 
-    pub async fn unlock(&mut self) {
-        if let Some((name, _)) = self.lock.take() {
-            // A lock that stays behind becomes stale.
-            let _ = self.backend.remove(&name).await;
+    /// Returns whether the lock is known to be gone.
+    pub async fn unlock(&mut self) -> bool {
+        match self.lock.take() {
+            Some((name, _)) => self.backend.remove(&name).await.is_ok(),
+            None => false,
         }
+    }
+
+    /// Removes the lock of an operation that was interrupted. Only its owner can know that.
+    pub async fn remove_lock(&mut self, owner: &str) -> Result {
+        self.backend.remove(&format!("locks/{owner}")).await
     }
 
     /// Adds the numbers that name the files of a folder to `found`, in order, until there are `wanted`.

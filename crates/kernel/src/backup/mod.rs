@@ -51,6 +51,9 @@ pub const ENTRY: SubsystemEntry = SubsystemEntry {
 const TABLE: &str = "backups";
 /// The targets whose last backup had a problem, so that a reboot does not resolve the alert.
 const SAVED_LIST: &str = "backup-problems";
+/// The targets that this node has locked, so that it can unlock them after a power cut.
+const SAVED_LOCKS: &str = "backup-locks";
+const UNLOCK_INTERVAL: Duration = Duration::from_secs(60);
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(600);
 /// Large backups take days on a slow link. Each request has its own timeout.
@@ -95,11 +98,25 @@ impl BackupTarget {
         self.node == cx.config.current().node() || (!is_up && cx.get::<Database>().is_leader())
     }
 
-    /// Names the snapshots of one repository, whose lock guards them. Each node has its own directory.
+    /// Whether all nodes write to one repository. A directory is on each node's own disk.
+    fn is_shared(&self) -> bool {
+        let location = backend::Location::parse(&self.location);
+        matches!(location, Ok(backend::Location::Bucket(_)))
+    }
+
+    /// Whether a person must choose another node. For a shared repository, the leader succeeds one that was removed.
+    fn is_orphaned(&self, cx: &KernelContext) -> bool {
+        let was_member = cx.get::<Cluster>().keyring().nodes.contains_key(&self.node);
+        let has_successor = was_member && self.is_shared();
+        is_outside_cluster(cx, self.node) && !has_successor
+    }
+
+    /// Names the snapshots of one repository, whose lock guards them.
     fn snapshot_series(&self, name: &str, node: u8) -> String {
-        match backend::Location::parse(&self.location) {
-            Ok(backend::Location::Bucket(_)) => name.into(),
-            _ => format!("{name}:{node}"),
+        if self.is_shared() {
+            name.into()
+        } else {
+            format!("{name}:{node}")
         }
     }
 }
@@ -168,12 +185,14 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
 struct TargetState {
     target: BackupTarget,
     is_overdue: bool,
-    /// Whether the scheduling node is no member.
     is_orphaned: bool,
     /// What went wrong with this node's last backup, and when that began.
     problem: Option<String>,
     began_secs: u64,
     retry_at: Instant,
+    /// The name under which this node may have a lock in the repository.
+    lock_owner: Option<String>,
+    unlock_at: Instant,
 }
 
 #[derive(Default)]
@@ -200,6 +219,15 @@ fn is_outside_cluster(cx: &KernelContext, node: u8) -> bool {
     let database = cx.get::<Database>();
     let is_member = database.member_roles().any(|(member, _)| member == node);
     database.has_leader() && !is_member && node != cx.config.current().node()
+}
+
+fn set_lock_owner(cx: &mut KernelContext, name: &str, owner: Option<String>) {
+    if let Some(state) = cx.get_mut::<Backups>().targets.get_mut(name)
+        && state.lock_owner != owner
+    {
+        state.lock_owner = owner;
+        cx.is_unsaved = true;
+    }
 }
 
 fn interval_start(cx: &KernelContext, name: &str) -> Option<u64> {
@@ -286,6 +314,28 @@ impl Backups {
         }
     }
 
+    /// While this node is up, its lock keeps the others out, and one of them may run the schedule by now.
+    fn remove_abandoned_lock(&mut self, cx: &mut KernelContext) {
+        // A node that reaches no leader is unlikely to reach the repository.
+        if self.running.is_some() || !cx.get::<Database>().has_leader() {
+            return;
+        }
+        for (name, state) in &mut self.targets {
+            if cx.now() >= state.unlock_at
+                && let Some(owner) = state.lock_owner.clone()
+            {
+                state.unlock_at = cx.now() + UNLOCK_INTERVAL;
+                let title = format!("the unlocking of {name}");
+                let name = name.clone();
+                let task = cx.start_task(TIMEOUT, async move |task| {
+                    Box::pin(operations::remove_lock(task, name, owner)).await
+                });
+                self.running = Some((title, task));
+                return;
+            }
+        }
+    }
+
     fn start_backup(
         &mut self,
         cx: &mut KernelContext,
@@ -339,6 +389,7 @@ impl Subsystem for Backups {
             return;
         }
         self.check_at = cx.now() + CHECK_INTERVAL;
+        self.remove_abandoned_lock(cx);
         let now_secs = unix_secs(cx);
         let mut due = None;
         for (name, state) in &mut self.targets {
@@ -347,7 +398,7 @@ impl Subsystem for Backups {
             let Some(interval) = state.target.interval_secs() else {
                 continue;
             };
-            state.is_orphaned = is_outside_cluster(cx, state.target.node);
+            state.is_orphaned = state.target.is_orphaned(cx);
             let Some(start) = interval_start(cx, name) else {
                 // The first backup waits for one interval, so that a half-restored cluster displaces no good one.
                 let update = TableUpdate::new(TABLE).require(name, FieldCondition::Absent);
@@ -379,9 +430,17 @@ impl Subsystem for Backups {
     fn save(&self, saved: &mut SavedSettings) {
         let failed = self.targets.iter().filter(|(_, it)| it.problem.is_some());
         saved.put_list(SAVED_LIST, failed.map(|(name, it)| (name, it.began_secs)));
+        let targets = self.targets.iter();
+        let locks = targets.filter_map(|(name, it)| Some((name, it.lock_owner.as_ref()?)));
+        saved.put_list(SAVED_LOCKS, locks);
     }
 
     fn restore(&mut self, _: &mut KernelContext, saved: &SavedSettings) {
+        for (name, owner) in saved.list::<(String, String)>(SAVED_LOCKS) {
+            if let Some(state) = self.targets.get_mut(&name) {
+                state.lock_owner = Some(owner);
+            }
+        }
         for (name, began_secs) in saved.list::<(String, u64)>(SAVED_LIST) {
             if let Some(state) = self.targets.get_mut(&name) {
                 state.problem = Some("failed or was incomplete; see cluster timeline".into());

@@ -1,8 +1,9 @@
 //! Creates, prunes, verifies and restores backups.
 
 use super::backend::{self, Reader, TargetBackend, Writer};
+use super::commands::find_target;
 use super::selection::{RestoreOptions, Selection};
-use super::{BackupTarget, Lookup, coverage, is_abandoned, unix_secs, volumes};
+use super::{BackupTarget, Lookup, coverage, is_abandoned, set_lock_owner, unix_secs, volumes};
 use crate::cluster::Cluster;
 use crate::cluster::kv::backup as store;
 use crate::cluster::objects::{self, ObjectStore, catalog_of};
@@ -72,10 +73,12 @@ pub(super) async fn change_and_prune(
             .iter()
             .any(|it| owner.starts_with(&format!("node{it}-")))
     };
+    let owner = format!("node{node}-{pool:x}");
+    if target.is_shared() {
+        task.with(|cx, _| set_lock_owner(cx, name, Some(owner.clone())));
+    }
     let locked = async {
-        repository
-            .lock(&format!("node{node}-{pool:x}"), &is_down)
-            .await?;
+        repository.lock(&owner, &is_down).await?;
         // A leftover that stays must not prevent a backup. The next one tries again.
         let _ = delete_leftovers(task, &mut repository, &series).await;
         let answer = work(task, &mut repository).await;
@@ -88,8 +91,19 @@ pub(super) async fn change_and_prune(
         }
     };
     let result = locked.await;
-    repository.unlock().await;
+    if repository.unlock().await {
+        task.with(|cx, _| set_lock_owner(cx, name, None));
+    }
     result
+}
+
+/// Removes the lock that an interrupted operation of this node has left behind.
+pub(super) async fn remove_lock(mut task: TaskContext, name: String, owner: String) -> Result {
+    let (target, keys) = task.with(|cx, _| find_target(cx, &name))?;
+    let mut repository = backend::open(&mut task, &target, keys).await?;
+    repository.remove_lock(&owner).await?;
+    task.with(|cx, _| set_lock_owner(cx, &name, None));
+    Ok(())
 }
 
 /// Deletes the snapshots that the next backup does not build on, and the volume of an interrupted restore.

@@ -15,6 +15,7 @@ use rayos_sim::{DiskSettings, Settings, SimDisk, World, programs};
 use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
 
 const SECOND: Duration = Duration::from_secs(1);
+const URL: &str = "http://10.77.0.9:9000/vault/prod";
 
 /// Runs commands that are separated by semicolons, and returns their answers.
 fn run(world: &mut World, node: usize, lines: &str) -> String {
@@ -58,6 +59,25 @@ fn single() -> World {
     world
 }
 
+/// Three nodes with the target `far` on a fourth machine, and the target's keys.
+fn cluster_with_vault() -> (World, String) {
+    let lan = Segment::new(0);
+    let mut machines = Settings::founding_nodes(&lan, 3, "");
+    machines.push(lan_node(&lan, 9, DiskSettings::ssd(64), ""));
+    let mut world = World::with_formatted_disks(machines, SECOND);
+    let mut keys = run(
+        &mut world,
+        3,
+        "diststore start --replicas 1; diststore put vault/a b; diststore keys create backup",
+    );
+    world.put_file(0, "keys", keys.as_bytes()).unwrap();
+    keys += &world.exec_ok(
+        0,
+        &format!("backup target add far {URL} --credentials keys"),
+    );
+    (world, keys)
+}
+
 fn sectors(world: &mut World, node: usize) -> impl Iterator<Item = (usize, &[u8])> {
     let disk = world.machine(node).disks[0].durable_contents();
     disk.chunks(512).enumerate().filter(|it| it.1 != [0; 512])
@@ -65,28 +85,14 @@ fn sectors(world: &mut World, node: usize) -> impl Iterator<Item = (usize, &[u8]
 
 #[test]
 fn a_backup_on_s3_brings_back_a_cluster_that_lost_all_disks() {
-    const URL: &str = "http://10.77.0.9:9000/vault/prod";
     const VIEW: &str = "kv get greeting; storage read disk 900G --count 16; storage keys get things a; storage keys get tree dir/b; \
         storage read shared 200K --count 16; diststore list; diststore get notes/a; \
         containers images; containers secrets; sum data/deep/noise";
-    let lan = Segment::new(0);
-    let mut machines = Settings::founding_nodes(&lan, 3, "");
-    machines.push(lan_node(&lan, 9, DiskSettings::ssd(64), ""));
-    let world = &mut World::with_formatted_disks(machines, SECOND);
-    let mut keys = run(
-        world,
-        3,
-        "diststore start --replicas 1; diststore put vault/a b; diststore keys create backup",
-    );
-    world.put_file(0, "keys", keys.as_bytes()).unwrap();
+    let (mut world, keys) = cluster_with_vault();
+    let world = &mut world;
     world
         .put_file(0, "hello.wasm", &programs::compile("hello").unwrap())
         .unwrap();
-    keys += &run(
-        world,
-        0,
-        &format!("backup target add far {URL} --credentials keys"),
-    );
     run(
         world,
         0,
@@ -303,6 +309,41 @@ fn another_node_takes_over_a_schedule_and_all_warn_when_it_is_overdue() {
     assert_contains(&status, "the backup to broken is overdue");
     assert_contains(&run(world, 0, "monitor alerts"), "backup-overdue");
     assert!(!status.contains("the backup to far"), "{status}");
+}
+
+#[test]
+fn a_node_that_lost_power_in_a_backup_does_not_lock_the_others_out() {
+    let world = &mut cluster_with_vault().0;
+    world.run_for(Duration::from_secs(2));
+    world.feed(1, b"backup create far\n");
+    let has_locked = (0..1000).any(|_| {
+        world.run_for(Duration::from_millis(1));
+        let files = run(world, 3, "diststore list");
+        // The marker follows the lock.
+        files.contains("locks/node2") && files.contains("repository")
+    });
+    assert!(has_locked);
+    world.power_cycle(1);
+    world.run_for(Duration::from_secs(8));
+    assert_contains(&run(world, 0, "backup create far"), "created backup");
+}
+
+#[test]
+fn only_a_directory_target_needs_a_person_when_its_node_is_removed() {
+    let world = &mut cluster_with_vault().0;
+    for (name, location) in [("far", URL), ("near", "backups")] {
+        let add = format!("backup target add {name} {location} --every 1h --node 3");
+        run(world, 0, &add);
+    }
+    world.run_for(Duration::from_secs(2));
+    world.crash(2);
+    world.run_for(Duration::from_secs(2));
+    run(world, 0, "cluster remove 3");
+    world.run_for(Duration::from_secs(6));
+    let status = run(world, 0, "status problems");
+    assert_contains(&status, "the backup to near runs on the leader");
+    assert!(!status.contains("the backup to far"), "{status}");
+    assert!(!status.contains("node 3 is down"), "{status}");
 }
 
 /// Counts the snapshots of backups in the catalog's record of a volume.
