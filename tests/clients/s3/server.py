@@ -1,4 +1,4 @@
-"""An S3 server in memory whose signatures botocore checks: server.py ADDRESS PORT SECRET. Any bucket exists."""
+"""An S3 server in memory whose signatures botocore checks: server.py ADDRESS PORT SECRET [PAGE]. Any bucket exists."""
 
 import hashlib
 import re
@@ -10,9 +10,9 @@ from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-ADDRESS, PORT, SECRET = sys.argv[1:]
+ADDRESS, PORT, SECRET = sys.argv[1:4]
 # Short pages make clients continue their listings.
-PAGE = 2
+PAGE = int(sys.argv[4]) if len(sys.argv) > 4 else 2
 objects = {}
 
 

@@ -4,18 +4,12 @@ mod interop {
     use rayos_tests::lab::guest::Guest;
     use rayos_tests::lab::server::Server;
     use rayos_tests::lab::{HOST, Lab};
-    use std::time::Duration;
 
     #[test]
     fn botocore_accepts_the_requests_of_a_backup() -> anyhow::Result<()> {
         let lab = Lab::new()?;
-        let script = xtask::workspace::root().join("tests/clients/s3/server.py");
-        let script = script.display().to_string();
-        let host = HOST.to_string();
-        let arguments = [script.as_str(), host.as_str(), "9000", "right"];
-        let mut server = Server::start(&lab, "s3", "/usr/bin/python3", arguments)?;
+        let _server = Server::s3(&lab, "right", 2)?;
         let mut guest = Guest::boot_with_disk(&lab, lab.machine(), 64)?;
-        server.wait_for_log("listening", Duration::from_secs(60))?;
         let add = format!(
             "backup target add far http://{HOST}:9000/bucket/a/b --keep 2 --credentials s3.key"
         );

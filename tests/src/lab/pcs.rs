@@ -15,13 +15,14 @@ use anyhow::{Context, Result, ensure};
 use rayos_sim::framed::{Answer, Decoder};
 use xtask::container_runtime;
 use xtask::deadline::Deadline;
-use xtask::image::{BootFiles, Bundle, Firmware};
+use xtask::image::{BootFiles, Bundle, Firmware, update};
 use xtask::qemu::devices::{Device, HardwareModel, NetBackend};
 use xtask::qemu::{Boot, BootMedium, BootSource, Machine, QemuConfig};
 
 use super::dhcp_server::DhcpServer;
 use super::{BRIDGE, Lab, shell};
 use crate::docker::DockerCli;
+use crate::report::Report;
 use crate::{poll, screen};
 
 pub const FLOATING: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 250));
@@ -29,6 +30,7 @@ pub const FLOATING_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 
 /// Only detects hangs.
 pub const WITHIN: Duration = Duration::from_secs(300);
 
+const UPDATE_KEY: [u8; 32] = [7; 32];
 const LEASE_SECONDS: u32 = 3600;
 /// The client accepts the first host key that it sees, and no other.
 pub const SSH_OPTIONS: &str = "-F none -i key -o BatchMode=yes -o LogLevel=error \
@@ -45,6 +47,7 @@ pub struct Site {
     _dhcp: DhcpServer,
     pub lab: Lab,
     stick: BootSource,
+    files: BootFiles,
     /// The memory of each PC.
     pub memory_mib: u32,
     pub disk_bytes: u64,
@@ -70,13 +73,14 @@ impl Site {
             _dhcp: DhcpServer::dnsmasq(&lab, LEASE_SECONDS, &[])?,
             lab,
             stick: BootSource::Image(image),
+            files,
             memory_mib: 256,
             disk_bytes: 768 << 20,
         })
     }
 
     pub fn for_linux_containers() -> Result<Site> {
-        let mut files = boot_files("")?;
+        let mut files = boot_files(&update::key_setting(&UPDATE_KEY))?;
         files.add_bundle(Bundle {
             compiler: None,
             linux_runtime: Some(fs::read(container_runtime::build()?)?),
@@ -85,6 +89,11 @@ impl Site {
         site.memory_mib = 2048;
         site.disk_bytes = 8 << 30;
         Ok(site)
+    }
+
+    /// Signs the stick's own files as an update for the PCs of `for_linux_containers`.
+    pub fn sign_update(&self, name: &str) -> Result<Vec<u8>> {
+        update::sign_package(&self.files.kernel, &self.files.bundle, name, &UPDATE_KEY)
     }
 
     /// Installs the nodes 1 to 3, and gives them the floating addresses and the client's SSH key.
@@ -115,18 +124,18 @@ impl Site {
 
     /// Installs new PCs, and boots them without the stick.
     pub fn install(&self, numbers: RangeInclusive<u8>) -> Result<Vec<Pc>> {
-        let install = |number| {
+        let install = |number: u8| -> Result<Pc> {
             File::create(self.disk(number))?.set_len(self.disk_bytes)?;
             self.lab.namespace().add_tap(&tap(number))?;
             self.connect(number)?;
             self.start(number, &self.stick)?.confirm("install disk0")?;
             self.boot(number)
         };
-        std::thread::scope(|scope| {
-            let threads = Vec::from_iter(numbers.map(|it| scope.spawn(move || install(it))));
-            let results = threads.into_iter().map(|it| it.join().expect("no panic"));
-            results.collect()
-        })
+        start_together(numbers, install)
+    }
+
+    pub fn boot_all(&self, numbers: &[u8]) -> Result<Vec<Pc>> {
+        start_together(numbers.iter().copied(), |number| self.boot(number))
     }
 
     /// Switches an installed PC on.
@@ -258,6 +267,14 @@ impl Pc {
         self.run(command.trim()).map(drop)
     }
 
+    pub fn report(&mut self, line: &str) -> Result<Report> {
+        Report::parse(self.run(&format!("{line} | json"))?.trim())
+    }
+
+    pub fn holds_address(&mut self) -> Result<bool> {
+        Ok(self.run("cluster address | json")?.contains("\"holding\""))
+    }
+
     pub fn admit(&mut self, blank: &mut Pc) -> Result<()> {
         let command = blank.retry("cluster code")?;
         self.run(command.trim()).map(drop)
@@ -283,6 +300,29 @@ impl Write for SerialSink {
     fn flush(&mut self) -> std::io::Result<()> {
         self.log.flush()
     }
+}
+
+/// Waits until a PC has a role, and returns its number.
+pub fn find(pcs: &mut [Pc], has_role: impl Fn(&mut Pc) -> Result<bool>) -> Result<u8> {
+    poll::until("a PC with the role", WITHIN, || {
+        for pc in pcs.iter_mut() {
+            if has_role(pc)? {
+                return Ok(Some(pc.number));
+            }
+        }
+        Ok(None)
+    })
+}
+
+fn start_together(
+    numbers: impl Iterator<Item = u8>,
+    start: impl Fn(u8) -> Result<Pc> + Copy + Send,
+) -> Result<Vec<Pc>> {
+    std::thread::scope(|scope| {
+        let threads = Vec::from_iter(numbers.map(|it| scope.spawn(move || start(it))));
+        let results = threads.into_iter().map(|it| it.join().expect("no panic"));
+        results.collect()
+    })
 }
 
 fn tap(number: u8) -> String {

@@ -6,9 +6,9 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use xtask::process;
+use xtask::{process, workspace};
 
-use super::Lab;
+use super::{HOST, Lab};
 use crate::poll;
 
 #[derive(Debug)]
@@ -49,6 +49,24 @@ impl Server {
         let settings = ["local stratum 10", "allow all", "cmdport 0", &pid];
         let arguments = [&["-d", "-x", "-u", "root"], &settings, more_settings].concat();
         Server::start(lab, "chronyd", "chronyd", arguments)
+    }
+
+    /// Starts an S3 server on port 9000, which keeps its objects in memory.
+    pub fn s3(lab: &Lab, secret_key: &str, keys_per_page: usize) -> anyhow::Result<Server> {
+        let script = workspace::root().join("tests/clients/s3/server.py");
+        let script = script.display().to_string();
+        let host = HOST.to_string();
+        let page = keys_per_page.to_string();
+        let arguments = [
+            script.as_str(),
+            host.as_str(),
+            "9000",
+            secret_key,
+            page.as_str(),
+        ];
+        let mut server = Server::start(lab, "s3", "/usr/bin/python3", arguments)?;
+        server.wait_for_log("listening", Duration::from_secs(60))?;
+        Ok(server)
     }
 
     /// The server's output so far.

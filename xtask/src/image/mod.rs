@@ -147,7 +147,7 @@ pub struct BootFiles {
     bios_loader: Vec<u8>,
     /// The certificate of a signed loader, in the DER form that firmware enrols.
     certificate: Option<Vec<u8>>,
-    bundle: Bundle,
+    pub bundle: Bundle,
     vm_bios: Option<Vec<u8>>,
 }
 

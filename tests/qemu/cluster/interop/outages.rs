@@ -5,7 +5,7 @@ use std::net::{IpAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use rayos_tests::lab::pcs::{FLOATING, FLOATING_V6, Pc, Site, WITHIN, boot_files, retry};
+use rayos_tests::lab::pcs::{FLOATING, FLOATING_V6, Pc, Site, WITHIN, boot_files, find, retry};
 use rayos_tests::poll;
 
 const ADDRESSES: [IpAddr; 2] = [FLOATING, FLOATING_V6];
@@ -36,19 +36,9 @@ fn take_holder(site: &Site, pcs: &mut Vec<Pc>) -> Result<Pc> {
     for address in ADDRESSES {
         retry("the page", || get(site, address, WITHIN))?;
     }
-    let index = poll::until("a holder", WITHIN, || {
-        for (index, pc) in pcs.iter_mut().enumerate() {
-            if is_holding(pc)? {
-                return Ok(Some(index));
-            }
-        }
-        Ok(None)
-    })?;
-    Ok(pcs.remove(index))
-}
-
-fn is_holding(pc: &mut Pc) -> Result<bool> {
-    Ok(pc.run("cluster address | json")?.contains("\"holding\""))
+    let holder = find(pcs, Pc::holds_address)?;
+    let index = pcs.iter().position(|it| it.number == holder);
+    Ok(pcs.remove(index.context("no holder")?))
 }
 
 /// Waits until both addresses are served again, and prints how long after the start of `fault` that was.
@@ -116,7 +106,7 @@ fn the_floating_addresses_outlive_their_holder() -> Result<()> {
 
     let mut holder = take_holder(&site, &mut pcs)?;
     measure_gaps(&site, "holder cut off", || site.cut_off(holder.number))?;
-    ensure!(!is_holding(&mut holder)?, "two nodes hold the addresses");
+    ensure!(!holder.holds_address()?, "two nodes hold the addresses");
     site.ssh("kv set cut yes")?;
     site.connect(holder.number)?;
     pcs.push(holder);
@@ -221,6 +211,6 @@ fn one_pc_of_three_is_rescued_and_two_blank_ones_make_it_whole() -> Result<()> {
     // The new nodes have everything, and keep the old one out by themselves.
     drop(survivor);
     clients.expect(&site, "cherries")?;
-    ensure!(!is_holding(&mut returned)?);
+    ensure!(!returned.holds_address()?);
     new[0].wait_for_count("raft nodes", "voter", 3)
 }

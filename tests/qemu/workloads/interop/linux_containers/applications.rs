@@ -1,25 +1,27 @@
-//! The projects of `tests/applications` on three PCs, through power cuts.
+//! The projects of `tests/applications` on three PCs.
 //!
 //! The clients know only the cluster's address.
 
 mod compose;
+mod job;
+mod load;
 mod prometheus;
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::io::{BufReader, Write};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::Instant;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use rayos_tests::lab::pcs::{self, FLOATING, Pc, SSH_OPTIONS, Site, WITHIN};
 use rayos_tests::lab::{self, HOST};
-use rayos_tests::poll;
 use rayos_tests::report::Report;
 use xtask::registry::{self, StockRegistry};
-use xtask::serve_once::serve_once_at;
+use xtask::serve_once::read_message;
 use xtask::workspace;
 
 const NODES: [u8; 3] = [1, 2, 3];
@@ -32,8 +34,6 @@ const SERVICES: [&str; 4] = [
 ];
 /// The address of `www.example.test`, which the PCs reach through their gateway.
 const OUTSIDE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 7);
-/// A writer is under way when this many of its writes are acknowledged.
-const WRITES_MIN: usize = 3;
 
 /// The numbers that an application has acknowledged.
 #[derive(Default)]
@@ -49,9 +49,20 @@ impl Acknowledged {
     }
 }
 
+/// Answers an HTTP request with its path, so that no two pages are equal.
+fn echo_path(mut stream: TcpStream) -> Result<()> {
+    stream.set_read_timeout(Some(WITHIN))?;
+    let (head, _) = read_message(BufReader::new(&stream))?;
+    let path = head.split(' ').nth(1).context("no path")?;
+    let length = path.len();
+    let response = format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n{path}");
+    Ok(stream.write_all(response.as_bytes())?)
+}
+
 struct ApplicationSite {
     site: Site,
     packages: PathBuf,
+    outside_port: u16,
     started_at: Instant,
     /// No two writes have the same number, so a later one cannot hide a loss.
     next_number: AtomicU32,
@@ -64,8 +75,18 @@ impl ApplicationSite {
     fn new() -> Result<Self> {
         let site = Site::for_linux_containers()?;
         site.lab.add_address(OUTSIDE)?;
+        let listener = site
+            .lab
+            .in_namespace(|| Ok(TcpListener::bind((OUTSIDE, 0))?))?;
+        let outside_port = listener.local_addr()?.port();
+        thread::spawn(move || {
+            for stream in listener.incoming().map_while(Result::ok) {
+                thread::spawn(move || echo_path(stream));
+            }
+        });
         Ok(Self {
             site,
+            outside_port,
             packages: registry::application_packages()?,
             started_at: Instant::now(),
             next_number: AtomicU32::new(1),
@@ -108,9 +129,17 @@ impl ApplicationSite {
         lab::shell(&self.site.lab, &line)
     }
 
+    fn new_number(&self) -> u32 {
+        self.next_number.fetch_add(1, Ordering::Relaxed)
+    }
+
+    fn fetch(&self, number: u32) -> Result<String> {
+        self.client(&format!("fetch {number} {}", self.outside_port))
+    }
+
     /// Gives an application a new number, and returns it once that is acknowledged.
     fn write(&self, action: &str) -> Result<u32> {
-        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        let number = self.new_number();
         self.client(&format!("{action} {number}"))?;
         Ok(number)
     }
@@ -159,13 +188,9 @@ impl ApplicationSite {
 
     /// Checks that each application does new work, and has all that it has acknowledged.
     fn verify(&self) -> Result<()> {
-        self.retry("fetch", || {
-            let serve = || serve_once_at(OUTSIDE, b"from outside".into());
-            let (port, _) = self.site.lab.in_namespace(serve)?;
-            let page = self.client(&format!("fetch {port}"))?;
-            ensure!(page == "from outside", "{page}");
-            Ok(())
-        })?;
+        let number = self.new_number();
+        let page = self.retry("fetch", || self.fetch(number))?;
+        ensure!(page == format!("/{number}"), "page {number} is {page:?}");
         let write = |action: &str| self.retry(action, || self.write(action));
         let record = write("add-record")?;
         self.read(&format!("record {record}"), record)?;
@@ -178,40 +203,13 @@ impl ApplicationSite {
             ("reports", &self.reports, report),
         ] {
             acknowledged.add(newest);
+            // Other clients may write during the read.
+            let expected = acknowledged.all();
             let found = self.read(action, newest)?;
-            let lost = &acknowledged.all() - &found;
+            let lost = &expected - &found;
             ensure!(lost.is_empty(), "lost the {action} {lost:?}");
         }
         Ok(())
-    }
-
-    /// Calls `cut_power` while clients add rows and records.
-    fn write_during(&self, cut_power: impl FnOnce()) -> Result<()> {
-        let is_over = &AtomicBool::new(false);
-        let writers = [("add-row", &self.rows), ("add-record", &self.records)];
-        thread::scope(|scope| {
-            for (action, acknowledged) in writers {
-                scope.spawn(move || {
-                    while !is_over.load(Ordering::Relaxed) {
-                        if let Ok(number) = self.write(action) {
-                            acknowledged.add(number);
-                        }
-                    }
-                });
-            }
-            let under_way = writers.iter().try_for_each(|(action, acknowledged)| {
-                let goal = acknowledged.all().len() + WRITES_MIN;
-                poll::until(action, WITHIN, || {
-                    Ok((acknowledged.all().len() >= goal).then_some(()))
-                })
-            });
-            if under_way.is_ok() {
-                cut_power();
-                self.log("the power is cut");
-            }
-            is_over.store(true, Ordering::Relaxed);
-            under_way
-        })
     }
 
     /// Waits until every PC has all volumes and images.
@@ -234,33 +232,15 @@ impl ApplicationSite {
         self.log(&pcs[0].retry("schedule containers")?);
         Ok(())
     }
-
-    fn outlive_power_cuts(&self, pcs: &mut Vec<Pc>) -> Result<()> {
-        self.deploy()?;
-        self.verify()?;
-        let docker = self.site.docker(FLOATING)?;
-        let services = docker.run("docker compose -p reports ps --services | sort")?;
-        ensure!(services == "db\nworker\n", "Compose sees {services:?}");
-        for victim in NODES {
-            self.wait_for_redundancy(pcs)?;
-            self.log(&format!("killing node {victim}"));
-            self.write_during(|| pcs.retain(|it| it.number != victim))?;
-            self.verify()?;
-            pcs.push(self.site.boot(victim)?);
-        }
-        self.wait_for_redundancy(pcs)?;
-        self.log("killing all nodes");
-        self.write_during(|| pcs.clear())?;
-        for number in NODES {
-            pcs.push(self.site.boot(number)?);
-        }
-        self.verify()
-    }
 }
 
 fn print_state(pc: &mut Pc) -> Result<()> {
     let listings = [
-        "status",
+        "status problems",
+        "raft nodes",
+        "cluster address",
+        "update status",
+        "backup status",
         "schedule",
         "schedule containers",
         "containers",
@@ -269,7 +249,7 @@ fn print_state(pc: &mut Pc) -> Result<()> {
         "log warn",
     ];
     let mut lines = Vec::from(listings.map(String::from));
-    lines.extend(SERVICES.map(|it| format!("schedule logs {it}")));
+    lines.extend(SERVICES.map(|it| format!("schedule logs {it} --tail 40")));
     lines.extend(SERVICES.map(|it| format!("schedule crashes {it}")));
     pc.print(&lines)
 }
@@ -281,13 +261,11 @@ fn with_cluster(test: impl FnOnce(&ApplicationSite, &mut Vec<Pc>) -> Result<()>)
     let result = test(&applications, &mut pcs);
     if let Err(error) = &result {
         applications.log(&format!("{error:#}"));
-        pcs.iter_mut().try_for_each(print_state)?;
+        for pc in &mut pcs {
+            if let Err(error) = print_state(pc) {
+                applications.log(&format!("{error:#}"));
+            }
+        }
     }
     result
-}
-
-#[test]
-#[ignore = "it recovers three applications four times"]
-fn three_applications_outlive_each_node_and_a_power_cut_of_all() -> Result<()> {
-    with_cluster(ApplicationSite::outlive_power_cuts)
 }

@@ -1,9 +1,10 @@
 //! The same projects, managed with stock `docker compose` alone.
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use rayos_tests::docker::DockerCli;
-use rayos_tests::lab::pcs::{FLOATING, Pc};
+use rayos_tests::lab::pcs::{FLOATING, find};
 
+use super::load::with_load;
 use super::{ApplicationSite, with_cluster};
 
 struct Project {
@@ -139,15 +140,6 @@ impl Compose<'_> {
     }
 }
 
-fn database_node(pcs: &mut [Pc]) -> Result<u8> {
-    for pc in pcs {
-        if pc.run("containers")?.contains(DATABASE) {
-            return Ok(pc.number);
-        }
-    }
-    bail!("no node has {DATABASE}")
-}
-
 #[test]
 #[ignore = "it starts three applications three times"]
 fn stock_compose_manages_three_applications_that_outlive_a_node() -> Result<()> {
@@ -170,8 +162,11 @@ fn stock_compose_manages_three_applications_that_outlive_a_node() -> Result<()> 
 
         applications.wait_for_redundancy(pcs)?;
         let started_at = compose.database_start_time()?;
-        let victim = database_node(pcs)?;
-        applications.write_during(|| pcs.retain(|it| it.number != victim))?;
+        let victim = find(pcs, |pc| Ok(pc.run("containers")?.contains(DATABASE)))?;
+        with_load(applications, |load| {
+            pcs.retain(|it| it.number != victim);
+            load.wait_until_served()
+        })?;
         compose.verify("second")?;
         ensure!(compose.database_start_time()? != started_at);
         let note = compose

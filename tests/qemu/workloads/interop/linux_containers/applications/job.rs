@@ -1,0 +1,347 @@
+//! The applications under load and with scheduled backups, while PCs are killed, cut off, replaced and updated.
+//!
+//! Nothing is typed to repair the cluster, except what the guides say about replacing and updating a node.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use rayos_base::prng::Prng;
+use rayos_base::seeds::{chosen_seed, short_or_long};
+use rayos_tests::lab::pcs::{FLOATING, Pc, SSH_OPTIONS, find};
+use rayos_tests::lab::server::Server;
+use rayos_tests::lab::{self, HOST};
+use xtask::workspace;
+
+use super::load::{APPLICATIONS, Load, Outages, with_load};
+use super::{ApplicationSite, NODES, PROJECTS, with_cluster};
+
+const LONG_DURATION: Duration = Duration::from_secs(3600);
+const LONG_FAULTS_MIN: usize = 20;
+/// Some warnings outlast their cause by five minutes.
+const HEALED_WITHIN: Duration = Duration::from_secs(600);
+const UPDATED_WITHIN: Duration = Duration::from_secs(1200);
+const S3_SECRET: &str = "sesame";
+const S3_KEYS_PER_PAGE: usize = 1000;
+/// Parts of the warnings that a busy host causes.
+const SLOW_HOST: [&str; 2] = ["responds slowly", "packets arrive faster"];
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fault {
+    KillDatabase,
+    KillLeader,
+    KillHolder,
+    CutOff,
+    PowerCut,
+    Replace,
+    Update,
+}
+
+impl Fault {
+    const ALL: [Self; 7] = [
+        Self::KillDatabase,
+        Self::KillLeader,
+        Self::KillHolder,
+        Self::CutOff,
+        Self::PowerCut,
+        Self::Replace,
+        Self::Update,
+    ];
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::KillDatabase => "the database's node is killed",
+            Self::KillLeader => "the leader is killed",
+            Self::KillHolder => "the holder of the address is killed",
+            Self::CutOff => "the database's node is cut off",
+            Self::PowerCut => "all nodes lose power",
+            Self::Replace => "a node is replaced by a blank PC",
+            Self::Update => "the cluster is updated",
+        }
+    }
+}
+
+struct Job<'a> {
+    applications: &'a ApplicationSite,
+    load: &'a Load<'a>,
+    pcs: &'a mut Vec<Pc>,
+    update_count: u32,
+    outages: BTreeMap<Fault, Vec<Outages>>,
+}
+
+impl Job<'_> {
+    /// Each round has every kind of fault once.
+    fn run(&mut self) -> Result<()> {
+        let duration = short_or_long(Duration::ZERO, LONG_DURATION);
+        let faults_min = short_or_long(Fault::ALL.len(), LONG_FAULTS_MIN);
+        let seed = chosen_seed().unwrap_or(0);
+        let mut prng = Prng::new(seed);
+        self.wait_until_healed()?;
+        let baseline = self.load.take_outages();
+        self.applications
+            .log(&format!("gaps without a fault: {baseline:.0?}"));
+        let start = Instant::now();
+        let mut round = Vec::new();
+        let mut count = 0;
+        while count < faults_min || start.elapsed() < duration {
+            if round.is_empty() {
+                round = Fault::ALL.to_vec();
+            }
+            let index = prng.below(round.len() as u64) as usize;
+            let fault = round.swap_remove(index);
+            count += 1;
+            let title = format!("fault {count} of seed {seed}: {}", fault.name());
+            self.applications.log(&title);
+            self.survive(fault).context(title)?;
+            // A run that fails later still leaves its figures.
+            let table = self.outage_table(start.elapsed());
+            fs::write(workspace::target_dir().join("real-job.md"), table)?;
+        }
+        println!("{}", self.outage_table(start.elapsed()));
+        Ok(())
+    }
+
+    fn survive(&mut self, fault: Fault) -> Result<()> {
+        match fault {
+            Fault::KillDatabase => self.kill_and_boot(runs_database)?,
+            Fault::KillLeader => self.kill_and_boot(is_leader)?,
+            Fault::KillHolder => self.kill_and_boot(Pc::holds_address)?,
+            Fault::CutOff => self.cut_off()?,
+            Fault::PowerCut => self.cut_power()?,
+            Fault::Replace => self.replace()?,
+            Fault::Update => {
+                self.update_count += 1;
+                self.update()?;
+            }
+        }
+        self.wait_until_healed()?;
+        self.applications.verify()?;
+        self.load.wait_until_served()?;
+        let outages = self.load.take_outages();
+        self.applications
+            .log(&format!("outages of {APPLICATIONS:?}: {outages:.0?}"));
+        self.outages.entry(fault).or_default().push(outages);
+        Ok(())
+    }
+
+    /// Returns once the other PCs serve all applications.
+    fn kill(&mut self, victim: u8) -> Result<()> {
+        self.pcs.retain(|it| it.number != victim);
+        self.applications.log(&format!("killed node {victim}"));
+        self.load.wait_until_served()
+    }
+
+    fn kill_and_boot(&mut self, has_role: fn(&mut Pc) -> Result<bool>) -> Result<()> {
+        let victim = find(self.pcs, has_role)?;
+        self.kill(victim)?;
+        self.boot(&[victim])
+    }
+
+    fn boot(&mut self, numbers: &[u8]) -> Result<()> {
+        self.pcs.extend(self.applications.site.boot_all(numbers)?);
+        self.applications.log(&format!("booted {numbers:?}"));
+        Ok(())
+    }
+
+    fn cut_off(&mut self) -> Result<()> {
+        let victim = find(self.pcs, runs_database)?;
+        self.applications.site.cut_off(victim)?;
+        self.applications.log(&format!("cut off node {victim}"));
+        self.load.wait_until_served()?;
+        self.applications.site.connect(victim)
+    }
+
+    fn cut_power(&mut self) -> Result<()> {
+        let numbers = Vec::from_iter(self.pcs.iter().map(|it| it.number));
+        self.pcs.clear();
+        self.boot(&numbers)
+    }
+
+    /// Replaces the oldest PC. The first one has founded the cluster, and runs the backups.
+    fn replace(&mut self) -> Result<()> {
+        let applications = self.applications;
+        self.pcs.sort_by_key(|it| it.number);
+        let victim = self.pcs[0].number;
+        let successor = victim + NODES.len() as u8;
+        // A node that is lost for good in the last step of a backup delays the next one by 30 minutes.
+        self.pcs[0].wait_for_count("backup status", "is running", 0)?;
+        self.kill(victim)?;
+        fs::remove_file(applications.site.disk(victim))?;
+        let member = &mut self.pcs[0];
+        applications.retry("cluster remove", || {
+            // The command can take effect although it times out.
+            let answer = member.try_run(&format!("cluster remove {victim}"))?;
+            let voters = member.run("raft nodes")?.matches("voter").count();
+            ensure!(voters == NODES.len() - 1, "{}", answer.text);
+            Ok(())
+        })?;
+        self.pcs
+            .extend(applications.site.install(successor..=successor)?);
+        let (blank, members) = self.pcs.split_last_mut().context("no PC")?;
+        members[0].admit(blank)?;
+        blank.wait_for_count("raft nodes", "voter", NODES.len())?;
+        applications.log(&format!("admitted node {successor}"));
+        // The removal has replaced the cluster's host key.
+        lab::shell(&applications.site.lab, "rm -f known_hosts")?;
+        if self.update_count > 0 {
+            self.update()?;
+        }
+        Ok(())
+    }
+
+    /// Goes through SSH, because the console of a rebooting PC loses its input.
+    fn update(&self) -> Result<()> {
+        let site = &self.applications.site;
+        let package = site.sign_update(&format!("v{}", self.update_count))?;
+        let ssh = format!("ssh {SSH_OPTIONS} {FLOATING}");
+        self.applications.retry("cluster update", || {
+            site.upload("rayos.update", &package)?;
+            match lab::shell(&site.lab, &format!("{ssh} cluster update rayos.update")) {
+                Err(error) if error.to_string().contains("see update status") => Ok(()),
+                result => result.map(drop),
+            }
+        })?;
+        self.load.wait("update", UPDATED_WITHIN, || {
+            let status = site.client(&format!("timeout 60 {ssh} update status"))?;
+            ensure!(
+                !status.contains("reason"),
+                "the update has failed: {status}"
+            );
+            if status.contains("complete") {
+                return Ok(Vec::new());
+            }
+            Ok(vec![Vec::from_iter(status.split_whitespace()).join(" ")])
+        })
+    }
+
+    fn wait_until_healed(&mut self) -> Result<()> {
+        let load = self.load;
+        load.wait("status", HEALED_WITHIN, || {
+            let mut all = Vec::new();
+            for pc in self.pcs.iter_mut() {
+                all.extend(problems(pc)?);
+            }
+            Ok(all)
+        })?;
+        self.applications.wait_for_redundancy(self.pcs)
+    }
+
+    fn outage_table(&self, elapsed: Duration) -> String {
+        let minutes = elapsed.as_secs() / 60;
+        let mut table = format!(
+            "The longest time between two answers, in {minutes} minutes. It includes the clients' pauses and timeouts.\n\n\
+             | fault | count | {} |\n|---|---|---|---|---|\n",
+            APPLICATIONS.join(" | ")
+        );
+        for (fault, outages) in &self.outages {
+            table += &format!("| {} | {} |", fault.name(), outages.len());
+            for index in 0..APPLICATIONS.len() {
+                let longest = outages.iter().map(|it| it[index]).max();
+                table += &format!(" {:.0} s |", longest.unwrap_or_default().as_secs_f64());
+            }
+            table.push('\n');
+        }
+        table
+    }
+}
+
+fn runs_database(pc: &mut Pc) -> Result<bool> {
+    Ok(pc.run("containers")?.contains("reports-db"))
+}
+
+fn is_leader(pc: &mut Pc) -> Result<bool> {
+    Ok(pc.report("raft status")?.text("raft", "role")? == "leader")
+}
+
+/// Returns the warnings of `status`, and its notes about a recovery that is still under way.
+fn problems(pc: &mut Pc) -> Result<Vec<String>> {
+    let number = pc.number;
+    // A node that has just booted shows an old state until it has caught up with the log.
+    let write = pc.try_run("kv set ready yes")?;
+    if !write.has_succeeded {
+        return Ok(vec![format!("node {number}: {}", write.text)]);
+    }
+    let report = pc.report("status problems")?;
+    let severities = report.text_column("problems", "severity")?;
+    let texts = report.text_column("problems", "problem")?;
+    let mut found = Vec::new();
+    for (severity, text) in severities.iter().zip(texts) {
+        ensure!(!text.contains("panicked"), "node {number}: {text}");
+        let is_warning = severity != "info" && !SLOW_HOST.iter().any(|it| text.contains(it));
+        let is_recovering = text.starts_with("service") || text.starts_with("distributed storage");
+        if is_warning || is_recovering {
+            found.push(format!("node {number}: {text}"));
+        }
+    }
+    Ok(found)
+}
+
+fn set_backup_target(pc: &mut Pc, options: &str) -> Result<()> {
+    let line = format!("backup target add offsite http://{HOST}:9000/bucket/job {options}");
+    pc.retry(&line).map(drop)
+}
+
+fn newest_backup(pc: &mut Pc) -> Result<u64> {
+    let ids = pc
+        .report("backup list offsite")?
+        .number_column("backups", "id")?;
+    ids.into_iter().max().context("no backup")
+}
+
+/// Deletes the projects with their data, and restores them from a scheduled backup that has all writes.
+fn restore(applications: &ApplicationSite, pcs: &mut [Pc]) -> Result<()> {
+    let last = applications.retry("backup list", || newest_backup(&mut pcs[0]))?;
+    // The next backup may have begun before the last write.
+    for id in [last + 1, last + 2] {
+        applications.retry(&format!("backup {id}"), || {
+            ensure!(newest_backup(&mut pcs[0])? >= id, "not written yet");
+            Ok(())
+        })?;
+    }
+    set_backup_target(&mut pcs[0], "--every never")?;
+    for pc in pcs.iter_mut() {
+        pc.wait_for_count("backup status", "is running", 0)?;
+    }
+    let pc = &mut pcs[0];
+    for project in PROJECTS {
+        let delete = format!("project delete {project} --volumes");
+        applications.retry(&delete, || pc.run(&delete))?;
+    }
+    for project in PROJECTS {
+        // Without --force, this fails if a volume is left.
+        applications.log(&pc.run(&format!("backup restore offsite --project {project}"))?);
+    }
+    applications.verify()
+}
+
+#[test]
+#[ignore = "it takes more than an hour"]
+fn a_real_job_loses_nothing_and_needs_no_person_under_every_fault() -> Result<()> {
+    with_cluster(|applications, pcs| {
+        let _s3 = Server::s3(&applications.site.lab, S3_SECRET, S3_KEYS_PER_PAGE)?;
+        applications.deploy()?;
+        applications.verify()?;
+        let docker = applications.site.docker(FLOATING)?;
+        let services = docker.run("docker compose -p reports ps --services | sort")?;
+        ensure!(services == "db\nworker\n", "Compose sees {services:?}");
+        pcs[0].run(&format!("put s3.key access_key=a secret_key={S3_SECRET}"))?;
+        set_backup_target(&mut pcs[0], "--every 2m --keep 2 --credentials s3.key")?;
+        with_load(applications, |load| {
+            let mut job = Job {
+                applications,
+                load,
+                pcs: &mut *pcs,
+                update_count: 0,
+                outages: BTreeMap::new(),
+            };
+            job.run()
+        })?;
+        applications.verify()?;
+        restore(applications, pcs)?;
+        let rows = applications.rows.all().len();
+        let records = applications.records.all().len();
+        applications.log(&format!("all {rows} rows and {records} records are there"));
+        Ok(())
+    })
+}
