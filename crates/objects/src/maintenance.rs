@@ -22,7 +22,6 @@ const DOWN_AFTER: Duration = Duration::from_secs(1);
 /// How long a node may be down before its replicas are rebuilt elsewhere. This is longer than a reboot takes.
 const OUT_AFTER: Duration = Duration::from_secs(60);
 const RESCAN_AFTER: Duration = Duration::from_secs(1);
-const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The interval between garbage collections. Deleted data is kept at least this long, so that reads and writes in
 /// flight can finish.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(6);
@@ -36,18 +35,18 @@ const RESCUE_EPOCHS: u64 = 1 << 16;
 
 impl ObjectNode {
     pub(crate) async fn send_heartbeats(self) {
-        let mut scrub_at = self.now() + SCRUB_INTERVAL;
         loop {
             self.broadcast_heartbeat();
             self.tasks.sleep(HEARTBEAT_INTERVAL).await;
-            if self.now() >= scrub_at {
-                scrub_at = scrub_at + SCRUB_INTERVAL;
-                self.start_scrub();
-            }
         }
     }
 
-    pub(crate) fn start_scrub(&self) {
+    pub fn is_scrubbing(&self) -> bool {
+        let own = self.state().own;
+        own.unscrubbed.count() + own.unscrubbed_volumes > 0
+    }
+
+    pub fn start_scrub(&self) {
         self.state().own.unscrubbed = ShardSet::ALL;
         self.volumes().start_scrub();
         // Let the others see the change immediately.

@@ -511,6 +511,9 @@ impl BlockPool {
         };
         let Err(kind) = result else {
             self.cache.end_reading(frame, completed.buffer, None);
+            let lost = self.last_lost_page;
+            self.needs_recount |=
+                lost.is_some_and(|it| it.pointer == pointer && it.position == position);
             self.retry.on_success();
             return;
         };

@@ -360,7 +360,7 @@ impl Volumes {
             }
             VolumeCommand::Scrub => {
                 // If a scrub is already running, wait for that one.
-                match self.scrub.start(&self.pool) {
+                match self.start_scrub() {
                     Ok(()) | Err(VolumeError::Scrubbing) => {}
                     Err(error) => return Err(error),
                 }

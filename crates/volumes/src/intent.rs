@@ -14,6 +14,7 @@ use crate::page::BlockPointer;
 use crate::reaper::Reaper;
 use crate::row::{INTENTS_PER_RECORD, RowError, WriteIntent};
 use crate::tree::TreeMiss;
+use crate::walk::PageCursor;
 use crate::{BlockPool, VolumeId};
 use core::ops::Range;
 use rayos_block::IoPriority;
@@ -126,6 +127,7 @@ impl BlockPool {
                     self.record_damage(slot, damage);
                     // The page may become readable again, and would lead to older data. So the intent must stay.
                     self.lost_pages += 1;
+                    self.last_lost_page = Some(PageCursor::new(pointer, position));
                     self.counts.invalidate();
                     self.reaper = Reaper::default();
                     return;

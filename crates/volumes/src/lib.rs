@@ -64,6 +64,7 @@ pub mod page;
 mod raw;
 mod reaper;
 mod ref_counts;
+mod repair;
 mod request;
 pub mod row;
 mod scrub;
@@ -95,6 +96,7 @@ pub use objects::{KeyListing, KeyOperation, VolumeKey};
 pub use owner::VolumeOwner;
 pub use page::{BLOCK_BYTES, BLOCK_SECTORS};
 pub use raw::RawVolume;
+pub use repair::PoolRepair;
 pub use request::{VolumeCaller, VolumeCompletion, VolumeId, VolumeOperation, VolumeRequest};
 pub use row::{PoolOrigin, PoolRow, RowError, VolumeKind, VolumeLimits, VolumeName, is_valid_name};
 pub use scrub::{LostBlock, ScrubMode, ScrubProgress};
@@ -123,6 +125,7 @@ use ref_counts::RefCounts;
 use request::VolumeRequests;
 use scrub::{DAMAGES_SHOWN, Scrub};
 use transfers::PoolTransfers;
+use walk::PageCursor;
 
 /// The longest time until a change is committed, if no caller flushes it.
 pub(crate) const COMMIT_AFTER: Duration = Duration::from_secs(1);
@@ -182,8 +185,10 @@ struct BlockPool {
     retry: ReadRetry,
     /// Number of lost pages that a recount or a replay has found. The pool is read-only while this is non-zero.
     lost_pages: u64,
+    /// The last of them. A recount holds up all requests, so it is repeated only once this page can be read.
+    last_lost_page: Option<PageCursor>,
     lost_blocks: Ring<LostBlock, DAMAGES_SHOWN>,
-    /// Set when a tree with a lost page may have been deleted.
+    /// Set when a tree with a lost page may have been deleted, or the page is readable again.
     needs_recount: bool,
     /// Set when a volume that awaits repair may have become intact.
     needs_recheck: bool,
@@ -256,6 +261,7 @@ impl Volumes {
             has_space_waiter: false,
             retry: ReadRetry::default(),
             lost_pages: 0,
+            last_lost_page: None,
             lost_blocks: Ring::new(),
             needs_recount: false,
             needs_recheck: false,
@@ -532,6 +538,7 @@ impl BlockPool {
         self.commit.reset(0);
         self.lost_blocks = Ring::new();
         self.lost_pages = 0;
+        self.last_lost_page = None;
         self.live.clear();
         self.locked.clear();
         self.leftovers.clear();

@@ -19,7 +19,7 @@ use crate::scrub::Scrub;
 use crate::space_map::{SpaceEntry, SpaceLayout};
 use crate::table::TreeRoot;
 use crate::transfers::{CompletedTransfer, TransferPurpose};
-use crate::walk::{TreeItem, TreeWalk};
+use crate::walk::{PageCursor, TreeItem, TreeWalk};
 use crate::{BlockPool, Phase, Volumes};
 use alloc::vec::Vec;
 use rayos_base::disk::DiskOperation;
@@ -449,7 +449,9 @@ impl MountProgress {
     fn on_lost_page(&mut self, pool: &mut BlockPool, position: PagePosition, bad: BadPage) {
         pool.lost_pages += 1;
         let root = TreeRoot::at(self.root - 1);
-        let at = self.walk.leave().map_or(0, |pointer| pointer.block);
+        let pointer = self.walk.leave();
+        pool.last_lost_page = pointer.map(|it| PageCursor::new(it, position));
+        let at = pointer.map_or(0, |it| it.block);
         let damage = pool.damage(position.first, at, bad.member, bad.kind);
         if let Some(TreeRoot::Volume(slot)) = root
             && let Some(live) = &mut pool.live[slot]
@@ -517,6 +519,7 @@ impl BlockPool {
         self.lost_blocks = Default::default();
         self.cache.clear_errors();
         self.lost_pages = 0;
+        self.last_lost_page = None;
         self.needs_recount = false;
     }
 

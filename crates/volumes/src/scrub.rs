@@ -5,12 +5,12 @@
 //! because it shares them with that snapshot. A fork may be written, so births do not tell what it shares: it skips the
 //! pointers that an older volume of its family has too. The space map is verified and repaired by rewriting it.
 //!
-//! A recheck is a scrub of only the volumes that await repair, each up to its first loss. It follows changes to them.
+//! A recheck is a scrub of only the damaged volumes, each up to its first loss. It follows changes to one that awaits repair.
 //!
 //! Limits: one walk at a time, with `JOBS` blocks in flight.
 
 use crate::error::{DamageKind, VolumeDamage};
-use crate::live::{LiveVolume, VolumeEvent};
+use crate::live::VolumeEvent;
 use crate::members::MemberState;
 use crate::page::{BlockPointer, PagePosition};
 use crate::ref_counts::CountsMiss;
@@ -347,14 +347,9 @@ impl ScrubRun {
     /// snapshots and clones that were created during the walk.
     fn next_root(&self, pool: &BlockPool) -> Option<(TreeRoot, u32, u32)> {
         if self.is_recheck {
-            let awaits_repair = |slot: usize| {
-                pool.live[slot]
-                    .as_ref()
-                    .is_some_and(LiveVolume::awaits_repair)
-            };
+            let is_damaged = |slot: usize| pool.live[slot].as_ref().is_some_and(|it| it.is_damaged);
             let volumes = pool.table.volumes();
-            let due =
-                volumes.filter(|(slot, row)| row.id > self.last_volume && awaits_repair(*slot));
+            let due = volumes.filter(|(slot, row)| row.id > self.last_volume && is_damaged(*slot));
             let (slot, row) = due.min_by_key(|(_, row)| row.id)?;
             return Some((TreeRoot::Volume(slot), row.id, 0));
         }

@@ -11,6 +11,7 @@ pub(crate) mod bundle_source;
 pub mod chunks;
 pub(crate) mod commands;
 pub mod limits;
+pub(crate) mod maintenance;
 pub(crate) mod pool;
 mod queue_config;
 pub(crate) mod raw_runner;

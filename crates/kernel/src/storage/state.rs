@@ -7,6 +7,7 @@ use super::Lookup;
 use super::benchmark::DiskBenchmark;
 use super::buffer_pool::DmaBufferPool;
 use super::bundle_source::Bundle;
+use super::maintenance::PoolMaintenance;
 use super::pool::DiskPool;
 use super::raw_runner::{RawDiskResult, RawDiskRunner};
 use super::system_disk::{SubsystemLogs, SystemDisk, SystemDiskChange};
@@ -54,6 +55,7 @@ pub struct Storage {
     pub(crate) bundle: Bundle,
     /// By disk index. Logs, volumes and files all wait for these requests.
     pub(super) disk_health: Vec<RequestHealth>,
+    pub(super) maintenance: PoolMaintenance,
     /// Whether a system disk has been in use since the boot.
     had_system_disk: bool,
     /// The id of the next pool that is created.
@@ -82,6 +84,7 @@ impl Storage {
             disk_health: (0..DISKS_MAX)
                 .map(|disk| RequestHealth::new(&format!("disk{disk}"), "io"))
                 .collect(),
+            maintenance: PoolMaintenance::new(),
             had_system_disk: false,
             pool_id: seed,
             areas,
@@ -289,6 +292,7 @@ impl Storage {
             self.benchmark.next_deadline(now),
             self.volumes.next_deadline(),
             self.pool.next_deadline(),
+            self.maintenance.next_deadline(),
             self.system_disk.next_deadline(),
             self.layouts.next_deadline(),
         ];

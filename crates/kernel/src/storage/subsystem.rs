@@ -1,7 +1,7 @@
 //! The `Subsystem` implementation of storage.
 
 use super::Storage;
-use crate::subsystem::{KernelContext, Machine, RequestHealth, Subsystem};
+use crate::subsystem::{KernelContext, Machine, RequestHealth, SavedSettings, Subsystem};
 use alloc::boxed::Box;
 use rayos_base::buffer::Buffer;
 use rayos_base::fixed::Text;
@@ -26,6 +26,7 @@ impl Subsystem for Storage {
     fn step(&mut self, cx: &mut KernelContext) {
         let were_busy = self.busy_logs();
         let now = cx.now();
+        self.maintenance.step(now, cx, &mut self.volumes);
         Storage::step(self, now, &mut cx.machine);
         let busy = were_busy | self.busy_logs();
         if busy != 0 {
@@ -53,6 +54,14 @@ impl Subsystem for Storage {
 
     fn is_idle(&self, _: &KernelContext) -> bool {
         self.queues.are_empty() && self.busy_logs() == 0 && !self.volumes.has_batches()
+    }
+
+    fn save(&self, saved: &mut SavedSettings) {
+        self.maintenance.scrubs.save(saved);
+    }
+
+    fn restore(&mut self, _: &mut KernelContext, saved: &SavedSettings) {
+        self.maintenance.scrubs.restore(saved);
     }
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {

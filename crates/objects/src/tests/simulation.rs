@@ -160,11 +160,7 @@ impl Simulation {
             .iter()
             .flat_map(|it| &it.engine)
             .map(|it| &it.node);
-        nodes.all(|node| {
-            let own = node.state().own;
-            own.unscrubbed.count() + own.unscrubbed_volumes == 0
-                && node.health().name() == "healthy"
-        })
+        nodes.all(|node| !node.is_scrubbing() && node.health().name() == "healthy")
     }
 
     /// Boots a host. Its catalog may be older than before the boot, as happens while a real node replays its log.

@@ -1,5 +1,6 @@
 //! Tests that each in-sync disk of a mirror holds every acknowledged write.
 
+use crate::age::leap;
 use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
 use rayos_base::time::Duration;
@@ -359,6 +360,40 @@ fn corruption_on_one_disk_is_masked_and_repaired_by_a_scrub() {
     rig.until("degraded");
     for key in 0..8 {
         assert!(rig.get(&format!("k{key}")).is_some(), "{key}");
+    }
+}
+
+#[test]
+fn a_disk_that_has_failed_writes_is_resynced_without_a_command() {
+    let mut rig = Rig::new(1);
+    rig.0.machine(0).disks[1].set_faults(DiskFaults {
+        bad_sectors: STORE_LOG.collect(),
+        ..DiskFaults::default()
+    });
+    assert_eq!(rig.increment(), 1);
+    // The first attempt fails.
+    rig.0.run_for(Duration::from_secs(15));
+    assert_eq!(rig.pool_state(), "degraded");
+    rig.0.machine(0).disks[1].set_faults(DiskFaults::default());
+    rig.until("ready");
+    rig.quiesce();
+    rig.boot_alone(1);
+    assert_eq!(rig.increment(), 2);
+}
+
+#[test]
+fn reboots_do_not_put_off_the_periodic_scrub() {
+    let mut rig = Rig::new(1);
+    for is_due in [false, false, true, false] {
+        rig.boot_with(|disks| disks);
+        rig.until("ready");
+        leap(&mut rig.0, Duration::from_secs(20 * 24 * 3600));
+        rig.0.run_for(Duration::from_secs(5));
+        let status = rig.ask_ok("storage status");
+        let has_scrubbed = status
+            .lines()
+            .any(|it| it.trim_start().starts_with("check "));
+        assert_eq!(has_scrubbed, is_due, "{status}");
     }
 }
 

@@ -127,6 +127,32 @@ fn a_lost_map_page_without_a_space_map_blocks_writes_until_its_owner_is_deleted(
 }
 
 #[test]
+fn a_pool_recovers_once_its_lost_map_page_is_readable_again() {
+    let mut rig = populated(1);
+    let sector = FIRST + u64::from(rig.live(0).tree.root.block) * BLOCK_SECTORS;
+    rig.corrupt_space_page(0, SpacePage::ROOT);
+    let mut rig = rig.cut_without_mount();
+    rig.disks.images[0].bad_sectors.push(sector);
+    rig.mount();
+    rig.run_until_idle();
+    let rebuilds = rig.volumes.view().rebuilds;
+    rig.volumes.start_repair();
+    rig.run_until_idle();
+    assert_eq!(rig.volumes.view().rebuilds, rebuilds);
+
+    rig.disks.images[0].bad_sectors.clear();
+    for repair in [PoolRepair::Reread, PoolRepair::Recheck] {
+        assert_eq!(rig.volumes.needed_repair(), Some(repair));
+        rig.volumes.start_repair();
+        rig.run_until_idle();
+    }
+    assert_eq!(problem_count(&rig), 0);
+    assert_eq!(rig.write("db", 240, &[1], true), Ok(()));
+    rig.run_until_idle();
+    audit(&rig, 0);
+}
+
+#[test]
 fn a_disk_that_cannot_read_a_sector_loses_one_block_and_no_more() {
     let mut rig = populated(1);
     let block = pool_block_of(&mut rig, 250);

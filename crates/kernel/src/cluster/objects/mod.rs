@@ -15,7 +15,10 @@ use crate::net::network::Network;
 use crate::net::tls::TlsPort;
 use crate::security::Security;
 use crate::storage::Storage;
-use crate::subsystem::{KernelContext, RequestHealth, Subsystem, SubsystemEntry, uses};
+use crate::storage::maintenance::ScrubSchedule;
+use crate::subsystem::{
+    KernelContext, RequestHealth, SavedSettings, Subsystem, SubsystemEntry, uses,
+};
 use alloc::boxed::Box;
 use alloc::rc::Rc;
 use alloc::string::ToString;
@@ -52,6 +55,7 @@ pub(crate) const ENTRY: SubsystemEntry = SubsystemEntry {
 };
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
+const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Idle timeout of S3 connections.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Keeps a small catalog in the store even if the quota is low for a while.
@@ -68,6 +72,7 @@ pub(crate) struct ObjectStore {
     /// The S3 ports, while they are open only to say that the store is loading.
     loading_ports: Option<ServicePorts>,
     health: RequestHealth,
+    scrubs: ScrubSchedule,
 }
 
 struct Running {
@@ -151,6 +156,7 @@ impl ObjectStore {
             refresh_at: Instant::ZERO,
             loading_ports: None,
             health: RequestHealth::new("distributed storage", "diststore nodes"),
+            scrubs: ScrubSchedule::new("diststore-scrub", SCRUB_INTERVAL),
         }
     }
 
@@ -184,6 +190,7 @@ impl ObjectStore {
         if let Some(running) = self.running.take_if(|_| !cx.get::<Database>().is_running()) {
             self.suspended = running.engine.node.volumes().suspend();
             running.stop(cx);
+            self.scrubs.interrupt();
         }
         if self.running.is_none() {
             while cx
@@ -219,6 +226,9 @@ impl ObjectStore {
                 .set(Some(store_bytes));
             cx.get_mut::<Storage>().volumes.distributed.space =
                 volume_space::list(&running.engine.node);
+            if self.scrubs.poll(cx, running.engine.node.is_scrubbing()) {
+                running.engine.node.start_scrub();
+            }
             running.log_damage(cx);
             running.maybe_listen(cx);
         }
@@ -568,6 +578,14 @@ impl Subsystem for ObjectStore {
     fn is_quiesced(&self, _: &KernelContext) -> bool {
         self.node()
             .is_none_or(|it| it.state().volumes.early_writes.used_permits() == 0)
+    }
+
+    fn save(&self, saved: &mut SavedSettings) {
+        self.scrubs.save(saved);
+    }
+
+    fn restore(&mut self, _: &mut KernelContext, saved: &SavedSettings) {
+        self.scrubs.restore(saved);
     }
 
     fn visit_warnings(&self, visit: &mut dyn FnMut(&str, core::fmt::Arguments<'_>)) {
