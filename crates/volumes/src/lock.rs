@@ -19,6 +19,12 @@ impl Volumes {
         self.pool.unmounts as u64
     }
 
+    /// Whether the pool has been mounted again since the handle of a local volume was looked up.
+    pub fn is_remounted_since(&self, volume: VolumeId) -> bool {
+        let is_local = !volume.is_distributed() && volume != VolumeId::default();
+        is_local && self.is_ready() && volume.unmounts != self.pool.unmounts
+    }
+
     /// Fails if the volume may no longer be as the holder of the lock has left it.
     pub fn check_lock(&self, volume: VolumeId) -> Result<(), VolumeError> {
         match self.distributed.get(volume) {

@@ -133,6 +133,10 @@ fn check_recovery(inject: fn(&mut Lab)) {
     lab.run("kv set after 1");
     assert_eq!(lab.run("kv get before").trim(), "kept");
     assert!(!run_transfer(lab, VolumeTransfer::flush(old)));
+    let new = find(lab.world.kernel(0).cx(), "own");
+    let volumes = &lab.world.kernel(0).cx().get::<Storage>().volumes;
+    assert!(volumes.is_remounted_since(old));
+    assert!(!volumes.is_remounted_since(new));
 }
 
 #[test]

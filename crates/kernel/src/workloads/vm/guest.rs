@@ -162,6 +162,7 @@ impl Guest {
         cx: &mut KernelContext,
         volume_client: &mut VolumeClient,
     ) -> Option<AfterStop> {
+        self.check_disks(cx);
         if let GuestPhase::On(running) = &mut self.phase {
             running.step(
                 cx,
@@ -187,6 +188,25 @@ impl Guest {
             _ => GuestPhase::Off,
         };
         Some(after_stop)
+    }
+
+    /// Resets the VM after a remount of the pool. It may have lost writes, so its file systems must recover.
+    fn check_disks(&mut self, cx: &KernelContext) {
+        const REMOUNTED: &str = "lost its disks when the pool was remounted";
+        let GuestPhase::On(running) = &mut self.phase else {
+            return;
+        };
+        if running.is_suspended() || !running.disks.iter().any(|it| it.is_stale(cx)) {
+            return;
+        }
+        if self.settings.is_sandbox {
+            // The restart policies of its containers apply.
+            running.stop_reason = Some(SliceOutcome::Failed(REMOUNTED));
+        } else if cx.now() >= self.since + REBOOT_UPTIME_MIN {
+            let name = &self.settings.name;
+            cx.write_log(Level::Warn, "vm", format_args!("{name}: {REMOUNTED}"));
+            running.stop_reason = Some(SliceOutcome::Reset);
+        }
     }
 
     fn end(&mut self, cx: &mut KernelContext, running: RunningVm) {

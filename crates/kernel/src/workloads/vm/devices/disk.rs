@@ -174,6 +174,12 @@ impl GuestDisk {
         true
     }
 
+    /// Whether all requests will fail from now on, although the volume can be used again.
+    pub(crate) fn is_stale(&self, cx: &KernelContext) -> bool {
+        let volumes = &cx.get::<Storage>().volumes;
+        !self.is_detached && volumes.is_remounted_since(self.volume.id)
+    }
+
     fn announce_growth(&mut self, devices: &mut VmDevices) {
         if self.has_grown {
             self.has_grown = false;
