@@ -5,8 +5,7 @@
 use super::card::PendingCard;
 use super::disk::{DiskGeometry, DiskRequests};
 use super::{Error, Host, Result};
-use crate::devices::entry::{DeviceStatus, UnitView};
-use crate::limits::DEVICE_ERRORS_MAX;
+use crate::devices::entry::{DeviceStatus, RecentErrors, UnitView};
 use crate::virtio::network;
 use alloc::format;
 use alloc::rc::Rc;
@@ -32,6 +31,7 @@ pub struct Unit {
     /// The port numbers along the path from the controller to the unit.
     pub path: Vec<u32>,
     state: Cell<UnitState>,
+    recent_errors: RefCell<RecentErrors>,
     pub info: RefCell<UnitView>,
     pub disk: RefCell<Option<Rc<DiskRequests>>>,
     /// A NIC that has started and is not yet attached to a network port.
@@ -138,7 +138,8 @@ impl Host {
             self.unit_errors.update(|count| count + 1);
             self.last_unit_error.set(Some(error));
             unit.info.borrow_mut().errors += 1;
-            if unit.info.borrow().errors <= DEVICE_ERRORS_MAX as u64 {
+            unit.recent_errors.borrow_mut().record(self.now.get());
+            if unit.recent_errors.borrow().is_within_limit() {
                 self.warn(
                     unit,
                     format_args!("was reset after a protocol error: {error}"),
@@ -184,6 +185,7 @@ impl Host {
         for unit in self.units.borrow().iter() {
             unit.suspend(UnitState::Stale);
             unit.info.borrow_mut().errors = 0;
+            unit.recent_errors.take();
         }
         self.memory.take();
         self.card.take();

@@ -1,7 +1,7 @@
 //! An entry of the device table, and its snapshot for reports.
 
 use super::platform::{InterruptSignal, Platform};
-use crate::limits::{DEVICE_QUEUES_SHOWN_MAX, DEVICE_REASON_BYTES};
+use crate::limits::{DEVICE_ERRORS_MAX, DEVICE_QUEUES_SHOWN_MAX, DEVICE_REASON_BYTES};
 use crate::pci::bars::Bars;
 use crate::pci::class;
 use crate::pci::config::{ConfigSpace, PciAddress};
@@ -16,7 +16,31 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use core::fmt;
 use rayos_base::fixed::{Text, Vec};
-use rayos_base::time::Instant;
+use rayos_base::time::{Duration, Instant};
+
+/// Protocol errors stop counting towards `DEVICE_ERRORS_MAX` after this long without another.
+pub(crate) const ERRORS_EXPIRE_AFTER: Duration = Duration::from_secs(3600);
+
+/// The protocol errors of a device or unit that have not expired.
+#[derive(Default)]
+pub(crate) struct RecentErrors {
+    count: usize,
+    last_at: Instant,
+}
+
+impl RecentErrors {
+    pub(crate) fn record(&mut self, now: Instant) {
+        if now.since(self.last_at) >= ERRORS_EXPIRE_AFTER {
+            self.count = 0;
+        }
+        self.count += 1;
+        self.last_at = now;
+    }
+
+    pub(crate) const fn is_within_limit(&self) -> bool {
+        self.count <= DEVICE_ERRORS_MAX
+    }
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum DeviceState {
@@ -92,6 +116,7 @@ pub(crate) struct Entry {
     pub bars: Bars,
     pub resets: u64,
     pub errors: u64,
+    pub recent_errors: RecentErrors,
     pub last_error: Option<ProtocolError>,
 }
 
@@ -108,6 +133,7 @@ impl Entry {
             bars: Bars::new(),
             resets: 0,
             errors: 0,
+            recent_errors: RecentErrors::default(),
             last_error: None,
         }
     }

@@ -5,7 +5,7 @@ use super::entry::{DeviceLink, DeviceState, Entry, Interrupts};
 use super::platform::{InterruptSignal, PendingInterrupts, Platform, signal_bit};
 use super::{Devices, DriverSlot, driver, undriven};
 use crate::devices::driver::DeviceEvent;
-use crate::limits::{DEVICE_ERRORS_MAX, DRIVERS_MAX, HOT_PLUG_SLOTS_MAX};
+use crate::limits::{DRIVERS_MAX, HOT_PLUG_SLOTS_MAX};
 use crate::pci::assign::{BridgeWindows, assign_bars, bridge_windows};
 use crate::pci::config::ConfigSpace;
 use crate::pci::enumerate::{BusRange, visit_card};
@@ -342,6 +342,7 @@ impl Devices {
         if let StartError::Protocol(error) = error {
             self.entries[index].last_error = Some(*error);
             self.entries[index].errors += 1;
+            self.entries[index].recent_errors.record(now);
         }
         self.detach(index, true);
         self.entries[index].set_state(DeviceState::Failed, now, format_args!("{error}"));
@@ -414,7 +415,8 @@ impl Devices {
         let entry = &mut self.entries[index];
         entry.errors += 1;
         entry.last_error = Some(error);
-        if entry.errors <= DEVICE_ERRORS_MAX as u64 {
+        entry.recent_errors.record(now);
+        if entry.recent_errors.is_within_limit() {
             return self.begin_reset(
                 index,
                 now,

@@ -331,6 +331,7 @@ impl Devices {
             }
             DeviceState::Idle | DeviceState::Failed => {
                 self.entries[index].errors = 0;
+                self.entries[index].recent_errors = Default::default();
                 self.start(index, now);
                 Ok(())
             }

@@ -7,7 +7,7 @@ mod models;
 mod usb_model;
 
 use super::driver::VIRTIO_KINDS;
-use super::entry::{DeviceStatus, DeviceView, DevicesView};
+use super::entry::{DeviceStatus, DeviceView, DevicesView, ERRORS_EXPIRE_AFTER};
 use super::platform::{InterruptSignal, PendingInterrupts, Platform};
 use super::{Devices, DevicesSetup, ResetError};
 use crate::pci::assign::BridgeWindows;
@@ -322,6 +322,20 @@ fn a_card_is_reset_after_a_protocol_error_and_disabled_after_too_many() {
     assert_eq!(rig.devices.reset(at(1, 0, 0), NOW), Ok(()));
     assert_eq!(rig.row(1, 0, 0).state, DeviceStatus::Driven);
     assert!(rig.is_up());
+}
+
+#[test]
+fn rare_protocol_errors_never_disable_a_card() {
+    let mut rig = rig();
+    let mut now = NOW;
+    for errors in 1..=10 {
+        now = now + ERRORS_EXPIRE_AFTER;
+        rig.card.push_used(0, 9_999, 60);
+        assert!(rig.devices.network_port(0).unwrap().receive().is_none());
+        rig.devices.poll(now);
+        let row = rig.row(1, 0, 0);
+        assert_eq!((row.state, row.errors), (DeviceStatus::Driven, errors));
+    }
 }
 
 #[test]
