@@ -263,6 +263,8 @@ fn a_damaged_log_is_kept_only_by_a_node_that_is_still_alone() {
         lose_records(&mut world, 0, "raft", b"doomed-value");
         if has_grown {
             expect(&mut world, 0, "log warn", "will resynchronise");
+            // There is no quorum until it has.
+            assert!(!world.exec(0, "lb create web 7000").has_succeeded);
         } else {
             expect(&mut world, 0, "kv get greeting", "hello");
         }

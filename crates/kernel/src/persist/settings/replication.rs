@@ -40,11 +40,10 @@ impl Replication {
     }
 
     pub(super) fn step(&mut self, cx: &mut KernelContext) {
-        cx.config.is_shared = cx.node_number().is_some()
-            && cx
-                .get::<Database>()
-                .is_member()
-                .unwrap_or(cx.config.replica.revision() > 0);
+        // A committed revision shows membership even if the store is not running, or has lost its log.
+        let is_member =
+            cx.config.replica.revision() > 0 || cx.get::<Database>().is_member() == Some(true);
+        cx.config.is_shared = cx.node_number().is_some() && is_member;
         self.read_table(cx, false);
         for flight in core::mem::take(&mut self.in_flight) {
             match flight.result.try_recv() {
