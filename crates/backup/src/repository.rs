@@ -341,16 +341,25 @@ impl<B: Backend> Repository<B> {
 
     /// Removes all but the newest `keep` backups of `node`, and then all unused chunks. Returns the backups removed.
     ///
+    /// The backups of `removed_nodes` go too, once `node` has `keep` newer ones. The last of each stays, because it is
+    /// the only copy of that node's local volumes.
+    ///
     /// No chunk is removed while a manifest or an index is unreadable, or while another writer has a lock.
-    pub async fn prune(&mut self, node: u8, keep: usize) -> Result<usize> {
+    pub async fn prune(&mut self, node: u8, keep: usize, removed_nodes: &[u8]) -> Result<usize> {
         self.upgrade_lock().await?;
         let mut kept = Vec::new();
         let mut own_count = 0_usize;
+        let mut removed_count = 0;
+        let mut authors = BTreeSet::new();
         for number in self.backups().await? {
-            let is_own = self.manifest(number).await?.node == node;
-            own_count += usize::from(is_own);
+            let author = self.manifest(number).await?.node;
+            let is_newest = authors.insert(author);
+            let is_orphan = removed_nodes.contains(&author) && !is_newest;
+            let is_expired = own_count >= keep && (author == node || is_orphan);
+            own_count += usize::from(author == node);
             self.refresh_lock().await?;
-            if is_own && own_count > keep {
+            if is_expired {
+                removed_count += 1;
                 self.backend.remove(&format!("backups/{number}")).await?
             } else {
                 kept.push(number)
@@ -383,6 +392,6 @@ impl<B: Backend> Repository<B> {
                 self.backend.remove(&chunk_name(id)).await?;
             }
         }
-        Ok(own_count.saturating_sub(keep))
+        Ok(removed_count)
     }
 }

@@ -104,7 +104,7 @@ impl Memory {
         data.chunks(700).try_for_each(|it| now(archive.write(it)))?;
         now(archive.end_section(SectionKind::ClusterData))?;
         let manifest = now(archive.finish())?.1;
-        now(repository.prune(node, 1))?;
+        now(repository.prune(node, 1, &[]))?;
         now(repository.unlock());
         Ok(manifest)
     }
@@ -200,6 +200,23 @@ fn retention_spares_the_backups_of_other_nodes() {
 }
 
 #[test]
+fn the_backups_of_a_removed_node_expire_except_for_its_last() {
+    let memory = Memory::default();
+    for node in [2, 2, 3, 3, 1] {
+        let mut repository = memory.open().unwrap();
+        now(repository.lock("own", &|_| false)).unwrap();
+        let archive = now(ArchiveWriter::new(&mut repository, node)).unwrap();
+        now(archive.finish()).unwrap();
+        now(repository.unlock());
+    }
+    let mut repository = memory.open().unwrap();
+    now(repository.lock("own", &|_| false)).unwrap();
+    assert_eq!(now(repository.prune(1, 2, &[2])), Ok(0));
+    assert_eq!(now(repository.prune(1, 1, &[2])), Ok(1));
+    assert_eq!(now(repository.backups()).unwrap(), [5, 4, 3, 2]);
+}
+
+#[test]
 fn a_writer_whose_lock_went_stale_cannot_complete_its_backup() {
     let memory = Memory::default();
     let mut slow = memory.open().unwrap();
@@ -226,7 +243,7 @@ fn a_writer_that_only_seems_down_delays_no_backup_and_loses_no_chunk() {
     let mut stand_in = memory.open().unwrap();
     now(stand_in.lock("own", &|_| true)).unwrap();
     assert_eq!(now(stand_in.commit(&Manifest::default())), Ok(1));
-    now(stand_in.prune(1, 1)).unwrap();
+    now(stand_in.prune(1, 1, &[])).unwrap();
     now(stand_in.unlock());
 
     now(archive.finish()).unwrap();
@@ -386,7 +403,7 @@ fn every_backup_of_a_volume_survives_the_pruning_of_any_other() {
             .remove(&format!("backups/{removed}"));
         let mut repository = memory.open().unwrap();
         now(repository.lock("own", &|_| false)).unwrap();
-        now(repository.prune(1, 4)).unwrap();
+        now(repository.prune(1, 4, &[])).unwrap();
         for number in (1..=4).filter(|it| *it != removed) {
             volume.assert_restorable(&memory, number);
         }

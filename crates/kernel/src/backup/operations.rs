@@ -84,7 +84,8 @@ pub(super) async fn change_and_prune(
         let answer = work(task, &mut repository).await;
         let _ = delete_leftovers(task, &mut repository, &series).await;
         let answer = answer?;
-        match repository.prune(node, target.keep).await {
+        let removed = task.with(|cx, _| removed_nodes(cx));
+        match repository.prune(node, target.keep, &removed).await {
             Ok(0) => Ok(answer),
             Ok(count) => Ok(format!("{answer}\nold backups removed: {count}")),
             Err(it) => Err(format!("cannot remove old backups: {}", it.text).into()),
@@ -95,6 +96,12 @@ pub(super) async fn change_and_prune(
         task.with(|cx, _| set_lock_owner(cx, name, None));
     }
     result
+}
+
+fn removed_nodes(cx: &KernelContext) -> Vec<u8> {
+    let nodes = &cx.get::<Cluster>().keyring().nodes;
+    let revoked = nodes.iter().filter(|(_, it)| it.is_revoked);
+    revoked.map(|(node, _)| *node).collect()
 }
 
 /// Removes the lock that an interrupted operation of this node has left behind.
