@@ -76,7 +76,12 @@ mod interop {
         let sector = before.chunks(512).position(|it| it == [b'\n'; 512]);
         let file = &mut after[sector.context("no file")? * 512..][..LOG_BYTES];
         let text = str::from_utf8(file)?.trim_end();
-        for wanted in ["boot log", "46f4:0001 USB disk", "10.0.2.15"] {
+        for wanted in [
+            "boot log",
+            "46f4:0001 USB disk",
+            "disk0: 18 MiB",
+            "10.0.2.15",
+        ] {
             ensure!(text.contains(wanted), "no {wanted} in {text}");
         }
         ensure!(!text.contains("horse"), "{text}");

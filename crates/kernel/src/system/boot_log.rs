@@ -174,21 +174,12 @@ async fn request(
 }
 
 /// Returns the contents of the file. The kernel log comes last, because only it can be too long.
-fn lines(kernel: &KernelContext) -> Vec<String> {
-    let mut lines = vec![
-        format!(
-            "RayOS {VERSION} boot log, saved {} s after boot",
-            kernel.now()
-        ),
-        concat!(
-            "build: ",
-            env!("RAYOS_BUILD_PROFILE"),
-            " ",
-            env!("RAYOS_BUILD_COMMIT"),
-            "\n"
-        )
-        .into(),
-    ];
+fn lines(kernel: &mut KernelContext) -> Vec<String> {
+    kernel.refresh_snapshot();
+    let mut lines = vec![format!(
+        "RayOS {VERSION} boot log, saved {} s after boot\n",
+        kernel.now()
+    )];
     if let Some(panic) = &kernel.boot_view().last_panic {
         lines.push("previous boot:".into());
         lines.extend(panic.report.trim().lines().chain([""]).map(String::from));

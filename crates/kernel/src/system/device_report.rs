@@ -2,14 +2,21 @@
 //!
 //! The report is meant to be published, so it has no serial numbers, network addresses or settings.
 
+use super::Lookup;
+use crate::config::VERSION;
+use crate::security::Security;
 use crate::storage::commands::files::write_file;
 use crate::subsystem::*;
 use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
+use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::report::Report;
 use rayos_drivers::devices::entry::DeviceStatus;
 use rayos_fat::files;
+
+const MIB: u64 = 1 << 20;
+const BUILD: &str = concat!(env!("RAYOS_BUILD_PROFILE"), " ", env!("RAYOS_BUILD_COMMIT"));
 
 pub(crate) const COMMANDS: CommandTable = &[extend_command(
     "device",
@@ -43,7 +50,6 @@ fn save(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResul
 
 pub(super) fn lines(cx: &KernelContext) -> Vec<String> {
     let boot = cx.boot_view();
-    let cpu = cx.cpu();
     let view = cx.devices();
     let mut working = Vec::new();
     let mut missing = Vec::new();
@@ -89,25 +95,66 @@ pub(super) fn lines(cx: &KernelContext) -> Vec<String> {
             .filter(|it| !view.provides_feature(it.0))
             .map(|(what, reason)| row(what, &[reason], 0)),
     );
-    let mut lines = vec![
-        format!("RayOS {} hardware report", env!("CARGO_PKG_VERSION")),
-        format!("boot: {}", boot.path),
-        format!(
-            "processor: {}; cores: {}",
-            cpu.brand.trim(),
-            cpu.cores_present
-        ),
-        format!("clock: {}; timer: {}", cpu.clock_source, cpu.timer),
-    ];
+    let mut lines = summary(cx);
     for (title, rows) in [
         ("not working", missing),
         ("working", working),
         ("not used", unused),
+        ("disks", disks(cx)),
     ] {
         lines.push(format!("{title}: {}", rows.len()));
         lines.extend(rows);
     }
     lines
+}
+
+fn summary(cx: &KernelContext) -> Vec<String> {
+    let cpu = cx.cpu();
+    let virtualization_error = cx.machine.check_virtualization().err();
+    vec![
+        format!("RayOS {VERSION} hardware report"),
+        format!("build: {}", BUILD.trim()),
+        format!("boot: {}", cx.boot_view().path),
+        format!(
+            "processor: {}; cores: {}",
+            cpu.brand.trim(),
+            cpu.cores_present
+        ),
+        format!(
+            "virtualization: {}",
+            virtualization_error.unwrap_or("available")
+        ),
+        format!("clock: {}; timer: {}", cpu.clock_source, cpu.timer),
+        format!("memory: {} MiB", cx.memory().total_bytes / MIB),
+        format!("tpm: {}", tpm(cx)),
+    ]
+}
+
+fn tpm(cx: &KernelContext) -> String {
+    let measured = &cx.get::<Security>().measured;
+    let client = measured.tpm();
+    let Some(facts) = &client.facts else {
+        return "none in use".into();
+    };
+    format!(
+        "{}, {}, {}",
+        client.identity.manufacturer.trim(),
+        facts.interface,
+        measured.state_name()
+    )
+}
+
+fn disks(cx: &KernelContext) -> Vec<String> {
+    let mut rows = Vec::new();
+    for disk in &cx.snapshot.disks {
+        let size_mib = disk.info.sectors.saturating_mul(SECTOR_BYTES as u64) / MIB;
+        let block_bytes = disk.info.block_sectors * SECTOR_BYTES as u64;
+        rows.push(format!(
+            "  {}: {size_mib} MiB, sectors of {block_bytes} bytes",
+            disk.info.name
+        ));
+    }
+    rows
 }
 
 fn row(name: &str, details: &[&str], errors: u64) -> String {

@@ -26,6 +26,7 @@ use crate::cluster::kv::Database;
 use crate::net::Network;
 use crate::observe::Observer;
 use crate::observe::history::MetricHistory;
+use crate::security::Security;
 use crate::storage::Storage;
 use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, uses};
 use crate::workloads::containers::Containers;
@@ -35,7 +36,7 @@ use next_step::NextStep;
 use rayos_base::failure::Failure;
 use rayos_base::oneshot::Receiver;
 
-uses!(System: Storage, Network, NetClients, Cluster, Containers, Database, MetricHistory, Observer);
+uses!(System: Security, Storage, Network, NetClients, Cluster, Containers, Database, MetricHistory, Observer);
 
 pub const ENTRY: SubsystemEntry = SubsystemEntry {
     commands: &[
