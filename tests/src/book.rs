@@ -25,7 +25,13 @@ pub struct Document {
 /// All user-facing documents, sorted by path.
 pub fn documents() -> Vec<Document> {
     let root = workspace::root();
-    let mut paths: Vec<PathBuf> = ["README.md", "CONTRIBUTING.md"].map(PathBuf::from).into();
+    let root_pages = [
+        "CHANGELOG.md",
+        "CONTRIBUTING.md",
+        "README.md",
+        "SECURITY.md",
+    ];
+    let mut paths: Vec<PathBuf> = root_pages.map(PathBuf::from).into();
     for file in workspace::files_below(&root.join("docs")) {
         paths.push(file.strip_prefix(&root).unwrap().to_path_buf());
     }
