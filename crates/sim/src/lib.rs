@@ -1,8 +1,8 @@
 //! Whole kernels on simulated machines.
 
 pub mod attacks;
-pub mod chaos;
 pub mod boot;
+pub mod chaos;
 pub mod clock;
 pub mod dhcp;
 mod disk;

@@ -1,6 +1,6 @@
 //! The nemesis: bursts of overlapping faults, with calm pauses in which the clients get work done.
 //!
-//! Each fault undoes itself. The nemesis repairs only what the guides leave to a person: it starts scrubs.
+//! Each fault undoes itself. The nemesis repairs nothing, but it starts the scrubs that would be due within weeks.
 
 use super::admin::{complete, spend_redundancy};
 use super::machines::{CLOCK_ORIGIN, has_mirror, row_of};
@@ -328,9 +328,14 @@ async fn fail_disk(sim: &Sim, node: usize) -> Result<(), String> {
     };
     let fail = |disk: &mut SimDisk| disk.set_faults(faults);
     disturb_disk(sim, node, fail, |it| it.set_faults(DiskFaults::default())).await;
-    if has_mirror(sim, node) {
-        // A disk that has failed writes stays stale until a scrub or a mount.
-        complete(sim, async || scrub_pool(sim, node).await).await?;
+    // The other disk of a mirror must not be damaged before this one has caught up.
+    let is_degraded = || {
+        let mut world = sim.world();
+        let pool = &world.kernel(node).cx().get::<Storage>().volumes;
+        !pool.is_ready() || pool.view().is_degraded
+    };
+    while sim.is_running() && is_member(sim, node) && is_degraded() {
+        hold(sim, CALM_MIN).await;
     }
     Ok(())
 }

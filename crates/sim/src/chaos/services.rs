@@ -12,15 +12,15 @@ use rayos_kernel::workloads::containers::Containers;
 use std::cell::{Cell, RefCell};
 use std::net::Ipv4Addr;
 
-const PROJECT: &str = "services-shop";
+const PROJECT: &str = "services";
 const COMPOSE_FILE: &str = "services.yml";
 const ECHO_IMAGE: &str = "services-echo";
 const JOURNAL_IMAGE: &str = "services-journal";
 
 const API: &str = "services-api";
 const SOLO: &str = "services-solo";
-const WEB: &str = "services-shop-web";
-const DB: &str = "services-shop-db";
+const WEB: &str = "services-web";
+const DB: &str = "services-db";
 const ALL: [&str; 4] = [API, SOLO, WEB, DB];
 const ECHOING: [&str; 3] = [API, SOLO, WEB];
 const EXCLUSIVE: [&str; 2] = [SOLO, DB];

@@ -200,9 +200,14 @@ impl Backups {
             let newer_count = own
                 .filter(|row| row["id"].as_u64() > Some(backup.id))
                 .count();
+            let is_member = sim
+                .members()
+                .iter()
+                .any(|it| sim.node_id(*it) == backup.node_id);
+            let kept_count = if is_member { KEEP } else { 1 };
             if listed.iter().any(|row| row["id"] == backup.id) {
                 kept.push(backup);
-            } else if newer_count < KEEP {
+            } else if newer_count < kept_count {
                 return Err(format!("backup {} is missing: {report}", backup.id));
             }
         }
