@@ -127,8 +127,6 @@ pub fn migration_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'s
         && report.is_none_or(|it| !it.savable.contains(&replica.id))
     {
         "it has --volume or --network, or its program cannot be saved; see cargo xtask migratable"
-    } else if state.cluster_address(replica.node).is_none() {
-        "its node is not on the cluster network"
     } else {
         return None;
     };
@@ -645,7 +643,7 @@ impl Planner {
         let is_allowed = |node| {
             node != replica.node
                 && self.is_open(node, request)
-                && state.cluster_address(node).is_some()
+                && state.migration_address(replica.node, node).is_some()
         };
         request.choose_node(state, &is_allowed)
     }
@@ -657,7 +655,7 @@ impl Planner {
             "it is already there"
         } else if let Some(why) = migration_blocker(state, replica) {
             why
-        } else if state.cluster_address(to).is_none() {
+        } else if state.migration_address(replica.node, to).is_none() {
             "that node is not on the cluster network"
         } else if !self.is_open(to, request) {
             "that node is reserved for a replica of higher priority"

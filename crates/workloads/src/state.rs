@@ -639,6 +639,14 @@ impl ScheduleState {
             .filter(|it| is_on_cluster_network(*it))
     }
 
+    /// The address of `to`, if replicas can migrate there. Those with a floating address need the cluster network.
+    pub fn migration_address(&self, from: NodeNumber, to: NodeNumber) -> Option<IpAddr> {
+        match self.cluster_address(from) {
+            Some(_) => self.cluster_address(to),
+            None => self.reports.get(&to)?.address,
+        }
+    }
+
     /// Returns `None` unless the replica runs and stays.
     pub(crate) fn readiness(&self, replica: &Replica) -> Option<Readiness> {
         match self.status(replica)? {

@@ -20,9 +20,13 @@ pub(super) fn with_sticks_on(lan: &Segment, count: usize, settings: &str) -> Wor
 }
 
 fn with_disks(lan: &Segment, mebibytes: &[u64], settings: &str) -> World {
+    in_subnet("10.77.0", lan, mebibytes, settings)
+}
+
+fn in_subnet(subnet: &str, lan: &Segment, mebibytes: &[u64], settings: &str) -> World {
     let machines = (1..).zip(mebibytes).map(|(seed, size)| Settings {
         seed,
-        command_line: format!("shell=framed ip=10.77.0.{seed}/24 {settings}"),
+        command_line: format!("shell=framed ip={subnet}.{seed}/24 {settings}"),
         disks: vec![DiskSettings::ssd(*size), DiskSettings::ssd(1)],
         segments: vec![lan.clone()],
         screen_columns: Some(100),
@@ -124,6 +128,25 @@ fn admit(world: &mut World, machine: usize) {
     let line = admit_line(world, machine);
     world.exec_ok(0, &line);
     world.run_for(SETTLE);
+}
+
+#[test]
+fn a_container_migrates_on_an_ordinary_lan() {
+    let mut world = in_subnet("192.168.1", &Segment::new(0), &[148; 2], "");
+    (0..2).for_each(|machine| install(&mut world, machine));
+    world.run_for(SETTLE);
+    world.exec_ok(0, "cluster create");
+    let program = programs::compile("visits").unwrap();
+    world.put_file(0, "one.wasm", &program).unwrap();
+    world.exec_ok(0, "schedule run one.wasm --expose 80");
+    world.run_for(SETTLE);
+    admit(&mut world, 1);
+    let fetch = "net fetch http://one.mesh:8000/";
+    expect(&mut world, 0, fetch, "visits 1 ");
+    world.exec_ok(0, "schedule migrate one 2");
+    world.run_for(SETTLE);
+    expect(&mut world, 1, "containers", "one-1");
+    expect(&mut world, 0, fetch, "visits 2 ");
 }
 
 #[test]

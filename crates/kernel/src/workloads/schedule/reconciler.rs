@@ -420,7 +420,7 @@ impl WorkloadMigration for ContainerMover<'_> {
         migration: PlannedMigration,
     ) -> Result<bool, String> {
         let is_source = replica.node == self.node;
-        let destination = self.state.cluster_address(migration.to);
+        let destination = self.state.migration_address(replica.node, migration.to);
         let ticket = MigrationTicket {
             number: migration.number,
             container: replica.name(),
