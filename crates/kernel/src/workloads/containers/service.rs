@@ -47,8 +47,7 @@ const DEPLOY_KEYS: &str =
 const OPTIONS_MAX: usize = 512;
 /// Default memory size, which is enough for a small Rust program with its 1 MiB stack.
 const DEFAULT_MEMORY_BYTES: usize = 2 << 20;
-const VOLUMES_STAY: &str =
-    "a service with a local volume must be pinned to a node; add --node NUMBER";
+const VOLUMES_STAY: &str = "a virtual machine with a disk, even a distributed one, must be pinned to a node; add --node NUMBER";
 
 /// What a service runs.
 #[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
