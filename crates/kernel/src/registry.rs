@@ -86,6 +86,16 @@ mod tests {
     }
 
     #[test]
+    fn no_two_limits_have_the_same_name() {
+        let tables = REGISTRY.iter().flat_map(|entry| entry.limits).copied();
+        let mut names = Vec::new();
+        for limit in tables.flatten().chain(rayos_base::limits::LIMITS) {
+            assert!(!names.contains(&limit.name), "{}", limit.name);
+            names.push(limit.name);
+        }
+    }
+
+    #[test]
     fn log_areas_do_not_overlap() {
         let mut owners = [""; LogArea::PART_COUNT as usize];
         let logs = REGISTRY.iter().flat_map(|entry| entry.logs);

@@ -3,7 +3,7 @@
 use crate::backend::{AdminState, WEIGHT_MAX};
 use crate::gateway::registry::{INSTANCE_OPTIONS, InstanceOptions, ROUTE_OPTIONS, parse_endpoint};
 use crate::gateway::routes::MeshRoute;
-use crate::gateway::{INSTANCES_MAX, ROUTES_MAX, SERVICES_MAX};
+use crate::gateway::{INSTANCES_MAX, MESH_ROUTES_MAX, SERVICES_MAX};
 use crate::settings::*;
 use crate::{BACKENDS_MAX, BALANCERS_MAX};
 use alloc::format;
@@ -155,7 +155,7 @@ impl Resource for MeshRouteResource {
     const KIND: Kind = Kind::named("mesh-route");
 
     fn claims(&self) -> Vec<Claim> {
-        [Claim::new("mesh routes", ROUTES_MAX, 1)].into()
+        [Claim::new("mesh routes", MESH_ROUTES_MAX, 1)].into()
     }
 }
 
@@ -220,7 +220,7 @@ pub fn mesh_fields(config: &Configuration) -> (Vec<(String, String)>, Vec<Resour
         let failure =
             match check_name(name).and(option_text(&options, &[ROUTE_OPTIONS], &mut route)) {
                 Err(failure) => failure,
-                Ok(_) if index >= ROUTES_MAX => {
+                Ok(_) if index >= MESH_ROUTES_MAX => {
                     "too many routes; remove one with mesh routes remove".into()
                 }
                 Ok(_) if route.to.is_empty() => {

@@ -2,7 +2,7 @@
 //!
 //! Every node accepts requests on `MESH_PORT` and reads the same services from the store.
 //! On ports 80 and 443 it gets the requests for virtual hosts, to which only the routes of that host apply.
-//! Limits: `SERVICES_MAX`, `INSTANCES_MAX`, `ROUTES_MAX`, and TCP's connections.
+//! Limits: `SERVICES_MAX`, `INSTANCES_MAX`, `MESH_ROUTES_MAX`, and TCP's connections.
 
 mod budget;
 mod idle;
@@ -35,7 +35,7 @@ limits! {
     /// The maximum number of instances across all services.
     INSTANCES_MAX = 512;
     /// The maximum number of routes in the mesh.
-    ROUTES_MAX = 256;
+    MESH_ROUTES_MAX = 256;
     /// The maximum number of idle keep-alive connections to service instances.
     IDLE_CONNECTIONS_MAX = 256;
     /// The maximum number of mirrored requests in flight.
@@ -163,7 +163,11 @@ impl Gateway {
         for (name, limit, used) in [
             ("SERVICES_MAX", SERVICES_MAX, services.len()),
             ("INSTANCES_MAX", INSTANCES_MAX, instances),
-            ("ROUTES_MAX", ROUTES_MAX, self.registry.routes.len()),
+            (
+                "MESH_ROUTES_MAX",
+                MESH_ROUTES_MAX,
+                self.registry.routes.len(),
+            ),
         ] {
             visit(&Usage::of(name, limit).used(used as u64));
         }

@@ -1,14 +1,14 @@
 //! Registry of services, instances and routes, identical on all nodes.
 //!
 //! Each is loaded from a field that holds its options as typed: `instance web 10.0.2.2:9001` holds `--weight 2`.
-//! Limits: `SERVICES_MAX`, `INSTANCES_MAX`, `ROUTES_MAX`.
+//! Limits: `SERVICES_MAX`, `INSTANCES_MAX`, `MESH_ROUTES_MAX`.
 
 use super::budget::RetryBudget;
 use super::message::{MeshRejection, MeshRequest};
 use super::mirror::MirrorCopies;
 use super::routes::{MeshRoute, RouteQuery, RouteStats, normalized};
 use super::session::ProxiedRequest;
-use super::{INSTANCES_MAX, ROUTES_MAX, SERVICES_MAX};
+use super::{INSTANCES_MAX, MESH_ROUTES_MAX, SERVICES_MAX};
 use crate::backend::{Backend, BackendId};
 use crate::group::{BackendGroup, digest, hash_address};
 use crate::probe::HealthCheck;
@@ -121,7 +121,7 @@ impl MeshRegistry {
                         instances.push((name.into(), address, instance));
                     }
                 }
-                ["route", name] if self.routes.len() < ROUTES_MAX => {
+                ["route", name] if self.routes.len() < MESH_ROUTES_MAX => {
                     let mut route = MeshRoute {
                         name: name.into(),
                         ..MeshRoute::default()

@@ -2,7 +2,7 @@
 
 use super::registry::MeshRegistry;
 use super::routes::RouteQuery;
-use super::{INSTANCES_MAX, ROUTES_MAX, SERVICES_MAX};
+use super::{INSTANCES_MAX, MESH_ROUTES_MAX, SERVICES_MAX};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -15,7 +15,7 @@ pub fn full_registry() -> MeshRegistry {
         let field = format!("instance service-{service} 10.0.0.1:{}", 1000 + number);
         fields.push((field, String::new()));
     }
-    for number in 1..ROUTES_MAX {
+    for number in 1..MESH_ROUTES_MAX {
         let options = format!("--path /api/service-{number} --to service-{number}");
         fields.push((format!("route route-{number}"), options));
     }
@@ -49,7 +49,7 @@ mod tests {
     fn a_full_mesh_finds_an_instance_by_its_last_route() {
         let mut registry = full_registry();
         assert_eq!(registry.services.len(), SERVICES_MAX);
-        assert_eq!(registry.routes.len(), ROUTES_MAX);
+        assert_eq!(registry.routes.len(), MESH_ROUTES_MAX);
         assert_eq!(
             registry.routes.last().map(|route| &*route.name),
             Some("last")
