@@ -28,6 +28,11 @@ pub struct ContainerBehaviour<'a> {
 }
 
 impl Container {
+    /// A Linux container's peers reach all of its ports, whether they are declared or not.
+    pub(super) fn may_have_clients(&self) -> bool {
+        self.is_linux() || self.settings.listening_ports().next().is_some()
+    }
+
     /// Reports any suspicious actions from a time slice. Returns how long the program must pause to stay within
     /// `cpu_cap`.
     pub(super) fn inspect_slice(
@@ -96,7 +101,7 @@ impl ContainerTable {
         self.get(name).is_some_and(|own| {
             let is_in_pod = |it: &&Container| own.settings.shares_with(&it.settings);
             let mut pod = self.listed().filter(is_in_pod).chain([own]);
-            pod.any(|it| it.settings.listening_ports().next().is_some())
+            pod.any(Container::may_have_clients)
         })
     }
 

@@ -549,6 +549,25 @@ mod tests {
     use super::super::linux::image::{ImageProcess, LinuxImage};
     use super::*;
 
+    fn linux_program() -> Program {
+        Program::from_linux_image(LinuxImage {
+            repository: "registry".into(),
+            secret: None,
+            layers: Vec::new(),
+            process: ImageProcess::default(),
+            config: "{}".into(),
+        })
+    }
+
+    #[test]
+    fn a_linux_container_may_have_clients_without_a_declared_port() {
+        let settings = ContainerSettings::parse("a", &["--name=a"]).unwrap();
+        let mut container = Container::new(settings, Instant::ZERO);
+        assert!(!container.may_have_clients());
+        container.program = Some(linux_program());
+        assert!(container.may_have_clients());
+    }
+
     #[test]
     fn a_linux_service_of_a_project_may_crash_for_a_minute() {
         let settings =
@@ -556,13 +575,7 @@ mod tests {
                 .unwrap();
         let mut now = Instant::ZERO;
         let mut container = Container::new(settings, now);
-        container.program = Some(Program::from_linux_image(LinuxImage {
-            repository: "registry".into(),
-            secret: None,
-            layers: Vec::new(),
-            process: ImageProcess::default(),
-            config: "{}".into(),
-        }));
+        container.program = Some(linux_program());
         container.has_run = true;
         for _ in 0..8 {
             container.on_program_ended(now, State::Failed, format_args!("exit code 1"));
