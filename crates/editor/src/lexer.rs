@@ -5,9 +5,14 @@
 
 use crate::limits::LINE_TOKENS_MAX;
 use crate::parse::{ParseError, position};
+use alloc::borrow::Cow;
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::String;
 use core::ops::Range;
 use rayos_base::fixed::{Text, Vec};
 use rayos_base::limits::LINE_MAX;
+use rayos_base::token::REDACTED;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Token {
@@ -149,6 +154,38 @@ impl TokenBuffer {
     }
 }
 
+/// Hides the values of the variables after `--env` and `-e`, which are often passwords.
+pub fn redact_environment(line: &str) -> Cow<'_, str> {
+    let Some((before_values, _)) = line.split_once('=').filter(|_| line.contains("-e")) else {
+        return line.into();
+    };
+    let mut buffer = Box::<TokenBuffer>::default();
+    if buffer.tokenize(line).is_err() {
+        return format!("{before_values}={REDACTED}").into();
+    }
+    let mut shown = String::new();
+    let mut copied = 0;
+    let mut follows_option = false;
+    for token in buffer.tokens() {
+        let Token::Word { text, raw } = token else {
+            continue;
+        };
+        let word = &buffer.text()[text.clone()];
+        let has_option = word.starts_with("--env=") || word.starts_with("-e=");
+        let mut equals_signs = line[raw.clone()].match_indices('=');
+        if (follows_option || has_option)
+            && let Some((at, _)) = equals_signs.nth(usize::from(has_option))
+        {
+            shown.push_str(&line[copied..=raw.start + at]);
+            shown.push_str(REDACTED);
+            copied = raw.end;
+        }
+        follows_option = matches!(word, "--env" | "-e");
+    }
+    shown.push_str(&line[copied..]);
+    shown.into()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -215,5 +252,18 @@ mod tests {
             scratch.tokenize("a\x03b"),
             Err(ParseError::ControlCharacter { position: 2 })
         ));
+    }
+
+    #[test]
+    fn only_the_values_of_variables_are_redacted() {
+        for (line, shown) in [
+            ("run --env A=b=c --cpu=5", "run --env A=(hidden) --cpu=5"),
+            ("run -e A='b; c';reboot", "run -e A=(hidden);reboot"),
+            ("run --env=A=b -e C=d", "run --env=A=(hidden) -e C=(hidden)"),
+            ("run -e A=b \u{7}", "run -e A=(hidden)"),
+            ("run --expose=80 -e A", "run --expose=80 -e A"),
+        ] {
+            assert_eq!(redact_environment(line), shown);
+        }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A line is `watch SECONDS CMD WORD... | FILTER | FILTER ; CMD ...`; `--json` may appear anywhere as a separate word.
 
-pub use crate::lexer::TokenBuffer;
+pub use crate::lexer::{TokenBuffer, redact_environment};
 
 use crate::filter::{FILTER_NAMES, Filter, OutputFormat, PipelineStage};
 use crate::lexer::{LexerState, Token};

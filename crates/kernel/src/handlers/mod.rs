@@ -30,6 +30,7 @@ use rayos_base::time::Instant;
 use rayos_base::token::redacted;
 use rayos_base::token_bucket::TokenBucket;
 use rayos_drivers::limits::INPUT_TENANT_EVENTS_MAX;
+use rayos_editor::parse::redact_environment;
 
 pub struct DeviceHandlers {
     tenants: SparseTable<TenantState>,
@@ -245,7 +246,7 @@ impl DeviceHandlers {
         let counts = &mut self.tenants[tenant.index()].counts[DeviceClass::Console.index()];
         counts.allowed += 1;
         counts.bytes += line.len() as u64;
-        let text = Text::truncated(&redacted::<LINE_MAX>(line));
+        let text = Text::truncated(&redacted::<LINE_MAX>(&redact_environment(line)));
         self.audit
             .push(now, tenant, AuditEvent::ConsoleLine { text });
     }

@@ -11,6 +11,7 @@ use rayos_base::capability::{
 };
 use rayos_base::subject::Subject;
 use rayos_base::time::Instant;
+use rayos_editor::parse::redact_environment;
 use rayos_policy::{Decision, Effect, Name, Object, Verb};
 
 /// A command to authorise.
@@ -89,7 +90,8 @@ impl Security {
             }
         };
         if let Some(outcome) = outcome {
-            let event = TrailEvent::command(request.subject, request.name, request.line, outcome);
+            let line = redact_environment(request.line);
+            let event = TrailEvent::command(request.subject, request.name, &line, outcome);
             self.audit.append(now, event);
         }
         result.map(drop)

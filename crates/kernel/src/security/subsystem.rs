@@ -27,6 +27,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_base::token::Secret;
 use rayos_base::tpm::TpmPort;
 use rayos_base::verdict::Verdict;
+use rayos_editor::parse::redact_environment;
 use rayos_policy::limits::POLICY_NAME_MAX;
 use rayos_policy::{Effect, command_name};
 use rayos_tpm::client::TpmError;
@@ -354,7 +355,8 @@ impl Subsystem for Security {
     fn on_line(&mut self, cx: &mut KernelContext, console: Subject, by: Subject, line: &str) {
         let now = cx.now();
         if self.admit_to_trail(now, by) {
-            self.audit.append(now, TrailEvent::line_entered(by, line));
+            self.audit
+                .append(now, TrailEvent::line_entered(by, &redact_environment(line)));
         }
         if AUDITED.contains(&Some(console)) {
             cx.handlers.on_console_line(now, Tenant::KERNEL, line);

@@ -35,6 +35,7 @@ use rayos_base::offenders::client_prefix;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
 use rayos_docker::system::is_dial_stdio;
+use rayos_editor::parse::redact_environment;
 use rayos_ssh::{Fingerprint, HostKey, Program};
 use rayos_tcp::ServicePorts;
 use server::{SharedHostKey, SshNotice, SshServer};
@@ -282,7 +283,7 @@ impl Ssh {
                     return;
                 }
                 let key = Text::<20>::format(format_args!("{key}"));
-                TrailEvent::session_line_entered(subject, &key, &line)
+                TrailEvent::session_line_entered(subject, &key, &redact_environment(&line))
             }
             SshNotice::Failed(from, error) => {
                 return cx.write_log(Level::Debug, "ssh", format_args!("{from}: {error}"));
