@@ -233,6 +233,7 @@ fn filter_rows(filter: Filter<'_>, report: &mut Report) {
 fn cell_contains(text: &str, block: &BlockView<'_>, row: usize, column: usize) -> bool {
     match block.value(row, column) {
         Value::Text(cell) => cell.contains(text),
+        Value::Line(line) => format!("{line}").contains(text),
         value => {
             let unit = Unit::of_key(block.key(row, column));
             Formatted::format(format_args!("{}", HumanValue { unit, value })).contains(text)

@@ -20,7 +20,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Observe,
     "observe",
     "show what is measured, for people and for Prometheus",
-    "GET /metrics shows the same as observe export.",
+    "GET /metrics shows the same as observe export. A filter keeps or drops a sample together with its comments and buckets.",
     actions! {
         "status" [] "show how many measurements there are, and what collecting them costs",
             READ_ONLY, read_only(status);
