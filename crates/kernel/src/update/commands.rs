@@ -24,7 +24,7 @@ pub(super) const COMMANDS: CommandTable = &[
         Group::Machine,
         "update",
         "update the kernel of an installed node",
-        "FILE is made by cargo xtask update, and gets here by net fetch or scp. The next boot tries the new kernel once; if it does not get ready, the old one returns. cluster update does this on all nodes, one at a time.",
+        "FILE is a release's rayos.update, or is made by cargo xtask update. It gets here by net fetch or scp. The next boot tries the new kernel once; if it does not get ready, the old one returns. cluster update does this on all nodes, one at a time.",
         actions! {
             "status" [] "show which kernel boots, and what became of the last update", READ_ONLY, read_only_async(status);
             "install" [FILE] "check an update, and write it to this node's free slot", ADMINISTER_FROM_FILE, mutating(install);

@@ -15,7 +15,8 @@ use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::log::Level;
 use rayos_boot::{BootState, KernelSlot, TrialState, UpdatePackage};
 
-const NOT_AN_UPDATE: &str = "the file is not an update; make one with cargo xtask update";
+const NOT_AN_UPDATE: &str =
+    "the file is not an update; use a release's rayos.update, or make one with cargo xtask update";
 pub(super) const NO_AREA: &str =
     "this node was not installed on its disk, so it cannot be updated; see install";
 

@@ -43,7 +43,7 @@ pub(crate) async fn read(cx: &mut TaskContext, name: &str) -> Result<Vec<u8>, Fa
         }
     }
     Err(format_args!(
-        "{name}: {problem}; make it with cargo xtask support-file {name}, and copy it here with net fetch"
+        "{name}: {problem}; take it from a release's stick or from cargo xtask support-file {name}, and copy it here with net fetch"
     )
     .into())
 }

@@ -35,7 +35,7 @@ pub(super) const COMMANDS: CommandTable = &[
         Group::Security,
         "audit",
         "search, verify and export the audit trail",
-        "Entries form a hash chain. They are kept in memory and, if a disk is in use, on that disk. COUNT defaults to 16. An export consists of pages of JSON lines, which cargo xtask audit FILE verifies.",
+        "Entries form a hash chain. They are kept in memory and, if a disk is in use, on that disk. COUNT defaults to 16. An export consists of pages of JSON lines, which cargo xtask audit FILE verifies in the source tree.",
         actions! {
             "status" [] "show the size and head of the trail, its last verification and anchor",
                 READ_ONLY, read_only(status);

@@ -37,7 +37,7 @@ const STOPS: &[(&str, &[(&str, &str)])] = &[
         ("Zones give many of them the same rules.", "scalability zones"),
     ]),
     ("the cluster", &[
-        ("Nodes agree on their data with Raft. To boot three: cargo xtask cluster", "cluster nodes"),
+        ("Nodes agree with Raft. To get more: cluster admit, or cargo xtask cluster", "cluster nodes"),
         ("Redis clients and kv use that data; transactions change several keys at once.", "dtxn list"),
         ("Nodes that do not trust each other keep a ledger with PBFT.", "help bft append"),
     ]),

@@ -32,7 +32,7 @@ pub(crate) const COMMANDS: CommandTable = &[
         Group::Storage,
         "install",
         "install RayOS from the boot stick on a disk",
-        "Copies the boot loader, the kernel and rayos.cfg, and formats the rest of the disk. Without CODE it only shows what would be lost.",
+        "Copies the boot loader, the kernel, the compiler, the Linux runtime and rayos.cfg, and formats the rest of the disk. Without CODE it only shows what would be lost.",
         &[sole_action(
             &[DISK, CODE, ENCRYPT],
             DISK_WRITE,
