@@ -155,6 +155,26 @@ fn a_rollback_is_refused_unless_a_majority_has_the_snapshot() {
 }
 
 #[test]
+fn a_rollback_is_not_acknowledged_until_the_replicas_are_fenced() {
+    let (mut sim, id) = sim_with_volume(3);
+    snapshot(&mut sim, "empty");
+    fill(&mut sim, id, 0..1, 7).unwrap();
+    settle(&mut sim);
+    // A replica accepts a new token only after it has read the catalog.
+    for (is_cut, expected) in [(true, Err(ObjectStoreError::NoQuorum)), (false, Ok(()))] {
+        sim.hosts[1].is_cut_from_store = is_cut;
+        sim.hosts[2].is_cut_from_store = is_cut;
+        let rolled_back = sim.run_on(0, async |it| {
+            it.volumes()
+                .rollback(vec!["disk".into()], "empty".into())
+                .await
+        });
+        assert_eq!(rolled_back, expected);
+    }
+    assert_eq!(read(&mut sim, 0, id), Ok(0));
+}
+
+#[test]
 fn what_is_read_after_a_power_cut_stays() {
     for (lucky, found) in [(0, 1), (1, 2), (2, 1)] {
         let (mut sim, id) = sim_with_volume(3);

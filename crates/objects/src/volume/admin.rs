@@ -205,6 +205,8 @@ impl VolumeClient<'_> {
     }
 
     /// Gives all the volumes the contents and the size of a snapshot, or none of them. Only their writer may do so.
+    ///
+    /// It fails even after its commit unless the replicas are fenced, because a former primary may still serve the old head.
     pub async fn rollback(&self, names: Vec<String>, snapshot: String) -> ObjectStoreResult<()> {
         let volumes = names.clone();
         let rolled_back = self.transact(move |node, edit| {
@@ -274,15 +276,15 @@ impl VolumeClient<'_> {
 
     pub async fn attach(&self, name: String) -> ObjectStoreResult<()> {
         self.attach_to(name.clone(), self.node.number).await?;
-        self.fence(&name).await
+        // The volume is attached even without its replicas, so that it can be deleted. Its requests report the error.
+        let _ = self.fence(&name).await;
+        Ok(())
     }
 
     /// Waits for this node's session, which ends that of any other primary.
     async fn fence(&self, name: &str) -> ObjectStoreResult<()> {
         let primary = self.primary_of(&*self.get(name)?);
-        // The volume is attached even without its replicas, so that it can be deleted. Its requests report the error.
-        let _ = primary.with_session(self.node, async |_| Ok(())).await;
-        Ok(())
+        primary.with_session(self.node, async |_| Ok(())).await
     }
 
     pub async fn attach_to(&self, name: String, number: u8) -> ObjectStoreResult<()> {
