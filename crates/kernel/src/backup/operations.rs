@@ -3,7 +3,10 @@
 use super::backend::{self, Reader, TargetBackend, Writer};
 use super::commands::find_target;
 use super::selection::{RestoreOptions, Selection};
-use super::{BackupTarget, Lookup, coverage, is_abandoned, set_lock_owner, unix_secs, volumes};
+use super::{
+    BackupTarget, Lookup, coverage, is_abandoned, is_outside_cluster, set_lock_owner, unix_secs,
+    volumes,
+};
 use crate::cluster::Cluster;
 use crate::cluster::kv::backup as store;
 use crate::cluster::objects::{self, ObjectStore, catalog_of};
@@ -12,6 +15,7 @@ use crate::storage::Storage;
 use crate::storage::commands::files::access_file;
 use crate::storage::volume_client::change_distributed;
 use crate::subsystem::{ChangeError, ConfigChange, KernelContext, TaskContext};
+use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::containers::{Containers, volume_groups};
 use alloc::format;
 use alloc::string::String;
@@ -25,10 +29,11 @@ use rayos_base::digest::Hex;
 use rayos_base::report::ByteCount;
 use rayos_base::sorted::SortedMap;
 use rayos_base::wall_time::WallTime;
-use rayos_config::{CONFIG_BYTES_MAX, Configuration, Visibility};
+use rayos_config::{CONFIG_BYTES_MAX, Configuration, Resource, Visibility};
 use rayos_fat::files::FileAction;
 use rayos_objects::node::ObjectNode;
 use rayos_volumes::DistributedAction;
+use rayos_workloads::state::Binding;
 
 const INCOMPLETE: &str = "the backup is incomplete";
 const NEVER_SAVED: [&str; 2] = [
@@ -447,6 +452,38 @@ pub(super) async fn restore(
         for error in cx.config.errors() {
             answer += &format!("\nnot in force: {}: {}", error.key, error.failure.text);
         }
+        for (node, names) in resources_by_node(&selection.resources) {
+            if is_outside_cluster(cx, node) {
+                let names = names.join(", ");
+                answer += &format!("\nnode {node} is not a member, but is named by: {names}");
+            }
+        }
     });
     Ok(answer)
+}
+
+/// Lists the services and backup schedules that are tied to each node. A new cluster may have other numbers.
+fn resources_by_node(config: &Configuration) -> SortedMap<u8, Vec<String>> {
+    let mut by_node = SortedMap::<u8, Vec<String>>::new();
+    let mut add = |node: u8, name: String| by_node.entry(node).or_default().push(name);
+    for (key, _) in config.iter() {
+        if let Some(node) = key.node
+            && key.kind == ServiceResource::KIND.name
+        {
+            add(node, format!("service {}", key.name));
+        }
+    }
+    for (name, service) in ServiceResource::all(config, Binding::Cluster) {
+        if let Ok(spec) = service.spec(config, Binding::Cluster, name)
+            && let Some(node) = spec.needs.node
+        {
+            add(node, format!("service {name}"));
+        }
+    }
+    for (name, target) in config.all::<BackupTarget>() {
+        if target.interval_secs().is_some() {
+            add(target.node, format!("backup target {name}"));
+        }
+    }
+    by_node
 }

@@ -558,6 +558,17 @@ fn an_rdb_file_is_restored_unless_a_key_is_unsupported() {
 }
 
 #[test]
+fn a_restore_names_what_is_tied_to_a_missing_node() {
+    let world = &mut single();
+    run(world, 0, "backup target add old old --every 6h --node 4");
+    run(world, 0, "backup create local");
+    assert_contains(
+        &run(world, 0, "backup restore local"),
+        "node 4 is not a member, but is named by: backup target old",
+    );
+}
+
+#[test]
 fn a_resource_that_cannot_be_put_in_force_is_restored_and_reported() {
     let world = &mut single();
     let cx = world.kernel(0).cx();
