@@ -18,6 +18,7 @@ use xtask::deadline::Deadline;
 use xtask::image::{BootFiles, Bundle, Firmware, update};
 use xtask::qemu::devices::{Device, HardwareModel, NetBackend};
 use xtask::qemu::{Boot, BootMedium, BootSource, Machine, QemuConfig};
+use xtask::release::{self, UpdateKey};
 
 use super::dhcp_server::DhcpServer;
 use super::{BRIDGE, Lab, shell};
@@ -79,13 +80,15 @@ impl Site {
         })
     }
 
+    /// The stick is a release's, without the compiler for WebAssembly.
     pub fn for_linux_containers() -> Result<Site> {
-        let mut files = boot_files(&update::key_setting(&UPDATE_KEY))?;
-        files.add_bundle(Bundle {
+        let kernel = xtask::kernel::ensure_built(QemuConfig::new(Boot::Uefi).build)?;
+        let bundle = Bundle {
             compiler: None,
             linux_runtime: Some(fs::read(container_runtime::build()?)?),
-        });
-        let mut site = Site::new(files)?;
+        };
+        let stick = release::stick(&kernel, &bundle, &UpdateKey::Secret(UPDATE_KEY))?;
+        let mut site = Site::new(stick)?;
         site.memory_mib = 2048;
         site.disk_bytes = 8 << 30;
         Ok(site)

@@ -112,6 +112,7 @@ impl Workload for Volumes {
                     let mut clone = Volume::new(CLONE, blocks);
                     let checked = self.check_volume(sim, &mut clone).await;
                     delete_volume(sim, CLONE).await?;
+                    sim.sleep(CATALOG_DELAY).await;
                     checked.map_err(|error| format!("snapshot {name}: {error}"))?;
                 }
             }
