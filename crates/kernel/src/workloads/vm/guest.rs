@@ -555,8 +555,12 @@ impl VmClaim {
     /// Suspends the VM and returns its serialised state, excluding memory.
     pub(super) async fn suspend(&self, cx: &mut TaskContext) -> Result<Vec<u8>, Failure> {
         self.mode.set(ClaimMode::Suspended);
-        poll_guests(cx, SLOW_POLL, |guests, _| {
+        poll_guests(cx, SLOW_POLL, |guests, kernel| {
             let running = self.running(guests)?;
+            // The guest's caches may not match its disk, and a copy of it would never find out.
+            if running.disks.iter().any(|it| it.is_stale(kernel)) {
+                return Err("the machine lost its disks in a remount; restart it".into());
+            }
             Ok(running.is_quiescent().then_some(()))
         })
         .await?;

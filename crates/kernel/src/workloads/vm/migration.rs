@@ -368,6 +368,8 @@ pub(super) struct IncomingMigration {
     /// The volume created for the incoming VM. It is deleted if the stream ends before the VM is complete.
     volume: Option<VolumeName>,
     transfer: Option<Receiver<VolumeTransferResult>>,
+    /// The handle that all writes and flushes use, so that they fail if a remount has lost earlier writes.
+    written: Option<SizedVolume>,
     is_flushed: bool,
     is_ack_due: bool,
 }
@@ -406,6 +408,7 @@ impl Guests {
                 records: VmRecordBuffer::default(),
                 creation: None,
                 volume: None,
+                written: None,
                 transfer: None,
                 is_flushed: true,
                 is_ack_due: false,
@@ -489,7 +492,11 @@ impl IncomingMigration {
                 .write(number, bytes)
                 .ok_or(STATE_DAMAGED)?,
             (VmRecordKind::Disk, Stage::Copying(machine)) => {
-                let volume = volume_client::find(cx, VolumeOwner::Users, &machine.settings.volume)?;
+                let volume = match self.written {
+                    Some(volume) => volume,
+                    None => volume_client::find(cx, VolumeOwner::Users, &machine.settings.volume)?,
+                };
+                self.written = Some(volume);
                 let transfer = VolumeTransfer::for_chunk(volume, WRITE, number);
                 let data = bytes
                     .get(..transfer.blocks as usize * BLOCK_BYTES)
@@ -502,7 +509,7 @@ impl IncomingMigration {
                 self.is_flushed = false;
             }
             (VmRecordKind::Sync, _) => {
-                self.flush(guests, cx)?;
+                self.flush(guests, cx);
                 self.is_ack_due = true;
             }
             (VmRecordKind::State, Stage::Copying(_)) => self.finish(guests, cx, bytes)?,
@@ -581,16 +588,14 @@ impl IncomingMigration {
         Ok(())
     }
 
-    fn flush(&mut self, guests: &mut Guests, cx: &mut KernelContext) -> Result<(), Failure> {
-        if let Some(name) = &self.volume
+    fn flush(&mut self, guests: &mut Guests, cx: &mut KernelContext) {
+        if let Some(volume) = self.written
             && !self.is_flushed
         {
             self.is_flushed = true;
-            let volume = volume_client::find(cx, VolumeOwner::Users, name)?;
             let flush = VolumeTransfer::flush(volume.id);
             self.transfer = Some(guests.volume_client.submit(cx, flush, |_| {}));
         }
-        Ok(())
     }
 
     /// Creates the VM in a paused state. All fallible work happens here, so that the commit cannot fail.
@@ -614,7 +619,7 @@ impl IncomingMigration {
         let vm = VmConfig::new(&settings.options, manifest.rules.clone())?;
         guests.check_expected(&settings)?;
         parts.restore(saved)?;
-        self.flush(guests, cx)?;
+        self.flush(guests, cx);
         guests.add(cx.now(), settings)?;
         let started = guests.set_rules(cx.now(), &name, rules).and_then(|()| {
             let running = guests.power_on(cx, &name, parts, Subject::KERNEL, digest)?;
