@@ -200,6 +200,8 @@ pub struct Backups {
     targets: SortedMap<String, TargetState>,
     /// What the operation is, and its task.
     running: Option<(String, Receiver<Result>)>,
+    /// The task that removes an abandoned lock. It gives way to any operation, because its repository may be down.
+    unlocking: Option<Receiver<Result>>,
     /// The span of the running operation.
     span: Option<OpenSpan>,
     /// The progress of the running operation.
@@ -266,6 +268,7 @@ impl Backups {
         if let Some((other, _)) = self.running.as_ref().filter(|it| !it.1.is_ready()) {
             return Err(format!("{other} is running; wait, or see backup cancel").into());
         }
+        self.unlocking = None;
         let (reply, answer) = channel();
         self.last = format!("{title} did not finish");
         self.transferred_bytes = 0;
@@ -316,8 +319,10 @@ impl Backups {
 
     /// While this node is up, its lock keeps the others out, and one of them may run the schedule by now.
     fn remove_abandoned_lock(&mut self, cx: &mut KernelContext) {
+        self.unlocking.take_if(|it| it.is_ready());
+        let is_busy = self.running.is_some() || self.unlocking.is_some();
         // A node that reaches no leader is unlikely to reach the repository.
-        if self.running.is_some() || !cx.get::<Database>().has_leader() {
+        if is_busy || !cx.get::<Database>().has_leader() {
             return;
         }
         for (name, state) in &mut self.targets {
@@ -325,12 +330,11 @@ impl Backups {
                 && let Some(owner) = state.lock_owner.clone()
             {
                 state.unlock_at = cx.now() + UNLOCK_INTERVAL;
-                let title = format!("the unlocking of {name}");
                 let name = name.clone();
                 let task = cx.start_task(TIMEOUT, async move |task| {
                     Box::pin(operations::remove_lock(task, name, owner)).await
                 });
-                self.running = Some((title, task));
+                self.unlocking = Some(task);
                 return;
             }
         }
@@ -389,7 +393,6 @@ impl Subsystem for Backups {
             return;
         }
         self.check_at = cx.now() + CHECK_INTERVAL;
-        self.remove_abandoned_lock(cx);
         let now_secs = unix_secs(cx);
         let mut due = None;
         for (name, state) in &mut self.targets {
@@ -425,6 +428,7 @@ impl Subsystem for Backups {
             // It cannot be refused: the target exists, and nothing else is running.
             let _ = self.start_backup(cx, name, None);
         }
+        self.remove_abandoned_lock(cx);
     }
 
     fn save(&self, saved: &mut SavedSettings) {

@@ -311,9 +311,7 @@ fn another_node_takes_over_a_schedule_and_all_warn_when_it_is_overdue() {
     assert!(!status.contains("the backup to far"), "{status}");
 }
 
-#[test]
-fn a_node_that_lost_power_in_a_backup_does_not_lock_the_others_out() {
-    let world = &mut cluster_with_vault().0;
+fn cut_power_in_a_backup(world: &mut World) {
     world.run_for(Duration::from_secs(2));
     world.feed(1, b"backup create far\n");
     let has_locked = (0..1000).any(|_| {
@@ -324,6 +322,22 @@ fn a_node_that_lost_power_in_a_backup_does_not_lock_the_others_out() {
     });
     assert!(has_locked);
     world.power_cycle(1);
+}
+
+#[test]
+fn a_lock_in_an_unreachable_repository_delays_no_other_backup() {
+    let world = &mut cluster_with_vault().0;
+    run(world, 0, "backup target add near backups");
+    cut_power_in_a_backup(world);
+    world.crash(3);
+    world.run_for(Duration::from_secs(8));
+    assert_contains(&run(world, 1, "backup create near"), "created backup");
+}
+
+#[test]
+fn a_node_that_lost_power_in_a_backup_does_not_lock_the_others_out() {
+    let world = &mut cluster_with_vault().0;
+    cut_power_in_a_backup(world);
     world.run_for(Duration::from_secs(8));
     assert_contains(&run(world, 0, "backup create far"), "created backup");
 }
