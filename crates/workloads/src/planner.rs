@@ -108,7 +108,7 @@ impl Plan {
 }
 
 /// Returns the reason, if any, why a replica cannot migrate to any node.
-pub fn migration_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'static str> {
+fn migration_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'static str> {
     let report = state.reports.get(&replica.node);
     let rollout = state.plan.rollouts.get(&replica.service);
     let reason = if replica.needs.node.is_some() {
@@ -131,6 +131,19 @@ pub fn migration_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'s
         return None;
     };
     Some(reason)
+}
+
+/// Returns the reason, if any, why a replica that must leave its node is replaced instead of migrated.
+pub fn evacuation_blocker(state: &ScheduleState, replica: &Replica) -> Option<&'static str> {
+    if let Some(why) = migration_blocker(state, replica) {
+        return Some(why);
+    }
+    // Such a replica finishes its requests while its successor takes the new ones.
+    let can_drain = !replica.needs.is_machine() && !replica.needs.is_exclusive;
+    if can_drain && state.cluster_address(replica.node).is_none() {
+        return Some("outside the cluster network, a migration would reset its connections");
+    }
+    None
 }
 
 /// The migration's result; `None` while either node may still receive or hand over the container.
@@ -636,7 +649,7 @@ impl Planner {
         let request = PlacementRequest::for_replica(replica);
         let is_possible = self.must_evacuate(replica)
             && replica.failed_migrations < TRIES_MAX
-            && migration_blocker(state, replica).is_none();
+            && evacuation_blocker(state, replica).is_none();
         if !is_possible {
             return None;
         }
@@ -684,7 +697,7 @@ impl Planner {
             .position(|it| it.id == id && self.must_evacuate(it))
         {
             let why =
-                migration_blocker(&self.state, &replicas[index]).unwrap_or("it could not migrate");
+                evacuation_blocker(&self.state, &replicas[index]).unwrap_or("it could not migrate");
             self.record(index, None, None, MigrationResult::Replaced(why.into()));
         }
     }

@@ -27,7 +27,7 @@ fn deploy(state: &mut ScheduleState, name: &str, memory_percent: u64) {
 }
 
 /// Lets the nodes follow each plan, in which no volume may be on two of them. Returns the nodes of the replicas.
-fn settle(state: &mut ScheduleState) -> Vec<NodeNumber> {
+pub(super) fn settle(state: &mut ScheduleState) -> Vec<NodeNumber> {
     while let Some(plan) = next_plan(state) {
         assert!(plan.number < 100);
         for (node, report) in &mut state.reports {

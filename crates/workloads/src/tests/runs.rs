@@ -292,6 +292,26 @@ fn a_higher_priority_moves_others_before_it_stops_them() {
 }
 
 #[test]
+fn a_drain_migrates_a_container_only_if_its_connections_move_too() {
+    for (subnet, is_migrated) in [(77, true), (1, false)] {
+        let mut state = ScheduleState::default();
+        for node in 1..=2 {
+            let report = state.reports.entry(node).or_default();
+            report.capacity = CAPACITY;
+            report.address = Some([10, subnet, 0, node].into());
+        }
+        let web = service("web", 1, 10);
+        state.desired.services.insert("web".into(), web);
+        let node = super::colocation::settle(&mut state)[0];
+        let id = state.plan.replicas[0].id;
+        state.reports.entry(node).or_default().savable.insert(id);
+        state.desired.drained.insert(node);
+        let plan = next_plan(&state).unwrap();
+        assert_eq!(plan.replicas[0].migration.is_some(), is_migrated);
+    }
+}
+
+#[test]
 fn measured_use_counts_where_nothing_is_reserved() {
     let mut state = ScheduleState::default();
     for (node, cpu_percent) in [(1, 95), (2, 50), (3, 0)] {

@@ -13,7 +13,7 @@ use rayos_base::oneshot::channel;
 use rayos_base::report::{Report, Value};
 use rayos_base::time::Duration;
 use rayos_workloads::placement::PlacementRequest;
-use rayos_workloads::planner::migration_blocker;
+use rayos_workloads::planner::evacuation_blocker;
 use rayos_workloads::state::{
     Binding, DesiredEntry, MigrationResult, NodeNumber, Replica, ScheduleState, UNKNOWN_CONNECTIONS,
 };
@@ -225,7 +225,7 @@ async fn begin_drain(
         let state = refreshed_state(kernel);
         let on_node = state.plan.replicas_on(node);
         for replica in on_node.filter(|it| !it.is_leaving() && it.migration.is_none()) {
-            if let Some(why) = migration_blocker(state, replica) {
+            if let Some(why) = evacuation_blocker(state, replica) {
                 let disposition = if replica.needs.node.is_some() {
                     "stays"
                 } else if state.plan.runs_once(replica) {
