@@ -155,6 +155,8 @@ impl TokenBuffer {
 }
 
 /// Hides the values of the variables after `--env` and `-e`, which are often passwords.
+///
+/// A program's own `-e` often takes a script, which must stay visible.
 pub fn redact_environment(line: &str) -> Cow<'_, str> {
     let Some((before_values, _)) = line.split_once('=').filter(|_| line.contains("-e")) else {
         return line.into();
@@ -166,14 +168,23 @@ pub fn redact_environment(line: &str) -> Cow<'_, str> {
     let mut shown = String::new();
     let mut copied = 0;
     let mut follows_option = false;
+    let mut has_options_ended = false;
     for token in buffer.tokens() {
+        if matches!(token, Token::Semicolon { .. }) {
+            follows_option = false;
+            has_options_ended = false;
+        }
         let Token::Word { text, raw } = token else {
             continue;
         };
         let word = &buffer.text()[text.clone()];
+        has_options_ended |= word == "--";
         let has_option = word.starts_with("--env=") || word.starts_with("-e=");
         let mut equals_signs = line[raw.clone()].match_indices('=');
+        let name = word.split('=').nth(usize::from(has_option));
         if (follows_option || has_option)
+            && !has_options_ended
+            && name.is_some_and(is_variable_name)
             && let Some((at, _)) = equals_signs.nth(usize::from(has_option))
         {
             shown.push_str(&line[copied..=raw.start + at]);
@@ -184,6 +195,11 @@ pub fn redact_environment(line: &str) -> Cow<'_, str> {
     }
     shown.push_str(&line[copied..]);
     shown.into()
+}
+
+fn is_variable_name(name: &str) -> bool {
+    name.chars()
+        .all(|it| it.is_alphanumeric() || "_.-:".contains(it))
 }
 
 #[cfg(test)]
@@ -261,6 +277,8 @@ mod tests {
             ("run -e A='b; c';reboot", "run -e A=(hidden);reboot"),
             ("run --env=A=b -e C=d", "run --env=A=(hidden) -e C=(hidden)"),
             ("run -e A=b \u{7}", "run -e A=(hidden)"),
+            ("sql -e 'SET a=1; DROP b'", "sql -e 'SET a=1; DROP b'"),
+            ("a -- -e b=c; d -e F=g", "a -- -e b=c; d -e F=(hidden)"),
             ("run --expose=80 -e A", "run --expose=80 -e A"),
         ] {
             assert_eq!(redact_environment(line), shown);
