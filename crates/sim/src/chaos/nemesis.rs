@@ -54,6 +54,9 @@ const FAULTS: &[(&str, Fault)] = &[
     }),
     ("freeze", |sim, node| Box::pin(freeze(sim, node))),
     ("partition", |sim, node| Box::pin(partition(sim, node))),
+    ("partition-leader", |sim, node| {
+        Box::pin(partition(sim, leader(sim).unwrap_or(node)))
+    }),
     ("partition-one-way", |sim, node| {
         Box::pin(partition_one_way(sim, node))
     }),

@@ -109,7 +109,8 @@ impl Objects {
             let client = self.client(sim, sim.any_member());
             let name = format!("{folder}/{}", sim.below(OBJECTS_PER_CLIENT));
             let (event, result) = match sim.below(12) {
-                0..3 => ("put", client.put(&name).await),
+                0 => ("put", client.put(&name).await),
+                1..3 => ("put and get", client.put_and_get(&name).await),
                 3 => ("multipart upload", client.upload(&name).await),
                 4 => ("delete", client.delete(&name).await),
                 5 => ("list", client.list(&folder.to_string()).await),
@@ -202,6 +203,13 @@ impl Client<'_> {
         let content = random_content(self.sim);
         let result = self.call("PUT", &format!("/{name}"), &content).await;
         self.record(name, Some(&content), result)
+    }
+
+    /// Reads through a random node, before a replica that has missed the write can catch up.
+    async fn put_and_get(&self, name: &str) -> Result<(), String> {
+        self.put(name).await?;
+        let reader = self.objects.client(self.sim, self.sim.any_member());
+        reader.get(name).await
     }
 
     async fn delete(&self, name: &str) -> Result<(), String> {

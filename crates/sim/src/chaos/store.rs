@@ -78,9 +78,12 @@ impl Workload for Store {
 
     fn check<'a>(&'a self, sim: &'a Sim) -> Task<'a, Result<(), String>> {
         Box::pin(async move {
+            // A node that does not serve must not hide an anomaly in the history.
             for node in sim.members() {
-                sim.retry(HEALED_TIMEOUT, async || self.check_node(sim, node).await)
-                    .await?;
+                let attempt = async || self.check_node(sim, node).await;
+                if let Err(error) = sim.retry(HEALED_TIMEOUT, attempt).await {
+                    sim.fail("every node serves", error);
+                }
             }
             if let Err(anomaly) = self.transactions.check() {
                 sim.fail("strictly serializable", anomaly);

@@ -8,7 +8,7 @@ mod offsite;
 use super::executor::with_background;
 use super::services::repeat;
 use super::volumes::{create_volume, delete_volume};
-use super::{Sim, Task, Workload, rows};
+use super::{Sim, Task, Workload, join_all, rows};
 use offsite::{KEY_FILE, Offsite, URL};
 use rayos_base::time::Duration;
 use std::cell::RefCell;
@@ -19,6 +19,8 @@ const VOLUME: &str = "backups-volume";
 const KEEP: usize = 2;
 const VALUE_BYTES: usize = 12;
 const PAUSE_MAX: Duration = Duration::from_secs(4);
+/// Short enough that a backup is still writing its chunks.
+const PRUNE_DELAY_MAX: Duration = Duration::from_secs(1);
 const SERVE_INTERVAL: Duration = Duration::from_millis(10);
 const HEALED_TIMEOUT: Duration = Duration::from_secs(60);
 const LOCKED: &str = "another node has locked the backups";
@@ -84,7 +86,8 @@ impl Workload for Backups {
     fn run<'a>(&'a self, sim: &'a Sim) -> Task<'a> {
         repeat(sim, PAUSE_MAX, async move || match sim.below(16) {
             0 => prune(sim).await,
-            1..3 => self.create(sim).await,
+            1 => self.create(sim).await,
+            2 => self.create_while_pruning(sim).await,
             _ => self.write(sim, sim.pick(&ITEMS)).await,
         })
     }
@@ -94,10 +97,8 @@ impl Workload for Backups {
             // The schedule must not prune what is being checked.
             let line = format!("backup target add {TARGET} {URL} --every never");
             sim.exec(sim.any_member(), &line).await?;
-            match sim
-                .retry(HEALED_TIMEOUT, async || self.create(sim).await)
-                .await
-            {
+            let attempt = async || self.create_after_healing(sim).await;
+            match sim.retry(HEALED_TIMEOUT, attempt).await {
                 Ok(()) => {}
                 // The lock of a node that has lost its disk lasts for 30 minutes.
                 Err(error) if error.contains(LOCKED) => sim.count("locked after healing"),
@@ -182,6 +183,29 @@ impl Backups {
         acknowledged.push(Backup { id, node_id, items });
         sim.count("manual backups");
         Ok(())
+    }
+
+    /// Only the lock protects the chunks of a backup that has no manifest yet.
+    async fn create_while_pruning(&self, sim: &Sim) -> Result<(), String> {
+        let pruning = async {
+            sim.sleep_up_to(PRUNE_DELAY_MAX).await;
+            prune(sim).await
+        };
+        let tasks: Vec<Task<'_, Result<(), String>>> =
+            vec![Box::pin(self.create(sim)), Box::pin(pruning)];
+        join_all(tasks).await.into_iter().collect()
+    }
+
+    /// Reports a missing chunk at once, because further attempts would displace the damaged backup.
+    async fn create_after_healing(&self, sim: &Sim) -> Result<(), String> {
+        let result = self.create(sim).await;
+        if let Err(error) = &result
+            && error.contains(" data/")
+            && error.contains(" is missing")
+        {
+            sim.fail("chunks stay", error);
+        }
+        result
     }
 
     /// Verifies all backups, and returns the acknowledged ones that have not been pruned.
