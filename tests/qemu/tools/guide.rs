@@ -1,8 +1,6 @@
 //! Applies the guides verbatim to a copy of the tree, and checks that the result compiles and works.
 
-use std::collections::HashSet;
 use std::fs;
-use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -10,65 +8,18 @@ use rayos_tests::book::{CodeBlock, Document};
 use xtask::deadline::Deadline;
 use xtask::{process, workspace};
 
+use super::tree_copy::TreeCopy;
+
 const GUIDES: [&str; 2] = [
     "docs/contributing/adding-a-subsystem.md",
     "docs/contributing/adding-a-command.md",
-];
-/// The files and folders needed for a host build.
-const COPIED: [&str; 7] = [
-    ".cargo",
-    "Cargo.toml",
-    "Cargo.lock",
-    "crates",
-    "docs",
-    "tests",
-    "xtask",
 ];
 /// Time limit for a build. It allows for a cold build on a busy machine; a warm build takes seconds.
 const BUILD_WITHIN: Duration = Duration::from_secs(15 * 60);
 
 const FORMAT_WITHIN: Duration = Duration::from_secs(60);
 
-/// A copy of the tree. It persists between runs and unchanged files are not rewritten, so cargo builds incrementally.
-struct TreeCopy {
-    root: PathBuf,
-}
-
 impl TreeCopy {
-    /// Tests run at the same time, so each names a folder of its own.
-    fn new(folder: &str, changes: &[(String, String)]) -> TreeCopy {
-        let copy = TreeCopy {
-            root: workspace::cache_root().join("guide").join(folder),
-        };
-        let mut wanted = Vec::new();
-        for name in COPIED {
-            files_below(&workspace::root().join(name), &mut wanted);
-        }
-        let mut retained: HashSet<PathBuf> = changes
-            .iter()
-            .map(|(path, _)| copy.root.join(path))
-            .collect();
-        for source in wanted {
-            let path = source.strip_prefix(workspace::root()).unwrap();
-            let target = copy.root.join(path);
-            if !retained.contains(&target) {
-                write_if_new(&target, &fs::read(&source).unwrap());
-                // Cargo executes the compiler's wrapper.
-                fs::set_permissions(&target, source.metadata().unwrap().permissions()).unwrap();
-                retained.insert(target);
-            }
-        }
-        for (path, text) in changes {
-            write_if_new(&copy.root.join(path), text.as_bytes());
-        }
-        let mut present = Vec::new();
-        files_below(&copy.root, &mut present);
-        for path in present.iter().filter(|path| !retained.contains(*path)) {
-            fs::remove_file(path).unwrap();
-        }
-        copy
-    }
-
     fn check_format<'a>(&self, paths: impl Iterator<Item = &'a str>) {
         let mut command = Command::new("rustfmt");
         command.args(["--edition", "2024", "--check"]);
@@ -122,29 +73,6 @@ const RULES: [&str; 7] = [
     "first-line",
     "names",
 ];
-
-fn files_below(path: &Path, files: &mut Vec<PathBuf>) {
-    if path.is_file() {
-        return files.push(path.to_path_buf());
-    }
-    let Ok(entries) = fs::read_dir(path) else {
-        return;
-    };
-    for entry in entries {
-        let path = entry.unwrap().path();
-        if !path.ends_with("target") {
-            files_below(&path, files);
-        }
-    }
-}
-
-fn write_if_new(path: &Path, bytes: &[u8]) {
-    if fs::read(path).is_ok_and(|old| old == bytes) {
-        return;
-    }
-    fs::create_dir_all(path.parent().unwrap()).unwrap();
-    fs::write(path, bytes).unwrap();
-}
 
 /// Path and content of every file that the guides add or change.
 fn changes() -> Vec<(String, String)> {
@@ -231,7 +159,7 @@ mod needs_rustfmt {
     fn the_code_of_the_guides_is_formatted() {
         RUSTFMT.require().unwrap();
         let changes = changes();
-        let copy = TreeCopy::new("formatted", &changes);
+        let copy = TreeCopy::new("guide/formatted", &changes);
         let paths = changes.iter().map(|(path, _)| path.as_str());
         copy.check_format(paths.filter(|path| path.ends_with(".rs")));
     }
@@ -240,7 +168,7 @@ mod needs_rustfmt {
 #[test]
 #[ignore = "building the result takes minutes"]
 fn following_the_guides_produces_working_code() {
-    let copy = TreeCopy::new("tree", &changes());
+    let copy = TreeCopy::new("guide/tree", &changes());
     copy.cargo(&["test", "-p", "rayos-kernel", "--lib", "reminders"], &[]);
     // Run only the scenarios that a new command can affect: the new ones, and those that list commands or limits.
     let chosen = [("RAYOS_SCENARIO", "reminders,clock,help,limits,status")];

@@ -1,0 +1,237 @@
+//! Plants defects in a copy of the tree, and checks that the simulation of everything finds each of them.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+use std::{env, fs};
+
+use xtask::delegate::SIM;
+use xtask::process::{self, KillOnDrop};
+use xtask::workspace::{self, TempDir};
+
+use super::tree_copy::TreeCopy;
+
+const PATCH: &str = "crates/sim/defects.patch";
+const SWITCH: &str = "RAYOS_DEFECT";
+const SEEDS_MAX: u64 = 20;
+const APPLY_WITHIN: Duration = Duration::from_secs(60);
+const BUILD_WITHIN: Duration = Duration::from_secs(60 * 60);
+const TABLE_HEAD: &str = "\
+| defect | seeds tried | check | simulated second | host seconds |
+|---|---|---|---|---|
+";
+
+/// A finding that reveals a defect.
+struct Symptom {
+    actor: &'static str,
+    check: &'static str,
+    /// A part of the finding's text.
+    evidence: &'static str,
+}
+
+const fn symptom(actor: &'static str, check: &'static str, evidence: &'static str) -> Symptom {
+    Symptom {
+        actor,
+        check,
+        evidence,
+    }
+}
+
+const DEFECTS: [(&str, &[Symptom]); 10] = [
+    ("wal", &[symptom("sim", "the cluster heals", "damaged")]),
+    (
+        "raft",
+        &[
+            symptom("store", "strictly serializable", ""),
+            symptom("store", "reads see the last write", ""),
+        ],
+    ),
+    ("store", &[symptom("store", "strictly serializable", "")]),
+    (
+        "pool",
+        &[
+            symptom("volumes", "data", ""),
+            symptom("services", "volume", ""),
+            symptom("settings", "what was accepted stays", "File"),
+        ],
+    ),
+    (
+        "volumes",
+        &[
+            symptom("volumes", "data", ""),
+            symptom("volumes", "check", "differs"),
+        ],
+    ),
+    (
+        "objects",
+        &[symptom("objects", "reads see the last write", "")],
+    ),
+    (
+        "config",
+        &[symptom("settings", "what was accepted stays", "QueueDepth")],
+    ),
+    (
+        "backup",
+        &[
+            symptom("backups", "chunks stay", ""),
+            symptom("backups", "check", " is missing"),
+        ],
+    ),
+    ("scheduler", &[symptom("services", "exclusive", "runs as")]),
+    ("cron", &[symptom("jobs", "check", "but started as")]),
+];
+
+struct Finding {
+    symptom: &'static Symptom,
+    simulated_secs: f64,
+}
+
+impl Symptom {
+    fn find_in(&'static self, trace_line: &str) -> Option<Finding> {
+        let marker = format!(" {}: FINDING {}: ", self.actor, self.check);
+        let (time, text) = trace_line.split_once(marker.as_str())?;
+        text.contains(self.evidence).then(|| Finding {
+            symptom: self,
+            simulated_secs: time.trim().parse().unwrap(),
+        })
+    }
+}
+
+/// Returns the path and the new content of each file that the patch changes or adds.
+fn patched_files() -> Vec<(String, String)> {
+    let root = workspace::root();
+    let patch = fs::read_to_string(root.join(PATCH)).unwrap();
+    let scratch = TempDir::new().unwrap();
+    for path in patch.lines().filter_map(|it| it.strip_prefix("--- a/")) {
+        let copy = scratch.path().join(path);
+        fs::create_dir_all(copy.parent().unwrap()).unwrap();
+        fs::copy(root.join(path), copy).expect(path);
+    }
+    let mut git = Command::new("git");
+    git.current_dir(scratch.path());
+    git.arg("apply").arg(root.join(PATCH));
+    process::checked_output(&mut git, APPLY_WITHIN).unwrap();
+
+    let mut files = Vec::new();
+    for path in patch.lines().filter_map(|it| it.strip_prefix("+++ b/")) {
+        let text = fs::read_to_string(scratch.path().join(path)).unwrap();
+        files.push((path.to_string(), text));
+    }
+    files
+}
+
+struct PatchedSimulator {
+    target_dir: PathBuf,
+    /// Whether each seed has passed without a defect.
+    controls: BTreeMap<u64, bool>,
+}
+
+impl PatchedSimulator {
+    fn build() -> Self {
+        let _lock = workspace::lock("planted").unwrap();
+        let copy = TreeCopy::new("planted/tree", &patched_files());
+        let target_dir = workspace::cache_root().join("planted/target");
+        let mut cargo = workspace::cargo();
+        cargo.current_dir(&copy.root);
+        cargo.env("CARGO_TARGET_DIR", &target_dir);
+        cargo.args(["build", "--offline", "--locked", "--package", SIM]);
+        process::checked_output(&mut cargo, BUILD_WITHIN).unwrap();
+        Self {
+            target_dir,
+            controls: BTreeMap::new(),
+        }
+    }
+
+    fn command(&self, seed: u64) -> Command {
+        let mut command = process::bound_command(&self.target_dir.join("debug").join(SIM));
+        command.args(["chaos", "--seed"]).arg(seed.to_string());
+        // The traces of planted defects must not replace those of real ones.
+        command.env("CARGO_TARGET_DIR", &self.target_dir);
+        command.env_remove(SWITCH);
+        command
+    }
+
+    fn passes_without_defect(&mut self, seed: u64) -> bool {
+        let mut command = self.command(seed);
+        let run = || command.status().unwrap().success();
+        *self.controls.entry(seed).or_insert_with(run)
+    }
+
+    /// Runs a seed with a defect, and ends it at the first symptom.
+    fn run(&self, seed: u64, defect: &str, symptoms: &'static [Symptom]) -> Option<Finding> {
+        let mut command = self.command(seed);
+        command.arg("--trace").env(SWITCH, defect);
+        let mut child = KillOnDrop(command.stdout(Stdio::piped()).spawn().unwrap());
+        for line in BufReader::new(child.0.stdout.as_mut().unwrap()).lines() {
+            let line = line.unwrap();
+            if !line.contains(": FINDING ") {
+                continue;
+            }
+            println!("{defect}, seed {seed}: {line:.300}");
+            if let Some(finding) = symptoms.iter().find_map(|it| it.find_in(&line)) {
+                return Some(finding);
+            }
+        }
+        println!("{defect}, seed {seed}: not found");
+        None
+    }
+
+    /// Returns the defect's row of the table, if a seed finds it.
+    fn search(&mut self, defect: &str, symptoms: &'static [Symptom]) -> Option<String> {
+        let mut host_secs = 0.0_f64;
+        for seed in 1..=SEEDS_MAX {
+            let start = Instant::now();
+            let found = self.run(seed, defect, symptoms);
+            host_secs += start.elapsed().as_secs_f64();
+            if let Some(finding) = found
+                && self.passes_without_defect(seed)
+            {
+                let Symptom { actor, check, .. } = finding.symptom;
+                let at = finding.simulated_secs;
+                return Some(format!(
+                    "| `{defect}` | {seed} | {actor}: {check} | {at:.0} | {host_secs:.0} |\n"
+                ));
+            }
+        }
+        None
+    }
+}
+
+#[test]
+fn the_patch_applies_and_has_each_defect() {
+    let files = patched_files();
+    for (defect, _) in DEFECTS {
+        let switch = format!("is_planted.rs\")(\"{defect}\")");
+        let is_planted = files.iter().any(|(_, text)| text.contains(&switch));
+        assert!(is_planted, "{PATCH} lacks the defect {defect}");
+    }
+}
+
+#[test]
+#[ignore = "builds the simulator again, and runs dozens of seeds"]
+fn the_simulation_finds_each_planted_defect() {
+    let mut defects = DEFECTS.to_vec();
+    if let Ok(chosen) = env::var(SWITCH) {
+        defects.retain(|(name, _)| *name == chosen);
+    }
+    assert!(!defects.is_empty(), "{SWITCH} names no defect");
+
+    let mut simulator = PatchedSimulator::build();
+    let mut table = String::from(TABLE_HEAD);
+    let mut missed = Vec::new();
+    for (defect, symptoms) in defects {
+        match simulator.search(defect, symptoms) {
+            Some(row) => table.push_str(&row),
+            None => missed.push(defect),
+        }
+        // A search that is interrupted still leaves its figures.
+        fs::write(workspace::target_dir().join("planted-defects.md"), &table).unwrap();
+    }
+    println!("{table}");
+    assert!(
+        missed.is_empty(),
+        "{SEEDS_MAX} seeds did not find {missed:?}"
+    );
+}
