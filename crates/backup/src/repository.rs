@@ -149,7 +149,12 @@ impl<B: Backend> Repository<B> {
             if self.lock.as_ref().is_some_and(|it| it.0 == name) {
                 continue;
             }
-            let other: LockFile = self.read_value(&name).await?;
+            let other: LockFile = match self.read_value(&name).await {
+                Ok(other) => other,
+                // Its owner has unlocked since the listing.
+                Err(_) if self.backend.get(&name).await?.is_none() => continue,
+                Err(error) => return Err(error),
+            };
             if self.backend.unix_secs().abs_diff(other.written_secs) >= LOCK_STALE_SECS {
                 self.backend.remove(&name).await?;
             } else if other.is_exclusive || !may_share(owner) {
