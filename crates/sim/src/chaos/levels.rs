@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 /// The time for garbage collection, and for the timeouts of abandoned connections.
 const RETURN_WITHIN: Duration = Duration::from_secs(180);
 /// The growth that is allowed for bounded caches, Raft's log in memory, and the series of metrics.
-const HEAP_ALLOWANCE_BYTES: u64 = 16 << 20;
+const HEAP_ALLOWANCE_BYTES: u64 = 2 << 20;
 /// The growth that is allowed for block maps, and for the headers of replicas.
-const POOL_ALLOWANCE_BYTES: u64 = 8 << 20;
+const POOL_ALLOWANCE_BYTES: u64 = 256 << 10;
 /// History grows with time, and a snapshot of the store stays until the next one. Both have limits of their own.
 const BOUNDED_OWNERS: [VolumeOwner; 2] = [VolumeOwner::History, VolumeOwner::Store];
 
@@ -48,14 +48,8 @@ fn level(sim: &Sim, node: usize) -> Level {
 }
 
 pub(super) async fn check(sim: &Sim, before: &Levels) {
-    // Leaders and replicas move, and members are replaced, so any member may end at the level of any other.
-    let mut highest = Level::default();
-    for level in before.values() {
-        highest.heap_bytes = highest.heap_bytes.max(level.heap_bytes);
-        highest.pool_bytes = highest.pool_bytes.max(level.pool_bytes);
-    }
     let result = sim
-        .retry(RETURN_WITHIN, async || compare(sim, highest))
+        .retry(RETURN_WITHIN, async || compare(sim, before))
         .await;
     if let Err(excess) = result {
         sim.fail("memory and space return", excess);
@@ -75,26 +69,27 @@ pub(super) async fn check(sim: &Sim, before: &Levels) {
     ];
 }
 
-fn compare(sim: &Sim, before: Level) -> Result<(), String> {
+fn compare(sim: &Sim, before: &Levels) -> Result<(), String> {
+    // Replicas move, so any pool may end at the level of any other.
+    let pool_before = before.values().map(|it| it.pool_bytes).max();
+    let pool_limit = pool_before.unwrap_or(0) + POOL_ALLOWANCE_BYTES;
     let mut excess = Vec::new();
     for (node, level) in measure(sim) {
-        for (name, used, allowed) in [
-            (
-                "heap",
-                level.heap_bytes,
-                before.heap_bytes + HEAP_ALLOWANCE_BYTES,
-            ),
-            (
-                "pool",
-                level.pool_bytes,
-                before.pool_bytes + POOL_ALLOWANCE_BYTES,
-            ),
-        ] {
-            if used > allowed {
+        let mut check = |name: &str, used: u64, limit: u64| {
+            if used > limit {
                 excess.push(format!(
-                    "machine {node} uses {used} bytes of its {name}, more than {allowed}"
+                    "machine {node} uses {used} bytes of its {name}, more than {limit}"
                 ));
             }
+        };
+        check("pool", level.pool_bytes, pool_limit);
+        // Tables follow the machine's memory, so the heap of a spare has nothing to be compared with.
+        if let Some(own) = before.get(&node) {
+            check(
+                "heap",
+                level.heap_bytes,
+                own.heap_bytes + HEAP_ALLOWANCE_BYTES,
+            );
         }
     }
     if !excess.is_empty() {

@@ -3,6 +3,7 @@
 //! A node may enforce an old copy of the configuration, but it catches up before it commits a change. So a node is
 //! checked after each change that it has acknowledged.
 
+use super::machines::has_mirror;
 use super::register::{Register, random_word};
 use super::{Failure, Response, Sim, TOKEN, Task, Workload, join_all};
 use rayos_base::time::Duration;
@@ -255,6 +256,10 @@ impl Settings {
 
     /// Checks a file, and then overwrites or removes it.
     async fn replace_file(&self, sim: &Sim, node: usize, name: &'static str) -> Result<(), String> {
+        // Files are not mirrored, so such a node has others while its first disk fails.
+        if has_mirror(sim, node) {
+            return Ok(());
+        }
         let item = Item::File { node, name };
         let found = read_file(sim, node, name).await?;
         let exists = found.is_some();
