@@ -200,6 +200,16 @@ fn a_line_is_durable_soon_beside_a_flood() {
     assert_eq!(node.query(&query), "last words\n");
 }
 
+#[test]
+fn a_service_that_outruns_the_store_is_named() {
+    let mut node = Node::new();
+    node.write("web", "a line\n");
+    assert_eq!(node.writers.last_flood(), None);
+    node.write("loud", &format!("{:4095}\n", "flood").repeat(1024));
+    let flooding = node.writers.last_flood().map(|(service, _)| service);
+    assert_eq!(flooding, Some("loud"));
+}
+
 fn search(bytes: usize) {
     let mut node = Node::new();
     node.write("web", "a Nee");

@@ -256,6 +256,8 @@ fn a_limited_user_lists_only_the_containers_of_their_projects() {
             "schedule run a.wasm --name {project}-web --project {project} --memory 128K"
         ));
     }
+    lab.world.run_for(Duration::from_secs(1));
+    assert!(lab.run("cluster containers").contains("blog-web"));
     let token = create_user(lab, "alice", "--role reader --project shop", 1);
     let request = http(
         "POST /api/v1/cluster/containers",

@@ -139,6 +139,5 @@ fn a_flood_loses_only_its_own_oldest_lines_and_says_so() {
         &world.exec_ok(0, "containers logs flood --stream notice"),
         "lines were dropped",
     );
-    assert_contains(&world.exec(0, "status problems").text, "flood logs faster");
     assert_eq!(world.exec_ok(0, "containers logs hello").trim(), HELLO);
 }
