@@ -123,7 +123,7 @@ pub struct SimMachine {
     /// The machine's settings. Changes take effect at the next boot.
     pub settings: Settings,
     now: Instant,
-    /// A copy of `now` for jobs on other cores.
+    /// The kernel's clock at `now`. Jobs on other cores read it too.
     shared_now: Arc<AtomicU64>,
     prng: Prng,
     pub serial: Wire,
@@ -193,7 +193,10 @@ impl SimMachine {
         let mut settings = self.settings.clone();
         // Each boot gets different random numbers.
         settings.seed = self.prng.next_u64();
+        // New ports would stay on the segments, and get a copy of every broadcast.
+        let segments = std::mem::take(&mut settings.segments);
         let mut next = Self::new(settings);
+        next.settings.segments = segments;
         next.disks = std::mem::take(&mut self.disks);
         next.tpm = self.tpm.take();
         next.tpm.iter_mut().for_each(SimTpm::restart);
@@ -206,7 +209,9 @@ impl SimMachine {
     /// Advances the clock and the devices.
     pub fn advance_to(&mut self, now: Instant) {
         self.now = self.now.max(now);
-        self.shared_now.store(self.now().as_nanos(), Relaxed);
+        let reading =
+            u128::from(self.now.as_nanos()) * u128::from(self.settings.clock_percent) / 100;
+        self.shared_now.store(reading as u64, Relaxed);
         self.serial.advance(self.now);
         for disk in &mut self.disks {
             disk.advance(self.now);
@@ -292,8 +297,7 @@ fn missing(settings: &Settings) -> FixedVec<(&'static str, &'static str), 16> {
 
 impl Machine for SimMachine {
     fn now(&self) -> Instant {
-        let nanos = u128::from(self.now.as_nanos()) * u128::from(self.settings.clock_percent) / 100;
-        Instant::from_nanos(nanos as u64)
+        Instant::from_nanos(self.shared_now.load(Relaxed))
     }
 
     fn clock_handle(&self) -> Clock {

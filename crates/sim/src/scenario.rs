@@ -29,6 +29,7 @@ impl SimTarget {
     /// Creates the machines that the scenario specifies.
     pub fn for_scenario(scenario: &Scenario) -> Self {
         let lan = Segment::new(1);
+        lan.enable_switching();
         let usual = Settings {
             command_line: format!("shell=framed {}", scenario.command_line),
             ..Settings::default()
