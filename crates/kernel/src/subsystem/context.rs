@@ -165,6 +165,7 @@ impl KernelContext {
         self.wake_set = WakeSet::new(self.slots.len());
     }
 
+    #[inline]
     pub fn now(&self) -> Instant {
         self.machine.now()
     }
@@ -317,10 +318,12 @@ impl KernelContext {
     }
 
     /// Whether this tick visits the subsystem at this registry index.
+    #[inline]
     pub const fn is_awake(&self, index: usize) -> bool {
         self.wake_set.is_awake(index)
     }
 
+    #[inline]
     pub const fn is_end_of_round(&self) -> bool {
         self.wake_set.ends_round()
     }

@@ -462,12 +462,14 @@ impl ContextOwner {
 impl Deref for ContextOwner {
     type Target = KernelContext;
 
+    #[inline]
     fn deref(&self) -> &KernelContext {
         self.0.as_deref().unwrap_or_else(|| lent())
     }
 }
 
 impl DerefMut for ContextOwner {
+    #[inline]
     fn deref_mut(&mut self) -> &mut KernelContext {
         self.0.as_deref_mut().unwrap_or_else(|| lent())
     }

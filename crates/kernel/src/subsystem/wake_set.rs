@@ -85,30 +85,36 @@ impl WakeSet {
         is_last
     }
 
+    #[inline]
     const fn is_all_awake(&self) -> bool {
         self.awake == self.all
     }
 
     /// Whether work that runs once per round is due.
+    #[inline]
     pub(super) const fn ends_round(&self) -> bool {
         self.ends_round || self.is_all_awake()
     }
 
+    #[inline]
     pub(super) const fn is_awake(&self, index: usize) -> bool {
         self.awake >> index & 1 == 1
     }
 
     /// The first awake subsystem at or after `index`.
+    #[inline]
     pub(super) fn awake_from(&self, index: usize) -> Option<usize> {
         let rest = self.awake >> index;
         (rest != 0).then(|| index + rest.trailing_zeros() as usize)
     }
 
     /// The last awake subsystem before `index`.
+    #[inline]
     pub(super) fn awake_before(&self, index: usize) -> Option<usize> {
         Some((self.awake & ((1 << index) - 1)).checked_ilog2()? as usize)
     }
 
+    #[inline]
     pub(super) const fn touch(&mut self, index: usize) {
         self.awake |= 1 << index;
         self.touched |= 1 << index;
@@ -119,6 +125,7 @@ impl WakeSet {
         self.touched = self.all;
     }
 
+    #[inline]
     pub(super) const fn is_touched(&self, index: usize) -> bool {
         self.touched >> index & 1 == 1
     }

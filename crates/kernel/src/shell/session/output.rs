@@ -65,6 +65,7 @@ impl SessionOutput {
         self.queue.free_space()
     }
 
+    #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
