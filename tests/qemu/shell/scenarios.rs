@@ -8,6 +8,7 @@ use xtask::workspace;
 fn every_scenario_gets_its_answers_from_a_real_kernel() {
     let mut failures = Vec::new();
     let mut run_count = 0;
+    let mut shared = Vec::new();
     for path in scenario::files(&workspace::root()).unwrap() {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         let text = std::fs::read_to_string(&path).unwrap();
@@ -16,10 +17,18 @@ fn every_scenario_gets_its_answers_from_a_real_kernel() {
             continue;
         }
         run_count += 1;
+        if scenario.shares_machine {
+            shared.push(scenario);
+            continue;
+        }
         match MachineTarget::for_scenario(&scenario) {
             Ok(mut target) => failures.extend(scenario.run(&mut target).failures),
             Err(error) => failures.push(format!("{name}: {error:#}")),
         }
+    }
+    let mut target = MachineTarget::for_scenario(&Scenario::default()).unwrap();
+    for scenario in shared {
+        failures.extend(scenario.run(&mut target).failures);
     }
     assert!(run_count > 0, "there is no scenario for a real kernel");
     assert!(failures.is_empty(), "\n{}", failures.join("\n"));

@@ -33,6 +33,7 @@ struct Rig {
 impl Rig {
     fn new(count: usize) -> Self {
         let lan = Segment::new(0);
+        lan.enable_switching();
         let settings = format!("store=open {}", update_key_setting());
         let mut world = with_sticks_on(&lan, count, &settings);
         (0..count).for_each(|machine| install(&mut world, machine));

@@ -24,10 +24,14 @@ fn the_core_tests_pass() {
         let buffer = test.wast().expect("the file can be read");
         let mut suite = Suite::new().expect("the tests' own module can be made");
         for directive in buffer.directives().expect("the file is well-formed") {
-            let (line, _) = directive.span().linecol_in(test.raw());
+            let span = directive.span();
             match suite.follow(directive) {
                 Ok(()) => passed += 1,
-                Err(why) => failed.push(format!("{}:{}: {why}", test.name(), line + 1)),
+                Err(why) => {
+                    // This scans the file from its start.
+                    let (line, _) = span.linecol_in(test.raw());
+                    failed.push(format!("{}:{}: {why}", test.name(), line + 1));
+                }
             }
         }
     }

@@ -59,6 +59,8 @@ pub struct Scenario {
     pub disks_mebibytes: Vec<u64>,
     /// Cluster size (`# nodes: 3`); `None` for a standalone machine.
     pub nodes: Option<u8>,
+    /// Whether it needs no settings and changes nothing, so that it needs no boot of its own (`# machine: shared`).
+    pub shares_machine: bool,
     pub items: Vec<Item>,
 }
 
@@ -123,6 +125,9 @@ impl Scenario {
         }
         if let Some(command_line) = line.strip_prefix("# cmdline: ") {
             self.command_line = command_line.to_string();
+        }
+        if line == "# machine: shared" {
+            self.shares_machine = true;
         }
         if let Some(count) = line.strip_prefix("# nodes: ") {
             let count = count.parse().ok().filter(|count| (2..=32).contains(count));
