@@ -84,6 +84,7 @@ fn run(cluster: &mut Cluster, node: u8, line: &str) -> anyhow::Result<String> {
 }
 
 #[test]
+#[ignore = "it waits in real time for timeouts that the simulator checks too"]
 fn a_cut_link_and_a_dead_node_are_noticed_and_heal() -> anyhow::Result<()> {
     let mut plan = ClusterConfig::bootstrapped(3, "");
     plan.faults = NetworkFaults {

@@ -8,12 +8,18 @@ use anyhow::{Context, ensure};
 use rayos_pbft::NotaryDocument;
 use rayos_pbft::{ByzantineFault, QuorumSizes};
 use rayos_tests::report::Report;
-use rayos_tests::{poll, xtask_binary};
+use rayos_tests::{form, poll, xtask_binary};
 use xtask::cluster::{Cluster, ClusterConfig};
 use xtask::workspace::TempDir;
 
 /// Timeout for ledger operations. It allows for replacing several Byzantine leaders on a busy host.
 const WITHIN: Duration = Duration::from_secs(120);
+/// The faults without `--long`: a leader that lies, one that must be replaced, and forged senders.
+const SHORT_FAULTS: [ByzantineFault; 3] = [
+    ByzantineFault::Equivocate,
+    ByzantineFault::Silence,
+    ByzantineFault::Impersonate,
+];
 
 struct Rig {
     cluster: Cluster,
@@ -220,9 +226,9 @@ fn run_all_faults(nodes: u8) -> anyhow::Result<()> {
     let certificate = rig.expect_admission(4)?;
     rig.expect_return(3)?;
     // Forged view-change requests are remembered longest, so that fault goes last.
-    let mut faults = ByzantineFault::ALL;
+    let mut faults = form::short_or_long(SHORT_FAULTS.to_vec(), ByzantineFault::ALL.to_vec());
     faults.sort_by_key(|fault| *fault == ByzantineFault::ForgeViews);
-    for fault in faults.map(ByzantineFault::name) {
+    for fault in faults.into_iter().map(ByzantineFault::name) {
         let began = std::time::Instant::now();
         rig.run_with_fault(fault).context(fault)?;
         println!("{nodes} nodes, {fault}: {:.1?}", began.elapsed());

@@ -270,6 +270,7 @@ fn three_nodes_lose_nothing_that_they_acknowledged() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "it repeats the test of three nodes, with eleven boots"]
 fn five_nodes_lose_nothing_that_they_acknowledged() -> anyhow::Result<()> {
     try_cluster(5, 1)
 }

@@ -17,7 +17,7 @@ use crate::error::ObjectStoreError;
 use crate::map::{Consistency, PlacementMap};
 use crate::node::ReplicaState;
 use crate::objects::{ObjectName, ObjectRecord, ObjectWriter};
-use rayos_base::seeds::seeds;
+use rayos_base::seeds::{seeds, short_or_long};
 use simulation::{Bug, Simulation};
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -60,8 +60,8 @@ fn read(sim: &mut Simulation, host: usize, id: u64) -> Result<u8, ObjectStoreErr
 
 #[test]
 fn random_runs_are_linearizable_and_heal_for_any_seed() {
-    let runs =
-        seeds(100..120).map(|seed| runs::run(seed, None).unwrap_or_else(|why| panic!("{why}")));
+    let runs = seeds(100..short_or_long(110, 120))
+        .map(|seed| runs::run(seed, None).unwrap_or_else(|why| panic!("{why}")));
     println!("{} operations", runs.sum::<u64>());
 }
 

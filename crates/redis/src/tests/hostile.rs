@@ -5,7 +5,7 @@ use super::replicas::digests;
 use super::snapshots::{restore, snapshot};
 use crate::commands::COMMAND_GROUPS;
 use rayos_base::prng::Prng;
-use rayos_base::seeds::seeds;
+use rayos_base::seeds::{seeds, short_or_long};
 use std::vec::Vec;
 
 const ARGS: [&str; 24] = [
@@ -68,7 +68,7 @@ fn request(prng: &mut Prng) -> Vec<u8> {
 
 #[test]
 fn random_requests_do_not_disturb_other_clients_for_any_seed() {
-    for seed in seeds(0..3000) {
+    for seed in seeds(0..short_or_long(1000, 3000)) {
         let mut prng = Prng::new(seed);
         let (mut rig, steady) = Rig::connected();
         let mut client = rig.connect();

@@ -75,7 +75,8 @@ impl Options {
         self.only.iter().any(|it| !is_workload(it))
     }
 
-    fn set(&mut self, option: &str, value: &str) -> Result<(), String> {
+    /// Applies an option of the command line.
+    pub fn set(&mut self, option: &str, value: &str) -> Result<(), String> {
         let names = value.split(',').map(String::from);
         match option {
             "--span" => self.span = parse_seconds(value)?,

@@ -5,6 +5,7 @@ use super::admission::{admit_line, damage_records, install, with_sticks_on};
 use crate::api::docker_client::DockerClient;
 use crate::assert_contains;
 use rayos_base::digest::Hex;
+use rayos_base::seeds::short_or_long;
 use rayos_base::time::Duration;
 use rayos_boot::TrialState;
 use rayos_sim::boot::{
@@ -169,7 +170,8 @@ impl Rig {
 #[test]
 fn no_request_fails_and_no_write_is_lost() {
     // With the second, no replica can leave its node.
-    for options in ["-m 256K", "-m 256K --placement anti-affinity"] {
+    let cases = ["-m 256K", "-m 256K --placement anti-affinity"];
+    for options in cases.into_iter().take(short_or_long(1, 2)) {
         let mut rig = Rig::new(3);
         rig.start_load(options);
         rig.expect(0, "cluster update new", "all nodes have 1.1");
@@ -186,7 +188,8 @@ fn no_request_fails_and_no_write_is_lost() {
 
 #[test]
 fn a_kernel_that_cannot_rejoin_is_rolled_back_on_all_nodes_that_tried_it() {
-    for (unsupported, reboots) in [(1, &[1, 1][..]), (2, &[1, 2, 2, 1])] {
+    let cases = [(2, &[1, 2, 2, 1][..]), (1, &[1, 1])];
+    for (unsupported, reboots) in cases.into_iter().take(short_or_long(1, 2)) {
         let mut rig = Rig::new(3);
         rig.unsupported = Some(unsupported);
         rig.site

@@ -5,7 +5,7 @@
 //! command.
 
 use rayos_base::prng::Prng;
-use rayos_base::seeds::seeds;
+use rayos_base::seeds::{seeds, short_or_long};
 use rayos_base::time::Duration;
 use rayos_sim::framed::{Answer, Decoder};
 use rayos_sim::life::{ContentsByName, StorageOperation, StorageState, VOLUME};
@@ -198,7 +198,7 @@ fn cut_with_containers(is_encrypted: bool) {
 
 #[test]
 fn nothing_acknowledged_is_lost_by_a_cut_at_any_write_for_any_seed() {
-    cut_at_every_write(false, OPERATIONS);
+    cut_at_every_write(false, short_or_long(OPERATIONS / 2, OPERATIONS));
 }
 
 #[test]

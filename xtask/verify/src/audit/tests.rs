@@ -4,13 +4,11 @@ use std::fmt::Write;
 
 use rayos_audit::{AuditTrail, Kind, Level, Outcome, TrailEvent, Verb};
 use rayos_base::prng::Prng;
+use rayos_base::seeds::short_or_long;
 use rayos_base::subject::Subject;
 use rayos_base::time::{Duration, Instant};
 
 use super::{Export, verify_export};
-
-/// Number of randomly corrupted exports.
-const ROUNDS: u64 = 10_000;
 
 const ODD: [&str; 14] = [
     "a",
@@ -203,7 +201,8 @@ fn corrupt_exports_are_rejected_without_a_panic() {
     let text = pages(&trail, 0, 4096).concat();
     let good: Vec<&str> = text.lines().collect();
     let mut passed = 0;
-    for _ in 0..ROUNDS {
+    let rounds = short_or_long(2_000, 10_000);
+    for _ in 0..rounds {
         let mut bytes = text.clone().into_bytes();
         for _ in 0..=random.below(4) {
             corrupt(&mut random, &mut bytes);
@@ -218,7 +217,7 @@ fn corrupt_exports_are_rejected_without_a_panic() {
             passed += 1;
         }
     }
-    assert!(passed < ROUNDS / 10, "{passed}");
+    assert!(passed < rounds / 10, "{passed}");
 }
 
 /// Changes a bit, a byte or a run of bytes, or puts in numbers that overflow.
