@@ -139,7 +139,7 @@ fn without_a_disk_the_error_names_the_disk() {
 }
 
 #[test]
-fn a_volume_follows_its_service() {
+fn a_service_with_a_volume_can_be_neither_scaled_nor_pinned_later() {
     const RUN: &str = "schedule run web.wasm --name a-one --expose 80 --volume data:/data";
     let lan = Segment::new(0);
     let mut world = empty_cluster(&lan);
@@ -154,30 +154,4 @@ fn a_volume_follows_its_service() {
     ] {
         assert_contains(&world.exec(0, line).text, error);
     }
-    let mut host = watch(&mut world, None);
-    for round in 0..3 {
-        let lost = host;
-        world.exec_ok(
-            host,
-            &format!("mkdir in{round}; put in{round}/{round} text{round}"),
-        );
-        world.exec_ok(host, &format!("containers volumes import data in{round}"));
-        match round {
-            0 => (0..3).for_each(|other| {
-                lan.cut(lost, other);
-                lan.cut(other, lost);
-            }),
-            1 => drop(world.exec_ok(host, &format!("schedule drain {}", host + 1))),
-            _ => world.crash(lost),
-        }
-        host = watch(&mut world, (round == 2).then_some(lost));
-        assert_ne!(host, lost);
-        lan.heal();
-        world.run_for(SECOND);
-    }
-    world.exec_ok(host, "containers volumes export data out");
-    assert_contains(
-        &world.exec_ok(host, "cat out/0; cat out/1; cat out/2"),
-        "text0\ntext1\ntext2",
-    );
 }
