@@ -342,13 +342,6 @@ fn only_the_right_code_admits_a_node_and_only_once() {
 }
 
 #[test]
-fn removing_the_first_node_warns_that_its_ledger_ends() {
-    let mut world = installed(3);
-    (1..3).for_each(|machine| admit(&mut world, machine));
-    expect(&mut world, 1, "cluster remove 1", "ledger ends with node 1");
-}
-
-#[test]
 fn a_removed_node_is_blank_after_a_new_installation_and_gets_a_new_number() {
     let mut world = installed(2);
     let line = admit_line(&mut world, 1);

@@ -265,17 +265,13 @@ fn transfer(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandR
     ))
 }
 
-fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
+fn remove(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     let node = NodeId(call.number(0).unwrap_or_default() as u8);
-    let warning = crate::cluster::notary::removal_warning(cx, node.0);
     Ok(CommandOutcome::wait(
         COMMAND_TIMEOUT,
         async move |mut cx| {
             submit_admin(&mut cx, RaftAdminRequest::Remove(node)).await?;
             super::keys::report_removal(&mut cx, node).await;
-            if let Some(warning) = warning {
-                cx.print_line(format_args!("warning: {warning}"));
-            }
             Ok(())
         },
     ))

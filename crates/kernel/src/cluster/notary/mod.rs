@@ -137,20 +137,6 @@ impl Notary {
     }
 }
 
-/// Returns a warning if the ledger may not survive the removal of `node` from the cluster.
-pub(super) fn removal_warning(cx: &KernelContext, node: u8) -> Option<&'static str> {
-    let Ok(running) = cx.get::<Notary>().running() else {
-        // An admitted node does not know the ledger's members, only its founder.
-        let is_founder = node == 1 && super::is_enrollable(cx.get::<Storage>(), cx);
-        return is_founder
-            .then_some("the notary's ledger ends with node 1, unless it has enough other members");
-    };
-    let members = running.members();
-    let sizes = members.sizes();
-    let is_needed = members.signer_of(node).is_some() && sizes.quorum == sizes.members;
-    is_needed.then_some("the notary's ledger has no quorum without that node, and ends")
-}
-
 impl Stage {
     fn reason(&self, founders: Option<u8>) -> Failure {
         match (self, founders) {
