@@ -2,7 +2,9 @@
 
 use super::operations;
 use super::selection::RestoreOptions;
-use super::{BackupTarget, Backups, Lookup, TIMEOUT, backend, record_result};
+use super::{
+    BackupTarget, Backups, Lookup, NO_TARGET, TIMEOUT, backend, find_target, record_result,
+};
 use crate::cluster::timeline::EventKind;
 use crate::storage::commands::files;
 use crate::subsystem::*;
@@ -18,7 +20,6 @@ use rayos_base::wall_time::WallTime;
 use rayos_config::Configuration;
 
 const KEY_FILE_BYTES_MAX: usize = 4096;
-const NO_TARGET: &str = "no such target; see backup status";
 const NAME: Argument = required("NAME", ArgumentKind::Text);
 const LOCATION: Argument = required("LOCATION", ArgumentKind::Text);
 
@@ -85,12 +86,6 @@ struct BackupOptions {
 
 fn first_argument(call: &Call) -> String {
     call.text(0).unwrap_or_default().into()
-}
-
-pub(super) fn find_target(cx: &KernelContext, name: &str) -> Result<(BackupTarget, KeyFile)> {
-    let config = cx.config.current();
-    let keys = config.get(name).unwrap_or_default();
-    Ok((config.get(name).ok_or(NO_TARGET)?, keys))
 }
 
 impl BackupOptions {
@@ -235,6 +230,10 @@ fn list(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         let mut rows = alloc::vec::Vec::new();
         for number in repository.backups().await? {
             let manifest = repository.manifest(number).await;
+            // A listing takes no lock, so another node may have pruned the backup meanwhile.
+            if manifest.is_err() && !repository.backups().await?.contains(&number) {
+                continue;
+            }
             rows.push((
                 number,
                 manifest.map(|it| (it.unix_secs, it.node, it.size_bytes, it.added_bytes)),

@@ -53,6 +53,7 @@ const TABLE: &str = "backups";
 const SAVED_LIST: &str = "backup-problems";
 /// The targets that this node has locked, so that it can unlock them after a power cut.
 const SAVED_LOCKS: &str = "backup-locks";
+const NO_TARGET: &str = "no such target; see backup status";
 const UNLOCK_INTERVAL: Duration = Duration::from_secs(60);
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(600);
@@ -223,6 +224,12 @@ fn is_outside_cluster(cx: &KernelContext, node: u8) -> bool {
     database.has_leader() && !is_member && node != cx.config.current().node()
 }
 
+fn find_target(cx: &KernelContext, name: &str) -> Result<(BackupTarget, KeyFile)> {
+    let config = cx.config.current();
+    let keys = config.get(name).unwrap_or_default();
+    Ok((config.get(name).ok_or(NO_TARGET)?, keys))
+}
+
 fn set_lock_owner(cx: &mut KernelContext, name: &str, owner: Option<String>) {
     if let Some(state) = cx.get_mut::<Backups>().targets.get_mut(name)
         && state.lock_owner != owner
@@ -346,7 +353,7 @@ impl Backups {
         name: String,
         user: Option<String>,
     ) -> Result<Receiver<Result<String>>> {
-        let (target, keys) = commands::find_target(cx, &name)?;
+        let (target, keys) = find_target(cx, &name)?;
         let began_secs = unix_secs(cx);
         let update = TableUpdate::new(TABLE).put(&name, began_secs.to_string());
         let is_scheduler = target.is_scheduled_here(cx);

@@ -1,11 +1,10 @@
 //! Creates, prunes, verifies and restores backups.
 
 use super::backend::{self, Reader, TargetBackend, Writer};
-use super::commands::find_target;
 use super::selection::{RestoreOptions, Selection};
 use super::{
-    BackupTarget, Lookup, coverage, is_abandoned, is_outside_cluster, set_lock_owner, unix_secs,
-    volumes,
+    BackupTarget, Lookup, coverage, find_target, is_abandoned, is_outside_cluster, set_lock_owner,
+    unix_secs, volumes,
 };
 use crate::cluster::Cluster;
 use crate::cluster::kv::backup as store;
