@@ -58,15 +58,17 @@ fn kernel_file(code: &[u8]) -> Vec<u8> {
     file
 }
 
-pub fn boot_state(disk: &mut SimDisk) -> BootState {
+pub fn boot_state(disk: &mut SimDisk) -> Option<BootState> {
     let disk = disk.sectors_mut();
     let sector = &disk[BootState::SECTOR as usize * SECTOR_BYTES..];
-    BootState::parse(&disk[SECTOR_BYTES..], sector).expect("a disk of at least 1 MiB")
+    BootState::parse(&disk[SECTOR_BYTES..], sector)
 }
 
 /// Does what the boot loader does: records the state of the trial, and returns the code of the kernel to boot.
 pub fn run_loader(disk: &mut SimDisk) -> &'static [u8] {
-    let mut state = boot_state(disk);
+    let Some(mut state) = boot_state(disk) else {
+        return KERNEL_CODE;
+    };
     let trial = match state.trial {
         TrialState::Pending => TrialState::Started,
         TrialState::Started => TrialState::Failed,

@@ -1,6 +1,7 @@
-//! Repairs that succeed once a disk works again. The caller decides how often to try them.
+//! Repairs that succeed once a disk works again.
 //!
 //! A disk reports a passing fault with the same error as a bad sector, so only another attempt tells them apart.
+//! The caller decides how often to try.
 
 use crate::{Phase, ScrubMode, VolumeError, Volumes};
 use rayos_block::IoPriority;

@@ -362,7 +362,7 @@ async fn advance_update(sim: &Sim) -> Result<(), String> {
 
 fn is_updated(sim: &Sim, node: usize) -> bool {
     let state = boot_state(&mut sim.world().machine(node).disks[0]);
-    state.good.package.bytes > 0
+    state.is_some_and(|it| it.good.package.bytes > 0)
 }
 
 async fn transfer_leadership(sim: &Sim) -> Result<(), String> {

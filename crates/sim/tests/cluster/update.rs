@@ -249,7 +249,7 @@ fn a_stick_that_boots_first_stops_the_update() {
     rig.expect(0, "cluster update new", "all nodes have");
     rig.expect(0, "boot set keymap=de", "being updated");
     rig.site.wait(10_000);
-    let state = boot_state(&mut rig.site.world.machine(0).disks[0]);
+    let state = boot_state(&mut rig.site.world.machine(0).disks[0]).unwrap();
     assert_eq!(state.trial, TrialState::Pending);
     rig.site.world.power_cycle(0);
     rig.run_until(0, "stopped");
