@@ -240,7 +240,8 @@ pub fn swap_registers(value: u64) -> Vec<u64> {
         };
     }
     swap!(0, "mov rax, cr2; mov cr2, rsi");
-    swap!(0, "mov rax, cr8; mov cr8, rsi");
+    // QEMU 7.2 aborts if a guest writes CR8 while a virtual interrupt is pending, so take that interrupt first.
+    swap!(0, "sti; mov rax, cr8; mov cr8, rsi; cli");
     swap!(0, "mov rax, dr3; mov dr3, rsi");
     swap!(0, "mov rax, dr6; and eax, 15; mov dr6, rsi");
     swap!(0, "movq rax, mm7; movq mm7, rsi");
