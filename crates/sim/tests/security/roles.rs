@@ -248,7 +248,10 @@ fn sftp_and_the_other_routes_follow_the_roles() {
 
 #[test]
 fn a_limited_user_lists_only_the_containers_of_their_projects() {
-    let lab = &mut Lab::boot(&[""]);
+    let lab = &mut Lab::boot_with(&[""], |it| rayos_sim::Settings {
+        memory_bytes: 256 << 20,
+        ..it
+    });
     let program = rayos_sim::programs::compile("sleep").unwrap();
     lab.world.put_file(0, "a.wasm", &program).unwrap();
     for project in ["shop", "blog"] {
@@ -256,8 +259,9 @@ fn a_limited_user_lists_only_the_containers_of_their_projects() {
             "schedule run a.wasm --name {project}-web --project {project} --memory 128K"
         ));
     }
-    lab.world.run_for(Duration::from_secs(1));
-    assert!(lab.run("cluster containers").contains("blog-web"));
+    lab.world.run_for(Duration::from_secs(5));
+    crate::assert_contains(&lab.run("schedule containers"), "ready");
+    crate::assert_contains(&lab.run("cluster containers"), "blog-web");
     let token = create_user(lab, "alice", "--role reader --project shop", 1);
     let request = http(
         "POST /api/v1/cluster/containers",
