@@ -25,6 +25,8 @@ jobs:
       - name: The tag is the workspace's version
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: xtask/release/pin-debian.sh
+        env:
+          DEBIAN_SNAPSHOTS: ${{ vars.DEBIAN_SNAPSHOTS }}
       - run: rustup target add x86_64-unknown-none wasm32-wasip1
       - run: cargo xtask doctor --install --yes --for linux-containers --for iso --for qcow2 --for vm-bios
       - name: Write the update key

@@ -5,7 +5,7 @@ set -eu
 
 committed=$(git log -1 --format=%ct)
 snapshot=$(date -u -d "@$((committed - 86400))" +%Y%m%dT%H%M%SZ)
-archive=https://snapshot.debian.org/archive
+archive=${DEBIAN_SNAPSHOTS:?must be the URL of a snapshot archive; see docs/contributing/releasing.md}
 
 rm /etc/apt/sources.list.d/debian.sources
 cat >/etc/apt/sources.list <<END

@@ -28,7 +28,7 @@ archive() {
 
 # Lists the crates that are linked into crates/$1 for the target $2.
 crates() {
-    printf '\nCrates of the %s; their source is on crates.io\n' "$1"
+    printf '\nCrates of the %s; `cargo vendor` fetches their source\n' "$1"
     cargo tree --locked --manifest-path "crates/$1/Cargo.toml" --target "$2" --color never \
         --edges normal,no-proc-macro --prefix none --format '{p} {l}' |
         sed '/^rayos-/d; s/ (\*)$//' | sort -u |
