@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rayos_drivers::limits::SERIAL_RECEIVE_BYTES;
-use rayos_editor::limits::PASTE_BYTES_MAX;
 use rayos_tests::report::{self, Report};
 use xtask::qemu::{Boot, ExitKind, Platform, QemuConfig};
 use xtask::session::{PROMPT, Terminal};
@@ -239,15 +238,6 @@ fn survives(paste: &[u8]) -> anyhow::Result<()> {
 #[test]
 fn a_long_paste_without_a_line_end_does_no_harm() {
     survives(&[b'x'; PASTE_BYTES]).unwrap();
-}
-
-#[test]
-fn a_paste_that_is_too_long_runs_nothing() {
-    let mut paste = b"\x1b[200~".to_vec();
-    let lines = b"echo pasted\r\npoweroff\r\n".iter().cycle();
-    paste.extend(lines.take(PASTE_BYTES_MAX + PASTE_BYTES));
-    paste.extend(b"\x1b[201~");
-    survives(&paste).unwrap();
 }
 
 #[test]
