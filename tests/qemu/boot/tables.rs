@@ -167,7 +167,9 @@ fn every_size(boot: Boot) -> Vec<QemuConfig> {
 
 #[test]
 fn reports_are_consistent_for_every_machine_size() {
-    check_all(&every_size(Boot::Pvh));
+    // The tests of boards and processors have two cores.
+    let corners = vec![config(Boot::Pvh, 1, 4096), config(Boot::Pvh, 4, 64)];
+    check_all(&form::select_cases(corners, || every_size(Boot::Pvh)));
 }
 
 #[test]

@@ -28,8 +28,8 @@ const UNCUT_OPERATIONS_BELOW: u64 = 4;
 /// Maximum time from the end of a boot's uninterrupted operations to the power cut.
 const CUT_DELAY_MS_MAX: u64 = 150;
 /// The number of power cuts. `crates/sim/tests/storage/power_cut.rs` already cuts at every write, so these cuts only
-/// add coverage of the real drivers.
-const CUTS: u64 = 12;
+/// add coverage of the real drivers. There is one for each number of uninterrupted operations.
+const CUTS: u64 = UNCUT_OPERATIONS_BELOW;
 /// Each cut takes about four seconds without KVM.
 const CUTS_LONG: u64 = 200;
 
@@ -195,7 +195,7 @@ fn run_cuts(
 }
 
 fn cuts() -> u64 {
-    if form::is_long_run() { CUTS_LONG } else { CUTS }
+    form::short_or_long(CUTS, CUTS_LONG)
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn nothing_acknowledged_is_lost_on_an_encrypted_disk_with_4096_byte_sectors() ->
     run_cuts(
         &TempDir::new()?,
         4,
-        cuts() / 3,
+        form::short_or_long(CUTS, CUTS_LONG / 3),
         Some(HardwareModel::NVME),
         4096,
     )
