@@ -32,11 +32,6 @@ impl MachineTarget {
 
     /// Waits for the machine's clock to advance by `span`; it cannot be fast-forwarded.
     fn wait(&mut self, span: Duration) -> anyhow::Result<()> {
-        // The kernel hashes its code in the background. In the simulator, that takes no time.
-        poll::until("the boot is measured", SPAN_GRACE, || {
-            let state = self.session.run("audit compliance | match boot-attested")?;
-            Ok(state.output.contains("violated").then_some(()))
-        })?;
         let span_ns = u64::try_from(span.as_nanos())?;
         let end_ns = self.uptime_ns()?.saturating_add(span_ns);
         poll::until("the machine's clock goes on", span + SPAN_GRACE, || {

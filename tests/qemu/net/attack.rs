@@ -41,12 +41,6 @@ fn an_attack_at_most_doubles_the_instructions_for_a_request() -> anyhow::Result<
     lab.namespace().run_ip(&format!("addr add {address}"))?;
     // Enlarge the tap's queue, because dropped frames would be retransmitted during a measurement.
     lab.namespace().run_ip("link set tap0 txqueuelen 20000")?;
-    // Wait until the kernel has hashed its image for measured boot, or that work would count towards the first
-    // requests.
-    poll::until("the kernel to measure itself", WITHIN, || {
-        let report = guest.run("tpm | where phase=kernel")?;
-        Ok((report.column("phases", "state")? == ["measured"]).then_some(()))
-    })?;
 
     let before = instructions_per_request(&lab, &mut guest, 0)?;
     let held = hold(&lab)?;

@@ -7,16 +7,16 @@ use std::cell::RefCell;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use xtask::kernel::{self, BuildProfile};
 use xtask::qemu_options::ICOUNT_ARGS;
 
 use super::comparison::{Bench, Comparison, Contender};
 use super::disk::image::Image;
 use super::disk::load::{self as disk_load, RUN_SECONDS};
-use super::guest::{Guest, cell, table};
+use super::guest::Guest;
 use super::instructions::InstructionCounter;
 use super::net::guest::{GUEST, PREFIX_LEN, TapGuest};
 use super::net::load::{self, HTTP_SECONDS, ROUND_TRIPS, TRANSFER_BYTES, WARM_UP_TRIPS};
@@ -229,7 +229,8 @@ fn boot(kind: Kind, kernel: &Path, settings: &str, name: &str) -> anyhow::Result
             Kind::Store => guest.format_disk()?,
             Kind::Objects => {}
         }
-        wait_until_measured(&mut guest)?;
+        // An older kernel hashes its code after the prompt. This waits for that, so that no load includes it.
+        guest.run_rayos("tpm pcrs", COMMAND_TIMEOUT)?;
         Ok(guest)
     })?;
     Ok(CountedGuest { machine, counter })
@@ -283,23 +284,5 @@ impl TapGuest {
     fn use_disk(&mut self, name: &str, depth: u64) -> anyhow::Result<f64> {
         let rate = disk_load::measure_rayos(&mut self.guest, name, depth)?;
         Ok(rate * RUN_SECONDS as f64)
-    }
-}
-
-/// Waits until the kernel has hashed its own code. Hashing continues after the prompt appears, and would otherwise
-/// count towards the first load.
-fn wait_until_measured(guest: &mut Guest) -> anyhow::Result<()> {
-    let deadline = Instant::now() + COMMAND_TIMEOUT;
-    loop {
-        let document = guest.run_rayos("tpm", COMMAND_TIMEOUT)?;
-        let phases = table(&document, "phases").context("`tpm` shows no phases")?;
-        if cell(phases, ("phase", "kernel"), "state").is_some_and(|state| state == "measured") {
-            return Ok(());
-        }
-        ensure!(
-            Instant::now() < deadline,
-            "the kernel does not finish measuring itself"
-        );
-        std::thread::sleep(Duration::from_millis(50));
     }
 }

@@ -111,7 +111,9 @@ impl Security {
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let is_complete = self.measured.is_complete();
         let compliance = is_complete.then(|| self.compliance.next_deadline());
+        let must_start_hashing = self.code.is_none() && self.measured.code_to_hash().is_some();
         let deadlines = [
+            must_start_hashing.then_some(now),
             self.measured.next_deadline(now),
             self.audit.next_deadline(now),
             self.device_audit.next_deadline(),
@@ -120,15 +122,17 @@ impl Security {
         deadlines.into_iter().flatten().min()
     }
 
-    /// Adds audit entries for completed boot phases and for changes of the root of trust.
+    /// Adds audit entries for completed or deferred boot phases and for changes of the root of trust.
     fn audit_boot(&mut self, now: Instant) {
         while let Some(phase) = MeasuredPhase::ALL.get(self.audited.phases)
-            && let Some((_, Some(_))) = self.measured.phase_end_times().nth(self.audited.phases)
+            && let Some((_, ended)) = self.measured.phase_end_times().nth(self.audited.phases)
+            && (ended.is_some() || self.measured.is_complete())
         {
             self.audited.phases += 1;
+            let state = ended.map_or("deferred", |_| "measured");
             let root = self.measured.root_of_trust_name();
             let event =
-                TrailEvent::boot_phase(phase.name(), format_args!("measured; registers: {root}"));
+                TrailEvent::boot_phase(phase.name(), format_args!("{state}; registers: {root}"));
             self.audit.append(now, event);
         }
         if !self.measured.is_complete() {

@@ -1,6 +1,6 @@
 //! Tests measured boot with a working, failing, stalling or absent TPM.
 
-use rayos_base::digest::{Digest, sha256};
+use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::time::Duration;
 use rayos_kernel::registry::Lookup;
 use rayos_kernel::security::Security;
@@ -232,6 +232,23 @@ fn without_a_tpm_every_report_says_software_and_nothing_is_signed() {
             answer.text
         );
     }
+}
+
+#[test]
+fn without_a_tpm_the_kernel_is_measured_once_when_the_pcrs_are_read() {
+    let mut attested = Rig::with_tpm();
+    assert!(attested.is_attested());
+    let expected = Hex(&attested.register(8)).to_string();
+
+    let mut rig = Rig::new(None, "");
+    rig.0.run_for(Duration::from_secs(1));
+    let log = rig.ask("tpm log").text;
+    assert_contains(&log, "rayos policy");
+    assert!(!log.contains("kernel-code"), "{log}");
+    for _ in 0..2 {
+        assert_contains(&rig.ask("tpm pcrs").text, &expected);
+    }
+    assert_contains(&rig.ask("tpm log").text, "kernel-code");
 }
 
 #[test]

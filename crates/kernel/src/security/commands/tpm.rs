@@ -24,7 +24,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
     Group::Security,
     "tpm",
     "show the measured boot, and get quotes from the TPM",
-    "Without a TPM, the PCRs are emulated in memory and reported as software (not attested). NONCE is up to 64 bytes in hexadecimal; a verifier uses a new one for each quote. Boot with tpm=off to ignore the TPM, and with tpm-owner=SECRET to set its owner authorisation.",
+    "Without a TPM, the PCRs are emulated in memory and reported as software (not attested), and the kernel is measured only when they are first read. NONCE is up to 64 bytes in hexadecimal; a verifier uses a new one for each quote. Boot with tpm=off to ignore the TPM, and with tpm-owner=SECRET to set its owner authorisation.",
     actions! {
         "status" [] "show the state of the TPM, the event log and the measured boot",
             READ_ONLY, read_only(status);

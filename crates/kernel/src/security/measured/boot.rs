@@ -5,6 +5,9 @@
 //! PCRs are emulated by replaying the log, and reports show `software (not attested)`. When the TPM responds again, it
 //! is extended with the events that it missed.
 //!
+//! Hashing the kernel is the most expensive phase. On a machine without a TPM, nothing depends on its result, so it is
+//! deferred until the PCRs are first read. The kernel has a PCR of its own, so the order changes no value.
+//!
 //! Limits: `EVENT_LOG_BYTES_MAX`; `TPM_JOBS_MAX` pending measurements.
 //! Invariants: no PCR is extended unless the log has space for the event; events are logged in measurement order.
 
@@ -48,7 +51,7 @@ pub enum RootOfTrust {
 enum Stage {
     /// Starting the TPM and reading its PCRs.
     Starting,
-    /// The kernel's code is being hashed; all other measurements wait for it.
+    /// The kernel's code is being hashed; all other measurements wait for it, unless it is deferred.
     Hashing,
     /// Everything is measured, but the TPM has not finished extending the PCRs.
     Measuring,
@@ -88,6 +91,8 @@ pub struct MeasuredBoot {
     /// When each phase ended; `None` for pending ones.
     phases: [Option<Instant>; MeasuredPhase::ALL.len()],
     stage: Stage,
+    /// Whether the kernel will be measured only when the PCRs are read.
+    pub(super) is_kernel_deferred: bool,
     /// Pending measurements, oldest first, with the TPM job that extends the PCR.
     waiting: Box<Queue<(Option<TpmJobId>, Measurement), TPM_JOBS_MAX>>,
     pcr_job: Option<TpmJobId>,
@@ -136,6 +141,7 @@ impl MeasuredBoot {
             root: RootOfTrust::Unknown,
             phases: Default::default(),
             stage: Stage::Starting,
+            is_kernel_deferred: false,
             waiting: Box::default(),
             pcr_job: None,
             initial_pcrs: None,
@@ -178,6 +184,7 @@ impl MeasuredBoot {
         }
         match self.stage {
             Stage::Starting => self.probe_tpm(now, has_tpm),
+            Stage::Hashing if self.is_kernel_deferred => self.measure_last_phases(now, policy),
             Stage::Hashing => {}
             Stage::Measuring if self.waiting.is_empty() => self.complete(now),
             Stage::Measuring => {}
@@ -200,6 +207,7 @@ impl MeasuredBoot {
     /// When the next step is due if nothing else happens.
     pub fn next_deadline(&self, now: Instant) -> Option<Instant> {
         let own = match self.stage {
+            Stage::Hashing if self.is_kernel_deferred => return Some(now),
             Stage::Measuring if self.waiting.is_empty() => return Some(now),
             Stage::Complete => self.retry_at(),
             // Drop the deadline once commands no longer wait for the TPM. A past deadline would starve the hashing job.
@@ -211,6 +219,7 @@ impl MeasuredBoot {
     /// Detects the TPM and reads its PCRs.
     fn probe_tpm(&mut self, now: Instant, has_tpm: bool) {
         if !has_tpm {
+            self.is_kernel_deferred = true;
             let reason = Text::truncated("no TPM, or disabled by tpm=off");
             return self.begin(now, RootOfTrust::Software(reason));
         }
@@ -280,12 +289,17 @@ impl MeasuredBoot {
         self.measure_required(now, token.ending_phase(MeasuredPhase::Configuration));
     }
 
-    /// Returns the kernel code to hash, or `None` outside the hashing stage.
+    /// Returns the kernel code to hash, if the boot or a request is waiting for its digest.
     pub fn code_to_hash(&self) -> Option<[&'static [u8]; 2]> {
-        (self.stage == Stage::Hashing).then_some(self.inputs.code)
+        let is_awaited = if self.is_kernel_deferred {
+            self.is_complete() && !self.requests.is_empty()
+        } else {
+            self.stage == Stage::Hashing
+        };
+        is_awaited.then_some(self.inputs.code)
     }
 
-    /// Records the measurement of the kernel's code, and then takes the measurements that were waiting for it.
+    /// Records the measurement of the kernel's code, and then resumes the boot or the requests that were waiting for it.
     pub fn on_code_hashed(&mut self, now: Instant, code: &SizedDigest, policy: &Policy) {
         self.measure_required(
             now,
@@ -297,6 +311,15 @@ impl MeasuredBoot {
             self.inputs.data.as_ref(),
         );
         self.measure_required(now, data.ending_phase(MeasuredPhase::Kernel));
+        if self.is_kernel_deferred {
+            self.is_kernel_deferred = false;
+            self.complete_emulated();
+        } else {
+            self.measure_last_phases(now, policy);
+        }
+    }
+
+    fn measure_last_phases(&mut self, now: Instant, policy: &Policy) {
         let ramdisk = Measurement::from_optional_digest(
             pcr::PCR_RAMDISK,
             "ramdisk",
@@ -605,6 +628,7 @@ mod tests {
             firmware_log: Default::default(),
         };
         let mut boot = MeasuredBoot::new(inputs, "pvh", [0; 32], 0);
+        boot.on_tpm_lost(Instant::ZERO, &TpmError::Absent);
         let late = Instant::ZERO + Duration::from_secs(60);
         for now in [Instant::ZERO, late] {
             boot.step(now, None, &Policy::default());

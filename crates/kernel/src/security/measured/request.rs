@@ -98,6 +98,10 @@ impl Requests {
         usage!(TPM_REQUESTS_MAX, used: self.all.len(), refused: self.refused)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
     fn take(&mut self, job: Option<TpmJobId>) -> Option<PendingRequest> {
         let index = self.all.iter().position(|request| request.job == job)?;
         self.all.remove(index)
@@ -157,9 +161,10 @@ impl MeasuredBoot {
         Ok(())
     }
 
-    /// Answers pending requests from the emulated PCRs, once the boot has been measured.
+    /// Answers pending requests from the emulated PCRs, once all phases have been measured.
     pub(super) fn complete_emulated(&mut self) {
         while self.is_complete()
+            && !self.is_kernel_deferred
             && let Some(request) = self.requests.take(None)
         {
             self.reply(request, None);
