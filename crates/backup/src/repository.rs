@@ -100,6 +100,15 @@ impl<B: Backend> Repository<B> {
         Ok(value.map_err(|_| format!("{name} needs a newer version of RayOS"))?)
     }
 
+    /// Returns `None` if another node has removed the file since it was listed.
+    async fn read_listed<T: DeserializeOwned>(&mut self, name: &str) -> Result<Option<T>> {
+        let value = self.read_value(name).await;
+        if value.is_err() && self.backend.get(name).await?.is_none() {
+            return Ok(None);
+        }
+        value.map(Some)
+    }
+
     async fn seal(&mut self, name: &str, plain: Vec<u8>) -> Result<Vec<u8>> {
         let key = self.key;
         let salt = self.backend.random();
@@ -149,11 +158,8 @@ impl<B: Backend> Repository<B> {
             if self.lock.as_ref().is_some_and(|it| it.0 == name) {
                 continue;
             }
-            let other: LockFile = match self.read_value(&name).await {
-                Ok(other) => other,
-                // Its owner has unlocked since the listing.
-                Err(_) if self.backend.get(&name).await?.is_none() => continue,
-                Err(error) => return Err(error),
+            let Some(other) = self.read_listed::<LockFile>(&name).await? else {
+                continue;
             };
             if self.backend.unix_secs().abs_diff(other.written_secs) >= LOCK_STALE_SECS {
                 self.backend.remove(&name).await?;
@@ -281,6 +287,11 @@ impl<B: Backend> Repository<B> {
 
     pub async fn manifest(&mut self, number: u64) -> Result<Manifest> {
         self.read_value(&format!("backups/{number}")).await
+    }
+
+    /// Like `manifest`, for a reader without a lock. Returns `None` if the backup was pruned since it was listed.
+    pub async fn listed_manifest(&mut self, number: u64) -> Result<Option<Manifest>> {
+        self.read_listed(&format!("backups/{number}")).await
     }
 
     /// Returns the manifest of the newest backup, or an empty one.

@@ -10,7 +10,10 @@ use rayos_objects::map::Consistency;
 use rayos_objects::volume::{ChangeList, ChangedExtent};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::ops::Range;
+use std::pin::pin;
+use std::task::Poll;
 
 #[derive(Clone, Default)]
 struct Memory {
@@ -20,10 +23,13 @@ struct Memory {
     /// How many more changes succeed.
     changes_left: Cell<Option<usize>>,
     secs: Cell<u64>,
+    /// Makes each `get`, `put` and `remove` wait for one poll, so that a test can interleave writers.
+    is_stepping: Cell<bool>,
 }
 
 impl Backend for &Memory {
     async fn get(&mut self, name: &str) -> Result<Option<Vec<u8>>> {
+        self.pause().await;
         Ok(self.files.borrow().get(name).cloned())
     }
 
@@ -46,6 +52,7 @@ impl Backend for &Memory {
     }
 
     async fn remove(&mut self, name: &str) -> Result {
+        self.pause().await;
         if let Some(left) = self.changes_left.get() {
             self.changes_left
                 .set(Some(left.checked_sub(1).ok_or("interrupted")?));
@@ -91,6 +98,35 @@ fn noise(seed: u64, bytes: usize) -> Vec<u8> {
 }
 
 impl Memory {
+    async fn pause(&self) {
+        let mut must_wait = self.is_stepping.get();
+        let wait_once = poll_fn(|_| {
+            if std::mem::take(&mut must_wait) {
+                return Poll::Pending;
+            }
+            Poll::Ready(())
+        });
+        wait_once.await;
+    }
+
+    /// Runs `other` after `steps` requests of `work`. Returns `None` if `work` ends before that.
+    fn interleave<T>(
+        &self,
+        work: impl Future<Output = T>,
+        steps: usize,
+        other: impl FnOnce(),
+    ) -> Option<T> {
+        let mut work = pin!(work);
+        self.is_stepping.set(true);
+        let has_ended = (0..=steps).any(|_| poll_once(work.as_mut()).is_some());
+        self.is_stepping.set(false);
+        if has_ended {
+            return None;
+        }
+        other();
+        Some(now(work))
+    }
+
     fn open(&self) -> Result<Repository<&Self>> {
         now(Repository::open(self, RepositoryKey([7; 32])))
     }
@@ -250,6 +286,29 @@ fn a_writer_that_only_seems_down_delays_no_backup_and_loses_no_chunk() {
     assert_eq!(memory.read(2), Ok(data));
     // From its commit on, it may be pruning.
     assert!(now(stand_in.lock("own", &|_| true)).is_err());
+}
+
+#[test]
+fn a_lock_that_vanishes_after_the_listing_fails_no_backup() {
+    let memory = Memory::default();
+    let mut first = memory.open().unwrap();
+    now(first.lock("first", &|_| false)).unwrap();
+    let mut second = memory.open().unwrap();
+    let unlock = || assert!(now(first.unlock()));
+    let locked = memory.interleave(second.lock("second", &|_| false), 1, unlock);
+    assert_eq!(locked, Some(Ok(())));
+}
+
+#[test]
+fn a_listing_skips_a_pruned_backup_but_not_a_damaged_one() {
+    let memory = Memory::default();
+    memory.back_up(1, b"a").unwrap();
+    let mut reader = memory.open().unwrap();
+    assert!(now(reader.listed_manifest(1)).unwrap().is_some());
+    memory.back_up(1, b"b").unwrap();
+    assert!(now(reader.listed_manifest(1)).unwrap().is_none());
+    memory.files.borrow_mut().insert("backups/2".into(), vec![]);
+    assert!(now(reader.listed_manifest(2)).is_err());
 }
 
 #[test]

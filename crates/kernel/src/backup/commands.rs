@@ -229,11 +229,9 @@ fn list(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         let mut repository = backend::open(&mut task, &options.target, options.keys).await?;
         let mut rows = alloc::vec::Vec::new();
         for number in repository.backups().await? {
-            let manifest = repository.manifest(number).await;
-            // A listing takes no lock, so another node may have pruned the backup meanwhile.
-            if manifest.is_err() && !repository.backups().await?.contains(&number) {
+            let Some(manifest) = repository.listed_manifest(number).await.transpose() else {
                 continue;
-            }
+            };
             rows.push((
                 number,
                 manifest.map(|it| (it.unix_secs, it.node, it.size_bytes, it.added_bytes)),
