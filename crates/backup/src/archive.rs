@@ -257,6 +257,7 @@ impl<'a, B: Backend> ArchiveWriter<'a, B> {
 
     pub(crate) async fn is_stored(&mut self, id: ChunkId) -> Result<bool> {
         self.repository.refresh_lock().await?;
+        self.repository.check_usable(id)?;
         let is_unlisted = self.stored.len() >= CHUNK_IDS_MAX && self.stored.last() < Some(&id);
         // A chunk of changes is almost always new, so asking for it would waste a request.
         if is_unlisted && self.initial_bytes.is_none() {

@@ -8,7 +8,7 @@
 //! repository     empty; tells a wrong key from damage
 //! backups/N      the manifest of backup N, which names index chunks; those name the archive's chunks
 //! data/X/ID      a chunk, named by a keyed hash of its bytes or its objects' metadata; X is the first digit
-//! locks/OWNER    when a writer last made progress, and whether it commits or prunes
+//! locks/OWNER    when a writer last made progress, and which manifest it writes or which chunks it removes
 //! ```
 //!
 //! Invariant: a manifest is written after its chunks and removed before them, so an interruption damages no backup.

@@ -1,6 +1,8 @@
 //! The files of a repository: manifests, chunks, the lock, and retention.
 //!
 //! Limits: about `CHUNK_IDS_MAX` IDs are in memory. A larger repository takes more requests, not more memory.
+//! Invariant: a writer records a `LockIntent` before it commits or removes chunks, and then reads the other locks. So
+//! either it sees another writer, or that one sees the intent. Only the expiry of a lock depends on clocks.
 
 use crate::keys::VERSION;
 use crate::manifest::{ChunkId, Manifest, Section};
@@ -15,6 +17,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const CHUNK_IDS_MAX: usize = if cfg!(test) { 8 } else { 32_768 };
+/// The number of chunks in one `LockIntent::Remove`.
+const REMOVAL_IDS_MAX: usize = if cfg!(test) { 4 } else { 1024 };
+const LOCKED: &str = "another node has locked the backups";
 const MARKER: &str = "repository";
 const LOCK_REFRESH_SECS: u64 = 60;
 const LOCK_STALE_SECS: u64 = 30 * 60;
@@ -41,11 +46,20 @@ pub trait Backend {
     fn unix_secs(&mut self) -> u64;
 }
 
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct LockFile {
     written_secs: u64,
-    /// Whether the writer commits or prunes. Until then it only adds chunks, which harms no other writer.
-    is_exclusive: bool,
+    intent: LockIntent,
+}
+
+/// What a writer may do at any moment, even if it seems to be down.
+#[derive(Clone, Serialize, Deserialize)]
+enum LockIntent {
+    /// Nothing that harms another writer.
+    None,
+    /// Writes the manifest with this number.
+    Commit(u64),
+    Remove(Vec<ChunkId>),
 }
 
 pub struct Repository<B> {
@@ -54,7 +68,8 @@ pub struct Repository<B> {
     has_marker: bool,
     /// The name and the contents of the lock that is held.
     lock: Option<(String, LockFile)>,
-    has_other_writer: bool,
+    /// The intents of the other writers, as of the last check.
+    other_intents: Vec<LockIntent>,
 }
 
 pub(crate) fn chunk_name(id: ChunkId) -> String {
@@ -82,7 +97,7 @@ impl<B: Backend> Repository<B> {
             key,
             has_marker,
             lock: None,
-            has_other_writer: false,
+            other_intents: Vec::new(),
         })
     }
 
@@ -136,7 +151,8 @@ impl<B: Backend> Repository<B> {
     ///
     /// A writer for which `is_down` holds is not waited for. It may only be cut off, so its lock still protects all chunks.
     pub async fn lock(&mut self, owner: &str, is_down: &dyn Fn(&str) -> bool) -> Result {
-        self.write_lock(format!("locks/{owner}"), false).await?;
+        self.write_lock(format!("locks/{owner}"), LockIntent::None)
+            .await?;
         self.check_other_locks(is_down).await?;
         if !self.has_marker {
             self.write(MARKER, Vec::new()).await?;
@@ -146,12 +162,24 @@ impl<B: Backend> Repository<B> {
 
     /// Whether another writer's lock keeps `prune` from removing chunks.
     pub const fn has_other_writer(&self) -> bool {
-        self.has_other_writer
+        !self.other_intents.is_empty()
+    }
+
+    /// Fails if another writer may still remove the chunk, in which case writing it again would not help.
+    pub(crate) fn check_usable(&self, id: ChunkId) -> Result {
+        let removes_it =
+            |it: &LockIntent| matches!(it, LockIntent::Remove(ids) if ids.contains(&id));
+        if self.other_intents.iter().any(removes_it) {
+            return Err(
+                format!("{LOCKED} to remove data that this one needs; try again later").into(),
+            );
+        }
+        Ok(())
     }
 
     /// Each writer writes its lock before it reads the others, so of two that conflict, at least one fails.
     async fn check_other_locks(&mut self, may_share: &dyn Fn(&str) -> bool) -> Result {
-        self.has_other_writer = false;
+        self.other_intents.clear();
         let owners = self.backend.list("locks", "").await?.0;
         for owner in &owners {
             let name = format!("locks/{owner}");
@@ -163,22 +191,19 @@ impl<B: Backend> Repository<B> {
             };
             if self.backend.unix_secs().abs_diff(other.written_secs) >= LOCK_STALE_SECS {
                 self.backend.remove(&name).await?;
-            } else if other.is_exclusive || !may_share(owner) {
-                return Err(format!(
-                    "another node has locked the backups ({name}); try again later"
-                )
-                .into());
+            } else if may_share(owner) {
+                self.other_intents.push(other.intent);
             } else {
-                self.has_other_writer = true;
+                return Err(format!("{LOCKED} ({name}); try again later").into());
             }
         }
         Ok(())
     }
 
-    async fn write_lock(&mut self, name: String, is_exclusive: bool) -> Result {
+    async fn write_lock(&mut self, name: String, intent: LockIntent) -> Result {
         let file = LockFile {
             written_secs: self.backend.unix_secs(),
-            is_exclusive,
+            intent,
         };
         self.write(&name, postcard::to_allocvec(&file)?).await?;
         self.lock = Some((name, file));
@@ -186,27 +211,29 @@ impl<B: Backend> Repository<B> {
     }
 
     /// Fails if another writer has removed the lock as stale.
-    async fn confirm_lock(&mut self, is_exclusive: bool) -> Result {
-        match self.lock.clone() {
-            Some((name, _)) if self.backend.get(&name).await?.is_some() => {
-                self.write_lock(name, is_exclusive).await
+    async fn confirm_lock(&mut self, intent: LockIntent) -> Result {
+        let name = self.lock.as_ref().map(|it| it.0.clone());
+        match name {
+            Some(name) if self.backend.get(&name).await?.is_some() => {
+                self.write_lock(name, intent).await
             }
             _ => Err("another node has taken over the lock; try again".into()),
         }
     }
 
-    /// Keeps all other writers from starting, committing and pruning.
-    async fn upgrade_lock(&mut self) -> Result {
-        self.confirm_lock(true).await?;
+    /// Records the intent for writers that start later, and finds those that have started already.
+    async fn announce(&mut self, intent: LockIntent) -> Result {
+        self.confirm_lock(intent).await?;
         self.check_other_locks(&|_| true).await
     }
 
     pub(crate) async fn refresh_lock(&mut self) -> Result {
-        let file = self.lock.as_ref().ok_or("the backups are not locked")?.1;
+        let (_, file) = self.lock.as_ref().ok_or("the backups are not locked")?;
         if self.backend.unix_secs().abs_diff(file.written_secs) < LOCK_REFRESH_SECS {
             return Ok(());
         }
-        self.confirm_lock(file.is_exclusive).await
+        let intent = file.intent.clone();
+        self.confirm_lock(intent).await
     }
 
     /// Returns whether the lock is known to be gone.
@@ -343,13 +370,27 @@ impl<B: Backend> Repository<B> {
         Ok(sections)
     }
 
+    /// The highest number that a backup has, or that another writer is about to use.
+    async fn last_number(&mut self) -> Result<u64> {
+        let mut last = self.backups().await?.first().copied().unwrap_or(0);
+        for intent in &self.other_intents {
+            if let LockIntent::Commit(number) = intent {
+                last = last.max(*number);
+            }
+        }
+        Ok(last)
+    }
+
     pub(crate) async fn commit(&mut self, manifest: &Manifest) -> Result<u64> {
         self.backend.flush().await?;
-        self.upgrade_lock().await?;
-        let newest = self.backups().await?.first().copied().unwrap_or(0);
-        let number = newest
+        let last = self.last_number().await?;
+        let number = last
             .checked_add(1)
             .ok_or("the backup numbers at this location are exhausted; use another location")?;
+        self.announce(LockIntent::Commit(number)).await?;
+        if self.last_number().await? >= number {
+            return Err(format!("{LOCKED} to write backup {number}; try again").into());
+        }
         let name = format!("backups/{number}");
         self.write(&name, postcard::to_allocvec(manifest)?).await?;
         Ok(number)
@@ -362,8 +403,8 @@ impl<B: Backend> Repository<B> {
     ///
     /// No chunk is removed while a manifest or an index is unreadable, or while another writer has a lock.
     pub async fn prune(&mut self, node: u8, keep: usize, removed_nodes: &[u8]) -> Result<usize> {
-        self.upgrade_lock().await?;
-        let mut kept = Vec::new();
+        self.announce(LockIntent::None).await?;
+        let mut kept = BTreeSet::new();
         let mut own_count = 0_usize;
         let mut removed_count = 0;
         let mut authors = BTreeSet::new();
@@ -376,18 +417,26 @@ impl<B: Backend> Repository<B> {
             self.refresh_lock().await?;
             if is_expired {
                 removed_count += 1;
-                self.backend.remove(&format!("backups/{number}")).await?
+                self.backend.remove(&format!("backups/{number}")).await?;
             } else {
-                kept.push(number)
+                kept.insert(number);
             }
         }
-        let mut next = (!self.has_other_writer).then_some(0);
+        if !self.has_other_writer() {
+            self.remove_unused_chunks(&kept).await?;
+        }
+        Ok(removed_count)
+    }
+
+    /// Removes the chunks that no backup in `kept` uses. Leaves the rest to a later call once another writer appears.
+    async fn remove_unused_chunks(&mut self, kept: &BTreeSet<u64>) -> Result {
+        let mut next = Some(0);
         while let Some(after) = next {
             let (mut unused, last) = self.chunk_batch(after).await?;
             next = last;
             // Backups share most of their index.
             let mut seen = BTreeSet::new();
-            for number in &kept {
+            for number in kept {
                 let sections = self.manifest(*number).await?.sections;
                 for page in sections.into_iter().flat_map(|it| it.pages) {
                     if seen.len() == CHUNK_IDS_MAX {
@@ -403,11 +452,21 @@ impl<B: Backend> Repository<B> {
                     }
                 }
             }
-            for id in unused {
-                self.refresh_lock().await?;
-                self.backend.remove(&chunk_name(id)).await?;
+            while !unused.is_empty() {
+                let ids = Vec::from_iter(unused.iter().copied().take(REMOVAL_IDS_MAX));
+                self.announce(LockIntent::Remove(ids.clone())).await?;
+                // A writer that has come and gone has left a manifest, so this must follow the check of the locks.
+                let has_new_backup = self.backups().await?.iter().any(|it| !kept.contains(it));
+                if has_new_backup || self.has_other_writer() {
+                    return Ok(());
+                }
+                for id in ids {
+                    self.refresh_lock().await?;
+                    self.backend.remove(&chunk_name(id)).await?;
+                    unused.remove(&id);
+                }
             }
         }
-        Ok(removed_count)
+        Ok(())
     }
 }

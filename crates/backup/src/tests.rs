@@ -97,6 +97,23 @@ fn noise(seed: u64, bytes: usize) -> Vec<u8> {
     data
 }
 
+async fn write_and_unlock(
+    mut repository: Repository<&Memory>,
+    node: u8,
+    data: &[u8],
+) -> Result<(u64, Manifest)> {
+    let mut archive = ArchiveWriter::new(&mut repository, node).await?;
+    archive.add(ArchiveEntry::Store).await?;
+    for part in data.chunks(700) {
+        archive.write(part).await?;
+    }
+    archive.end_section(SectionKind::ClusterData).await?;
+    let backup = archive.finish().await?;
+    repository.prune(node, 1, &[]).await?;
+    repository.unlock().await;
+    Ok(backup)
+}
+
 impl Memory {
     async fn pause(&self) {
         let mut must_wait = self.is_stepping.get();
@@ -135,14 +152,14 @@ impl Memory {
     fn back_up(&self, node: u8, data: &[u8]) -> Result<Manifest> {
         let mut repository = self.open()?;
         now(repository.lock("own", &|_| false))?;
-        let mut archive = now(ArchiveWriter::new(&mut repository, node))?;
-        now(archive.add(ArchiveEntry::Store))?;
-        data.chunks(700).try_for_each(|it| now(archive.write(it)))?;
-        now(archive.end_section(SectionKind::ClusterData))?;
-        let manifest = now(archive.finish())?.1;
-        now(repository.prune(node, 1, &[]))?;
-        now(repository.unlock());
-        Ok(manifest)
+        Ok(now(write_and_unlock(repository, node, data))?.1)
+    }
+
+    /// Locks the repository for a writer that takes all others to be down.
+    fn lock_cut_off(&self, owner: &str) -> Repository<&Self> {
+        let mut repository = self.open().unwrap();
+        now(repository.lock(owner, &|_| true)).unwrap();
+        repository
     }
 
     fn read(&self, number: u64) -> Result<Vec<u8>> {
@@ -284,8 +301,42 @@ fn a_writer_that_only_seems_down_delays_no_backup_and_loses_no_chunk() {
 
     now(archive.finish()).unwrap();
     assert_eq!(memory.read(2), Ok(data));
-    // From its commit on, it may be pruning.
-    assert!(now(stand_in.lock("own", &|_| true)).is_err());
+}
+
+/// Node 1 replaces its backup of `old` with one of `new`, and stalls at each request in turn while node 2 backs up
+/// `data`. Checks all acknowledged backups, and returns how often node 2 has failed.
+fn failures_beside_a_stalled_writer(data: &[u8]) -> usize {
+    let start = Memory::default();
+    start.back_up(1, b"old").unwrap();
+    let mut failure_count = 0;
+    for steps in 0.. {
+        let memory = start.clone();
+        let stalled = write_and_unlock(memory.lock_cut_off("stalled"), 1, b"new");
+        let mut second = None;
+        let stand_in =
+            || second = now(write_and_unlock(memory.lock_cut_off("stand-in"), 2, data)).ok();
+        let Some(first) = memory.interleave(stalled, steps, stand_in) else {
+            break;
+        };
+        if let Ok((number, _)) = first {
+            assert_eq!(memory.read(number).unwrap(), b"new", "step {steps}");
+        }
+        match second {
+            Some((number, _)) => assert_eq!(memory.read(number).unwrap(), data, "step {steps}"),
+            None => failure_count += 1,
+        }
+    }
+    failure_count
+}
+
+#[test]
+fn a_writer_that_stalls_at_any_point_delays_no_backup() {
+    assert_eq!(failures_beside_a_stalled_writer(b"newer"), 0);
+}
+
+#[test]
+fn a_backup_does_not_use_a_chunk_that_a_stalled_writer_may_remove() {
+    assert!(failures_beside_a_stalled_writer(b"old") > 0);
 }
 
 #[test]

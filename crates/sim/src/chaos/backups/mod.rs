@@ -100,7 +100,7 @@ impl Workload for Backups {
             let attempt = async || self.create_after_healing(sim).await;
             match sim.retry(HEALED_TIMEOUT, attempt).await {
                 Ok(()) => {}
-                // The lock of a node that has lost its disk lasts for 30 minutes.
+                // The chunks that a lost node was removing cannot be used again for 30 minutes.
                 Err(error) if error.contains(LOCKED) => sim.count("locked after healing"),
                 Err(error) => sim.fail("after healing", error),
             }

@@ -164,8 +164,6 @@ impl Job<'_> {
         self.pcs.sort_by_key(|it| it.number);
         let victim = self.pcs[0].number;
         let successor = victim + NODES.len() as u8;
-        // A node that is lost for good in the last step of a backup delays the next one by 30 minutes.
-        self.pcs[0].wait_for_count("backup status", "is running", 0)?;
         self.kill(victim)?;
         fs::remove_file(applications.site.disk(victim))?;
         let member = &mut self.pcs[0];
@@ -291,12 +289,13 @@ fn newest_backup(pc: &mut Pc) -> Result<u64> {
 
 /// Deletes the projects with their data, and restores them from a scheduled backup that has all writes.
 fn restore(applications: &ApplicationSite, pcs: &mut [Pc]) -> Result<()> {
-    let last = applications.retry("backup list", || newest_backup(&mut pcs[0]))?;
+    let mut last = applications.retry("backup list", || newest_backup(&mut pcs[0]))?;
     // The next backup may have begun before the last write.
-    for id in [last + 1, last + 2] {
-        applications.retry(&format!("backup {id}"), || {
-            ensure!(newest_backup(&mut pcs[0])? >= id, "not written yet");
-            Ok(())
+    for _ in 0..2 {
+        last = applications.retry(&format!("the backup after {last}"), || {
+            let newest = newest_backup(&mut pcs[0])?;
+            ensure!(newest > last, "not written yet");
+            Ok(newest)
         })?;
     }
     set_backup_target(&mut pcs[0], "--every never")?;
