@@ -398,8 +398,8 @@ impl<B: Backend> Repository<B> {
 
     /// Removes all but the newest `keep` backups of `node`, and then all unused chunks. Returns the backups removed.
     ///
-    /// The backups of `removed_nodes` go too, once `node` has `keep` newer ones. The last of each stays, because it is
-    /// the only copy of that node's local volumes.
+    /// The backups of `removed_nodes` go too, once `node` has `keep` newer ones. The last of each stays, and so does
+    /// the last with each of its local volumes, because no other node has a copy of them.
     ///
     /// No chunk is removed while a manifest or an index is unreadable, or while another writer has a lock.
     pub async fn prune(&mut self, node: u8, keep: usize, removed_nodes: &[u8]) -> Result<usize> {
@@ -408,10 +408,15 @@ impl<B: Backend> Repository<B> {
         let mut own_count = 0_usize;
         let mut removed_count = 0;
         let mut authors = BTreeSet::new();
+        let mut volumes = BTreeSet::new();
         for number in self.backups().await? {
-            let author = self.manifest(number).await?.node;
-            let is_newest = authors.insert(author);
-            let is_orphan = removed_nodes.contains(&author) && !is_newest;
+            let manifest = self.manifest(number).await?;
+            let author = manifest.node;
+            let mut is_last_copy = authors.insert(author);
+            for volume in manifest.sections.iter().filter_map(Section::local_volume) {
+                is_last_copy |= volumes.insert((author, volume.name.clone()));
+            }
+            let is_orphan = removed_nodes.contains(&author) && !is_last_copy;
             let is_expired = own_count >= keep && (author == node || is_orphan);
             own_count += usize::from(author == node);
             self.refresh_lock().await?;

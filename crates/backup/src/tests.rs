@@ -253,12 +253,17 @@ fn retention_spares_the_backups_of_other_nodes() {
 }
 
 #[test]
-fn the_backups_of_a_removed_node_expire_except_for_its_last() {
+fn the_backups_of_a_removed_node_expire_except_for_the_last_copy_of_each_volume() {
     let memory = Memory::default();
-    for node in [2, 2, 3, 3, 1] {
+    for (node, name) in [(2, "a"), (2, "a"), (2, "b"), (3, "a"), (3, "a"), (1, "a")] {
         let mut repository = memory.open().unwrap();
         now(repository.lock("own", &|_| false)).unwrap();
-        let archive = now(ArchiveWriter::new(&mut repository, node)).unwrap();
+        let mut archive = now(ArchiveWriter::new(&mut repository, node)).unwrap();
+        let volume = LocalVolume {
+            name: name.into(),
+            ..LocalVolume::default()
+        };
+        now(archive.end_section(SectionKind::LocalVolume(volume))).unwrap();
         now(archive.finish()).unwrap();
         now(repository.unlock());
     }
@@ -266,7 +271,7 @@ fn the_backups_of_a_removed_node_expire_except_for_its_last() {
     now(repository.lock("own", &|_| false)).unwrap();
     assert_eq!(now(repository.prune(1, 2, &[2])), Ok(0));
     assert_eq!(now(repository.prune(1, 1, &[2])), Ok(1));
-    assert_eq!(now(repository.backups()).unwrap(), [5, 4, 3, 2]);
+    assert_eq!(now(repository.backups()).unwrap(), [6, 5, 4, 3, 2]);
 }
 
 #[test]

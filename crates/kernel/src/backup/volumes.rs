@@ -95,9 +95,9 @@ async fn delete_copy(task: &mut TaskContext) -> Result {
 }
 
 pub(super) async fn save(task: &mut TaskContext, archive: &mut Writer<'_>) -> Result {
-    // A cancelled backup leaves it behind. This also fails if the pool is not usable.
-    delete_copy(task).await?;
     let previous = previous_local(archive).await?;
+    // A cancelled backup leaves it behind. This also fails if the pool is not usable, and so might list no volumes.
+    delete_copy(task).await?;
     for volume in task.with(|cx, _| list(cx)) {
         let name = VolumeName::truncated(&volume.name);
         let saved = save_blocks(task, volume, &previous, archive).await;
