@@ -186,11 +186,23 @@ pub(crate) fn prefilter(report: &mut Report) {
     };
     let filters = line.commands().next().map(|command| command.filters);
     for &filter in filters.unwrap_or_default() {
+        if !matches!(filter, Filter::Limit(_)) && has_unreadable_lines(report) {
+            // They would all be dropped unseen. This way the report says that it is truncated.
+            return;
+        }
         filter_rows(filter, report);
         if let Filter::Limit(_) = filter {
             return;
         }
     }
+}
+
+/// Lazy lines have no value until `Report::lazy_text` has added the last of them.
+fn has_unreadable_lines(report: &Report) -> bool {
+    report.blocks().any(|block| {
+        let has_lines = block.kind() == BlockKind::Text && block.row_count() > 0;
+        has_lines && matches!(block.value(0, 0), Value::Unknown)
+    })
 }
 
 /// Applies a filter to the rows of each block. No block is removed, and `limit` does not apply to blocks of fields.
@@ -333,6 +345,9 @@ fn invalid_number(typed: &str, key: &str) -> String {
 mod tests {
     use super::*;
     use crate::parse::{ParsedLine, TokenBuffer};
+    use core::fmt;
+    use rayos_base::limits::REPORT_CELLS_MAX;
+    use rayos_base::report::LazyLines;
     use std::string::{String, ToString};
     use std::vec::Vec;
 
@@ -471,6 +486,28 @@ mod tests {
             }
             assert_eq!(names(&mut report).unwrap(), expected, "{filters}");
         }
+    }
+
+    struct NumberedLines;
+
+    impl LazyLines for NumberedLines {
+        fn count(&self) -> usize {
+            REPORT_CELLS_MAX + 1
+        }
+
+        fn write(&self, index: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            write!(f, "line{index}")
+        }
+    }
+
+    #[test]
+    fn match_drops_no_lazy_line_silently() {
+        let mut report = prefiltered_report();
+        report.begin("export | match line0");
+        report.lazy_text(Box::new(NumberedLines));
+        names(&mut report).unwrap();
+        assert_eq!(report.block(0).map(|it| it.row_count()), Some(1));
+        assert!(report.is_truncated());
     }
 
     #[test]
