@@ -371,6 +371,28 @@ fn join_ledger(world: &mut World, member: usize, newcomer: usize) {
 }
 
 #[test]
+fn the_end_of_the_ledger_is_reported_and_is_in_the_status_if_it_was_used() {
+    const ENDED: &str = "ledger has ended";
+    for (is_used, is_shared) in [(false, false), (true, false), (true, true)] {
+        let mut world = installed(3);
+        (1..3).for_each(|machine| admit(&mut world, machine));
+        if is_shared {
+            join_ledger(&mut world, 0, 1);
+        } else if is_used {
+            world.exec_ok(0, "bft append entry");
+        }
+        world.run_for(SETTLE);
+        assert!(!world.exec_ok(1, "bft status").contains(ENDED));
+        world.exec_ok(1, "cluster remove 1");
+        world.run_for(SETTLE);
+        expect(&mut world, 1, "bft status", ENDED);
+        expect(&mut world, 1, "bft append entry", ENDED);
+        let status = world.exec(1, "status problems").text;
+        assert_eq!(status.contains(ENDED), is_used, "{status}");
+    }
+}
+
+#[test]
 fn a_rescue_founds_a_new_ledger_unless_the_survivor_was_its_only_member() {
     for (survivor, is_shared, is_kept) in [(0, false, true), (0, true, false), (1, false, false)] {
         let mut world = installed(3);

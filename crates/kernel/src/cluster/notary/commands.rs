@@ -1,5 +1,6 @@
 //! The `bft` and `audit notary` commands.
 
+use super::survival::{ENDED, check_alive, has_ended, local_ledger};
 use super::{Lookup, Notary};
 use crate::security::Security;
 use crate::security::measured::boot::RootOfTrust;
@@ -98,7 +99,7 @@ pub(super) fn is_loaded(cx: &KernelContext) -> bool {
 }
 
 fn status(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let running = match cx.get::<Notary>().running() {
+    let running = match local_ledger(cx) {
         Ok(running) => running,
         Err(reason) => {
             report.text("").line(format_args!("{}", reason.text));
@@ -106,7 +107,11 @@ fn status(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(),
         }
     };
     if !running.is_member() {
-        super::membership::show_non_member(running, report);
+        if has_ended(cx) {
+            report.text("").line(ENDED);
+        } else {
+            super::membership::show_non_member(running, report);
+        }
         return Ok(());
     }
     let view = running.consensus.bft.status();
@@ -143,6 +148,8 @@ fn status(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(),
     let present = members.filter(|it| running.consensus.is_alive(cx.now(), it.node));
     if let Some(error) = view.error {
         fields.value("problem", format_args!("{error}"));
+    } else if has_ended(cx) {
+        fields.text("problem", ENDED);
     } else if present.count() < view.sizes.quorum {
         fields.text("problem", "too few members answer; see bft views");
     }
@@ -184,6 +191,7 @@ pub(super) async fn submit(
     cx.wait_until(|kernel| is_loaded(kernel) && !kernel.get::<Notary>().is_bootstrapping())
         .await;
     let receiver = cx.request(|kernel, reply| {
+        check_alive(kernel)?;
         let now = kernel.now();
         let running = kernel.get_mut::<Notary>().running_mut()?;
         let number = write(&mut running.consensus.bft, now)?;
@@ -198,6 +206,7 @@ fn read(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         cx.wait_until(is_loaded).await;
         let confirmed = cx.request(|kernel, reply| {
+            check_alive(kernel)?;
             let now = kernel.now();
             let number = u64::from_le_bytes(kernel.random_bytes());
             let running = kernel.get_mut::<Notary>().running_mut()?;
@@ -211,7 +220,7 @@ fn read(call: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
 }
 
 fn entries(number: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let running = cx.get::<Notary>().running()?;
+    let running = local_ledger(cx)?;
     let count = number.unwrap_or(DEFAULT_ROWS);
     let first = (running.consensus.bft.status().entries + 1).saturating_sub(count);
     let mut table = report.table("entries", columns![entry node text]);
@@ -228,7 +237,7 @@ fn certificate(
     cx: &KernelContext,
     report: &mut Report,
 ) -> Result<(), Failure> {
-    let running = cx.get::<Notary>().running()?;
+    let running = local_ledger(cx)?;
     let document = running.document(number.unwrap_or_default());
     document
         .ok_or("this node does not have that entry; see bft entries")?
@@ -237,7 +246,7 @@ fn certificate(
 }
 
 fn views(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let running = cx.get::<Notary>().running()?;
+    let running = local_ledger(cx)?;
     let view = running.consensus.bft.status();
     let mut table = report.table(
         "members",
@@ -257,7 +266,7 @@ fn views(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(), 
 }
 
 fn consensus(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let running = cx.get::<Notary>().running()?;
+    let running = local_ledger(cx)?;
     let columns = columns![batch entries prepared committed executed members];
     let mut table = report.table("batches", columns);
     for slot in running.consensus.bft.open_slots() {
@@ -270,7 +279,7 @@ fn consensus(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<
 }
 
 fn checkpoints(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let running = cx.get::<Notary>().running()?;
+    let running = local_ledger(cx)?;
     let mut table = report.table("checkpoints", columns![batch entries signed_by head]);
     let bft = &running.consensus.bft;
     let older = bft
@@ -297,7 +306,7 @@ fn verify(_: &Call, _: &mut KernelContext, _: &mut Report) -> CommandResult {
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
         cx.wait_until(is_loaded).await;
         let receiver = cx.with(|kernel, _| {
-            let (order, work) = kernel.get::<Notary>().running()?.verification_job();
+            let (order, work) = local_ledger(kernel)?.verification_job();
             Ok::<_, Failure>(kernel.start_job(order, work)?)
         });
         let batches = receiver?.await?.map_err(|batch| {
@@ -334,7 +343,7 @@ fn inject(call: &Call, cx: &mut KernelContext, report: &mut Report) -> CommandRe
 fn audit(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let notary = cx.get::<Notary>();
     let chain = cx.get::<Security>().audit.chain();
-    let comparison = notary.heads.compare(notary.running()?, chain);
+    let comparison = notary.heads.compare(local_ledger(cx)?, chain);
     if let Some(entries) = comparison.differs_at {
         return Err(Failure::new(format_args!(
             "the trail was rewritten: after {entries} entries it had another head"

@@ -1,6 +1,7 @@
 //! Membership commands: `bft members`, `join`, `admit` and `remove`.
 
 use super::commands::{NODE, TIMEOUT, is_loaded, show, submit};
+use super::survival::local_ledger;
 use super::{Lookup, Notary, RunningLedger, Stage};
 use crate::subsystem::*;
 use ed25519_dalek::VerifyingKey;
@@ -23,7 +24,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
 )];
 
 fn members(_: Option<u64>, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
-    let running = cx.get::<Notary>().running()?;
+    let running = local_ledger(cx)?;
     let mut table = report.table("members", columns![node key]);
     for member in running.members().list() {
         table.row(cells! { member.node, format_args!("{}", Hex(&member.key)) });

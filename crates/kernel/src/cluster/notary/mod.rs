@@ -11,6 +11,7 @@ mod commands;
 mod membership;
 mod sealing;
 mod subsystem;
+mod survival;
 
 pub use subsystem::ENTRY;
 
@@ -64,6 +65,8 @@ pub struct Notary {
     is_woken: bool,
     /// A rescue waits for a ledger whose only member is this node.
     is_rescuing: bool,
+    /// When this node next checks that the store lists it as a member.
+    register_at: Instant,
     pause_cursor: PauseCursor,
 }
 

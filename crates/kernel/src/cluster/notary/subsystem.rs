@@ -84,6 +84,7 @@ impl Notary {
             heads: AuditHeads::new(boot),
             is_woken: false,
             is_rescuing: false,
+            register_at: Instant::ZERO,
             pause_cursor: PauseCursor::default(),
         }
     }
@@ -361,6 +362,7 @@ impl Subsystem for Notary {
                 cx.write_log(Level::Error, "notary", format_args!("{CRASHED}"));
             }
         }
+        self.register(cx);
         let members = match &self.stage {
             Stage::Running(running) => Some(running.members().list().len()),
             Stage::Bootstrapping(..) => Some(self.founders.unwrap_or(0).into()),

@@ -3,6 +3,7 @@
 use super::all::{visit_device_faults, visit_storage_faults, visit_store_faults, visit_warnings};
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
+use crate::cluster::notary::Notary;
 use crate::cluster::objects::ObjectStore;
 use crate::net::network::Network;
 use crate::observe::monitor::firing_alerts;
@@ -57,6 +58,10 @@ pub(super) fn find(cx: &KernelContext, cluster: &ClusterOverview) -> Vec<Problem
     found.check_workloads(cluster);
     found.check_log_flood(cx);
     found.check_machine(cx);
+    if let Some(note) = cx.get::<Notary>().end_note(cx) {
+        // It cannot be repaired, and a warning that never ends would hide others.
+        found.add(Info, note, "bft status");
+    }
     visit_warnings(cx, &mut |see, text| {
         found.add(Warning, format!("{text}"), see)
     });

@@ -1,0 +1,99 @@
+//! Finds out whether the ledger has ended with the removal of its members from the cluster.
+//!
+//! A member compares the ledger's members with the cluster's. Other admitted nodes know nothing of the ledger, so its
+//! members register in a table of the store. That table is only used for messages.
+
+use super::{Lookup, Notary, RunningLedger, Stage};
+use crate::cluster::kv::{Database, TableUpdate};
+use crate::cluster::{Cluster, is_enrollable};
+use crate::storage::Storage;
+use crate::subsystem::KernelContext;
+use alloc::string::ToString;
+use rayos_base::failure::Failure;
+use rayos_base::time::Duration;
+
+/// Holds `USED` or `EMPTY` for each node that has been a member.
+const TABLE: &str = "ledger-members";
+const USED: &[u8] = b"used";
+const EMPTY: &[u8] = b"empty";
+/// Founds the ledger of admitted nodes. All know that, so it does not register while the ledger is empty.
+const FOUNDER: u8 = 1;
+const REGISTER_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const ENDED: &str =
+    "the notary's ledger has ended: too many of its members were removed from the cluster";
+
+fn is_removed(cx: &KernelContext, node: u8) -> bool {
+    let nodes = &cx.get::<Cluster>().keyring().nodes;
+    nodes.get(&node).is_some_and(|it| it.is_revoked)
+}
+
+/// Whether `predicate` holds for the number and the value of a registered node.
+fn any_registered(cx: &KernelContext, predicate: impl Fn(u8, &[u8]) -> bool) -> bool {
+    let Some((_, Some(table))) = cx.get::<Database>().table(TABLE) else {
+        return false;
+    };
+    table.iter().any(|(field, value)| {
+        let node = str::from_utf8(field).unwrap_or_default().parse::<u8>();
+        node.is_ok_and(|node| predicate(node, value))
+    })
+}
+
+pub(super) fn has_ended(cx: &KernelContext) -> bool {
+    match &cx.get::<Notary>().stage {
+        Stage::Running(running) if running.is_member() => {
+            let members = running.members();
+            let survivors = members.list().iter().filter(|it| !is_removed(cx, it.node));
+            survivors.count() < members.sizes().quorum
+        }
+        Stage::Running(_) | Stage::Bootstrapping(..) if is_enrollable(cx.get::<Storage>(), cx) => {
+            is_removed(cx, FOUNDER) && !any_registered(cx, |node, _| !is_removed(cx, node))
+        }
+        _ => false,
+    }
+}
+
+/// Fails if a command would wait for a quorum in vain.
+pub(super) fn check_alive(cx: &KernelContext) -> Result<(), Failure> {
+    if has_ended(cx) {
+        return Err(ENDED.into());
+    }
+    Ok(())
+}
+
+/// Returns this node's copy of the ledger, which stays readable after its end.
+pub(super) fn local_ledger(cx: &KernelContext) -> Result<&RunningLedger, Failure> {
+    match cx.get::<Notary>().running() {
+        Err(_) if has_ended(cx) => Err(ENDED.into()),
+        result => result,
+    }
+}
+
+impl Notary {
+    /// Returns a note if a ledger with entries has ended. Nobody misses an empty one.
+    pub(crate) fn end_note(&self, cx: &KernelContext) -> Option<&'static str> {
+        let was_used = self.has_entries() || any_registered(cx, |_, value| value == USED);
+        (was_used && has_ended(cx)).then_some(ENDED)
+    }
+
+    fn has_entries(&self) -> bool {
+        matches!(&self.stage, Stage::Running(it) if it.consensus.bft.state().entries > 0)
+    }
+
+    pub(super) fn register(&mut self, cx: &mut KernelContext) {
+        if cx.now() < self.register_at {
+            return;
+        }
+        self.register_at = cx.now() + REGISTER_INTERVAL;
+        let is_member = matches!(&self.stage, Stage::Running(it) if it.is_member());
+        let is_implied = self.node == FOUNDER && !self.has_entries();
+        if !is_member || is_implied || !is_enrollable(cx.get::<Storage>(), cx) {
+            return;
+        }
+        let usage = if self.has_entries() { USED } else { EMPTY };
+        let is_registered = any_registered(cx, |node, value| node == self.node && value == usage);
+        if !is_registered && cx.get::<Database>().has_leader() {
+            let update = TableUpdate::new(TABLE).put(&self.node.to_string(), usage);
+            cx.get_mut::<Database>().update_table(update);
+        }
+    }
+}
