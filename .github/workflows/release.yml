@@ -12,7 +12,6 @@ jobs:
   build:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
-    environment: release
     container:
       image: rust:1.95.0-bookworm
       # The build needs a mount namespace.
@@ -29,27 +28,36 @@ jobs:
           DEBIAN_SNAPSHOTS: ${{ vars.DEBIAN_SNAPSHOTS }}
       - run: rustup target add x86_64-unknown-none wasm32-wasip1
       - run: cargo xtask doctor --install --yes --for linux-containers --for iso --for qcow2 --for vm-bios
-      - name: Write the update key
+      - run: cargo xtask release --public-key "$UPDATE_PUBLIC_KEY"
         env:
-          UPDATE_KEY: ${{ secrets.UPDATE_KEY }}
-        run: printenv UPDATE_KEY | base64 --decode >"$RUNNER_TEMP/update.key"
-      - run: cargo xtask release --update-key "$RUNNER_TEMP/update.key"
+          UPDATE_PUBLIC_KEY: ${{ vars.UPDATE_PUBLIC_KEY }}
       - uses: actions/upload-artifact@v4
         with:
           name: dist
           path: target/dist
 
+  # Only this job has the secret key. It runs neither cargo nor anything that the build has produced.
   draft:
     needs: build
+    environment: release
     runs-on: ubuntu-24.04
     permissions:
       contents: write
     steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
       - uses: actions/download-artifact@v4
         with:
           name: dist
+          path: dist
       - run: sha256sum --check SHA256SUMS
+        working-directory: dist
+      - name: Sign the update
+        env:
+          UPDATE_KEY: ${{ secrets.UPDATE_KEY }}
+        run: printenv UPDATE_KEY | base64 --decode | xtask/release/sign-update.sh dist /dev/stdin
       - env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
-        run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "RayOS ${GITHUB_REF_NAME#v}" --notes "See CHANGELOG.md." ./*
+        run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "RayOS ${GITHUB_REF_NAME#v}" --notes "See CHANGELOG.md." dist/*

@@ -21,6 +21,8 @@ use crate::{linux, progress, workspace};
 
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub const CHECKSUMS_FILE: &str = "SHA256SUMS";
+/// No node trusts this key. `xtask/release/sign-update.sh` replaces its signature.
+const PLACEHOLDER_SECRET: [u8; 32] = [0; 32];
 
 /// Build the images, the update, the checksums and the licences of a release
 #[derive(clap::Args, Debug)]
@@ -29,7 +31,7 @@ pub struct Options {
     #[arg(long, value_name = "FILE", required_unless_present = "public_key")]
     update_key: Option<PathBuf>,
 
-    /// Rebuild a published release, except its update, with the update-key of its rayos.cfg
+    /// Build with the update-key of a release's rayos.cfg, and leave the update unsigned
     #[arg(long, value_name = "HEX", conflicts_with = "update_key")]
     public_key: Option<String>,
 
@@ -160,10 +162,12 @@ pub fn pack(kernel: &Path, bundle: &Bundle, key: &UpdateKey, directory: &Path) -
 
     let stripped = image::stripped_kernel(kernel)?;
     fs::write(directory.join("rayos.elf"), &stripped)?;
-    if let UpdateKey::Secret(secret) = key {
-        let package = update::sign_package(&stripped, bundle, VERSION, secret)?;
-        fs::write(directory.join("rayos.update"), package)?;
-    }
+    let (name, secret) = match key {
+        UpdateKey::Secret(secret) => ("rayos.update", secret),
+        UpdateKey::Public(_) => ("rayos.update.unsigned", &PLACEHOLDER_SECRET),
+    };
+    let package = update::sign_package(&stripped, bundle, VERSION, secret)?;
+    fs::write(directory.join(name), package)?;
     write_checksums(directory)
 }
 

@@ -11,7 +11,7 @@ use rayos_tests::book::Document;
 use rayos_tests::lab::pcs::{SSH_OPTIONS, WITHIN, retry};
 use rayos_tests::lab::{Lab, shell};
 use rayos_tests::{poll, xtask_binary};
-use xtask::image::Bundle;
+use xtask::image::{Bundle, update};
 use xtask::kernel::{self, BuildProfile};
 use xtask::process::{self, KillOnDrop};
 use xtask::release::{self, CHECKSUMS_FILE, UpdateKey};
@@ -31,6 +31,19 @@ fn pack(directory: &Path) -> Result<String> {
         &UpdateKey::Secret(SECRET),
         directory,
     )?;
+    Ok(fs::read_to_string(directory.join(CHECKSUMS_FILE))?)
+}
+
+/// Like `pack`, but as the workflow does it: the secret key is used only afterwards.
+fn pack_and_sign(directory: &Path) -> Result<String> {
+    let kernel = kernel::ensure_built(BuildProfile::Release)?;
+    let public = UpdateKey::Public(update::key_setting(&SECRET).replace("update-key=", ""));
+    release::pack(&kernel, &Bundle::default(), &public, directory)?;
+    let scratch = TempDir::new()?;
+    let key_file = scratch.path().join("key");
+    fs::write(&key_file, SECRET)?;
+    let mut sign = Command::new(workspace::root().join("xtask/release/sign-update.sh"));
+    process::checked_output(sign.arg(directory).arg(key_file), WITHIN)?;
     Ok(fs::read_to_string(directory.join(CHECKSUMS_FILE))?)
 }
 
@@ -129,7 +142,7 @@ fn a_release_packs_the_same_twice_installs_and_accepts_its_update() -> Result<()
     let lab = Lab::new()?;
     let download = TempDir::new()?;
     let again = TempDir::new()?;
-    assert_eq!(pack(download.path())?, pack(again.path())?);
+    assert_eq!(pack(download.path())?, pack_and_sign(again.path())?);
     shell(&lab, &format!("mv '{}'/* .", download.path().display()))?;
     shell(&lab, &guide_script("sha256sum")?)?;
 
