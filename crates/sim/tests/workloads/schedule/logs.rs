@@ -5,7 +5,7 @@ use crate::api::docker_client::DockerClient;
 use crate::assert_contains;
 use rayos_base::time::Duration;
 use rayos_sim::segment::Segment;
-use rayos_sim::{World, programs};
+use rayos_sim::{Settings, World, programs};
 
 const HELLO: &str = "hello from a container";
 const SECOND: Duration = Duration::from_secs(1);
@@ -140,4 +140,24 @@ fn a_flood_loses_only_its_own_oldest_lines_and_says_so() {
         "lines were dropped",
     );
     assert_eq!(world.exec_ok(0, "containers logs hello").trim(), HELLO);
+}
+
+#[test]
+fn status_names_a_service_that_logs_faster_than_can_be_stored() {
+    // A simulated program prints one line in each time slice, so it takes several cores to outrun the store.
+    let mut nodes = Settings::founding_nodes(&Segment::new(0), 3, "");
+    nodes[0].cores = 8;
+    let world = &mut World::with_formatted_disks(nodes, SECOND);
+    let program = wat::parse_str(FLOOD).unwrap();
+    world.put_file(0, "flood.wasm", &program).unwrap();
+    world.exec_ok(
+        0,
+        "schedule run flood.wasm -d --name flood --replicas 7 --node 1 --memory 128K",
+    );
+    let is_reported = (0..20).any(|_| {
+        world.run_for(Duration::from_millis(250));
+        let problems = world.exec(0, "status problems").text;
+        problems.contains("flood logs faster")
+    });
+    assert!(is_reported);
 }
