@@ -10,7 +10,10 @@ use rayos_objects::map::Consistency;
 use rayos_objects::volume::{ChangeList, ChangedExtent};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::ops::Range;
+use std::pin::pin;
+use std::task::Poll;
 
 #[derive(Clone, Default)]
 struct Memory {
@@ -20,10 +23,13 @@ struct Memory {
     /// How many more changes succeed.
     changes_left: Cell<Option<usize>>,
     secs: Cell<u64>,
+    /// Makes each `get`, `put` and `remove` wait for one poll, so that a test can interleave writers.
+    is_stepping: Cell<bool>,
 }
 
 impl Backend for &Memory {
     async fn get(&mut self, name: &str) -> Result<Option<Vec<u8>>> {
+        self.pause().await;
         Ok(self.files.borrow().get(name).cloned())
     }
 
@@ -46,6 +52,7 @@ impl Backend for &Memory {
     }
 
     async fn remove(&mut self, name: &str) -> Result {
+        self.pause().await;
         if let Some(left) = self.changes_left.get() {
             self.changes_left
                 .set(Some(left.checked_sub(1).ok_or("interrupted")?));
@@ -90,7 +97,53 @@ fn noise(seed: u64, bytes: usize) -> Vec<u8> {
     data
 }
 
+async fn write_and_unlock(
+    mut repository: Repository<&Memory>,
+    node: u8,
+    data: &[u8],
+) -> Result<(u64, Manifest)> {
+    let mut archive = ArchiveWriter::new(&mut repository, node).await?;
+    archive.add(ArchiveEntry::Store).await?;
+    for part in data.chunks(700) {
+        archive.write(part).await?;
+    }
+    archive.end_section(SectionKind::ClusterData).await?;
+    let backup = archive.finish().await?;
+    repository.prune(node, 1, &[]).await?;
+    repository.unlock().await;
+    Ok(backup)
+}
+
 impl Memory {
+    async fn pause(&self) {
+        let mut must_wait = self.is_stepping.get();
+        let wait_once = poll_fn(|_| {
+            if std::mem::take(&mut must_wait) {
+                return Poll::Pending;
+            }
+            Poll::Ready(())
+        });
+        wait_once.await;
+    }
+
+    /// Runs `other` after `steps` requests of `work`. Returns `None` if `work` ends before that.
+    fn interleave<T>(
+        &self,
+        work: impl Future<Output = T>,
+        steps: usize,
+        other: impl FnOnce(),
+    ) -> Option<T> {
+        let mut work = pin!(work);
+        self.is_stepping.set(true);
+        let has_ended = (0..=steps).any(|_| poll_once(work.as_mut()).is_some());
+        self.is_stepping.set(false);
+        if has_ended {
+            return None;
+        }
+        other();
+        Some(now(work))
+    }
+
     fn open(&self) -> Result<Repository<&Self>> {
         now(Repository::open(self, RepositoryKey([7; 32])))
     }
@@ -99,14 +152,14 @@ impl Memory {
     fn back_up(&self, node: u8, data: &[u8]) -> Result<Manifest> {
         let mut repository = self.open()?;
         now(repository.lock("own", &|_| false))?;
-        let mut archive = now(ArchiveWriter::new(&mut repository, node))?;
-        now(archive.add(ArchiveEntry::Store))?;
-        data.chunks(700).try_for_each(|it| now(archive.write(it)))?;
-        now(archive.end_section(SectionKind::ClusterData))?;
-        let manifest = now(archive.finish())?.1;
-        now(repository.prune(node, 1, &[]))?;
-        now(repository.unlock());
-        Ok(manifest)
+        Ok(now(write_and_unlock(repository, node, data))?.1)
+    }
+
+    /// Locks the repository for a writer that takes all others to be down.
+    fn lock_cut_off(&self, owner: &str) -> Repository<&Self> {
+        let mut repository = self.open().unwrap();
+        now(repository.lock(owner, &|_| true)).unwrap();
+        repository
     }
 
     fn read(&self, number: u64) -> Result<Vec<u8>> {
@@ -200,12 +253,17 @@ fn retention_spares_the_backups_of_other_nodes() {
 }
 
 #[test]
-fn the_backups_of_a_removed_node_expire_except_for_its_last() {
+fn the_backups_of_a_removed_node_expire_except_for_the_last_copy_of_each_volume() {
     let memory = Memory::default();
-    for node in [2, 2, 3, 3, 1] {
+    for (node, name) in [(2, "a"), (2, "a"), (2, "b"), (3, "a"), (3, "a"), (1, "a")] {
         let mut repository = memory.open().unwrap();
         now(repository.lock("own", &|_| false)).unwrap();
-        let archive = now(ArchiveWriter::new(&mut repository, node)).unwrap();
+        let mut archive = now(ArchiveWriter::new(&mut repository, node)).unwrap();
+        let volume = LocalVolume {
+            name: name.into(),
+            ..LocalVolume::default()
+        };
+        now(archive.end_section(SectionKind::LocalVolume(volume))).unwrap();
         now(archive.finish()).unwrap();
         now(repository.unlock());
     }
@@ -213,7 +271,7 @@ fn the_backups_of_a_removed_node_expire_except_for_its_last() {
     now(repository.lock("own", &|_| false)).unwrap();
     assert_eq!(now(repository.prune(1, 2, &[2])), Ok(0));
     assert_eq!(now(repository.prune(1, 1, &[2])), Ok(1));
-    assert_eq!(now(repository.backups()).unwrap(), [5, 4, 3, 2]);
+    assert_eq!(now(repository.backups()).unwrap(), [6, 5, 4, 3, 2]);
 }
 
 #[test]
@@ -248,8 +306,65 @@ fn a_writer_that_only_seems_down_delays_no_backup_and_loses_no_chunk() {
 
     now(archive.finish()).unwrap();
     assert_eq!(memory.read(2), Ok(data));
-    // From its commit on, it may be pruning.
-    assert!(now(stand_in.lock("own", &|_| true)).is_err());
+}
+
+/// Node 1 replaces its backup of `old` with one of `new`, and stalls at each request in turn while node 2 backs up
+/// `data`. Checks all acknowledged backups, and returns how often node 2 has failed.
+fn failures_beside_a_stalled_writer(data: &[u8]) -> usize {
+    let start = Memory::default();
+    start.back_up(1, b"old").unwrap();
+    let mut failure_count = 0;
+    for steps in 0.. {
+        let memory = start.clone();
+        let stalled = write_and_unlock(memory.lock_cut_off("stalled"), 1, b"new");
+        let mut second = None;
+        let stand_in =
+            || second = now(write_and_unlock(memory.lock_cut_off("stand-in"), 2, data)).ok();
+        let Some(first) = memory.interleave(stalled, steps, stand_in) else {
+            break;
+        };
+        if let Ok((number, _)) = first {
+            assert_eq!(memory.read(number).unwrap(), b"new", "step {steps}");
+        }
+        match second {
+            Some((number, _)) => assert_eq!(memory.read(number).unwrap(), data, "step {steps}"),
+            None => failure_count += 1,
+        }
+    }
+    failure_count
+}
+
+#[test]
+fn a_writer_that_stalls_at_any_point_delays_no_backup() {
+    assert_eq!(failures_beside_a_stalled_writer(b"newer"), 0);
+}
+
+#[test]
+fn a_backup_does_not_use_a_chunk_that_a_stalled_writer_may_remove() {
+    assert!(failures_beside_a_stalled_writer(b"old") > 0);
+}
+
+#[test]
+fn a_lock_that_vanishes_after_the_listing_fails_no_backup() {
+    let memory = Memory::default();
+    let mut first = memory.open().unwrap();
+    now(first.lock("first", &|_| false)).unwrap();
+    let mut second = memory.open().unwrap();
+    let unlock = || assert!(now(first.unlock()));
+    let locked = memory.interleave(second.lock("second", &|_| false), 1, unlock);
+    assert_eq!(locked, Some(Ok(())));
+}
+
+#[test]
+fn a_listing_skips_a_pruned_backup_but_not_a_damaged_one() {
+    let memory = Memory::default();
+    memory.back_up(1, b"a").unwrap();
+    let mut reader = memory.open().unwrap();
+    assert!(now(reader.listed_manifest(1)).unwrap().is_some());
+    memory.back_up(1, b"b").unwrap();
+    assert!(now(reader.listed_manifest(1)).unwrap().is_none());
+    memory.files.borrow_mut().insert("backups/2".into(), vec![]);
+    assert!(now(reader.listed_manifest(2)).is_err());
 }
 
 #[test]
