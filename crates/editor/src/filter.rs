@@ -186,23 +186,11 @@ pub(crate) fn prefilter(report: &mut Report) {
     };
     let filters = line.commands().next().map(|command| command.filters);
     for &filter in filters.unwrap_or_default() {
-        if !matches!(filter, Filter::Limit(_)) && has_unreadable_lines(report) {
-            // They would all be dropped unseen. This way the report says that it is truncated.
-            return;
-        }
         filter_rows(filter, report);
         if let Filter::Limit(_) = filter {
             return;
         }
     }
-}
-
-/// Lazy lines have no value until `Report::lazy_text` has added the last of them.
-fn has_unreadable_lines(report: &Report) -> bool {
-    report.blocks().any(|block| {
-        let has_lines = block.kind() == BlockKind::Text && block.row_count() > 0;
-        has_lines && matches!(block.value(0, 0), Value::Unknown)
-    })
 }
 
 /// Applies a filter to the rows of each block. No block is removed, and `limit` does not apply to blocks of fields.
@@ -501,13 +489,13 @@ mod tests {
     }
 
     #[test]
-    fn match_drops_no_lazy_line_silently() {
+    fn match_searches_more_lazy_lines_than_a_report_holds() {
         let mut report = prefiltered_report();
         report.begin("export | match line0");
         report.lazy_text(Box::new(NumberedLines));
         names(&mut report).unwrap();
         assert_eq!(report.block(0).map(|it| it.row_count()), Some(1));
-        assert!(report.is_truncated());
+        assert!(!report.is_truncated());
     }
 
     #[test]

@@ -227,11 +227,12 @@ impl Report {
     /// Adds a block of lines that are formatted only when sent. A report can have at most one.
     pub fn lazy_text(&mut self, lines: Box<dyn LazyLines>) {
         if self.open(BlockKind::Text, "", TEXT_COLUMNS) {
-            for index in 0..lines.count() {
-                let lines = &*lines;
-                self.add_row(None, &[Value::Line(Line { lines, index })]);
-            }
+            let count = lines.count();
+            // The filter reads the lines if the report fills up.
             self.lazy_lines = Some(lines);
+            for index in 0..count {
+                self.add_cells(|report| report.push_cell(Cell::Line(index as u32)));
+            }
         }
     }
 
@@ -296,11 +297,24 @@ impl Report {
         true
     }
 
-    /// Adds a complete row to the last block, or marks the report as truncated.
     fn add_row(&mut self, name: Option<&'static str>, values: &[Value<'_>]) {
+        self.add_cells(|report| {
+            if let Some(name) = name {
+                report.push_cell(Cell::Name(name))?;
+            }
+            for value in values {
+                let cell = report.store(value)?;
+                report.push_cell(cell)?;
+            }
+            Ok(())
+        });
+    }
+
+    /// Adds a complete row to the last block, or marks the report as truncated.
+    fn add_cells(&mut self, push_cells: impl Fn(&mut Self) -> Result<(), Full>) {
         let refused = (self.usage.cells_refused, self.usage.text_refused);
-        if !self.add_row_or_roll_back(name, values) {
-            let fits = self.try_reclaim() && self.add_row_or_roll_back(name, values);
+        if !self.add_row_or_roll_back(&push_cells) {
+            let fits = self.try_reclaim() && self.add_row_or_roll_back(&push_cells);
             if fits {
                 (self.usage.cells_refused, self.usage.text_refused) = refused;
             } else {
@@ -312,15 +326,20 @@ impl Report {
         usage.text_high_water = usage.text_high_water.max(self.text.len());
     }
 
-    fn add_row_or_roll_back(&mut self, name: Option<&'static str>, values: &[Value<'_>]) -> bool {
-        let cells_before = self.cells.len();
+    fn add_row_or_roll_back(&mut self, push_cells: impl Fn(&mut Self) -> Result<(), Full>) -> bool {
+        let first_cell = self.cells.len();
         let text_before = self.text.len();
-        let is_added = self.try_add_row(name, values).is_ok();
-        if !is_added {
-            self.cells.truncate(cells_before);
+        if push_cells(self).is_err() {
+            self.cells.truncate(first_cell);
             self.text.truncate(text_before);
+            return false;
         }
-        is_added
+        // `rows` cannot overflow: every row has a cell, and both have the same capacity.
+        self.rows.push(first_cell as u32);
+        if let Some(block) = self.blocks.last_mut() {
+            block.row_count += 1;
+        }
+        true
     }
 
     /// Runs the filter and compacts, unless the report is already truncated. Returns whether enough space is free.
@@ -333,27 +352,6 @@ impl Report {
         // Filtering scans all rows, so it must not run too often. Give up if it left less than an eighth of the space
         // free.
         self.cells.len() <= REPORT_CELLS_MAX / 8 * 7 && self.text.len() <= REPORT_TEXT_BYTES / 8 * 7
-    }
-
-    fn try_add_row(
-        &mut self,
-        name: Option<&'static str>,
-        values: &[Value<'_>],
-    ) -> Result<(), Full> {
-        let first_cell = self.cells.len() as u32;
-        if let Some(name) = name {
-            self.push_cell(Cell::Name(name))?;
-        }
-        for value in values {
-            let cell = self.store(value)?;
-            self.push_cell(cell)?;
-        }
-        // `rows` cannot overflow: every row has a cell, and both have the same capacity.
-        self.rows.push(first_cell);
-        if let Some(block) = self.blocks.last_mut() {
-            block.row_count += 1;
-        }
-        Ok(())
     }
 
     fn push_cell(&mut self, cell: Cell) -> Result<(), Full> {
