@@ -280,6 +280,9 @@ mod interop {
                 &id[..8]
             ),
         )?;
+        // Its map is damaged too, which would keep the pool read-only.
+        site.ask(4, "storage system delete history rayos.history --force")?;
+        site.expect(4, "diststore nodes", "[4,\"up\"")?;
         site.expect_state(4, "healthy")?;
         for node in 1..=3 {
             site.cluster.crash(node)?;
