@@ -15,7 +15,7 @@ use rayos_base::sort::IndirectSort;
 use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_workloads::placement::{CandidateNode, PlacementRequest};
 use rayos_workloads::retained::project_of;
-use rayos_workloads::run::RunState;
+use rayos_workloads::run::{RunState, RunStatus};
 use rayos_workloads::state::{
     Binding, NodeNumber, Replica, ReplicaStatus, Resources, ScheduleState, Service, replica_name,
 };
@@ -59,11 +59,37 @@ pub(super) fn service<'a>(
     call: &Call,
     state: &'a ScheduleState,
 ) -> Result<(&'a String, &'a Service), Failure> {
-    let found = state
-        .desired
-        .services
-        .get_key_value(call.text(0).unwrap_or_default());
-    Ok(found.ok_or(NO_SERVICE)?)
+    let name = call.text(0).unwrap_or_default();
+    let services = &state.desired.services;
+    if let Some(found) = services.get_key_value(name) {
+        return Ok(found);
+    }
+    // Docker Compose numbers the containers of a service, and each is a service here.
+    let first = format!("{name}-1");
+    if services.contains_key(first.as_str()) {
+        return Err(format!("no such service; did you mean {first}?").into());
+    }
+    Err(NO_SERVICE.into())
+}
+
+/// The exit code after which a replica is restarting. Unlike `crash_of`, this covers exits that fail no rollout.
+fn retried_exit(state: &ScheduleState, replica: &Replica) -> Option<i32> {
+    let run = state.reports.get(&replica.node)?.runs.get(&replica.id)?;
+    retried_exit_of_run(state.status(replica)?, run)
+}
+
+fn retried_exit_of_run(status: &ReplicaStatus, run: &RunStatus) -> Option<i32> {
+    let is_retrying = match status {
+        ReplicaStatus::Unready(_) => run.state == RunState::Restarting,
+        ReplicaStatus::Starting => run.restarts > 0,
+        _ => false,
+    };
+    let has_failed = run.exit_code != Some(0);
+    run.exit_code.filter(|_| is_retrying && has_failed)
+}
+
+pub(super) fn is_failing(state: &ScheduleState, replica: &Replica) -> bool {
+    state.crash_of(replica).is_some() || retried_exit(state, replica).is_some()
 }
 
 pub(super) fn service_state(state: &ScheduleState, name: &str, service: &Service) -> ServiceState {
@@ -76,7 +102,7 @@ pub(super) fn service_state(state: &ScheduleState, name: &str, service: &Service
     let rejected = rollout.rejected.as_ref();
     if state.plan.is_dormant(name) {
         ServiceState::Stopped
-    } else if any(&|it| state.crash_of(it).is_some()) {
+    } else if any(&|it| is_failing(state, it)) {
         ServiceState::Failing
     } else if own.clone().count() < service.replicas {
         ServiceState::Pending
@@ -239,8 +265,13 @@ fn list(state: &ScheduleState, service: Option<&str>, report: &mut Report) {
     let mut table = report.table("containers", columns![name node image state problem]);
     for replica in replicas {
         let (status, problem) = replica_state(state, replica);
+        let problem = match retried_exit(state, replica) {
+            Some(code) if problem.is_empty() => format!("exit code {code}"),
+            _ => problem.to_string(),
+        };
         let image = state.plan.template(replica).map(|it| it.image.as_str());
-        table.row(cells! { replica.name().as_str(), replica.node, image, status, problem });
+        table
+            .row(cells! { replica.name().as_str(), replica.node, image, status, problem.as_str() });
     }
     for it in idle_containers(state) {
         if is_listed(it.service) {
@@ -459,6 +490,20 @@ fn crashes(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         .filter_map(|it| Some((it.name(), state.crash_of(it)?)));
     let update = rejected.map(|it| ("the last update".into(), &it.crash));
     let mut text = report.text("");
+    let is_any_failing = state.plan.replicas_of(name).any(|it| is_failing(state, it));
+    if !is_any_failing && rejected.is_none() {
+        text.line(format_args!(
+            "no container is failing now; for earlier exits, see schedule logs {name}"
+        ));
+    }
+    for replica in state.plan.replicas_of(name) {
+        if let Some(code) = retried_exit(state, replica) {
+            text.line(format_args!(
+                "{}: exit code {code}, restarting; for its output, see schedule logs {name}",
+                replica.name()
+            ));
+        }
+    }
     for (name, crash) in failed.chain(update) {
         text.line(format_args!("{name}: {}", crash.reason));
         for line in crash.output.trim_end().lines() {
@@ -466,4 +511,28 @@ fn crashes(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), F
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_exit_shows_from_the_first_backoff_until_the_replica_runs() {
+        let backoff = ReplicaStatus::Unready("exit code 1".into());
+        for (status, state, restarts, shown) in [
+            (backoff, RunState::Restarting, 0, Some(1)),
+            (ReplicaStatus::Starting, RunState::Restarting, 1, Some(1)),
+            (ReplicaStatus::Starting, RunState::Running, 0, None),
+            (ReplicaStatus::Ready, RunState::Running, 1, None),
+        ] {
+            let run = RunStatus {
+                state,
+                restarts,
+                exit_code: Some(1),
+                ..RunStatus::default()
+            };
+            assert_eq!(retried_exit_of_run(&status, &run), shown);
+        }
+    }
 }

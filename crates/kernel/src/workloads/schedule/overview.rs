@@ -2,7 +2,7 @@
 //!
 //! Nodes report only their replicas, so what was started by hand on another node is not included.
 
-use super::commands::{idle_containers, replica_state, service_state, warn};
+use super::commands::{idle_containers, is_failing, replica_state, service_state, warn};
 use super::{Lookup, Scheduler, gauge};
 use crate::cluster::Cluster;
 use crate::cluster::kv::Database;
@@ -194,7 +194,7 @@ fn services(state: &ScheduleState) -> Vec<ServiceSummary> {
             Some(
                 ReplicaStatus::Failed(_) | ReplicaStatus::Unready(_) | ReplicaStatus::Blocked(_),
             ) => true,
-            _ => false,
+            _ => is_failing(state, it),
         };
         ServiceSummary {
             name: name.clone(),

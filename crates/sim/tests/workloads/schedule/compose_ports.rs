@@ -20,6 +20,10 @@ fn a_service_is_in_the_mesh_only_while_a_route_leads_to_it() {
         assert_contains(&site.answer(&format!("mesh serve {arguments}")), part);
     }
     site.wait(4000);
+    assert_contains(
+        &site.answer("schedule crashes shop-web"),
+        "no container is failing",
+    );
     assert_eq!(
         site.apply("schedule", FILE),
         "unchanged shop-web unchanged shop-db"

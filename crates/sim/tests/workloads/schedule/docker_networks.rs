@@ -149,6 +149,17 @@ fn a_recreated_container_gets_the_ports_and_routes_of_its_predecessor() {
 }
 
 #[test]
+fn the_name_of_a_compose_service_leads_to_its_first_container() {
+    let mut site = Site::with_shop();
+    site.create_web("shop-web-1", "1");
+    site.start_web("shop-web-1");
+    assert_contains(
+        &site.answer("schedule show shop-web"),
+        "did you mean shop-web-1?",
+    );
+}
+
+#[test]
 fn a_route_outlasts_a_container_without_a_project() {
     let mut site = Site::with_shop();
     site.create_plain("solo", json!({}), 201);
