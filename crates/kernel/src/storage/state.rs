@@ -52,6 +52,8 @@ pub struct Storage {
     pub(crate) seal_keys: Option<SealKeysFn>,
     /// Whether `encryption` is trying to unlock a disk.
     pub(crate) is_unlocking: bool,
+    /// Whether `install` has succeeded since the boot.
+    pub(crate) has_run_install: bool,
     pub(crate) bundle: Bundle,
     /// By disk index. Logs, volumes and files all wait for these requests.
     pub(super) disk_health: Vec<RequestHealth>,
@@ -80,6 +82,7 @@ impl Storage {
             load_completions: VecDeque::with_capacity(LOAD_BUFFERS_MAX),
             seal_keys: None,
             is_unlocking: false,
+            has_run_install: false,
             bundle: Bundle::default(),
             disk_health: (0..DISKS_MAX)
                 .map(|disk| RequestHealth::new(&format!("disk{disk}"), "io"))

@@ -19,6 +19,7 @@ pub(super) struct NextStep {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SetupStep {
     Install { disk: usize },
+    Reboot,
     Admit(AdmissionCode),
     Done { node: u8 },
 }
@@ -30,7 +31,12 @@ impl NextStep {
                 node: enrollment.node,
             }
         } else if let Some(code) = cx.get::<Cluster>().admission_code() {
-            SetupStep::Admit(code)
+            // The reboot that follows an installation changes the code.
+            if cx.get::<Storage>().has_run_install {
+                SetupStep::Reboot
+            } else {
+                SetupStep::Admit(code)
+            }
         } else if let Some(node) = cx.config.number_on_disk()
             && cx.get::<Database>().is_member() == Some(true)
         {
@@ -58,6 +64,7 @@ impl fmt::Display for NextStep {
             SetupStep::Install { disk } => {
                 writeln!(f, "To install RayOS, type: install disk{disk}")
             }
+            SetupStep::Reboot => writeln!(f, "Remove the stick, then type: reboot"),
             SetupStep::Admit(code) => {
                 writeln!(
                     f,

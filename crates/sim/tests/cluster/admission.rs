@@ -78,9 +78,12 @@ fn the_screen_shows_the_next_step_and_no_report_shows_the_code() {
     expect(&mut world, 0, "status", "install disk0");
     install(&mut world, 0);
     world.run_for(SETTLE);
+    expect_once_on_screen(&mut world, "Remove the stick");
+    expect_once_on_screen(&mut world, "has the address");
+    world.power_cycle(0);
+    world.run_for(SETTLE);
     let line = admit_line(&mut world, 0);
     expect_once_on_screen(&mut world, &line);
-    expect_once_on_screen(&mut world, "has the address");
     expect(&mut world, 0, &line, "own code");
     let (_, code) = line.split_once('=').expect("a code");
     for report in ["status", "log", "audit tail", "cluster nodes"] {

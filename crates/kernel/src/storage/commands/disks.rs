@@ -191,6 +191,7 @@ fn run_layout(call: &Call, request: FormatRequest) -> CommandResult {
                 if let FormatRequest::Install { disk, .. } = request
                     && outcome.is_formatted()
                 {
+                    kernel.get_mut::<Storage>().has_run_install = true;
                     report_other_pools(kernel.get::<Storage>(), disk, report);
                 }
             });
