@@ -267,13 +267,16 @@ impl Storage {
             .is_some_and(|it| it.keys.is_some())
     }
 
+    pub(crate) fn is_formatting(&self) -> bool {
+        (0..DISKS_MAX).any(|disk| self.layouts.state(disk) == DiskState::Formatting)
+    }
+
     /// Whether a disk is about to become usable, so that commands should wait for it.
     pub fn is_preparing(&self) -> bool {
         match &self.system_disk {
             SystemDisk::None if self.is_unlocking => true,
             SystemDisk::None => {
-                let mut states = (0..DISKS_MAX).map(|disk| self.layouts.state(disk));
-                states.any(|state| state == DiskState::Formatting)
+                self.is_formatting()
                     || self.pool.is_reading(&self.layouts)
                     || !self.pool.log_disks(&self.volumes, &self.layouts).is_empty()
             }

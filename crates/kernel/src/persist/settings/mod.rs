@@ -84,12 +84,15 @@ impl SettingsStore {
         let now = cx.now();
         let storage = cx.get::<Storage>();
         let is_preparing = storage.is_preparing();
+        // Copying the boot image can outlast the timeout, which therefore starts after it.
+        let is_formatting = is_preparing && storage.is_formatting();
         self.load_deadline = self
             .load_deadline
             .or(Some(now + LOAD_TIMEOUT))
-            .filter(|_| is_preparing && !is_open);
+            .filter(|_| is_preparing && !is_formatting && !is_open);
         let disk = match self.load_deadline {
             _ if is_open => self.load(cx),
+            _ if is_formatting => ConfigDisk::Loading,
             Some(deadline) if now < deadline => ConfigDisk::Loading,
             None if !storage.has_system_disk() => ConfigDisk::Absent,
             _ => ConfigDisk::Unreadable,
