@@ -444,6 +444,9 @@ pub(super) async fn restore(
         result => result?,
     }
     let mut answer = describe("restored", number, &manifest);
+    if options.project.is_some() && options.new_name.is_none() && !options.is_local {
+        answer += "\ncontainers that ran at the time of the backup start by themselves; see ps";
+    }
     for line in origin.lines().chain(warnings.lines()) {
         answer += &format!("\n{line}");
     }

@@ -211,7 +211,8 @@ impl Selection {
     ) -> Result {
         for name in cx.get::<Containers>().volumes_in_use(cx, options.is_local) {
             if !options.is_selective() || self.has_container_volume(&name) {
-                let advice = "stop its containers, and scale its service to 0";
+                let advice =
+                    "run docker compose down, or stop its containers and scale its service to 0";
                 return Err(format!("volume {name} is in use; {advice}").into());
             }
         }

@@ -490,7 +490,8 @@ fn a_project_is_saved_at_one_instant_and_restored_alone() {
     assert_contains(&read(world, "test-db"), "old");
     assert_contains(&read(world, "shop-db"), "new");
     run(world, 0, "schedule delete shop-db; schedule delete blog-db");
-    run(world, 0, &format!("{restore} --force"));
+    let answer = run(world, 0, &format!("{restore} --force"));
+    assert_contains(&answer, "start by themselves");
     assert_contains(&read(world, "shop-db"), "old");
     assert_contains(&read(world, "blog-db"), "new");
     run(world, 0, "schedule delete shop-db");
