@@ -16,9 +16,10 @@ use rayos_base::report::Report;
 use rayos_base::time::Duration;
 use rayos_base::wall_time::WallTime;
 use rayos_config::Configuration;
+use rayos_http::virtual_hosts::HostSet;
 use rayos_tls::{
-    AuthorityOrigin, AuthoritySecret, Certificate, ImportedCertificate, ImportedRoots, TlsError,
-    certificates_pem,
+    AcmeDomain, AuthorityOrigin, AuthoritySecret, Certificate, ImportedCertificate, ImportedRoots,
+    TlsError, certificate_names, certificates_pem,
 };
 
 const DEFAULT_OVERLAP: Duration = Duration::from_secs(7 * 86_400);
@@ -205,11 +206,18 @@ fn import(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
                     .map(|_| ImportedCertificate { pem })
             };
             let certificate = run_job(&mut task, parse).await?.map_err(TlsError::text)?;
+            let hosts = certificate_names(certificate.pem.as_bytes()).unwrap_or_default();
             let mut edit = |config: &mut Configuration, _: &KernelContext| {
                 config.put(&name, &certificate);
-                Ok(format!(
-                    "imported {name}; you can delete the file with its key"
-                ))
+                let mut answer = format!("imported {name}; you can delete the file with its key");
+                let imported = HostSet::new(hosts.iter());
+                for (host, domain) in config.all::<AcmeDomain>() {
+                    if domain.names(host).iter().all(|it| imported.covers(it)) {
+                        answer +=
+                            &format!("\nto stop ordering another, run: tls acme remove {host}");
+                    }
+                }
+                Ok(answer)
             };
             Ok(change.commit(&mut task, &mut edit).await?)
         },

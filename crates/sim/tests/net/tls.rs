@@ -393,6 +393,9 @@ fn a_failed_order_is_shown_on_all_nodes_and_a_new_leader_keeps_the_back_off() {
     world.exec_ok(0, add);
     world.run_for(Duration::from_secs(4));
     assert_eq!(tls(&mut world, 1).counters.handshakes, 1);
+    world.put_file(1, "web.pem", WEB_PEM).unwrap();
+    let answer = world.exec_ok(1, "tls import web web.pem");
+    assert!(answer.contains("tls acme remove web.test"), "{answer}");
 }
 
 #[test]
