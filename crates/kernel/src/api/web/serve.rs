@@ -63,7 +63,12 @@ fn serve(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         config.put(&name, &MeshRouteResource(options.clone()));
         let mut answer = format!("added route {name} for https://{host}/");
         match add_to_mesh(config, &service, port)? {
-            Some(port) => answer += &format!(" to port {port} of {service}"),
+            Some(served) => {
+                answer += &format!(" to port {} of {service}", served.port);
+                if served.needs_restart {
+                    answer += &format!("\nrestarting {service}; requests fail until it is ready");
+                }
+            }
             None if is_registered && port.is_none() => {}
             None => return Err("no such service in the cluster; see schedule status".into()),
         }

@@ -193,7 +193,9 @@ fn set(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     let options = options(call, MESH_OPTIONS)?;
     configure(call, cx, move |config, _| {
         config.update(&name, |it: &mut MeshResource| it.options = options.clone());
-        Ok(format!("replaced all options of {name}"))
+        Ok(format!(
+            "set these options of {name} and reset the others; its routes are unchanged"
+        ))
     })
 }
 

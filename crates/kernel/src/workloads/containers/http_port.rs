@@ -118,12 +118,18 @@ fn is_routed(config: &Configuration, service: &str) -> bool {
     !routes_to(config, service).is_empty()
 }
 
+pub(crate) struct ServedPort {
+    pub port: u16,
+    /// Whether containers restart to open the port.
+    pub needs_restart: bool,
+}
+
 /// Puts a service into the mesh and returns its port, or `None` if the cluster has no such service of containers.
 pub(crate) fn add_to_mesh(
     config: &mut Configuration,
     name: &str,
     port: Option<u16>,
-) -> Result<Option<u16>, Failure> {
+) -> Result<Option<ServedPort>, Failure> {
     let mut members = Vec::new();
     for (key, resource) in config
         .all::<ServiceResource>()
@@ -148,6 +154,7 @@ pub(crate) fn add_to_mesh(
         return Err(format!("cannot tell the HTTP port of {name}; add --port PORT").into());
     };
     forget_unrouted(config);
+    let mut needs_restart = false;
     for (mut resource, mut settings) in members {
         if resource.container.is_some() {
             config.put(name, &HttpPortResource { port });
@@ -155,6 +162,7 @@ pub(crate) fn add_to_mesh(
         if settings.served_port() == Some(port) {
             continue;
         }
+        needs_restart |= resource.replicas > 0;
         settings.set_http_port(port);
         resource
             .run
@@ -169,7 +177,10 @@ pub(crate) fn add_to_mesh(
         }
         config.put(&settings.name, &resource);
     }
-    Ok(Some(port))
+    Ok(Some(ServedPort {
+        port,
+        needs_restart,
+    }))
 }
 
 fn forget_unrouted(config: &mut Configuration) {

@@ -125,8 +125,9 @@ fn a_recreated_container_gets_the_ports_and_routes_of_its_predecessor() {
     assert_contains(&warnings, "published at port 30080");
     site.start_web("one");
     assert_eq!(site.answer("mesh status"), "none");
-    site.world
-        .exec_ok(0, "mesh serve shop.mesh shop-web --port 81");
+    let serve = "mesh serve shop.mesh shop-web --port 81";
+    assert_contains(&site.answer(serve), "restarting shop-web");
+    assert!(!site.answer(serve).contains("restarting"));
     site.wait(15_000);
     assert_contains(&site.fetch(1, 8000, REQUEST), "hello");
 
