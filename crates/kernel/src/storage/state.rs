@@ -52,6 +52,8 @@ pub struct Storage {
     pub(crate) seal_keys: Option<SealKeysFn>,
     /// Whether `encryption` is trying to unlock a disk.
     pub(crate) is_unlocking: bool,
+    /// Whether `install` has succeeded since the boot.
+    pub(crate) has_run_install: bool,
     pub(crate) bundle: Bundle,
     /// By disk index. Logs, volumes and files all wait for these requests.
     pub(super) disk_health: Vec<RequestHealth>,
@@ -80,6 +82,7 @@ impl Storage {
             load_completions: VecDeque::with_capacity(LOAD_BUFFERS_MAX),
             seal_keys: None,
             is_unlocking: false,
+            has_run_install: false,
             bundle: Bundle::default(),
             disk_health: (0..DISKS_MAX)
                 .map(|disk| RequestHealth::new(&format!("disk{disk}"), "io"))
@@ -264,13 +267,16 @@ impl Storage {
             .is_some_and(|it| it.keys.is_some())
     }
 
+    pub(crate) fn is_formatting(&self) -> bool {
+        (0..DISKS_MAX).any(|disk| self.layouts.state(disk) == DiskState::Formatting)
+    }
+
     /// Whether a disk is about to become usable, so that commands should wait for it.
     pub fn is_preparing(&self) -> bool {
         match &self.system_disk {
             SystemDisk::None if self.is_unlocking => true,
             SystemDisk::None => {
-                let mut states = (0..DISKS_MAX).map(|disk| self.layouts.state(disk));
-                states.any(|state| state == DiskState::Formatting)
+                self.is_formatting()
                     || self.pool.is_reading(&self.layouts)
                     || !self.pool.log_disks(&self.volumes, &self.layouts).is_empty()
             }
