@@ -152,6 +152,10 @@ fn answer(stream: &NodeStream) -> Result<()> {
             disk::make_read_only(slot)?;
             stream.send(&Event::Exited(0))
         }
+        HostRequest::Sync { slot } => {
+            disk::MountedVolume::open(slot)?.disk.sync()?;
+            stream.send(&Event::Exited(0))
+        }
         HostRequest::Unplug { slot } => {
             disk::unplug(slot)?;
             stream.send(&Event::Exited(0))

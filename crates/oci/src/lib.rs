@@ -100,6 +100,8 @@ pub enum HostRequest {
     ServeFiles { slot: usize },
     /// Answered by [`archive::ArchiveEvent`]s.
     Archive(Box<archive::ArchiveSpec>),
+    /// After `Exited(0)`, the volume has all that was written to its files before.
+    Sync { slot: usize },
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]

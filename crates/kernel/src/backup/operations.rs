@@ -16,6 +16,7 @@ use crate::storage::volume_client::change_distributed;
 use crate::subsystem::{ChangeError, ConfigChange, KernelContext, TaskContext};
 use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::containers::{Containers, volume_groups};
+use crate::workloads::schedule::directory::sync::sync_volumes;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -170,6 +171,14 @@ async fn object_node(task: &mut TaskContext) -> Result<Option<ObjectNode>> {
     Ok(Some(node.ok_or("distributed storage is not running")?))
 }
 
+fn volume_names(cx: &KernelContext, storage: Option<&ObjectNode>) -> Vec<String> {
+    let mut names = Vec::from_iter(volumes::list(cx).into_iter().map(|it| it.name));
+    if let Some(node) = storage {
+        names.extend(node.volumes().list().keys().cloned());
+    }
+    names
+}
+
 async fn save(
     task: &mut TaskContext,
     repository: &mut Repository<TargetBackend>,
@@ -188,6 +197,8 @@ async fn save(
         distributed::save(node, &mut archive).await?;
     }
     archive.end_section(SectionKind::ClusterData).await?;
+    let names = task.with(|cx, _| volume_names(cx, storage.as_ref()));
+    left_out.extend(sync_volumes(task, &names).await);
     if let Some(node) = &storage {
         let groups = task.with(|cx, _| volume_groups(cx.config.current()));
         *skipped = distributed_volumes::save(node, series, &groups, &mut archive).await?;

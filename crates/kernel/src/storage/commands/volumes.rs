@@ -285,22 +285,29 @@ pub(super) fn submit(request: VolumeCommand) -> CommandResult {
 fn submit_as(owner: VolumeOwner, request: VolumeCommand) -> CommandResult {
     Ok(CommandOutcome::wait(
         commands::TIMEOUT,
-        async move |mut cx| {
-            cx.wait_until(super::files::is_storage_ready).await;
-            let result = cx.request(|kernel, reply| {
-                let volumes = &mut kernel.get_mut::<Storage>().volumes;
-                volumes.start_command(owner, reply, Box::new(request))
-            });
-            let result = result.await?;
-            cx.with(|kernel, report| {
-                kernel
-                    .get::<Storage>()
-                    .volumes
-                    .report_command(&result, report)
-            });
-            Ok(())
-        },
+        async move |mut cx| run_command(&mut cx, owner, request).await,
     ))
+}
+
+/// Writes the result to the task's report, even if it is an error.
+pub(crate) async fn run_command(
+    cx: &mut TaskContext,
+    owner: VolumeOwner,
+    request: VolumeCommand,
+) -> Result<(), Failure> {
+    cx.wait_until(super::files::is_storage_ready).await;
+    let result = cx.request(|kernel, reply| {
+        let volumes = &mut kernel.get_mut::<Storage>().volumes;
+        volumes.start_command(owner, reply, Box::new(request))
+    });
+    let result = result.await?;
+    cx.with(|kernel, report| {
+        kernel
+            .get::<Storage>()
+            .volumes
+            .report_command(&result, report)
+    });
+    Ok(())
 }
 
 pub(super) fn not_a_size(word: &str) -> Failure {

@@ -12,6 +12,7 @@ use crate::storage::volume_client::{change_distributed, is_distributed};
 use crate::subsystem::*;
 use crate::workloads::containers::service::running_services;
 use crate::workloads::containers::storage_names;
+use crate::workloads::schedule::directory::sync::sync_volumes;
 use crate::workloads::vm::Guests;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -21,7 +22,9 @@ use rayos_base::capability::Capability;
 use rayos_base::report::Report;
 use rayos_objects::node::ObjectNode;
 use rayos_volumes::commands::TIMEOUT;
-use rayos_volumes::{DistributedAction, VolumeChange, VolumeError, VolumeName, VolumeOwner};
+use rayos_volumes::{
+    DistributedAction, VolumeChange, VolumeCommand, VolumeError, VolumeName, VolumeOwner,
+};
 
 const SNAPSHOT: Argument = required("SNAPSHOT", ArgumentKind::Text);
 
@@ -126,26 +129,42 @@ fn snapshot(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResul
     // A valid name has no colon, unlike those of backups and schedules.
     let name = name_argument(call, NAME)?;
     if is_local(cx, target) {
-        return submit_change(VolumeChange::Snapshot {
+        let command = VolumeCommand::Change(VolumeChange::Snapshot {
             volume: name_argument(call, VOLUME)?,
             name,
             user: cx.charged_user(call.subject),
         });
+        let volumes = [String::from(target)];
+        return Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
+            let left_out = sync_volumes(&mut cx, &volumes).await;
+            pool::run_command(&mut cx, VolumeOwner::Users, command).await?;
+            print_left_out(&mut cx, &left_out);
+            Ok(())
+        }));
     }
     check_new_name(cx, &name)?;
     let volumes = TargetResolver::default().volumes(cx, target)?;
     let answer = format!("created snapshot {name} of {}", volumes.join(", "));
     let has_quota = cx.has_quota(call.subject);
-    let taken = object_node(cx)?.spawn(async move |node| {
-        node.volumes()
-            .snapshot(volumes, name.to_string(), has_quota)
-            .await
-    });
+    let node = object_node(cx)?.clone();
     Ok(CommandOutcome::wait(TIMEOUT, async move |mut cx| {
+        let left_out = sync_volumes(&mut cx, &volumes).await;
+        let taken = node.spawn(async move |node| {
+            node.volumes()
+                .snapshot(volumes, name.to_string(), has_quota)
+                .await
+        });
         taken.await??;
         cx.print_line(format_args!("{answer}"));
+        print_left_out(&mut cx, &left_out);
         Ok(())
     }))
+}
+
+fn print_left_out(cx: &mut TaskContext, notes: &[String]) {
+    for note in notes {
+        cx.print_line(format_args!("left out: {note}"));
+    }
 }
 
 /// Fails if a machine of this node uses one of the volumes, or if a service on any node may.

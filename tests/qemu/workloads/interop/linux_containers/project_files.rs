@@ -1,6 +1,6 @@
-//! A project's directory through scp, sftp, HTTP and `deploy`.
+//! A project's directory through scp, sftp, HTTP, `deploy` and a backup.
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use rayos_tests::xtask_binary;
 use xtask::cluster::ClusterConfig;
 
@@ -17,11 +17,13 @@ const COMPOSE: &str = "services:
     command: sh -c 'echo $WORD > /srv/state; mkfifo /srv/fifo; ln -s /proc /srv/out; exec httpd -f -h /srv'
 ";
 
-/// Whichever node has the directory, at least one of these two forwards.
-const CHECKS: &str = r#"o='-F none -i key -oStrictHostKeyChecking=no -oUserKnownHostsFile=hosts'
+const FUNCTIONS: &str = r#"o='-F none -i key -oStrictHostKeyChecking=no -oUserKnownHostsFile=hosts'
 http() { curl -sS --noproxy '*' --oauth2-bearer $RAYOS_TOKEN "$@"; }
 expect() { want=$1; shift; got=$("$@" 2>&1 || true); echo "$got" | grep -e "$want"; }
+"#;
 
+/// Whichever node has the directory, at least one of these two forwards.
+const CHECKS: &str = r#"
 mkdir -p shop/site/empty shop/many
 mv compose.yaml shop
 head -c 300000 /dev/urandom > shop/big
@@ -60,6 +62,11 @@ for api in $api1 $api2; do
     expect 'not a regular file' http $api/projects/shop/site/fifo
     expect 'no such file' http $api/projects/shop/site/out/version
 done
+"#;
+
+const CHECKS_AFTER_RESTORE: &str = r#"
+expect unsynced http $api1/projects/drill/site/state
+ssh $o -p $ssh1 127.0.0.1 project delete drill --volumes
 ssh $o -p $ssh1 127.0.0.1 project delete shop --volumes
 expect 404 http -i $api1/projects/shop/motd
 http -fT shop/motd $api1/projects/typo/motd
@@ -70,6 +77,29 @@ echo 'services: {idle: {image: "busybox:1", deploy: {replicas: 0}}}' > bare/comp
 expect bare-idle "$xtask" deploy --to $api1 bare/compose.yaml
 expect 404 http -i $api1/projects/bare/compose.yaml
 "#;
+
+/// Another node than the container's takes the backup, and restores it as the project `drill`.
+fn back_up_an_unsynced_write(site: &mut RegistrySite) -> Result<()> {
+    let rows = site
+        .nodes
+        .query_rows("schedule containers | match shop-web")?;
+    let home = rows[0]["node"].as_u64().context("no node")? as u8;
+    let other = if home == 1 { 2 } else { 1 };
+    site.nodes.at = other;
+    site.run("backup target add local backups")?;
+
+    site.nodes.at = home;
+    let rows = site.nodes.query_rows("containers list | match shop-web")?;
+    let name = rows[0]["name"].as_str().context("no name")?;
+    // It appends, because ext4 writes a truncated file out when it is closed.
+    site.run(&format!(
+        "containers exec {name} sh -c 'echo unsynced >> /srv/state'"
+    ))?;
+
+    site.nodes.at = other;
+    site.run("backup create local")?;
+    site.run("backup restore local --project shop --as drill")
+}
 
 #[test]
 #[ignore = "it boots Linux in a cluster"]
@@ -86,5 +116,8 @@ fn every_node_serves_a_projects_directory_and_deploy_keeps_its_data() -> Result<
         script += &format!("ssh{node}={}\n", cluster.forward_port(node, 22)?);
         script += &format!("api{node}=127.0.0.1:{}\n", cluster.forward_port(node, 80)?);
     }
-    shell(&site.scratch, &(script + CHECKS)).map(drop)
+    script += FUNCTIONS;
+    shell(&site.scratch, &format!("{script}{CHECKS}"))?;
+    back_up_an_unsynced_write(&mut site)?;
+    shell(&site.scratch, &(script + CHECKS_AFTER_RESTORE)).map(drop)
 }

@@ -6,7 +6,7 @@
 use super::member::{ContainerClaim, DiskName, Member, MemberPhase};
 use super::space::SpaceNotifier;
 use super::trust::TrustDomain;
-use super::{INIT_LIMITS, Init, MachineUsage};
+use super::{INIT_LIMITS, Init, MachineUsage, PROTOCOL_ERROR, next_event};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::Lookup;
 use crate::workloads::containers::volumes::{self, DiskOptions};
@@ -23,7 +23,7 @@ use core::cell::RefCell;
 use rayos_base::log::Level;
 use rayos_base::oneshot::Receiver;
 use rayos_base::time::{Duration, Instant};
-use rayos_oci::HostRequest;
+use rayos_oci::{Event, HostRequest};
 use rayos_vmm::devices::vsock::VsockStream;
 
 const CLOCK_INTERVAL: Duration = Duration::from_secs(60);
@@ -51,6 +51,14 @@ struct SharedMachine {
     set_clock_at: Instant,
     /// The last `SetTime`, whose stream must stay open until it is delivered.
     clock_request: Option<VsockStream>,
+    /// Shared with each `GuestSync`, for which the machine runs even while its containers are frozen.
+    syncs: Rc<()>,
+}
+
+/// A `Sync` that the init has yet to answer.
+pub(crate) struct GuestSync {
+    stream: VsockStream,
+    _token: Rc<()>,
 }
 
 struct AttachedDisk {
@@ -78,6 +86,18 @@ impl SharedMachines {
 
     pub(crate) const fn is_empty(&self) -> bool {
         self.all.is_empty() && self.unplaced.is_empty()
+    }
+
+    /// Returns `None` if no machine has the volume.
+    pub(crate) fn start_sync(&self, pool_name: &str) -> Option<GuestSync> {
+        self.all.iter().find_map(|machine| {
+            let disks = machine.disks.borrow();
+            let slot = disks.iter().find(|it| it.pool_name == pool_name)?.slot;
+            Some(GuestSync {
+                stream: machine.init.request(&HostRequest::Sync { slot }),
+                _token: machine.syncs.clone(),
+            })
+        })
     }
 
     /// The volumes that only a lease has mounted.
@@ -185,6 +205,7 @@ impl SharedMachine {
             busy: Duration::ZERO,
             set_clock_at: cx.now() + CLOCK_INTERVAL,
             clock_request: None,
+            syncs: Rc::default(),
         }
     }
 
@@ -393,8 +414,9 @@ impl SharedMachine {
     fn supervise(&mut self, cx: &mut KernelContext) -> Result<(), Failure> {
         let limits = self.members.iter().map(|it| it.limits.get());
         let mut limits = limits.reduce(SandboxLimits::plus).unwrap_or(INIT_LIMITS);
+        let is_syncing = Rc::strong_count(&self.syncs) > 1;
         // A small share would make these time out.
-        if self.task.is_some() || self.members.iter().any(Member::is_abandoned) {
+        if self.task.is_some() || is_syncing || self.members.iter().any(Member::is_abandoned) {
             limits.is_paused = false;
             limits.cpu_percent = limits.cpu_percent.map(|it| it.max(100));
         }
@@ -424,6 +446,17 @@ impl SharedMachine {
             self.set_clock_at = now + CLOCK_INTERVAL;
         }
         Ok(())
+    }
+}
+
+impl GuestSync {
+    /// Returns whether it has finished.
+    pub(crate) fn poll(&self) -> Result<bool, Failure> {
+        match next_event(&self.stream)? {
+            None => Ok(false),
+            Some(Event::Exited(0)) => Ok(true),
+            Some(_) => Err(PROTOCOL_ERROR.into()),
+        }
     }
 }
 

@@ -11,6 +11,7 @@ pub(super) mod commands;
 mod copy;
 pub(super) mod growth;
 mod mount;
+pub(crate) mod sync;
 
 use super::Lookup;
 use super::container::{Container, InstanceSlot, State};

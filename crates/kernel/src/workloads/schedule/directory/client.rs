@@ -2,7 +2,7 @@
 //!
 //! The responses come from a guest, and are not trusted. Callers check the user's rights.
 
-use super::forward;
+use super::forward::{self, DirectoryMessage};
 use super::server::{self, DirectoryReply, DirectoryRequest, REQUEST_TIMEOUT};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::ProjectName;
@@ -162,13 +162,15 @@ impl ProjectFile {
                 let reply = cx.with(|kernel, _| server::submit(kernel, request.clone()));
                 reply.await.unwrap_or(DirectoryReply::Retry)
             } else {
-                forward::call(cx, home, request.clone(), deadline).await
+                let message = |id| DirectoryMessage::Request(id, request.clone());
+                forward::call(cx, home, message, deadline).await
             };
             match reply {
                 DirectoryReply::Retry => {
                     cx.set_progress(format!("waiting for node {home}, which has the directory"));
                     cx.sleep(ROUND).await;
                 }
+                DirectoryReply::Synced => return Err(INVALID_RESPONSE.into()),
                 DirectoryReply::Error(error) => return Err(sanitized(error)),
                 DirectoryReply::Response { mount, response } => {
                     if self.written_mount.is_some_and(|it| it != mount) {

@@ -1,11 +1,13 @@
-//! Carries requests for a project's files to the node that has its directory.
+//! Carries requests for a project's files, and syncs, to the volume's node.
 //!
 //! A client repeats its request until it has the reply. The server remembers `CALLS_MAX` calls, to run each only once.
 
 use super::server::{DirectoryReply, DirectoryRequest, DirectoryServer};
+use super::sync;
 use crate::cluster::Cluster;
-use crate::subsystem::{KernelContext, TaskContext};
+use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::schedule::{Lookup, Scheduler};
+use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::oneshot::{Receiver, Sender, channel};
 use rayos_base::time::{Duration, Instant};
@@ -22,6 +24,8 @@ const CALL_EXPIRY: Duration = Duration::from_secs(10);
 pub enum DirectoryMessage {
     Request(u64, DirectoryRequest),
     Reply(u64, DirectoryReply),
+    /// Names any volume of a container, as `storage` does. Answered by `Synced`.
+    Sync(u64, String),
 }
 
 #[derive(Default)]
@@ -37,16 +41,17 @@ struct IncomingCall {
     result: Receiver<DirectoryReply>,
     /// The message, once it has been sent.
     reply: Option<Vec<u8>>,
+    _sync_task: Option<Receiver<Result<(), Failure>>>,
 }
 
 pub(super) async fn call(
     cx: &mut TaskContext,
     node: NodeNumber,
-    request: DirectoryRequest,
+    message_with_id: impl FnOnce(u64) -> DirectoryMessage,
     deadline: Instant,
 ) -> DirectoryReply {
     let id = cx.with(|kernel, _| u64::from_le_bytes(kernel.random_bytes()));
-    let message = encode(&DirectoryMessage::Request(id, request));
+    let message = encode(&message_with_id(id));
     let (sender, receiver) = channel();
     cx.with(|kernel, _| {
         let calls = &mut kernel.get_mut::<Scheduler>().directory_calls;
@@ -92,7 +97,17 @@ impl DirectoryCalls {
         for (from, message) in messages {
             match message {
                 DirectoryMessage::Request(id, request) => {
-                    self.on_request(server, from, id, request, cx)
+                    if self.admit(id, cx) {
+                        let result = server.submit(cx, request);
+                        self.add_incoming(id, from, cx.now(), result, None);
+                    }
+                }
+                DirectoryMessage::Sync(id, volume) => {
+                    if self.admit(id, cx) {
+                        let (reply, result) = channel();
+                        let task = sync::serve(cx, volume, reply);
+                        self.add_incoming(id, from, cx.now(), result, Some(task));
+                    }
                 }
                 DirectoryMessage::Reply(id, reply) => {
                     if let Some((_, sender)) = self.outgoing.iter().find(|(own, _)| *own == id) {
@@ -115,33 +130,39 @@ impl DirectoryCalls {
         self.outgoing.retain(|(_, sender)| !sender.is_closed());
     }
 
-    fn on_request(
-        &mut self,
-        server: &mut DirectoryServer,
-        from: NodeNumber,
-        id: u64,
-        request: DirectoryRequest,
-        cx: &mut KernelContext,
-    ) {
+    /// Returns whether the call is new and has room. A repeated one gets its reply again.
+    fn admit(&mut self, id: u64, cx: &mut KernelContext) -> bool {
         if let Some(call) = self.incoming.iter_mut().find(|it| it.id == id) {
             call.heard_at = cx.now();
             if let Some(reply) = &call.reply {
                 send(cx, call.from, reply);
             }
-            return;
+            return false;
         }
         if self.incoming.len() == CALLS_MAX {
             let Some(oldest) = self.incoming.iter().position(|it| it.reply.is_some()) else {
-                return;
+                return false;
             };
             self.incoming.remove(oldest);
         }
+        true
+    }
+
+    fn add_incoming(
+        &mut self,
+        id: u64,
+        from: NodeNumber,
+        heard_at: Instant,
+        result: Receiver<DirectoryReply>,
+        sync_task: Option<Receiver<Result<(), Failure>>>,
+    ) {
         self.incoming.push(IncomingCall {
             id,
             from,
-            heard_at: cx.now(),
-            result: server.submit(cx, request),
+            heard_at,
+            result,
             reply: None,
+            _sync_task: sync_task,
         });
     }
 }

@@ -7,3 +7,4 @@ pub(crate) mod client;
 pub(crate) mod commands;
 pub mod forward;
 pub(super) mod server;
+pub(crate) mod sync;

@@ -62,6 +62,7 @@ pub enum DirectoryReply {
         mount: u64,
         response: PathResponse,
     },
+    Synced,
 }
 
 impl From<Failure> for DirectoryReply {
@@ -226,7 +227,7 @@ fn is_still_here(cx: &KernelContext, project: &ProjectName) -> bool {
     attached.is_ok() && home_of(cx, project) == node(cx)
 }
 
-fn request_tick(cx: &mut TaskContext) {
+pub(super) fn request_tick(cx: &mut TaskContext) {
     cx.with(|kernel, _| kernel.get_mut::<Scheduler>().directories.needs_tick = true);
 }
 
