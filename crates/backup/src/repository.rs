@@ -316,7 +316,7 @@ impl<B: Backend> Repository<B> {
         self.read_value(&format!("backups/{number}")).await
     }
 
-    /// Like `manifest`, for a reader without a lock. Returns `None` if the backup was pruned since it was listed.
+    /// Like `manifest`, but returns `None` if another node has pruned the backup since it was listed.
     pub async fn listed_manifest(&mut self, number: u64) -> Result<Option<Manifest>> {
         self.read_listed(&format!("backups/{number}")).await
     }
@@ -410,7 +410,9 @@ impl<B: Backend> Repository<B> {
         let mut authors = BTreeSet::new();
         let mut volumes = BTreeSet::new();
         for number in self.backups().await? {
-            let manifest = self.manifest(number).await?;
+            let Some(manifest) = self.listed_manifest(number).await? else {
+                continue;
+            };
             let author = manifest.node;
             let mut is_last_copy = authors.insert(author);
             for volume in manifest.sections.iter().filter_map(Section::local_volume) {
@@ -442,8 +444,10 @@ impl<B: Backend> Repository<B> {
             // Backups share most of their index.
             let mut seen = BTreeSet::new();
             for number in kept {
-                let sections = self.manifest(*number).await?.sections;
-                for page in sections.into_iter().flat_map(|it| it.pages) {
+                let Some(manifest) = self.listed_manifest(*number).await? else {
+                    return Ok(());
+                };
+                for page in manifest.sections.into_iter().flat_map(|it| it.pages) {
                     if seen.len() == CHUNK_IDS_MAX {
                         seen.clear();
                     }

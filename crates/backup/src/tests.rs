@@ -345,6 +345,26 @@ fn a_backup_does_not_use_a_chunk_that_a_stalled_writer_may_remove() {
 }
 
 #[test]
+fn pruning_succeeds_while_another_writer_replaces_its_backup() {
+    let start = Memory::default();
+    start.back_up(1, b"own").unwrap();
+    start.back_up(2, b"other").unwrap();
+    for steps in 0.. {
+        let memory = start.clone();
+        let mut stalled = memory.lock_cut_off("stalled");
+        let replace = || {
+            let stand_in = memory.lock_cut_off("stand-in");
+            now(write_and_unlock(stand_in, 2, b"other")).unwrap();
+        };
+        let Some(pruned) = memory.interleave(stalled.prune(1, 1, &[]), steps, replace) else {
+            break;
+        };
+        assert_eq!(pruned, Ok(0), "step {steps}");
+        assert_eq!(memory.read(3).unwrap(), b"other", "step {steps}");
+    }
+}
+
+#[test]
 fn a_lock_that_vanishes_after_the_listing_fails_no_backup() {
     let memory = Memory::default();
     let mut first = memory.open().unwrap();
