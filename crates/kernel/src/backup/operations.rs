@@ -16,7 +16,7 @@ use crate::storage::volume_client::change_distributed;
 use crate::subsystem::{ChangeError, ConfigChange, KernelContext, TaskContext};
 use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::containers::{Containers, volume_groups};
-use crate::workloads::schedule::directory::sync::sync_volumes;
+use crate::workloads::schedule::directory::sync::{sync_volumes, unsynced_note};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -266,6 +266,12 @@ async fn use_own_volumes(
         ));
     };
     let time = WallTime::from_secs(own.unix_secs);
+    for volume in own.sections.iter().filter_map(Section::local_volume) {
+        let note = unsynced_note(&volume.name);
+        if own.left_out.contains(&note) && !manifest.left_out.contains(&note) {
+            manifest.left_out.push(note);
+        }
+    }
     manifest
         .sections
         .extend(own.sections.into_iter().filter(is_local));

@@ -1,6 +1,7 @@
 //! Carries requests for a project's files, and syncs, to the volume's node.
 //!
 //! A client repeats its request until it has the reply. The server remembers `CALLS_MAX` calls, to run each only once.
+//! Syncs are counted apart, so that a backup of many volumes displaces no request for a file.
 
 use super::server::{DirectoryReply, DirectoryRequest, DirectoryServer};
 use super::sync;
@@ -41,7 +42,13 @@ struct IncomingCall {
     result: Receiver<DirectoryReply>,
     /// The message, once it has been sent.
     reply: Option<Vec<u8>>,
-    _sync_task: Option<Receiver<Result<(), Failure>>>,
+    sync_task: Option<Receiver<Result<(), Failure>>>,
+}
+
+impl IncomingCall {
+    const fn is_sync(&self) -> bool {
+        self.sync_task.is_some()
+    }
 }
 
 pub(super) async fn call(
@@ -97,13 +104,13 @@ impl DirectoryCalls {
         for (from, message) in messages {
             match message {
                 DirectoryMessage::Request(id, request) => {
-                    if self.admit(id, cx) {
+                    if self.admit(id, |it| !it.is_sync(), cx) {
                         let result = server.submit(cx, request);
                         self.add_incoming(id, from, cx.now(), result, None);
                     }
                 }
                 DirectoryMessage::Sync(id, volume) => {
-                    if self.admit(id, cx) {
+                    if self.admit(id, IncomingCall::is_sync, cx) {
                         let (reply, result) = channel();
                         let task = sync::serve(cx, volume, reply);
                         self.add_incoming(id, from, cx.now(), result, Some(task));
@@ -131,7 +138,12 @@ impl DirectoryCalls {
     }
 
     /// Returns whether the call is new and has room. A repeated one gets its reply again.
-    fn admit(&mut self, id: u64, cx: &mut KernelContext) -> bool {
+    fn admit(
+        &mut self,
+        id: u64,
+        is_same_kind: fn(&IncomingCall) -> bool,
+        cx: &mut KernelContext,
+    ) -> bool {
         if let Some(call) = self.incoming.iter_mut().find(|it| it.id == id) {
             call.heard_at = cx.now();
             if let Some(reply) = &call.reply {
@@ -139,8 +151,9 @@ impl DirectoryCalls {
             }
             return false;
         }
-        if self.incoming.len() == CALLS_MAX {
-            let Some(oldest) = self.incoming.iter().position(|it| it.reply.is_some()) else {
+        if self.incoming.iter().filter(|it| is_same_kind(it)).count() == CALLS_MAX {
+            let is_evictable = |it: &IncomingCall| is_same_kind(it) && it.reply.is_some();
+            let Some(oldest) = self.incoming.iter().position(is_evictable) else {
                 return false;
             };
             self.incoming.remove(oldest);
@@ -162,7 +175,7 @@ impl DirectoryCalls {
             heard_at,
             result,
             reply: None,
-            _sync_task: sync_task,
+            sync_task,
         });
     }
 }

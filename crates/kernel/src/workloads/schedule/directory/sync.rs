@@ -32,10 +32,14 @@ pub(crate) async fn sync_volumes(cx: &mut TaskContext, names: &[String]) -> Vec<
         if let Err(why) = task.await.unwrap_or_else(|it| Err(it.into())) {
             let text = format!("cannot sync volume {name}: {}", why.text);
             cx.with(|cx, _| cx.write_log(Level::Warn, "containers", format_args!("{text}")));
-            left_out.push(format!("any unsynced writes to volume {name}"));
+            left_out.push(unsynced_note(name));
         }
     }
     left_out
+}
+
+pub(crate) fn unsynced_note(volume: &str) -> String {
+    format!("any unsynced writes to volume {volume}")
 }
 
 fn is_container_volume(name: &str) -> bool {
