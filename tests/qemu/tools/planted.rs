@@ -39,31 +39,25 @@ const fn symptom(actor: &'static str, check: &'static str, evidence: &'static st
     }
 }
 
+/// The configuration is kept in the store.
+const STORE_LOSS: &[Symptom] = &[
+    symptom("store", "strictly serializable", ""),
+    symptom("store", "reads see the last write", ""),
+    symptom("settings", "what was accepted stays", ""),
+];
+
+const VOLUME_LOSS: &[Symptom] = &[
+    symptom("volumes", "data", ""),
+    symptom("volumes", "check", "differs"),
+    symptom("services", "volume", ""),
+];
+
 const DEFECTS: [(&str, &[Symptom]); 10] = [
-    ("wal", &[symptom("sim", "the cluster heals", "damaged")]),
-    (
-        "raft",
-        &[
-            symptom("store", "strictly serializable", ""),
-            symptom("store", "reads see the last write", ""),
-        ],
-    ),
+    ("wal", STORE_LOSS),
+    ("raft", STORE_LOSS),
     ("store", &[symptom("store", "strictly serializable", "")]),
-    (
-        "pool",
-        &[
-            symptom("volumes", "data", ""),
-            symptom("services", "volume", ""),
-            symptom("settings", "what was accepted stays", "File"),
-        ],
-    ),
-    (
-        "volumes",
-        &[
-            symptom("volumes", "data", ""),
-            symptom("volumes", "check", "differs"),
-        ],
-    ),
+    ("pool", VOLUME_LOSS),
+    ("volumes", VOLUME_LOSS),
     (
         "objects",
         &[symptom("objects", "reads see the last write", "")],

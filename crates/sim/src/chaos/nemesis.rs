@@ -4,6 +4,7 @@
 
 use super::admin::{complete, spend_redundancy};
 use super::machines::{CLOCK_ORIGIN, has_mirror, row_of};
+use super::services::database_node;
 use super::{Failure, Sim, Task, Workload, join_all};
 use crate::segment::Faults;
 use crate::{DiskFaults, DiskMode, SimDisk, clock};
@@ -18,6 +19,7 @@ use rayos_kernel::storage::Storage;
 use rayos_volumes::limits::VOLUME_REQUEST_BLOCKS_MAX;
 use rayos_volumes::{BLOCK_BYTES, BLOCK_SECTORS, VolumeError, VolumeOperation, VolumeOwner};
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 const CALM_MIN: Duration = Duration::from_secs(3);
 const BURST_PAUSE_MAX: Duration = Duration::from_secs(12);
@@ -26,12 +28,28 @@ const DAMAGE_PAUSE_MAX: Duration = Duration::from_secs(60);
 const BURST_FAULTS_MAX: u64 = 3;
 /// The faults of a burst begin within this time.
 const BURST_SPREAD: Duration = Duration::from_secs(3);
-/// Bounds for the length of a fault, in milliseconds. They lie around the timeouts of elections, peers and leases.
-const SPANS_MS: [u64; 4] = [300, 2_000, 6_000, 15_000];
+/// The lengths of faults, in milliseconds. They lie around the timeouts of elections, peers and leases; the last two
+/// outlast a failover.
+const SPANS_MS: [Range<u64>; 5] = [
+    1..300,
+    300..2_000,
+    2_000..4_000,
+    4_000..8_000,
+    8_000..15_000,
+];
 /// Longer than the minute after which the cluster rebuilds the replicas of a node.
 const LONG_OUTAGE: Duration = Duration::from_secs(70);
 /// How long a power cut waits for a write that it can tear.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(500);
+/// What the workloads count when a write has been acknowledged as durable.
+const ACKNOWLEDGEMENTS: [(&str, &str); 5] = [
+    ("objects", "put"),
+    ("services", "synced writes"),
+    ("settings", "file"),
+    ("store", "large write"),
+    ("volumes", "flushes"),
+];
+const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 const ROTTEN_BLOCKS_MAX: u64 = 8;
 /// Time for a scrub to show in a node's heartbeat.
 const HEARTBEAT_DELAY: Duration = Duration::from_secs(2);
@@ -52,10 +70,16 @@ const FAULTS: &[(&str, Fault)] = &[
     ("power-cut-all", |sim, _| {
         Box::pin(cut_power(sim, sim.members(), any_span(sim)))
     }),
+    ("power-cut-after-ack", |sim, _| {
+        Box::pin(cut_power_after_acknowledgement(sim))
+    }),
     ("freeze", |sim, node| Box::pin(freeze(sim, node))),
     ("partition", |sim, node| Box::pin(partition(sim, node))),
     ("partition-leader", |sim, node| {
         Box::pin(partition(sim, leader(sim).unwrap_or(node)))
+    }),
+    ("partition-database", |sim, node| {
+        Box::pin(partition(sim, database_node(sim).unwrap_or(node)))
     }),
     ("partition-one-way", |sim, node| {
         Box::pin(partition_one_way(sim, node))
@@ -151,7 +175,8 @@ async fn hold(sim: &Sim, span: Duration) {
 }
 
 fn any_span(sim: &Sim) -> Duration {
-    Duration::from_millis(1 + sim.below(sim.pick(&SPANS_MS)))
+    let range = sim.pick(&SPANS_MS);
+    Duration::from_millis(range.start + sim.below(range.end - range.start))
 }
 
 /// Chooses up to `count` different items.
@@ -191,6 +216,19 @@ async fn cut_power(sim: &Sim, nodes: Vec<usize>, span: Duration) {
     let is_writing = || sim.world().machine(nodes[0]).disks[0].has_unflushed_writes();
     sim.until(WRITE_TIMEOUT, || is_writing().then_some(()))
         .await;
+    suffer_outages(sim, nodes, span).await;
+}
+
+/// Cuts the power of all nodes before a later flush or another replica can save a write that was acknowledged too early.
+async fn cut_power_after_acknowledgement(sim: &Sim) {
+    let (workload, event) = sim.pick(&ACKNOWLEDGEMENTS);
+    let before = sim.count_of(workload, event);
+    let is_acknowledged = || (sim.count_of(workload, event) > before).then_some(());
+    sim.until(ACKNOWLEDGEMENT_TIMEOUT, is_acknowledged).await;
+    suffer_outages(sim, sim.members(), any_span(sim)).await;
+}
+
+async fn suffer_outages(sim: &Sim, nodes: Vec<usize>, span: Duration) {
     let mut outages: Vec<Task<'_>> = Vec::new();
     for node in nodes {
         outages.push(Box::pin(suffer_outage(sim, node, span)));

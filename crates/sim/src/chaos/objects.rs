@@ -21,6 +21,7 @@ const SMALL_BYTES_MAX: u64 = 5000;
 const PART_BYTES_MIN: u64 = 5 << 20;
 const REPLICAS: usize = 3;
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+const READ_RETRY_DELAY: Duration = Duration::from_millis(20);
 const HEALED_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
@@ -52,7 +53,7 @@ impl Workload for Objects {
 
     fn run<'a>(&'a self, sim: &'a Sim) -> Task<'a> {
         Box::pin(async move {
-            let mut clients: Vec<Task<'a>> = Vec::new();
+            let mut clients: Vec<Task<'a>> = vec![Box::pin(self.read_new_objects(sim))];
             for folder in 0..CLIENTS {
                 clients.push(Box::pin(self.run_client(sim, folder)));
             }
@@ -104,13 +105,35 @@ impl Objects {
         self.expected.borrow().keys().cloned().collect()
     }
 
+    /// Reads each new object through each node as soon as that answers, which is before its replica has caught up.
+    async fn read_new_objects(&self, sim: &Sim) {
+        const OBJECT: &str = "new";
+        while sim.is_running() {
+            sim.sleep_up_to(PAUSE_MAX).await;
+            if self
+                .client(sim, sim.any_member())
+                .put(OBJECT)
+                .await
+                .is_err()
+            {
+                continue;
+            }
+            for node in sim.members() {
+                let is_wanted = || sim.is_running() && sim.members().contains(&node);
+                while is_wanted() && self.client(sim, node).get(OBJECT).await.is_err() {
+                    sim.sleep(READ_RETRY_DELAY).await;
+                }
+            }
+            sim.count("put and get");
+        }
+    }
+
     async fn run_client(&self, sim: &Sim, folder: u64) {
         while sim.is_running() {
             let client = self.client(sim, sim.any_member());
             let name = format!("{folder}/{}", sim.below(OBJECTS_PER_CLIENT));
             let (event, result) = match sim.below(12) {
-                0 => ("put", client.put(&name).await),
-                1..3 => ("put and get", client.put_and_get(&name).await),
+                0..3 => ("put", client.put(&name).await),
                 3 => ("multipart upload", client.upload(&name).await),
                 4 => ("delete", client.delete(&name).await),
                 5 => ("list", client.list(&folder.to_string()).await),
@@ -203,13 +226,6 @@ impl Client<'_> {
         let content = random_content(self.sim);
         let result = self.call("PUT", &format!("/{name}"), &content).await;
         self.record(name, Some(&content), result)
-    }
-
-    /// Reads through a random node, before a replica that has missed the write can catch up.
-    async fn put_and_get(&self, name: &str) -> Result<(), String> {
-        self.put(name).await?;
-        let reader = self.objects.client(self.sim, self.sim.any_member());
-        reader.get(name).await
     }
 
     async fn delete(&self, name: &str) -> Result<(), String> {

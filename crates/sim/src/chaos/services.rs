@@ -366,6 +366,12 @@ fn find_duplicate(sim: &Sim) -> Option<String> {
     (holders.len() > 1).then(|| format!("machines {holders:?} hold the cluster's address"))
 }
 
+/// The member that runs the service with a volume.
+pub(super) fn database_node(sim: &Sim) -> Option<usize> {
+    let node = replicas(sim, DB).first()?.node;
+    sim.members().contains(&node).then_some(node)
+}
+
 pub(super) fn unfrozen_nodes(sim: &Sim) -> Vec<usize> {
     // This includes a node that is being admitted or removed.
     let machines = 0..sim.world().node_count();

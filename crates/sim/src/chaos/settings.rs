@@ -157,8 +157,8 @@ impl Settings {
             1 => self.change_secret(sim, node).await?,
             2 => self.create_token(sim, node).await?,
             3 => self.revoke_token(sim, node).await?,
-            // This needs no quorum, so the node may still be behind.
-            _ => return self.change_depth(sim, node).await,
+            // This needs no quorum, so a node may still be behind.
+            _ => return self.change_all_depths(sim).await,
         }
         self.check_resources(sim, node, boot)?;
         let tokens = self.tokens.borrow().clone();
@@ -246,6 +246,15 @@ impl Settings {
         let result = upload_secret(sim, node, name, &value).await;
         sim.trace(format_args!("secret {name} on machine {node}: {result:?}"));
         self.record(Item::Secret(name), Some(&value), result)
+    }
+
+    /// All nodes change their own setting at once, so that their revisions compete.
+    async fn change_all_depths(&self, sim: &Sim) -> Result<(), String> {
+        let mut changes: Vec<Task<'_, Result<(), String>>> = Vec::new();
+        for node in sim.running() {
+            changes.push(Box::pin(self.change_depth(sim, node)));
+        }
+        join_all(changes).await.into_iter().collect()
     }
 
     async fn change_depth(&self, sim: &Sim, node: usize) -> Result<(), String> {

@@ -266,6 +266,12 @@ impl Sim {
         *counts.entry(event).or_default() += 1;
     }
 
+    pub fn count_of(&self, workload: &str, event: &str) -> u64 {
+        let outcome = self.outcome.borrow();
+        let count = outcome.counts.get(workload).and_then(|it| it.get(event));
+        count.copied().unwrap_or(0)
+    }
+
     /// Records a finding. The run goes on.
     pub fn fail(&self, check: &'static str, text: impl Display) {
         self.trace(format_args!("FINDING {check}: {text}"));
