@@ -81,6 +81,8 @@ pub struct Updates {
     /// The ID of the update that was running at boot, if any.
     running_id: Option<Digest>,
     trial_task: Option<Receiver<Result<(), Failure>>>,
+    /// Reads the index of the running update again after an error.
+    bundle_task: Option<Receiver<Result<(), Failure>>>,
     /// Stays alive for as long as a task holds the `Slots`.
     claim: Weak<()>,
     /// Why the node does not run with the boot settings that were last set.
@@ -120,9 +122,8 @@ fn has_identity(cx: &KernelContext) -> bool {
 
 /// Finds out whether the running kernel is on trial. If so, reboots unless it passes.
 async fn run_trial(cx: &mut TaskContext, area: UpdateArea) -> Result<(), Failure> {
-    let running = bundle::select(cx, area).await;
+    let (mut state, running) = bundle::select(cx, area).await;
     cx.with(|kernel, _| kernel.get_mut::<Updates>().running_id = running.map(|it| it.id()));
-    let mut state = area.read_boot_state(cx).await?;
     // The loader has not tried it, perhaps because a stick boots first. Another reboot would not help.
     if state.trial == TrialState::Pending && state.needs_cluster {
         state.trial = TrialState::Failed;

@@ -1,10 +1,11 @@
 //! A kernel uses the compiler that came with it.
 
 use rayos_base::digest::{Hex, sha256};
+use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::time::Duration;
 use rayos_boot::{BootState, BundleIndex, TrialState, UpdatePackage};
 use rayos_sim::boot::{UPDATE_KEY, make_stick, update_key_setting};
-use rayos_sim::{DiskSettings, Settings, World, hostile};
+use rayos_sim::{DiskFaults, DiskSettings, Settings, World, hostile};
 
 const SETTLE: Duration = Duration::from_secs(3);
 const INSTALLED: &[u8] = b"the installed compiler";
@@ -77,14 +78,17 @@ impl Node {
         self.expect("log | match compiler", &text);
     }
 
-    /// Changes the first copy of `bytes` on the disk, where the boot state and the slots precede all files.
-    fn overwrite(&mut self, bytes: &[u8], with: &[u8]) {
+    /// Finds the first copy of `bytes` on the disk, where the boot state and the slots precede all files.
+    fn offset_of(&mut self, bytes: &[u8]) -> usize {
         let disk = self.0.machine(0).disks[0].sectors_mut();
-        let at = disk
-            .windows(bytes.len())
+        disk.windows(bytes.len())
             .position(|it| it == bytes)
-            .unwrap();
-        disk[at..][..with.len()].copy_from_slice(with);
+            .unwrap()
+    }
+
+    fn overwrite(&mut self, bytes: &[u8], with: &[u8]) {
+        let at = self.offset_of(bytes);
+        self.0.machine(0).disks[0].sectors_mut()[at..][..with.len()].copy_from_slice(with);
     }
 }
 
@@ -139,4 +143,29 @@ fn a_compiler_that_was_replaced_on_the_disk_is_not_used() {
     node.boot(TrialState::Started);
     node.expect("status", "not signed with the key");
     node.expect_compiler(INSTALLED);
+}
+
+#[test]
+fn a_disk_error_at_boot_neither_ends_a_trial_nor_loses_the_compiler() {
+    const WARNING: &str = "Linux runtime are not used";
+    let mut node = Node::new();
+    node.install(FIRST);
+    let index_sector = node.offset_of(&BundleIndex::of(FIRST, RUNTIME).0) / SECTOR_BYTES;
+    for sector in [BootState::SECTOR, index_sector as u64] {
+        let mut node = Node::new();
+        node.install(FIRST);
+        node.0.machine(0).disks[0].set_faults(DiskFaults {
+            bad_sectors: vec![sector],
+            ..DiskFaults::default()
+        });
+        node.boot(TrialState::Started);
+        node.expect("status problems", WARNING);
+
+        node.0.machine(0).disks[0].set_faults(DiskFaults::default());
+        node.0.run_for(Duration::from_secs(21));
+        let problems = node.0.exec(0, "status problems").text;
+        assert!(!problems.contains(WARNING), "sector {sector}: {problems}");
+        // This is refused while an update is on trial.
+        node.install(SECOND);
+    }
 }
