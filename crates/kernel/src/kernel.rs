@@ -199,7 +199,8 @@ impl Kernel {
         self.cx.deliver_job_results();
         self.cx.step_offload(now);
         self.cx.for_each_awake(|it, cx| it.receive(cx));
-        if !self.cx.accepts_commands() {
+        // Subsystems that are quiescing might not save what a command changes.
+        if !self.cx.accepts_commands() || self.cx.power_deadline().is_some() {
             return;
         }
         for (session, attachment) in &mut self.sessions {
