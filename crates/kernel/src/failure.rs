@@ -460,6 +460,7 @@ fn overflow(depth: u64) -> u64 {
 #[inline(never)]
 fn hang() {
     loop {
-        core::hint::spin_loop();
+        // Not `pause`: QEMU leaves its translated code for each, so a clock that counts instructions would crawl.
+        core::hint::black_box(());
     }
 }
