@@ -39,13 +39,6 @@ const fn symptom(actor: &'static str, check: &'static str, evidence: &'static st
     }
 }
 
-/// The configuration is kept in the store.
-const STORE_LOSS: &[Symptom] = &[
-    symptom("store", "strictly serializable", ""),
-    symptom("store", "reads see the last write", ""),
-    symptom("settings", "what was accepted stays", ""),
-];
-
 const VOLUME_LOSS: &[Symptom] = &[
     symptom("volumes", "data", ""),
     symptom("volumes", "check", "differs"),
@@ -53,8 +46,14 @@ const VOLUME_LOSS: &[Symptom] = &[
 ];
 
 const DEFECTS: [(&str, &[Symptom]); 10] = [
-    ("wal", STORE_LOSS),
-    ("raft", STORE_LOSS),
+    ("wal", &[symptom("sim", "the cluster heals", "damaged")]),
+    (
+        "raft",
+        &[
+            symptom("store", "strictly serializable", ""),
+            symptom("store", "reads see the last write", ""),
+        ],
+    ),
     ("store", &[symptom("store", "strictly serializable", "")]),
     ("pool", VOLUME_LOSS),
     ("volumes", VOLUME_LOSS),

@@ -46,7 +46,7 @@ const ACKNOWLEDGEMENTS: [(&str, &str); 5] = [
     ("objects", "put"),
     ("services", "synced writes"),
     ("settings", "file"),
-    ("store", "large write"),
+    ("store", "increment"),
     ("volumes", "flushes"),
 ];
 const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -198,7 +198,7 @@ fn members_except(sim: &Sim, nodes: &[usize]) -> Vec<usize> {
     members
 }
 
-fn leader(sim: &Sim) -> Option<usize> {
+pub(super) fn leader(sim: &Sim) -> Option<usize> {
     let is_leader = |node: &usize| sim.world().kernel(*node).cx().get::<Database>().is_leader();
     sim.running().into_iter().find(is_leader)
 }

@@ -1,5 +1,6 @@
 //! Redis clients. The store is strictly serializable, a lock lasts as long as its TTL, and replicas stay equal.
 
+use super::nemesis::leader;
 use super::register::{Register, random_word};
 use super::{Sim, Stream, Task, Workload, join_all, rows};
 use crate::transactions::{self, Connection, Reply, state_digests};
@@ -16,6 +17,8 @@ const PORT: u16 = 6379;
 const TRANSACTION_CLIENTS: usize = 4;
 /// The clients start their transactions at multiples of this, so that even a light load has conflicts.
 const ROUND: Duration = Duration::from_millis(750);
+/// Shorter than an election timeout, so that a leader gets writes before it notices that it is cut off.
+const INCREMENT_INTERVAL: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 const HEALED_TIMEOUT: Duration = Duration::from_secs(60);
@@ -32,6 +35,8 @@ struct Store {
     transactions: transactions::Workload,
     blobs: [RefCell<Register>; BLOBS],
     last_grant: Cell<Option<LockGrant>>,
+    /// The last acknowledged value of the counter.
+    counter: Cell<u64>,
     has_diverged: Cell<bool>,
 }
 
@@ -68,6 +73,7 @@ impl Workload for Store {
             let mut clients: Vec<Task<'a>> = vec![
                 Box::pin(self.run_client(sim, Load::Blobs)),
                 Box::pin(self.run_client(sim, Load::Lock)),
+                Box::pin(self.run_client(sim, Load::Counter)),
             ];
             for _ in 0..TRANSACTION_CLIENTS {
                 clients.push(Box::pin(self.run_client(sim, Load::Transactions)));
@@ -129,6 +135,7 @@ enum Load {
     Transactions,
     Blobs,
     Lock,
+    Counter,
 }
 
 impl Store {
@@ -154,11 +161,16 @@ impl Store {
 
     /// Ends at the first failure, which may have left a transaction open or a reply unread.
     async fn run_session(&self, sim: &Sim, load: Load) -> Result<(), String> {
-        let mut client = self.connect(sim, sim.any_member()).await?;
+        let node = match (load, leader(sim)) {
+            (Load::Counter, Some(leader)) => leader,
+            _ => sim.any_member(),
+        };
+        let mut client = self.connect(sim, node).await?;
         while sim.is_running() && !sim.one_in(10) {
             match load {
                 Load::Transactions => self.transact(&mut client).await?,
                 Load::Lock => self.acquire_lock(&mut client).await?,
+                Load::Counter => self.increment(&mut client).await?,
                 Load::Blobs => {
                     let index = sim.below(BLOBS as u64) as usize;
                     self.read_blob(&mut client, index).await?;
@@ -181,6 +193,21 @@ impl Store {
             .await;
         done.ok_or_else(|| client.last_exchange.clone())?;
         sim.count("transaction");
+        Ok(())
+    }
+
+    /// Only this client increments the counter, so each reply must exceed the last.
+    async fn increment(&self, client: &mut Client<'_>) -> Result<(), String> {
+        let sim = client.sim;
+        let reply = client.call("INCR store:counter").await?.text();
+        let value: u64 = reply.parse().map_err(|_| client.last_exchange.clone())?;
+        let previous = self.counter.replace(value);
+        if value <= previous {
+            let evidence = format!("the counter was {previous}: {}", client.last_exchange);
+            sim.fail("reads see the last write", evidence);
+        }
+        sim.count("increment");
+        sim.sleep(INCREMENT_INTERVAL).await;
         Ok(())
     }
 
