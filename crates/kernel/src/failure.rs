@@ -460,7 +460,6 @@ fn overflow(depth: u64) -> u64 {
 #[inline(never)]
 fn hang() {
     loop {
-        // Not `pause`: QEMU leaves its translated code for each, so a clock that counts instructions would crawl.
-        core::hint::black_box(());
+        core::hint::spin_loop();
     }
 }
