@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rayos_tests::cores;
-use rayos_tests::form::check_each;
+use rayos_tests::form::{check_each, is_long_run};
 use rayos_tests::panic_report::{PanicReport, StackFrame};
 use xtask::deadline::Deadline;
 use xtask::qemu::{Boot, Machine, QemuConfig};
@@ -14,8 +14,6 @@ use xtask::session::{PROMPT, Session, SessionError, Terminal};
 
 const REPORT_WITHIN: Duration = Duration::from_secs(60);
 const END_WITHIN: Duration = Duration::from_secs(60);
-/// QEMU arguments that advance the guest's clock by 64 ns per instruction, so that the watchdog fires sooner.
-const FAST_CLOCK: [&str; 2] = ["-icount", "shift=6,sleep=on"];
 
 fn config(cores: u32) -> QemuConfig {
     QemuConfig::new(Boot::Pvh).cores(cores).setting("debug=1")
@@ -23,10 +21,7 @@ fn config(cores: u32) -> QemuConfig {
 
 /// Crashes a kernel with `command`; returns the panic report and the session.
 fn crash_with(config: &QemuConfig, command: &str) -> anyhow::Result<(PanicReport, Session)> {
-    let mut session = match command {
-        "debug hang" => Session::boot(&config.clone().qemu_args(&FAST_CLOCK))?,
-        _ => Session::boot(config)?,
-    };
+    let mut session = Session::boot(config)?;
     let answer = session.run(command)?;
     ensure!(answer.ok, "{command} is refused: {}", answer.output);
     let report = PanicReport::wait(&mut session, REPORT_WITHIN)?;
@@ -169,6 +164,13 @@ fn a_hang_is_caught_and_named_from_another_core() {
 
 const CRASH_COMMANDS: [&str; 4] = ["debug panic", "debug fault", "debug overflow", "debug hang"];
 
+/// The short form leaves out the hang, because the watchdog takes 20 seconds.
+fn selected_crashes() -> Vec<&'static str> {
+    let mut commands = CRASH_COMMANDS.to_vec();
+    commands.retain(|it| is_long_run() || *it != "debug hang");
+    commands
+}
+
 fn resets_after(command: &str) -> anyhow::Result<()> {
     let (report, mut session) = crash_with(&config(2).setting("panic=reboot"), command)?;
     ensure!(report.last_line() == Some("rebooting"), "{}", report.text());
@@ -194,12 +196,12 @@ fn halts_after(command: &str) -> anyhow::Result<()> {
 
 #[test]
 fn panic_reboot_resets_the_machine_after_the_report() {
-    check_each(&CRASH_COMMANDS, |it| resets_after(it));
+    check_each(&selected_crashes(), |it| resets_after(it));
 }
 
 #[test]
 fn panic_halt_stops_every_core_after_the_report() {
-    check_each(&CRASH_COMMANDS, |it| halts_after(it));
+    check_each(&selected_crashes(), |it| halts_after(it));
 }
 
 #[test]
