@@ -1,4 +1,4 @@
-//! Finds out whether the ledger has ended with the removal of its members from the cluster.
+//! Finds out whether the removal of nodes has ended the ledger.
 //!
 //! A member compares the ledger's members with the cluster's. Other admitted nodes know nothing of the ledger, so its
 //! members register in a table of the store. That table is only used for messages.

@@ -15,11 +15,13 @@ use crate::net::network::Network;
 use crate::net::tls::TlsPort;
 use crate::security::Security;
 use crate::storage::Storage;
+use crate::storage::commands::volumes::FORCE;
 use crate::storage::maintenance::ScrubSchedule;
 use crate::subsystem::{
     KernelContext, RequestHealth, SavedSettings, Subsystem, SubsystemEntry, uses,
 };
 use alloc::boxed::Box;
+use alloc::format;
 use alloc::rc::Rc;
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -99,6 +101,20 @@ pub(crate) fn catalog_of(cx: &KernelContext) -> Option<&CatalogTable> {
 /// Whether distributed storage has been started in this cluster.
 pub(crate) fn has_placement_map(cx: &KernelContext) -> bool {
     catalog_of(cx).is_some_and(|it| it.contains(rayos_objects::catalog::MAP_FIELD.as_bytes()))
+}
+
+/// Local snapshots outlive their volume, so nobody expects to lose those of a distributed one.
+pub(crate) fn check_no_snapshots(cx: &KernelContext, name: &str) -> Result<(), Failure> {
+    let node = cx.get::<ObjectStore>().node();
+    let record = node.ok_or(VolumeError::NeedsCluster)?.volumes().get(name)?;
+    let has_snapshots = record
+        .snapshots
+        .iter()
+        .any(|it| !it.name.starts_with(rayos_backup::volumes::SNAPSHOT_PREFIX));
+    if has_snapshots {
+        return Err(format!("{name} has snapshots; add {FORCE} to delete them too").into());
+    }
+    Ok(())
 }
 
 fn update_for(swap: CatalogSwap) -> TableUpdate {

@@ -10,7 +10,7 @@ use super::overview::ServiceState;
 use super::subsystem::ROUND;
 use super::volumes::{UNMOUNT_TIMEOUT, delete_storage};
 use super::{Lookup, Scheduler, networks};
-use crate::cluster::objects::has_placement_map;
+use crate::cluster::objects::{check_no_snapshots, has_placement_map};
 use crate::storage::Storage;
 use crate::storage::commands::volumes::FORCE;
 use crate::storage::volume_client::is_distributed;
@@ -23,7 +23,6 @@ use crate::workloads::containers::{
 };
 use crate::workloads::logs;
 use crate::workloads::name::Name;
-use crate::workloads::snapshots::check_no_snapshots;
 use crate::workloads::vm::Guests;
 use alloc::format;
 use alloc::string::String;

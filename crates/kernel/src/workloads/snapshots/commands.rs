@@ -4,6 +4,7 @@
 
 use super::Lookup;
 use super::target::{TargetResolver, object_node, project_of};
+use crate::cluster::objects::check_no_snapshots;
 use crate::storage::Storage;
 use crate::storage::commands::volumes::{
     self as pool, FORCE, NAME, VOLUME, name_argument, submit_change,
@@ -261,19 +262,6 @@ fn delete(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult 
         check_no_snapshots(cx, &name)?;
     }
     pool::change_distributed(cx, name, DistributedAction::Delete)
-}
-
-/// Local snapshots outlive their volume, so nobody expects to lose those of a distributed one.
-pub(crate) fn check_no_snapshots(cx: &KernelContext, name: &str) -> Result<(), Failure> {
-    let record = object_node(cx)?.volumes().get(name)?;
-    let has_snapshots = record
-        .snapshots
-        .iter()
-        .any(|it| !it.name.starts_with(BACKUP_PREFIX));
-    if has_snapshots {
-        return Err(format!("{name} has snapshots; add {FORCE} to delete them too").into());
-    }
-    Ok(())
 }
 
 fn delete_snapshots(call: &Call, cx: &KernelContext, group: SnapshotGroup) -> CommandResult {

@@ -7,7 +7,6 @@ mod commands;
 mod schedule;
 mod target;
 
-pub(super) use commands::check_no_snapshots;
 pub(crate) use schedule::Snapshots;
 
 use crate::cluster::kv::Database;
