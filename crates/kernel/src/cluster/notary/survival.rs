@@ -69,7 +69,7 @@ pub(super) fn local_ledger(cx: &KernelContext) -> Result<&RunningLedger, Failure
 }
 
 impl Notary {
-    /// Returns a note if a ledger with entries has ended. Nobody misses an empty one.
+    /// Returns a note if a ledger with entries has ended.
     pub(crate) fn end_note(&self, cx: &KernelContext) -> Option<&'static str> {
         let was_used = self.has_entries() || any_registered(cx, |_, value| value == USED);
         (was_used && has_ended(cx)).then_some(ENDED)
