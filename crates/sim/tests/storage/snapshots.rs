@@ -1,6 +1,6 @@
 //! Snapshots of distributed volumes and of projects, and their schedules.
 
-use crate::assert_contains;
+use crate::{assert_contains, lan_node};
 use rayos_base::prng::Prng;
 use rayos_base::seeds::seeds;
 use rayos_base::time::Duration;
@@ -8,7 +8,7 @@ use rayos_kernel::cluster::kv::Database;
 use rayos_kernel::registry::Lookup;
 use rayos_kernel::storage::Storage;
 use rayos_sim::segment::Segment;
-use rayos_sim::{Settings, World, programs};
+use rayos_sim::{DiskSettings, Settings, World, programs};
 
 const SECOND: Duration = Duration::from_secs(1);
 const SHOP: &str = "services:
@@ -69,6 +69,42 @@ fn a_project_is_rolled_back_as_a_whole_and_only_while_it_is_stopped() {
     );
     world.exec_ok(2, "storage delete project:shop@monday");
     assert!(!world.exec_ok(2, "storage snapshots").contains("monday"));
+}
+
+#[test]
+fn an_unused_volume_needs_no_sync_by_a_writer_that_is_down() {
+    let world = &mut cluster();
+    world.exec_ok(2, "storage create fs.idle --type distributed --size 1M");
+    world.exec_ok(2, "storage write fs.idle 0 old");
+    world.run_for(SECOND);
+    world.crash(2);
+    world.run_for(Duration::from_secs(5));
+    let taken = world.exec_ok(0, "storage snapshot fs.idle monday");
+    assert!(!taken.contains("unsynced"), "{taken}");
+}
+
+#[test]
+fn a_snapshot_is_taken_with_a_note_when_the_sync_times_out() {
+    let node = lan_node(&Segment::new(0), 1, DiskSettings::ssd(64), "");
+    let world = &mut World::with_formatted_disks(vec![node], SECOND);
+    for name in ["sleep", "hoard"] {
+        let program = programs::compile(name).unwrap();
+        let file = format!("{name}.wasm");
+        world.put_file(0, &file, &program).unwrap();
+    }
+    // The first container mounts the volume while that is still fast.
+    let options = "-d --memory 512K --volume data:/data";
+    world.exec_ok(0, &format!("containers run sleep.wasm {options}"));
+    world.run_for(SECOND);
+    world.exec_ok(0, "storage qos fs.data --iops 1 --bandwidth 4K");
+    world.exec_ok(0, &format!("containers run hoard.wasm {options}"));
+    world.run_for(SECOND);
+
+    let began = world.now();
+    let taken = world.exec_ok(0, "storage snapshot fs.data monday");
+    assert_contains(&taken, "left out: any unsynced writes to volume fs.data");
+    assert!(world.now() >= began + Duration::from_secs(30));
+    assert_contains(&world.exec_ok(0, "storage snapshots"), "monday");
 }
 
 #[test]

@@ -4,12 +4,13 @@
 
 use super::forward::{self, DirectoryMessage};
 use super::server::{DirectoryReply, request_tick};
+use crate::cluster::Cluster;
 use crate::storage::Storage;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::storage_names;
 use crate::workloads::containers::volumes::sync::{VOLUME_SYNC_TIMEOUT, sync_mounted};
-use crate::workloads::schedule::Lookup;
 use crate::workloads::schedule::subsystem::node;
+use crate::workloads::schedule::{Lookup, Scheduler};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -54,10 +55,11 @@ async fn sync_volume(cx: &mut TaskContext, name: String) -> Result<(), Failure> 
     let Some(writer) = cx.with(|cx, _| remote_writer(cx, &name)) else {
         return Ok(());
     };
-    let message = |id| DirectoryMessage::Sync(id, name);
+    let message = |id| DirectoryMessage::Sync(id, name.clone());
     match forward::call(cx, writer, message, deadline).await {
         DirectoryReply::Synced => Ok(()),
         DirectoryReply::Error(error) => Err(format!("node {writer}: {error}").into()),
+        _ if cx.with(|cx, _| is_down(cx, writer) && !is_in_use(cx, &name)) => Ok(()),
         _ => Err(format!("no answer from node {writer}").into()),
     }
 }
@@ -66,6 +68,19 @@ fn remote_writer(cx: &KernelContext, name: &str) -> Option<NodeNumber> {
     let volumes = cx.get::<Storage>().volumes.distributed.volumes.as_ref()?;
     let writer = volumes.iter().find(|it| it.name.as_str() == name)?.writer;
     (writer != node(cx)).then_some(writer)
+}
+
+fn is_down(cx: &KernelContext, peer: NodeNumber) -> bool {
+    !cx.get::<Cluster>().joined_nodes().contains(&peer)
+}
+
+/// Whether a service uses the volume. Its last node stays its writer after that, but has nothing to sync.
+fn is_in_use(cx: &KernelContext, name: &str) -> bool {
+    let replicas = cx.get::<Scheduler>().state.plan.replicas.iter();
+    let volumes = replicas.flat_map(|it| &it.needs.volumes);
+    volumes
+        .flat_map(|it| storage_names(it))
+        .any(|it| it == name)
 }
 
 /// Starts the task that answers another node's `Sync`.
