@@ -385,13 +385,17 @@ fn the_end_of_the_ledger_is_reported_and_is_in_the_status_if_it_was_used() {
             world.exec_ok(0, "bft append entry");
         }
         world.run_for(SETTLE);
-        assert!(!world.exec_ok(1, "bft status").contains(ENDED));
+        for machine in [1, 2] {
+            assert!(!world.exec_ok(machine, "bft status").contains(ENDED));
+        }
         world.exec_ok(1, "cluster remove 1");
         world.run_for(SETTLE);
-        expect(&mut world, 1, "bft status", ENDED);
-        expect(&mut world, 1, "bft append entry", ENDED);
-        let status = world.exec(1, "status problems").text;
-        assert_eq!(status.contains(ENDED), is_used, "{status}");
+        for machine in [1, 2] {
+            expect(&mut world, machine, "bft status", ENDED);
+            expect(&mut world, machine, "bft append entry", ENDED);
+            let status = world.exec(machine, "status problems").text;
+            assert_eq!(status.contains(ENDED), is_used, "{status}");
+        }
     }
 }
 

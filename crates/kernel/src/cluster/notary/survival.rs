@@ -12,10 +12,12 @@ use alloc::string::ToString;
 use rayos_base::failure::Failure;
 use rayos_base::time::Duration;
 
-/// Holds `USED` or `EMPTY` for each node that has been a member.
+/// Holds `USED`, `EMPTY` or `RETIRED` for each node that has been a member.
 const TABLE: &str = "ledger-members";
 const USED: &[u8] = b"used";
 const EMPTY: &[u8] = b"empty";
+/// The node has left the ledger, or has seen it end.
+const RETIRED: &[u8] = b"retired";
 /// Founds the ledger of admitted nodes. All know that, so it does not register while the ledger is empty.
 const FOUNDER: u8 = 1;
 const REGISTER_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,15 +40,26 @@ fn any_registered(cx: &KernelContext, predicate: impl Fn(u8, &[u8]) -> bool) -> 
     })
 }
 
+fn is_registered_as(cx: &KernelContext, node: u8, state: &[u8]) -> bool {
+    any_registered(cx, |other, value| other == node && value == state)
+}
+
+fn is_retired(cx: &KernelContext, node: u8) -> bool {
+    is_removed(cx, node) || is_registered_as(cx, node, RETIRED)
+}
+
+/// Whether enough members are still in the cluster.
+fn has_quorum(cx: &KernelContext, running: &RunningLedger) -> bool {
+    let members = running.members();
+    let survivors = members.list().iter().filter(|it| !is_removed(cx, it.node));
+    survivors.count() >= members.sizes().quorum
+}
+
 pub(super) fn has_ended(cx: &KernelContext) -> bool {
     match &cx.get::<Notary>().stage {
-        Stage::Running(running) if running.is_member() => {
-            let members = running.members();
-            let survivors = members.list().iter().filter(|it| !is_removed(cx, it.node));
-            survivors.count() < members.sizes().quorum
-        }
+        Stage::Running(running) if running.is_member() => !has_quorum(cx, running),
         Stage::Running(_) | Stage::Bootstrapping(..) if is_enrollable(cx.get::<Storage>(), cx) => {
-            is_removed(cx, FOUNDER) && !any_registered(cx, |node, _| !is_removed(cx, node))
+            is_retired(cx, FOUNDER) && !any_registered(cx, |node, _| !is_retired(cx, node))
         }
         _ => false,
     }
@@ -71,7 +84,7 @@ pub(super) fn local_ledger(cx: &KernelContext) -> Result<&RunningLedger, Failure
 impl Notary {
     /// Returns a note if a ledger with entries has ended.
     pub(crate) fn end_note(&self, cx: &KernelContext) -> Option<&'static str> {
-        let was_used = self.has_entries() || any_registered(cx, |_, value| value == USED);
+        let was_used = self.has_entries() || any_registered(cx, |_, value| value != EMPTY);
         (was_used && has_ended(cx)).then_some(ENDED)
     }
 
@@ -79,20 +92,37 @@ impl Notary {
         matches!(&self.stage, Stage::Running(it) if it.consensus.bft.state().entries > 0)
     }
 
+    /// Returns this node's value for the table, if it needs one.
+    fn registration(&self, cx: &KernelContext) -> Option<&'static [u8]> {
+        let Stage::Running(running) = &self.stage else {
+            return None;
+        };
+        let is_registered = any_registered(cx, |node, _| node == self.node);
+        if !running.is_member() {
+            is_registered.then_some(RETIRED)
+        } else if !has_quorum(cx, running) {
+            Some(RETIRED)
+        } else if self.has_entries() {
+            Some(USED)
+        } else {
+            // After a rescue, even the founder must replace its value for the old ledger.
+            (is_registered || self.node != FOUNDER).then_some(EMPTY)
+        }
+    }
+
     pub(super) fn register(&mut self, cx: &mut KernelContext) {
         if cx.now() < self.register_at {
             return;
         }
         self.register_at = cx.now() + REGISTER_INTERVAL;
-        let is_member = matches!(&self.stage, Stage::Running(it) if it.is_member());
-        let is_implied = self.node == FOUNDER && !self.has_entries();
-        if !is_member || is_implied || !is_enrollable(cx.get::<Storage>(), cx) {
+        if !is_enrollable(cx.get::<Storage>(), cx) {
             return;
         }
-        let usage = if self.has_entries() { USED } else { EMPTY };
-        let is_registered = any_registered(cx, |node, value| node == self.node && value == usage);
-        if !is_registered && cx.get::<Database>().has_leader() {
-            let update = TableUpdate::new(TABLE).put(&self.node.to_string(), usage);
+        let Some(state) = self.registration(cx) else {
+            return;
+        };
+        if !is_registered_as(cx, self.node, state) && cx.get::<Database>().has_leader() {
+            let update = TableUpdate::new(TABLE).put(&self.node.to_string(), state);
             cx.get_mut::<Database>().update_table(update);
         }
     }
