@@ -80,6 +80,8 @@ const UNLOGGED_EVENTS: &str =
 const BOOT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The number of random bytes that the kernel reads from the TPM at boot.
 const ENTROPY_BYTES: usize = 32;
+/// The number of events that measure the kernel: its code and its data.
+const KERNEL_EVENTS: usize = 2;
 
 /// The ordinal number of a measurement.
 pub(crate) type MeasurementNumber = u64;
@@ -301,6 +303,8 @@ impl MeasuredBoot {
 
     /// Records the measurement of the kernel's code, and then resumes the boot or the requests that were waiting for it.
     pub fn on_code_hashed(&mut self, now: Instant, code: &SizedDigest, policy: &Policy) {
+        // This releases the space that the log has kept for these events.
+        let was_deferred = core::mem::take(&mut self.is_kernel_deferred);
         self.measure_required(
             now,
             Measurement::from_digest(pcr::PCR_KERNEL, "kernel-code", code),
@@ -311,8 +315,7 @@ impl MeasuredBoot {
             self.inputs.data.as_ref(),
         );
         self.measure_required(now, data.ending_phase(MeasuredPhase::Kernel));
-        if self.is_kernel_deferred {
-            self.is_kernel_deferred = false;
+        if was_deferred {
             self.complete_emulated();
         } else {
             self.measure_last_phases(now, policy);
@@ -371,8 +374,11 @@ impl MeasuredBoot {
         now: Instant,
         measurement: Measurement,
     ) -> Result<MeasurementNumber, MeasureError> {
-        self.log
-            .reserve(measurement.pcr, DATA_BYTES_MAX, self.waiting.len() + 1)?;
+        let mut count = self.waiting.len() + 1;
+        if self.is_kernel_deferred {
+            count += KERNEL_EVENTS;
+        }
+        self.log.reserve(measurement.pcr, DATA_BYTES_MAX, count)?;
         if self.waiting.free_space() == 0 {
             self.refused += 1;
             return Err(MeasureError::TooMany);
@@ -617,8 +623,7 @@ impl MeasuredBoot {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_slow_hash_of_the_code_does_not_keep_the_loop_awake() {
+    fn new_boot() -> Box<MeasuredBoot> {
         let inputs = BootInputs {
             code: [b"", b""],
             data: None,
@@ -627,7 +632,29 @@ mod tests {
             ramdisk: None,
             firmware_log: Default::default(),
         };
-        let mut boot = MeasuredBoot::new(inputs, "pvh", [0; 32], 0);
+        MeasuredBoot::new(inputs, "pvh", [0; 32], 0)
+    }
+
+    #[test]
+    fn a_full_log_has_space_for_the_deferred_kernel() {
+        let now = Instant::ZERO;
+        let policy = Policy::default();
+        let mut boot = new_boot();
+        while !boot.is_complete() {
+            boot.step(now, None, &policy);
+        }
+        let launch = || Measurement::new(pcr::PCR_LAUNCHES, format_args!("launch"));
+        while boot.measure(now, launch()).is_ok() {}
+        assert_eq!(boot.measure(now, launch()), Err(MeasureError::LogFull));
+
+        boot.on_code_hashed(now, &SizedDigest::of(b""), &policy);
+        assert_eq!(boot.unattested_reason(), None);
+        assert!(boot.phase_end_times().all(|(_, ended)| ended.is_some()));
+    }
+
+    #[test]
+    fn a_slow_hash_of_the_code_does_not_keep_the_loop_awake() {
+        let mut boot = new_boot();
         boot.on_tpm_lost(Instant::ZERO, &TpmError::Absent);
         let late = Instant::ZERO + Duration::from_secs(60);
         for now in [Instant::ZERO, late] {
