@@ -114,7 +114,7 @@ fn canonical_line(path: &str, value: &str) -> Option<String> {
         _ if path.contains(".x-") => None,
         [_, _, "build" | "labels" | "links" | "ipam", ..]
         | [_, _, "volumes", .., "bind", _]
-        | [_, _, "ports", .., "mode"]
+        | [_, _, "ports", .., "mode" | "name" | "app_protocol"]
         | [_, _, "depends_on", _, "restart"] => None,
         [_, _, "stop_grace_period"]
         | [

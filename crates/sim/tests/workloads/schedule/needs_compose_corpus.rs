@@ -9,7 +9,7 @@ use rayos_kernel::workloads::containers::pull::ImageReference;
 use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, World};
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 const IMAGE: &str = "stand-in:1";
@@ -50,10 +50,12 @@ fn apply(directory: &Path, name: &str) -> Result<String, String> {
             return Err(format!("invalid image {image}"));
         }
     }
-    // The simulator has no Linux to serve /projects, and a directory of the exchange partition cannot be mounted.
+    // The simulator has no Linux to serve /projects, and nothing on the exchange partition can be mounted.
     let text = text.replace("- .:", "- ./absent:");
+    let mounts = project.services.iter().flat_map(|it| &it.settings.volumes);
+    let bound = Vec::from_iter(mounts.map(|it| directory.join(it.subpath.as_str())));
     let mut world = boot();
-    copy_directory(&mut world, directory, name);
+    copy_directory(&mut world, directory, name, &bound);
     world
         .put_file(0, &path, replace_images(&text).as_bytes())
         .unwrap();
@@ -78,12 +80,15 @@ fn boot() -> World {
     world
 }
 
-fn copy_directory(world: &mut World, from: &Path, to: &str) {
+fn copy_directory(world: &mut World, from: &Path, to: &str, omitted: &[PathBuf]) {
     world.exec_ok(0, &format!("mkdir {to}"));
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        if omitted.contains(&entry.path()) {
+            continue;
+        }
         let target = format!("{to}/{}", entry.file_name().display());
         if entry.path().is_dir() {
-            copy_directory(world, &entry.path(), &target);
+            copy_directory(world, &entry.path(), &target, omitted);
         } else {
             world
                 .put_file(0, &target, &fs::read(entry.path()).unwrap())
