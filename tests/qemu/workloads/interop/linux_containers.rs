@@ -191,10 +191,16 @@ impl RegistrySite {
             .run_within(line, WITHIN)?;
         ensure!(
             answer.ok == is_ok && answer.output.contains(text),
-            "{line}: {}",
-            answer.output
+            "{line}: {}\n{}",
+            answer.output,
+            self.recent_log()
         );
         Ok(())
+    }
+
+    fn recent_log(&mut self) -> String {
+        let log = self.nodes.run("log tail --count 40");
+        log.unwrap_or_else(|error| format!("no log: {error}"))
     }
 
     fn run(&mut self, line: &str) -> Result<()> {
