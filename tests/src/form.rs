@@ -2,12 +2,11 @@
 //!
 //! Both forms try the test's subject; they differ in size. A test without a short form has `#[ignore]`.
 
-use std::path::PathBuf;
-
 pub use rayos_base::seeds::short_or_long;
-use xtask::kernel::{BuildProfile, KERNEL_VARIABLE};
 use xtask::qemu::{Boot, UEFI_MIN_MIB};
 
+/// The memory of a machine that has little left beside the kernel.
+pub const TIGHT_MEMORY_MIB: u32 = 84;
 const NO_CASES: &str = "the test has no cases; if it is only for the long run, give it #[ignore]";
 
 /// Whether tests run their long form.
@@ -15,23 +14,11 @@ pub fn is_long_run() -> bool {
     short_or_long(false, true)
 }
 
-/// Returns the memory of a machine that is as tight as one of `mib` is for the optimised kernel.
-pub fn tight_memory_mib(mib: u32) -> u32 {
-    /// How much larger the kernel of `cargo xtask run` is.
-    const QUICK_SURPLUS_MIB: u32 = 20;
-    let kernel = std::env::var_os(KERNEL_VARIABLE).map(PathBuf::from);
-    if kernel == Some(BuildProfile::Quick.elf()) {
-        mib + QUICK_SURPLUS_MIB
-    } else {
-        mib
-    }
-}
-
-/// Like `tight_memory_mib`, for a boot by any path. With UEFI, the kernel is in memory twice.
-pub fn tight_boot_memory_mib(boot: Boot, mib: u32) -> u32 {
+/// Returns `mib`, or the least memory with which this kind of boot works.
+pub fn boot_memory_mib(boot: Boot, mib: u32) -> u32 {
     match boot {
-        Boot::Uefi => tight_memory_mib(tight_memory_mib(mib.max(UEFI_MIN_MIB))),
-        _ => tight_memory_mib(mib),
+        Boot::Uefi => mib.max(UEFI_MIN_MIB),
+        _ => mib,
     }
 }
 

@@ -103,7 +103,7 @@ mod interop {
             let config = lab
                 .machine()
                 .with_device(disk)
-                .memory_mib(form::tight_memory_mib(64));
+                .memory_mib(form::TIGHT_MEMORY_MIB);
             let mut guest =
                 Guest::boot_plain(&config.setting(&format!("cloud={setting}"))).unwrap();
             let is_member = !guest

@@ -13,7 +13,7 @@ use xtask::qemu::{Boot, Platform, QemuConfig};
 
 const COMMANDS: [&str; 5] = ["version", "cpu", "mem", "threads", "limits"];
 const CORES: [u32; 3] = [1, 2, 4];
-const MEMORY_MIB: [u32; 2] = [64, 4096];
+const MEMORY_MIB: [u32; 2] = [form::TIGHT_MEMORY_MIB, 4096];
 
 /// Memory reserved for video memory, firmware and QEMU's tables.
 const PC_RESERVED_BYTES: u64 = 1 << 20;
@@ -152,7 +152,7 @@ fn check_all(configs: &[QemuConfig]) {
 }
 
 fn config(boot: Boot, cores: u32, memory_mib: u32) -> QemuConfig {
-    let memory_mib = form::tight_boot_memory_mib(boot, memory_mib);
+    let memory_mib = form::boot_memory_mib(boot, memory_mib);
     QemuConfig::new(boot).cores(cores).memory_mib(memory_mib)
 }
 
@@ -168,7 +168,10 @@ fn every_size(boot: Boot) -> Vec<QemuConfig> {
 #[test]
 fn reports_are_consistent_for_every_machine_size() {
     // The tests of boards and processors have two cores.
-    let corners = vec![config(Boot::Pvh, 1, 4096), config(Boot::Pvh, 4, 64)];
+    let corners = vec![
+        config(Boot::Pvh, 1, 4096),
+        config(Boot::Pvh, 4, form::TIGHT_MEMORY_MIB),
+    ];
     check_all(&form::select_cases(corners, || every_size(Boot::Pvh)));
 }
 
@@ -198,13 +201,19 @@ mod interop {
 
     #[test]
     fn reports_are_consistent_after_a_bios_boot() {
-        let corners = vec![config(Boot::Bios, 1, 64), config(Boot::Bios, 4, 4096)];
+        let corners = vec![
+            config(Boot::Bios, 1, form::TIGHT_MEMORY_MIB),
+            config(Boot::Bios, 4, 4096),
+        ];
         check_all(&form::select_cases(corners, || every_size(Boot::Bios)));
     }
 
     #[test]
     fn reports_are_consistent_after_a_uefi_boot() {
-        let corners = vec![config(Boot::Uefi, 4, 64), config(Boot::Uefi, 1, 4096)];
+        let corners = vec![
+            config(Boot::Uefi, 4, form::TIGHT_MEMORY_MIB),
+            config(Boot::Uefi, 1, 4096),
+        ];
         check_all(&form::select_cases(corners, || every_size(Boot::Uefi)));
     }
 }

@@ -44,7 +44,7 @@ fn nodes_find_each_other_and_a_wrong_key_is_named_on_both_sides() -> anyhow::Res
         ClusterConfig::new(4).with_node_setting(3, "cluster-key=another-key-0123456789abcdef0123");
     plan.machine = plan
         .machine
-        .memory_mib(form::tight_memory_mib(64))
+        .memory_mib(form::TIGHT_MEMORY_MIB)
         .setting("founders=2");
     plan.keyless_node = Some(4);
     let mut cluster = Cluster::boot(&plan)?;

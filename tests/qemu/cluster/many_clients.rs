@@ -31,8 +31,7 @@ const DONE: &str = "+OK\r\n";
 #[test]
 fn all_clients_that_send_at_once_are_answered() -> anyhow::Result<()> {
     // Both the short and the long form of the test have more clients than there are TCP buffer chunks.
-    let (clients, mebibytes) =
-        form::short_or_long((400, form::tight_memory_mib(64)), (10_000, 1024));
+    let (clients, mebibytes) = form::short_or_long((400, form::TIGHT_MEMORY_MIB), (10_000, 1024));
     let lab = Lab::new()?;
     let config = lab.machine().memory_mib(mebibytes).setting("store=open");
     let mut guest = Guest::boot_with_disk(&lab, config, DISK_MEBIBYTES)?;

@@ -85,7 +85,7 @@ fn overcommitted_containers_get_every_page_back() -> Result<()> {
     let (machine, each, seconds) = if form::is_long_run() {
         (256, 100, 60)
     } else {
-        (form::tight_memory_mib(96), 16, 0)
+        (116, 16, 0)
     };
     let seconds = std::env::var("RAYOS_SECONDS").map_or(Ok(seconds), |it| it.parse())?;
     let mut node = boot(machine, 3)?;

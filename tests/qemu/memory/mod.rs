@@ -5,12 +5,12 @@ mod interop;
 use anyhow::{Result, ensure};
 use rayos_tests::lab::containers::TIMEOUT;
 use rayos_tests::lab::guest::Guest;
-use rayos_tests::{form, poll};
+use rayos_tests::poll;
 use xtask::qemu::{Boot, QemuConfig};
 
 #[test]
 fn the_heap_grows_beyond_its_share_and_gives_the_memory_back() -> Result<()> {
-    for (machine, region) in [(form::tight_memory_mib(72), 22), (256, 180)] {
+    for (machine, region) in [(92, 22), (256, 180)] {
         let mut guest =
             Guest::boot_plain(&QemuConfig::new(Boot::Pvh).cores(2).memory_mib(machine))?;
         // Allow for new page tables, which are not freed.

@@ -10,7 +10,7 @@ use super::tpm::{TpmDevice, TpmInterface};
 use crate::kernel::BuildProfile;
 
 /// The minimum memory for a UEFI boot. The firmware and the loader's copy of the kernel both need extra memory.
-pub const UEFI_MIN_MIB: u32 = 96;
+pub const UEFI_MIN_MIB: u32 = 136;
 
 /// The machine type that QEMU emulates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -459,7 +459,7 @@ mod tests {
         );
         assert_eq!(config(Boot::Pvh).validation_error(), None);
         let small = QemuConfig::new(Boot::Uefi).memory_mib(64);
-        assert!(small.validation_error().unwrap().contains("96 MiB"));
+        assert!(small.validation_error().unwrap().contains("136 MiB"));
         let line = line(&config(Boot::Pvh).direct_boot_arguments(Path::new("/kernel")));
         assert!(line.ends_with("-initrd /file"), "{line}");
     }

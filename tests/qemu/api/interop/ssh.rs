@@ -1,4 +1,4 @@
-//! Tests the SSH server of a 64 MiB node with the OpenSSH client.
+//! Tests the SSH server of a node with little memory with the OpenSSH client.
 //!
 //! The long test run also uses Ansible and ssh-audit.
 
@@ -37,7 +37,7 @@ fn openssh_logs_in_and_copies_files_whatever_other_clients_do() -> anyhow::Resul
     let key = shell(&lab, "cut -d' ' -f2 ed25519.pub")?;
     let config = lab
         .machine()
-        .memory_mib(form::tight_memory_mib(64))
+        .memory_mib(form::TIGHT_MEMORY_MIB)
         .setting(&format!("ssh-key={}", key.trim()));
     let mut guest = Guest::boot_with_disk(&lab, config, 128)?;
     let host_key = guest.run("ssh")?.text("server", "host_key")?;

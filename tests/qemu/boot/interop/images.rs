@@ -20,14 +20,14 @@ const BOOT_WITHIN: Duration = Duration::from_secs(180);
 const SCREEN_WITHIN: Duration = Duration::from_secs(60);
 const END_WITHIN: Duration = Duration::from_secs(60);
 
-const MEMORY_MIB: [u32; 2] = [64, 6 * 1024];
+const MEMORY_MIB: [u32; 2] = [form::TIGHT_MEMORY_MIB, 6 * 1024];
 const CORES: [u32; 2] = [1, 8];
 const PROCESSORS: [&str; 3] = ["Nehalem", "EPYC", "max"];
 
 fn stick(boot: Boot, memory_mib: u32, cores: u32, processor: &str) -> QemuConfig {
     QemuConfig::new(boot)
         .medium(BootMedium::UsbStorage)
-        .memory_mib(form::tight_boot_memory_mib(boot, memory_mib))
+        .memory_mib(form::boot_memory_mib(boot, memory_mib))
         .cores(cores)
         .processor(processor)
 }
@@ -111,7 +111,7 @@ fn every_combination(boot: Boot, medium: BootMedium) {
 #[test]
 fn the_bios_image_boots_from_a_stick_in_little_and_in_much_memory() {
     all_serve_both_shells(&[
-        stick(Boot::Bios, 64, 8, "Nehalem"),
+        stick(Boot::Bios, form::TIGHT_MEMORY_MIB, 8, "Nehalem"),
         stick(Boot::Bios, 6 * 1024, 1, "EPYC"),
     ]);
 }

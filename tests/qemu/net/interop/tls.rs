@@ -1,6 +1,6 @@
 //! Tests the TLS server and client against OpenSSL, curl and Python.
 //!
-//! The node has 64 MiB of memory.
+//! The node has little memory, so that a flood fills it.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ const KEYS: [(&str, &str, u16); 4] = [
 ];
 
 #[test]
-#[ignore = "its flood fills only a node of 64 MiB, which needs the optimised kernel"]
+#[ignore = "it floods the node with handshakes"]
 fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::Result<()> {
     let lab = Lab::new()?;
     make_files(&lab)?;
@@ -66,7 +66,7 @@ fn other_implementations_and_hostile_clients_get_the_right_answers() -> anyhow::
 fn start_node(lab: &Lab) -> anyhow::Result<Guest> {
     let config = lab
         .machine()
-        .memory_mib(form::tight_memory_mib(64))
+        .memory_mib(form::TIGHT_MEMORY_MIB)
         .setting(&format!("token={TOKEN}"));
     Guest::boot_with_disk(lab, config, 64)
 }
