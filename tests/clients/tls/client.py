@@ -110,7 +110,7 @@ def others_are_served_during_a_flood():
     for data in [hello(), b"\x16\x03\x01\x40\x00" + bytes(16_000)]:
         with contextlib.ExitStack() as held, connect() as old:
             ask(old)
-            for _ in range(200):
+            for _ in range(500):
                 with contextlib.suppress(ConnectionError):
                     held.enter_context(dial()).sendall(data)
             with connect() as new:
