@@ -14,7 +14,7 @@ pub fn is_long_run() -> bool {
     short_or_long(false, true)
 }
 
-/// Returns `mib`, or the least memory with which this kind of boot works.
+/// Returns `mib`, raised to `UEFI_MIN_MIB` for a UEFI boot.
 pub fn boot_memory_mib(boot: Boot, mib: u32) -> u32 {
     match boot {
         Boot::Uefi => mib.max(UEFI_MIN_MIB),

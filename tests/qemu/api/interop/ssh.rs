@@ -1,4 +1,4 @@
-//! Tests the SSH server of a node with little memory with the OpenSSH client.
+//! Tests the SSH server against the OpenSSH client. The node has little memory.
 //!
 //! The long test run also uses Ansible and ssh-audit.
 
