@@ -56,7 +56,7 @@ pub fn command(options: &Options) -> anyhow::Result<ExitCode> {
         .args([
             "run",
             "--package=rayos-fuzz",
-            "--features=libfuzzer",
+            "--features=libfuzzer,libfuzzer-sys/link_libfuzzer",
             "--profile=fuzz",
         ])
         // An explicit target keeps the flags away from build scripts and macros.

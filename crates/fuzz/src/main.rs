@@ -23,9 +23,9 @@ fn prepare() -> io::Result<()> {
     let path = env::args_os().nth(2).unwrap_or_default();
     let path = Path::new(&path);
     if path.is_file() {
-        println!("{}", TARGET.format(&fs::read(path)?));
+        println!("{}", TARGET.format_entry(&fs::read(path)?));
     } else if path.is_dir() {
-        for (index, entry) in TARGET.entries().iter().enumerate() {
+        for (index, entry) in TARGET.corpus_entries().iter().enumerate() {
             fs::write(path.join(format!("seed-{index}")), &entry.input)?;
         }
         if TARGET.name == "node" {

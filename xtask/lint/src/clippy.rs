@@ -23,10 +23,13 @@ pub fn check(tree: &SourceTree) -> anyhow::Result<Vec<Finding>> {
     let kernel = bare_metal(&["--package=rayos-kernel"])?;
     // Checked together with the kernel, the loader's dependencies would get features that need a heap.
     let loader = bare_metal(&["--package=rayos-loader", "--features=bare-metal"])?;
+    let mut workspace = host(&tree.root);
+    // No test builds the fuzzer's program.
+    workspace.arg("--features=rayos-fuzz/libfuzzer");
     // Run both checks in parallel, since checking the kernel uses only one core.
     let (on_host, on_bare_metal) = thread::scope(|scope| {
         let other = scope.spawn(|| [kernel, loader].map(|it| run("clippy for bare metal", it)));
-        (run("clippy", host(&tree.root)), other.join())
+        (run("clippy", workspace), other.join())
     });
     let mut findings = on_host?;
     for result in on_bare_metal.unwrap_or_else(|panic| resume_unwind(panic)) {
