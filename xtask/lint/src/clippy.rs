@@ -24,7 +24,7 @@ pub fn check(tree: &SourceTree) -> anyhow::Result<Vec<Finding>> {
     // Checked together with the kernel, the loader's dependencies would get features that need a heap.
     let loader = bare_metal(&["--package=rayos-loader", "--features=bare-metal"])?;
     let mut workspace = host(&tree.root);
-    // No test builds the fuzzer's program.
+    // The fuzzer's binary requires this feature, and nothing else in CI compiles it.
     workspace.arg("--features=rayos-fuzz/libfuzzer");
     // Run both checks in parallel, since checking the kernel uses only one core.
     let (on_host, on_bare_metal) = thread::scope(|scope| {

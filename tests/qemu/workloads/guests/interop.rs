@@ -114,7 +114,7 @@ fn the_display_shows_the_console_of_linux_and_a_drawing() -> Result<()> {
     node.start("one", &format!("{LINUX} mem=192 display=1024x768 'cmdline=console=ttyS0 quiet cryptomgr.notests pci=off'"))?;
     node.expect_log("one", INIT_MARKER)?;
     node.press("f12")?;
-    // Keys arrive only once the display has switched and the shell has opened its terminal, which its grey banner shows.
+    // Wait for the shell's grey banner: keys that are typed before it appears may be lost.
     node.expect_pixels([170; 3], |count| count >= 1000)?;
     screen::type_line(node.session.machine().context("no machine")?, "paint")?;
     let drawn = node.expect_pixels([255, 64, 1], |count| count >= 128);
