@@ -18,6 +18,8 @@ AREAS = """api_container api_exec api_image api_volume api_network api_healthche
     models_containers models_images models_volumes models_networks""".split()
 LINES = Path(__file__).with_name("expected-failures.txt").read_text().splitlines()
 EXPECTED = {line for line in LINES if line and not line.startswith("#")}
+# Its client waits 4 s for a restart, which an emulated PC may miss. That counts as not passed, but is no surprise.
+MAY_TIME_OUT = "api_container restart_with_low_timeout"
 
 
 class Results:
@@ -33,6 +35,8 @@ class Results:
         path, _, test = report.nodeid.split("::")
         name = f"{Path(path).stem.removesuffix('_test')} {test.removeprefix('test_')}"
         self.has_passed[name] = self.has_passed.get(name, True) and report.passed
+        if name == MAY_TIME_OUT and "(read timeout=4)" in report.longreprtext:
+            EXPECTED.add(name)
         if not report.passed and name not in EXPECTED:
             print(f"\nFAILED {name} ({report.duration:.0f} s)\n{report.longreprtext[-1500:]}", flush=True)
         elif report.when == "call":
