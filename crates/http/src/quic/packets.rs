@@ -408,7 +408,11 @@ impl QuicConnection {
         let has_memory = space.sent.len() * BYTES_PER_PACKET < self.charged + self.streams.charged;
         // Packets in flight to the old address must not delay the path challenge to the new address.
         let has_window = self.in_flight < self.congestion.window() || self.challenge.is_some();
-        space.probes > 0 || has_memory && has_window && self.congestion.next_at <= now
+        // The window may be full of packets that the peer cannot decrypt until it gets lost CRYPTO data. A space with
+        // nothing in flight has no probe timer to end that deadlock, so it may send one packet.
+        let is_handshake_idle = level != EncryptionLevel::Application && space.sent.is_empty();
+        let is_due = self.congestion.next_at <= now;
+        space.probes > 0 || has_memory && (has_window || is_handshake_idle) && is_due
     }
 
     fn build_packet(

@@ -106,6 +106,8 @@ impl QuicConnection {
         QuicError::PROTOCOL.unless(ack.largest < space.next_number)?;
         space.largest_acknowledged = space.largest_acknowledged.max(Some(ack.largest));
         let sample = space.sent.get(&ack.largest).map(|it| now.since(it.at));
+        // A Handshake packet may have waited at the peer for seconds, until a lost ServerHello brought its keys.
+        let sample = sample.filter(|_| level != EncryptionLevel::Handshake);
         if let Some(sample) = sample {
             let delay_us = ack.delay.saturating_mul(1 << self.peer.delay_exponent);
             let delay_us = delay_us.min(self.peer.ack_delay_ms * 1000);
@@ -266,6 +268,16 @@ impl QuicConnection {
         }
         self.pto_count += 1;
         shared.counters.probe_timeouts += 1;
+        self.queue_probes(level);
+        // The spaces share the backoff, so probing them in turns would quadruple each one's interval (6.2.4).
+        for other in [EncryptionLevel::Initial, EncryptionLevel::Handshake] {
+            if other != level && !self.spaces[other as usize].sent.is_empty() {
+                self.queue_probes(other);
+            }
+        }
+    }
+
+    fn queue_probes(&mut self, level: EncryptionLevel) {
         self.spaces[level as usize].probes = 2;
         let oldest = self.spaces[level as usize].sent.values().take(2);
         self.retransmit(level, oldest.flat_map(|it| it.frames.clone()).collect());

@@ -75,11 +75,26 @@ fn every_byte_arrives_over_bad_links_while_keys_change_for_any_seed() {
         let id = rig.open();
         echo(&mut rig, id, 150_000, |_, _| {});
         let counters = rig.counters(SERVER);
-        assert!(
-            counters.key_updates > 1 && counters.packets_lost > 0 && counters.packets_dropped > 0,
-            "{seed}"
-        );
+        assert!(counters.key_updates > 1);
+        // On the better links, all packets of one direction may happen to arrive.
+        if rig.faults_one_in == 8 {
+            assert!(counters.packets_lost > 0 && counters.packets_dropped > 0);
+        }
         rig.expect_empty();
+    }
+}
+
+/// A lost ServerHello must be repeated even if packets that depend on its keys fill the congestion window.
+#[test]
+fn handshake_completes_once_a_bad_link_recovers_for_any_seed() {
+    for seed in seeds(0..80) {
+        let mut rig = Rig::new(seed);
+        rig.faults_one_in = 3;
+        let id = rig.connect("node0.example");
+        rig.until(|rig| rig.now > Instant::ZERO + Duration::from_secs(6));
+        rig.faults_one_in = u64::MAX;
+        rig.until(|rig| rig.streams(CLIENT).state(id) == StreamState::Open);
+        rig.send_request(id, GET);
     }
 }
 
