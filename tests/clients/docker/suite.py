@@ -1,6 +1,7 @@
 """Runs docker-py's integration tests on DOCKER_HOST: suite.py CHECKOUT [PYTEST_OPTION...]
 
-Exactly the tests in expected-failures.txt must not pass. The suite prunes all containers, images, volumes and networks.
+Exactly the tests in expected-failures.txt must not pass, apart from MAY_TIME_OUT.
+The suite prunes all containers, images, volumes and networks.
 """
 
 import os

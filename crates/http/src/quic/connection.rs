@@ -97,6 +97,8 @@ pub struct QuicConnection {
     pub(super) decrypt_failures: u64,
     /// When the last ack-eliciting packet was sent.
     pub(super) sent_at: Option<Instant>,
+    /// When CRYPTO data was last sent in an Initial packet.
+    pub(super) hello_sent_at: Instant,
     pub(super) received_at: Instant,
     pub(super) has_pinged: bool,
     pub(super) closing: Option<Closing>,
@@ -153,6 +155,7 @@ impl QuicConnection {
             pto_count: 0,
             decrypt_failures: 0,
             sent_at: None,
+            hello_sent_at: now,
             received_at: now,
             has_pinged: false,
             closing: None,

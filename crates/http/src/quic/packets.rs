@@ -531,6 +531,10 @@ impl QuicConnection {
         }
         let space = &mut self.spaces[index];
         let bytes = out.len() - start;
+        let has_crypto = matches!(packet.frames[..], [SentFrame::Crypto(_)]);
+        if has_crypto && packet.level == EncryptionLevel::Initial {
+            self.hello_sent_at = now;
+        }
         if !packet.frames.is_empty() {
             space.sent.insert(
                 space.next_number,

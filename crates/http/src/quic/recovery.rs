@@ -105,9 +105,11 @@ impl QuicConnection {
         let space = &mut self.spaces[level as usize];
         QuicError::PROTOCOL.unless(ack.largest < space.next_number)?;
         space.largest_acknowledged = space.largest_acknowledged.max(Some(ack.largest));
-        let sample = space.sent.get(&ack.largest).map(|it| now.since(it.at));
-        // A Handshake packet may have waited at the peer for seconds, until a lost ServerHello brought its keys.
-        let sample = sample.filter(|_| level != EncryptionLevel::Handshake);
+        // A Handshake packet may have waited at the peer for seconds, until a repeated ServerHello brought its keys.
+        let largest = space.sent.get(&ack.largest);
+        let sample = largest
+            .filter(|it| level != EncryptionLevel::Handshake || it.at >= self.hello_sent_at)
+            .map(|it| now.since(it.at));
         if let Some(sample) = sample {
             let delay_us = ack.delay.saturating_mul(1 << self.peer.delay_exponent);
             let delay_us = delay_us.min(self.peer.ack_delay_ms * 1000);
