@@ -93,6 +93,19 @@ fn a_write_outlives_the_caches_of_all_replicas_if_its_writer_lives() {
 }
 
 #[test]
+fn a_node_that_has_left_the_map_with_a_failed_disk_can_attach_and_write() {
+    let (mut sim, id) = sim_with_volume(4);
+    sim.node(3).state().own.disk.as_mut().unwrap().is_writable = false;
+    assert!(sim.run_until(120, |it| !it.node(3).map().nodes.contains_key(&3)));
+    sim.run_on(3, async |it| it.volumes().attach("disk".into()).await)
+        .unwrap();
+    write(&mut sim, 3, id, 7).unwrap();
+    sim.run_for(SETTLE_MILLIS);
+    assert_eq!(read(&mut sim, 3, id), Ok(7));
+    assert_eq!(read(&mut sim, 0, id), Ok(7));
+}
+
+#[test]
 fn a_write_outlives_a_remount_of_all_pools() {
     let (mut sim, id) = sim_with_volume(3);
     write(&mut sim, 0, id, 2).unwrap();

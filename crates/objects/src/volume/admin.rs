@@ -290,7 +290,8 @@ impl VolumeClient<'_> {
     pub async fn attach_to(&self, name: String, number: u8) -> ObjectStoreResult<()> {
         let attached = self.transact(move |node, edit| {
             let mut record = edit.volume(&name)?;
-            if !node.map().nodes.contains_key(&number) {
+            // A node whose disk has failed leaves the map, but it can still write to the replicas of the others.
+            if number != node.number && !node.map().nodes.contains_key(&number) {
                 return Err(ObjectStoreError::NoNode);
             }
             if record.writer != number {

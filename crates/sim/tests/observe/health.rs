@@ -200,6 +200,13 @@ impl Site {
         }
     }
 
+    /// The first sectors of the pages of all block maps.
+    fn map_sectors(&mut self) -> Vec<u64> {
+        let bytes = self.disk(0).durable_contents();
+        POOL.filter(|it| bytes[*it as usize * SECTOR_BYTES..].starts_with(b"RMAP"))
+            .collect()
+    }
+
     fn rot_while_off(&mut self, sectors: Range<u64>) {
         self.lab.world.crash(0);
         self.rot(sectors);
@@ -344,6 +351,32 @@ fn status_names_a_disk_that_fails_or_stalls() {
         Case("full of files", Site::fill_files, "the exchange partition is almost full"),
     ];
     assert_all_are_named(Site::single, &cases);
+}
+
+#[test]
+fn replicas_count_as_failed_only_while_their_block_map_cannot_be_read() {
+    let site = &mut Site::boot(&["observe=off"]);
+    site.start_s3("diststore start --replicas 1");
+    // The commit writes the map, and the reboot drops it from the cache.
+    site.lab.run("storage snapshot data first");
+    site.lab.wait_ms(1000);
+    let sectors = site.map_sectors();
+    site.lab.world.power_cycle(0);
+    site.set_faults(|faults| faults.bad_sectors = sectors);
+    site.lab.wait_ms(5000);
+    site.s3("PUT", "/notes/b", "text");
+    for _ in 0..SECONDS_MAX {
+        site.lab.wait_ms(1000);
+        assert_contains(&site.lab.run("diststore nodes"), "read-only");
+    }
+    assert_contains(&site.problems(), "diststore-");
+    let storage: &Storage = site.lab.world.kernel(0).cx().get();
+    assert_eq!(storage.volumes.view().lost_pages, 0, "the pool is writable");
+
+    site.set_faults(|_| {});
+    site.lab.wait_ms(60_000);
+    site.lab.run("diststore put notes/c text");
+    assert_contains(&site.lab.run("diststore get notes/a"), "text");
 }
 
 #[test]

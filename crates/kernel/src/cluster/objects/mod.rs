@@ -316,7 +316,7 @@ impl Running {
             cx.write_log(
                 Level::Error,
                 "diststore",
-                format_args!("a block map is damaged; storage system delete diststore {name} --force refills this node"),
+                format_args!("a block map cannot be read; if that lasts, storage system delete diststore {name} --force refills this node"),
             );
         } else if damaged > damaged_before && !is_broken {
             cx.write_log(

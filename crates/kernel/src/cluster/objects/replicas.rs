@@ -60,8 +60,8 @@ struct ImageChange {
 pub(super) struct PoolReplicas {
     /// The volume that holds the chunks, and the disk ID by which the cluster map knows this pool.
     volume: Option<(VolumeId, u32)>,
-    /// A disk that is unwritable because a page of its block map is damaged.
-    broken: Option<u32>,
+    /// A block of the chunks whose page of the block map is damaged, which makes the disk unwritable.
+    damaged_map_block: Option<u64>,
     /// The I/O buffers, which are allocated on first use and then reused.
     buffers: Vec<Buffer>,
     requesters: [Option<Requester>; CHUNK_LOCKS_MAX],
@@ -113,6 +113,15 @@ fn request(volume: VolumeId, operation: VolumeOperation, blocks: &Range<u64>) ->
         data: None,
         priority: IoPriority::DEFAULT,
     }
+}
+
+/// Whether the pages that map `block` are intact.
+///
+/// Polling does not wear out a bad disk: the pool caches a failed read until it rechecks the volume.
+fn is_map_readable(volumes: &mut Volumes, volume: VolumeId, block: u64) -> bool {
+    let base = rayos_volumes::ChangeBase::Empty;
+    let listed = volumes.list_changes(volume, base, &mut (block..block + 1), &mut |_, _| {});
+    listed.is_ok()
 }
 
 impl Listing {
@@ -187,14 +196,20 @@ impl PoolReplicas {
         let mut state = node.state();
         if self.volume != found {
             self.volume = found;
+            self.damaged_map_block = None;
             state.replica.damaged.clear();
+        }
+        if let Some((volume, _)) = found {
+            // A disk reports a passing fault with the same error as a bad sector.
+            self.damaged_map_block
+                .take_if(|block| is_map_readable(volumes, volume, *block));
         }
         state.volumes.images = images;
         state.own.disk = found
             .filter(|_| is_durable)
             .map(|(_, id)| ReplicaDiskStatus {
                 id,
-                is_writable: pool.lost_pages == 0 && self.broken != Some(id),
+                is_writable: pool.lost_pages == 0 && self.damaged_map_block.is_none(),
                 // Snapshots share most of what they reference.
                 used_bytes: pool.used_bytes.min(referenced_bytes),
                 free_bytes: pool.free_bytes,
@@ -399,11 +414,12 @@ impl PoolReplicas {
             (Ok(()), Some(stored)) => StampedBlocks::parse(stored).ok_or(ChunkError::Damaged),
             (Ok(()), None) => Ok(StampedBlocks::default()),
             (Err(VolumeError::Damaged { damage }), read) => {
-                if matches!(damage.kind, DamageKind::Map(_)) || read.is_none() {
-                    let current = self
-                        .volume
-                        .filter(|(volume, _)| *volume == done.request.volume);
-                    self.broken = current.map(|(_, disk)| disk);
+                let is_in_map = matches!(damage.kind, DamageKind::Map(_)) || read.is_none();
+                let is_current = self
+                    .volume
+                    .is_some_and(|(volume, _)| volume == done.request.volume);
+                if is_in_map && is_current {
+                    self.damaged_map_block = Some(damage.block);
                 }
                 Err(ChunkError::Damaged)
             }
