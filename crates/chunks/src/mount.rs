@@ -14,7 +14,7 @@ pub(crate) struct IndexLoader {
     stream_slots: SortedMap<u64, usize>,
     /// The next one to read.
     block: u64,
-    /// After damage, the blocks before this one are read one at a time.
+    /// After an error, the blocks before this one are read one at a time.
     careful_until: u64,
     read: Option<PendingIo>,
 }
@@ -39,8 +39,7 @@ impl IndexLoader {
             match read.take_result() {
                 None => return Ok(false),
                 Some(Ok(bytes)) => self.on_read(&bytes),
-                Some(Err(error)) if error.is_damage => self.on_damage(),
-                Some(Err(error)) => return Err(error),
+                Some(Err(error)) => self.on_error(error)?,
             }
         }
         if self.block == SEGMENT_TABLE.end_block() {
@@ -81,14 +80,17 @@ impl IndexLoader {
         }
     }
 
-    fn on_damage(&mut self) {
+    fn on_error(&mut self, error: ChunkIoError) -> Result<(), ChunkIoError> {
         if !self.is_careful() {
             self.careful_until = self.block + SEGMENT_BLOCKS;
         } else if self.block.is_multiple_of(PAGE_COPIES) {
             self.block += 1;
-        } else {
+        } else if error.is_damage {
             self.load_page(&[0; BLOCK_BYTES]);
+        } else {
+            return Err(error);
         }
+        Ok(())
     }
 
     fn load_page(&mut self, page: &[u8]) {

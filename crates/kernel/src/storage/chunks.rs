@@ -15,7 +15,7 @@ use rayos_chunks::{
     Chunk, ChunkIoError, ChunkIoResult, ChunkOperation, ChunkStore, Cursor, PoolSpace, VOLUME_BYTES,
 };
 use rayos_volumes::{
-    BLOCK_BYTES, VolumeCaller, VolumeError, VolumeId, VolumeOperation, VolumeOwner,
+    BLOCK_BYTES, DamageKind, VolumeCaller, VolumeError, VolumeId, VolumeOperation, VolumeOwner,
 };
 
 uses!(Chunks: Storage);
@@ -29,6 +29,9 @@ const REQUESTS_MAX: usize = 4;
 const PRIORITY: IoPriority = IoPriority::best_effort(7);
 /// An idle store looks at the pool only this often, because most ticks are those of other work.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// A passing fault of a disk looks like a bad sector, and the store deletes what is lost. So read errors count only once
+/// the volume has failed the pool's rechecks for this long.
+const LOST_AFTER: Duration = Duration::from_secs(600);
 
 pub struct Chunks {
     pub store: ChunkStore,
@@ -37,6 +40,7 @@ pub struct Chunks {
     has_started: bool,
     was_pool_ready: bool,
     check_at: Instant,
+    damaged_since: Option<Instant>,
     running: Vec<(PoolReply, Sender<ChunkIoResult>)>,
 }
 
@@ -47,17 +51,24 @@ enum PoolReply {
 }
 
 impl PoolReply {
-    fn take_result(&self) -> Option<ChunkIoResult> {
+    fn take_result(&self, damaged_for: Duration) -> Option<ChunkIoResult> {
         let result = match self {
             Self::Creation(reply) => reply.try_recv()?.ok()?.map(|()| Vec::new()),
             Self::Read(reply) => reply.try_recv()?.ok()?.map(|it| it.bytes().to_vec()),
             Self::Other(reply) => reply.try_recv()?.ok()?.map(|_| Vec::new()),
         };
         Some(result.map_err(|error| ChunkIoError {
-            is_damage: matches!(error, VolumeError::Damaged { .. }),
+            is_damage: is_loss(&error, damaged_for),
             text: error.to_string(),
         }))
     }
+}
+
+fn is_loss(error: &VolumeError, damaged_for: Duration) -> bool {
+    let VolumeError::Damaged { damage } = error else {
+        return false;
+    };
+    !matches!(damage.kind, DamageKind::Unreadable(_)) || damaged_for >= LOST_AFTER
 }
 
 fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
@@ -67,6 +78,7 @@ fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
         has_started: false,
         was_pool_ready: false,
         check_at: Instant::ZERO,
+        damaged_since: None,
         running: Vec::new(),
     })
 }
@@ -111,6 +123,8 @@ impl Chunks {
             .iter()
             .any(|(it, _)| matches!(it, PoolReply::Creation(_)));
         let volume = found.ok().filter(|_| !is_creating);
+        let is_damaged = volume.is_some_and(|it| volumes.is_damaged(it));
+        self.damaged_since = is_damaged.then_some(self.damaged_since.unwrap_or(cx.now()));
         self.store.step(has_pool.then(|| PoolSpace {
             size_bytes: volumes.view().size_bytes,
             free_bytes: volumes.writable_blocks() * BLOCK_BYTES as u64,
@@ -167,8 +181,11 @@ impl Subsystem for Chunks {
     fn step(&mut self, cx: &mut KernelContext) {
         self.client.step(cx);
         let running_count = self.running.len();
+        let damaged_for = self
+            .damaged_since
+            .map_or(Duration::ZERO, |it| cx.now().since(it));
         self.running.retain(|(reply, sender)| {
-            let Some(result) = reply.take_result() else {
+            let Some(result) = reply.take_result(damaged_for) else {
                 return true;
             };
             sender.send_replace(result);

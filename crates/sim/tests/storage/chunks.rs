@@ -2,11 +2,12 @@
 
 use crate::api::lab::Lab;
 use crate::assert_contains;
+use rayos_base::disk::SECTOR_BYTES;
 use rayos_base::time::Duration;
 use rayos_chunks::{ChunkStore, Cursor, Direction, TimeRange};
 use rayos_kernel::registry::Lookup;
 use rayos_kernel::storage::chunks::Chunks;
-use rayos_sim::DiskMode;
+use rayos_sim::{DiskFaults, DiskMode};
 use std::task::Poll;
 
 const STREAM: &str = "logs/test/raw";
@@ -26,6 +27,22 @@ fn append(lab: &mut Lab, text: &str, flush_within_secs: u64) {
 
 fn read_after_power_cycle(lab: &mut Lab) -> Vec<String> {
     lab.world.power_cycle(0);
+    read(lab)
+}
+
+/// Makes the sectors that contain `text` unreadable.
+fn break_sectors_with(lab: &mut Lab, text: &str) {
+    let disk = &mut lab.world.machine(0).disks[0];
+    let mut faults = DiskFaults::default();
+    for (sector, bytes) in (0..).zip(disk.durable_contents().chunks(SECTOR_BYTES)) {
+        if bytes != [0; SECTOR_BYTES] && String::from_utf8_lossy(bytes).contains(text) {
+            faults.bad_sectors.push(sector);
+        }
+    }
+    disk.set_faults(faults);
+}
+
+fn read(lab: &mut Lab) -> Vec<String> {
     let mut cursor = Cursor::new(STREAM, TimeRange::ALL, Direction::Forward);
     let mut texts = Vec::new();
     for _ in 0..100 {
@@ -50,6 +67,28 @@ fn a_chunk_is_durable_when_due_and_after_a_power_off() {
     lab.world.feed(0, b"poweroff\n");
     lab.wait_ms(2000);
     assert_eq!(read_after_power_cycle(&mut lab), ["due", "early"]);
+}
+
+#[test]
+fn unreadable_history_is_deleted_only_if_the_fault_lasts() {
+    const TEXT: &str = "a precious line";
+    // The name of the stream is in the index.
+    for broken in [STREAM, TEXT] {
+        for (fault_secs, expected) in [(60, vec![TEXT]), (660, vec![])] {
+            let mut lab = Lab::boot(&["observe=off"]);
+            append(&mut lab, TEXT, 1);
+            lab.wait_ms(10_000);
+            lab.world.power_cycle(0);
+            break_sectors_with(&mut lab, broken);
+            assert!(read(&mut lab).is_empty());
+            lab.wait_ms(fault_secs * 1000);
+            assert!(read(&mut lab).is_empty());
+            lab.wait_ms(1000);
+            lab.world.machine(0).disks[0].set_faults(DiskFaults::default());
+            lab.wait_ms(20_000);
+            assert_eq!(read(&mut lab), expected, "{broken}, {fault_secs} s");
+        }
+    }
 }
 
 #[test]
