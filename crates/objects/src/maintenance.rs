@@ -41,6 +41,17 @@ impl ObjectNode {
         }
     }
 
+    /// The nodes of the map and the primaries of volumes, which need no working disk of their own.
+    pub fn participants(&self) -> Vec<u8> {
+        let mut nodes = Vec::from_iter(self.map().nodes.keys().copied());
+        for record in self.volumes().list().values() {
+            if !nodes.contains(&record.primary) {
+                nodes.push(record.primary);
+            }
+        }
+        nodes
+    }
+
     pub fn is_scrubbing(&self) -> bool {
         let own = self.state().own;
         own.unscrubbed.count() + own.unscrubbed_volumes > 0
@@ -56,13 +67,14 @@ impl ObjectNode {
     /// While clients are active, sleeps so that the repair that began at `started_at` takes at most half of the time.
     pub(crate) async fn yield_to_users(&self, started_at: Instant) {
         let has_users = |node: &u8| self.heartbeat_of(*node).is_some_and(|it| it.has_users);
-        if self.map().nodes.keys().any(has_users) {
+        if self.participants().iter().any(has_users) {
             self.tasks.sleep(self.now().since(started_at)).await;
         }
     }
 
     pub(crate) fn broadcast_heartbeat(&self) {
         let map = self.map();
+        let participants = self.participants();
         let now = self.now();
         let state = &mut *self.state();
         state.own.damaged = ShardSet::default();
@@ -84,7 +96,7 @@ impl ObjectNode {
                 peer.disconnect();
             }
             peer.send(0, ReplicaMessage::Heartbeat(state.own));
-            peer.is_up || map.nodes.contains_key(node)
+            peer.is_up || participants.contains(node)
         });
     }
 

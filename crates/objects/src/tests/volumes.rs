@@ -103,6 +103,7 @@ fn a_node_that_has_left_the_map_with_a_failed_disk_can_attach_and_write() {
     sim.run_for(SETTLE_MILLIS);
     assert_eq!(read(&mut sim, 3, id), Ok(7));
     assert_eq!(read(&mut sim, 0, id), Ok(7));
+    assert_eq!(sim.node(0).participants(), [0, 1, 2, 3]);
 }
 
 #[test]
@@ -451,6 +452,26 @@ fn a_lost_block_stops_no_copy_and_fails_to_read_until_it_is_overwritten() {
     assert_eq!(read(&mut sim, 0, id), Err(ObjectStoreError::Lost));
     fill(&mut sim, id, 0..1, 8).unwrap();
     sim.node(0).start_scrub();
+    settle(&mut sim);
+}
+
+#[test]
+fn a_passing_read_error_of_all_sources_loses_no_block() {
+    let (mut sim, id) = sim_with_volume(3);
+    fill(&mut sim, id, 0..1, 7).unwrap();
+    for _ in 0..2 {
+        settle(&mut sim);
+        sim.run_for(60_000);
+        damage(&mut sim, 0, id, 0);
+        damage(&mut sim, 1, id, 0);
+        sim.wipe(2);
+        sim.boot(2);
+        sim.run_for(20_000);
+        for host in &mut sim.hosts[..2] {
+            let image = host.pool.images.get_mut(&id).unwrap();
+            image.get_mut(&0).unwrap().is_damaged = false;
+        }
+    }
     settle(&mut sim);
 }
 

@@ -1,6 +1,6 @@
 //! Walks through the changed blocks of an image, and copies or compares them.
 
-use super::session::{Link, Session, SessionPhase};
+use super::session::{Link, Session, SessionPhase, UnreadableBlock};
 use super::{
     ALL_BLOCKS, COPIES_MAX, ChangeBase, ImageOperation, VolumeCall, VolumeReply, WriteKind, pieces,
 };
@@ -16,6 +16,8 @@ use rayos_base::time::{Duration, Instant};
 
 /// For how long a copy waits for a silent node that may have the last intact replica of a block.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(600);
+/// For how long a copy retries a block that no source can read. A passing fault of a disk looks like a bad sector.
+const LOST_AFTER: Duration = Duration::from_secs(30);
 
 /// Asks a replica where one of its images has changed.
 #[derive(Clone, Copy)]
@@ -187,12 +189,15 @@ impl Session {
                     self.node.state().counters.copied += 1;
                     match self.read_piece(sources, image, &mut piece).await {
                         Err(ObjectStoreError::Lost) if !is_urgent => {
+                            self.check_loss_has_lasted(image, piece.start)?;
                             self.accept_loss(sources, image).await?;
                             reply.data = Rc::new(vec![0; BLOCK_BYTES]);
                             ImageOperation::Write(piece, WriteKind::Poison)
                         }
                         read => {
                             (source, reply) = read?;
+                            let mut unreadable = self.data.shared.unreadable.borrow_mut();
+                            unreadable.take_if(|it| it.image == image && piece.contains(&it.block));
                             ImageOperation::Write(piece, kind)
                         }
                     }
@@ -232,6 +237,21 @@ impl Session {
                 result => return result,
             }
         }
+    }
+
+    /// Fails until `LOST_AFTER` has passed since the first unreadable block. Further ones add no delay.
+    fn check_loss_has_lasted(&self, image: u64, block: u64) -> ObjectStoreResult<()> {
+        let now = self.node.now();
+        let mut unreadable = self.data.shared.unreadable.borrow_mut();
+        let first = unreadable.get_or_insert(UnreadableBlock {
+            image,
+            block,
+            since: now,
+        });
+        if now.since(first.since) < LOST_AFTER {
+            return Err(ObjectStoreError::Lost);
+        }
+        Ok(())
     }
 
     /// Reports a block that no source can read. Fails while another holder may return with it, because a finished copy

@@ -70,6 +70,15 @@ pub(super) struct SessionShared {
     pub lock: RangeLock,
     /// The images that replicas have reported as missing or beyond repair.
     pub bad_images: RefCell<Vec<(ShardMember, u64)>>,
+    /// The first block that a copy has failed to read from all sources, until a copy reads it.
+    pub unreadable: RefCell<Option<UnreadableBlock>>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct UnreadableBlock {
+    pub image: u64,
+    pub block: u64,
+    pub since: Instant,
 }
 
 /// Holds no node, because the node's state holds it.

@@ -418,9 +418,9 @@ fn drain(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
 
 fn scrub(_: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
     run(cx, async move |node| {
-        let map = node.map();
+        let participants = node.participants();
         let mut count = 0;
-        for number in map.nodes.keys() {
+        for number in &participants {
             let is_started = node.send_operation(*number, ChunkOperation::Scrub).await;
             if is_started {
                 count += 1;
@@ -428,7 +428,7 @@ fn scrub(_: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
         }
         Ok(format!(
             "scrubbing on {count} of {} nodes; see diststore nodes",
-            map.nodes.len()
+            participants.len()
         ))
     })
 }

@@ -196,11 +196,10 @@ impl PoolReplicas {
         let mut state = node.state();
         if self.volume != found {
             self.volume = found;
-            self.damaged_map_block = None;
             state.replica.damaged.clear();
         }
         if let Some((volume, _)) = found {
-            // A disk reports a passing fault with the same error as a bad sector.
+            // A disk reports a passing fault with the same error as a bad sector. A new volume passes too.
             self.damaged_map_block
                 .take_if(|block| is_map_readable(volumes, volume, *block));
         }
