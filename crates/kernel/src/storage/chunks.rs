@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use core::task::Poll;
 use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::oneshot::{Receiver, Sender};
+use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
 use rayos_block::IoPriority;
 use rayos_chunks::{
@@ -29,9 +30,10 @@ const REQUESTS_MAX: usize = 4;
 const PRIORITY: IoPriority = IoPriority::best_effort(7);
 /// An idle store looks at the pool only this often, because most ticks are those of other work.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// A passing fault of a disk looks like a bad sector, and the store deletes what is lost. So read errors count only once
-/// the volume has failed the pool's rechecks for this long.
-const LOST_AFTER: Duration = Duration::from_secs(600);
+/// A passing fault of a disk looks like a bad sector, and the store deletes what is lost. So a block must fail again
+/// after this long. New metrics may have to wait in memory meanwhile.
+const LOST_AFTER: Duration = Duration::from_secs(30);
+const UNREADABLE_BLOCKS_MAX: usize = 1024;
 
 pub struct Chunks {
     pub store: ChunkStore,
@@ -40,7 +42,7 @@ pub struct Chunks {
     has_started: bool,
     was_pool_ready: bool,
     check_at: Instant,
-    damaged_since: Option<Instant>,
+    unreadable: UnreadableBlocks,
     running: Vec<(PoolReply, Sender<ChunkIoResult>)>,
 }
 
@@ -51,24 +53,34 @@ enum PoolReply {
 }
 
 impl PoolReply {
-    fn take_result(&self, damaged_for: Duration) -> Option<ChunkIoResult> {
-        let result = match self {
+    fn take_result(&self) -> Option<Result<Vec<u8>, VolumeError>> {
+        Some(match self {
             Self::Creation(reply) => reply.try_recv()?.ok()?.map(|()| Vec::new()),
             Self::Read(reply) => reply.try_recv()?.ok()?.map(|it| it.bytes().to_vec()),
             Self::Other(reply) => reply.try_recv()?.ok()?.map(|_| Vec::new()),
-        };
-        Some(result.map_err(|error| ChunkIoError {
-            is_damage: is_loss(&error, damaged_for),
-            text: error.to_string(),
-        }))
+        })
     }
 }
 
-fn is_loss(error: &VolumeError, damaged_for: Duration) -> bool {
-    let VolumeError::Damaged { damage } = error else {
-        return false;
-    };
-    !matches!(damage.kind, DamageKind::Unreadable(_)) || damaged_for >= LOST_AFTER
+/// When each block has first failed to read since the volume was last intact.
+#[derive(Default)]
+struct UnreadableBlocks(SortedMap<u64, Instant>);
+
+impl UnreadableBlocks {
+    /// Returns whether the error means that data is lost.
+    fn on_error(&mut self, now: Instant, error: &VolumeError) -> bool {
+        let VolumeError::Damaged { damage } = error else {
+            return false;
+        };
+        if !matches!(damage.kind, DamageKind::Unreadable(_)) {
+            return true;
+        }
+        let first_at = self.0.get(&damage.block).copied();
+        if first_at.is_none() && self.0.len() < UNREADABLE_BLOCKS_MAX {
+            self.0.insert(damage.block, now);
+        }
+        first_at.is_some_and(|it| now.since(it) >= LOST_AFTER)
+    }
 }
 
 fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
@@ -78,7 +90,7 @@ fn new(cx: &mut KernelContext) -> Box<dyn Subsystem> {
         has_started: false,
         was_pool_ready: false,
         check_at: Instant::ZERO,
-        damaged_since: None,
+        unreadable: UnreadableBlocks::default(),
         running: Vec::new(),
     })
 }
@@ -123,8 +135,9 @@ impl Chunks {
             .iter()
             .any(|(it, _)| matches!(it, PoolReply::Creation(_)));
         let volume = found.ok().filter(|_| !is_creating);
-        let is_damaged = volume.is_some_and(|it| volumes.is_damaged(it));
-        self.damaged_since = is_damaged.then_some(self.damaged_since.unwrap_or(cx.now()));
+        if !volume.is_some_and(|it| volumes.is_damaged(it)) {
+            self.unreadable = UnreadableBlocks::default();
+        }
         self.store.step(has_pool.then(|| PoolSpace {
             size_bytes: volumes.view().size_bytes,
             free_bytes: volumes.writable_blocks() * BLOCK_BYTES as u64,
@@ -181,14 +194,14 @@ impl Subsystem for Chunks {
     fn step(&mut self, cx: &mut KernelContext) {
         self.client.step(cx);
         let running_count = self.running.len();
-        let damaged_for = self
-            .damaged_since
-            .map_or(Duration::ZERO, |it| cx.now().since(it));
         self.running.retain(|(reply, sender)| {
-            let Some(result) = reply.take_result(damaged_for) else {
+            let Some(result) = reply.take_result() else {
                 return true;
             };
-            sender.send_replace(result);
+            sender.send_replace(result.map_err(|error| ChunkIoError {
+                is_damage: self.unreadable.on_error(cx.now(), &error),
+                text: error.to_string(),
+            }));
             false
         });
         let has_completions = self.running.len() < running_count;

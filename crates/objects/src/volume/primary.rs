@@ -318,7 +318,8 @@ impl Primary {
         session.evict_rebooted();
         self.maybe_checkpoint(&session);
         let Ok(record) = session.record() else { return };
-        if !session.due_repairs(&record).is_empty() {
+        let needs_repair = !session.due_repairs(&record).is_empty();
+        if needs_repair {
             let session = session.clone();
             let repair = async move |_: &Rc<Self>, _| {
                 let mut result = Ok(());
@@ -329,8 +330,11 @@ impl Primary {
             };
             self.maybe_start(node, |it| &mut it.repairing, REPAIR_BACKOFF_MAX, repair);
         }
-        // A replica that is catching up would be left out.
         let is_repairing = self.state().repairing.running.used_permits() > 0;
+        if !needs_repair && !is_repairing {
+            self.shared.unreadable.take();
+        }
+        // A replica that is catching up would be left out.
         if self.state().wants_scrub && !is_repairing {
             let scrub = async move |primary: &Rc<Self>, _| primary.scrub(session).await;
             self.maybe_start(node, |it| &mut it.scrubbing, REPAIR_BACKOFF_MAX, scrub);

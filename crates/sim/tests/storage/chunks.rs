@@ -74,7 +74,7 @@ fn unreadable_history_is_deleted_only_if_the_fault_lasts() {
     const TEXT: &str = "a precious line";
     // The name of the stream is in the index.
     for broken in [STREAM, TEXT] {
-        for (fault_secs, expected) in [(60, vec![TEXT]), (660, vec![])] {
+        for (fault_secs, expected) in [(15, vec![TEXT]), (60, vec![])] {
             let mut lab = Lab::boot(&["observe=off"]);
             append(&mut lab, TEXT, 1);
             lab.wait_ms(10_000);
