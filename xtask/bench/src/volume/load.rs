@@ -21,11 +21,13 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(60);
 /// One request at a time: with a queue, fio flushes more often than it is told to.
 const FIO_COMMAND: &str = "fio --name=load --filename=/dev/vda --size=64M --direct=1 --ioengine=psync --end_fsync=1 --randrepeat=0 --refill_buffers --thread --clocksource=clock_gettime --minimal";
 
+/// The RAM disk keeps no owners, and PostgreSQL must own its files.
 const START_POSTGRES: &str = "mkdir -p /etc /var/run/postgresql
 chmod 777 / /var/run/postgresql /dev/null
 echo postgres:x:999:999::/:/bin/sh >/etc/passwd
 /sbin/mkfs.ext4 -qF -b 4096 -E nodiscard,lazy_itable_init=0 /dev/vda 256M
 mount -t ext4 /dev/vda /mnt
+chown -R 999:999 /data
 mv /data /mnt
 sync
 start-stop-daemon -S -c postgres -x /usr/lib/postgresql/*/bin/postgres -- -D /mnt/data >/log 2>&1 &
