@@ -54,7 +54,9 @@ impl ObjectNode {
 
     pub fn is_scrubbing(&self) -> bool {
         let own = self.state().own;
-        own.unscrubbed.count() + own.unscrubbed_volumes > 0
+        // A node outside the map has no shards, and does not clear `unscrubbed` while its disk is unwritable.
+        let is_in_map = self.map().nodes.contains_key(&self.number);
+        (is_in_map && own.unscrubbed.count() > 0) || own.unscrubbed_volumes > 0
     }
 
     pub fn start_scrub(&self) {

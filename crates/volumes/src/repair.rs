@@ -1,6 +1,6 @@
 //! Repairs that succeed once a disk works again.
 //!
-//! A disk reports a passing fault with the same error as a bad sector, so only another attempt tells them apart.
+//! A disk reports a transient fault with the same error as a bad sector, so only another attempt tells them apart.
 //! The caller decides how often to try.
 
 use crate::{Phase, ScrubMode, VolumeError, Volumes};

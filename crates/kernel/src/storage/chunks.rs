@@ -6,6 +6,7 @@ use crate::subsystem::{KernelContext, Subsystem, SubsystemEntry, TaskContext, us
 use alloc::boxed::Box;
 use alloc::string::ToString;
 use alloc::vec::Vec;
+use core::ops::Range;
 use core::task::Poll;
 use rayos_base::measurement::MeasurementVisitor;
 use rayos_base::oneshot::{Receiver, Sender};
@@ -30,8 +31,8 @@ const REQUESTS_MAX: usize = 4;
 const PRIORITY: IoPriority = IoPriority::best_effort(7);
 /// An idle store looks at the pool only this often, because most ticks are those of other work.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// A passing fault of a disk looks like a bad sector, and the store deletes what is lost. So a block must fail again
-/// after this long. New metrics may have to wait in memory meanwhile.
+/// A transient disk fault looks like a bad sector, and the store deletes lost data. So a block counts as lost only if
+/// it fails again after this long. New metrics may have to wait in memory meanwhile.
 const LOST_AFTER: Duration = Duration::from_secs(30);
 const UNREADABLE_BLOCKS_MAX: usize = 1024;
 
@@ -43,7 +44,13 @@ pub struct Chunks {
     was_pool_ready: bool,
     check_at: Instant,
     unreadable: UnreadableBlocks,
-    running: Vec<(PoolReply, Sender<ChunkIoResult>)>,
+    running: Vec<RunningRequest>,
+}
+
+struct RunningRequest {
+    blocks: Range<u64>,
+    reply: PoolReply,
+    sender: Sender<ChunkIoResult>,
 }
 
 enum PoolReply {
@@ -62,11 +69,16 @@ impl PoolReply {
     }
 }
 
-/// When each block has first failed to read since the volume was last intact.
+/// The time of the first read error of each block. It is forgotten once the block or the whole volume is intact.
 #[derive(Default)]
 struct UnreadableBlocks(SortedMap<u64, Instant>);
 
 impl UnreadableBlocks {
+    /// Records that `blocks` were read, overwritten or discarded.
+    fn on_success(&mut self, blocks: &Range<u64>) {
+        self.0.retain(|block, _| !blocks.contains(block));
+    }
+
     /// Returns whether the error means that data is lost.
     fn on_error(&mut self, now: Instant, error: &VolumeError) -> bool {
         let VolumeError::Damaged { damage } = error else {
@@ -133,7 +145,7 @@ impl Chunks {
         let is_creating = self
             .running
             .iter()
-            .any(|(it, _)| matches!(it, PoolReply::Creation(_)));
+            .any(|it| matches!(it.reply, PoolReply::Creation(_)));
         let volume = found.ok().filter(|_| !is_creating);
         if !volume.is_some_and(|it| volumes.is_damaged(it)) {
             self.unreadable = UnreadableBlocks::default();
@@ -151,8 +163,18 @@ impl Chunks {
             && self.client.has_capacity(cx)
             && let Some(request) = self.store.next_request()
         {
+            let blocks = match &request.operation {
+                ChunkOperation::Read(blocks)
+                | ChunkOperation::Write(blocks, _)
+                | ChunkOperation::Discard(blocks) => blocks.clone(),
+                ChunkOperation::Create | ChunkOperation::Flush => 0..0,
+            };
             let reply = self.submit(cx, volume.unwrap_or_default(), request.operation);
-            self.running.push((reply, request.reply));
+            self.running.push(RunningRequest {
+                blocks,
+                reply,
+                sender: request.reply,
+            });
         }
     }
 
@@ -194,14 +216,18 @@ impl Subsystem for Chunks {
     fn step(&mut self, cx: &mut KernelContext) {
         self.client.step(cx);
         let running_count = self.running.len();
-        self.running.retain(|(reply, sender)| {
-            let Some(result) = reply.take_result() else {
+        self.running.retain(|request| {
+            let Some(result) = request.reply.take_result() else {
                 return true;
             };
-            sender.send_replace(result.map_err(|error| ChunkIoError {
+            if result.is_ok() {
+                self.unreadable.on_success(&request.blocks);
+            }
+            let result = result.map_err(|error| ChunkIoError {
                 is_damage: self.unreadable.on_error(cx.now(), &error),
                 text: error.to_string(),
-            }));
+            });
+            request.sender.send_replace(result);
             false
         });
         let has_completions = self.running.len() < running_count;
@@ -253,5 +279,36 @@ impl Subsystem for Chunks {
 
     fn is_quiesced(&self, _: &KernelContext) -> bool {
         self.store.is_durable() || !self.store.is_persistent()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rayos_base::disk::DiskError;
+    use rayos_block::IoError;
+    use rayos_volumes::VolumeDamage;
+
+    fn read_error(block: u64) -> VolumeError {
+        let error = IoError::Disk(DiskError::Device { sector: 0 });
+        let damage = VolumeDamage {
+            block,
+            sector: 0,
+            disk: 0,
+            kind: DamageKind::Unreadable(error),
+        };
+        VolumeError::Damaged { damage }
+    }
+
+    #[test]
+    fn a_block_that_was_read_between_two_errors_is_not_lost() {
+        let mut unreadable = UnreadableBlocks::default();
+        for block in [1, 2] {
+            assert!(!unreadable.on_error(Instant::ZERO, &read_error(block)));
+        }
+        unreadable.on_success(&(0..2));
+        let later = Instant::ZERO + LOST_AFTER;
+        assert!(!unreadable.on_error(later, &read_error(1)));
+        assert!(unreadable.on_error(later, &read_error(2)));
     }
 }

@@ -5,6 +5,7 @@ use super::simulation::Simulation;
 use super::{create, read, sim_with_volume, write};
 use crate::chunk::BLOCK_BYTES;
 use crate::error::{ObjectStoreError, ObjectStoreResult};
+use crate::peer::ChunkOperation;
 use std::ops::Range;
 
 /// Long enough for a checkpoint, and for the collection of images.
@@ -92,8 +93,8 @@ fn a_write_outlives_the_caches_of_all_replicas_if_its_writer_lives() {
     assert_eq!(read(&mut sim, 0, id), Ok(7));
 }
 
-#[test]
-fn a_node_that_has_left_the_map_with_a_failed_disk_can_attach_and_write() {
+/// Node 3 leaves the map because its disk fails, then attaches the volume and writes 7.
+fn sim_with_primary_outside_the_map() -> (Simulation, u64) {
     let (mut sim, id) = sim_with_volume(4);
     sim.node(3).state().own.disk.as_mut().unwrap().is_writable = false;
     assert!(sim.run_until(120, |it| !it.node(3).map().nodes.contains_key(&3)));
@@ -101,9 +102,28 @@ fn a_node_that_has_left_the_map_with_a_failed_disk_can_attach_and_write() {
         .unwrap();
     write(&mut sim, 3, id, 7).unwrap();
     sim.run_for(SETTLE_MILLIS);
+    (sim, id)
+}
+
+#[test]
+fn a_node_that_has_left_the_map_with_a_failed_disk_can_attach_and_write() {
+    let (mut sim, id) = sim_with_primary_outside_the_map();
     assert_eq!(read(&mut sim, 3, id), Ok(7));
     assert_eq!(read(&mut sim, 0, id), Ok(7));
     assert_eq!(sim.node(0).participants(), [0, 1, 2, 3]);
+}
+
+#[test]
+fn a_primary_outside_the_map_scrubs_its_volume_and_finishes() {
+    let (mut sim, id) = sim_with_primary_outside_the_map();
+    damage(&mut sim, 1, id, 0);
+    sim.run_on(0, async |node| {
+        for number in node.participants() {
+            assert!(node.send_operation(number, ChunkOperation::Scrub).await);
+        }
+    });
+    assert!(sim.run_until(60, |it| !it.node(3).is_scrubbing()));
+    assert!(!sim.hosts[1].pool.images[&id][&0].is_damaged);
 }
 
 #[test]
@@ -455,24 +475,49 @@ fn a_lost_block_stops_no_copy_and_fails_to_read_until_it_is_overwritten() {
     settle(&mut sim);
 }
 
+/// Has node 2 try for 20 s to copy block 0, which neither source can read.
+fn copy_from_unreadable_sources(sim: &mut Simulation, id: u64) {
+    damage(sim, 0, id, 0);
+    damage(sim, 1, id, 0);
+    sim.wipe(2);
+    sim.boot(2);
+    sim.run_for(20_000);
+}
+
+fn make_sources_readable(sim: &mut Simulation, id: u64) {
+    for host in &mut sim.hosts[..2] {
+        let image = host.pool.images.get_mut(&id).unwrap();
+        image.get_mut(&0).unwrap().is_damaged = false;
+    }
+}
+
 #[test]
-fn a_passing_read_error_of_all_sources_loses_no_block() {
+fn a_transient_read_error_of_all_sources_loses_no_block() {
     let (mut sim, id) = sim_with_volume(3);
     fill(&mut sim, id, 0..1, 7).unwrap();
     for _ in 0..2 {
         settle(&mut sim);
         sim.run_for(60_000);
-        damage(&mut sim, 0, id, 0);
-        damage(&mut sim, 1, id, 0);
-        sim.wipe(2);
-        sim.boot(2);
-        sim.run_for(20_000);
-        for host in &mut sim.hosts[..2] {
-            let image = host.pool.images.get_mut(&id).unwrap();
-            image.get_mut(&0).unwrap().is_damaged = false;
-        }
+        copy_from_unreadable_sources(&mut sim, id);
+        make_sources_readable(&mut sim, id);
     }
     settle(&mut sim);
+}
+
+#[test]
+fn an_unreadable_block_that_was_discarded_does_not_shorten_the_next_wait() {
+    let (mut sim, id) = sim_with_volume(3);
+    fill(&mut sim, id, 0..1, 7).unwrap();
+    settle(&mut sim);
+    copy_from_unreadable_sources(&mut sim, id);
+    discard(&mut sim, id, 0..1);
+    settle(&mut sim);
+    fill(&mut sim, id, 0..1, 8).unwrap();
+    settle(&mut sim);
+    copy_from_unreadable_sources(&mut sim, id);
+    make_sources_readable(&mut sim, id);
+    settle(&mut sim);
+    assert_eq!(read(&mut sim, 2, id), Ok(8));
 }
 
 #[test]

@@ -16,7 +16,7 @@ use rayos_base::time::{Duration, Instant};
 
 /// For how long a copy waits for a silent node that may have the last intact replica of a block.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(600);
-/// For how long a copy retries a block that no source can read. A passing fault of a disk looks like a bad sector.
+/// How long a copy retries a block that no source can read. A transient disk fault looks like a bad sector.
 const LOST_AFTER: Duration = Duration::from_secs(30);
 
 /// Asks a replica where one of its images has changed.

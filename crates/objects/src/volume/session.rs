@@ -70,7 +70,7 @@ pub(super) struct SessionShared {
     pub lock: RangeLock,
     /// The images that replicas have reported as missing or beyond repair.
     pub bad_images: RefCell<Vec<(ShardMember, u64)>>,
-    /// The first block that a copy has failed to read from all sources, until a copy reads it or the repairs end.
+    /// The first block that a copy could not read from any source. Cleared when a copy reads it, or no repair is left.
     pub unreadable: RefCell<Option<UnreadableBlock>>,
 }
 

@@ -92,6 +92,23 @@ fn unreadable_history_is_deleted_only_if_the_fault_lasts() {
 }
 
 #[test]
+fn two_transient_faults_delete_no_history() {
+    const TEXT: &str = "a precious line";
+    let mut lab = Lab::boot(&["observe=off"]);
+    append(&mut lab, TEXT, 1);
+    lab.wait_ms(10_000);
+    lab.world.power_cycle(0);
+    for _ in 0..2 {
+        break_sectors_with(&mut lab, TEXT);
+        assert!(read(&mut lab).is_empty());
+        lab.world.machine(0).disks[0].set_faults(DiskFaults::default());
+        // Only the pool's recheck reads the block meanwhile.
+        lab.wait_ms(60_000);
+    }
+    assert_eq!(read(&mut lab), [TEXT]);
+}
+
+#[test]
 fn history_starts_anew_after_its_volume_is_deleted() {
     let mut lab = Lab::boot(&[""]);
     append(&mut lab, "old", 1);

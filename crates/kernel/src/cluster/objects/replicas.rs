@@ -60,7 +60,7 @@ struct ImageChange {
 pub(super) struct PoolReplicas {
     /// The volume that holds the chunks, and the disk ID by which the cluster map knows this pool.
     volume: Option<(VolumeId, u32)>,
-    /// A block of the chunks whose page of the block map is damaged, which makes the disk unwritable.
+    /// The first block covered by a damaged page of that volume's block map. The disk is unwritable while this is set.
     damaged_map_block: Option<u64>,
     /// The I/O buffers, which are allocated on first use and then reused.
     buffers: Vec<Buffer>,
@@ -199,7 +199,7 @@ impl PoolReplicas {
             state.replica.damaged.clear();
         }
         if let Some((volume, _)) = found {
-            // A disk reports a passing fault with the same error as a bad sector. A new volume passes too.
+            // The fault may have been transient, or the volume may have been replaced.
             self.damaged_map_block
                 .take_if(|block| is_map_readable(volumes, volume, *block));
         }
