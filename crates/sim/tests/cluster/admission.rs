@@ -9,6 +9,7 @@ use rayos_sim::segment::Segment;
 use rayos_sim::{DiskSettings, Settings, SimDisk, World, programs};
 
 const SETTLE: Duration = Duration::from_secs(3);
+const ENDED: &str = "ledger has ended";
 
 /// Boots machines that have one network card, a blank disk and a stick.
 fn with_sticks(count: usize) -> World {
@@ -375,7 +376,6 @@ fn join_ledger(world: &mut World, member: usize, newcomer: usize) {
 
 #[test]
 fn the_end_of_the_ledger_is_reported_and_is_in_the_status_if_it_was_used() {
-    const ENDED: &str = "ledger has ended";
     for (is_used, is_shared) in [(false, false), (true, false), (true, true)] {
         let mut world = installed(3);
         (1..3).for_each(|machine| admit(&mut world, machine));
@@ -397,6 +397,27 @@ fn the_end_of_the_ledger_is_reported_and_is_in_the_status_if_it_was_used() {
             assert_eq!(status.contains(ENDED), is_used, "{status}");
         }
     }
+}
+
+#[test]
+fn the_end_of_an_empty_ledger_is_not_in_the_status_although_the_one_before_a_rescue_was_used() {
+    let mut world = installed(4);
+    admit(&mut world, 1);
+    world.exec_ok(0, "bft append entry");
+    world.run_for(SETTLE);
+    super::rescue::rescue(&mut world, &[0], 1);
+    world.power_cycle(1);
+    world.run_for(SETTLE);
+    for machine in [2, 3] {
+        let line = admit_line(&mut world, machine);
+        world.exec_ok(1, &line);
+        world.run_for(SETTLE);
+    }
+    world.exec_ok(2, "cluster remove 2");
+    world.run_for(SETTLE);
+    expect(&mut world, 2, "bft status", ENDED);
+    let status = world.exec(2, "status problems").text;
+    assert!(!status.contains(ENDED), "{status}");
 }
 
 #[test]

@@ -9,10 +9,11 @@ use crate::cluster::{Cluster, is_enrollable};
 use crate::storage::Storage;
 use crate::subsystem::KernelContext;
 use alloc::string::ToString;
+use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_base::time::Duration;
 
-/// Holds `USED`, `EMPTY` or `RETIRED` for each node that has been a member.
+/// Holds `USED`, `EMPTY` or `RETIRED` for each node that has been a member of the current ledger.
 const TABLE: &str = "ledger-members";
 const USED: &[u8] = b"used";
 const EMPTY: &[u8] = b"empty";
@@ -46,6 +47,17 @@ fn is_registered_as(cx: &KernelContext, node: u8, state: &[u8]) -> bool {
 
 fn is_retired(cx: &KernelContext, node: u8) -> bool {
     is_removed(cx, node) || is_registered_as(cx, node, RETIRED)
+}
+
+/// The nodes that were removed from the cluster, but are still in the table.
+fn removed_registered_nodes(cx: &KernelContext) -> Vec<u8> {
+    let mut nodes = Vec::new();
+    for &node in cx.get::<Cluster>().keyring().nodes.keys() {
+        if is_removed(cx, node) && any_registered(cx, |other, _| other == node) {
+            nodes.push(node);
+        }
+    }
+    nodes
 }
 
 /// Whether enough members are still in the cluster.
@@ -121,9 +133,20 @@ impl Notary {
         let Some(state) = self.registration(cx) else {
             return;
         };
-        if !is_registered_as(cx, self.node, state) && cx.get::<Database>().has_leader() {
-            let update = TableUpdate::new(TABLE).put(&self.node.to_string(), state);
-            cx.get_mut::<Database>().update_table(update);
+        // A change of members is an entry. So if the ledger is empty, removed nodes belong to one before a rescue.
+        let outdated = if state == EMPTY {
+            removed_registered_nodes(cx)
+        } else {
+            Vec::new()
+        };
+        let is_current = is_registered_as(cx, self.node, state) && outdated.is_empty();
+        if is_current || !cx.get::<Database>().has_leader() {
+            return;
         }
+        let mut update = TableUpdate::new(TABLE).put(&self.node.to_string(), state);
+        for node in outdated {
+            update = update.delete(&node.to_string());
+        }
+        cx.get_mut::<Database>().update_table(update);
     }
 }
