@@ -285,3 +285,55 @@ impl QuicConnection {
         self.retransmit(level, oldest.flat_map(|it| it.frames.clone()).collect());
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quic::frame::QuicFrame;
+    use crate::quic::space::SentPacket;
+    use crate::quic::wire::QuicReader;
+    use crate::quic::{Quic, QuicPath};
+    use core::net::{IpAddr, Ipv4Addr};
+    use rayos_socket::packet::Endpoint;
+
+    const ACK_OF_PACKET_0: &[u8] = &[0x02, 0, 0, 0, 0];
+
+    /// Returns the RTT sample of a packet that is acknowledged at 100 ms. The last hello was sent at 50 ms.
+    fn sample_ms(level: EncryptionLevel, sent_ms: u64) -> Option<u64> {
+        let at = |millis| Instant::ZERO + Duration::from_millis(millis);
+        let endpoint = Endpoint::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 443);
+        let path = QuicPath {
+            local: endpoint,
+            remote: endpoint,
+        };
+        let mut quic = Quic::new([1; 32], 1 << 30);
+        let serial = quic.connect(path, "node.example".into()).unwrap();
+        quic.shared.now = at(100);
+        let connection = &mut quic.slots.get_mut(&serial).unwrap().connection;
+        connection.hello_sent_at = at(50);
+        connection.in_flight = DATAGRAM_BYTES;
+        let packet = SentPacket {
+            at: at(sent_ms),
+            bytes: DATAGRAM_BYTES,
+            frames: Vec::new(),
+        };
+        let space = &mut connection.spaces[level as usize];
+        space.sent.insert(0, packet);
+        space.next_number = 1;
+
+        let mut reader = QuicReader::over(ACK_OF_PACKET_0);
+        let Ok(QuicFrame::Ack(ack)) = QuicFrame::parse(&mut reader) else {
+            panic!("not an ACK frame");
+        };
+        connection.on_ack(level, ack, &mut quic.shared).unwrap();
+        connection.congestion.min_rtt.map(|it| it / 1_000_000)
+    }
+
+    #[test]
+    fn only_a_handshake_packet_sent_before_the_last_hello_gives_no_rtt_sample() {
+        assert_eq!(sample_ms(EncryptionLevel::Handshake, 40), None);
+        assert_eq!(sample_ms(EncryptionLevel::Handshake, 50), Some(50));
+        assert_eq!(sample_ms(EncryptionLevel::Handshake, 60), Some(40));
+        assert_eq!(sample_ms(EncryptionLevel::Initial, 40), Some(60));
+    }
+}
