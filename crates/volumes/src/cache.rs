@@ -16,6 +16,7 @@ use alloc::vec::Vec;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::DiskOperation::Read;
 use rayos_base::metric::Usage;
+use rayos_base::time::{Duration, Instant};
 use rayos_block::{IoError, IoMemory, IoPriority};
 
 /// The number of transfer slots that are reserved for writes.
@@ -29,15 +30,24 @@ const DIRTY_PAGES_MIN: usize = 56;
 const MEMORY_DIVISOR: u64 = 64;
 /// The cache grows while it has fewer empty frames than this.
 const EMPTY_FRAMES_MIN: usize = 48;
+/// How long a cached read error fails requests. Callers take a later error as proof that the fault has lasted.
+pub(crate) const READ_ERROR_LIFETIME: Duration = Duration::from_secs(1);
 
 /// A failed page read, and the member it was read from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct BadPage {
     pub kind: DamageKind,
     pub member: usize,
+    failed_at: Instant,
 }
 
 impl BadPage {
+    /// Whether a request must read the page again instead of failing.
+    pub(crate) fn is_expired(&self, now: Instant) -> bool {
+        let is_read_error = matches!(self.kind, DamageKind::Unreadable(_));
+        is_read_error && now.since(self.failed_at) >= READ_ERROR_LIFETIME
+    }
+
     /// Returns the I/O error if it is transient. A transient error does not mean that the disk is damaged.
     pub(crate) const fn transient_error(&self) -> Option<IoError> {
         match self.kind {
@@ -519,7 +529,11 @@ impl BlockPool {
         };
         let member = completed.member;
         if let Err(completed) = self.transfers.fail_over(completed, &self.members) {
-            let bad = BadPage { kind, member };
+            let bad = BadPage {
+                kind,
+                member,
+                failed_at: self.now,
+            };
             self.cache.end_reading(frame, completed.buffer, Some(bad));
         }
     }

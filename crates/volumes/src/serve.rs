@@ -455,6 +455,11 @@ impl RunningRequest {
                 RequestStep::Blocked
             }
             TreeMiss::NoSpace => self.wait_for_blocks(pool),
+            TreeMiss::Bad(pointer, location, bad) if bad.is_expired(pool.now) => {
+                pool.cache.clear_errors();
+                pool.fetch(pointer, location, priority);
+                RequestStep::Blocked
+            }
             TreeMiss::Bad(pointer, location, bad) => {
                 if let Some(error) = bad.transient_error() {
                     pool.cache.clear_errors();

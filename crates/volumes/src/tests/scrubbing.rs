@@ -4,6 +4,7 @@ use super::super::*;
 use super::audit::audit;
 use super::model::Model;
 use super::{FIRST, Rig, fill, name};
+use crate::cache::READ_ERROR_LIFETIME;
 use crate::members::MemberState;
 use crate::space_map::SpacePage;
 use rayos_base::tenant::Tenant;
@@ -150,6 +151,21 @@ fn a_pool_recovers_once_its_lost_map_page_is_readable_again() {
     assert_eq!(rig.write("db", 240, &[1], true), Ok(()));
     rig.run_until_idle();
     audit(&rig, 0);
+}
+
+#[test]
+fn a_later_request_reads_an_unreadable_map_page_again() {
+    let mut rig = populated(1);
+    let sector = FIRST + u64::from(rig.live(0).tree.root.block) * BLOCK_SECTORS;
+    rig.volumes.pool.cache.clear();
+    rig.disks.images[0].bad_sectors.push(sector);
+    for _ in 0..2 {
+        let error = rig.read("db", 240, 2).expect_err("it cannot be read");
+        assert!(matches!(error, VolumeError::Damaged { .. }), "{error}");
+        rig.now = rig.now + READ_ERROR_LIFETIME;
+    }
+    rig.disks.images[0].bad_sectors.clear();
+    assert_eq!(rig.read("db", 240, 2), Ok([100, 101].into()));
 }
 
 #[test]

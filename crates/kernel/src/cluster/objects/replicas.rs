@@ -117,7 +117,7 @@ fn request(volume: VolumeId, operation: VolumeOperation, blocks: &Range<u64>) ->
 
 /// Whether the pages that map `block` are intact.
 ///
-/// Polling does not wear out a bad disk: the pool caches a failed read until it rechecks the volume.
+/// Polling does not wear out a bad disk: the pool caches a failed read until a recheck or a request repeats it.
 fn is_map_readable(volumes: &mut Volumes, volume: VolumeId, block: u64) -> bool {
     let base = rayos_volumes::ChangeBase::Empty;
     let listed = volumes.list_changes(volume, base, &mut (block..block + 1), &mut |_, _| {});
