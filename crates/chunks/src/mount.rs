@@ -16,6 +16,8 @@ pub(crate) struct IndexLoader {
     block: u64,
     /// After an error, the blocks before this one are read one at a time.
     careful_until: u64,
+    /// Whether the error of the current page's first copy was permanent. Valid while the second copy is read.
+    is_first_copy_lost: bool,
     read: Option<PendingIo>,
 }
 
@@ -26,6 +28,7 @@ impl IndexLoader {
             stream_slots: SortedMap::new(),
             block: 0,
             careful_until: 0,
+            is_first_copy_lost: false,
             read: None,
         }
     }
@@ -84,8 +87,9 @@ impl IndexLoader {
         if !self.is_careful() {
             self.careful_until = self.block + SEGMENT_BLOCKS;
         } else if self.block.is_multiple_of(PAGE_COPIES) {
+            self.is_first_copy_lost = error.is_damage;
             self.block += 1;
-        } else if error.is_damage {
+        } else if self.is_first_copy_lost && error.is_damage {
             self.load_page(&[0; BLOCK_BYTES]);
         } else {
             return Err(error);

@@ -20,6 +20,8 @@ pub struct Testbed {
     /// What other volumes take.
     pub(crate) foreign_bytes: u64,
     pub(crate) bad_block: Option<u64>,
+    /// Reads of this block fail with a transient error.
+    pub(crate) unreadable_block: Option<u64>,
     /// The disk hangs after this many requests.
     pub(crate) requests_left: usize,
     pub(crate) blocks: HashMap<u64, Vec<u8>>,
@@ -38,6 +40,7 @@ impl Testbed {
             pool_bytes,
             foreign_bytes: 0,
             bad_block: None,
+            unreadable_block: None,
             requests_left: usize::MAX,
             blocks: HashMap::new(),
             undo: HashMap::new(),
@@ -124,6 +127,12 @@ impl Testbed {
                     return Err(ChunkIoError {
                         is_damage: true,
                         text: "damaged".into(),
+                    });
+                }
+                if self.unreadable_block.is_some_and(|it| blocks.contains(&it)) {
+                    return Err(ChunkIoError {
+                        is_damage: false,
+                        text: "unreadable".into(),
                     });
                 }
                 for block in blocks {

@@ -171,6 +171,21 @@ fn a_bad_block_loses_at_most_its_segment_and_is_replaced() {
 }
 
 #[test]
+fn a_mount_waits_for_an_unreadable_copy_of_a_page_whose_other_copy_is_lost() {
+    for (unreadable, lost) in [(0, 1), (1, 0)] {
+        let mut bed = Testbed::new(POOL_BYTES);
+        bed.write(QUIET, 0..2, 100);
+        bed.unreadable_block = Some(unreadable);
+        bed.bad_block = Some(lost);
+        bed.cut_power();
+        assert!(bed.store.needs_mount());
+        bed.unreadable_block = None;
+        bed.advance(Duration::from_secs(10));
+        assert_eq!(bed.times(QUIET), [0, 1]);
+    }
+}
+
+#[test]
 fn a_flood_neither_delays_nor_evicts_another_group() {
     let mut bed = Testbed::new(POOL_BYTES);
     for time in 0..20 {
