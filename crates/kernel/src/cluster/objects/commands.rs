@@ -426,9 +426,15 @@ fn scrub(_: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
                 count += 1;
             }
         }
-        Ok(format!(
-            "scrubbing on {count} of {} nodes; see diststore nodes",
-            participants.len()
-        ))
+        let total = participants.len();
+        let mut text = format!("scrubbing on {count} of {total} nodes; see diststore nodes");
+        for number in &participants {
+            if !node.map().nodes.contains_key(number) {
+                text.push_str(&format!(
+                    "\nnode {number} is not listed there: it serves volumes, but has no replicas"
+                ));
+            }
+        }
+        Ok(text)
     })
 }
