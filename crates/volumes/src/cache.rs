@@ -13,6 +13,7 @@ use crate::walk::TreeWalk;
 use crate::{BlockPool, Volumes};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
+use core::ops::Range;
 use rayos_base::buffer::Buffer;
 use rayos_base::disk::DiskOperation::Read;
 use rayos_base::metric::Usage;
@@ -541,14 +542,15 @@ impl BlockPool {
     /// Describes damage by disk and sector, for the user.
     pub(crate) fn damage(
         &self,
-        block: u64,
+        blocks: Range<u64>,
         at: u32,
         member: usize,
         kind: DamageKind,
     ) -> VolumeDamage {
         let location = self.members.locate(member, at, 1);
         VolumeDamage {
-            block,
+            block: blocks.start,
+            blocks: blocks.end - blocks.start,
             sector: location.map_or(u64::from(at) * BLOCK_SECTORS, |(_, sector)| sector),
             disk: location.map_or(member, |(disk, _)| disk),
             kind,

@@ -106,7 +106,7 @@ impl Volumes {
                     pool.cache.clear_errors();
                     return VolumeError::Io(error);
                 }
-                let damage = pool.damage(position.first, pointer.block, bad.member, bad.kind);
+                let damage = pool.damage(position.blocks(), pointer.block, bad.member, bad.kind);
                 VolumeError::Damaged { damage }
             }
             TreeMiss::InFlight | TreeMiss::Full | TreeMiss::NoSpace => VolumeError::Busy,

@@ -118,6 +118,8 @@ pub enum VolumeError {
 pub struct VolumeDamage {
     /// The number of the damaged block within the volume. For a map page, this is the first block that the page covers.
     pub block: u64,
+    /// The number of blocks from there on that are known to be affected. A map page affects many.
+    pub blocks: u64,
     /// The number of the damaged sector on the disk.
     pub sector: u64,
     pub disk: usize,

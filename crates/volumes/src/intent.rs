@@ -123,7 +123,8 @@ impl BlockPool {
             }
             TreeMiss::Bad(pointer, position, bad) => {
                 let Some(error) = bad.transient_error() else {
-                    let damage = self.damage(position.first, pointer.block, bad.member, bad.kind);
+                    let damage =
+                        self.damage(position.blocks(), pointer.block, bad.member, bad.kind);
                     self.record_damage(slot, damage);
                     // The page may become readable again, and would lead to older data. So the intent must stay.
                     self.lost_pages += 1;

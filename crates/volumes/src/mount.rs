@@ -452,7 +452,7 @@ impl MountProgress {
         let pointer = self.walk.leave();
         pool.last_lost_page = pointer.map(|it| PageCursor::new(it, position));
         let at = pointer.map_or(0, |it| it.block);
-        let damage = pool.damage(position.first, at, bad.member, bad.kind);
+        let damage = pool.damage(position.blocks(), at, bad.member, bad.kind);
         if let Some(TreeRoot::Volume(slot)) = root
             && let Some(live) = &mut pool.live[slot]
         {

@@ -5,6 +5,7 @@
 
 pub use rayos_base::disk::BLOCK_BYTES;
 
+use core::ops::Range;
 use rayos_base::crc32c::crc32c;
 use rayos_base::disk::SECTOR_BYTES;
 
@@ -47,6 +48,11 @@ impl PagePosition {
     /// Returns the number of volume blocks that one entry covers.
     pub(crate) const fn span(&self) -> u64 {
         (ENTRIES as u64).pow(self.level as u32)
+    }
+
+    /// Returns the volume blocks that the page covers.
+    pub(crate) const fn blocks(&self) -> Range<u64> {
+        self.first..self.first_of(ENTRIES)
     }
 
     /// Index of the entry for `block`, which this page must cover.

@@ -20,6 +20,7 @@ use crate::tree::{TreeMiss, is_on_path};
 use crate::walk::{PageCursor, TreeItem, TreeWalk};
 use crate::{BlockPool, Phase, VolumeId, VolumeName};
 use alloc::collections::BTreeSet;
+use core::ops::Range;
 use rayos_base::disk::DiskOperation;
 use rayos_base::sorted::SortedMap;
 use rayos_base::time::{Duration, Instant};
@@ -487,7 +488,7 @@ impl ScrubRun {
                     Ok(()) => return false,
                     Err((position, bad)) => {
                         let at = self.walk.leave().map_or(0, |pointer| pointer.block);
-                        self.on_lost(pool, position.first, at, bad.member, bad.kind);
+                        self.on_lost(pool, position.blocks(), at, bad.member, bad.kind);
                         continue;
                     }
                 },
@@ -556,7 +557,7 @@ impl ScrubRun {
     pub(crate) fn on_lost(
         &mut self,
         pool: &mut BlockPool,
-        block: u64,
+        blocks: Range<u64>,
         at: u32,
         member: usize,
         kind: DamageKind,
@@ -568,7 +569,7 @@ impl ScrubRun {
             self.abandon_tree();
             return;
         }
-        let damage = pool.damage(block, at, member, kind);
+        let damage = pool.damage(blocks, at, member, kind);
         self.progress.lost += u64::from(!self.lost.contains(&at));
         if self.lost.len() < LOST_REMEMBERED_MAX {
             self.lost.insert(at);
@@ -673,6 +674,7 @@ impl ScrubRun {
             self.jobs[at] = None;
             return;
         }
+        let blocks = job.block..job.block + 1;
         let damage = completed.verify(job.pointer.crc).err();
         let damage = damage.filter(|it| *it != DamageKind::Poisoned);
         match (job.stage, damage) {
@@ -686,7 +688,7 @@ impl ScrubRun {
                     self.advance_job(pool, at, ScrubJobStage::Repairing(member));
                 } else {
                     self.jobs[at] = None;
-                    self.on_lost(pool, job.block, job.pointer.block, member, damage);
+                    self.on_lost(pool, blocks, job.pointer.block, member, damage);
                 }
             }
             (ScrubJobStage::Repairing(member), None) => {
@@ -710,7 +712,7 @@ impl ScrubRun {
                 if let Err(completed) = pool.transfers.fail_over(completed, &pool.members) {
                     pool.bounce_buffers.extend(completed.buffer);
                     self.jobs[at] = None;
-                    self.on_lost(pool, job.block, job.pointer.block, member, damage);
+                    self.on_lost(pool, blocks, job.pointer.block, member, damage);
                 }
             }
             (ScrubJobStage::Writing, None) => {}

@@ -465,8 +465,8 @@ impl RunningRequest {
                     pool.cache.clear_errors();
                     return self.abort(pool, VolumeError::Io(error));
                 }
-                let location = pool.damage(location.first, pointer.block, bad.member, bad.kind);
-                self.on_damage(pool, location)
+                let damage = pool.damage(location.blocks(), pointer.block, bad.member, bad.kind);
+                self.on_damage(pool, damage)
             }
         }
     }
@@ -492,7 +492,8 @@ impl RunningRequest {
             // The block was remapped during the read, and its old location reused.
             Ok(pointer) if pointer != suspect.pointer => self.set_stage(RequestStage::Resolving),
             Ok(pointer) => {
-                let damage = pool.damage(block, pointer.block, suspect.member, suspect.kind);
+                let blocks = block..block + 1;
+                let damage = pool.damage(blocks, pointer.block, suspect.member, suspect.kind);
                 self.on_damage(pool, damage)
             }
             Err(miss) => self.on_miss(pool, miss),

@@ -69,14 +69,17 @@ impl PoolReply {
     }
 }
 
-/// The time of the first read error of each block. It is forgotten once the block or the whole volume is intact.
+/// The time of the first read error of each block or map page, by the start and end of the blocks that it affects.
+///
+/// It is forgotten once a request for one of these blocks succeeds, or the whole volume is intact.
 #[derive(Default)]
-struct UnreadableBlocks(SortedMap<u64, Instant>);
+struct UnreadableBlocks(SortedMap<(u64, u64), Instant>);
 
 impl UnreadableBlocks {
     /// Records that `blocks` were read, overwritten or discarded.
     fn on_success(&mut self, blocks: &Range<u64>) {
-        self.0.retain(|block, _| !blocks.contains(block));
+        self.0
+            .retain(|&(start, end), _| end <= blocks.start || start >= blocks.end);
     }
 
     /// Returns whether the error means that data is lost.
@@ -87,9 +90,10 @@ impl UnreadableBlocks {
         if !matches!(damage.kind, DamageKind::Unreadable(_)) {
             return true;
         }
-        let first_at = self.0.get(&damage.block).copied();
+        let affected = (damage.block, damage.block + damage.blocks);
+        let first_at = self.0.get(&affected).copied();
         if first_at.is_none() && self.0.len() < UNREADABLE_BLOCKS_MAX {
-            self.0.insert(damage.block, now);
+            self.0.insert(affected, now);
         }
         first_at.is_some_and(|it| now.since(it) >= LOST_AFTER)
     }
@@ -289,10 +293,11 @@ mod tests {
     use rayos_block::IoError;
     use rayos_volumes::VolumeDamage;
 
-    fn read_error(block: u64) -> VolumeError {
+    fn read_error(block: u64, blocks: u64) -> VolumeError {
         let error = IoError::Disk(DiskError::Device { sector: 0 });
         let damage = VolumeDamage {
             block,
+            blocks,
             sector: 0,
             disk: 0,
             kind: DamageKind::Unreadable(error),
@@ -304,11 +309,24 @@ mod tests {
     fn a_block_that_was_read_between_two_errors_is_not_lost() {
         let mut unreadable = UnreadableBlocks::default();
         for block in [1, 2] {
-            assert!(!unreadable.on_error(Instant::ZERO, &read_error(block)));
+            assert!(!unreadable.on_error(Instant::ZERO, &read_error(block, 1)));
         }
         unreadable.on_success(&(0..2));
         let later = Instant::ZERO + LOST_AFTER;
-        assert!(!unreadable.on_error(later, &read_error(1)));
-        assert!(unreadable.on_error(later, &read_error(2)));
+        assert!(!unreadable.on_error(later, &read_error(1, 1)));
+        assert!(unreadable.on_error(later, &read_error(2, 1)));
+    }
+
+    #[test]
+    fn a_map_page_that_was_used_between_two_errors_is_not_lost() {
+        let mut unreadable = UnreadableBlocks::default();
+        let pages = [read_error(0, 100), read_error(100, 100)];
+        for page in &pages {
+            assert!(!unreadable.on_error(Instant::ZERO, page));
+        }
+        unreadable.on_success(&(99..100));
+        let later = Instant::ZERO + LOST_AFTER;
+        assert!(!unreadable.on_error(later, &pages[0]));
+        assert!(unreadable.on_error(later, &pages[1]));
     }
 }

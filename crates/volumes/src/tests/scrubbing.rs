@@ -161,7 +161,10 @@ fn a_later_request_reads_an_unreadable_map_page_again() {
     rig.disks.images[0].bad_sectors.push(sector);
     for _ in 0..2 {
         let error = rig.read("db", 240, 2).expect_err("it cannot be read");
-        assert!(matches!(error, VolumeError::Damaged { .. }), "{error}");
+        let VolumeError::Damaged { damage } = error else {
+            panic!("{error}");
+        };
+        assert!(damage.block == 0 && damage.blocks > 241, "{damage:?}");
         rig.now = rig.now + READ_ERROR_LIFETIME;
     }
     rig.disks.images[0].bad_sectors.clear();
