@@ -108,6 +108,12 @@ impl Section {
             _ => None,
         }
     }
+
+    /// Whether the section holds this distributed volume.
+    pub(crate) fn is_of_volume(&self, id: u64, name: &str) -> bool {
+        self.distributed_volume()
+            .is_some_and(|it| it.id == id && it.name == name)
+    }
 }
 
 impl SectionKind {

@@ -104,10 +104,24 @@ impl<B: Backend> Repository<B> {
     pub(crate) async fn read(&mut self, name: &str) -> Result<Vec<u8>> {
         let file = self.backend.get(name).await?;
         let file = file.ok_or_else(|| format!("{name} is missing"))?;
-        let key = self.key;
-        let owned = String::from(name);
-        let plain = self.backend.compute(move || key.open(&owned, file)).await?;
+        let plain = self.decrypt(name, file).await?;
         Ok(plain.ok_or_else(|| format!("{name} is damaged; delete it and back up again"))?)
+    }
+
+    /// Returns `None` if the file is damaged.
+    async fn decrypt(&mut self, name: &str, file: Vec<u8>) -> Result<Option<Vec<u8>>> {
+        let key = self.key;
+        let name = String::from(name);
+        self.backend.compute(move || key.open(&name, file)).await
+    }
+
+    /// Returns `None` if the file is missing or damaged. An error of the backend says nothing about the file.
+    async fn read_if_intact<T: DeserializeOwned>(&mut self, name: &str) -> Result<Option<T>> {
+        let Some(file) = self.backend.get(name).await? else {
+            return Ok(None);
+        };
+        let plain = self.decrypt(name, file).await?;
+        Ok(plain.and_then(|it| postcard::from_bytes(&it).ok()))
     }
 
     pub(crate) async fn read_value<T: DeserializeOwned>(&mut self, name: &str) -> Result<T> {
@@ -342,9 +356,35 @@ impl<B: Backend> Repository<B> {
 
     /// Returns the distributed volumes of the newest backup that lack no chunk.
     pub(crate) async fn intact_volumes(&mut self) -> Result<Vec<Section>> {
-        let mut sections = self.newest().await.unwrap_or_default().sections;
+        let Some(&newest) = self.backups().await?.first() else {
+            return Ok(Vec::new());
+        };
+        let mut sections = self.sections_of(newest).await?;
         sections.retain(|it| it.distributed_volume().is_some());
         self.keep_intact(sections).await
+    }
+
+    /// Searches all backups for the newest section of a distributed volume that lacks no chunk.
+    pub(crate) async fn last_intact_volume(
+        &mut self,
+        id: u64,
+        name: &str,
+    ) -> Result<Option<Section>> {
+        for number in self.backups().await? {
+            let mut sections = self.sections_of(number).await?;
+            sections.retain(|it| it.is_of_volume(id, name));
+            if let Some(section) = self.keep_intact(sections).await?.pop() {
+                return Ok(Some(section));
+            }
+            self.refresh_lock().await?;
+        }
+        Ok(None)
+    }
+
+    /// Returns no sections if the backup's manifest is missing or damaged.
+    async fn sections_of(&mut self, number: u64) -> Result<Vec<Section>> {
+        let manifest: Option<Manifest> = self.read_if_intact(&format!("backups/{number}")).await?;
+        Ok(manifest.unwrap_or_default().sections)
     }
 
     /// Drops the sections that lack a chunk, so that the next backup inherits no gap.
@@ -358,8 +398,8 @@ impl<B: Backend> Repository<B> {
             for section in core::mem::take(&mut sections) {
                 let mut is_intact = true;
                 for page in &section.pages {
-                    let ids = self.read_value::<Vec<ChunkId>>(&chunk_name(*page)).await;
-                    is_intact &= ids.is_ok_and(|it| !it.iter().any(is_missing));
+                    let ids: Option<Vec<ChunkId>> = self.read_if_intact(&chunk_name(*page)).await?;
+                    is_intact &= ids.is_some_and(|it| !it.iter().any(is_missing));
                     self.refresh_lock().await?;
                 }
                 if is_intact {

@@ -1,6 +1,6 @@
 //! Tests of repositories in memory, with tiny chunks and batches.
 
-use crate::volumes::{IncrementalBase, SnapshotSource, save_changes};
+use crate::volumes::{IncrementalBase, SnapshotSource, carry_over, save_changes};
 use crate::*;
 use rayos_base::prng::Prng;
 use rayos_base::sorted::SortedSet;
@@ -22,6 +22,8 @@ struct Memory {
     in_flight: RefCell<BTreeMap<String, Vec<u8>>>,
     /// How many more changes succeed.
     changes_left: Cell<Option<usize>>,
+    /// A `get` of this file fails.
+    unreachable: RefCell<Option<String>>,
     secs: Cell<u64>,
     /// Makes each `get`, `put` and `remove` wait for one poll, so that a test can interleave writers.
     is_stepping: Cell<bool>,
@@ -30,6 +32,9 @@ struct Memory {
 impl Backend for &Memory {
     async fn get(&mut self, name: &str) -> Result<Option<Vec<u8>>> {
         self.pause().await;
+        if self.unreachable.borrow().as_deref() == Some(name) {
+            return Err("503 Service Unavailable".into());
+        }
         Ok(self.files.borrow().get(name).cloned())
     }
 
@@ -489,6 +494,21 @@ impl Volume {
         now(archive.finish()).unwrap().1
     }
 
+    /// Writes a backup for which the volume cannot be read, and removes all older backups.
+    fn back_up_unreadable(&mut self) -> Result<u64> {
+        let mut repository = self.memory.open()?;
+        now(repository.lock("own", &|_| false))?;
+        let previous = now(repository.intact_volumes())?;
+        let mut archive = now(ArchiveWriter::new(&mut repository, 1))?;
+        now(carry_over(&mut archive, 1, "db", previous.first(), "lost"))?;
+        let (number, _) = now(archive.finish())?;
+        self.snapshots.push(self.current.clone());
+
+        self.memory.unreachable.take();
+        now(repository.prune(1, 1, &[]))?;
+        Ok(number)
+    }
+
     fn assert_restorable(&self, memory: &Memory, number: u64) {
         let mut repository = memory.open().unwrap();
         let manifest = now(repository.manifest(number)).unwrap();
@@ -566,6 +586,36 @@ fn a_backup_does_not_build_on_one_that_lacks_a_chunk() {
         volume.back_up();
         volume.assert_restorable(&volume.memory, number);
     }
+}
+
+#[test]
+fn a_failed_request_does_not_make_backups_forget_an_unreadable_volume() {
+    let mut volume = Volume::filled(8);
+    let index_chunk = volume.back_up().sections[0].pages[0];
+    for name in ["backups/1".into(), repository::chunk_name(index_chunk)] {
+        volume.memory.unreachable.replace(Some(name));
+        let error = volume.back_up_unreadable().unwrap_err();
+        assert_eq!(error.text, "503 Service Unavailable");
+    }
+
+    volume.memory.unreachable.take();
+    let number = volume.back_up_unreadable().unwrap();
+    volume.assert_restorable(&volume.memory, number);
+}
+
+#[test]
+fn an_unreadable_volume_is_taken_from_an_older_backup_if_the_newest_lacks_it() {
+    let mut volume = Volume::filled(8);
+    volume.back_up();
+    volume.current.insert(0, 100);
+    let newest = volume.back_up();
+    let index_chunk = *newest.sections[0].pages.last().unwrap();
+    let name = repository::chunk_name(index_chunk);
+    volume.memory.files.borrow_mut().remove(&name);
+
+    volume.current = volume.snapshots[0].clone();
+    let number = volume.back_up_unreadable().unwrap();
+    volume.assert_restorable(&volume.memory, number);
 }
 
 #[test]

@@ -142,12 +142,10 @@ pub async fn save(
         let Ok(record) = node.volumes().get(name) else {
             continue;
         };
-        let earlier = previous.iter().find_map(|section| {
-            let saved = section.distributed_volume()?;
-            (saved.id == record.id && saved.name == *name).then_some((section, saved))
-        });
+        let earlier = previous.iter().find(|it| it.is_of_volume(record.id, name));
         if outcome.is_ok() {
-            let base = earlier.and_then(|(section, saved)| {
+            let base = earlier.and_then(|section| {
+                let saved = section.distributed_volume()?;
                 Some(IncrementalBase {
                     section,
                     image: record.snapshot(&saved.snapshot).ok()?.image,
@@ -156,21 +154,41 @@ pub async fn save(
             });
             outcome = save_volume(node, name, &record, &snapshot, base, archive).await?;
         }
-        let Err(failure) = outcome else {
-            continue;
-        };
-        archive.reset_section();
-        let mut note = format!("volume {name} ({})", failure.text);
-        // Otherwise retention would remove the last copy of the volume that needs it most.
-        if let Some((section, saved)) = earlier {
-            let time = WallTime::from_secs(saved.unix_secs);
-            note += &format!("; the backup has its state of {time}");
-            archive.manifest.push(section.clone());
+        if let Err(failure) = outcome {
+            carry_over(archive, record.id, name, earlier, &failure.text).await?;
+            skipped.push(name.clone());
         }
-        archive.manifest.left_out.push(note);
-        skipped.push(name.clone());
     }
     Ok(skipped)
+}
+
+/// Gives the backup the last saved state of a volume that could not be read. Otherwise retention would remove the last
+/// copy of the volume that needs it most.
+///
+/// `earlier` is the volume's section in the previous backup. If there is none, older backups are searched.
+pub(crate) async fn carry_over(
+    archive: &mut ArchiveWriter<'_, impl Backend>,
+    id: u64,
+    name: &str,
+    earlier: Option<&Section>,
+    reason: &str,
+) -> Result {
+    archive.reset_section();
+    let section = match earlier {
+        Some(section) => Some(section.clone()),
+        None => archive.repository.last_intact_volume(id, name).await?,
+    };
+
+    let mut note = format!("volume {name} ({reason})");
+    if let Some(section) = section
+        && let Some(saved) = section.distributed_volume()
+    {
+        let time = WallTime::from_secs(saved.unix_secs);
+        note += &format!("; the backup has its state of {time}");
+        archive.manifest.push(section);
+    }
+    archive.manifest.left_out.push(note);
+    Ok(())
 }
 
 async fn take_snapshot(node: &ObjectNode, names: Vec<String>, snapshot: &str) -> Result {
