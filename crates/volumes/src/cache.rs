@@ -43,7 +43,7 @@ pub(crate) struct BadPage {
 }
 
 impl BadPage {
-    /// Whether a request must read the page again instead of failing.
+    /// Whether a request or a listing must read the page again instead of failing.
     pub(crate) fn is_expired(&self, now: Instant) -> bool {
         let is_read_error = matches!(self.kind, DamageKind::Unreadable(_));
         is_read_error && now.since(self.failed_at) >= READ_ERROR_LIFETIME

@@ -101,6 +101,10 @@ impl Volumes {
                 self.has_more_work = true;
                 VolumeError::Busy
             }
+            TreeMiss::Bad(pointer, position, bad) if bad.is_expired(pool.now) => {
+                pool.cache.clear_errors();
+                self.on_listing_miss(TreeMiss::NotCached(pointer, position))
+            }
             TreeMiss::Bad(pointer, position, bad) => {
                 if let Some(error) = bad.transient_error() {
                     pool.cache.clear_errors();

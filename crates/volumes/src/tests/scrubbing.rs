@@ -172,6 +172,31 @@ fn a_later_request_reads_an_unreadable_map_page_again() {
 }
 
 #[test]
+fn a_later_listing_reads_an_unreadable_map_page_again() {
+    let mut rig = populated(1);
+    let sector = FIRST + u64::from(rig.live(0).tree.root.block) * BLOCK_SECTORS;
+    rig.volumes.pool.cache.clear();
+    rig.disks.images[0].bad_sectors.push(sector);
+    rig.read("db", 240, 2).expect_err("it cannot be read");
+    rig.disks.images[0].bad_sectors.clear();
+    rig.now = rig.now + READ_ERROR_LIFETIME;
+    rig.run_until_idle();
+
+    let volume = rig.volumes.volume_named(rig.owner, "db").unwrap();
+    let mut blocks = 240..242;
+    let mut found = Vec::new();
+    while !blocks.is_empty() {
+        let mut record = |extent, _| found.push(extent);
+        let listed = rig
+            .volumes
+            .list_changes(volume, ChangeBase::Empty, &mut blocks, &mut record);
+        assert!(matches!(listed, Ok(()) | Err(VolumeError::Busy)));
+        rig.run_until_idle();
+    }
+    assert_eq!(found, Vec::from_iter(Some(240..242)));
+}
+
+#[test]
 fn a_disk_that_cannot_read_a_sector_loses_one_block_and_no_more() {
     let mut rig = populated(1);
     let block = pool_block_of(&mut rig, 250);

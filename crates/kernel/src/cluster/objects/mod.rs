@@ -224,8 +224,9 @@ impl ObjectStore {
             }
         }
         if let Some(running) = &mut self.running {
-            self.local
-                .refresh(&running.engine.node, &mut cx.get_mut::<Storage>().volumes);
+            let now = cx.now();
+            let volumes = &mut cx.get_mut::<Storage>().volumes;
+            self.local.refresh(&running.engine.node, volumes, now);
             running.engine.node.state().is_leader = cx.get::<Database>().is_leader();
             // The memtable must fit into the clients' half of the reserve, or a full store would stop the merges.
             let share = cx.get::<Database>().reserve_bytes() as usize / 3;

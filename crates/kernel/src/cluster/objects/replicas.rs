@@ -11,7 +11,9 @@ use core::mem::take;
 use core::ops::Range;
 use rayos_base::buffer::Buffer;
 use rayos_base::oneshot::Sender;
+use rayos_base::time::Instant;
 use rayos_block::IoPriority;
+use rayos_block::retry::DiskBackoff;
 use rayos_objects::chunk::{BLOCK_BYTES, CHUNK_COUNT, STORED_CHUNK_BLOCKS};
 use rayos_objects::node::{ObjectNode, ReplicaIo, ReplicaIoKind, ReplicaIoSender};
 use rayos_objects::peer::{ChunkError, ReplicaDiskStatus};
@@ -60,8 +62,8 @@ struct ImageChange {
 pub(super) struct PoolReplicas {
     /// The volume that holds the chunks, and the disk ID by which the cluster map knows this pool.
     volume: Option<(VolumeId, u32)>,
-    /// The first block covered by a damaged page of that volume's block map. The disk is unwritable while this is set.
-    damaged_map_block: Option<u64>,
+    /// A damaged page of that volume's block map. The disk is unwritable while this is set.
+    damaged_page: Option<DamagedMapPage>,
     /// The I/O buffers, which are allocated on first use and then reused.
     buffers: Vec<Buffer>,
     requesters: [Option<Requester>; CHUNK_LOCKS_MAX],
@@ -115,13 +117,30 @@ fn request(volume: VolumeId, operation: VolumeOperation, blocks: &Range<u64>) ->
     }
 }
 
-/// Whether the pages that map `block` are intact.
-///
-/// Polling does not wear out a bad disk: the pool caches a failed read until a recheck or a request repeats it.
-fn is_map_readable(volumes: &mut Volumes, volume: VolumeId, block: u64) -> bool {
-    let base = rayos_volumes::ChangeBase::Empty;
-    let listed = volumes.list_changes(volume, base, &mut (block..block + 1), &mut |_, _| {});
-    listed.is_ok()
+struct DamagedMapPage {
+    /// The first block that the page covers.
+    block: u64,
+    backoff: DiskBackoff,
+}
+
+impl DamagedMapPage {
+    /// Returns whether the page can be read again. It tries less and less often, so as not to wear out a bad disk.
+    fn has_recovered(&mut self, volumes: &mut Volumes, volume: VolumeId, now: Instant) -> bool {
+        if !self.backoff.is_due(now) {
+            return false;
+        }
+
+        let base = rayos_volumes::ChangeBase::Empty;
+        let mut blocks = self.block..self.block + 1;
+        match volumes.list_changes(volume, base, &mut blocks, &mut |_, _| {}) {
+            Ok(()) => true,
+            Err(VolumeError::Busy) => false,
+            Err(_) => {
+                self.backoff.record_attempt(now);
+                false
+            }
+        }
+    }
 }
 
 impl Listing {
@@ -168,7 +187,7 @@ impl ImageChange {
 
 impl PoolReplicas {
     /// Finds or creates the volume of the chunks, and updates the node's disk status and its list of images.
-    pub(super) fn refresh(&mut self, node: &ObjectNode, volumes: &mut Volumes) {
+    pub(super) fn refresh(&mut self, node: &ObjectNode, volumes: &mut Volumes, now: Instant) {
         let name = volume_name(&node.map());
         let pool = volumes.view();
         let mut is_durable = false;
@@ -196,19 +215,19 @@ impl PoolReplicas {
         let mut state = node.state();
         if self.volume != found {
             self.volume = found;
+            self.damaged_page = None;
             state.replica.damaged.clear();
         }
         if let Some((volume, _)) = found {
-            // The fault may have been transient, or the volume may have been replaced.
-            self.damaged_map_block
-                .take_if(|block| is_map_readable(volumes, volume, *block));
+            self.damaged_page
+                .take_if(|page| page.has_recovered(volumes, volume, now));
         }
         state.volumes.images = images;
         state.own.disk = found
             .filter(|_| is_durable)
             .map(|(_, id)| ReplicaDiskStatus {
                 id,
-                is_writable: pool.lost_pages == 0 && self.damaged_map_block.is_none(),
+                is_writable: pool.lost_pages == 0 && self.damaged_page.is_none(),
                 // Snapshots share most of what they reference.
                 used_bytes: pool.used_bytes.min(referenced_bytes),
                 free_bytes: pool.free_bytes,
@@ -418,7 +437,10 @@ impl PoolReplicas {
                     .volume
                     .is_some_and(|(volume, _)| volume == done.request.volume);
                 if is_in_map && is_current {
-                    self.damaged_map_block = Some(damage.block);
+                    self.damaged_page = Some(DamagedMapPage {
+                        block: damage.block,
+                        backoff: DiskBackoff::default(),
+                    });
                 }
                 Err(ChunkError::Damaged)
             }
