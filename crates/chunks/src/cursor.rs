@@ -36,14 +36,44 @@ pub struct Cursor {
 }
 
 /// Gets the bytes that precede `Cursor::records`.
-struct SegmentRead {
+pub(crate) struct SegmentRead {
     slot: usize,
+    segment_id: u64,
     /// Within the blocks that are read.
     wanted: Range<usize>,
     /// The end of `Cursor::records` that consists of whole, unwritten records.
     queued_bytes: usize,
     stalls_at: Instant,
     pending: PendingIo,
+}
+
+impl SegmentRead {
+    /// Deletes the segment, because the read has found it damaged.
+    fn drop_segment(&self, store: &mut ChunkStore) {
+        store.counters.read_errors += 1;
+        // The discard makes the volume healthy again.
+        store.index.remove_segment(self.slot);
+        store.flush_within(Duration::ZERO);
+    }
+}
+
+impl ChunkStore {
+    /// Ends the stall once its read completes. A bad sector can take longer to fail than a cursor waits, and would
+    /// stall every query if its segment stayed.
+    pub(crate) fn poll_stalled_read(&mut self) {
+        let Some(read) = self.stalled_read.take() else {
+            return;
+        };
+        match read.pending.take_result() {
+            None => self.stalled_read = Some(read),
+            Some(Err(error))
+                if error.is_damage && self.index.has_segment(read.slot, read.segment_id) =>
+            {
+                read.drop_segment(self);
+            }
+            Some(_) => {}
+        }
+    }
 }
 
 impl Cursor {
@@ -78,7 +108,7 @@ impl Cursor {
                     self.on_read(store, read, result);
                 } else if store.stalled_read.is_some() || store.now >= read.stalls_at {
                     self.skip_written(store, read.queued_bytes);
-                    store.stalled_read.get_or_insert(read.pending);
+                    store.stalled_read.get_or_insert(read);
                 } else {
                     self.read = Some(read);
                     break;
@@ -144,6 +174,7 @@ impl Cursor {
         store.reads.push_back(request);
         self.read = Some(SegmentRead {
             slot,
+            segment_id: self.segment_id,
             wanted,
             queued_bytes: segment.length - segment.row.length,
             stalls_at: store.now + STALL_TIMEOUT,
@@ -154,7 +185,7 @@ impl Cursor {
 
     fn on_read(&mut self, store: &mut ChunkStore, read: SegmentRead, result: ChunkIoResult) {
         // If the segment was evicted, the bytes may be those of another stream.
-        if !store.index.has_segment(read.slot, self.segment_id) {
+        if !store.index.has_segment(read.slot, read.segment_id) {
             return;
         }
         match result {
@@ -162,12 +193,7 @@ impl Cursor {
                 self.records = [&blocks[read.wanted], self.records.as_slice()].concat();
                 self.find_records(store);
             }
-            Err(error) if error.is_damage => {
-                store.counters.read_errors += 1;
-                // The discard makes the volume healthy again.
-                store.index.remove_segment(read.slot);
-                store.flush_within(Duration::ZERO);
-            }
+            Err(error) if error.is_damage => read.drop_segment(store),
             Err(_) => self.skip_written(store, read.queued_bytes),
         }
     }

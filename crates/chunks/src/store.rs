@@ -2,13 +2,14 @@
 //!
 //! In a tick, the caller runs `begin_tick`, and then any number of times `step` followed at once by `next_request`s.
 
+use crate::cursor::SegmentRead;
 use crate::format::{
     BLOCK_BYTES, CHUNK_BYTES_MAX, ChunkRecord, Retention, SEGMENT_BYTES, SEGMENT_TABLE,
     STREAM_TABLE, StreamClass, split_name,
 };
 use crate::index::{Index, Resource};
 use crate::mount::IndexLoader;
-use crate::request::{ChunkOperation, ChunkRequest, PendingIo};
+use crate::request::{ChunkOperation, ChunkRequest};
 use crate::time::TimeRange;
 use crate::writeback::{DISCARDS_PER_ROUND_MAX, Writeback};
 use alloc::boxed::Box;
@@ -86,7 +87,7 @@ pub struct ChunkStore {
     pub(crate) index: Index,
     pub(crate) reads: VecDeque<ChunkRequest>,
     /// Until it completes, cursors return only what is in memory.
-    pub(crate) stalled_read: Option<PendingIo>,
+    pub(crate) stalled_read: Option<SegmentRead>,
     /// What is left of `READ_BYTES_PER_TICK`.
     pub(crate) read_credit: usize,
     memory_bytes: u64,
@@ -394,7 +395,7 @@ impl ChunkStore {
     /// After a boot, the first call must wait until it is known whether there is a pool.
     pub fn step(&mut self, pool: Option<PoolSpace>) {
         self.set_pool(pool);
-        self.stalled_read.take_if(|it| it.take_result().is_some());
+        self.poll_stalled_read();
         self.reads.retain(|it| !it.reply.is_closed());
         if self.now >= self.expire_at {
             self.expire_at = self.now + EXPIRY_INTERVAL;

@@ -1,6 +1,7 @@
 //! The promises of the store, on a volume in memory.
 
 use crate::format::{SEGMENT_TABLE, segment_blocks};
+use crate::store::STALL_TIMEOUT;
 use crate::{AppendError, Cursor, Direction, StreamClass, Testbed, TimeRange};
 use core::ops::Range;
 use rayos_base::crc32c::crc32c;
@@ -183,6 +184,26 @@ fn a_mount_waits_for_an_unreadable_copy_of_a_page_whose_other_copy_is_lost() {
         bed.advance(Duration::from_secs(10));
         assert_eq!(bed.times(QUIET), [0, 1]);
     }
+}
+
+#[test]
+fn a_segment_that_takes_long_to_fail_stalls_only_one_query() {
+    let mut bed = Testbed::new(POOL_BYTES);
+    bed.write(QUIET, 0..12, LARGE);
+    bed.cut_power();
+    bed.bad_block = Some(segment_blocks(0).start);
+
+    bed.requests_left = 0;
+    let mut cursor = from_start(QUIET);
+    assert!(cursor.poll_next(&mut bed.store).is_pending());
+    bed.advance(STALL_TIMEOUT);
+    bed.drain(QUIET, &mut cursor);
+    assert!(cursor.has_gap());
+
+    bed.requests_left = usize::MAX;
+    bed.advance(SECOND);
+    assert_eq!(bed.bad_block, None, "the segment was not discarded");
+    assert_eq!(bed.times(QUIET).last(), Some(&11));
 }
 
 #[test]

@@ -50,7 +50,8 @@ pub struct Chunks {
 struct RunningRequest {
     blocks: Range<u64>,
     reply: PoolReply,
-    sender: Sender<ChunkIoResult>,
+    /// `None` for a probe of an unreadable block.
+    sender: Option<Sender<ChunkIoResult>>,
 }
 
 enum PoolReply {
@@ -69,11 +70,20 @@ impl PoolReply {
     }
 }
 
-/// The time of the first read error of each block or map page, by the start and end of the blocks that it affects.
+/// The first read error of each block or map page, by the start and end of the blocks that it affects.
 ///
-/// It is forgotten once a request for one of these blocks succeeds, or the whole volume is intact.
+/// An error is forgotten once a request for one of these blocks succeeds, or the whole volume is intact. No query may
+/// need the block for months, so a probe reads it after `LOST_AFTER`. Otherwise two transient faults would look like
+/// one that lasts.
 #[derive(Default)]
-struct UnreadableBlocks(SortedMap<(u64, u64), Instant>);
+struct UnreadableBlocks(SortedMap<(u64, u64), ReadError>);
+
+#[derive(Clone, Copy)]
+struct ReadError {
+    /// An error from then on means that the data is lost.
+    lost_at: Instant,
+    is_probed: bool,
+}
 
 impl UnreadableBlocks {
     /// Records that `blocks` were read, overwritten or discarded.
@@ -91,11 +101,28 @@ impl UnreadableBlocks {
             return true;
         }
         let affected = (damage.block, damage.block + damage.blocks);
-        let first_at = self.0.get(&affected).copied();
-        if first_at.is_none() && self.0.len() < UNREADABLE_BLOCKS_MAX {
-            self.0.insert(affected, now);
+        let first = self.0.get(&affected).copied();
+        if first.is_none() && self.0.len() < UNREADABLE_BLOCKS_MAX {
+            let error = ReadError {
+                lost_at: now + LOST_AFTER,
+                is_probed: false,
+            };
+            self.0.insert(affected, error);
         }
-        first_at.is_some_and(|it| now.since(it) >= LOST_AFTER)
+        first.is_some_and(|it| now >= it.lost_at)
+    }
+
+    fn next_probe_at(&self) -> Option<Instant> {
+        let waiting = self.0.values().filter(|it| !it.is_probed);
+        waiting.map(|it| it.lost_at).min()
+    }
+
+    /// Returns a block whose probe is due. Each block is returned once.
+    fn take_probe(&mut self, now: Instant) -> Option<u64> {
+        let mut errors = self.0.iter_mut();
+        let (&(block, _), error) = errors.find(|(_, it)| !it.is_probed && now >= it.lost_at)?;
+        error.is_probed = true;
+        Some(block)
     }
 }
 
@@ -177,7 +204,21 @@ impl Chunks {
             self.running.push(RunningRequest {
                 blocks,
                 reply,
-                sender: request.reply,
+                sender: Some(request.reply),
+            });
+        }
+
+        if let Some(volume) = volume
+            && self.running.len() < REQUESTS_MAX
+            && self.client.has_capacity(cx)
+            && let Some(block) = self.unreadable.take_probe(cx.now())
+        {
+            let blocks = block..block + 1;
+            let reply = self.submit(cx, volume, ChunkOperation::Read(blocks.clone()));
+            self.running.push(RunningRequest {
+                blocks,
+                reply,
+                sender: None,
             });
         }
     }
@@ -231,7 +272,9 @@ impl Subsystem for Chunks {
                 is_damage: self.unreadable.on_error(cx.now(), &error),
                 text: error.to_string(),
             });
-            request.sender.send_replace(result);
+            if let Some(sender) = &request.sender {
+                sender.send_replace(result);
+            }
             false
         });
         let has_completions = self.running.len() < running_count;
@@ -257,7 +300,10 @@ impl Subsystem for Chunks {
         if self.client.has_submitted || has_completions {
             return Some(cx.now());
         }
-        self.store.next_deadline()
+
+        let probe_at = self.unreadable.next_probe_at();
+        let probe_at = probe_at.map(|at| at.max(self.check_at));
+        self.store.next_deadline().into_iter().chain(probe_at).min()
     }
 
     fn is_idle(&self, _: &KernelContext) -> bool {

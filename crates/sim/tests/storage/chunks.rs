@@ -30,12 +30,13 @@ fn read_after_power_cycle(lab: &mut Lab) -> Vec<String> {
     read(lab)
 }
 
-/// Makes the sectors that contain `text` unreadable.
-fn break_sectors_with(lab: &mut Lab, text: &str) {
+/// Makes only the sectors that contain one of `texts` unreadable.
+fn break_sectors_with(lab: &mut Lab, texts: &[&str]) {
     let disk = &mut lab.world.machine(0).disks[0];
     let mut faults = DiskFaults::default();
     for (sector, bytes) in (0..).zip(disk.durable_contents().chunks(SECTOR_BYTES)) {
-        if bytes != [0; SECTOR_BYTES] && String::from_utf8_lossy(bytes).contains(text) {
+        let contains = |text: &&str| String::from_utf8_lossy(bytes).contains(text);
+        if bytes != [0; SECTOR_BYTES] && texts.iter().any(contains) {
             faults.bad_sectors.push(sector);
         }
     }
@@ -43,7 +44,11 @@ fn break_sectors_with(lab: &mut Lab, text: &str) {
 }
 
 fn read(lab: &mut Lab) -> Vec<String> {
-    let mut cursor = Cursor::new(STREAM, TimeRange::ALL, Direction::Forward);
+    read_stream(lab, STREAM)
+}
+
+fn read_stream(lab: &mut Lab, stream: &str) -> Vec<String> {
+    let mut cursor = Cursor::new(stream, TimeRange::ALL, Direction::Forward);
     let mut texts = Vec::new();
     for _ in 0..100 {
         match cursor.poll_next(store(lab)) {
@@ -79,7 +84,7 @@ fn unreadable_history_is_deleted_only_if_the_fault_lasts() {
             append(&mut lab, TEXT, 1);
             lab.wait_ms(10_000);
             lab.world.power_cycle(0);
-            break_sectors_with(&mut lab, broken);
+            break_sectors_with(&mut lab, &[broken]);
             assert!(read(&mut lab).is_empty());
             lab.wait_ms(fault_secs * 1000);
             assert!(read(&mut lab).is_empty());
@@ -94,15 +99,24 @@ fn unreadable_history_is_deleted_only_if_the_fault_lasts() {
 #[test]
 fn two_transient_faults_delete_no_history() {
     const TEXT: &str = "a precious line";
+    const OTHER_STREAM: &str = "logs/test/other";
+    const LOST: &str = "a line on a bad sector";
     let mut lab = Lab::boot(&["observe=off"]);
     append(&mut lab, TEXT, 1);
+    store(&mut lab)
+        .append(OTHER_STREAM, 1, 1, LOST.as_bytes(), Duration::ZERO)
+        .unwrap();
     lab.wait_ms(10_000);
     lab.world.power_cycle(0);
+
+    // This sector keeps the volume marked as damaged.
+    break_sectors_with(&mut lab, &[LOST]);
+    assert!(read_stream(&mut lab, OTHER_STREAM).is_empty());
+
     for _ in 0..2 {
-        break_sectors_with(&mut lab, TEXT);
+        break_sectors_with(&mut lab, &[LOST, TEXT]);
         assert!(read(&mut lab).is_empty());
-        lab.world.machine(0).disks[0].set_faults(DiskFaults::default());
-        // Only the pool's recheck reads the block meanwhile.
+        break_sectors_with(&mut lab, &[LOST]);
         lab.wait_ms(60_000);
     }
     assert_eq!(read(&mut lab), [TEXT]);
