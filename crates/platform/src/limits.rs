@@ -5,8 +5,10 @@ use rayos_base::limits::{CORES_MAX, THREADS_MAX};
 limits! {
     /// The stack size of a kernel thread. The deepest measured call path uses under two thirds of it.
     STACK_BYTES = 64 * 1024;
-    /// The stack size for boot, the control loop and the workers. They may run any subsystem or job.
+    /// The stack size for boot and the workers, which may run any job.
     LARGE_STACK_BYTES = 192 * 1024;
+    /// The stack size of the control loop, which runs all subsystems. Unoptimised crates have large stack frames.
+    CONTROL_STACK_BYTES = 320 * 1024;
     /// The maximum number of stacks: one per thread, and five per core for exceptions and start-up.
     STACK_SLOTS_MAX = THREADS_MAX + 5 * CORES_MAX;
     /// Maximum size of the heap, which grows on demand while the machine has free memory.
@@ -27,4 +29,4 @@ limits! {
     INTERRUPT_SOURCES_MAX = 64;
 }
 
-const _: () = assert!(LARGE_STACK_BYTES >= STACK_BYTES);
+const _: () = assert!(CONTROL_STACK_BYTES > LARGE_STACK_BYTES && LARGE_STACK_BYTES > STACK_BYTES);

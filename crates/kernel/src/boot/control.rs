@@ -14,7 +14,7 @@ use rayos_base::job::JobOptions;
 use rayos_base::time::{Duration, Instant};
 use rayos_drivers::serial;
 use rayos_platform::arch::{clock, crypto};
-use rayos_platform::limits::LARGE_STACK_BYTES;
+use rayos_platform::limits::CONTROL_STACK_BYTES;
 use spin::{Mutex, Once};
 
 const CORE: usize = 0;
@@ -34,7 +34,7 @@ pub(crate) fn start(metal: MakeMetal) {
         pinned_to: Some(CORE),
         entry: run,
         argument: 0,
-        stack_bytes: LARGE_STACK_BYTES,
+        stack_bytes: CONTROL_STACK_BYTES,
     });
     if let Err(error) = thread {
         panic!("cannot start the control loop: {error}");

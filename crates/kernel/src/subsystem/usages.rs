@@ -8,7 +8,9 @@ use rayos_base::limits::{
     TRACE_EVENTS_MAX,
 };
 use rayos_base::metric::Usage;
-use rayos_platform::limits::{INTERRUPT_SOURCES_MAX, LARGE_STACK_BYTES, MEMORY_RANGES_MAX};
+use rayos_platform::limits::{
+    CONTROL_STACK_BYTES, INTERRUPT_SOURCES_MAX, LARGE_STACK_BYTES, MEMORY_RANGES_MAX,
+};
 
 const NAME_BUCKETS: usize = 64;
 
@@ -78,6 +80,7 @@ fn visit_threads(cx: &KernelContext, visit: &mut dyn FnMut(&Usage)) {
         let stack_bytes = thread.stack_bytes as usize;
         let high_water = thread.stack_high_water_bytes;
         let name = match stack_bytes {
+            CONTROL_STACK_BYTES => "CONTROL_STACK_BYTES",
             LARGE_STACK_BYTES => "LARGE_STACK_BYTES",
             _ => "STACK_BYTES",
         };

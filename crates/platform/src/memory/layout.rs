@@ -1,6 +1,6 @@
 //! The layout of the kernel's address space.
 
-use crate::limits::LARGE_STACK_BYTES;
+use crate::limits::CONTROL_STACK_BYTES;
 
 /// The start of the direct map of RAM, which is never executable.
 pub const DIRECT_BASE: u64 = 0xffff_8000_0000_0000;
@@ -18,7 +18,7 @@ pub const PAGE_BYTES: u64 = 4096;
 pub const HUGE_PAGE_BYTES: u64 = 2 << 20;
 
 /// The size of a stack slot. It is twice the largest stack, so the guard is at least as large as the stack.
-pub const STACK_SLOT_BYTES: u64 = 2 * LARGE_STACK_BYTES as u64;
+pub const STACK_SLOT_BYTES: u64 = 2 * CONTROL_STACK_BYTES as u64;
 
 pub const fn to_direct(physical: u64) -> u64 {
     DIRECT_BASE + physical
