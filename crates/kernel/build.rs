@@ -35,6 +35,12 @@ fn profile() -> Option<String> {
 fn pass_linker_script() {
     let folder = env::var("CARGO_MANIFEST_DIR").unwrap_or_default();
     println!("cargo:rerun-if-changed=link.ld");
+
+    // Names and lines take about a third of the size of optimised code. For the quick kernel's, they take 23 %.
+    let is_quick = profile().as_deref() == Some("quick");
+    let symbols_percent = if is_quick { 27 } else { 40 };
+    println!("cargo:rustc-link-arg-bins=--defsym=SYMBOLS_PERCENT={symbols_percent}");
+
     println!("cargo:rustc-link-arg-bins=-T{folder}/link.ld");
     println!("cargo:rustc-link-arg-bins=--no-pie");
     // Merge each crate's identical copies of generic functions. A debugger needs them apart.

@@ -29,8 +29,8 @@ SECTIONS
     .rayos_symbols : AT(ADDR(.rayos_symbols) - KERNEL_BASE) {
         __symbols_start = .;
         KEEP(*(.rayos_symbols))
-        /* Names and lines of the code take about a third of its size. */
-        . += SIZEOF(.text) * 2 / 5;
+        /* Room for the names and lines of the code. build.rs sets the share. */
+        . += SIZEOF(.text) * SYMBOLS_PERCENT / 100;
         __symbols_end = .;
     } :rodata
     __rodata_file_end = .;

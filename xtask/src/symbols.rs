@@ -54,7 +54,7 @@ fn embed_bytes(elf: &Path, file: &[u8]) -> anyhow::Result<SymbolStats> {
     let blob = xtask_symbols::build(&object, &crate::workspace::root())?;
     ensure!(
         blob.len() <= reserved.len(),
-        "the symbols need {} bytes, but the section {SECTION} has {}; give it more in the linker script",
+        "the symbols need {} bytes, but the section {SECTION} has {}; raise its share in crates/kernel/build.rs",
         blob.len(),
         reserved.len()
     );
