@@ -13,7 +13,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::failure::Failure;
 use rayos_base::oneshot::{Receiver, Sender, channel};
-use rayos_base::sorted::SortedMap;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::subject::UserId;
 
 /// Slot number shared by all distributed volumes; no local volume has it.
@@ -102,6 +102,8 @@ pub struct DistributedVolumes {
     pub volumes: Option<Vec<DistributedVolume>>,
     /// By `DistributedVolume::id`. A new volume is missing for a moment.
     pub space: SortedMap<u32, DistributedSpace>,
+    /// The `DistributedVolume::id` of each volume whose requests wait for a majority of its replicas.
+    pub unavailable: SortedSet<u32>,
     /// The bytes that this node has read and written, by `DistributedVolume::id`.
     pub counters: SortedMap<u32, VolumeCounters>,
     pub requests: Vec<VolumeRequest>,
@@ -116,6 +118,10 @@ impl DistributedVolumes {
         self.counters
             .retain(|id, _| volumes.iter().any(|it| it.id == *id));
         self.volumes = Some(volumes);
+    }
+
+    pub fn is_unavailable(&self, volume: VolumeId) -> bool {
+        volume.is_distributed() && self.unavailable.contains(&volume.id)
     }
 
     fn count(&mut self, request: &VolumeRequest) {

@@ -1,6 +1,9 @@
 //! Volume I/O for virtual machines, the files of containers, and history.
 //!
-//! Limits: `BUFFERS` concurrent requests; further ones wait at their source.
+//! A request is *stalled* while its distributed volume has no majority. It then lasts until its timeout, so it is counted
+//! apart from the others, and keeps none of them waiting.
+//!
+//! Limits: `BUFFERS` concurrent requests besides the stalled ones; further ones wait at their source.
 
 use super::Lookup;
 use crate::storage::Storage;
@@ -22,8 +25,12 @@ use rayos_volumes::{
 };
 
 pub(crate) const BUFFERS: usize = 32;
-/// Requests to distributed volumes wait while nodes are unreachable, so they must leave buffers to local ones.
+/// Requests to distributed volumes wait until a failed node is noticed, so they must leave buffers to local ones.
 const DISTRIBUTED_BUFFERS_MAX: usize = BUFFERS / 4 * 3;
+/// Unavailable volumes get further requests only while fewer than this are stalled. Those keep the retries in `status`.
+const STALLED_REQUESTS_MAX: usize = 8;
+/// The additional buffers for stalled requests. Each failure of a node can stall all that are in flight.
+const STALLED_BUFFERS_MAX: usize = 4 * BUFFERS;
 /// Maximum size of a request.
 pub(crate) const CHUNK_BLOCKS: u64 = VOLUME_REQUEST_BLOCKS_MAX as u64;
 pub(crate) const CHUNK_BYTES: usize = VOLUME_REQUEST_BLOCKS_MAX * BLOCK_BYTES;
@@ -91,6 +98,11 @@ impl Drop for VolumeChunk {
     }
 }
 
+struct PendingTransfer {
+    volume: VolumeId,
+    reply: Sender<VolumeTransferResult>,
+}
+
 #[derive(Default)]
 pub struct VolumeClient {
     /// `Kernel`, `Files` or `History`. There is one client for each.
@@ -98,9 +110,7 @@ pub struct VolumeClient {
     free: Rc<RefCell<Vec<Buffer>>>,
     /// The number of buffers allocated so far. Buffers are allocated on demand and never freed.
     buffers: usize,
-    pending: SortedMap<u64, Sender<VolumeTransferResult>>,
-    /// How many of `pending` are for distributed volumes.
-    distributed_count: usize,
+    pending: SortedMap<u64, PendingTransfer>,
     changes: Vec<(ChangeId, Sender<Result<(), VolumeError>>)>,
     next_number: u64,
     /// Whether another tick must follow, for the pool to pick up new requests or for the caller to see a result.
@@ -120,9 +130,24 @@ impl VolumeClient {
         self.pending.is_empty() && self.changes.is_empty()
     }
 
+    fn count_pending(&self, matches: impl Fn(VolumeId) -> bool) -> usize {
+        let volumes = self.pending.values().map(|it| it.volume);
+        volumes.filter(|it| matches(*it)).count()
+    }
+
+    fn stalled_count(&self, cx: &KernelContext) -> usize {
+        let distributed = &cx.get::<Storage>().volumes.distributed;
+        self.count_pending(|it| distributed.is_unavailable(it))
+    }
+
     pub(crate) fn has_capacity(&mut self, cx: &mut KernelContext) -> bool {
+        let buffers_max = BUFFERS + self.stalled_count(cx).min(STALLED_BUFFERS_MAX);
         let mut free = self.free.borrow_mut();
-        if free.is_empty() && self.buffers < BUFFERS {
+        if self.buffers - free.len() >= buffers_max {
+            return false;
+        }
+
+        if free.is_empty() {
             free.extend(cx.machine.take_buffer(CHUNK_BYTES));
             self.buffers += free.len();
         }
@@ -130,8 +155,16 @@ impl VolumeClient {
     }
 
     pub fn has_capacity_for(&mut self, cx: &mut KernelContext, volume: VolumeId) -> bool {
-        (!volume.is_distributed() || self.distributed_count < DISTRIBUTED_BUFFERS_MAX)
-            && self.has_capacity(cx)
+        let distributed = &cx.get::<Storage>().volumes.distributed;
+        let has_slot = if distributed.is_unavailable(volume) {
+            self.stalled_count(cx) < STALLED_REQUESTS_MAX
+        } else if volume.is_distributed() {
+            let is_active = |it: VolumeId| it.is_distributed() && !distributed.is_unavailable(it);
+            self.count_pending(is_active) < DISTRIBUTED_BUFFERS_MAX
+        } else {
+            true
+        };
+        has_slot && self.has_capacity(cx)
     }
 
     /// Submits a transfer. `fill` provides the data for a write. Fails if there is no capacity for the request.
@@ -164,8 +197,11 @@ impl VolumeClient {
         let number = self.next_number;
         self.next_number = number + 1;
         self.has_submitted |= !transfer.volume.is_distributed();
-        self.pending.insert(number, sender);
-        self.distributed_count += usize::from(transfer.volume.is_distributed());
+        let pending = PendingTransfer {
+            volume: transfer.volume,
+            reply: sender,
+        };
+        self.pending.insert(number, pending);
         let request = VolumeRequest {
             volume: transfer.volume,
             caller: self.caller,
@@ -240,9 +276,8 @@ impl VolumeClient {
             request,
             free: self.free.clone(),
         };
-        if let Some(sender) = self.pending.remove(&chunk.request.tag) {
-            self.distributed_count -= usize::from(chunk.request.volume.is_distributed());
-            sender.send(result.map(|()| chunk));
+        if let Some(pending) = self.pending.remove(&chunk.request.tag) {
+            pending.reply.send(result.map(|()| chunk));
         }
     }
 }

@@ -166,19 +166,26 @@ impl<'a> VolumeClient<'a> {
         record.ok_or(ObjectStoreError::NoVolume)
     }
 
-    pub fn health(&self, record: &VolumeRecord) -> StorageHealth {
-        let map = self.node.map();
+    fn working_count(&self, record: &VolumeRecord) -> usize {
+        let working = record.in_sync().filter(|it| self.node.is_writable(*it));
+        working.count()
+    }
+
+    /// Whether requests to the volume have to wait for a majority of its replicas, or for a session.
+    pub fn is_unavailable(&self, record: &VolumeRecord) -> bool {
         let primary = self.state().primaries.get(&record.id).cloned();
         let primary = primary.filter(|_| record.primary == self.node.number);
-        let working = record.in_sync().filter(|it| self.node.is_writable(*it));
-        let working_count = working.count();
+        self.working_count(record) < record.quorum(&self.node.map())
+            || primary.is_some_and(|it| it.state().open_failure.is_some())
+    }
+
+    pub fn health(&self, record: &VolumeRecord) -> StorageHealth {
+        let map = self.node.map();
         if record.is_lost() || record.has_lost_blocks {
             StorageHealth::Damaged
-        } else if working_count < record.quorum(&map)
-            || primary.is_some_and(|it| it.state().open_failure.is_some())
-        {
+        } else if self.is_unavailable(record) {
             StorageHealth::Unavailable
-        } else if working_count < map.replicas {
+        } else if self.working_count(record) < map.replicas {
             StorageHealth::Degraded
         } else if record.is_settled(&map) {
             StorageHealth::Healthy

@@ -4,7 +4,8 @@ use rayos_base::time::{Duration, Instant};
 use rayos_kernel::registry::Lookup;
 use rayos_kernel::storage::{Storage, VolumeClient, VolumeTransfer};
 use rayos_kernel::subsystem::KernelContext;
-use rayos_sim::{DiskFaults, DiskMode, World};
+use rayos_sim::segment::Segment;
+use rayos_sim::{DiskFaults, DiskMode, DiskSettings, Settings, World};
 use rayos_volumes::{VolumeCompletion, VolumeId, VolumeOperation, VolumeOwner, VolumeRequest};
 
 use crate::api::lab::Lab;
@@ -155,4 +156,80 @@ fn a_pool_returns_after_errors_that_spared_its_journal() {
             ..DiskFaults::default()
         });
     });
+}
+
+/// Keeps eight reads in flight on each volume, as busy disks do. Returns how many succeed on each.
+fn read_for(
+    world: &mut World,
+    client: &mut VolumeClient,
+    volumes: &[VolumeId],
+    seconds: usize,
+) -> Vec<usize> {
+    let mut successes = vec![0; volumes.len()];
+    let mut in_flight = Vec::from_iter(volumes.iter().map(|_| Vec::new()));
+    for _ in 0..seconds * 10 {
+        let cx = world.kernel(0).cx();
+        for (volume, reads) in volumes.iter().zip(&mut in_flight) {
+            while reads.len() < 8 && client.has_capacity_for(cx, *volume) {
+                reads.push(client.submit(cx, read_of(*volume), |_| {}));
+            }
+        }
+
+        world.wake(0);
+        world.run_for(Duration::from_millis(100));
+        client.step(world.kernel(0).cx());
+        for (count, reads) in successes.iter_mut().zip(&mut in_flight) {
+            let done = reads.extract_if(.., |it| it.is_ready());
+            *count += done
+                .filter(|it| matches!(it.try_recv(), Some(Ok(Ok(_)))))
+                .count();
+        }
+    }
+    successes
+}
+
+#[test]
+fn volumes_without_a_majority_leave_the_others_their_speed() {
+    let lan = Segment::new(0);
+    let mut nodes = Settings::founding_nodes(&lan, 3, "");
+    for node in &mut nodes {
+        node.disks = vec![DiskSettings::ssd(256)];
+    }
+    let world = &mut World::with_formatted_disks(nodes, Duration::from_secs(3));
+    world.exec_ok(0, "diststore start --replicas 1");
+    let names = Vec::from_iter((0..36).map(|number| format!("v{number}")));
+    for name in &names {
+        world.exec_ok(
+            0,
+            &format!("storage create {name} --type distributed --size 1M"),
+        );
+    }
+    world.run_for(Duration::from_secs(2));
+
+    let on_node = |world: &mut World, node: u8| {
+        let line = format!("diststore volumes | where in_sync={node}");
+        let rows = world.exec_ok(0, &line);
+        let listed = names.iter().filter(|it| rows.contains(&format!("{it} ")));
+        Vec::from_iter(listed.map(|name| find(world.kernel(0).cx(), name)))
+    };
+    let remote = on_node(world, 3);
+    assert!(remote.len() > 3, "they cannot take all slots");
+    // The healthy volume comes last, so it gets only the slots that the others leave.
+    let healthy = [on_node(world, 1)[0]];
+    let all = [&remote[..], &healthy].concat();
+    let client = &mut VolumeClient::default();
+    let alone = read_for(world, client, &healthy, 1)[0];
+    assert!(alone > 0);
+
+    // Reads take all slots before the failure is noticed. The second span includes their timeout.
+    world.crash(2);
+    read_for(world, client, &all, 5);
+    let beside = read_for(world, client, &all, 30);
+    assert_eq!(beside.last(), Some(&(30 * alone)));
+
+    world.restart(2);
+    read_for(world, client, &all, 10);
+    for volume in remote {
+        assert_eq!(read_for(world, client, &[volume], 1), [alone]);
+    }
 }

@@ -241,8 +241,9 @@ impl ObjectStore {
                 .catalog
                 .store_bytes
                 .set(Some(store_bytes));
-            cx.get_mut::<Storage>().volumes.distributed.space =
-                volume_space::list(&running.engine.node);
+            let distributed = &mut cx.get_mut::<Storage>().volumes.distributed;
+            distributed.space = volume_space::list(&running.engine.node);
+            distributed.unavailable = volume_space::unavailable(&running.engine.node);
             if self.scrubs.poll(cx, running.engine.node.is_scrubbing()) {
                 running.engine.node.start_scrub();
             }
@@ -293,6 +294,7 @@ impl Running {
         }
         let volumes = &mut cx.get_mut::<Storage>().volumes;
         volumes.distributed.volumes = None;
+        volumes.distributed.unavailable = Default::default();
         volumes.distributed.changes = Default::default();
         for request in self
             .requests

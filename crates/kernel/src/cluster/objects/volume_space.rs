@@ -1,7 +1,7 @@
-//! Reports the space of distributed volumes to their users, and grows them.
+//! Reports the space and the availability of distributed volumes to their users, and grows them.
 
 use rayos_base::failure::Failure;
-use rayos_base::sorted::SortedMap;
+use rayos_base::sorted::{SortedMap, SortedSet};
 use rayos_base::subject::UserId;
 use rayos_objects::node::ObjectNode;
 use rayos_volumes::{DistributedSpace, room_for_files};
@@ -26,6 +26,15 @@ pub(super) fn list(node: &ObjectNode) -> SortedMap<u32, DistributedSpace> {
         all.insert(volume.id as u32, space);
     }
     all
+}
+
+/// A lost volume is not among them, because its requests fail at once.
+pub(super) fn unavailable(node: &ObjectNode) -> SortedSet<u32> {
+    let all = node.volumes().list();
+    all.values()
+        .filter(|it| !it.is_lost() && node.volumes().is_unavailable(it))
+        .map(|it| it.id as u32)
+        .collect()
 }
 
 /// A user may write to the volumes of others, so growing those would be a way around the share.

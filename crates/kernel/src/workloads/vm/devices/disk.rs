@@ -263,6 +263,10 @@ impl GuestDisk {
                 return;
             }
             if !client.has_capacity_for(cx, self.volume.id) {
+                let distributed = &cx.get::<Storage>().volumes.distributed;
+                if distributed.is_unavailable(self.volume.id) {
+                    return account.schedule_retry(cx.now() + RETRY_DELAY);
+                }
                 return account.retry_soon(cx);
             }
             match account.admit(cx, charge(part)) {
