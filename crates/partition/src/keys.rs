@@ -128,6 +128,11 @@ impl DiskKeys {
         self.slots.id == header.slots.id
     }
 
+    /// The key for the one file whose contents have this digest.
+    pub fn file_key(&self, digest: &Digest) -> [u8; 32] {
+        derive(digest, &self.master, "file")
+    }
+
     pub(crate) fn cipher(&self, header: &KeyHeader) -> Xts {
         let key = |purpose| derive(&header.salt.to_le_bytes(), &self.master, purpose);
         Xts::new(&key("xts data"), &key("xts tweak"))

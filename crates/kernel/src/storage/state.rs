@@ -260,7 +260,7 @@ impl Storage {
         Some((pool.used_bytes, pool.size_bytes))
     }
 
-    /// Whether the logs and the pool in use are encrypted. Files never are.
+    /// Whether the logs and the pool in use are encrypted. Users' files never are.
     pub fn is_encrypted(&self) -> bool {
         self.system_disk
             .layout()

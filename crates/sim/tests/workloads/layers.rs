@@ -865,3 +865,50 @@ fn a_limited_user_pulls_from_no_node_and_leaves_downloads_to_others() {
     );
     assert!(stalled.iter().all(|it| it.pipe.borrow().output.is_empty()));
 }
+
+#[test]
+fn the_configuration_of_an_image_is_not_readable_on_encrypted_disks() {
+    let lan = Segment::new(0);
+    let settings = "disk-key=0123456789abcdef0123456789abcdef";
+    let world = &mut World::new(Settings::founding_nodes(&lan, 3, settings));
+    world.run_for(Duration::from_secs(1));
+    world.encrypt_disk(0, "storage format disk0").unwrap();
+    world.encrypt_disk(1, "storage format disk0").unwrap();
+    world.format_disk(2, "disk0");
+    world.run_for(Duration::from_secs(3));
+
+    let config = json!({
+        "os": "linux",
+        "architecture": "amd64",
+        "config": {"Env": ["PASSWORD=hunter2"]},
+        "rootfs": {"diff_ids": [digest(b"top")]},
+    })
+    .to_string();
+    let config_path = digest(config.as_bytes());
+    let manifest = json!([{"Config": config_path, "RepoTags": ["app:1"], "Layers": ["layer.tar"]}]);
+    let archive = [
+        tar_entry("layer.tar", b"top"),
+        tar_entry(&config_path, config.as_bytes()),
+        tar_entry("manifest.json", manifest.to_string().as_bytes()),
+        vec![0; 1024],
+    ];
+    let client = &mut DockerClient::connect(world, 0);
+    client.send(world, "POST /images/load", &archive.concat());
+    client.response(world);
+
+    // The second node has its copy from another one, and the third shows that the search works.
+    for node in 0..3 {
+        wait_for_layers(world, node, 1);
+        world.run_for(Duration::from_secs(1));
+        world.power_cycle(node);
+        world.run_for(Duration::from_secs(5));
+        let client = &mut DockerClient::connect(world, node);
+        let image = client.expect(world, "GET /images/app:1/json", "", 200);
+        assert_eq!(image["Config"]["Env"], json!(["PASSWORD=hunter2"]));
+
+        let sectors = world.machine(node).disks[0].sectors_mut().chunks(512);
+        let written = sectors.filter(|it| **it != [0; 512]);
+        let text: String = written.map(String::from_utf8_lossy).collect();
+        assert_eq!(text.contains("hunter2"), node == 2, "node {node}");
+    }
+}

@@ -11,7 +11,6 @@ use super::service::{all_containers, all_services};
 use super::{Containers, Lookup};
 use crate::security::users::{Scope, outside_limits};
 use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
-use crate::workloads::loading::read_file;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::rc::{Rc, Weak};
@@ -315,7 +314,7 @@ pub(super) async fn read_program(
 ) -> Result<Vec<u8>, Failure> {
     let _turn = wait_for_turn(cx).await;
     let bytes_max = cx.with(|cx, _| Containers::program_bytes_max(cx));
-    let file = read_file(cx, &images::path_of(digest), bytes_max).await?;
+    let file = super::programs::read(cx, digest, bytes_max).await?;
     cx.with(|cx, _| cx.request_tick());
     Ok(file.ok_or(NOT_ARRIVED)?)
 }

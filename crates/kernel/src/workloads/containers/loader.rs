@@ -7,7 +7,7 @@
 
 use super::container::Container;
 use super::disk_key::{DiskKey, DiskKeyLookup};
-use super::images::{SHORT_DIGEST_BYTES, code_path_of, path_of};
+use super::images::{SHORT_DIGEST_BYTES, code_path_of};
 use super::linux::image::LinuxImage;
 use super::program::{Program, ProgramError, install_compiler};
 use super::{ContainerTable, Containers, Lookup, compile_service, peer_code, sections};
@@ -350,7 +350,7 @@ impl Load {
     }
 
     async fn read_module(&self, cx: &mut TaskContext) -> Result<Vec<u8>, ProgramError> {
-        match read_file(cx, &path_of(&self.digest), PROGRAM_BYTES_MAX).await? {
+        match super::programs::read(cx, &self.digest, PROGRAM_BYTES_MAX).await? {
             Some(module) => Ok(module),
             None => {
                 // If somebody has deleted the file, this fetches it again.

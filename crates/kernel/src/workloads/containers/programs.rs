@@ -1,17 +1,22 @@
 //! The program files on this node's disk.
 //!
+//! The file of a Linux image has its configuration, whose variables may be passwords. The exchange partition is never
+//! encrypted, so an encrypted node encrypts these files itself.
+//!
 //! Invariant: a program's file is named after its SHA-256, so reassigning a name never affects a running container.
 
 use super::image_name::digest_of;
 use super::images::{self, FOLDER, code_path_of, path_of};
+use super::linux::image::{LinuxImage, SIGNATURE};
 use super::resource::node_views;
 use super::{Containers, Lookup};
 use crate::cluster::fetch::{Download, FileHeader, Upload};
 use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
-use crate::workloads::loading::{CHECK_ESTIMATE, LOAD_TIMEOUT, run_file_task};
+use crate::workloads::loading::{CHECK_ESTIMATE, LOAD_TIMEOUT, read_file, run_file_task};
 use alloc::collections::BTreeMap;
+use alloc::string::String;
 use alloc::vec::Vec;
 use rayos_base::digest::{Digest, sha256};
 use rayos_base::job::JobOptions;
@@ -22,6 +27,7 @@ use rayos_base::time::{Duration, Instant};
 use rayos_config::Configuration;
 use rayos_fat::FatError;
 use rayos_fat::files::{FileAction, FileError, FileOwner, FileTask, listing};
+use rayos_peer::cipher::{self, Key};
 
 /// How long an unused program is kept, so that `config rollback` finds it.
 const RETENTION: Duration = Duration::from_secs(3600);
@@ -29,6 +35,8 @@ const RETENTION: Duration = Duration::from_secs(3600);
 const QUICK_HASH_BYTES_MAX: usize = 1 << 20;
 const LISTING_BYTES_MAX: usize = 1 << 20;
 const LISTING_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Replaces the signature of a Linux image whose file is encrypted.
+const ENCRYPTED_SIGNATURE: &[u8; SIGNATURE.len()] = b"RAYENC01";
 
 pub(super) struct StoredProgram {
     size_bytes: u64,
@@ -196,12 +204,53 @@ pub(super) async fn write_file(
     files::execute_as(cx, owner, path, FileAction::Receive, bytes).await
 }
 
+/// Returns `None` unless the node's disks are encrypted.
+fn file_key(cx: &mut TaskContext, digest: &Digest) -> Option<Key> {
+    cx.with(|kernel, _| Some(kernel.get::<Storage>().layouts.keys()?.file_key(digest)))
+}
+
+/// Encrypts or decrypts a file with ChaCha20, and gives it `signature`.
+///
+/// A key serves one content, so the nonce is fixed. The file's name authenticates it, so it needs no tag.
+fn apply_cipher(key: &Key, file: &mut [u8], signature: &[u8; SIGNATURE.len()]) {
+    if let Some((head, body)) = file.split_first_chunk_mut() {
+        *head = *signature;
+        cipher::seal(key, 0, &[], body);
+    }
+}
+
+fn decrypt(cx: &mut TaskContext, digest: &Digest, mut file: Vec<u8>) -> Result<Vec<u8>, String> {
+    if file.starts_with(ENCRYPTED_SIGNATURE) {
+        let key = file_key(cx, digest).ok_or("the image is encrypted; see storage unlock")?;
+        apply_cipher(&key, &mut file, SIGNATURE);
+    }
+    Ok(file)
+}
+
+/// Reads a program with the kernel's rights, if its file exists.
+pub(super) async fn read(
+    cx: &mut TaskContext,
+    digest: &Digest,
+    bytes_max: usize,
+) -> Result<Option<Vec<u8>>, String> {
+    let file = read_file(cx, &path_of(digest), bytes_max).await?;
+    file.map(|it| decrypt(cx, digest, it)).transpose()
+}
+
 /// Writes a program whose digest has been verified.
 pub(super) async fn write(
     cx: &mut TaskContext,
     digest: Digest,
-    mut bytes: &[u8],
+    bytes: &[u8],
 ) -> Result<(), Failure> {
+    let mut encrypted = None;
+    if bytes.starts_with(SIGNATURE)
+        && let Some(key) = file_key(cx, &digest)
+    {
+        apply_cipher(&key, encrypted.insert(bytes.to_vec()), ENCRYPTED_SIGNATURE);
+    }
+
+    let mut bytes = encrypted.as_deref().unwrap_or(bytes);
     let size = bytes.len();
     write_chunks(cx, digest, size, async |_| Ok(core::mem::take(&mut bytes))).await
 }
@@ -260,7 +309,8 @@ impl Containers {
     }
 
     pub async fn load_program(cx: &mut TaskContext, digest: &Digest) -> Result<Vec<u8>, Failure> {
-        images::read_program(cx, &path_of(digest)).await
+        let file = images::read_program(cx, &path_of(digest)).await?;
+        Ok(decrypt(cx, digest, file)?)
     }
 
     /// Deletes unused programs if a new one would leave little room for volumes and downloads.
@@ -281,7 +331,16 @@ impl Containers {
     ) -> Result<(), Failure> {
         let size = download.size;
         Self::make_room(cx, size).await;
-        write_chunks(cx, digest, size, async |cx| download.read(cx).await).await
+        if size as u64 > LinuxImage::FILE_BYTES_MAX {
+            return write_chunks(cx, digest, size, async |cx| download.read(cx).await).await;
+        }
+
+        // It may be a Linux image, which is encrypted as a whole.
+        let mut bytes = Vec::new();
+        while bytes.len() < size {
+            bytes.extend(download.read(cx).await?);
+        }
+        write(cx, digest, &bytes).await
     }
 
     pub(crate) async fn upload_program(
@@ -289,9 +348,22 @@ impl Containers {
         mut upload: Upload,
         digest: Digest,
     ) -> Result<(), Failure> {
-        if !cx.with(|kernel, _| kernel.get::<Self>().programs.contains(&digest)) {
+        let Some(size) = cx.with(|kernel, _| kernel.get::<Self>().programs.size(&digest)) else {
             return upload.finish(cx, Ok(())).await;
+        };
+
+        if size <= LinuxImage::FILE_BYTES_MAX {
+            // It may be a Linux image, which is decrypted as a whole.
+            let sent = match Self::load_program(cx, &digest).await {
+                Ok(bytes) => {
+                    let size = bytes.len();
+                    upload.write(cx, FileHeader { digest, size }, &bytes).await
+                }
+                Err(why) => Err(why),
+            };
+            return upload.finish(cx, sent).await;
         }
+
         let sent = files::stream_with_size(cx, &path_of(&digest), async |cx, chunk, size| {
             upload.write(cx, FileHeader { digest, size }, &chunk).await
         })

@@ -4,8 +4,8 @@ use super::image_name::{
     DEFAULT_TAG, DOCKER_HUB, ImageName, NameParts, parse_digest, parse_name, split_host,
 };
 use super::images::{
-    self, Image, ProgramOrigin, command_task, image_task, path_of, read_program, report_stored,
-    stem, store_image,
+    self, Image, ProgramOrigin, command_task, image_task, read_program, report_stored, stem,
+    store_image,
 };
 use super::linux::image::{ImageOrigin, LinuxImage};
 use super::linux::layers::{self, NameGuard, POLL_INTERVAL};
@@ -540,7 +540,7 @@ async fn content(cx: &mut TaskContext, path: &str) -> Result<Vec<u8>, Failure> {
     let (_, digest) = path.rsplit_once("/blobs/").ok_or_else(unknown)?;
     let digest = parse_digest(digest).ok_or_else(unknown)?;
     if cx.with(|kernel, _| Containers::stored_programs(kernel).contains(&digest)) {
-        read_program(cx, &path_of(&digest)).await
+        Containers::load_program(cx, &digest).await
     } else if digest == sha256(&[EMPTY_CONFIG]) {
         Ok(EMPTY_CONFIG.into())
     } else {

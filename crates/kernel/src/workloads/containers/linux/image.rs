@@ -43,7 +43,7 @@ use serde::{Deserialize, Serialize};
 
 /// The image that holds the guest's kernel and init.
 pub const RUNTIME_IMAGE: &str = "linux-runtime:latest";
-const SIGNATURE: &[u8] = b"RAYOCI02";
+pub(crate) const SIGNATURE: &[u8; 8] = b"RAYOCI02";
 const VOLUMES_MAX: usize = 15;
 /// The root disk is sparse. It has this size, plus `EXPANSION` times that of the compressed layers.
 const ROOT_BYTES: u64 = 16 << 30;
@@ -312,7 +312,11 @@ impl LinuxImage {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        [SIGNATURE, &postcard::to_allocvec(self).unwrap_or_default()].concat()
+        [
+            &SIGNATURE[..],
+            &postcard::to_allocvec(self).unwrap_or_default(),
+        ]
+        .concat()
     }
 
     pub fn digest(&self) -> Digest {

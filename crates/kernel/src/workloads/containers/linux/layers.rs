@@ -8,8 +8,7 @@ use crate::storage::Storage;
 use crate::storage::volume_client::{self, CHUNK_BYTES};
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::pull::Blob;
-use crate::workloads::containers::{Containers, Lookup, images};
-use crate::workloads::loading::read_file;
+use crate::workloads::containers::{Containers, Lookup, programs};
 use crate::workloads::vm::{ChunkCursor, change_volumes};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -263,8 +262,8 @@ fn unread_programs(cx: &KernelContext) -> Vec<Digest> {
 /// Brings `LayerStore::of_program` up to date.
 pub(super) async fn read_programs(cx: &mut TaskContext) {
     for digest in cx.with(|cx, _| unread_programs(cx)) {
-        let path = images::path_of(&digest);
-        let Ok(file) = read_file(cx, &path, LinuxImage::FILE_BYTES_MAX as usize).await else {
+        let Ok(file) = programs::read(cx, &digest, LinuxImage::FILE_BYTES_MAX as usize).await
+        else {
             continue;
         };
         let image = file.as_deref().and_then(LinuxImage::decode);
