@@ -192,8 +192,7 @@ pub struct Containers {
     image_progress: Vec<Weak<linux::progress::ImageProgress>>,
     /// Shared with each task that downloads a layer from a registry.
     downloading: Rc<()>,
-    /// Shared with each task that unpacks a Linux image.
-    unpacking: Rc<()>,
+    unpacking: linux::unpack_queue::UnpackQueue,
     /// The tasks that read a program for a client, or wait to, oldest first.
     program_readers: Vec<Weak<()>>,
     pub(super) migration: migration::MigrationSlot,

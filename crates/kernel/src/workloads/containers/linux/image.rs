@@ -9,7 +9,8 @@ use super::health::ImageHealthcheck;
 use super::progress::ImageProgress;
 use super::replication::copy_layers;
 use super::resources::{MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN};
-use super::{INIT_LIMITS, INIT_MEMORY_BYTES, Init, layers};
+use super::unpack_queue::UnpackShare;
+use super::{INIT_LIMITS, INIT_TIMEOUT, Init, layers};
 use crate::storage::commands::files::is_storage_ready;
 use crate::storage::{Storage, bundle, volume_client};
 use crate::subsystem::{ConfigChange, Failure, KernelContext, TaskContext};
@@ -28,13 +29,13 @@ use crate::workloads::support_files;
 use crate::workloads::vm::sandbox::{LinuxRuntime, RootDisk, change_pool};
 use alloc::boxed::Box;
 use alloc::format;
-use alloc::rc::Rc;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::num::NonZeroU32;
 use rayos_base::digest::{Digest, Hex, sha256};
 use rayos_base::sorted::SortedMap;
 use rayos_base::subject::{Subject, UserId};
+use rayos_base::time::Duration;
 use rayos_boot::BundledFile;
 use rayos_oci::{ContainerSpec, Event, HostRequest};
 use rayos_volumes::{VolumeChange, VolumeName, VolumeOwner};
@@ -48,8 +49,9 @@ const VOLUMES_MAX: usize = 15;
 /// The root disk is sparse. It has this size, plus `EXPANSION` times that of the compressed layers.
 const ROOT_BYTES: u64 = 16 << 30;
 const EXPANSION: u64 = 4;
-/// A second image is unpacked at the same time only if this much memory is free.
-const SECOND_UNPACK_FREE_BYTES: u64 = 4 * INIT_MEMORY_BYTES as u64;
+/// Unpacking may take as long as filling the root disk at this rate. The init bounds bytes and entries, but an entry can
+/// be made slow, for example by chains of symbolic links.
+const UNPACK_BYTES_PER_S_MIN: u64 = 4 << 20;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct LinuxImage {
@@ -265,7 +267,7 @@ pub(super) async fn runtime(cx: &mut TaskContext) -> Result<LinuxRuntime, Failur
             images::store_image(cx, &change, name, bytes, None).await?
         }
     };
-    let deadline = cx.with(|cx, _| cx.now() + super::INIT_TIMEOUT);
+    let deadline = cx.with(|cx, _| cx.now() + INIT_TIMEOUT);
     let has_arrived = |cx: &KernelContext| cx.get::<Containers>().programs.contains(&image.digest);
     cx.poll_each_tick(|cx| (has_arrived(cx) || cx.now() >= deadline).then_some(()))
         .await;
@@ -278,12 +280,11 @@ pub(super) async fn runtime(cx: &mut TaskContext) -> Result<LinuxRuntime, Failur
     })
 }
 
-fn unpack_permit(cx: &mut KernelContext) -> Option<Rc<()>> {
-    let has_memory = cx.memory().free_bytes >= SECOND_UNPACK_FREE_BYTES;
-    let permit = &cx.get::<Containers>().unpacking;
-    let running = Rc::strong_count(permit) - 1;
-    let may_start = running == 0 || (running == 1 && has_memory);
-    may_start.then(|| permit.clone())
+/// Waits for any task that is unpacking the image. Returns the lock of its snapshot, unless that exists.
+async fn lock_if_missing(cx: &mut TaskContext, digest: &Digest) -> Option<layers::NameGuard> {
+    let lock = layers::lock(cx, &snapshot_of(digest)).await;
+    let is_missing = cx.with(|cx, _| unpacked_bytes(cx, digest)).is_none();
+    is_missing.then_some(lock)
 }
 
 impl LinuxImage {
@@ -343,7 +344,7 @@ impl LinuxImage {
         }
         // A node that cannot run the image can still pull it for the others.
         if cx.with(|cx, _| cx.machine.check_virtualization()).is_ok() {
-            Box::pin(self.unpack(cx, &name, user)).await?;
+            Box::pin(self.unpack(cx, &name, UnpackShare::Pull(user))).await?;
         }
         let resource = self.resource(origin.map(|it| it.manifest));
         let digest = self.digest();
@@ -366,13 +367,14 @@ impl LinuxImage {
         }
     }
 
-    /// Makes sure that the image's snapshot exists, and charges it to `user`.
-    pub async fn unpack(
+    /// Makes sure that the image's snapshot exists.
+    pub(super) async fn unpack(
         &self,
         cx: &mut TaskContext,
         name: &str,
-        user: Option<UserId>,
+        share: UnpackShare,
     ) -> Result<(), Failure> {
+        let user = share.user();
         let digest = self.digest();
         cx.with(|cx, _| cx.machine.check_virtualization())?;
         cx.poll_each_tick(|cx| {
@@ -383,10 +385,10 @@ impl LinuxImage {
             (found != Err(rayos_volumes::VolumeError::Mounting)).then_some(())
         })
         .await;
-        let _lock = layers::lock(cx, &snapshot_of(&digest)).await;
-        if cx.with(|cx, _| unpacked_bytes(cx, &digest)).is_some() {
+        if lock_if_missing(cx, &digest).await.is_none() {
             return Ok(());
         }
+
         if let Err(why) = copy_layers(cx, name, &self.layers, user).await {
             if self.repository.is_empty() {
                 return Err(format!("a layer is missing: {}", why.text).into());
@@ -398,14 +400,21 @@ impl LinuxImage {
                 .map(String::from);
             download_layers(cx, &registry, name, self, user).await?;
         }
+
         let progress = ImageProgress::start(cx, format!("unpacking {name}"), &self.layers);
-        let _permit = cx.poll_each_tick(unpack_permit).await;
+        // The lock comes second, or others who need the image would wait for this user's turn.
+        let _turn = share.wait_for_turn(cx).await;
+        let Some(_lock) = lock_if_missing(cx, &digest).await else {
+            return Ok(());
+        };
+
         let root = cx.with(|cx, _| RootDisk::new(cx));
         let mut init = cx.with(|cx, _| Init::new(cx, "unpack", INIT_LIMITS));
-        init.is_unpacking = true;
         let layer_sizes = Vec::from_iter(self.layers.iter().map(|it| it.size));
         let volume = root.name().clone();
         let bytes = ROOT_BYTES + EXPANSION * layer_sizes.iter().sum::<u64>();
+        let timeout = Duration::from_secs(bytes / UNPACK_BYTES_PER_S_MIN);
+        init.unpack_deadline = Some(cx.with(|cx, _| cx.now()) + timeout);
         change_pool(
             cx,
             volume_client::creation(&volume, bytes.next_multiple_of(1 << 20), user),

@@ -23,6 +23,7 @@ mod space;
 mod stdio;
 pub mod tar;
 mod trust;
+pub(super) mod unpack_queue;
 
 use self::health::Watchdog;
 use self::image::LinuxImage;
@@ -78,7 +79,8 @@ struct Init {
     limits: Cell<SandboxLimits>,
     next_container: Cell<u32>,
     usage: Cell<MachineUsage>,
-    is_unpacking: bool,
+    /// When it must be done, if it unpacks an image.
+    unpack_deadline: Option<Instant>,
     pool_reserve_bytes: u64,
 }
 
@@ -183,7 +185,7 @@ impl Init {
             limits: Cell::new(limits),
             next_container: Cell::new(0),
             usage: Cell::default(),
-            is_unpacking: false,
+            unpack_deadline: None,
             pool_reserve_bytes: cx.get::<Storage>().volumes.view().size_bytes
                 / POOL_RESERVE_DIVISOR,
         }
@@ -224,8 +226,10 @@ impl Init {
         let deadline = cx.with(|cx, _| cx.now() + INIT_TIMEOUT);
         let mut attempt = |cx: &mut KernelContext| {
             self.sandbox.supervise(cx, self.limits.get())?;
-            if self.is_unpacking && self.is_pool_short(cx) {
+            if self.unpack_deadline.is_some() && self.is_pool_short(cx) {
                 return Err("the pool has no room for the image; see storage status".into());
+            } else if self.unpack_deadline.is_some_and(|it| cx.now() >= it) {
+                return Err("unpacking takes too long for an image of this size".into());
             } else if cx.now() >= deadline {
                 return Err(NO_ANSWER.into());
             }

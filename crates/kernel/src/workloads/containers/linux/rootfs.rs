@@ -3,6 +3,7 @@
 use super::image::{LinuxImage, snapshot_of};
 use super::layers;
 use super::member::{DiskName, Member};
+use super::unpack_queue::UnpackShare;
 use crate::storage::Storage;
 use crate::subsystem::{Failure, KernelContext, TaskContext};
 use crate::workloads::containers::initial_files::InitialFiles;
@@ -78,7 +79,7 @@ impl Member {
         settings: &ContainerSettings,
     ) -> Result<(RootSpec, Vec<MountSpec>), Failure> {
         let user = self.disk_options.user;
-        Box::pin(image.unpack(cx, &settings.image, user)).await?;
+        Box::pin(image.unpack(cx, &settings.image, UnpackShare::Start(user))).await?;
         for disk in self.container.iter().map(|it| &it.root).chain(&self.image) {
             let _lock = layers::lock(cx, disk.name()).await;
             disk.prepare(cx, snapshot_of(&settings.digest), user)

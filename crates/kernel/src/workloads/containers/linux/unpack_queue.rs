@@ -1,0 +1,120 @@
+//! Decides which images a node unpacks at the same time.
+//!
+//! An image can take minutes. So each user has one place in the queue for pulls, and one for containers that start, and
+//! those in the queue wait for each other only if memory is short.
+
+use super::INIT_MEMORY_BYTES;
+use crate::subsystem::TaskContext;
+use crate::workloads::containers::{Containers, Lookup};
+use alloc::rc::{Rc, Weak};
+use alloc::vec::Vec;
+use rayos_base::subject::UserId;
+
+/// A share gets a second place only if it is alone in the queue, and this much memory is free.
+const SECOND_PLACE_FREE_BYTES: u64 = 4 * INIT_MEMORY_BYTES as u64;
+
+/// For whom an image is unpacked.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum UnpackShare {
+    Pull(Option<UserId>),
+    Start(Option<UserId>),
+}
+
+/// A place in the queue. Dropping it leaves the queue.
+type Ticket = Rc<UnpackShare>;
+
+/// The tickets of running and waiting tasks, oldest first.
+#[derive(Default)]
+pub(crate) struct UnpackQueue(Vec<Weak<UnpackShare>>);
+
+impl UnpackQueue {
+    fn try_join(&mut self, share: UnpackShare, free_bytes: u64) -> Option<Ticket> {
+        self.0.retain(|it| it.strong_count() > 0);
+        let has_place = self.tickets().any(|it| *it == share);
+        let may_have_second = self.0.len() == 1 && free_bytes >= SECOND_PLACE_FREE_BYTES;
+        if has_place && !may_have_second {
+            return None;
+        }
+
+        let ticket = Rc::new(share);
+        self.0.push(Rc::downgrade(&ticket));
+        Some(ticket)
+    }
+
+    /// Machines take their memory as they go, so there must also be enough for those ahead.
+    fn may_run(&self, ticket: &Ticket, free_bytes: u64) -> bool {
+        let ahead = self.tickets().take_while(|it| !Rc::ptr_eq(it, ticket));
+        let ahead_count = ahead.count() as u64;
+        ahead_count == 0 || free_bytes >= (ahead_count + 1) * INIT_MEMORY_BYTES as u64
+    }
+
+    fn tickets(&self) -> impl Iterator<Item = Ticket> {
+        self.0.iter().filter_map(Weak::upgrade)
+    }
+}
+
+impl UnpackShare {
+    /// The user who is charged for the image.
+    pub(super) const fn user(self) -> Option<UserId> {
+        let (Self::Pull(user) | Self::Start(user)) = self;
+        user
+    }
+
+    /// The turn lasts until the result is dropped.
+    pub(super) async fn wait_for_turn(self, cx: &mut TaskContext) -> Ticket {
+        let joined = cx.poll_each_tick(|cx| {
+            let free_bytes = cx.memory().free_bytes;
+            let queue = &mut cx.get_mut::<Containers>().unpacking;
+            queue.try_join(self, free_bytes)
+        });
+        let ticket = joined.await;
+
+        cx.poll_each_tick(|cx| {
+            let free_bytes = cx.memory().free_bytes;
+            let queue = &cx.get::<Containers>().unpacking;
+            queue.may_run(&ticket, free_bytes).then_some(())
+        })
+        .await;
+        ticket
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TWO_MACHINES: u64 = 2 * INIT_MEMORY_BYTES as u64;
+
+    fn pull(user: &str) -> UnpackShare {
+        UnpackShare::Pull(UserId::named(user))
+    }
+
+    #[test]
+    fn the_pulls_of_a_user_keep_no_other_pull_and_no_start_waiting() {
+        for other in [pull("other"), UnpackShare::Start(UserId::named("greedy"))] {
+            let mut queue = UnpackQueue::default();
+            let attempts = (0..9).filter_map(|_| queue.try_join(pull("greedy"), u64::MAX));
+            let greedy = Vec::from_iter(attempts);
+            assert_eq!(greedy.len(), 2);
+
+            let ticket = queue.try_join(other, u64::MAX).unwrap();
+            assert!(queue.may_run(&ticket, u64::MAX));
+        }
+    }
+
+    #[test]
+    fn users_take_turns_if_memory_is_short() {
+        let mut queue = UnpackQueue::default();
+        let first = queue.try_join(pull("greedy"), 0).unwrap();
+        assert!(queue.may_run(&first, 0));
+        assert!(queue.try_join(pull("greedy"), TWO_MACHINES).is_none());
+        let other = queue.try_join(pull("other"), 0).unwrap();
+        assert!(!queue.may_run(&other, TWO_MACHINES - 1));
+        assert!(queue.may_run(&other, TWO_MACHINES));
+
+        drop(first);
+        let second = queue.try_join(pull("greedy"), 0).unwrap();
+        assert!(queue.may_run(&other, 0));
+        assert!(!queue.may_run(&second, 0));
+    }
+}
