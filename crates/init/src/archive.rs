@@ -16,7 +16,7 @@ use rustix::fs::{major, minor};
 use rustix::thread::UnshareFlags;
 use tar::{Builder, EntryType, Header};
 
-use crate::disk::Disk;
+use crate::disk::{Disk, MountedVolume, WriteWatch};
 use crate::extract::extract;
 use crate::mount_table::MountTable;
 use crate::stream::{NodeStream, PAYLOAD_BYTES_MAX, error_text};
@@ -91,8 +91,9 @@ fn run(stream: &NodeStream, spec: &ArchiveSpec) -> Result<ArchiveEvent> {
                 mounts.check_read(&directory)?;
                 return Ok(ArchiveEvent::NotFound);
             }
+            let watches = watch_writable_disks(spec)?;
             let has_changed_root = extract(&stream.0, destination, &missing_files, &mounts)?;
-            rustix::fs::sync();
+            watches.iter().try_for_each(WriteWatch::sync)?;
             if has_changed_root {
                 return Ok(ArchiveEvent::RootChanged);
             }
@@ -108,6 +109,14 @@ fn run(stream: &NodeStream, spec: &ArchiveSpec) -> Result<ArchiveEvent> {
         }
     }
     Ok(ArchiveEvent::Done)
+}
+
+fn watch_writable_disks(spec: &ArchiveSpec) -> Result<Vec<WriteWatch>> {
+    let mut watches = vec![Disk::plug(spec.root.slot)?.watch_writes()?];
+    for mount in spec.mounts.iter().filter(|it| !it.is_read_only) {
+        watches.push(MountedVolume::open(mount.slot)?.disk.watch_writes()?);
+    }
+    Ok(watches)
 }
 
 fn look_up(path: &Path) -> Result<Option<Metadata>> {

@@ -65,6 +65,16 @@ enum VolumeAccess {
     ReadWrite,
 }
 
+/// Learns of all write errors of a file system from its creation on, even if a container has been told of them first.
+pub struct WriteWatch(File);
+
+impl WriteWatch {
+    /// Succeeds only if all that was written meanwhile is on the disk.
+    pub fn sync(&self) -> Result<()> {
+        rustix::fs::syncfs(&self.0).context("cannot write to the disk")
+    }
+}
+
 /// Keeps a volume mounted.
 pub struct MountedVolume {
     pub disk: Arc<Disk>,
@@ -238,10 +248,14 @@ impl Disk {
         )?)
     }
 
-    /// Unlike unmounting, this reports write errors.
-    pub fn sync(&self) -> Result<()> {
+    pub fn watch_writes(&self) -> Result<WriteWatch> {
         let top = File::open(&self.mount_point).context("cannot open a mount point")?;
-        rustix::fs::syncfs(top).context("cannot write to the disk")
+        Ok(WriteWatch(top))
+    }
+
+    /// Unlike unmounting, this reports the write errors that nobody has been told of.
+    pub fn sync(&self) -> Result<()> {
+        self.watch_writes()?.sync()
     }
 
     /// Leaves the disk as unmounting does, wherever else it is mounted.

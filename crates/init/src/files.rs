@@ -32,12 +32,18 @@ const SPECIAL_FILE: &str = "not a regular file or directory";
 pub fn serve(stream: &NodeStream, slot: usize) -> Result<()> {
     let volume = MountedVolume::open(slot)?;
     let root = VolumeRoot(File::open(volume.path()).context("cannot open the volume")?);
+    let writes = volume.disk.watch_writes()?;
     stream.send(&Event::Started)?;
     let mut partial_files = BTreeSet::new();
     while let Ok(PathRequest { path, operation }) = stream.receive() {
         let is_creation = matches!(operation, PathOperation::Create { .. });
         let is_rename = matches!(operation, PathOperation::Rename { .. });
-        let result = root.execute(Path::new(&path), operation);
+        let may_end_upload = matches!(operation, PathOperation::Sync | PathOperation::SetStat(_));
+        let mut result = root.execute(Path::new(&path), operation);
+        if may_end_upload {
+            // The file is closed between requests, so Linux may have evicted its inode, and with it a write error.
+            result = result.and_then(|response| writes.sync().map(|()| response));
+        }
         if result.is_ok() && is_creation && path.ends_with(PARTIAL_SUFFIX) {
             partial_files.insert(path);
         } else if result.is_ok() && is_rename {

@@ -143,6 +143,7 @@ fn unpack_initial_archives(root: &Disk, spec: &RootSpec) -> Result<()> {
     if getxattr("/", INITIALIZED, &mut [0_u8; 1]).is_ok() {
         return Ok(());
     }
+    let writes = root.watch_writes()?;
     for (destination, bytes) in &spec.initial_archives {
         make_directory(&Path::new("/").join(&destination.directory))
             .with_context(|| format!("cannot create {:?}", destination.directory))?;
@@ -153,7 +154,7 @@ fn unpack_initial_archives(root: &Disk, spec: &RootSpec) -> Result<()> {
             &MountTable::default(),
         )
         .context("cannot unpack what was copied before the first start")?;
-        root.sync()?;
+        writes.sync()?;
     }
     setxattr("/", INITIALIZED, b"1", XattrFlags::empty()).context("setxattr of the root")
 }
@@ -370,12 +371,13 @@ fn copy_up(original: Option<&Path>, disk: &Disk, source: &OwnedFd) -> Result<()>
         };
         let partial = disk.mount_point.join(".rayos-partial");
         remove(&partial)?;
+        let writes = disk.watch_writes()?;
         if let Err(error) = copy_tree(original, &partial) {
             // It may have filled the volume, and no user could delete it.
             remove(&partial)?;
             return Err(error.into());
         }
-        disk.sync()?;
+        writes.sync()?;
         fs::rename(&partial, &complete).context("rename")?;
     }
     let metadata = complete.metadata()?;
