@@ -117,9 +117,13 @@ impl Disk {
         lock(&self.access).is_some()
     }
 
-    fn last_block(&self) -> Result<u64> {
+    pub fn size_bytes(&self) -> Result<u64> {
         let mut device = File::open(&self.device).context("cannot open the disk")?;
-        Ok((device.seek(SeekFrom::End(0))? / BLOCK_BYTES).saturating_sub(1))
+        Ok(device.seek(SeekFrom::End(0))?)
+    }
+
+    fn last_block(&self) -> Result<u64> {
+        Ok((self.size_bytes()? / BLOCK_BYTES).saturating_sub(1))
     }
 
     pub fn format_as_root(&self) -> Result<()> {

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use rayos_oci::archive::ExtractSpec;
 use tar::Entry;
 
-use crate::entries::{kind_of, visit_entries};
+use crate::entries::{WorkBudget, kind_of, visit_entries};
 use crate::layer::{create, decompress, set_attributes};
 use crate::mount_table::MountTable;
 use crate::rootfs::{MissingFile, make_directory, remove, set_time};
@@ -37,7 +37,12 @@ pub fn extract(
     let mut has_changed_root = false;
     let mut missing_files = Vec::from_iter(missing_files);
     let mut directory_times = Vec::new();
-    visit_entries(decompress(source)?, &directory, |path, entry| {
+    // A copy runs in the container's own machine, so it keeps nobody else waiting.
+    let budget = WorkBudget::new(u64::MAX);
+    visit_entries(decompress(source)?, &directory, &budget, |path, entry| {
+        if path == directory {
+            return Ok(());
+        }
         let kind = kind_of(entry);
         mounts.check_write(&path, kind.is_dir())?;
         for file in missing_files.extract_if(.., |it| path.starts_with(&it.target)) {

@@ -1,4 +1,6 @@
 //! Applies the layers of an image to the root disk (OCI image-spec, layer.md).
+//!
+//! Limits: all layers together get a `WorkBudget` of the disk's size, which the node derives from their compressed size.
 
 use std::collections::HashSet;
 use std::ffi::OsStr;
@@ -15,17 +17,19 @@ use rustix::fs::{CWD, FileType, Mode, XattrFlags, chmod, lsetxattr, makedev, mkn
 use rustix::io::Errno;
 use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
 use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
-use tar::{Archive, Entry, EntryType};
+use tar::{Entry, EntryType};
 
 use crate::disk;
-use crate::entries::{below, kind_of};
+use crate::entries::{WorkBudget, below, kind_of, visit_entries};
 use crate::rootfs::{self, make_directory, remove, set_time};
 
 const BUFFER_BYTES: usize = 128 << 10;
+/// How much is decompressed after the end of an archive. That is more than any padding, so gzip's checksum is verified.
+const TRAILER_BYTES_MAX: u64 = 1 << 20;
 
 /// What the current layer has added.
-#[derive(Default)]
-struct Changeset {
+struct Changeset<'a> {
+    budget: &'a WorkBudget,
     /// Hashes of its paths and their ancestors. Whiteouts hide only what lower layers have.
     paths: HashSet<u64>,
     /// These are set last, because adding a file changes them.
@@ -47,6 +51,7 @@ struct EndDetector<R> {
 pub fn unpack(stream: &File, layer_sizes: &[u64]) -> Result<()> {
     let root = disk::Disk::plug(0)?;
     root.format_as_root()?;
+    let budget = WorkBudget::new(root.size_bytes()?);
     rootfs::change_root(&root, false)?;
     fs::remove_dir("/lost+found")?;
     for (&size, number) in layer_sizes.iter().zip(1..) {
@@ -54,7 +59,10 @@ pub fn unpack(stream: &File, layer_sizes: &[u64]) -> Result<()> {
             source: stream.take(size),
             has_ended: false,
         };
-        let result = decompress(&mut layer).and_then(apply);
+        let result = decompress(&mut layer).and_then(|tar| apply(tar, &budget));
+        if result.is_ok() {
+            io::copy(&mut layer, &mut io::sink())?;
+        }
         let is_truncated = layer.has_ended && (result.is_err() || layer.source.limit() > 0);
         ensure!(!is_truncated, "layer {number} is truncated");
         result.with_context(|| format!("cannot unpack layer {number}"))?;
@@ -77,24 +85,23 @@ pub fn decompress<'a>(mut layer: impl Read + 'a) -> Result<Box<dyn Read + 'a>> {
     })
 }
 
-fn apply(tar: impl Read) -> Result<()> {
-    let mut archive = Archive::new(tar);
-    let mut changes = Changeset::default();
-    for entry in archive.entries()? {
-        let mut entry = entry.context("invalid archive")?;
-        if entry.header().entry_type() != EntryType::XGlobalHeader {
-            let path = below(Path::new("/"), &entry.path()?)?;
-            changes
-                .add(&path, &mut entry)
-                .with_context(|| format!("{path:?}"))?;
-        }
-    }
+fn apply(mut tar: impl Read, budget: &WorkBudget) -> Result<()> {
+    let mut changes = Changeset {
+        budget,
+        paths: HashSet::new(),
+        directory_times: Vec::new(),
+    };
+    visit_entries(&mut tar, Path::new("/"), budget, |path, entry| {
+        changes
+            .add(&path, entry)
+            .with_context(|| format!("{path:?}"))
+    })?;
+
     for (path, time) in changes.directory_times {
         // A later entry may have removed the directory.
         let _ = set_time(&path, time);
     }
-    // Padding and the checksum of gzip follow the last entry.
-    io::copy(&mut archive.into_inner(), &mut io::sink())?;
+    io::copy(&mut tar.take(TRAILER_BYTES_MAX), &mut io::sink())?;
     Ok(())
 }
 
@@ -102,18 +109,18 @@ fn is_directory(path: &Path) -> bool {
     path.symlink_metadata().is_ok_and(|it| it.is_dir())
 }
 
-impl Changeset {
+impl Changeset<'_> {
     fn add(&mut self, path: &Path, entry: &mut Entry<impl Read>) -> Result<()> {
         let parent = path.parent().unwrap_or(path);
         let name = path.file_name().unwrap_or_default();
         match name.as_bytes().strip_prefix(b".wh.") {
             Some(b"" | b"." | b"..") => bail!("invalid whiteout"),
             Some(b".wh..opq") => {
-                make_directory(parent)?;
+                self.make_parent(parent)?;
                 return Ok(self.hide_children(parent)?);
             }
             Some(hidden) => return Ok(self.hide(&parent.join(OsStr::from_bytes(hidden)))?),
-            None => make_directory(parent)?,
+            None => self.make_parent(parent)?,
         }
         for ancestor in path.ancestors() {
             if !self.paths.insert(self.paths.hasher().hash_one(ancestor)) {
@@ -135,6 +142,17 @@ impl Changeset {
         set_attributes(path, entry)
     }
 
+    /// One entry can imply 2,000 directories.
+    fn make_parent(&self, parent: &Path) -> io::Result<()> {
+        if parent.is_dir() {
+            return Ok(());
+        }
+        for _ in parent.ancestors().take_while(|it| !it.exists()) {
+            self.budget.charge_file()?;
+        }
+        make_directory(parent)
+    }
+
     fn hide(&self, path: &Path) -> io::Result<()> {
         if !self.paths.contains(&self.paths.hasher().hash_one(path)) {
             remove(path)
@@ -146,7 +164,12 @@ impl Changeset {
     }
 
     fn hide_children(&self, directory: &Path) -> io::Result<()> {
-        fs::read_dir(directory)?.try_for_each(|child| self.hide(&child?.path()))
+        for child in fs::read_dir(directory)? {
+            // What this layer has added stays, so each further whiteout visits it again.
+            self.budget.charge_file()?;
+            self.hide(&child?.path())?;
+        }
+        Ok(())
     }
 }
 

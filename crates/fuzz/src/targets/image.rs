@@ -1,6 +1,6 @@
 //! Fuzzes the images and volumes of workloads, and the instruction emulator.
 
-use crate::entries::{below, visit_entries};
+use crate::entries::{WorkBudget, below, visit_entries};
 use crate::{Harness, accepted, messages, text};
 use rayos_base::crc32c::crc32c;
 use rayos_base::digest::sha256;
@@ -18,7 +18,7 @@ use rayos_platform::memory::guest::GuestMemory;
 use rayos_socket::checksum::checksum;
 use rayos_vmm::devices::vsock::Vsock;
 use rayos_vmm::{LinuxLoader, mmio};
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 
 pub const HARNESSES: &[(&str, Harness)] = &[
@@ -65,14 +65,14 @@ fn copied_archive(input: &[u8]) -> Option<()> {
     }
     let top = Path::new("/a/b");
     let is_inside = |path: &Path| path.starts_with(top) && path.iter().all(|it| it != "..");
-    accepted(visit_entries(&archive[..], top, |path, entry| {
-        assert!(is_inside(&path) && path != top);
+    let budget = WorkBudget::new(1 << 20);
+    accepted(visit_entries(&archive[..], top, &budget, |path, entry| {
+        assert!(is_inside(&path));
         if let Some(target) = entry.link_name()? {
             assert!(is_inside(&below(top, &target)?));
         }
         accepted(entry.pax_extensions()?.map(Iterator::count));
-        // A sparse file can have any size.
-        io::copy(&mut entry.take(1 << 16), &mut io::sink())?;
+        io::copy(entry, &mut io::sink())?;
         Ok(())
     }))
 }
