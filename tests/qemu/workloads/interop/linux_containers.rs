@@ -11,6 +11,7 @@ mod options;
 mod postgres;
 mod project_files;
 mod resources;
+mod shares;
 mod sharing;
 
 use std::io;
@@ -357,7 +358,8 @@ fn a_hostile_image_gets_a_clear_error_and_leaves_nothing_behind() -> Result<()> 
         ("cut-zstd", "layer 1 is truncated"),
         ("wrong-digest", "does not match"),
         ("not-tar", "invalid archive"),
-        ("huge-header", "out of memory"),
+        ("huge-header", "a header is too long"),
+        ("huge-sparse", "the layers expand to more"),
         ("escape", "escapes the root"),
         ("escape-link", "escapes the root"),
         ("escape-symlink", "invalid hard link"),

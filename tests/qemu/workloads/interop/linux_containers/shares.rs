@@ -1,0 +1,56 @@
+//! What one user's images and copies do at the limits of a node.
+
+use anyhow::{Result, ensure};
+use rayos_tests::docker::DockerCli;
+use xtask::cluster::ClusterConfig;
+
+use super::{RegistrySite, shell};
+
+#[test]
+#[ignore = "it boots Linux twice"]
+fn what_follows_the_archive_of_a_layer_is_not_decompressed() -> Result<()> {
+    let mut site = RegistrySite::boot(1, 512)?;
+    // The first layer has 128 GiB after its end, and the others must still be found.
+    site.run("containers run busybox:long-trailer --name box -p 8081:80")?;
+    site.wait_for_page("box", 8081, "hello from busybox")
+}
+
+#[test]
+#[ignore = "it fills a user's share of the pool"]
+fn docker_cp_fails_if_its_data_does_not_reach_the_disk() -> Result<()> {
+    let mut plan = ClusterConfig::new(1);
+    plan.disk_bytes = 256 << 20;
+    let mut site = RegistrySite::boot_with(plan, 512)?;
+    let key = shell(
+        &site.scratch,
+        "ssh-keygen -qN '' -t ed25519 -f alice; cat alice.pub",
+    )?;
+    site.run("user create alice --role operator")?;
+    site.run(&format!("user key add alice {}", key.trim()))?;
+    let port = site.nodes.cluster.forward_port(1, 22)?;
+    let ssh = format!("ssh -p {port} alice@127.0.0.1");
+    let mut docker = DockerCli::new(&site.scratch.path().join("alice"))?;
+    docker.host = Some(format!("ssh://alice@127.0.0.1:{port}"));
+
+    // This root disk has no journal, whose failure would end the machine before the copy does.
+    site.run("containers pull busybox:1")?;
+    docker.run(&format!(
+        "{ssh} schedule run busybox:1 --name box --memory 128M -- sleep 9999"
+    ))?;
+    site.wait_for("containers list", "running")?;
+    let copy = |name: &str| docker.run(&format!("docker cp Cargo.lock $(docker ps -q):/{name}"));
+    copy("first")?;
+
+    // The user's share shrinks below what she holds when the admin takes some space, too.
+    site.put_file("filler", &"x".repeat(4 << 20))?;
+    let fill = format!("n=0; while {ssh} vm import filler own$n 2>&1; do n=$((n + 1)); done");
+    let output = docker.run(&fill)?;
+    ensure!(output.contains("quota exceeded"), "{output}");
+    site.run("vm import filler a")?;
+    site.run("vm import filler b")?;
+
+    let result = copy("second").map_err(|error| format!("{error:#}"));
+    let is_reported = |error: &String| error.contains("cannot write to the disk");
+    ensure!(result.as_ref().is_err_and(is_reported), "{result:?}");
+    Ok(())
+}
