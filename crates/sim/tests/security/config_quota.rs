@@ -27,7 +27,12 @@ impl Operator {
     }
 
     /// Returns the response as an error unless its status is 200.
-    fn request(&mut self, lab: &mut Lab, start: &str, body: &[u8]) -> Result<(), String> {
+    pub(super) fn request(
+        &mut self,
+        lab: &mut Lab,
+        start: &str,
+        body: &[u8],
+    ) -> Result<(), String> {
         if !lab.socket(self.stream).may_recv() {
             self.stream = lab.request(0, 80, "");
         }
@@ -59,7 +64,7 @@ impl Operator {
     fn put_secret(&mut self, lab: &mut Lab, number: usize, bytes: usize) -> Result<(), String> {
         let mut value = vec![0; bytes];
         self.prng.fill(&mut value);
-        self.request(lab, &format!("PUT /secrets/{}_{number}", self.name), &value)
+        self.request(lab, &format!("PUT /secrets/{}-{number}", self.name), &value)
     }
 
     /// Stores large secrets and then small ones, until each size is refused. Returns the last refusal.
@@ -75,8 +80,8 @@ impl Operator {
 
 fn operators_leave_room(mut lab: Lab) {
     let lab = &mut lab;
-    let mut web = Operator::create(lab, "web", "--service web", 1);
-    let mut db = Operator::create(lab, "db", "--service db", 2);
+    let mut web = Operator::create(lab, "web", "--project web", 1);
+    let mut db = Operator::create(lab, "db", "--project db", 2);
     let mut ops = Operator::create(lab, "ops", "", 3);
     let refusal = web.fill(lab);
     db.put_secret(lab, 0, 1000).unwrap();
@@ -93,7 +98,7 @@ fn operators_leave_room(mut lab: Lab) {
     web.stream = lab.request(0, 80, "");
     assert_contains(&web.put_secret(lab, 0, 20).unwrap_err(), REFUSAL);
     web.put_secret(lab, 1, 20).unwrap();
-    web.run(lab, "containers secrets delete web_1").unwrap();
+    web.run(lab, "containers secrets delete web-1").unwrap();
 }
 
 #[test]

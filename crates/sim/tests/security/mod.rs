@@ -8,6 +8,7 @@ pub mod gate;
 mod measured;
 mod owners;
 mod pool_quota;
+mod projects;
 mod roles;
 mod session_shares;
 mod tenants;

@@ -12,7 +12,7 @@ use rayos_kernel::registry::{Lookup, REGISTRY};
 use rayos_kernel::security::Security;
 use rayos_kernel::subsystem::*;
 
-const LIMITS: &str = "--service web --key-prefix web/ --bucket pics";
+const LIMITS: &str = "--key-prefix web/ --bucket pics";
 const READER: &str = "kv get, kv list, kv watch, diststore get, diststore list, containers logs, containers secrets, cron logs, \
     project logs, schedule logs, schedule crashes, threat status, threat events, threat baselines, config history, cluster timeline";
 const OPERATOR: &str = "containers, schedule, project, vm, network, lb, mesh, kv, dtxn, diststore, storage, monitor, dhcp, ls, \
@@ -62,39 +62,10 @@ const LINES: &[(&str, &str)] = &[
     ("kv list web*", "operator, reader"),
     ("diststore put pics/a 1", "operator, limited"),
     ("diststore list pics", "operator, reader"),
-    ("schedule scale web 2", "operator, limited"),
+    ("schedule scale web 2", "operator"),
     ("project stop web", "operator"),
-    ("schedule scale web2 2", "operator"),
-    ("containers secrets delete web_db", "operator, limited"),
-    (
-        "schedule run web:2 --name web --secret web_db --key-prefix web/a -- -v",
-        "operator, limited",
-    ),
-    ("schedule run web:5000/db --name web", "operator"),
-    ("schedule run web_db", "operator"),
-    (
-        "schedule run web --name web --volume web_shop-data:/x",
-        "operator",
-    ),
-    ("schedule run db --name web", "operator"),
-    ("schedule run web --name web --name db", "operator"),
-    (
-        "schedule run web --name web --volume shop-_dir/web:/x",
-        "operator",
-    ),
-    ("schedule run web --name web --secret db:/web", "operator"),
-    ("schedule run web --name web --port 053:54/udp", "operator"),
-    ("schedule run web --name web --network-alias db", "operator"),
-    ("schedule run web --name web --secret db", "operator"),
-    ("schedule run web --name web --secret=db -d", "operator"),
-    (
-        "schedule run web --name web --env -- --secret db",
-        "operator",
-    ),
-    ("schedule run web --name web --key-prefix we", "operator"),
-    ("schedule run web --name web --bucket db", "operator"),
-    ("schedule run web --name web -v db:/db", "operator"),
-    ("schedule run web --name web --pod db", "operator"),
+    ("containers secrets delete web", "operator"),
+    ("schedule run web --name web --key-prefix web/", "operator"),
 ];
 
 fn has(list: &str, name: &str) -> bool {
@@ -215,10 +186,8 @@ fn sftp_and_the_other_routes_follow_the_roles() {
         ("/volumes/data/a", 4, "admin, operator"),
     ];
     let routes = [
-        ("PUT /images/web", "admin, operator, limited"),
-        ("PUT /images/db", "admin, operator"),
-        ("PUT /secrets/web_db", "admin, operator, limited"),
-        ("PUT /secrets/db", "admin, operator"),
+        ("PUT /images/web", "admin, operator"),
+        ("PUT /secrets/web", "admin, operator"),
         ("GET /v2/db/manifests/latest", "admin, operator"),
         ("GET /projects/shop/a", "admin, operator"),
         ("PUT /projects/shop/a", "admin, operator"),

@@ -47,7 +47,7 @@ fn a_change_on_another_node_ends_exactly_the_sessions_that_it_concerns() {
         ("user token delete al ID", true, false),
         ("user key remove al KEY", false, true),
         ("user set al --role reader", false, false),
-        ("user set al --service web", false, false),
+        ("user set al --project web", false, false),
         ("user delete al; user create al --role admin", false, false),
     ];
     for (change, keeps_key, keeps_token) in changes {
@@ -291,20 +291,20 @@ fn going_back_to_before_a_rotation_keeps_the_new_credentials() {
 }
 
 #[test]
-fn a_limit_to_a_service_does_not_cover_a_container_of_that_name() {
+fn a_limit_to_a_project_does_not_cover_a_container_of_a_node() {
     let mut lab = Lab::boot(&[""]);
     let program = rayos_sim::programs::compile("sleep").unwrap();
     lab.world.put_file(0, "a.wasm", &program).unwrap();
-    lab.run("containers run a.wasm --name web -m 128K; schedule options web");
+    lab.run("containers run a.wasm --name shop-web -m 128K; schedule options shop-web");
     create_user(&mut lab, "root", "--role admin", 1);
-    let token = create_user(&mut lab, "al", "--role operator --service web", 2);
+    let token = create_user(&mut lab, "al", "--role operator --project shop", 2);
     lab.run("user console-login on");
     lab.run(&token);
     for action in ["options", "logs", "restart", "delete"] {
         expect_error(
             &mut lab,
-            &format!("schedule {action} web"),
-            "no such service",
+            &format!("schedule {action} shop-web"),
+            "permission denied",
         );
     }
 }

@@ -117,19 +117,15 @@ fn parse_request(call: &Call, cx: &KernelContext) -> Result<HistoryRequest, Fail
     let mut note = None;
     let mut unknown = None;
     if let Some((kind, name)) = subject {
-        let user = scope.limited_user();
-        let is_own = |name: &str| {
-            kind == SubjectKind::Service && user.is_some_and(|it| it.has_service(name))
-        };
         let found = owners
             .find(cx, kind, name)
-            .filter(|it| scope.sees(it.project) || is_own(it.subject));
+            .filter(|it| scope.sees(it.project));
         let recorded = found.map_or(name, |it| it.subject);
         query.select_subject(kind, recorded);
         let owner = found.and_then(|it| it.project);
-        if is_own(recorded) || (kind == SubjectKind::Service && found.is_some()) {
+        if kind == SubjectKind::Service && found.is_some() {
             query.select_owner(owner);
-        } else if let Some(user) = user {
+        } else if let Some(user) = scope.limited_user() {
             query.select_projects(user.projects.clone());
         } else if let (SubjectKind::Volume, Some(owner)) = (kind, owner) {
             // While nothing names a volume, it has no project.

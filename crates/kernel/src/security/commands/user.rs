@@ -44,7 +44,7 @@ pub(crate) const COMMANDS: CommandTable = &[command(
         "console-login" [required("STATE", ArgumentKind::Keyword(&["on", "off"]))]
             "choose whether the consoles ask for a token", ADMINISTER, mutating(console_login);
     },
-).with_examples(&["user create alice --role operator --service web", "user token create alice --expires 7d", "user delete alice"])];
+).with_examples(&["user create alice --role operator --project shop", "user token create alice --expires 7d", "user delete alice"])];
 
 #[derive(Default)]
 struct UserOptions {
@@ -61,8 +61,6 @@ const OPTIONS: &[OptionSpec<UserOptions>] = choices! { it, word;
         "a key prefix" => it.limits.get_or_insert_default().key_prefixes.push(word.into());
     "--bucket BUCKET" "limit the user to this bucket; repeatable",
         "a bucket" => it.limits.get_or_insert_default().buckets.push(word.into());
-    "--service SERVICE" "limit the user to this service; repeatable",
-        "a service" => it.limits.get_or_insert_default().services.push(word.into());
     "--project PROJECT" "limit the user to this Compose project; repeatable",
         "a project" => it.limits.get_or_insert_default().projects.push(word.into());
     "--no-limits" "remove all limits",
@@ -88,8 +86,8 @@ impl UserOptions {
         if let Some(it) = self.limits.clone() {
             user.key_prefixes = it.key_prefixes;
             user.buckets = it.buckets;
-            user.services = it.services;
             user.projects = it.projects;
+            user.obsolete_limit = None;
         }
     }
 }
@@ -97,10 +95,10 @@ impl UserOptions {
 fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure> {
     let mut table = report.table(
         "users",
-        columns![name role ssh_keys tokens key_prefixes buckets services projects],
+        columns![name role ssh_keys tokens key_prefixes buckets projects],
     );
     for (name, user) in cx.config.current().all::<User>() {
-        let [prefixes, buckets, services, projects] = user.limits().map(|list| {
+        let [prefixes, buckets, projects] = user.limits().map(|list| {
             if !list.is_empty() {
                 list.join(",")
             } else if user.is_limited() {
@@ -110,7 +108,7 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
             }
         });
         table.row(cells! {
-            name, user.role.name(), user.ssh_keys.len(), user.tokens.len(), &*prefixes, &*buckets, &*services, &*projects
+            name, user.role.name(), user.ssh_keys.len(), user.tokens.len(), &*prefixes, &*buckets, &*projects
         });
     }
     Ok(())
@@ -133,7 +131,6 @@ fn whoami(call: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Fa
     let mut fields = report.fields("user");
     fields.text("name", &name).text("role", role);
     if let Some(user) = user.filter(|it| it.is_limited()) {
-        fields.text("services", &user.services.join(","));
         fields.text("projects", &user.projects.join(","));
     }
     Ok(())

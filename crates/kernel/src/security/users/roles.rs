@@ -21,7 +21,7 @@ const READER: &[Permission] = &[
     ("kv", "get", Key),
     ("kv", "list, watch", KeyPattern),
     ("diststore", "get, list", Bucket),
-    ("schedule", "logs, crashes", Service),
+    ("schedule", "logs, crashes", Unlimited),
     ("project", "logs", Unlimited),
     ("containers", "logs, secrets", Unlimited),
     ("cron", "logs", Unlimited),
@@ -40,8 +40,8 @@ const OPERATOR: &[Permission] = &[
     ("storage", "create, delete, attach, detach, qos, snapshot, restore, clone, scrub", Unlimited),
     ("storage", "resize, schedules add, schedules remove", Unlimited),
     ("storage", "read, write, keys get, keys put, keys list, keys delete", Unlimited),
-    ("schedule", "run", Deployment),
-    ("schedule", "scale, rollback, restart, options, delete", Service),
+    ("schedule", "run", AnyFile),
+    ("schedule", "scale, rollback, restart, options, delete", Unlimited),
     ("schedule", "set, migrate, move, drain, undrain", Unlimited),
     ("schedule", "apply", ComposeFile),
     ("schedule", "vm", BootFiles),
@@ -50,7 +50,7 @@ const OPERATOR: &[Permission] = &[
     ("containers", "run, create, pull", AnyFile),
     ("containers", "show, exec, start, stop, restart, pause, resume, set, delete", Unlimited),
     ("containers", "pods start, pods stop, pods delete, serve, images delete, images prune", Unlimited),
-    ("containers", "receive, secrets receive, secrets delete", ServicePart),
+    ("containers", "receive, secrets receive, secrets delete", Unlimited),
     ("containers", "volumes show, volumes import, volumes export", Unlimited),
     ("containers", "apply", ComposeFile),
     ("containers", "secrets create", Input),
@@ -75,7 +75,7 @@ const OPERATOR: &[Permission] = &[
 
 #[derive(Clone, Copy)]
 enum Condition {
-    /// The user has no limits.
+    /// The user has no limits. `is_within_projects` has the exceptions.
     Unlimited,
     /// Like `Unlimited`, but a file may also be `-`, the standard input.
     Input,
@@ -85,15 +85,10 @@ enum Condition {
     AnyFile,
     /// Like `Unlimited`, also for the files in the options of a virtual machine, which its guest can read.
     BootFiles,
-    /// The first argument is within the user's limits. This also goes for the next four.
+    /// The first argument is within the user's limits. This also goes for the next two.
     Key,
     KeyPattern,
     Bucket,
-    Service,
-    /// An image or a secret that is named after a service.
-    ServicePart,
-    /// The service, and all that its options refer to, are within the user's limits. Its program may be any file.
-    Deployment,
 }
 
 impl Condition {
@@ -103,7 +98,7 @@ impl Condition {
         let mut files =
             declared.filter(|(_, argument)| matches!(argument.kind, ArgumentKind::File));
         files.all(|(index, _)| match (self, request.arguments.get(index)) {
-            (AnyFile | Deployment, _) | (Input | ComposeFile, Some(&"-")) => true,
+            (AnyFile, _) | (Input | ComposeFile, Some(&"-")) => true,
             (ComposeFile, Some(path)) if path.starts_with("/projects/") => true,
             (_, path) => path.is_some_and(|it| is_user_file(it)),
         })
@@ -151,13 +146,14 @@ impl User {
         condition.allows_files(request) && self.meets(condition, request.arguments)
     }
 
-    /// What these commands make of a service is checked when they commit it.
+    /// What these commands make of a service, an image or a secret is checked when they commit it.
     fn is_within_projects(&self, cx: &KernelContext, request: &CommandRequest<'_>) -> bool {
         let first = request.arguments.first().copied().unwrap_or_default();
         let is_own_path = |path: &str| self.has_project(before(path, &['/']));
         match (request.command.name, request.action.name) {
             ("project", _) => is_own_path(first),
             ("schedule", "run") | ("cron", "create") => true,
+            ("containers", "receive" | "secrets receive" | "secrets delete") => true,
             // It shows only their projects.
             ("cluster", "timeline") => true,
             ("schedule", "apply") => {
@@ -196,70 +192,7 @@ impl User {
             Key => self.allows_key(first.as_bytes()),
             KeyPattern => self.allows_key(before(first, &['*', '?', '[', '\\']).as_bytes()),
             Bucket => first.contains('/') && self.allows_bucket(before(first, &['/'])),
-            Service => self.has_service(first),
-            ServicePart => self.owns(first),
-            Deployment => self.owns(first) && self.may_deploy(&arguments[1..]),
         }
-    }
-
-    pub(crate) fn has_service(&self, name: &str) -> bool {
-        self.services.iter().any(|it| it == name)
-    }
-
-    /// Whether a name is `SERVICE` or `SERVICE_...`, not counting an image's tag.
-    pub(crate) fn owns(&self, word: &str) -> bool {
-        let name = before(word, &[':']);
-        if word.contains('/') || name.contains('.') {
-            return false;
-        }
-        let (service, suffix) = name.split_once('_').unwrap_or((name, ""));
-        // `web_shop-data` belongs to the project `web_shop`, not to the service `web`.
-        self.has_service(name) || (self.has_service(service) && !suffix.contains('-'))
-    }
-
-    /// Accepts only flags and `--option value` pairs, so that `schedule run` cannot read the words in another way.
-    fn may_deploy(&self, words: &[&str]) -> bool {
-        let options = words.split(|it| *it == "--").next().unwrap_or_default();
-        let is_allowed = |pair: &[&str]| match *pair {
-            [_, value] if value.starts_with('-') => false,
-            ["--name", name] => self.has_service(name),
-            ["--key-prefix", prefix] => self.allows_key(prefix.as_bytes()),
-            ["--bucket", bucket] => self.allows_bucket(bucket),
-            ["--volume", mount] => self.owns(before(mount, &[':', '/'])),
-            ["--secret", mount] => self.owns(before(mount, &[':'])),
-            // It would answer in place of the mesh's name server.
-            ["--port", port] if port.ends_with("/udp") => {
-                before(port, &[':', '/']).parse::<u16>() != Ok(53)
-            }
-            ["--network" | "--group", name] => self.owns(name),
-            ["--replicas" | "--placement" | "--node" | "--restart", _]
-            | ["--entrypoint" | "--user" | "--workdir", _]
-            | ["--tmpfs" | "--shm-size" | "--ulimit" | "--sysctl", _]
-            | ["--cap-add" | "--cap-drop" | "--group-add", _]
-            | ["--log-size" | "--log-age" | "--metrics", _]
-            | ["--add-host" | "--hostname", _]
-            | ["--stop-signal" | "--stop-timeout", _]
-            | ["--memory" | "--cpu" | "--disk" | "--bandwidth", _]
-            | [
-                "--port" | "--expose" | "--connect" | "--handler" | "--env",
-                _,
-            ]
-            | ["--health-cmd" | "--health-retries", _]
-            | ["--health-interval" | "--health-timeout", _]
-            | ["--health-start-period" | "--health-start-interval", _]
-            | ["--health" | "--startup" | "--liveness" | "--readiness", _] => true,
-            _ => false,
-        };
-        let flags = [
-            "--read-only",
-            "--init",
-            "--no-new-privileges",
-            "--no-healthcheck",
-            "--internal",
-        ];
-        // A flag in the place of a value leaves half a pair, which is not allowed.
-        let runs = options.split(|it| flags.contains(it));
-        options.contains(&"--name") && runs.flat_map(|it| it.chunks(2)).all(is_allowed)
     }
 }
 

@@ -29,6 +29,11 @@ impl Scope {
         self.user.as_ref().filter(|it| it.is_limited())
     }
 
+    /// The caller, if that is a user who is limited to projects. Other limits allow no change of workloads.
+    pub fn user_with_projects(&self) -> Option<&User> {
+        self.user.as_ref().filter(|it| !it.projects.is_empty())
+    }
+
     pub fn is_limited(&self) -> bool {
         self.limited_user().is_some()
     }

@@ -86,7 +86,7 @@ impl UserTable {
             return Err("a project name has up to 32 lower-case letters, digits, - or _".into());
         }
         if user.limits().into_iter().flatten().any(|it| it.is_empty()) {
-            return Err("a key prefix, bucket or service cannot be empty".into());
+            return Err("a key prefix or bucket cannot be empty".into());
         }
         let count = user.ssh_keys.len() + user.tokens.len() + user.certificates.len();
         if self.credentials.len() + count > USER_CREDENTIALS_MAX {
@@ -105,9 +105,11 @@ impl UserTable {
         for (hash, expires) in &user.certificates {
             verifiers.push((Verifier::Certificate(*hash), parse_expiry(expires)?));
         }
-        let is_unchanged = old
-            .user(subject)
-            .is_some_and(|it| it.role == user.role && it.limits() == user.limits());
+        let is_unchanged = old.user(subject).is_some_and(|it| {
+            it.role == user.role
+                && it.limits() == user.limits()
+                && it.is_limited() == user.is_limited()
+        });
         for (verifier, expires) in verifiers {
             let mut own = old
                 .credentials

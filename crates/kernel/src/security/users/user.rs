@@ -66,7 +66,9 @@ pub struct User {
     pub tokens: SortedMap<SecretHash, String>,
     pub key_prefixes: Vec<String>,
     pub buckets: Vec<String>,
-    pub services: Vec<String>,
+    /// A limit that earlier versions stored. It allows nothing, but ignoring it would leave the user without limits.
+    #[serde(rename = "services", skip_serializing_if = "Option::is_none")]
+    pub obsolete_limit: Option<Vec<String>>,
     /// Whether the user may take all of each capacity, as an admin may.
     pub unlimited_share: bool,
     pub store_password: Option<SecretHash>,
@@ -92,18 +94,14 @@ impl User {
             .ok_or_else(|| format_args!("no user \"{}\"; see user list", excerpt(name)).into())
     }
 
-    /// Whether the user has limits. Such a user can reach only the keys, buckets, services and projects that are listed.
+    /// Whether the user has limits. Such a user can reach only the keys, buckets and projects that are listed.
     pub fn is_limited(&self) -> bool {
-        self.limits().iter().any(|it| !it.is_empty())
+        let mut lists = self.limits().into_iter().chain(&self.obsolete_limit);
+        lists.any(|it| !it.is_empty())
     }
 
-    pub(crate) const fn limits(&self) -> [&Vec<String>; 4] {
-        [
-            &self.key_prefixes,
-            &self.buckets,
-            &self.services,
-            &self.projects,
-        ]
+    pub(crate) const fn limits(&self) -> [&Vec<String>; 3] {
+        [&self.key_prefixes, &self.buckets, &self.projects]
     }
 
     pub fn has_project(&self, name: &str) -> bool {

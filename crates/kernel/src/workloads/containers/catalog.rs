@@ -212,10 +212,7 @@ pub(super) fn find_within_limits(
     text: &str,
 ) -> Result<Option<Image>, Failure> {
     let scope = Scope::of(cx, caller);
-    if scope
-        .limited_user()
-        .is_none_or(|user| user.projects.is_empty() || user.owns(text))
-    {
+    if scope.user_with_projects().is_none() {
         return Ok(None);
     }
     let catalog = ImageCatalog::new(cx, &scope, caller);

@@ -2,6 +2,7 @@
 //!
 //! Limits: `IMAGES_MAX` names.
 
+use super::catalog::namespace_of;
 use super::image_name::{ImageName, NameParts, digest_of, parse_name};
 use super::linux::image::{RUNTIME_IMAGE, unpacked_bytes};
 use super::linux::layers;
@@ -13,6 +14,7 @@ use super::service::{ServiceResource, all_containers};
 use super::sizing::ProgramShape;
 use super::{Containers, Lookup, programs};
 use crate::security::Security;
+use crate::security::users::{Scope, outside_limits};
 use crate::storage::bundle;
 use crate::storage::commands::files;
 use crate::subsystem::*;
@@ -166,12 +168,29 @@ pub(super) fn owner(config: &Configuration, digest: &Digest) -> Option<UserId> {
 /// Parses the name for a new image. The runtime sees all Linux containers, so only administrators may replace it.
 pub(super) fn new_name(cx: &KernelContext, by: Subject, text: &str) -> Result<ImageName, Failure> {
     let name = canonical_name(text)?;
+    let scope = Scope::of(cx, by);
+    if scope.user_with_projects().is_some()
+        && let Some(namespace) = namespace_of(&scope, by)
+    {
+        return private_name(&namespace, &name);
+    }
     let held = cx.handlers.grants().held_capabilities(by);
     if name != *RUNTIME_IMAGE || held.contains(Capability::DiskWrite) {
         Ok(name)
     } else {
         Err(RUNTIME_RESERVED.into())
     }
+}
+
+/// Returns the name in the table for a name that a limited user gives.
+fn private_name(namespace: &str, name: &str) -> Result<ImageName, Failure> {
+    if is_runtime(name) {
+        return Err(RUNTIME_RESERVED.into());
+    }
+    if NameParts::parse(name).is_none_or(|it| it.namespace.is_some() || it.is_id()) {
+        return Err(outside_limits("image", name));
+    }
+    canonical_name(&format!("_{namespace}/{name}"))
 }
 
 /// Returns a reference that keeps its program if the name is given to another one.

@@ -3,6 +3,7 @@
 //! Invariant: two projects never have the same qualified name, unless their abbreviations have the same checksum.
 
 use super::settings::ContainerSettings;
+use crate::security::users::User;
 use crate::workloads::name::{self, NAME_BYTES_MAX, Name};
 use alloc::format;
 use alloc::string::String;
@@ -136,6 +137,14 @@ pub(super) fn abbreviate(text: &str, bytes_max: usize) -> Option<Name> {
     let suffix = checksum_suffix(text);
     let end = text.floor_char_boundary(bytes_max.checked_sub(suffix.len())?);
     name::parse(&(text[..end].replace('.', "-") + &suffix))
+}
+
+impl User {
+    /// Whether this is a full name in one of the user's projects, such as `shop-db`.
+    pub(crate) fn owns(&self, name: &str) -> bool {
+        let mut projects = self.projects.iter().filter_map(|it| ProjectName::parse(it));
+        projects.any(|it| it.owns(name))
+    }
 }
 
 impl ContainerSettings {

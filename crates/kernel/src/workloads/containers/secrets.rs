@@ -10,6 +10,7 @@ use super::mounts::is_subpath;
 use super::program::ProgramError;
 use super::resource::remove_everywhere;
 use super::service::{all_containers, all_services};
+use crate::security::users::{Scope, outside_limits};
 use crate::storage::Storage;
 use crate::storage::commands::files;
 use crate::subsystem::*;
@@ -49,7 +50,7 @@ pub(super) const COMMANDS: CommandTable = &[extend_command(
 )];
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct Secret {
+pub(crate) struct Secret {
     pub value: Base64Bytes,
 }
 
@@ -215,17 +216,23 @@ fn list(_: &Call, cx: &KernelContext, report: &mut Report) -> Result<(), Failure
     Ok(())
 }
 
-fn name_of(call: &Call) -> Result<Name, Failure> {
-    let name = call.text(0).and_then(name::parse);
-    name.ok_or_else(|| {
+fn name_of(call: &Call, cx: &KernelContext) -> Result<Name, Failure> {
+    let name = call.text(0).and_then(name::parse).ok_or_else(|| {
         Failure::malformed(format_args!(
             "invalid name; expected at most 32 letters, digits, - or _"
         ))
-    })
+    })?;
+
+    // The commit would refuse it too, but only after other errors have told who uses the secret.
+    let scope = Scope::of(cx, call.subject);
+    if scope.user_with_projects().is_some_and(|it| !it.owns(&name)) {
+        return Err(outside_limits("secret", &name));
+    }
+    Ok(name)
 }
 
 fn create(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let name = name_of(call)?;
+    let name = name_of(call, kernel)?;
     let path: Box<str> = call.text(1).unwrap_or(files::STDIN).into();
     let change = ConfigChange::by_caller(call, kernel);
     command_task(async move |mut cx| {
@@ -254,7 +261,7 @@ pub(crate) fn describe_stored(cx: &KernelContext, name: &str) -> String {
 }
 
 fn remove(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandResult {
-    let name = name_of(call)?;
+    let name = name_of(call, cx)?;
     configure(call, cx, move |config, _| {
         value(config, &name)?;
         if let Some((kind, user)) = users(config).get(name.as_str()).and_then(|it| it.first()) {

@@ -4,7 +4,6 @@ use super::changes::RUN_OPTIONS;
 use super::images::{FetchFailure, nodes_with_image};
 use super::overview::ServiceState;
 use super::{Lookup, Scheduler};
-use crate::security::Security;
 use crate::subsystem::*;
 use crate::workloads::containers::service::{ServiceResource, ServiceSpec};
 use alloc::format;
@@ -45,10 +44,7 @@ pub(super) const COMMANDS: CommandTable = &[command(
 pub(super) fn binding_of(call: &Call, cx: &KernelContext) -> Binding {
     let name = call.text(0).unwrap_or_default();
     let exists = |binding| ServiceResource::get(cx.config.current(), binding, name).is_some();
-    // A user's limits name services of the cluster, not what happens to have their names on a node.
-    let user = cx.get::<Security>().users.user(call.subject);
-    let is_limited = user.is_some_and(|it| it.is_limited());
-    if !is_limited && exists(Binding::Node) && !exists(Binding::Cluster) {
+    if exists(Binding::Node) && !exists(Binding::Cluster) {
         Binding::Node
     } else {
         Binding::Cluster

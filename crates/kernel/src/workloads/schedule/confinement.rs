@@ -3,11 +3,13 @@
 //! `ConfigChange::commit` applies the check to the final settings of every service that such a user changes, so neither
 //! a command nor an endpoint has to call it.
 
+use super::{Lookup, Scheduler};
 use crate::security::users::{Scope, User, outside_limits};
 use crate::subsystem::{Failure, KernelContext};
 use crate::workloads::containers::catalog::{ImageCatalog, namespace_of};
 use crate::workloads::containers::image_name::NameParts;
 use crate::workloads::containers::peers::{BRIDGE_NETWORK, NO_NETWORK};
+use crate::workloads::containers::secrets::Secret;
 use crate::workloads::containers::service::{ServiceResource, ServiceSpec};
 use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::containers::{ContainerSettings, ImageResource, ProjectName};
@@ -31,7 +33,7 @@ pub(super) fn adopt(
     settings: &mut ContainerSettings,
 ) -> Result<(), Failure> {
     let scope = Scope::of(cx, author);
-    if user_with_projects(&scope).is_none_or(|user| user.has_service(&settings.name)) {
+    if scope.user_with_projects().is_none() {
         return Ok(());
     }
     if settings.project.is_none() {
@@ -47,17 +49,15 @@ pub(super) fn check(
     draft: &Configuration,
 ) -> Result<(), Failure> {
     let scope = Scope::of(cx, author);
-    let Some(user) = user_with_projects(&scope) else {
+    let Some(user) = scope.user_with_projects() else {
         return Err("your user has changed since the command began".into());
     };
     let namespace = namespace_of(&scope, author);
-    let owns_image = |name: &str| {
-        user.owns(name)
-            || NameParts::parse(name).is_some_and(|it| it.namespace == namespace.as_deref())
-    };
+    let owns_image =
+        |name: &str| NameParts::parse(name).is_some_and(|it| it.namespace == namespace.as_deref());
     let may_run = |settings: &ContainerSettings| {
         let visible = ImageCatalog::new(cx, &scope, author).entries;
-        user.owns(&settings.image) || visible.iter().any(|it| it.image.digest == settings.digest)
+        visible.iter().any(|it| it.image.digest == settings.digest)
     };
     for change in cx.config.current().changes_to(draft) {
         let key = &change.key;
@@ -65,16 +65,11 @@ pub(super) fn check(
             check_service(cx, user, draft, key, &may_run)?;
         } else if key.kind == ImageResource::KIND.name && !owns_image(&key.name) {
             return Err(outside_limits("image", &key.name));
+        } else if key.kind == Secret::KIND.name && !user.owns(&key.name) {
+            return Err(outside_limits("secret", &key.name));
         }
     }
     Ok(())
-}
-
-/// For other users with limits, the gate has checked each word of the command.
-fn user_with_projects(scope: &Scope) -> Option<&User> {
-    scope
-        .limited_user()
-        .filter(|user| !user.projects.is_empty())
 }
 
 fn check_service(
@@ -87,19 +82,11 @@ fn check_service(
     let old = spec_at(cx.config.current(), key)?;
     let new = spec_at(draft, key)?;
     for spec in old.iter().chain(&new) {
-        let is_own = match project_name(&spec.settings) {
-            Some(project) => user.has_project(&project),
-            None => key.node.is_none() && user.has_service(&key.name),
-        };
-        if !is_own {
+        if project_name(&spec.settings).is_none_or(|it| !user.has_project(&it)) {
             return Err(outside_limits("service", &key.name));
         }
     }
     let Some(new) = new else { return Ok(()) };
-    // Its project is all that limits where its command runs.
-    if new.is_exec_job() && new.settings.project.is_none() {
-        return Err(outside_limits("job", &key.name));
-    }
     // What somebody with more rights has given the service stays.
     let granted = old
         .as_ref()
@@ -109,11 +96,24 @@ fn check_service(
     if let Some((option, value)) = excess.find(|it| !granted.contains(it)) {
         return Err(outside_limits(option, &value));
     }
-    let keeps_image = old.is_some_and(|it| it.settings.digest == new.settings.digest);
+    let keeps_image = old.is_some_and(|it| it.settings.digest == new.settings.digest)
+        || has_had_image(cx, &new.settings);
     if !keeps_image && !new.is_exec_job() && !may_run(&new.settings) {
         return Err(outside_limits("image", &new.settings.image));
     }
     Ok(())
+}
+
+/// A rollback needs the image of an earlier version, which has no name once its tag has moved.
+fn has_had_image(cx: &KernelContext, settings: &ContainerSettings) -> bool {
+    let rollouts = &cx.get::<Scheduler>().state.plan.rollouts;
+    let Some(rollout) = rollouts.get(settings.name.as_str()) else {
+        return false;
+    };
+    rollout.templates().any(|version| {
+        let project = version.peer_scope.as_ref().map(|it| &it.project);
+        version.digest == settings.digest && project == Some(&project_name(settings))
+    })
 }
 
 /// Returns each option that reaches beyond the user's limits, with its value.
@@ -125,8 +125,7 @@ fn excess_options(
     let ServiceSpec {
         settings, needs, ..
     } = spec;
-    let projects = Vec::from_iter(user.projects.iter().filter_map(|it| ProjectName::parse(it)));
-    let owns = |name: &str| user.owns(name) || projects.iter().any(|it| it.owns(name));
+    let owns = |name: &str| user.owns(name);
     let mut excess = Vec::new();
     let mut require = |is_allowed: bool, option: &'static str, value: &dyn Display| {
         if !is_allowed {

@@ -10,7 +10,6 @@ use crate::workloads::containers::record::key_of;
 use crate::workloads::containers::service::ServiceResource;
 use crate::workloads::logs::{OPTIONS, show};
 use alloc::format;
-use alloc::string::String;
 use rayos_base::report::Report;
 use rayos_monitoring::logs::LogSelector;
 
@@ -42,12 +41,8 @@ fn service_logs(call: &Call, cx: &mut KernelContext, _: &mut Report) -> CommandR
         if let Some(source) = compose_container(call, cx, name)? {
             return show(cx, source, options, None);
         }
-        // A user's limit to this name says nothing about the projects that have had it.
-        let is_limited = Scope::of(cx, call.subject).is_limited();
         let source = LogSelector {
-            project: is_limited.then(String::new),
             service: Some(name.into()),
-            is_bound: is_limited.then_some(false),
             ..LogSelector::default()
         };
         return show(cx, source, options, Some(NO_SERVICE));

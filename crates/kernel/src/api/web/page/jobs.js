@@ -46,7 +46,7 @@ export function jobPage(name) {
   const { project } = job;
   const { run } = parameters();
   return [
-    heading(name, job.state, mayOperate(null, project) && jobActions(job)),
+    heading(name, job.state, mayOperate(project) && jobActions(job)),
     facts({
       project: project && link("projects", project), schedule: code(job.schedule), "time zone": zone, "next run": localTime(job.next),
       "runs in": exec && link("services", exec), overlap, timeout: timeout && duration(timeout),
@@ -62,7 +62,7 @@ export function jobPage(name) {
       ["output", (it) => it.node != null && outputButton(it)],
       ["reason", (it) => it.reason, "long"],
     ], details.error ?? "It has not run yet.")),
-    logCard(run ? "Output of run " + run : "Output of all runs", `cron logs ${name}`, mayReadLogs(null, project), { run }),
+    logCard(run ? "Output of run " + run : "Output of all runs", `cron logs ${name}`, mayReadLogs(project), { run }),
     !exec && historyCharts({ service: name }),
   ];
 }

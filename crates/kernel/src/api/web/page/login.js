@@ -6,12 +6,11 @@ import { empty } from "./layout.js";
 // Empty if the node shows nothing without a token.
 export const user = {};
 
-// Only users with limits have lists of services and projects, and they reach nothing else.
-const isIn = (list, name) => Boolean(name) && list.split(",").includes(name);
-export const reaches = (service, project) => user.services == null || isIn(user.services, service) || isIn(user.projects, project);
-export const mayReadLogs = (service, project) => user.role !== "none" && reaches(service, project);
+// Only users with limits have a list of projects, and they reach nothing else.
+export const reaches = (project) => user.projects == null || (Boolean(project) && user.projects.split(",").includes(project));
+export const mayReadLogs = (project) => user.role !== "none" && reaches(project);
 export const mayReadTimeline = () => user.role !== "none" && user.projects !== "";
-export const mayOperate = (service, project) => ["operator", "admin"].includes(user.role) && reaches(service, project);
+export const mayOperate = (project) => ["operator", "admin"].includes(user.role) && reaches(project);
 
 export async function identify() {
   for (;;) {

@@ -13,7 +13,7 @@ import { timelineCard } from "./timeline.js";
 import { CLUSTER_MS, report } from "./view.js";
 import { NO_TIMEOUT, applyButton } from "./workloads.js";
 
-const projects = () => rowsOf(report("project list"), "projects").filter((it) => reaches(null, it.project));
+const projects = () => rowsOf(report("project list"), "projects").filter((it) => reaches(it.project));
 
 export const projectsPage = () => [
   heading("Projects", null, applyButton()),
@@ -64,7 +64,7 @@ const volumesCard = (rows) => card("Volumes", table("volumes", rows, [
 ]));
 
 export function projectPage(name) {
-  if (!reaches(null, name)) return [heading(name), notAllowed()];
+  if (!reaches(name)) return [heading(name), notAllowed()];
   const project = projects().find((it) => it.project === name);
   if (!project) return notFound(name, report("project list"));
   const details = report(`project show ${name}`, CLUSTER_MS);
@@ -72,14 +72,14 @@ export function projectPage(name) {
   const ownJobs = rowsOf(details, "jobs");
   const services = rowsOf(details, "services");
   return [
-    heading(name, project.state, mayOperate(null, name) && projectActions(name, services, ownJobs)),
+    heading(name, project.state, mayOperate(name) && projectActions(name, services, ownJobs)),
     gaps(details, details.error && [details.error]),
     facts({ "runs on": project.scope === "node" ? "this node" : "the cluster", "last backup": localTime(lastBackup), "backup target": target }),
     servicesCard(services, project.scope === "node" ? "containers" : "services"),
     addressesCard(rowsOf(details, "addresses")),
     volumesCard(rowsOf(details, "volumes")),
     ownJobs.length > 0 && card("Jobs", jobsTable(ownJobs)),
-    logCard("Logs", `project logs ${name}`, mayReadLogs(null, name)),
+    logCard("Logs", `project logs ${name}`, mayReadLogs(name)),
     historyCharts({ project: name }),
     timelineCard({ project: name }),
   ];

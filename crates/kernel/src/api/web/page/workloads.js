@@ -118,7 +118,7 @@ function serviceActions({ service: name, replicas: wanted }) {
 }
 
 const serviceHistory = (name, project) => [
-  logCard("Logs", `schedule logs ${name}`, mayReadLogs(name, project)),
+  logCard("Logs", `schedule logs ${name}`, mayReadLogs(project)),
   historyCharts({ service: name }),
   timelineCard({ service: name }),
 ];
@@ -134,9 +134,9 @@ export function servicePage(name) {
   const actions = dockerName ? dockerActions : serviceActions;
   // Docker Compose names a container PROJECT-SERVICE-NUMBER, and a route leads to all of these.
   const routedAs = (project && dockerName?.match(/^(.+)-\d+$/)?.[1]) || name;
-  const hasCrashed = ["failing", "rolled back"].includes(service.state) && mayReadLogs(name, project);
+  const hasCrashed = ["failing", "rolled back"].includes(service.state) && mayReadLogs(project);
   return [
-    heading(name, service.state, mayOperate(name, project) && actions(service)),
+    heading(name, service.state, mayOperate(project) && actions(service)),
     facts({
       project: project && link("projects", project), "Docker name": dockerName,
       image: service.image, ready: `${service.ready} of ${service.replicas}`, "up to date": service.updated,
@@ -194,7 +194,7 @@ export function containerPage(name) {
     // The scheduler would undo changes to a replica.
     heading(name, container.state, mayOperate() && isLocal && !service && containerActions(container)),
     facts({ node: nodeLink(node), service: service && link("services", service), image, restarts, ports, "last exit": container.exit_reason }),
-    service ? logCard("Logs of " + service, `schedule logs ${service}`, mayReadLogs(service, container.project))
+    service ? logCard("Logs of " + service, `schedule logs ${service}`, mayReadLogs(container.project))
       : isLocal ? outputCard("Logs", `containers logs ${name} --tail 200`, mayReadLogs())
         : onlyOnNode(node, "its output, and to start or stop it"),
     instanceCharts(container),

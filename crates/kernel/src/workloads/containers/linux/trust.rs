@@ -1,8 +1,10 @@
 //! Which containers may share a kernel.
 //!
 //! A privileged container can take over its machine, and with it the secrets, files and addresses of its neighbours.
-//! A user who is limited to some services can name neither a project nor a pod, and any other can read all of that
-//! anyway. The owner of a service does not count, because that is only the last user who enlarged it.
+//! Whoever may change one service of a project may change all of them, and so can read all of that anyway. Only a user
+//! without limits can change a service that has no project.
+//!
+//! The owner of a service does not count, because that is only the last user who enlarged it.
 
 use crate::workloads::containers::ContainerSettings;
 use alloc::format;
