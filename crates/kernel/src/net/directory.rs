@@ -25,6 +25,7 @@ pub(crate) struct DirectoryEntries {
     pub published: SortedMap<u16, PublishedPort>,
     /// The services that have a project or a network.
     pub peers: SortedMap<String, PeerService>,
+    pub projects: KnownProjects,
     /// The addresses of the live nodes, and the floating addresses of replicas.
     pub cluster_addresses: SortedSet<IpAddr>,
     /// The addresses of the nodes that have stopped reporting.
@@ -35,6 +36,27 @@ pub(crate) struct DirectoryEntries {
     pub linux_replicas: SortedMap<String, Vec<Ipv4Addr>>,
     /// What service discovery lists, and so what `--scrape` may reach besides the nodes.
     pub scrape_targets: Vec<ScrapeTarget>,
+}
+
+#[derive(Clone, Default, PartialEq)]
+pub(crate) struct KnownProjects {
+    /// Those that have a service, a volume or a network.
+    pub all: SortedSet<String>,
+    /// Those in which a user with limits has chosen a name or an address.
+    pub confined: SortedSet<String>,
+}
+
+impl KnownProjects {
+    /// Returns the project that a host name is named after, as `shop-web-1` is after `shop`. The longest one counts.
+    pub(crate) fn owner_of(&self, host: &str) -> Option<String> {
+        let host = host.to_ascii_lowercase();
+        let separators = host.rmatch_indices(['-', '_']).map(|(index, _)| index);
+        let ends = core::iter::once(host.len()).chain(separators);
+        let prefixes = ends.map(|end| &host[..end]);
+        // The name of a service doubles the hyphens of its project's.
+        let mut spellings = prefixes.flat_map(|it| [String::from(it), it.replace("--", "-")]);
+        spellings.find(|it| self.all.contains(it))
+    }
 }
 
 /// A replica of a service with `--metrics`.

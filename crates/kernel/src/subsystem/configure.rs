@@ -538,7 +538,7 @@ impl ConfigChange {
         let answer = edit(&mut draft, cx)?;
         if let Some(author) = self.confined {
             for subsystem in cx.subsystems() {
-                subsystem.authorize_change(cx, author, &draft)?;
+                subsystem.authorize_change(cx, author, &mut draft)?;
             }
         }
         check_unconfirmed(cx.config.current(), &draft)?;

@@ -214,12 +214,12 @@ pub trait Subsystem: Any {
         false
     }
 
-    /// Decides whether such an `author` may change the current configuration into `draft`.
+    /// Decides whether such an `author` may change the current configuration into `draft`, and may note that in it.
     fn authorize_change(
         &self,
         _cx: &KernelContext,
         _author: Subject,
-        _draft: &Configuration,
+        _draft: &mut Configuration,
     ) -> Result<(), Failure> {
         Ok(())
     }

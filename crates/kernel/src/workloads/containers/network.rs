@@ -265,6 +265,20 @@ impl Container {
         in_project.or_else(|| network.find_neighbour(attachment, host))
     }
 
+    /// Whether `--connect` or the virtual network gives this name a meaning.
+    pub(super) fn has_host_named(&self, host: &str, network: &Network) -> bool {
+        self.settings.allowed_host(host).is_some() || self.find_neighbour(host, network).is_some()
+    }
+
+    /// Whether `--connect` or a route of the node, other than the default one, gives this address a meaning.
+    pub(super) fn has_host_at(&self, address: Ipv4Addr, network: &Network) -> bool {
+        let is_granted = self.settings.destinations.iter().any(|it| {
+            self.outgoing.has_address(it, address.into()) || service_address(&it.host) == address
+        });
+        let route = network.stack().routes.find(address.into(), |_| true);
+        is_granted || route.is_some_and(|it| it.prefix.length > 0)
+    }
+
     /// Returns the index of the listener for a peer's connection to `port`. A Linux process need not have declared it.
     fn peer_listener(&self, port: u16) -> Option<usize> {
         let mut ports = self.settings.listening_ports();
@@ -487,11 +501,10 @@ impl ContainerNetwork {
     ) -> Result<DialState, Errno> {
         let port = to.port;
         let random = usize::from_le_bytes(cx.random_bytes());
-        let directory = cx.get::<Network>().directory.entries();
         let own = &all[index];
         let looked_up = own.outgoing.peer_at(to.address);
         let address = looked_up.or(ipv4(to.address));
-        let route = address.and_then(|it| own.settings.find_peer(it, random, all, directory));
+        let route = address.and_then(|it| own.find_peer(it, random, all, cx.get()));
         let is_for_peer = looked_up.is_some() || route.is_some();
         let from = &mut all[index];
         let connection = from.connections().and_then(|it| it.get(slot).ok());
@@ -549,8 +562,7 @@ impl ContainerNetwork {
         if own.outgoing.lookup.is_some() || own.settings.resolve_node_service(&host).is_some() {
             return None;
         }
-        let directory = cx.get::<Network>().directory.entries();
-        let name = own.settings.peers(all, directory)?.resolve(&host)?;
+        let name = own.resolve_peer(&host, all, cx.get())?;
         // So does another scheduled service that `--connect` names.
         if let Some(allowed) = own.settings.allowed_host(&host)
             && allowed != name.as_str()

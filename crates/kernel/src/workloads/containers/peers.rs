@@ -1,11 +1,19 @@
 //! A container's networks, and how it finds its peers in them.
 //!
+//! Anybody in a network can claim any name, as in Docker. That is too much for a user with limits, whose containers
+//! would get what other projects send to each other or to the outside. So other projects see of a *confined* project
+//! only what means nothing else to them:
+//! - no fixed address, and no name that has a dot or is named after another project;
+//! - no name or address that they have for a host, or for a peer that is not confined;
+//! - no name that two confined projects have.
+//!
 //! Invariant: a peer's virtual address depends only on the name that was looked up, so it outlasts the container.
 
 use super::container::Container;
 use super::project::ProjectName;
 use super::settings::ContainerSettings;
-use crate::net::directory::{DirectoryEntries, PeerService};
+use crate::net::directory::{DirectoryEntries, KnownProjects, PeerService};
+use crate::net::network::Network;
 use crate::workloads::name::{self, Name};
 use alloc::borrow::Cow;
 use alloc::format;
@@ -14,10 +22,12 @@ use alloc::vec::Vec;
 use core::net::{IpAddr, Ipv4Addr};
 use rayos_base::options::OptionSpec;
 use rayos_compose::model::DEFAULT_NETWORK;
+use rayos_config::{Kind, Resource};
 use rayos_fabric::containers::service_address;
 use rayos_oci::is_dotted_name;
 use rayos_socket::packet::Endpoint;
 use rayos_workloads::peers::{NetworkMembership, PeerScope};
+use serde::{Deserialize, Serialize};
 
 /// Docker's default network. Each project has its own, and the containers without a project share one.
 pub(crate) const BRIDGE_NETWORK: &str = "bridge";
@@ -91,7 +101,24 @@ fn parse_address(text: &str) -> Option<IpAddr> {
     (!is_special).then_some(address)
 }
 
+/// Marks a project in which a user with limits has chosen a name or an address. It outlasts that user, as they do.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ConfinedProject {}
+
+impl Resource for ConfinedProject {
+    const KIND: Kind = Kind::named("confined-project");
+}
+
+/// The order in which the names and addresses of peers count for a client.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Precedence {
+    OwnProject,
+    OtherProject,
+    ConfinedProject,
+}
+
 /// The way to a peer.
+#[derive(Clone, Copy)]
 pub(super) enum PeerRoute<'a> {
     /// A pipe to the container at this index.
     Local(usize),
@@ -120,65 +147,118 @@ enum AddressClaim<'a> {
     Fixed,
 }
 
-impl Peer<'_, '_> {
-    fn claim<'p>(&'p self, address: Ipv4Addr, client: &'p PeerScope) -> Option<AddressClaim<'p>> {
-        if service_address(self.name) == address {
-            return Some(AddressClaim::Name {
-                name: self.name,
-                project: self.scope.project.as_deref(),
-            });
-        }
-        let mut aliases = self.scope.aliases_for(client);
-        if let Some(alias) = aliases.find(|it| service_address(&qualify_alias(it)) == address) {
-            return Some(AddressClaim::Alias(alias));
-        }
-        let mut addresses = self.scope.addresses_for(client);
-        addresses
-            .any(|it| *it == address)
-            .then_some(AddressClaim::Fixed)
-    }
-}
-
 /// The dot keeps an alias from having the address of a service that `--connect` names.
 fn qualify_alias(alias: &str) -> String {
     format!("{alias}.")
 }
 
 /// The services that a container, or its parent, reaches.
-pub(super) struct Peers<'a, 'd> {
+struct Peers<'a, 'd> {
     owner: &'a ContainerSettings,
     scope: PeerScope,
     containers: &'a [Container],
+    projects: &'a KnownProjects,
+    /// `false` if the name or the address in question is that of a host.
+    shows_confined: bool,
     list: Vec<Peer<'a, 'd>>,
 }
 
 impl<'d> Peers<'_, 'd> {
+    fn precedence(&self, peer: &Peer<'_, '_>) -> Precedence {
+        match &peer.scope.project {
+            project if *project == self.scope.project => Precedence::OwnProject,
+            Some(project) if self.projects.confined.contains(project) => {
+                Precedence::ConfinedProject
+            }
+            _ => Precedence::OtherProject,
+        }
+    }
+
+    /// Whether the client is shown this name or alias of a peer.
+    fn shows(&self, peer: &Peer<'_, '_>, name: &str) -> bool {
+        if self.precedence(peer) != Precedence::ConfinedProject {
+            return true;
+        }
+        if !self.shows_confined || name.contains('.') || name.eq_ignore_ascii_case("localhost") {
+            return false;
+        }
+        let owner = self.projects.owner_of(name);
+        owner.is_none() || owner == peer.scope.project
+    }
+
+    fn has_name(&self, peer: &Peer<'_, '_>, host: &str) -> bool {
+        peer.name.eq_ignore_ascii_case(host) && self.shows(peer, host)
+    }
+
+    fn has_alias(&self, peer: &Peer<'_, '_>, host: &str) -> bool {
+        let mut aliases = peer.scope.aliases_for(&self.scope);
+        aliases.any(|it| it == host) && self.shows(peer, host)
+    }
+
+    fn claim<'p>(&'p self, peer: &'p Peer<'_, '_>, address: Ipv4Addr) -> Option<AddressClaim<'p>> {
+        if service_address(peer.name) == address && self.shows(peer, peer.name) {
+            return Some(AddressClaim::Name {
+                name: peer.name,
+                project: peer.scope.project.as_deref(),
+            });
+        }
+
+        let mut aliases = peer.scope.aliases_for(&self.scope);
+        let alias = aliases
+            .find(|it| service_address(&qualify_alias(it)) == address && self.shows(peer, it));
+        if let Some(alias) = alias {
+            return Some(AddressClaim::Alias(alias));
+        }
+
+        // Its user also chooses the subnet, which may be that of the LAN.
+        if self.precedence(peer) == Precedence::ConfinedProject {
+            return None;
+        }
+        let mut addresses = peer.scope.addresses_for(&self.scope);
+        addresses
+            .any(|it| *it == address)
+            .then_some(AddressClaim::Fixed)
+    }
+
+    /// Keeps those of the peers that come first. Returns `false` if they are of several confined projects.
+    fn keep_first(&self, peers: &mut Vec<&Peer<'_, '_>>) -> bool {
+        let best = peers.iter().map(|it| self.precedence(it)).min();
+        peers.retain(|it| Some(self.precedence(it)) == best);
+        best != Some(Precedence::ConfinedProject)
+            || peers
+                .iter()
+                .all(|it| it.scope.project == peers[0].scope.project)
+    }
+
     /// Looks for a short name, a full name or an alias, and returns the name whose `service_address` leads there.
-    pub(super) fn resolve(&self, host: &str) -> Option<String> {
+    fn resolve(&self, host: &str) -> Option<String> {
         let host = host.to_ascii_lowercase();
         let host = self.scope.link_target(&host).unwrap_or(&host);
-        let in_project = self.owner.name_in_project(host);
-        // In a shared network, another project may have a `db` too.
-        for (is_own, full_name) in [(true, in_project.as_deref()), (false, None)] {
-            let peers = self
+        if let Some(full_name) = self.owner.name_in_project(host) {
+            let mut own = self
                 .list
                 .iter()
-                .filter(|it| (it.scope.project == self.scope.project) == is_own);
-            for name in full_name.into_iter().chain([host]) {
-                if peers.clone().any(|it| it.name.eq_ignore_ascii_case(name)) {
-                    return Some(name.into());
-                }
-            }
-            let mut aliases = peers.flat_map(|it| it.scope.aliases_for(&self.scope));
-            if aliases.any(|it| it == host) {
-                return Some(qualify_alias(host));
+                .filter(|it| self.precedence(it) == Precedence::OwnProject);
+            if own.any(|it| self.has_name(it, &full_name)) {
+                return Some(full_name.as_str().into());
             }
         }
-        None
+
+        // In a shared network, another project may have a `db` too.
+        let mut found = Vec::from_iter(&self.list);
+        found.retain(|it| self.has_name(it, host) || self.has_alias(it, host));
+        let is_uncontested = self.keep_first(&mut found);
+        if found.is_empty() || !is_uncontested {
+            None
+        } else if found.iter().any(|it| self.has_name(it, host)) {
+            Some(host.into())
+        } else {
+            Some(qualify_alias(host))
+        }
     }
 
     /// Finds the peer at a real or virtual address. `random` chooses among those that share an alias.
-    pub(super) fn route(mut self, address: Ipv4Addr, random: usize) -> Option<PeerRoute<'d>> {
+    fn route(&self, address: Ipv4Addr, random: usize) -> Option<PeerRoute<'d>> {
         for peer in &self.list {
             if let Some(replica) = peer.replica_addresses.iter().find(|it| **it == address) {
                 return Some(PeerRoute::Routed(core::slice::from_ref(replica)));
@@ -189,32 +269,53 @@ impl<'d> Peers<'_, 'd> {
                 return Some(PeerRoute::Local(index));
             }
         }
-        self.list
-            .retain(|it| it.claim(address, &self.scope).is_some());
-        let is_own = |peer: &Peer<'_, '_>| peer.scope.project == self.scope.project;
-        if self.list.iter().any(is_own) {
-            self.list.retain(is_own);
-        }
-        let claim = self.list.first()?.claim(address, &self.scope);
+
+        let mut found = Vec::from_iter(&self.list);
+        found.retain(|it| self.claim(it, address).is_some());
+        let is_uncontested = self.keep_first(&mut found);
+        let first = *found.first()?;
+        let claim = self.claim(first, address);
         // Anybody can find a name with the checksum of another, so a contested address leads nowhere.
-        if self
-            .list
-            .iter()
-            .any(|it| it.claim(address, &self.scope) != claim)
-        {
+        if !is_uncontested || found.iter().any(|it| self.claim(it, address) != claim) {
             return Some(PeerRoute::Routed(&[]));
         }
         if matches!(claim, Some(AddressClaim::Name { .. })) {
-            return Some(self.list.swap_remove(0).route);
+            return Some(first.route);
         }
+
         let rank = |peer: &Peer<'_, '_>| {
             let is_down = matches!(peer.route, PeerRoute::Scheduled([]) | PeerRoute::Routed([]));
             (!is_down, peer.is_ready)
         };
-        let best = self.list.iter().map(rank).max()?;
-        self.list.retain(|it| rank(it) == best);
-        let index = random % self.list.len();
-        Some(self.list.swap_remove(index).route)
+        let best = found.iter().map(|it| rank(it)).max()?;
+        found.retain(|it| rank(it) == best);
+        Some(found[random % found.len()].route)
+    }
+}
+
+impl Container {
+    /// Returns the name whose `service_address` leads to the peer that this container calls `host`.
+    pub(super) fn resolve_peer(
+        &self,
+        host: &str,
+        all: &[Self],
+        network: &Network,
+    ) -> Option<String> {
+        let mut peers = self.settings.peers(all, network.directory.entries())?;
+        peers.shows_confined = !self.has_host_named(host, network);
+        peers.resolve(host)
+    }
+
+    pub(super) fn find_peer<'d>(
+        &self,
+        address: Ipv4Addr,
+        random: usize,
+        all: &[Self],
+        network: &'d Network,
+    ) -> Option<PeerRoute<'d>> {
+        let mut peers = self.settings.peers(all, network.directory.entries())?;
+        peers.shows_confined = !self.has_host_at(address, network);
+        peers.route(address, random)
     }
 }
 
@@ -297,7 +398,7 @@ impl ContainerSettings {
         })
     }
 
-    pub(super) fn peers<'a, 'd: 'a>(
+    fn peers<'a, 'd: 'a>(
         &self,
         all: &'a [Container],
         directory: &'d DirectoryEntries,
@@ -348,18 +449,10 @@ impl ContainerSettings {
             owner: &all[owner].settings,
             scope: own,
             containers: all,
+            projects: &directory.projects,
+            shows_confined: true,
             list,
         })
-    }
-
-    pub(super) fn find_peer<'d>(
-        &self,
-        address: Ipv4Addr,
-        random: usize,
-        all: &[Container],
-        directory: &'d DirectoryEntries,
-    ) -> Option<PeerRoute<'d>> {
-        self.peers(all, directory)?.route(address, random)
     }
 }
 
@@ -384,10 +477,13 @@ mod tests {
             is_ready: true,
             replica_addresses: own,
         });
+        let projects = KnownProjects::default();
         let peers = Peers {
             owner: &owner,
             scope: owner.peer_scope()?,
             containers: &[],
+            projects: &projects,
+            shows_confined: true,
             list: list.collect(),
         };
         let address = service_address(&peers.resolve("db")?);

@@ -152,9 +152,7 @@ impl Reach<'_> {
             GATEWAY
         } else if let Some(name) = service {
             service_address(name)
-        } else if let Some(peers) = settings.peers(self.all, directory)
-            && let Some(name) = peers.resolve(&host)
-        {
+        } else if let Some(name) = self.own.resolve_peer(&host, self.all, self.network) {
             service_address(&name)
         } else if granted.is_some() {
             return None;
@@ -209,17 +207,17 @@ impl Reach<'_> {
 
     fn to_peer(&self, tuple: NatTuple) -> Option<Decision> {
         let to = tuple.to;
-        let settings = &self.own.settings;
-        let directory = self.network.directory.entries();
-        let is_webassembly_up =
-            match settings.find_peer(*to.ip(), self.random, self.all, directory)? {
-                PeerRoute::Routed(replicas) => return Some(self.to_replica(replicas, to.port())),
-                PeerRoute::Scheduled(replicas) => !replicas.is_empty(),
-                PeerRoute::Local(index) => match self.all[index].routed_address() {
-                    Some(address) => return Some(self.to_replica(&[address], to.port())),
-                    None => self.all[index].is_serving(),
-                },
-            };
+        let route = self
+            .own
+            .find_peer(*to.ip(), self.random, self.all, self.network)?;
+        let is_webassembly_up = match route {
+            PeerRoute::Routed(replicas) => return Some(self.to_replica(replicas, to.port())),
+            PeerRoute::Scheduled(replicas) => !replicas.is_empty(),
+            PeerRoute::Local(index) => match self.all[index].routed_address() {
+                Some(address) => return Some(self.to_replica(&[address], to.port())),
+                None => self.all[index].is_serving(),
+            },
+        };
         if is_webassembly_up && tuple.protocol == TCP {
             return Some(Decision::Forward(PEER_LISTENER));
         }

@@ -200,11 +200,10 @@ impl ContainerNetwork {
             own.links.splices.push(Splice { stream, pipe });
             return Some(());
         }
-        let directory = network.directory.entries();
         let mut pod = all
             .iter()
             .filter(|it| it.routed_address() == Some(*from.ip()));
-        let route = pod.find_map(|it| it.settings.find_peer(*to.ip(), random, all, directory))?;
+        let route = pod.find_map(|it| it.find_peer(*to.ip(), random, all, network))?;
         let pipe = match route {
             PeerRoute::Local(other) => all[other].accept_peer(to.port())?,
             PeerRoute::Routed(_) | PeerRoute::Scheduled([]) => return None,

@@ -8,7 +8,7 @@ use crate::security::users::{Scope, User, outside_limits};
 use crate::subsystem::{Failure, KernelContext};
 use crate::workloads::containers::catalog::{ImageCatalog, namespace_of};
 use crate::workloads::containers::image_name::NameParts;
-use crate::workloads::containers::peers::{BRIDGE_NETWORK, NO_NETWORK};
+use crate::workloads::containers::peers::{BRIDGE_NETWORK, ConfinedProject, NO_NETWORK};
 use crate::workloads::containers::secrets::Secret;
 use crate::workloads::containers::service::{ServiceResource, ServiceSpec};
 use crate::workloads::containers::volumes::catalog::VolumeResource;
@@ -19,6 +19,7 @@ use core::fmt::Display;
 use rayos_base::subject::Subject;
 use rayos_base::tenant::Tenant;
 use rayos_config::{Configuration, Resource, ResourceKey};
+use rayos_workloads::peers::PeerScope;
 use rayos_workloads::state::Binding;
 
 pub(super) fn project_of(config: &Configuration, service: &str) -> Option<String> {
@@ -70,6 +71,37 @@ pub(super) fn check(
         }
     }
     Ok(())
+}
+
+/// Marks the projects in which a limited user's change chooses a name or an address. A new image alone does not.
+pub(super) fn mark_projects(
+    current: &Configuration,
+    draft: &mut Configuration,
+) -> Result<(), Failure> {
+    for change in current.changes_to(draft) {
+        let key = &change.key;
+        if key.kind != ServiceResource::KIND.name {
+            continue;
+        }
+        let Some(scope) = peer_scope_at(draft, key)? else {
+            continue;
+        };
+        let has_new_names = peer_scope_at(current, key)?.as_ref() != Some(&scope)
+            || container_name(current, key) != container_name(draft, key);
+        if has_new_names && let Some(project) = &scope.project {
+            draft.put(project, &ConfinedProject {});
+        }
+    }
+    Ok(())
+}
+
+fn peer_scope_at(config: &Configuration, key: &ResourceKey) -> Result<Option<PeerScope>, Failure> {
+    Ok(spec_at(config, key)?.and_then(|it| it.settings.peer_scope()))
+}
+
+fn container_name(config: &Configuration, key: &ResourceKey) -> Option<String> {
+    let resource = ServiceResource::get(config, Binding::Cluster, &key.name)?;
+    Some(resource.container?.name)
 }
 
 fn check_service(
@@ -153,6 +185,10 @@ fn excess_options(
             "--join",
             network,
         );
+    }
+    // Nobody else in that network could start with the address.
+    for joined in settings.memberships.iter().filter(|it| !owns(&it.network)) {
+        require(joined.addresses.is_empty(), "--join", joined);
     }
     for mount in &settings.volumes {
         let is_own = match config.get::<VolumeResource>(&mount.volume) {

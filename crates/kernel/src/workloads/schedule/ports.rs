@@ -9,7 +9,7 @@
 use crate::cluster::kv::{REDIS_PORT, REDIS_TLS_PORT};
 use crate::config::values::TestService;
 use crate::net::directory::{
-    DirectoryEntries, PeerService, PublishedPort, ScrapeTarget, ServiceListings,
+    DirectoryEntries, KnownProjects, PeerService, PublishedPort, ScrapeTarget, ServiceListings,
 };
 use crate::net::network::Network;
 use crate::net::tls::NODE_TLS_PORT;
@@ -220,6 +220,7 @@ fn is_dormant(state: &ScheduleState, service: &str) -> bool {
 pub(super) fn update_network(
     state: &ScheduleState,
     names: &NamesByService,
+    projects: &KnownProjects,
     suspected: &SortedSet<NodeNumber>,
     network: &mut Network,
 ) {
@@ -228,6 +229,7 @@ pub(super) fn update_network(
         listings: listings(state, names, suspected, network),
         published: published_ports(state, suspected, network),
         peers: peers(state, names, suspected, network),
+        projects: projects.clone(),
         linux_replicas: linux_replicas(state, suspected),
         scrape_targets: scrape_targets(state, names, network),
         ..DirectoryEntries::default()

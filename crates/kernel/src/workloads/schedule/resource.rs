@@ -6,11 +6,14 @@ use super::bound::BoundServices;
 use super::networks::ContainerNetworkResource;
 use super::ports::{NamesByService, compose_containers};
 use super::{Lookup, Scheduler};
+use crate::net::directory::KnownProjects;
 use crate::subsystem::{Controller, Failure, KernelContext};
+use crate::workloads::containers::peers::ConfinedProject;
 use crate::workloads::containers::record::key_of;
 use crate::workloads::containers::service::{
     ServiceResource, ServiceSpec, all_services, has_exclusive_resource,
 };
+use crate::workloads::containers::volumes::catalog::VolumeResource;
 use crate::workloads::containers::{
     ContainerSettings, ContainerTable, Containers, HttpPortResource, ImageResource, RestartPolicy,
 };
@@ -41,6 +44,7 @@ pub(super) const CONTROLLER: Controller = Controller {
         Schema::of::<BalancerResource>(),
         Schema::of::<ContainerNetworkResource>(),
         Schema::of::<HttpPortResource>(),
+        Schema::of::<ConfinedProject>(),
     ],
     check,
     apply,
@@ -285,6 +289,7 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
     let (jobs, job_settings) = read_jobs(config, &names, &mut errors);
     let outcome = cx.with(|scheduler: &mut Scheduler, cx| {
         scheduler.container_names = names;
+        scheduler.projects = known_projects(config, &services);
         scheduler.cron.table.jobs = jobs;
         scheduler.inventory.jobs = job_settings;
         scheduler.reconfigure(services);
@@ -296,6 +301,21 @@ fn apply(config: &Configuration, cx: &mut KernelContext) -> Vec<ResourceError> {
         errors.push(service_error(config, Binding::Node, &name, why));
     }
     errors
+}
+
+/// A project's volumes outlast `docker compose down`, so its names stay its own meanwhile.
+fn known_projects(config: &Configuration, services: &[ConfiguredService]) -> KnownProjects {
+    let confined = config.of_kind(ConfinedProject::KIND).into_keys();
+    let confined = SortedSet::from_iter(confined.map(String::from));
+
+    let templates = services.iter().filter_map(|it| it.template.as_ref());
+    let scopes = templates.filter_map(|it| it.peer_scope.as_ref());
+    let mut all = SortedSet::from_iter(scopes.filter_map(|it| it.project.clone()));
+    let volumes = config.all::<VolumeResource>();
+    all.extend(volumes.filter_map(|(_, it)| it.project));
+    let networks = config.all::<ContainerNetworkResource>();
+    all.extend(networks.filter_map(|(_, it)| it.project));
+    KnownProjects { all, confined }
 }
 
 fn read_jobs(

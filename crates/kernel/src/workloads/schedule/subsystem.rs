@@ -20,6 +20,7 @@ use super::{Lookup, confinement, lifecycle, referral};
 use crate::cluster::Cluster;
 use crate::cluster::kv::{Database, SystemResult, TableUpdate};
 use crate::cluster::timeline;
+use crate::net::directory::KnownProjects;
 use crate::net::network::Network;
 use crate::subsystem::{
     CommandRequest, ConfigDisk, Failure, KernelContext, Subsystem, SubsystemEntry,
@@ -112,6 +113,7 @@ pub struct Scheduler {
     pub(super) services: Vec<ConfiguredService>,
     pub(super) update_turn: Option<UpdateTurn>,
     pub(super) container_names: super::ports::NamesByService,
+    pub(super) projects: KnownProjects,
     /// Whether the configuration has changed since the last round.
     is_reconfigured: bool,
     pub(super) bound: BoundServices,
@@ -282,6 +284,7 @@ impl Scheduler {
             super::ports::update_network(
                 &self.state,
                 &self.container_names,
+                &self.projects,
                 &self.suspected,
                 cx.get_mut(),
             );
@@ -674,9 +677,10 @@ impl Subsystem for Scheduler {
         &self,
         cx: &KernelContext,
         author: Subject,
-        draft: &Configuration,
+        draft: &mut Configuration,
     ) -> Result<(), Failure> {
-        confinement::check(cx, author, draft)
+        confinement::check(cx, author, draft)?;
+        confinement::mark_projects(cx.config.current(), draft)
     }
 
     fn project_of_service(&self, cx: &KernelContext, service: &str) -> Option<String> {

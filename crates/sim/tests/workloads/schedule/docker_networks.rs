@@ -3,6 +3,8 @@
 use super::ports::{GET, Site};
 use crate::api::docker_client::DockerClient;
 use crate::assert_contains;
+use rayos_base::crc32::crc32;
+use rayos_kernel::security::users::Authenticator;
 use serde_json::{Value, json};
 
 impl Site {
@@ -58,7 +60,11 @@ impl Site {
     }
 
     fn reaches(&mut self, client: &str, host: &str) -> bool {
-        let line = format!("containers exec {client} {host} 81");
+        self.reaches_port(client, host, 81)
+    }
+
+    fn reaches_port(&mut self, client: &str, host: &str, port: u16) -> bool {
+        let line = format!("containers exec {client} {host} {port}");
         self.world.exec(0, &line).text.contains("200 OK")
     }
 }
@@ -223,4 +229,179 @@ fn a_fixed_address_is_in_a_subnet_of_its_network() {
     }
     let line = "schedule run web -m 128K --name thief --join lan,ip=8.8.8.8";
     assert_contains(&site.world.exec(0, line).text, "no subnet");
+}
+
+/// The port tells which project has answered.
+const SHOP: u16 = 81;
+const BLOG: u16 = 82;
+const WIKI: u16 = 83;
+const LAN_HOST: &str = "10.77.0.99";
+
+impl Site {
+    /// The admin's `proxy` is in the networks of the admin's project `blog`, and of two projects of limited users.
+    fn with_proxy() -> Self {
+        let mut site = Self::new(1);
+        for line in [
+            "schedule run web.wasm -m 128K --name blog-web --project blog --expose 82 \
+                --network-alias wordpress --network-alias blog.example.com",
+            "containers create dial.wasm -m 128K --name proxy --join blog-default --join shop-lan --join wiki-lan",
+        ] {
+            site.world.exec_ok(0, line);
+        }
+        site
+    }
+
+    /// Creates a user of `project`, who runs `PROJECT-web-1` with these aliases and the address of a host of the LAN.
+    fn run_as_user(&mut self, project: &str, port: u16, aliases: &[&str]) -> DockerClient {
+        let world = &mut self.world;
+        for line in [
+            format!(
+                "schedule run web -m 128K --name {project}-old --project {project} --replicas 0"
+            ),
+            format!("user create {project} --role operator --project {project}"),
+        ] {
+            world.exec_ok(0, &line);
+        }
+        let answer = world.exec_ok(0, &format!("user token create {project} --expires never"));
+        let users = Authenticator::new(world.kernel(0).cx());
+        let mut words = answer.split_whitespace();
+        let caller = words.find_map(|it| users.by_token(it.as_bytes()));
+        let mut user = DockerClient::connect_as(world, 0, caller.unwrap());
+
+        let network = format!("{project}_lan");
+        let body = json!({ "Name": network, "IPAM": { "Config": [{ "Subnet": "10.77.0.0/24" }] } });
+        user.expect(world, "POST /networks/create", &body.to_string(), 201);
+        let endpoint = json!({ "Aliases": aliases, "IPAMConfig": { "IPv4Address": LAN_HOST } });
+        let body = json!({
+            "Image": "web",
+            "ExposedPorts": { format!("{port}/tcp"): {} },
+            "HostConfig": { "Memory": 256 << 10, "NetworkMode": network },
+            "NetworkingConfig": { "EndpointsConfig": { &network: endpoint } },
+        });
+        let create = format!("POST /containers/create?name={project}-web-1");
+        user.expect(world, &create, &body.to_string(), 201);
+        user.expect(
+            world,
+            &format!("POST /containers/{project}-web-1/start"),
+            "",
+            204,
+        );
+        self.wait(2000);
+        user
+    }
+
+    /// Checks the port at which `client` gets an answer from each host, if at any.
+    #[track_caller]
+    fn expect_answers(&mut self, client: &str, expected: &[(&str, Option<u16>)]) {
+        for &(host, port) in expected {
+            let mut ports = [SHOP, BLOG, WIKI].into_iter();
+            let found = ports.find(|it| self.reaches_port(client, host, *it));
+            assert_eq!(found, port, "{client} to {host}");
+        }
+    }
+}
+
+#[test]
+fn a_limited_user_takes_over_no_name_of_another_project_or_of_the_internet() {
+    let mut site = Site::with_proxy();
+    let aliases = [
+        "store-front",
+        "app",
+        "smtp.example.com",
+        "nas",
+        "wiki-web-1",
+        "blog-gone-1",
+    ];
+    let mut shop = site.run_as_user("shop", SHOP, &aliases);
+    site.run_as_user("wiki", WIKI, &["app"]);
+    site.expect_answers(
+        "proxy",
+        &[
+            ("store-front", Some(SHOP)),
+            ("shop-web-1", Some(SHOP)),
+            ("blog.example.com", Some(BLOG)),
+            ("wiki-web-1", Some(WIKI)),
+            ("smtp.example.com", None),
+            ("blog-gone-1", None),
+            ("app", None),
+        ],
+    );
+
+    for options in ["near --project shop", "backup --connect nas:81"] {
+        let line = format!("containers create dial.wasm -m 128K --join shop-lan --name {options}");
+        site.world.exec_ok(0, &line);
+    }
+    site.expect_answers("near", &[("smtp.example.com", Some(SHOP))]);
+    assert!(!site.reaches("backup", "nas"));
+
+    let rename = "POST /containers/shop-web-1/rename?name=wordpress";
+    shop.expect(&mut site.world, rename, "", 204);
+    // What a user has left behind gains nothing when the user goes.
+    site.world.exec_ok(0, "user delete shop");
+    site.wait(1000);
+    site.expect_answers(
+        "proxy",
+        &[("wordpress", Some(BLOG)), ("smtp.example.com", None)],
+    );
+}
+
+#[test]
+fn a_limited_user_takes_over_no_address_of_a_host() {
+    let mut site = Site::with_proxy();
+    site.run_as_user("shop", SHOP, &["app"]);
+    // A user can search for a name whose checksum gives any address in 10.128.0.0/9.
+    let [_, second, third, fourth] = crc32(b"app.").to_be_bytes();
+    let subnet = format!("10.{}.{third}", second | 128);
+    let address = format!("{subnet}.{fourth}");
+    for options in [
+        "near --project shop",
+        &format!("backup --connect {address}:81"),
+    ] {
+        let line = format!("containers create dial.wasm -m 128K --join shop-lan --name {options}");
+        site.world.exec_ok(0, &line);
+    }
+    assert!(site.reaches("near", LAN_HOST));
+    assert!(!site.reaches("proxy", LAN_HOST));
+
+    assert!(site.reaches("proxy", &address));
+    assert!(!site.reaches("backup", &address));
+    let line = format!("network create office --subnet {subnet}.0/24");
+    site.world.exec_ok(0, &line);
+    site.wait(1000);
+    assert!(!site.reaches("proxy", &address));
+}
+
+#[test]
+fn a_project_is_confined_once_a_limited_user_chooses_a_name() {
+    let mut site = Site::with_proxy();
+    for line in [
+        "user create root --role admin",
+        "user token create root --expires never",
+        "user create ci --role operator --project blog",
+    ] {
+        site.world.exec_ok(0, line);
+    }
+    let answer = site
+        .world
+        .exec_ok(0, "user token create ci --expires never");
+    let token = answer.split_whitespace().find(|it| it.len() == 32);
+    let line = "schedule set blog-web --join proxy,ip=169.254.0.1 --join blog-default";
+    site.world.exec_ok(0, line);
+    site.world.exec_ok(0, "user console-login on");
+    site.world.exec_ok(0, token.unwrap());
+
+    // The admin has given it the network `proxy`, where another address may be that of a stopped container.
+    let answer = site.world.exec(0, &line.replace("0.1", "0.2"));
+    assert_contains(&answer.text, "outside your limits");
+    site.world.exec_ok(0, "schedule set blog-web --env A=1");
+    assert!(!is_confined(&mut site, "blog"));
+    site.world
+        .exec_ok(0, "schedule set blog-web --network-alias a");
+    assert!(is_confined(&mut site, "blog"));
+}
+
+fn is_confined(site: &mut Site, project: &str) -> bool {
+    let config = site.world.kernel(0).cx().config.current();
+    let mut keys = config.iter().map(|(key, _)| key);
+    keys.any(|it| it.kind == "confined-project" && it.name == project)
 }

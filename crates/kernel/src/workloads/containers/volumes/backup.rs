@@ -5,6 +5,7 @@ use super::mount::storage_names;
 use crate::subsystem::Failure;
 use crate::workloads::containers::images::{self, ImageResource};
 use crate::workloads::containers::initial_files::InitialFiles;
+use crate::workloads::containers::peers::ConfinedProject;
 use crate::workloads::containers::project::{ProjectName, VOLUME_BYTES_MAX, directory_volume};
 use crate::workloads::containers::secrets::Secret;
 use crate::workloads::containers::service::{ServiceResource, all_services, settings_of};
@@ -70,6 +71,10 @@ impl ProjectParts {
             [&project, new_project.as_ref().unwrap_or(&project)].map(directory_volume);
         if let [Ok(old), Ok(new)] = directories {
             parts.directory = Some((old.as_str().into(), new.as_str().into()));
+        }
+        if new_project.is_none() && config.contains::<ConfinedProject>(project.as_str()) {
+            let key = config.key(ConfinedProject::KIND, project.as_str());
+            parts.shared.push(key);
         }
         for volume in VolumeResource::keys_of(config, &project) {
             let restored = match &new_project {
