@@ -89,7 +89,10 @@ fn a_user_of_a_project_reaches_no_port_machine_image_or_secret_of_another() {
         assert_contains(&refusal, "outside your limits");
     }
 
+    lab.run("containers secrets create shop-token key");
+    lab.run("schedule set blog-db --secret blog-key --secret shop-token");
     for (start, refusal) in [
+        ("PUT /secrets/shop-token", "is used by"),
         ("PUT /images/linux-runtime", "only an administrator"),
         ("PUT /images/_blog/db", "outside your limits"),
         ("PUT /secrets/blog-key", "outside your limits"),

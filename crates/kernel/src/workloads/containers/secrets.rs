@@ -8,6 +8,7 @@ use super::Lookup;
 use super::images::{ImageResource, command_task};
 use super::mounts::is_subpath;
 use super::program::ProgramError;
+use super::project::ProjectName;
 use super::resource::remove_everywhere;
 use super::service::{all_containers, all_services};
 use crate::security::users::{Scope, outside_limits};
@@ -191,7 +192,7 @@ pub(crate) fn check_replaces(
             && let Some((kind, user)) = users.first()
             && !users.iter().any(is_member)
         {
-            return Err(format!("the secret {name} is used by the {kind} {user}; rename it in the file, or make it external").into());
+            return Err(format!("the secret {name} is used by the {kind} {user}; choose another name, or make it external").into());
         }
     }
     Ok(())
@@ -235,15 +236,27 @@ fn create(call: &Call, kernel: &mut KernelContext, _: &mut Report) -> CommandRes
     let name = name_of(call, kernel)?;
     let path: Box<str> = call.text(1).unwrap_or(files::STDIN).into();
     let change = ConfigChange::by_caller(call, kernel);
+    let scope = Scope::of(kernel, call.subject);
     command_task(async move |mut cx| {
         let value = files::read_file(&mut cx, &path, SECRET_BYTES_MAX).await?;
         cx.wait_until(files::is_storage_ready).await;
         let mut edit = |config: &mut Configuration, kernel: &KernelContext| {
+            if scope.user_with_projects().is_some() {
+                check_replaces(config, &[name.as_str()], &visible_services(config, &scope))?;
+            }
             put(config, &name, &value);
             Ok(describe_stored(kernel, &name))
         };
         Ok(change.commit(&mut cx, &mut edit).await?)
     })
+}
+
+fn visible_services(config: &Configuration, scope: &Scope) -> Vec<String> {
+    let own = all_services(config).filter(|service| {
+        let project = service.project.as_ref();
+        scope.sees(project.map(ProjectName::as_str))
+    });
+    own.map(|it| String::from(it.name.as_str())).collect()
 }
 
 pub(crate) fn put(config: &mut Configuration, name: &str, value: &[u8]) {
