@@ -79,7 +79,8 @@ impl Member {
         settings: &ContainerSettings,
     ) -> Result<(RootSpec, Vec<MountSpec>), Failure> {
         let user = self.disk_options.user;
-        Box::pin(image.unpack(cx, &settings.image, UnpackShare::Start(user))).await?;
+        let share = UnpackShare::Start(user, settings.project.clone());
+        Box::pin(image.unpack(cx, &settings.image, share)).await?;
         for disk in self.container.iter().map(|it| &it.root).chain(&self.image) {
             let _lock = layers::lock(cx, disk.name()).await;
             disk.prepare(cx, snapshot_of(&settings.digest), user)

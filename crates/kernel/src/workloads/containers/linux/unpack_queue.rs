@@ -1,11 +1,11 @@
 //! Decides which images a node unpacks at the same time.
 //!
-//! An image can take minutes. So each user has one place in the queue for pulls, and one for containers that start, and
-//! those in the queue wait for each other only if memory is short.
+//! An image can take minutes. So each user has one place in the queue for pulls, and one for the starts of each project.
+//! Those in the queue wait for each other only if memory is short.
 
 use super::INIT_MEMORY_BYTES;
 use crate::subsystem::TaskContext;
-use crate::workloads::containers::{Containers, Lookup};
+use crate::workloads::containers::{Containers, Lookup, ProjectName};
 use alloc::rc::{Rc, Weak};
 use alloc::vec::Vec;
 use rayos_base::subject::UserId;
@@ -14,10 +14,11 @@ use rayos_base::subject::UserId;
 const SECOND_PLACE_FREE_BYTES: u64 = 4 * INIT_MEMORY_BYTES as u64;
 
 /// For whom an image is unpacked.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, PartialEq)]
 pub(super) enum UnpackShare {
     Pull(Option<UserId>),
-    Start(Option<UserId>),
+    /// The project counts too, because its user can change the image of a service that an admin owns.
+    Start(Option<UserId>, Option<ProjectName>),
 }
 
 /// A place in the queue. Dropping it leaves the queue.
@@ -55,9 +56,9 @@ impl UnpackQueue {
 
 impl UnpackShare {
     /// The user who is charged for the image.
-    pub(super) const fn user(self) -> Option<UserId> {
-        let (Self::Pull(user) | Self::Start(user)) = self;
-        user
+    pub(super) const fn user(&self) -> Option<UserId> {
+        let (Self::Pull(user) | Self::Start(user, _)) = self;
+        *user
     }
 
     /// The turn lasts until the result is dropped.
@@ -65,7 +66,7 @@ impl UnpackShare {
         let joined = cx.poll_each_tick(|cx| {
             let free_bytes = cx.memory().free_bytes;
             let queue = &mut cx.get_mut::<Containers>().unpacking;
-            queue.try_join(self, free_bytes)
+            queue.try_join(self.clone(), free_bytes)
         });
         let ticket = joined.await;
 
@@ -91,7 +92,10 @@ mod tests {
 
     #[test]
     fn the_pulls_of_a_user_keep_no_other_pull_and_no_start_waiting() {
-        for other in [pull("other"), UnpackShare::Start(UserId::named("greedy"))] {
+        for other in [
+            pull("other"),
+            UnpackShare::Start(UserId::named("greedy"), None),
+        ] {
             let mut queue = UnpackQueue::default();
             let attempts = (0..9).filter_map(|_| queue.try_join(pull("greedy"), u64::MAX));
             let greedy = Vec::from_iter(attempts);
@@ -100,6 +104,15 @@ mod tests {
             let ticket = queue.try_join(other, u64::MAX).unwrap();
             assert!(queue.may_run(&ticket, u64::MAX));
         }
+    }
+
+    #[test]
+    fn the_starts_of_a_project_keep_no_other_start_of_their_owner_waiting() {
+        let start = |project| UnpackShare::Start(None, ProjectName::parse(project));
+        let mut queue = UnpackQueue::default();
+        let _slow = [(); 2].map(|()| queue.try_join(start("shop"), u64::MAX));
+        assert!(queue.try_join(start("shop"), u64::MAX).is_none());
+        assert!(queue.try_join(start("blog"), u64::MAX).is_some());
     }
 
     #[test]
